@@ -4,7 +4,7 @@
  * refuses the whole. Then the differences are found, section by section. What is not reloadable
  * keeps its value and is logged as waiting for a restart; so are instances that came, went or
  * changed their file. An instance with changed reloadable options gets one call of its reload, all
- * or nothing; if that fails it goes on with what it had.
+ * or nothing; if that fails it goes on with what it had. So does one with an STI_OPT_FILE.
  *
  * Memory. A struct that an instance has seen stays until its destroy, as plugin.h promises; the
  * others go with their pool. So an idle SIGHUP costs nothing, and each real change a few hundred
@@ -120,13 +120,28 @@ static int read_changes(struct krn_node *node, apr_pool_t *scratch, struct krn_c
     return status == STI_OK ? krn_config_finish(config, err) : status;
 }
 
+static bool names_file(const struct sti_option *const *table, const void *conf)
+{
+    for (; table != NULL && *table != NULL; table++) {
+        const struct sti_option *opt = *table;
+        if ((opt->flags & STI_OPT_FILE) != 0 && opt->type == STI_OPT_STRING &&
+            *(const char *const *)(const void *)((const char *)conf + opt->offset) != NULL) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* @return the pool was taken over */
 static bool apply_one(struct krn_node *node, apr_pool_t *scratch, struct krn_instance *item,
                       struct change *change, int *first, struct sti_err *err)
 {
     const struct sti_plugin *desc = item->plugin.desc;
-    if (krn_instance_state(item) != KRN_STARTED || change->conf == NULL ||
-        !merge(node, scratch, item->section, desc->options, item->conf, change->conf)) {
+    if (krn_instance_state(item) != KRN_STARTED || change->conf == NULL) {
+        return false;
+    }
+    bool changed = merge(node, scratch, item->section, desc->options, item->conf, change->conf);
+    if (!changed && !names_file(desc->options, item->conf)) {
         return false;
     }
     if (desc->life->reload == NULL) {
@@ -135,7 +150,7 @@ static bool apply_one(struct krn_node *node, apr_pool_t *scratch, struct krn_ins
         return false;
     }
     struct sti_err cause = {0};
-    int status = desc->life->reload(item->self, change->conf, &cause);
+    int status = desc->life->reload(item->self, changed ? change->conf : item->conf, &cause);
     if (status != STI_OK) {
         krn_log_event(node->args.log, STI_LOG_ERROR, "reload_refused",
                       "a plugin instance refused its changed options and keeps the old ones",
@@ -144,6 +159,9 @@ static bool apply_one(struct krn_node *node, apr_pool_t *scratch, struct krn_ins
             *first = sti_err_set(err, status, "%s (%s): reload: %s", item->section,
                                  item->plugin.file, cause.msg);
         }
+        return false;
+    }
+    if (!changed) {
         return false;
     }
     item->conf = change->conf;

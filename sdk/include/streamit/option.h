@@ -62,6 +62,9 @@ enum sti_option_type {
 #define STI_OPT_REQUIRED 0x2u /* has no default and must be given */
 #define STI_OPT_SECRET   0x4u /* never printed in a message or a listing */
 #define STI_OPT_ROOT     0x8u /* of a built-in: stands at the top of the file, beside the groups */
+/* A string that is the path of a file. While it is set, each SIGHUP calls `reload`, even if no
+ * option has changed. */
+#define STI_OPT_FILE 0x10u
 
 struct sti_option_strings {
     size_t count;

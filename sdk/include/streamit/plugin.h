@@ -22,8 +22,9 @@
  *
  *     create ---> start ---> [reload]* ---> drain ---> stop ---> destroy
  *
- *   create   checks its configuration in full and allocates; starts no thread, opens no file, binds
- *            nothing, writes nothing. A failed create leaves nothing to destroy.
+ *   create   checks its configuration in full and allocates; starts no thread, binds nothing,
+ * writes nothing, reads only files that its options name. A failed create leaves nothing to
+ * destroy.
  *
  *   start    binds what it needs and begins to serve. Called in the order of requirements. A failed
  *            start undoes itself and is followed by destroy, not by stop.
