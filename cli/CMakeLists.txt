@@ -33,3 +33,6 @@ streamit_unit_test(test_table tests/test_table.c table.c LINK streamit_client Pk
 foreach(test test_table test_histogram test_lines test_input test_load)
   target_include_directories(${test} PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}")
 endforeach()
+
+configure_file(streamit-certificates "${CMAKE_RUNTIME_OUTPUT_DIRECTORY}/streamit-certificates" COPYONLY)
+install(PROGRAMS streamit-certificates TYPE BIN)

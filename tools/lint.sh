@@ -62,7 +62,7 @@ tidy()
 
 shell()
 {
-    { files '*.sh' && echo .ci/run; } | xargs shellcheck
+    { files '*.sh' && echo .ci/run cli/streamit-certificates; } | xargs shellcheck
 }
 
 spelling()
