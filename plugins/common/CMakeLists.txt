@@ -2,13 +2,16 @@
 add_library(peer_common STATIC peer/connection.c peer/core.c peer/frame.c peer/link.c)
 target_link_libraries(peer_common PRIVATE streamit_flags PUBLIC streamit_sdk Threads::Threads)
 
+add_library(tls_common STATIC tls/files.c tls/identity.c tls/listener.c tls/session.c)
+target_link_libraries(tls_common PRIVATE streamit_flags PkgConfig::GNUTLS PUBLIC streamit_sdk Threads::Threads)
+
 add_library(grpc_listen STATIC grpc/listen.c)
 target_link_libraries(grpc_listen PRIVATE streamit_flags PUBLIC streamit_sdk)
 add_subdirectory(grpc_services)
 
 add_library(http2_common STATIC http2/accept.c http2/call.c http2/connection.c http2/dial.c http2/frames_in.c http2/headers.c
-  http2/loop.c http2/memory.c http2/message_in.c http2/node.c http2/out.c http2/session.c http2/socket.c)
-target_link_libraries(http2_common PRIVATE streamit_flags PkgConfig::NGHTTP2 PUBLIC streamit_sdk Threads::Threads)
+  http2/handshake.c http2/loop.c http2/memory.c http2/message_in.c http2/node.c http2/out.c http2/session.c http2/socket.c)
+target_link_libraries(http2_common PRIVATE streamit_flags PkgConfig::NGHTTP2 PUBLIC tls_common streamit_sdk Threads::Threads)
 
 streamit_unit_test(test_peer_frame peer/tests/test_frame.c LINK peer_common)
 

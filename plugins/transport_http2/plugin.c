@@ -6,11 +6,13 @@
 #include <stdlib.h>
 
 #include "../common/grpc_services/plugin.h"
+#include "../common/tls/options.h"
 #include "streamit/metrics.h"
 
 struct conf {
     struct gsv_conf gsv; /* first */
     int64_t stall_timeout_ms;
+    struct tls_conf tls;
 };
 
 enum refusal { TOO_MANY, TOO_MANY_OF_ADDRESS, EVICTED, SENT_AWAY, STALLED, REFUSALS };
@@ -234,7 +236,8 @@ static void conf_fill(struct h2_conf *out, const struct conf *conf)
                             .keepalive_timeout_ms = narrow(gsv->keepalive_timeout_ms),
                             .keepalive_min_interval_ms = narrow(gsv->keepalive_min_interval_ms),
                             .idle_ms = narrow(gsv->connection_idle_ms),
-                            .stall_ms = narrow(conf->stall_timeout_ms)};
+                            .stall_ms = narrow(conf->stall_timeout_ms),
+                            .handshake_ms = narrow(conf->stall_timeout_ms)};
 }
 
 static void destroy(void *self)
@@ -243,6 +246,7 @@ static void destroy(void *self)
     if (l->h2 != NULL) {
         h2_free(l->h2);
     }
+    tls_free(l->h2_conf.tls);
     gsv_free(l->gsv);
     free(l);
 }
@@ -257,8 +261,10 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     l->host = host;
     l->conf = conf;
     conf_fill(&l->h2_conf, l->conf);
-    int rc = gsv_new(host, &l->conf->gsv, &wire, &l->gsv, err);
+    int rc = tls_new(host, &l->conf->tls, TLS_PORT_GRPC, &l->h2_conf.tls, err);
+    rc = rc == STI_OK ? gsv_new(host, &l->conf->gsv, &wire, &l->gsv, err) : rc;
     if (rc != STI_OK) {
+        tls_free(l->h2_conf.tls);
         free(l);
         return rc;
     }
@@ -266,9 +272,16 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     return STI_OK;
 }
 
+static int reload(void *self, const void *conf, struct sti_err *err)
+{
+    struct listener *l = self;
+    return tls_reload(l->h2_conf.tls, &((const struct conf *)conf)->tls, err);
+}
+
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct listener *l = self;
+    tls_stop(l->h2_conf.tls);
     gsv_end(l->gsv);
     int rc = h2_stop(l->h2, deadline_ms, err);
     if (rc == STI_OK) {
@@ -295,6 +308,7 @@ static int start(void *self, struct sti_err *err)
     }
     if (rc == STI_OK) {
         metrics_init(l);
+        tls_start(l->h2_conf.tls);
         l->listening = true;
         gsv_listening(l->gsv, port);
     }
@@ -314,11 +328,15 @@ static const struct sti_option opt_stall_timeout_ms = {
             "and nothing moves for this long. A new connection without a call is closed after the "
             "same time. 0: never."};
 
-static const struct sti_option *const options[] = {GSV_OPTION_ROWS, &opt_stall_timeout_ms, NULL};
+TLS_CLIENT_OPTIONS(struct conf);
+
+static const struct sti_option *const options[] = {GSV_OPTION_ROWS, &opt_stall_timeout_ms,
+                                                   TLS_CLIENT_OPTION_ROWS, NULL};
 
 static const struct sti_lifecycle life = {.struct_size = sizeof life,
                                           .create = create,
                                           .start = start,
+                                          .reload = reload,
                                           .drain = gsv_drain,
                                           .stop = stop,
                                           .destroy = destroy};

@@ -43,8 +43,10 @@ CALL_S = 30
 class Client:
     """Thin: one method a call, results as protobuf messages, errors as grpc.RpcError or in the rows."""
 
-    def __init__(self, node, options=()):
-        self.channel = grpc.insecure_channel(node if isinstance(node, str) else node.server, options=[*UNLIMITED, *options])
+    def __init__(self, node, options=(), credentials=None):
+        """credentials: for TLS, from certificates.Authority.grpc()."""
+        address, options = node if isinstance(node, str) else node.server, [*UNLIMITED, *options]
+        self.channel = grpc.secure_channel(address, credentials, options) if credentials else grpc.insecure_channel(address, options)
         self.api = streamit_pb2_grpc.StreamItStub(self.channel)
         self.health = health_pb2_grpc.HealthStub(self.channel)
         self.reflection = reflection_pb2_grpc.ServerReflectionStub(self.channel)

@@ -177,7 +177,8 @@ void h2_accepted(struct ask *ask)
     }
     conn->idle_us = loop->now_us;
     link_add(&loop->fresh, &conn->idle_link);
-    if (h2_conn_open(conn) != 0 || loop->stop_seen > 0) {
+    int rc = h2->conf->tls != NULL ? h2_handshake_begin(conn) : h2_conn_open(conn);
+    if (rc != 0 || loop->stop_seen > 0) {
         h2_conn_close(conn);
     }
 }

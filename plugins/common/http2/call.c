@@ -46,6 +46,11 @@ void *h2_call_user(const struct h2_call *call)
     return call->user;
 }
 
+int32_t h2_call_node(const struct h2_call *call)
+{
+    return call->conn->tls != NULL ? tls_node(call->conn->tls) : -1;
+}
+
 void h2_call_set_message_max(struct h2_call *call, uint64_t bytes)
 {
     call->message_max = bytes;
@@ -211,6 +216,12 @@ static bool is_grpc(const struct headers *headers)
 void h2_call_begin(struct conn *conn, int32_t stream, bool ended)
 {
     struct headers *headers = conn->headers;
+    if (conn->tls == NULL && tls_required(conn->h2->conf->tls)) {
+        turn_away(conn, stream, "200", H2_GRPC_UNAUTHENTICATED,
+                  "UNAUTHENTICATED: this port requires TLS");
+        h2_conn_retire(conn);
+        return;
+    }
     if (headers->too_many) {
         turn_away(conn, stream, "200", H2_GRPC_RESOURCE_EXHAUSTED,
                   "the headers are larger than 16 KiB");
@@ -250,7 +261,10 @@ void h2_call_begin(struct conn *conn, int32_t stream, bool ended)
                                  .connection = conn->number,
                                  .address = conn->address,
                                  .deadline_us = call->deadline_us,
-                                 .headers = headers->rows};
+                                 .headers = headers->rows,
+                                 .encrypted = conn->tls != NULL,
+                                 .certificate_name =
+                                     conn->tls != NULL ? tls_name(conn->tls) : NULL};
     h2_headers_user(headers);
     request.header_count = headers->count;
     conn->h2->events->begin(conn->h2->ctx, call, &request);

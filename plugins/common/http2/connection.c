@@ -75,7 +75,8 @@ int h2_conn_open(struct conn *conn)
         h2_conn_broken(conn, "out of memory");
         return -1;
     }
-    if (h2_conn_watch(conn, conn->dialed ? EPOLL_CTL_MOD : EPOLL_CTL_ADD, EPOLLIN) != 0) {
+    bool watched = conn->dialed || conn->h2->conf->tls != NULL;
+    if (h2_conn_watch(conn, watched ? EPOLL_CTL_MOD : EPOLL_CTL_ADD, EPOLLIN) != 0) {
         h2_conn_broken(conn, strerror(errno));
         return -1;
     }
@@ -126,7 +127,9 @@ void h2_conn_broken(struct conn *conn, const char *why)
 
 void h2_conn_retire(struct conn *conn)
 {
-    if (!conn->retiring && !conn->closing) {
+    if (conn->session == NULL) { /* in its handshake */
+        h2_conn_end(conn, NGHTTP2_NO_ERROR);
+    } else if (!conn->retiring && !conn->closing) {
         conn->retiring = true;
         conn->retire_us = conn->loop->now_us + LAST_CALL_US;
         h2_check_at(conn->loop, conn->retire_us);
@@ -201,6 +204,8 @@ void h2_conn_close(struct conn *conn)
     conn->session = NULL;
     free(conn->headers);
     conn->headers = NULL;
+    tls_session_free(conn->tls);
+    conn->tls = NULL;
     if (fd >= 0) {
         (void)close(fd);
     }
@@ -208,6 +213,7 @@ void h2_conn_close(struct conn *conn)
     (void)atomic_fetch_sub(&conn->h2->connections, 1);
     link_del(&conn->idle_link);
     link_del(&conn->dirty_link);
+    link_del(&conn->handshake_link);
     link_del(&conn->link);
     link_add(&loop->dead, &conn->link);
 }
@@ -319,6 +325,9 @@ uint64_t h2_conn_check(struct conn *conn)
     uint64_t idle_us = (uint64_t)conf->idle_ms * 1000;
     if (conn->dialing != NULL) {
         return h2_dial_check(conn);
+    }
+    if (conn->session == NULL) {
+        return h2_handshake_check(conn);
     }
     uint64_t due_us = keepalive(conn, now_us);
     if (due_us == 0) {

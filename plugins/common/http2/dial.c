@@ -20,11 +20,12 @@ struct dialing {
     struct ask ask;
     struct conn *conn; /* a reference while it is looked up */
     bool looking_up;
+    bool plain;  /* the other side has answered without TLS */
     int failure; /* errno of the addresses tried so far; anything but a refusal wins */
     uint64_t until_us;
     uint32_t timeout_ms;
     int error; /* of getaddrinfo */
-    struct addrinfo *found, *at;
+    struct addrinfo *found, *at, *tried;
     char *port; /* behind the host */
     char host[];
 };
@@ -84,6 +85,7 @@ static void connect_next(struct conn *conn, int why)
     }
     while (dialing->at != NULL) {
         const struct addrinfo *at = dialing->at;
+        dialing->tried = dialing->at;
         dialing->at = at->ai_next;
         conn->fd = socket(at->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
         if (conn->fd >= 0 &&
@@ -110,12 +112,29 @@ void h2_dial_event(struct conn *conn)
         why = errno;
     }
     if (why == 0) {
-        connected(conn);
+        if (conn->h2->conf->tls == NULL || conn->dialing->plain) {
+            connected(conn);
+        } else if (h2_handshake_begin(conn) != 0) {
+            h2_conn_close(conn);
+        }
         return;
     }
     (void)close(conn->fd);
     conn->fd = -1;
     connect_next(conn, why);
+}
+
+void h2_dial_handshake_done(struct conn *conn)
+{
+    if (conn->tls != NULL) {
+        connected(conn);
+        return;
+    }
+    (void)close(conn->fd);
+    conn->fd = -1;
+    conn->dialing->plain = true;
+    conn->dialing->at = conn->dialing->tried;
+    connect_next(conn, 0);
 }
 
 uint64_t h2_dial_check(struct conn *conn)

@@ -255,7 +255,7 @@ int h2_conn_read(struct conn *conn)
         h2_conn_send_away(conn,
                           NGHTTP2_ENHANCE_YOUR_CALM); /* it makes us answer, and reads nothing */
     }
-    for (int i = 0; i < READS && !conn->closing; i++) {
+    for (int i = 0; (i < READS || h2_socket_pending(conn)) && !conn->closing; i++) {
         struct iovec iov[2] = {direct_room(conn), {loop->scratch, 0}};
         size_t direct = iov[0].iov_len, scratch = scratch_size(conn, direct);
         iov[1].iov_len = scratch;
@@ -274,7 +274,7 @@ int h2_conn_read(struct conn *conn)
             take(conn, loop->scratch, (size_t)got - filled) != 0) {
             return -1;
         }
-        if ((size_t)got < direct + scratch) {
+        if ((size_t)got < direct + scratch && !h2_socket_pending(conn)) {
             break; /* that was all there is; epoll tells of more */
         }
     }

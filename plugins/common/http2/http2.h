@@ -32,6 +32,7 @@
 
 struct h2;
 struct h2_call;
+struct tls;
 
 /* Status codes of gRPC that this layer itself ends calls with; users may give any. */
 enum h2_grpc_status {
@@ -41,7 +42,8 @@ enum h2_grpc_status {
     H2_GRPC_RESOURCE_EXHAUSTED = 8,
     H2_GRPC_UNIMPLEMENTED = 12,
     H2_GRPC_INTERNAL = 13,
-    H2_GRPC_UNAVAILABLE = 14
+    H2_GRPC_UNAVAILABLE = 14,
+    H2_GRPC_UNAUTHENTICATED = 16
 };
 
 /* A header or trailer. Names are in lower case; values of names that end with "-bin" are binary
@@ -71,6 +73,10 @@ struct h2_request {
     uint64_t deadline_us;  /* of the host's clock, UINT64_MAX: none */
     const struct h2_header *headers; /* the others */
     size_t header_count;
+    bool encrypted; /* the connection uses TLS */
+    /* Of the client's verified certificate: the common name, else the first DNS name. 1 to 255
+     * characters of printable ASCII. NULL: no certificate */
+    const char *certificate_name;
 };
 
 /* What the user of the layer is told. @thread the loop of the call */
@@ -108,9 +114,11 @@ struct h2_conf {
     uint32_t keepalive_ms;         /* a keepalive ping is sent after this idle time */
     uint32_t keepalive_timeout_ms; /* no answer for this long: the connection is closed */
     uint32_t keepalive_min_interval_ms; /* clients that ping more often are disconnected */
-    uint32_t idle_ms;  /* a connection without a call is closed gracefully; 0: never */
-    uint32_t stall_ms; /* a begun message, or an answer, that does not move for so long ends its
-                          call; a new connection that makes no call is closed; 0: never */
+    uint32_t idle_ms;      /* a connection without a call is closed gracefully; 0: never */
+    uint32_t stall_ms;     /* a begun message, or an answer, that does not move for so long ends its
+                              call; a new connection that makes no call is closed; 0: never */
+    struct tls *tls;       /* for both sides, valid until h2_free; NULL: plain connections only */
+    uint32_t handshake_ms; /* timeout for the TLS handshake of an accepted connection; 0: none */
 };
 
 /* Figures, read at any time on any thread. */
@@ -160,6 +168,9 @@ void *h2_call_user(const struct h2_call *call);
 /* Refuse larger messages than these on this call, instead of h2_conf.message_bytes_max. @thread the
  * loop of the call */
 void h2_call_set_message_max(struct h2_call *call, uint64_t bytes);
+/* The node that the other side's certificate names; -1: none. @thread the loop of the call, within
+ * `begin` or `received` */
+int32_t h2_call_node(const struct h2_call *call);
 
 /* Receive one more message: `received` comes once for each, in order. Any thread. */
 void h2_call_read(struct h2_call *call);
@@ -199,6 +210,7 @@ struct h2_dial {
 /* Make a connection for one call alone. Names are resolved on the executor. Messages may be sent at
  * once; they wait until it is there. Whatever fails comes as `closed`, which may run before this
  * returns. The reference is the caller's. Any thread.
+ * With h2_conf.tls it uses TLS, unless that is not required and the other side answers without.
  * @return STI_OK; STI_E_NO_MEMORY; STI_E_RESOURCE_EXHAUSTED (threads); STI_E_UNAVAILABLE after
  * h2_stop */
 int h2_call_dial(struct h2 *h2, const struct h2_dial *dial, struct h2_call **out,

@@ -13,6 +13,7 @@
 #include <stdatomic.h>
 #include <sys/uio.h>
 
+#include "../tls/tls.h"
 #include "http2.h"
 #include "streamit/engine.h"
 
@@ -201,11 +202,12 @@ struct loop {
     /* Connections without a call, who never had one first, in the order in which they make room for
      * others. */
     struct link fresh, idle;
-    struct link dirty;    /* connections that may have something to send */
-    struct link dead;     /* closed ones, freed when no event can name them */
-    struct link waiting;  /* calls whose messages wait for memory */
-    struct link incoming; /* calls with messages not handed on; who moved last is last */
-    struct link later;    /* calls, see h2_call_later */
+    struct link dirty;      /* connections that may have something to send */
+    struct link dead;       /* closed ones, freed when no event can name them */
+    struct link waiting;    /* calls whose messages wait for memory */
+    struct link incoming;   /* calls with messages not handed on; who moved last is last */
+    struct link later;      /* calls, see h2_call_later */
+    struct link handshakes; /* connections whose TLS handshake can continue */
 };
 
 extern _Thread_local struct loop *h2_here; /* the loop that this thread runs, or NULL */
@@ -246,11 +248,12 @@ struct conn {
     struct h2 *h2;
     struct loop *loop;
     struct ask ask; /* to be taken in by its loop */
-    struct link link, idle_link, dirty_link;
+    struct link link, idle_link, dirty_link, handshake_link;
     int fd; /* -1: closed, or not connected yet */
     uint64_t number, address;
     char peer[PEER_MAX];
     nghttp2_session *session; /* NULL: not connected yet */
+    struct tls_session *tls;  /* NULL: plain. Without `session`: in its handshake */
     struct dialing *dialing;  /* connects still */
     const char *refusal;      /* its calls are refused: why */
     char broken[160];         /* why it is about to be closed */
@@ -322,6 +325,12 @@ void h2_listener_watch(struct loop *loop, bool on);
 void h2_accepted(struct ask *ask); /* a new connection has reached its loop */
 void h2_address_leave(struct conn *conn);
 
+/* handshake.c */
+int h2_handshake_begin(struct conn *conn); /* 0, or -1: close the connection */
+void h2_handshake_event(struct conn *conn);
+void h2_handshakes_run(struct loop *loop);
+uint64_t h2_handshake_check(struct conn *conn); /* @return when to look again */
+
 /* frames_in.c. 0, or -1: close the connection */
 int h2_conn_read(struct conn *conn);
 void h2_grant(struct h2_call *call); /* let the other side send more, when that is due */
@@ -335,10 +344,12 @@ void h2_window_out(struct conn *conn, int32_t stream, uint32_t more);
 /* All that will be sent of the message is in `out`. */
 void h2_message_leaves(struct conn *conn, struct message *message);
 
-/* socket.c: the only place that reads and writes a connection. TLS belongs here. */
+/* socket.c: the only place that reads and writes a connection. */
 ssize_t h2_socket_read(struct conn *conn, struct iovec *iov, int count);
 ssize_t h2_socket_write(struct conn *conn, struct iovec *iov, size_t count, bool more);
 ssize_t h2_socket_file(struct conn *conn, int fd, uint64_t pos, uint64_t len);
+ssize_t h2_socket_encrypt(struct conn *conn, const struct out_piece *pieces, size_t count);
+bool h2_socket_pending(const struct conn *conn); /* read again: epoll will not report it */
 
 /* ---- headers (headers.c) --------------------------------------------------------------------- */
 
@@ -463,8 +474,9 @@ void h2_waiting_look(struct loop *loop);
 bool h2_give_way(struct loop *loop, const struct conn *conn, bool waiting_too);
 
 /* dial.c */
-void h2_dial_event(struct conn *conn);     /* the socket of a connection that is being made */
-uint64_t h2_dial_check(struct conn *conn); /* @return when to look again */
+void h2_dial_event(struct conn *conn);          /* the socket of a connection that is being made */
+uint64_t h2_dial_check(struct conn *conn);      /* @return when to look again */
+void h2_dial_handshake_done(struct conn *conn); /* without conn->tls: the other side has no TLS */
 void h2_dial_drop(struct conn *conn);
 
 #endif /* COMMON_HTTP2_INTERNAL_H */

@@ -116,6 +116,10 @@ static void on_event(struct conn *conn, uint32_t events)
     if (conn->closed || conn->closing) {
         return; /* in this pass */
     }
+    if (conn->session == NULL && conn->tls != NULL) {
+        h2_handshake_event(conn);
+        return;
+    }
     if (conn->dialing != NULL) {
         h2_dial_event(conn);
         return;
@@ -232,9 +236,9 @@ void h2_loop_fini(struct loop *loop)
 
 static bool busy(const struct loop *loop)
 {
-    return link_first(&loop->dirty) != NULL || link_first(&loop->later) != NULL ||
-           atomic_load(&loop->asked) != NULL || atomic_load(&loop->wanted) != 0 ||
-           atomic_load(&loop->stop) != loop->stop_seen;
+    return link_first(&loop->dirty) != NULL || link_first(&loop->handshakes) != NULL ||
+           link_first(&loop->later) != NULL || atomic_load(&loop->asked) != NULL ||
+           atomic_load(&loop->wanted) != 0 || atomic_load(&loop->stop) != loop->stop_seen;
 }
 
 /* @return the number of events */
@@ -287,6 +291,7 @@ void h2_loop_pass(struct loop *loop)
         check(loop);
     }
     settle_dirty(loop);
+    h2_handshakes_run(loop);
     free_dead(loop);
     if (atomic_load(&loop->h2->pool.bytes) > 0) {
         h2_pool_trim(&loop->h2->pool, loop->now_us, false);

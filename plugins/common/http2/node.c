@@ -37,6 +37,7 @@ static int loop_init(struct h2 *h2, unsigned index)
     link_init(&loop->waiting);
     link_init(&loop->incoming);
     link_init(&loop->later);
+    link_init(&loop->handshakes);
     loop->scratch = malloc(SCRATCH);
     loop->epoll = epoll_create1(EPOLL_CLOEXEC);
     loop->wake = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);

@@ -7,6 +7,7 @@
  *
  * Pieces of files of FILE_MIN bytes or more go by sendfile. Smaller ones, which is all that some
  * clients take in a frame, would cost two system calls each; they go many at a time from memory.
+ * With TLS, all pieces of files are read from the file.
  *
  * A message is done when `sent`, the bytes that the operating system has taken of this connection,
  * has reached the place where its last byte was queued.
@@ -166,7 +167,7 @@ static int64_t put_slice(struct conn *conn, struct message *message, uint64_t mo
     const struct sti_slice *slice = &message->slices[message->at];
     uint64_t len = slice->len - message->pos;
     len = len < most ? len : most;
-    if (slice->fd >= 0 && len >= FILE_MIN) {
+    if (slice->fd >= 0 && (len >= FILE_MIN || conn->tls != NULL)) {
         piece_add(conn, (struct out_piece){.len = len,
                                            .file_pos = slice->file_pos + message->pos,
                                            .fd = slice->fd});
@@ -375,6 +376,9 @@ static ssize_t send_some(struct conn *conn)
     const struct out_piece *piece = &out->pieces[out->first], *end = piece + out->count;
     struct iovec iov[IOV_MANY];
     size_t n = 0;
+    if (conn->tls != NULL) {
+        return h2_socket_encrypt(conn, piece, out->count);
+    }
     if (piece->data == NULL) {
         ssize_t sent = h2_socket_file(conn, piece->fd, piece->file_pos, piece->len);
         if (sent == 0) {

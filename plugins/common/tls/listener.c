@@ -1,0 +1,251 @@
+/* listener.c -- the TLS of one listener: which files are in use, and what is reported.
+ *
+ * The files are read once a second and compared by content, which works for renames, symbolic links
+ * and network file systems alike. A change counts when two checks have seen the same content: the
+ * certificate and the key are rarely replaced in one step. Refused files are tried again at each
+ * check, because a certificate may become valid, but each reason is logged once.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "options.h"
+#include "tls_internal.h"
+
+enum { CHECK_US = 1000000 };
+
+/* TLS 1.3, and TLS 1.2 with the ciphers that HTTP/2 allows. The fastest one comes first. */
+static const char priority[] =
+    "SECURE128:-VERS-ALL:+VERS-TLS1.3:+VERS-TLS1.2:"
+    "-CIPHER-ALL:+AES-128-GCM:+AES-256-GCM:+CHACHA20-POLY1305:"
+    "-KX-ALL:+ECDHE-ECDSA:+ECDHE-RSA:"
+    "-GROUP-ALL:+GROUP-X25519:+GROUP-SECP256R1:+GROUP-SECP384R1:+GROUP-SECP521R1:"
+    "%SERVER_PRECEDENCE";
+
+const char *const tls_modes[] = {"off", "accept", "require", NULL};
+
+/* ---- the files in use ------------------------------------------------------------------------ */
+
+struct tls_files *tls_files_ref(struct tls *tls)
+{
+    pthread_mutex_lock(&tls->mu);
+    struct tls_files *files = tls->files;
+    (void)atomic_fetch_add(&files->refs, 1);
+    pthread_mutex_unlock(&tls->mu);
+    return files;
+}
+
+void tls_texts(struct tls *tls, uint64_t *version,
+               void (*take)(void *arg, char *const texts[TLS_FILES]), void *arg)
+{
+    struct tls_files *files = tls_files_ref(tls);
+    if (*version != files->version) {
+        *version = files->version;
+        take(arg, files->texts);
+    }
+    tls_files_unref(files);
+}
+
+/* @locks watch_mu held */
+static void report(struct tls *tls)
+{
+    const struct sti_host *host = tls->host;
+    bool failed = tls->failure.code != STI_OK;
+    bool expired = sti_now_ms(host) / 1000 > tls->files->expires_s[TLS_CERTIFICATE];
+    for (int i = 0; i < TLS_FILES; i++) {
+        sti_metric_set(tls->expiry[i], (uint64_t)tls->files->expires_s[i]);
+    }
+    sti_metric_set(tls->reload_failed, failed);
+    if (expired && !tls->expired) {
+        sti_log(host, STI_LOG_ERROR, "tls_expired",
+                "the certificate has expired, so new TLS connections fail: replace it",
+                STI_F_STR("file", tls->files->conf->paths[TLS_CERTIFICATE]));
+    }
+    tls->expired = expired;
+    host->health(host->ctx, "tls", failed || expired ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
+                 expired ? "the certificate has expired" : tls->failure.msg);
+}
+
+/* Use files that were read, if they are good. They are given.
+ * @param err  in: the result of reading them. @locks watch_mu held */
+static void replace(struct tls *tls, struct tls_files *files, struct sti_err *err)
+{
+    if (files != NULL && err->code == STI_OK && tls_files_parse(tls, files, err) == STI_OK) {
+        struct tls_files *old = tls->files;
+        files->version = old->version + 1;
+        pthread_mutex_lock(&tls->mu);
+        tls->files = files;
+        pthread_mutex_unlock(&tls->mu);
+        sti_log(tls->host, STI_LOG_INFO, "tls_reloaded",
+                "reloaded the certificates for new connections",
+                STI_F_STR("file", files->conf->paths[TLS_CERTIFICATE]));
+        files = old;
+    } else if (strcmp(err->msg, tls->failure.msg) != 0) {
+        sti_log(tls->host, STI_LOG_ERROR, "tls_reload_failed",
+                "cannot reload the certificates; the old ones stay in use",
+                STI_F_STR("error", err->msg));
+    }
+    tls->failure = *err;
+    tls_files_unref(files);
+}
+
+/* @locks watch_mu held */
+static void check(struct tls *tls)
+{
+    struct tls_files *files;
+    struct sti_err err = {0};
+    (void)tls_files_read(tls->files->conf, &files, &err);
+    if (files == NULL) {
+        return;
+    }
+    bool settled = memcmp(files->digest, tls->seen, TLS_DIGEST) == 0;
+    memcpy(tls->seen, files->digest, TLS_DIGEST);
+    if (memcmp(files->digest, tls->files->digest, TLS_DIGEST) == 0) {
+        tls->failure = err;
+    } else if (settled) {
+        replace(tls, files, &err);
+        return;
+    }
+    tls_files_unref(files);
+}
+
+static void on_timer(struct sti_task *task)
+{
+    struct tls *tls = (struct tls *)(void *)task;
+    pthread_mutex_lock(&tls->watch_mu);
+    tls->armed = !tls->stopping;
+    if (tls->armed) {
+        check(tls);
+        report(tls);
+        tls->host->timer_arm(tls->host->ctx, &tls->timer, sti_now_us(tls->host) + CHECK_US);
+    }
+    pthread_cond_signal(&tls->idle);
+    pthread_mutex_unlock(&tls->watch_mu);
+}
+
+int tls_reload(struct tls *tls, const struct tls_conf *conf, struct sti_err *err)
+{
+    struct tls_files *files;
+    struct sti_err why = {0};
+    if (tls == NULL) {
+        return STI_OK;
+    }
+    pthread_mutex_lock(&tls->watch_mu);
+    (void)tls_files_read(conf, &files, &why);
+    replace(tls, files, &why);
+    report(tls);
+    pthread_mutex_unlock(&tls->watch_mu);
+    return why.code == STI_OK ? STI_OK : sti_err_set(err, why.code, "%s", why.msg);
+}
+
+/* ---- refusals -------------------------------------------------------------------------------- */
+
+bool tls_required(const struct tls *tls)
+{
+    return tls != NULL && tls->mode == TLS_REQUIRE;
+}
+
+void tls_refused(struct tls *tls, const char *peer, const char *name, const char *reason)
+{
+    const struct sti_host *host = tls->host;
+    sti_metric_add(tls->refused, 1);
+    sti_log(host, STI_LOG_WARN, "tls_refused", "a TLS handshake failed", STI_F_STR("peer", peer),
+            STI_F_STR("certificate", name), STI_F_STR("reason", reason));
+}
+
+/* ---- life ------------------------------------------------------------------------------------ */
+
+static void metrics_init(struct tls *tls)
+{
+    const struct sti_host *host = tls->host;
+    char labels[128];
+    (void)snprintf(labels, sizeof labels, "listener=\"%.64s\"", host->instance);
+    tls->handshakes = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_tls_handshakes_total",
+                                   labels, "TLS handshakes that succeeded.");
+    tls->refused = host->metric(
+        host->ctx, STI_METRIC_COUNTER, "streamit_tls_refused_total", labels,
+        "TLS handshakes that failed, and plain connections refused because TLS is required.");
+    tls->reload_failed =
+        host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_tls_reload_failed", labels,
+                     "1 while the certificate files cannot be loaded and older ones are in use.");
+    for (int i = 0; i < TLS_FILES; i++) {
+        if (i == TLS_CERTIFICATE || (i == TLS_CA && tls->client_certificate != TLS_OFF)) {
+            (void)snprintf(labels, sizeof labels, "listener=\"%.64s\",file=\"%s\"", host->instance,
+                           i == TLS_CA ? "tls_ca" : "tls_certificate");
+            tls->expiry[i] = host->metric(
+                host->ctx, STI_METRIC_GAUGE, "streamit_tls_expiry_timestamp_seconds", labels,
+                "Earliest expiry of the certificates loaded from a file, in seconds since 1970.");
+            sti_metric_set(tls->expiry[i], (uint64_t)tls->files->expires_s[i]);
+        }
+    }
+}
+
+int tls_new(const struct sti_host *host, const struct tls_conf *conf, enum tls_port port,
+            struct tls **out, struct sti_err *err)
+{
+    *out = NULL;
+    if (conf->mode == TLS_OFF) {
+        return conf->client_certificate != TLS_REQUIRE
+                   ? STI_OK
+                   : sti_err_set(err, STI_E_CONFIG,
+                                 "tls_client_certificate is \"require\", but tls is \"off\"");
+    }
+    struct tls *tls = calloc(1, sizeof *tls);
+    if (tls == NULL || gnutls_priority_init(&tls->priority, priority, NULL) < 0) {
+        free(tls);
+        return sti_err_set(err, STI_E_NO_MEMORY, "cannot set up the TLS ciphers");
+    }
+    tls->timer.task.run = on_timer;
+    tls->host = host;
+    tls->port = port;
+    tls->mode = conf->mode;
+    tls->client_certificate = port == TLS_PORT_PEER ? TLS_REQUIRE : conf->client_certificate;
+    pthread_mutex_init(&tls->mu, NULL);
+    pthread_mutex_init(&tls->watch_mu, NULL);
+    pthread_cond_init(&tls->idle, NULL);
+    int rc = tls_files_read(conf, &tls->files, err);
+    rc = rc == STI_OK ? tls_files_parse(tls, tls->files, err) : rc;
+    if (rc != STI_OK) {
+        tls_free(tls);
+        return rc;
+    }
+    tls->files->version = 1;
+    metrics_init(tls);
+    *out = tls;
+    return STI_OK;
+}
+
+void tls_start(struct tls *tls)
+{
+    if (tls != NULL) {
+        tls->armed = true;
+        tls->host->timer_arm(tls->host->ctx, &tls->timer, sti_now_us(tls->host) + CHECK_US);
+    }
+}
+
+void tls_stop(struct tls *tls)
+{
+    if (tls == NULL) {
+        return;
+    }
+    pthread_mutex_lock(&tls->watch_mu);
+    tls->stopping = true;
+    if (tls->armed && tls->host->timer_cancel(tls->host->ctx, &tls->timer)) {
+        tls->armed = false;
+    }
+    while (tls->armed) {
+        pthread_cond_wait(&tls->idle, &tls->watch_mu);
+    }
+    pthread_mutex_unlock(&tls->watch_mu);
+}
+
+void tls_free(struct tls *tls)
+{
+    if (tls != NULL) {
+        tls_files_unref(tls->files);
+        gnutls_priority_deinit(tls->priority);
+        pthread_cond_destroy(&tls->idle);
+        pthread_mutex_destroy(&tls->watch_mu);
+        pthread_mutex_destroy(&tls->mu);
+        free(tls);
+    }
+}

@@ -1,0 +1,348 @@
+/* session.c -- one connection: handshake, reading, writing.
+ *
+ * The first byte from the other side tells TLS from a plain protocol. It is only peeked at, so that
+ * a plain connection can go on without this module.
+ *
+ * GnuTLS reads no further than the record that it needs, so the socket stays readable while more
+ * records wait. The records of one tls_write are collected and leave in one system call. There is
+ * no resumption and no renegotiation: each connection has its certificate verified once.
+ */
+#include <errno.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+
+#include "tls_internal.h"
+
+enum {
+    RECORD_ALERT = 21,
+    RECORD_HANDSHAKE = 22,
+    HANDSHAKE_BYTES_MAX = 32 << 10,
+    CHAIN_MAX = 8,
+    PULLS_MAX = 64, /* reads of the socket in one call, before others have their turn */
+    /* With room for the overhead of records of 512 bytes, which a client may ask for. */
+    SEALED_MAX = TLS_WRITE_MAX + (12 << 10)
+};
+
+struct tls_session {
+    struct tls *tls;
+    struct tls_files *files; /* a reference, with `gnutls` */
+    gnutls_session_t gnutls; /* NULL: the handshake has not begun */
+    const char *peer;
+    int fd;
+    unsigned pulls;
+    bool dialed, heard, done;
+    bool ended;      /* nothing more can be read */
+    uint8_t *sealed; /* within tls_write: where records are collected */
+    size_t sealed_len;
+    uint8_t *rest; /* of them, what the socket did not take */
+    size_t rest_pos, rest_len, plain_len;
+    struct tls_identity identity;
+    char error[128];
+};
+
+/* Keeps the first reason. */
+static void fail(struct tls_session *session, const char *what, const char *detail)
+{
+    if (session->error[0] == '\0') {
+        (void)snprintf(session->error, sizeof session->error, "%s%s", what,
+                       detail != NULL ? detail : "");
+    }
+}
+
+static void fail_code(struct tls_session *session, int code)
+{
+    if (code == GNUTLS_E_FATAL_ALERT_RECEIVED) {
+        fail(session, "the other side refused TLS: ",
+             gnutls_alert_get_name(gnutls_alert_get(session->gnutls)));
+    } else if (code == GNUTLS_E_NO_CERTIFICATE_FOUND || code == GNUTLS_E_CERTIFICATE_REQUIRED) {
+        fail(session, "the other side sent no certificate", NULL);
+    } else if (code == GNUTLS_E_PULL_ERROR || code == GNUTLS_E_PUSH_ERROR ||
+               code == GNUTLS_E_PREMATURE_TERMINATION) {
+        fail(session, "the other side closed the connection", NULL);
+    } else {
+        fail(session, "TLS failed: ", gnutls_strerror(code));
+    }
+}
+
+/* ---- what GnuTLS calls ----------------------------------------------------------------------- */
+
+static ssize_t pull(gnutls_transport_ptr_t arg, void *data, size_t len)
+{
+    struct tls_session *session = arg;
+    if (!session->heard || session->pulls++ >= PULLS_MAX) {
+        errno = EAGAIN;
+        return -1;
+    }
+    return recv(session->fd, data, len, 0);
+}
+
+static ssize_t push(gnutls_transport_ptr_t arg, const giovec_t *iov, int count)
+{
+    struct tls_session *session = arg;
+    size_t before = session->sealed_len;
+    if (session->rest != NULL) { /* an alert cannot go into the middle of a record */
+        errno = EAGAIN;
+        return -1;
+    }
+    if (session->sealed == NULL) {
+        struct msghdr msg = {.msg_iov = (struct iovec *)(uintptr_t)iov,
+                             .msg_iovlen = (size_t)count};
+        return sendmsg(session->fd, &msg, MSG_NOSIGNAL);
+    }
+    for (int i = 0; i < count; i++) {
+        if (iov[i].iov_len > SEALED_MAX - session->sealed_len) {
+            errno = ENOBUFS;
+            return -1;
+        }
+        memcpy(session->sealed + session->sealed_len, iov[i].iov_base, iov[i].iov_len);
+        session->sealed_len += iov[i].iov_len;
+    }
+    return (ssize_t)(session->sealed_len - before);
+}
+
+static int verify(gnutls_session_t gnutls)
+{
+    struct tls_session *session = gnutls_transport_get_ptr(gnutls);
+    gnutls_x509_crt_t chain[CHAIN_MAX];
+    unsigned count = 0, made = 0;
+    const gnutls_datum_t *sent = gnutls_certificate_get_peers(gnutls, &count);
+    if (sent == NULL || count == 0) {
+        return session->tls->client_certificate == TLS_REQUIRE ? GNUTLS_E_CERTIFICATE_REQUIRED : 0;
+    }
+    bool ok = count <= CHAIN_MAX;
+    while (ok && made < count && (ok = gnutls_x509_crt_init(&chain[made]) == 0)) {
+        ok = gnutls_x509_crt_import(chain[made], &sent[made], GNUTLS_X509_FMT_DER) == 0;
+        made++;
+    }
+    const char *why =
+        ok ? tls_identify(session->files, session->tls->port, chain, count, &session->identity)
+           : "is malformed, or has a chain of more than 8";
+    while (made > 0) {
+        gnutls_x509_crt_deinit(chain[--made]);
+    }
+    if (why != NULL) {
+        fail(session, "the certificate ", why);
+    }
+    return why == NULL ? 0 : GNUTLS_E_CERTIFICATE_ERROR;
+}
+
+/* ---- handshake ------------------------------------------------------------------------------- */
+
+struct tls_session *tls_session_new(struct tls *tls, int fd, const char *peer, bool dialed)
+{
+    struct tls_session *session = malloc(sizeof *session);
+    if (session != NULL) {
+        *session = (struct tls_session){
+            .tls = tls, .fd = fd, .peer = peer, .dialed = dialed, .identity.node = -1};
+    }
+    return session;
+}
+
+static bool begin(struct tls_session *session)
+{
+    struct tls *tls = session->tls;
+    const char *protocol = tls->port == TLS_PORT_HTTP ? "http/1.1" : "h2";
+    const gnutls_datum_t alpn = {(unsigned char *)(uintptr_t)protocol, (unsigned)strlen(protocol)};
+    unsigned side = session->dialed ? GNUTLS_CLIENT | GNUTLS_FORCE_CLIENT_CERT : GNUTLS_SERVER;
+    gnutls_session_t gnutls;
+    if (gnutls_init(&gnutls, side | GNUTLS_NONBLOCK | GNUTLS_NO_TICKETS) < 0) {
+        return false;
+    }
+    session->gnutls = gnutls;
+    session->files = tls_files_ref(tls);
+    gnutls_transport_set_ptr(gnutls, session);
+    gnutls_transport_set_pull_function(gnutls, pull);
+    gnutls_transport_set_vec_push_function(gnutls, push);
+    gnutls_handshake_set_timeout(gnutls, 0); /* the owner of the socket has one */
+    gnutls_handshake_set_max_packet_length(gnutls, HANDSHAKE_BYTES_MAX);
+    gnutls_session_set_verify_function(gnutls, verify);
+    if (!session->dialed && tls->client_certificate != TLS_OFF) {
+        gnutls_certificate_server_set_request(gnutls, tls->client_certificate == TLS_REQUIRE
+                                                          ? GNUTLS_CERT_REQUIRE
+                                                          : GNUTLS_CERT_REQUEST);
+    }
+    return gnutls_priority_set(gnutls, tls->priority) == 0 &&
+           gnutls_credentials_set(gnutls, GNUTLS_CRD_CERTIFICATE, session->files->credentials) ==
+               0 &&
+           gnutls_alpn_set_protocols(gnutls, &alpn, 1, 0) == 0;
+}
+
+/* @return TLS_DONE: the other side uses TLS */
+static enum tls_step peek(struct tls_session *session)
+{
+    uint8_t first;
+    ssize_t got = recv(session->fd, &first, 1, MSG_PEEK);
+    if (got < 0 && (errno == EAGAIN || errno == EINTR)) {
+        return TLS_WANTS_READ;
+    }
+    if (got <= 0) { /* a probe of the port is not reported */
+        fail_code(session, GNUTLS_E_PULL_ERROR);
+        return TLS_FAILED;
+    }
+    session->heard = first == RECORD_HANDSHAKE || first == RECORD_ALERT;
+    if (!session->heard && tls_required(session->tls)) {
+        fail(session, "TLS is required, but the other side does not use it", NULL);
+        tls_refused(session->tls, session->peer, NULL, session->error);
+    }
+    return session->heard ? TLS_DONE : TLS_PLAIN;
+}
+
+enum tls_step tls_handshake(struct tls_session *session)
+{
+    enum tls_step step = session->heard ? TLS_DONE : peek(session);
+    if (step != TLS_DONE && !(step == TLS_WANTS_READ && session->dialed)) {
+        return step;
+    }
+    if (session->gnutls == NULL && !begin(session)) {
+        fail(session, "out of memory for TLS", NULL);
+        return TLS_FAILED;
+    }
+    session->pulls = 0;
+    int code = gnutls_handshake(session->gnutls);
+    if (code == GNUTLS_E_AGAIN || code == GNUTLS_E_INTERRUPTED) {
+        return gnutls_record_get_direction(session->gnutls) == 1 ? TLS_WANTS_WRITE : TLS_WANTS_READ;
+    }
+    if (code == 0 && session->tls->client_certificate == TLS_REQUIRE && tls_name(session) == NULL) {
+        code = GNUTLS_E_CERTIFICATE_REQUIRED; /* even if GnuTLS has not called `verify` */
+    }
+    if (code < 0) {
+        fail_code(session, code);
+        (void)gnutls_alert_send_appropriate(session->gnutls, code);
+        if (session->heard) {
+            tls_refused(session->tls, session->peer, tls_name(session), session->error);
+        }
+        return TLS_FAILED;
+    }
+    session->done = true;
+    sti_metric_add(session->tls->handshakes, 1);
+    return TLS_DONE;
+}
+
+void tls_session_free(struct tls_session *session)
+{
+    if (session == NULL) {
+        return;
+    }
+    if (session->error[0] == '\0' && session->done) {
+        (void)gnutls_bye(session->gnutls, GNUTLS_SHUT_WR);
+    } else if (session->error[0] == '\0' && session->heard && !session->dialed) {
+        tls_refused(session->tls, session->peer, NULL, "the handshake did not finish in time");
+    }
+    if (session->gnutls != NULL) {
+        gnutls_deinit(session->gnutls);
+    }
+    tls_files_unref(session->files);
+    free(session->rest);
+    free(session);
+}
+
+const char *tls_error(const struct tls_session *session)
+{
+    return session->error;
+}
+
+const char *tls_name(const struct tls_session *session)
+{
+    return session->identity.name[0] != '\0' ? session->identity.name : NULL;
+}
+
+int32_t tls_node(const struct tls_session *session)
+{
+    return session->identity.node;
+}
+
+/* ---- data ------------------------------------------------------------------------------------ */
+
+bool tls_pending(const struct tls_session *session)
+{
+    return session->ended || gnutls_record_check_pending(session->gnutls) > 0;
+}
+
+ssize_t tls_read(struct tls_session *session, const struct iovec *iov, int count)
+{
+    size_t total = 0, pos = 0;
+    session->pulls = tls_pending(session) ? PULLS_MAX : 0;
+    for (int i = 0; i < count && !session->ended;) {
+        ssize_t got = gnutls_record_recv(session->gnutls, (uint8_t *)iov[i].iov_base + pos,
+                                         iov[i].iov_len - pos);
+        if (got == GNUTLS_E_AGAIN || got == GNUTLS_E_INTERRUPTED) {
+            break;
+        }
+        if (got <= 0) {
+            session->ended = true;
+            if (got < 0) {
+                fail_code(session, (int)got);
+            }
+            break;
+        }
+        total += (size_t)got;
+        pos += (size_t)got;
+        if (pos == iov[i].iov_len) {
+            pos = 0;
+            i++;
+        }
+    }
+    if (total > 0 || (session->ended && session->error[0] == '\0')) {
+        return (ssize_t)total;
+    }
+    errno = session->ended ? EPROTO : EAGAIN;
+    return -1;
+}
+
+/* @return the bytes that the socket took, possibly none; -1: it is broken */
+static ssize_t send_some(const struct tls_session *session, const uint8_t *data, size_t len)
+{
+    ssize_t sent = send(session->fd, data, len, MSG_NOSIGNAL);
+    return sent < 0 && (errno == EAGAIN || errno == EINTR) ? 0 : sent;
+}
+
+ssize_t tls_write(struct tls_session *session, const void *data, size_t len)
+{
+    uint8_t sealed[SEALED_MAX];
+    ssize_t n = 0;
+    session->sealed = sealed;
+    session->sealed_len = 0;
+    for (size_t pos = 0; n >= 0 && pos < len; pos += (size_t)n) {
+        n = gnutls_record_send(session->gnutls, (const uint8_t *)data + pos, len - pos);
+    }
+    session->sealed = NULL;
+    if (n < 0) {
+        fail_code(session, (int)n);
+        errno = EPROTO;
+        return -1;
+    }
+    n = send_some(session, sealed, session->sealed_len);
+    if (n < 0 || (size_t)n == session->sealed_len) {
+        return n < 0 ? -1 : (ssize_t)len;
+    }
+    session->plain_len = len;
+    session->rest_pos = 0;
+    session->rest_len = session->sealed_len - (size_t)n;
+    session->rest = malloc(session->rest_len);
+    if (session->rest != NULL) {
+        memcpy(session->rest, sealed + n, session->rest_len);
+    }
+    errno = session->rest != NULL ? EAGAIN : ENOMEM;
+    return -1;
+}
+
+ssize_t tls_flush(struct tls_session *session)
+{
+    if (session->rest == NULL) {
+        return 0;
+    }
+    ssize_t n = send_some(session, session->rest + session->rest_pos,
+                          session->rest_len - session->rest_pos);
+    if (n < 0) {
+        return -1;
+    }
+    session->rest_pos += (size_t)n;
+    if (session->rest_pos < session->rest_len) {
+        errno = EAGAIN;
+        return -1;
+    }
+    free(session->rest);
+    session->rest = NULL;
+    return (ssize_t)session->plain_len;
+}

@@ -1,0 +1,80 @@
+"""Certificates for tests, made by streamit-certificates.
+
+    ca = certificates.Authority(self.path("ca"))
+    node = self.node(sets=ca.sets("transport_grpc", client_certificate="accept")).start()
+    client = grpc_client.Client(node, credentials=ca.grpc(ca.client("alice")))
+"""
+
+import collections
+import glob
+import os
+import ssl
+import subprocess
+
+import harness
+
+SCRIPT = os.path.join(harness.ROOT, "cli", "streamit-certificates")
+HOSTS = "localhost,127.0.0.1,::1"
+DAY_S = 86400
+
+Pair = collections.namedtuple("Pair", "certificate key")  # paths
+
+
+class Authority:
+    """A CA in a folder of its own; `file` is the path of its certificate. expires_in_s may be negative."""
+
+    def __init__(self, folder):
+        self.folder = folder
+        self.file = self._make("ca", ["ca"], None).certificate
+
+    def _pair(self, name):
+        return Pair(os.path.join(self.folder, f"{name}.pem"), os.path.join(self.folder, f"{name}.key"))
+
+    def _make(self, name, args, expires_in_s):
+        env = dict(os.environ)
+        if expires_in_s is not None:
+            args = [*args, "--days", "1"]
+            env.update(LD_PRELOAD=glob.glob("/usr/lib/*/faketime/libfaketime.so.1")[0], FAKETIME=f"{expires_in_s - DAY_S:+d}")
+        subprocess.run([SCRIPT, "--dir", self.folder, *args], env=env, stdout=subprocess.DEVNULL, check=True, timeout=60)
+        return self._pair(name)
+
+    def node(self, node_id=1, hosts=HOSTS, expires_in_s=None):
+        """A new certificate; it replaces the files of an earlier one for the same node."""
+        return self._make(f"node-{node_id}", ["node", f"{node_id}={hosts}"], expires_in_s)
+
+    def client(self, name, expires_in_s=None):
+        return self._make(name, ["client", name], expires_in_s)
+
+    def custom(self, file, subject, *extensions, key="ec"):
+        """A certificate that the script would not make."""
+        pair = self._pair(file)
+        curve = ["-pkeyopt", "ec_paramgen_curve:P-256"] if key == "ec" else []
+        subprocess.run(["openssl", "req", "-x509", "-config", "/dev/null", "-utf8", "-newkey", key, *curve, "-noenc", "-subj", subject,
+                        "-CA", self.file, "-CAkey", self._pair("ca").key, "-out", pair.certificate, "-keyout", pair.key,
+                        *(word for text in ("basicConstraints=CA:FALSE", *extensions) for word in ("-addext", text))],
+                       capture_output=True, check=True, timeout=60)
+        return pair
+
+    def sets(self, *instances, node_id=1, tls="require", client_certificate=None, pair=None):
+        """Options of a node for TLS on these plugin instances. Makes the node's certificate if there is none."""
+        pair = pair or self._pair(f"node-{node_id}")
+        if not os.path.exists(pair.certificate):
+            self.node(node_id)
+        options = {"tls": tls, "tls_certificate": pair.certificate, "tls_key": pair.key, "tls_ca": self.file}
+        out = [f"plugins.{name}.{key}={value}" for name in instances for key, value in options.items()]
+        return out + [f"plugins.{name}.tls_client_certificate={client_certificate}" for name in instances
+                      if client_certificate and name != "peer_grpc"]
+
+    def context(self, pair=None):
+        """An ssl.SSLContext for a client that trusts this CA, and presents `pair`."""
+        context = ssl.create_default_context(cafile=self.file)
+        if pair:
+            context.load_cert_chain(*pair)
+        return context
+
+    def grpc(self, pair=None):
+        """The same as credentials for grpc_client.Client."""
+        from grpc_client import grpc
+
+        own = [harness.read(pair.key), harness.read(pair.certificate)] if pair else []
+        return grpc.ssl_channel_credentials(harness.read(self.file), *own)
