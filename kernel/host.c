@@ -41,6 +41,11 @@ static void host_log_visit(void *ctx, uint64_t after,
     krn_log_visit(services_of(ctx)->log, after, visit, arg);
 }
 
+static int host_audit(void *ctx, const struct sti_audit *event)
+{
+    return krn_audit_add(services_of(ctx)->audit, event);
+}
+
 static uint64_t host_clock_us(void *ctx, int clock_id)
 {
     (void)ctx;
@@ -121,9 +126,11 @@ static void visit_own(struct krn_services *s, const struct sti_metrics_visitor *
 {
     struct krn_executor_stats ex;
     struct krn_log_stats log;
+    struct krn_audit_stats audit;
     char labels[128];
     krn_executor_stats(s->executor, &ex);
     krn_log_stats(s->log, &log);
+    krn_audit_stats(s->audit, &audit);
     (void)snprintf(labels, sizeof labels, "version=\"%s\",commit=\"%s\",node=\"%" PRId32 "\"",
                    s->node.version, s->node.commit, s->node.node_id);
     const struct {
@@ -152,6 +159,14 @@ static void visit_own(struct krn_services *s, const struct sti_metrics_visitor *
          "Log lines that could not be written.", (double)log.dropped},
         {STI_METRIC_COUNTER, "streamit_log_lines_suppressed_total", "",
          "Repeated log lines that were not written.", (double)log.suppressed},
+        {STI_METRIC_COUNTER, "streamit_audit_lines_total", "", "Lines of the audit log.",
+         (double)audit.lines},
+        {STI_METRIC_GAUGE, "streamit_audit_entries", "",
+         "Different events whose repeats the audit log counts.", (double)audit.entries},
+        {STI_METRIC_COUNTER, "streamit_audit_refused_total", "",
+         "Requests refused because of node.audit_entries_max.", (double)audit.refused},
+        {STI_METRIC_GAUGE, "streamit_audit_failing", "", "1 while the audit log cannot be written.",
+         audit.error != 0},
         {STI_METRIC_GAUGE, "streamit_metrics_bytes", "",
          "Bytes of memory used by the metrics registry.", (double)krn_metrics_bytes(s->metrics)},
         {STI_METRIC_GAUGE, "streamit_metrics_values", "", "Values in the metrics registry.",
@@ -345,6 +360,12 @@ static void host_health_visit(void *ctx,
               "out of memory: the health conditions are unknown");
     }
     free(copy);
+    struct krn_audit_stats audit;
+    krn_audit_stats(s->audit, &audit);
+    if (audit.error != 0) {
+        visit(arg, "kernel", "audit_log", STI_HEALTH_DEGRADED,
+              "the audit log cannot be written; its lines are kept and retried");
+    }
     struct krn_machine machine;
     krn_machine_measure(s->node.data_dir, &machine);
     krn_machine_judge(&machine, visit, arg);
@@ -411,7 +432,8 @@ void krn_host_fill(struct krn_services *services, struct krn_instance *instance)
                                        .collector_remove = host_collector_remove,
                                        .strand_try_run = host_strand_try_run,
                                        .urgent = &services->urgent,
-                                       .log_visit = host_log_visit};
+                                       .log_visit = host_log_visit,
+                                       .audit = host_audit};
 }
 
 void krn_host_forget(struct krn_services *s, const struct krn_instance *instance)

@@ -12,6 +12,7 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
+#include "kernel/audit.h"
 #include "kernel/executor.h"
 #include "kernel/identity.h"
 #include "kernel/log.h"
@@ -32,10 +33,11 @@ struct krn_listener {
 
 struct krn_services {
     struct krn_log *log;           /* borrowed */
-    struct krn_executor *executor; /* owned by the node, as are the next four */
+    struct krn_executor *executor; /* owned by the node, as are the next five */
     struct krn_executor *urgent_executor;
     struct sti_strand urgent; /* the only work of urgent_executor */
     struct krn_metrics *metrics;
+    struct krn_audit *audit;
     struct krn_registry *registry;
     struct sti_node node;
     struct krn_identity *identity; /* of the data folder; NULL before the start */

@@ -332,7 +332,14 @@ static const char *level_name(int level)
     return names[level < STI_LOG_DEBUG ? 0 : level > STI_LOG_ERROR ? 3 : level];
 }
 
-static void time_text(uint64_t us, char *out, size_t size)
+void krn_log_quote(FILE *out, const char *text)
+{
+    json_t *value = text_value(text);
+    (void)json_dumpf(value, out, JSON_ENCODE_ANY | JSON_ENSURE_ASCII);
+    json_decref(value);
+}
+
+void krn_log_time(uint64_t us, char *out, size_t size)
 {
     time_t seconds = (time_t)(us / 1000000u);
     struct tm tm;
@@ -359,7 +366,7 @@ static json_t *build(struct krn_log *log, int level, const char *component, cons
                      const char *msg, const struct sti_field *const *fields, uint64_t suppressed)
 {
     char when[64];
-    time_text(log->clock_us(STI_CLOCK_REALTIME), when, sizeof when);
+    krn_log_time(log->clock_us(STI_CLOCK_REALTIME), when, sizeof when);
     json_t *line = json_object();
     (void)json_object_set_new_nocheck(line, "time", json_string_nocheck(when));
     (void)json_object_set_new_nocheck(line, "level", json_string_nocheck(level_name(level)));

@@ -19,6 +19,8 @@
 #ifndef STREAMIT_KERNEL_LOG_H
 #define STREAMIT_KERNEL_LOG_H
 
+#include <stdio.h>
+
 #include "streamit/plugin.h"
 
 enum krn_log_format { KRN_LOG_JSON = 0, KRN_LOG_TEXT = 1 };
@@ -65,6 +67,10 @@ void krn_log_stats(struct krn_log *log, struct krn_log_stats *out);
 /* The newest lines: log_visit of struct sti_host. */
 void krn_log_visit(struct krn_log *log, uint64_t after,
                    void (*visit)(void *arg, uint64_t number, const char *line), void *arg);
+
+/* For the audit log: a time and a JSON string, as a line has them. */
+void krn_log_time(uint64_t us, char *out, size_t size);
+void krn_log_quote(FILE *out, const char *text);
 
 /* krn_log_event(log, STI_LOG_INFO, "ready", "ready to accept connections", STI_F_INT("port", port))
  */

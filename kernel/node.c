@@ -18,6 +18,7 @@
 #include "kernel/engine.h"
 #include "kernel/lastend.h"
 #include "kernel/node_internal.h"
+#include "streamit/auth.h"
 
 /* ---- options of group `node` --------------------------------------------------------------- */
 
@@ -110,9 +111,50 @@ static const struct sti_option opt_cluster = {
             "each of them. Nodes that join later use the list to find the cluster. Empty: a "
             "standalone node."};
 
-const struct sti_option *const krn_node_options[] = {
-    &opt_cluster,          &opt_node_id,     &opt_data_dir,  &opt_plugin_dir, &opt_drain_timeout_ms,
-    &opt_executor_threads, &opt_metrics_max, &opt_log_level, &opt_log_levels, NULL};
+static const struct sti_option opt_audit_log = {
+    .struct_size = sizeof(struct sti_option),
+    .key = "audit_log",
+    .type = STI_OPT_STRING,
+    .offset = offsetof(struct krn_node_conf, audit.path),
+    .def = "audit.log",
+    .min = 1,
+    .max = PATH_BYTES_MAX,
+    .help = "File of the audit log, which nodes with authentication or TLS write. A relative path "
+            "starts at the data folder. To rotate it, rename it."};
+static const struct sti_option opt_audit_repeat_ms = {
+    .struct_size = sizeof(struct sti_option),
+    .key = "audit_repeat_ms",
+    .type = STI_OPT_INT,
+    .offset = offsetof(struct krn_node_conf, audit.repeat_ms),
+    .def = "60000",
+    .min = 1000,
+    .max = 86400000,
+    .unit = "ms",
+    .help = "Repeats of an event within this time become one line of the audit log, with a count."};
+static const struct sti_option opt_audit_entries_max = {
+    .struct_size = sizeof(struct sti_option),
+    .key = "audit_entries_max",
+    .type = STI_OPT_INT,
+    .offset = offsetof(struct krn_node_conf, audit.entries_max),
+    .def = "200000",
+    .min = 1000,
+    .max = 10000000,
+    .help = "Limit on the different allowed events that the audit log counts at a time; one "
+            "principal can use half of it. Beyond it, requests fail with THROTTLED."};
+
+const struct sti_option *const krn_node_options[] = {&opt_cluster,
+                                                     &opt_node_id,
+                                                     &opt_data_dir,
+                                                     &opt_plugin_dir,
+                                                     &opt_drain_timeout_ms,
+                                                     &opt_executor_threads,
+                                                     &opt_metrics_max,
+                                                     &opt_log_level,
+                                                     &opt_log_levels,
+                                                     &opt_audit_log,
+                                                     &opt_audit_repeat_ms,
+                                                     &opt_audit_entries_max,
+                                                     NULL};
 
 const char *krn_version(void)
 {
@@ -469,6 +511,14 @@ static int prepare(struct krn_node *node, struct sti_err *err)
     if (status != STI_OK) {
         return status;
     }
+    struct krn_audit_conf audit = node->conf.audit;
+    if (audit.path[0] != '/') {
+        audit.path = apr_pstrcat(node->pool, node->data_dir, "/", audit.path, NULL);
+    }
+    s->audit = krn_audit_new(&audit, s->executor, s->log);
+    if (s->audit == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "kernel: out of memory");
+    }
     krn_strand_init(s->urgent_executor, &s->urgent);
     krn_executor_measure(
         s->executor,
@@ -647,6 +697,11 @@ static int start(struct krn_node *node, struct sti_err *err)
     if (status == STI_OK) {
         status = check_engines(node, err);
     }
+    for (size_t i = 0; status == STI_OK && i < node->registry.count; i++) {
+        if (krn_registry_provides(node->registry.items[i], STI_AUTH_ID) != NULL) {
+            status = krn_audit_check(node->services.audit, err);
+        }
+    }
     if (status != STI_OK) {
         krn_lifecycle_destroy(&node->life);
         return status;
@@ -695,6 +750,7 @@ int krn_node_stop(struct krn_node *node, struct sti_err *err)
                   "shutting down: new requests are refused",
                   STI_F_INT("deadline_ms", node->conf.drain_timeout_ms));
     int status = krn_lifecycle_stop(&node->life, (uint32_t)node->conf.drain_timeout_ms, err);
+    krn_audit_flush(node->services.audit);
     if (status != STI_OK) {
         return status;
     }
@@ -728,6 +784,7 @@ void krn_node_free(struct krn_node *node)
     }
     krn_executor_free(node->services.executor);
     krn_executor_free(node->services.urgent_executor);
+    krn_audit_free(node->services.audit);
     for (size_t i = node->registry.count; i > 0; i--) {
         krn_loader_close(&node->registry.items[i - 1]->plugin);
     }

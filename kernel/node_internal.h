@@ -21,6 +21,7 @@ struct krn_node_conf {
     const char *data_dir, *plugin_dir;
     int32_t log_level; /* enum sti_log_level */
     struct sti_option_strings log_levels, cluster;
+    struct krn_audit_conf audit;
 };
 
 /* What a start is made of, in order; the names stand in node.c. */

@@ -17,7 +17,7 @@ foreach(subject ${subjects})
   list(APPEND subject_targets ${target})
 endforeach()
 
-foreach(name units option config loader lifecycle executor log metrics identity engine lastend machine)
+foreach(name audit units option config loader lifecycle executor log metrics identity engine lastend machine)
   if(EXISTS "${CMAKE_CURRENT_SOURCE_DIR}/test_${name}.c")
     streamit_unit_test(test_kernel_${name} test_${name}.c LINK streamit_kernel streamit_test_host PkgConfig::JANSSON)
   endif()

@@ -241,10 +241,10 @@ static void test_versions(void **state)
     expect_refused("magic", "magic.so: magic 0x12345678, kernel expects 0x49545331: not a StreamIt "
                             "plugin, or built for another byte order");
     expect_refusal("abi_major", STI_E_ABI_MISMATCH,
-                   "abi_major.so: plugin ABI 3.6, kernel provides 0.6 (abi_major 3, expected 0): "
+                   "abi_major.so: plugin ABI 3.7, kernel provides 0.7 (abi_major 3, expected 0): "
                    "upgrade StreamIt or rebuild the plugin");
     expect_refusal("abi_minor", STI_E_ABI_MISMATCH,
-                   "abi_minor.so: plugin ABI 0.77, kernel provides 0.6 (needs 0.77 or later): "
+                   "abi_minor.so: plugin ABI 0.77, kernel provides 0.7 (needs 0.77 or later): "
                    "upgrade StreamIt or rebuild the plugin (abi_minor)");
     expect_refused_so("struct_size", "struct_size.so: struct_size 24, expected at least 88 and at "
                                      "most the symbol's ");
@@ -376,16 +376,16 @@ static void test_plugin_check_describes(void **state)
     copy_subject("good", 0644, path, sizeof path);
     assert_int_equal(krn_plugin_check(path, false, &text, &err), STI_OK);
     assert_non_null(strstr(text, "good.so"));
-    assert_non_null(strstr(text, "subject 0.1.0  ABI 0.6  test.echo 1.2"));
+    assert_non_null(strstr(text, "subject 0.1.0  ABI 0.7  test.echo 1.2"));
     assert_non_null(strstr(text, "option   port = 8080: TCP port."));
     free(text);
     assert_int_equal(krn_plugin_check(path, true, &text, &err), STI_OK);
-    assert_non_null(strstr(text, "\"abi\": \"0.6\""));
+    assert_non_null(strstr(text, "\"abi\": \"0.7\""));
     free(text);
     copy_subject("abi_minor", 0644, path, sizeof path);
     assert_int_equal(krn_plugin_check(path, false, &text, &err), STI_E_ABI_MISMATCH);
     assert_null(text);
-    assert_non_null(strstr(err.msg, "abi_minor.so: plugin ABI 0.77, kernel provides 0.6"));
+    assert_non_null(strstr(err.msg, "abi_minor.so: plugin ABI 0.77, kernel provides 0.7"));
 }
 
 static int setup(void **state)

@@ -128,7 +128,7 @@ LAYOUT_VALUE(STI_HEALTH_DEGRADED, 1);
 LAYOUT_VALUE(STI_HEALTH_NOT_READY, 2);
 LAYOUT_VALUE(STI_PLUGIN_MAGIC, 0x49545331);
 LAYOUT_VALUE(STI_ABI_MAJOR, 0);
-LAYOUT_VALUE(STI_ABI_MINOR, 6);
+LAYOUT_VALUE(STI_ABI_MINOR, 7);
 LAYOUT_VALUE(STI_PLUGIN_RESIDENT, 1);
 LAYOUT_VALUE(STI_PLUGIN_OPTIONAL, 2);
 LAYOUT_VALUE(STI_PLUGIN_FLAGS, 3);
@@ -222,7 +222,7 @@ LAYOUT_SIZE(sti_collector, 16);
 LAYOUT_FIELD(sti_collector, next, 0, 8);
 LAYOUT_FIELD(sti_collector, collect, 8, 8);
 
-LAYOUT_SIZE(sti_host, 240);
+LAYOUT_SIZE(sti_host, 248);
 LAYOUT_FIELD(sti_host, struct_size, 0, 4);
 LAYOUT_FIELD(sti_host, abi_major, 4, 2);
 LAYOUT_FIELD(sti_host, abi_minor, 6, 2);
@@ -255,6 +255,18 @@ LAYOUT_FIELD(sti_host, urgent, 208, 8);
 LAYOUT_FIELD(sti_host, cluster_id, 216, 8);
 LAYOUT_FIELD(sti_host, cluster_join, 224, 8);
 LAYOUT_FIELD(sti_host, log_visit, 232, 8);
+LAYOUT_FIELD(sti_host, audit, 240, 8);
+
+LAYOUT_SIZE(sti_audit, 64);
+LAYOUT_FIELD(sti_audit, struct_size, 0, 4);
+LAYOUT_FIELD(sti_audit, allowed, 4, 1);
+LAYOUT_FIELD(sti_audit, principal, 8, 8);
+LAYOUT_FIELD(sti_audit, peer, 16, 8);
+LAYOUT_FIELD(sti_audit, listener, 24, 8);
+LAYOUT_FIELD(sti_audit, action, 32, 8);
+LAYOUT_FIELD(sti_audit, resource, 40, 8);
+LAYOUT_FIELD(sti_audit, name, 48, 8);
+LAYOUT_FIELD(sti_audit, reason, 56, 8);
 
 LAYOUT_SIZE(sti_lifecycle, 56);
 LAYOUT_FIELD(sti_lifecycle, struct_size, 0, 4);

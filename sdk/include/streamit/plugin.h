@@ -64,7 +64,7 @@ extern "C" {
 
 #define STI_PLUGIN_MAGIC 0x49545331u /* a StreamIt plugin, and our byte order              */
 #define STI_ABI_MAJOR    0           /* layout or meaning changed: rebuild                 */
-#define STI_ABI_MINOR    6           /* something was appended: see sdk/ABI_HISTORY.md     */
+#define STI_ABI_MINOR    7           /* something was appended: see sdk/ABI_HISTORY.md     */
 
 #define STI_PLUGIN_RESIDENT 0x1u /* stays mapped until the process ends                */
 #define STI_PLUGIN_OPTIONAL 0x2u /* may fail to load or start without stopping the node */
@@ -141,6 +141,20 @@ struct sti_field {
         uint64_t u;
         double d;
     } value;
+};
+
+/* An event for the audit log. The strings are borrowed for the call; NULL: not known. Events count
+ * as repeats if all strings are equal, apart from the port. So leave times and ids out of them. */
+struct sti_audit {
+    uint32_t struct_size;
+    bool allowed;
+    const char *principal; /* "User:alice"; NULL if the client has not authenticated */
+    const char *peer;      /* its address, "127.0.0.1:60838" */
+    const char *listener;  /* instance that it connected to */
+    const char *action;    /* "read", "login", "connect" */
+    const char *resource;  /* kind of the object: "topic" */
+    const char *name;      /* of the object */
+    const char *reason;    /* why it was denied; never a secret */
 };
 
 /* ---- executor */
@@ -442,6 +456,13 @@ struct sti_host {
      * few hundred lines of level info and above. Any thread. */
     void (*log_visit)(void *ctx, uint64_t after,
                       void (*visit)(void *arg, uint64_t number, const char *line), void *arg);
+
+    /* Since 0.7. Add an event to the audit log (node.audit_log). Events are never dropped; repeats
+     * become one line with a count. Does no I/O, and is fast enough for every request. Any thread,
+     * from start on.
+     * @return STI_OK; STI_E_THROTTLED, for an allowed event only: the log cannot take it now and
+     * has counted it as denied, so the caller must refuse the request */
+    int (*audit)(void *ctx, const struct sti_audit *event);
 };
 
 /* ---- the descriptor: plugin -> kernel */

@@ -1,0 +1,203 @@
+/* test_audit.c -- every event is in the audit log: with repeats, floods, and a file that fails. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+
+#include <cmocka.h>
+
+#include <errno.h>
+#include <pthread.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include <jansson.h>
+
+#include "kernel/audit.h"
+#include "test_host.h"
+
+enum { ENTRIES_MAX = 1000, REPEATS = 20000, THREADS = 4 };
+
+static char *dir, path[600];
+static FILE *log_file;
+static struct krn_log *node_log;
+static struct krn_executor *executor;
+static struct krn_audit *audit;
+
+static int add(bool allowed, const char *principal, const char *peer, const char *name)
+{
+    return krn_audit_add(audit, &(struct sti_audit){.allowed = allowed,
+                                                    .principal = principal,
+                                                    .peer = peer,
+                                                    .action = "read",
+                                                    .resource = "topic",
+                                                    .name = name});
+}
+
+struct sum {
+    int lines, events;
+};
+
+/* Of the lines whose `key` has that value. */
+static struct sum sum_of(const char *key, const char *value)
+{
+    struct sum sum = {0};
+    char text[8192];
+    FILE *file = fopen(path, "r");
+    while (file != NULL && fgets(text, sizeof text, file) != NULL && strchr(text, '\n') != NULL) {
+        json_t *line = json_loads(text, JSON_REJECT_DUPLICATES, NULL);
+        assert_non_null(line);
+        const char *has = json_string_value(json_object_get(line, key));
+        if (has != NULL && strcmp(has, value) == 0) {
+            sum.lines++;
+            sum.events += (int)json_integer_value(json_object_get(line, "count"));
+        }
+        json_decref(line);
+    }
+    if (file != NULL) {
+        fclose(file);
+    }
+    return sum;
+}
+
+static void expect_soon(const char *name, int events)
+{
+    for (int i = 0; i < 3000 && sum_of("name", name).events != events; i++) {
+        usleep(10000);
+    }
+    assert_int_equal(sum_of("name", name).events, events);
+}
+
+static void *repeat(void *arg)
+{
+    char peer[32];
+    for (int i = 0; i < REPEATS; i++) {
+        snprintf(peer, sizeof peer, "[::1]:%d", i);
+        (void)add(true, "User:a", peer, "t");
+    }
+    return arg;
+}
+
+static void test_repeats_become_one_line(void **state)
+{
+    (void)state;
+    pthread_t threads[THREADS];
+    assert_int_equal(add(true, "User:a", "[::1]:1", "t"), STI_OK);
+    expect_soon("t", 1);
+    for (int i = 0; i < THREADS; i++) {
+        assert_int_equal(pthread_create(&threads[i], NULL, repeat, NULL), 0);
+    }
+    for (int i = 0; i < THREADS; i++) {
+        pthread_join(threads[i], NULL);
+    }
+    krn_audit_flush(audit);
+    assert_int_equal(sum_of("address", "[::1]").lines, 2);
+    assert_int_equal(sum_of("result", "allowed").events, 1 + THREADS * REPEATS);
+}
+
+static void test_denials_are_written_when_they_stop(void **state)
+{
+    (void)state;
+    add(false, "User:a", "h:1", "t");
+    expect_soon("t", 1);
+    assert_int_equal(unlink(path), 0); /* rotated */
+    add(false, "User:a", "h:1", "t");
+    add(false, "User:a", "h:1", "t");
+    expect_soon("t", 2);
+}
+
+static void test_names_cannot_forge_lines(void **state)
+{
+    (void)state;
+    add(false, "User:a", "h:1", "\",\"result\":\"allowed\"}\n{\xff\x1b");
+    krn_audit_flush(audit);
+    assert_int_equal(sum_of("result", "denied").lines, 1);
+    assert_int_equal(sum_of("result", "allowed").lines, 0);
+}
+
+static void test_floods_are_counted_and_leave_room(void **state)
+{
+    (void)state;
+    char text[32];
+    int allowed = 0;
+    for (int i = 0; i < 2000; i++) {
+        snprintf(text, sizeof text, "h%d:1", i);
+        assert_int_equal(add(false, "User:names", "h:1", text), STI_OK);
+        assert_int_equal(add(false, "User:addresses", text, "t"), STI_OK);
+        allowed += add(true, "User:greedy", "h:1", text) == STI_OK;
+    }
+    assert_int_equal(allowed, ENTRIES_MAX / 2);
+    /* One of them may share the counter of the greedy one. */
+    allowed += add(true, "User:b", "h:1", "t") == STI_OK;
+    allowed += add(true, "User:c", "h:1", "t") == STI_OK;
+    assert_true(allowed > ENTRIES_MAX / 2);
+    krn_audit_flush(audit);
+    assert_int_equal(sum_of("result", "allowed").lines, allowed);
+    assert_int_equal(sum_of("result", "denied").events, 6002 - allowed);
+    assert_true(sum_of("result", "denied").lines < 300);
+}
+
+static void test_lines_wait_for_the_file(void **state)
+{
+    (void)state;
+    struct krn_audit_stats stats = {0};
+    assert_int_equal(symlink("/dev/full", path), 0);
+    add(true, "User:a", "h:1", "first");
+    for (int i = 0; i < 3000 && stats.error == 0; i++) {
+        usleep(10000);
+        krn_audit_stats(audit, &stats);
+    }
+    assert_int_equal(stats.error, ENOSPC);
+    assert_int_equal(add(true, "User:a", "h:1", "second"), STI_OK);
+    assert_int_equal(unlink(path), 0);
+    expect_soon("first", 1);
+    expect_soon("second", 1);
+}
+
+static void test_the_last_lines_go_to_the_log(void **state)
+{
+    (void)state;
+    char text[4096] = "";
+    assert_int_equal(mkdir(path, 0700), 0);
+    assert_int_equal(krn_audit_check(audit, NULL), STI_E_CONFIG);
+    add(true, "User:a", "h:1", "the_topic");
+    krn_audit_flush(audit);
+    assert_true(pread(fileno(log_file), text, sizeof text - 1, 0) > 0);
+    assert_non_null(strstr(text, "the_topic"));
+}
+
+static int set_up(void **state)
+{
+    (void)state;
+    dir = test_dir_new("audit");
+    snprintf(path, sizeof path, "%s/audit.log", dir);
+    log_file = tmpfile();
+    node_log = krn_log_new(fileno(log_file), KRN_LOG_JSON, STI_LOG_INFO);
+    assert_int_equal(krn_executor_new(&executor, 2, NULL), STI_OK);
+    audit = krn_audit_new(&(struct krn_audit_conf){path, 600000, ENTRIES_MAX}, executor, node_log);
+    return 0;
+}
+
+static int tear_down(void **state)
+{
+    (void)state;
+    krn_executor_free(executor);
+    krn_audit_free(audit);
+    krn_log_free(node_log);
+    fclose(log_file);
+    test_dir_remove(dir);
+    return 0;
+}
+
+#define TEST(name) cmocka_unit_test_setup_teardown(name, set_up, tear_down)
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        TEST(test_repeats_become_one_line),  TEST(test_denials_are_written_when_they_stop),
+        TEST(test_names_cannot_forge_lines), TEST(test_floods_are_counted_and_leave_room),
+        TEST(test_lines_wait_for_the_file),  TEST(test_the_last_lines_go_to_the_log)};
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
