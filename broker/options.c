@@ -272,6 +272,10 @@ OPT_INT(disk_slowdown_ms, limits.disk.slowdown_ms, "10000", 0, 3600000, "ms",
 OPT_INT(disk_check_interval_ms, limits.disk.check_interval_ms, "1000", 10, 60000, "ms",
         "How often free disk space is checked; four times as often while a disk is low or full.");
 
+OPT_INT(logins_waiting_max, limits.logins_waiting_max, "2048", 1, 65536, NULL,
+        "Limit on logins that wait for their password to be checked. Beyond it, a login of the "
+        "client with the most failed and waiting ones gets THROTTLED.");
+
 static const struct sti_option opt_auth = {
     .struct_size = sizeof(struct sti_option),
     .key = "auth",
@@ -308,6 +312,7 @@ OPT_INT(quota_entities_max, limits.quota.entities_max, "10000", 64, 10000000, NU
 
 const struct sti_option *const brk_options[] = {&opt_assignment,
                                                 &opt_auth,
+                                                &opt_logins_waiting_max,
                                                 &opt_auto_create_parallel,
                                                 &opt_auto_create_topics,
                                                 &opt_cleanup_policy,

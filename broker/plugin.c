@@ -9,6 +9,7 @@
  */
 #include <stdlib.h>
 
+#include "broker/access/access.h"
 #include "broker/broker_plugin.h"
 #include "broker/cluster/cluster.h"
 #include "broker/compaction/compaction.h"
@@ -23,6 +24,7 @@ struct whole {
     struct brk_limits limits;
     struct brk_partitions partitions;
     struct brk_cluster cluster;
+    struct brk_access access;
     struct brk_compaction compaction;
     struct brk_topics topics;
     struct brk_requests requests;
@@ -43,6 +45,7 @@ static void begin_serving(struct broker *broker)
     brk_compare_start(broker);
     brk_compaction_start(broker);
     brk_orphans_start(broker);
+    brk_access_start(broker);
     (void)atomic_compare_exchange_strong(&broker->state, &created, BRK_SERVING);
 }
 
@@ -65,6 +68,7 @@ static void broker_destroy(void *self)
     brk_requests_fini(broker);
     brk_topics_fini(broker);
     brk_compaction_fini(broker);
+    brk_access_fini(broker);
     brk_cluster_fini(broker);
     brk_partitions_fini(broker);
     brk_limits_fini(broker);
@@ -93,6 +97,7 @@ static int broker_create(const struct sti_host *host, const void *options, void 
                               .limits = &whole->limits,
                               .partitions = &whole->partitions,
                               .cluster = &whole->cluster,
+                              .access = &whole->access,
                               .compaction = &whole->compaction,
                               .topics = &whole->topics,
                               .requests = &whole->requests,
@@ -104,6 +109,7 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     int rc = brk_limits_init(broker, &conf->limits, err);
     brk_partitions_init(broker, &conf->partitions, &told);
     brk_cluster_init(broker, &conf->cluster, &cluster_told);
+    brk_access_init(broker);
     brk_compaction_init(broker, &conf->compaction);
     brk_topics_init(broker, &conf->topics);
     brk_requests_init(broker, &conf->requests);
@@ -151,6 +157,7 @@ static int broker_reload(void *self, const void *conf, struct sti_err *err)
 static void quiesce(struct broker *broker)
 {
     atomic_store(&broker->state, BRK_DRAINING);
+    brk_access_stop(broker);
     brk_retention_stop(broker);
     brk_compare_stop(broker);
     brk_compaction_stop(broker);
@@ -206,7 +213,8 @@ static int broker_start(void *self, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
-    rc = brk_done_load(broker, err);
+    rc = broker->clustered ? STI_OK : brk_access_load(broker, err); /* once, after the replay */
+    rc = rc == STI_OK ? brk_done_load(broker, err) : rc;
     if (rc == STI_OK) {
         rc = brk_disk_start(broker, err);
     }
@@ -263,6 +271,10 @@ static const struct sti_broker vtable = {
     .group_poll = brk_group_poll,
     .group_poll_cancel = brk_group_poll_cancel,
     .group_call = brk_group_call,
+    .authorize = brk_authorize_resource,
+    .login = brk_login,
+    .access = brk_access,
+    .offer = brk_offer,
 };
 static const struct sti_iface *const provides[] = {&vtable.iface, NULL};
 
@@ -276,10 +288,11 @@ static const struct sti_iface *const provides[] = {&vtable.iface, NULL};
 /* What newer storage has beside that is asked for with STI_IFACE_HAS. */
 #define BRK_STORAGE_MAJOR STI_STORAGE_MAJOR
 #define BRK_STORAGE_MINOR BRK_STORAGE_MINOR_LEAST
+#define BRK_AUTH_MAJOR    STI_AUTH_MAJOR
 NEED(storage, STI_STORAGE_ID, BRK_STORAGE, 0);
 NEED(metadata, STI_METADATA_ID, STI_METADATA, 0);
 NEED(replication, STI_REPLICATION_ID, STI_REPLICATION, 0);
-NEED(auth, STI_AUTH_ID, STI_AUTH, STI_NEED_OPTIONAL);
+NEED(auth, STI_AUTH_ID, BRK_AUTH, STI_NEED_OPTIONAL);
 NEED(peer, STI_PEER_ID, STI_PEER, STI_NEED_OPTIONAL);
 NEED(assignment, STI_ASSIGNMENT_ID, STI_ASSIGNMENT, STI_NEED_OPTIONAL);
 static const struct sti_requirement *const needs[] = {

@@ -83,8 +83,13 @@ static const struct krn_slot peer_slots[] = {
 static const struct krn_slot transport_slots[] = {SLOT(sti_transport, endpoint)};
 static const struct krn_slot metrics_slots[] = {SLOT(sti_metrics, export_now)};
 static const struct krn_slot assignment_slots[] = {SLOT(sti_assignment, assign)};
-static const struct krn_slot auth_slots[] = {SLOT(sti_auth, authenticate),
-                                             SLOT(sti_auth, authorize)};
+static const struct krn_slot auth_slots[] = {
+    SLOT(sti_auth, authenticate),
+    SLOT(sti_auth, authorize),
+    {"load", offsetof(struct sti_auth, load), STI_AUTH_MANAGED, 3},
+    {"manage", offsetof(struct sti_auth, manage), STI_AUTH_MANAGED, 3},
+    {"login", offsetof(struct sti_auth, login), STI_AUTH_MANAGED, 3},
+    {"reachable", offsetof(struct sti_auth, reachable), STI_AUTH_MANAGED, 3}};
 
 /* A plugin that was built when an interface was younger is taken: `least` is the size that its 0.1
  * had, and slots that came later are optional. */
@@ -104,7 +109,7 @@ static const struct krn_interface interfaces[] = {
     ROW(TRANSPORT, transport),
     ROW(METRICS, metrics),
     ROW(ASSIGNMENT, assignment),
-    ROW(AUTH, auth),
+    ROW_SINCE(AUTH, auth, offsetof(struct sti_auth, load)),
 };
 
 const struct krn_interface *krn_interface_at(size_t index)

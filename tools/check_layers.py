@@ -38,7 +38,7 @@ LAYERS = {
 }
 
 # The folders of the broker, in their order: each includes those before it and itself. The files above them come last.
-BROKER = ["common", "model", "limits", "partition", "cluster", "compaction", "topics", "requests", "groups"]
+BROKER = ["common", "model", "limits", "partition", "cluster", "access", "compaction", "topics", "requests", "groups"]
 
 # Single files that reach further than their folder, each by a decision. The driver of streamit-conform runs a plugin in
 # the daemon's own kernel (docs/decisions/0007-conformance.md); the suites beside it keep to the SDK.

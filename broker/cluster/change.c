@@ -183,6 +183,30 @@ static uint32_t newest_level(const struct cat_image *image)
     return level;
 }
 
+static int change_authorize(struct broker *broker, const struct sti_cluster_change *call,
+                            struct sti_err *err)
+{
+    static const char *const verbs[] = {"alter",
+                                        "drain",
+                                        "undrain",
+                                        "remove",
+                                        "elect leaders",
+                                        "reassign",
+                                        "cancel reassignment",
+                                        "finalize upgrade"};
+    char action[320];
+    const char *verb =
+        verbs[(uint32_t)call->operation <= STI_CLUSTER_FINALIZE ? call->operation : 0];
+    if (call->operation <= STI_CLUSTER_REMOVE) {
+        (void)snprintf(action, sizeof action, "%s node %d", verb, call->node_id);
+    } else {
+        (void)snprintf(action, sizeof action, "%s%s%.249s", verb, call->topic == NULL ? "" : ": ",
+                       call->topic == NULL ? "" : call->topic);
+    }
+    return brk_authorize_action(broker, call->request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "",
+                                action, err);
+}
+
 int brk_change_cluster(void *self, struct sti_cluster_change *call, struct sti_err *err)
 {
     struct broker *broker = self;
@@ -201,7 +225,7 @@ int brk_change_cluster(void *self, struct sti_cluster_change *call, struct sti_e
     change->commit.broker = broker;
     change->commit.done = change_next;
     change->image = cat_get(broker->catalog);
-    rc = brk_authorize(broker, call->request, STI_OP_ALTER, "", &why);
+    rc = change_authorize(broker, call, &why);
     bool finalize = call->operation == STI_CLUSTER_FINALIZE;
     if (rc == STI_OK && change->image->nodes == NULL && !finalize) {
         rc = sti_err_set(&why, STI_E_PRECONDITION, "this node is not part of a cluster");

@@ -49,6 +49,7 @@ struct broker {
     struct brk_limits *limits;
     struct brk_partitions *partitions;
     struct brk_cluster *cluster;
+    struct brk_access *access;
     struct brk_compaction *compaction;
     struct brk_topics *topics;
     struct brk_requests *requests;

@@ -61,6 +61,8 @@ static const struct {
      "Operations that the auth plugin refused"},
     {M(unauthenticated), COUNTER, "streamit_unauthenticated_total", NULL,
      "Requests whose credentials the auth plugin refused"},
+    {M(logins_throttled), COUNTER, "streamit_logins_throttled_total", NULL,
+     "Logins refused because of logins_waiting_max"},
     {M(late), COUNTER, "streamit_requests_late_total", NULL,
      "Requests that were not started because their deadline had passed"},
     {M(topics), GAUGE, "streamit_topics", NULL, "Topics"},

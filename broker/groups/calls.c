@@ -149,7 +149,10 @@ static void poll_assigned(struct grp_shard *shard, const struct grp_group *group
     count = 0;
     for (uint32_t t = 0; t < group->topic_count; t++) {
         const struct grp_topic *topic = group->topics[t];
-        for (int32_t i = 0; i < topic->count; i++) {
+        /* The caller may have taken the place of a member with other rights. */
+        bool may =
+            brk_may(shard->broker, call->request, STI_OP_READ, STI_RESOURCE_TOPIC, topic->name);
+        for (int32_t i = 0; may && i < topic->count; i++) {
             const struct grp_partition *p = &topic->partitions[i];
             if (p->owner == member && p->taken == 0) {
                 rows[count] = (struct sti_group_row){.struct_size = sizeof rows[count],
@@ -333,6 +336,11 @@ static int topics_check(struct broker *broker, const struct sti_group_poll *call
             rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
                              "the patterns of a member have at most %d characters together",
                              PATTERNS_LEN_MAX);
+        } else { /* for every topic that the pattern can ever match */
+            char prefix[STI_TOPIC_NAME_MAX + 1] = "";
+            memcpy(prefix, call->topics[i], strcspn(call->topics[i], "*?"));
+            rc = brk_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX,
+                                      prefix, NULL, err);
         }
     }
     return rc;
@@ -354,7 +362,8 @@ static int poll_check(struct broker *broker, const struct sti_group_poll *call, 
                                                 : "the id of a member has at most 255 bytes");
     }
     if (rc == STI_OK) {
-        rc = brk_authorize_group(broker, call->request, STI_OP_READ, call->group, err);
+        rc = brk_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_GROUP,
+                                  call->group, NULL, err);
     }
     return rc == STI_OK ? topics_check(broker, call, err) : rc;
 }
@@ -609,12 +618,13 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
         return sti_err_set(err, STI_E_UNSUPPORTED, "unknown group operation %d", call->operation);
     }
     if (call->operation == STI_GROUP_LIST) {
-        return STI_OK; /* groups that the caller may not see are left out */
+        return brk_audit_list(broker, call->request, STI_RESOURCE_GROUP, err);
     }
     int rc = name_check(call->group, err);
     if (rc == STI_OK) {
-        rc = brk_authorize_group(broker, call->request, operations[call->operation], call->group,
-                                 err);
+        rc = brk_authorize_action(broker, call->request, operations[call->operation],
+                                  STI_RESOURCE_GROUP, call->group,
+                                  call->operation == STI_GROUP_RESET ? "reset offsets" : NULL, err);
     }
     for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {
         struct sti_group_row *row = call->rows[i];

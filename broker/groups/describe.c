@@ -126,6 +126,10 @@ void grp_describe(struct grp_shard *shard, struct sti_group_call *call)
     }
     for (uint32_t t = 0; group != NULL && t < group->topic_count; t++) {
         const struct grp_topic *topic = group->topics[t];
+        if (!brk_may(shard->broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
+                     topic->name)) {
+            continue;
+        }
         const char *name = grp_ask_text(ask, topic->name);
         for (int32_t i = 0; i < topic->count; i++) {
             const struct grp_partition *p = &topic->partitions[i];
@@ -192,10 +196,9 @@ static void list_end(struct list *list)
 
 static void list_add(struct list *list, const struct grp_group *group)
 {
-    struct sti_err why;
     if (list->status != STI_OK || (group->epoch == 0 && group->topic_count == 0) ||
-        brk_authorize_group(list->broker, list->call->request, STI_OP_DESCRIBE, group->name,
-                            &why) != STI_OK) {
+        !brk_may(list->broker, list->call->request, STI_OP_DESCRIBE, STI_RESOURCE_GROUP,
+                 group->name)) {
         return;
     }
     if (list->count == list->capacity) {

@@ -1,4 +1,4 @@
-/* context.c -- checks at the start of every request, authorization, and the audit log.
+/* context.c -- checks at the start of every request, and the log of changed topics.
  *
  * The order is fixed. brk_enter checks that the node serves, that the deadline has not passed, and
  * the quota of requests. Then brk_authorize runs for each topic, before the topic is looked up, so
@@ -90,99 +90,8 @@ int brk_quota_refused(struct broker *broker, const struct sti_request *request,
                        name, what, (long long)refusal->rate);
 }
 
-/* ---- authorization --------------------------------------------------------------------------- */
-
-int brk_authenticate(void *self, const struct sti_credentials *credentials, char *principal,
-                     size_t principal_max, struct sti_err *err)
-{
-    struct broker *broker = self;
-    if (!broker->limits->has_auth) {
-        size_t len = sizeof STI_PRINCIPAL_ANONYMOUS;
-        memcpy(principal, STI_PRINCIPAL_ANONYMOUS, len < principal_max ? len : principal_max);
-        principal[principal_max - 1] = '\0';
-        return STI_OK;
-    }
-    principal[0] = '\0';
-    int rc =
-        sti_auth_of(&broker->limits->auth)
-            ->authenticate(broker->limits->auth.self, credentials, principal, principal_max, err);
-    if (rc == STI_OK && principal[0] == '\0') {
-        rc = sti_err_set(err, STI_E_UNAUTHENTICATED, "%s returned no principal",
-                         broker->limits->auth.name);
-    }
-    if (rc != STI_OK) {
-        sti_metric_add(broker->metrics.unauthenticated, 1);
-        if (rc != STI_E_UNAUTHENTICATED && rc != STI_E_UNSUPPORTED) {
-            rc = sti_err_set(err, STI_E_UNAUTHENTICATED, "the credentials could not be checked");
-        }
-    }
-    return rc;
-}
-
-static int refused(struct broker *broker, const struct sti_request *request, int operation,
-                   int resource, const char *name, const struct sti_err *why, struct sti_err *err)
-{
-    bool cluster = resource == STI_RESOURCE_CLUSTER;
-    sti_metric_add(broker->metrics.denied, 1);
-    if (broker->host->log_enabled(broker->host->ctx, STI_LOG_DEBUG)) {
-        sti_log(broker->host, STI_LOG_DEBUG, "permission_denied", why->msg,
-                STI_F_STR("operation", sti_operation_name(operation)),
-                STI_F_STR(resource == STI_RESOURCE_GROUP ? "group" : "topic", name),
-                STI_F_STR("principal", request->principal), STI_F_STR("peer", request->peer),
-                STI_F_STR("trace_id", request->trace_id));
-    }
-    return sti_err_set(err, STI_E_PERMISSION_DENIED, "%.60s may not %s %s%s%s%.120s",
-                       or_nothing(request->principal), sti_operation_name(operation),
-                       cluster ? "the " : "", sti_resource_name(resource), cluster ? "" : " ",
-                       name);
-}
-
-const struct sti_request brk_own_request = {.struct_size = sizeof brk_own_request,
-                                            .principal = "",
-                                            .client_id = "",
-                                            .peer = "",
-                                            .listener = "",
-                                            .trace_id = ""};
-
-static int authorize(struct broker *broker, const struct sti_request *request, int operation,
-                     int resource, const char *name, struct sti_err *err)
-{
-    static const struct sti_request nobody = {.struct_size = sizeof nobody,
-                                              .principal = STI_PRINCIPAL_ANONYMOUS,
-                                              .client_id = "",
-                                              .peer = "",
-                                              .listener = "",
-                                              .trace_id = ""};
-    struct sti_err why;
-    if (!broker->limits->has_auth || request == &brk_own_request) {
-        return STI_OK;
-    }
-    if (request == NULL) {
-        request = &nobody;
-    }
-    sti_err_clear(&why);
-    int rc = sti_auth_of(&broker->limits->auth)
-                 ->authorize(broker->limits->auth.self, request, operation, resource, name, &why);
-    return rc == STI_OK ? STI_OK : refused(broker, request, operation, resource, name, &why, err);
-}
-
-int brk_authorize(struct broker *broker, const struct sti_request *request, int operation,
-                  const char *topic, struct sti_err *err)
-{
-    return authorize(broker, request, operation,
-                     topic[0] == '\0' ? STI_RESOURCE_CLUSTER : STI_RESOURCE_TOPIC, topic, err);
-}
-
-int brk_authorize_group(struct broker *broker, const struct sti_request *request, int operation,
-                        const char *group, struct sti_err *err)
-{
-    return authorize(broker, request, operation, STI_RESOURCE_GROUP, group, err);
-}
-
-/* ---- the audit log ------------------------------------------------------------------------- */
-
-void brk_audit(struct broker *broker, const struct sti_topic_change *call, int operation,
-               int status, const struct sti_err *err)
+void brk_log_change(struct broker *broker, const struct sti_topic_change *call, int operation,
+                    int status, const struct sti_err *err)
 {
     const struct sti_request *request = call->request;
     const char *event = operation == STI_OP_CREATE  ? "topic_created"

@@ -42,7 +42,7 @@ static int bind_auth(struct broker *broker, struct sti_err *err)
                                            "broker.auth = \"%s\", or remove the plugin",
                                            there, there);
     }
-    int rc = host->bind(host->ctx, STI_AUTH_ID, wanted, STI_AUTH_MAJOR, STI_AUTH_MINOR,
+    int rc = host->bind(host->ctx, STI_AUTH_ID, wanted, STI_AUTH_MAJOR, BRK_AUTH_MINOR,
                         &broker->limits->auth, err);
     broker->limits->has_auth = rc == STI_OK;
     return rc == STI_OK ? rc : sti_err_wrap(err, rc, "broker.auth = \"%s\"", wanted);

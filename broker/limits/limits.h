@@ -12,12 +12,13 @@
 
 enum {
     BRK_SHARE_COUNTERS = 2048, /* per row, see admission.c */
-    BRK_SHARE_ROWS = 2
+    BRK_SHARE_ROWS = 2,
+    BRK_AUTH_MINOR = 2 /* the oldest that can be used */
 };
 
 struct brk_limits_conf {
     const char *auth;
-    int64_t inflight_bytes_max, inflight_share_percent, fetch_partitions_max;
+    int64_t inflight_bytes_max, inflight_share_percent, fetch_partitions_max, logins_waiting_max;
     struct quota_conf quota;
     struct brk_disk_options disk;
 };
@@ -65,19 +66,34 @@ void brk_room_leave(struct brk_room *room, const struct sti_request *request, ui
 void brk_admission_leave(struct broker *broker, const struct sti_request *request, uint64_t bytes);
 int brk_admit(void *self, struct sti_admit *admit);
 
-/* ---- context.c ---- */
+/* ---- rights.c ---- */
 
-/* May this request do `operation` with the topic, or (topic "") with the cluster? Always, without
- * an auth plugin.
- * @return STI_OK, STI_E_PERMISSION_DENIED */
 extern const struct sti_request brk_own_request; /* of the node itself, which may do everything */
+
+/* May this request do `operation` with the resource? The result goes to the audit log.
+ * @param action  for the audit log, where it says more than the operation; else NULL
+ * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_THROTTLED (the audit log has no room) */
+int brk_authorize_action(struct broker *broker, const struct sti_request *request, int operation,
+                         int resource, const char *name, const char *action, struct sti_err *err);
+/* The same for a topic, or (topic "") for the cluster. */
 int brk_authorize(struct broker *broker, const struct sti_request *request, int operation,
                   const char *topic, struct sti_err *err);
-/* The same for a consumer group. */
-int brk_authorize_group(struct broker *broker, const struct sti_request *request, int operation,
-                        const char *group, struct sti_err *err);
+/* The decision alone: to leave rows out of a list, or to repeat a check. */
+bool brk_may(struct broker *broker, const struct sti_request *request, int operation, int resource,
+             const char *name);
+/* Audit a request that lists topics or groups. @return STI_OK, STI_E_THROTTLED */
+int brk_audit_list(struct broker *broker, const struct sti_request *request, int resource,
+                   struct sti_err *err);
+/* Add an event to the audit log. @return STI_OK, STI_E_THROTTLED */
+int brk_audit(struct broker *broker, struct sti_audit event, struct sti_err *err);
+/* See struct sti_broker. */
 int brk_authenticate(void *self, const struct sti_credentials *credentials, char *principal,
                      size_t principal_max, struct sti_err *err);
+int brk_authorize_resource(void *self, const struct sti_request *request, int operation,
+                           int resource, const char *name, struct sti_err *err);
+
+/* ---- context.c ---- */
+
 /* STI_OK, or STI_E_UNAVAILABLE while starting, draining or stopped. */
 int brk_serving(struct broker *broker, struct sti_err *err);
 /* The checks that every request starts with. After a failure the whole request is refused, and
@@ -101,7 +117,7 @@ int brk_gone(const struct broker *broker, const struct sti_request *request);
 /* Set request->retry_after_ms, if the caller wants it. */
 void brk_retry_after(const struct sti_request *request, uint32_t retry_after_ms);
 /* Log a change of a topic, with the client that requested it. */
-void brk_audit(struct broker *broker, const struct sti_topic_change *call, int operation,
-               int status, const struct sti_err *err);
+void brk_log_change(struct broker *broker, const struct sti_topic_change *call, int operation,
+                    int status, const struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_LIMITS_LIMITS_H */

@@ -408,6 +408,8 @@ static int apply(const struct cat_image *image, struct cat_image *next,
         return cat_apply_reassign(image, next, c->reassign, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_FINALIZE_LEVEL:
         return cat_apply_level(next, c->finalize_level, err);
+    case STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_ACCESS:
+        return cat_apply_access(next, c->change_access, err);
     default: /* cat_apply has looked */
         return STI_OK;
     }
@@ -560,6 +562,13 @@ int cat_snapshot(const struct cat_image *image, const struct sti_metadata_sink *
     head.level = image->level;
     head.next_producer_id = image->next_producer_id;
     head.term = image->term;
+    Streamit__Internal__ChangeAccess access = STREAMIT__INTERNAL__CHANGE_ACCESS__INIT;
+    if (image->access != NULL) {
+        access.version = image->access->version;
+        access.n_add = image->access->count;
+        access.add = (char **)(uintptr_t)image->access->entries;
+        head.access = &access;
+    }
     head.n_defaults = image->defaults == NULL ? 0 : image->defaults->setting_count;
     head.defaults =
         cat_setting_rows(head.n_defaults == 0 ? NULL : image->defaults->settings, head.n_defaults);
@@ -654,7 +663,8 @@ int cat_restore(uint64_t index, const void *data, size_t len, struct cat_image *
         image->level = m->level < CAT_LEVEL_FIRST ? CAT_LEVEL_FIRST : m->level;
         image->next_producer_id = m->next_producer_id;
         image->term = m->term;
-        rc = m->n_defaults == 0 || defaults_alter(image, m->defaults, m->n_defaults)
+        bool ok = m->n_defaults == 0 || defaults_alter(image, m->defaults, m->n_defaults);
+        rc = ok && (m->access == NULL || cat_access_change(image, m->access->version, m->access))
                  ? STI_OK
                  : cat_no_memory(err);
     }

@@ -151,6 +151,15 @@ struct cat_move {
 uint8_t *cat_encode_reassign(const struct cat_move *rows, uint32_t count, size_t *len);
 uint8_t *cat_encode_level(uint32_t level, size_t *len);
 
+struct cat_strings {
+    char **items;
+    size_t count;
+};
+
+/* Change the entries of the auth plugin; STI_E_STALE_EPOCH if they have another version. */
+uint8_t *cat_encode_access(uint64_t version, const struct cat_strings *remove,
+                           const struct cat_strings *add, size_t *len);
+
 /* ---- decisions before a command ---- */
 
 /* min.insync.replicas of a topic, from the number of replicas of its partitions. */

@@ -292,6 +292,22 @@ uint8_t *cat_encode_level(uint32_t level, size_t *len)
     return pack(&command, len);
 }
 
+uint8_t *cat_encode_access(uint64_t version, const struct cat_strings *remove,
+                           const struct cat_strings *add, size_t *len)
+{
+    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
+    Streamit__Internal__ChangeAccess m = STREAMIT__INTERNAL__CHANGE_ACCESS__INIT;
+    m.version = version;
+    m.n_remove = remove->count;
+    m.remove = remove->items;
+    m.n_add = add->count;
+    m.add = add->items;
+    command.version = CAT_LEVEL_FIRST;
+    command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_ACCESS;
+    command.change_access = &m;
+    return pack(&command, len);
+}
+
 uint8_t *cat_encode_producer_ids(int64_t first, int32_t count, size_t *len)
 {
     Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;

@@ -217,6 +217,7 @@ static void free_all(struct cat_image *image)
     }
     free(image->nodes);
     free((void *)(uintptr_t)image->defaults);
+    free((void *)(uintptr_t)image->access);
     free(image);
 }
 
@@ -365,6 +366,7 @@ struct cat_image *cat_image_copy(const struct cat_image *from, uint64_t index)
         image->term = from->term;
         image->nodes = from->nodes;
         image->defaults = from->defaults;
+        image->access = from->access;
     }
     return image;
 }
@@ -466,6 +468,28 @@ bool cat_image_defaults(struct cat_image *image, const struct cat_topic *as)
         image->defaults = defaults;
     }
     return defaults != NULL;
+}
+
+bool cat_image_access(struct cat_image *image, uint64_t version, const char *const *entries,
+                      uint32_t count)
+{
+    size_t size = sizeof *image->access + count * sizeof *entries;
+    for (uint32_t i = 0; i < count; i++) {
+        size += strlen(entries[i]) + 1;
+    }
+    struct cat_access *access = malloc(size);
+    if (access == NULL) {
+        return false;
+    }
+    char *text = (char *)&access->entries[count];
+    access->version = version;
+    access->count = count;
+    for (uint32_t i = 0; i < count; i++) {
+        access->entries[i] = text_copy(&text, entries[i]);
+    }
+    replace(image, image->access);
+    image->access = access;
+    return true;
 }
 
 bool cat_image_bury(struct cat_image *image, const struct cat_topic *as)

@@ -121,6 +121,14 @@ struct cat_page {
     } slots[];
 };
 
+/* The entries of the auth plugin, sorted. In one block with the strings. */
+struct cat_access {
+    struct cat_block block; /* first */
+    uint64_t version;       /* index of the command that changed them last */
+    uint32_t count;
+    const char *entries[];
+};
+
 struct cat_image {
     _Atomic uint32_t refs;
     uint32_t level; /* finalized feature level */
@@ -137,6 +145,7 @@ struct cat_image {
     /* Its settings are for all topics that have no value of their own. It has no name and no
      * partitions. NULL: there are none. */
     const struct cat_topic *defaults;
+    const struct cat_access *access; /* NULL: there never were any */
     struct cat_page *by_name[CAT_PAGES], *by_id[CAT_PAGES];
     /* The last topics that were deleted, oldest first: a node that was away deletes its files then.
      * What a node finds of older ones it reports and keeps. */
@@ -217,6 +226,9 @@ bool cat_image_put_node(struct cat_image *image, const struct cat_node *old,
                         const struct cat_node *as);
 /* Replace the settings for all topics. The topics have to be replaced after that. */
 bool cat_image_defaults(struct cat_image *image, const struct cat_topic *as);
+/* Replace the entries of the auth plugin. They are sorted, and copied. */
+bool cat_image_access(struct cat_image *image, uint64_t version, const char *const *entries,
+                      uint32_t count);
 /* Add a topic to those that were deleted. */
 bool cat_image_bury(struct cat_image *image, const struct cat_topic *as);
 /* Make an image the current one: one that was made from the current one, or that shares nothing

@@ -69,6 +69,11 @@ int cat_apply_register(const struct cat_image *image, struct cat_image *next,
 int cat_apply_node(const struct cat_image *image, struct cat_image *next,
                    const Streamit__Internal__ChangeNode *c, bool by_controller,
                    struct sti_err *err);
+int cat_apply_access(struct cat_image *next, Streamit__Internal__ChangeAccess *c,
+                     struct sti_err *err);
+/* Remove and add entries, whatever their version is. Sorts c->add. @return false: no memory */
+bool cat_access_change(struct cat_image *image, uint64_t version,
+                       Streamit__Internal__ChangeAccess *c);
 int cat_apply_level(struct cat_image *next, const Streamit__Internal__FinalizeLevel *c,
                     struct sti_err *err);
 /* @return STI_OK, STI_E_DATA_LOSS, STI_E_NO_MEMORY */

@@ -88,7 +88,7 @@ int brk_await_topic(void *self, struct sti_await *call, struct sti_err *err)
         return rc;
     }
     /* Without permission there is nothing to wait for; the next request will report it. */
-    bool may = brk_authorize(broker, call->request, STI_OP_DESCRIBE, call->topic, NULL) == STI_OK;
+    bool may = brk_may(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, call->topic);
     struct brk_topic *topic = may ? brk_topic_get(broker, call->topic) : NULL;
     if (topic == NULL) {
         call->done(call);

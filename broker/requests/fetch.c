@@ -675,6 +675,16 @@ static void read_begin(struct brk_fetch *f)
     read_rows(f);
 }
 
+/* The right may have been taken away while the call waited. */
+static void row_authorize_again(struct brk_fetch *f, struct brk_fetch_row *row)
+{
+    struct sti_err err;
+    if (!brk_may(f->broker, f->call->request, STI_OP_READ, STI_RESOURCE_TOPIC, row->row->topic) &&
+        brk_authorize(f->broker, f->call->request, STI_OP_READ, row->row->topic, &err) != STI_OK) {
+        row_fail(row, err.code, &err);
+    }
+}
+
 /* Continue a call: from its first row if it has waited for records, else at the row that had to
  * wait for the disk. */
 static void fetch_again(struct brk_fetch *f)
@@ -686,6 +696,7 @@ static void fetch_again(struct brk_fetch *f)
         f->times.mark_us = now;
         for (uint32_t i = 0; i < f->row_count; i++) {
             row_unlink(&f->rows[i]);
+            row_authorize_again(f, &f->rows[i]);
         }
         parked_set(f, NULL);
         sti_metric_sub(f->broker->metrics.fetches_parked, 1);

@@ -297,9 +297,9 @@ static struct brk_partition *row_partition(struct brk_offsets *o, struct sti_lis
     row_clear(row);
     row->offset = o->deletes ? before : -1; /* what a deletion asks for */
     if (o->asked <= o->next) {              /* once, although this runs again after a wait */
-        row->status =
-            brk_authorize(o->broker, o->call->request, o->deletes ? STI_OP_DELETE : STI_OP_DESCRIBE,
-                          row->topic, &row->err);
+        row->status = brk_authorize_action(
+            o->broker, o->call->request, o->deletes ? STI_OP_DELETE : STI_OP_DESCRIBE,
+            STI_RESOURCE_TOPIC, row->topic, o->deletes ? "delete records" : NULL, &row->err);
         o->asked = o->next + 1;
     }
     if (row->status == STI_OK && o->deletes) {

@@ -765,6 +765,39 @@ static void test_readers(void **state)
     }
 }
 
+static int change_access(struct machine *m, uint64_t version, const char *remove, const char *a,
+                         const char *b)
+{
+    char *texts[] = {(char *)(uintptr_t)remove, (char *)(uintptr_t)a, (char *)(uintptr_t)b};
+    struct sti_err err;
+    size_t len;
+    uint8_t *command = cat_encode_access(version, &(struct cat_strings){texts, 1},
+                                         &(struct cat_strings){texts + 1, 2}, &len);
+    return apply(m, command, len, &err);
+}
+
+static void test_access(void **state)
+{
+    static struct bytes bytes;
+    static const char *const expected[] = {"a", "b2", "c", "d"};
+    struct machine *m = *state;
+    struct cat_image *again;
+    assert_int_equal(change_access(m, 0, "x", "c", "b1"), STI_OK);
+    assert_int_equal(change_access(m, 0, "", "x", "y"), STI_E_STALE_EPOCH);
+    assert_int_equal(change_access(m, 1, "x", "b2", "c"), STI_OK);
+    assert_int_equal(change_access(m, 3, "x", "a", "a"), STI_OK);
+    assert_int_equal(change_access(m, 4, "b", "d", "b2"), STI_OK);
+    snapshot(m->image, &bytes);
+    assert_int_equal(cat_restore(9, bytes.data, bytes.len, &again, NULL), STI_OK);
+    assert_int_equal(again->access->version, 5);
+    assert_int_equal(again->access->count, 4);
+    for (size_t i = 0; i < 4; i++) {
+        assert_string_equal(m->image->access->entries[i], expected[i]);
+        assert_string_equal(again->access->entries[i], expected[i]);
+    }
+    cat_unref(again);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -785,6 +818,7 @@ int main(void)
         TEST(damaged_commands),
         TEST(versions_and_shapes),
         TEST(levels),
+        TEST(access),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

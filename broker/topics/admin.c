@@ -79,7 +79,7 @@ static void call_answer(struct sti_topic_change *call, int status, const struct 
     if (status == STI_E_UNAVAILABLE) {
         call->retry_after_ms = BRK_RETRY_AFTER_MS;
     }
-    brk_audit(call->state[0], call, (int)(intptr_t)call->state[1], status, err);
+    brk_log_change(call->state[0], call, (int)(intptr_t)call->state[1], status, err);
     call->done(call);
 }
 

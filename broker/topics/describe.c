@@ -42,6 +42,7 @@ int brk_list_topics(void *self, const struct sti_request *request,
     uint32_t retry_after_ms;
     size_t count = 0;
     int rc = brk_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
+    rc = rc == STI_OK ? brk_audit_list(broker, request, STI_RESOURCE_TOPIC, err) : rc;
     if (rc != STI_OK) {
         return rc;
     }
@@ -49,7 +50,7 @@ int brk_list_topics(void *self, const struct sti_request *request,
     const struct cat_topic **topics = calloc(image->topic_count + 1u, sizeof *topics), *topic;
     while (topics != NULL && (topic = cat_next(image, &at)) != NULL) {
         /* What a caller may not describe it does not see. */
-        if (brk_authorize(broker, request, STI_OP_DESCRIBE, topic->name, NULL) == STI_OK) {
+        if (brk_may(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, topic->name)) {
             topics[count++] = topic;
         }
     }

@@ -12,6 +12,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/access/access.h"
 #include "broker/cluster/cluster.h"
 #include "broker/topics/admin.h"
 
@@ -330,7 +331,12 @@ static void image_take(struct broker *broker, struct cat_image *image)
     }
     cat_publish(broker->catalog, image);
     count_metrics(broker);
+    bool replays = !broker->clustered && !broker->topics->booted;
     pthread_mutex_unlock(&broker->admin_mu);
+    struct sti_err err;
+    if (!replays && brk_access_load(broker, &err) != STI_OK) {
+        brk_fatal(broker, err.msg);
+    }
     brk_cluster_image(broker);
 }
 

@@ -177,7 +177,7 @@ LAYOUT_VALUE(STI_CONFIG_NODE, 1);
 LAYOUT_VALUE(STI_CONFIG_TOPIC, 2);
 LAYOUT_VALUE(STI_CONFIG_CLUSTER, 3);
 LAYOUT_VALUE(STI_BROKER_MAJOR, 0);
-LAYOUT_VALUE(STI_BROKER_MINOR, 11);
+LAYOUT_VALUE(STI_BROKER_MINOR, 12);
 LAYOUT_VALUE(STI_TOPIC_NAME_MAX, 249);
 LAYOUT_VALUE(STI_FETCH_SLICES_MAX, 16);
 LAYOUT_VALUE(STI_FETCH_MEMORY, 1);
@@ -515,7 +515,7 @@ LAYOUT_FIELD(sti_group_call, done, 352, 8);
 LAYOUT_FIELD(sti_group_call, user, 360, 8);
 LAYOUT_FIELD(sti_group_call, state, 368, 32);
 
-LAYOUT_SIZE(sti_broker, 200);
+LAYOUT_SIZE(sti_broker, 232);
 LAYOUT_FIELD(sti_broker, iface, 0, 24);
 LAYOUT_FIELD(sti_broker, produce, 24, 8);
 LAYOUT_FIELD(sti_broker, fetch, 32, 8);
@@ -539,6 +539,31 @@ LAYOUT_FIELD(sti_broker, group_poll, 168, 8);
 LAYOUT_FIELD(sti_broker, group_poll_cancel, 176, 8);
 LAYOUT_FIELD(sti_broker, group_call, 184, 8);
 LAYOUT_FIELD(sti_broker, delete_records, 192, 8);
+LAYOUT_FIELD(sti_broker, authorize, 200, 8);
+LAYOUT_FIELD(sti_broker, login, 208, 8);
+LAYOUT_FIELD(sti_broker, access, 216, 8);
+LAYOUT_FIELD(sti_broker, offer, 224, 8);
+
+LAYOUT_SIZE(sti_login, 1104);
+LAYOUT_FIELD(sti_login, struct_size, 0, 4);
+LAYOUT_FIELD(sti_login, status, 4, 4);
+LAYOUT_FIELD(sti_login, request, 8, 8);
+LAYOUT_FIELD(sti_login, credentials, 16, 8);
+LAYOUT_FIELD(sti_login, token, 24, 776);
+LAYOUT_FIELD(sti_login, err, 800, 256);
+LAYOUT_FIELD(sti_login, done, 1056, 8);
+LAYOUT_FIELD(sti_login, user, 1064, 8);
+LAYOUT_FIELD(sti_login, state, 1072, 32);
+
+LAYOUT_SIZE(sti_access, 312);
+LAYOUT_FIELD(sti_access, struct_size, 0, 4);
+LAYOUT_FIELD(sti_access, status, 4, 4);
+LAYOUT_FIELD(sti_access, request, 8, 8);
+LAYOUT_FIELD(sti_access, command, 16, 8);
+LAYOUT_FIELD(sti_access, err, 24, 256);
+LAYOUT_FIELD(sti_access, done, 280, 8);
+LAYOUT_FIELD(sti_access, user, 288, 8);
+LAYOUT_FIELD(sti_access, state, 296, 16);
 
 /* ---- metadata.h */
 
@@ -844,10 +869,10 @@ LAYOUT_VALUE(STI_OP_ALTER, 5);
 LAYOUT_VALUE(STI_OP_DESCRIBE, 6);
 LAYOUT_VALUE(STI_OP_CLUSTER_ACTION, 7);
 LAYOUT_VALUE(STI_AUTH_MAJOR, 0);
-LAYOUT_VALUE(STI_AUTH_MINOR, 2);
+LAYOUT_VALUE(STI_AUTH_MINOR, 3);
 LAYOUT_VALUE(STI_PRINCIPAL_MAX, 255);
 
-LAYOUT_SIZE(sti_credentials, 56);
+LAYOUT_SIZE(sti_credentials, 72);
 LAYOUT_FIELD(sti_credentials, struct_size, 0, 4);
 LAYOUT_FIELD(sti_credentials, secret_len, 4, 4);
 LAYOUT_FIELD(sti_credentials, mechanism, 8, 8);
@@ -856,11 +881,46 @@ LAYOUT_FIELD(sti_credentials, secret, 24, 8);
 LAYOUT_FIELD(sti_credentials, peer, 32, 8);
 LAYOUT_FIELD(sti_credentials, listener, 40, 8);
 LAYOUT_FIELD(sti_credentials, connection, 48, 8);
+LAYOUT_FIELD(sti_credentials, target, 56, 8);
+LAYOUT_FIELD(sti_credentials, encrypted, 64, 1);
 
-LAYOUT_SIZE(sti_auth, 40);
+LAYOUT_SIZE(sti_auth, 72);
 LAYOUT_FIELD(sti_auth, iface, 0, 24);
 LAYOUT_FIELD(sti_auth, authenticate, 24, 8);
 LAYOUT_FIELD(sti_auth, authorize, 32, 8);
+LAYOUT_FIELD(sti_auth, load, 40, 8);
+LAYOUT_FIELD(sti_auth, manage, 48, 8);
+LAYOUT_FIELD(sti_auth, login, 56, 8);
+LAYOUT_FIELD(sti_auth, reachable, 64, 8);
+
+LAYOUT_SIZE(sti_token, 776);
+LAYOUT_FIELD(sti_token, expires_in_ms, 0, 8);
+LAYOUT_FIELD(sti_token, principal, 8, 256);
+LAYOUT_FIELD(sti_token, text, 264, 512);
+
+LAYOUT_SIZE(sti_acl, 32);
+LAYOUT_FIELD(sti_acl, struct_size, 0, 4);
+LAYOUT_FIELD(sti_acl, resource, 4, 4);
+LAYOUT_FIELD(sti_acl, principal, 8, 8);
+LAYOUT_FIELD(sti_acl, name, 16, 8);
+LAYOUT_FIELD(sti_acl, operation, 24, 4);
+LAYOUT_FIELD(sti_acl, deny, 28, 1);
+
+LAYOUT_SIZE(sti_access_command, 64);
+LAYOUT_FIELD(sti_access_command, struct_size, 0, 4);
+LAYOUT_FIELD(sti_access_command, operation, 4, 4);
+LAYOUT_FIELD(sti_access_command, user, 8, 8);
+LAYOUT_FIELD(sti_access_command, password, 16, 8);
+LAYOUT_FIELD(sti_access_command, acls, 24, 8);
+LAYOUT_FIELD(sti_access_command, acl_count, 32, 4);
+LAYOUT_FIELD(sti_access_command, visit_user, 40, 8);
+LAYOUT_FIELD(sti_access_command, visit_acl, 48, 8);
+LAYOUT_FIELD(sti_access_command, arg, 56, 8);
+
+LAYOUT_SIZE(sti_auth_change, 24);
+LAYOUT_FIELD(sti_auth_change, version, 0, 8);
+LAYOUT_FIELD(sti_auth_change, add, 8, 8);
+LAYOUT_FIELD(sti_auth_change, remove, 16, 8);
 
 /* ---- assignment.h */
 

@@ -1,5 +1,4 @@
-/* streamit/auth.h -- interface "streamit.auth": who may connect, and what they may do. PROVISIONAL:
- * the built-in allow-all is the only implementation outside of tests.
+/* streamit/auth.h -- interface "streamit.auth": who may connect, and what they may do.
  *
  * Only the broker calls an auth plugin. A transport passes the credentials of a client to
  * sti_broker.authenticate and puts the returned principal into its requests. The broker then calls
@@ -13,19 +12,35 @@
  *   list offsets, describe, find leader, await       DESCRIBE of each topic
  *   list topics                     DESCRIBE of each topic; those that are refused are left out
  *   create, alter, delete a topic   CREATE, ALTER, DELETE of it
- *   describe, change the cluster    DESCRIBE, ALTER of the cluster
+ *   delete records                  DELETE of each topic
+ *   join a group, commit, reset     READ of the group, and of each topic or TOPIC_PREFIX
+ *   describe a group, its offsets   DESCRIBE of the group; topics without DESCRIBE are left out
+ *   list groups, delete a group     DESCRIBE of each group; DELETE of it
+ *   describe the cluster, metrics   DESCRIBE of the cluster
+ *   change the cluster              ALTER of the cluster
+ *   users and ACL rules             CREATE, ALTER, DELETE, DESCRIBE of the USER or the ACL
  *
- * Threads. Both functions are called on hot paths by any thread, several at a time; they must not
- * block or call the broker. The broker does not cache results, so a changed rule applies from the
- * next call on. A fetch that is already waiting is not checked again.
+ * Threads. `authenticate` and `authorize` are called on hot paths by any thread, several at a time;
+ * they must not block or call the broker. No result is cached: a stream is authenticated again for
+ * each message and once a second, and a fetch that has waited is authorized again. The broker
+ * writes the audit log.
  *
- * How others use it. In a cluster rules travel through the metadata log, so that all nodes decide
- * alike; calls between brokers are CLUSTER_ACTION. The Kafka wire feeds SASL PLAIN and SCRAM
- * exchanges and maps its ACLs onto the operations below; gRPC feeds bearer tokens and certificate
- * names. An object store behind storage has credentials of its own, and never asks.
+ * Users and rules (STI_AUTH_MANAGED). The plugin does not store them. The cluster metadata has a
+ * sorted set of strings for it, the entries, which only the plugin interprets:
+ *
+ *     manage ---> entries to add and remove ---> metadata log ---> load, on every node
+ *
+ * A change is committed only if the entries are still those that `manage` saw; otherwise `manage`
+ * is called again. So it can check preconditions by looking at what it has loaded.
+ *
+ * How others use it. gRPC and HTTP pass bearer tokens and certificate names; a transport for Kafka
+ * would pass SASL PLAIN to `login`. Nodes authenticate each other by certificates (peer.h). An
+ * object store behind storage has credentials of its own.
+ *
+ * Tests. `streamit-conform FILE.so` tests these rules; auth_acl and the template pass.
  *
  * Caveats. The sentence of a refusal is the broker's: it names principal, operation and resource;
- * what the plugin writes to `err` is logged at debug level only, since it may name rules. Whether a
+ * what the plugin writes to `err` goes to the audit log only, since it may name rules. Whether a
  * topic exists is not told to those who may not touch it: rights are asked first.
  */
 #ifndef STREAMIT_AUTH_H
@@ -40,21 +55,34 @@ extern "C" {
 
 #define STI_AUTH_ID    "streamit.auth"
 #define STI_AUTH_MAJOR 0
-#define STI_AUTH_MINOR 2
+#define STI_AUTH_MINOR 3
+
+#define STI_AUTH_MANAGED 0x1u /* has users and rules: needs load, manage, login and reachable */
 
 #define STI_PRINCIPAL_MAX       255u /* characters of a principal */
 #define STI_PRINCIPAL_ANONYMOUS "User:anonymous"
+#define STI_TOKEN_MAX           511u  /* characters of a token */
+#define STI_ACLS_MAX            1000u /* rules of one command */
 
-enum sti_resource { STI_RESOURCE_CLUSTER = 1, STI_RESOURCE_TOPIC = 2, STI_RESOURCE_GROUP = 3 };
+enum sti_resource {
+    STI_RESOURCE_CLUSTER = 1,
+    STI_RESOURCE_TOPIC = 2,
+    STI_RESOURCE_GROUP = 3,
+    /* since 0.3 */
+    STI_RESOURCE_TOPIC_PREFIX = 4, /* all topics that begin with the name, except internal ones */
+    STI_RESOURCE_USER = 5,         /* name "": all users */
+    STI_RESOURCE_ACL = 6           /* the name is the rule as text; "": all rules */
+};
 
 enum sti_operation {
-    STI_OP_READ = 1,          /* fetch; commit and fetch offsets of a group */
-    STI_OP_WRITE = 2,         /* produce */
-    STI_OP_CREATE = 3,        /* make it */
-    STI_OP_DELETE = 4,        /* delete it */
-    STI_OP_ALTER = 5,         /* its settings, its number of partitions */
-    STI_OP_DESCRIBE = 6,      /* see that it is there, its settings, offsets, leaders */
-    STI_OP_CLUSTER_ACTION = 7 /* what one broker asks of another */
+    STI_OP_READ = 1,           /* fetch; commit and fetch offsets of a group */
+    STI_OP_WRITE = 2,          /* produce */
+    STI_OP_CREATE = 3,         /* make it */
+    STI_OP_DELETE = 4,         /* delete it */
+    STI_OP_ALTER = 5,          /* its settings, its number of partitions */
+    STI_OP_DESCRIBE = 6,       /* see that it is there, its settings, offsets, leaders */
+    STI_OP_CLUSTER_ACTION = 7, /* what one broker asks of another */
+    STI_OP_ALL = 8             /* in a rule only */
 };
 
 /* What a transport knows of a caller. Everything is borrowed for the call. */
@@ -68,7 +96,64 @@ struct sti_credentials {
     const char *peer;
     const char *listener;
     uint64_t connection;
+    /* since 0.3 */
+    const char *target; /* method or page that the client asks for, for the audit log; or NULL */
+    bool encrypted;     /* the connection uses TLS */
 };
+
+/* The result of a login. */
+struct sti_token {
+    uint64_t expires_in_ms;
+    char principal[STI_PRINCIPAL_MAX + 1];
+    char text[STI_TOKEN_MAX + 1]; /* printable ASCII; a secret for the mechanism "bearer" */
+};
+
+/* An operation is allowed if a rule allows it and none denies it. A rule that allows any operation
+ * also allows DESCRIBE. A name with * allows nothing on internal topics, which begin with "__". */
+struct sti_acl {
+    uint32_t struct_size;
+    int32_t resource;      /* STI_RESOURCE_CLUSTER, _TOPIC or _GROUP */
+    const char *principal; /* "User:alice", "Cert:app", "User:*", "Cert:*" */
+    const char *name;      /* "orders", the prefix "orders.*", or "*"; "" for the cluster */
+    int32_t operation;     /* enum sti_operation */
+    bool deny;
+};
+
+enum sti_access_operation {
+    /* Create what the configuration names. By the broker at a start, until it changes nothing. */
+    STI_ACCESS_BOOTSTRAP = 0,
+    STI_ACCESS_CREATE_USER = 1,
+    STI_ACCESS_REPLACE_USER = 2, /* create it, or change its password and end its tokens */
+    STI_ACCESS_DELETE_USER = 3,  /* with its rules and tokens */
+    STI_ACCESS_LIST_USERS = 4,
+    STI_ACCESS_ADD_ACLS = 5, /* a rule that exists is no error */
+    STI_ACCESS_REMOVE_ACLS = 6,
+    STI_ACCESS_LIST_ACLS = 7
+};
+
+/* A command about users or rules. Its values come from a client and have not been checked. */
+struct sti_access_command {
+    uint32_t struct_size;
+    int32_t operation;           /* enum sti_access_operation */
+    const char *user, *password; /* "" where the operation has none */
+    const struct sti_acl *const *acls;
+    uint32_t acl_count; /* at most STI_ACLS_MAX */
+    /* A list calls one of these for each row, which is borrowed for the call. */
+    void (*visit_user)(void *arg, const char *name, bool superuser);
+    void (*visit_acl)(void *arg, const struct sti_acl *acl);
+    void *arg;
+};
+
+/* Receives what a command changes; ignored if it fails. Removals come first. Strings are copied. */
+struct sti_auth_change {
+    uint64_t version; /* out: of the entries that `manage` has looked at, also with an error */
+    void (*add)(struct sti_auth_change *change, const char *entry);
+    void (*remove)(struct sti_auth_change *change, const char *prefix); /* all with this prefix */
+};
+
+/* What listeners offer their clients. */
+#define STI_OFFERS_TLS          0x1u
+#define STI_OFFERS_CERTIFICATES 0x2u /* clients can authenticate with one */
 
 struct sti_auth {
     struct sti_iface iface; /* id STI_AUTH_ID */
@@ -83,7 +168,37 @@ struct sti_auth {
      * @return STI_OK, STI_E_PERMISSION_DENIED; anything else counts as a refusal too */
     int (*authorize)(void *self, const struct sti_request *request, int operation, int resource,
                      const char *name, struct sti_err *err);
+
+    /* Since minor 3, with STI_AUTH_MANAGED.
+     *
+     * Replace all entries; before the first call there are none, and the version is 0. They are
+     * sorted by strcmp, and borrowed for the call. It must not wait for I/O, `manage` or `login`.
+     * @return STI_OK; else the node stops: STI_E_DATA_LOSS (an unknown entry), STI_E_NO_MEMORY */
+    int (*load)(void *self, uint64_t version, const char *const *entries, uint32_t count,
+                struct sti_err *err);
+    /* Check a command that has been authorized, and report its change or its rows. Nothing takes
+     * effect before `load`. On the executor, one call at a time; it may take milliseconds.
+     * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_ALREADY_EXISTS, STI_E_NOT_FOUND,
+     * STI_E_PRECONDITION, STI_E_RESOURCE_EXHAUSTED, STI_E_CONFIG (bootstrap) */
+    int (*manage)(void *self, const struct sti_access_command *command,
+                  struct sti_auth_change *change, struct sti_err *err);
+    /* Exchange a user's name and password (mechanism "plain") for a token that every node with the
+     * same entries accepts. On the executor, one call at a time; it may take milliseconds. The
+     * error does not tell whether the user exists. @return STI_OK, STI_E_UNAUTHENTICATED */
+    int (*login)(void *self, const struct sti_credentials *credentials, struct sti_token *out,
+                 struct sti_err *err);
+    /* Can an administrator authenticate, if the listeners together offer this (STI_OFFERS_*)?
+     * @return STI_OK; STI_E_CONFIG: the node does not start. @thread main */
+    int (*reachable)(void *self, uint32_t offers, struct sti_err *err);
 };
+
+/* "write", as in rules and in the audit log. */
+static inline const char *sti_operation_word(int operation)
+{
+    static const char *const words[] = {"?",     "read",     "write",          "create", "delete",
+                                        "alter", "describe", "cluster_action", "all"};
+    return words[operation >= STI_OP_READ && operation <= STI_OP_ALL ? operation : 0];
+}
 
 /* "write to", for a sentence. */
 static inline const char *sti_operation_name(int operation)
@@ -97,9 +212,10 @@ static inline const char *sti_operation_name(int operation)
 /* "topic", for a sentence. */
 static inline const char *sti_resource_name(int resource)
 {
-    static const char *const names[] = {"?", "cluster", "topic", "group"};
-    return resource >= STI_RESOURCE_CLUSTER && resource <= STI_RESOURCE_GROUP ? names[resource]
-                                                                              : names[0];
+    static const char *const names[] = {"?",    "cluster", "topic", "group", "topic prefix",
+                                        "user", "acl"};
+    return resource >= STI_RESOURCE_CLUSTER && resource <= STI_RESOURCE_ACL ? names[resource]
+                                                                            : names[0];
 }
 
 /* The vtable behind a binding. */

@@ -59,7 +59,7 @@ extern "C" {
 
 #define STI_BROKER_ID    "streamit.broker"
 #define STI_BROKER_MAJOR 0
-#define STI_BROKER_MINOR 11
+#define STI_BROKER_MINOR 12
 
 #define STI_TOPIC_NAME_MAX 249u
 
@@ -551,6 +551,33 @@ struct sti_group_call {
     void *state[4]; /* the broker's; zero before the call */
 };
 
+/* ---- users and rules */
+
+/* A password in exchange for a token. Caller's memory until `done`. */
+struct sti_login {
+    uint32_t struct_size;
+    int32_t status;                            /* result */
+    const struct sti_request *request;         /* its principal is ignored */
+    const struct sti_credentials *credentials; /* mechanism "plain" */
+    struct sti_token token;                    /* result */
+    struct sti_err err;
+    void (*done)(struct sti_login *call);
+    void *user;     /* the caller's */
+    void *state[4]; /* the broker's */
+};
+
+/* A command about users or rules. Caller's memory until `done`; lists are visited before it. */
+struct sti_access {
+    uint32_t struct_size;
+    int32_t status; /* result */
+    const struct sti_request *request;
+    const struct sti_access_command *command;
+    struct sti_err err;
+    void (*done)(struct sti_access *call);
+    void *user;     /* the caller's */
+    void *state[2]; /* the broker's */
+};
+
 /* ---- waiting for partitions */
 
 /* After a start the partitions of a topic are opened in the background. Caller's memory until
@@ -646,7 +673,8 @@ struct sti_broker {
      * which has room for principal_max bytes (STI_PRINCIPAL_MAX + 1 is always enough); the
      * transport puts it into the requests of this client. Does not block. Without an auth plugin
      * every client is STI_PRINCIPAL_ANONYMOUS, and the credentials are ignored.
-     * @return STI_OK, STI_E_UNAUTHENTICATED, STI_E_UNSUPPORTED (mechanism) */
+     * @return STI_OK, STI_E_UNAUTHENTICATED, STI_E_UNSUPPORTED (mechanism), STI_E_UNAVAILABLE
+     * (the node is starting, and may not have all users yet) */
     int (*authenticate)(void *self, const struct sti_credentials *credentials, char *principal,
                         size_t principal_max, struct sti_err *err);
 
@@ -698,6 +726,24 @@ struct sti_broker {
      * OFFSET_OUT_OF_RANGE (above the high watermark; nothing was deleted), PRECONDITION (the topic
      * is compacted and keeps the last record of each key), DISK_FULL. */
     int (*delete_records)(void *self, struct sti_list_offsets *call, struct sti_err *err);
+
+    /* Since minor 12. Check and audit a right, for what a plugin serves itself, such as metrics.
+     * Does not block. @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_THROTTLED (audit log) */
+    int (*authorize)(void *self, const struct sti_request *request, int operation, int resource,
+                     const char *name, struct sti_err *err);
+    /* Since minor 12. Without an auth plugin every login succeeds as STI_PRINCIPAL_ANONYMOUS.
+     * Statuses: UNAUTHENTICATED, THROTTLED (logins_waiting_max), TIMED_OUT, CANCELLED, UNAVAILABLE.
+     * @return STI_OK; STI_E_UNSUPPORTED (the auth plugin has no users), STI_E_UNAVAILABLE */
+    int (*login)(void *self, struct sti_login *call, struct sti_err *err);
+    /* Since minor 12. done runs when the change is committed and applies on this node. Statuses:
+     * those of sti_auth.manage and of a proposal.
+     * @return STI_OK; STI_E_PERMISSION_DENIED, STI_E_UNSUPPORTED (no plugin has users),
+     * STI_E_INVALID_ARGUMENT, STI_E_THROTTLED, STI_E_TIMED_OUT, STI_E_UNAVAILABLE */
+    int (*access)(void *self, struct sti_access *call, struct sti_err *err);
+    /* Since minor 12. A transport says once in its `start` what it offers (STI_OFFERS_*).
+     * @return STI_OK; STI_E_CONFIG, which `start` returns: it was the last transport, and no
+     * administrator could authenticate through any */
+    int (*offer)(void *self, uint32_t offers, struct sti_err *err);
 };
 
 /* The vtable behind a binding. */
