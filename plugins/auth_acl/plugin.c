@@ -1,0 +1,159 @@
+/* plugin.c -- auth_acl: descriptor, options, lifecycle. */
+#include <stdlib.h>
+
+#include "auth_acl.h"
+
+static void destroy(void *self)
+{
+    struct acl *acl = self;
+    if (acl->shards[0].state != NULL) {
+        sti_shared_unref(&acl->shards[0].state->shared);
+    }
+    for (size_t i = 0; i < STI_METRIC_SHARDS; i++) {
+        pthread_mutex_destroy(&acl->shards[i].mu);
+    }
+    free(acl);
+}
+
+static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
+{
+    uint8_t key[ACL_KEY_LEN];
+    struct acl *acl = calloc(1, sizeof *acl);
+    *self = NULL;
+    if (acl == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
+    }
+    acl->host = host;
+    acl->conf = conf;
+    acl->offers = STI_OFFERS_TLS | STI_OFFERS_CERTIFICATES; /* until the listeners have started */
+    acl->users = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_auth_users", NULL,
+                              "Users with a password.");
+    acl->rules =
+        host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_auth_rules", NULL, "ACL rules.");
+    host->random(host->ctx, key, sizeof key);
+    hmac_sha256_set_key(&acl->verified_key, sizeof key, key);
+    for (size_t i = 0; i < STI_METRIC_SHARDS; i++) {
+        pthread_mutex_init(&acl->shards[i].mu, NULL);
+    }
+    int rc = acl_load(acl, 0, NULL, 0, err);
+    rc = rc == STI_OK ? acl_superuser_check(acl, conf, err) : rc;
+    if (rc != STI_OK) {
+        destroy(acl);
+        return rc;
+    }
+    *self = acl;
+    return STI_OK;
+}
+
+static int start(void *self, struct sti_err *err)
+{
+    static const char open[] = "clients without credentials may read, write and delete everything: "
+                               "set anonymous = \"refuse\" when all clients log in";
+    struct acl *acl = self;
+    const struct sti_host *host = acl->host;
+    bool is_open = atomic_load(&acl->conf)->anonymous == ACL_ANONYMOUS_ALLOW;
+    (void)err;
+    host->health(host->ctx, "anonymous_allowed", is_open ? STI_HEALTH_ADVICE : STI_HEALTH_OK, open);
+    if (is_open) {
+        sti_log(host, STI_LOG_WARN, "anonymous_allowed", open);
+    }
+    return STI_OK;
+}
+
+static int reload(void *self, const void *conf, struct sti_err *err)
+{
+    struct acl *acl = self;
+    int rc = acl_superuser_check(acl, conf, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    acl->conf = conf;
+    return start(acl, err);
+}
+
+static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
+{
+    (void)self;
+    (void)deadline_ms;
+    (void)err;
+    return STI_OK;
+}
+
+static int reachable(void *self, uint32_t offers, struct sti_err *err)
+{
+    struct acl *acl = self;
+    acl->offers = offers;
+    return acl_superuser_check(acl, acl->conf, err);
+}
+
+#define OPTION(name, its_type, ...)                                                                \
+    static const struct sti_option opt_##name = {.struct_size = sizeof(struct sti_option),         \
+                                                 .key = #name,                                     \
+                                                 .type = STI_OPT_##its_type,                       \
+                                                 .offset = offsetof(struct acl_conf, name),        \
+                                                 .flags = STI_OPT_RELOADABLE,                      \
+                                                 __VA_ARGS__}
+
+static const char *const anonymous_words[] = {"refuse", "rules", "allow", NULL};
+
+OPTION(superusers, STRINGS,
+       .help = "Who may do everything, and manage users and rules: names of users, or "
+               "\"Cert:NAME\" for client certificates. Use the same list on all nodes.");
+OPTION(superuser_password_file, STRING, .min = 1, .max = 4000,
+       .help = "File with the password of the first user in superusers, which is created at a "
+               "start if it does not exist. After the first start of a node with this plugin, the "
+               "file can be deleted.");
+OPTION(anonymous, ENUM, .def = "refuse", .choices = anonymous_words,
+       .help =
+           "Clients without credentials: refuse them; apply the rules for User:anonymous; or allow "
+           "them everything except managing users and rules, while you introduce authentication.");
+OPTION(allow_plaintext, BOOL, .def = "false",
+       .help = "Accept passwords and tokens on connections without TLS, for example behind a proxy "
+               "that adds TLS.");
+OPTION(token_lifetime_ms, INT, .def = "3600000", .min = 500, .max = INT64_C(31536000000),
+       .unit = "ms",
+       .help = "How long a token is valid. It must be longer than the difference between the "
+               "clocks of the nodes.");
+OPTION(password_iterations, INT, .def = "16384", .min = 4096, .max = ACL_ITERATIONS_MAX,
+       .help = "Iterations of SCRAM-SHA-256 for new passwords. More iterations make guessing and "
+               "logins slower.");
+OPTION(entries_max, INT, .def = "20000", .min = 1, .max = 200000,
+       .help = "Limit on the number of users and rules together.");
+
+static const struct sti_option *const options[] = {
+    &opt_superusers,        &opt_superuser_password_file, &opt_anonymous,   &opt_allow_plaintext,
+    &opt_token_lifetime_ms, &opt_password_iterations,     &opt_entries_max, NULL};
+
+static const struct sti_auth auth = {.iface = {.struct_size = sizeof auth,
+                                               .major = STI_AUTH_MAJOR,
+                                               .minor = STI_AUTH_MINOR,
+                                               .id = STI_AUTH_ID,
+                                               .caps = STI_AUTH_MANAGED},
+                                     .authenticate = acl_authenticate,
+                                     .authorize = acl_authorize,
+                                     .load = acl_load,
+                                     .manage = acl_manage,
+                                     .login = acl_login,
+                                     .reachable = reachable};
+static const struct sti_iface *const provides[] = {&auth.iface, NULL};
+
+static const struct sti_lifecycle life = {.struct_size = sizeof life,
+                                          .create = create,
+                                          .start = start,
+                                          .reload = reload,
+                                          .stop = stop,
+                                          .destroy = destroy};
+
+STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
+    .magic = STI_PLUGIN_MAGIC,
+    .struct_size = sizeof(struct sti_plugin),
+    .abi_major = STI_ABI_MAJOR,
+    .abi_minor = STI_ABI_MINOR,
+    .name = "auth_acl",
+    .version = "0.1.0",
+    .license = "Apache-2.0",
+    .summary = "Users, tokens and ACL rules, stored in the cluster metadata",
+    .options = options,
+    .conf_size = sizeof(struct acl_conf),
+    .provides = provides,
+    .life = &life};

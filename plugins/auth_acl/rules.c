@@ -1,0 +1,251 @@
+/* rules.c -- which rules apply to a request.
+ *
+ * Rules are in a hash table, by principal and name. A decision looks up the name, and each of its
+ * prefixes whose length any rule has. So it takes the same time with 10 rules as with 10,000.
+ */
+#include "auth_acl.h"
+
+#define BIT(operation) (1u << STI_OP_##operation)
+
+/* Operations as bits. */
+struct verdict {
+    uint32_t allowed, denied;
+};
+
+static bool is_internal(int resource, const char *name)
+{
+    return resource == STI_RESOURCE_TOPIC && name[0] == '_' && name[1] == '_';
+}
+
+/* ---- checks and entries -------------------------------------------------------------------- */
+
+int acl_principal_check(const char *principal, struct sti_err *err)
+{
+    size_t len = 0;
+    if (acl_is(principal, ACL_USER)) {
+        return acl_user_check(principal + ACL_KIND_LEN, err);
+    }
+    while (principal[len] >= ' ' && principal[len] <= '~' && principal[len] != '*') {
+        len++;
+    }
+    return acl_is(principal, ACL_CERT) && principal[len] == '\0' && len > ACL_KIND_LEN &&
+                   len <= STI_PRINCIPAL_MAX
+               ? STI_OK
+               : sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                             "a principal must be User:NAME or Cert:NAME, with at most %u "
+                             "printable characters",
+                             STI_PRINCIPAL_MAX);
+}
+
+static int name_check(const struct sti_acl *rule, struct sti_err *err)
+{
+    const char *name = rule->name;
+    size_t len = 0;
+    if (rule->resource == STI_RESOURCE_CLUSTER) {
+        return name[0] == '\0'
+                   ? STI_OK
+                   : sti_err_set(err, STI_E_INVALID_ARGUMENT, "a rule for the cluster has no name");
+    }
+    if (rule->resource == STI_RESOURCE_TOPIC) {
+        len = strspn(name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-");
+    } else {
+        while ((uint8_t)name[len] >= ' ' && name[len] != 127 && name[len] != '*') {
+            len++;
+        }
+    }
+    bool prefix = name[len] == '*';
+    if (name[0] == '\0' || len > ACL_NAME_MAX || name[len + prefix] != '\0') {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "a rule needs the name of a %s, a prefix that ends with *, or * alone",
+                           sti_resource_name(rule->resource));
+    }
+    if (prefix && !rule->deny && is_internal(rule->resource, name)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "%.100s: prefixes do not cover internal topics; use the full name",
+                           name);
+    }
+    return STI_OK;
+}
+
+int acl_rule_check(const struct sti_acl *rule, struct sti_err *err)
+{
+    static const uint32_t operations[] = {
+        [STI_RESOURCE_CLUSTER] = BIT(ALTER),
+        [STI_RESOURCE_TOPIC] = BIT(READ) | BIT(WRITE) | BIT(CREATE) | BIT(DELETE) | BIT(ALTER),
+        [STI_RESOURCE_GROUP] = BIT(READ) | BIT(DELETE)};
+    if (rule->resource < STI_RESOURCE_CLUSTER || rule->resource > STI_RESOURCE_GROUP) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "a rule needs a resource: topic, group or cluster");
+    }
+    if ((uint32_t)rule->operation > STI_OP_ALL ||
+        ((operations[rule->resource] | BIT(DESCRIBE) | BIT(ALL)) >> rule->operation & 1u) == 0) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a %s has no operation \"%s\"",
+                           sti_resource_name(rule->resource), sti_operation_word(rule->operation));
+    }
+    bool many = strcmp(rule->principal, ACL_USER "*") == 0 ||
+                strcmp(rule->principal, ACL_CERT "*") == 0 ||
+                strcmp(rule->principal, STI_PRINCIPAL_ANONYMOUS) == 0;
+    int rc = many ? STI_OK : acl_principal_check(rule->principal, err);
+    return rc == STI_OK ? name_check(rule, err) : rc;
+}
+
+void acl_rule_entry(const struct sti_acl *rule, char entry[ACL_ENTRY_SIZE])
+{
+    (void)snprintf(entry, ACL_ENTRY_SIZE, "rule\t%s\t%s\t%s\t%s\t%s", rule->principal,
+                   sti_resource_name(rule->resource), rule->name,
+                   sti_operation_word(rule->operation), rule->deny ? "deny" : "allow");
+}
+
+/* ---- the table ----------------------------------------------------------------------------- */
+
+/* FNV-1a, continued. */
+static uint32_t hash_more(uint32_t hash, const char *text, size_t len)
+{
+    for (size_t i = 0; i < len; i++) {
+        hash = (hash ^ (uint8_t)text[i]) * 16777619u;
+    }
+    return hash;
+}
+
+static uint32_t hash_of(const char *principal)
+{
+    return hash_more(2166136261u, principal, strlen(principal));
+}
+
+static const struct acl_rule **bucket_of(const struct acl_state *state, const struct sti_acl *rule)
+{
+    uint32_t hash = hash_more(hash_of(rule->principal), rule->name, strcspn(rule->name, "*"));
+    return &state->buckets[hash & state->bucket_mask];
+}
+
+/* The number, at most `last`, that has this word; 0: none has. */
+static int32_t number_of(const char *(*word_of)(int number), int32_t last, const char *word)
+{
+    while (last > 0 && strcmp(word_of(last), word) != 0) {
+        last--;
+    }
+    return last;
+}
+
+bool acl_rule_parse(char *const *fields, struct acl_state *state)
+{
+    struct acl_rule *rule = &state->rules[state->rule_count++];
+    rule->acl =
+        (struct sti_acl){.struct_size = sizeof rule->acl,
+                         .principal = fields[0],
+                         .resource = number_of(sti_resource_name, STI_RESOURCE_GROUP, fields[1]),
+                         .name = fields[2],
+                         .operation = number_of(sti_operation_word, STI_OP_ALL, fields[3]),
+                         .deny = strcmp(fields[4], "allow") != 0};
+    if (acl_rule_check(&rule->acl, NULL) != STI_OK) {
+        return false;
+    }
+    const struct acl_rule **bucket = bucket_of(state, &rule->acl);
+    rule->len = (uint32_t)strcspn(rule->acl.name, "*");
+    rule->prefix = rule->acl.name[rule->len] == '*';
+    rule->next = *bucket;
+    *bucket = rule;
+    state->prefix_lens[rule->len] |= rule->prefix;
+    if (rule->acl.deny) {
+        rule->next_deny = state->denies;
+        state->denies = rule;
+    }
+    return true;
+}
+
+bool acl_rule_exists(const struct acl_state *state, const struct sti_acl *rule)
+{
+    for (const struct acl_rule *at = *bucket_of(state, rule); at != NULL; at = at->next) {
+        if (at->acl.resource == rule->resource && at->acl.operation == rule->operation &&
+            at->acl.deny == rule->deny && strcmp(at->acl.principal, rule->principal) == 0 &&
+            strcmp(at->acl.name, rule->name) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* ---- decisions ----------------------------------------------------------------------------- */
+
+static bool is_about(const struct acl_rule *rule, const char *principal, int resource,
+                     const char *name, size_t len)
+{
+    return rule->acl.resource == resource && rule->len >= len &&
+           memcmp(rule->acl.name, name, len) == 0 && strcmp(rule->acl.principal, principal) == 0;
+}
+
+static void count(const struct acl_rule *rule, struct verdict *verdict)
+{
+    uint32_t bits = rule->acl.operation == STI_OP_ALL ? ~0u : 1u << rule->acl.operation;
+    if (rule->acl.deny) {
+        verdict->denied |= bits;
+    } else {
+        verdict->allowed |= bits | BIT(DESCRIBE);
+    }
+}
+
+/* Add the rules of one principal to the verdict. A prefix of topics is allowed by a rule that
+ * covers all of them, and denied by a rule that covers any. */
+static void collect(const struct acl_state *state, const char *principal, int resource,
+                    const char *name, struct verdict *verdict)
+{
+    bool many = resource == STI_RESOURCE_TOPIC_PREFIX, internal = is_internal(resource, name);
+    size_t name_len = strnlen(name, ACL_NAME_MAX + 1);
+    uint32_t hash = hash_of(principal);
+    resource = many ? STI_RESOURCE_TOPIC : resource;
+    for (size_t len = 0; len <= name_len && len <= ACL_NAME_MAX; len++) {
+        bool whole = len == name_len && !many;
+        const struct acl_rule *rule =
+            whole || state->prefix_lens[len] ? state->buckets[hash & state->bucket_mask] : NULL;
+        for (; rule != NULL; rule = rule->next) {
+            bool covers = rule->prefix ? rule->acl.deny || !internal : whole;
+            if (covers && rule->len == len && is_about(rule, principal, resource, name, len)) {
+                count(rule, verdict);
+            }
+        }
+        hash = hash_more(hash, name + len, 1);
+    }
+    for (const struct acl_rule *rule = state->denies; many && rule != NULL;
+         rule = rule->next_deny) {
+        if (is_about(rule, principal, resource, name, name_len) &&
+            !is_internal(resource, rule->acl.name)) {
+            count(rule, verdict);
+        }
+    }
+}
+
+int acl_authorize(void *self, const struct sti_request *request, int operation, int resource,
+                  const char *name, struct sti_err *err)
+{
+    struct acl *acl = self;
+    const struct acl_conf *conf = atomic_load(&acl->conf);
+    const char *principal = request->principal;
+    bool anonymous = strcmp(principal, STI_PRINCIPAL_ANONYMOUS) == 0;
+    bool is_user = acl_is(principal, ACL_USER), is_cert = acl_is(principal, ACL_CERT);
+    struct verdict verdict = {0};
+    if ((is_user || is_cert) && acl_is_superuser(conf, principal)) {
+        return STI_OK;
+    }
+    if (resource < STI_RESOURCE_CLUSTER || resource > STI_RESOURCE_TOPIC_PREFIX ||
+        operation < STI_OP_READ || operation > STI_OP_DESCRIBE) {
+        return sti_err_set(err, STI_E_PERMISSION_DENIED, "only superusers may do this");
+    }
+    if (anonymous && conf->anonymous == ACL_ANONYMOUS_ALLOW) {
+        return STI_OK;
+    }
+    struct acl_shard *shard = acl_lock(acl);
+    if (anonymous && conf->anonymous == ACL_ANONYMOUS_RULES) {
+        collect(shard->state, principal, resource, name, &verdict);
+    } else if (is_cert ||
+               (is_user && acl_user_find(shard->state, principal + ACL_KIND_LEN) != NULL)) {
+        collect(shard->state, principal, resource, name, &verdict);
+        collect(shard->state, is_cert ? ACL_CERT "*" : ACL_USER "*", resource, name, &verdict);
+    }
+    pthread_mutex_unlock(&shard->mu);
+    if ((verdict.denied >> operation & 1u) != 0) {
+        return sti_err_set(err, STI_E_PERMISSION_DENIED, "a rule denies it");
+    }
+    return (verdict.allowed >> operation & 1u) != 0
+               ? STI_OK
+               : sti_err_set(err, STI_E_PERMISSION_DENIED, "no rule allows it");
+}

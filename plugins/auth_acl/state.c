@@ -1,0 +1,109 @@
+/* state.c -- the users and rules in memory. Each change replaces all of them, so a request sees
+ * either the old ones or the new ones. */
+#include <stdlib.h>
+
+#include "auth_acl.h"
+
+enum { USER_FIELDS = 7, RULE_FIELDS = 6 };
+
+static void state_free(struct sti_shared *shared)
+{
+    struct acl_state *state = STI_CONTAINER_OF(shared, struct acl_state, shared);
+    free(state->text);
+    free(state->users);
+    free(state->rules);
+    free((void *)state->buckets);
+    free(state);
+}
+
+/* With room for these entries. NULL: no memory. */
+static struct acl_state *state_new(const char *const *entries, uint32_t count)
+{
+    struct acl_state *state = calloc(1, sizeof *state);
+    size_t len = 0, users = 0;
+    if (state == NULL) {
+        return NULL;
+    }
+    for (uint32_t i = 0; i < count; i++) {
+        len += strlen(entries[i]) + 1;
+        users += entries[i][0] == 'u';
+    }
+    while (state->bucket_mask < 2 * count) {
+        state->bucket_mask = state->bucket_mask * 2 + 1;
+    }
+    sti_shared_init(&state->shared, state_free);
+    state->text = malloc(len + 1);
+    state->users = calloc(users + 1, sizeof *state->users);
+    state->rules = calloc(count - users + 1, sizeof *state->rules);
+    state->buckets = calloc(state->bucket_mask + 1u, sizeof(void *));
+    if (state->text == NULL || state->users == NULL || state->rules == NULL ||
+        state->buckets == NULL) {
+        state_free(&state->shared);
+        return NULL;
+    }
+    return state;
+}
+
+static bool entry_parse(struct acl_state *state, char *entry)
+{
+    char *fields[USER_FIELDS + 1];
+    int count = 0;
+    while (entry != NULL && count <= USER_FIELDS) {
+        fields[count++] = strsep(&entry, "\t");
+    }
+    if (count == USER_FIELDS && strcmp(fields[0], "user") == 0) {
+        return acl_user_parse(fields + 1, &state->users[state->user_count++]);
+    }
+    return count == RULE_FIELDS && strcmp(fields[0], "rule") == 0 &&
+           acl_rule_parse(fields + 1, state);
+}
+
+int acl_load(void *self, uint64_t version, const char *const *entries, uint32_t count,
+             struct sti_err *err)
+{
+    struct acl *acl = self;
+    struct acl_state *state = state_new(entries, count), *old = acl->shards[0].state;
+    if (state == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for %u users and rules", count);
+    }
+    state->version = version;
+    for (size_t i = 0, at = 0; i < count; i++) {
+        size_t size = strlen(entries[i]) + 1;
+        /* An entry that is skipped could be a rule that denies something. */
+        if (!entry_parse(state, memcpy(state->text + at, entries[i], size))) {
+            state_free(&state->shared);
+            return sti_err_set(err, STI_E_DATA_LOSS,
+                               "auth_acl cannot read entry %zu of the users and rules: another "
+                               "auth plugin or a newer version wrote it",
+                               i);
+        }
+        at += size;
+    }
+    for (size_t i = 0; i < STI_METRIC_SHARDS; i++) {
+        pthread_mutex_lock(&acl->shards[i].mu);
+        acl->shards[i].state = state;
+        pthread_mutex_unlock(&acl->shards[i].mu);
+    }
+    sti_metric_set(acl->users, state->user_count);
+    sti_metric_set(acl->rules, state->rule_count);
+    if (old != NULL) {
+        sti_shared_unref(&old->shared);
+    }
+    return STI_OK;
+}
+
+struct acl_shard *acl_lock(struct acl *acl)
+{
+    struct acl_shard *shard = &acl->shards[sti_metric_shard()];
+    pthread_mutex_lock(&shard->mu);
+    return shard;
+}
+
+struct acl_state *acl_get(struct acl *acl)
+{
+    struct acl_shard *shard = acl_lock(acl);
+    struct acl_state *state = shard->state;
+    sti_shared_ref(&state->shared);
+    pthread_mutex_unlock(&shard->mu);
+    return state;
+}

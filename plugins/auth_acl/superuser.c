@@ -1,0 +1,177 @@
+/* superuser.c -- there is always a superuser who can log in.
+ *
+ * A node of a cluster has the users only after it has joined, which is too late to refuse a start.
+ * So the name of a superuser that is known to exist is noted in the data folder. A node without
+ * that note needs the password file, or a superuser with a certificate.
+ */
+#include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "auth_acl.h"
+
+/* "alice" for "User:alice" and "alice"; "Cert:app" stays. */
+static const char *short_name(const char *who)
+{
+    return acl_is(who, ACL_USER) ? who + ACL_KIND_LEN : who;
+}
+
+bool acl_is_superuser(const struct acl_conf *conf, const char *who)
+{
+    for (size_t i = 0; i < conf->superusers.count; i++) {
+        if (strcmp(short_name(conf->superusers.items[i]), short_name(who)) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* The first superuser with a password, or with `state` the first of them that exists; or NULL. */
+static const char *first_user(const struct acl_conf *conf, const struct acl_state *state)
+{
+    for (size_t i = 0; i < conf->superusers.count; i++) {
+        const char *name = short_name(conf->superusers.items[i]);
+        if (!acl_is(name, ACL_CERT) && (state == NULL || acl_user_find(state, name) != NULL)) {
+            return name;
+        }
+    }
+    return NULL;
+}
+
+static bool has_certificate(const struct acl_conf *conf)
+{
+    bool found = false;
+    for (size_t i = 0; i < conf->superusers.count; i++) {
+        found = found || acl_is(conf->superusers.items[i], ACL_CERT);
+    }
+    return found;
+}
+
+/* The first line of a small file, which may be a symbolic link. @return 0 or an errno value */
+static int line_read(const char *path, char *out, size_t size)
+{
+    int fd = open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
+    ssize_t len = fd < 0 ? -1 : read(fd, out, size - 1);
+    int error = len < 0 ? errno : 0;
+    out[len < 0 ? 0 : len] = '\0';
+    out[strcspn(out, "\r\n")] = '\0';
+    if (fd >= 0) {
+        (void)close(fd);
+    }
+    return error;
+}
+
+/* @param entry  out: that of the first superuser; NULL: only check the file */
+static int from_password_file(struct acl *acl, const struct acl_conf *conf, char *entry,
+                              struct sti_err *err)
+{
+    const char *path = conf->superuser_password_file, *name = first_user(conf, NULL);
+    char password[ACL_PASSWORD_MAX + 2];
+    if (path == NULL || name == NULL) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "no superuser could log in: set superuser_password_file to a file with "
+                           "the password of the first user in superusers");
+    }
+    int error = line_read(path, password, sizeof password);
+    int rc = error != 0 ? sti_err_set(err, STI_E_CONFIG, "%s", strerror(error))
+                        : acl_password_check(password, err);
+    if (rc == STI_OK && entry != NULL) {
+        acl_user_entry(acl, name, password, entry);
+    }
+    explicit_bzero(password, sizeof password);
+    /* Without the path: it may be a password that was put there by mistake. */
+    return rc == STI_OK
+               ? rc
+               : sti_err_wrap(err, STI_E_CONFIG,
+                              "superuser %.60s could not log in: superuser_password_file", name);
+}
+
+static bool is_noted(const struct acl *acl, const struct acl_conf *conf)
+{
+    char path[PATH_MAX], name[ACL_USER_MAX + 1];
+    (void)snprintf(path, sizeof path, "%s/%s/superuser", acl->host->node->data_dir,
+                   acl->host->instance);
+    return line_read(path, name, sizeof name) == 0 && acl_is_superuser(conf, name);
+}
+
+/* If this fails, the next start needs the password file. */
+static void note(const struct acl *acl, const struct acl_conf *conf, const char *name)
+{
+    char path[PATH_MAX];
+    if (is_noted(acl, conf)) {
+        return;
+    }
+    (void)snprintf(path, sizeof path, "%s/%s", acl->host->node->data_dir, acl->host->instance);
+    (void)mkdir(path, 0750);
+    int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (fd >= 0) {
+        (void)sti_file_replace(fd, "superuser", name, strlen(name), true);
+        (void)close(fd);
+    }
+}
+
+static int names_check(const struct acl_conf *conf, struct sti_err *err)
+{
+    for (size_t i = 0; i < conf->superusers.count; i++) {
+        const char *who = conf->superusers.items[i];
+        if ((strchr(who, ':') != NULL ? acl_principal_check(who, err) : acl_user_check(who, err)) !=
+            STI_OK) {
+            return sti_err_wrap(err, STI_E_CONFIG, "superusers[%zu]", i);
+        }
+    }
+    return conf->superusers.count > 0
+               ? STI_OK
+               : sti_err_set(err, STI_E_CONFIG,
+                             "superusers is empty, so nobody could create users and rules: set "
+                             "superusers = [ \"admin\" ] and superuser_password_file");
+}
+
+int acl_superuser_check(struct acl *acl, const struct acl_conf *conf, struct sti_err *err)
+{
+    int rc = names_check(conf, err);
+    if (rc != STI_OK || (has_certificate(conf) && (acl->offers & STI_OFFERS_CERTIFICATES) != 0)) {
+        return rc;
+    }
+    if (first_user(conf, NULL) == NULL) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "no superuser could log in: all need a certificate, but no listener has "
+                           "tls_client_certificate");
+    }
+    if ((acl->offers & STI_OFFERS_TLS) == 0 && !conf->allow_plaintext) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "no superuser could log in: passwords need TLS, but no listener has it. "
+                           "Set tls, or allow_plaintext in auth_acl");
+    }
+    if (acl->host->node_state(acl->host->ctx) == STI_NODE_STARTING) {
+        return is_noted(acl, conf) ? STI_OK : from_password_file(acl, conf, NULL, err);
+    }
+    struct acl_state *state = acl_get(acl); /* a reload creates no user */
+    const char *name = first_user(conf, state);
+    sti_shared_unref(&state->shared);
+    if (name == NULL) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "no superuser could log in: none of them exists. Create one first, or "
+                           "restart with superuser_password_file");
+    }
+    note(acl, conf, name);
+    return STI_OK;
+}
+
+int acl_bootstrap(struct acl *acl, const struct acl_state *state, struct sti_auth_change *change,
+                  struct sti_err *err)
+{
+    const struct acl_conf *conf = atomic_load(&acl->conf);
+    const char *existing = first_user(conf, state);
+    char entry[ACL_ENTRY_SIZE];
+    if (existing != first_user(conf, NULL) && from_password_file(acl, conf, entry, err) == STI_OK) {
+        change->add(change, entry);
+        return STI_OK;
+    }
+    if (existing != NULL) {
+        note(acl, conf, existing);
+    }
+    return existing != NULL || has_certificate(conf) ? STI_OK : STI_E_CONFIG;
+}

@@ -1,0 +1,256 @@
+/* users.c -- passwords and tokens.
+ *
+ * A password is stored as a SCRAM-SHA-256 verifier (RFC 5802 section 3, RFC 7677; without SASLprep,
+ * as in Kafka). A token is signed with a random key that is stored with its user. So every node can
+ * check a token with one HMAC, and a new password or a deletion ends all tokens of the user.
+ */
+#include <inttypes.h>
+#include <stdlib.h>
+
+#include <nettle/base16.h>
+#include <nettle/memops.h>
+#include <nettle/pbkdf2.h>
+
+#include "auth_acl.h"
+
+enum { HEX_LEN = 2 * ACL_KEY_LEN };
+
+static int by_name(const void *name, const void *user)
+{
+    return strcmp(name, ((const struct acl_user *)user)->name);
+}
+
+const struct acl_user *acl_user_find(const struct acl_state *state, const char *name)
+{
+    return bsearch(name, state->users, state->user_count, sizeof *state->users, by_name);
+}
+
+int acl_user_check(const char *name, struct sti_err *err)
+{
+    size_t len = strspn(name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-@");
+    if (len == 0 || len > ACL_USER_MAX || name[len] != '\0') {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "a user name must have 1 to %d letters, digits and . _ - @",
+                           ACL_USER_MAX);
+    }
+    return strcmp(name, "anonymous") != 0
+               ? STI_OK
+               : sti_err_set(
+                     err, STI_E_INVALID_ARGUMENT,
+                     "the user name \"anonymous\" is reserved for clients without credentials");
+}
+
+int acl_password_check(const char *password, struct sti_err *err)
+{
+    size_t len = strlen(password);
+    return len >= ACL_PASSWORD_MIN && len <= ACL_PASSWORD_MAX
+               ? STI_OK
+               : sti_err_set(err, STI_E_INVALID_ARGUMENT, "a password must have %d to %d bytes",
+                             ACL_PASSWORD_MIN, ACL_PASSWORD_MAX);
+}
+
+/* ---- verifiers ----------------------------------------------------------------------------- */
+
+static void sign(const struct hmac_sha256_ctx *key, const void *data, size_t len,
+                 uint8_t out[ACL_KEY_LEN])
+{
+    struct hmac_sha256_ctx ctx = *key;
+    hmac_sha256_update(&ctx, len, data);
+    hmac_sha256_digest(&ctx, ACL_KEY_LEN, out);
+}
+
+static void scram(const void *password, size_t len, const uint8_t salt[ACL_KEY_LEN],
+                  uint32_t iterations, uint8_t stored_key[ACL_KEY_LEN],
+                  uint8_t server_key[ACL_KEY_LEN])
+{
+    uint8_t key[ACL_KEY_LEN];
+    struct hmac_sha256_ctx salted;
+    struct sha256_ctx hash;
+    pbkdf2_hmac_sha256(len, password, iterations, ACL_KEY_LEN, salt, sizeof key, key);
+    hmac_sha256_set_key(&salted, sizeof key, key);
+    sign(&salted, "Server Key", 10, server_key);
+    sign(&salted, "Client Key", 10, key);
+    sha256_init(&hash);
+    sha256_update(&hash, sizeof key, key);
+    sha256_digest(&hash, ACL_KEY_LEN, stored_key);
+}
+
+void acl_user_entry(struct acl *acl, const char *name, const char *password,
+                    char entry[ACL_ENTRY_SIZE])
+{
+    enum { SALT, STORED_KEY, SERVER_KEY, TOKEN_KEY, KEYS };
+    uint8_t keys[KEYS][ACL_KEY_LEN];
+    uint32_t iterations = (uint32_t)atomic_load(&acl->conf)->password_iterations;
+    acl->host->random(acl->host->ctx, keys, sizeof keys);
+    scram(password, strlen(password), keys[SALT], iterations, keys[STORED_KEY], keys[SERVER_KEY]);
+    char *at = entry + snprintf(entry, ACL_ENTRY_SIZE, "user\t%s\t%u", name, iterations);
+    for (int i = 0; i < KEYS; i++, at += HEX_LEN) {
+        *at++ = '\t';
+        base16_encode_update(at, ACL_KEY_LEN, keys[i]);
+    }
+    *at = '\0';
+}
+
+static bool key_parse(const char *hex, uint8_t out[ACL_KEY_LEN])
+{
+    struct base16_decode_ctx ctx;
+    size_t len = 0;
+    base16_decode_init(&ctx);
+    return strlen(hex) == HEX_LEN && base16_decode_update(&ctx, &len, out, HEX_LEN, hex) &&
+           len == ACL_KEY_LEN;
+}
+
+bool acl_user_parse(char *const *fields, struct acl_user *out)
+{
+    uint8_t token_key[ACL_KEY_LEN];
+    unsigned long iterations = strtoul(fields[1], NULL, 10);
+    if (acl_user_check(fields[0], NULL) != STI_OK || iterations == 0 ||
+        iterations > ACL_ITERATIONS_MAX || !key_parse(fields[2], out->salt) ||
+        !key_parse(fields[3], out->stored_key) || !key_parse(fields[5], token_key)) {
+        return false;
+    }
+    out->name = fields[0];
+    out->iterations = (uint32_t)iterations;
+    hmac_sha256_set_key(&out->signer, sizeof token_key, token_key);
+    return true;
+}
+
+/* Browsers and Prometheus send their password with each request, so one that was right is
+ * recognised without the slow hash. A wrong one always pays for it. */
+static bool password_matches(struct acl *acl, const struct acl_user *user,
+                             const struct sti_credentials *from)
+{
+    uint8_t quick[ACL_KEY_LEN], stored_key[ACL_KEY_LEN], server_key[ACL_KEY_LEN];
+    struct hmac_sha256_ctx key = acl->verified_key;
+    hmac_sha256_update(&key, ACL_KEY_LEN, user->stored_key);
+    sign(&key, from->secret, from->secret_len, quick);
+    if (memeql_sec(acl->verified[quick[0]], quick, ACL_KEY_LEN)) {
+        return true;
+    }
+    scram(from->secret, from->secret_len, user->salt, user->iterations, stored_key, server_key);
+    if (!memeql_sec(stored_key, user->stored_key, ACL_KEY_LEN)) {
+        return false;
+    }
+    memcpy(acl->verified[quick[0]], quick, ACL_KEY_LEN);
+    return true;
+}
+
+/* ---- tokens -------------------------------------------------------------------------------- */
+
+static int plaintext_check(const struct acl_conf *conf, const struct sti_credentials *from,
+                           struct sti_err *err)
+{
+    return from->encrypted || conf->allow_plaintext
+               ? STI_OK
+               : sti_err_set(err, STI_E_UNAUTHENTICATED,
+                             "passwords and tokens are refused without TLS: connect with TLS, or "
+                             "set allow_plaintext in auth_acl");
+}
+
+static void token_sign(const struct acl_user *user, const char *text, size_t len, char out[HEX_LEN])
+{
+    uint8_t signature[ACL_KEY_LEN];
+    sign(&user->signer, text, len, signature);
+    base16_encode_update(out, sizeof signature, signature);
+}
+
+int acl_login(void *self, const struct sti_credentials *from, struct sti_token *out,
+              struct sti_err *err)
+{
+    struct acl *acl = self;
+    const struct acl_conf *conf = atomic_load(&acl->conf);
+    /* An unknown user takes as long as a wrong password. */
+    const struct acl_user unknown = {.iterations = (uint32_t)conf->password_iterations};
+    *out = (struct sti_token){0};
+    int rc = plaintext_check(conf, from, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    struct acl_state *state = acl_get(acl);
+    const struct acl_user *user = acl_user_find(state, from->identity);
+    if (from->secret_len > 0 && from->secret_len <= ACL_PASSWORD_MAX &&
+        password_matches(acl, user == NULL ? &unknown : user, from) && user != NULL) {
+        int len = snprintf(out->text, sizeof out->text, "%s~%" PRId64 "~", user->name,
+                           sti_now_ms(acl->host) + conf->token_lifetime_ms);
+        token_sign(user, out->text, (size_t)len, out->text + len);
+        (void)snprintf(out->principal, sizeof out->principal, ACL_USER "%s", user->name);
+        out->expires_in_ms = (uint64_t)conf->token_lifetime_ms;
+    } else {
+        rc = sti_err_set(err, STI_E_UNAUTHENTICATED, "wrong user name or password");
+    }
+    sti_shared_unref(&state->shared);
+    return rc;
+}
+
+/* @param name  out: of the user */
+static int token_check(struct acl *acl, const struct sti_credentials *from,
+                       char name[ACL_USER_MAX + 1], struct sti_err *err)
+{
+    static const struct acl_user unknown;
+    const char *token = from->secret;
+    size_t len = from->secret_len > HEX_LEN && from->secret_len <= STI_TOKEN_MAX
+                     ? from->secret_len - HEX_LEN
+                     : 0;
+    const char *end = len == 0 ? NULL : memchr(token, '~', len);
+    bool valid = end != NULL && end - token <= ACL_USER_MAX;
+    if (valid) {
+        char signature[HEX_LEN];
+        *(char *)mempcpy(name, token, (size_t)(end - token)) = '\0';
+        struct acl_shard *shard = acl_lock(acl);
+        const struct acl_user *user = acl_user_find(shard->state, name);
+        token_sign(user == NULL ? &unknown : user, token, len, signature);
+        pthread_mutex_unlock(&shard->mu);
+        valid = memeql_sec(signature, token + len, HEX_LEN) && user != NULL;
+    }
+    if (!valid) {
+        return sti_err_set(err, STI_E_UNAUTHENTICATED, "the token is not valid: log in again");
+    }
+    uint64_t expires_ms = 0;
+    while (++end < token + len - 1) {
+        expires_ms = expires_ms * 10 + (uint64_t)(*end - '0');
+    }
+    return (uint64_t)sti_now_ms(acl->host) < expires_ms
+               ? STI_OK
+               : sti_err_set(err, STI_E_UNAUTHENTICATED,
+                             "the token of %s has expired: log in again", name);
+}
+
+/* A name is never cut: it could become that of somebody else. */
+static int principal_set(char *out, size_t max, const char *kind, const char *name,
+                         struct sti_err *err)
+{
+    size_t len = strlen(name);
+    if (ACL_KIND_LEN + len >= max) {
+        return sti_err_set(err, STI_E_UNAUTHENTICATED, "the name of the client is too long");
+    }
+    memcpy(mempcpy(out, kind, ACL_KIND_LEN), name, len + 1);
+    return STI_OK;
+}
+
+int acl_authenticate(void *self, const struct sti_credentials *from, char *principal,
+                     size_t principal_max, struct sti_err *err)
+{
+    struct acl *acl = self;
+    const struct acl_conf *conf = atomic_load(&acl->conf);
+    if (strcmp(from->mechanism, "bearer") == 0) {
+        char name[ACL_USER_MAX + 1];
+        name[0] = '\0';
+        int rc = plaintext_check(conf, from, err);
+        rc = rc == STI_OK ? token_check(acl, from, name, err) : rc;
+        return rc == STI_OK ? principal_set(principal, principal_max, ACL_USER, name, err) : rc;
+    }
+    if (strcmp(from->mechanism, "x509") == 0) {
+        bool ok =
+            principal_set(principal, principal_max, ACL_CERT, from->identity, NULL) == STI_OK &&
+            acl_principal_check(principal, NULL) == STI_OK;
+        return ok ? STI_OK
+                  : sti_err_set(err, STI_E_UNAUTHENTICATED,
+                                "the name in the client certificate is too long or has a *");
+    }
+    if (strcmp(from->mechanism, "none") == 0 && conf->anonymous != ACL_ANONYMOUS_REFUSE) {
+        return principal_set(principal, principal_max, ACL_USER, "anonymous", err);
+    }
+    return sti_err_set(err, STI_E_UNAUTHENTICATED,
+                       "authentication is required: log in with a user and password, or use a "
+                       "bearer token or a client certificate");
+}
