@@ -12,7 +12,6 @@
 struct conf {
     struct gsv_conf gsv; /* first */
     int64_t stall_timeout_ms;
-    struct tls_conf tls;
 };
 
 enum refusal { TOO_MANY, TOO_MANY_OF_ADDRESS, EVICTED, SENT_AWAY, STALLED, REFUSALS };
@@ -261,7 +260,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     l->host = host;
     l->conf = conf;
     conf_fill(&l->h2_conf, l->conf);
-    int rc = tls_new(host, &l->conf->tls, TLS_PORT_GRPC, &l->h2_conf.tls, err);
+    int rc = tls_new(host, &l->conf->gsv.tls, TLS_PORT_GRPC, &l->h2_conf.tls, err);
     rc = rc == STI_OK ? gsv_new(host, &l->conf->gsv, &wire, &l->gsv, err) : rc;
     if (rc != STI_OK) {
         tls_free(l->h2_conf.tls);
@@ -275,7 +274,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
 static int reload(void *self, const void *conf, struct sti_err *err)
 {
     struct listener *l = self;
-    return tls_reload(l->h2_conf.tls, &((const struct conf *)conf)->tls, err);
+    return tls_reload(l->h2_conf.tls, &((const struct conf *)conf)->gsv.tls, err);
 }
 
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
@@ -328,7 +327,7 @@ static const struct sti_option opt_stall_timeout_ms = {
             "and nothing moves for this long. A new connection without a call is closed after the "
             "same time. 0: never."};
 
-TLS_CLIENT_OPTIONS(struct conf);
+TLS_CLIENT_OPTIONS(struct gsv_conf);
 
 static const struct sti_option *const options[] = {GSV_OPTION_ROWS, &opt_stall_timeout_ms,
                                                    TLS_CLIENT_OPTION_ROWS, NULL};

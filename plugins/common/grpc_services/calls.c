@@ -11,6 +11,9 @@
         .path = (its_path), .label = (its_label), .payload = true, .handle = (its_handle),         \
         __VA_ARGS__                                                                                \
     }
+#define ACCESS(name, operation, its_changes)                                                       \
+    UNARY(API name, name, gsv_access_handle, .broker = true, .access = (operation),                \
+          .changes = (its_changes))
 #define REFLECTION(version, its_label)                                                             \
     {                                                                                              \
         .path = "/grpc.reflection." version ".ServerReflection/ServerReflectionInfo",              \
@@ -70,6 +73,13 @@ const struct gsv_method gsv_methods[GSV_METHODS] = {
           .changes = true),
     UNARY(API "DeleteGroup", "DeleteGroup", gsv_delete_group_handle, .broker = true,
           .changes = true),
+    UNARY(API "Login", "Login", gsv_login_handle, .broker = true),
+    ACCESS("CreateUser", STI_ACCESS_CREATE_USER, true),
+    ACCESS("DeleteUser", STI_ACCESS_DELETE_USER, true),
+    ACCESS("ListUsers", STI_ACCESS_LIST_USERS, false),
+    ACCESS("AddAcls", STI_ACCESS_ADD_ACLS, true),
+    ACCESS("RemoveAcls", STI_ACCESS_REMOVE_ACLS, true),
+    ACCESS("ListAcls", STI_ACCESS_LIST_ACLS, false),
     UNARY("/grpc.health.v1.Health/Check", "HealthCheck", gsv_health_check_handle, .broker = false),
     {.path = "/grpc.health.v1.Health/Watch",
      .label = "HealthWatch",
@@ -115,7 +125,9 @@ static int admit(struct gsv_rpc *rpc, const struct h2_request *request, struct s
     if (method->handle == NULL) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "there is no method %.128s", request->path);
     }
-    int rc = method->broker ? gsv_context_authenticate(rpc, request, err) : STI_OK;
+    int rc = method->broker && method->handle != gsv_login_handle
+                 ? gsv_context_authenticate(rpc, err)
+                 : STI_OK;
     return rc == STI_OK ? gsv_client_enter(rpc, request->address, err) : rc;
 }
 
@@ -174,15 +186,27 @@ static bool payload_take(struct gsv_payload *payload, const struct sti_slice *sl
     return count == 0;
 }
 
+/* A client could open a call, and send its message after its user was deleted. */
+static int late_check(struct gsv_rpc *rpc, struct sti_err *err)
+{
+    enum { LATE_US = 1000 };
+    return rpc->gsv->auth && sti_now_us(rpc->gsv->host) - rpc->request.received_us > LATE_US
+               ? gsv_context_recheck(rpc, err)
+               : STI_OK;
+}
+
 void gsv_received(struct gsv_rpc *rpc, const struct sti_slice *slices, size_t count)
 {
     const struct gsv_method *method = rpc->method;
+    struct sti_err err;
     sti_metric_add(gsv_metrics_of(rpc)->received_bytes, sti_slices_len(slices, count));
     atomic_store_explicit(&rpc->moved, true, memory_order_relaxed);
     if (!payload_take(&rpc->payload, slices, count)) {
         gsv_rpc_cut(rpc, STI_E_NO_MEMORY, NULL);
     } else if (method->received != NULL) {
         method->received(rpc);
+    } else if (late_check(rpc, &err) != STI_OK) {
+        gsv_rpc_finish(rpc, err.code, &err);
     } else {
         rpc->handled = true;
         atomic_store_explicit(&rpc->changing, method->changes, memory_order_relaxed);

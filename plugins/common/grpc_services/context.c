@@ -1,10 +1,10 @@
 /* context.c -- the request context: client, trace, peer, connection, deadline.
  *
  * All strings are copied into the call, cut to their maximum, and hold printable ASCII only: they
- * end up in logs. Credentials are the token of an `authorization: Bearer` header; the broker says
- * whose they are, before a method is run. A trace id is taken from `x-trace-id`, else from a valid
- * W3C `traceparent`, else made here, so that every call has one; it goes back in the trailing
- * metadata.
+ * end up in logs. Credentials are the token of an `authorization: Bearer` header, or else a client
+ * certificate; the broker says whose they are, before a method is run and again while it lasts. A
+ * trace id is taken from `x-trace-id`, else from a valid W3C `traceparent`, else made here, so that
+ * every call has one; it goes back in the trailing metadata.
  */
 #include <string.h>
 #include <strings.h>
@@ -85,6 +85,33 @@ static const char *keep(struct gsv_rpc *rpc, const char *text, bool *complete)
     return copy == NULL ? "" : copy;
 }
 
+static void credentials_fill(struct gsv_rpc *rpc, const struct h2_request *from, bool *complete)
+{
+    static const char scheme[] = "Bearer ";
+    const struct h2_header *header = header_of(from, "authorization");
+    struct sti_credentials *out = &rpc->credentials;
+    size_t scheme_len = sizeof scheme - 1;
+    *out = (struct sti_credentials){.struct_size = sizeof *out,
+                                    .mechanism = header == NULL ? "none" : "unknown",
+                                    .identity = "",
+                                    .peer = rpc->request.peer,
+                                    .listener = rpc->request.listener,
+                                    .connection = from->connection,
+                                    .target = rpc->method->label,
+                                    .encrypted = from->encrypted};
+    if (header != NULL && header->value_len >= scheme_len &&
+        strncasecmp(header->value, scheme, scheme_len) == 0) {
+        out->mechanism = "bearer";
+        out->secret_len = (uint32_t)(header->value_len - scheme_len);
+        out->secret = gsv_arena_strndup(&rpc->arena, (const char *)header->value + scheme_len,
+                                        out->secret_len);
+        *complete = *complete && out->secret != NULL;
+    } else if (header == NULL && from->certificate_name != NULL) {
+        out->mechanism = "x509";
+        out->identity = keep(rpc, from->certificate_name, complete);
+    }
+}
+
 bool gsv_context_fill(struct gsv_rpc *rpc, const struct h2_request *from)
 {
     struct gsv *gsv = rpc->gsv;
@@ -113,37 +140,44 @@ bool gsv_context_fill(struct gsv_rpc *rpc, const struct h2_request *from)
                                         .received_us = sti_now_us(gsv->host),
                                         .deadline_us = from->deadline_us,
                                         .retry_after_ms = &rpc->retry_after_ms};
+    credentials_fill(rpc, from, &complete);
     return complete;
 }
 
-int gsv_context_authenticate(struct gsv_rpc *rpc, const struct h2_request *request,
-                             struct sti_err *err)
+int gsv_context_authenticate(struct gsv_rpc *rpc, struct sti_err *err)
 {
-    static const char scheme[] = "Bearer ";
     struct gsv *gsv = rpc->gsv;
-    const struct h2_header *header = header_of(request, "authorization");
-    size_t scheme_len = sizeof scheme - 1;
     char principal[STI_PRINCIPAL_MAX + 1];
-    struct sti_credentials from = {.struct_size = sizeof from,
-                                   .mechanism = header == NULL ? "none" : "unknown",
-                                   .identity = "",
-                                   .peer = rpc->request.peer,
-                                   .listener = rpc->request.listener,
-                                   .connection = rpc->request.connection};
-    if (header != NULL && header->value_len >= scheme_len &&
-        strncasecmp(header->value, scheme, scheme_len) == 0) {
-        from.mechanism = "bearer";
-        from.secret = (const uint8_t *)header->value + scheme_len;
-        from.secret_len = (uint32_t)(header->value_len - scheme_len);
-    }
-    int rc =
-        gsv_broker(gsv)->authenticate(gsv->broker.self, &from, principal, sizeof principal, err);
+    int rc = gsv_broker(gsv)->authenticate(gsv->broker.self, &rpc->credentials, principal,
+                                           sizeof principal, err);
     if (rc == STI_OK) {
         bool complete = true;
         rpc->request.principal = keep(rpc, principal, &complete);
         rc = complete ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request");
     }
     return rc;
+}
+
+int gsv_context_recheck(struct gsv_rpc *rpc, struct sti_err *err)
+{
+    struct gsv *gsv = rpc->gsv;
+    char principal[STI_PRINCIPAL_MAX + 1];
+    if (!gsv->auth || rpc->request.principal[0] == '\0' ||
+        (!atomic_load(&rpc->revoked) &&
+         gsv_broker(gsv)->authenticate(gsv->broker.self, &rpc->credentials, principal,
+                                       sizeof principal, NULL) == STI_OK)) {
+        return STI_OK;
+    }
+    atomic_store(&rpc->revoked, true);
+    return sti_err_set(err, STI_E_UNAUTHENTICATED,
+                       "the credentials of %.140s have expired or were revoked: log in again",
+                       rpc->request.principal);
+}
+
+int gsv_context_continues(struct gsv_rpc *rpc, struct sti_err *err)
+{
+    return atomic_load(&rpc->gsv->draining) ? gsv_shutting_down(rpc->gsv, err)
+                                            : gsv_context_recheck(rpc, err);
 }
 
 struct gsv_shard *gsv_shard_at(struct gsv *gsv, uint64_t connection)

@@ -373,7 +373,8 @@ static void finish(struct gsv_fetch *fetch)
     if (closed) { /* nobody listens */
         gsv_metrics_count(rpc, STI_E_CANCELLED, 0);
     } else {
-        int rc = answer(rpc, fetch, &err);
+        int rc = gsv_context_recheck(rpc, &err);
+        rc = rc == STI_OK ? answer(rpc, fetch, &err) : rc;
         if (rc != STI_OK) {
             gsv_rpc_finish(rpc, rc, &err);
         }

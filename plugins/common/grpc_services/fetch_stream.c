@@ -21,16 +21,6 @@ enum { MESSAGE_BYTES_DEFAULT = 1 << 20, WAIT_MS_DEFAULT = 30000 };
 
 static void begin(struct gsv_fetch *fetch);
 
-static bool draining(struct gsv_fetch *fetch, struct sti_err *err)
-{
-    const struct gsv *gsv = fetch->rpc->gsv;
-    if (!atomic_load(&gsv->draining)) {
-        return false;
-    }
-    (void)gsv_shutting_down(gsv, err);
-    return true;
-}
-
 /* The broker asks for patience: no news of the row yet. For longer than a stream may be silent it
  * is news, and the row leaves with it: a client that has to wait so long is told why. */
 static void throttle(struct gsv_fetch *fetch, struct sti_fetch_row *row)
@@ -55,8 +45,8 @@ static void on_pause_over(struct sti_task *task)
     fetch->pausing = false;
     bool closed = rpc->closed;
     pthread_mutex_unlock(&rpc->mu);
-    if (closed || draining(fetch, &err)) {
-        gsv_stream_end(fetch->rpc, STI_E_UNAVAILABLE, &err);
+    if (closed || gsv_context_continues(rpc, &err) != STI_OK) {
+        gsv_stream_end(fetch->rpc, err.code, &err);
     } else {
         begin(fetch);
     }
@@ -220,8 +210,8 @@ static void step(struct gsv_fetch *fetch)
     pthread_mutex_lock(&rpc->mu);
     bool closed = rpc->closed;
     pthread_mutex_unlock(&rpc->mu);
-    bool stop = closed || draining(fetch, &err);
-    int rc = stop ? STI_E_UNAVAILABLE : answer(fetch, &sent, &err);
+    int rc = closed ? STI_E_CANCELLED : gsv_context_continues(rpc, &err);
+    rc = rc == STI_OK ? answer(fetch, &sent, &err) : rc;
     if (rc != STI_OK) {
         sti_fetch_release(&fetch->call);
         gsv_stream_end(fetch->rpc, rc, &err);
@@ -262,8 +252,8 @@ void gsv_fetch_stream_sent(struct gsv_rpc *rpc)
     pthread_mutex_lock(&rpc->mu);
     fetch->writing = false;
     pthread_mutex_unlock(&rpc->mu);
-    if (draining(fetch, &err)) {
-        gsv_stream_end(fetch->rpc, STI_E_UNAVAILABLE, &err);
+    if (gsv_context_continues(rpc, &err) != STI_OK) {
+        gsv_stream_end(fetch->rpc, err.code, &err);
     } else if (fetch->call.row_count == 0) { /* no partition is left */
         gsv_stream_end(fetch->rpc, STI_OK, NULL);
     } else if (fetch->pause_ms > 0) {

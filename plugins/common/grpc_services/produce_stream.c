@@ -201,8 +201,13 @@ static void read_start(struct stream *stream)
 void gsv_produce_stream_received(struct gsv_rpc *rpc)
 {
     struct stream *stream = rpc->state;
+    struct sti_err err;
+    int rc = rpc->payload.count == 0 ? STI_OK : gsv_context_recheck(rpc, &err);
     pthread_mutex_lock(&rpc->mu);
     stream->reading = false;
+    if (rc != STI_OK) {
+        end_locked(stream, rc, &err);
+    }
     if (rpc->payload.count == 0 || stream->ended) { /* half-closed, or too late */
         gsv_payload_release(&rpc->payload);
         end_locked(stream, STI_OK, NULL);
@@ -579,9 +584,9 @@ void gsv_produce_stream_drain(struct gsv_rpc *rpc)
 {
     struct stream *stream = rpc->state;
     struct sti_err err;
-    (void)gsv_shutting_down(rpc->gsv, &err);
+    int rc = gsv_context_continues(rpc, &err);
     pthread_mutex_lock(&rpc->mu);
-    end_locked(stream, STI_E_UNAVAILABLE, &err);
+    end_locked(stream, rc, &err);
     settle_unlock(stream);
 }
 

@@ -12,6 +12,7 @@
 
 #include "services.h"
 #include "streamit/broker.h"
+#include "streamit/engine.h"
 
 #define GSV_SHARDS         16u
 #define GSV_CODES          45u /* STI_STATUS_LIST and OK */
@@ -40,6 +41,7 @@ struct gsv_method {
     bool payload; /* `handle` runs with the request message, else at once */
     bool changes; /* the broker may have changed something before it answers */
     bool broker;  /* needs the broker: authenticated, and refused while draining */
+    int access;   /* for gsv_access_handle: enum sti_access_operation */
     /* Takes over a reference. */
     void (*handle)(struct gsv_rpc *rpc);
     /* What happens later, each NULL where it does not matter. `received` takes rpc->payload over.
@@ -50,7 +52,7 @@ struct gsv_method {
     void (*drain)(struct gsv_rpc *rpc); /* of a parked call */
 };
 
-enum { GSV_METHODS = 28 };
+enum { GSV_METHODS = 35 };
 extern const struct gsv_method gsv_methods[GSV_METHODS];
 
 /* Figures of one method. `requests` are registered when a code is first met. */
@@ -109,6 +111,10 @@ struct gsv {
     pthread_cond_t wait_cond; /* active fell */
     atomic_bool waiting;      /* somebody waits on wait_cond */
 
+    bool auth;                 /* the node has an auth plugin. Constant from gsv_start on */
+    struct sti_timer sweep;    /* looks for parked calls whose credentials have ended */
+    struct sti_work *sweeping; /* counts that timer */
+
     struct gsv_shard shards[GSV_SHARDS];
     struct gsv_client_shard clients[GSV_SHARDS];
     struct gsv_watch_list *watches;
@@ -158,9 +164,13 @@ void gsv_payload_release(struct gsv_payload *payload);
 /* ---- context.c: who asks ---- */
 /* @return false: no memory */
 bool gsv_context_fill(struct gsv_rpc *rpc, const struct h2_request *from);
-/* Find out the principal. @return STI_OK, STI_E_UNAUTHENTICATED, STI_E_UNSUPPORTED */
-int gsv_context_authenticate(struct gsv_rpc *rpc, const struct h2_request *request,
-                             struct sti_err *err);
+/* Find out the principal. @return STI_OK, or as sti_broker.authenticate */
+int gsv_context_authenticate(struct gsv_rpc *rpc, struct sti_err *err);
+/* Are the credentials still valid? Any thread. @return STI_OK, STI_E_UNAUTHENTICATED */
+int gsv_context_recheck(struct gsv_rpc *rpc, struct sti_err *err);
+/* May a call that was admitted go on? Not while the node drains, or its credentials have ended.
+ * @return STI_OK, STI_E_UNAVAILABLE, STI_E_UNAUTHENTICATED */
+int gsv_context_continues(struct gsv_rpc *rpc, struct sti_err *err);
 struct gsv_shard *gsv_shard_of(struct gsv_rpc *rpc);
 struct gsv_shard *gsv_shard_at(struct gsv *gsv, uint64_t connection);
 
@@ -223,6 +233,8 @@ void gsv_list_groups_handle(struct gsv_rpc *rpc);
 void gsv_describe_group_handle(struct gsv_rpc *rpc);
 void gsv_reset_offsets_handle(struct gsv_rpc *rpc);
 void gsv_delete_group_handle(struct gsv_rpc *rpc);
+void gsv_login_handle(struct gsv_rpc *rpc);
+void gsv_access_handle(struct gsv_rpc *rpc);
 void gsv_health_check_handle(struct gsv_rpc *rpc);
 
 void gsv_poll_assignment_handle(struct gsv_rpc *rpc);
@@ -237,14 +249,14 @@ void gsv_fetch_drain(struct gsv_rpc *rpc);
 void gsv_fetch_stream_handle(struct gsv_rpc *rpc);
 void gsv_fetch_stream_sent(struct gsv_rpc *rpc);
 void gsv_fetch_stream_closed(struct gsv_rpc *rpc);
-/* End the stream with UNAVAILABLE, behind the message under way. */
+/* End the stream as gsv_context_continues says, behind the message under way. */
 void gsv_fetch_stream_drain(struct gsv_rpc *rpc);
 
 void gsv_produce_stream_handle(struct gsv_rpc *rpc);
 void gsv_produce_stream_received(struct gsv_rpc *rpc);
 void gsv_produce_stream_sent(struct gsv_rpc *rpc);
 void gsv_produce_stream_closed(struct gsv_rpc *rpc);
-/* Read no more, answer what is under way, end with UNAVAILABLE. */
+/* Read no more, answer what is under way, end as gsv_context_continues says. */
 void gsv_produce_stream_drain(struct gsv_rpc *rpc);
 
 void gsv_reflection_handle(struct gsv_rpc *rpc);

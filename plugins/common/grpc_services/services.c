@@ -8,14 +8,19 @@
 #include "plugin.h"
 #include "rpc.h"
 
-enum { WAIT_SLICE_MS = 20, FILES_PERCENT = 75 /* of those that the process may open */ };
+enum {
+    SWEEP_US = 1000000,
+    WAIT_SLICE_MS = 20,
+    FILES_PERCENT = 75 /* of those that the process may open */
+};
 
 int gsv_new(const struct sti_host *host, const struct gsv_conf *conf, const struct gsv_wire *wire,
             struct gsv **out, struct sti_err *err)
 {
     struct gsv *gsv = calloc(1, sizeof *gsv);
     *out = NULL;
-    if (gsv == NULL) {
+    if (gsv == NULL || (gsv->sweeping = sti_work_new()) == NULL) {
+        free(gsv);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a listener");
     }
     gsv->host = host;
@@ -23,6 +28,7 @@ int gsv_new(const struct sti_host *host, const struct gsv_conf *conf, const stru
     gsv->wire = wire;
     int rc = gsv_watches_new(gsv, err);
     if (rc != STI_OK) {
+        sti_work_free(gsv->sweeping);
         free(gsv);
         return rc;
     }
@@ -48,7 +54,42 @@ void gsv_free(struct gsv *gsv)
     gsv_watches_free(gsv);
     gsv_members_free(gsv);
     gsv_clients_fini(gsv);
+    sti_work_free(gsv->sweeping);
     free(gsv);
+}
+
+/* A member's call is left alone: it ends soon, and to cancel it would shorten the session. */
+static void end_if_revoked(struct gsv_rpc *rpc)
+{
+    if (rpc->method->handle != gsv_poll_assignment_handle &&
+        gsv_context_recheck(rpc, NULL) != STI_OK) {
+        rpc->method->drain(rpc);
+    }
+}
+
+static void sweep_arm(struct gsv *gsv)
+{
+    pthread_mutex_lock(&gsv->wait_mu);
+    if (gsv->auth && !atomic_load(&gsv->ended)) {
+        sti_work_begin(gsv->sweeping);
+        gsv->host->timer_arm(gsv->host->ctx, &gsv->sweep, sti_now_us(gsv->host) + SWEEP_US);
+    }
+    pthread_mutex_unlock(&gsv->wait_mu);
+}
+
+/* Streams check their credentials with each message. This ends those that are idle. */
+static void sweep_run(struct sti_task *task)
+{
+    struct gsv *gsv = STI_CONTAINER_OF(task, struct gsv, sweep.task);
+    gsv_parked_each(gsv, end_if_revoked);
+    sweep_arm(gsv);
+    sti_work_end(gsv->sweeping);
+}
+
+static void on_auth(void *arg, const struct sti_binding *binding)
+{
+    (void)binding;
+    ((struct gsv *)arg)->auth = true;
 }
 
 int gsv_start(struct gsv *gsv, struct sti_err *err)
@@ -56,6 +97,14 @@ int gsv_start(struct gsv *gsv, struct sti_err *err)
     const struct sti_host *host = gsv->host;
     int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR,
                         &gsv->broker, err);
+    host->each(host->ctx, STI_AUTH_ID, on_auth, gsv);
+    gsv->sweep.task.run = sweep_run;
+    if (rc == STI_OK && gsv->auth) {
+        const struct tls_conf *tls = &gsv->conf->tls;
+        uint32_t offers =
+            STI_OFFERS_TLS | (tls->client_certificate == TLS_OFF ? 0 : STI_OFFERS_CERTIFICATES);
+        rc = gsv_broker(gsv)->offer(gsv->broker.self, tls->mode == TLS_OFF ? 0 : offers, err);
+    }
     if (rc == STI_OK) {
         host->random(host->ctx, &gsv->trace_random, sizeof gsv->trace_random);
         gsv_metrics_init(gsv);
@@ -75,6 +124,7 @@ void gsv_listening(struct gsv *gsv, int port)
                    conf->host[0] == '\0' ? "0.0.0.0" : conf->host, port);
     int advertised = conf->advertised_port > 0 ? (int)conf->advertised_port : port;
     atomic_store(&gsv->advertised_port, advertised);
+    sweep_arm(gsv);
     host->announce(host->ctx, address);
     const struct sti_broker *broker = gsv_broker(gsv);
     if (STI_IFACE_HAS(broker, listener) &&
@@ -214,7 +264,12 @@ int gsv_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 void gsv_end(struct gsv *gsv)
 {
     atomic_store(&gsv->draining, true);
+    pthread_mutex_lock(&gsv->wait_mu);
     atomic_store(&gsv->ended, true);
+    if (gsv->host->timer_cancel(gsv->host->ctx, &gsv->sweep)) {
+        sti_work_end(gsv->sweeping);
+    }
+    pthread_mutex_unlock(&gsv->wait_mu);
     gsv_watches_end(gsv);
     gsv_parked_each(gsv, drain);
 }
@@ -225,5 +280,5 @@ int gsv_wait(struct gsv *gsv, uint32_t deadline_ms, struct sti_err *err)
         return sti_err_set(err, STI_E_TIMED_OUT, "%u calls did not end within %u ms",
                            atomic_load(&gsv->active), deadline_ms);
     }
-    return STI_OK;
+    return sti_work_wait(gsv->sweeping, deadline_ms, err);
 }

@@ -21,7 +21,9 @@
 #include <stdatomic.h>
 
 #include "../http2/http2.h"
+#include "../tls/tls.h"
 #include "arena.h"
+#include "streamit/auth.h"
 #include "streamit/request.h"
 #include "streamit/transport.h"
 
@@ -84,6 +86,7 @@ struct gsv_conf {
     int64_t stream_requests_max;
     int64_t stream_partitions_max;
     int64_t calls_per_client_max, waiting_fetches_per_client_max, unread_bytes_per_client_max;
+    struct tls_conf tls;
 };
 
 #define GSV_POLLERS_MAX 64
@@ -105,11 +108,13 @@ struct gsv_rpc {
     struct gsv *gsv;
     const struct gsv_method *method;
     atomic_uint refs;
-    struct sti_request request; /* strings are in the arena */
-    const char *authority;      /* host and port that the client dialed, or "" */
-    uint32_t retry_after_ms;    /* of the call's own error: the broker sets it through `request` */
-    const char *leader_hint;    /* of the call's own error: "host:port", in the arena, or NULL */
-    uint64_t answered_us;       /* when its answer was given to the transport; 0: not yet */
+    struct sti_request request;         /* strings are in the arena */
+    struct sti_credentials credentials; /* the same */
+    atomic_bool revoked;                /* they were valid, and are not any more */
+    const char *authority;              /* host and port that the client dialed, or "" */
+    uint32_t retry_after_ms; /* of the call's own error: the broker sets it through `request` */
+    const char *leader_hint; /* of the call's own error: "host:port", in the arena, or NULL */
+    uint64_t answered_us;    /* when its answer was given to the transport; 0: not yet */
     struct gsv_arena arena;
     struct gsv_payload payload;
     void *state; /* the handler's, in the arena */
@@ -162,7 +167,8 @@ extern const char *const gsv_header_names[];
 int gsv_new(const struct sti_host *host, const struct gsv_conf *conf, const struct gsv_wire *wire,
             struct gsv **out, struct sti_err *err);
 void gsv_free(struct gsv *gsv);
-/* Find the broker and register metrics. Before the transport listens. @return as host->bind */
+/* Find the broker and register metrics. Before the transport listens.
+ * @return as host->bind; STI_E_CONFIG: no administrator could log in */
 int gsv_start(struct gsv *gsv, struct sti_err *err);
 /* connections_max, but no more than leaves files for everything else. 0: no limit */
 uint32_t gsv_connections_max(const struct gsv *gsv);
