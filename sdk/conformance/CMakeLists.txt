@@ -3,7 +3,7 @@
 add_library(streamit_conform_suites STATIC storage/suite.c storage/support.c storage/calls.c storage/batches.c
   storage/log_rules.c storage/partition_rules.c storage/random_runs.c storage/crash.c storage/faults.c storage/threads.c
   metrics/metrics_suite.c peer/peer_suite.c peer/support.c peer/calls.c peer/failures.c peer/limits.c metadata/metadata_suite.c metadata/machine.c
-  assignment/assignment_suite.c)
+  assignment/assignment_suite.c auth/auth_suite.c)
 target_link_libraries(streamit_conform_suites PRIVATE streamit_flags PUBLIC streamit_sdk streamit_batch)
 
 # ThreadSanitizer calls what file_calls.c replaces before it can watch it. Without that file `power_loss` is skipped.
@@ -28,6 +28,8 @@ add_test(NAME conformance_metrics_prom
 add_test(NAME conformance_metrics_log COMMAND streamit-conform "${STREAMIT_PLUGIN_DIR}/metrics_log.so"
   --set interval_ms=100 --seed 1)
 set_tests_properties(conformance_metrics_prom conformance_metrics_log PROPERTIES LABELS conformance TIMEOUT 120)
+add_test(NAME conformance_auth_acl COMMAND streamit-conform "${STREAMIT_PLUGIN_DIR}/auth_acl.so" --set superusers=Cert:admin --seed 1)
+set_tests_properties(conformance_auth_acl PROPERTIES LABELS conformance TIMEOUT 300)
 foreach(engine coordinator_sticky coordinator_range)
   add_test(NAME conformance_${engine} COMMAND streamit-conform "${STREAMIT_PLUGIN_DIR}/${engine}.so" --seed 1)
   set_tests_properties(conformance_${engine} PROPERTIES LABELS conformance TIMEOUT 120)

@@ -1,0 +1,398 @@
+/* auth_suite.c -- the suite of streamit.auth. It keeps the plugin's entries as the broker would. */
+#include "streamit/auth.h"
+
+#include <pthread.h>
+#include <stdatomic.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "../conform.h"
+
+#define ALICE    "User:alice"
+#define PASSWORD "correct horse battery"
+
+enum { ENTRIES_MAX = 64, THREADS = 4, TOPIC = STI_RESOURCE_TOPIC, GROUP = STI_RESOURCE_GROUP };
+
+struct strings {
+    char *items[ENTRIES_MAX];
+    uint32_t count;
+};
+
+static const struct sti_auth *auth;
+static void *self;
+static struct strings entries, added, removed;
+static uint64_t version;
+static unsigned listed;
+
+/* ---- entries ------------------------------------------------------------------------------- */
+
+static void push(struct strings *list, const char *text)
+{
+    CFM_CHECK(list->count < ENTRIES_MAX && (list->items[list->count++] = strdup(text)) != NULL);
+}
+
+/* Remove those whose first `len` bytes are those of `text`. */
+static void drop(struct strings *list, const char *text, size_t len)
+{
+    for (uint32_t i = list->count; i-- > 0;) {
+        if (strncmp(list->items[i], text, len) == 0) {
+            free(list->items[i]);
+            list->items[i] = list->items[--list->count];
+        }
+    }
+}
+
+static void on_add(struct sti_auth_change *change, const char *entry)
+{
+    (void)change;
+    CFM_EXPECT(strstr(entry, PASSWORD) == NULL, "an entry contains a password");
+    push(&added, entry);
+}
+
+static void on_remove(struct sti_auth_change *change, const char *prefix)
+{
+    (void)change;
+    push(&removed, prefix);
+}
+
+static void on_user(void *arg, const char *name, bool superuser)
+{
+    (void)arg;
+    listed += strcmp(name, "alice") == 0 && !superuser;
+}
+
+static void on_acl(void *arg, const struct sti_acl *acl)
+{
+    (void)arg;
+    listed += strcmp(acl->principal, ALICE) == 0;
+}
+
+static int by_text(const void *a, const void *b)
+{
+    return strcmp(*(char *const *)a, *(char *const *)b);
+}
+
+static void load(void)
+{
+    struct sti_err err = {0};
+    qsort((void *)entries.items, entries.count, sizeof(char *), by_text);
+    int rc = auth->load(self, ++version, (const char *const *)entries.items, entries.count, &err);
+    CFM_STATUS(cfm_answered("load", rc, &err), STI_OK);
+}
+
+/* Apply a command to the entries, without loading them. */
+static int propose(int operation, const char *user, const char *password, const struct sti_acl *acl)
+{
+    const struct sti_access_command command = {.struct_size = sizeof command,
+                                               .operation = operation,
+                                               .user = user,
+                                               .password = password,
+                                               .acls = &acl,
+                                               .acl_count = acl != NULL,
+                                               .visit_user = on_user,
+                                               .visit_acl = on_acl};
+    struct sti_auth_change change = {.version = UINT64_MAX, .add = on_add, .remove = on_remove};
+    struct sti_err err = {0};
+    listed = 0;
+    int rc = cfm_answered("manage", auth->manage(self, &command, &change, &err), &err);
+    CFM_EQ(change.version, version);
+    for (uint32_t i = 0; rc == STI_OK && i < removed.count; i++) {
+        drop(&entries, removed.items[i], strlen(removed.items[i]));
+    }
+    for (uint32_t i = 0; rc == STI_OK && i < added.count; i++) {
+        drop(&entries, added.items[i], strlen(added.items[i]) + 1);
+        push(&entries, added.items[i]);
+    }
+    drop(&added, "", 0);
+    drop(&removed, "", 0);
+    return rc;
+}
+
+/* ---- calls --------------------------------------------------------------------------------- */
+
+static int user(int operation, const char *name, const char *password)
+{
+    int rc = propose(operation, name, password, NULL);
+    load();
+    return rc;
+}
+
+static int rule(int command, bool deny, const char *principal, int operation, int resource,
+                const char *name)
+{
+    int rc = propose(
+        command, "", "",
+        &(struct sti_acl){sizeof(struct sti_acl), resource, principal, name, operation, deny});
+    load();
+    return rc;
+}
+
+#define ALLOW(...) CFM_STATUS(rule(STI_ACCESS_ADD_ACLS, false, __VA_ARGS__), STI_OK)
+#define DENY(...)  CFM_STATUS(rule(STI_ACCESS_ADD_ACLS, true, __VA_ARGS__), STI_OK)
+
+static unsigned count_of_alice(int operation)
+{
+    CFM_STATUS(propose(operation, "", "", NULL), STI_OK);
+    return listed;
+}
+
+static struct sti_credentials credentials(const char *mechanism, const char *identity,
+                                          const char *secret, size_t len)
+{
+    return (struct sti_credentials){.struct_size = sizeof(struct sti_credentials),
+                                    .mechanism = mechanism,
+                                    .identity = identity,
+                                    .secret = secret,
+                                    .secret_len = (uint32_t)len,
+                                    .peer = "127.0.0.1:1",
+                                    .listener = "test",
+                                    .encrypted = true};
+}
+
+static int login(const char *name, const char *password, struct sti_token *token,
+                 struct sti_err *err)
+{
+    const struct sti_credentials from = credentials("plain", name, password, strlen(password));
+    return auth->login(self, &from, token, err);
+}
+
+/* Is the token accepted? Then it must be that of alice. */
+static bool accepts(const char *token, size_t len)
+{
+    const struct sti_credentials from = credentials("bearer", "", token, len);
+    char principal[STI_PRINCIPAL_MAX + 1] = "";
+    struct sti_err err = {0};
+    int rc = auth->authenticate(self, &from, principal, sizeof principal, &err);
+    CFM_EXPECT(rc == STI_OK ? strcmp(principal, ALICE) == 0
+                            : rc == STI_E_UNAUTHENTICATED || rc == STI_E_UNSUPPORTED,
+               "a token gave %s and the principal \"%s\"", sti_status_name(rc), principal);
+    CFM_EXPECT(len < 16 || memmem(err.msg, strlen(err.msg), token, len) == NULL,
+               "an error contains the token");
+    return rc == STI_OK;
+}
+
+static bool may(const char *principal, int operation, int resource, const char *name)
+{
+    const struct sti_request request = {.struct_size = sizeof request,
+                                        .principal = principal,
+                                        .client_id = "",
+                                        .peer = "127.0.0.1:1",
+                                        .listener = "test",
+                                        .trace_id = ""};
+    struct sti_err err = {0};
+    int rc = auth->authorize(self, &request, operation, resource, name, &err);
+    CFM_EXPECT(rc == STI_OK || rc == STI_E_PERMISSION_DENIED, "authorize returned %s",
+               sti_status_name(rc));
+    return rc == STI_OK;
+}
+
+static void begin(struct cfm *cfm)
+{
+    cfm_start(cfm);
+    auth = sti_auth_of(&cfm->subject);
+    self = cfm->subject.self;
+}
+
+/* With the user alice, who has logged in. */
+static struct sti_token begin_with_alice(struct cfm *cfm)
+{
+    struct sti_token token;
+    begin(cfm);
+    CFM_STATUS(user(STI_ACCESS_CREATE_USER, "alice", PASSWORD), STI_OK);
+    CFM_STATUS(login("alice", PASSWORD, &token, NULL), STI_OK);
+    CFM_CHECK(token.expires_in_ms > 0 && strcmp(token.principal, ALICE) == 0);
+    CFM_CHECK(accepts(token.text, strlen(token.text)));
+    return token;
+}
+
+/* ---- cases --------------------------------------------------------------------------------- */
+
+static void case_strangers(struct cfm *cfm)
+{
+    const struct sti_credentials unknown = credentials("unknown", "admin", NULL, 0);
+    char principal[STI_PRINCIPAL_MAX + 1], text[2048] = "";
+    begin(cfm);
+    CFM_CHECK(auth->authenticate(self, &unknown, principal, sizeof principal, NULL) != STI_OK);
+    for (size_t len = 0; len < sizeof text - 1; len++) {
+        CFM_CHECK(!accepts(text, len));
+        (void)may("User:stranger", (int)(1 + len % 7), (int)(1 + len % 6), text);
+        text[len] = (char)(1 + cfm_below(cfm, 255));
+    }
+    cfm_stop(cfm);
+}
+
+static void case_passwords(struct cfm *cfm)
+{
+    struct sti_token token = begin_with_alice(cfm);
+    struct sti_err wrong = {0}, unknown = {0};
+    CFM_STATUS(login("alice", PASSWORD "!", &token, &wrong), STI_E_UNAUTHENTICATED);
+    CFM_STATUS(login("alic", PASSWORD, &token, &unknown), STI_E_UNAUTHENTICATED);
+    CFM_STATUS(login("alice", "", &token, NULL), STI_E_UNAUTHENTICATED);
+    CFM_EXPECT(strcmp(wrong.msg, unknown.msg) == 0, "the error tells whether the user exists");
+    CFM_STATUS(user(STI_ACCESS_CREATE_USER, "alice", "another password"), STI_E_ALREADY_EXISTS);
+    CFM_STATUS(user(STI_ACCESS_CREATE_USER, "bob", "another password"), STI_OK);
+    CFM_STATUS(login("bob", PASSWORD, &token, NULL), STI_E_UNAUTHENTICATED);
+    CFM_EQ(count_of_alice(STI_ACCESS_LIST_USERS), 1);
+    cfm_stop(cfm);
+}
+
+static void case_tokens(struct cfm *cfm)
+{
+    struct sti_token token = begin_with_alice(cfm);
+    size_t len = strlen(token.text);
+    cfm_stop(cfm);
+    begin(cfm); /* as another node */
+    load();
+    CFM_CHECK(accepts(token.text, len));
+    for (size_t i = 0; i + 1 < len; i++) {
+        CFM_CHECK(!accepts(token.text, i));
+        token.text[i] ^= 1;
+        CFM_CHECK(!accepts(token.text, len));
+        token.text[i] ^= 1;
+    }
+    cfm_stop(cfm);
+}
+
+static void case_revocation(struct cfm *cfm)
+{
+    struct sti_token token = begin_with_alice(cfm);
+    ALLOW(ALICE, STI_OP_READ, TOPIC, "t");
+    ALLOW("User:*", STI_OP_READ, TOPIC, "public");
+    CFM_STATUS(user(STI_ACCESS_CREATE_USER, "alice2", PASSWORD), STI_OK);
+    ALLOW(ALICE "2", STI_OP_READ, TOPIC, "t");
+    CFM_STATUS(user(STI_ACCESS_REPLACE_USER, "alice", "another password"), STI_OK);
+    CFM_CHECK(!accepts(token.text, strlen(token.text)) && may(ALICE, STI_OP_READ, TOPIC, "t"));
+    CFM_STATUS(login("alice", PASSWORD, &token, NULL), STI_E_UNAUTHENTICATED);
+    CFM_STATUS(login("alice", "another password", &token, NULL), STI_OK);
+    CFM_STATUS(propose(STI_ACCESS_DELETE_USER, "alice", "", NULL), STI_OK);
+    CFM_EXPECT(accepts(token.text, strlen(token.text)), "a change has taken effect before load");
+    load();
+    CFM_CHECK(!accepts(token.text, strlen(token.text)) &&
+              !may(ALICE, STI_OP_READ, TOPIC, "public"));
+    CFM_STATUS(user(STI_ACCESS_DELETE_USER, "alice", ""), STI_E_NOT_FOUND);
+    CFM_STATUS(user(STI_ACCESS_CREATE_USER, "alice", "another password"), STI_OK);
+    CFM_CHECK(!accepts(token.text, strlen(token.text)) && !may(ALICE, STI_OP_READ, TOPIC, "t"));
+    CFM_CHECK(may(ALICE "2", STI_OP_READ, TOPIC, "t"));
+    cfm_stop(cfm);
+}
+
+static void case_rules(struct cfm *cfm)
+{
+    (void)begin_with_alice(cfm);
+    ALLOW(ALICE, STI_OP_READ, TOPIC, "orders");
+    ALLOW(ALICE, STI_OP_READ, TOPIC, "orders");
+    CFM_EQ(count_of_alice(STI_ACCESS_LIST_ACLS), 1);
+    for (int resource = STI_RESOURCE_CLUSTER; resource <= STI_RESOURCE_ACL; resource++) {
+        for (int op = STI_OP_READ; op <= STI_OP_CLUSTER_ACTION; op++) {
+            CFM_EQ(may(ALICE, op, resource, "orders"),
+                   resource == TOPIC && (op == STI_OP_READ || op == STI_OP_DESCRIBE));
+            CFM_CHECK(!may(ALICE, op, resource, "order") && !may(ALICE, op, resource, "orders2"));
+            CFM_CHECK(!may(ALICE, op, resource, "") && !may("Cert:alice", op, resource, "orders"));
+        }
+    }
+    CFM_STATUS(rule(STI_ACCESS_REMOVE_ACLS, true, ALICE, STI_OP_READ, TOPIC, "orders"),
+               STI_E_NOT_FOUND);
+    CFM_STATUS(rule(STI_ACCESS_REMOVE_ACLS, false, ALICE, STI_OP_READ, TOPIC, "orders"), STI_OK);
+    CFM_CHECK(!may(ALICE, STI_OP_DESCRIBE, TOPIC, "orders"));
+    cfm_stop(cfm);
+}
+
+static void case_prefixes(struct cfm *cfm)
+{
+    (void)begin_with_alice(cfm);
+    ALLOW(ALICE, STI_OP_ALL, TOPIC, "a.*");
+    CFM_CHECK(may(ALICE, STI_OP_WRITE, TOPIC, "a.") && may(ALICE, STI_OP_DELETE, TOPIC, "a.b.c"));
+    CFM_CHECK(!may(ALICE, STI_OP_READ, TOPIC, "a") && !may(ALICE, STI_OP_READ, GROUP, "a.b"));
+    CFM_CHECK(may(ALICE, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX, "a."));
+    CFM_CHECK(!may(ALICE, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX, "a"));
+    DENY("User:*", STI_OP_READ, TOPIC, "a.secret");
+    CFM_CHECK(!may(ALICE, STI_OP_READ, TOPIC, "a.secret") &&
+              may(ALICE, STI_OP_WRITE, TOPIC, "a.secret"));
+    CFM_CHECK(!may(ALICE, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX, "a."));
+    CFM_CHECK(may(ALICE, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX, "a.b"));
+    ALLOW("User:*", STI_OP_ALL, TOPIC, "*");
+    ALLOW(ALICE, STI_OP_ALL, TOPIC, "_*");
+    CFM_CHECK(may(ALICE, STI_OP_READ, TOPIC, "z") && !may(ALICE, STI_OP_DESCRIBE, TOPIC, "__z"));
+    CFM_CHECK(!may(STI_PRINCIPAL_ANONYMOUS, STI_OP_READ, TOPIC, "z") &&
+              !may("Cert:c", STI_OP_READ, TOPIC, "z"));
+    ALLOW(ALICE, STI_OP_READ, TOPIC, "__z");
+    CFM_CHECK(may(ALICE, STI_OP_READ, TOPIC, "__z"));
+    cfm_stop(cfm);
+}
+
+static void case_invalid(struct cfm *cfm)
+{
+    static char huge[100000];
+    const char *const names[] = {"", "a\tb", "a\nb", "a*b", memset(huge, 'a', sizeof huge - 1)};
+    const int add = STI_ACCESS_ADD_ACLS, invalid = STI_E_INVALID_ARGUMENT;
+    (void)begin_with_alice(cfm);
+    for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
+        CFM_STATUS(user(STI_ACCESS_CREATE_USER, names[i], PASSWORD), invalid);
+        CFM_STATUS(rule(add, false, names[i], STI_OP_READ, TOPIC, "t"), invalid);
+        CFM_STATUS(rule(add, false, ALICE, STI_OP_READ, GROUP, names[i]), invalid);
+    }
+    CFM_STATUS(user(STI_ACCESS_CREATE_USER, "anonymous", PASSWORD), invalid);
+    CFM_STATUS(user(STI_ACCESS_CREATE_USER, "bob", ""), invalid);
+    for (int number = -100; number <= 100; number += 100) {
+        CFM_STATUS(rule(add, false, ALICE, number, TOPIC, "t"), invalid);
+        CFM_STATUS(rule(add, false, ALICE, STI_OP_READ, number, "t"), invalid);
+    }
+    CFM_STATUS(auth->load(self, version + 1, names + 1, 1, NULL), STI_E_DATA_LOSS);
+    cfm_stop(cfm);
+}
+
+static atomic_bool over;
+
+static void *ask(void *token)
+{
+    while (!atomic_load(&over)) {
+        CFM_CHECK(accepts(token, strlen(token)) && may(ALICE, STI_OP_READ, TOPIC, "t"));
+        CFM_CHECK(!may(ALICE, STI_OP_READ, TOPIC, "secret"));
+    }
+    return NULL;
+}
+
+static void case_threads(struct cfm *cfm)
+{
+    struct sti_token token = begin_with_alice(cfm);
+    pthread_t threads[THREADS];
+    ALLOW(ALICE, STI_OP_READ, TOPIC, "*");
+    DENY(ALICE, STI_OP_READ, TOPIC, "secret");
+    for (int i = 0; i < THREADS; i++) {
+        CFM_EQ(pthread_create(&threads[i], NULL, ask, token.text), 0);
+    }
+    for (uint32_t i = 0; i < 100 * cfm->rounds; i++) {
+        ALLOW(ALICE, STI_OP_READ, GROUP, "g");
+        CFM_STATUS(rule(STI_ACCESS_REMOVE_ACLS, false, ALICE, STI_OP_READ, GROUP, "g"), STI_OK);
+    }
+    atomic_store(&over, true);
+    for (int i = 0; i < THREADS; i++) {
+        pthread_join(threads[i], NULL);
+    }
+    cfm_stop(cfm);
+}
+
+#define CASE(its_name, its_caps, its_promise)                                                      \
+    {                                                                                              \
+        .name = #its_name, .promise = (its_promise), .run = case_##its_name, .caps = (its_caps)    \
+    }
+
+static const struct cfm_case cases[] = {
+    CASE(strangers, 0, "random tokens and unknown mechanisms are refused"),
+    CASE(passwords, STI_AUTH_MANAGED, "only the right password gives a token"),
+    CASE(tokens, STI_AUTH_MANAGED, "a token is valid on every node, and not if it was changed"),
+    CASE(revocation, STI_AUTH_MANAGED, "tokens end with the password, and rules with the user"),
+    CASE(rules, STI_AUTH_MANAGED, "a rule allows what it names, and nothing else"),
+    CASE(prefixes, STI_AUTH_MANAGED, "prefixes leave out internal topics, and denials win"),
+    CASE(invalid, STI_AUTH_MANAGED, "invalid commands and entries are refused"),
+    CASE(threads, STI_AUTH_MANAGED, "requests never see half of a change"),
+};
+static const char *const cap_names[] = {"STI_AUTH_MANAGED", NULL};
+
+const struct cfm_suite cfm_auth_suite = {.name = "auth",
+                                         .iface = STI_AUTH_ID,
+                                         .major = STI_AUTH_MAJOR,
+                                         .minor_min = 2,
+                                         .cases = cases,
+                                         .case_count = sizeof cases / sizeof cases[0],
+                                         .cap_names = cap_names};
