@@ -38,6 +38,9 @@ streamit_fuzzer(groups SOURCES "${PROJECT_SOURCE_DIR}/broker/groups/group.c" "${
 streamit_fuzzer(storage WORLD LINK storage_mmap_tested streamit_batch)
 streamit_fuzzer(metadata WORLD SOURCES ${metadata_local_sources} LINK streamit_batch streamit_engine
   INCLUDE "${PROJECT_SOURCE_DIR}/plugins/metadata_local")
+file(GLOB auth_sources "${PROJECT_SOURCE_DIR}/plugins/auth_acl/*.c" "${PROJECT_SOURCE_DIR}/broker/model/*.c")
+streamit_fuzzer(auth WORLD SOURCES ${auth_sources} LINK streamit_engine streamit_proto_internal streamit_words PkgConfig::NETTLE
+  INCLUDE "${PROJECT_SOURCE_DIR}/plugins/auth_acl" "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(config LINK streamit_kernel)
 streamit_fuzzer(wire LINK grpc_services)
 streamit_fuzzer(http2 LINK http2_common PkgConfig::NGHTTP2 INCLUDE "${PROJECT_SOURCE_DIR}/plugins/common/http2")

@@ -30,6 +30,10 @@ static const ProtobufCMessageDescriptor *const types[] = {
     &streamit__v1__init_producer_request__descriptor,
     &grpc__health__v1__health_check_request__descriptor,
     &grpc__reflection__v1__server_reflection_request__descriptor};
+/* Chosen by the second byte, which the messages above do not use. */
+static const ProtobufCMessageDescriptor *const access_types[4] = {
+    &streamit__v1__login_request__descriptor, &streamit__v1__create_user_request__descriptor,
+    &streamit__v1__delete_user_request__descriptor, &streamit__v1__acls_request__descriptor};
 enum { TYPES = sizeof types / sizeof types[0] };
 
 /* ---- unpacked messages --------------------------------------------------------------------- */
@@ -188,6 +192,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     size_t pieces = 1 + fuzz_byte(&data, &len) % (SPANS_MAX - 2);
     if (which < TYPES) {
         message(types[which], data, len);
+        message(access_types[pieces % 4], data, len);
     } else {
         produce(which == TYPES ? GSV_PRODUCE_UNARY : GSV_PRODUCE_STREAMED, data, len, pieces);
     }

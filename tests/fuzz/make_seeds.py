@@ -198,6 +198,15 @@ def groups():
     seed("groups", "gone", offset(0, 4) + group + record(key, None))
 
 
+def auth():
+    user, key = b"\1\0\0a|password|", b"0" * 64
+    seed("auth", "tokens", user + b"\10\0\0a|password|\10\3\1a|password|\10\0\0a|a~9~" + key + b"|\2\0\0a|password2|\4\0\0||\12\0\0app||")
+    seed("auth", "rules", user + b"\5\10\2User:a|*|\5\1\202User:*|s*|\5\1\3Cert:c|g|\5\5\1Cert:*||\11\1\2User:a|se|\11\6\2User:a|__t|"
+         b"\11\1\4User:a|t|\11\6\1Cert:c||\7\0\0||\6\1\3Cert:c|g|\3\0\0a||")
+    seed("auth", "user-entry", b"\13\0\0user\ta\t4096" + (b"\t" + key) * 4)
+    seed("auth", "rule-entry", b"\13\0\0rule\tUser:a\ttopic\tt*\tread\tallow")
+
+
 class Seeds(harness.TestCase):
     def test_make(self):
         shutil.rmtree(os.path.join(HERE, "corpus", "metadata"), ignore_errors=True)
@@ -233,6 +242,7 @@ class Seeds(harness.TestCase):
         requests()
         answers()
         config()
+        auth()
 
 
 if __name__ == "__main__":

@@ -1,0 +1,188 @@
+/* fuzz_auth.c -- auth_acl with any tokens, and any commands about users and rules. The commands go
+ * through the broker's state machine and back to the plugin.
+ *
+ * The input is a list of steps: three bytes (what, operation, resource) and two texts, each ended
+ * by
+ * '|'. What `manage` accepts, `load` must accept too. Decisions are compared with a plain search
+ * through all rules.
+ */
+#include "auth_acl.h"
+#include "broker/model/catalog.h"
+#include "fuzz.h"
+
+extern const struct sti_plugin sti_plugin;
+
+enum { STEPS_MAX = 40, TOKEN = 8, AUTHORIZE, CERTIFICATE, ENTRY, KINDS };
+
+static struct acl *acl;
+static struct catalog catalog = {.mu = PTHREAD_MUTEX_INITIALIZER};
+static char *texts[4];
+static struct cat_strings added = {.items = texts}, removed = {.items = texts + 2};
+
+static void on_add(struct sti_auth_change *change, const char *entry)
+{
+    (void)change;
+    added.items[added.count++] = strdup(entry);
+}
+
+static void on_remove(struct sti_auth_change *change, const char *prefix)
+{
+    (void)change;
+    removed.items[removed.count++] = strdup(prefix);
+}
+
+static void on_user(void *arg, const char *name, bool superuser)
+{
+    FUZZ_EXPECT(arg == NULL && !superuser && acl_user_check(name, NULL) == STI_OK);
+}
+
+static void on_acl(void *arg, const struct sti_acl *rule)
+{
+    FUZZ_EXPECT(arg == NULL && acl_rule_exists(acl->shards[0].state, rule));
+}
+
+static void manage(int what, const struct sti_acl *rule)
+{
+    const struct sti_access_command command = {.operation = what,
+                                               .user = rule->principal,
+                                               .password = rule->name,
+                                               .acls = &rule,
+                                               .acl_count = 1,
+                                               .visit_user = on_user,
+                                               .visit_acl = on_acl};
+    struct sti_auth_change change = {.add = on_add, .remove = on_remove};
+    struct cat_image *next;
+    size_t len;
+    int verdict;
+    if (acl_manage(acl, &command, &change, NULL) == STI_OK && added.count + removed.count > 0) {
+        uint8_t *bytes = cat_encode_access(change.version, &removed, &added, &len);
+        FUZZ_EXPECT(cat_apply(catalog.image, catalog.image->index + 1, bytes, len, &next, &verdict,
+                              NULL) == STI_OK &&
+                    verdict == STI_OK);
+        cat_publish(&catalog, next);
+        FUZZ_EXPECT(acl_load(acl, next->access->version, next->access->entries, next->access->count,
+                             NULL) == STI_OK);
+        FUZZ_EXPECT(what < STI_ACCESS_ADD_ACLS
+                        ? (acl_user_find(acl->shards[0].state, command.user) == NULL) ==
+                              (what == STI_ACCESS_DELETE_USER)
+                        : acl_rule_exists(acl->shards[0].state, rule) ==
+                              (what == STI_ACCESS_ADD_ACLS));
+        free(bytes);
+    }
+    for (size_t i = 0; i < 4; i++) {
+        free(texts[i]);
+        texts[i] = NULL;
+    }
+    added.count = removed.count = 0;
+}
+
+static bool matches(const char *pattern, const char *name)
+{
+    size_t len = strcspn(pattern, "*");
+    return strncmp(pattern, name, len + (pattern[len] == '\0')) == 0;
+}
+
+static void authorize(const struct sti_acl *ask)
+{
+    const struct acl_state *state = acl->shards[0].state;
+    const struct sti_request request = {.principal = ask->principal};
+    bool allowed = false, denied = false;
+    bool got =
+        acl_authorize(acl, &request, ask->operation, ask->resource, ask->name, NULL) == STI_OK;
+    for (uint32_t i = 0; i < state->rule_count; i++) {
+        const struct sti_acl *rule = &state->rules[i].acl;
+        if (rule->resource == ask->resource && matches(rule->principal, ask->principal) &&
+            matches(rule->name, ask->name)) {
+            bool same = rule->operation == ask->operation || rule->operation == STI_OP_ALL;
+            bool hidden = rule->resource == STI_RESOURCE_TOPIC && matches("__*", ask->name) &&
+                          strchr(rule->name, '*') != NULL;
+            denied |= rule->deny && same;
+            allowed |= !rule->deny && !hidden && (same || ask->operation == STI_OP_DESCRIBE);
+        }
+    }
+    denied |= ask->operation < STI_OP_READ || ask->operation > STI_OP_DESCRIBE ||
+              (acl_is(ask->principal, ACL_USER) &&
+               acl_user_find(state, ask->principal + ACL_KIND_LEN) == NULL);
+    FUZZ_EXPECT(got == (allowed && !denied) || ask->resource == STI_RESOURCE_TOPIC_PREFIX ||
+                strcmp(ask->principal, "Cert:root") == 0);
+}
+
+static bool accepts(const char *mechanism, const char *text, size_t len)
+{
+    char principal[STI_PRINCIPAL_MAX + 1], *exact = memcpy(malloc(len + (len == 0)), text, len);
+    const struct sti_credentials from = {.mechanism = mechanism,
+                                         .identity = text,
+                                         .secret = exact,
+                                         .secret_len = (uint32_t)len,
+                                         .encrypted = true};
+    bool ok = acl_authenticate(acl, &from, principal, sizeof principal, NULL) == STI_OK;
+    FUZZ_EXPECT(!ok || acl_principal_check(principal, NULL) == STI_OK);
+    free(exact);
+    return ok;
+}
+
+/* A text as a token; then a real token, before and after a change. */
+static void token(const char *user, const char *password, uint8_t at, uint8_t bits)
+{
+    const struct sti_credentials from = {.identity = user,
+                                         .secret = password,
+                                         .secret_len = (uint32_t)strlen(password),
+                                         .encrypted = true};
+    struct sti_token out;
+    FUZZ_EXPECT(!accepts("bearer", password, strlen(password)));
+    if (acl_login(acl, &from, &out, NULL) == STI_OK) {
+        size_t len = strlen(out.text);
+        out.text[at % len] = (char)(out.text[at % len] ^ bits);
+        FUZZ_EXPECT(accepts("bearer", out.text, len) == (bits == 0));
+    }
+}
+
+static char *text_take(const uint8_t **data, size_t *len)
+{
+    const uint8_t *end = memchr(*data, '|', *len);
+    size_t n = end == NULL ? *len : (size_t)(end - *data);
+    char *text = strndup((const char *)*data, n);
+    *data += n;
+    *len -= n;
+    (void)fuzz_byte(data, len);
+    return text;
+}
+
+int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
+{
+    static const char *const root = "Cert:root";
+    static const struct acl_conf conf = {.superusers = {1, &root},
+                                         .token_lifetime_ms = 3600000,
+                                         .password_iterations = 1,
+                                         .entries_max = 30};
+    FUZZ_EXPECT(sti_plugin.life->create(fuzz_world("auth_acl", 0), &conf, (void **)&acl, NULL) ==
+                STI_OK);
+    catalog.image = cat_image_copy(NULL, 0);
+    for (int step = 0; step < STEPS_MAX && len > 0; step++) {
+        int what = fuzz_byte(&data, &len) % KINDS;
+        uint8_t operation = fuzz_byte(&data, &len), resource = fuzz_byte(&data, &len);
+        char *first = text_take(&data, &len), *second = text_take(&data, &len);
+        const struct sti_acl rule = {.principal = first,
+                                     .name = second,
+                                     .operation = (int8_t)operation % 40,
+                                     .resource = resource % 8,
+                                     .deny = resource >= 128};
+        if (what == TOKEN) {
+            token(first, second, operation, resource);
+        } else if (what == AUTHORIZE) {
+            authorize(&rule);
+        } else if (what == CERTIFICATE) {
+            (void)accepts("x509", first, 0);
+        } else if (what == ENTRY) { /* the last step: the plugin has other entries afterwards */
+            (void)acl_load(acl, 0, &rule.principal, 1, NULL);
+            len = 0;
+        } else {
+            manage(what, &rule);
+        }
+        free(first);
+        free(second);
+    }
+    cat_unref(catalog.image);
+    sti_plugin.life->destroy(acl);
+    return 0;
+}
