@@ -83,7 +83,8 @@ struct mra_link {
     struct mra_link *next;
     struct mra *mra;
     struct sti_peer_connection *connection;
-    int state; /* enum sti_peer_state */
+    int state;       /* enum sti_peer_state */
+    int32_t node_id; /* of the other side, while it is up */
     uint64_t incarnation;
     bool configured; /* stands in node.cluster */
     bool greeted;    /* `card` came over this connection */

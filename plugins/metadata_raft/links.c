@@ -9,6 +9,9 @@
  *
  * The node connects to every address; the card says which node is there. So a node is found again
  * when its address, its disk or its Raft id has changed.
+ *
+ * The peer plugin says which node has sent something, and can prove it with TLS. A card or a Raft
+ * id of another node is refused.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -152,16 +155,48 @@ void mra_send(void *ctx, raft_id to, const struct mra_out *message)
 struct incoming {
     struct mra_event event;
     struct sti_peer_incoming *call; /* NULL: it is answered */
+    int32_t from_node;
     size_t len;
     uint8_t bytes[];
 };
 
-static void on_message(struct mra *mra, struct mra_in *in)
+/* May `sender` speak as this node, with this Raft id? An unknown Raft id is accepted: this node may
+ * not have applied the entry that adds the member. */
+static bool is_sender(struct mra *mra, int32_t sender, int32_t node_id, uint64_t raft_id)
+{
+    const struct sti_host *host = mra->host;
+    const struct mra_member *member = mra_member_of(&mra->members, raft_id);
+    int32_t claimed = node_id == sender && member != NULL ? member->card.node_id : node_id;
+    if (claimed != sender && STI_HAS(host, audit)) {
+        char reason[80];
+        (void)snprintf(reason, sizeof reason, "node %d sent a Raft message as node %d", (int)sender,
+                       (int)claimed);
+        const struct sti_audit event = {.struct_size = sizeof event,
+                                        .listener = mra->peer.name,
+                                        .action = "raft",
+                                        .resource = "cluster",
+                                        .reason = reason};
+        (void)host->audit(host->ctx, &event);
+    }
+    return claimed == sender;
+}
+
+/* Read the sender's own card; any other is bad input. */
+static void card_get(struct mra *mra, int32_t sender, struct mra_in *in, struct mra_card *card)
+{
+    mra_card_get(in, card);
+    in->bad = in->bad || !is_sender(mra, sender, card->node_id, card->raft_id);
+}
+
+static void on_message(struct mra *mra, int32_t sender, struct mra_in *in)
 {
     uint64_t from = mra_get64(in), to = mra_get64(in);
     uint8_t parts = mra_get8(in);
     if (in->bad || !mra->running || to != mra->self.raft_id) {
         return; /* it was meant for the disk that was here before */
+    }
+    if (!is_sender(mra, sender, sender, from)) {
+        return;
     }
     if (parts == (PART_FIRST | PART_LAST)) {
         mra_io_receive(&mra->io, from, in->data, in->left);
@@ -184,12 +219,13 @@ static void on_message(struct mra *mra, struct mra_in *in)
 
 /* Whoever says hello can be reached: a connection to it that waits for its next attempt need not
  * wait any longer. */
-static void on_hello(struct mra *mra, struct mra_in *in)
+static void on_hello(struct mra *mra, int32_t sender, struct mra_in *in)
 {
     struct mra_card card;
-    mra_card_get(in, &card);
+    card_get(mra, sender, in, &card);
     for (struct mra_link *link = mra->links; !in->bad && link != NULL; link = link->next) {
-        if (link->greeted && strcmp(link->card.disk_id, card.disk_id) == 0) {
+        if (link->greeted && link->node_id == sender &&
+            strcmp(link->card.disk_id, card.disk_id) == 0) {
             link->card = card;
             mra->step_us = 0; /* it may have a cluster now */
         } else if (link->state != STI_PEER_UP && (strcmp(link->address, card.address) == 0 ||
@@ -200,10 +236,10 @@ static void on_hello(struct mra *mra, struct mra_in *in)
 }
 
 /* Any member proposes it; the leader adds the node. */
-static int on_join(struct mra *mra, struct mra_in *in)
+static int on_join(struct mra *mra, int32_t sender, struct mra_in *in)
 {
     struct mra_card card;
-    mra_card_get(in, &card);
+    card_get(mra, sender, in, &card);
     if (in->bad || card.raft_id == 0) {
         return STI_E_INVALID_ARGUMENT;
     }
@@ -231,12 +267,12 @@ static void incoming_run(struct mra *mra, struct mra_event *event)
     if (mra->closing) {
         status = STI_E_UNAVAILABLE;
     } else if (incoming->call == NULL) {
-        on_message(mra, &in);
+        on_message(mra, incoming->from_node, &in);
     } else if (strcmp(incoming->call->method, "hello") == 0) {
-        on_hello(mra, &in);
+        on_hello(mra, incoming->from_node, &in);
         mra_card_put(&out, &mra->self);
     } else if (strcmp(incoming->call->method, "join") == 0) {
-        status = on_join(mra, &in);
+        status = on_join(mra, incoming->from_node, &in);
     } else if (strcmp(incoming->call->method, "propose") == 0) {
         status = mra->running ? mra_proposals_take(mra, &in) : STI_E_NOT_CONTROLLER;
     } else {
@@ -261,6 +297,7 @@ static void handle(void *ctx, struct sti_peer_incoming *call)
         return;
     }
     incoming->call = call;
+    incoming->from_node = call->from_node;
     incoming->len = len;
     for (uint32_t i = 0; i < call->request_count; i++) {
         memcpy(incoming->bytes + at, call->request[i].data, (size_t)call->request[i].len);
@@ -297,7 +334,7 @@ static void greeted(struct mra *mra, struct mra_event *event)
         return;
     }
     if (call->status == STI_OK && link->state == STI_PEER_UP) {
-        mra_card_get(&in, &card);
+        card_get(mra, link->node_id, &in, &card);
         if (!in.bad) {
             link->card = card;
             link->greeted = true;
@@ -332,6 +369,7 @@ struct turn {
     struct mra_event event;
     struct mra_link *link;
     int state;
+    int32_t node_id;
     uint64_t incarnation;
 };
 
@@ -369,6 +407,7 @@ static void turn_run(struct mra *mra, struct mra_event *event)
     link->greeted = false;
     link->ask_us = 0;
     if (turn->state == STI_PEER_UP) {
+        link->node_id = turn->node_id;
         link->incarnation = turn->incarnation;
         mra->step_us = 0; /* say hello */
     }
@@ -387,6 +426,7 @@ static void on_state(void *ctx, struct sti_peer_connection *connection,
     }
     turn->link = link;
     turn->state = event->state;
+    turn->node_id = event->node_id;
     turn->incarnation = event->incarnation;
     mra_post(link->mra, &turn->event, turn_run);
 }
