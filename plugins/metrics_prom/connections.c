@@ -5,12 +5,16 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "relay.h"
+
 struct mpr_connection {
     struct mpr_connection *next, *prev;
     uint64_t since_us; /* without progress */
     int fd;
     bool cut; /* off the list */
     uint8_t address[16];
+    bool encrypted;
+    char name[TLS_NAME_MAX + 1];
 };
 
 /* ---- the list. @locks mu held -------------------------------------------------------------- */
@@ -96,6 +100,7 @@ struct mpr_connection *mpr_connection_open(struct mpr_connections *all, int fd,
         return NULL;
     }
     connection->fd = fd;
+    connection->encrypted = mpr_relay_identify(fd, connection->name);
     if (from->sa_family == AF_INET6) {
         memcpy(connection->address, &((const struct sockaddr_in6 *)(const void *)from)->sin6_addr,
                16);
@@ -110,6 +115,12 @@ struct mpr_connection *mpr_connection_open(struct mpr_connections *all, int fd,
     }
     pthread_mutex_unlock(&all->mu);
     return connection;
+}
+
+bool mpr_connection_encrypted(const struct mpr_connection *connection, const char **name)
+{
+    *name = connection != NULL && connection->name[0] != '\0' ? connection->name : NULL;
+    return connection != NULL && connection->encrypted;
 }
 
 void mpr_connection_progress(struct mpr_connections *all, struct mpr_connection *connection)

@@ -7,8 +7,9 @@
  * without a request for longest. So a client cannot keep others from checking whether the node is
  * ready.
  *
- * Threads. Connections come and go on the thread of libmicrohttpd; a timer of the host cuts them on
- * the executor. To cut is to shut the socket down: the library then closes it by itself.
+ * Threads. Connections come and go on the threads of libmicrohttpd and of relay.h; a timer of the
+ * host cuts them on the executor.
+ * To cut is to shut the socket down: the library then closes it by itself.
  */
 #ifndef MPR_CONNECTIONS_H
 #define MPR_CONNECTIONS_H
@@ -42,6 +43,8 @@ void mpr_connections_fini(struct mpr_connections *all);
 /* One was opened. NULL: no memory, and it is cut at once. */
 struct mpr_connection *mpr_connection_open(struct mpr_connections *all, int fd,
                                            const struct sockaddr *from);
+/* As mpr_server_encrypted. Accepts NULL. */
+bool mpr_connection_encrypted(const struct mpr_connection *connection, const char **name);
 /* It has sent a request, or read an answer: its time starts again. */
 void mpr_connection_progress(struct mpr_connections *all, struct mpr_connection *connection);
 /* Before its socket is closed. Both ignore NULL. */

@@ -3,6 +3,7 @@
 
 #include <stdlib.h>
 
+#include "../common/tls/options.h"
 #include "console/console.h"
 #include "exposition.h"
 #include "server.h"
@@ -13,6 +14,7 @@ struct prom {
     const struct sti_host *host;
     const struct mpr_conf *conf;
     struct con *con;           /* NULL: without the console */
+    struct tls *tls;           /* NULL: off */
     struct mpr_server *server; /* while started */
 };
 
@@ -55,7 +57,18 @@ static int prom_create(const struct sti_host *host, const void *conf, void **sel
         free(prom);
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
     }
-    return STI_OK;
+    int rc = tls_new(host, &prom->conf->tls, TLS_PORT_HTTP, &prom->tls, err);
+    if (rc != STI_OK) {
+        con_free(prom->con);
+        free(prom);
+    }
+    return rc;
+}
+
+static int prom_reload(void *self, const void *conf, struct sti_err *err)
+{
+    struct prom *prom = self;
+    return tls_reload(prom->tls, &((const struct mpr_conf *)conf)->tls, err);
 }
 
 static int prom_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
@@ -70,10 +83,13 @@ static int prom_start(void *self, struct sti_err *err)
 {
     struct prom *prom = self;
     int rc = prom->con == NULL ? STI_OK : con_start(prom->con, err);
-    rc =
-        rc == STI_OK ? mpr_server_start(&prom->server, prom->host, prom->conf, prom->con, err) : rc;
+    rc = rc == STI_OK
+             ? mpr_server_start(&prom->server, prom->host, prom->conf, prom->con, prom->tls, err)
+             : rc;
     if (rc != STI_OK) {
         (void)prom_drain(prom, 0, NULL);
+    } else {
+        tls_start(prom->tls);
     }
     return rc;
 }
@@ -84,6 +100,7 @@ static int prom_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     struct prom *prom = self;
     int rc = prom_drain(prom, deadline_ms, err);
     if (rc == STI_OK) {
+        tls_stop(prom->tls);
         mpr_server_stop(prom->server);
         prom->server = NULL;
     }
@@ -94,6 +111,7 @@ static void prom_destroy(void *self)
 {
     struct prom *prom = self;
     con_free(prom->con);
+    tls_free(prom->tls);
     free(prom);
 }
 
@@ -161,9 +179,11 @@ static const struct sti_option opt_console = {
     .help = "Serve the web console at / : nodes, topics, groups, events. It is read-only. Without "
             "authentication, records are shown to clients on this machine only."};
 
+TLS_CLIENT_OPTIONS(struct mpr_conf);
+
 static const struct sti_option *const prom_options[] = {
-    &opt_address, &opt_port, &opt_connections_max, &opt_connections_per_ip_max, &opt_timeout_ms,
-    &opt_console, NULL};
+    &opt_address,    &opt_port,    &opt_connections_max,   &opt_connections_per_ip_max,
+    &opt_timeout_ms, &opt_console, TLS_CLIENT_OPTION_ROWS, NULL};
 
 /* The console asks other nodes. */
 static const struct sti_requirement need_peer = {.struct_size = sizeof(struct sti_requirement),
@@ -178,6 +198,7 @@ static const struct sti_iface *const prom_provides[] = {&prom_metrics.iface, NUL
 static const struct sti_lifecycle prom_life = {.struct_size = sizeof(struct sti_lifecycle),
                                                .create = prom_create,
                                                .start = prom_start,
+                                               .reload = prom_reload,
                                                .drain = prom_drain,
                                                .stop = prom_stop,
                                                .destroy = prom_destroy};

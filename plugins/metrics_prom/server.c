@@ -15,6 +15,7 @@
 #include "connections.h"
 #include "pages.h"
 #include "questions.h"
+#include "relay.h"
 
 enum {
     BACKLOG = 128,
@@ -30,6 +31,7 @@ struct mpr_server {
     const struct sti_host *host;
     struct con *con;
     struct MHD_Daemon *daemon;
+    struct mpr_relay *relay; /* NULL: without TLS */
     struct mpr_connections all;
     struct sti_metric *requests, *errors;
     uint16_t port;
@@ -127,6 +129,13 @@ static void progress(struct mpr_server *server, struct MHD_Connection *connectio
     mpr_connection_progress(
         &server->all,
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_SOCKET_CONTEXT)->socket_context);
+}
+
+bool mpr_server_encrypted(struct MHD_Connection *connection, const char **certificate_name)
+{
+    return mpr_connection_encrypted(
+        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_SOCKET_CONTEXT)->socket_context,
+        certificate_name);
 }
 
 /* What a request stands for before it has its answer: this, or a question to the console. */
@@ -259,7 +268,8 @@ static void collector_join(struct mpr_server *server)
 }
 
 int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
-                     const struct mpr_conf *conf, struct con *con, struct sti_err *err)
+                     const struct mpr_conf *conf, struct con *con, struct tls *tls,
+                     struct sti_err *err)
 {
     char address[ADDRESS_LEN];
     int fd = -1;
@@ -281,13 +291,22 @@ int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
                                   "Requests answered with an error.");
     address_show(fd, address, &server->port);
     mpr_connections_init(&server->all, host, conf);
-    server->daemon = MHD_start_daemon(
-        MHD_USE_EPOLL_INTERNAL_THREAD | MHD_ALLOW_SUSPEND_RESUME, 0, NULL, NULL, on_request, server,
-        MHD_OPTION_LISTEN_SOCKET, fd, MHD_OPTION_CONNECTION_LIMIT,
-        (unsigned)conf->connections_max + CLOSING, MHD_OPTION_NOTIFY_CONNECTION, on_connection,
-        server, MHD_OPTION_NOTIFY_COMPLETED, on_completed, server,
-        MHD_OPTION_CONNECTION_MEMORY_LIMIT, (size_t)MEMORY_PER_CONNECTION,
-        MHD_OPTION_THREAD_STACK_SIZE, (size_t)STACK_BYTES, MHD_OPTION_END);
+    unsigned flags = MHD_USE_EPOLL_INTERNAL_THREAD | MHD_ALLOW_SUSPEND_RESUME;
+    const struct MHD_OptionItem listens[] = {
+        {tls == NULL ? MHD_OPTION_LISTEN_SOCKET : MHD_OPTION_END, fd, NULL},
+        {MHD_OPTION_END, 0, NULL}};
+    server->daemon =
+        MHD_start_daemon(tls == NULL ? flags : flags | MHD_USE_NO_LISTEN_SOCKET, 0, NULL, NULL,
+                         on_request, server, MHD_OPTION_ARRAY, listens, MHD_OPTION_CONNECTION_LIMIT,
+                         (unsigned)conf->connections_max + CLOSING, MHD_OPTION_NOTIFY_CONNECTION,
+                         on_connection, server, MHD_OPTION_NOTIFY_COMPLETED, on_completed, server,
+                         MHD_OPTION_CONNECTION_MEMORY_LIMIT, (size_t)MEMORY_PER_CONNECTION,
+                         MHD_OPTION_THREAD_STACK_SIZE, (size_t)STACK_BYTES, MHD_OPTION_END);
+    if (server->daemon != NULL && tls != NULL &&
+        (server->relay = mpr_relay_start(fd, tls, server->daemon, &server->all)) == NULL) {
+        MHD_stop_daemon(server->daemon);
+        server->daemon = NULL;
+    }
     if (server->daemon == NULL) {
         (void)close(fd);
         mpr_connections_fini(&server->all);
@@ -312,6 +331,7 @@ void mpr_server_stop(struct mpr_server *server)
         if (STI_HAS(server->host, collector_remove)) {
             server->host->collector_remove(server->host->ctx, &server->collector);
         }
+        mpr_relay_stop(server->relay);
         MHD_stop_daemon(server->daemon);
         mpr_connections_fini(&server->all);
         free(server);

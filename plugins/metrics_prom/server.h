@@ -9,6 +9,7 @@
 #ifndef MPR_SERVER_H
 #define MPR_SERVER_H
 
+#include "../common/tls/tls.h"
 #include "streamit/plugin.h"
 
 /* The options of the instance. */
@@ -19,21 +20,29 @@ struct mpr_conf {
     int64_t connections_per_ip_max;
     int64_t timeout_ms;
     bool console;
+    struct tls_conf tls;
 };
 
 struct mpr_server;
 struct con;
+struct MHD_Connection;
 
 /* Listen and serve. Announces the address.
  * @param con  answers questions for the console; NULL: there is none. It outlives the server, and
  * is drained before mpr_server_stop
+ * @param tls  NULL: plain connections only. It outlives the server
  * @return STI_OK, STI_E_IN_USE, STI_E_PERMISSION_DENIED, STI_E_INVALID_ARGUMENT (an address that
  * cannot be resolved), STI_E_UNAVAILABLE (any other failure of the socket), STI_E_NO_MEMORY,
  * STI_E_RESOURCE_EXHAUSTED (no thread) */
 int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
-                     const struct mpr_conf *conf, struct con *con, struct sti_err *err);
+                     const struct mpr_conf *conf, struct con *con, struct tls *tls,
+                     struct sti_err *err);
 /* The port that it listens on. */
 uint16_t mpr_server_port(const struct mpr_server *server);
+/* Does the client use TLS? @thread the server's, within a request
+ * @param certificate_name  out: as in struct h2_request, NULL: none. Valid while the connection is
+ * open */
+bool mpr_server_encrypted(struct MHD_Connection *connection, const char **certificate_name);
 /* Close listener and connections, end the thread, free. NULL is ignored. */
 void mpr_server_stop(struct mpr_server *server);
 

@@ -213,6 +213,7 @@ static void on_begin(void *ctx, struct h2_call *call, const struct h2_request *r
         cut(call, H2_GRPC_RESOURCE_EXHAUSTED, "out of memory");
         return;
     }
+    (void)snprintf(link->base.from, sizeof link->base.from, "%s", request->peer);
     h2_call_ref(call);
     if (!pco_link_accept(&link->base)) {
         cut(call, H2_GRPC_RESOURCE_EXHAUSTED, "the node accepts no connections now");
@@ -231,6 +232,7 @@ static void on_received(struct h2_call *call, struct sti_slice *message)
         cut(call, H2_GRPC_CANCELLED, "the other side closed it");
         return;
     }
+    link->base.certified_id = h2_call_node(call);
     bool ok = pco_link_received(&link->base, message, 1);
     sti_slice_release(message);
     if (!ok) {

@@ -4,6 +4,7 @@
 
 #include "../common/http2/http2.h"
 #include "../common/peer/core.h"
+#include "../common/tls/tls.h"
 
 enum { PGR_GATHERED_BYTES = 1 << 20 /* of several frames in one message */ };
 
@@ -12,6 +13,7 @@ struct pgr_conf {
     int64_t port, advertised_port, poller_threads;
     int64_t keepalive_ms, keepalive_timeout_ms;
     struct pco_conf peer;
+    struct tls_conf tls;
 };
 
 struct pgr_node {

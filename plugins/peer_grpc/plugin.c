@@ -2,6 +2,7 @@
 #include <stdlib.h>
 
 #include "../common/grpc/listen.h"
+#include "../common/tls/options.h"
 #include "peer_grpc.h"
 
 enum { POLLERS_MAX = 16, SPARE_CONNECTIONS = 16 /* for those that are about to be closed */ };
@@ -29,6 +30,11 @@ OPTION(keepalive_timeout_ms, .type = STI_OPT_INT, .def = "5000", .min = 100, .ma
        .unit = "ms",
        .help = "A connection that does not answer a keepalive ping within this time is closed.");
 PCO_OPTIONS(struct pgr_conf);
+TLS_OPTIONS(struct pgr_conf);
+TLS_OPTION(struct pgr_conf, tls_node_names, node_names, .type = STI_OPT_STRINGS,
+           .flags = STI_OPT_RELOADABLE,
+           .help = "The only certificate names that are accepted as nodes, each as ID=NAME, such "
+                   "as 1=a.example.com. Default: the name node-ID is accepted as that node.");
 
 static const struct sti_option *const options[] = {&opt_host,
                                                    &opt_port,
@@ -38,6 +44,8 @@ static const struct sti_option *const options[] = {&opt_host,
                                                    &opt_keepalive_ms,
                                                    &opt_keepalive_timeout_ms,
                                                    PCO_OPTION_ROWS,
+                                                   TLS_OPTION_ROWS,
+                                                   &opt_tls_node_names,
                                                    NULL};
 
 /* There is no stall_ms: handlers may hold calls, and reading with them, for as long as they want. A
@@ -55,6 +63,7 @@ static void conf_fill(struct h2_conf *out, const struct pgr_conf *conf)
         .keepalive_ms = (uint32_t)conf->keepalive_ms,
         .keepalive_timeout_ms = (uint32_t)conf->keepalive_timeout_ms,
         .keepalive_min_interval_ms = 10,
+        .handshake_ms = (uint32_t)conf->peer.connect_timeout_ms,
         .idle_ms = (uint32_t)conf->peer.connect_timeout_ms};
 }
 
@@ -67,7 +76,13 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     }
     node->conf = conf;
     conf_fill(&node->h2_conf, conf);
+    int rc = tls_new(host, &node->conf->tls, TLS_PORT_PEER, &node->h2_conf.tls, err);
+    if (rc != STI_OK) {
+        free(node);
+        return rc;
+    }
     pco_init(&node->core, host, &node->conf->peer, &pgr_ops, node);
+    node->core.authenticated = tls_required(node->h2_conf.tls);
     *self = node;
     return STI_OK;
 }
@@ -91,6 +106,7 @@ static int start(void *self, struct sti_err *err)
     gco_address(advertised, sizeof advertised, advertised_host,
                 conf->advertised_port > 0 ? (int)conf->advertised_port : port);
     gco_address(address, sizeof address, conf->host, port);
+    tls_start(node->h2_conf.tls);
     pco_start(&node->core, advertised);
     host->announce(host->ctx, address);
     sti_log(host, STI_LOG_INFO, "listening", "ready to accept connections from other nodes",
@@ -98,9 +114,16 @@ static int start(void *self, struct sti_err *err)
     return STI_OK;
 }
 
+static int reload(void *self, const void *conf, struct sti_err *err)
+{
+    struct pgr_node *node = self;
+    return tls_reload(node->h2_conf.tls, &((const struct pgr_conf *)conf)->tls, err);
+}
+
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct pgr_node *node = self;
+    tls_stop(node->h2_conf.tls);
     int rc = pco_stop(&node->core, deadline_ms, err);
     return rc == STI_OK ? h2_stop(node->h2, deadline_ms, err) : rc;
 }
@@ -109,6 +132,7 @@ static void destroy(void *self)
 {
     struct pgr_node *node = self;
     h2_free(node->h2);
+    tls_free(node->h2_conf.tls);
     pco_fini(&node->core);
     free(node);
 }
@@ -123,6 +147,7 @@ static const struct sti_iface *const provides[] = {&peer.iface, NULL};
 static const struct sti_lifecycle life = {.struct_size = sizeof life,
                                           .create = create,
                                           .start = start,
+                                          .reload = reload,
                                           .drain = pco_drain,
                                           .stop = stop,
                                           .destroy = destroy};

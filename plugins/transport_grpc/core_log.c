@@ -11,6 +11,7 @@
 
 static pthread_mutex_t mu = PTHREAD_MUTEX_INITIALIZER;
 static const struct sti_host *log_host; /* @locks mu */
+static struct tls *log_tls;             /* @locks mu */
 
 static void core_log(gpr_log_func_args *args)
 {
@@ -19,7 +20,10 @@ static void core_log(gpr_log_func_args *args)
                                                           : STI_LOG_DEBUG;
     const char *slash = strrchr(args->file, '/');
     pthread_mutex_lock(&mu);
-    if (log_host != NULL) {
+    /* This line is all that gRPC reports of a failed handshake: no address, no listener. */
+    if (log_tls != NULL && strstr(args->message, "Handshake failed") == args->message) {
+        tls_refused(log_tls, NULL, NULL, args->message);
+    } else if (log_host != NULL) {
         sti_log(log_host, level, "grpc_core", args->message,
                 STI_F_STR("file", slash == NULL ? args->file : slash + 1),
                 STI_F_INT("line", args->line));
@@ -27,17 +31,19 @@ static void core_log(gpr_log_func_args *args)
     pthread_mutex_unlock(&mu);
 }
 
-void tgr_log_attach(const struct sti_host *host)
+void tgr_log_attach(const struct tgr_transport *t)
 {
     pthread_mutex_lock(&mu);
-    log_host = log_host == NULL ? host : log_host;
+    log_host = log_host == NULL ? t->host : log_host;
+    log_tls = log_tls == NULL ? t->tls : log_tls;
     pthread_mutex_unlock(&mu);
     gpr_set_log_function(core_log);
 }
 
-void tgr_log_detach(const struct sti_host *host)
+void tgr_log_detach(const struct tgr_transport *t)
 {
     pthread_mutex_lock(&mu);
-    log_host = log_host == host ? NULL : log_host;
+    log_host = log_host == t->host ? NULL : log_host;
+    log_tls = log_tls == t->tls ? NULL : log_tls;
     pthread_mutex_unlock(&mu);
 }

@@ -2,21 +2,38 @@
 #include <stdlib.h>
 
 #include "../common/grpc_services/plugin.h"
+#include "../common/tls/options.h"
 #include "transport.h"
 
-static const struct sti_option *const options[] = {GSV_OPTION_ROWS, NULL};
+struct conf {
+    struct gsv_conf gsv; /* first */
+    struct tls_conf tls;
+};
+
+TLS_CLIENT_OPTIONS(struct conf);
+
+static const struct sti_option *const options[] = {GSV_OPTION_ROWS, TLS_CLIENT_OPTION_ROWS, NULL};
 
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
-    struct tgr_transport *t = calloc(1, sizeof *t);
+    const struct tls_conf *tls = &((const struct conf *)conf)->tls;
     *self = NULL;
+    if (tls->mode == TLS_ACCEPT) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "tls = \"accept\" needs file = \"transport_http2.so\": gRPC's core "
+                           "cannot serve TLS and plain connections on one port");
+    }
+    struct tgr_transport *t = calloc(1, sizeof *t);
     if (t == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
     }
     t->host = host;
     t->conf = conf;
-    int rc = gsv_new(host, conf, &tgr_wire, &t->gsv, err);
+    t->client_certificate = tls->client_certificate;
+    int rc = tls_new(host, tls, TLS_PORT_GRPC, &t->tls, err);
+    rc = rc == STI_OK ? gsv_new(host, conf, &tgr_wire, &t->gsv, err) : rc;
     if (rc != STI_OK) {
+        tls_free(t->tls);
         free(t);
         return rc;
     }
@@ -28,6 +45,12 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     return STI_OK;
 }
 
+static int reload(void *self, const void *conf, struct sti_err *err)
+{
+    struct tgr_transport *t = self;
+    return tls_reload(t->tls, &((const struct conf *)conf)->tls, err);
+}
+
 static void destroy(void *self)
 {
     struct tgr_transport *t = self;
@@ -35,6 +58,7 @@ static void destroy(void *self)
         pthread_mutex_destroy(&t->orders[i]);
     }
     pthread_mutex_destroy(&t->poll_mu);
+    tls_free(t->tls);
     gsv_free(t->gsv);
     free(t);
 }
@@ -42,6 +66,7 @@ static void destroy(void *self)
 static const struct sti_lifecycle life = {.struct_size = sizeof life,
                                           .create = create,
                                           .start = tgr_server_start,
+                                          .reload = reload,
                                           .drain = gsv_drain,
                                           .stop = tgr_server_stop,
                                           .destroy = destroy};
@@ -58,7 +83,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .license = "Apache-2.0",
     .summary = "The public API over gRPC, based on gRPC's C core. transport_http2 is the default.",
     .options = options,
-    .conf_size = sizeof(struct gsv_conf),
+    .conf_size = sizeof(struct conf),
     .provides = gsv_provides,
     .needs = gsv_needs,
     .life = &life};

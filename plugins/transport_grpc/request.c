@@ -89,10 +89,13 @@ static void copy_text(char out[TEXT_MAX], grpc_slice from)
     out[len] = '\0';
 }
 
-void tgr_call_begin(struct tgr_call *call, const char *peer, uint64_t connection)
+bool tgr_call_begin(struct tgr_call *call, const char *peer, uint64_t connection)
 {
     struct h2_header headers[HEADERS_MAX];
-    char path[TEXT_MAX], authority[TEXT_MAX];
+    char path[TEXT_MAX], authority[TEXT_MAX], name[TLS_NAME_MAX + 1];
+    if (!tgr_certificate_name(call, peer, name)) {
+        return false;
+    }
     copy_text(path, call->details.method);
     copy_text(authority, call->details.host);
     struct h2_request request = {.path = call->slot == TGR_SLOT_ANY ? path : tgr_paths[call->slot],
@@ -102,7 +105,10 @@ void tgr_call_begin(struct tgr_call *call, const char *peer, uint64_t connection
                                  .address = address_id(peer),
                                  .deadline_us = deadline_us(call),
                                  .headers = headers,
-                                 .header_count = headers_of(call, headers)};
+                                 .header_count = headers_of(call, headers),
+                                 .encrypted = call->t->tls != NULL,
+                                 .certificate_name = name[0] != '\0' ? name : NULL};
     call->pending = 1; /* until tgr_call_arrived is done with it */
     gsv_begin(call->t->gsv, &call->rpc, &request);
+    return true;
 }

@@ -106,7 +106,7 @@ static int port_open(struct tgr_transport *t, struct sti_err *err)
     const struct gsv_conf *conf = t->conf;
     char address[320];
     gco_address(address, sizeof address, conf->host, (int)conf->port);
-    grpc_server_credentials *credentials = grpc_insecure_server_credentials_create();
+    grpc_server_credentials *credentials = tgr_credentials(t);
     t->port = grpc_server_add_http2_port(t->server, address, credentials);
     grpc_server_credentials_release(credentials);
     return t->port > 0 ? STI_OK : port_refused(conf, address, err);
@@ -139,7 +139,7 @@ static void core_close(struct tgr_transport *t)
     t->server = NULL;
     t->cq = NULL;
     grpc_shutdown();
-    tgr_log_detach(t->host);
+    tgr_log_detach(t);
 }
 
 int tgr_server_start(void *self, struct sti_err *err)
@@ -152,7 +152,7 @@ int tgr_server_start(void *self, struct sti_err *err)
     t->poller_events =
         t->host->metric(t->host->ctx, STI_METRIC_COUNTER, "streamit_grpc_poller_events_total",
                         gsv_labels(t->gsv), "Events that the poller threads took from gRPC.");
-    tgr_log_attach(t->host);
+    tgr_log_attach(t);
     grpc_init();
     t->server = server_new(t);
     t->cq = grpc_completion_queue_create_for_next(NULL);
@@ -175,6 +175,7 @@ int tgr_server_start(void *self, struct sti_err *err)
         (void)tgr_server_stop(t, 1000, NULL);
         return rc;
     }
+    tls_start(t->tls);
     gsv_listening(t->gsv, t->port);
     return STI_OK;
 }
@@ -195,6 +196,7 @@ int tgr_server_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     struct tgr_transport *t = self;
     struct sti_err late;
     atomic_store(&t->stopping, true);
+    tls_stop(t->tls);
     gsv_end(t->gsv);
     if (!t->shutdown_begun) { /* a stop that missed its deadline may be called again */
         t->shutdown_begun = true;

@@ -127,8 +127,11 @@ static void arrive(struct tgr_transport *t, struct tgr_call *call)
     }
     pthread_mutex_unlock(&t->poll_mu);
     repost(t, slot);
-    tgr_call_begin(call, peer, connection);
-    tgr_call_arrived(call);
+    if (tgr_call_begin(call, peer, connection)) {
+        tgr_call_arrived(call);
+    } else {
+        tgr_call_free(call);
+    }
     if (order != NULL) {
         pthread_mutex_unlock(order);
     }

@@ -11,6 +11,7 @@
 #include <grpc/grpc.h>
 
 #include "../common/grpc_services/services.h"
+#include "../common/tls/tls.h"
 #include "streamit/plugin.h"
 
 enum { TGR_ORDERS = 16, TGR_PEER_MAX = 127 };
@@ -33,6 +34,9 @@ struct tgr_transport {
     struct gsv *gsv; /* first: see gsv_provides */
     const struct sti_host *host;
     const struct gsv_conf *conf;
+    struct tls *tls;            /* NULL: off */
+    uint64_t tls_version;       /* of the files that gRPC has */
+    int32_t client_certificate; /* enum tls_mode */
     grpc_server *server;
     grpc_completion_queue *cq;
     void *registered[TGR_SLOTS];
@@ -97,12 +101,20 @@ void tgr_call_settle(struct tgr_call *call);
 void tgr_peer_of(grpc_call *call, char out[TGR_PEER_MAX + 1]);
 /* The number of a connection. */
 uint64_t tgr_connection_id(const struct tgr_transport *t, const char *peer);
-/* Tell the services of the call. */
-void tgr_call_begin(struct tgr_call *call, const char *peer, uint64_t connection);
+/* Tell the services of the call. @return false: it is refused; free it */
+bool tgr_call_begin(struct tgr_call *call, const char *peer, uint64_t connection);
+
+/* ---- secure.c ---- */
+/* For the port; the caller releases them. */
+grpc_server_credentials *tgr_credentials(struct tgr_transport *t);
+/* The name in the client's certificate; "": it has no certificate.
+ * @return false: the name is invalid, and the call has been cancelled */
+bool tgr_certificate_name(const struct tgr_call *call, const char *peer,
+                          char out[TLS_NAME_MAX + 1]);
 
 /* ---- core_log.c: the log of gRPC goes to the node's, while an instance is attached ---- */
-void tgr_log_attach(const struct sti_host *host);
-void tgr_log_detach(const struct sti_host *host);
+void tgr_log_attach(const struct tgr_transport *t);
+void tgr_log_detach(const struct tgr_transport *t);
 
 /* ---- server.c: the gRPC server of one instance ---- */
 int tgr_server_start(void *self, struct sti_err *err);

@@ -776,12 +776,13 @@ LAYOUT_FIELD(sti_peer_call, response, 40, 8);
 LAYOUT_FIELD(sti_peer_call, done, 48, 8);
 LAYOUT_FIELD(sti_peer_call, user, 56, 8);
 
-LAYOUT_SIZE(sti_peer_info, 32);
+LAYOUT_SIZE(sti_peer_info, 40);
 LAYOUT_FIELD(sti_peer_info, struct_size, 0, 4);
 LAYOUT_FIELD(sti_peer_info, calls_max, 4, 4);
 LAYOUT_FIELD(sti_peer_info, address, 8, 8);
 LAYOUT_FIELD(sti_peer_info, message_bytes_max, 16, 8);
 LAYOUT_FIELD(sti_peer_info, bytes_max, 24, 8);
+LAYOUT_FIELD(sti_peer_info, authenticated, 32, 1);
 
 LAYOUT_SIZE(sti_peer, 96);
 LAYOUT_FIELD(sti_peer, iface, 0, 24);

@@ -330,6 +330,14 @@ void pco_connection_greeted(struct pco_link *link, const struct pco_frame *hello
         (void)sti_err_set(&err, rc, "%s refused the connection: %.180s", c->address, hello->text);
     } else if ((rc = pco_cluster_check(core->host, hello->hello.cluster_id, &err)) != STI_OK) {
         (void)sti_err_wrap(&err, rc, "%s", c->address);
+    } else if (c->node_id != -1 && link->node_id != c->node_id) {
+        rc = sti_err_set(&err, STI_E_PRECONDITION, "%s is node %d, not node %d", c->address,
+                         (int)link->node_id, (int)c->node_id);
+    } else {
+        rc = pco_certificate_check(link, &err);
+    }
+    if (rc != hello->status) {
+        pco_refused(core, c->address, &err);
     }
     pthread_mutex_lock(&c->mu);
     bool up = rc == STI_OK && c->link == link;

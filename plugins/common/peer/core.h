@@ -36,12 +36,14 @@ struct pco_link {
     struct pco *core;
     atomic_uint refs;
     bool incoming;
-    int32_t node_id;             /* of the other side, once it has said hello */
-    atomic_bool greeted;         /* hello came, and was taken */
-    bool refused;                /* receiving thread: it was not */
-    uint64_t payload_max;        /* that both sides take; set with `greeted` */
-    bool listed;                 /* is one of core->links, until it is freed */
-    bool leaving;                /* core->mu: it makes room for another */
+    int32_t node_id;      /* of the other side, once it has said hello */
+    int32_t certified_id; /* set by the engine: the node that its certificate names; -1: none */
+    char from[64];        /* set by the engine: the address that has dialed, or "" */
+    atomic_bool greeted;  /* hello came, and was taken */
+    bool refused;         /* receiving thread: it was not */
+    uint64_t payload_max; /* that both sides take; set with `greeted` */
+    bool listed;          /* is one of core->links, until it is freed */
+    bool leaving;         /* core->mu: it makes room for another */
     struct pco_link *next, **at; /* core->mu */
 
     pthread_mutex_t mu;
@@ -94,6 +96,7 @@ struct pco {
     const struct pco_ops *ops;
     void *engine;
     char address[320];
+    bool authenticated; /* set by the engine: every link has a certified_id */
     atomic_bool started, draining, stopping;
     atomic_uint under_way; /* calls, of both directions */
     atomic_bool waiting;   /* somebody waits for `changed` */
@@ -160,6 +163,11 @@ bool pco_link_hello(struct pco_link *link, int32_t wanted_id, int status, const 
 /* May a node of that cluster talk to this one? A node that has joined no cluster yet ("") may talk
  * to any. @return STI_OK, STI_E_PERMISSION_DENIED: the message lacks its beginning */
 int pco_cluster_check(const struct sti_host *host, const char *other, struct sti_err *err);
+/* Has the other side greeted as the node that its certificate names, if it has one?
+ * @return STI_OK, STI_E_PERMISSION_DENIED */
+int pco_certificate_check(const struct pco_link *link, struct sti_err *err);
+/* Count, log and audit a greeting that this node refuses. */
+void pco_refused(struct pco *core, const char *address, const struct sti_err *why);
 void pco_respond(struct sti_peer_incoming *incoming, int status, const struct sti_err *err,
                  const struct sti_slice *response, uint32_t response_count);
 

@@ -32,7 +32,7 @@ void pco_link_init(struct pco_link *link, struct pco *core, bool incoming)
 {
     link->core = core;
     link->incoming = incoming;
-    link->node_id = -1;
+    link->node_id = link->certified_id = -1;
     atomic_init(&link->refs, 1);
     pthread_mutex_init(&link->mu, NULL);
     if (!incoming) {
@@ -238,6 +238,33 @@ int pco_cluster_check(const struct sti_host *host, const char *other, struct sti
                              (int)host->node->node_id, own);
 }
 
+int pco_certificate_check(const struct pco_link *link, struct sti_err *err)
+{
+    return link->certified_id < 0 || link->certified_id == link->node_id
+               ? STI_OK
+               : sti_err_set(err, STI_E_PERMISSION_DENIED,
+                             "the certificate of node %d cannot be used as node %d",
+                             (int)link->certified_id, (int)link->node_id);
+}
+
+void pco_refused(struct pco *core, const char *address, const struct sti_err *why)
+{
+    const struct sti_host *host = core->host;
+    sti_metric_add(core->refused, 1);
+    sti_log(host, STI_LOG_WARN, "peer_refused", "refused a connection with another node",
+            STI_F_STR("peer", address), STI_F_STR("reason", why->msg),
+            STI_F_STR("code", sti_status_name(why->code)));
+    if (STI_HAS(host, audit)) {
+        const struct sti_audit event = {.struct_size = sizeof event,
+                                        .peer = address,
+                                        .listener = host->instance,
+                                        .action = "connect",
+                                        .resource = "cluster",
+                                        .reason = why->msg};
+        (void)host->audit(host->ctx, &event);
+    }
+}
+
 /* May the node that says this talk to this one? */
 static int check_hello(const struct sti_host *host, const struct pco_hello *hello,
                        struct sti_err *err)
@@ -272,16 +299,15 @@ static bool greeted(struct pco_link *link, const struct pco_frame *frame)
         return true;
     }
     sti_err_clear(&err);
-    int rc = check_hello(core->host, &frame->hello, &err);
+    int rc = pco_certificate_check(link, &err);
+    rc = rc == STI_OK ? check_hello(core->host, &frame->hello, &err) : rc;
     if (rc == STI_OK && frame->status != STI_OK) {
         return false; /* it refuses what it dialed itself */
     }
     link->greeted = rc == STI_OK;
     link->refused = rc != STI_OK;
     if (rc != STI_OK) {
-        sti_metric_add(core->refused, 1);
-        sti_log(core->host, STI_LOG_WARN, "peer_refused", "refused a connection from another node",
-                STI_F_STR("reason", err.msg), STI_F_STR("code", sti_status_name(rc)));
+        pco_refused(core, link->from, &err);
     }
     return pco_link_hello(link, frame->hello.node_id, rc, err.msg);
 }

@@ -140,7 +140,7 @@ const char *tls_identify(const struct tls_files *files, enum tls_port port,
         return status_text(status);
     }
     if (!name_read(chain[0], out->name)) {
-        return "has no name of 1 to 255 printable ASCII characters";
+        return TLS_BAD_NAME;
     }
     if (port != TLS_PORT_PEER) {
         return NULL;

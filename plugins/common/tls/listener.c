@@ -38,8 +38,11 @@ void tls_texts(struct tls *tls, uint64_t *version,
                void (*take)(void *arg, char *const texts[TLS_FILES]), void *arg)
 {
     struct tls_files *files = tls_files_ref(tls);
-    if (*version != files->version) {
-        *version = files->version;
+    pthread_mutex_lock(&tls->mu);
+    bool newer = files->version > *version;
+    *version = newer ? files->version : *version;
+    pthread_mutex_unlock(&tls->mu);
+    if (newer) {
         take(arg, files->texts);
     }
     tls_files_unref(files);
@@ -150,6 +153,16 @@ void tls_refused(struct tls *tls, const char *peer, const char *name, const char
     sti_metric_add(tls->refused, 1);
     sti_log(host, STI_LOG_WARN, "tls_refused", "a TLS handshake failed", STI_F_STR("peer", peer),
             STI_F_STR("certificate", name), STI_F_STR("reason", reason));
+    if (STI_HAS(host, audit)) {
+        const struct sti_audit event = {.struct_size = sizeof event,
+                                        .peer = peer,
+                                        .listener = host->instance,
+                                        .action = "connect",
+                                        .resource = name != NULL ? "certificate" : NULL,
+                                        .name = name,
+                                        .reason = reason};
+        (void)host->audit(host->ctx, &event);
+    }
 }
 
 /* ---- life ------------------------------------------------------------------------------------ */

@@ -53,11 +53,12 @@ bool tls_required(const struct tls *tls);
 void tls_refused(struct tls *tls, const char *peer, const char *name, const char *reason);
 /* For a library that does TLS itself: call `take` with the PEM texts in use, unless they are still
  * those of `*version` (begin with 0). The texts are borrowed; that of the CA may be NULL. Any
- * thread, one at a time for one `version`. */
+ * thread. */
 void tls_texts(struct tls *tls, uint64_t *version,
                void (*take)(void *arg, char *const texts[TLS_FILES]), void *arg);
 /* May a certificate have this name? 1 to TLS_NAME_MAX characters of printable ASCII. */
 bool tls_name_valid(const char *name, size_t len);
+#define TLS_BAD_NAME "has no name of 1 to 255 printable ASCII characters"
 
 /* ---- a connection: a non-blocking socket, used by one thread at a time ----------------------- */
 

@@ -39,7 +39,7 @@ static int setup(void **state)
     fake.host.clock_us = host->clock_us;
     fake.host.timer_arm = host->timer_arm;
     fake.host.timer_cancel = host->timer_cancel;
-    if (mpr_server_start(&server, &fake.host, &conf, NULL, &err) != STI_OK) {
+    if (mpr_server_start(&server, &fake.host, &conf, NULL, NULL, &err) != STI_OK) {
         print_error("%s\n", err.msg);
         return 1;
     }
@@ -296,13 +296,13 @@ static void test_port_in_use_names_the_address(void **state)
     struct sti_err err;
     char expected[128];
     taken.port = mpr_server_port(server);
-    assert_int_equal(mpr_server_start(&second, &fake.host, &taken, NULL, &err), STI_E_IN_USE);
+    assert_int_equal(mpr_server_start(&second, &fake.host, &taken, NULL, NULL, &err), STI_E_IN_USE);
     assert_null(second);
     snprintf(expected, sizeof expected, "cannot listen on 127.0.0.1:%u: Address already in use",
              mpr_server_port(server));
     assert_string_equal(err.msg, expected);
     taken.address = "256.1.1.1.";
-    assert_int_equal(mpr_server_start(&second, &fake.host, &taken, NULL, &err),
+    assert_int_equal(mpr_server_start(&second, &fake.host, &taken, NULL, NULL, &err),
                      STI_E_INVALID_ARGUMENT);
     assert_non_null(strstr(err.msg, "cannot listen on 256.1.1.1.:"));
 }

@@ -169,6 +169,9 @@ struct sti_peer_info {
     uint32_t calls_max;
     const char *address;
     uint64_t message_bytes_max, bytes_max;
+    /* Every other node must prove its node id. The caller sets it to false; a plugin writes it only
+     * if struct_size includes it. */
+    bool authenticated;
 };
 
 struct sti_peer {
