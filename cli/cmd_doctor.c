@@ -97,7 +97,8 @@ static const struct advice advice[] = {
     {"versions", false, "New features are off, and mixed versions are tested for upgrades only.",
      "Upgrade the other nodes, then run `streamit cluster finalize-upgrade`."},
     {"no_authentication", false, "Everybody who can connect may read, write and delete topics.",
-     "Allow the ports only for trusted machines (firewall), or set broker.auth."},
+     "Allow the ports only for trusted machines (firewall), or set broker.auth and require TLS "
+     "between nodes."},
     {"memory", false, "The page cache is small, so consumers read from the disk.",
      "Give the node at least 1 GB."},
     {"swapped", false, "Requests wait until this memory was read from the disk again.",

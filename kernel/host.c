@@ -10,7 +10,7 @@
 #include "kernel/machine.h"
 #include "kernel/registry.h"
 #include "streamit/auth.h"
-#include "streamit/transport.h"
+#include "streamit/peer.h"
 
 static struct krn_instance *instance_of(void *ctx)
 {
@@ -303,35 +303,55 @@ static bool is_local(const char *address)
            strncmp(address, "[::1]", 5) == 0;
 }
 
-/* For clients: not for other nodes or for metrics. */
-static bool is_transport(const struct krn_registry *registry, const char *instance)
+/* Must those who connect to this instance say who they are? */
+static bool authenticates(const struct krn_registry *registry, const char *instance)
 {
-    bool found = false;
+    bool auth = false;
     for (size_t i = 0; i < registry->count; i++) {
         const struct krn_instance *item = registry->items[i];
-        found = found || (strcmp(item->name, instance) == 0 &&
-                          krn_registry_provides(item, STI_TRANSPORT_ID) != NULL);
+        const struct sti_peer *peer = (const void *)krn_registry_provides(item, STI_PEER_ID);
+        if (peer != NULL && strcmp(item->name, instance) == 0) {
+            struct sti_peer_info info = {.struct_size = sizeof info};
+            return peer->info(item->self, &info, NULL) == STI_OK && info.authenticated;
+        }
+        auth = auth || krn_registry_provides(item, STI_AUTH_ID) != NULL;
     }
-    return found;
+    return auth;
 }
 
-/* Can other machines connect, and nobody has to say who they are? */
-static void visit_open_listener(struct krn_services *s, krn_condition_visit *visit, void *arg)
+void krn_host_warn_open(struct krn_services *s)
 {
-    char detail[sizeof s->conditions->detail] = "";
-    for (size_t i = 0; i < s->registry->count; i++) {
-        if (krn_registry_provides(s->registry->items[i], STI_AUTH_ID) != NULL) {
-            return;
+    struct krn_listener listeners[KRN_LISTENERS_MAX];
+    char open[sizeof s->open] = "";
+    pthread_mutex_lock(&s->mu);
+    size_t count = s->listener_count;
+    memcpy(listeners, s->listeners, count * sizeof *listeners);
+    pthread_mutex_unlock(&s->mu);
+    for (size_t i = 0, len = 0; i < count && len < sizeof open; i++) {
+        const struct krn_listener *l = &listeners[i];
+        if (!is_local(l->address) && !authenticates(s->registry, l->instance)) {
+            len += (size_t)snprintf(open + len, sizeof open - len, "%s%s (%s)", len > 0 ? ", " : "",
+                                    l->address, l->instance);
         }
     }
     pthread_mutex_lock(&s->mu);
-    for (size_t i = 0; i < s->listener_count && detail[0] == '\0'; i++) {
-        if (is_transport(s->registry, s->listeners[i].instance) &&
-            !is_local(s->listeners[i].address)) {
-            (void)snprintf(detail, sizeof detail,
-                           "%s accepts connections from other machines without authentication",
-                           s->listeners[i].address);
-        }
+    memcpy(s->open, open, sizeof open);
+    pthread_mutex_unlock(&s->mu);
+    if (open[0] != '\0') {
+        krn_log_event(s->log, STI_LOG_WARN, "no_authentication",
+                      "other machines can connect without authentication: listen on 127.0.0.1, or "
+                      "set broker.auth for clients and tls = \"require\" for peers",
+                      STI_F_STR("addresses", open));
+    }
+}
+
+static void visit_open_listener(struct krn_services *s, krn_condition_visit *visit, void *arg)
+{
+    char detail[sizeof s->conditions->detail] = "";
+    pthread_mutex_lock(&s->mu);
+    if (s->open[0] != '\0') {
+        (void)snprintf(detail, sizeof detail,
+                       "other machines can connect without authentication to %.138s", s->open);
     }
     pthread_mutex_unlock(&s->mu);
     if (detail[0] != '\0') {

@@ -46,6 +46,7 @@ struct krn_services {
     pthread_mutex_t mu;
     struct krn_condition *conditions; /* KRN_CONDITIONS_MAX, count in use */
     size_t condition_count;
+    char open[512]; /* the listeners that krn_host_warn_open has named */
     struct krn_listener listeners[KRN_LISTENERS_MAX];
     size_t listener_count;
 };
@@ -57,6 +58,9 @@ void krn_services_fini(struct krn_services *services);
 void krn_host_random(void *ctx, void *buf, size_t len);
 /* Fill the instance's table. */
 void krn_host_fill(struct krn_services *services, struct krn_instance *instance);
+/* Log one warning if other machines can connect without authentication, and keep it as advice.
+ * @thread main, when all instances have started */
+void krn_host_warn_open(struct krn_services *s);
 /* Forget what an instance announced and reported: it has ended. */
 void krn_host_forget(struct krn_services *services, const struct krn_instance *instance);
 

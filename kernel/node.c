@@ -723,6 +723,7 @@ static int start(struct krn_node *node, struct sti_err *err)
     if (node->services.node.last_end == STI_END_POWER_LOST) {
         krn_lastend_running(node->data_dir);
     }
+    krn_host_warn_open(&node->services);
     atomic_store(&node->services.state, STI_NODE_READY);
     tell_ready(node);
     tell_stages(node);

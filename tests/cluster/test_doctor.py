@@ -40,7 +40,7 @@ class Doctor(ClusterCase):
         self.assertIn("warning  topic orders: ", self.cli(node, "doctor", status=None).out)
 
     def test_low_limits(self):
-        node = self.node()
+        node = self.node(sets=["plugins.transport_grpc.host=0.0.0.0"])
         node.prefix = ["prlimit", "--nofile=600:600", "--"]
         node.start()
         found = self.doctor(node)

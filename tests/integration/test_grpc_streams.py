@@ -610,7 +610,7 @@ class Listeners(harness.TestCase):
         self.assertEqual(count, 1)
         with open(self.path("node.cfg"), "w", encoding="utf-8") as file:
             file.write(text)
-        node = self.node(config=self.path("node.cfg")).start()
+        node = self.node(config=self.path("node.cfg"), sets=["plugins.transport_grpc.host=0.0.0.0"]).start()
         addresses = node.wait_log("ready")["listeners"]
         return {name: int(addresses[name].rpartition(":")[2]) for name in list(instances) + ["transport_grpc"]}
 
