@@ -78,3 +78,11 @@ groups:
         annotations:
           summary: "{{ $labels.storage }} on {{ $labels.instance }} has corrupted records"
           runbook_url: docs/OPERATIONS.md#streamitdamagefound
+
+      - alert: StreamItCertificateExpiresSoon
+        expr: min without (listener) (streamit_tls_expiry_timestamp_seconds) - time() < 14 * 86400
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A certificate in {{ $labels.file }} on {{ $labels.instance }} has {{ $value | humanizeDuration }} left"
+          runbook_url: docs/OPERATIONS.md#streamitcertificateexpiressoon

@@ -8,6 +8,7 @@ tests:
   - name: a rolling restart
     interval: 15s
     input_series:
+      - { series: 'streamit_tls_expiry_timestamp_seconds{listener="peer_grpc",file="tls_certificate",instance="a"}', values: "31536000x1000" }
       - { series: 'up{job="streamit",instance="a"}', values: "1x39 0x7 1x150" }
       - { series: 'up{job="streamit",instance="b"}', values: "1x55 0x7 1x134" }
       - { series: 'up{job="streamit",instance="c"}', values: "1x71 0x7 1x118" }
@@ -169,3 +170,21 @@ tests:
           - exp_labels: { storage: storage_mmap, instance: b, severity: warning }
             exp_annotations: { summary: storage_mmap on b has corrupted records, runbook_url: "docs/OPERATIONS.md#streamitdamagefound" }
       - { alertname: StreamItDamageFound, eval_time: 130m, exp_alerts: [] }
+
+  # Two listeners share a certificate that has 14 days left after 30 minutes. It is renewed after 90. The CA has a year.
+  - name: StreamItCertificateExpiresSoon
+    interval: 1m
+    input_series:
+      - { series: 'streamit_tls_expiry_timestamp_seconds{listener="peer_grpc",file="tls_certificate",instance="a"}', values: "1211400x90 31536000x30" }
+      - { series: 'streamit_tls_expiry_timestamp_seconds{listener="public",file="tls_certificate",instance="a"}', values: "1211400x90 31536000x30" }
+      - { series: 'streamit_tls_expiry_timestamp_seconds{listener="peer_grpc",file="tls_ca",instance="a"}', values: "31536000x120" }
+    alert_rule_test:
+      - { alertname: StreamItCertificateExpiresSoon, eval_time: 29m, exp_alerts: [] }
+      - alertname: StreamItCertificateExpiresSoon
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: { file: tls_certificate, instance: a, severity: warning }
+            exp_annotations:
+              summary: A certificate in tls_certificate on a has 13d 23h 30m 0s left
+              runbook_url: docs/OPERATIONS.md#streamitcertificateexpiressoon
+      - { alertname: StreamItCertificateExpiresSoon, eval_time: 95m, exp_alerts: [] }

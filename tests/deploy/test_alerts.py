@@ -12,6 +12,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 
 import yaml  # noqa: E402
 
+import certificates  # noqa: E402
 import cluster  # noqa: E402
 import harness  # noqa: E402
 import prometheus  # noqa: E402
@@ -72,7 +73,7 @@ class Live(cluster.ClusterCase):
 
     def setUp(self):
         super().setUp()
-        self.brokers = self.cluster()
+        self.brokers = self.cluster(sets=certificates.Authority(self.path("ca")).sets("transport_grpc", tls="accept"))
         self.brokers.start()
         self.brokers.wait_formed()
         rules = load(RULES)

@@ -18,6 +18,7 @@ import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
+import certificates  # noqa: E402
 import faultfs  # noqa: E402
 import grpc_client  # noqa: E402
 import harness  # noqa: E402
@@ -94,7 +95,8 @@ class Case(harness.TestCase):
 
 def live_families(case):
     config = case.config("  metrics_log: { };\n  peer_sim: { };\n  metadata_raft: { };\n  replication_isr: { };\n")
-    node = case.node(sets=["broker.replication=replication_none", "broker.metadata=metadata_local"], config=config).start()
+    tls = certificates.Authority(case.path("ca")).sets("transport_grpc", tls="accept")
+    node = case.node(sets=["broker.replication=replication_none", "broker.metadata=metadata_local", *tls], config=config).start()
     case.cli(node, "create-topic", "--name", "t")
     case.cli(node, "produce", "--topic", "t", data=b"x\n")
     case.cli(node, "consume", "--topic", "t", "--from", "beginning", "--until-end")

@@ -14,7 +14,7 @@ import subprocess
 import harness
 
 SCRIPT = os.path.join(harness.ROOT, "cli", "streamit-certificates")
-HOSTS = "localhost,127.0.0.1,::1"
+HOSTS = "localhost"
 DAY_S = 86400
 
 Pair = collections.namedtuple("Pair", "certificate key")  # paths
@@ -53,6 +53,16 @@ class Authority:
                         "-CA", self.file, "-CAkey", self._pair("ca").key, "-out", pair.certificate, "-keyout", pair.key,
                         *(word for text in ("basicConstraints=CA:FALSE", *extensions) for word in ("-addext", text))],
                        capture_output=True, check=True, timeout=60)
+        return pair
+
+    def patched(self, pair, old, new):
+        """The certificate with some bytes replaced, and signed again."""
+        der = ssl.PEM_cert_to_DER_cert(harness.read(pair.certificate).decode()).replace(old, new)
+        for signer in (["-clrext", "-key", pair.key], ["-CA", self.file, "-CAkey", self._pair("ca").key]):  # a CA signs only what is self-signed
+            der = subprocess.run(["openssl", "x509", "-inform", "DER", "-outform", "DER", *signer], input=der, capture_output=True,
+                                 check=True, timeout=60).stdout
+        with open(pair.certificate, "w", encoding="ascii") as file:
+            file.write(ssl.DER_cert_to_PEM_cert(der))
         return pair
 
     def sets(self, *instances, node_id=1, tls="require", client_certificate=None, pair=None):

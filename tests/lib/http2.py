@@ -60,13 +60,16 @@ def message(payload, length=None):
 class Wire:
     """One TCP connection. Sending gives up quietly when the server has gone or reads no more."""
 
-    def __init__(self, address, timeout=5, receive_buffer=None):
+    def __init__(self, address, timeout=5, receive_buffer=None, tls=None):
+        """tls: an ssl.SSLContext."""
         host, _, port = address.rpartition(":")
         self.socket = socket.socket()
         if receive_buffer is not None:
             self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, receive_buffer)
         self.socket.settimeout(timeout)
         self.socket.connect((host, int(port)))
+        if tls is not None:
+            self.socket = tls.wrap_socket(self.socket, server_hostname=host)
 
     def __enter__(self):
         return self

@@ -1,9 +1,14 @@
 #!/usr/bin/python3
 """TLS on the ports of clients. `Port` has the tests that every listener must pass."""
 
+import http.client
+import json
 import os
+import resource
 import shutil
 import signal
+import ssl
+import subprocess
 import sys
 import time
 
@@ -13,6 +18,22 @@ os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # it logs each refused handshak
 import certificates
 import grpc_client
 import harness
+import http2
+
+
+def client_hello():
+    out = ssl.MemoryBIO()
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(ssl.MemoryBIO(), out, server_hostname="localhost").do_handshake()
+    except ssl.SSLWantReadError:
+        pass
+    return out.read()
+
+
+def usage(node):
+    """Seconds of CPU and resident MB."""
+    fields = harness.read(f"/proc/{node.process.pid}/stat").rpartition(b")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK"), int(fields[21]) * resource.getpagesize() / 1e6
 
 
 class Case(harness.TestCase):
@@ -44,7 +65,38 @@ class Case(harness.TestCase):
             time.sleep(0.05)
 
     def refused(self, node, reason):
-        self.until(reason, lambda: reason in node.log_text())
+        path = os.path.join(node.data_dir, "audit.log")
+        self.until(f"not in the audit log: {reason}", lambda: os.path.exists(path) and reason.encode() in harness.read(path))
+
+    def check(self, *sets):
+        """The error of --check with these options."""
+        out = self.daemon(*harness.Node(self.folder, sets=[*self.sets, *sets]).args()[1:], "--check")
+        self.assertEqual(out.status, 2, out)
+        return out.err
+
+    def half_open(self, node, serves):
+        """1,000 connections that stop before, within or after their first message, or send nonsense."""
+        resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+        hello, (_, before_mb) = client_hello(), usage(node)
+        starts = [b"", hello[:1], hello[:100], hello, hello + b"\x17\3\3\x40\0x", hello[:5] + b"\1" * 600,
+                  b"\x16\3\1\x40\0\1\xff\xff\xff" + bytes(16380)]
+        wires = []
+        for i in range(1000):
+            wires.append(self.enterContext(http2.Wire(node.listeners[self.instance], timeout=30)))
+            wires[-1].send(starts[i % len(starts)])
+            if i % 100 == 99:
+                self.assertTrue(serves())
+        cpu_s, mb = usage(node)
+        time.sleep(1)
+        if not harness.SANITIZED:
+            self.assertLess(mb - before_mb, 50)
+            self.assertLess(usage(node)[0] - cpu_s, 0.4, "the node is busy while it waits")
+        self.assertTrue(all(wire.ended() for wire in wires))
+        self.refused(node, "did not finish in time")
+        wire = self.enterContext(http2.Wire(node.listeners[self.instance]))
+        wire.send(hello)
+        self.assertTrue(serves())
+        self.assertEqual(node.stop(), 0)
 
 
 class Port:
@@ -54,6 +106,22 @@ class Port:
         self.assertFalse(self.serves(node, None))
         self.refused(node, "TLS is required")
         self.assertEqual(node.stop(), 0)
+
+    def test_check_names_a_bad_file(self):
+        good, old = self.ca.node(), self.ca.node(2, expires_in_s=-60)
+        early = self.ca.node(3, expires_in_s=2 * certificates.DAY_S)
+        os.mkfifo(self.path("pipe"))
+        for key, value, text in [("tls_key", "", "needs tls_certificate and tls_key"), ("tls_key", self.path("none"), "none: cannot read"),
+                                 ("tls_key", self.path("pipe"), "not a regular file"), ("tls_key", old.key, "does not match"),
+                                 ("tls_key", good.certificate, "no unencrypted private key"), ("tls_key", "-----BEGIN x", "not its content"),
+                                 ("tls_certificate", good.key, "no valid certificate"), ("tls_certificate", old.certificate, "expired on 2"),
+                                 ("tls_certificate", early.certificate, "not valid before"), ("tls_ca", good.key, "no valid certificate"),
+                                 ("tls_ca", "", "tls_ca is needed"), ("tls", "off", "tls_client_certificate")]:
+            self.assertIn(text, self.check(*self.ca.sets(self.instance, client_certificate="require"), f"plugins.{self.instance}.{key}={value}"))
+
+    def test_rsa_keys(self):
+        node = self.start(pair=self.ca.custom("rsa", "/CN=a", "subjectAltName=IP:127.0.0.1", key="rsa:2048"), client_certificate="require")
+        self.assertTrue(self.serves(node, self.ca, self.ca.custom("client", "/CN=Smith, Alice", key="rsa:2048")))
 
     def test_accept_serves_both(self):
         node = self.start(tls="accept")
@@ -105,7 +173,187 @@ class Grpc(Port):
 
 
 class Http2(Grpc, Case):
-    pass
+    def test_half_open_handshakes(self):
+        node = self.start("plugins.transport_grpc.stall_timeout_ms=4000")
+        self.half_open(node, lambda: self.serves(node, self.ca))
+
+    def blocked_reader(self):
+        """A client that has asked for more than sockets hold, and reads nothing yet."""
+        node = self.start()
+        with self.client(node, self.ca) as client:
+            client.create("t")
+            for _ in range(16):
+                client.produce("t", 0, [os.urandom(900000)])
+            expected = client.fetch("t", 0, 0, max_bytes=1 << 25).batches
+        self.assertGreater(len(expected), 14e6)
+        wire = self.enterContext(http2.Wire(node.server, timeout=30, receive_buffer=65536, tls=self.ca.context()))
+        request = grpc_client.pb.FetchRequest(max_bytes=1 << 25, partitions=[{"topic": "t"}])
+        wire.begin(initial_window=http2.WINDOW_MOST)
+        wire.headers(1, http2.request("/streamit.v1.StreamIt/Fetch"))
+        wire.data(1, http2.message(request.SerializeToString()), end=True)
+        stream = self.enterContext(wire.socket.makefile("rb"))
+        first = self.next_data(stream)
+        time.sleep(0.3)
+        return node, stream, first, expected
+
+    def next_data(self, stream):
+        for _ in range(20):
+            header = stream.read(9)
+            payload = stream.read(int.from_bytes(header[:3], "big"))
+            if header[3] == http2.DATA:
+                return bytearray(payload)
+        self.fail("no data")
+
+    def test_a_slow_reader_gets_everything(self):
+        node, stream, got, expected = self.blocked_reader()
+        self.assertTrue(self.serves(node, self.ca))
+        while len(got) < 5 + int.from_bytes(got[1:5], "big"):
+            got += self.next_data(stream)
+            time.sleep(0.0005)
+        self.assertTrue(grpc_client.pb.FetchResponse.FromString(bytes(got[5:])).partitions[0].batches == expected)
+
+    def test_a_segment_that_shrinks_ends_only_the_connection(self):
+        node, stream, _, expected = self.blocked_reader()
+        os.truncate(node.segments("t", 0)[0], 0)
+        self.assertLess(len(stream.read()), len(expected))
+        self.assertTrue(self.serves(node, self.ca))
+        node.kill()
+
+    def test_a_forged_record_ends_the_connection(self):
+        node = self.start()
+        with http2.Wire(node.server, timeout=30, tls=self.ca.context()) as wire:
+            wire.begin()
+            os.write(wire.socket.fileno(), b"\x17\3\3\0\x20" + bytes(32))
+            self.assertTrue(wire.ended(20))
+        self.assertTrue(self.serves(node, self.ca))
+
+
+class Core(Grpc, Case):
+    sets = ["plugins.transport_grpc.file=transport_grpc.so"]
+
+    def node(self, *args, **kwargs):
+        node = super().node(*args, **kwargs)
+        node.prefix = ["env", "-u", "GRPC_VERBOSITY"]
+        return node
+
+    def refused(self, node, reason):
+        super().refused(node, reason if reason == "has no name" else "Handshake failed")
+
+    def test_accept_serves_both(self):
+        """Not with this plugin."""
+        self.assertIn("transport_http2.so", self.check(*self.ca.sets(self.instance, tls="accept")))
+
+
+class Http(Port, Case):
+    instance = "metrics_prom"
+
+    def serves(self, node, ca, pair=None):
+        connection = (http.client.HTTPSConnection(node.http, timeout=30, context=ca.context(pair)) if ca else
+                      http.client.HTTPConnection(node.http, timeout=30))
+        try:
+            connection.request("GET", "/ready")
+            answer = connection.getresponse()
+            body = answer.read()
+            return answer.status == 200 and json.loads(body)["state"] == "ready"
+        except (ssl.SSLError, ConnectionError):
+            return False
+        finally:
+            connection.close()
+
+    def test_half_open_handshakes(self):
+        node = self.start()
+        self.half_open(node, lambda: self.serves(node, self.ca))
+
+    def test_curl_with_each_version(self):
+        node, alice = self.start(client_certificate="require"), self.ca.client("alice")
+
+        def curl(*args):
+            return subprocess.run(["curl", "-s", "--noproxy", "*", "--cacert", self.ca.file, *args], capture_output=True, timeout=60, check=False).stdout
+
+        for version in ("1.2", "1.3"):
+            args = ["--tls-max", version, f"https://{node.http}/metrics"]
+            self.assertIn(b"streamit_tls_handshakes_total", curl("--cert", alice.certificate, "--key", alice.key, *args))
+            self.assertEqual(curl(*args), b"")
+        self.assertEqual(curl(f"http://{node.http}/metrics"), b"this port requires TLS: use https://\n")
+
+    def ask_much(self, node):
+        wire = self.enterContext(http2.Wire(node.http, timeout=30, receive_buffer=65536, tls=self.ca.context()))
+        wire.send(b"GET /console.js HTTP/1.1\r\nHost: localhost\r\n\r\n" * 600 + b"GET /live HTTP/1.0\r\n\r\n")
+        return wire
+
+    def test_a_slow_reader_gets_everything(self):
+        wire = self.ask_much(self.start("plugins.metrics_prom.timeout_ms=60000"))
+        time.sleep(0.5)
+        script = harness.read(os.path.join(harness.ROOT, "plugins", "metrics_prom", "console", "console.js"))
+        with wire.socket.makefile("rb") as stream:
+            self.assertEqual(stream.read().count(script), 600)
+
+    def test_a_client_that_never_reads_is_disconnected(self):
+        node = self.start("plugins.metrics_prom.timeout_ms=2000")
+        folder = f"/proc/{node.process.pid}/fd"
+        before = len(os.listdir(folder))
+        self.ask_much(node)
+        self.until("its sockets stay open", lambda: len(os.listdir(folder)) <= before)
+        self.assertTrue(self.serves(node, self.ca))
+
+
+class Reports(Case):
+    def test_a_failed_handshake(self):
+        node = self.start(client_certificate="require")
+        http2.Wire(node.server).close()  # a probe of the port does not count
+        with http2.Wire(node.server, timeout=30, tls=self.ca.context()) as wire:
+            self.assertTrue(wire.ended())
+        self.visible(node, "a TLS handshake failed")
+        self.assertEqual(harness.metric_sum(self.http_get(node, "/metrics")[1], "streamit_tls_refused_total"), 1)
+
+    def test_a_bad_replacement(self):
+        pair = self.ca.node()
+        node = self.start()
+        with self.client(node, self.ca) as client:
+            client.create("t")
+            shutil.copy(self.ca.node(2).key, pair.key)
+            self.visible(node, "changed certificate files cannot be loaded")
+            node.process.send_signal(signal.SIGHUP)
+            self.assertIn("does not match", node.wait_log("reload_refused")["error"])
+            self.assertTrue(self.serves(node, self.ca))
+            self.ca.node()
+            self.until("still degraded", lambda: "tls" not in self.http_get(node, "/ready")[1])
+            client.create("u")
+        handshakes = harness.metric_sum(self.http_get(node, "/metrics")[1], "streamit_tls_handshakes_total")
+        self.assertEqual(handshakes, 2, "the first connection stayed open")
+
+    def test_expiry(self):
+        node = self.start(pair=self.ca.node(expires_in_s=15 if harness.SANITIZED else 6))
+        self.visible(node, "the certificate of the node has expired", timeout=60)
+        self.assertFalse(self.serves(node, self.ca))
+        self.ca.node()
+        self.until("still degraded", lambda: "tls" not in self.http_get(node, "/ready")[1])
+        self.assertTrue(self.serves(node, self.ca))
+        expiry = harness.metric_sum(self.http_get(node, "/metrics")[1], "streamit_tls_expiry_timestamp_seconds")
+        self.assertAlmostEqual(expiry, time.time() + 365 * certificates.DAY_S, delta=600)
+
+    def test_one_warning_names_the_open_listeners(self):
+        self.assertNotIn("no_authentication", self.node("local").start().log_text())
+        node = self.start("plugins.transport_grpc.host=0.0.0.0", "plugins.metrics_prom.address=0.0.0.0")
+        [warning] = [line for line in node.logs() if line["event"] == "no_authentication"]
+        self.assertCountEqual(warning["addresses"].split(", "), [f"{address} ({name})" for name, address in node.listeners.items()])
+
+
+class Script(Case):
+    def run_script(self, *args):
+        return subprocess.run([certificates.SCRIPT, "--dir", self.path("new"), *args], capture_output=True, text=True, timeout=60, check=False)
+
+    def test_one_command_makes_the_ca_and_all_nodes(self):
+        self.assertEqual(self.run_script("node", "1=a.example.com,10.0.0.1", "2=::1").returncode, 0)
+        modes = {name: os.stat(self.path("new", name)).st_mode & 0o777 for name in os.listdir(self.path("new"))}
+        self.assertEqual(modes, {name + end: mode for name in ("ca", "node-1", "node-2") for end, mode in ((".pem", 0o644), (".key", 0o600))})
+        self.assertIn("already has a CA", self.run_script("ca").stderr)
+
+    def test_bad_arguments_create_nothing(self):
+        for args in (["client", "node-1"], ["client", "ca"], ["client", "a", "../b"], ["client", "a/CN=b"], ["node", "1"], ["node", "x=a"],
+                     ["node"], ["sign"], ["client", "a", "--days"], ["client", "a", "--days", "0"]):
+            done = self.run_script(*args)
+            self.assertEqual((done.returncode, done.stderr[:7], os.path.exists(self.path("new"))), (2, "error: ", False), args)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,98 @@
+#!/usr/bin/python3
+"""What security costs: bench/security.py [--gb N] [--clients N] [--rounds N] [--dir FOLDER]
+
+One node serves TLS and plain connections on the same port. Each figure is the median of several rounds. The clients run on the same
+machine, so their share of the encryption counts too. STREAMIT_BUILD says which programs are used.
+"""
+
+import argparse
+import asyncio
+import json
+import os
+import resource
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+
+ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+sys.path.insert(0, os.path.join(ROOT, "tests", "lib"))
+import certificates  # noqa: E402  (needs the path above)
+import harness  # noqa: E402
+import http2  # noqa: E402
+
+SIZE, TARGET_PERCENT, TARGET_S = 1000, 45, 3
+HEALTH_CHECK = (http2.PREFACE + http2.settings()
+                + http2.frame(http2.HEADERS, http2.END_HEADERS, 1, http2.request("/grpc.health.v1.Health/Check"))
+                + http2.frame(http2.DATA, http2.END_STREAM, 1, http2.message(b"")))
+
+
+def run(node, *words):
+    return json.loads(subprocess.run([harness.CLI, "--server", node.server, "--json", *map(str, words)], check=True, capture_output=True).stdout)
+
+
+def row(name, value, target, met):
+    print(f"| {name} | {value} | {target} | {'yes' if met else 'no'} |", flush=True)
+
+
+def fetch(node, ca, args):
+    run(node, "create-topic", "--name", "t", "--partitions", 1)
+    run(node, "bench", "produce", "--topic", "t", "--size", SIZE, "--count", int(args.gb * 1e9 / SIZE), "--acks", "leader")
+    os.sync()
+    rounds = [[run(node, *options, "bench", "consume", "--topic", "t")["mb_per_s"] for options in ([], ["--tls-ca", ca.file])]
+              for _ in range(args.rounds)]
+    plain, tls = map(statistics.median, zip(*rounds))
+    row("fetch with TLS, compared with plain", f"{100 * tls / plain:.0f} % ({tls:,.0f} of {plain:,.0f} MB/s)", f"{TARGET_PERCENT} %",
+        100 * tls / plain >= TARGET_PERCENT)
+
+
+async def connect(node, context):
+    """A new connection whose first call was answered."""
+    host, _, port = node.server.rpartition(":")
+    reader, writer = await asyncio.open_connection(host, port, ssl=context)
+    writer.write(HEALTH_CHECK)
+    while (header := await reader.readexactly(9))[3] != http2.DATA:
+        await reader.readexactly(int.from_bytes(header[:3], "big"))
+    return writer
+
+
+async def restart(node, context, clients):
+    """Seconds from the start of the process until all clients have an answer. They connect as soon as it is ready."""
+    node.stop()
+    begun = time.monotonic()
+    node.start()
+    writers = await asyncio.wait_for(asyncio.gather(*(connect(node, context) for _ in range(clients))), 60)
+    took = time.monotonic() - begun
+    for writer in writers:
+        writer.transport.abort()
+    return took
+
+
+def reconnect(node, ca, args):
+    for name, pair in (("TLS", None), ("mutual TLS", ca.client("alice"))):
+        took = statistics.median(asyncio.run(restart(node, ca.context(pair), args.clients)) for _ in range(args.rounds))
+        row(f"{args.clients:,} clients with {name} reconnect after a restart", f"{took:.2f} s", f"{TARGET_S} s", took <= TARGET_S)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--gb", type=float, default=1, help="size of the topic that is fetched")
+    parser.add_argument("--clients", type=int, default=1000)
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--dir", help="folder for the data")
+    args = parser.parse_args()
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    print("| what | figure | target | met |\n| --- | --- | --- | --- |")
+    with tempfile.TemporaryDirectory(prefix="streamit-bench-", dir=args.dir) as folder:
+        ca = certificates.Authority(os.path.join(folder, "ca"))
+        node = harness.Node(folder, sets=ca.sets("transport_grpc", tls="accept", client_certificate="accept")).start()
+        try:
+            reconnect(node, ca, args)
+            fetch(node, ca, args)
+        finally:
+            node.kill()
+
+
+if __name__ == "__main__":
+    main()
