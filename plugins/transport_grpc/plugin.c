@@ -5,18 +5,13 @@
 #include "../common/tls/options.h"
 #include "transport.h"
 
-struct conf {
-    struct gsv_conf gsv; /* first */
-    struct tls_conf tls;
-};
-
-TLS_CLIENT_OPTIONS(struct conf);
+TLS_CLIENT_OPTIONS(struct gsv_conf);
 
 static const struct sti_option *const options[] = {GSV_OPTION_ROWS, TLS_CLIENT_OPTION_ROWS, NULL};
 
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
-    const struct tls_conf *tls = &((const struct conf *)conf)->tls;
+    const struct tls_conf *tls = &((const struct gsv_conf *)conf)->tls;
     *self = NULL;
     if (tls->mode == TLS_ACCEPT) {
         return sti_err_set(err, STI_E_CONFIG,
@@ -29,7 +24,6 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     }
     t->host = host;
     t->conf = conf;
-    t->client_certificate = tls->client_certificate;
     int rc = tls_new(host, tls, TLS_PORT_GRPC, &t->tls, err);
     rc = rc == STI_OK ? gsv_new(host, conf, &tgr_wire, &t->gsv, err) : rc;
     if (rc != STI_OK) {
@@ -48,7 +42,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
 static int reload(void *self, const void *conf, struct sti_err *err)
 {
     struct tgr_transport *t = self;
-    return tls_reload(t->tls, &((const struct conf *)conf)->tls, err);
+    return tls_reload(t->tls, &((const struct gsv_conf *)conf)->tls, err);
 }
 
 static void destroy(void *self)
@@ -83,7 +77,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .license = "Apache-2.0",
     .summary = "The public API over gRPC, based on gRPC's C core. transport_http2 is the default.",
     .options = options,
-    .conf_size = sizeof(struct conf),
+    .conf_size = sizeof(struct gsv_conf),
     .provides = gsv_provides,
     .needs = gsv_needs,
     .life = &life};

@@ -33,7 +33,7 @@ grpc_server_credentials *tgr_credentials(struct tgr_transport *t)
     }
     return grpc_ssl_server_credentials_create_with_options(
         grpc_ssl_server_credentials_create_options_using_config_fetcher(
-            requests[t->client_certificate], fetch, t));
+            requests[t->conf->tls.client_certificate], fetch, t));
 }
 
 static const grpc_auth_property *property(const grpc_auth_context *context, const char *name)

@@ -34,9 +34,8 @@ struct tgr_transport {
     struct gsv *gsv; /* first: see gsv_provides */
     const struct sti_host *host;
     const struct gsv_conf *conf;
-    struct tls *tls;            /* NULL: off */
-    uint64_t tls_version;       /* of the files that gRPC has */
-    int32_t client_certificate; /* enum tls_mode */
+    struct tls *tls;      /* NULL: off */
+    uint64_t tls_version; /* of the files that gRPC has */
     grpc_server *server;
     grpc_completion_queue *cq;
     void *registered[TGR_SLOTS];
