@@ -55,6 +55,7 @@ struct conditions {
     FILE *out;
     unsigned count;
     int worst;
+    bool brief;
 };
 
 static void visit_condition(void *arg, const char *instance, const char *condition, int level,
@@ -71,7 +72,7 @@ static void visit_condition(void *arg, const char *instance, const char *conditi
     (void)fputs(",\"condition\":", out);
     mpr_put_json(out, condition);
     (void)fprintf(out, ",\"level\":\"%s\",\"detail\":", level_name(level));
-    mpr_put_json(out, detail);
+    mpr_put_json(out, conditions->brief ? "see streamit doctor" : detail);
     (void)fputc('}', out);
 }
 
@@ -79,7 +80,7 @@ static void page_ready(struct mpr_page *page, FILE *out, const struct sti_host *
 {
     char *list = NULL;
     size_t len = 0;
-    struct conditions conditions = {.out = open_memstream(&list, &len)};
+    struct conditions conditions = {.out = open_memstream(&list, &len), .brief = page->brief};
     int state = host->node_state(host->ctx);
     if (conditions.out != NULL) {
         host->health_visit(host->ctx, visit_condition, &conditions);
@@ -155,18 +156,25 @@ static const struct {
 
 static const char hint[] = "Pages: /, /metrics, /live, /ready and /version.\n";
 
+bool mpr_page_is_private(const char *path)
+{
+    return strcmp(path, "/metrics") == 0 || strcmp(path, "/version") == 0;
+}
+
 void mpr_page_make(struct mpr_page *page, const struct sti_host *host, const char *method,
-                   const char *path, bool console)
+                   const char *path, unsigned flags)
 {
     size_t i = 0;
     FILE *out;
-    *page = (struct mpr_page){.status = 200, .content_type = type_text};
+    *page = (struct mpr_page){
+        .status = 200, .content_type = type_text, .brief = (flags & MPR_STRANGER) != 0};
     if ((out = open_memstream(&page->body, &page->len)) == NULL) {
         page->status = 500;
         return;
     }
-    while (i < sizeof routes / sizeof routes[0] &&
-           (strcmp(path, routes[i].path) != 0 || (routes[i].console && !console))) {
+    while (
+        i < sizeof routes / sizeof routes[0] &&
+        (strcmp(path, routes[i].path) != 0 || (routes[i].console && (flags & MPR_CONSOLE) == 0))) {
         i++;
     }
     if (strcmp(method, "GET") != 0 && strcmp(method, "HEAD") != 0) {
@@ -176,6 +184,9 @@ void mpr_page_make(struct mpr_page *page, const struct sti_host *host, const cha
     } else if (i == sizeof routes / sizeof routes[0]) {
         page->status = 404;
         (void)fprintf(out, "Not found. %s", hint);
+    } else if (page->brief && mpr_page_is_private(path)) {
+        page->status = 401;
+        (void)fputs("This page needs authentication, and a request without a body.\n", out);
     } else {
         routes[i].make(page, out, host);
     }

@@ -13,7 +13,7 @@
 struct prom {
     const struct sti_host *host;
     const struct mpr_conf *conf;
-    struct con *con;           /* NULL: without the console */
+    struct con *con;           /* NULL: without console and authentication */
     struct tls *tls;           /* NULL: off */
     struct mpr_server *server; /* while started */
 };
@@ -47,13 +47,14 @@ static int prom_create(const struct sti_host *host, const void *conf, void **sel
                        struct sti_err *err)
 {
     struct prom *prom = calloc(1, sizeof *prom);
+    bool asks = ((const struct mpr_conf *)conf)->console || con_has_auth(host);
     *self = prom;
     if (prom != NULL) {
         prom->host = host;
         prom->conf = conf;
-        prom->con = prom->conf->console ? con_new(host) : NULL;
+        prom->con = asks ? con_new(host) : NULL;
     }
-    if (prom == NULL || (prom->conf->console && prom->con == NULL)) {
+    if (prom == NULL || (asks && prom->con == NULL)) {
         free(prom);
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
     }

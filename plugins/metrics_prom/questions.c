@@ -7,11 +7,15 @@
 #include <string.h>
 #include <strings.h>
 
+#include "pages.h"
+#include "server.h"
+
 struct mpr_question {
     struct con_question console; /* first */
     struct MHD_Connection *connection;
     char *user, *password; /* of libmicrohttpd */
     char peer[INET6_ADDRSTRLEN + 8];
+    char certificate_name[TLS_NAME_MAX + 1];
 };
 
 /* ---- who asks ------------------------------------------------------------------------------ */
@@ -60,7 +64,7 @@ static void peer_show(const struct sockaddr *from, char *out, size_t size)
     }
 }
 
-static void credentials_fill(struct mpr_question *q)
+static void credentials_fill(struct mpr_question *q, const char *url)
 {
     static const char scheme[] = "Bearer ";
     const char *header = header_of(q->connection, MHD_HTTP_HEADER_AUTHORIZATION);
@@ -69,7 +73,9 @@ static void credentials_fill(struct mpr_question *q)
                                      .mechanism = header == NULL ? "none" : "unknown",
                                      .identity = "",
                                      .peer = q->peer,
-                                     .listener = "console"};
+                                     .target = url};
+    const char *name;
+    from->encrypted = mpr_server_encrypted(q->connection, &name);
     q->user = MHD_basic_auth_get_username_password(q->connection, &q->password);
     if (q->user != NULL && q->password != NULL) {
         from->mechanism = "plain";
@@ -80,6 +86,10 @@ static void credentials_fill(struct mpr_question *q)
         from->mechanism = "bearer";
         from->secret = header + sizeof scheme - 1;
         from->secret_len = (uint32_t)strlen(header + sizeof scheme - 1);
+    } else if (header == NULL && name != NULL) {
+        (void)snprintf(q->certificate_name, sizeof q->certificate_name, "%s", name);
+        from->mechanism = "x509";
+        from->identity = q->certificate_name;
     }
 }
 
@@ -111,8 +121,8 @@ struct mpr_question *mpr_question_ask(struct con *con, struct MHD_Connection *co
                      header_of(connection, "Forwarded") != NULL;
     q->connection = connection;
     peer_show(from, q->peer, sizeof q->peer);
-    credentials_fill(q);
-    q->console.what = strrchr(url, '/') + 1;
+    credentials_fill(q, url);
+    q->console.what = mpr_page_is_private(url) ? "access" : strrchr(url, '/') + 1;
     q->console.args = json_object();
     q->console.local = mpr_is_local(from, header_of(connection, MHD_HTTP_HEADER_HOST), forwarded);
     q->console.done = on_done;
@@ -121,6 +131,11 @@ struct mpr_question *mpr_question_ask(struct con *con, struct MHD_Connection *co
     MHD_suspend_connection(connection);
     con_ask(con, &q->console);
     return q;
+}
+
+bool mpr_question_succeeded(const struct mpr_question *question)
+{
+    return question->console.status == STI_OK;
 }
 
 static unsigned http_status(int status)
@@ -165,7 +180,7 @@ struct MHD_Response *mpr_question_response(struct mpr_question *question, unsign
     if (is_login && q->status == STI_OK) {
         *status = MHD_HTTP_SEE_OTHER;
         (void)MHD_add_response_header(response, MHD_HTTP_HEADER_LOCATION, "../");
-    } else if (is_login && q->login) {
+    } else if ((is_login || strcmp(q->what, "access") == 0) && q->login) {
         (void)MHD_add_response_header(response, MHD_HTTP_HEADER_WWW_AUTHENTICATE,
                                       "Basic realm=\"StreamIt\", charset=\"UTF-8\"");
     }

@@ -13,10 +13,11 @@
 struct mpr_question;
 
 /* Suspend the connection and ask the console. The connection goes on when the answer is there.
- * @param url  with `/console/` at its beginning
+ * @param url  with `/console/` at its beginning, or a private page
  * @return NULL: no memory, and the connection is not suspended */
 struct mpr_question *mpr_question_ask(struct con *con, struct MHD_Connection *connection,
                                       const char *url);
+bool mpr_question_succeeded(const struct mpr_question *question);
 /* The answer as a response, NULL without memory. */
 struct MHD_Response *mpr_question_response(struct mpr_question *question, unsigned *status);
 /* When the request is complete. */

@@ -30,6 +30,7 @@ struct mpr_server {
     struct sti_metric *connections;
     const struct sti_host *host;
     struct con *con;
+    unsigned flags; /* of pages, before any right is checked */
     struct MHD_Daemon *daemon;
     struct mpr_relay *relay; /* NULL: without TLS */
     struct mpr_connections all;
@@ -178,10 +179,10 @@ static enum MHD_Result send_response(struct mpr_server *server, struct MHD_Conne
 }
 
 static enum MHD_Result answer(struct mpr_server *server, struct MHD_Connection *connection,
-                              const char *method, const char *url)
+                              const char *method, const char *url, unsigned flags)
 {
     struct mpr_page page;
-    mpr_page_make(&page, server->host, method, url, server->con != NULL);
+    mpr_page_make(&page, server->host, method, url, flags);
     struct MHD_Response *response =
         MHD_create_response_from_buffer(page.len, page.body, MHD_RESPMEM_MUST_FREE);
     if (response == NULL) {
@@ -195,11 +196,14 @@ static enum MHD_Result answer(struct mpr_server *server, struct MHD_Connection *
     return send_response(server, connection, page.status, response);
 }
 
-/* Data of the console: asked for now, sent when it is there. */
+/* Data of the console, or the right to see a page: asked for now, sent when it is there. */
 static bool is_question(const struct mpr_server *server, const char *method, const char *url)
 {
     static const char prefix[] = "/console/";
-    return server->con != NULL && strncmp(url, prefix, sizeof prefix - 1) == 0 &&
+    unsigned needs = strncmp(url, prefix, sizeof prefix - 1) == 0 ? MPR_CONSOLE
+                     : mpr_page_is_private(url)                   ? MPR_STRANGER
+                                                                  : 0;
+    return (server->flags & needs) != 0 &&
            (strcmp(method, "GET") == 0 || strcmp(method, "HEAD") == 0);
 }
 
@@ -228,6 +232,9 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
         return MHD_YES;
     }
     if (*request != NULL && *request != &seen) {
+        if (mpr_page_is_private(url) && mpr_question_succeeded(*request)) {
+            return answer(server, connection, method, url, 0);
+        }
         unsigned status;
         struct MHD_Response *response = mpr_question_response(*request, &status);
         return send_response(server, connection, status, response);
@@ -239,7 +246,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
             return MHD_YES;
         }
     }
-    return answer(server, connection, method, url);
+    return answer(server, connection, method, url, server->flags);
 }
 
 static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
@@ -285,6 +292,10 @@ int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
     }
     server->host = host;
     server->con = con;
+    if (con != NULL) {
+        server->flags =
+            (conf->console ? MPR_CONSOLE : 0) | (con_authenticates(con) ? MPR_STRANGER : 0);
+    }
     server->requests = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_http_requests_total",
                                     NULL, "Requests answered by the HTTP server.");
     server->errors = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_http_errors_total", NULL,

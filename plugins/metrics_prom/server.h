@@ -28,8 +28,8 @@ struct con;
 struct MHD_Connection;
 
 /* Listen and serve. Announces the address.
- * @param con  answers questions for the console; NULL: there is none. It outlives the server, and
- * is drained before mpr_server_stop
+ * @param con  answers questions for the console and checks rights; NULL: neither is needed. It
+ * outlives the server, and is drained before mpr_server_stop
  * @param tls  NULL: plain connections only. It outlives the server
  * @return STI_OK, STI_E_IN_USE, STI_E_PERMISSION_DENIED, STI_E_INVALID_ARGUMENT (an address that
  * cannot be resolved), STI_E_UNAVAILABLE (any other failure of the socket), STI_E_NO_MEMORY,

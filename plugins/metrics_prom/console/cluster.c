@@ -51,6 +51,9 @@ static void first_name(void *arg, const struct sti_binding *binding)
 
 void con_cluster(struct con_question *q)
 {
+    if (!con_may_describe(q)) { /* first: the audit log gets the listener that was used */
+        return;
+    }
     const struct con *con = q->con;
     struct sti_request request = q->request;
     const char *listener = NULL;
@@ -246,12 +249,6 @@ static void on_event(void *arg, uint64_t number, const char *line)
     }
 }
 
-static void ignore(void *arg, const struct sti_cluster_info *info)
-{
-    (void)arg;
-    (void)info;
-}
-
 /* Events and figures tell of everybody's topics: who may not describe the cluster does not see
  * them. Who may sees them also while the node has no cluster. */
 void con_node(struct con_question *q)
@@ -260,17 +257,11 @@ void con_node(struct con_question *q)
     static const struct sti_metrics_visitor visitor = {
         .struct_size = sizeof visitor, .value = on_value, .histogram = on_histogram};
     const struct sti_host *host = q->con->host;
-    json_t *conditions = json_array(), *metrics = json_object(), *events = json_array();
-    int64_t after = con_number(q, "after", 0);
-    struct sti_err err = {0};
-    int rc = con_broker(q)->describe_cluster(q->con->broker.self, &q->request, ignore, NULL, &err);
-    if (rc != STI_OK && rc != STI_E_UNAVAILABLE) {
-        json_decref(conditions);
-        json_decref(metrics);
-        json_decref(events);
-        con_fail(q, rc, &err);
+    if (!con_may_describe(q)) {
         return;
     }
+    json_t *conditions = json_array(), *metrics = json_object(), *events = json_array();
+    int64_t after = con_number(q, "after", 0);
     host->health_visit(host->ctx, on_condition, conditions);
     host->metrics_visit(host->ctx, &visitor, metrics);
     if (STI_HAS(host, log_visit)) {

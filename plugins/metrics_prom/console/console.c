@@ -91,12 +91,47 @@ static void con_login(struct con_question *q)
     }
 }
 
+int con_refused(const struct con_question *q, const char *action, const char *resource,
+                const char *name, const struct sti_err *err)
+{
+    const struct sti_host *host = q->con->host;
+    const struct sti_audit event = {.struct_size = sizeof event,
+                                    .principal = q->principal,
+                                    .peer = q->request.peer,
+                                    .listener = host->instance,
+                                    .action = action,
+                                    .resource = resource,
+                                    .name = name,
+                                    .reason = err->msg};
+    if (q->con->auth) {
+        (void)host->audit(host->ctx, &event);
+    }
+    return err->code;
+}
+
+bool con_may_describe(struct con_question *q)
+{
+    int rc = con_broker(q)->authorize(q->con->broker.self, &q->request, STI_OP_DESCRIBE,
+                                      STI_RESOURCE_CLUSTER, "", &q->err);
+    if (rc != STI_OK) {
+        con_fail(q, rc, &q->err);
+    }
+    return rc == STI_OK;
+}
+
+static void con_access(struct con_question *q)
+{
+    if (con_may_describe(q)) {
+        con_finish(q, json_object());
+    }
+}
+
 static const struct {
     const char *what;
     void (*answer)(struct con_question *q);
 } answers[] = {{"cluster", con_cluster}, {"topics", con_topics}, {"topic", con_topic},
                {"node", con_node},       {"groups", con_groups}, {"group", con_group},
-               {"records", con_records}, {"login", con_login}};
+               {"records", con_records}, {"login", con_login},   {"access", con_access}};
 
 static struct con_question *question_of(struct sti_task *task)
 {
@@ -131,28 +166,13 @@ static int authenticate(struct con_question *q, struct sti_err *err)
     return rc == STI_E_UNSUPPORTED ? STI_E_UNAUTHENTICATED : rc;
 }
 
-static void begin(struct sti_task *task)
+/* The caller is authenticated. */
+static void dispatch(struct con_question *q)
 {
-    struct con_question *q = question_of(task);
     const struct sti_host *host = q->con->host;
-    struct sti_err err = {0};
-    int rc = find_broker(q->con, &err);
-    rc = rc == STI_OK ? authenticate(q, &err) : rc;
-    if (rc != STI_OK) {
-        con_fail(q, rc, &err);
-        return;
-    }
-    q->request = (struct sti_request){.struct_size = sizeof q->request,
-                                      .principal = q->principal,
-                                      .client_id = "console",
-                                      .peer = q->from.peer == NULL ? "" : q->from.peer,
-                                      .listener = host->instance,
-                                      .trace_id = "",
-                                      .connection = q->from.connection,
-                                      .received_us = sti_now_us(host),
-                                      .deadline_us = sti_now_us(host) + CON_TIMEOUT_MS * 1000u};
     q->node_id = (int32_t)con_number(q, "node", host->node->node_id);
-    if (q->node_id != host->node->node_id && !con_is_forwarded(q)) {
+    if (q->node_id != host->node->node_id && !con_is_forwarded(q) &&
+        strcmp(q->what, "access") != 0) {
         con_forward(q);
         return;
     }
@@ -163,6 +183,91 @@ static void begin(struct sti_task *task)
         }
     }
     con_fail(q, STI_E_NOT_FOUND, NULL);
+}
+
+static uint8_t *logins_of(const struct con_question *q)
+{
+    const char *peer = q->request.peer, *port = strrchr(peer, ':');
+    uint8_t hash = 0;
+    while (port != NULL && peer < port) {
+        hash = (uint8_t)(hash * 31 + *peer++);
+    }
+    return &q->con->logins[hash];
+}
+
+static void logged_in(struct con_question *q)
+{
+    struct sti_login *call = q->work;
+    int status = call->status;
+    q->err = call->err;
+    memcpy(q->principal, call->token.principal, sizeof q->principal);
+    free(call);
+    --*logins_of(q);
+    if (status == STI_OK) {
+        dispatch(q);
+    } else {
+        con_fail(q, status, &q->err);
+    }
+}
+
+static void on_login(struct sti_login *call)
+{
+    con_continue(call->user, logged_in);
+}
+
+/* Have a password checked. That may wait, so one address gets only some of the places.
+ * @return STI_OK: logged_in continues; STI_E_UNSUPPORTED: the auth plugin has no logins */
+static int login(struct con_question *q, struct sti_err *err)
+{
+    struct sti_login *call = *logins_of(q) < CON_ACTIVE_MAX / 4 ? calloc(1, sizeof *call) : NULL;
+    if (call == NULL) {
+        (void)sti_err_set(err, STI_E_THROTTLED, "too many logins from this address are waiting");
+        return con_refused(q, "login", "user", q->from.identity, err);
+    }
+    *call = (struct sti_login){.struct_size = sizeof *call,
+                               .request = &q->request,
+                               .credentials = &q->from,
+                               .done = on_login,
+                               .user = q};
+    q->work = call;
+    int rc = con_broker(q)->login(q->con->broker.self, call, err);
+    if (rc == STI_OK) {
+        ++*logins_of(q);
+    } else {
+        free(call);
+    }
+    return rc;
+}
+
+static void begin(struct sti_task *task)
+{
+    struct con_question *q = question_of(task);
+    const struct sti_host *host = q->con->host;
+    struct sti_err err = {0};
+    q->from.listener = host->instance;
+    q->request = (struct sti_request){.struct_size = sizeof q->request,
+                                      .principal = q->principal,
+                                      .client_id = "console",
+                                      .peer = q->from.peer == NULL ? "" : q->from.peer,
+                                      .listener = host->instance,
+                                      .trace_id = "",
+                                      .connection = q->from.connection,
+                                      .received_us = sti_now_us(host),
+                                      .deadline_us = sti_now_us(host) + CON_TIMEOUT_MS * 1000u};
+    int rc = find_broker(q->con, &err);
+    if (rc == STI_OK && q->con->auth && !con_is_forwarded(q) &&
+        strcmp(q->from.mechanism, "plain") == 0) {
+        rc = login(q, &err);
+        if (rc == STI_OK) {
+            return;
+        }
+    }
+    rc = rc == STI_OK || rc == STI_E_UNSUPPORTED ? authenticate(q, &err) : rc;
+    if (rc == STI_OK) {
+        dispatch(q);
+    } else {
+        con_fail(q, rc, &err);
+    }
 }
 
 void con_ask(struct con *con, struct con_question *q)
@@ -209,13 +314,25 @@ static void on_auth(void *arg, const struct sti_binding *binding)
     *(bool *)arg = true;
 }
 
+bool con_has_auth(const struct sti_host *host)
+{
+    bool found = false;
+    host->each(host->ctx, STI_AUTH_ID, on_auth, &found);
+    return found;
+}
+
+bool con_authenticates(const struct con *con)
+{
+    return con->auth;
+}
+
 struct con *con_new(const struct sti_host *host)
 {
     struct con *con = calloc(1, sizeof *con);
     if (con != NULL) {
         pthread_condattr_t attr;
         con->host = host;
-        host->each(host->ctx, STI_AUTH_ID, on_auth, &con->auth);
+        con->auth = con_has_auth(host);
         pthread_mutex_init(&con->mu, NULL);
         pthread_condattr_init(&attr);
         pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);

@@ -13,6 +13,7 @@
  *     group    name                    members, and the offset of each partition
  *     records  topic, partition, before   the newest records, or those before an offset
  *     login                            who the caller is; an error if they have not authenticated
+ *     access                           nothing; an error if the caller may not describe the cluster
  *
  * Another node may have the answer: the one that owns the group, the leader of the partition, or
  * the one that the argument `node` names. Then the console of that node answers, over
@@ -62,6 +63,9 @@ struct con_question {
     int32_t node_id;                             /* that has the answer */
 };
 
+/* Does the node have an auth plugin? Only in `create`; later ask con_authenticates. */
+bool con_has_auth(const struct sti_host *host);
+bool con_authenticates(const struct con *con);
 /* @return NULL: no memory */
 struct con *con_new(const struct sti_host *host);
 /* Answer the consoles of other nodes too. @return STI_OK, or what streamit.peer returns */

@@ -24,6 +24,7 @@ struct con {
     pthread_mutex_t mu;        /* a leaf, for what is below */
     pthread_cond_t idle;
     uint32_t active;
+    uint8_t logins[256]; /* under way, by a hash of the address. @thread strand */
     bool started, closed, strand_gone;
     bool auth; /* callers can authenticate. Constant */
 };
@@ -39,6 +40,12 @@ void con_finish_text(struct con_question *q, char *body, size_t len);
 void con_fail(struct con_question *q, int status, const struct sti_err *err);
 /* Go on with `next` on the strand. */
 void con_continue(struct con_question *q, void (*next)(struct con_question *q));
+
+/* Audit a refusal that the broker has not seen. @return err->code */
+int con_refused(const struct con_question *q, const char *action, const char *resource,
+                const char *name, const struct sti_err *err);
+/* May the caller describe the cluster? If not, the question has ended. */
+bool con_may_describe(struct con_question *q);
 
 /* An argument; NULL: there is none. */
 const char *con_arg(const struct con_question *q, const char *name);

@@ -5,7 +5,7 @@
  * it is. So one console shows the whole cluster, also that of a node without partitions.
  *
  *     method   what is asked
- *     request  {"args": {...}, "principal": "User:anonymous", "local": true}
+ *     request  {"args": {...}, "principal": "User:anonymous", "peer": "[::1]:4", "local": true}
  *
  * A node is connected to when it is asked for the first time. The node that the client has asked
  * authenticates it; the other one believes that and checks the rights.
@@ -115,8 +115,8 @@ static void on_answer(struct sti_peer_call *call, int status, const struct sti_e
 static int ask(struct con_question *q, struct con_peer *peer, struct sti_err *err)
 {
     struct sti_peer_call *call = malloc(sizeof *call);
-    json_t *request = json_pack("{s:O,s:s,s:b}", "args", q->args, "principal", q->principal,
-                                "local", (int)q->local);
+    json_t *request = json_pack("{s:O,s:s,s:s,s:b}", "args", q->args, "principal", q->principal,
+                                "peer", q->request.peer, "local", (int)q->local);
     char *text = request == NULL ? NULL : json_dumps(request, JSON_COMPACT);
     json_decref(request);
     if (call == NULL || text == NULL) {
@@ -166,6 +166,7 @@ void con_forward(struct con_question *q)
 struct served {
     struct con_question question; /* first */
     struct sti_peer_incoming *incoming;
+    char peer[64]; /* of the client, for the audit log */
 };
 
 static void on_served(struct con_question *q)
@@ -202,6 +203,9 @@ static void on_incoming(void *ctx, struct sti_peer_incoming *incoming)
                                .local = json_is_true(json_object_get(request, "local")),
                                .done = on_served};
     (void)snprintf(q->principal, sizeof q->principal, "%s", principal);
+    const char *peer = json_string_value(json_object_get(request, "peer"));
+    (void)snprintf(served->peer, sizeof served->peer, "%s", peer == NULL ? "" : peer);
+    q->from.peer = served->peer;
     json_decref(request);
     con_ask(con, q);
 }

@@ -220,12 +220,13 @@ static int find_ends(struct con_question *q, struct ends *ends, struct sti_err *
     const char *topic = con_arg(q, "topic");
     int32_t self = q->con->host->node->node_id;
     if (!q->local && con_is_anonymous(q)) {
-        return sti_err_set(err, STI_E_PERMISSION_DENIED,
-                           q->con->auth
-                               ? "log in to see records"
-                               : "without authentication, records are shown only to clients on "
-                                 "the node's own machine: use a tunnel, such as "
-                                 "ssh -L 9090:localhost:9090 HOST");
+        (void)sti_err_set(err, STI_E_PERMISSION_DENIED,
+                          q->con->auth
+                              ? "log in to see records"
+                              : "without authentication, records are shown only to clients on "
+                                "the node's own machine: use a tunnel, such as "
+                                "ssh -L 9090:localhost:9090 HOST");
+        return con_refused(q, "read", "topic", topic, err);
     }
     if (topic == NULL || topic[0] == '\0') {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "topic: missing");

@@ -49,6 +49,17 @@ static int fake_describe_cluster(void *self, const struct sti_request *request,
     return STI_OK;
 }
 
+static int fake_authorize(void *self, const struct sti_request *request, int operation,
+                          int resource, const char *name, struct sti_err *err)
+{
+    (void)self;
+    (void)request;
+    (void)name;
+    return !denied && operation == STI_OP_DESCRIBE && resource == STI_RESOURCE_CLUSTER
+               ? STI_OK
+               : sti_err_set(err, STI_E_PERMISSION_DENIED, "no");
+}
+
 static int fake_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
 {
     (void)self;
@@ -62,6 +73,7 @@ static const struct sti_broker broker = {.iface = {.struct_size = sizeof broker,
                                                    .minor = STI_BROKER_MINOR,
                                                    .id = STI_BROKER_ID},
                                          .authenticate = fake_authenticate,
+                                         .authorize = fake_authorize,
                                          .describe_cluster = fake_describe_cluster,
                                          .group_call = fake_group_call};
 
