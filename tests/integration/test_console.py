@@ -264,7 +264,8 @@ class OfACluster(InBrowser, ClusterCase):
         page.wait("document.querySelector('#topics a').innerText === 'single'")  # without a leader: the worst comes first
         cluster[3].start()
         page.wait("document.querySelector('#state').innerText === 'healthy'", 2 * browser.WAIT_S)
-        self.assertEqual(page.complaints(), [])
+        # The page may ask for the dead node before the cluster has noticed.
+        self.assertEqual([c for c in page.complaints() if not ("status of 503" in c.get("text", "") and "node=3" in c.get("url", ""))], [])
 
 
 if __name__ == "__main__":
