@@ -481,8 +481,8 @@ const struct cli_command cli_elect_leaders = {
     "  --allow-data-loss     a replica that lacks acknowledged records may lead, if no other can;\n"
     "                        needs --topic\n" DRY_RUN
     "The preferred leader of a partition is its first replica.\n"
-    "With --allow-data-loss the first replica whose node is up leads, even if it is\n"
-    "empty, and the others follow it. Start only nodes whose data you want to keep.\n\n"
+    "With --allow-data-loss the replica with the newest records leads, among those\n"
+    "whose nodes are up. So first start every node that still has data.\n\n"
     "Example:\n"
     "  streamit elect-leaders\n",
     run_elect};

@@ -27,6 +27,7 @@ struct change {
     struct sti_cluster_change *call;
     const struct cat_image *image; /* which the rows point into */
     struct cat_plan moves;
+    struct brk_choice choice;
     struct cat_elect *elects;
     uint32_t elect_count, at; /* number of rows that were sent */
 };
@@ -34,17 +35,19 @@ struct change {
 /* ---- elections ----------------------------------------------------------------------------- */
 
 /* Would another replica lead if it were elected now? */
-static bool is_electable(const struct cat_image *image, const struct cat_partition *p, bool any)
+static bool is_electable(const struct cat_image *image, const struct cat_partition *p,
+                         bool accept_loss)
 {
     const struct cat_node *first = cat_node(image, p->replicas[0]);
     bool can = first != NULL && !first->fenced && !first->draining && (p->isr & 1u) != 0;
-    return p->leader < 0 ? any : can && p->leader != p->replicas[0];
+    return p->leader < 0 ? accept_loss && brk_replicas_up(image, p) != 0
+                         : can && p->leader != p->replicas[0];
 }
 
 /* Rows for the partitions of a topic, or all, that shall get another leader; malloc'ed.
- * @param any  also for those without a leader */
+ * @param accept_loss  also for those without a leader */
 static struct cat_elect *elect_rows(const struct cat_image *image, const struct cat_topic *only,
-                                    bool any, bool accept_loss, uint32_t *count)
+                                    bool accept_loss, uint32_t *count)
 {
     struct cat_elect *rows = calloc(image->partition_count + 1u, sizeof *rows);
     struct cat_cursor at = {0};
@@ -53,12 +56,9 @@ static struct cat_elect *elect_rows(const struct cat_image *image, const struct 
     while (rows != NULL && (topic = cat_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
             const struct cat_partition *p = &topic->partitions[i];
-            if ((only == NULL || only == topic) && is_electable(image, p, any)) {
-                rows[(*count)++] = (struct cat_elect){.id = topic->id,
-                                                      .partition = i,
-                                                      .partition_epoch = p->epoch,
-                                                      .leader = -1,
-                                                      .accept_loss = accept_loss};
+            if ((only == NULL || only == topic) && is_electable(image, p, accept_loss)) {
+                rows[(*count)++] = (struct cat_elect){
+                    .id = topic->id, .partition = i, .partition_epoch = p->epoch, .leader = -1};
             }
         }
     }
@@ -111,6 +111,13 @@ static void change_next(struct brk_commit *commit, int status, const struct sti_
     }
     change->at += count;
     brk_commit(commit->broker, commit, 0, command, len);
+}
+
+/* Nothing is elected unless every partition could be decided. */
+static void change_chosen(struct brk_choice *choice, int status, const struct sti_err *err)
+{
+    struct change *change = BRK_CONTAINER_OF(choice, struct change, choice);
+    change_next(&change->commit, status, err);
 }
 
 /* One command about a node. */
@@ -166,8 +173,8 @@ static int change_partitions(struct change *change, struct sti_err *err)
     if (call->topic != NULL && topic == NULL) {
         return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %.249s does not exist", call->topic);
     }
-    change->elects = elect_rows(change->image, topic, true,
-                                (call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0, &change->elect_count);
+    change->elects = elect_rows(change->image, topic, (call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0,
+                                &change->elect_count);
     call->changed = (int32_t)change->elect_count;
     return change->elects != NULL ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
 }
@@ -243,6 +250,13 @@ int brk_change_cluster(void *self, struct sti_cluster_change *call, struct sti_e
         change_end(change, rc, &why);
     } else if (command != NULL) {
         brk_commit(broker, &change->commit, 0, command, len);
+    } else if (change->elects != NULL) {
+        change->choice = (struct brk_choice){.image = change->image,
+                                             .rows = change->elects,
+                                             .count = change->elect_count,
+                                             .forced = true,
+                                             .done = change_chosen};
+        brk_choose(broker, &change->choice);
     } else {
         change_next(&change->commit, STI_OK, &why);
     }
@@ -333,7 +347,7 @@ static void balance_leaders(struct broker *broker, const struct cat_image *image
 {
     uint32_t count;
     size_t len = 0;
-    struct cat_elect *rows = elect_rows(image, NULL, false, false, &count);
+    struct cat_elect *rows = elect_rows(image, NULL, false, &count);
     if (count > 0) {
         uint8_t *command = cat_encode_elect(rows, count < ROWS_MAX ? count : ROWS_MAX, term, &len);
         upkeep_commit(broker, command, len);

@@ -206,9 +206,26 @@ bool brk_is_controller(struct broker *broker, uint64_t *term);
 
 /* Look for them, with the work of the ticker, if this node is the controller. */
 uint64_t brk_doubtful_run(void *ctx);
+/* The replicas of a partition whose nodes are up, a bit for each. */
+uint32_t brk_replicas_up(const struct cat_image *image, const struct cat_partition *p);
+
+/* A search for the replicas with the longest logs. All of it is borrowed until `done`. */
+struct brk_choice {
+    const struct cat_image *image; /* has nodes, and the partitions of the rows */
+    struct cat_elect *rows;        /* with `leader` -1 */
+    uint32_t count;
+    bool forced; /* by an operator: all replicas that are up must answer, not only doubtful ones */
+    /* Once, on any thread, possibly within brk_choose. STI_E_UNAVAILABLE (a replica did not answer)
+     * or STI_E_NO_MEMORY: `leader` is still -1 in the rows that could not be decided. */
+    void (*done)(struct brk_choice *choice, int status, const struct sti_err *err);
+};
+/* Set `leader` and `accept_loss` in the rows of partitions that have no leader. */
+void brk_choose(struct broker *broker, struct brk_choice *choice);
+
 /* What this node has of a replica. */
 struct brk_end {
-    bool known;
+    bool known;    /* it is online */
+    bool damaged;  /* it is offline, since its log is damaged or missing */
     int32_t epoch; /* of the last record */
     int64_t end;
     int64_t compacted_end;

@@ -1,16 +1,19 @@
-/* doubtful.c -- finds a leader where all replicas with every acknowledged record may have lost
- * some.
+/* doubtful.c -- finds a leader where no replica that is up is certain to have every acknowledged
+ * record.
  *
- * That happens when the machines of all of them lose power. When they are back, the controller asks
- * every replica that is up how far its log reaches. The one with the last record of the highest
- * epoch leads, and among those the one with the longest log: what it lacks is lost, and the cluster
- * state says so (loss_epoch). Each doubtful replica has to answer, since each may be the longest.
+ * Every replica that is up reports how far its log reaches. The one with the last record of the
+ * highest epoch leads, and among those the one with the longest log: what it lacks is lost, and the
+ * cluster state says so (loss_epoch). There are two occasions:
  *
- * One round of questions at a time. What could not be decided is asked again; the command names the
- * partition's epoch, so an old answer has no effect.
+ *   - The machines of all in-sync replicas lost power, and are back. The controller decides, one
+ *     round at a time. Each doubtful replica has to answer, since each may be the longest. What
+ *     could not be decided is asked again.
+ *   - An operator accepts a loss (change.c), on any node. Each replica that is up has to answer. A
+ *     damaged log counts too: most of its records can still be read.
+ *
+ * The command names the partition's epoch, so an old answer has no effect.
  */
 #include <stdlib.h>
-#include <string.h>
 
 #include "broker/cluster/cluster.h"
 #include "streamit/internal/control.pb-c.h"
@@ -19,10 +22,9 @@ enum { ROWS_MAX = 1000, AGAIN_US = 200000, ANSWER_MS = 2000 };
 
 /* A partition to be decided. */
 struct doubt {
-    struct cat_elect elect; /* `leader` is the best one so far */
-    uint8_t topic_id[16];
-    int32_t doubtful[CAT_REPLICATION_MAX]; /* nodes that have not answered; -1: has */
-    uint32_t doubtful_count;
+    struct cat_elect *elect; /* `leader` is the best one so far */
+    const struct cat_topic *topic;
+    uint32_t awaited; /* replicas that have to answer and have not, a bit for each */
     struct brk_end best;
 };
 
@@ -36,12 +38,12 @@ struct question {
 
 struct round {
     struct broker *broker;
-    struct brk_commit commit;
+    struct brk_choice *choice;
     pthread_mutex_t mu;    /* a leaf, for the doubts */
     _Atomic uint32_t open; /* questions, and one for who asks them */
-    uint32_t count, question_count, decided;
+    uint32_t count, question_count;
     struct question *questions;
-    struct doubt doubts[ROWS_MAX];
+    struct doubt doubts[];
 };
 
 struct brk_end brk_end_of(struct broker *broker, const uint8_t topic_id[16], int32_t partition)
@@ -54,7 +56,8 @@ struct brk_end brk_end_of(struct broker *broker, const uint8_t topic_id[16], int
         brk_lookup(broker, topic->name, topic_id, partition, &part, NULL) == STI_OK) {
         pthread_mutex_lock(&part->mu);
         end.known = part->state == BRK_PART_ONLINE;
-        end.epoch = part->stored_epoch;
+        end.damaged = part->state == BRK_PART_OFFLINE && part->why_code == STI_E_DATA_LOSS;
+        end.epoch = part->store != NULL ? part->stored_epoch : -1;
         end.end = atomic_load(&part->written_end);
         end.compacted_end = part->compacted.end;
         end.partition_epoch = part->role->partition_epoch;
@@ -70,71 +73,61 @@ struct brk_end brk_end_of(struct broker *broker, const uint8_t topic_id[16], int
 
 /* ---- answers ------------------------------------------------------------------------------- */
 
-static void round_free(struct round *round)
-{
-    struct broker *broker = round->broker;
-    pthread_mutex_destroy(&round->mu);
-    free(round->questions);
-    free(round);
-    atomic_store(&broker->cluster->resolving.asking, false);
-    brk_ticker_want(&broker->cluster->resolving.ticker, sti_now_us(broker->host) + AGAIN_US);
-}
-
-static void elected(struct brk_commit *commit, int status, const struct sti_err *err)
-{
-    struct round *round = BRK_CONTAINER_OF(commit, struct round, commit);
-    sti_log(round->broker->host, STI_LOG_WARN,
-            status == STI_OK ? "doubtful_leaders_elected" : "doubtful_leaders_refused",
-            status == STI_OK ? "all replicas of some partitions may have lost records: the replica "
-                               "with the longest log becomes leader"
-                             : err->msg,
-            STI_F_UINT("partitions", round->decided));
-    round_free(round);
-}
-
-/* One question less. After the last one: elect, where all doubtful replicas have answered. */
+/* One question less. After the last one the choice is complete. */
 static void question_end(struct round *round)
 {
-    struct broker *broker = round->broker;
-    uint64_t term;
-    size_t len = 0;
+    struct brk_choice *choice = round->choice;
+    struct sti_err err;
     if (atomic_fetch_sub(&round->open, 1) != 1) {
         return;
     }
-    struct cat_elect *rows = calloc(round->count + 1u, sizeof *rows);
-    for (uint32_t i = 0; rows != NULL && i < round->count; i++) {
-        bool all = round->doubts[i].elect.leader >= 0;
-        for (uint32_t k = 0; k < round->doubts[i].doubtful_count; k++) {
-            all = all && round->doubts[i].doubtful[k] < 0;
-        }
-        if (all) {
-            rows[round->decided++] = round->doubts[i].elect;
+    sti_err_clear(&err);
+    for (uint32_t i = 0; i < round->count; i++) {
+        const struct doubt *doubt = &round->doubts[i];
+        const struct cat_partition *p = &doubt->topic->partitions[doubt->elect->partition];
+        if (doubt->awaited != 0) {
+            doubt->elect->leader = -1;
+            sti_err_set(&err, STI_E_UNAVAILABLE,
+                        "%.100s-%d: node %d did not report the end of its log, which may be the "
+                        "longest; try again, or stop that node to choose among the others",
+                        doubt->topic->name, doubt->elect->partition,
+                        p->replicas[__builtin_ctz(doubt->awaited)]);
         }
     }
-    if (round->decided > 0 && brk_is_controller(broker, &term)) {
-        round->commit.done = elected;
-        uint8_t *command = cat_encode_elect(rows, round->decided, term, &len);
-        brk_commit(broker, &round->commit, 0, command, len);
-    } else {
-        round_free(round);
-    }
-    free(rows);
+    pthread_mutex_destroy(&round->mu);
+    free(round->questions);
+    free(round);
+    choice->done(choice, err.code, &err);
 }
 
-/* @locks round->mu held */
-static void take(struct doubt *doubt, int32_t node, const struct brk_end *end)
+/* Above 0: the first log is the better one. 0: they are equally good. */
+static int end_compare(const struct brk_end *a, const struct brk_end *b)
 {
-    if (!end->known) {
+    if (a->epoch != b->epoch) {
+        return a->epoch > b->epoch ? 1 : -1;
+    }
+    if (a->end != b->end) {
+        return a->end > b->end ? 1 : -1;
+    }
+    return (int)b->damaged - (int)a->damaged;
+}
+
+/* The answer of a node for one partition. Among equal logs the order of the replicas decides. */
+static void take(struct round *round, struct doubt *doubt, int32_t node, const struct brk_end *end)
+{
+    const struct cat_partition *p = &doubt->topic->partitions[doubt->elect->partition];
+    int replica = cat_replica_of(p, node);
+    if (replica < 0 || !(end->known || (end->damaged && round->choice->forced))) {
         return;
     }
-    for (uint32_t i = 0; i < doubt->doubtful_count; i++) {
-        doubt->doubtful[i] = doubt->doubtful[i] == node ? -1 : doubt->doubtful[i];
-    }
-    if (doubt->elect.leader < 0 || end->epoch > doubt->best.epoch ||
-        (end->epoch == doubt->best.epoch && end->end > doubt->best.end)) {
-        doubt->elect.leader = node;
+    pthread_mutex_lock(&round->mu);
+    doubt->awaited &= ~(1u << replica);
+    int order = doubt->elect->leader < 0 ? 1 : end_compare(end, &doubt->best);
+    if (order > 0 || (order == 0 && replica < cat_replica_of(p, doubt->elect->leader))) {
+        doubt->elect->leader = node;
         doubt->best = *end;
     }
+    pthread_mutex_unlock(&round->mu);
 }
 
 static void answered(struct sti_peer_call *call, int status, const struct sti_err *err)
@@ -149,57 +142,18 @@ static void answered(struct sti_peer_call *call, int status, const struct sti_er
         m = data == NULL ? NULL : streamit__internal__ends_answer__unpack(NULL, len, data);
         free(data);
     }
-    pthread_mutex_lock(&round->mu);
     for (size_t i = 0; m != NULL && i < m->n_rows && i < round->count; i++) {
-        const struct brk_end end = {
-            .known = m->rows[i]->known, .epoch = m->rows[i]->epoch, .end = m->rows[i]->end};
-        take(&round->doubts[i], question->node, &end);
+        const struct brk_end end = {.known = m->rows[i]->known,
+                                    .damaged = m->rows[i]->damaged,
+                                    .epoch = m->rows[i]->epoch,
+                                    .end = m->rows[i]->end};
+        take(round, &round->doubts[i], question->node, &end);
     }
-    pthread_mutex_unlock(&round->mu);
     streamit__internal__ends_answer__free_unpacked(m, NULL);
     question_end(round);
 }
 
 /* ---- questions ----------------------------------------------------------------------------- */
-
-/* Is it up to the doubtful replicas, and are they all up? */
-static bool is_decidable(const struct cat_image *image, const struct cat_partition *p)
-{
-    bool all = p->leader < 0 && (p->isr | p->eligible) == 0 && p->doubtful != 0;
-    for (uint32_t i = 0; all && i < p->replica_count; i++) {
-        all = (p->doubtful >> i & 1u) == 0 || cat_node_is_up(image, p->replicas[i]);
-    }
-    return all;
-}
-
-static void doubt_fill(struct doubt *doubt, const struct cat_topic *topic, int32_t index)
-{
-    const struct cat_partition *p = &topic->partitions[index];
-    memcpy(doubt->topic_id, topic->id, sizeof doubt->topic_id);
-    doubt->elect = (struct cat_elect){.id = doubt->topic_id,
-                                      .partition = index,
-                                      .partition_epoch = p->epoch,
-                                      .leader = -1,
-                                      .accept_loss = true};
-    for (uint32_t i = 0; i < p->replica_count; i++) {
-        if ((p->doubtful >> i & 1u) != 0) {
-            doubt->doubtful[doubt->doubtful_count++] = p->replicas[i];
-        }
-    }
-}
-
-static void find(const struct cat_image *image, struct round *round)
-{
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
-    while ((topic = cat_next(image, &at)) != NULL) {
-        for (int32_t i = 0; i < topic->partition_count && round->count < ROWS_MAX; i++) {
-            if (is_decidable(image, &topic->partitions[i])) {
-                doubt_fill(&round->doubts[round->count++], topic, i);
-            }
-        }
-    }
-}
 
 /* The same question for each node. @return NULL: no memory */
 static uint8_t *question_pack(const struct round *round, size_t *len)
@@ -210,8 +164,8 @@ static uint8_t *question_pack(const struct round *round, size_t *len)
     for (uint32_t i = 0; m.rows != NULL && i < round->count; i++) {
         streamit__internal__replica_of__init(m.rows[i]);
         m.rows[i]->topic_id = (ProtobufCBinaryData){
-            .len = 16, .data = (uint8_t *)(uintptr_t)round->doubts[i].topic_id};
-        m.rows[i]->partition = round->doubts[i].elect.partition;
+            .len = 16, .data = (uint8_t *)(uintptr_t)round->doubts[i].topic->id};
+        m.rows[i]->partition = round->doubts[i].elect->partition;
     }
     *len = streamit__internal__ends_request__get_packed_size(&m);
     uint8_t *data = m.rows == NULL ? NULL : malloc(*len + 1);
@@ -230,10 +184,8 @@ static void ask(struct round *round, int32_t node, const struct sti_slice *reque
     if (node == broker->host->node->node_id) {
         for (uint32_t i = 0; i < round->count; i++) {
             struct doubt *doubt = &round->doubts[i];
-            struct brk_end end = brk_end_of(broker, doubt->topic_id, doubt->elect.partition);
-            pthread_mutex_lock(&round->mu);
-            take(doubt, node, &end);
-            pthread_mutex_unlock(&round->mu);
+            struct brk_end end = brk_end_of(broker, doubt->topic->id, doubt->elect->partition);
+            take(round, doubt, node, &end);
         }
         return;
     }
@@ -252,42 +204,147 @@ static void ask(struct round *round, int32_t node, const struct sti_slice *reque
     }
 }
 
+uint32_t brk_replicas_up(const struct cat_image *image, const struct cat_partition *p)
+{
+    uint32_t up = 0;
+    for (uint32_t i = 0; i < p->replica_count; i++) {
+        up |= cat_node_is_up(image, p->replicas[i]) ? 1u << i : 0;
+    }
+    return up;
+}
+
+void brk_choose(struct broker *broker, struct brk_choice *choice)
+{
+    const struct cat_image *image = choice->image;
+    struct round *round = calloc(1, sizeof *round + choice->count * sizeof round->doubts[0]);
+    struct question *questions = calloc(image->nodes->count + 1u, sizeof *questions);
+    size_t len = 0;
+    for (uint32_t i = 0; round != NULL && i < choice->count; i++) {
+        const struct cat_topic *topic = cat_find_id(image, choice->rows[i].id);
+        const struct cat_partition *p = &topic->partitions[choice->rows[i].partition];
+        if (p->leader < 0) {
+            choice->rows[i].accept_loss = true;
+            round->doubts[round->count++] =
+                (struct doubt){.elect = &choice->rows[i],
+                               .topic = topic,
+                               .awaited = choice->forced ? brk_replicas_up(image, p) : p->doubtful};
+        }
+    }
+    uint8_t *data = round == NULL || questions == NULL ? NULL : question_pack(round, &len);
+    if (data == NULL) {
+        struct sti_err err;
+        free(questions);
+        free(round);
+        choice->done(choice, sti_err_set(&err, STI_E_NO_MEMORY, "out of memory"), &err);
+        return;
+    }
+    const struct sti_slice request = sti_slice_borrow(data, len);
+    round->broker = broker;
+    round->choice = choice;
+    round->questions = questions;
+    pthread_mutex_init(&round->mu, NULL);
+    atomic_init(&round->open, 1);
+    for (uint32_t i = 0; round->count > 0 && i < image->nodes->count; i++) {
+        if (!image->nodes->rows[i]->fenced) {
+            ask(round, image->nodes->rows[i]->id, &request);
+        }
+    }
+    free(data);
+    question_end(round);
+}
+
+/* ---- what the controller decides by itself ------------------------------------------------- */
+
+struct election {
+    struct brk_choice choice;
+    struct brk_commit commit;
+    uint32_t decided;
+    struct cat_elect rows[ROWS_MAX];
+};
+
+static void election_free(struct election *election)
+{
+    struct broker *broker = election->commit.broker;
+    cat_unref(election->choice.image);
+    free(election);
+    atomic_store(&broker->cluster->resolving.asking, false);
+    brk_ticker_want(&broker->cluster->resolving.ticker, sti_now_us(broker->host) + AGAIN_US);
+}
+
+static void elected(struct brk_commit *commit, int status, const struct sti_err *err)
+{
+    struct election *election = BRK_CONTAINER_OF(commit, struct election, commit);
+    sti_log(commit->broker->host, STI_LOG_WARN,
+            status == STI_OK ? "doubtful_leaders_elected" : "doubtful_leaders_refused",
+            status == STI_OK ? "all replicas of some partitions may have lost records: the replica "
+                               "with the longest log becomes leader"
+                             : err->msg,
+            STI_F_UINT("partitions", election->decided));
+    election_free(election);
+}
+
+/* Elect where all doubtful replicas have answered. */
+static void chosen(struct brk_choice *choice, int status, const struct sti_err *err)
+{
+    struct election *election = BRK_CONTAINER_OF(choice, struct election, choice);
+    struct broker *broker = election->commit.broker;
+    uint64_t term;
+    size_t len = 0;
+    (void)status;
+    (void)err;
+    for (uint32_t i = 0; i < choice->count; i++) {
+        if (election->rows[i].leader >= 0) {
+            election->rows[election->decided++] = election->rows[i];
+        }
+    }
+    if (election->decided > 0 && brk_is_controller(broker, &term)) {
+        uint8_t *command = cat_encode_elect(election->rows, election->decided, term, &len);
+        brk_commit(broker, &election->commit, 0, command, len);
+    } else {
+        election_free(election);
+    }
+}
+
+/* Partitions that depend on their doubtful replicas, all of which are up. @return how many */
+static uint32_t find(const struct cat_image *image, struct cat_elect rows[ROWS_MAX])
+{
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    uint32_t count = 0;
+    while ((topic = cat_next(image, &at)) != NULL) {
+        for (int32_t i = 0; i < topic->partition_count && count < ROWS_MAX; i++) {
+            const struct cat_partition *p = &topic->partitions[i];
+            if (p->leader < 0 && (p->isr | p->eligible) == 0 && p->doubtful != 0 &&
+                (p->doubtful & ~brk_replicas_up(image, p)) == 0) {
+                rows[count++] = (struct cat_elect){
+                    .id = topic->id, .partition = i, .partition_epoch = p->epoch, .leader = -1};
+            }
+        }
+    }
+    return count;
+}
+
 uint64_t brk_doubtful_run(void *ctx)
 {
     struct broker *broker = ctx;
     uint64_t term;
-    size_t len = 0;
     if (!brk_is_controller(broker, &term) || atomic_load(&broker->cluster->resolving.asking)) {
         return BRK_NEVER;
     }
     const struct cat_image *image = cat_get(broker->catalog);
     bool any = image->leaderless > 0 && image->nodes != NULL;
-    struct round *round = any ? calloc(1, sizeof *round) : NULL;
-    if (round != NULL) {
-        round->broker = broker;
-        pthread_mutex_init(&round->mu, NULL);
-        atomic_init(&round->open, 1);
-        round->questions = calloc(image->nodes->count + 1u, sizeof *round->questions);
-        find(image, round);
+    struct election *election = any ? calloc(1, sizeof *election) : NULL;
+    uint32_t count = election == NULL ? 0 : find(image, election->rows);
+    if (count == 0) {
+        free(election);
+        cat_unref(image);
+        return BRK_NEVER;
     }
-    uint8_t *data = round == NULL || round->count == 0 || round->questions == NULL
-                        ? NULL
-                        : question_pack(round, &len);
-    if (data != NULL) {
-        const struct sti_slice request = sti_slice_borrow(data, len);
-        atomic_store(&broker->cluster->resolving.asking, true);
-        for (uint32_t i = 0; i < image->nodes->count; i++) {
-            if (!image->nodes->rows[i]->fenced) {
-                ask(round, image->nodes->rows[i]->id, &request);
-            }
-        }
-        question_end(round);
-    } else if (round != NULL) {
-        pthread_mutex_destroy(&round->mu);
-        free(round->questions);
-        free(round);
-    }
-    free(data);
-    cat_unref(image);
+    election->commit.broker = broker;
+    election->commit.done = elected;
+    election->choice =
+        (struct brk_choice){.image = image, .rows = election->rows, .count = count, .done = chosen};
+    atomic_store(&broker->cluster->resolving.asking, true);
+    brk_choose(broker, &election->choice);
     return BRK_NEVER;
 }

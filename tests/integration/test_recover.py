@@ -71,6 +71,26 @@ class Recover(cluster.ClusterCase):
             self.assertGreater(row["leader_epoch"], 100000)
         self.assertEqual(self.consume(nodes, "t"), ["a", "b", "c", "d"])
 
+    def test_an_accepted_loss_keeps_the_longest_log(self):
+        nodes = self.cluster().start()
+        nodes.wait_formed()
+        self.cli(nodes[1], "create-topic", "--name", "t", "--partitions", "3", "--replication", "3")
+        self.assertEqual({row["replicas"][0] for row in nodes.wait_in_sync("t")}, {1, 2, 3})
+        for partition in range(3):
+            self.cli(nodes[1], "produce", "--topic", "t", "--partition", partition, "--acks", "quorum", data=b"%d\n" % partition)
+        nodes.wait("all nodes vote", lambda: all(node["voter"] for node in nodes.wait_formed()["nodes"]))
+        self.assertEqual(nodes[1].stop(), 0)  # it is no longer in sync
+        for node in list(nodes.running):
+            node.kill()
+            node.wipe()
+        self.offline(nodes[1], "recover")
+        nodes.start(1)
+        nodes.wait("t is offline", lambda: [row["leader"] for row in nodes.partitions("t")] == [-1] * 3)
+        nodes.start(2, 3).wait_formed()
+        self.cli(nodes[2], "elect-leaders", "--topic", "t", "--allow-data-loss")
+        nodes.wait_in_sync("t")
+        self.assertEqual(self.consume(nodes, "t"), ["0", "1", "2"])
+
 
 if __name__ == "__main__":
     harness.main()
