@@ -431,14 +431,11 @@ static bool has_leader(const struct cat_image *image)
     return cat_find(image, "t")->partitions[0].leader >= 0;
 }
 
-/* Power was lost everywhere. The other node has the longer log, or does not know. */
-static struct cat_partition elect_a_doubtful_one(bool other_is_longer)
+/* Power was lost everywhere, and there is no controller yet. This node has three records. */
+static struct fixture *leaderless_new(void)
 {
     struct fixture *fix = controller_new();
-    Streamit__Internal__EndsAnswer m = STREAMIT__INTERNAL__ENDS_ANSWER__INIT;
-    Streamit__Internal__ReplicaEnd end = STREAMIT__INTERNAL__REPLICA_END__INIT, *row = &end;
     struct topic_call t;
-    uint8_t data[64];
     topic_call_init(&t, "t", 1);
     fix->fr->vtable.iface.caps |= STI_REPLICATION_MANY;
     t.call.replication = 2;
@@ -466,18 +463,40 @@ static struct cat_partition elect_a_doubtful_one(bool other_is_longer)
     assert_int_equal(first_partition(fix).leader, -1);
     wait_dialed(fix, OTHER);
     fp_state(fix->fp, OTHER, STI_PEER_UP, 7);
-    lead(fix, true, 5);
+    for (int i = 0; i < FIX_PATIENCE_S * 1000 && !brk_end_of(fix->self, t.call.topic_id, 0).known;
+         i++) {
+        nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
+    }
+    return fix;
+}
+
+static void other_reports(struct fixture *fix, struct brk_end log)
+{
+    Streamit__Internal__EndsAnswer m = STREAMIT__INTERNAL__ENDS_ANSWER__INIT;
+    Streamit__Internal__ReplicaEnd end = STREAMIT__INTERNAL__REPLICA_END__INIT, *row = &end;
+    uint8_t data[64];
     m.n_rows = 1;
     m.rows = &row;
-    end.known = true;
-    end.epoch = other_is_longer ? 0 : -1;
-    end.end = other_is_longer ? 4 : 0;
-    len = streamit__internal__ends_answer__pack(&m, data);
+    end.known = log.known;
+    end.damaged = log.damaged;
+    end.epoch = log.epoch;
+    end.end = log.end;
+    size_t len = streamit__internal__ends_answer__pack(&m, data);
     while (!fp_answer(fix->fp, OTHER, false, STI_OK, data, len)) {
         test_host_settle(fix->th, NULL);
     }
+}
+
+/* The other node has the longer log, or an empty one. */
+static struct cat_partition elect_a_doubtful_one(bool other_is_longer)
+{
+    struct fixture *fix = leaderless_new();
+    lead(fix, true, 5);
+    other_reports(fix, (struct brk_end){.known = true,
+                                        .epoch = other_is_longer ? 0 : -1,
+                                        .end = other_is_longer ? 4 : 0});
     wait_image(fix, has_leader);
-    p = first_partition(fix);
+    struct cat_partition p = first_partition(fix);
     fix_free(fix);
     return p;
 }
@@ -606,6 +625,40 @@ static int change(struct fixture *fix, struct sti_cluster_change wanted, int32_t
     return c.call.status;
 }
 
+static void test_an_operator_accepts_a_loss(void **state)
+{
+    static const struct {
+        struct brk_end other;
+        int32_t leader;
+    } cases[] = {
+        {{.known = true, .epoch = -1}, SELF},
+        {{.known = true, .end = 4}, OTHER},
+        {{.known = true, .epoch = 1, .end = 2}, OTHER},
+        {{.damaged = true, .end = 4}, OTHER},
+        {{.damaged = true, .end = 3}, SELF},
+        {{.known = false}, -1}, /* it is still being opened */
+    };
+    (void)state;
+    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+        struct fixture *fix = leaderless_new();
+        struct change_call c = {.call = {.struct_size = sizeof c.call,
+                                         .operation = STI_CLUSTER_ELECT,
+                                         .done = on_change,
+                                         .user = &c}};
+        int32_t changed;
+        assert_int_equal(change(fix, c.call, &changed), STI_OK);
+        assert_int_equal(changed, 0);
+        c.call.flags = STI_CLUSTER_ACCEPT_LOSS;
+        assert_int_equal(fix->vt->change_cluster(fix->self, &c.call, NULL), STI_OK);
+        other_reports(fix, cases[i].other);
+        flag_wait(&c.done, 1);
+        assert_int_equal(first_partition(fix).leader, cases[i].leader);
+        assert_int_equal(c.call.status, cases[i].leader < 0 ? STI_E_UNAVAILABLE : STI_OK);
+        assert_true(cases[i].leader >= 0 || strstr(c.call.err.msg, "t-0: node 2") != NULL);
+        fix_free(fix);
+    }
+}
+
 static bool other_leads_nothing(const struct cat_image *image)
 {
     struct cat_cursor at = {0};
@@ -705,6 +758,7 @@ int main(void)
         cmocka_unit_test(test_the_longest_log_leads),
         cmocka_unit_test(test_describes_the_cluster),
         cmocka_unit_test(test_describes_a_node_alone),
+        cmocka_unit_test(test_an_operator_accepts_a_loss),
         cmocka_unit_test(test_operators_change_nodes),
         cmocka_unit_test(test_a_node_is_emptied),
     };
