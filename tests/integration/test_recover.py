@@ -2,6 +2,7 @@
 """What `streamit cluster init` and `cluster recover` do with the data folders of stopped nodes."""
 
 import os
+import shutil
 import sys
 import unittest
 
@@ -90,6 +91,30 @@ class Recover(cluster.ClusterCase):
         self.cli(nodes[2], "elect-leaders", "--topic", "t", "--allow-data-loss")
         nodes.wait_in_sync("t")
         self.assertEqual(self.consume(nodes, "t"), ["0", "1", "2"])
+
+    def test_a_backup_of_the_metadata(self):
+        nodes = self.cluster().start()
+        nodes.wait("all nodes vote", lambda: all(node["voter"] for node in nodes.wait_formed()["nodes"]))
+        self.cli(nodes[1], "create-topic", "--name", "t", "--replication", "3")
+        nodes.wait_in_sync("t")
+        self.cli(nodes[1], "produce", "--topic", "t", "--acks", "quorum", data=b"a\n")
+        self.assertEqual(nodes[1].stop(), 0)
+        shutil.copytree(nodes[1].data_dir, self.path("backup"), ignore=shutil.ignore_patterns("storage_*"))
+        self.cli(nodes[2], "produce", "--topic", "t", "--acks", "quorum", data=b"b\n")  # node 1 does not have it
+        for node in nodes.running:
+            node.kill()
+        for node in nodes.nodes.values():
+            shutil.rmtree(os.path.join(node.data_dir, "metadata_raft"))
+        shutil.copytree(self.path("backup"), nodes[1].data_dir, dirs_exist_ok=True)
+        self.offline(nodes[1], "recover")
+        nodes.start(1)
+        nodes.wait("t is offline", lambda: [row["leader"] for row in nodes.partitions("t")] == [-1])
+        for node_id in (2, 3):
+            self.offline(nodes[node_id], "recover", "--join", nodes[1].server)
+        nodes.start(2, 3).wait_formed()
+        self.cli(nodes[1], "elect-leaders", "--topic", "t", "--allow-data-loss")
+        self.assertGreater(nodes.wait_in_sync("t")[0]["leader_epoch"], 100000)
+        self.assertEqual(self.consume(nodes, "t"), ["a", "b"])
 
 
 if __name__ == "__main__":
