@@ -128,11 +128,14 @@ uint8_t *cat_encode_raise(const uint8_t *const *ids, uint32_t count, int32_t lea
     return data;
 }
 
-uint8_t *cat_encode_recovered(size_t *len)
+uint8_t *cat_encode_recovered(const uint8_t *id, int32_t by, size_t *len)
 {
     Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
     Streamit__Internal__RaiseEpochs raise = STREAMIT__INTERNAL__RAISE_EPOCHS__INIT;
-    raise.recovered_by = CAT_RECOVERED_EPOCHS;
+    ProtobufCBinaryData row = id_bytes(id);
+    raise.n_topic_ids = id != NULL ? 1 : 0;
+    raise.topic_ids = &row;
+    raise.recovered_by = by;
     command.version = CAT_LEVEL_FIRST;
     command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_RAISE_EPOCHS;
     command.raise_epochs = &raise;

@@ -117,6 +117,9 @@ void brk_partition_fail_acks(struct brk_partition *part, int status, const char 
 uint64_t brk_reopen_run(void *ctx);
 /* A partition went offline: look after it. Any thread, under any lock of the broker. */
 void brk_reopen_ask(struct broker *broker);
+/* Raise the leader epoch of a partition that is being opened above `lost_epoch`, and then call
+ * brk_partition_opened. @return STI_OK; STI_E_NO_MEMORY: nothing follows @thread strand */
+int brk_reopen_raise(struct brk_partition *part, struct sti_err *err);
 /* An attempt to bring a partition back has ended: the next one has to wait, longer after each
  * failure. @locks part->mu held */
 void brk_reopen_pause(struct brk_partition *part, bool failed);

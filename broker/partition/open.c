@@ -18,6 +18,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/model/image.h"
 #include "broker/partition/inner.h"
 
 /* An offline partition, and why it is offline. /ready shows the first one. */
@@ -325,6 +326,27 @@ static void open_ends(struct brk_partition *part, struct sti_storage_partition *
     brk_producers_opened(part, state);
 }
 
+/* The metadata of a standalone node may be an older copy than the log. Epochs that the log has used
+ * count as lost then, so that new records get a higher one. An epoch that is far ahead is damage.
+ * In a cluster, `cluster recover` raises the epochs of restored metadata.
+ * @param unused  the current epoch was raised at this start, and nothing was appended since
+ * @return whether the epoch has to be raised */
+static bool epoch_compare(struct brk_partition *part, bool unused)
+{
+    int64_t ahead = (int64_t)part->stored_epoch - part->role->leader_epoch;
+    bool outdated =
+        !part->broker->clustered && ahead >= (unused ? 0 : 1) && ahead < CAT_RECOVERED_EPOCHS;
+    if (outdated) {
+        part->lost_epoch = part->stored_epoch;
+        sti_log(part->broker->host, STI_LOG_WARN, "epoch_outdated",
+                "the metadata is older than the log of a partition: its leader epoch is raised",
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+                STI_F_INT("epoch", part->role->leader_epoch),
+                STI_F_INT("log_epoch", part->stored_epoch));
+    }
+    return outdated;
+}
+
 /* Is there nothing to open any more? Storage that has to be made for a topic that was created is
  * made, also while the node stops: its creator waits for it. */
 static bool not_wanted(struct brk_partition *part)
@@ -376,6 +398,9 @@ int brk_open_storage(struct brk_partition *part, struct sti_err *err)
     struct sti_storage_state state = {.struct_size = sizeof state};
     sti_err_clear(err);
     int rc = open_all(part, &state, err);
+    if (rc == STI_OK) {
+        (void)epoch_compare(part, false);
+    }
     open_report(part, rc, &state, err);
     return rc;
 }
@@ -394,8 +419,12 @@ void brk_open_run(struct sti_task *task)
     } else {
         rc = open_all(part, &state, &err);
     }
+    bool raising = rc == STI_OK && epoch_compare(part, broker->partitions->raising.all);
+    rc = raising ? brk_reopen_raise(part, &err) : rc;
     open_report(part, rc, &state, &err);
-    brk_partition_opened(part, rc == STI_OK ? BRK_PART_ONLINE : BRK_PART_OFFLINE, &err);
+    if (!raising || rc != STI_OK) {
+        brk_partition_opened(part, rc == STI_OK ? BRK_PART_ONLINE : BRK_PART_OFFLINE, &err);
+    }
     if (rc != STI_OK && rc != STI_E_CANCELLED) {
         brk_reopen_ask(broker);
         brk_offline_report(broker); /* before it counts as opened: /ready never knows of neither */

@@ -7,7 +7,7 @@
  *   - of all partitions, after the node has ended without an orderly stop;
  *   - of partitions on storage that is not durable, at every start: their logs are empty again;
  *   - of one topic, when the log of a partition that is opened again while the node runs (reopen.c)
- *     ends below what could be read before.
+ *     ends below what could be read before, or when a log is newer than the metadata (open.c).
  *
  * Each is one command of the metadata log. A start does not wait for it: the node is ready, and the
  * partitions are opened once the command is committed.

@@ -160,6 +160,36 @@ static void raise_done(struct brk_commit *raise, int status, const struct sti_er
     reopen_end(job, status, &why);
 }
 
+/* Records are lost that could be read, or that replicas may have: new ones need another epoch. In a
+ * cluster another replica may lead it. */
+static void raise_begin(struct reopening *job)
+{
+    struct brk_partition *part = job->part;
+    int32_t by = part->lost_epoch - part->role->leader_epoch + 1;
+    size_t len = 0;
+    uint8_t *command = part->broker->clustered
+                           ? brk_fault_encode(part, part->role->partition_epoch, true, &len)
+                           : cat_encode_recovered(part->topic_id, by, &len);
+    job->raise.done = raise_done;
+    brk_commit(part->broker, &job->raise, STI_PROPOSAL_FREES_SPACE, command, len);
+}
+
+int brk_reopen_raise(struct brk_partition *part, struct sti_err *err)
+{
+    struct reopening *job = calloc(1, sizeof *job);
+    if (job == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "%s-%d: out of memory", part->topic, part->index);
+    }
+    job->part = part;
+    brk_partition_ref(part);
+    pthread_mutex_lock(&part->mu);
+    part->reopen_posted = true;
+    pthread_mutex_unlock(&part->mu);
+    brk_reopen_ask(part->broker); /* in case the command fails */
+    raise_begin(job);
+    return STI_OK;
+}
+
 static void reopen_run(struct sti_task *task)
 {
     struct reopening *job = BRK_CONTAINER_OF(task, struct reopening, task);
@@ -175,15 +205,7 @@ static void reopen_run(struct sti_task *task)
     bool lost = broker->clustered ? part->lost && part->leads
                                   : part->lost_epoch >= part->role->leader_epoch;
     if (rc == STI_OK && lost) {
-        /* Records are lost that could be read, or that replicas may have: new ones need another
-         * epoch. In a cluster another replica may lead it. */
-        const uint8_t *id = part->topic_id;
-        size_t len = 0;
-        uint8_t *command = broker->clustered
-                               ? brk_fault_encode(part, part->role->partition_epoch, true, &len)
-                               : cat_encode_raise(&id, 1, broker->host->node->node_id, &len);
-        job->raise.done = raise_done;
-        brk_commit(broker, &job->raise, STI_PROPOSAL_FREES_SPACE, command, len);
+        raise_begin(job);
     } else {
         reopen_end(job, rc, &err);
     }

@@ -152,8 +152,8 @@ static void test_raise(void **state)
     assert_int_equal(cat_find(m->image, "a")->partitions[1].leader_epoch, 3);
     assert_int_equal(cat_find(m->image, "b")->partitions[0].leader_epoch, 2);
     assert_int_equal(m->altered, 2);
-    assert_int_equal(cat_find(m->image, "a")->altered, 1); /* settings stay as they were */
-    bytes = cat_encode_recovered(&len);                    /* of all leaders */
+    assert_int_equal(cat_find(m->image, "a")->altered, 1);          /* settings stay as they were */
+    bytes = cat_encode_recovered(NULL, CAT_RECOVERED_EPOCHS, &len); /* of all leaders */
     assert_int_equal(apply(m, bytes, len, &err), STI_OK);
     assert_int_equal(cat_find(m->image, "a")->partitions[1].leader_epoch, 3 + CAT_RECOVERED_EPOCHS);
     assert_int_equal(cat_find(m->image, "b")->partitions[0].leader_epoch, 2 + CAT_RECOVERED_EPOCHS);

@@ -5,6 +5,7 @@ A power failure takes what was not synced. Here a node is killed, and the end of
 """
 
 import os
+import shutil
 import subprocess
 import sys
 import threading
@@ -264,6 +265,37 @@ class Restarts(Epochs):
         self.server.sets[-1] = taken
         self.server.start()
         self.assertEqual(self.epoch(), 2)
+
+    def restore_older_metadata(self, kills, orderly):
+        """The log has records of epoch `kills`, and the metadata is from epoch 0. Then records are lost."""
+        metadata = os.path.join(self.server.data_dir, "metadata_local")
+        self.assertEqual(self.server.stop(), 0)
+        shutil.copytree(metadata, self.path("backup"))
+        self.server.start()
+        for part in range(kills):
+            self.server.kill()
+            self.server.start()
+            self.produce(OLD[part * KEPT // kills : (part + 1) * KEPT // kills])
+        (self.server.stop if orderly else self.server.kill)()
+        shutil.rmtree(metadata)
+        shutil.copytree(self.path("backup"), metadata)
+        self.server.start()
+        self.produce(OLD[KEPT:])
+        self.assertEqual(self.epoch(), kills + 1)
+        self.assertEqual(self.server.wait_log("epoch_outdated")["log_epoch"], kills)
+        reader = self.reader("--count", READ + len(NEW))
+        self.assertEqual([reader.stdout.readline().rstrip() for _ in OLD], OLD)
+        self.server.kill()
+        record_batch.cut_segment(self.server.segments("t", 0)[-1], KEPT)
+        self.server.start()
+        self.produce(NEW)
+        self.assertEqual(self.ended(reader)[1], NEW)
+
+    def test_older_metadata_does_not_lower_the_epoch(self):
+        self.restore_older_metadata(kills=2, orderly=True)
+
+    def test_older_metadata_does_not_repeat_an_epoch(self):
+        self.restore_older_metadata(kills=1, orderly=False)
 
 
 class Recreated(Epochs):
