@@ -117,13 +117,14 @@ def cpu_s(pid):
         return (int(fields[11]) + int(fields[12])) / TICKS
 
 
+def memory_mb(pid, key):
+    """A line of /proc/PID/status."""
+    return int(field(f"/proc/{pid}/status", key + ":").split()[0]) * 1024 / 1e6
+
+
 def anonymous_mb(pid):
     """RssAnon: memory that no file stands behind."""
-    with open(f"/proc/{pid}/status", encoding="ascii") as file:
-        for line in file:
-            if line.startswith("RssAnon:"):
-                return int(line.split()[1]) * 1024 / 1e6
-    raise Failure("/proc/PID/status has no RssAnon")
+    return memory_mb(pid, "RssAnon")
 
 
 def idle_cpu_pct(pid, seconds):

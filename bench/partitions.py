@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """How long many partitions are without a leader after one of three brokers was killed, and what they cost while nothing happens.
 
-    STREAMIT_BUILD=build bench/partitions.py [--topics N] [--partitions N] [--rounds N] [--dir FOLDER] [--keep]
+    STREAMIT_BUILD=build bench/partitions.py [--topics N] [--partitions N] [--rounds N] [--dir FOLDER] [--keep] [--write]
 
 Each partition has three replicas and a record. Columns:
 
@@ -11,14 +11,12 @@ Each partition has three replicas and a record. Columns:
     in sync    from the restart of the broker until all replicas are in sync
     idle       CPU of the busiest broker, in percent of a core; memory: MB that are anonymous
 
-On two cores, shared by brokers and client, with 10,000 partitions in /dev/shm: elected 0.3, serving 1.3 (before 1.2), in sync 1.8,
-idle 1, memory 34.
+With --write the table goes into docs/benchmarks.md, between its marks.
 """
 
 import argparse
 import os
 import re
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -30,9 +28,20 @@ ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 sys.path.insert(0, os.path.join(ROOT, "tests", "lib"))
 import harness  # noqa: E402  (needs the path above)
 import measure  # noqa: E402
+import table  # noqa: E402
 from cluster import Cluster  # noqa: E402
 
 LIMIT_S = 300
+BEGIN, END = "<!-- partitions: written by bench/partitions.py -->", "<!-- end of partitions -->"
+# Column, title, unit, highest value that meets the target.
+ROWS = (
+    ("idle", "idle: CPU of the busiest broker", "% of a core", 2),
+    ("memory", "idle: anonymous memory of the largest broker", "MB", 60),
+    ("elected", "kill -9 of a broker: all partitions have a leader", "s", 2),
+    ("serving", "a new client has reached the leader of each partition", "s", None),
+    ("before", "the same without a kill", "s", None),
+    ("in sync", "restart of the broker: all replicas are in sync", "s", None),
+)
 
 
 def fill(cluster, args, *how):
@@ -48,10 +57,8 @@ def metric(node, name):
         return float(re.search(rf"^{name}(?:{{.*}})? (\S+)$", answer.read().decode(), re.MULTILINE)[1])
 
 
-def leaderless(cluster, node):
-    """Seconds until the cluster knows a new leader for each partition of a killed node."""
-    begin = time.monotonic()
-    before = metric(node, "streamit_cluster_elections_total")
+def leaderless(node, before, begin):
+    """Seconds from `begin` until `node` knows a new leader for each partition of a killed node. `before`: elections until the kill."""
     while metric(node, "streamit_cluster_elections_total") == before or metric(node, "streamit_cluster_partitions_leaderless"):
         if time.monotonic() > begin + LIMIT_S:
             raise SystemExit("there are partitions without a leader")
@@ -71,8 +78,9 @@ def play(cluster, args, victim):
     row["idle"] = max(measure.idle_cpu_pct(node.process.pid, args.idle_s) for node in cluster.running)
     row["memory"] = max(measure.anonymous_mb(node.process.pid) for node in cluster.running)
     other = next(node for node in cluster.running if node is not victim)
+    before, begin = metric(other, "streamit_cluster_elections_total"), time.monotonic()
     victim.kill()
-    watch = threading.Thread(target=lambda: row.update(elected=leaderless(cluster, other)))
+    watch = threading.Thread(target=lambda: row.update(elected=leaderless(other, before, begin)))
     watch.start()
     row["serving"] = fill(cluster, args, "await")
     watch.join()
@@ -80,6 +88,14 @@ def play(cluster, args, victim):
     row["in sync"] = in_sync(cluster)
     cluster.ask("elect-leaders")
     return row
+
+
+def section(rounds, args, folder):
+    figures = [table.Figure(table.Row("", title, unit, name, "", "<=" if most else "", most), rounds) for name, title, unit, most in ROWS]
+    return "\n\n".join([BEGIN, "## Many replicated partitions",
+                        f"Written by `bench/partitions.py --write`: {args.topics * args.partitions:,} partitions with 3 replicas. Three brokers and "
+                        "the client share this machine.", table.markdown([list(fact) for fact in measure.machine(folder)], ["", ""]),
+                        table.markdown([figure.cells() for figure in figures], table.HEAD[:5]), END]) + "\n"
 
 
 def main():
@@ -90,6 +106,7 @@ def main():
     parser.add_argument("--idle-s", type=float, default=3)
     parser.add_argument("--dir", help="where the data folders are made")
     parser.add_argument("--keep", action="store_true", help="keep the folders, for their logs")
+    parser.add_argument("--write", action="store_true", help="into docs/benchmarks.md")
     args = parser.parse_args()
     folder = tempfile.mkdtemp(prefix="partitions.", dir=args.dir)
     cluster = Cluster(folder)
@@ -101,7 +118,10 @@ def main():
         for i in range(args.rounds):
             rows.append(play(cluster, args, cluster[i % 3 + 1]))
             print("  ".join(f"{name} {value:.2f}" for name, value in rows[-1].items()), flush=True)
-        print("median: " + "  ".join(f"{name} {statistics.median(row[name] for row in rows):.2f}" for name in rows[0]))
+        text = section(rows, args, folder)
+        print(text)
+        if args.write:
+            measure.write_section(text)
     finally:
         cluster.close()
         if not args.keep:

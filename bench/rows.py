@@ -5,10 +5,12 @@ against each other. Groups of one round share a node with a topic for each; thos
 a node of their own.
 """
 
+import contextlib
 import glob
 import json
 import os
 import random
+import resource
 import shutil
 import signal
 import subprocess
@@ -19,6 +21,8 @@ import measure
 import peers
 from measure import MIB, Failure, Skipped, harness, raw
 from table import Limit, Row
+
+import http2  # in the path since measure was imported
 
 SEGMENT = 128 * MIB  # the default of segment.bytes
 SETTLE_S = 60
@@ -48,6 +52,7 @@ class Plan:
         self.many = 8_000 if quick else 600_000
         self.topics, self.partitions = (5, 4) if quick else (1000, 10)
         self.waiting = 10 if quick else 100
+        self.connections = 100 if quick else 10_000
         self.memory = 50_000 if quick else 10_000_000   # records of 1 KB: 10 GB
         self.memory_wait_s = 1 if quick else 5
         self.disk_bytes = 2_000_000 if quick else 128_000_000
@@ -399,6 +404,42 @@ def many(bench):
 # ---- the node itself
 
 
+def first_call(node):
+    """Connect, and wait for the answer to ListTopics. Without a gRPC library, whose own start would count. Returns the connection."""
+    wire = http2.Wire(node.server, timeout=SETTLE_S)
+    wire.send(http2.PREFACE + http2.settings() + http2.frame(http2.SETTINGS, 1, 0)
+              + http2.frame(http2.HEADERS, http2.END_HEADERS, 1, http2.request("/streamit.v1.StreamIt/ListTopics"))
+              + http2.frame(http2.DATA, http2.END_STREAM, 1, http2.message(b"")))
+    with wire.socket.makefile("rb") as frames:
+        while len(head := frames.read(9)) == 9:
+            frames.read(int.from_bytes(head[:3], "big"))
+            if head[3] == http2.DATA:
+                return wire
+    wire.close()
+    raise Failure("the node closed a connection without an answer")
+
+
+def connections(bench):
+    """Memory of connections that have made one call and are idle."""
+    count, node = bench.plan.connections, bench.new_node("connections")
+    most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    count = min(count, most // 2)  # the node keeps some descriptors for its logs
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    try:
+        pid = node.start().process.pid
+        first_call(node).close()
+        before = measure.anonymous_mb(pid)
+        with contextlib.ExitStack() as stack:
+            for _ in range(count):
+                stack.enter_context(first_call(node))
+            time.sleep(bench.plan.idle_s)
+            if len(os.listdir(f"/proc/{pid}/fd")) < count:
+                raise Failure(f"the node did not keep {count} connections: raise `ulimit -Hn`")
+            bench.put(connection_kb=(measure.anonymous_mb(pid) - before) * 1e6 / 1024 / count)
+    finally:
+        bench.drop(node)
+
+
 def empty(bench):
     """Its own start, then the same of a gRPC server without any service, and of a peer."""
     plan, node = bench.plan, bench.new_node("empty")
@@ -409,7 +450,10 @@ def empty(bench):
         begin = time.monotonic()
         node.start()
         bench.put(empty_ready=(time.monotonic() - begin) * 1e3, empty_self=node.ready_event["startup_ms"])
+        first_call(node).close()
+        bench.put(empty_answer=(time.monotonic() - begin) * 1e3)
         time.sleep(plan.idle_s)
+        bench.put(empty_resident=measure.memory_mb(node.process.pid, "VmRSS"))
         bench.put(empty_idle=measure.idle_cpu_pct(node.process.pid, plan.idle_s), empty_anon=measure.anonymous_mb(node.process.pid))
     finally:
         bench.drop(node)
@@ -546,15 +590,20 @@ GROUPS = (
     ("core", core, 0), ("empty", empty, 0), ("produce-100", produce_small, 0), ("produce-1k", produce_large, 0),
     ("fetch-warm", fetch_warm, 0), ("fetch-cold", fetch_cold, 0), ("latency", latency, 3), ("one-at-a-time", one_at_a_time, 0),
     ("transport", transport, 0), ("end-to-end", end_to_end, 0), ("many", many, 0), ("partitions", partitions, 3), ("disk-use", disk_use, 1),
-    ("memory", memory, 1),
+    ("connections", connections, 1), ("memory", memory, 1),
 )
 
-NO_PROFILE = ("core", "partitions", "disk-use", "memory")  # what they hold is no matter of CPU
+NO_PROFILE = ("core", "partitions", "disk-use", "connections", "memory")  # what they hold is no matter of CPU
 
 
 def share(figure, limit, factor=1.0):
     """A figure in percent of a limit of the same round."""
     return lambda r: r[figure] / (r[limit] * factor) * 100
+
+
+def cpu_per_gb(name):
+    """CPU seconds of the node for each GB of a load."""
+    return lambda r: r[name + "_node_cpu"] / r[name + "_mb"] * 1e3
 
 
 ONROLL = "flush.policy=onroll, segments of 128 MiB"
@@ -589,15 +638,18 @@ ROWS = (
          Limit(REDIS, "large_redis", 1024e-6), Limit(NATS, "large_nats", 1024e-6), Limit(KAFKA, "large_kafka", 1024e-6))),
     Row("produce-1k", "produce 1 KB, of the wire", "%", share("large_mb", "large_sink"), f"the same; the wire: {WIRE}", ">=", 50,
         "50 of the raw TCP sink", (Limit("raw TCP sink, MB/s", "large_sink"),)),
+    Row("produce-1k", "produce 1 KB, CPU of the node", "s/GB", cpu_per_gb("large"), "the same", "<=", 0.9),
     Row("fetch-warm", "fetch 1 KB, warm", "%", share("warm_mb", "warm_source"),
         "1 consumer, 1 partition, from the page cache, every CRC checked", ">=", 80, "80 of the raw TCP source",
         (Limit("raw TCP source, MB/s", "warm_source"), Limit("bare sendfile, MB/s", "warm_sendfile"))),
-    Row("fetch-warm", "fetch 1 KB, warm", "MB/s", "warm_mb", "the same", limits=(Limit("gRPC's C core", "c_core_warm_mb"),)),
+    Row("fetch-warm", "fetch 1 KB, warm", "MB/s", "warm_mb", "the same", ">=", 2000, None, (Limit("gRPC's C core", "c_core_warm_mb"),)),
+    Row("fetch-warm", "fetch 1 KB, warm, CPU of the node", "s/GB", cpu_per_gb("warm"), "the same", "<=", 0.25),
     Row("fetch-cold", "fetch 1 KB, cold", "%", share("cold_mb", "cold_disk"),
         "the same, node restarted, pages dropped by posix_fadvise DONTNEED and counted by mincore; the limit reads a "
         "second topic, and goes first in every other round", ">=", 85, "85 of a sequential read", (Limit("sequential read of as much, MB/s", "cold_disk"),)),
     Row("fetch-cold", "fetch 1 KB, cold", "MB/s", "cold_mb", "the same"),
-    Row("latency", "latency at 20,000/s, onroll, p99", "ms", "latency_onroll_p99", PACED, "<=", 1, None,
+    Row("latency", "latency at 20,000/s, onroll, p50", "ms", "latency_onroll_p50", PACED, "<=", 0.2),
+    Row("latency", "latency at 20,000/s, onroll, p99", "ms", "latency_onroll_p99", "the same", "<=", 1, None,
         (LATE, Limit("a null call, p99", "call_p99"), Limit(f"{REDIS}, p99", "latency_redis_p99"),
          Limit(f"{NATS}, p99", "latency_nats_p99"))),
     Row("latency", "latency at 20,000/s, onroll, p99.9", "ms", "latency_onroll_p999", "the same", "<=", 3, None,
@@ -614,6 +666,7 @@ ROWS = (
         "1 KB, the next when the last is acknowledged, acks=leader", "<=", lambda r: r["one_onroll_call"] + 0.04,
         "null call + 0.04", (Limit("gRPC's C core, p50", "c_core_one_p50"), Limit("a null call, p50", "one_onroll_call"),
                              Limit("raw TCP round trip", "trip"), Limit("NATS JetStream, no sync, p50", "one_nats"))),
+    Row("one-at-a-time", "one at a time, onroll, p50, fixed target", "ms", "one_onroll_p50", "the same", "<=", 0.11),
     Row("one-at-a-time", "one at a time, commit, p50", "ms", "one_commit_p50", "the same, flush.policy=commit", "<=",
         lambda r: r["one_commit_call"] + 0.06 + r["sync_p50"], "null call + 0.06 + fdatasync",
         (Limit("a null call, p50", "one_commit_call"), Limit("a bare fdatasync of 1 KB, p50", "sync_p50"),
@@ -623,7 +676,7 @@ ROWS = (
     Row("end-to-end", "to a waiting consumer, p99", "ms", "e2e_p99",
         "20,000 records/s of 1 KB for 5 s after 1 s of warm-up, open loop: from when a record was due to its receipt", "<=", 2, None,
         (Limit("the load itself was late, p99", "e2e_late"), Limit("a null call, p99", "call_p99"))),
-    Row("end-to-end", "broker CPU at 20,000/s in and out", "% of the machine", "e2e_cpu", "the same", "<=", 20),
+    Row("end-to-end", "broker CPU at 20,000/s in and out", "% of the machine", "e2e_cpu", "the same", "<=", 15),
     Row("partitions", "10,000 partitions: ready after kill -9", "s", "partitions_ready",
         "1,000 topics, every partition written to before the kill", "<=", 1, None,
         (Limit("bare open, list and read of the files", "partitions_open"),)),
@@ -634,10 +687,15 @@ ROWS = (
     Row("empty", "empty node: start to ready", "ms", "empty_ready", "empty folder, all default plugins; from fork to the ready line",
         "<=", 20, None, (Limit("bare gRPC server", "grpc_ready"), Limit("NATS JetStream", "nats_ready"),
                          Limit("as the node itself counts", "empty_self"))),
-    Row("empty", "empty node: anonymous memory", "MB", "empty_anon", "RssAnon, 2 s after ready", "<=", 8, None,
+    Row("empty", "empty node: start to first answer", "ms", "empty_answer", "the same, then ListTopics over a new connection; the client runs already",
+        "<=", 15),
+    Row("empty", "empty node: resident memory", "MB", "empty_resident", "VmRSS, 2 s after ready", "<=", 8),
+    Row("empty", "empty node: anonymous memory", "MB", "empty_anon", "RssAnon, 2 s after ready", "<=", 2.5, None,
         (Limit("bare gRPC server", "grpc_anon"), Limit("NATS JetStream", "nats_anon"))),
     Row("empty", "empty node: idle CPU", "% of a core", "empty_idle", "over 2 s", "<=", 0.3, None,
         (Limit("bare gRPC server", "grpc_idle"), Limit("NATS JetStream", "nats_idle"))),
+    Row("connections", "idle connections: memory of each", "KB", "connection_kb",
+        "growth of RssAnon with 10,000 connections (at most half of `ulimit -Hn`) that have made one call", "<=", 16),
     Row("memory", "anonymous memory 5 s after 10 GB", "MB", "memory_anon", "10 GB of 1,000 B produced and read at once, flat out", "<=", 60,
         None, (Limit("right after the last record", "memory_peak"),)),
     Row("many", "64 producers, 64 consumers", "%", share("many_mb", "pair_mb"),
