@@ -235,6 +235,16 @@ static const struct sti_storage_events events = {
 
 /* ---- opening ------------------------------------------------------------------------------- */
 
+/* A batch with this leader epoch, or a higher one, is damaged. The metadata of a standalone node
+ * may be an older copy than the log, so its batches may be ahead. In a cluster, `cluster recover`
+ * raises the epochs of restored metadata by as much. */
+static int32_t epoch_end(const struct brk_partition *part)
+{
+    int32_t ahead = part->broker->clustered ? 1 : CAT_RECOVERED_EPOCHS;
+    return part->role->leader_epoch > INT32_MAX - ahead ? INT32_MAX
+                                                        : part->role->leader_epoch + ahead;
+}
+
 static int make_storage(struct brk_partition *part, const struct sti_storage_open *found,
                         struct sti_storage_partition **store, struct sti_storage_state *state,
                         struct sti_err *err)
@@ -257,7 +267,7 @@ static int open_storage(struct brk_partition *part, struct sti_storage_partition
                                     .settings = &settings,
                                     .events = &events,
                                     .events_ctx = part,
-                                    .epoch_end = part->role->leader_epoch + 1};
+                                    .epoch_end = epoch_end(part)};
     const struct sti_host *host = part->broker->host;
     memcpy(id.topic_id, part->topic_id, sizeof id.topic_id);
     set_for_storage(&part->values, &settings);
@@ -326,16 +336,15 @@ static void open_ends(struct brk_partition *part, struct sti_storage_partition *
     brk_producers_opened(part, state);
 }
 
-/* The metadata of a standalone node may be an older copy than the log. Epochs that the log has used
- * count as lost then, so that new records get a higher one. An epoch that is far ahead is damage.
- * In a cluster, `cluster recover` raises the epochs of restored metadata.
+/* Is the log of a standalone node newer than its metadata? Epochs that the log has used count as
+ * lost then, so that new records get a higher one.
  * @param unused  the current epoch was raised at this start, and nothing was appended since
  * @return whether the epoch has to be raised */
 static bool epoch_compare(struct brk_partition *part, bool unused)
 {
     int64_t ahead = (int64_t)part->stored_epoch - part->role->leader_epoch;
-    bool outdated =
-        !part->broker->clustered && ahead >= (unused ? 0 : 1) && ahead < CAT_RECOVERED_EPOCHS;
+    bool outdated = !part->broker->clustered && ahead >= (unused ? 0 : 1) &&
+                    part->stored_epoch < epoch_end(part);
     if (outdated) {
         part->lost_epoch = part->stored_epoch;
         sti_log(part->broker->host, STI_LOG_WARN, "epoch_outdated",

@@ -297,6 +297,23 @@ class Restarts(Epochs):
     def test_older_metadata_does_not_repeat_an_epoch(self):
         self.restore_older_metadata(kills=1, orderly=False)
 
+    def test_older_metadata_keeps_the_only_batch_of_an_epoch(self):
+        metadata = os.path.join(self.server.data_dir, "metadata_local")
+        self.assertEqual(self.server.stop(), 0)
+        shutil.copytree(metadata, self.path("backup"))
+        self.server.start()
+        self.produce([b"a"])
+        for value in (b"b", b"c"):
+            self.server.restart()  # writes leader-epoch-checkpoint
+            self.server.kill()
+            self.server.start()
+            self.produce([value])
+        self.server.kill()
+        shutil.rmtree(metadata)
+        shutil.copytree(self.path("backup"), metadata)
+        self.server.start()
+        self.assertEqual(self.ended(self.reader("--until-end"))[1], [b"a", b"b", b"c"])
+
 
 class Recreated(Epochs):
     """A topic was deleted, and another one has its name: its records are not the next ones."""
