@@ -33,7 +33,7 @@ endfunction()
 sim_program(sim_cluster)
 
 # A seed takes some 0.1 s of a core.
-add_test(NAME sim_cluster COMMAND sim_cluster --seeds 1-300)
+add_test(NAME sim_cluster COMMAND sim_cluster --seeds 1-$<IF:$<BOOL:${STREAMIT_SANITIZED}>,300,1000>)
 add_test(NAME sim_files COMMAND sim_cluster --files --seeds 1-50)
 add_test(NAME sim_controllers COMMAND sim_cluster --controllers --seeds 1-20)
 add_test(NAME sim_replay COMMAND sim_cluster --seeds 301-310 --replay)
@@ -64,7 +64,7 @@ if(SIM_CLUSTER)
   set_tests_properties(sim_mutants_build PROPERTIES LABELS full TIMEOUT 900 FIXTURES_SETUP sim_mutants)
   foreach(mutant RANGE 1 20)
     add_test(NAME sim_mutant_${mutant} CONFIGURATIONS full
-      COMMAND sim_mutants --mutant ${mutant} --seeds 1-400)
+      COMMAND sim_mutants --mutant ${mutant} --seeds 1-2000) # it ends at the first seed that finds the bug
     set_tests_properties(sim_mutant_${mutant} PROPERTIES LABELS full TIMEOUT 1800 FIXTURES_REQUIRED sim_mutants)
   endforeach()
 endif()
