@@ -228,14 +228,6 @@ OPT_INT(replica_compare_interval_ms, partitions.compare_interval_ms, "86400000",
         "ms",
         "How often replicas are compared with their leaders by their stored checksums. A "
         "difference is logged as replica_differs. 0: never.");
-OPT_INT(producer_id_expiration_ms, partitions.producer_id_expiration_ms, "86400000", 1000,
-        INT64_C(31536000000), "ms",
-        "An idempotent producer is forgotten in a partition to which it has written nothing for "
-        "this long. Must be longer than the delivery timeout of every client.");
-OPT_INT(producers_per_partition_max, partitions.producers_per_partition_max, "5000", 1, 10000000,
-        NULL,
-        "Limit on the idempotent producers that each partition remembers. Beyond it, the one that "
-        "has not written for the longest time is forgotten.");
 OPT_INT(compaction_bytes_per_s, compaction.bytes_per_s, "64M", 1 << 20, INT64_MAX, "bytes",
         "Limit on the bytes per second that the compaction of one partition reads and writes.");
 OPT_INT(compaction_interval_ms, compaction.interval_ms, "15000", 10, 86400000, "ms",

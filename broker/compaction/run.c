@@ -451,8 +451,8 @@ static void next_segment(struct run *run)
 /* Only the number of producers is bounded here: no time has passed since they wrote. */
 static int learn_producer(struct run *run, const struct sti_batch_header *header)
 {
-    return producers_note(&run->sieve.producers, &run->broker->partitions->producers_limits, header,
-                          header->base_offset, 0);
+    const struct producers_limits limits = {.max = atomic_load(&run->part->producers_max)};
+    return producers_note(&run->sieve.producers, &limits, header, header->base_offset, 0);
 }
 
 static int learn_batch(struct run *run, const uint8_t *data, const struct sti_batch_header *header)

@@ -76,6 +76,13 @@ enum { SET_STORAGE_MAX = 64 };
     TOPIC("min.insync.replicas", min_insync_replicas, "auto", 1, 1000, NULL, NULL,                 \
           "With acks=quorum: appends fail while fewer replicas than this are in sync. At most "    \
           "the replication of the topic. Default: 1 with one or two replicas, otherwise 2.")       \
+    INT("producer.id.expiration.ms", producer_id_expiration_ms, "1d", 1000, INT64_C(31536000000),  \
+        "ms",                                                                                      \
+        "An idempotent producer is forgotten in a partition to which it has written nothing for "  \
+        "this long. Must be longer than the delivery timeout of every client.")                    \
+    INT("producers.per.partition.max", producers_per_partition_max, "5000", 1, 10000000, NULL,     \
+        "Limit on the idempotent producers that each partition remembers. Beyond it, the one "     \
+        "that has not written for the longest time is forgotten.")                                 \
     INT("retention.bytes", retention_bytes, "-1", -1, INT64_MAX, "bytes",                          \
         "Limit on the size of a partition. Beyond it the oldest segments are deleted. -1: no "     \
         "limit.")                                                                                  \

@@ -150,6 +150,9 @@ static void values_publish(struct brk_partition *part, const struct set_values *
     atomic_store(&part->timestamp_type, values->message_timestamp_type);
     atomic_store(&part->timestamp_before, values->message_timestamp_before_max_ms);
     atomic_store(&part->timestamp_after, values->message_timestamp_after_max_ms);
+    atomic_store(&part->producers_max, (uint32_t)values->producers_per_partition_max);
+    atomic_store(&part->producer_idle_max_s,
+                 (uint32_t)((values->producer_id_expiration_ms + 999) / 1000));
 }
 
 struct brk_partition *brk_partition_new(struct brk_topic *owner, int32_t index,

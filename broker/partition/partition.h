@@ -39,7 +39,6 @@ struct brk_partitions_conf {
     int64_t reopen_min_ms, reopen_max_ms;
     int64_t compare_interval_ms;
     int64_t opening_parallel, opening_wait_max_ms;
-    int64_t producer_id_expiration_ms, producers_per_partition_max;
     int64_t inline_append_bytes_max;
 };
 
@@ -154,7 +153,6 @@ struct brk_partitions {
     struct brk_table_shard table[BRK_SHARDS];
     struct brk_opening opening;
     struct brk_ticker reopening, retention;
-    struct producers_limits producers_limits;
     struct brk_isr_changes isr;
     struct brk_marks marks;
     struct brk_compare compare;
@@ -266,6 +264,7 @@ struct brk_partition {
     _Atomic int64_t max_message_bytes; /* of `values`, for any thread; so are these */
     _Atomic bool keyed;                /* its records need keys, since it is compacted */
     _Atomic int64_t timestamp_type, timestamp_before, timestamp_after;
+    _Atomic uint32_t producers_max, producer_idle_max_s;
     struct set_values values; /* @thread strand */
     _Atomic bool create;      /* storage may have to be created: strand writes */
 

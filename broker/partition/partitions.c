@@ -7,9 +7,6 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
     struct brk_partitions *parts = broker->partitions;
     parts->conf = conf;
     parts->told = told;
-    parts->producers_limits = (struct producers_limits){
-        .max = (uint32_t)conf->producers_per_partition_max,
-        .idle_max_s = (uint32_t)((conf->producer_id_expiration_ms + 999) / 1000)};
     for (int i = 0; i < BRK_SHARDS; i++) {
         pthread_rwlock_init(&parts->table[i].lock, NULL);
     }

@@ -257,7 +257,8 @@ int producers_note(struct producers *producers, const struct producers_limits *l
         if (gone < producers->gone_count) {
             gone_drop(producers, gone, 1);
         }
-        if (producers->count > limits->max) {
+        /* Several, if the limit was lowered. */
+        while (producers->oldest != NULL && producers->count > limits->max) {
             producers->evicted += now_s - producers->oldest->used_s <= limits->idle_max_s;
             forget_oldest(producers, limits->max, now_s);
         }

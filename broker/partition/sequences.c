@@ -25,9 +25,10 @@ enum {
 
 static const char *const files[] = {"producers-0.snapshot", "producers-1.snapshot"};
 
-static const struct producers_limits *limits_of(const struct brk_partition *part)
+static struct producers_limits limits_of(const struct brk_partition *part)
 {
-    return &part->broker->partitions->producers_limits;
+    return (struct producers_limits){.max = atomic_load(&part->producers_max),
+                                     .idle_max_s = atomic_load(&part->producer_idle_max_s)};
 }
 
 static uint32_t now_s(const struct brk_partition *part)
@@ -86,7 +87,8 @@ void brk_producers_compacted(struct brk_partition *part, int64_t end)
 void brk_producers_expire(struct brk_partition *part)
 {
     uint32_t before = part->producers.known.count;
-    producers_expire(&part->producers.known, limits_of(part), now_s(part));
+    const struct producers_limits limits = limits_of(part);
+    producers_expire(&part->producers.known, &limits, now_s(part));
     count(part, before);
 }
 
@@ -96,6 +98,7 @@ void brk_producers_expire(struct brk_partition *part)
 struct reading {
     struct brk_partition *part;
     struct producers *producers;
+    struct producers_limits limits;
     uint64_t cost;
     uint32_t now_s;
 };
@@ -104,7 +107,7 @@ static int note(void *arg, const struct sti_batch_header *header)
 {
     struct reading *r = arg;
     r->cost += header->total_len + BRK_BATCH_COST;
-    return producers_note(r->producers, limits_of(r->part), header, header->base_offset, r->now_s);
+    return producers_note(r->producers, &r->limits, header, header->base_offset, r->now_s);
 }
 
 static int keep(void *arg, const struct sti_batch_header *header)
@@ -131,7 +134,7 @@ static void read_snapshot(struct reading *r, int file, int64_t *end)
     size_t len = 0;
     int rc = sti_storage_of(&part->storage)->blob_get(part->store, files[file], &data, &len, NULL);
     if (rc == STI_OK) {
-        rc = producers_load(&found, limits_of(part), data, len, r->now_s, &to);
+        rc = producers_load(&found, &r->limits, data, len, r->now_s, &to);
     }
     free(data);
     if (rc == STI_OK && to.offset > *end && to.offset <= part->next_offset &&
@@ -150,7 +153,8 @@ static void read_snapshot(struct reading *r, int file, int64_t *end)
 static int read_state(struct brk_partition *part, struct sti_err *err)
 {
     struct producers *producers = &part->producers.known;
-    struct reading r = {.part = part, .producers = producers, .now_s = now_s(part)};
+    struct reading r = {
+        .part = part, .producers = producers, .limits = limits_of(part), .now_s = now_s(part)};
     int64_t end = atomic_load(&part->log_start);
     uint32_t before = producers->count;
     producers_clear(producers);
@@ -321,7 +325,6 @@ static int check_producer(struct brk_partition *part, struct brk_item *item, str
 {
     struct producers *producers = &part->producers.known;
     const struct sti_batch_header *header = &item->header;
-    uint32_t before = producers->count;
     int64_t first;
     int rc = STI_OK;
     if (!part->producers.complete) {
@@ -339,7 +342,9 @@ static int check_producer(struct brk_partition *part, struct brk_item *item, str
     if (rc != STI_OK) {
         return refused(part, item, rc, err);
     }
-    rc = producers_note(producers, limits_of(part), header, item->batch.base_offset,
+    const struct producers_limits limits = limits_of(part);
+    uint32_t before = producers->count; /* read_state has counted those that it found */
+    rc = producers_note(producers, &limits, header, item->batch.base_offset,
                         (uint32_t)(part->append_started_us / US_PER_S));
     count(part, before);
     return rc == STI_OK ? rc

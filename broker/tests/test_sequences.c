@@ -300,7 +300,7 @@ static void test_evictions(void **state)
 {
     struct fixture *fix = fix_new();
     *state = fix;
-    fix->conf.partitions.producers_per_partition_max = 2;
+    fix->conf.defaults.producers_per_partition_max = 2;
     fix_start(fix);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(produce(fix, 1, 0, 0, 1), 0);
@@ -315,6 +315,14 @@ static void test_evictions(void **state)
         fix_restart(fix);
     }
     assert_int_equal(produce(fix, 1, 1, 0, 1), 3); /* a new epoch goes on */
+    /* A limit of the cluster replaces that of the node, also for producers that are there. */
+    struct topic_call t;
+    topic_call_init(&t, "", -1);
+    t.call.flags = STI_TOPIC_DEFAULTS;
+    topic_call_set(&t, "producers.per.partition.max", "1");
+    assert_int_equal(topic_call_run(fix, fix->vt->alter_topic, &t), STI_OK);
+    assert_int_equal(produce(fix, 4, 0, 0, 1), 4);
+    assert_int_equal(test_host_metric(fix->th, "streamit_producers", NULL), 1);
 }
 
 /* ---- a long log -------------------------------------------------------------------------------

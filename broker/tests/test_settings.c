@@ -77,6 +77,13 @@ static const struct row rows[] = {
     {"min.insync.replicas", NULL, "1", "1000", "1001",
      "min.insync.replicas: expected a whole number from 1 to 1000, found \"1001\"",
      STI_E_INVALID_ARGUMENT},
+    {"producer.id.expiration.ms", "producer_id_expiration_ms", "86400000", "1000", "999",
+     "producer.id.expiration.ms: expected a duration from 1s to 365d (such as 500ms, 30s, 10m, "
+     "12h, 7d; a plain number counts ms), found \"999\"",
+     STI_E_INVALID_ARGUMENT},
+    {"producers.per.partition.max", "producers_per_partition_max", "5000", "1", "0",
+     "producers.per.partition.max: expected a whole number from 1 to 10000000, found \"0\"",
+     STI_E_INVALID_ARGUMENT},
     {"retention.bytes", "retention_bytes", "-1", "0", "-2",
      "retention.bytes: expected -1 or a size (such as 64k, 4M, 2G; a plain number counts bytes), "
      "found \"-2\"",
