@@ -18,6 +18,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/model/image.h"
 #include "broker/partition/inner.h"
 
 /* An offline partition, and why it is offline. /ready shows the first one. */
@@ -234,6 +235,16 @@ static const struct sti_storage_events events = {
 
 /* ---- opening ------------------------------------------------------------------------------- */
 
+/* A batch with this leader epoch, or a higher one, is damaged. The metadata of a standalone node
+ * may be an older copy than the log, so its batches may be ahead. In a cluster, `cluster recover`
+ * raises the epochs of restored metadata by as much. */
+static int32_t epoch_end(const struct brk_partition *part)
+{
+    int32_t ahead = part->broker->clustered ? 1 : CAT_RECOVERED_EPOCHS;
+    return part->role->leader_epoch > INT32_MAX - ahead ? INT32_MAX
+                                                        : part->role->leader_epoch + ahead;
+}
+
 static int make_storage(struct brk_partition *part, const struct sti_storage_open *found,
                         struct sti_storage_partition **store, struct sti_storage_state *state,
                         struct sti_err *err)
@@ -256,7 +267,7 @@ static int open_storage(struct brk_partition *part, struct sti_storage_partition
                                     .settings = &settings,
                                     .events = &events,
                                     .events_ctx = part,
-                                    .epoch_end = part->role->leader_epoch + 1};
+                                    .epoch_end = epoch_end(part)};
     const struct sti_host *host = part->broker->host;
     memcpy(id.topic_id, part->topic_id, sizeof id.topic_id);
     set_for_storage(&part->values, &settings);
@@ -325,6 +336,26 @@ static void open_ends(struct brk_partition *part, struct sti_storage_partition *
     brk_producers_opened(part, state);
 }
 
+/* Is the log of a standalone node newer than its metadata? Epochs that the log has used count as
+ * lost then, so that new records get a higher one.
+ * @param unused  the current epoch was raised at this start, and nothing was appended since
+ * @return whether the epoch has to be raised */
+static bool epoch_compare(struct brk_partition *part, bool unused)
+{
+    int64_t ahead = (int64_t)part->stored_epoch - part->role->leader_epoch;
+    bool outdated = !part->broker->clustered && ahead >= (unused ? 0 : 1) &&
+                    part->stored_epoch < epoch_end(part);
+    if (outdated) {
+        part->lost_epoch = part->stored_epoch;
+        sti_log(part->broker->host, STI_LOG_WARN, "epoch_outdated",
+                "the metadata is older than the log of a partition: its leader epoch is raised",
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+                STI_F_INT("epoch", part->role->leader_epoch),
+                STI_F_INT("log_epoch", part->stored_epoch));
+    }
+    return outdated;
+}
+
 /* Is there nothing to open any more? Storage that has to be made for a topic that was created is
  * made, also while the node stops: its creator waits for it. */
 static bool not_wanted(struct brk_partition *part)
@@ -376,6 +407,9 @@ int brk_open_storage(struct brk_partition *part, struct sti_err *err)
     struct sti_storage_state state = {.struct_size = sizeof state};
     sti_err_clear(err);
     int rc = open_all(part, &state, err);
+    if (rc == STI_OK) {
+        (void)epoch_compare(part, false);
+    }
     open_report(part, rc, &state, err);
     return rc;
 }
@@ -394,8 +428,12 @@ void brk_open_run(struct sti_task *task)
     } else {
         rc = open_all(part, &state, &err);
     }
+    bool raising = rc == STI_OK && epoch_compare(part, broker->partitions->raising.all);
+    rc = raising ? brk_reopen_raise(part, &err) : rc;
     open_report(part, rc, &state, &err);
-    brk_partition_opened(part, rc == STI_OK ? BRK_PART_ONLINE : BRK_PART_OFFLINE, &err);
+    if (!raising || rc != STI_OK) {
+        brk_partition_opened(part, rc == STI_OK ? BRK_PART_ONLINE : BRK_PART_OFFLINE, &err);
+    }
     if (rc != STI_OK && rc != STI_E_CANCELLED) {
         brk_reopen_ask(broker);
         brk_offline_report(broker); /* before it counts as opened: /ready never knows of neither */
