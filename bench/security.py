@@ -6,10 +6,14 @@ machine, so their share of the encryption counts too. STREAMIT_BUILD says which 
 """
 
 import argparse
-import asyncio
+import concurrent.futures
+import contextlib
 import json
 import os
 import resource
+import selectors
+import socket
+import ssl
 import statistics
 import subprocess
 import sys
@@ -23,6 +27,7 @@ import harness  # noqa: E402
 import http2  # noqa: E402
 
 SIZE, TARGET_PERCENT, TARGET_S = 1000, 45, 3
+SERVING = http2.message(b"\x08\x01")
 HEALTH_CHECK = (http2.PREFACE + http2.settings()
                 + http2.frame(http2.HEADERS, http2.END_HEADERS, 1, http2.request("/grpc.health.v1.Health/Check"))
                 + http2.frame(http2.DATA, http2.END_STREAM, 1, http2.message(b"")))
@@ -47,31 +52,55 @@ def fetch(node, ca, args):
         100 * tls / plain >= TARGET_PERCENT)
 
 
-async def connect(node, context):
-    """A new connection whose first call was answered."""
-    host, _, port = node.server.rpartition(":")
-    reader, writer = await asyncio.open_connection(host, port, ssl=context)
-    writer.write(HEALTH_CHECK)
-    while (header := await reader.readexactly(9))[3] != http2.DATA:
-        await reader.readexactly(int.from_bytes(header[:3], "big"))
-    return writer
+def first_call(client):
+    """Handshake and one call. Yields when it has to wait for the node."""
+    def waiting(step, *args):
+        while True:
+            try:
+                return step(*args)
+            except ssl.SSLWantReadError:
+                yield
+
+    yield from waiting(client.do_handshake)
+    client.sendall(HEALTH_CHECK)
+    got = b""
+    while SERVING not in got:
+        got += (yield from waiting(client.recv, 4096)) or sys.exit("the node has closed a connection")
 
 
-async def restart(node, context, clients):
-    """Seconds from the start of the process until all clients have an answer. They connect as soon as it is ready."""
+def connect_all(server, ca, pair, clients):
+    """All at once. Returns the time when the last one had its answer."""
+    host, _, port = server.rpartition(":")
+    context = ca.context(pair)
+    with contextlib.ExitStack() as stack, selectors.DefaultSelector() as selector:
+        for _ in range(clients):
+            client = stack.enter_context(context.wrap_socket(socket.create_connection((host, port)), server_hostname=host,
+                                                             do_handshake_on_connect=False))
+            client.setblocking(False)
+            call = first_call(client)
+            if not next(call, True):
+                selector.register(client, selectors.EVENT_READ, call)
+        while selector.get_map():
+            for key, _ in selector.select(60) or sys.exit("the node does not answer"):
+                if next(key.data, True):
+                    selector.unregister(key.fileobj)
+        return time.monotonic()
+
+
+def restart(node, ca, pair, clients):
+    """Seconds from the start of the node until all clients have an answer. They need more CPU than the node, so they use all cores."""
+    cores = len(os.sched_getaffinity(0))
     node.stop()
-    begun = time.monotonic()
-    node.start()
-    writers = await asyncio.wait_for(asyncio.gather(*(connect(node, context) for _ in range(clients))), 60)
-    took = time.monotonic() - begun
-    for writer in writers:
-        writer.transport.abort()
-    return took
+    with concurrent.futures.ProcessPoolExecutor(cores) as pool:
+        begun = time.monotonic()
+        node.start()
+        shares = [pool.submit(connect_all, node.server, ca, pair, len(range(i, clients, cores))) for i in range(cores)]
+        return max(share.result() for share in shares) - begun
 
 
 def reconnect(node, ca, args):
     for name, pair in (("TLS", None), ("mutual TLS", ca.client("alice"))):
-        took = statistics.median(asyncio.run(restart(node, ca.context(pair), args.clients)) for _ in range(args.rounds))
+        took = statistics.median(restart(node, ca, pair, args.clients) for _ in range(args.rounds))
         row(f"{args.clients:,} clients with {name} reconnect after a restart", f"{took:.2f} s", f"{TARGET_S} s", took <= TARGET_S)
 
 
