@@ -43,6 +43,13 @@ static void store(const struct sti_option *option, const char *text, void *conf)
         *(const char **)(void *)at = text;
     } else if (option->type == STI_OPT_BOOL) {
         *(bool *)at = strcmp(text, "true") == 0;
+    } else if (option->type == STI_OPT_ENUM) {
+        int32_t choice = 0;
+        while (option->choices[choice] != NULL && strcmp(option->choices[choice], text) != 0) {
+            choice++;
+        }
+        assert_non_null(option->choices[choice]);
+        *(int32_t *)(void *)at = choice;
     } else {
         assert_int_equal(option->type, STI_OPT_INT);
         int64_t value = strtoll(text, &end, 10);
