@@ -45,14 +45,17 @@ class Authority:
     def client(self, name, expires_in_s=None):
         return self._make(name, ["client", name], expires_in_s)
 
-    def custom(self, file, subject, *extensions, key="ec"):
-        """A certificate that the script would not make."""
-        pair = self._pair(file)
+    def custom(self, file, subject, *extensions, key="ec", issuer=None, is_ca=False):
+        """A certificate that the script would not make. The certificate of `issuer` is appended to it."""
+        pair, signer = self._pair(file), issuer or self._pair("ca")
         curve = ["-pkeyopt", "ec_paramgen_curve:P-256"] if key == "ec" else []
         subprocess.run(["openssl", "req", "-x509", "-config", "/dev/null", "-utf8", "-newkey", key, *curve, "-noenc", "-subj", subject,
-                        "-CA", self.file, "-CAkey", self._pair("ca").key, "-out", pair.certificate, "-keyout", pair.key,
-                        *(word for text in ("basicConstraints=CA:FALSE", *extensions) for word in ("-addext", text))],
+                        "-CA", signer.certificate, "-CAkey", signer.key, "-out", pair.certificate, "-keyout", pair.key,
+                        *(word for text in (f"basicConstraints=CA:{str(is_ca).upper()}", *extensions) for word in ("-addext", text))],
                        capture_output=True, check=True, timeout=60)
+        if issuer:
+            with open(pair.certificate, "ab") as chain:
+                chain.write(harness.read(issuer.certificate))
         return pair
 
     def patched(self, pair, old, new):

@@ -119,6 +119,12 @@ class Port:
                                  ("tls_ca", "", "tls_ca is needed"), ("tls", "off", "tls_client_certificate")]:
             self.assertIn(text, self.check(*self.ca.sets(self.instance, client_certificate="require"), f"plugins.{self.instance}.{key}={value}"))
 
+    def test_only_a_ca_can_be_an_intermediate(self):
+        middle = self.ca.custom("middle", "/CN=middle", is_ca=True)
+        node = self.start(pair=self.ca.custom("own", "/CN=a", "subjectAltName=IP:127.0.0.1", issuer=middle), client_certificate="require")
+        self.assertTrue(self.serves(node, self.ca, self.ca.custom("bob", "/CN=bob", issuer=middle)))
+        self.assertFalse(self.serves(node, self.ca, self.ca.custom("admin", "/CN=admin", issuer=self.ca.client("alice"))))
+
     def test_rsa_keys(self):
         node = self.start(pair=self.ca.custom("rsa", "/CN=a", "subjectAltName=IP:127.0.0.1", key="rsa:2048"), client_certificate="require")
         self.assertTrue(self.serves(node, self.ca, self.ca.custom("client", "/CN=Smith, Alice", key="rsa:2048")))
