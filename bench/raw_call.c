@@ -43,6 +43,7 @@ int main(int argc, char **argv)
     sti_client_config_init(&config);
     config.servers = argv[1];
     config.client_id = "raw_call";
+    config.tls_ca = getenv("STREAMIT_TLS_CA");
     check(sti_client_new(&client, &config, &err), &err);
     for (int i = 0; i < WARM_UP; i++) {
         check(sti_admin_find_leader(client, argv[2], 0, &leader, &err), &err);

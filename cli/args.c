@@ -180,7 +180,7 @@ bool cli_global_option(struct cli *cli, int option, const char *value, int *stat
         }
         return true;
     default:
-        return false;
+        return cli_credentials_option(cli, option, value);
     }
 }
 

@@ -27,6 +27,10 @@ enum {
     CLI_OPT_TIMEOUT,
     CLI_OPT_TRACE,
     CLI_OPT_CLIENT,
+    CLI_OPT_TLS,
+    CLI_OPT_TLS_CA,
+    CLI_OPT_TLS_CERTIFICATE,
+    CLI_OPT_TLS_KEY,
     CLI_OPT_HELP,
     CLI_OPT_TOPIC,
     CLI_OPT_OWN
@@ -39,6 +43,10 @@ enum {
         {"timeout-ms", required_argument, NULL, CLI_OPT_TIMEOUT},                                  \
         {"trace-id", required_argument, NULL, CLI_OPT_TRACE},                                      \
         {"client-id", required_argument, NULL, CLI_OPT_CLIENT},                                    \
+        {"tls", no_argument, NULL, CLI_OPT_TLS},                                                   \
+        {"tls-ca", required_argument, NULL, CLI_OPT_TLS_CA},                                       \
+        {"tls-certificate", required_argument, NULL, CLI_OPT_TLS_CERTIFICATE},                     \
+        {"tls-key", required_argument, NULL, CLI_OPT_TLS_KEY},                                     \
     {                                                                                              \
         "help", no_argument, NULL, CLI_OPT_HELP                                                    \
     }
@@ -53,7 +61,14 @@ enum {
 
 struct cli_command;
 
+/* The options for TLS and authentication; NULL: not given. */
+struct cli_credentials {
+    uint32_t flags; /* STI_CLIENT_* */
+    const char *ca, *certificate, *key;
+};
+
 struct cli {
+    struct cli_credentials *credentials;
     const char *server;
     const char *trace_id;
     const char *client_id; /* names this program in the servers' logs, and in quotas */
@@ -130,6 +145,17 @@ bool cli_unescape(const struct cli *cli, const char *name, char *text, size_t *l
 extern const char *const cli_acks_words[], *const cli_codec_words[];
 /* Say what is wrong and how to get help; returns CLI_USAGE. */
 STI_PRINTF(2, 3) int cli_usage(const struct cli *cli, const char *fmt, ...);
+
+/* ---- credentials.c ---- */
+
+/* The value of an option if it is not NULL, else of an environment variable. NULL: none, or empty.
+ */
+const char *cli_or_env(const char *option, const char *variable);
+/* Take a global option for TLS or authentication. @return true if it was one */
+bool cli_credentials_option(struct cli *cli, int option, const char *value);
+/* Put these options into the configuration of a client. @return STI_OK, STI_E_INVALID_ARGUMENT */
+int cli_credentials_apply(const struct cli *cli, struct sti_client_config *config,
+                          struct sti_err *err);
 
 /* ---- help.c ---- */
 

@@ -79,11 +79,16 @@ void cli_print_help(const struct cli_command *command)
     printf("streamit %s: %s\n\n", command->name, command->summary);
     print_filled(command->help);
     printf("\nOptions of every command:\n");
-    print_filled("  --server HOST:PORT    broker to connect to, or several with commas (default: "
-                 "$STREAMIT_SERVER, then localhost:8080)\n"
-                 "  --json                print results as JSON\n"
-                 "  --timeout-ms N        how long to wait for the servers (default 30000)\n"
-                 "  --trace-id ID         trace ID to include in the server's logs\n"
-                 "  --client-id ID        name of this client in logs and quotas (default "
-                 "streamit-cli)\n");
+    print_filled(
+        "  --server HOST:PORT    broker to connect to, or several with commas (default: "
+        "$STREAMIT_SERVER, then localhost:8080)\n"
+        "  --json                print results as JSON\n"
+        "  --timeout-ms N        how long to wait for the servers (default 30000)\n"
+        "  --trace-id ID         trace ID to include in the server's logs\n"
+        "  --client-id ID        name of this client in logs and quotas (default "
+        "streamit-cli)\n"
+        "  --tls                 connect with TLS and trust the system's CAs ($STREAMIT_TLS=1)\n"
+        "  --tls-ca F            connect with TLS and trust the CAs in F ($STREAMIT_TLS_CA)\n"
+        "  --tls-certificate F   client certificate ($STREAMIT_TLS_CERTIFICATE)\n"
+        "  --tls-key F           its private key ($STREAMIT_TLS_KEY)\n");
 }

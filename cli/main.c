@@ -247,9 +247,12 @@ static void keep_memory(void)
 
 int main(int argc, char **argv)
 {
-    struct cli cli = {
-        .timeout_ms = 30000, .server = getenv("STREAMIT_SERVER"), .client_id = "streamit-cli"};
-    if (cli.server == NULL || cli.server[0] == '\0') {
+    struct cli_credentials credentials = {.flags = 0};
+    struct cli cli = {.credentials = &credentials,
+                      .timeout_ms = 30000,
+                      .server = cli_or_env(NULL, "STREAMIT_SERVER"),
+                      .client_id = "streamit-cli"};
+    if (cli.server == NULL) {
         cli.server = "localhost:8080";
     }
     krn_stdfds_init();

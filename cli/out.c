@@ -36,7 +36,10 @@ int cli_client_new(const struct cli *cli, struct sti_client **out)
     config.timeout_ms = cli->timeout_ms;
     config.on_waiting = on_waiting;
     config.arg = (void *)(uintptr_t)cli;
-    int rc = sti_client_new(out, &config, &err);
+    int rc = cli_credentials_apply(cli, &config, &err);
+    if (rc == STI_OK) {
+        rc = sti_client_new(out, &config, &err);
+    }
     return rc == STI_OK ? CLI_OK : cli_error(rc, &err);
 }
 

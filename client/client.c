@@ -123,10 +123,7 @@ static grpc_channel *channel_create(const struct sti_client *client, const char 
     };
     size_t count = sizeof args / sizeof *args - (window == 0);
     grpc_channel_args channel_args = {.num_args = count, .args = args};
-    grpc_channel_credentials *creds = grpc_insecure_credentials_create();
-    grpc_channel *channel = grpc_channel_create(address, creds, &channel_args);
-    grpc_channel_credentials_release(creds);
-    return channel;
+    return grpc_channel_create(address, client->credentials, &channel_args);
 }
 
 struct cl_conn *cl_conn_get(struct sti_client *client, const char *address)
@@ -203,6 +200,10 @@ static const struct {
     {"Socket closed", "the server closed the connection"},
     {"reset by peer", "the server closed the connection"},
     {"before receiving SETTINGS", "connected, but the server does not answer"},
+    {"certificate verify failed",
+     "TLS: the server's certificate has expired or is not signed by a trusted CA"},
+    {"Hostname Verification", "TLS: the server's certificate is not valid for this host name"},
+    {"wrong version number", "TLS: the server does not use TLS on this port"},
 };
 
 /* Keep why there is no connection. */
@@ -218,7 +219,7 @@ static void conn_blame(struct cl_conn *conn, const char *details, size_t len)
         plain = strstr(text, reasons[i].grpc) != NULL ? reasons[i].plain : plain;
     }
     pthread_mutex_lock(&conn->client->mu);
-    (void)snprintf(conn->why, sizeof conn->why, "%.79s", plain);
+    (void)snprintf(conn->why, sizeof conn->why, "%.119s", plain);
     /* A server that is busy answers late. Docker accepts connections for a container that does not
      * listen yet, and closes them. */
     static const char *const waits[] = {"timed out", "timeout", "socket closed", "reset by peer"};
@@ -477,10 +478,11 @@ static int config_take(struct sti_client *client, const struct sti_client_config
     sti_client_config_init(&client->config);
     int rc = cl_config_copy(&client->config, sizeof client->config, config,
                             offsetof(struct sti_client_config, backoff_min_ms), "client", err);
-    const char *id = client->config.client_id, *trace = client->config.trace_id;
-    const char *servers = client->config.servers;
+    const struct sti_client_config given = client->config;
+    const char *id = given.client_id, *trace = given.trace_id, *servers = given.servers;
     client->config.client_id = client->config.trace_id = NULL; /* ours from here on */
     client->config.servers = NULL;
+    client->config.tls_ca = client->config.tls_certificate = client->config.tls_key = NULL;
     if (rc != STI_OK) {
         return rc;
     }
@@ -496,7 +498,8 @@ static int config_take(struct sti_client *client, const struct sti_client_config
     if (client->config.client_id == NULL || (trace != NULL && client->config.trace_id == NULL)) {
         return sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory");
     }
-    return servers_parse(client, servers, err);
+    rc = cl_tls_init(client, &given, err);
+    return rc == STI_OK ? servers_parse(client, servers, err) : rc;
 }
 
 int sti_client_new(struct sti_client **out, const struct sti_client_config *config,
@@ -567,6 +570,7 @@ void sti_client_free(struct sti_client *client)
         }
     }
     conns_free(client);
+    grpc_channel_credentials_release(client->credentials);
     grpc_channel_destroy(client->wake_channel);
     grpc_completion_queue_destroy(client->queue);
     cl_topics_free(client);

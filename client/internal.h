@@ -127,8 +127,8 @@ struct cl_conn {
     char *address; /* "host:port" */
     grpc_channel *channel;
     void *methods[CL_METHOD_COUNT];
-    char why[80]; /* the latest attempt to connect failed. @locks client->mu, as refused */
-    bool refused; /* at once and by somebody, or it does not exist */
+    char why[120]; /* the latest attempt to connect failed. @locks client->mu, as refused */
+    bool refused;  /* at once and by somebody, or it does not exist */
 };
 
 /* Waits until a connection is there, or is known not to come. Owner's memory. */
@@ -162,6 +162,12 @@ void cl_tell_waiting(struct sti_client *client, uint64_t since_us);
 /* "host:port" with the default port added; malloc'ed. NULL: not an address. */
 char *cl_address_normalise(const char *server, size_t len);
 void cl_address_format(char out[CL_ADDRESS_SIZE], const char *host, int32_t port);
+
+/* ---- TLS (tls.c) ---- */
+
+/* Set client->tls and client->credentials. */
+int cl_tls_init(struct sti_client *client, const struct sti_client_config *config,
+                struct sti_err *err);
 
 /* ---- calls (call.c) ---- */
 
@@ -383,7 +389,9 @@ int cl_config_copy(void *to, size_t size, const void *from, size_t size_min, con
                    struct sti_err *err);
 
 struct sti_client {
-    struct sti_client_config config; /* strings: our own copies */
+    struct sti_client_config config; /* strings: our own copies, or NULL */
+    grpc_channel_credentials *credentials;
+    bool tls;
     grpc_completion_queue *queue;
     pthread_t thread;
     bool thread_started;

@@ -64,6 +64,8 @@ struct sti_consumer;
 /* ---- the client: connections and what is known of the cluster ----------------------------------
  */
 
+#define STI_CLIENT_TLS 0x1u /* connect with TLS; each of the tls_ files implies it */
+
 struct sti_client_config {
     uint32_t struct_size;
     uint32_t timeout_ms;        /* of an administrative call, with its retries; 30000           */
@@ -84,7 +86,12 @@ struct sti_client_config {
     /* The client has tried for a second and reached no server yet; calls are still waiting. `why`
      * has the reason of each server. Runs once, may be NULL */
     void (*on_waiting)(void *arg, const char *why);
-    void *arg; /* of on_waiting */
+    void *arg;      /* of on_waiting */
+    uint32_t flags; /* STI_CLIENT_*; 0 */
+    /* Paths of PEM files. They are read again every second, for new connections. */
+    const char *tls_ca; /* the CAs that sign the servers' certificates; NULL: those of the system */
+    const char *tls_certificate; /* of this client, followed by intermediate CAs; NULL: none */
+    const char *tls_key;         /* the private key of tls_certificate, not encrypted */
 };
 
 STI_CLIENT_API void sti_client_config_init(struct sti_client_config *config);
@@ -94,7 +101,13 @@ STI_CLIENT_API void sti_client_config_init(struct sti_client_config *config);
  * Servers that cannot be reached. As long as the client has never reached one, a call fails within
  * a second if all `servers` refuse the connection or do not exist: STI_E_UNAVAILABLE, with the
  * reason of each. Otherwise it is tried again until its timeout, since a server may be restarting.
- * @return STI_OK; STI_E_INVALID_ARGUMENT (servers); STI_E_NO_MEMORY; STI_E_INTERNAL (no thread) */
+ *
+ * TLS. A server's certificate must name the host that the client connects to. A handshake that
+ * fails counts as a refused connection. gRPC starts one thread that watches the files. Unless
+ * $GRPC_VERBOSITY is set, a client with TLS switches gRPC's own log off for the whole process.
+ *
+ * @return STI_OK; STI_E_INVALID_ARGUMENT (servers, a TLS file that cannot be used);
+ * STI_E_NO_MEMORY; STI_E_INTERNAL (no thread) */
 STI_CLIENT_API int sti_client_new(struct sti_client **out, const struct sti_client_config *config,
                                   struct sti_err *err);
 
