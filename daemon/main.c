@@ -20,6 +20,7 @@
 
 #include "broker/broker_plugin.h"
 #include "kernel/node.h"
+#include "kernel/secret.h"
 #include "kernel/stdfds.h"
 #include "notify.h"
 
@@ -323,7 +324,9 @@ static int run_mode(const struct args *args, struct krn_log *log, const sigset_t
                       exit_status(status) == EXIT_REFUSED ? "refused" : "start_failed", err.msg,
                       STI_F_STR("code", sti_status_name(status)));
     } else if (status != STI_OK) {
-        fprintf(stderr, "streamitd: %s\n", err.msg);
+        char masked[2 * sizeof err.msg];
+        krn_secret_mask(err.msg, masked, sizeof masked);
+        fprintf(stderr, "streamitd: %s\n", masked);
     }
     return exit_status(status);
 }

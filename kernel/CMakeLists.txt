@@ -9,7 +9,7 @@ target_link_libraries(streamit_words PRIVATE streamit_flags)
 target_include_directories(streamit_words PUBLIC "${PROJECT_SOURCE_DIR}")
 
 add_library(streamit_kernel STATIC audit.c config.c configtext.c describe.c engine.c host.c identity.c interfaces.c lastend.c lifecycle.c loader.c
-  log.c loglevels.c machine.c metrics.c node.c option.c registry.c reload.c stdfds.c)
+  log.c loglevels.c machine.c metrics.c node.c option.c registry.c reload.c secret.c stdfds.c)
 target_link_libraries(streamit_kernel PRIVATE streamit_flags PkgConfig::LIBCONFIG PkgConfig::JANSSON ${CMAKE_DL_LIBS}
   PUBLIC streamit_executor streamit_words PkgConfig::APR)
 target_compile_definitions(streamit_kernel PRIVATE STREAMIT_VERSION="${PROJECT_VERSION}")

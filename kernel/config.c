@@ -30,6 +30,8 @@ struct krn_config {
 };
 
 static const char file_key[] = "file";
+static const char path_letters[] =
+    "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-*.[]";
 
 /* ---- places and types ---------------------------------------------------------------------- */
 
@@ -40,11 +42,11 @@ static const char *place(struct krn_config *config, apr_pool_t *pool, const conf
     return apr_psprintf(pool, "%s:%u: %s", origin.file, origin.line, path);
 }
 
-/* What a setting is, for "found ...". */
+/* What a setting is, for "found ...". Without an option it may be a secret in the wrong place. */
 static const char *found_text(apr_pool_t *pool, const struct sti_option *opt,
                               const config_setting_t *at)
 {
-    bool secret = opt != NULL && (opt->flags & STI_OPT_SECRET) != 0;
+    bool secret = opt == NULL || (opt->flags & STI_OPT_SECRET) != 0;
     switch (at->type) {
     case CONFIG_TYPE_GROUP:
         return "a group";
@@ -97,10 +99,10 @@ static int fill_strings(struct krn_config *config, apr_pool_t *pool, const struc
         if (item->type != CONFIG_TYPE_STRING) {
             return wrong_type(pool, opt, where, item, err);
         }
-        items[i] = apr_pstrdup(pool, item->value.sval);
+        items[i] = item->value.sval;
     }
     struct sti_option_strings strings = {.count = count, .items = items};
-    return krn_option_store_strings(opt, where, strings, conf, err);
+    return krn_option_store_strings(pool, opt, where, strings, conf, err);
 }
 
 /* Tell a group of a list where it stands. */
@@ -315,11 +317,11 @@ static int parse_sets(struct krn_config *config, const char *const *sets, size_t
     config->sets = apr_pcalloc(config->pool, (count + 1) * sizeof *config->sets);
     for (size_t i = 0; i < count; i++) {
         const char *equals = strchr(sets[i], '=');
-        if (equals == NULL || equals == sets[i] ||
-            memchr(sets[i], '.', (size_t)(equals - sets[i])) == NULL) {
+        size_t len = strspn(sets[i], path_letters); /* what follows may be a secret */
+        if (equals != sets[i] + len || memchr(sets[i], '.', (size_t)(equals - sets[i])) == NULL) {
             return sti_err_set(err, STI_E_CONFIG,
-                               "--set %s: expected PATH=VALUE, such as node.data_dir=data",
-                               sets[i]);
+                               "--set %.*s: expected PATH=VALUE, such as node.data_dir=data",
+                               (int)len, sets[i]);
         }
         config->sets[i] = (struct set){
             .path = apr_pstrndup(config->pool, sets[i], (apr_size_t)(equals - sets[i])),

@@ -153,10 +153,10 @@ static int copy_number(struct builder *b, struct reader *r)
     number[len] = '\0';
     errno = 0;
     long long value = strtoll(number, NULL, hex ? 16 : 10);
-    if (errno != 0) {
+    if (errno != 0) { /* it is not quoted: it may be a password without quotes */
         return sti_err_set(b->err, STI_E_CONFIG,
-                           "%s:%u: the number %s is out of range: expected %" PRId64 " to %" PRId64,
-                           r->file, r->line, number, INT64_MIN, INT64_MAX);
+                           "%s:%u: a number is out of range: expected %" PRId64 " to %" PRId64,
+                           r->file, r->line, INT64_MIN, INT64_MAX);
     }
     int status = copy_to(b, r, p);
     if (status == STI_OK && (value > INT32_MAX || value < INT32_MIN)) {

@@ -10,6 +10,7 @@
 
 #include <apr_strings.h>
 
+#include "kernel/secret.h"
 #include "kernel/units.h"
 #include "kernel/words.h"
 
@@ -115,15 +116,19 @@ void krn_option_store_bool(const struct sti_option *opt, bool value, void *conf)
 int krn_option_store_string(apr_pool_t *pool, const struct sti_option *opt, const char *where,
                             const char *text, void *conf, struct sti_err *err)
 {
-    int64_t len = (int64_t)strlen(text);
+    const char *value;
+    int status = krn_secret_resolve(pool, opt, where, text, &value, err);
+    if (status != STI_OK) {
+        return status;
+    }
+    int64_t len = (int64_t)strlen(value);
     if (opt->max > 0 && (len < opt->min || len > opt->max)) {
         return sti_err_set(err, STI_E_CONFIG,
                            "%s: a string of %" PRId64 " bytes: expected %" PRId64 " to %" PRId64
                            " bytes",
                            where, len, opt->min, opt->max);
     }
-    const char *copy = apr_pstrdup(pool, text);
-    memcpy(slot_of(opt, conf), &copy, sizeof copy);
+    memcpy(slot_of(opt, conf), &value, sizeof value);
     return STI_OK;
 }
 
@@ -147,7 +152,7 @@ int krn_option_store_enum(const struct sti_option *opt, const char *where, const
                        meant == NULL ? "" : meant, meant == NULL ? "" : "'?");
 }
 
-int krn_option_store_strings(const struct sti_option *opt, const char *where,
+int krn_option_store_strings(apr_pool_t *pool, const struct sti_option *opt, const char *where,
                              struct sti_option_strings strings, void *conf, struct sti_err *err)
 {
     int64_t count = (int64_t)strings.count;
@@ -156,6 +161,14 @@ int krn_option_store_strings(const struct sti_option *opt, const char *where,
                            "%s: %" PRId64 " strings: expected %" PRId64 " to %" PRId64, where,
                            count, opt->min, opt->max);
     }
+    const char **values = apr_pcalloc(pool, (strings.count + 1) * sizeof *values);
+    for (size_t i = 0; i < strings.count; i++) {
+        int status = krn_secret_resolve(pool, opt, where, strings.items[i], &values[i], err);
+        if (status != STI_OK) {
+            return status;
+        }
+    }
+    strings.items = values;
     memcpy(slot_of(opt, conf), &strings, sizeof strings);
     return STI_OK;
 }
@@ -215,7 +228,7 @@ int krn_option_store_text(apr_pool_t *pool, const struct sti_option *opt, const 
     case STI_OPT_ENUM:
         return krn_option_store_enum(opt, where, text, conf, err);
     case STI_OPT_STRINGS:
-        return krn_option_store_strings(opt, where, split(pool, text), conf, err);
+        return krn_option_store_strings(pool, opt, where, split(pool, text), conf, err);
     default:
         return sti_err_set(err, STI_E_CONFIG,
                            "%s: a list of groups can only be given in the configuration file",

@@ -31,12 +31,13 @@ int krn_option_store_int(const struct sti_option *opt, const char *where, int64_
 /* A number as text: durations and sizes may have a unit (units.h). */
 int krn_option_store_number(const struct sti_option *opt, const char *where, const char *text,
                             void *conf, struct sti_err *err);
+/* Strings, also those of a list, may be `file:PATH` or `env:NAME` (secret.h). They are copied. */
 int krn_option_store_string(apr_pool_t *pool, const struct sti_option *opt, const char *where,
                             const char *text, void *conf, struct sti_err *err);
 int krn_option_store_enum(const struct sti_option *opt, const char *where, const char *word,
                           void *conf, struct sti_err *err);
 void krn_option_store_bool(const struct sti_option *opt, bool value, void *conf);
-int krn_option_store_strings(const struct sti_option *opt, const char *where,
+int krn_option_store_strings(apr_pool_t *pool, const struct sti_option *opt, const char *where,
                              struct sti_option_strings strings, void *conf, struct sti_err *err);
 
 /* Every default of a table into conf; options without one stay zero. */

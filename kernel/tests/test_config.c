@@ -191,7 +191,7 @@ static void test_unknown(void **state)
                  "main.cfg:2: noed: unknown group 'noed'; did you mean 'node'?");
     expect_error("brokr: { };\n", NULL,
                  "main.cfg:1: brokr: unknown group 'brokr'; did you mean 'broker'?");
-    expect_error("node = 5;\n", NULL, "main.cfg:1: node: expected a group, found the integer 5");
+    expect_error("node = 5;\n", NULL, "main.cfg:1: node: expected a group, found an integer");
     expect_error("plugins: { x = true; };\n", NULL,
                  "main.cfg:1: plugins.x: expected a group, found true");
     expect_error("plugins: { broker: { }; };\n", NULL,
@@ -229,7 +229,7 @@ static void test_ranges_and_missing(void **state)
     expect_error(IN_X("port = 4294967297;"), NULL,
                  "main.cfg:3: plugins.x.port: 4294967297 is out of range: expected 0 to 65535");
     expect_error(IN_X("port = 99999999999999999999;"), NULL,
-                 "main.cfg:3: the number 99999999999999999999 is out of range: expected "
+                 "main.cfg:3: a number is out of range: expected "
                  "-9223372036854775808 to 9223372036854775807");
     expect_error(IN_X("segment_bytes = 5;"), NULL,
                  "main.cfg:3: plugins.x.segment_bytes: 5 is out of range: expected 1k or "
@@ -323,7 +323,7 @@ static void test_set_errors(void **state)
     expect_error(IN_X(""), SET("nonsense"),
                  "--set nonsense: expected PATH=VALUE, such as node.data_dir=data");
     expect_error(IN_X(""), SET("port=1"),
-                 "--set port=1: expected PATH=VALUE, such as node.data_dir=data");
+                 "--set port: expected PATH=VALUE, such as node.data_dir=data");
     expect_error(IN_X(""), SET("nod.x=1"),
                  "--set nod.x: unknown group 'nod'; did you mean 'node'?");
     struct conf conf;

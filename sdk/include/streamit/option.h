@@ -23,7 +23,8 @@
  *   STI_OPT_BOOL     bool
  *
  *   STI_OPT_STRING   const char *  the kernel's, valid until `destroy`; NULL when unset and without
- *                                  default; length within [min, max] when max > 0
+ *                                  default; length within [min, max] when max > 0. The kernel has
+ *                                  replaced `file:PATH` and `env:NAME` by their values
  *
  *   STI_OPT_ENUM     int32_t       subscript of the chosen word in `choices`
  *
