@@ -4,6 +4,8 @@
  *
  * It goes the whole way of any call: libstreamit's poll thread, gRPC, the transport, the broker's
  * catalogue, and back. What a produce costs beyond it is the produce.
+ *
+ * It uses $STREAMIT_TLS_CA, _USER, _PASSWORD and _ALLOW_PLAINTEXT if they are set.
  */
 #include "raw.h"
 #include "streamit/client.h"
@@ -44,6 +46,9 @@ int main(int argc, char **argv)
     config.servers = argv[1];
     config.client_id = "raw_call";
     config.tls_ca = getenv("STREAMIT_TLS_CA");
+    config.user = getenv("STREAMIT_USER");
+    config.password = getenv("STREAMIT_PASSWORD");
+    config.flags = getenv("STREAMIT_ALLOW_PLAINTEXT") != NULL ? STI_CLIENT_ALLOW_PLAINTEXT : 0;
     check(sti_client_new(&client, &config, &err), &err);
     for (int i = 0; i < WARM_UP; i++) {
         check(sti_admin_find_leader(client, argv[2], 0, &leader, &err), &err);

@@ -59,7 +59,8 @@ bool cl_owner_heard(struct sti_client *client, struct cl_owner *owner, struct cl
 {
     struct cl_conn *next = from; /* it answers for the group, if only with a refusal */
     uint64_t now = cl_now_us();
-    if (failure != NULL && (failure->err.traits & (STI_TRAIT_REFRESH | STI_TRAIT_RETRIABLE)) != 0) {
+    if (failure != NULL && failure->err.code != STI_E_UNAUTHENTICATED &&
+        (failure->err.traits & (STI_TRAIT_REFRESH | STI_TRAIT_RETRIABLE)) != 0) {
         next = failure->leader_hint[0] == '\0' ? NULL : cl_conn_get(client, failure->leader_hint);
     }
     pthread_mutex_lock(&client->mu);
@@ -81,6 +82,10 @@ bool cl_owner_heard(struct sti_client *client, struct cl_owner *owner, struct cl
 static bool may_repeat(struct cl_ask *ask, uint64_t *wait_us)
 {
     const struct sti_err *err = &ask->failure.err;
+    if (ask->once || ask->failure.expired) {
+        *wait_us = 0;
+        return !ask->once;
+    }
     uint32_t tried = ++ask->failures;
     bool moved =
         ask->owner != NULL && cl_owner_heard(ask->client, ask->owner, ask->conn, &ask->failure);
@@ -151,6 +156,9 @@ static void attempt_done(struct cl_call *call, grpc_byte_buffer *in,
     int rc = data == NULL ? sti_err_set(&ask->failure.err, STI_E_NO_MEMORY,
                                         "client: no memory for an answer of %zu bytes", len)
                           : ask->parse(ask, data, len, &ask->failure);
+    if (ask->secret && data != NULL) {
+        explicit_bzero(data, len);
+    }
     free(data);
     if (rc != STI_OK) {
         ask_failed(ask);
@@ -166,7 +174,8 @@ static void attempt_done(struct cl_call *call, grpc_byte_buffer *in,
 static void attempt(struct cl_ask *ask)
 {
     uint64_t due = ask->due_us;
-    if (!ask->fixed) {
+    /* A server that refused the token gets the login: it certainly accepts its own tokens. */
+    if (!ask->fixed && ask->failure.err.code != STI_E_UNAUTHENTICATED) {
         ask->conn = ask->topic != NULL   ? cl_topic_leader(ask->topic, ask->partition)
                     : ask->owner != NULL ? cl_owner_conn(ask->client, ask->owner, ask->conn)
                                          : cl_conn_any(ask->client, ask->conn);
@@ -198,7 +207,7 @@ void cl_ask_start(struct sti_client *client, struct cl_ask *ask)
 {
     size_t len = protobuf_c_message_get_packed_size(ask->request);
     ask->client = client;
-    ask->packed = grpc_slice_malloc(len);
+    ask->packed = ask->secret ? cl_secret_slice(len) : grpc_slice_malloc(len);
     (void)protobuf_c_message_pack(ask->request, GRPC_SLICE_START_PTR(ask->packed));
     memset(&ask->call, 0, sizeof ask->call);
     memset(&ask->retry, 0, sizeof ask->retry);
@@ -206,6 +215,7 @@ void cl_ask_start(struct sti_client *client, struct cl_ask *ask)
     ask->retry.for_leader = ask->topic != NULL;
     ask->began_us = cl_now_us();
     ask->failures = 0;
+    ask->failure.err.code = STI_OK;
     pthread_mutex_lock(&client->mu);
     client->asking++;
     bool refused = ask->cancelled = ask->cancelled || client->stopping;

@@ -31,6 +31,7 @@ void cl_failure_from_error(struct cl_failure *out, const Streamit__V1__Error *er
                       (sti_status_traits((int)error->code) & STI_TRAIT_FATAL);
     out->retry_after_ms = error->retry_after_ms;
     out->leader_epoch = 0;
+    out->expired = false;
     (void)snprintf(out->leader_hint, sizeof out->leader_hint, "%s", error->leader_hint);
 }
 
@@ -108,8 +109,9 @@ uint8_t *cl_gather(grpc_byte_buffer *buffer, size_t *len)
     return data;
 }
 
-size_t cl_metadata(grpc_metadata to[CL_METADATA_MAX], const struct sti_client *client)
+size_t cl_metadata(grpc_metadata to[CL_METADATA_MAX], const struct cl_connect *connect)
 {
+    const struct sti_client *client = connect->conn->client;
     size_t count = 0;
     memset(to, 0, CL_METADATA_MAX * sizeof *to);
     to[count].key = grpc_slice_from_static_string("x-client-id");
@@ -117,6 +119,10 @@ size_t cl_metadata(grpc_metadata to[CL_METADATA_MAX], const struct sti_client *c
     if (client->config.trace_id != NULL) {
         to[count].key = grpc_slice_from_static_string("x-trace-id");
         to[count++].value = grpc_slice_from_static_string(client->config.trace_id);
+    }
+    if (connect->token.since_us != 0) {
+        to[count].key = grpc_slice_from_static_string("authorization");
+        to[count++].value = connect->token.header;
     }
     return count;
 }
@@ -168,6 +174,7 @@ static void call_complete(struct cl_tag *tag, bool ok)
         cl_failure_from_status(&failure, call->connect.conn->address, call->status,
                                (const char *)GRPC_SLICE_START_PTR(call->details),
                                GRPC_SLICE_LENGTH(call->details), trailer, trailer_len);
+        cl_auth_judge(&call->connect, &failure);
     }
     cl_conn_judge(call->connect.conn, good ? STI_OK : failure.err.code);
     call_release(call);
@@ -185,14 +192,13 @@ static void call_fail(struct cl_call *call, int code, const char *why)
     call->done(call, NULL, &failure);
 }
 
-static void call_connected(struct cl_connect *connect, const struct sti_err *err)
+static void call_connected(struct cl_connect *connect, const struct cl_failure *failure)
 {
     struct cl_call *call = CL_CONTAINER_OF(connect, struct cl_call, connect);
     struct cl_conn *conn = connect->conn;
-    if (err != NULL) {
-        struct cl_failure failure = {.err = *err};
+    if (failure != NULL) {
         call_release(call);
-        call->done(call, NULL, &failure);
+        call->done(call, NULL, failure);
         return;
     }
     grpc_call *handle = grpc_channel_create_registered_call(
@@ -209,7 +215,7 @@ static void call_connected(struct cl_connect *connect, const struct sti_err *err
     grpc_op ops[6];
     memset(ops, 0, sizeof ops);
     ops[0].op = GRPC_OP_SEND_INITIAL_METADATA;
-    ops[0].data.send_initial_metadata.count = cl_metadata(call->metadata, conn->client);
+    ops[0].data.send_initial_metadata.count = cl_metadata(call->metadata, connect);
     ops[0].data.send_initial_metadata.metadata = call->metadata;
     ops[1].op = GRPC_OP_SEND_MESSAGE;
     ops[1].data.send_message.send_message = call->out;
@@ -239,6 +245,7 @@ void cl_call_start(struct cl_call *call, struct cl_conn *conn, enum cl_method me
     call->status = GRPC_STATUS_UNKNOWN;
     grpc_metadata_array_init(&call->initial);
     grpc_metadata_array_init(&call->trailing);
+    call->connect.anonymous = method == CL_LOGIN;
     call->connect.done = call_connected;
     cl_connect_start(&call->connect, conn, due_us);
 }

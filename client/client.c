@@ -85,6 +85,13 @@ static const char *const method_names[CL_METHOD_COUNT] = {
     [CL_DESCRIBE_GROUP] = "/streamit.v1.StreamIt/DescribeGroup",
     [CL_RESET_OFFSETS] = "/streamit.v1.StreamIt/ResetOffsets",
     [CL_DELETE_GROUP] = "/streamit.v1.StreamIt/DeleteGroup",
+    [CL_LOGIN] = "/streamit.v1.StreamIt/Login",
+    [CL_CREATE_USER] = "/streamit.v1.StreamIt/CreateUser",
+    [CL_DELETE_USER] = "/streamit.v1.StreamIt/DeleteUser",
+    [CL_LIST_USERS] = "/streamit.v1.StreamIt/ListUsers",
+    [CL_ADD_ACLS] = "/streamit.v1.StreamIt/AddAcls",
+    [CL_REMOVE_ACLS] = "/streamit.v1.StreamIt/RemoveAcls",
+    [CL_LIST_ACLS] = "/streamit.v1.StreamIt/ListAcls",
     [CL_NOTHING] = "/streamit.v1.StreamIt/Nothing",
 };
 
@@ -218,6 +225,12 @@ static void conn_blame(struct cl_conn *conn, const char *details, size_t len)
     for (size_t i = 0; i < sizeof reasons / sizeof *reasons; i++) {
         plain = strstr(text, reasons[i].grpc) != NULL ? reasons[i].plain : plain;
     }
+    /* With TLS 1.3 the server's refusal comes after the handshake, and gRPC drops its reason. */
+    if (conn->client->tls &&
+        (strstr(text, "Endpoint read failed") != NULL || strstr(text, "Broken pipe") != NULL)) {
+        plain = "TLS: the server closed the connection; is the client certificate missing or not "
+                "accepted?";
+    }
     pthread_mutex_lock(&conn->client->mu);
     (void)snprintf(conn->why, sizeof conn->why, "%.119s", plain);
     /* A server that is busy answers late. Docker accepts connections for a container that does not
@@ -274,20 +287,20 @@ static void connect_step(struct cl_connect *connect);
 static void connect_end(struct cl_connect *connect, bool connected)
 {
     struct cl_conn *conn = connect->conn;
-    struct sti_err err;
     if (connected) {
         if (!atomic_load(&conn->client->connected)) {
             atomic_store(&conn->client->connected, true);
         }
-        connect->done(connect, NULL);
+        cl_auth_connected(connect);
         return;
     }
+    struct cl_failure failure = {.retry_after_ms = 0};
     pthread_mutex_lock(&conn->client->mu);
-    (void)sti_err_set(&err, STI_E_UNAVAILABLE, "%.120s: %s", conn->address,
+    (void)sti_err_set(&failure.err, STI_E_UNAVAILABLE, "%.120s: %s", conn->address,
                       conn->why[0] == '\0' ? "cannot connect in time" : conn->why);
     pthread_mutex_unlock(&conn->client->mu);
     cl_conn_judge(conn, STI_E_UNAVAILABLE);
-    connect->done(connect, &err);
+    connect->done(connect, &failure);
 }
 
 static void why_complete(struct cl_tag *tag, bool ok)
@@ -483,6 +496,7 @@ static int config_take(struct sti_client *client, const struct sti_client_config
     client->config.client_id = client->config.trace_id = NULL; /* ours from here on */
     client->config.servers = NULL;
     client->config.tls_ca = client->config.tls_certificate = client->config.tls_key = NULL;
+    client->config.user = client->config.password = client->config.token = NULL;
     if (rc != STI_OK) {
         return rc;
     }
@@ -499,6 +513,7 @@ static int config_take(struct sti_client *client, const struct sti_client_config
         return sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory");
     }
     rc = cl_tls_init(client, &given, err);
+    rc = rc == STI_OK ? cl_auth_init(client, &given, err) : rc;
     return rc == STI_OK ? servers_parse(client, servers, err) : rc;
 }
 
@@ -549,6 +564,7 @@ static void conns_free(struct sti_client *client)
         struct cl_conn *conn = client->conns;
         client->conns = conn->next;
         grpc_channel_destroy(conn->channel);
+        free(conn->login);
         free(conn->address);
         free(conn);
     }
@@ -570,6 +586,7 @@ void sti_client_free(struct sti_client *client)
         }
     }
     conns_free(client);
+    cl_auth_fini(client);
     grpc_channel_credentials_release(client->credentials);
     grpc_channel_destroy(client->wake_channel);
     grpc_completion_queue_destroy(client->queue);

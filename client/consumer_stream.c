@@ -313,12 +313,11 @@ void consumer_receive(struct sti_consumer *c)
 
 static void stream_ended(struct fstream *s)
 {
-    struct cl_failure failure;
+    struct cl_failure failure = {.retry_after_ms = 0};
     size_t trailer_len = 0;
     const uint8_t *trailer = cl_trailer(&s->trailing, &trailer_len);
     bool ours = s->dirty || s->consumer->closing;
     if (s->overdue) {
-        failure.retry_after_ms = 0;
         sti_err_set(&failure.err, STI_E_TIMED_OUT, "%.100s: no word from the server for %u ms",
                     s->conn->address,
                     s->consumer->config.max_wait_ms + s->consumer->config.timeout_ms);
@@ -326,8 +325,10 @@ static void stream_ended(struct fstream *s)
         cl_failure_from_status(&failure, s->conn->address, s->status,
                                (const char *)GRPC_SLICE_START_PTR(s->details),
                                GRPC_SLICE_LENGTH(s->details), trailer, trailer_len);
+        cl_auth_judge(&s->connect, &failure);
     }
-    bool good = s->status == GRPC_STATUS_OK || (ours && s->status == GRPC_STATUS_CANCELLED);
+    bool good = s->status == GRPC_STATUS_OK || failure.expired ||
+                (ours && s->status == GRPC_STATUS_CANCELLED);
     grpc_metadata_array_destroy(&s->initial);
     grpc_metadata_array_destroy(&s->trailing);
     grpc_slice_unref(s->details);
@@ -501,7 +502,6 @@ static grpc_byte_buffer *request_make(struct fstream *s)
 
 static void stream_start(struct fstream *s)
 {
-    struct sti_consumer *c = s->consumer;
     grpc_op send[3] = {{.op = GRPC_OP_SEND_INITIAL_METADATA},
                        {.op = GRPC_OP_SEND_MESSAGE},
                        {.op = GRPC_OP_SEND_CLOSE_FROM_CLIENT}};
@@ -523,7 +523,7 @@ static void stream_start(struct fstream *s)
     s->call = grpc_channel_create_registered_call(
         s->conn->channel, NULL, GRPC_PROPAGATE_DEFAULTS, s->conn->client->queue,
         s->conn->methods[CL_FETCH_STREAM], gpr_inf_future(GPR_CLOCK_MONOTONIC), NULL);
-    send[0].data.send_initial_metadata.count = cl_metadata(s->metadata, c->client);
+    send[0].data.send_initial_metadata.count = cl_metadata(s->metadata, &s->connect);
     send[0].data.send_initial_metadata.metadata = s->metadata;
     send[1].data.send_message.send_message = s->out;
     recv[0].data.recv_initial_metadata.recv_initial_metadata = &s->initial;
@@ -544,15 +544,14 @@ static void stream_start(struct fstream *s)
     }
 }
 
-static void stream_connected(struct cl_connect *connect, const struct sti_err *err)
+static void stream_connected(struct cl_connect *connect, const struct cl_failure *failure)
 {
     struct fstream *s = CL_CONTAINER_OF(connect, struct fstream, connect);
     struct sti_consumer *c = s->consumer;
     pthread_mutex_lock(&c->mu);
-    if (err != NULL && !c->closing) {
-        struct cl_failure failure = {.err = *err};
+    if (failure != NULL && !c->closing) {
         s->state = FSTREAM_CLOSED;
-        stream_failed(s, &failure);
+        stream_failed(s, failure);
     } else {
         stream_start(s);
     }

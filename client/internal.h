@@ -4,9 +4,9 @@
  * runs callbacks. Calls may be started on any thread. Whatever is to be done later is an alarm on
  * the same queue, so there is no other thread and no timer of our own.
  *
- * Locks: the mutex of a producer, consumer or topic; client->mu (connections, topics) is taken
- * inside them. None is held while a gRPC function that may complete inline, or a user's callback,
- * runs.
+ * Locks: the mutex of a producer, consumer or topic; client->mu (connections, topics, the token)
+ * is taken inside them. None is held while a gRPC function that may complete inline, or a user's
+ * callback, runs.
  *
  * Sent or not sent. A call is started only on a channel that is connected. If it then ends with
  * gRPC's own UNAVAILABLE, its outcome is unknown (CONNECTION_LOST). A channel that never got
@@ -113,6 +113,13 @@ enum cl_method {
     CL_DESCRIBE_GROUP,
     CL_RESET_OFFSETS,
     CL_DELETE_GROUP,
+    CL_LOGIN,
+    CL_CREATE_USER,
+    CL_DELETE_USER,
+    CL_LIST_USERS,
+    CL_ADD_ACLS,
+    CL_REMOVE_ACLS,
+    CL_LIST_ACLS,
     CL_NOTHING, /* no server has it: see connecting in client.c */
     CL_METHOD_COUNT
 };
@@ -129,15 +136,27 @@ struct cl_conn {
     void *methods[CL_METHOD_COUNT];
     char why[120]; /* the latest attempt to connect failed. @locks client->mu, as refused */
     bool refused;  /* at once and by somebody, or it does not exist */
+    struct cl_login *login; /* NULL: there was none. @locks client->mu */
 };
 
-/* Waits until a connection is there, or is known not to come. Owner's memory. */
+struct cl_token {
+    grpc_slice header; /* "Bearer ..." */
+    uint64_t since_us; /* when the client got it, which also identifies it; 0: there is none */
+};
+
+struct cl_failure;
+
+/* Waits until a connection and a token are there, or are known not to come. Owner's memory. */
 struct cl_connect {
     struct cl_tag tag;
     struct cl_conn *conn;
     grpc_connectivity_state seen;
     uint64_t due_us;
-    void (*done)(struct cl_connect *connect, const struct sti_err *err); /* err NULL: connected */
+    void (*done)(struct cl_connect *connect, const struct cl_failure *failure); /* NULL: ready */
+    bool anonymous;          /* it needs no token. Set before the start */
+    struct cl_token token;   /* for the call; its header is borrowed until `done` returns */
+    struct cl_connect *next; /* among those that wait for a login */
+    struct cl_alarm wait;
     grpc_call *why; /* the call that is told why there is no connection */
     grpc_metadata_array trailing;
     grpc_status_code status;
@@ -169,18 +188,45 @@ void cl_address_format(char out[CL_ADDRESS_SIZE], const char *host, int32_t port
 int cl_tls_init(struct sti_client *client, const struct sti_client_config *config,
                 struct sti_err *err);
 
+/* ---- authentication (login.c) ---- */
+
+struct cl_auth {
+    bool logs_in; /* with `request`; otherwise the token never changes */
+    Streamit__V1__LoginRequest request;
+    struct cl_token token; /* @locks client->mu, as all below */
+    struct cl_conn *issuer;
+    struct cl_connect *waiters;
+    struct cl_alarm renew;
+    bool renewing; /* `renew` is armed */
+    uint64_t renew_us;
+};
+
+/* After cl_tls_init. cl_auth_fini is needed also after a failure. */
+int cl_auth_init(struct sti_client *client, const struct sti_client_config *config,
+                 struct sti_err *err);
+void cl_auth_fini(struct sti_client *client);
+/* The channel is connected: get a token if one is needed, then call `done`. */
+void cl_auth_connected(struct cl_connect *connect);
+/* A call has failed. If its token was refused and a login can replace it, make that retriable. */
+void cl_auth_judge(const struct cl_connect *connect, struct cl_failure *failure);
+/* May this client send a "password" or a "token"? @return STI_OK, STI_E_INVALID_ARGUMENT */
+int cl_secret_allowed(const struct sti_client *client, const char *what, struct sti_err *err);
+/* A slice that is overwritten when it is freed, with room for a zero behind it. */
+grpc_slice cl_secret_slice(size_t len);
+
 /* ---- calls (call.c) ---- */
 
 struct cl_failure {
     struct sti_err err;
     uint32_t retry_after_ms;
-    int32_t leader_epoch;              /* of the leader in the hint; 0: not known */
+    bool expired;         /* only the token was old: repeat at once, and count no failure */
+    int32_t leader_epoch; /* of the leader in the hint; 0: not known */
     char leader_hint[CL_ADDRESS_SIZE]; /* who leads the partition instead; "": not known */
 };
 
-/* The metadata of every call. @return their number */
-#define CL_METADATA_MAX 2u
-size_t cl_metadata(grpc_metadata to[CL_METADATA_MAX], const struct sti_client *client);
+/* The metadata of every call; only within the `done` of `connect`. @return their number */
+#define CL_METADATA_MAX 3u
+size_t cl_metadata(grpc_metadata to[CL_METADATA_MAX], const struct cl_connect *connect);
 
 /* One unary call, from connecting to its answer. Owner's memory, all zero before its first use. */
 struct cl_call {
@@ -246,6 +292,8 @@ struct cl_ask {
     int32_t partition;
     struct cl_owner *owner; /* of the group that it is about; NULL: it is about none */
     bool fixed;             /* only `conn` is asked */
+    bool once;              /* it is not repeated */
+    bool secret;            /* request and response are overwritten before they are freed */
     /* Look at the response. @return STI_OK, or a row's error that may be tried again by its traits
      */
     int (*parse)(struct cl_ask *ask, const uint8_t *data, size_t len, struct cl_failure *failure);
@@ -392,6 +440,7 @@ struct sti_client {
     struct sti_client_config config; /* strings: our own copies, or NULL */
     grpc_channel_credentials *credentials;
     bool tls;
+    struct cl_auth auth;
     grpc_completion_queue *queue;
     pthread_t thread;
     bool thread_started;

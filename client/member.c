@@ -142,6 +142,10 @@ static void lose(struct member *m)
 /* @return when to call again */
 static uint64_t failed(struct member *m, const struct cl_failure *failure, uint64_t now)
 {
+    if (failure->expired) {
+        m->failures = 0; /* the owner has kept the call waiting */
+        return now;
+    }
     struct sti_consumer *c = m->consumer;
     bool removed = failure->err.code == STI_E_UNKNOWN_MEMBER;
     bool final = (failure->err.traits & (STI_TRAIT_RETRIABLE | STI_TRAIT_INDEFINITE)) == 0;

@@ -262,6 +262,7 @@ static bool row_failed(struct batch *b, const struct cl_failure *failure)
         return false;
     }
     b->state = BATCH_FAILED;
+    refused = refused || failure->expired;
     if (!refused) {
         b->last = failure->err;
     }

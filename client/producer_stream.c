@@ -8,6 +8,7 @@
  *
  * When a stream ends, nobody knows what became of the batches that were sent and not answered: they
  * get CONNECTION_LOST as their answer. A server that cannot be connected to was sent nothing.
+ * A server that ends a stream with UNAUTHENTICATED has answered all that it has executed.
  */
 #include "producer.h"
 
@@ -29,7 +30,7 @@ static void stream_release(struct pstream *s);
 /* ---- which stream -------------------------------------------------------------------------- */
 
 static void stream_retry_fire(struct cl_alarm *alarm, bool cancelled);
-static void stream_connected(struct cl_connect *connect, const struct sti_err *err);
+static void stream_connected(struct cl_connect *connect, const struct cl_failure *failure);
 static void init_complete(struct cl_tag *tag, bool ok);
 static void send_complete(struct cl_tag *tag, bool ok);
 static void recv_complete(struct cl_tag *tag, bool ok);
@@ -151,8 +152,12 @@ static void stream_retry_fire(struct cl_alarm *alarm, bool cancelled)
 static void stream_failed(struct pstream *s, const struct cl_failure *failure)
 {
     struct sti_client *client = s->producer->client;
+    if (failure != NULL && failure->err.code == STI_E_UNAUTHENTICATED &&
+        !cl_may_retry(failure->err.traits, true)) {
+        producer_fail_queued(s->producer, &failure->err); /* it need not wait for its timeout */
+    }
     s->state = PSTREAM_CLOSED;
-    if (failure == NULL) {
+    if (failure == NULL || failure->expired) {
         return;
     }
     s->last = failure->err;
@@ -170,7 +175,7 @@ static void stream_ops(struct pstream *s)
     grpc_op init = {.op = GRPC_OP_SEND_INITIAL_METADATA};
     grpc_op recv[2] = {{.op = GRPC_OP_RECV_INITIAL_METADATA}, {.op = GRPC_OP_RECV_MESSAGE}};
     grpc_op status = {.op = GRPC_OP_RECV_STATUS_ON_CLIENT};
-    init.data.send_initial_metadata.count = cl_metadata(s->metadata, s->producer->client);
+    init.data.send_initial_metadata.count = cl_metadata(s->metadata, &s->connect);
     init.data.send_initial_metadata.metadata = s->metadata;
     recv[0].data.recv_initial_metadata.recv_initial_metadata = &s->initial;
     recv[1].data.recv_message.recv_message = &s->in;
@@ -185,15 +190,13 @@ static void stream_ops(struct pstream *s)
     }
 }
 
-static void stream_connected(struct cl_connect *connect, const struct sti_err *err)
+static void stream_connected(struct cl_connect *connect, const struct cl_failure *failure)
 {
     struct pstream *s = CL_CONTAINER_OF(connect, struct pstream, connect);
     struct sti_producer *producer = s->producer;
     pthread_mutex_lock(&producer->mu);
-    if (err != NULL || producer->closing) {
-        struct cl_failure failure = {.retry_after_ms = 0};
-        failure.err = err != NULL ? *err : s->last;
-        stream_failed(s, &failure);
+    if (failure != NULL || producer->closing) {
+        stream_failed(s, failure);
         stream_release(s); /* arms the next attempt where the leader is still the same */
     } else {
         s->state = PSTREAM_OPEN;
@@ -629,6 +632,7 @@ static void lost_failure(struct pstream *s, struct cl_failure *out)
     cl_failure_from_status(out, s->conn->address, s->status,
                            (const char *)GRPC_SLICE_START_PTR(s->details),
                            GRPC_SLICE_LENGTH(s->details), trailer, trailer_len);
+    cl_auth_judge(&s->connect, out);
     if (s->status == GRPC_STATUS_OK) {
         sti_err_set(&out->err, STI_E_CONNECTION_LOST, "%.100s: the server ended the stream",
                     s->conn->address);
@@ -660,16 +664,15 @@ static void requests_lose(struct pstream *s, const struct cl_failure *failure)
         for (size_t row = 0; row < req->count; row++) {
             struct batch *b = req->rows[row];
             struct cl_failure lost = *failure;
-            if (req == refused && !s->purged) { /* and not stored */
-                producer_answered(b, NULL, &lost);
+            if ((req == refused || failure->err.code == STI_E_UNAUTHENTICATED) && !s->purged) {
+                producer_answered(b, NULL, &lost); /* it is not stored */
                 continue;
             }
             if (s->purged) {
                 (void)sti_err_set(&lost.err, STI_E_CANCELLED,
                                   "%s-%d: cancelled while it was under way",
                                   b->part->topic->topic->name, b->part->index);
-            } else if (failure->err.code != STI_E_UNAUTHENTICATED &&
-                       failure->err.code != STI_E_PERMISSION_DENIED &&
+            } else if (failure->err.code != STI_E_PERMISSION_DENIED &&
                        failure->err.code != STI_E_UNSUPPORTED) {
                 (void)sti_err_set(&lost.err, STI_E_CONNECTION_LOST,
                                   "%s-%d: no answer, the records may be stored: %.150s",

@@ -2,6 +2,7 @@
  * so that tests in any language can drive the library in a process of its own.
  *
  *     client SERVERS [KEY=N ...]           timeout_ms backoff_min_ms backoff_max_ms refresh_ms
+ *                                          flags tls_ca tls_certificate tls_key user password token
  *     producer [KEY=N ...]                 acks linger_ms batch_bytes window_bytes window_records
  *                                          delivery_timeout_ms max_in_flight flags codec
  *                                          idempotence resend spread
@@ -77,15 +78,21 @@ static void answer(int rc, const struct sti_err *err)
 }
 
 /* KEY=N among the words, or `otherwise`. */
-static uint64_t number(char **words, const char *key, uint64_t otherwise)
+static const char *value_of(char **words, const char *key)
 {
     for (; *words != NULL; words++) {
         size_t len = strlen(key);
         if (strncmp(*words, key, len) == 0 && (*words)[len] == '=') {
-            return strtoull(*words + len + 1, NULL, 10);
+            return *words + len + 1;
         }
     }
-    return otherwise;
+    return NULL;
+}
+
+static uint64_t number(char **words, const char *key, uint64_t otherwise)
+{
+    const char *value = value_of(words, key);
+    return value == NULL ? otherwise : strtoull(value, NULL, 10);
 }
 
 static int send_one(int32_t partition, const char *value, size_t len, uint32_t flags,
@@ -143,6 +150,13 @@ static int client_make(char **words, struct sti_err *err)
     config.metadata_refresh_ms = (uint32_t)number(words, "refresh_ms", config.metadata_refresh_ms);
     config.receive_window_bytes =
         (uint32_t)number(words, "receive_window_bytes", config.receive_window_bytes);
+    config.flags = (uint32_t)number(words, "flags", 0);
+    config.tls_ca = value_of(words, "tls_ca");
+    config.tls_certificate = value_of(words, "tls_certificate");
+    config.tls_key = value_of(words, "tls_key");
+    config.user = value_of(words, "user");
+    config.password = value_of(words, "password");
+    config.token = value_of(words, "token");
     return sti_client_new(&d.client, &config, err);
 }
 

@@ -47,6 +47,7 @@ streamit_fuzzer(http2 LINK http2_common PkgConfig::NGHTTP2 INCLUDE "${PROJECT_SO
 target_link_options(fuzz_http2 PRIVATE -Wl,--wrap=connect)
 set(client "${PROJECT_SOURCE_DIR}/client")
 streamit_fuzzer(answer SOURCES "${client}/call.c" "${client}/ask.c" "${client}/alarm.c" "${client}/client.c" "${client}/wire.c" "${client}/topic.c"
-  "${client}/partitioner.c" "${client}/admin.c" "${client}/tls.c" LINK PkgConfig::CRYPTO streamit_proto streamit_grpc streamit_batch
+  "${client}/partitioner.c" "${client}/admin.c" "${client}/tls.c" "${client}/login.c"
+  LINK PkgConfig::CRYPTO streamit_proto streamit_grpc streamit_batch
   INCLUDE "${client}" "${client}/include")
 target_link_options(fuzz_answer PRIVATE -Wl,--wrap=cl_ask_run -Wl,--wrap=cl_topic_get)

@@ -64,7 +64,8 @@ struct sti_consumer;
 /* ---- the client: connections and what is known of the cluster ----------------------------------
  */
 
-#define STI_CLIENT_TLS 0x1u /* connect with TLS; each of the tls_ files implies it */
+#define STI_CLIENT_TLS             0x1u /* connect with TLS; each of the tls_ files implies it */
+#define STI_CLIENT_ALLOW_PLAINTEXT 0x2u /* send passwords and tokens also without TLS */
 
 struct sti_client_config {
     uint32_t struct_size;
@@ -92,6 +93,9 @@ struct sti_client_config {
     const char *tls_ca; /* the CAs that sign the servers' certificates; NULL: those of the system */
     const char *tls_certificate; /* of this client, followed by intermediate CAs; NULL: none */
     const char *tls_key;         /* the private key of tls_certificate, not encrypted */
+    /* Either a user and its password, or a token; all NULL: neither. */
+    const char *user, *password;
+    const char *token; /* from sti_admin_login; it is not renewed */
 };
 
 STI_CLIENT_API void sti_client_config_init(struct sti_client_config *config);
@@ -106,8 +110,13 @@ STI_CLIENT_API void sti_client_config_init(struct sti_client_config *config);
  * fails counts as a refused connection. gRPC starts one thread that watches the files. Unless
  * $GRPC_VERBOSITY is set, a client with TLS switches gRPC's own log off for the whole process.
  *
- * @return STI_OK; STI_E_INVALID_ARGUMENT (servers, a TLS file that cannot be used);
- * STI_E_NO_MEMORY; STI_E_INTERNAL (no thread) */
+ * Authentication. With a password the client logs in before its first call, and again when its
+ * token expires; producers and consumers continue without an error. STI_E_UNAUTHENTICATED (the
+ * password or `token` was refused) and STI_E_PERMISSION_DENIED are reported at once. The library
+ * overwrites its copies of passwords and tokens when it frees them; gRPC's buffers are not covered.
+ *
+ * @return STI_OK; STI_E_INVALID_ARGUMENT (servers, a TLS file that cannot be used, a password or
+ * token without TLS); STI_E_NO_MEMORY; STI_E_INTERNAL (no thread) */
 STI_CLIENT_API int sti_client_new(struct sti_client **out, const struct sti_client_config *config,
                                   struct sti_err *err);
 
@@ -804,6 +813,91 @@ STI_CLIENT_API int sti_admin_reset_offsets(struct sti_client *client, const char
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_PRECONDITION (it has members) ... */
 STI_CLIENT_API int sti_admin_delete_group(struct sti_client *client, const char *group,
                                           struct sti_err *err);
+
+/* ---- users and their rights -------------------------------------------------------------------
+ *
+ * Except for sti_admin_login, only superusers may call these; others get STI_E_PERMISSION_DENIED.
+ * STI_E_UNSUPPORTED: the node has no auth plugin that manages users.
+ */
+
+#define STI_TOKEN_SIZE 512 /* of the longest token, with its terminating zero */
+
+struct sti_admin_token {
+    uint64_t expires_in_ms;
+    char principal[256]; /* "User:alice" */
+    char token[STI_TOKEN_SIZE];
+};
+
+/* Get a token for another program, with the client's user and password. Every node accepts it.
+ * @return STI_OK, STI_E_UNAUTHENTICATED, STI_E_INVALID_ARGUMENT (the client has no user) ... */
+STI_CLIENT_API int sti_admin_login(struct sti_client *client, struct sti_admin_token *out,
+                                   struct sti_err *err);
+
+/* Create a user.
+ * @param name      1 to 128 letters, digits and . _ - @
+ * @param password  8 to 1,024 bytes
+ * @param replace   if the user exists, change its password; its tokens become invalid
+ * @return STI_OK, STI_E_ALREADY_EXISTS, STI_E_INVALID_ARGUMENT (also: neither TLS nor
+ * STI_CLIENT_ALLOW_PLAINTEXT) ... */
+STI_CLIENT_API int sti_admin_create_user(struct sti_client *client, const char *name,
+                                         const char *password, bool replace, struct sti_err *err);
+
+/* Delete a user and its rules. Its tokens become invalid. @return STI_OK, STI_E_NOT_FOUND ... */
+STI_CLIENT_API int sti_admin_delete_user(struct sti_client *client, const char *name,
+                                         struct sti_err *err);
+
+enum sti_admin_acl_resource {
+    STI_ADMIN_ACL_CLUSTER = 1, /* has ALTER and DESCRIBE */
+    STI_ADMIN_ACL_TOPIC = 2,   /* has all operations */
+    STI_ADMIN_ACL_GROUP = 3    /* has READ, DELETE and DESCRIBE */
+};
+
+enum sti_admin_acl_operation {
+    STI_ADMIN_ACL_READ = 1,
+    STI_ADMIN_ACL_WRITE = 2,
+    STI_ADMIN_ACL_CREATE = 3,
+    STI_ADMIN_ACL_DELETE = 4,
+    STI_ADMIN_ACL_ALTER = 5,
+    STI_ADMIN_ACL_DESCRIBE = 6, /* a rule that allows any operation also allows this one */
+    STI_ADMIN_ACL_ALL = 8
+};
+
+/* A rule. An operation is allowed if a rule allows it and no rule denies it. */
+struct sti_admin_acl {
+    const char *principal; /* "User:NAME", "Cert:NAME", "User:*" or "Cert:*" */
+    const char *name;      /* of the topic or group, "PREFIX*" or "*"; "" for the cluster */
+    int resource;          /* enum sti_admin_acl_resource */
+    int operation;         /* enum sti_admin_acl_operation */
+    bool deny;
+};
+
+/* Add 1 to 1,000 rules, all or none. A rule that exists already is no error.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT ... */
+STI_CLIENT_API int sti_admin_add_acls(struct sti_client *client, const struct sti_admin_acl *acls,
+                                      size_t count, struct sti_err *err);
+
+/* Remove exactly these rules, all or none. @return STI_OK, STI_E_NOT_FOUND (one of them) ... */
+STI_CLIENT_API int sti_admin_remove_acls(struct sti_client *client,
+                                         const struct sti_admin_acl *acls, size_t count,
+                                         struct sti_err *err);
+
+struct sti_admin_user {
+    const char *name;
+    bool superuser; /* in the configuration of the node that answered */
+};
+
+struct sti_admin_access {
+    size_t user_count, acl_count;
+    const struct sti_admin_user *users; /* of sti_admin_list_users, by name */
+    const struct sti_admin_acl *acls;   /* of sti_admin_list_acls, by principal */
+};
+
+/* List the users, or the rules. *out is returned: free it with sti_admin_access_free. */
+STI_CLIENT_API int sti_admin_list_users(struct sti_client *client, struct sti_admin_access **out,
+                                        struct sti_err *err);
+STI_CLIENT_API int sti_admin_list_acls(struct sti_client *client, struct sti_admin_access **out,
+                                       struct sti_err *err);
+STI_CLIENT_API void sti_admin_access_free(struct sti_admin_access *access);
 
 #ifdef __cplusplus
 }

@@ -1,0 +1,160 @@
+/* admin_access.c -- administrative calls for users and ACL rules. */
+#include "internal.h"
+
+#include <stdlib.h>
+
+_Static_assert((int)STREAMIT__V1__ACL_OPERATION__ACL_READ == (int)STI_ADMIN_ACL_READ &&
+                   (int)STREAMIT__V1__ACL_OPERATION__ACL_ALL == (int)STI_ADMIN_ACL_ALL &&
+                   (int)STREAMIT__V1__ACL_RESOURCE__RESOURCE_GROUP == (int)STI_ADMIN_ACL_GROUP,
+               "operations and resources have the numbers of the protocol");
+
+/* ---- changes ---- */
+
+static int change(struct sti_client *client, enum cl_method method, const ProtobufCMessage *request,
+                  struct sti_err *err)
+{
+    /* A second attempt at the others would fail, or end the tokens of a new password. */
+    struct cl_ask ask = {.method = method,
+                         .request = request,
+                         .idempotent = method == CL_ADD_ACLS,
+                         .secret = method == CL_CREATE_USER,
+                         .due_us = cl_due_us(client->config.timeout_ms),
+                         .parse = cl_parse_nothing};
+    return cl_ask_run(client, &ask, err);
+}
+
+int sti_admin_create_user(struct sti_client *client, const char *name, const char *password,
+                          bool replace, struct sti_err *err)
+{
+    Streamit__V1__CreateUserRequest request = STREAMIT__V1__CREATE_USER_REQUEST__INIT;
+    request.name = (char *)(uintptr_t)name;
+    request.password = (char *)(uintptr_t)password;
+    request.replace = replace;
+    int rc = cl_secret_allowed(client, "password", err);
+    return rc == STI_OK ? change(client, CL_CREATE_USER, &request.base, err) : rc;
+}
+
+int sti_admin_delete_user(struct sti_client *client, const char *name, struct sti_err *err)
+{
+    Streamit__V1__DeleteUserRequest request = STREAMIT__V1__DELETE_USER_REQUEST__INIT;
+    request.name = (char *)(uintptr_t)name;
+    return change(client, CL_DELETE_USER, &request.base, err);
+}
+
+static int acls_change(struct sti_client *client, enum cl_method method,
+                       const struct sti_admin_acl *acls, size_t count, struct sti_err *err)
+{
+    Streamit__V1__AclsRequest request = STREAMIT__V1__ACLS_REQUEST__INIT;
+    Streamit__V1__Acl *rows = calloc(count + 1, sizeof *rows);
+    request.acls = calloc(count + 1, sizeof(void *));
+    request.n_acls = count;
+    bool made = rows != NULL && request.acls != NULL;
+    for (size_t i = 0; made && i < count; i++) {
+        streamit__v1__acl__init(&rows[i]);
+        rows[i].principal = (char *)(uintptr_t)acls[i].principal;
+        rows[i].name = (char *)(uintptr_t)acls[i].name;
+        rows[i].resource = (Streamit__V1__AclResource)acls[i].resource;
+        rows[i].operation = (Streamit__V1__AclOperation)acls[i].operation;
+        rows[i].deny = acls[i].deny;
+        request.acls[i] = &rows[i];
+    }
+    int rc = made ? change(client, method, &request.base, err)
+                  : sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory");
+    free(request.acls);
+    free(rows);
+    return rc;
+}
+
+int sti_admin_add_acls(struct sti_client *client, const struct sti_admin_acl *acls, size_t count,
+                       struct sti_err *err)
+{
+    return acls_change(client, CL_ADD_ACLS, acls, count, err);
+}
+
+int sti_admin_remove_acls(struct sti_client *client, const struct sti_admin_acl *acls, size_t count,
+                          struct sti_err *err)
+{
+    return acls_change(client, CL_REMOVE_ACLS, acls, count, err);
+}
+
+/* ---- lists ---- */
+
+/* The result owns the message that its strings lead into. */
+struct access_block {
+    struct sti_admin_access access;
+    Streamit__V1__AccessResponse *message;
+    struct sti_admin_acl acls[]; /* and the users behind them */
+};
+
+struct list_ask {
+    struct cl_ask ask;
+    struct sti_admin_access *access;
+};
+
+static int list_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
+                      struct cl_failure *failure)
+{
+    Streamit__V1__AccessResponse *m = streamit__v1__access_response__unpack(NULL, len, data);
+    if (m == NULL) {
+        return sti_err_set(&failure->err, STI_E_INTERNAL, "%s: malformed response",
+                           ask->method == CL_LIST_USERS ? "ListUsers" : "ListAcls");
+    }
+    struct access_block *block = calloc(1, sizeof *block + m->n_acls * sizeof block->acls[0] +
+                                               m->n_users * sizeof(struct sti_admin_user));
+    if (block == NULL) {
+        streamit__v1__access_response__free_unpacked(m, NULL);
+        return sti_err_set(&failure->err, STI_E_NO_MEMORY, "client: out of memory");
+    }
+    for (size_t i = 0; i < m->n_acls; i++) {
+        block->acls[i] = (struct sti_admin_acl){.principal = m->acls[i]->principal,
+                                                .name = m->acls[i]->name,
+                                                .resource = (int)m->acls[i]->resource,
+                                                .operation = (int)m->acls[i]->operation,
+                                                .deny = m->acls[i]->deny};
+    }
+    struct sti_admin_user *users = (struct sti_admin_user *)(void *)&block->acls[m->n_acls];
+    for (size_t i = 0; i < m->n_users; i++) {
+        users[i] = (struct sti_admin_user){m->users[i]->name, m->users[i]->superuser};
+    }
+    block->message = m;
+    block->access = (struct sti_admin_access){
+        .user_count = m->n_users, .acl_count = m->n_acls, .users = users, .acls = block->acls};
+    CL_CONTAINER_OF(ask, struct list_ask, ask)->access = &block->access;
+    return STI_OK;
+}
+
+static int list(struct sti_client *client, enum cl_method method, const ProtobufCMessage *request,
+                struct sti_admin_access **out, struct sti_err *err)
+{
+    struct list_ask ask = {.ask = {.method = method,
+                                   .request = request,
+                                   .idempotent = true,
+                                   .due_us = cl_due_us(client->config.timeout_ms),
+                                   .parse = list_parse}};
+    int rc = cl_ask_run(client, &ask.ask, err);
+    *out = ask.access;
+    return rc;
+}
+
+int sti_admin_list_users(struct sti_client *client, struct sti_admin_access **out,
+                         struct sti_err *err)
+{
+    Streamit__V1__ListUsersRequest request = STREAMIT__V1__LIST_USERS_REQUEST__INIT;
+    return list(client, CL_LIST_USERS, &request.base, out, err);
+}
+
+int sti_admin_list_acls(struct sti_client *client, struct sti_admin_access **out,
+                        struct sti_err *err)
+{
+    Streamit__V1__ListAclsRequest request = STREAMIT__V1__LIST_ACLS_REQUEST__INIT;
+    return list(client, CL_LIST_ACLS, &request.base, out, err);
+}
+
+void sti_admin_access_free(struct sti_admin_access *access)
+{
+    if (access != NULL) {
+        struct access_block *block = CL_CONTAINER_OF(access, struct access_block, access);
+        streamit__v1__access_response__free_unpacked(block->message, NULL);
+        free(block);
+    }
+}

@@ -1,0 +1,344 @@
+/* login.c -- the token that all calls of a client send, and how a password is exchanged for it.
+ *
+ * Logging in is the last step of connecting. If there is no token, the caller waits for a login at
+ * the server that it is about to call. Each server has at most one login under way, so a server
+ * that hangs delays no calls to others. A login is one attempt: its failure goes to those who wait,
+ * and they retry as after any failure to connect.
+ *
+ * A token is renewed in the background before it expires. If a server refuses it, it is dropped and
+ * the call is repeated. Only a refused login is final. It is remembered for a second, so that an
+ * application that repeats its calls does not make the server compute a hash for each.
+ *
+ * @locks client->mu, for struct cl_auth and struct cl_login
+ */
+#include "internal.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#define BEARER      "Bearer "
+#define WAIT_US     2000000u /* for a login; then the caller may try another server */
+#define REFUSED_US  1000000u /* a refused login is not repeated for so long */
+#define FRESH_US    250000u  /* a token that is refused sooner has not expired */
+#define RENEW_US    100000u  /* the shortest time between renewals */
+#define LIFE_MS_MAX UINT32_MAX
+
+/* The logins at one server. */
+struct cl_login {
+    struct cl_ask ask;
+    bool running;
+    struct sti_admin_token answer; /* of the running one */
+    struct cl_failure failure;     /* of the latest one; STI_OK: none */
+    uint64_t not_before_us;
+};
+
+/* ---- secrets ------------------------------------------------------------------------------- */
+
+static void secret_free(void *bytes, size_t len)
+{
+    explicit_bzero(bytes, len);
+    gpr_free(bytes);
+}
+
+grpc_slice cl_secret_slice(size_t len)
+{
+    return grpc_slice_new_with_len(gpr_malloc(len + 1), len, secret_free);
+}
+
+int cl_secret_allowed(const struct sti_client *client, const char *what, struct sti_err *err)
+{
+    if (client->tls || (client->config.flags & STI_CLIENT_ALLOW_PLAINTEXT) != 0) {
+        return STI_OK;
+    }
+    return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                       "a %s is not sent without TLS: use TLS (--tls or --tls-ca), or allow plain "
+                       "text (--allow-plaintext, STI_CLIENT_ALLOW_PLAINTEXT)",
+                       what);
+}
+
+/* gRPC refuses a call with other characters in a header. */
+static bool token_valid(const char *token)
+{
+    size_t len = 0;
+    while (token[len] >= ' ' && token[len] <= '~') {
+        len++;
+    }
+    return token[len] == '\0' && len > 0 && len < STI_TOKEN_SIZE;
+}
+
+/* @param token  NULL: none */
+static void token_set(struct cl_auth *auth, const char *token)
+{
+    grpc_slice_unref(auth->token.header);
+    auth->token = (struct cl_token){.header = grpc_empty_slice()};
+    if (token != NULL) {
+        size_t len = strlen(BEARER) + strlen(token);
+        auth->token = (struct cl_token){.header = cl_secret_slice(len), .since_us = cl_now_us()};
+        (void)snprintf((char *)auth->token.header.data.refcounted.bytes, len + 1, BEARER "%s",
+                       token);
+    }
+}
+
+/* ---- one login ----------------------------------------------------------------------------- */
+
+static int login_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
+                       struct cl_failure *failure)
+{
+    struct sti_admin_token *out = &CL_CONTAINER_OF(ask, struct cl_login, ask)->answer;
+    Streamit__V1__LoginResponse *m = streamit__v1__login_response__unpack(NULL, len, data);
+    bool good = m != NULL && token_valid(m->token);
+    if (good) {
+        (void)snprintf(out->token, sizeof out->token, "%s", m->token);
+        (void)snprintf(out->principal, sizeof out->principal, "%s", m->principal);
+        out->expires_in_ms = m->expires_in_ms;
+    }
+    if (m != NULL) {
+        explicit_bzero(m->token, strlen(m->token));
+        streamit__v1__login_response__free_unpacked(m, NULL);
+    }
+    return good ? STI_OK : sti_err_set(&failure->err, STI_E_INTERNAL, "Login: malformed response");
+}
+
+static struct cl_ask login_ask(const struct sti_client *client)
+{
+    return (struct cl_ask){.method = CL_LOGIN,
+                           .request = &client->auth.request.base,
+                           .secret = true,
+                           .due_us = cl_due_us(client->config.timeout_ms),
+                           .parse = login_parse};
+}
+
+static void renew_at(struct sti_client *client, uint64_t due_us)
+{
+    struct cl_auth *auth = &client->auth;
+    auth->renew_us = due_us;
+    if (auth->renewing) {
+        cl_alarm_cancel(client, &auth->renew); /* it starts again, for the new time */
+    } else {
+        auth->renewing = true;
+        cl_alarm_start(client, &auth->renew, due_us);
+    }
+}
+
+static void login_failed(struct cl_login *login, const struct sti_err *err)
+{
+    struct sti_client *client = login->ask.client;
+    bool passes = cl_may_retry(err->traits, true) || err->code == STI_E_CANCELLED;
+    uint32_t asked_ms = login->ask.failure.retry_after_ms;
+    /* The calls that wait were not sent, so their outcome is never unknown. */
+    int code = passes && err->code != STI_E_THROTTLED ? STI_E_UNAVAILABLE : err->code;
+    (void)sti_err_set(&login->failure.err, code, "cannot log in as %.40s: %.185s",
+                      client->auth.request.user, err->msg);
+    login->failure.err.traits &= ~STI_TRAIT_INDEFINITE;
+    login->failure.retry_after_ms = asked_ms;
+    login->not_before_us = passes ? cl_due_us(asked_ms) : cl_now_us() + REFUSED_US;
+    if (passes && !client->auth.renewing) {
+        renew_at(client, login->not_before_us + REFUSED_US);
+    }
+}
+
+static void login_done(struct cl_ask *ask, const struct sti_err *err)
+{
+    struct cl_login *login = CL_CONTAINER_OF(ask, struct cl_login, ask);
+    struct sti_client *client = ask->client;
+    pthread_mutex_lock(&client->mu);
+    login->running = false;
+    if (err == NULL) {
+        uint64_t life_ms = login->answer.expires_in_ms;
+        uint64_t use_us = (life_ms > LIFE_MS_MAX ? LIFE_MS_MAX : life_ms) * 1000u / 4u * 3u;
+        token_set(&client->auth, login->answer.token);
+        explicit_bzero(&login->answer, sizeof login->answer);
+        client->auth.issuer = ask->conn;
+        renew_at(client, cl_now_us() + (use_us < RENEW_US ? RENEW_US : use_us));
+    } else {
+        login_failed(login, err);
+    }
+    for (struct cl_connect *waiter = client->auth.waiters; waiter != NULL; waiter = waiter->next) {
+        if (err == NULL || waiter->conn == ask->conn) {
+            cl_alarm_cancel(client, &waiter->wait);
+        }
+    }
+    pthread_mutex_unlock(&client->mu);
+}
+
+/* Prepare a login at a server, for the caller to start once it has released the lock.
+ * NULL: one is running, the latest failure still holds, or there is no memory. */
+static struct cl_ask *login_prepare(struct cl_conn *conn)
+{
+    if (conn->login == NULL) {
+        conn->login = calloc(1, sizeof *conn->login);
+    }
+    struct cl_login *login = conn->login;
+    if (login == NULL || login->running || cl_now_us() < login->not_before_us) {
+        return NULL;
+    }
+    *login = (struct cl_login){.ask = login_ask(conn->client), .running = true};
+    login->ask.conn = conn;
+    login->ask.fixed = login->ask.once = true;
+    login->ask.done = login_done;
+    return &login->ask;
+}
+
+static void renew_fire(struct cl_alarm *alarm, bool cancelled)
+{
+    struct sti_client *client = CL_CONTAINER_OF(alarm, struct sti_client, auth.renew);
+    struct cl_auth *auth = &client->auth;
+    struct cl_conn *other = cl_conn_any(client, NULL);
+    struct cl_ask *ask = NULL;
+    (void)cancelled;
+    pthread_mutex_lock(&client->mu);
+    auth->renewing = false;
+    if (cl_now_us() < auth->renew_us) {
+        renew_at(client, auth->renew_us);
+    } else if (auth->token.since_us != 0) {
+        /* While authentication is being switched on, another node's token may be worthless. */
+        ask = login_prepare(atomic_load(&auth->issuer->failing) ? other : auth->issuer);
+    }
+    pthread_mutex_unlock(&client->mu);
+    if (ask != NULL) {
+        cl_ask_start(client, ask);
+    }
+}
+
+/* ---- the token of a call ------------------------------------------------------------------- */
+
+/* Hand the token to the caller. The lock is released. */
+static void connect_go(struct cl_connect *connect)
+{
+    struct sti_client *client = connect->conn->client;
+    grpc_slice header = grpc_slice_ref(client->auth.token.header);
+    connect->token = client->auth.token;
+    pthread_mutex_unlock(&client->mu);
+    connect->done(connect, NULL);
+    grpc_slice_unref(header); /* a call has its own reference by now */
+}
+
+static void wait_fire(struct cl_alarm *alarm, bool cancelled)
+{
+    struct cl_connect *connect = CL_CONTAINER_OF(alarm, struct cl_connect, wait);
+    struct cl_conn *conn = connect->conn;
+    struct sti_client *client = conn->client;
+    struct cl_failure failure = {.retry_after_ms = 0};
+    (void)cancelled;
+    pthread_mutex_lock(&client->mu);
+    struct cl_connect **at = &client->auth.waiters;
+    while (*at != connect) {
+        at = &(*at)->next;
+    }
+    *at = connect->next;
+    if (client->auth.token.since_us != 0) {
+        connect_go(connect);
+        return;
+    }
+    if (conn->login == NULL) {
+        (void)sti_err_set(&failure.err, STI_E_NO_MEMORY, "client: out of memory");
+    } else if (conn->login->failure.err.code != STI_OK) {
+        failure = conn->login->failure;
+    } else {
+        (void)sti_err_set(&failure.err, STI_E_UNAVAILABLE, "%.120s: no answer to the login",
+                          conn->address);
+    }
+    pthread_mutex_unlock(&client->mu);
+    cl_conn_judge(conn, failure.err.code);
+    connect->done(connect, &failure);
+}
+
+void cl_auth_connected(struct cl_connect *connect)
+{
+    struct cl_conn *conn = connect->conn;
+    struct sti_client *client = conn->client;
+    struct cl_auth *auth = &client->auth;
+    if (!auth->logs_in) {
+        connect->token = auth->token; /* none, or one that never changes */
+    }
+    if (!auth->logs_in || connect->anonymous) {
+        connect->done(connect, NULL);
+        return;
+    }
+    pthread_mutex_lock(&client->mu);
+    if (auth->token.since_us != 0) {
+        connect_go(connect);
+        return;
+    }
+    struct cl_ask *ask = login_prepare(conn);
+    uint64_t due = cl_now_us() + (conn->login != NULL && conn->login->running ? WAIT_US : 0);
+    connect->next = auth->waiters;
+    auth->waiters = connect;
+    connect->wait.fire = wait_fire;
+    cl_alarm_start(client, &connect->wait, due < connect->due_us ? due : connect->due_us);
+    pthread_mutex_unlock(&client->mu);
+    if (ask != NULL) {
+        cl_ask_start(client, ask);
+    }
+}
+
+void cl_auth_judge(const struct cl_connect *connect, struct cl_failure *failure)
+{
+    struct sti_client *client = connect->conn->client;
+    if (failure->err.code != STI_E_UNAUTHENTICATED || !client->auth.logs_in || connect->anonymous) {
+        return;
+    }
+    pthread_mutex_lock(&client->mu);
+    if (client->auth.token.since_us == connect->token.since_us) {
+        token_set(&client->auth, NULL);
+    }
+    pthread_mutex_unlock(&client->mu);
+    failure->err.traits = STI_TRAIT_RETRIABLE;
+    failure->expired = cl_now_us() - connect->token.since_us >= FRESH_US;
+}
+
+/* ---- the interface ------------------------------------------------------------------------- */
+
+int cl_auth_init(struct sti_client *client, const struct sti_client_config *config,
+                 struct sti_err *err)
+{
+    struct cl_auth *auth = &client->auth;
+    if ((config->user == NULL) != (config->password == NULL) ||
+        (config->user != NULL && config->token != NULL)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "client: give either a user and a password, or a token");
+    }
+    if (config->token != NULL) {
+        if (!token_valid(config->token)) {
+            return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                               "token: expected 1 to %d printable ASCII characters",
+                               STI_TOKEN_SIZE - 1);
+        }
+        token_set(auth, config->token);
+        return cl_secret_allowed(client, "token", err);
+    }
+    if (config->user == NULL) {
+        return STI_OK;
+    }
+    auth->logs_in = true;
+    auth->renew.fire = renew_fire;
+    streamit__v1__login_request__init(&auth->request);
+    auth->request.user = strdup(config->user);
+    auth->request.password = strdup(config->password);
+    return auth->request.user == NULL || auth->request.password == NULL
+               ? sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory")
+               : cl_secret_allowed(client, "password", err);
+}
+
+void cl_auth_fini(struct sti_client *client)
+{
+    struct cl_auth *auth = &client->auth;
+    token_set(auth, NULL);
+    if (auth->request.password != NULL) {
+        explicit_bzero(auth->request.password, strlen(auth->request.password));
+    }
+    free(auth->request.password);
+    free(auth->request.user);
+}
+
+int sti_admin_login(struct sti_client *client, struct sti_admin_token *out, struct sti_err *err)
+{
+    struct cl_login login = {.ask = login_ask(client)};
+    login.ask.idempotent = true;
+    int rc = client->auth.logs_in
+                 ? cl_ask_run(client, &login.ask, err)
+                 : sti_err_set(err, STI_E_INVALID_ARGUMENT, "a login needs a user and a password");
+    *out = login.answer;
+    explicit_bzero(&login.answer, sizeof login.answer);
+    return rc;
+}
