@@ -180,7 +180,7 @@ bool cli_global_option(struct cli *cli, int option, const char *value, int *stat
         }
         return true;
     default:
-        return cli_credentials_option(cli, option, value);
+        return cli_credentials_option(cli, option, value, status);
     }
 }
 
@@ -263,7 +263,8 @@ static bool value_forgotten(const struct cli *cli, char **argv, const struct opt
     const struct option *next =
         optarg != NULL && optarg == argv[optind - 1] ? option_find(options, optarg) : NULL;
     if (next != NULL) {
-        (void)cli_usage(cli, "%s needs a value, found the option %s", argv[optind - 2], optarg);
+        (void)cli_usage(cli, "%s needs a value, found the option --%s", argv[optind - 2],
+                        next->name);
     }
     return next != NULL;
 }

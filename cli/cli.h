@@ -31,6 +31,12 @@ enum {
     CLI_OPT_TLS_CA,
     CLI_OPT_TLS_CERTIFICATE,
     CLI_OPT_TLS_KEY,
+    CLI_OPT_USER,
+    CLI_OPT_PASSWORD_FILE,
+    CLI_OPT_TOKEN_FILE,
+    CLI_OPT_ALLOW_PLAINTEXT,
+    CLI_OPT_PASSWORD, /* these two are refused; without them they would abbreviate --...-file */
+    CLI_OPT_TOKEN,
     CLI_OPT_HELP,
     CLI_OPT_TOPIC,
     CLI_OPT_OWN
@@ -47,6 +53,12 @@ enum {
         {"tls-ca", required_argument, NULL, CLI_OPT_TLS_CA},                                       \
         {"tls-certificate", required_argument, NULL, CLI_OPT_TLS_CERTIFICATE},                     \
         {"tls-key", required_argument, NULL, CLI_OPT_TLS_KEY},                                     \
+        {"user", required_argument, NULL, CLI_OPT_USER},                                           \
+        {"password-file", required_argument, NULL, CLI_OPT_PASSWORD_FILE},                         \
+        {"token-file", required_argument, NULL, CLI_OPT_TOKEN_FILE},                               \
+        {"allow-plaintext", no_argument, NULL, CLI_OPT_ALLOW_PLAINTEXT},                           \
+        {"password", optional_argument, NULL, CLI_OPT_PASSWORD},                                   \
+        {"token", optional_argument, NULL, CLI_OPT_TOKEN},                                         \
     {                                                                                              \
         "help", no_argument, NULL, CLI_OPT_HELP                                                    \
     }
@@ -65,6 +77,8 @@ struct cli_command;
 struct cli_credentials {
     uint32_t flags; /* STI_CLIENT_* */
     const char *ca, *certificate, *key;
+    const char *user, *password_file, *token_file;
+    char *secret; /* the password or token, once it was read */
 };
 
 struct cli {
@@ -94,7 +108,8 @@ extern const struct cli_command cli_create_topic, cli_alter_topic, cli_describe_
     cli_bench_latency, cli_bench_end_to_end, cli_watch, cli_cluster, cli_cluster_init,
     cli_cluster_recover, cli_cluster_finalize, cli_drain, cli_undrain, cli_remove_broker,
     cli_elect_leaders, cli_reassign, cli_list_groups, cli_describe_group, cli_reset_offsets,
-    cli_delete_group, cli_doctor;
+    cli_delete_group, cli_doctor, cli_login, cli_user_create, cli_user_delete, cli_user_list,
+    cli_acl_add, cli_acl_remove, cli_acl_list;
 
 /* Set by SIGINT and SIGTERM once the command winds up; a second signal ends the process at once. */
 extern volatile sig_atomic_t cli_interrupted;
@@ -151,11 +166,21 @@ STI_PRINTF(2, 3) int cli_usage(const struct cli *cli, const char *fmt, ...);
 /* The value of an option if it is not NULL, else of an environment variable. NULL: none, or empty.
  */
 const char *cli_or_env(const char *option, const char *variable);
-/* Take a global option for TLS or authentication. @return true if it was one */
-bool cli_credentials_option(struct cli *cli, int option, const char *value);
+/* Take a global option for TLS or authentication. @return as cli_global_option */
+bool cli_credentials_option(struct cli *cli, int option, const char *value, int *status);
 /* Put these options into the configuration of a client. @return STI_OK, STI_E_INVALID_ARGUMENT */
 int cli_credentials_apply(const struct cli *cli, struct sti_client_config *config,
                           struct sti_err *err);
+
+enum cli_secret { CLI_PASSWORD, CLI_NEW_PASSWORD, CLI_TOKEN };
+/* Get a secret from `file` ("-": standard input), else from the environment, else from a prompt.
+ * @param user  for the prompt
+ * @param out   returned: free it with krn_secret_free
+ * @return STI_OK, STI_E_INVALID_ARGUMENT */
+int cli_secret_read(enum cli_secret kind, const char *file, const char *user, char **out,
+                    struct sti_err *err);
+/* Say how to give a secret instead. @return CLI_USAGE */
+int cli_secret_as_argument(const struct cli *cli, enum cli_secret kind);
 
 /* ---- help.c ---- */
 

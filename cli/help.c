@@ -90,5 +90,12 @@ void cli_print_help(const struct cli_command *command)
         "  --tls                 connect with TLS and trust the system's CAs ($STREAMIT_TLS=1)\n"
         "  --tls-ca F            connect with TLS and trust the CAs in F ($STREAMIT_TLS_CA)\n"
         "  --tls-certificate F   client certificate ($STREAMIT_TLS_CERTIFICATE)\n"
-        "  --tls-key F           its private key ($STREAMIT_TLS_KEY)\n");
+        "  --tls-key F           its private key ($STREAMIT_TLS_KEY)\n"
+        "  --user NAME           log in as this user ($STREAMIT_USER)\n"
+        "  --password-file F     its password (default: $STREAMIT_PASSWORD_FILE, then "
+        "$STREAMIT_PASSWORD, then a prompt)\n"
+        "  --token-file F        a token from `streamit login`, instead of a user (default: "
+        "$STREAMIT_TOKEN_FILE, then $STREAMIT_TOKEN)\n"
+        "  --allow-plaintext     send passwords and tokens also without TLS "
+        "($STREAMIT_ALLOW_PLAINTEXT=1)\n");
 }

@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "cli.h"
+#include "kernel/secret.h"
 #include "kernel/stdfds.h"
 #include "kernel/words.h"
 
@@ -40,6 +41,13 @@ static const struct cli_command *const commands[] = {
     &cli_remove_broker,
     &cli_elect_leaders,
     &cli_reassign,
+    &cli_login,
+    &cli_user_create,
+    &cli_user_delete,
+    &cli_user_list,
+    &cli_acl_add,
+    &cli_acl_remove,
+    &cli_acl_list,
     &cli_dump,
     &cli_plugin_new,
     &cli_plugin_check,
@@ -107,7 +115,7 @@ static void print_help(const struct cli_command *command)
     const char *purpose = "";
     printf("streamit: work with a StreamIt node or cluster\n\n"
            "  streamit [--server HOST:PORT[,...]] [--json] [--timeout-ms N] [--trace-id ID]\n"
-           "           [--client-id ID] COMMAND [OPTIONS]\n");
+           "           [--client-id ID] [--tls-ca F] [--user NAME] COMMAND [OPTIONS]\n");
     for (int i = 0; i < COMMAND_COUNT; i++) {
         if (strcmp(purpose, commands[i]->purpose) != 0) {
             purpose = commands[i]->purpose;
@@ -261,6 +269,7 @@ int main(int argc, char **argv)
     optind = 0;
     int status = run(&cli, argc, argv);
     sti_client_free(cli.client);
+    krn_secret_free(credentials.secret);
     /* An earlier flush may have failed, and has emptied the buffer: the flag remembers. */
     if ((fflush(stdout) != 0 || ferror(stdout) != 0) && status == CLI_OK && !cli_reader_gone()) {
         fprintf(stderr, "error: IO: standard output: cannot be written\n");

@@ -24,4 +24,5 @@ done
 printf '.SH OPTIONS OF EVERY COMMAND\n'
 "$program" list-topics --help | sed '1,/^Options of every command:/d' | plain
 printf '.SH ENVIRONMENT\n.TP\nSTREAMIT_SERVER\nThe servers to ask, as \\-\\-server.\n'
+printf '.PP\nThe options for TLS and authentication name their variables above. An option overrides its variable.\n'
 printf '.SH SEE ALSO\nstreamitd(8), libstreamit(3)\n'

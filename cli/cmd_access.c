@@ -1,0 +1,447 @@
+/* cmd_access.c -- users and their rights: login, user create|delete|list, acl add|remove|list. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "cli.h"
+#include "kernel/secret.h"
+
+enum {
+    OPT_NEW_PASSWORD_FILE = CLI_OPT_OWN,
+    OPT_NEW_PASSWORD,
+    OPT_REPLACE,
+    OPT_PRINCIPAL,
+    OPT_ALLOW,
+    OPT_DENY,
+    OPT_RESOURCE /* + enum sti_admin_acl_resource */
+};
+enum { RULES_MAX = 1000 /* of one request */, PRINCIPAL_SIZE = 512 };
+
+/* Print rows as a table, or as JSON under `key`, and free them. */
+static int print_rows(const struct cli *cli, const char *key, json_t *rows,
+                      const struct cli_column *columns)
+{
+    if (cli->json) {
+        cli_print_json(json_pack("{s:O}", key, rows));
+    } else {
+        cli_print_table(rows, columns);
+    }
+    json_decref(rows);
+    return CLI_OK;
+}
+
+/* ---- login ---- */
+
+static int run_login(struct cli *cli, int argc, char **argv)
+{
+    static const struct option options[] = {CLI_GLOBAL_OPTIONS, {NULL, 0, NULL, 0}};
+    struct sti_admin_token token;
+    struct sti_err err;
+    int status;
+    cli->arguments = argc; /* an unexpected one may be a password: it is not quoted */
+    if (cli_next_option(cli, argc, argv, options, &status) == -2) {
+        return status;
+    }
+    cli->credentials->user = cli_or_env(cli->credentials->user, "STREAMIT_USER");
+    if (cli->credentials->user == NULL || optind < argc) {
+        return cli_usage(cli, "expected --user NAME or $STREAMIT_USER, and no arguments");
+    }
+    if (cli_connect(cli) != CLI_OK) {
+        return CLI_FAILED;
+    }
+    int rc = sti_admin_login(cli->client, &token, &err);
+    if (rc != STI_OK) {
+        return cli_error(rc, &err);
+    }
+    if (cli->json) {
+        cli_print_json(json_pack("{s:s,s:s,s:I}", "token", token.token, "principal",
+                                 token.principal, "expires_in_ms",
+                                 (json_int_t)token.expires_in_ms));
+    } else {
+        printf("%s\n", token.token);
+    }
+    explicit_bzero(&token, sizeof token);
+    return CLI_OK;
+}
+
+/* ---- users ---- */
+
+static int print_user(const struct cli *cli, const char *done, const char *name)
+{
+    if (cli->json) {
+        cli_print_json(json_pack("{s:s}", "name", name));
+    } else {
+        printf("%s user %s\n", done, name);
+    }
+    return CLI_OK;
+}
+
+static int run_user_create(struct cli *cli, int argc, char **argv)
+{
+    static const struct option options[] = {
+        CLI_GLOBAL_OPTIONS,
+        {"new-password-file", required_argument, NULL, OPT_NEW_PASSWORD_FILE},
+        {"new-password", optional_argument, NULL, OPT_NEW_PASSWORD},
+        {"replace", no_argument, NULL, OPT_REPLACE},
+        {NULL, 0, NULL, 0}};
+    const char *file = NULL;
+    char *password;
+    struct sti_err err;
+    bool replace = false;
+    int status, option;
+    cli->arguments = argc; /* a second one may be a password: it is not quoted */
+    while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0 &&
+           option != OPT_NEW_PASSWORD) {
+        replace = replace || option == OPT_REPLACE;
+        file = option == OPT_NEW_PASSWORD_FILE ? optarg : file;
+    }
+    if (option == -2) {
+        return status;
+    }
+    if (option == OPT_NEW_PASSWORD || argc - optind > 1) {
+        return cli_secret_as_argument(cli, CLI_NEW_PASSWORD);
+    }
+    if (optind == argc) {
+        return cli_usage(cli, "the name of the user is missing");
+    }
+    if (cli_connect(cli) != CLI_OK) {
+        return CLI_FAILED;
+    }
+    const char *name = argv[optind];
+    int rc = cli_secret_read(CLI_NEW_PASSWORD, file, name, &password, &err);
+    if (rc == STI_OK) {
+        rc = sti_admin_create_user(cli->client, name, password, replace, &err);
+        krn_secret_free(password);
+    }
+    return rc == STI_OK ? print_user(cli, replace ? "set the password of" : "created", name)
+                        : cli_error(rc, &err);
+}
+
+static int run_user_delete(struct cli *cli, int argc, char **argv)
+{
+    struct sti_err err;
+    int status;
+    cli->arguments = 1;
+    if (!cli_begin(cli, argc, argv, &status)) {
+        return status;
+    }
+    if (optind == argc) {
+        return cli_usage(cli, "the name of the user is missing");
+    }
+    int rc = sti_admin_delete_user(cli->client, argv[optind], &err);
+    return rc == STI_OK ? print_user(cli, "deleted", argv[optind]) : cli_error(rc, &err);
+}
+
+static int run_user_list(struct cli *cli, int argc, char **argv)
+{
+    static const struct cli_column columns[] = {
+        {"USER", "name", CLI_COLUMN_CUT}, {"SUPERUSER", "superuser", 0}, {NULL, NULL, 0}};
+    struct sti_admin_access *access;
+    struct sti_err err;
+    int status;
+    if (!cli_begin(cli, argc, argv, &status)) {
+        return status;
+    }
+    int rc = sti_admin_list_users(cli->client, &access, &err);
+    if (rc != STI_OK) {
+        return cli_error(rc, &err);
+    }
+    json_t *rows = json_array();
+    for (size_t i = 0; i < access->user_count; i++) {
+        json_array_append_new(rows, json_pack("{s:s,s:b}", "name", access->users[i].name,
+                                              "superuser", access->users[i].superuser));
+    }
+    sti_admin_access_free(access);
+    return print_rows(cli, "users", rows, columns);
+}
+
+/* ---- rules ---- */
+
+#define ON_CLUSTER (1u << STI_ADMIN_ACL_CLUSTER)
+#define ON_TOPIC   (1u << STI_ADMIN_ACL_TOPIC)
+#define ON_GROUP   (1u << STI_ADMIN_ACL_GROUP)
+
+static const char *const operation_words[] = {"read",  "write",    "create", "delete",
+                                              "alter", "describe", "all",    NULL};
+static const struct {
+    int number;
+    unsigned resources;
+} operations[] = {{STI_ADMIN_ACL_READ, ON_TOPIC | ON_GROUP},
+                  {STI_ADMIN_ACL_WRITE, ON_TOPIC},
+                  {STI_ADMIN_ACL_CREATE, ON_TOPIC},
+                  {STI_ADMIN_ACL_DELETE, ON_TOPIC | ON_GROUP},
+                  {STI_ADMIN_ACL_ALTER, ON_TOPIC | ON_CLUSTER},
+                  {STI_ADMIN_ACL_DESCRIBE, ON_TOPIC | ON_GROUP | ON_CLUSTER},
+                  {STI_ADMIN_ACL_ALL, ON_TOPIC | ON_GROUP | ON_CLUSTER}}; /* as the words */
+enum { OPERATION_COUNT = sizeof operations / sizeof *operations };
+
+#define OPERATIONS_TEXT                                                                            \
+    "Topics have all operations; groups have read, delete and describe; the cluster has alter "    \
+    "and describe."
+
+static const char *resource_word(int resource)
+{
+    static const char *const words[] = {"unknown", "cluster", "topic", "group"};
+    return words[resource < 0 || resource > STI_ADMIN_ACL_GROUP ? 0 : resource];
+}
+
+static const char *operation_word(int number)
+{
+    for (size_t i = 0; i < OPERATION_COUNT; i++) {
+        if (operations[i].number == number) {
+            return operation_words[i];
+        }
+    }
+    return "unknown";
+}
+
+/* @param principal  only its rules; "": all */
+static int print_acls(const struct cli *cli, const struct sti_admin_acl *acls, size_t count,
+                      const char *principal)
+{
+    static const struct cli_column columns[] = {{"PRINCIPAL", "principal", CLI_COLUMN_CUT},
+                                                {"PERMISSION", "permission", 0},
+                                                {"OPERATION", "operation", 0},
+                                                {"RESOURCE", "resource", 0},
+                                                {"NAME", "name", CLI_COLUMN_CUT},
+                                                {NULL, NULL, 0}};
+    json_t *rows = json_array();
+    for (const struct sti_admin_acl *acl = acls; acl < acls + count; acl++) {
+        if (principal[0] == '\0' || strcmp(principal, acl->principal) == 0) {
+            json_t *row =
+                json_pack("{s:s,s:s,s:s,s:s,s:s}", "principal", acl->principal, "permission",
+                          acl->deny ? "deny" : "allow", "operation", operation_word(acl->operation),
+                          "resource", resource_word(acl->resource), "name", acl->name);
+            json_array_append_new(rows, row);
+        }
+    }
+    return print_rows(cli, "acls", rows, columns);
+}
+
+/* @return -1: go on; else the status */
+static int parse_principal(const struct cli *cli, const char *text, char out[PRINCIPAL_SIZE])
+{
+    if (out[0] != '\0') {
+        return cli_usage(cli, "--principal can be given only once");
+    }
+    int len = snprintf(out, PRINCIPAL_SIZE, "%s%s", strchr(text, ':') == NULL ? "User:" : "", text);
+    return len < PRINCIPAL_SIZE ? -1 : cli_usage(cli, "--principal: the name is too long");
+}
+
+/* The options of acl add and acl remove, and the rules that they mean. */
+struct rules {
+    char principal[PRINCIPAL_SIZE];
+    unsigned allowed, denied; /* a bit for each row of `operations` */
+    size_t resource_count, count;
+    struct sti_admin_acl resources[RULES_MAX], acls[RULES_MAX];
+};
+
+static int too_many(const struct cli *cli)
+{
+    return cli_usage(cli, "more than %d rules: use several commands", RULES_MAX);
+}
+
+static int parse_operations(const struct cli *cli, const char *option, char *text, unsigned *out)
+{
+    for (const char *word; (word = strsep(&text, ",")) != NULL;) {
+        int row = cli_word(cli, option, word, operation_words);
+        if (row < 0) {
+            return CLI_USAGE;
+        }
+        *out |= 1u << row;
+    }
+    return -1;
+}
+
+static int parse_resource(const struct cli *cli, int resource, const char *name, struct rules *r)
+{
+    for (size_t i = 0; i < r->resource_count; i++) {
+        if (r->resources[i].resource == resource && strcmp(r->resources[i].name, name) == 0) {
+            return -1;
+        }
+    }
+    if (r->resource_count == RULES_MAX) {
+        return too_many(cli);
+    }
+    r->resources[r->resource_count++] =
+        (struct sti_admin_acl){.principal = r->principal, .resource = resource, .name = name};
+    return -1;
+}
+
+/* Give each resource the operations that apply to it. @return -1: go on; else the status */
+static int rules_make(const struct cli *cli, struct rules *r)
+{
+    unsigned wanted = r->allowed | r->denied, used = 0;
+    for (size_t i = 0; i < r->resource_count; i++) {
+        struct sti_admin_acl acl = r->resources[i];
+        acl.deny = r->denied != 0;
+        for (size_t row = 0; row < OPERATION_COUNT; row++) {
+            if ((wanted & 1u << row) == 0 ||
+                (operations[row].resources & 1u << acl.resource) == 0) {
+                continue;
+            }
+            if (r->count == RULES_MAX) {
+                return too_many(cli);
+            }
+            acl.operation = operations[row].number;
+            r->acls[r->count++] = acl;
+            used |= 1u << row;
+        }
+        if (acl.operation == 0) {
+            return cli_usage(cli, "none of the operations applies to --%s\n" OPERATIONS_TEXT,
+                             resource_word(acl.resource));
+        }
+    }
+    return used == wanted ? -1
+                          : cli_usage(cli, "%s applies to none of the resources\n" OPERATIONS_TEXT,
+                                      operation_words[ffs((int)(wanted & ~used)) - 1]);
+}
+
+static int parse_rules(struct cli *cli, int argc, char **argv, struct rules *r)
+{
+    static const struct option options[] = {
+        CLI_GLOBAL_OPTIONS,
+        {"principal", required_argument, NULL, OPT_PRINCIPAL},
+        {"allow", required_argument, NULL, OPT_ALLOW},
+        {"deny", required_argument, NULL, OPT_DENY},
+        {"topic", required_argument, NULL, OPT_RESOURCE + STI_ADMIN_ACL_TOPIC},
+        {"group", required_argument, NULL, OPT_RESOURCE + STI_ADMIN_ACL_GROUP},
+        {"cluster", no_argument, NULL, OPT_RESOURCE + STI_ADMIN_ACL_CLUSTER},
+        {NULL, 0, NULL, 0}};
+    int status = -1, option;
+    while (status < 0 && (option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
+        if (option == OPT_PRINCIPAL) {
+            status = parse_principal(cli, optarg, r->principal);
+        } else if (option == OPT_ALLOW) {
+            status = parse_operations(cli, "allow", optarg, &r->allowed);
+        } else if (option == OPT_DENY) {
+            status = parse_operations(cli, "deny", optarg, &r->denied);
+        } else {
+            int resource = option - OPT_RESOURCE;
+            status =
+                parse_resource(cli, resource, resource == STI_ADMIN_ACL_CLUSTER ? "" : optarg, r);
+        }
+    }
+    if (status >= 0) {
+        return status;
+    }
+    if (r->principal[0] == '\0') {
+        return cli_usage(cli, "--principal is missing");
+    }
+    if ((r->allowed == 0) == (r->denied == 0)) {
+        return cli_usage(cli, "expected either --allow or --deny");
+    }
+    return r->resource_count == 0 ? cli_usage(cli, "--topic, --group or --cluster is missing")
+                                  : rules_make(cli, r);
+}
+
+static int run_acl_change(struct cli *cli, int argc, char **argv)
+{
+    static struct rules r;
+    struct sti_err err;
+    bool add = cli->command == &cli_acl_add;
+    int status = parse_rules(cli, argc, argv, &r);
+    if (status >= 0) {
+        return status;
+    }
+    if (cli_connect(cli) != CLI_OK) {
+        return CLI_FAILED;
+    }
+    int rc = (add ? sti_admin_add_acls : sti_admin_remove_acls)(cli->client, r.acls, r.count, &err);
+    if (rc != STI_OK) {
+        return cli_error(rc, &err);
+    }
+    if (!cli->json) {
+        printf("%s %zu rule%s:\n", add ? "added" : "removed", r.count, r.count == 1 ? "" : "s");
+    }
+    return print_acls(cli, r.acls, r.count, "");
+}
+
+static int run_acl_list(struct cli *cli, int argc, char **argv)
+{
+    static const struct option options[] = {CLI_GLOBAL_OPTIONS,
+                                            {"principal", required_argument, NULL, OPT_PRINCIPAL},
+                                            {NULL, 0, NULL, 0}};
+    char principal[PRINCIPAL_SIZE] = "";
+    struct sti_admin_access *access;
+    struct sti_err err;
+    int status = -1;
+    while (status < 0 && cli_next_option(cli, argc, argv, options, &status) >= 0) {
+        status = parse_principal(cli, optarg, principal);
+    }
+    if (status >= 0) {
+        return status;
+    }
+    if (cli_connect(cli) != CLI_OK) {
+        return CLI_FAILED;
+    }
+    int rc = sti_admin_list_acls(cli->client, &access, &err);
+    status = rc == STI_OK ? print_acls(cli, access->acls, access->acl_count, principal)
+                          : cli_error(rc, &err);
+    sti_admin_access_free(access);
+    return status;
+}
+
+/* ---- the commands ---- */
+
+#define ACCESS          "Users and rights"
+#define SUPERUSERS_HELP "Only superusers may use this command.\n\n"
+#define RULES_HELP                                                                                 \
+    "  --principal P         User:NAME or just NAME; Cert:NAME for a client certificate; "         \
+    "'User:*' or 'Cert:*' for all of them\n"                                                       \
+    "  --allow OPS           operations, with commas: read, write, create, delete, alter, "        \
+    "describe, all\n"                                                                              \
+    "  --deny OPS            the same for rules that deny; they override those that allow\n"       \
+    "  --topic T             a topic, 'PREFIX*' or '*'; repeatable\n"                              \
+    "  --group G             a consumer group, 'PREFIX*' or '*'; repeatable\n"                     \
+    "  --cluster             the cluster itself\n\n"                                               \
+    "Each resource gets a rule for each of the operations that it has. " OPERATIONS_TEXT "\n\n"
+
+const struct cli_command cli_login = {
+    "login", ACCESS, "exchange a password for a token, and print it",
+    "Send the token as the header \"authorization: Bearer TOKEN\", for example with curl or "
+    "grpcurl. With --json the result also says when it expires. Other commands do not need this: "
+    "with --user they log in by themselves.\n\n"
+    "Example:\n"
+    "  streamit login --tls-ca ca.pem --user admin --password-file admin.password\n",
+    run_login};
+const struct cli_command cli_user_create = {
+    "user create", ACCESS, "create a user, or change its password",
+    "  NAME                  1 to 128 letters, digits and . _ - @\n"
+    "  --new-password-file F\n"
+    "                        its password, 8 to 1024 bytes; - is standard input\n"
+    "                        (default: $STREAMIT_NEW_PASSWORD, then a prompt)\n"
+    "  --replace             if the user exists, change its password; its tokens become invalid\n\n"
+    "Give rights to the new user with `streamit acl add`. " SUPERUSERS_HELP "Example:\n"
+    "  streamit user create alice --new-password-file alice.password\n",
+    run_user_create};
+const struct cli_command cli_user_delete = {
+    "user delete", ACCESS, "delete a user and its rules",
+    "  NAME                  the user\n\n"
+    "Its tokens become invalid, and its producers and consumers stop. " SUPERUSERS_HELP "Example:\n"
+    "  streamit user delete alice\n",
+    run_user_delete};
+const struct cli_command cli_user_list = {"user list", ACCESS, "list the users",
+                                          SUPERUSERS_HELP "Example:\n"
+                                                          "  streamit user list\n",
+                                          run_user_list};
+const struct cli_command cli_acl_add = {
+    "acl add", ACCESS, "allow or deny operations to a principal",
+    RULES_HELP
+    "A producer needs write on its topic. A consumer needs read on its topic and its "
+    "group. A rule that allows any operation also allows describe. A rule with * does not allow "
+    "anything on internal topics (__...). " SUPERUSERS_HELP "Example:\n"
+    "  streamit acl add --principal alice --allow write --topic 'orders.*'\n"
+    "  streamit acl add --principal alice --allow read --topic orders --group billing\n",
+    run_acl_change};
+const struct cli_command cli_acl_remove = {
+    "acl remove", ACCESS, "remove rules",
+    RULES_HELP "Name the rules as `streamit acl list` shows them. If one does not exist, none is "
+               "removed. " SUPERUSERS_HELP "Example:\n"
+               "  streamit acl remove --principal alice --allow write --topic 'orders.*'\n",
+    run_acl_change};
+const struct cli_command cli_acl_list = {
+    "acl list", ACCESS, "list the rules",
+    "  --principal P         only the rules that name exactly this principal\n\n" SUPERUSERS_HELP
+    "Example:\n"
+    "  streamit acl list --principal alice\n",
+    run_acl_list};
