@@ -66,33 +66,44 @@ static int list_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
     return STI_OK;
 }
 
-/* Have all nodes say which groups they own. */
+/* Does the newest message name a node that an earlier one has named? */
+static bool ring_closed(const struct list_message *newest)
+{
+    for (const struct list_message *m = newest->next; m != NULL; m = m->next) {
+        if (strcmp(m->message->next_node, newest->message->next_node) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Have all nodes say which groups they own. Each one names the next. */
 static int nodes_ask(struct sti_client *client, uint64_t due_us, struct list_message **out,
                      struct sti_err *err)
 {
     Streamit__V1__ListGroupsRequest request = STREAMIT__V1__LIST_GROUPS_REQUEST__INIT;
-    struct list_ask list = {.messages = NULL};
-    struct sti_admin_cluster *cluster;
-    int rc = sti_admin_describe_cluster(client, &cluster, err);
-    for (size_t i = 0; rc == STI_OK && i < cluster->node_count; i++) {
-        const struct sti_admin_node *node = &cluster->nodes[i];
+    const struct cl_ask any = {.method = CL_LIST_GROUPS,
+                               .request = &request.base,
+                               .idempotent = true,
+                               .due_us = due_us,
+                               .parse = list_parse};
+    struct list_ask list = {.ask = any};
+    int rc = cl_ask_run(client, &list.ask, err);
+    while (rc == STI_OK && !ring_closed(list.messages)) {
+        const char *address = list.messages->message->next_node;
         uint64_t due = cl_due_us(NODE_WAIT_MS);
-        char address[CL_ADDRESS_SIZE];
-        if (node->port == 0 || strcmp(node->state, "fenced") == 0) {
-            continue; /* its groups are on other nodes */
+        if (address[0] == '\0') {
+            rc = sti_err_set(err, STI_E_UNSUPPORTED,
+                             "a server is too old to list groups: upgrade servers before clients");
+            break;
         }
-        cl_address_format(address, node->host, node->port);
-        list.ask = (struct cl_ask){.method = CL_LIST_GROUPS,
-                                   .request = &request.base,
-                                   .idempotent = true,
-                                   .due_us = due < due_us ? due : due_us,
-                                   .conn = cl_conn_get(client, address),
-                                   .fixed = true,
-                                   .parse = list_parse};
+        list.ask = any;
+        list.ask.due_us = due < due_us ? due : due_us;
+        list.ask.conn = cl_conn_get(client, address);
+        list.ask.fixed = true;
         rc = list.ask.conn == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory")
                                    : cl_ask_run(client, &list.ask, err);
     }
-    sti_admin_cluster_free(cluster);
     if (rc != STI_OK) {
         messages_free(list.messages);
         list.messages = NULL;
@@ -145,10 +156,11 @@ int sti_admin_list_groups(struct sti_client *client, struct sti_admin_groups **o
     struct sti_err own;
     int rc;
     *out = NULL;
-    do { /* a node that dies has no place in the next description of the cluster */
+    do { /* a node that dies has no place in the next ring */
         sti_err_clear(&own);
         rc = nodes_ask(client, due, &messages, &own);
-    } while (rc != STI_OK && cl_may_retry(own.traits, true) && cl_now_us() < due);
+    } while (rc != STI_OK && cl_may_retry(own.traits, true) && cl_now_us() < due &&
+             atomic_load(&client->connected));
     struct groups_block *block = rc == STI_OK ? groups_gather(messages) : NULL;
     if (rc == STI_OK && block == NULL) {
         messages_free(messages);

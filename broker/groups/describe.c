@@ -8,6 +8,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/cluster/cluster.h"
+
 static int32_t state_of(const struct grp_group *group)
 {
     return group->member_count == 0                     ? STI_GROUP_EMPTY
@@ -169,6 +171,26 @@ static int by_name(const void *a, const void *b)
     return strcmp(one->name, other->name);
 }
 
+/* Among the nodes that can own groups, the one with the next higher id, or else with the lowest.
+ * -1: not known. Clients follow this ring, so that they need no right to describe the cluster. */
+static int32_t next_owner(struct broker *broker)
+{
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_topic *topic = cat_find(image, BRK_OFFSETS_TOPIC);
+    int32_t self = broker->host->node->node_id, next = self;
+    uint32_t nearest = UINT32_MAX;
+    for (int32_t i = 0; topic != NULL && i < topic->partition_count; i++) {
+        int32_t leader = topic->partitions[i].leader;
+        uint32_t distance = (uint32_t)leader - (uint32_t)self - 1u; /* lower ids wrap around */
+        if (leader >= 0 && distance < nearest) {
+            nearest = distance;
+            next = leader;
+        }
+    }
+    cat_unref(image);
+    return next != self || brk_informed(broker, NULL) == STI_OK ? next : -1;
+}
+
 static void list_end(struct list *list)
 {
     struct sti_group_call *call = list->call;
@@ -184,7 +206,8 @@ static void list_end(struct list *list)
     }
     call->groups = pointers;
     call->group_count = list->status == STI_OK ? list->count : 0;
-    grp_call_end(list->broker, call, list->status, -1, &list->err);
+    int32_t next = list->status == STI_OK ? next_owner(list->broker) : -1;
+    grp_call_end(list->broker, call, list->status, next, &list->err);
     for (uint32_t i = 0; i < list->count; i++) {
         free((void *)(uintptr_t)list->groups[i].name);
     }

@@ -250,7 +250,7 @@ class Groups(unittest.TestCase):
     def test_the_groups_of_all_nodes(self):
         cluster = self.cluster(nodes=3)
         driver = self.driver(cluster)
-        cluster.nodes[2].stop()  # it is described as fenced
+        cluster.nodes[2].stop()  # it owns no groups
         driver.ok("groups")
         self.assertEqual(driver.of("group"), [["all", "empty", "0"], ["of1", "stable", "1"], ["of3", "stable", "3"]])
         driver.end()

@@ -146,7 +146,7 @@ class GroupCalls:
 
     def ListGroups(self, request, context):
         self._pause(context)
-        out = pb.ListGroupsResponse()
+        out = pb.ListGroupsResponse(next_node=f"127.0.0.1:{self.ports[3 if self.node_id == 1 else 1]}")
         out.groups.add(group="all")
         out.groups.add(group=f"of{self.node_id}", state=pb.GROUP_STABLE, members=self.node_id)
         return out

@@ -438,6 +438,15 @@ static void reply_list(struct gsv_rpc *rpc, const struct sti_group_call *call)
         gsv_rpc_no_memory(rpc);
         return;
     }
+    response.next_node = gsv_leader_hint(rpc, &rpc->arena, call->leader_hint);
+    if (response.next_node == NULL) {
+        struct sti_err err;
+        (void)sti_err_set(
+            &err, STI_E_UNAVAILABLE,
+            "this node does not know which nodes own groups: connect to another node");
+        fail(rpc, err.code, &err, -1, 0);
+        return;
+    }
     for (uint32_t i = 0; i < call->group_count; i++) {
         const struct sti_group_info *from = call->groups[i];
         streamit__v1__group_summary__init(&groups[i]);

@@ -542,7 +542,8 @@ struct sti_group_call {
     /* results; pointers, also those of the rows, are valid while `done` runs */
     const struct sti_group_info *const *groups; /* LIST; one with DESCRIBE and RESET */
     int32_t status;
-    int32_t leader_hint; /* with COORDINATOR_MOVED the node to ask; else -1 */
+    int32_t leader_hint; /* with COORDINATOR_MOVED the node to ask; with LIST the next one in the
+                            ring of nodes that can own groups, if it is known; else -1 */
     uint32_t retry_after_ms;
     uint32_t reserved;
     struct sti_err err;

@@ -166,6 +166,7 @@ int fake_groups_call(struct fake_groups *g, struct sti_group_call *call, struct 
         row_answer(call->operation, call->rows[i]);
     }
     call->groups = info_pointers;
+    call->leader_hint = call->operation == STI_GROUP_LIST ? 2 : call->leader_hint;
     call->group_count = call->operation == STI_GROUP_LIST ? 2 : 1;
     call->done(call);
     return STI_OK;

@@ -294,6 +294,7 @@ static void test_describe(void **state)
     Streamit__V1__ListGroupsResponse *list =
         streamit__v1__list_groups_response__unpack(NULL, call.len, call.data);
     assert_int_equal(list->n_groups, 2);
+    assert_non_null(strchr(list->next_node, ':'));
     assert_string_equal(list->groups[0]->group, "g1");
     assert_int_equal(list->groups[0]->state, STREAMIT__V1__GROUP_STATE__GROUP_REBALANCING);
     assert_int_equal(list->groups[0]->members, 1);
