@@ -193,6 +193,8 @@ void cl_conn_judge(struct cl_conn *conn, int code)
 #define NOBODY_US    300000u /* long enough for a server that was started a moment ago */
 #define WAITING_US   900000u /* the first attempt at a server that does not answer takes 1 s */
 
+static const char closed[] = "the server closed the connection";
+
 /* What gRPC says, and the words that people search for. */
 static const struct {
     const char *grpc, *plain;
@@ -204,8 +206,9 @@ static const struct {
     {"not known", "no such host"}, /* of getaddrinfo */
     {"http1.x server", "the server does not speak gRPC; is this the gRPC port?"},
     {"Failed parsing HTTP/2", "the server does not speak gRPC; is this the gRPC port?"},
-    {"Socket closed", "the server closed the connection"},
-    {"reset by peer", "the server closed the connection"},
+    {"Socket closed", closed},
+    {"reset by peer", closed},
+    {"Broken pipe", closed},
     {"before receiving SETTINGS", "connected, but the server does not answer"},
     {"certificate verify failed",
      "TLS: the server's certificate has expired or is not signed by a trusted CA"},
@@ -225,9 +228,9 @@ static void conn_blame(struct cl_conn *conn, const char *details, size_t len)
     for (size_t i = 0; i < sizeof reasons / sizeof *reasons; i++) {
         plain = strstr(text, reasons[i].grpc) != NULL ? reasons[i].plain : plain;
     }
-    /* With TLS 1.3 the server's refusal comes after the handshake, and gRPC drops its reason. */
-    if (conn->client->tls &&
-        (strstr(text, "Endpoint read failed") != NULL || strstr(text, "Broken pipe") != NULL)) {
+    /* With TLS 1.3 a server refuses a client after the handshake, and gRPC drops the reason. */
+    bool tls = conn->client->tls;
+    if (tls && (plain == closed || strstr(text, "Endpoint read failed") != NULL)) {
         plain = "TLS: the server closed the connection; is the client certificate missing or not "
                 "accepted?";
     }
@@ -235,11 +238,8 @@ static void conn_blame(struct cl_conn *conn, const char *details, size_t len)
     (void)snprintf(conn->why, sizeof conn->why, "%.119s", plain);
     /* A server that is busy answers late. Docker accepts connections for a container that does not
      * listen yet, and closes them. */
-    static const char *const waits[] = {"timed out", "timeout", "socket closed", "reset by peer"};
-    conn->refused = true;
-    for (size_t i = 0; i < sizeof waits / sizeof *waits; i++) {
-        conn->refused = conn->refused && strcasestr(text, waits[i]) == NULL;
-    }
+    conn->refused = plain != closed && strcasestr(text, "timed out") == NULL &&
+                    strcasestr(text, "timeout") == NULL;
     pthread_mutex_unlock(&conn->client->mu);
 }
 

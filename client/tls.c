@@ -128,6 +128,8 @@ int cl_tls_init(struct sti_client *client, const struct sti_client_config *confi
         client->credentials = grpc_insecure_credentials_create();
         return STI_OK;
     }
+    /* Threads of gRPC can still use OpenSSL while the process exits. */
+    (void)OPENSSL_init_crypto(OPENSSL_INIT_NO_ATEXIT, NULL);
     int rc = files_check(config, err);
     ERR_clear_error();
     if (rc != STI_OK) {
