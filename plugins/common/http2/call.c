@@ -170,6 +170,7 @@ static void told(char out[TOLD], int code, const char *text)
                : code == H2_GRPC_RESOURCE_EXHAUSTED ? STI_E_RESOURCE_EXHAUSTED
                : code == H2_GRPC_UNIMPLEMENTED      ? STI_E_UNSUPPORTED
                : code == H2_GRPC_UNAVAILABLE        ? STI_E_UNAVAILABLE
+               : code == H2_GRPC_UNAUTHENTICATED    ? STI_E_UNAUTHENTICATED
                                                     : STI_E_INVALID_ARGUMENT;
     (void)snprintf(out, TOLD, "%s: %s", sti_status_name(name), text);
 }
@@ -217,8 +218,7 @@ void h2_call_begin(struct conn *conn, int32_t stream, bool ended)
 {
     struct headers *headers = conn->headers;
     if (conn->tls == NULL && tls_required(conn->h2->conf->tls)) {
-        turn_away(conn, stream, "200", H2_GRPC_UNAUTHENTICATED,
-                  "UNAUTHENTICATED: this port requires TLS");
+        turn_away(conn, stream, "200", H2_GRPC_UNAUTHENTICATED, "this port requires TLS");
         h2_conn_retire(conn);
         return;
     }
