@@ -26,15 +26,16 @@ import certificates  # noqa: E402  (needs the path above)
 import harness  # noqa: E402
 import http2  # noqa: E402
 
-SIZE, TARGET_PERCENT, TARGET_S = 1000, 45, 3
+SIZE, TARGET_PERCENT, TARGET_S, TARGET_RATIO = 1000, 45, 3, 1.02
 SERVING = http2.message(b"\x08\x01")
 HEALTH_CHECK = (http2.PREFACE + http2.settings()
                 + http2.frame(http2.HEADERS, http2.END_HEADERS, 1, http2.request("/grpc.health.v1.Health/Check"))
                 + http2.frame(http2.DATA, http2.END_STREAM, 1, http2.message(b"")))
 
 
-def run(node, *words):
-    return json.loads(subprocess.run([harness.CLI, "--server", node.server, "--json", *map(str, words)], check=True, capture_output=True).stdout)
+def run(node, *words, env=None):
+    return json.loads(subprocess.run([harness.CLI, "--server", node.server, "--json", *map(str, words)], check=True, capture_output=True,
+                                     env=env).stdout)
 
 
 def row(name, value, target, met):
@@ -104,6 +105,32 @@ def reconnect(node, ca, args):
         row(f"{args.clients:,} clients with {name} reconnect after a restart", f"{took:.2f} s", f"{TARGET_S} s", took <= TARGET_S)
 
 
+def null_call(folder, ca, args):
+    """FindLeader, one at a time, with TLS, on two nodes in turns. All 1,000 rules are the caller's, and half of them are prefixes."""
+    config, root = os.path.join(folder, "auth.cfg"), ca.client("root")
+    with open(config, "w", encoding="utf-8") as file:
+        file.write(harness.read(harness.CONFIG).decode().replace("plugins: {", 'plugins: { auth_acl: { superusers = [ "Cert:root" ]; };'))
+    sets = ca.sets("transport_grpc", client_certificate="accept")
+    nodes = [harness.Node(folder, "open", sets).start(), harness.Node(folder, "secured", [*sets, "broker.auth=auth_acl"], config).start()]
+    tls = {"STREAMIT_TLS_CA": ca.file}
+    admin = {**tls, "STREAMIT_TLS_CERTIFICATE": root.certificate, "STREAMIT_TLS_KEY": root.key, "STREAMIT_NEW_PASSWORD": "a password"}
+    callers = [tls, {**tls, "STREAMIT_USER": "alice", "STREAMIT_PASSWORD": "a password"}]
+    for node in nodes:
+        run(node, "create-topic", "orders.501.eu", env=admin)
+    run(nodes[1], "user", "create", "alice", env=admin)
+    run(nodes[1], "acl", "add", "--principal", "alice", "--allow", "read", *(f"--topic=orders.{i}{'.*' * (i % 2)}" for i in range(1000)), env=admin)
+    took = [[], []]
+    for turn in range(40 * args.rounds):
+        for i in (turn % 2, 1 - turn % 2):
+            command = [os.path.join(harness.BUILD, "bench", "raw_call"), nodes[i].server, "orders.501.eu", "1000"]
+            took[i].append(json.loads(subprocess.run(command, env=callers[i], check=True, capture_output=True).stdout)["p50_us"])
+    for node in nodes:
+        node.kill()
+    ratio = statistics.median(secured / plain for plain, secured in zip(*took))
+    row("a null call with a token, 1,000 rules and the audit log, compared with none", f"{ratio:.3f} times {statistics.median(took[0]):.0f} us",
+        TARGET_RATIO, ratio <= TARGET_RATIO)
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--gb", type=float, default=1, help="size of the topic that is fetched")
@@ -121,6 +148,7 @@ def main():
             fetch(node, ca, args)
         finally:
             node.kill()
+        null_call(folder, ca, args)
 
 
 if __name__ == "__main__":
