@@ -151,7 +151,6 @@ int brk_describe_cluster(void *self, const struct sti_request *request,
     const struct sti_host *host = broker->host;
     char cluster_id[STI_CLUSTER_ID_LEN + 1] = "";
     uint32_t retry_after_ms;
-    /* The rights first: the web console shows what the node knows even if the rest fails. */
     int rc = brk_authorize(broker, request, STI_OP_DESCRIBE, "", err);
     if (rc == STI_OK) {
         rc = brk_enter(broker, request, sti_now_us(host), &retry_after_ms, err);

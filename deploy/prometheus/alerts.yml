@@ -79,6 +79,14 @@ groups:
           summary: "{{ $labels.storage }} on {{ $labels.instance }} has corrupted records"
           runbook_url: docs/OPERATIONS.md#streamitdamagefound
 
+      - alert: StreamItAuditLogFailing
+        expr: streamit_audit_failing > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its audit log"
+          runbook_url: docs/OPERATIONS.md#streamitauditlogfailing
+
       - alert: StreamItCertificateExpiresSoon
         expr: min without (listener) (streamit_tls_expiry_timestamp_seconds) - time() < 14 * 86400
         for: 10m

@@ -8,6 +8,7 @@ tests:
   - name: a rolling restart
     interval: 15s
     input_series:
+      - { series: 'streamit_audit_failing{instance="a"}', values: "0x1000" }
       - { series: 'streamit_tls_expiry_timestamp_seconds{listener="peer_grpc",file="tls_certificate",instance="a"}', values: "31536000x1000" }
       - { series: 'up{job="streamit",instance="a"}', values: "1x39 0x7 1x150" }
       - { series: 'up{job="streamit",instance="b"}', values: "1x55 0x7 1x134" }
@@ -170,6 +171,21 @@ tests:
           - exp_labels: { storage: storage_mmap, instance: b, severity: warning }
             exp_annotations: { summary: storage_mmap on b has corrupted records, runbook_url: "docs/OPERATIONS.md#streamitdamagefound" }
       - { alertname: StreamItDamageFound, eval_time: 130m, exp_alerts: [] }
+
+  - name: StreamItAuditLogFailing
+    interval: 1m
+    input_series:
+      - { series: 'streamit_audit_failing{instance="a"}', values: "0x5 1x5 0x5" }
+    alert_rule_test:
+      - { alertname: StreamItAuditLogFailing, eval_time: 5m, exp_alerts: [] }
+      - alertname: StreamItAuditLogFailing
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: { instance: a, severity: warning }
+            exp_annotations:
+              summary: a cannot write its audit log
+              runbook_url: docs/OPERATIONS.md#streamitauditlogfailing
+      - { alertname: StreamItAuditLogFailing, eval_time: 14m, exp_alerts: [] }
 
   # Two listeners share a certificate that has 14 days left after 30 minutes. It is renewed after 90. The CA has a year.
   - name: StreamItCertificateExpiresSoon

@@ -203,6 +203,7 @@ class Cluster:
     def __init__(self, folder, brokers=3, sets=(), proxied=False):
         self.folder, self.proxied, self.sets = folder, proxied, list(sets)
         self.network = Network()
+        self.options = []  # of the command line, such as credentials
         self.nodes = {i: ClusterNode(self, i, _config(f"broker{min(i, 3)}.cfg")) for i in range(1, brokers + 1)}
         self.listed = [f"{node.host}:{PEERS}" for node in self.nodes.values()][:3]
         for node in self.nodes.values():
@@ -266,7 +267,7 @@ class Cluster:
 
     def ask(self, *words, server=None, timeout_ms=10000):
         """The JSON answer of a command of the command line; None: it failed."""
-        command = [harness.CLI, "--server", server or self.servers, "--timeout-ms", str(timeout_ms), "--json", *map(str, words)]
+        command = [harness.CLI, *self.options, "--server", server or self.servers, "--timeout-ms", str(timeout_ms), "--json", *map(str, words)]
         result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False)
         return json.loads(result.stdout) if result.returncode == 0 else None
 

@@ -21,7 +21,8 @@ LATE_S = 60 if harness.SANITIZED else 10  # no target: tests run beside each oth
 
 
 class Load:
-    def __init__(self, cluster, topic, partitions, producers=2, rate=2000, size=200, min_insync=2):
+    def __init__(self, cluster, topic, partitions, producers=2, rate=2000, size=200, min_insync=2, credentials=None):
+        self.credentials = credentials or {}  # options of the clients
         self.cluster, self.topic, self.partitions = cluster, topic, partitions
         self.rate, self.size = rate / producers, size
         self.min_insync = min_insync
@@ -37,13 +38,13 @@ class Load:
         self.threads += [threading.Thread(target=self._guard, args=(run,)) for run in (self._watch, self._watch_self)]
 
     def _producer(self):
-        driver = Driver(self.cluster.servers)
+        driver = Driver(self.cluster.servers, **self.credentials)
         driver.ok("producer", acks=0, delivery_timeout_ms=WAIT_S * 1000)
         driver.ok("topic", self.topic)
         return driver
 
     def _reader(self):
-        driver = Driver(self.cluster.servers)
+        driver = Driver(self.cluster.servers, **self.credentials)
         driver.ok("consumer", timeout_ms=WAIT_S * 1000)
         for partition in range(self.partitions):
             driver.ok("assign", self.topic, partition, -2)

@@ -1,0 +1,96 @@
+#!/usr/bin/python3
+"""Users and rules on three nodes, and the steps of docs/guides/security.md under load."""
+
+import concurrent.futures
+import os
+import re
+import subprocess
+
+from test_rights import DENIED, PASSWORD, STRANGER, Case, rule  # first: it sets the path
+
+import cluster
+import cluster_load
+import harness
+
+
+class Cluster(Case, cluster.ClusterCase):
+    def test_all_nodes_agree(self):
+        nodes = self.cluster()
+        config = self.config(base=nodes[1].config)
+        for node in nodes.nodes.values():
+            node.config = config
+            node.sets += ["plugins.metadata_raft.snapshot_log_entries=16",
+                          *self.ca.sets("transport_grpc", "metrics_prom", "peer_grpc", pair=self.ca.node(node.id, node.host))]
+        admins = [self.caller(node) for node in nodes.start().running]
+        for admin in admins:
+            self.until(lambda: admin.code("Login", user="admin", password=PASSWORD) == "OK")
+            admin.token = admins[0].login("admin").token
+        with concurrent.futures.ThreadPoolExecutor(9) as pool:
+            codes = list(pool.map(lambda i: admins[i % 3].code("CreateUser", name=f"u{i // 3}", password=PASSWORD), range(30)))
+        self.assertEqual(sorted(codes), ["ALREADY_EXISTS"] * 20 + ["OK"] * 10)
+        tokens = [self.caller(nodes[1]).login(name).token for name in ("u0", "u1")]
+        nodes[3].kill()
+        self.until(lambda: admins[0].code("DeleteUser", name="u0") in ("OK", "NOT_FOUND"))
+        self.until(lambda: admins[1].code("AddAcls", acls=[rule("User:u1", "describe", "cluster")]) == "OK")
+        nodes[3].wipe()
+        late = self.caller(nodes[3].start())
+        late.token = tokens[1]
+        self.until(lambda: late.code("DescribeCluster") == "OK")
+        self.assertEqual(late.code("DescribeTopic", name="t"), DENIED)
+        late.token = tokens[0]
+        self.assertEqual(late.code("ListTopics"), STRANGER)
+        # The console of another node checks the rights of the same user.
+        self.until(lambda: self.get(nodes[1], "/console/topic?name=t&node=2", "u1")[0] == 403)
+        self.assertTrue(self.audit(nodes[2], result="denied", principal="User:u1", name="t", address="127.0.0.1"))
+
+    def shell(self, nodes, script):
+        env = {**os.environ, "PATH": f"{os.path.dirname(harness.CLI)}:{os.environ['PATH']}", "STREAMIT_SERVER": nodes.servers}
+        result = subprocess.run(["sh", "-ec", script], cwd=self.folder, env=env, capture_output=True, text=True, timeout=120, check=False)
+        self.assertEqual(result.returncode, 0, result)
+        return result.stdout
+
+    def load(self, nodes, topic, **credentials):
+        self.assertIsNotNone(nodes.ask("create-topic", topic, "--partitions", 3, "--replication", 3))
+        nodes.wait_in_sync(topic)
+        load = cluster_load.Load(nodes, topic, 3, rate=1000, credentials=credentials).start()
+        self.addCleanup(load.close)
+        return load
+
+    def roll(self, nodes, load):
+        for node in nodes.running:
+            self.assertEqual(node.stop(), 0)
+            node.start()
+            nodes.wait_in_sync(load.topic)
+            acked = len(load.acked())
+            self.until(lambda: len(load.acked()) > acked + 200)
+        self.assertEqual(load.finish(), [])
+        self.assertEqual(len(load.acked()), sum(map(len, load.values.values())), "an error has reached the application")
+
+    def test_the_guide_under_load(self):
+        guide = harness.read(os.path.join(harness.ROOT, "docs", "guides", "security.md")).decode()
+        create, options, users, grep, close = re.findall(r"```\w*\n(.*?)```", guide, re.S)[:5]
+        nodes = self.cluster().start()
+        nodes.wait_formed()
+        for node, name in zip(nodes.running, ("alpha", "beta", "gamma")):
+            create = create.replace(name, node.host)
+            text = harness.read(node.config).decode().replace("plugins: {", "plugins: { auth_acl: { };")
+            for group, added in re.findall(r"(\w+: \{)([^{}]*)\}", options):
+                added = added.replace("/etc/streamit/admin", self.path("admin")).replace("/etc/streamit", self.path("certificates"))
+                text = text.replace(group, group + added.replace("node-1", f"node-{node.id}"))
+            node.config = self.write(f"{node.name}.cfg", text)
+        self.shell(nodes, create)
+        self.roll(nodes, self.load(nodes, "orders.old"))
+        self.shell(nodes, users)
+        self.assertIn("orders.old", self.shell(nodes, grep.replace("/var/lib/streamit", nodes[1].data_dir)))
+        ca = self.path("certificates", "ca.pem")
+        nodes.options = ["--tls-ca", ca, "--user", "admin", "--password-file", self.path("admin.password")]
+        load = self.load(nodes, "orders.new", tls_ca=ca, user="shop", password=harness.read(self.path("shop.password")).decode().strip())
+        self.shell(nodes, close.replace("/etc/streamit/streamit.cfg", "node?.cfg"))
+        self.roll(nodes, load)
+        for node in nodes.running:
+            self.assertIn("requires TLS", self.error(self.cli(node, "list-topics", status=1), STRANGER))
+            self.error(self.cli(node, "list-topics", options=["--tls-ca", ca], status=1), STRANGER)
+
+
+if __name__ == "__main__":
+    harness.main()

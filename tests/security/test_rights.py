@@ -1,0 +1,374 @@
+#!/usr/bin/python3
+"""Users, rules and the audit log of one node, from the side of an attacker."""
+
+import base64
+import json
+import os
+import queue
+import signal
+import sys
+import time
+import urllib.error
+import urllib.request
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import certificates  # noqa: E402
+import grpc_client  # noqa: E402
+import harness  # noqa: E402
+from grpc_client import grpc, pb  # noqa: E402
+
+PASSWORD = "a secret password"
+SERVICE = pb.DESCRIPTOR.services_by_name["StreamIt"]
+DENIED, STRANGER = "PERMISSION_DENIED", "UNAUTHENTICATED"
+
+
+def rule(principal, operation, resource, name="", deny=False):
+    return pb.Acl(principal=principal, operation=f"ACL_{operation.upper()}", resource=f"RESOURCE_{resource.upper()}", name=name, deny=deny)
+
+
+def records(topic):
+    return [{"topic": topic, "records": [{"value": b"x"}]}]
+
+
+ROW = [{"topic": "secret"}]
+ACLS = [rule("Cert:*", "all", "topic", "*")]
+# Every call that needs a right: its request, and its action and name in the audit log.
+CALLS = {
+    "Produce": ({"partitions": records("secret")}, "write", "secret"),
+    "ProduceStream": ({"id": 1, "partitions": records("secret")}, "write", "secret"),
+    "Fetch": ({"partitions": ROW}, "read", "secret"),
+    "FetchStream": ({"partitions": ROW}, "read", "secret"),
+    "ListOffsets": ({"partitions": ROW}, "describe", "secret"),
+    "DeleteRecords": ({"partitions": [{"topic": "own"}]}, "delete records", "own"),
+    "CreateTopic": ({"name": "new"}, "create", "new"),
+    "AlterTopic": ({"name": "own", "partitions": 2}, "alter", "own"),
+    "DeleteTopic": ({"name": "own"}, "delete", "own"),
+    "DescribeTopic": ({"name": "secret"}, "describe", "secret"),
+    "FindLeader": ({"topic": "missing"}, "describe", "missing"),
+    "DescribeCluster": ({}, "describe", None),
+    "ChangeCluster": ({"operation": 1, "node_id": 1}, "drain node 1", None),
+    "PollAssignment": ({"group": "theirs", "topics": ["own"]}, "read", "theirs"),
+    "CommitOffsets": ({"group": "own", "partitions": [{"topic": "secret", "offset": 0}]}, "read", "secret"),
+    "FetchOffsets": ({"group": "own", "partitions": ROW}, "describe", "secret"),
+    "LeaveGroup": ({"group": "theirs", "member_id": "m"}, "read", "theirs"),
+    "DescribeGroup": ({"group": "theirs"}, "describe", "theirs"),
+    "ResetOffsets": ({"group": "theirs", "topic": "own"}, "reset offsets", "theirs"),
+    "DeleteGroup": ({"group": "own"}, "delete", "own"),
+    "CreateUser": ({"name": "admin", "password": PASSWORD, "replace": True}, "alter", "admin"),
+    "DeleteUser": ({"name": "admin"}, "delete", "admin"),
+    "ListUsers": ({}, "describe", None),
+    "AddAcls": ({"acls": ACLS}, "create", "allow Cert:* all topic *"),
+    "RemoveAcls": ({"acls": ACLS}, "delete", "allow Cert:* all topic *"),
+    "ListAcls": ({}, "describe", None),
+}
+FOR_ALL = {"InitProducer", "ListTopics", "ListGroups"}  # that have authenticated
+
+
+def outcome(run):
+    """The name of the error of a call or of its first row, or "OK"."""
+    try:
+        answer = run()
+    except grpc.RpcError as error:
+        return grpc_client.status_error(error)[0]
+    answer = answer.results[0] if hasattr(answer, "results") else answer
+    rows = getattr(answer, "partitions", None)
+    return pb.ErrorCode.Name(rows[0].error.code) if hasattr(rows, "add") and rows else "OK"
+
+
+class Caller(grpc_client.Client):
+    token = None
+
+    @property
+    def options(self):
+        return {"timeout": grpc_client.CALL_S, "metadata": [("authorization", f"Bearer {self.token}")] if self.token else []}
+
+    def call(self, method, /, **fields):
+        """The first answer."""
+        request = getattr(pb, SERVICE.methods_by_name[method].input_type.name)(**fields)
+        answer = getattr(self.api, method)(iter([request]) if method == "ProduceStream" else request, **self.options)
+        return next(answer) if method.endswith("Stream") else answer
+
+    def code(self, method, /, **fields):
+        return outcome(lambda: self.call(method, **fields))
+
+    def login(self, user, password=PASSWORD):
+        self.token = self.call("Login", user=user, password=password).token
+        return self
+
+
+class Case(harness.TestCase):
+    transport = ["plugins.transport_grpc.tls=accept"]
+
+    def setUp(self):
+        super().setUp()
+        self.ca = certificates.Authority(self.path("ca"))
+        self.password_file = self.write("password", PASSWORD + "\n")
+
+    def write(self, name, text):
+        with open(self.path(name), "w", encoding="utf-8") as file:
+            file.write(text)
+        return self.path(name)
+
+    def config(self, options="", superusers='"admin"', base=harness.CONFIG):
+        plugin = f'auth_acl: {{ superusers = [ {superusers} ]; superuser_password_file = "{self.password_file}"; {options} }};'
+        text = harness.read(base).decode().replace("plugins: {", f"plugins: {{ {plugin}", 1)
+        return self.write("node.cfg", text.replace("broker: {", 'broker: { auth = "auth_acl";', 1))
+
+    def secured(self, *sets, **kwargs):
+        tls = self.ca.sets("transport_grpc", "metrics_prom", tls="accept", client_certificate="accept")
+        return self.node(config=self.config(**kwargs), sets=[*tls, *self.transport, *sets])
+
+    def caller(self, node, certificate=None, tls=True):
+        caller = Caller(node, grpc_client.OWN_CONNECTION, self.ca.grpc(certificate and self.ca.client(certificate)) if tls else None)
+        self.addCleanup(caller.close)
+        return caller
+
+    def populated(self, *sets, **kwargs):
+        """A node, its superuser, and eve. She and Cert:app may use the topic and the group `own`."""
+        node = self.secured(*sets, **kwargs).start()
+        admin = self.caller(node).login("admin")
+        admin.call("CreateUser", name="eve", password=PASSWORD)
+        admin.call("AddAcls", acls=[rule(who, *what, "own") for who in ("User:eve", "Cert:app")
+                                    for what in (("read", "topic"), ("write", "topic"), ("read", "group"))])
+        for topic in ("own", "secret"):
+            admin.call("CreateTopic", name=topic)
+        return node, admin, self.caller(node).login("eve")
+
+    def with_groups(self, admin):
+        rows = [{"topic": topic, "offset": 0} for topic in ("own", "secret")]
+        for group in ("own", "theirs"):
+            self.until(lambda: admin.code("CommitOffsets", group=group, partitions=rows) == "OK")
+        self.until(lambda: admin.code("ListGroups") == "OK")
+
+    def until(self, condition):
+        end = time.monotonic() + 60
+        while not condition():
+            self.assertLess(time.monotonic(), end)
+            time.sleep(0.05)
+
+    def audit(self, node, **match):
+        """Stop the node. @return the matching lines of its audit log"""
+        if node.process:
+            self.assertEqual(node.stop(), 0)
+        lines = [json.loads(line) for line in harness.read(os.path.join(node.data_dir, "audit.log")).splitlines()]
+        return [line for line in lines if match.items() <= line.items()]
+
+    def get(self, node, path, user=None, password=PASSWORD, token=None, certificate=None, scheme="https", data=None):
+        basic = "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
+        headers = {"Authorization": f"Bearer {token}" if token else basic} if user or token else {}
+        request = urllib.request.Request(f"{scheme}://{node.http}{path}", data, headers, method="GET")
+        try:
+            with urllib.request.urlopen(request, timeout=30, context=self.ca.context(certificate)) as answer:
+                return answer.status, answer.read().decode()
+        except urllib.error.HTTPError as error:
+            return error.code, error.read().decode()
+
+
+class Wire(Case):
+    def test_every_call_is_denied_and_audited(self):
+        self.assertEqual({*CALLS, *FOR_ALL, "Login"}, set(SERVICE.methods_by_name), "a new call needs a row here")
+        node, admin, eve = self.populated()
+        self.with_groups(admin)
+        nobody, forger = self.caller(node), self.caller(node, "app")
+        forger.token = eve.token.replace("eve", "admin")
+        for method in [*CALLS, *FOR_ALL]:
+            for caller in (nobody, forger):
+                self.assertEqual(caller.code(method, **CALLS.get(method, [{}])[0]), STRANGER, method)
+        callers = {"User:eve": eve, "Cert:app": self.caller(node, "app")}
+        for caller in callers.values():
+            self.assertEqual({method: caller.code(method, **row[0]) for method, row in CALLS.items()}, dict.fromkeys(CALLS, DENIED))
+            self.assertEqual(caller.code("Produce", partitions=records("own")), "OK")
+        self.assertEqual(self.caller(node, "admin").code("ListUsers"), DENIED)  # a certificate is no user
+        for principal in callers:
+            lines = self.audit(node, result="denied", principal=principal, address="127.0.0.1")
+            self.assertCountEqual([(line["action"], line.get("name")) for line in lines for _ in range(line["count"])],
+                                  [row[1:] for row in CALLS.values()])
+            self.assertTrue(self.audit(node, result="allowed", principal=principal, action="write", name="own"))
+        self.assertCountEqual([line["name"] for line in self.audit(node, action="authenticate")], [*CALLS, *FOR_ALL] * 2)
+
+    def streams(self, caller):
+        """A producing stream with its input, a fetching stream and a fetch, all waiting."""
+        requests = queue.SimpleQueue()
+        self.addCleanup(requests.put, None)
+        producing = caller.api.ProduceStream(iter(requests.get, None), **caller.options)
+        requests.put(pb.ProduceStreamRequest(id=1, partitions=records("own")))
+        self.assertEqual(outcome(lambda: next(producing)), "OK")
+        waiting = caller.api.Fetch.future(pb.FetchRequest(max_wait_ms=60000, partitions=[{"topic": "own", "offset": 1}]), **caller.options)
+        fetching = caller.api.FetchStream(pb.FetchRequest(max_wait_ms=60000, partitions=[{"topic": "own"}]), **caller.options)
+        self.assertTrue(next(fetching).partitions[0].batches)
+        return requests, lambda: [outcome(run) for run in (producing.__next__, fetching.__next__, waiting.result)]
+
+    def test_idle_streams_of_a_deleted_user_end(self):
+        _, admin, eve = self.populated()
+        _, ends = self.streams(eve)
+        admin.call("DeleteUser", name="eve")
+        self.assertEqual(ends(), [STRANGER] * 3)
+
+    def test_no_record_passes_after_a_new_password(self):
+        _, admin, eve = self.populated()
+        late = queue.SimpleQueue()  # the message of a call that is opened before
+        opened = eve.channel.stream_unary(f"/{SERVICE.full_name}/Produce").future(iter(late.get, None), **eve.options)
+        requests, ends = self.streams(eve)
+        admin.call("CreateUser", name="eve", password="another password", replace=True)
+        requests.put(pb.ProduceStreamRequest(id=2, partitions=records("own")))
+        late.put(pb.ProduceRequest(partitions=records("own")).SerializeToString())
+        late.put(None)
+        admin.call("Produce", partitions=records("own"))
+        self.assertEqual([*ends(), outcome(opened.result)], [STRANGER] * 4)
+        self.assertEqual(admin.call("Fetch", partitions=[{"topic": "own"}]).partitions[0].high_watermark, 2)
+
+    def test_no_record_passes_after_a_new_rule(self):
+        node, admin, _ = self.populated()
+        requests, ends = self.streams(self.caller(node, "app"))
+        admin.call("AddAcls", acls=[rule("Cert:app", "all", "topic", "*", deny=True)])
+        requests.put(pb.ProduceStreamRequest(id=2, partitions=records("own")))
+        admin.call("Produce", partitions=records("own"))
+        self.assertEqual(ends(), [DENIED] * 3)
+
+
+class WireOfGrpcCore(Wire):
+    transport = ["plugins.transport_grpc.file=transport_grpc.so", "plugins.transport_grpc.tls=require"]
+
+
+class Rights(Case):
+    def test_names_of_others_stay_hidden(self):
+        _, admin, eve = self.populated()
+        self.with_groups(admin)
+        for method, fields in (("ListTopics", {}), ("ListGroups", {}), ("DescribeGroup", {"group": "own"})):
+            self.assertRegex(str(admin.call(method, **fields)), "secret|theirs")
+            self.assertIn('"own"', str(eve.call(method, **fields)))
+            self.assertNotRegex(str(eve.call(method, **fields)), "secret|theirs|__")
+        for pattern in ("*", "s?cret", "own*"):
+            self.assertEqual(eve.code("PollAssignment", group="own", topics=[pattern]), DENIED)
+        secret_id = admin.call("DescribeTopic", name="secret").topic.topic_id
+        self.assertEqual(eve.code("Fetch", partitions=[{"topic": "own", "topic_id": secret_id}]), "UNKNOWN_TOPIC")
+        admin.call("AddAcls", acls=[rule("User:eve", "all", "topic", "*"), rule("User:eve", "all", "cluster")])
+        self.assertEqual(eve.code("PollAssignment", group="own", topics=["*"]), "OK")
+        self.assertEqual(eve.code("Fetch", partitions=[{"topic": "__consumer_offsets"}]), DENIED)
+        self.assertEqual(eve.code("AddAcls", acls=ACLS), DENIED)
+
+    def test_http(self):
+        node, admin, eve = self.populated()
+        app = self.ca.client("app")
+        for path in ("/metrics", "/version", "/%6detrics?node=2", "/console/node", "/console/cluster", "/console/topic?name=secret",
+                     "/console/records?topic=secret", "/console/group?name=theirs"):
+            for wrong in ({}, {"token": "x"}, {"user": "admin", "password": "wrong"}, {"user": "admin", "scheme": "http"},
+                          {"token": admin.token, "scheme": "http"}):
+                self.assertEqual(self.get(node, path, **wrong)[0], 401, (path, wrong))
+            for few in ({"user": "eve"}, {"token": eve.token}, {"certificate": app}):
+                self.assertEqual(self.get(node, path, **few)[0], 403, (path, few))
+        self.assertEqual(self.get(node, "/metrics", data=b"x", scheme="http")[0], 401)
+        self.assertEqual([self.get(node, path)[0] for path in ("/live", "/ready", "/")], [200] * 3)
+        self.assertEqual([row[0] for row in json.loads(self.get(node, "/console/topics", "eve")[1])["topics"]], ["own"])
+        admin.call("AddAcls", acls=[rule("Cert:app", "describe", "cluster")])
+        for right in ({"user": "admin"}, {"token": admin.token}, {"certificate": app}):
+            self.assertIn("streamit_auth_users 2", self.get(node, "/metrics", **right)[1])
+        self.assertEqual(sum(line["count"] for line in self.audit(node, result="denied", listener="metrics_prom")), 8 * 8)
+
+    def test_metrics_without_the_console(self):
+        node = self.secured("plugins.metrics_prom.console=false").start()
+        self.assertEqual([self.get(node, *ask)[0] for ask in (["/metrics"], ["/metrics", "admin"], ["/console/node", "admin"])], [401, 200, 404])
+
+    def reload(self, node, condition, **kwargs):
+        self.config(**kwargs)
+        node.process.send_signal(signal.SIGHUP)
+        self.until(condition)
+
+    def test_secrets_need_tls(self):
+        node, admin, _ = self.populated("node.log_level=debug")
+        plain = self.caller(node, tls=False)
+        plain.token = admin.token
+        self.assertEqual((plain.code("Login", user="admin", password=PASSWORD), plain.code("ListUsers")), (STRANGER, STRANGER))
+        self.reload(node, lambda: plain.code("ListUsers") == "OK", options="allow_plaintext = true;")
+        self.assertEqual(node.stop(), 0)
+        for path in [node.log_file, *(os.path.join(at, name) for at, _, names in os.walk(node.data_dir) for name in names)]:
+            self.assertNotRegex(harness.read(path), f"{PASSWORD}|{admin.token[-32:]}".encode(), path)
+
+    def test_tokens_expire(self):
+        node = self.secured(options="token_lifetime_ms = 500;").start()
+        admin = self.caller(node).login("admin")
+        time.sleep(0.6)
+        self.assertEqual(admin.code("ListUsers"), STRANGER)
+        self.assertTrue(self.audit(node, reason="the token of admin has expired: log in again"))
+
+    def test_anonymous(self):
+        node, admin, _ = self.populated(options='anonymous = "allow";')
+        nobody = self.caller(node, tls=False)
+        node.wait_log("anonymous_allowed")
+        self.assertEqual((nobody.code("Fetch", partitions=ROW), nobody.code("AddAcls", acls=ACLS)), ("OK", DENIED))
+        admin.call("AddAcls", acls=[rule("User:anonymous", "describe", "cluster"), rule("User:*", "read", "topic", "*")])
+        self.reload(node, lambda: nobody.code("Fetch", partitions=ROW) == DENIED, options='anonymous = "rules";')
+        self.assertEqual(self.get(node, "/metrics")[0], 200)
+        self.reload(node, lambda: nobody.code("DescribeCluster") == STRANGER)
+
+    def test_guessing_delays_only_the_guesser(self):
+        node = self.secured("broker.logins_waiting_max=40", options="password_iterations = 400000;").start()
+        attacker = self.caller(node)
+        guesses = [attacker.api.Login.future(pb.LoginRequest(user="admin", password=f"guess {i}")) for i in range(90)]
+        self.until(lambda: sum(guess.done() for guess in guesses) >= 50)
+        self.assertEqual(self.caller(node).login("admin").code("ListUsers"), "OK")
+        self.assertGreater(sum(not guess.done() for guess in guesses), 5)
+        self.assertIn("THROTTLED", [outcome(guess.result) for guess in guesses if guess.done()])
+        node.kill()
+
+    def test_limit_of_entries(self):
+        _, admin, _ = self.populated(options="entries_max = 8;")
+        self.assertEqual(admin.code("AddAcls", acls=ACLS), "RESOURCE_EXHAUSTED")
+        self.assertEqual(admin.code("CreateUser", name="more", password=PASSWORD), "RESOURCE_EXHAUSTED")
+        self.assertEqual(admin.code("CreateUser", name="eve", password=PASSWORD, replace=True), "OK")
+
+    def test_the_audit_log_cannot_be_written(self):
+        link = self.path("audit")
+        os.symlink("/dev/full", link)
+        node = self.secured(f"node.audit_log={link}", "node.audit_entries_max=1000", options='anonymous = "allow";').start()
+        self.caller(node).code("DescribeTopic", name="first")
+        self.visible(node, "the audit log cannot be written")
+        self.assertNotIn("written", self.get(node, "/ready")[1])  # no details for strangers
+        rows = self.caller(node).call("ListOffsets", partitions=[{"topic": f"t{i}"} for i in range(600)]).partitions
+        self.assertEqual({row.error.code for row in rows}, {pb.UNKNOWN_TOPIC, pb.THROTTLED})
+        os.unlink(link)
+        self.assertEqual(node.stop(), 0)
+        named = {json.loads(line).get("name") for line in harness.read(link).splitlines()}
+        self.assertEqual(named, {"first", None, *(row.topic for row in rows if row.error.code != pb.THROTTLED)})
+
+
+class Superuser(Case):
+    def refused(self, node, text):
+        result = self.daemon(*node.args()[1:])
+        self.assertEqual(result.status, 2, result)
+        self.assertIn(text, result.err)
+
+    def test_no_start_without_one(self):
+        self.refused(self.secured(superusers=""), "superusers is empty")
+        self.refused(self.secured(superusers='"User:*"'), "superusers[0]")
+        self.refused(self.secured("plugins.transport_grpc.tls_client_certificate=off", superusers='"Cert:a"'), "all need a certificate")
+        self.write("password", "short")
+        self.refused(self.secured(), "8 to 1024 bytes")
+        os.unlink(self.password_file)
+        self.refused(self.secured(), "superuser_password_file: No such file")
+        self.write("password", PASSWORD)
+        self.refused(self.node(config=self.config()), "passwords need TLS")
+
+    def test_users_outlive_a_crash_and_the_password_file(self):
+        node, admin, eve = self.populated("plugins.metadata_local.snapshot_log_commands=4")
+        self.assertEqual(admin.code("DeleteUser", name="admin"), "PRECONDITION")
+        admin.call("CreateUser", name="admin", password="another password", replace=True)
+        for _ in range(2):
+            node.kill()
+            again = self.caller(node.start())
+            again.token = eve.token
+            self.assertEqual([again.code("DescribeTopic", name=name) for name in ("own", "secret")], ["OK", DENIED])
+            self.assertEqual(again.login("admin", "another password").code("ListUsers"), "OK")
+            self.write("password", "")
+
+    def test_a_lost_password(self):
+        node = self.populated()[0]
+        self.config(superusers='"rescue", "admin"')
+        rescue = self.caller(node.restart()).login("rescue")
+        self.assertEqual([(user.name, user.superuser) for user in rescue.call("ListUsers").users],
+                         [("admin", True), ("eve", False), ("rescue", True)])
+
+
+if __name__ == "__main__":
+    harness.main()
