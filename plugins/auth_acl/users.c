@@ -13,7 +13,10 @@
 
 #include "auth_acl.h"
 
-enum { HEX_LEN = 2 * ACL_KEY_LEN };
+enum {
+    HEX_LEN = 2 * ACL_KEY_LEN,
+    SIGNATURE_LEN = 32 /* hex digits: half of the HMAC (RFC 2104 section 5) */
+};
 
 static int by_name(const void *name, const void *user)
 {
@@ -147,11 +150,12 @@ static int plaintext_check(const struct acl_conf *conf, const struct sti_credent
                              "set allow_plaintext in auth_acl");
 }
 
-static void token_sign(const struct acl_user *user, const char *text, size_t len, char out[HEX_LEN])
+static void token_sign(const struct acl_user *user, const char *text, size_t len,
+                       char out[SIGNATURE_LEN])
 {
     uint8_t signature[ACL_KEY_LEN];
     sign(&user->signer, text, len, signature);
-    base16_encode_update(out, sizeof signature, signature);
+    base16_encode_update(out, SIGNATURE_LEN / 2, signature);
 }
 
 int acl_login(void *self, const struct sti_credentials *from, struct sti_token *out,
@@ -188,19 +192,19 @@ static int token_check(struct acl *acl, const struct sti_credentials *from,
 {
     static const struct acl_user unknown;
     const char *token = from->secret;
-    size_t len = from->secret_len > HEX_LEN && from->secret_len <= STI_TOKEN_MAX
-                     ? from->secret_len - HEX_LEN
+    size_t len = from->secret_len > SIGNATURE_LEN && from->secret_len <= STI_TOKEN_MAX
+                     ? from->secret_len - SIGNATURE_LEN
                      : 0;
     const char *end = len == 0 ? NULL : memchr(token, '~', len);
     bool valid = end != NULL && end - token <= ACL_USER_MAX;
     if (valid) {
-        char signature[HEX_LEN];
+        char signature[SIGNATURE_LEN];
         *(char *)mempcpy(name, token, (size_t)(end - token)) = '\0';
         struct acl_shard *shard = acl_lock(acl);
         const struct acl_user *user = acl_user_find(shard->state, name);
         token_sign(user == NULL ? &unknown : user, token, len, signature);
         pthread_mutex_unlock(&shard->mu);
-        valid = memeql_sec(signature, token + len, HEX_LEN) && user != NULL;
+        valid = memeql_sec(signature, token + len, SIGNATURE_LEN) && user != NULL;
     }
     if (!valid) {
         return sti_err_set(err, STI_E_UNAUTHENTICATED, "the token is not valid: log in again");
