@@ -45,6 +45,11 @@ static void wire_read(struct gsv_rpc *rpc)
     h2_call_read(h2_of(rpc));
 }
 
+static void wire_limit(struct gsv_rpc *rpc, uint64_t bytes)
+{
+    h2_call_set_message_max(h2_of(rpc), bytes);
+}
+
 static void wire_open(struct gsv_rpc *rpc)
 {
     h2_call_open(h2_of(rpc));
@@ -94,6 +99,7 @@ static void wire_free(struct gsv_rpc *rpc)
 
 static const struct gsv_wire wire = {.read = wire_read,
                                      .open = wire_open,
+                                     .limit = wire_limit,
                                      .send = wire_send,
                                      .finish = wire_finish,
                                      .cut = wire_cut,

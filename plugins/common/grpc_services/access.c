@@ -31,15 +31,7 @@ static void on_login(struct sti_login *call)
 
 void gsv_login_handle(struct gsv_rpc *rpc)
 {
-    enum { REQUEST_BYTES_MAX = 4096 }; /* it may wait for long, and anybody can send it */
     struct sti_err err = {0};
-    if (sti_slices_len(gsv_payload_slices(&rpc->payload), rpc->payload.count) > REQUEST_BYTES_MAX) {
-        refuse(rpc,
-               sti_err_set(&err, STI_E_MESSAGE_TOO_LARGE, "LoginRequest: at most %d bytes",
-                           REQUEST_BYTES_MAX),
-               &err);
-        return;
-    }
     const Streamit__V1__LoginRequest *request =
         gsv_rpc_unpack(rpc, &streamit__v1__login_request__descriptor);
     if (request == NULL) {

@@ -73,7 +73,7 @@ const struct gsv_method gsv_methods[GSV_METHODS] = {
           .changes = true),
     UNARY(API "DeleteGroup", "DeleteGroup", gsv_delete_group_handle, .broker = true,
           .changes = true),
-    UNARY(API "Login", "Login", gsv_login_handle, .broker = true),
+    UNARY(API "Login", "Login", gsv_login_handle, .broker = true, .changes = true),
     ACCESS("CreateUser", STI_ACCESS_CREATE_USER, true),
     ACCESS("DeleteUser", STI_ACCESS_DELETE_USER, true),
     ACCESS("ListUsers", STI_ACCESS_LIST_USERS, false),
@@ -125,9 +125,10 @@ static int admit(struct gsv_rpc *rpc, const struct h2_request *request, struct s
     if (method->handle == NULL) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "there is no method %.128s", request->path);
     }
-    int rc = method->broker && method->handle != gsv_login_handle
-                 ? gsv_context_authenticate(rpc, err)
-                 : STI_OK;
+    if (gsv_is_public(rpc) && gsv->wire->limit != NULL) {
+        gsv->wire->limit(rpc, GSV_PUBLIC_BYTES_MAX);
+    }
+    int rc = gsv_is_public(rpc) ? STI_OK : gsv_context_authenticate(rpc, err);
     return rc == STI_OK ? gsv_client_enter(rpc, request->address, err) : rc;
 }
 

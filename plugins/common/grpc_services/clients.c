@@ -7,6 +7,9 @@
  * calls does not block others with the same address. A request that may have changed something is
  * never ended like this.
  *
+ * On a node with authentication, all calls that need no credentials are one client with a small
+ * share. So strangers cannot take the room of users, from any number of addresses.
+ *
  * The calls of a client are listed in the order in which they began. One that has made progress
  * since it was listed is marked, which costs its thread a store; the search for the longest idle
  * call removes the mark and lists the call last. So each step of a search is paid for by a message
@@ -108,9 +111,11 @@ static int refuse(struct sti_metric *metric, struct sti_err *err, const char *wh
 int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err)
 {
     struct gsv *gsv = rpc->gsv;
-    uint64_t key = key_of(rpc, address);
+    bool stranger = gsv->auth && gsv_is_public(rpc);
+    uint64_t key = stranger ? 0 : key_of(rpc, address);
     struct gsv_client_shard *shard = shard_of(rpc, key);
-    long long most = (long long)gsv->conf->calls_per_client_max;
+    long long most = stranger ? gsv->conf->calls_in_flight_max / GSV_PUBLIC_CALLS_PART + 1
+                              : gsv->conf->calls_per_client_max;
     struct gsv_rpc *victim = NULL;
     pthread_mutex_lock(&shard->mu);
     struct gsv_client *client = client_of(shard, key);
@@ -128,7 +133,8 @@ int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err)
     if (!full) {
         return client != NULL ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "no memory for a call");
     }
-    int rc = refuse(gsv->refused_calls, err, "calls in flight", "calls_per_client_max", most);
+    int rc = refuse(gsv->refused_calls, err, "calls in flight",
+                    stranger ? "limit without credentials" : "calls_per_client_max", most);
     if (victim != NULL) {
         gsv_rpc_cut(victim, rc, err);
         gsv_rpc_unref(victim);

@@ -88,7 +88,7 @@ static const char *keep(struct gsv_rpc *rpc, const char *text, bool *complete)
 static void credentials_fill(struct gsv_rpc *rpc, const struct h2_request *from, bool *complete)
 {
     static const char scheme[] = "Bearer ";
-    const struct h2_header *header = header_of(from, "authorization");
+    const struct h2_header *header = gsv_is_public(rpc) ? NULL : header_of(from, "authorization");
     struct sti_credentials *out = &rpc->credentials;
     size_t scheme_len = sizeof scheme - 1;
     *out = (struct sti_credentials){.struct_size = sizeof *out,
@@ -162,7 +162,7 @@ int gsv_context_recheck(struct gsv_rpc *rpc, struct sti_err *err)
 {
     struct gsv *gsv = rpc->gsv;
     char principal[STI_PRINCIPAL_MAX + 1];
-    if (!gsv->auth || rpc->request.principal[0] == '\0' ||
+    if (!gsv->auth || gsv_is_public(rpc) ||
         (!atomic_load(&rpc->revoked) &&
          gsv_broker(gsv)->authenticate(gsv->broker.self, &rpc->credentials, principal,
                                        sizeof principal, NULL) == STI_OK)) {

@@ -293,6 +293,7 @@ static void write_start(struct stream *stream)
         /* The client must not take for answered what it does not hear of. */
         gsv_arena_fini(&arena);
         drop_all(stream, &stream->answered, &stream->answered_count);
+        stream->ended = false; /* UNAUTHENTICATED would say that they had no effect */
         end_locked(stream, STI_E_NO_MEMORY, NULL);
         return;
     }

@@ -192,8 +192,8 @@ bool gsv_pack(struct gsv_arena *arena, const ProtobufCMessage *message, struct s
 
 /* ---- requests ---- */
 
-void *gsv_unpack(struct gsv_arena *arena, const struct gsv_payload *payload,
-                 const ProtobufCMessageDescriptor *type, struct sti_err *err)
+static void *unpack(struct gsv_arena *arena, const struct gsv_payload *payload,
+                    const ProtobufCMessageDescriptor *type, bool public, struct sti_err *err)
 {
     const struct sti_slice *spans = gsv_payload_slices(payload);
     size_t count = payload->count;
@@ -202,9 +202,10 @@ void *gsv_unpack(struct gsv_arena *arena, const struct gsv_payload *payload,
         (void)sti_err_set(err, STI_E_INVALID_ARGUMENT, "the call carries no request message");
         return NULL;
     }
-    if (len > SMALL_REQUEST_BYTES_MAX) {
-        (void)sti_err_set(err, STI_E_MESSAGE_TOO_LARGE, "%s: %llu bytes, at most %d",
-                          type->short_name, (unsigned long long)len, SMALL_REQUEST_BYTES_MAX);
+    unsigned max = public ? GSV_PUBLIC_BYTES_MAX : SMALL_REQUEST_BYTES_MAX;
+    if (len > max) {
+        (void)sti_err_set(err, STI_E_MESSAGE_TOO_LARGE, "%s: %llu bytes, at most %u",
+                          type->short_name, (unsigned long long)len, max);
         return NULL;
     }
     const uint8_t *data = spans[0].data;
@@ -218,7 +219,8 @@ void *gsv_unpack(struct gsv_arena *arena, const struct gsv_payload *payload,
         }
         data = copy;
     }
-    if (gsv_wire_check(type, data, (size_t)len, REQUEST_FIELDS_MAX, err) != STI_OK) {
+    if (gsv_wire_check(type, data, (size_t)len, public ? GSV_PUBLIC_FIELDS_MAX : REQUEST_FIELDS_MAX,
+                       err) != STI_OK) {
         return NULL;
     }
     ProtobufCAllocator allocator = gsv_arena_allocator(arena);
@@ -229,11 +231,17 @@ void *gsv_unpack(struct gsv_arena *arena, const struct gsv_payload *payload,
     return message;
 }
 
+void *gsv_unpack(struct gsv_arena *arena, const struct gsv_payload *payload,
+                 const ProtobufCMessageDescriptor *type, struct sti_err *err)
+{
+    return unpack(arena, payload, type, false, err);
+}
+
 void *gsv_rpc_unpack(struct gsv_rpc *rpc, const ProtobufCMessageDescriptor *type)
 {
     struct sti_err err;
     sti_err_clear(&err);
-    void *message = gsv_unpack(&rpc->arena, &rpc->payload, type, &err);
+    void *message = unpack(&rpc->arena, &rpc->payload, type, gsv_is_public(rpc), &err);
     if (message == NULL) {
         sti_metric_add(rpc->gsv->malformed, 1);
         gsv_rpc_finish(rpc, err.code, &err);

@@ -27,6 +27,10 @@
 /* Compressed requests that are checked at a time. Each may need STI_BATCH_INFLATED_MAX bytes. */
 #define GSV_INFLATING_MAX 4u
 
+/* Calls that need no credentials: bytes and fields of a message, and on a node with authentication
+ * the part of calls_in_flight_max that all of them together may use. */
+enum { GSV_PUBLIC_BYTES_MAX = 4096, GSV_PUBLIC_FIELDS_MAX = 32, GSV_PUBLIC_CALLS_PART = 16 };
+
 /* How long a call lasts. */
 enum gsv_kind {
     GSV_UNARY,
@@ -286,6 +290,12 @@ void gsv_watches_tell(struct gsv *gsv);
 /* End all watches and the timer. */
 void gsv_watches_end(struct gsv *gsv);
 void gsv_watches_free(struct gsv *gsv);
+
+/* Login, health and reflection need no credentials. */
+static inline bool gsv_is_public(const struct gsv_rpc *rpc)
+{
+    return !rpc->method->broker || rpc->method->handle == gsv_login_handle;
+}
 
 static inline const struct sti_broker *gsv_broker(const struct gsv *gsv)
 {

@@ -60,6 +60,9 @@ struct gsv_wire {
     void (*free)(struct gsv_rpc *rpc);
     bool files;      /* slices may be ranges of a file that are not in memory */
     bool tells_gone; /* gsv_gone is called */
+    /* Refuse longer messages of this call before they take memory. NULL: it cannot.
+     * @thread within gsv_begin */
+    void (*limit)(struct gsv_rpc *rpc, uint64_t bytes);
 };
 
 /* ---- options --------------------------------------------------------------------------------- */

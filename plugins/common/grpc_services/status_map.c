@@ -5,6 +5,8 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "wire.h"
+
 /* Value + 1, so that a hole in the table shows as 0. */
 #define MAP(name, grpc) [-STI_E_##name] = (uint8_t)(GSV_GRPC_##grpc + 1)
 
@@ -86,6 +88,7 @@ Streamit__V1__Error *gsv_error_new(struct gsv_arena *arena, int code, const stru
     if (out->message == NULL) {
         return NULL;
     }
+    gsv_text_repair((uint8_t *)out->message, strlen(text)); /* a name may be cut in a character */
     out->retriable = (traits & STI_TRAIT_RETRIABLE) != 0;
     out->refresh = (traits & STI_TRAIT_REFRESH) != 0;
     out->outcome_unknown = (traits & STI_TRAIT_INDEFINITE) != 0;

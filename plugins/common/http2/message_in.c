@@ -144,7 +144,8 @@ static bool message_begin(struct h2_call *call)
         h2_call_refuse(call, H2_GRPC_UNIMPLEMENTED, "compressed messages are not supported");
         return false;
     }
-    if (len > call->message_max + conn->h2->conf->message_beyond_bytes) {
+    bool lowered = call->message_max < conn->h2->conf->message_bytes_max;
+    if (len > call->message_max + (lowered ? 0 : conn->h2->conf->message_beyond_bytes)) {
         too_large(call, len);
         return false;
     }
