@@ -185,8 +185,8 @@ void mpr_page_make(struct mpr_page *page, const struct sti_host *host, const cha
         page->status = 404;
         (void)fprintf(out, "Not found. %s", hint);
     } else if (page->brief && mpr_page_is_private(path)) {
-        page->status = 401;
-        (void)fputs("This page needs authentication, and a request without a body.\n", out);
+        page->status = 400;
+        (void)fputs("A request for this page must not have a body.\n", out);
     } else {
         routes[i].make(page, out, host);
     }

@@ -83,7 +83,7 @@ static int prom_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 static int prom_start(void *self, struct sti_err *err)
 {
     struct prom *prom = self;
-    int rc = prom->con == NULL ? STI_OK : con_start(prom->con, err);
+    int rc = prom->con == NULL ? STI_OK : con_start(prom->con, prom->conf->console, err);
     rc = rc == STI_OK
              ? mpr_server_start(&prom->server, prom->host, prom->conf, prom->con, prom->tls, err)
              : rc;

@@ -150,7 +150,7 @@ static int find_broker(struct con *con, struct sti_err *err)
                                                    STI_BROKER_MINOR, &con->broker, err);
 }
 
-/* Who asks? A browser sends a password, which may be a token as well. */
+/* Who asks? If the auth plugin has no logins, a browser's password may be a token. */
 static int authenticate(struct con_question *q, struct sti_err *err)
 {
     if (con_is_forwarded(q)) {
@@ -185,7 +185,7 @@ static void dispatch(struct con_question *q)
     con_fail(q, STI_E_NOT_FOUND, NULL);
 }
 
-static uint8_t *logins_of(const struct con_question *q)
+static struct con_logins *logins_of(const struct con_question *q)
 {
     const char *peer = q->request.peer, *port = strrchr(peer, ':');
     uint8_t hash = 0;
@@ -202,7 +202,9 @@ static void logged_in(struct con_question *q)
     q->err = call->err;
     memcpy(q->principal, call->token.principal, sizeof q->principal);
     free(call);
-    --*logins_of(q);
+    logins_of(q)->waiting--;
+    logins_of(q)->failed = status == STI_E_UNAUTHENTICATED;
+    q->con->login_count--;
     if (status == STI_OK) {
         dispatch(q);
     } else {
@@ -215,14 +217,18 @@ static void on_login(struct sti_login *call)
     con_continue(call->user, logged_in);
 }
 
-/* Have a password checked. That may wait, so one address gets only some of the places.
+/* Have a password checked. That may wait, so logins get half of the places, and an address whose
+ * last password was wrong gets one.
  * @return STI_OK: logged_in continues; STI_E_UNSUPPORTED: the auth plugin has no logins */
 static int login(struct con_question *q, struct sti_err *err)
 {
-    struct sti_login *call = *logins_of(q) < CON_ACTIVE_MAX / 4 ? calloc(1, sizeof *call) : NULL;
+    struct con_logins *logins = logins_of(q);
+    bool room = logins->waiting < (logins->failed ? 1 : CON_ACTIVE_MAX / 8) &&
+                q->con->login_count < CON_ACTIVE_MAX / 2;
+    struct sti_login *call = room ? calloc(1, sizeof *call) : NULL;
     if (call == NULL) {
-        (void)sti_err_set(err, STI_E_THROTTLED, "too many logins from this address are waiting");
-        return con_refused(q, "login", "user", q->from.identity, err);
+        (void)sti_err_set(err, STI_E_THROTTLED, "too many logins are waiting");
+        return con_refused(q, "login", "user", NULL, err);
     }
     *call = (struct sti_login){.struct_size = sizeof *call,
                                .request = &q->request,
@@ -232,7 +238,8 @@ static int login(struct con_question *q, struct sti_err *err)
     q->work = call;
     int rc = con_broker(q)->login(q->con->broker.self, call, err);
     if (rc == STI_OK) {
-        ++*logins_of(q);
+        logins->waiting++;
+        q->con->login_count++;
     } else {
         free(call);
     }
@@ -342,11 +349,11 @@ struct con *con_new(const struct sti_host *host)
     return con;
 }
 
-int con_start(struct con *con, struct sti_err *err)
+int con_start(struct con *con, bool peers, struct sti_err *err)
 {
     con->host->strand_init(con->host->ctx, &con->strand);
     con->started = true;
-    return con_peers_serve(con, err);
+    return peers ? con_peers_serve(con, err) : STI_OK;
 }
 
 static bool is_idle(const struct con *con)

@@ -68,8 +68,8 @@ bool con_has_auth(const struct sti_host *host);
 bool con_authenticates(const struct con *con);
 /* @return NULL: no memory */
 struct con *con_new(const struct sti_host *host);
-/* Answer the consoles of other nodes too. @return STI_OK, or what streamit.peer returns */
-int con_start(struct con *con, struct sti_err *err);
+/* With `peers`, answer other nodes too. @return STI_OK, or what streamit.peer returns */
+int con_start(struct con *con, bool peers, struct sti_err *err);
 void con_ask(struct con *con, struct con_question *question);
 /* Refuse new questions, and wait for those under way. @return false: some still are */
 bool con_drain(struct con *con, uint32_t deadline_ms);

@@ -14,17 +14,23 @@ enum {
     CON_TIMEOUT_MS = 3000 /* of a question */
 };
 
+struct con_logins {
+    uint8_t waiting;
+    bool failed; /* the last one */
+};
+
 struct con {
     const struct sti_host *host;
-    struct sti_binding broker; /* vtable NULL: not looked up yet. @thread strand */
-    struct sti_binding peer;   /* vtable NULL: the node is alone */
-    struct con_peer *peers;    /* @thread strand */
-    struct sti_strand strand;  /* questions begin on it */
-    struct sti_task last;      /* of the strand */
-    pthread_mutex_t mu;        /* a leaf, for what is below */
+    struct sti_binding broker;     /* vtable NULL: not looked up yet. @thread strand */
+    struct sti_binding peer;       /* vtable NULL: the node is alone */
+    struct con_peer *peers;        /* @thread strand */
+    struct con_logins logins[256]; /* by a hash of the address. @thread strand */
+    uint32_t login_count;          /* of all addresses. @thread strand */
+    struct sti_strand strand;      /* questions begin on it */
+    struct sti_task last;          /* of the strand */
+    pthread_mutex_t mu;            /* a leaf, for what is below */
     pthread_cond_t idle;
     uint32_t active;
-    uint8_t logins[256]; /* under way, by a hash of the address. @thread strand */
     bool started, closed, strand_gone;
     bool auth; /* callers can authenticate. Constant */
 };

@@ -92,7 +92,7 @@ static int setup(void **state)
     test_host_provide(host, "broker", &broker.iface, NULL);
     con = con_new(test_host_for(host, "metrics_prom"));
     assert_non_null(con);
-    assert_int_equal(con_start(con, &err), STI_OK);
+    assert_int_equal(con_start(con, true, &err), STI_OK);
     return 0;
 }
 
