@@ -5,24 +5,33 @@
 #include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/stat.h>
 #include <unistd.h>
 
 #include "kernel/host.h"
 
 enum {
     SHARDS = 64,
-    BUCKETS = 512,     /* of a shard */
-    CLIENTS = 4096,    /* counters; clients with the same hash share one */
-    FIELD_MAX = 600,   /* bytes; longer texts are cut */
-    SOON_US = 20000,   /* from the first event to its line */
-    TICK_US = 1000000, /* between writes while there are entries */
-    /* Denied events have room of their own: this part of entries_max, and that for one client. */
-    DENIED_PART = 10,
-    DENIED_CLIENT_PART = 200
+    BUCKETS = 512,    /* of a shard */
+    CLIENTS = 4096,   /* counters; clients with the same hash share one */
+    FIELD_MAX = 600,  /* bytes; longer texts are cut */
+    SOON_US = 20000,  /* from the first event to its line */
+    TICK_US = 1000000 /* between writes while there are entries */
 };
 
-enum field { PRINCIPAL, ADDRESS, LISTENER, ACTION, RESOURCE, NAME, REASON, FIELDS };
+enum field { PRINCIPAL, ACTION, RESOURCE, ADDRESS, LISTENER, NAME, REASON, FIELDS };
+
+/* Each kind of event has room of its own, so that a flood of one hides nothing of the others. */
+enum kind { ALLOWED, DONE, DENIED, STRANGER, KINDS };
+
+static const struct {
+    const char *result;
+    int part, client_part; /* of entries_max: for all entries, and for those of one client */
+    int client;            /* the fields up to this one tell clients apart */
+    size_t name_max;
+} kinds[KINDS] = {[ALLOWED] = {"allowed", 1, 1, PRINCIPAL, 256},
+                  [DONE] = {"done", 1, 1, PRINCIPAL, FIELD_MAX},
+                  [DENIED] = {"denied", 10, 500, RESOURCE, 256},
+                  [STRANGER] = {"denied", 50, 1000, ADDRESS, 64}};
 
 struct entry {
     struct entry *chain; /* in its bucket */
@@ -33,15 +42,16 @@ struct entry {
     uint64_t seen, seen_us;     /* `count` as the writer saw it last, and since when */
     uint64_t written_us;        /* of its last line; 0: it has none */
     uint32_t client, len;
-    bool allowed;
-    char text[]; /* the fields, each with its end */
+    enum kind kind;
+    bool stopped; /* its repeats have stopped once */
+    char text[];  /* the fields, each with its end */
 };
 
 /* An event, as its entry has it. */
 struct key {
     uint64_t hash;
     uint32_t len, client_len;
-    bool allowed;
+    enum kind kind;
     char text[FIELDS * (FIELD_MAX + 1)];
 };
 
@@ -71,7 +81,7 @@ struct krn_audit {
     char *unwritten; /* lines, of which `sent` bytes are in the file. @locks write_mu */
     size_t len, sent;
     struct shard shards[SHARDS];
-    struct usage usage[2];                   /* by `allowed` */
+    struct usage usage[KINDS];
     struct entry *buckets[BUCKETS * SHARDS]; /* bucket i belongs to shard i % SHARDS */
 };
 
@@ -100,22 +110,30 @@ static uint64_t hash_of(uint64_t seed, const char *text, size_t len)
     return hash;
 }
 
+static enum kind kind_of(const struct sti_audit *event)
+{
+    if (event->allowed) {
+        return event->done ? DONE : ALLOWED;
+    }
+    return event->principal == NULL || event->principal[0] == '\0' ? STRANGER : DENIED;
+}
+
 static void key_fill(struct key *key, uint64_t seed, const struct sti_audit *event)
 {
-    const char *const fields[FIELDS] = {event->principal, event->peer,     event->listener,
-                                        event->action,    event->resource, event->name,
+    const char *const fields[FIELDS] = {event->principal, event->action,   event->resource,
+                                        event->peer,      event->listener, event->name,
                                         event->reason};
-    key->len = 0;
-    key->allowed = event->allowed;
+    key->len = key->client_len = 0;
+    key->kind = kind_of(event);
     for (int i = 0; i < FIELDS; i++) {
         const char *text = fields[i] == NULL ? "" : fields[i];
-        size_t len = strnlen(text, FIELD_MAX);
+        size_t len = strnlen(text, i == NAME ? kinds[key->kind].name_max : FIELD_MAX);
         const char *port = i == ADDRESS ? memrchr(text, ':', len) : NULL;
         len = port == NULL ? len : (size_t)(port - text);
         memcpy(key->text + key->len, text, len);
         key->len += (uint32_t)len;
         key->text[key->len++] = '\0';
-        if (i == (event->allowed ? PRINCIPAL : ADDRESS)) {
+        if (i == kinds[key->kind].client) {
             key->client_len = key->len;
         }
     }
@@ -140,7 +158,7 @@ static void want(struct krn_audit *audit, uint64_t due_us)
 static struct entry *entry_new(struct krn_audit *audit, const struct key *key, int64_t all_max,
                                int64_t client_max)
 {
-    struct usage *usage = &audit->usage[key->allowed];
+    struct usage *usage = &audit->usage[key->kind];
     uint32_t client = (uint32_t)(hash_of(audit->seed, key->text, key->client_len) % CLIENTS);
     int64_t own = usage->clients[client];
     struct entry *entry =
@@ -149,7 +167,7 @@ static struct entry *entry_new(struct krn_audit *audit, const struct key *key, i
         entry->hash = key->hash;
         entry->client = client;
         entry->len = key->len;
-        entry->allowed = key->allowed;
+        entry->kind = key->kind;
         memcpy(entry->text, key->text, key->len);
         usage->all++;
         usage->clients[client]++;
@@ -167,7 +185,7 @@ static bool count(struct krn_audit *audit, const struct sti_audit *event, int64_
     struct entry **at = &audit->buckets[key.hash % (BUCKETS * SHARDS)];
     uint64_t now_us = krn_clock_us(STI_CLOCK_REALTIME);
     pthread_mutex_lock(&shard->mu);
-    while (*at != NULL && ((*at)->hash != key.hash || (*at)->allowed != key.allowed ||
+    while (*at != NULL && ((*at)->hash != key.hash || (*at)->kind != key.kind ||
                            (*at)->len != key.len || memcmp((*at)->text, key.text, key.len) != 0)) {
         at = &(*at)->chain;
     }
@@ -182,7 +200,7 @@ static bool count(struct krn_audit *audit, const struct sti_audit *event, int64_
         entry->last_us = now_us;
     }
     pthread_mutex_unlock(&shard->mu);
-    if (is_new) {
+    if (is_new || key.kind == DONE) {
         want(audit, krn_clock_us(STI_CLOCK_MONOTONIC) + SOON_US);
     }
     return entry != NULL;
@@ -191,21 +209,22 @@ static bool count(struct krn_audit *audit, const struct sti_audit *event, int64_
 int krn_audit_add(struct krn_audit *audit, const struct sti_audit *event)
 {
     int64_t max = audit->conf.entries_max;
-    if (event->allowed ? count(audit, event, max, max)
-                       : count(audit, event, max / DENIED_PART, max / DENIED_CLIENT_PART)) {
+    enum kind kind = kind_of(event);
+    if (count(audit, event, max / kinds[kind].part, max / kinds[kind].client_part)) {
         return STI_OK;
     }
-    struct sti_audit rest = {.principal = event->principal,
-                             .peer = event->peer,
-                             .listener = event->listener,
-                             .action = "*",
-                             .reason = "too many different events to list"};
-    if (!count(audit, &rest, 2 * max / DENIED_PART, max)) {
-        rest.principal = rest.peer = "*";
+    struct sti_audit rest = *event;
+    rest.allowed = kind == DONE;
+    rest.name = "*";
+    rest.reason = "too many different events to list";
+    if (!count(audit, &rest, 2 * max / kinds[kind_of(&rest)].part,
+               2 * max / kinds[kind_of(&rest)].client_part)) {
+        rest.principal = kind == STRANGER ? NULL : "*";
+        rest.peer = "*";
         (void)count(audit, &rest, INT64_MAX, INT64_MAX);
     }
-    audit->refused += event->allowed;
-    return event->allowed ? STI_E_THROTTLED : STI_OK;
+    audit->refused += kind == ALLOWED;
+    return kind == ALLOWED ? STI_E_THROTTLED : STI_OK;
 }
 
 /* ---- lines --------------------------------------------------------------------------------- */
@@ -218,8 +237,8 @@ static void entry_free(struct krn_audit *audit, struct entry *entry)
         at = &(*at)->chain;
     }
     *at = entry->chain;
-    audit->usage[entry->allowed].all--;
-    audit->usage[entry->allowed].clients[entry->client]--;
+    audit->usage[entry->kind].all--;
+    audit->usage[entry->kind].clients[entry->client]--;
     free(entry);
 }
 
@@ -234,10 +253,12 @@ static size_t shard_take(struct krn_audit *audit, struct shard *shard, bool all,
         struct entry *entry = *at;
         entry->seen_us = entry->seen == entry->count ? entry->seen_us : now_us;
         entry->seen = entry->count;
-        bool stopped = !entry->allowed && now_us - entry->seen_us >= TICK_US;
+        bool stopped =
+            entry->kind >= DENIED && !entry->stopped && now_us - entry->seen_us >= TICK_US;
         bool due = all || entry->written_us == 0 ||
                    now_us - entry->written_us >= (uint64_t)audit->conf.repeat_ms * 1000u;
-        if (entry->count > 0 && (due || stopped)) {
+        if (entry->count > 0 && (due || stopped || entry->kind == DONE)) {
+            entry->stopped |= stopped;
             lines[taken++] = (struct line){entry, entry->count, entry->first_us, entry->last_us};
             entry->count = entry->seen = 0;
             entry->written_us = now_us;
@@ -254,17 +275,22 @@ static size_t shard_take(struct krn_audit *audit, struct shard *shard, bool all,
 
 static void line_print(FILE *out, const struct line *line)
 {
-    static const char *const names[FIELDS] = {"principal", "address", "listener", "action",
-                                              "resource",  "name",    "reason"};
+    static const char *const names[FIELDS] = {"principal", "action", "resource", "address",
+                                              "listener",  "name",   "reason"};
     const char *text = line->entry->text;
     char when[64];
     krn_log_time(line->first_us, when, sizeof when);
-    fprintf(out, "{\"time\":\"%s\",\"result\":\"%s\"", when,
-            line->entry->allowed ? "allowed" : "denied");
+    fprintf(out, "{\"time\":\"%s\",\"result\":\"%s\"", when, kinds[line->entry->kind].result);
     for (int i = 0; i < FIELDS; i++, text += strlen(text) + 1) {
         if (text[0] != '\0') {
             fprintf(out, ",\"%s\":", names[i]);
-            krn_log_quote(out, text);
+            char shown[FIELD_MAX + 1]; /* an escape would take six bytes */
+            size_t len = 0;
+            for (; text[len] != '\0'; len++) {
+                shown[len] = (uint8_t)text[len] < ' ' ? '?' : text[len];
+            }
+            shown[len] = '\0';
+            krn_log_quote(out, shown);
         }
     }
     if (line->count > 1) {
@@ -282,7 +308,11 @@ static int by_time(const void *a, const void *b)
 
 static size_t entry_count(const struct krn_audit *audit)
 {
-    return (size_t)(audit->usage[false].all + audit->usage[true].all);
+    int64_t sum = 0;
+    for (int i = 0; i < KINDS; i++) {
+        sum += audit->usage[i].all;
+    }
+    return (size_t)sum;
 }
 
 /* Fill `unwritten`, which is empty. */

@@ -3,10 +3,10 @@
  *
  * Repeats. Equal events are one entry of a table. The first event of an entry is written at once.
  * Further ones are counted, and written as one line with their count after `repeat_ms`; denied ones
- * also as soon as they stop. An entry without events for `repeat_ms` is forgotten.
+ * also when they stop for the first time. An entry without events for `repeat_ms` is forgotten.
  *
  * Nothing is dropped, and the table is limited. If there is no room for an entry,
- *   - a denied event is counted in an entry of its client, without action and object;
+ *   - a denied event is counted in an entry of its client and action, without the name;
  *   - an allowed event is refused, and counted as denied. One principal gets at most half of the
  *     room that others leave. So nothing is allowed without a line that names it.
  *

@@ -336,7 +336,7 @@ static const char *level_name(int level)
 void krn_log_quote(FILE *out, const char *text)
 {
     json_t *value = text_value(text);
-    (void)json_dumpf(value, out, JSON_ENCODE_ANY | JSON_ENSURE_ASCII);
+    (void)json_dumpf(value, out, JSON_ENCODE_ANY);
     json_decref(value);
 }
 

@@ -360,6 +360,11 @@ static void plugin_section(void *arg, const char *file, const struct sti_plugin 
     }
     struct doc *doc = arg;
     bool api = strcmp(name, "transport_http2") == 0;
+    if (doc->reference &&
+        strncmp(name, "auth_", 5) == 0) { /* it does not start with its defaults */
+        reference_group(doc->out, name, NULL, text, desc->options, "  # ");
+        return;
+    }
     if (doc->reference && api) {
         reference_group(doc->out, "transport_grpc", file, text, desc->options, "  ");
         return;

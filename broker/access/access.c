@@ -55,6 +55,46 @@ static void on_remove(struct sti_auth_change *out, const char *prefix)
     strings_add(change, &change->remove, prefix);
 }
 
+/* ---- rights -------------------------------------------------------------------------------- */
+
+/* Authorize a command, or audit that it was `done`. Each rule gets its own line. */
+static int account(struct broker *broker, const struct sti_access *call, bool done,
+                   struct sti_err *err)
+{
+    static const int operations[] = {
+        [STI_ACCESS_CREATE_USER] = STI_OP_CREATE, [STI_ACCESS_REPLACE_USER] = STI_OP_ALTER,
+        [STI_ACCESS_DELETE_USER] = STI_OP_DELETE, [STI_ACCESS_LIST_USERS] = STI_OP_DESCRIBE,
+        [STI_ACCESS_ADD_ACLS] = STI_OP_CREATE,    [STI_ACCESS_REMOVE_ACLS] = STI_OP_DELETE,
+        [STI_ACCESS_LIST_ACLS] = STI_OP_DESCRIBE};
+    const struct sti_access_command *command = call->command;
+    int resource =
+        command->operation <= STI_ACCESS_LIST_USERS ? STI_RESOURCE_USER : STI_RESOURCE_ACL;
+    int operation = operations[command->operation], rc = STI_OK;
+    bool has_rules = resource == STI_RESOURCE_ACL && operation != STI_OP_DESCRIBE;
+    uint32_t count = has_rules ? command->acl_count : 1;
+    if (count == 0 || count > STI_ACLS_MAX) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a request must have 1 to %u rules, not %u",
+                           STI_ACLS_MAX, count);
+    }
+    for (uint32_t i = 0; rc == STI_OK && i < count; i++) {
+        char text[600];
+        const char *name = has_rules ? text : command->user;
+        if (has_rules) {
+            const struct sti_acl *acl = command->acls[i];
+            (void)snprintf(text, sizeof text, "%s %.255s %s %s%s%.256s",
+                           acl->deny ? "deny" : "allow", acl->principal,
+                           sti_operation_word(acl->operation), sti_resource_name(acl->resource),
+                           acl->name[0] == '\0' ? "" : " ", acl->name);
+        }
+        if (done) {
+            brk_audit_done(broker, call->request, operation, resource, name);
+        } else {
+            rc = brk_authorize_resource(broker, call->request, operation, resource, name, err);
+        }
+    }
+    return rc;
+}
+
 /* ---- the queue ----------------------------------------------------------------------------- */
 
 static int stopping(struct sti_err *err)
@@ -108,6 +148,8 @@ static void on_committed(struct brk_commit *commit, int status, const struct sti
     if (status != STI_OK) {
         call->status = status;
         call->err = *err;
+    } else if (call->status == STI_OK && call != &access->bootstrap) {
+        (void)account(commit->broker, call, true, NULL);
     }
     current_end(commit->broker, status == STI_E_STALE_EPOCH ||
                                     (call == &access->bootstrap && call->status == STI_OK));
@@ -162,42 +204,6 @@ static uint64_t queue_run(void *ctx)
 
 /* ---- calls --------------------------------------------------------------------------------- */
 
-/* Each rule is authorized by itself, so that it has its line in the audit log. */
-static int authorize(struct broker *broker, const struct sti_access *call, struct sti_err *err)
-{
-    static const int operations[] = {
-        [STI_ACCESS_CREATE_USER] = STI_OP_CREATE, [STI_ACCESS_REPLACE_USER] = STI_OP_ALTER,
-        [STI_ACCESS_DELETE_USER] = STI_OP_DELETE, [STI_ACCESS_LIST_USERS] = STI_OP_DESCRIBE,
-        [STI_ACCESS_ADD_ACLS] = STI_OP_CREATE,    [STI_ACCESS_REMOVE_ACLS] = STI_OP_DELETE,
-        [STI_ACCESS_LIST_ACLS] = STI_OP_DESCRIBE};
-    const struct sti_access_command *command = call->command;
-    if (command->operation < STI_ACCESS_CREATE_USER || command->operation > STI_ACCESS_LIST_ACLS) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "unknown operation %d", command->operation);
-    }
-    int operation = operations[command->operation], rc = STI_OK;
-    if (command->operation <= STI_ACCESS_LIST_USERS) {
-        return brk_authorize_resource(broker, call->request, operation, STI_RESOURCE_USER,
-                                      command->user, err);
-    }
-    if (command->operation == STI_ACCESS_LIST_ACLS) {
-        return brk_authorize_resource(broker, call->request, operation, STI_RESOURCE_ACL, "", err);
-    }
-    if (command->acl_count == 0 || command->acl_count > STI_ACLS_MAX) {
-        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a request must have 1 to %u rules, not %u",
-                           STI_ACLS_MAX, command->acl_count);
-    }
-    for (uint32_t i = 0; rc == STI_OK && i < command->acl_count; i++) {
-        const struct sti_acl *acl = command->acls[i];
-        char text[600];
-        (void)snprintf(text, sizeof text, "%s %.255s %s %s%s%.256s", acl->deny ? "deny" : "allow",
-                       acl->principal, sti_operation_word(acl->operation),
-                       sti_resource_name(acl->resource), acl->name[0] == '\0' ? "" : " ",
-                       acl->name);
-        rc = brk_authorize_resource(broker, call->request, operation, STI_RESOURCE_ACL, text, err);
-    }
-    return rc;
-}
-
 int brk_access(void *self, struct sti_access *call, struct sti_err *err)
 {
     struct broker *broker = self;
@@ -207,8 +213,13 @@ int brk_access(void *self, struct sti_access *call, struct sti_err *err)
             err, STI_E_UNSUPPORTED,
             "this node has no users and rules: add the plugin auth_acl and set broker.auth");
     }
+    if (call->command->operation < STI_ACCESS_CREATE_USER ||
+        call->command->operation > STI_ACCESS_LIST_ACLS) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "unknown operation %d",
+                           call->command->operation);
+    }
     int rc = brk_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
-    rc = rc == STI_OK ? authorize(broker, call, err) : rc;
+    rc = rc == STI_OK ? account(broker, call, false, err) : rc;
     return rc == STI_OK ? enqueue(broker, call, 0, err) : rc;
 }
 
@@ -228,24 +239,33 @@ int brk_access_load(struct broker *broker, struct sti_err *err)
 {
     const struct sti_auth *auth = brk_managed(broker);
     const struct cat_access *now = broker->catalog->image->access;
-    if (auth == NULL || now == NULL || now->version == broker->access->loaded) {
+    if (now == NULL || now->version == broker->access->loaded) {
         return STI_OK;
+    }
+    if (!broker->limits->has_auth && broker->access->loaded == 0) {
+        /* It cannot refuse clients: this is also a step of a rolling change. */
+        static const char open[] = "there are users and rules, but this node has no auth plugin: "
+                                   "its clients may do everything, and nothing is audited";
+        broker->host->health(broker->host->ctx, "users_ignored", STI_HEALTH_ADVICE, open);
+        sti_log(broker->host, STI_LOG_WARN, "users_ignored", open);
     }
     broker->access->loaded = now->version;
     sti_err_clear(err);
-    return auth->load(broker->limits->auth.self, now->version, now->entries, now->count, err);
+    return auth == NULL
+               ? STI_OK
+               : auth->load(broker->limits->auth.self, now->version, now->entries, now->count, err);
 }
 
 static void on_bootstrapped(struct sti_access *call)
 {
     struct broker *broker = call->user;
     const struct sti_host *host = broker->host;
+    const struct sti_err why = call->err; /* the call may run again before this returns */
     brk_logins_pause(broker, sti_now_us(host));
     host->health(host->ctx, "no_superuser",
                  call->status == STI_OK ? STI_HEALTH_OK : STI_HEALTH_DEGRADED, call->err.msg);
-    if (call->status != STI_OK) {
-        sti_log(host, STI_LOG_WARN, "superuser_not_created", call->err.msg);
-        (void)enqueue(broker, call, RETRY_US, NULL);
+    if (call->status != STI_OK && enqueue(broker, call, RETRY_US, NULL) == STI_OK) {
+        sti_log(host, STI_LOG_WARN, "superuser_not_created", why.msg);
     }
 }
 

@@ -2,18 +2,18 @@
  * for one.
  *
  * After a wrong password the queue pauses, so guessing uses at most a fifth of a core. Attempts are
- * counted by address, by connection and by user, until they succeed or are old. The login with the
- * fewest is next, and the one with the most is refused when the queue is full. So a client that
- * guesses delays mostly itself, and cannot lock a user out.
+ * counted by address and by connection, until they succeed or are old. The login with the fewest is
+ * next, and the one with the most is refused when the queue is full. So a client that guesses
+ * delays only its own address. They are not counted by user: anybody could lock a user out.
  *
- * A call needs no memory of the broker: state[0] links the queue, state[1..3] are its counters.
+ * A call needs no memory of the broker: state[0] links the queue, state[1..2] are its counters.
  */
 #include <string.h>
 
 #include "broker/access/access.h"
 
 enum {
-    KEYS = 3,
+    KEYS = 2,
     PAUSE_FACTOR = 4, /* times the duration of a check that failed */
     PAUSE_MAX_US = 1000000,
     HALF_LIFE_US = 10000000,
@@ -59,13 +59,19 @@ static struct sti_login *take(struct brk_logins *logins, bool worst)
 static void answer(struct broker *broker, struct sti_login *call, int status)
 {
     bool ok = status == STI_OK;
+    /* A name ends at its first unusual character: people enter tokens there by mistake. */
+    char name[STI_PRINCIPAL_MAX + 1] = "";
+    const char *given = call->credentials->identity;
+    for (size_t i = 0; i < STI_PRINCIPAL_MAX && given[i] > ' ' && given[i] < '~'; i++) {
+        name[i] = given[i];
+    }
     const struct sti_audit event = {.allowed = ok,
                                     .principal = ok ? call->token.principal : NULL,
                                     .peer = call->request->peer,
                                     .listener = call->request->listener,
                                     .action = "login",
                                     .resource = "user",
-                                    .name = call->credentials->identity,
+                                    .name = name,
                                     .reason = ok ? NULL : call->err.msg};
     int rc = brk_audit(broker, event, &call->err);
     sti_metric_add(broker->metrics.unauthenticated, status == STI_E_UNAUTHENTICATED);
@@ -108,7 +114,6 @@ static struct sti_login *enqueue(struct broker *broker, struct sti_login *call, 
 {
     struct brk_logins *logins = &broker->access->logins;
     const char *peer = call->request->peer, *port = strrchr(peer, ':');
-    const char *user = call->credentials->identity;
     uint64_t halves = (now_us - logins->halved_us) / HALF_LIFE_US;
     for (size_t i = 0; halves > 0 && i < BRK_LOGIN_COUNTERS; i++) {
         logins->attempts[i] = halves < 32 ? logins->attempts[i] >> halves : 0;
@@ -117,7 +122,6 @@ static struct sti_login *enqueue(struct broker *broker, struct sti_login *call, 
     call->state[0] = logins->waiting;
     call->state[1] = counter_of(logins, peer, port == NULL ? 0 : (size_t)(port - peer));
     call->state[2] = counter_of(logins, peer, strlen(peer));
-    call->state[3] = counter_of(logins, user, strnlen(user, STI_PRINCIPAL_MAX));
     for (int i = 1; i <= KEYS; i++) {
         ++*(uint32_t *)call->state[i];
     }
@@ -131,7 +135,7 @@ int brk_login(void *self, struct sti_login *call, struct sti_err *err)
     struct brk_logins *logins = &broker->access->logins;
     uint64_t now_us = sti_now_us(broker->host);
     sti_err_clear(&call->err);
-    if (!broker->limits->has_auth) { /* clients may get their passwords before the nodes do */
+    if (!broker->limits->has_auth) { /* a rolling change has not reached this node yet */
         call->token = (struct sti_token){OPEN_TOKEN_MS, STI_PRINCIPAL_ANONYMOUS, "anonymous"};
         call->status = STI_OK;
         call->done(call);

@@ -201,16 +201,21 @@ static int change_authorize(struct broker *broker, const struct sti_cluster_chan
                                         "reassign",
                                         "cancel reassignment",
                                         "finalize upgrade"};
-    char action[320];
-    const char *verb =
+    const char *action =
         verbs[(uint32_t)call->operation <= STI_CLUSTER_FINALIZE ? call->operation : 0];
-    if (call->operation <= STI_CLUSTER_REMOVE) {
-        (void)snprintf(action, sizeof action, "%s node %d", verb, call->node_id);
-    } else {
-        (void)snprintf(action, sizeof action, "%s%s%.249s", verb, call->topic == NULL ? "" : ": ",
-                       call->topic == NULL ? "" : call->topic);
+    char name[STI_TOPIC_NAME_MAX + 8] = "";
+    if ((call->flags & STI_CLUSTER_VALIDATE_ONLY) != 0) {
+        action = "dry run";
+    } else if (call->operation == STI_CLUSTER_ELECT &&
+               (call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0) {
+        action = "elect leaders with data loss";
     }
-    return brk_authorize_action(broker, call->request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "",
+    if (call->operation <= STI_CLUSTER_REMOVE) {
+        (void)snprintf(name, sizeof name, "node %d", call->node_id);
+    } else if (call->topic != NULL) {
+        (void)snprintf(name, sizeof name, "topic %.249s", call->topic);
+    }
+    return brk_authorize_action(broker, call->request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, name,
                                 action, err);
 }
 

@@ -87,11 +87,12 @@ static void question_end(struct round *round)
         const struct cat_partition *p = &doubt->topic->partitions[doubt->elect->partition];
         if (doubt->awaited != 0) {
             doubt->elect->leader = -1;
-            sti_err_set(&err, STI_E_UNAVAILABLE,
-                        "%.100s-%d: node %d did not report the end of its log, which may be the "
-                        "longest; try again, or stop that node to choose among the others",
-                        doubt->topic->name, doubt->elect->partition,
-                        p->replicas[__builtin_ctz(doubt->awaited)]);
+            sti_err_set(
+                &err, STI_E_UNAVAILABLE,
+                "%.100s-%d: node %d did not report the end of its log, which may be the "
+                "longest or offline; try again, or stop that node to choose among the others",
+                doubt->topic->name, doubt->elect->partition,
+                p->replicas[__builtin_ctz(doubt->awaited)]);
         }
     }
     pthread_mutex_destroy(&round->mu);

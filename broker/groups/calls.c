@@ -618,7 +618,7 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
         return sti_err_set(err, STI_E_UNSUPPORTED, "unknown group operation %d", call->operation);
     }
     if (call->operation == STI_GROUP_LIST) {
-        return brk_audit_list(broker, call->request, STI_RESOURCE_GROUP, err);
+        return brk_audit_open(broker, call->request, "list", STI_RESOURCE_GROUP, err);
     }
     int rc = name_check(call->group, err);
     if (rc == STI_OK) {
@@ -635,7 +635,8 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
         if (row->status != STI_OK && call->operation == STI_GROUP_RESET) {
             rc = sti_err_set(err, row->status, "%s", why.msg);
         } else if (row->status != STI_OK) {
-            row->message = "no permission for the topic";
+            row->message =
+                row->status == STI_E_PERMISSION_DENIED ? "no permission for the topic" : NULL;
         } else if (call->operation == STI_GROUP_COMMIT &&
                    (row->offset < 0 ||
                     (row->metadata != NULL && !is_text(row->metadata, GRP_METADATA_MAX)))) {

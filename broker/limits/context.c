@@ -101,6 +101,11 @@ void brk_log_change(struct broker *broker, const struct sti_topic_change *call, 
         return;
     }
     bool done = status == STI_OK;
+    if (done) {
+        brk_audit_done(broker, request, operation,
+                       call->name[0] == '\0' ? STI_RESOURCE_CLUSTER : STI_RESOURCE_TOPIC,
+                       call->name);
+    }
     sti_log(broker->host, done ? STI_LOG_INFO | STI_LOG_EVERY : STI_LOG_INFO,
             done ? event : "topic_change_refused",
             done          ? "changed a topic"

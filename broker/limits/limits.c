@@ -28,20 +28,15 @@ static void note_instance(void *arg, const struct sti_binding *binding)
     *name = binding->name;
 }
 
-/* Find the auth plugin that broker.auth names. An auth plugin that is loaded but not named would
- * have no effect, so that is an error. */
+static bool wants_auth(const struct brk_limits_conf *conf)
+{
+    return conf->auth != NULL && conf->auth[0] != '\0';
+}
+
 static int bind_auth(struct broker *broker, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
-    const char *wanted = broker->limits->conf->auth, *there = NULL;
-    if (wanted == NULL || wanted[0] == '\0') {
-        host->each(host->ctx, STI_AUTH_ID, note_instance, &there);
-        return there == NULL ? STI_OK
-                             : sti_err_set(err, STI_E_CONFIG,
-                                           "%s is an auth plugin, and broker.auth is not set: set "
-                                           "broker.auth = \"%s\", or remove the plugin",
-                                           there, there);
-    }
+    const char *wanted = broker->limits->conf->auth;
     int rc = host->bind(host->ctx, STI_AUTH_ID, wanted, STI_AUTH_MAJOR, BRK_AUTH_MINOR,
                         &broker->limits->auth, err);
     broker->limits->has_auth = rc == STI_OK;
@@ -57,6 +52,14 @@ int brk_limits_init(struct broker *broker, const struct brk_limits_conf *conf, s
     pthread_mutex_init(&limits->admit_mu, NULL);
     quota_init(&limits->quota, broker->host);
     brk_disk_init(broker);
+    const char *there = NULL;
+    broker->host->each(broker->host->ctx, STI_AUTH_ID, note_instance, (void *)&there);
+    if (there != NULL && !wants_auth(conf)) { /* it would have no effect */
+        return sti_err_set(err, STI_E_CONFIG,
+                           "%s is an auth plugin, and broker.auth is not set: set broker.auth = "
+                           "\"%s\", or remove the plugin",
+                           there, there);
+    }
     return quota_set(&limits->quota, &conf->quota, err);
 }
 
@@ -64,7 +67,7 @@ int brk_limits_start(struct broker *broker, struct sti_err *err)
 {
     rooms_register(broker);
     quota_metrics(&broker->limits->quota);
-    return bind_auth(broker, err);
+    return wants_auth(broker->limits->conf) ? bind_auth(broker, err) : STI_OK;
 }
 
 void brk_limits_fini(struct broker *broker)

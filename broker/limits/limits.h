@@ -71,6 +71,7 @@ int brk_admit(void *self, struct sti_admit *admit);
 extern const struct sti_request brk_own_request; /* of the node itself, which may do everything */
 
 /* May this request do `operation` with the resource? The result goes to the audit log.
+ * @param name    with STI_RESOURCE_CLUSTER: what is changed, for the audit log only
  * @param action  for the audit log, where it says more than the operation; else NULL
  * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_THROTTLED (the audit log has no room) */
 int brk_authorize_action(struct broker *broker, const struct sti_request *request, int operation,
@@ -81,9 +82,12 @@ int brk_authorize(struct broker *broker, const struct sti_request *request, int 
 /* The decision alone: to leave rows out of a list, or to repeat a check. */
 bool brk_may(struct broker *broker, const struct sti_request *request, int operation, int resource,
              const char *name);
-/* Audit a request that lists topics or groups. @return STI_OK, STI_E_THROTTLED */
-int brk_audit_list(struct broker *broker, const struct sti_request *request, int resource,
-                   struct sti_err *err);
+/* Audit a request that needs no right, such as a list. @return STI_OK, STI_E_THROTTLED */
+int brk_audit_open(struct broker *broker, const struct sti_request *request, const char *action,
+                   int resource, struct sti_err *err);
+/* Audit a change that was committed. */
+void brk_audit_done(struct broker *broker, const struct sti_request *request, int operation,
+                    int resource, const char *name);
 /* Add an event to the audit log. @return STI_OK, STI_E_THROTTLED */
 int brk_audit(struct broker *broker, struct sti_audit event, struct sti_err *err);
 /* See struct sti_broker. */

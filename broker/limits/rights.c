@@ -86,6 +86,7 @@ static bool decide(struct broker *broker, const struct sti_request *request, int
                    int resource, const char *name, struct sti_err *why)
 {
     const struct sti_binding *auth = &broker->limits->auth;
+    name = resource == STI_RESOURCE_CLUSTER ? "" : name;
     sti_err_clear(why);
     return sti_auth_of(auth)->authorize(auth->self, request, operation, resource, name, why) ==
            STI_OK;
@@ -111,12 +112,23 @@ bool brk_may(struct broker *broker, const struct sti_request *request, int opera
     return request == NULL || decide(broker, request, operation, resource, name, &why);
 }
 
-int brk_audit_list(struct broker *broker, const struct sti_request *request, int resource,
-                   struct sti_err *err)
+int brk_audit_open(struct broker *broker, const struct sti_request *request, const char *action,
+                   int resource, struct sti_err *err)
 {
     request = checked(broker, request);
     return request == NULL ? STI_OK
-                           : brk_audit(broker, event_of(request, "list", resource, ""), err);
+                           : brk_audit(broker, event_of(request, action, resource, ""), err);
+}
+
+void brk_audit_done(struct broker *broker, const struct sti_request *request, int operation,
+                    int resource, const char *name)
+{
+    request = checked(broker, request);
+    if (request != NULL) {
+        struct sti_audit event = event_of(request, sti_operation_word(operation), resource, name);
+        event.done = true;
+        (void)brk_audit(broker, event, NULL);
+    }
 }
 
 int brk_authorize_action(struct broker *broker, const struct sti_request *request, int operation,
@@ -126,8 +138,8 @@ int brk_authorize_action(struct broker *broker, const struct sti_request *reques
                                           [STI_RESOURCE_TOPIC] = "topic ",
                                           [STI_RESOURCE_GROUP] = "group ",
                                           [STI_RESOURCE_TOPIC_PREFIX] = "every topic that matches ",
-                                          [STI_RESOURCE_USER] = "users",
-                                          [STI_RESOURCE_ACL] = "ACL rules"};
+                                          [STI_RESOURCE_USER] = "users: only superusers may",
+                                          [STI_RESOURCE_ACL] = "ACL rules: only superusers may"};
     struct sti_err why;
     request = checked(broker, request);
     if (request == NULL) {
@@ -144,7 +156,7 @@ int brk_authorize_action(struct broker *broker, const struct sti_request *reques
     sti_metric_add(broker->metrics.denied, 1);
     return sti_err_set(err, STI_E_PERMISSION_DENIED, "%.60s may not %s %s%.120s%s",
                        request->principal, sti_operation_name(operation), objects[resource],
-                       resource < STI_RESOURCE_USER ? name : "",
+                       resource > STI_RESOURCE_CLUSTER && resource < STI_RESOURCE_USER ? name : "",
                        resource == STI_RESOURCE_TOPIC_PREFIX ? "*" : "");
 }
 

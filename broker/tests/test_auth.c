@@ -261,7 +261,9 @@ static int start_with(struct fixture *fix, const char *auth, struct sti_err *err
     test_host_provide(fix->th, "replication", &fix->fr->vtable.iface, fix->fr);
     fix->provided = true;
     fix->conf.limits.auth = auth;
-    assert_int_equal(sti_broker_plugin.life->create(&fix->host, &fix->conf, &self, err), STI_OK);
+    if (sti_broker_plugin.life->create(&fix->host, &fix->conf, &self, err) != STI_OK) {
+        return err->code;
+    }
     int rc = sti_broker_plugin.life->start(self, err);
     if (rc == STI_OK) {
         assert_int_equal(sti_broker_plugin.life->stop(self, FIX_PATIENCE_S * 1000, err), STI_OK);

@@ -99,10 +99,12 @@ static const char *const anonymous_words[] = {"refuse", "rules", "allow", NULL};
 OPTION(superusers, STRINGS,
        .help = "Who may do everything, and manage users and rules: names of users, or "
                "\"Cert:NAME\" for client certificates. Use the same list on all nodes.");
-OPTION(superuser_password_file, STRING, .min = 1, .max = 4000,
-       .help = "File with the password of the first user in superusers, which is created at a "
-               "start if it does not exist. After the first start of a node with this plugin, the "
-               "file can be deleted.");
+OPTION(
+    superuser_password_file, STRING, .min = 1, .max = 4000,
+    .help =
+        "Path of a file with the password of the first user in superusers, which is created at a "
+        "start if it does not exist. After the first start of a node with this plugin, the "
+        "file can be deleted.");
 OPTION(anonymous, ENUM, .def = "refuse", .choices = anonymous_words,
        .help =
            "Clients without credentials: refuse them; apply the rules for User:anonymous; or allow "

@@ -50,14 +50,16 @@ static bool has_certificate(const struct acl_conf *conf)
     return found;
 }
 
-/* The first line of a small file, which may be a symbolic link. @return 0 or an errno value */
+/* A small file without its last newline; it may be a symbolic link. @return 0 or an errno value */
 static int line_read(const char *path, char *out, size_t size)
 {
     int fd = open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
     ssize_t len = fd < 0 ? -1 : read(fd, out, size - 1);
     int error = len < 0 ? errno : 0;
+    if (len > 0 && out[len - 1] == '\n') {
+        len -= len > 1 && out[len - 2] == '\r' ? 2 : 1;
+    }
     out[len < 0 ? 0 : len] = '\0';
-    out[strcspn(out, "\r\n")] = '\0';
     if (fd >= 0) {
         (void)close(fd);
     }
@@ -69,7 +71,7 @@ static int from_password_file(struct acl *acl, const struct acl_conf *conf, char
                               struct sti_err *err)
 {
     const char *path = conf->superuser_password_file, *name = first_user(conf, NULL);
-    char password[ACL_PASSWORD_MAX + 2];
+    char password[ACL_PASSWORD_MAX + 4];
     if (path == NULL || name == NULL) {
         return sti_err_set(err, STI_E_CONFIG,
                            "no superuser could log in: set superuser_password_file to a file with "
@@ -83,10 +85,11 @@ static int from_password_file(struct acl *acl, const struct acl_conf *conf, char
     }
     explicit_bzero(password, sizeof password);
     /* Without the path: it may be a password that was put there by mistake. */
-    return rc == STI_OK
-               ? rc
-               : sti_err_wrap(err, STI_E_CONFIG,
-                              "superuser %.60s could not log in: superuser_password_file", name);
+    return rc == STI_OK ? rc
+                        : sti_err_wrap(err, STI_E_CONFIG,
+                                       "superuser %.60s needs a password at the first start of a "
+                                       "node: superuser_password_file",
+                                       name);
 }
 
 static bool is_noted(const struct acl *acl, const struct acl_conf *conf)
@@ -167,6 +170,13 @@ int acl_bootstrap(struct acl *acl, const struct acl_state *state, struct sti_aut
     const char *existing = first_user(conf, state);
     char entry[ACL_ENTRY_SIZE];
     if (existing != first_user(conf, NULL) && from_password_file(acl, conf, entry, err) == STI_OK) {
+        const struct sti_audit event = {.struct_size = sizeof event,
+                                        .allowed = true,
+                                        .action = "create",
+                                        .resource = "user",
+                                        .name = first_user(conf, NULL),
+                                        .reason = "superuser_password_file"};
+        (void)acl->host->audit(acl->host->ctx, &event);
         change->add(change, entry);
         return STI_OK;
     }

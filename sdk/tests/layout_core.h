@@ -260,6 +260,7 @@ LAYOUT_FIELD(sti_host, audit, 240, 8);
 LAYOUT_SIZE(sti_audit, 64);
 LAYOUT_FIELD(sti_audit, struct_size, 0, 4);
 LAYOUT_FIELD(sti_audit, allowed, 4, 1);
+LAYOUT_FIELD(sti_audit, done, 5, 1);
 LAYOUT_FIELD(sti_audit, principal, 8, 8);
 LAYOUT_FIELD(sti_audit, peer, 16, 8);
 LAYOUT_FIELD(sti_audit, listener, 24, 8);

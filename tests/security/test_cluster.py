@@ -27,7 +27,10 @@ class Cluster(Case, cluster.ClusterCase):
             admin.token = admins[0].login("admin").token
         with concurrent.futures.ThreadPoolExecutor(9) as pool:
             codes = list(pool.map(lambda i: admins[i % 3].code("CreateUser", name=f"u{i // 3}", password=PASSWORD), range(30)))
-        self.assertEqual(sorted(codes), ["ALREADY_EXISTS"] * 20 + ["OK"] * 10)
+        for i in range(10):  # an election may have failed some calls
+            self.assertLessEqual(codes[3 * i:3 * i + 3].count("OK"), 1)
+            self.until(lambda: admins[0].code("CreateUser", name=f"u{i}", password=PASSWORD) == "ALREADY_EXISTS")
+        self.assertIn("OK", codes)
         tokens = [self.caller(nodes[1]).login(name).token for name in ("u0", "u1")]
         nodes[3].kill()
         self.until(lambda: admins[0].code("DeleteUser", name="u0") in ("OK", "NOT_FOUND"))

@@ -6,6 +6,7 @@ import json
 import os
 import queue
 import signal
+import socket
 import sys
 import time
 import urllib.error
@@ -16,6 +17,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 import certificates  # noqa: E402
 import grpc_client  # noqa: E402
 import harness  # noqa: E402
+import http2  # noqa: E402
 from grpc_client import grpc, pb  # noqa: E402
 
 PASSWORD = "a secret password"
@@ -47,7 +49,7 @@ CALLS = {
     "DescribeTopic": ({"name": "secret"}, "describe", "secret"),
     "FindLeader": ({"topic": "missing"}, "describe", "missing"),
     "DescribeCluster": ({}, "describe", None),
-    "ChangeCluster": ({"operation": 1, "node_id": 1}, "drain node 1", None),
+    "ChangeCluster": ({"operation": 1, "node_id": 1}, "drain", "node 1"),
     "PollAssignment": ({"group": "theirs", "topics": ["own"]}, "read", "theirs"),
     "CommitOffsets": ({"group": "own", "partitions": [{"topic": "secret", "offset": 0}]}, "read", "secret"),
     "FetchOffsets": ({"group": "own", "partitions": ROW}, "describe", "secret"),
@@ -258,7 +260,7 @@ class Rights(Case):
                 self.assertEqual(self.get(node, path, **wrong)[0], 401, (path, wrong))
             for few in ({"user": "eve"}, {"token": eve.token}, {"certificate": app}):
                 self.assertEqual(self.get(node, path, **few)[0], 403, (path, few))
-        self.assertEqual(self.get(node, "/metrics", data=b"x", scheme="http")[0], 401)
+        self.assertEqual(self.get(node, "/metrics", data=b"x", scheme="http")[0], 400)
         self.assertEqual([self.get(node, path)[0] for path in ("/live", "/ready", "/")], [200] * 3)
         self.assertEqual([row[0] for row in json.loads(self.get(node, "/console/topics", "eve")[1])["topics"]], ["own"])
         admin.call("AddAcls", acls=[rule("Cert:app", "describe", "cluster")])
@@ -303,14 +305,70 @@ class Rights(Case):
         self.reload(node, lambda: nobody.code("DescribeCluster") == STRANGER)
 
     def test_guessing_delays_only_the_guesser(self):
-        node = self.secured("broker.logins_waiting_max=40", options="password_iterations = 400000;").start()
-        attacker = self.caller(node)
-        guesses = [attacker.api.Login.future(pb.LoginRequest(user="admin", password=f"guess {i}")) for i in range(90)]
+        node = self.secured("broker.logins_waiting_max=40", options="password_iterations = 100000;").start()
+        attacker, admin = self.caller(node), self.caller(node).login("admin")
+        guesses = [attacker.api.Login.future(pb.LoginRequest(user="admin" if i >= 40 else f"u{i}", password="guess")) for i in range(90)]
         self.until(lambda: sum(guess.done() for guess in guesses) >= 50)
-        self.assertEqual(self.caller(node).login("admin").code("ListUsers"), "OK")
+        self.assertEqual(admin.login("admin").code("ListUsers"), "OK")
         self.assertGreater(sum(not guess.done() for guess in guesses), 5)
         self.assertIn("THROTTLED", [outcome(guess.result) for guess in guesses if guess.done()])
         node.kill()
+
+    def test_strangers_cannot_take_all_calls(self):
+        node, _, eve = self.populated("plugins.transport_grpc.calls_in_flight_max=200")
+        for _ in range(5):
+            stranger = self.caller(node)
+            for _ in range(50):
+                watch = stranger.health.Watch(grpc_client.health.HealthCheckRequest())
+                self.addCleanup(watch.cancel)
+                next(watch)
+        self.assertEqual(eve.login("eve").code("Produce", partitions=records("own")), "OK")
+
+    def test_strangers_cannot_take_memory(self):
+        node = self.secured().start()
+        for path in ("/grpc.health.v1.Health/Watch", f"/{SERVICE.full_name}/Login"):
+            unknown_fields = self.caller(node).channel.unary_stream(path)(b"\x78\1" * 1000, timeout=30)
+            self.assertNotEqual(outcome(unknown_fields.__next__), "OK")
+            with http2.Wire(node.server, timeout=5) as wire:  # refused for the length that it announces
+                wire.send(http2.PREFACE + http2.settings() + http2.frame(http2.HEADERS, http2.END_HEADERS, 1, http2.request(path))
+                          + http2.frame(http2.DATA, 0, 1, http2.message(b"x", length=5000)))
+                with wire.socket.makefile("rb") as frames:
+                    while (head := frames.read(9))[3] != http2.HEADERS:
+                        frames.read(int.from_bytes(head[:3], "big"))
+                self.assertTrue(head[4] & http2.END_STREAM)
+
+    def test_guessing_does_not_block_metrics(self):
+        node = self.secured("plugins.metrics_prom.connections_max=200", options="allow_plaintext = true; password_iterations = 100000;").start()
+        token = self.caller(node).login("admin").token
+        for i in range(96):
+            guess = self.enterContext(socket.create_connection(node.http.split(":"), source_address=(f"127.0.1.{1 + i % 12}", 0)))
+            guess.sendall(b"GET /metrics HTTP/1.1\r\nHost: a\r\nAuthorization: Basic YTpi\r\n\r\n")
+            time.sleep(0.005)
+        self.assertEqual(self.get(node, "/metrics", token=token)[0], 200)
+
+    def test_changes_and_attempts_are_not_hidden(self):
+        node, admin, eve = self.populated()
+        eve.call("ListOffsets", partitions=[{"topic": f"junk{i}"} for i in range(1000)])
+        self.assertEqual(eve.code("DeleteTopic", name="secret"), DENIED)
+        self.assertEqual(eve.code("DescribeGroup", group="a" + "é" * 100), DENIED)  # its message is cut in a character
+        self.assertEqual(eve.code("Login", user=admin.token, password="x"), STRANGER)
+        self.assertEqual(admin.code("DeleteUser", name="admin"), "PRECONDITION")
+        admin.call("DeleteUser", name="eve")
+        admin.call("CreateUser", name="eve", password=PASSWORD)
+        path = os.path.join(node.data_dir, "audit.log")
+        self.until(lambda: sum(json.loads(line)["count"] for line in harness.read(path).split(b"\n")[:-1]
+                               if b'"done"' in line and b'"user"' in line) == 3)
+        node.kill()
+        self.assertEqual({line["name"] for line in self.audit(node, result="done", resource="user")}, {"eve"})
+        self.assertTrue(self.audit(node, result="denied", action="delete", name="secret"))
+        self.assertTrue(self.audit(node, action="create", name="admin", reason="superuser_password_file"))
+        self.assertTrue(self.audit(node, result="denied", principal="User:eve", action="describe", name="*"))
+        self.assertNotIn(admin.token.encode(), harness.read(path))
+
+    def test_a_node_that_ignores_its_users_warns(self):
+        node = self.populated()[0]
+        node.config = harness.CONFIG
+        self.assertIn("no auth plugin", node.restart().wait_log("users_ignored")["message"])
 
     def test_limit_of_entries(self):
         _, admin, _ = self.populated(options="entries_max = 8;")
@@ -330,7 +388,7 @@ class Rights(Case):
         os.unlink(link)
         self.assertEqual(node.stop(), 0)
         named = {json.loads(line).get("name") for line in harness.read(link).splitlines()}
-        self.assertEqual(named, {"first", None, *(row.topic for row in rows if row.error.code != pb.THROTTLED)})
+        self.assertEqual(named, {"admin", "first", "*", None, *(row.topic for row in rows if row.error.code != pb.THROTTLED)})
 
 
 class Superuser(Case):

@@ -149,10 +149,11 @@ struct sti_field {
 struct sti_audit {
     uint32_t struct_size;
     bool allowed;
+    bool done;             /* an allowed change was made: written at once, also if it is a repeat */
     const char *principal; /* "User:alice"; NULL if the client has not authenticated */
     const char *peer;      /* its address, "127.0.0.1:60838" */
     const char *listener;  /* instance that it connected to */
-    const char *action;    /* "read", "login", "connect" */
+    const char *action;    /* "read", "login", "connect": one of a few fixed words */
     const char *resource;  /* kind of the object: "topic" */
     const char *name;      /* of the object */
     const char *reason;    /* why it was denied; never a secret */
