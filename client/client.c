@@ -121,7 +121,8 @@ static grpc_channel *channel_create(const struct sti_client *client, const char 
         int_arg("grpc.keepalive_time_ms", 60000),
         int_arg("grpc.keepalive_timeout_ms", 20000),
         int_arg("grpc.initial_reconnect_backoff_ms", 100),
-        int_arg("grpc.min_reconnect_backoff_ms", 1000),
+        /* The timeout of connecting. Handshakes queue up when many clients connect at once. */
+        int_arg("grpc.min_reconnect_backoff_ms", client->tls ? 3000 : 1000),
         int_arg("grpc.max_reconnect_backoff_ms", 1000),
         int_arg("grpc.http2.bdp_probe", window == 0),
         /* The last: left out when gRPC looks for a window. What it finds on a fast line under load
@@ -210,6 +211,7 @@ static const struct {
     {"reset by peer", closed},
     {"Broken pipe", closed},
     {"before receiving SETTINGS", "connected, but the server does not answer"},
+    {"handshaker shutdown", "cannot connect in time"},
     {"certificate verify failed",
      "TLS: the server's certificate has expired or is not signed by a trusted CA"},
     {"Hostname Verification", "TLS: the server's certificate is not valid for this host name"},
@@ -239,7 +241,8 @@ static void conn_blame(struct cl_conn *conn, const char *details, size_t len)
     /* A server that is busy answers late. Docker accepts connections for a container that does not
      * listen yet, and closes them. */
     conn->refused = plain != closed && strcasestr(text, "timed out") == NULL &&
-                    strcasestr(text, "timeout") == NULL;
+                    strcasestr(text, "timeout") == NULL &&
+                    strcasestr(text, "handshaker shutdown") == NULL;
     pthread_mutex_unlock(&conn->client->mu);
 }
 

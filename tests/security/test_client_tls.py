@@ -2,8 +2,11 @@
 """libstreamit and the command line with TLS, and what they say when it fails."""
 
 import os
+import select
 import shutil
+import socket
 import sys
+import time
 from concurrent import futures
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
@@ -39,6 +42,21 @@ class Tls(harness.TestCase):
         self.cli(node, *self.trust, "create-topic", "t", *presenting(alice))
         self.cli(node, "produce", "t", data=data, env=env)
         self.assertEqual(self.cli(node, "consume", "t", "--from", "beginning", "--until-end", env=env).out_bytes, data)
+
+    def test_a_slow_handshake(self):
+        """As when many clients connect at once: each handshake waits longer than a plain connection may."""
+        node, listener = self.start(), self.enterContext(socket.create_server(("127.0.0.1", 0)))
+
+        def relay():
+            while True:
+                with listener.accept()[0] as client, socket.create_connection(node.server.split(":")) as server:
+                    time.sleep(1.3)
+                    while data := (source := select.select([client, server], [], [], 60)[0][0]).recv(65536):
+                        (server if source is client else client).sendall(data)
+
+        self.enterContext(futures.ThreadPoolExecutor(1)).submit(relay)
+        self.addCleanup(listener.shutdown, socket.SHUT_RDWR)
+        self.assertEqual(self.cli(f"127.0.0.1:{listener.getsockname()[1]}", "list-topics", *self.trust, status=None).status, 0)
 
     def test_only_trusted_cas_count(self):
         node, other = self.start(), certificates.Authority(self.path("other"))
