@@ -5,7 +5,7 @@
  * It goes the whole way of any call: libstreamit's poll thread, gRPC, the transport, the broker's
  * catalogue, and back. What a produce costs beyond it is the produce.
  *
- * It uses $STREAMIT_TLS_CA, _USER, _PASSWORD and _ALLOW_PLAINTEXT if they are set.
+ * It uses $STREAMIT_TLS_CA, _TLS_CERTIFICATE, _TLS_KEY, _USER and _PASSWORD if they are set.
  */
 #include "raw.h"
 #include "streamit/client.h"
@@ -48,7 +48,8 @@ int main(int argc, char **argv)
     config.tls_ca = getenv("STREAMIT_TLS_CA");
     config.user = getenv("STREAMIT_USER");
     config.password = getenv("STREAMIT_PASSWORD");
-    config.flags = getenv("STREAMIT_ALLOW_PLAINTEXT") != NULL ? STI_CLIENT_ALLOW_PLAINTEXT : 0;
+    config.tls_certificate = getenv("STREAMIT_TLS_CERTIFICATE");
+    config.tls_key = getenv("STREAMIT_TLS_KEY");
     check(sti_client_new(&client, &config, &err), &err);
     for (int i = 0; i < WARM_UP; i++) {
         check(sti_admin_find_leader(client, argv[2], 0, &leader, &err), &err);

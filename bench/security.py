@@ -105,8 +105,9 @@ def reconnect(node, ca, args):
         row(f"{args.clients:,} clients with {name} reconnect after a restart", f"{took:.2f} s", f"{TARGET_S} s", took <= TARGET_S)
 
 
-def null_call(folder, ca, args):
+def null_call(folder, ca, args, by):
     """FindLeader, one at a time, with TLS, on two nodes in turns. All 1,000 rules are the caller's, and half of them are prefixes."""
+    folder = tempfile.mkdtemp(dir=folder)
     config, root = os.path.join(folder, "auth.cfg"), ca.client("root")
     with open(config, "w", encoding="utf-8") as file:
         file.write(harness.read(harness.CONFIG).decode().replace("plugins: {", 'plugins: { auth_acl: { superusers = [ "Cert:root" ]; };'))
@@ -114,20 +115,22 @@ def null_call(folder, ca, args):
     nodes = [harness.Node(folder, "open", sets).start(), harness.Node(folder, "secured", [*sets, "broker.auth=auth_acl"], config).start()]
     tls = {"STREAMIT_TLS_CA": ca.file}
     admin = {**tls, "STREAMIT_TLS_CERTIFICATE": root.certificate, "STREAMIT_TLS_KEY": root.key, "STREAMIT_NEW_PASSWORD": "a password"}
-    callers = [tls, {**tls, "STREAMIT_USER": "alice", "STREAMIT_PASSWORD": "a password"}]
+    principal, own = {"token": ("User:alice", {"STREAMIT_USER": "alice", "STREAMIT_PASSWORD": "a password"}),
+                      "certificate": ("Cert:alice", dict(zip(("STREAMIT_TLS_CERTIFICATE", "STREAMIT_TLS_KEY"), ca.client("alice"))))}[by]
+    callers = [tls, {**tls, **own}]
     for node in nodes:
         run(node, "create-topic", "orders.501.eu", env=admin)
     run(nodes[1], "user", "create", "alice", env=admin)
-    run(nodes[1], "acl", "add", "--principal", "alice", "--allow", "read", *(f"--topic=orders.{i}{'.*' * (i % 2)}" for i in range(1000)), env=admin)
+    run(nodes[1], "acl", "add", "--principal", principal, "--allow", "read", *(f"--topic=orders.{i}{'.*' * (i % 2)}" for i in range(1000)), env=admin)
     took = [[], []]
-    for turn in range(40 * args.rounds):
+    for turn in range(20 * args.rounds):
         for i in (turn % 2, 1 - turn % 2):
             command = [os.path.join(harness.BUILD, "bench", "raw_call"), nodes[i].server, "orders.501.eu", "1000"]
             took[i].append(json.loads(subprocess.run(command, env=callers[i], check=True, capture_output=True).stdout)["p50_us"])
     for node in nodes:
         node.kill()
     ratio = statistics.median(secured / plain for plain, secured in zip(*took))
-    row("a null call with a token, 1,000 rules and the audit log, compared with none", f"{ratio:.3f} times {statistics.median(took[0]):.0f} us",
+    row(f"a null call with a {by}, 1,000 rules and the audit log, compared with none", f"{ratio:.3f} times {statistics.median(took[0]):.0f} us",
         TARGET_RATIO, ratio <= TARGET_RATIO)
 
 
@@ -148,7 +151,8 @@ def main():
             fetch(node, ca, args)
         finally:
             node.kill()
-        null_call(folder, ca, args)
+        for by in ("certificate", "token"):
+            null_call(folder, ca, args, by)
 
 
 if __name__ == "__main__":
