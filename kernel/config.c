@@ -68,8 +68,13 @@ static const char *found_text(apr_pool_t *pool, const struct sti_option *opt,
 static int wrong_type(apr_pool_t *pool, const struct sti_option *opt, const char *where,
                       const config_setting_t *at, struct sti_err *err)
 {
-    return sti_err_set(err, STI_E_CONFIG, "%s: expected %s, found %s", where,
-                       krn_option_type_text(opt->type), found_text(pool, opt, at));
+    const char *expected = krn_option_type_text(opt->type);
+    for (size_t i = 0; opt->type == STI_OPT_ENUM && opt->choices[i] != NULL; i++) {
+        expected = i == 0 ? apr_psprintf(pool, "one of \"%s\"", opt->choices[i])
+                          : apr_psprintf(pool, "%s, \"%s\"", expected, opt->choices[i]);
+    }
+    return sti_err_set(err, STI_E_CONFIG, "%s: expected %s, found %s", where, expected,
+                       found_text(pool, opt, at));
 }
 
 static int unknown_key(const char *where, const char *what, const char *meant, struct sti_err *err)

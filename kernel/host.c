@@ -303,20 +303,22 @@ static bool is_local(const char *address)
            strncmp(address, "[::1]", 5) == 0;
 }
 
-/* Must those who connect to this instance say who they are? */
-static bool authenticates(const struct krn_registry *registry, const char *instance)
+/* Does this listener lack authentication that it should have? A local address is enough only
+ * without an auth plugin: with one, an open peer port lets local users bypass all rules. */
+static bool is_open(const struct krn_registry *registry, const struct krn_listener *l)
 {
-    bool auth = false;
+    bool auth = false, for_peers = false, peers_verified = false;
     for (size_t i = 0; i < registry->count; i++) {
         const struct krn_instance *item = registry->items[i];
         const struct sti_peer *peer = (const void *)krn_registry_provides(item, STI_PEER_ID);
-        if (peer != NULL && strcmp(item->name, instance) == 0) {
+        if (peer != NULL && strcmp(item->name, l->instance) == 0) {
             struct sti_peer_info info = {.struct_size = sizeof info};
-            return peer->info(item->self, &info, NULL) == STI_OK && info.authenticated;
+            for_peers = true;
+            peers_verified = peer->info(item->self, &info, NULL) == STI_OK && info.authenticated;
         }
         auth = auth || krn_registry_provides(item, STI_AUTH_ID) != NULL;
     }
-    return auth;
+    return !peers_verified && (auth ? for_peers : !is_local(l->address));
 }
 
 void krn_host_warn_open(struct krn_services *s)
@@ -329,7 +331,7 @@ void krn_host_warn_open(struct krn_services *s)
     pthread_mutex_unlock(&s->mu);
     for (size_t i = 0, len = 0; i < count && len < sizeof open; i++) {
         const struct krn_listener *l = &listeners[i];
-        if (!is_local(l->address) && !authenticates(s->registry, l->instance)) {
+        if (is_open(s->registry, l)) {
             len += (size_t)snprintf(open + len, sizeof open - len, "%s%s (%s)", len > 0 ? ", " : "",
                                     l->address, l->instance);
         }
@@ -339,7 +341,7 @@ void krn_host_warn_open(struct krn_services *s)
     pthread_mutex_unlock(&s->mu);
     if (open[0] != '\0') {
         krn_log_event(s->log, STI_LOG_WARN, "no_authentication",
-                      "other machines can connect without authentication: listen on 127.0.0.1, or "
+                      "these ports accept connections without authentication: "
                       "set broker.auth for clients and tls = \"require\" for peers",
                       STI_F_STR("addresses", open));
     }
@@ -350,8 +352,8 @@ static void visit_open_listener(struct krn_services *s, krn_condition_visit *vis
     char detail[sizeof s->conditions->detail] = "";
     pthread_mutex_lock(&s->mu);
     if (s->open[0] != '\0') {
-        (void)snprintf(detail, sizeof detail,
-                       "other machines can connect without authentication to %.138s", s->open);
+        (void)snprintf(detail, sizeof detail, "no authentication is needed to connect to %.138s",
+                       s->open);
     }
     pthread_mutex_unlock(&s->mu);
     if (detail[0] != '\0') {

@@ -58,7 +58,7 @@ void krn_services_fini(struct krn_services *services);
 void krn_host_random(void *ctx, void *buf, size_t len);
 /* Fill the instance's table. */
 void krn_host_fill(struct krn_services *services, struct krn_instance *instance);
-/* Log one warning if other machines can connect without authentication, and keep it as advice.
+/* Log one warning that names the listeners that lack authentication, and keep it as advice.
  * @thread main, when all instances have started */
 void krn_host_warn_open(struct krn_services *s);
 /* Forget what an instance announced and reported: it has ended. */

@@ -210,7 +210,8 @@ static void test_wrong_types(void **state)
     expect_error(IN_X("password = 7;"), NULL,
                  "main.cfg:3: plugins.x.password: expected a string, found an integer");
     expect_error(IN_X("flush = 7;"), NULL,
-                 "main.cfg:3: plugins.x.flush: expected a word, found the integer 7");
+                 "main.cfg:3: plugins.x.flush: expected one of \"commit\", \"interval\", "
+                 "\"onroll\", found the integer 7");
     expect_error(IN_X("tags = \"a\";"), NULL,
                  "main.cfg:3: plugins.x.tags: expected a list of strings, found the string 'a'");
     expect_error(IN_X("tags = [ 1, 2 ];"), NULL,
