@@ -70,8 +70,17 @@ void cl_failure_from_status(struct cl_failure *out, const char *address, grpc_st
     } else if (status == GRPC_STATUS_DEADLINE_EXCEEDED) {
         sti_err_set(&out->err, STI_E_TIMED_OUT, "%.120s: no answer in time", address);
     } else {
-        sti_err_set(&out->err, code_of_status(status), "%.80s: %.*s", address,
-                    (int)(details_len > 150 ? 150 : details_len), details);
+        char text[151];
+        int code = code_of_status(status);
+        const char *name = sti_status_name(code), *why = text;
+        size_t len = strlen(name);
+        (void)snprintf(text, sizeof text, "%.*s", (int)details_len, details);
+        if (strncmp(text, name, len) == 0 && strncmp(text + len, ": ", 2) == 0) {
+            why += len + 2; /* the error has the code already */
+        }
+        sti_err_set(&out->err, code, "%.80s: %s%s", address, why,
+                    strcmp(why, "this port requires TLS") == 0 ? ": set tls_ca (--tls-ca FILE)"
+                                                               : "");
     }
     if (error != NULL) {
         streamit__v1__error__free_unpacked(error, NULL);

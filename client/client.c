@@ -207,6 +207,7 @@ static const struct {
     {"not known", "no such host"}, /* of getaddrinfo */
     {"http1.x server", "the server does not speak gRPC; is this the gRPC port?"},
     {"Failed parsing HTTP/2", "the server does not speak gRPC; is this the gRPC port?"},
+    {"ALPN", "the server does not speak gRPC; is this the gRPC port?"},
     {"Socket closed", closed},
     {"reset by peer", closed},
     {"Broken pipe", closed},

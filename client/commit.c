@@ -252,7 +252,7 @@ void commit_turn_fire(struct cl_alarm *alarm, bool cancelled)
     struct commit *commit = m->ended || m->commits != NULL ? NULL : commit_processed(m);
     bool first = commit != NULL && commit_push(commit);
     if (!m->ended) {
-        c->under_way++;
+        c->pending++;
         cl_alarm_start(c->client, alarm, cl_due_us(m->config.commit_interval_ms));
     }
     pthread_mutex_unlock(&c->mu);

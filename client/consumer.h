@@ -109,7 +109,7 @@ struct sti_consumer {
     struct fstream *streams;
     struct reader *turn_head, *turn_tail;
     uint64_t held;
-    uint32_t under_way; /* completions, connects and alarms */
+    uint32_t pending; /* completions, connects and alarms */
     bool closing, woken;
     bool news;             /* `member` has something for poll */
     struct member *member; /* of a group; NULL: partitions are assigned by hand */

@@ -21,14 +21,14 @@ static void stream_update(struct fstream *s);
 
 void consumer_idle(struct sti_consumer *c)
 {
-    c->under_way--;
+    c->pending--;
     pthread_cond_broadcast(&c->cond);
     pthread_mutex_unlock(&c->mu);
 }
 
 static void consumer_alarm(struct sti_consumer *c, struct cl_alarm *alarm, uint64_t due_us)
 {
-    c->under_way++;
+    c->pending++;
     cl_alarm_start(c->client, alarm, due_us);
 }
 
@@ -365,7 +365,7 @@ static void send_complete(struct cl_tag *tag, bool ok)
     (void)ok;
     grpc_byte_buffer_destroy(s->out);
     pthread_mutex_lock(&s->consumer->mu);
-    s->consumer->under_way++;
+    s->consumer->pending++;
     op_done(s);
 }
 
@@ -374,7 +374,7 @@ static void recv_complete(struct cl_tag *tag, bool ok)
     struct fstream *s = CL_CONTAINER_OF(tag, struct fstream, recv_tag);
     struct sti_consumer *c = s->consumer;
     pthread_mutex_lock(&c->mu);
-    c->under_way++;
+    c->pending++;
     grpc_byte_buffer *in = s->in;
     s->in = NULL;
     s->receiving = false;
@@ -395,7 +395,7 @@ static void status_complete(struct cl_tag *tag, bool ok)
     struct fstream *s = CL_CONTAINER_OF(tag, struct fstream, status_tag);
     (void)ok;
     pthread_mutex_lock(&s->consumer->mu);
-    s->consumer->under_way++;
+    s->consumer->pending++;
     s->has_status = true;
     s->state = FSTREAM_ENDING;
     op_done(s);
@@ -567,7 +567,7 @@ static void stream_update(struct fstream *s)
         (void)grpc_call_cancel(s->call, NULL);
     } else if (s->state == FSTREAM_CLOSED && s->dirty && !s->backing_off && !c->closing) {
         s->state = FSTREAM_CONNECTING;
-        c->under_way++;
+        c->pending++;
         pthread_mutex_unlock(&c->mu);
         cl_connect_start(&s->connect, s->conn, cl_due_us(c->config.timeout_ms));
         pthread_mutex_lock(&c->mu);
@@ -641,7 +641,7 @@ void consumer_streams_close(struct sti_consumer *c)
         for (const struct fstream *s = c->streams; s != NULL; s = s->next) {
             calls = calls || s->call != NULL;
         }
-        if (!calls && c->under_way == 0) {
+        if (!calls && c->pending == 0) {
             break;
         }
         pthread_cond_wait(&c->cond, &c->mu);

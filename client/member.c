@@ -23,7 +23,7 @@ static void arm(struct member *m, uint64_t due_us)
 {
     m->armed = true;
     m->turn.for_leader = m->failures > 0;
-    m->consumer->under_way++;
+    m->consumer->pending++;
     cl_alarm_start(m->consumer->client, &m->turn, due_us);
 }
 
@@ -106,7 +106,7 @@ static void turn_fire(struct cl_alarm *alarm, bool cancelled)
         m->calling = true;
         m->stale = false;
         m->called_us = cl_now_us();
-        c->under_way++;
+        c->pending++;
         pthread_mutex_unlock(&c->mu);
         cl_call_start(&m->call, conn, CL_POLL_ASSIGNMENT, out,
                       m->called_us + third_us(m) + answer_us);
@@ -285,7 +285,7 @@ static void watch_fire(struct cl_alarm *alarm, bool cancelled)
         hurry(m); /* without a call the owner removes the member */
     }
     if (!m->ended) {
-        c->under_way++;
+        c->pending++;
         cl_alarm_start(c->client, alarm, (m->away ? now : polled) + most_us);
     }
     consumer_idle(c);
@@ -578,10 +578,10 @@ int sti_consumer_subscribe(struct sti_consumer *c, const struct sti_subscription
     pthread_mutex_lock(&c->mu);
     c->member = m;
     arm(m, cl_now_us());
-    c->under_way++;
+    c->pending++;
     cl_alarm_start(c->client, &m->watch, cl_due_us(m->config.max_poll_interval_ms));
     if (m->config.commit_interval_ms > 0) {
-        c->under_way++;
+        c->pending++;
         cl_alarm_start(c->client, &m->commit_turn, cl_due_us(m->config.commit_interval_ms));
     }
     pthread_mutex_unlock(&c->mu);

@@ -332,7 +332,7 @@ static bool open_is_due(const struct partition *part)
     const struct sti_producer *producer = part->topic->producer;
     uint64_t linger_us = (uint64_t)producer->config.linger_ms * 1000u;
     return producer->flushing > 0 ||
-           (part->under_way == 0 &&
+           (part->pending == 0 &&
             (linger_us == 0 ||
              (!part->lingering && cl_now_us() >= part->open->first_us + linger_us)));
 }

@@ -70,8 +70,8 @@ struct partition {
     struct pstream *stream; /* where the sent ones are, and the next one goes */
     struct batch *open;
     struct batch_list queue, sent;
-    uint32_t under_way; /* sent ones without an answer */
-    uint64_t load;      /* bytes without a report */
+    uint32_t pending; /* sent ones without an answer */
+    uint64_t load;    /* bytes without a report */
     /* After a failure. */
     bool failed;      /* nothing is sent until all that is under way has its answer */
     bool backing_off; /* nor until `retry` has fired */

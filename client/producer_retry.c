@@ -120,7 +120,7 @@ bool producer_may_number(struct partition *part)
         return oldest == NULL || oldest->epoch != part->epoch ||
                part->numbered - oldest->ordinal < REMEMBERED_BATCHES;
     }
-    if (part->under_way > 0) {
+    if (part->pending > 0) {
         return false;
     }
     if (part->epoch < EPOCH_MAX) {
@@ -230,8 +230,8 @@ static uint64_t batch_since_us(const struct batch *b)
     if (part->stuck || s == NULL) {
         return since;
     }
-    bool under_way = b->state == BATCH_SENT && s->requests != NULL;
-    return later(since, under_way ? s->requests->since_us : s->progress_us);
+    bool pending = b->state == BATCH_SENT && s->requests != NULL;
+    return later(since, pending ? s->requests->since_us : s->progress_us);
 }
 
 uint64_t producer_batch_due_us(const struct batch *b)
@@ -335,7 +335,7 @@ static void round_end(struct partition *part)
 
 void producer_row_over(struct partition *part)
 {
-    if (part->under_way == 0 && part->failed) {
+    if (part->pending == 0 && part->failed) {
         round_end(part);
     } else {
         producer_kick(part);
@@ -358,7 +358,7 @@ void producer_answered(struct batch *b, const Streamit__V1__ProduceResult *resul
         part->stuck = false;
         part->stream->progress_us = cl_now_us();
     }
-    part->under_way--;
+    part->pending--;
     bool stored = failure.err.code == STI_OK;
     if (stored || !row_failed(b, &failure)) {
         (void)batch_list_remove(&part->sent, b);
@@ -383,7 +383,7 @@ static void expiry_reason(const struct batch *b, struct sti_err *err)
     const struct partition *part = b->part;
     const struct sti_producer *producer = part->topic->producer;
     const struct pstream *s = part->stream;
-    if (s != NULL && s->state != PSTREAM_OPEN && s->last.code != STI_OK && part->under_way == 0) {
+    if (s != NULL && s->state != PSTREAM_OPEN && s->last.code != STI_OK && part->pending == 0) {
         *err = s->last;
     } else if (b->last.code != STI_OK) {
         *err = b->last;

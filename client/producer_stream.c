@@ -65,7 +65,7 @@ static struct pstream *stream_of(struct partition *part)
 {
     struct cl_topic *topic = part->topic->topic;
     uint32_t version = atomic_load(&topic->version);
-    if (part->stream == NULL || (part->version != version && part->under_way == 0)) {
+    if (part->stream == NULL || (part->version != version && part->pending == 0)) {
         struct pstream *s = stream_get(part->topic->producer, cl_topic_leader(topic, part->index));
         if (s != part->stream) {
             producer_since(part, part->stream == NULL ? 0 : part->stream->progress_us);
@@ -105,7 +105,7 @@ static bool may_send(struct partition *part)
 {
     uint32_t most = part->failures > 0 ? 1u : part->topic->producer->config.max_in_flight;
     return !part->topic->producer->stopped && !part->failed && !part->backing_off &&
-           part->under_way < most && producer_has(part) && producer_may_number(part);
+           part->pending < most && producer_has(part) && producer_may_number(part);
 }
 
 void producer_kick(struct partition *part)
@@ -255,7 +255,7 @@ static bool joins(struct pstream *s, struct partition *part)
     if (!may_send(part)) {
         return false; /* it is kicked when that changes */
     }
-    struct pstream *to = part->under_way == 0 ? stream_of(part) : s;
+    struct pstream *to = part->pending == 0 ? stream_of(part) : s;
     if (to == NULL) {
         return false; /* no memory for another stream: the next record or answer tries again */
     }
@@ -277,7 +277,7 @@ static void request_add(struct request *req, struct partition *part, uint64_t id
     b->id = id;
     b->state = b->state == BATCH_READY ? BATCH_SENT : BATCH_FINISHING;
     part->resume_id = 0;
-    part->under_way++;
+    part->pending++;
     batch_list_push(&part->sent, b);
     req->rows[req->count++] = b;
 }
@@ -400,7 +400,7 @@ static bool request_finish(struct pstream *s, struct request *req)
         } else {
             struct partition *part = b->part;
             struct sti_err err = b->last;
-            part->under_way--;
+            part->pending--;
             (void)batch_list_remove(&part->sent, b);
             producer_batch_end(b, NULL, &err);
             producer_row_over(part);

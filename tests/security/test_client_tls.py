@@ -81,7 +81,11 @@ class Tls(harness.TestCase):
         self.assertIn("does not use TLS", self.fails(self.node().start(), *self.trust))
 
     def test_plain_at_a_tls_port(self):
-        self.assertIn("requires TLS", self.fails(self.start(), code="UNAUTHENTICATED"))
+        self.assertRegex(self.fails(self.start(), code="UNAUTHENTICATED"), r"^\S+ this port requires TLS.*--tls-ca")
+
+    def test_tls_at_the_http_port(self):
+        node = self.node(sets=self.ca.sets("metrics_prom")).start()
+        self.assertIn("is this the gRPC port?", self.fails(node.http, *self.trust))
 
     def test_a_missing_or_refused_client_certificate(self):
         node, other = self.start(client_certificate="require"), certificates.Authority(self.path("other"))
