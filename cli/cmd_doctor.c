@@ -54,6 +54,17 @@ static const struct advice advice[] = {
      "Enlarge the disk, or lower retention.ms or retention.bytes of large topics."},
     {"below_min_insync", true, "These partitions refuse records that are sent with acks=quorum.",
      "Start the nodes that are down, or wait until their replicas have caught up."},
+    {"users_ignored", true, "Everybody who can connect to this node bypasses the rules.",
+     "Set broker.auth and its plugin as on the other nodes, and restart the node."},
+    {"tls", true, "New TLS connections fail once the certificate in use has expired.",
+     "Replace the files tls_certificate, tls_key or tls_ca of this listener; no restart is needed. "
+     "See \"Renew a certificate\" in docs/guides/tls.md."},
+    {"audit_log", true, "Lines that wait in memory are lost when the node stops.",
+     "Make node.audit_log writable for the node, or free space on its disk. The log event "
+     "audit_log_failed has the reason."},
+    {"no_superuser", true, "Without a superuser, nobody can create the first users and rules.",
+     "Check superusers and superuser_password_file of plugins.auth_acl, and that the cluster has "
+     "a controller. The node keeps trying."},
     {"data_in_memory", true, "All records are lost when the machine restarts.",
      "Set node.data_dir to a folder on a disk."},
     {"open_files", true,
@@ -71,7 +82,8 @@ static const struct advice advice[] = {
     {"under_replicated", true, "Fewer copies exist than the topic asks for.",
      "Start the nodes that are down. If none is, look at the disk and the network of the slowest."},
     {"condition", true, "The node reports that this needs attention.",
-     "Search for the name of the finding in docs/OPERATIONS.md."},
+     "`streamit doctor --json` shows the name of the finding. Search for it in "
+     "docs/OPERATIONS.md."},
 
     {"unclean_elections", false,
      "A replica that lacks acknowledged records may become leader. These records are then lost.",
@@ -97,8 +109,15 @@ static const struct advice advice[] = {
     {"versions", false, "New features are off, and mixed versions are tested for upgrades only.",
      "Upgrade the other nodes, then run `streamit cluster finalize-upgrade`."},
     {"no_authentication", false, "Everybody who can connect may read, write and delete topics.",
-     "Allow the ports only for trusted machines (firewall), or set broker.auth and require TLS "
-     "between nodes."},
+     "Set broker.auth for clients and plugins.peer_grpc.tls = \"require\" for peers, or allow the "
+     "ports only for trusted machines (firewall)."},
+    {"anonymous_allowed", false, "A client can bypass the rules by not logging in.",
+     "Give all clients credentials, then set plugins.auth_acl.anonymous = \"refuse\" and send "
+     "SIGHUP."},
+    {"tls_expires", false, "New TLS connections will fail after that.",
+     "Replace the certificate: see \"Renew a certificate\" in docs/guides/tls.md."},
+    {"tls_key_readable", false, "Everybody who has the key can act as this node.",
+     "Give the file to the user that runs the node (chown), and run `chmod 600` on it."},
     {"memory", false, "The page cache is small, so consumers read from the disk.",
      "Give the node at least 1 GB."},
     {"swapped", false, "Requests wait until this memory was read from the disk again.",
@@ -108,7 +127,8 @@ static const struct advice advice[] = {
      "Retention deletes whole segments, of 1 GB by default. The disk may be full before.",
      "Use a larger disk, or smaller segments (segment.bytes)."},
     {"risk", false, "The node reports this as a risk.",
-     "Search for the name of the finding in docs/OPERATIONS.md."},
+     "`streamit doctor --json` shows the name of the finding. Search for it in "
+     "docs/OPERATIONS.md."},
 };
 enum { ADVICE_COUNT = sizeof advice / sizeof *advice };
 

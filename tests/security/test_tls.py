@@ -86,11 +86,15 @@ class Case(harness.TestCase):
             wires[-1].send(starts[i % len(starts)])
             if i % 100 == 99:
                 self.assertTrue(serves())
-        cpu_s, mb = usage(node)
-        time.sleep(1)
+
+        def quiet_second():
+            cpu_s = usage(node)[0]
+            time.sleep(1)
+            return usage(node)[0] - cpu_s < 0.4
+
         if not harness.SANITIZED:
-            self.assertLess(mb - before_mb, 50)
-            self.assertLess(usage(node)[0] - cpu_s, 0.4, "the node is busy while it waits")
+            self.assertLess(usage(node)[1] - before_mb, 50)
+            self.until("the node is busy while it waits", quiet_second)  # handshakes may still be queued
         self.assertTrue(all(wire.ended() for wire in wires))
         self.refused(node, "did not finish in time")
         wire = self.enterContext(http2.Wire(node.listeners[self.instance]))
@@ -329,7 +333,13 @@ class Reports(Case):
         self.assertEqual(handshakes, 2, "the first connection stayed open")
 
     def test_expiry(self):
-        node = self.start(pair=self.ca.node(expires_in_s=15 if harness.SANITIZED else 6))
+        node = self.start()
+        for seconds in 4, 12, 25:  # a slow node refuses a certificate that expires before it is loaded
+            self.ca.node(expires_in_s=seconds)
+            end = time.monotonic() + seconds + 1
+            self.until("not loaded", lambda end=end: "tls_reloaded" in node.log_text() or time.monotonic() > end)
+            if "tls_reloaded" in node.log_text():
+                break
         self.visible(node, "the certificate of the node has expired", timeout=60)
         self.assertFalse(self.serves(node, self.ca))
         self.ca.node()
@@ -337,6 +347,20 @@ class Reports(Case):
         self.assertTrue(self.serves(node, self.ca))
         expiry = harness.metric_sum(self.http_get(node, "/metrics")[1], "streamit_tls_expiry_timestamp_seconds")
         self.assertAlmostEqual(expiry, time.time() + 365 * certificates.DAY_S, delta=600)
+
+    def test_doctor_names_the_listener_and_a_fix(self):
+        pair = self.ca.node(expires_in_s=3600)
+        node = self.start(pair=pair)
+
+        def found():
+            findings = self.cli(node, "doctor", "--json", "--tls-ca", self.ca.file, status=None).json["findings"]
+            return {f["name"] for f in findings if f["what"].startswith("transport_grpc: ") and "OPERATIONS" not in f["remedy"]}
+
+        os.chmod(pair.key, 0o644)
+        os.remove(pair.certificate)
+        self.until("findings are missing", lambda: found() == {"tls", "tls_expires", "tls_key_readable"})
+        self.ca.node()
+        self.until("findings remain", lambda: not found())
 
     def test_one_warning_names_the_open_listeners(self):
         self.assertNotIn("no_authentication", self.node("local").start().log_text())
@@ -354,6 +378,9 @@ class Script(Case):
         modes = {name: os.stat(self.path("new", name)).st_mode & 0o777 for name in os.listdir(self.path("new"))}
         self.assertEqual(modes, {name + end: mode for name in ("ca", "node-1", "node-2") for end, mode in ((".pem", 0o644), (".key", 0o600))})
         self.assertIn("already has a CA", self.run_script("ca").stderr)
+
+    def test_a_new_ca_is_announced(self):
+        self.assertEqual(["NEW CA" in self.run_script("node", "1=a").stdout for _ in range(2)], [True, False])
 
     def test_bad_arguments_create_nothing(self):
         for args in (["client", "node-1"], ["client", "ca"], ["client", "a", "../b"], ["client", "a/CN=b"], ["node", "1"], ["node", "x=a"],

@@ -7,11 +7,12 @@
  */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 
 #include "options.h"
 #include "tls_internal.h"
 
-enum { CHECK_US = 1000000 };
+enum { CHECK_US = 1000000, DAY_S = 86400, EXPIRY_WARNING_DAYS = 14 };
 
 /* TLS 1.3, and TLS 1.2 with the ciphers that HTTP/2 allows. The fastest one comes first. */
 static const char priority[] =
@@ -48,6 +49,27 @@ void tls_texts(struct tls *tls, uint64_t *version,
     tls_files_unref(files);
 }
 
+/* Set or clear a health condition. Its text names the listener. */
+static void condition(const struct sti_host *host, const char *name, int level, const char *what)
+{
+    char detail[400];
+    (void)snprintf(detail, sizeof detail, "%.64s: %s", host->instance, what);
+    host->health(host->ctx, name, level, detail);
+}
+
+/* @locks watch_mu held */
+static void report_risks(const struct tls *tls)
+{
+    struct stat st;
+    int64_t left_s = tls->files->expires_s[TLS_CERTIFICATE] - sti_now_ms(tls->host) / 1000;
+    bool soon = left_s >= 0 && left_s / DAY_S < EXPIRY_WARNING_DAYS;
+    bool readable = stat(tls->files->conf->paths[TLS_KEY], &st) == 0 && (st.st_mode & S_IROTH) != 0;
+    condition(tls->host, "tls_expires", soon ? STI_HEALTH_ADVICE : STI_HEALTH_OK,
+              "the certificate expires within 14 days");
+    condition(tls->host, "tls_key_readable", readable ? STI_HEALTH_ADVICE : STI_HEALTH_OK,
+              "the mode of the file tls_key lets all users read it");
+}
+
 /* @locks watch_mu held */
 static void report(struct tls *tls)
 {
@@ -64,8 +86,9 @@ static void report(struct tls *tls)
                 STI_F_STR("file", tls->files->conf->paths[TLS_CERTIFICATE]));
     }
     tls->expired = expired;
-    host->health(host->ctx, "tls", failed || expired ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
-                 expired ? "the certificate has expired" : tls->failure.msg);
+    condition(host, "tls", failed || expired ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
+              expired ? "the certificate has expired" : tls->failure.msg);
+    report_risks(tls);
 }
 
 /* Use files that were read, if they are good. They are given.
