@@ -112,6 +112,11 @@ static int run_user_create(struct cli *cli, int argc, char **argv)
         rc = sti_admin_create_user(cli->client, name, password, replace, &err);
         krn_secret_free(password);
     }
+    if (rc == STI_E_ALREADY_EXISTS) {
+        size_t len = strlen(err.msg);
+        (void)snprintf(err.msg + len, sizeof err.msg - len,
+                       "; use --replace to change its password");
+    }
     return rc == STI_OK ? print_user(cli, replace ? "set the password of" : "created", name)
                         : cli_error(rc, &err);
 }

@@ -65,17 +65,17 @@ static char *prompt(const char *question, const char *user)
     return answer;
 }
 
-static int secret_from_file(enum cli_secret kind, const char *file, char **out, struct sti_err *err)
+/* An error names the option or variable, not its value: that may be the secret, by mistake. */
+static int secret_from_file(const char *source, const char *file, char **out, struct sti_err *err)
 {
     int fd = strcmp(file, "-") == 0 ? dup(STDIN_FILENO) : open(file, O_RDONLY | O_CLOEXEC);
     const char *why = fd < 0 ? strerror(errno) : krn_secret_read(fd, out);
     if (fd >= 0) {
         (void)close(fd);
     }
-    return why == NULL
-               ? STI_OK
-               : sti_err_set(err, STI_E_INVALID_ARGUMENT, "cannot read the %s from %.150s: %s",
-                             secrets[kind].what, file, why);
+    return why == NULL ? STI_OK
+                       : sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                                     "cannot read the file named by %s: %s", source, why);
 }
 
 int cli_secret_read(enum cli_secret kind, const char *file, const char *user, char **out,
@@ -83,9 +83,16 @@ int cli_secret_read(enum cli_secret kind, const char *file, const char *user, ch
 {
     const char *value = cli_or_env(NULL, secrets[kind].variable);
     *out = NULL;
+    bool from_env = file == NULL;
     file = cli_or_env(file, secrets[kind].file_variable);
+    if (from_env && file != NULL && value != NULL) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "both $%s and $%s are set: unset one of them", secrets[kind].variable,
+                           secrets[kind].file_variable);
+    }
     if (file != NULL) {
-        return secret_from_file(kind, file, out, err);
+        return secret_from_file(from_env ? secrets[kind].file_variable : secrets[kind].option, file,
+                                out, err);
     }
     char *secret = value != NULL
                        ? strdup(value)
@@ -163,10 +170,15 @@ bool cli_credentials_option(struct cli *cli, int option, const char *value, int 
     }
 }
 
-/* The first of these counts: --user, a token, $STREAMIT_USER. */
+/* The first of these counts: --user or --token-file, --tls-certificate, a token from the
+ * environment, $STREAMIT_USER. --password-file always asks for a login. */
 static int identity_apply(struct cli_credentials *given, struct sti_client_config *config,
                           struct sti_err *err)
 {
+    if (given->certificate != NULL && given->user == NULL && given->token_file == NULL &&
+        given->password_file == NULL) {
+        return STI_OK;
+    }
     bool token = given->user == NULL &&
                  (cli_or_env(given->token_file, secrets[CLI_TOKEN].file_variable) != NULL ||
                   cli_or_env(NULL, secrets[CLI_TOKEN].variable) != NULL);

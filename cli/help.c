@@ -92,10 +92,10 @@ void cli_print_help(const struct cli_command *command)
         "  --tls-certificate F   client certificate ($STREAMIT_TLS_CERTIFICATE)\n"
         "  --tls-key F           its private key ($STREAMIT_TLS_KEY)\n"
         "  --user NAME           log in as this user ($STREAMIT_USER)\n"
-        "  --password-file F     its password (default: $STREAMIT_PASSWORD_FILE, then "
+        "  --password-file F     its password (default: $STREAMIT_PASSWORD_FILE or "
         "$STREAMIT_PASSWORD, then a prompt)\n"
         "  --token-file F        a token from `streamit login`, instead of a user (default: "
-        "$STREAMIT_TOKEN_FILE, then $STREAMIT_TOKEN)\n"
+        "$STREAMIT_TOKEN_FILE or $STREAMIT_TOKEN)\n"
         "  --allow-plaintext     send passwords and tokens also without TLS "
         "($STREAMIT_ALLOW_PLAINTEXT=1)\n");
 }

@@ -74,8 +74,27 @@ class Commands(Case):
         for env, args, why in [({"STREAMIT_PASSWORD": ""}, [], "password is missing"), ({"STREAMIT_TOKEN": "a\nb"}, [], "printable"),
                                ({}, ["--password-file", "/dev/zero"], "larger than"), ({}, ["--token-file", self.path("no")], "No such file"),
                                ({"STREAMIT_USER": ""}, ["--password-file", self.password_file], "needs --user"),
+                               ({}, ["--password-file", PASSWORD], "named by --password-file"),
+                               ({"STREAMIT_PASSWORD_FILE": self.password_file}, [], "both $STREAMIT_PASSWORD and"),
                                ({"STREAMIT_TLS": "maybe"}, [], "$STREAMIT_TLS")]:
             self.assertIn(why, self.refused("INVALID_ARGUMENT", "127.0.0.1:1", "list-topics", *args, env={**os.environ, **env}))
+
+    def test_a_certificate_option_overrides_the_environment(self):
+        node, app = self.start(client_certificate="accept"), self.ca.client("app")
+        command = ["user", "list", "--tls-certificate", app.certificate, "--tls-key", app.key]
+        for env in {}, {"STREAMIT_TOKEN": self.cli(node, "login").out.strip()}:
+            self.refused("PERMISSION_DENIED", node, *command, env={**os.environ, **env})
+        self.cli(node, *command, "--user", "admin")
+
+    def test_an_open_peer_port_is_reported_also_on_loopback(self):
+        cluster = self.cluster()
+        for node, tls in zip(cluster.nodes.values(), ("accept", "require", "require")):
+            self.secure(node, pair=self.ca.node(node.id, hosts=node.host))
+            node.sets += self.ca.sets("peer_grpc", node_id=node.id, tls=tls)
+        cluster.start().wait_formed()
+        self.assertRegex(cluster[1].wait_log("no_authentication")["addresses"], r"^127\S+ \(peer_grpc\)$")
+        findings = self.cli(cluster[1], "doctor", "--json", status=None).json["findings"]
+        self.assertEqual([f["node"] for f in findings if f["name"] == "no_authentication"], [1])
 
     def test_plain_text_must_be_allowed(self):
         node = self.start("plugins.auth_acl.allow_plaintext=true", tls="accept")
@@ -89,7 +108,7 @@ class Commands(Case):
     def test_users_and_their_tokens(self):
         node, create = self.start(), ["user", "create", "alice", "--new-password-file", "-"]
         self.cli(node, *create, data=PASSWORD.encode())
-        self.refused("ALREADY_EXISTS", node, *create, data=PASSWORD.encode())
+        self.assertIn("--replace", self.refused("ALREADY_EXISTS", node, *create, data=PASSWORD.encode()))
         self.assertEqual(self.cli(node, "user", "list", "--json").json,
                          {"users": [{"name": "admin", "superuser": True}, {"name": "alice", "superuser": False}]})
         self.assertEqual(self.cli(node, "login", "--user", "alice", "--json").json["principal"], "User:alice")
