@@ -21,7 +21,7 @@ async function ask(what, args = {}) {
   const answer = await fetch(`console/${what}?${new URLSearchParams(args)}`, {signal: AbortSignal.timeout(8000)})
     .catch(() => { throw new Error('this node does not answer'); });
   const body = await answer.json().catch(() => ({error: `the answer is not from StreamIt (HTTP ${answer.status})`}));
-  if (body.login) $('login').hidden = false;
+  if (body.login || answer.status === 403) $('login').hidden = false;
   if (!answer.ok || body.error) throw new Error(body.error);
   return body;
 }
@@ -299,7 +299,7 @@ async function pollTopics() {
   fill($('topics'), topics.map(([name, partitions, replication, leaderless, behind]) => [name, [
     {text: name, href: {topic: name}}, {text: count(partitions), cls: 'n'}, {text: replication, cls: 'n wide'},
     leaderless ? {text: `${leaderless} without a leader`, cls: 'bad'} : behind ? {text: `${behind} not in sync`, cls: 'warn'}
-      : {text: 'ok', cls: 'good'}]]), all ? 'No topic has this in its name.' : 'There are no topics yet.');
+      : {text: 'ok', cls: 'good'}]]), all ? 'No topic has this in its name.' : 'There are no topics that you may see.');
   $('topic-count').textContent = found < all ? `${count(found)} of ${count(all)}` : count(all);
   $('more').hidden = topics.length >= found || state.limit > FIRST_ROWS;
   $('more').textContent = `Show ${found > 1000 ? 'the first 1,000' : `all ${count(found)}`}`;
