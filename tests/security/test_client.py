@@ -265,7 +265,7 @@ class Applications(Case):
         for group in *groups[1:], "hidden":
             self.cli(cluster.servers, "reset-offsets", "--group", group, "--topic", "t", "--to", "end")
         first = cluster.leader("t", 0)
-        producer, member = self.producer(first.server), self.member(first.server)
+        producer, member = self.producer(first.server, acks=0, idempotence=1), self.member(first.server)  # 0: quorum
         for count, prefix in (1, "a"), (2, "b"):
             producer.ok("send", 100, 0, prefix)
             member.poll_until(lambda d, count=count: len(set(d.values())) == 100 * count, "all records")
