@@ -147,7 +147,7 @@ static void login_done(struct cl_ask *ask, const struct sti_err *err)
         uint64_t life_ms = login->answer.expires_in_ms;
         uint64_t use_us = (life_ms > LIFE_MS_MAX ? LIFE_MS_MAX : life_ms) * 1000u / 4u * 3u;
         token_set(&client->auth, login->answer.token);
-        explicit_bzero(&login->answer, sizeof login->answer);
+        explicit_bzero(login->answer.token, sizeof login->answer.token);
         client->auth.issuer = ask->conn;
         renew_at(client, cl_now_us() + (use_us < RENEW_US ? RENEW_US : use_us));
     } else {
