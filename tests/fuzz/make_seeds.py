@@ -204,7 +204,7 @@ def auth():
     seed("auth", "rules", user + b"\5\10\2User:a|*|\5\1\202User:*|s*|\5\1\3Cert:c|g|\5\5\1Cert:*||\11\1\2User:a|se|\11\6\2User:a|__t|"
          b"\11\1\4User:a|t|\11\6\1Cert:c||\7\0\0||\6\1\3Cert:c|g|\3\0\0a||")
     seed("auth", "user-entry", b"\13\0\0user\ta\t4096" + (b"\t" + key) * 4)
-    seed("auth", "rule-entry", b"\13\0\0rule\tUser:a\ttopic\tt*\tread\tallow")
+    seed("auth", "rule-entry", b"\13\0\0rule\tUser:a\ttopic\tt*\twrite\tallow")
 
 
 class Seeds(harness.TestCase):
