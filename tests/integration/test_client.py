@@ -832,6 +832,7 @@ class Real(harness.TestCase):
         for round_number in range(3):
             driver.ok("send", 100, 0, f"r{round_number}-")
             driver.ok("flush", 20000)
+            self.assertEqual([report for report in driver.of("report") if report[3] != "OK"], [])
             driver.ok("drain", 20000, 100)
             self.host.restart()
         values = driver.values(0)
