@@ -137,7 +137,7 @@ def row_of(title, values, median, high):
 
 
 def calm(folder, seconds):
-    """Flat out without a failure. @return what came of it, as a sentence"""
+    """At an unlimited rate without a failure. @return what came of it, as a sentence"""
     cluster = Cluster(folder, sets=["broker.retention_check_interval_ms=500"]).start()
     cluster.wait_formed()
     cluster.ask("create-topic", "--name", TOPIC, "--partitions", PARTITIONS, "--replication", 3, "--config", "segment.bytes=67108864",
@@ -149,7 +149,7 @@ def calm(folder, seconds):
     elections = sum(row["leader_epoch"] for row in cluster.partitions(TOPIC)) - sum(epochs)
     events = [line["event"] for node in cluster.running for line in node.logs()[seen[node.id]:]]
     cluster.close()
-    return (f"Flat out for {seconds} s without a failure, {rate:.0f} MB/s: {elections} elections of a partition's leader, "
+    return (f"At an unlimited rate for {seconds} s without a failure, {rate:.0f} MB/s: {elections} elections of a partition's leader, "
             f"{events.count('metadata_leader_lost')} of a controller, {events.count('node_fenced')} nodes fenced.")
 
 
@@ -188,7 +188,7 @@ def main():
     parser.add_argument("--rate", type=int, default=20000, help="records of 1 KB per second beside the probe (default: 20000)")
     parser.add_argument("--only", action="append", metavar="NAME", help="one failure: " + ", ".join(row[1] for row in ROWS))
     parser.add_argument("--values", metavar="FILE", help="keeps what was measured; the next run adds to it")
-    parser.add_argument("--calm-s", type=int, default=0, metavar="N", help="afterwards, flat out for N seconds without a failure")
+    parser.add_argument("--calm-s", type=int, default=0, metavar="N", help="afterwards, produce at an unlimited rate for N seconds without a failure")
     parser.add_argument("--dir", help="folder on the disk in question")
     parser.add_argument("--write", action="store_true", help="into docs/benchmarks.md")
     options = parser.parse_args()

@@ -2,7 +2,7 @@
 """How fast a cluster takes records: bench/replicated.py [OPTIONS].
 
 Three brokers and a producer share this machine. Records of 1 KB go to six partitions with three replicas each, with acks=quorum: at 20,000/s
-with flush.policy onroll and commit, open loop, and flat out. Then a follower that is 1 GB behind catches up while the leaders take
+with flush.policy onroll and commit, open loop, and at an unlimited rate. Then a follower that is 1 GB behind catches up while the leaders take
 20,000 records/s. STREAMIT_BUILD says which programs are used. With --write the table goes into docs/benchmarks.md, between its marks.
 """
 
@@ -33,7 +33,7 @@ HEAD = ["load", "median", "lowest .. highest", "target", "met", "p50, p95, p99, 
 ROWS = (
     ("latency", "onroll", RATE, 10, "p99", 3.0),
     ("commit", "commit", RATE, 10, "p99", 10.0),
-    ("flat-out", "onroll", 0, 10, "MB/s", 350.0),
+    ("unlimited", "onroll", 0, 10, "MB/s", 350.0),
     ("catch-up", "onroll", RATE, 10, "MB/s", 200.0),
 )
 
@@ -85,7 +85,7 @@ def row_of(results, name, policy, rate, what, target):
     met = value >= target if what == "MB/s" else value <= target
     latency = [statistics.median(result["latency_ms"][p] for result in results) for p in ("p50", "p95", "p99", "p999")]
     cpu = statistics.median(result["cpu_s_per_gb"] for result in results)
-    title = ("a follower 1 GB behind catches up, at " if name == "catch-up" else "") + (f"{rate:,} records/s" if rate else "flat out")
+    title = ("a follower 1 GB behind catches up, at " if name == "catch-up" else "") + (f"{rate:,} records/s" if rate else "unlimited rate")
     return [f"{title}, {policy}", f"{what if unit == 'ms' else ''} {table.number(value)} {unit}".strip(),
             f"{table.number(min(values))} .. {table.number(max(values))}", f"{sign} {target:g} {unit}", "yes" if met else "NO",
             ", ".join(f"{ms:.1f}" for ms in latency), f"{cpu:.1f} s for each GB"]

@@ -184,7 +184,7 @@ class Bench:
 
 
 def produce(bench, name, topic, size, count):
-    """Flat out, behind a short run to another topic."""
+    """At an unlimited rate, behind a short run to another topic."""
     node = bench.shared()
     load = ["--size", size, "--acks", "leader"]
     bench.prepare(count * size)
@@ -696,10 +696,10 @@ ROWS = (
         (Limit("bare gRPC server", "grpc_idle"), Limit("NATS JetStream", "nats_idle"))),
     Row("connections", "idle connections: memory of each", "KB", "connection_kb",
         "growth of RssAnon with 10,000 connections (at most half of `ulimit -Hn`) that have made one call", "<=", 16),
-    Row("memory", "anonymous memory 5 s after 10 GB", "MB", "memory_anon", "10 GB of 1,000 B produced and read at once, flat out", "<=", 60,
+    Row("memory", "anonymous memory 5 s after 10 GB", "MB", "memory_anon", "10 GB of 1,000 B produced and read at once, unlimited rate", "<=", 60,
         None, (Limit("right after the last record", "memory_peak"),)),
     Row("many", "64 producers, 64 consumers", "%", share("many_mb", "pair_mb"),
-        "one process, 64 partitions, 1 KB, flat out, produced and read at once; window of 2 MiB each", ">=", 80, "80 of one of each",
+        "one process, 64 partitions, 1 KB, unlimited rate, produced and read at once; window of 2 MiB each", ">=", 80, "80 of one of each",
         (Limit("one of each, MB/s", "pair_mb"),)),
     Row("disk-use", "disk use: text logs, zstd", "%", "disk_text",
         "allocated blocks, indexes included, of `zstd -3` of the same batches' records", "<=", 105, "105 of bare zstd",

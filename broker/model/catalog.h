@@ -69,7 +69,7 @@ uint8_t *cat_encode_delete(const uint8_t id[16], size_t *len);
 /* The leader epochs of the partitions of these topics that `leader` leads grow by one; without ids
  * those of all topics. */
 uint8_t *cat_encode_raise(const uint8_t *const *ids, uint32_t count, int32_t leader, size_t *len);
-/* Leader epochs grow by `by`, whoever leads: above those that were used by lost nodes, or after a
+/* Raise leader epochs by `by`, past those that lost nodes used or that were used after a
  * backup of the metadata. @param id  of a topic; NULL: all */
 uint8_t *cat_encode_recovered(const uint8_t *id, int32_t by, size_t *len);
 /* Take `count` producer ids from `first` on. Those below are not given any more. Refused with

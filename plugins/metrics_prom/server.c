@@ -196,7 +196,7 @@ static enum MHD_Result answer(struct mpr_server *server, struct MHD_Connection *
     return send_response(server, connection, page.status, response);
 }
 
-/* Data of the console, or the right to see a page: asked for now, sent when it is there. */
+/* A pending request for console data, or for the right to see a page. */
 static bool is_question(const struct mpr_server *server, const char *method, const char *url)
 {
     static const char prefix[] = "/console/";
