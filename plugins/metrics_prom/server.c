@@ -196,7 +196,7 @@ static enum MHD_Result answer(struct mpr_server *server, struct MHD_Connection *
     return send_response(server, connection, page.status, response);
 }
 
-/* A pending request for console data, or for the right to see a page. */
+/* Does this request wait for the broker: for console data, or for the right to see a page? */
 static bool is_question(const struct mpr_server *server, const char *method, const char *url)
 {
     static const char prefix[] = "/console/";
