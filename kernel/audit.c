@@ -5,6 +5,7 @@
 #include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "kernel/host.h"
@@ -315,6 +316,20 @@ static size_t entry_count(const struct krn_audit *audit)
     return (size_t)sum;
 }
 
+/* After a crash or a full disk, the file can end in the middle of a line. */
+static bool last_line_is_cut(const char *path)
+{
+    struct stat st;
+    int fd = stat(path, &st) == 0 && S_ISREG(st.st_mode) ? open(path, O_RDONLY | O_CLOEXEC) : -1;
+    if (fd < 0) {
+        return false;
+    }
+    char last;
+    bool cut = st.st_size > 0 && pread(fd, &last, 1, st.st_size - 1) == 1 && last != '\n';
+    (void)close(fd);
+    return cut;
+}
+
 /* Fill `unwritten`, which is empty. */
 static void lines_make(struct krn_audit *audit, bool all)
 {
@@ -326,6 +341,9 @@ static void lines_make(struct krn_audit *audit, bool all)
             taken += shard_take(audit, &audit->shards[i], all, lines + taken, max - taken);
         }
         qsort(lines, taken, sizeof *lines, by_time);
+        if (audit->lines == 0 && last_line_is_cut(audit->conf.path)) {
+            fputc('\n', out);
+        }
         for (size_t i = 0; i < taken; i++) {
             line_print(out, &lines[i]);
         }
@@ -376,7 +394,7 @@ static bool lines_write(struct krn_audit *audit, bool last)
     char *rest = audit->unwritten;
     while (error != 0 && rest != NULL && *rest != '\0') {
         const char *line = strsep(&rest, "\n");
-        if (rest == NULL || rest > audit->unwritten + audit->sent) {
+        if (line[0] != '\0' && (rest == NULL || rest > audit->unwritten + audit->sent)) {
             krn_log_event(audit->log, STI_LOG_ERROR | STI_LOG_EVERY, "audit_line", line);
         }
     }

@@ -168,6 +168,19 @@ static void test_the_last_lines_go_to_the_log(void **state)
     assert_non_null(strstr(text, "the_topic"));
 }
 
+static void test_a_cut_line_does_not_spoil_the_next(void **state)
+{
+    (void)state;
+    FILE *file = fopen(path, "w");
+    assert_non_null(file);
+    fputs("{\"name\":\"before\",\"count\":1}", file);
+    fclose(file);
+    add(false, "User:a", "h:1", "after");
+    krn_audit_flush(audit);
+    assert_int_equal(sum_of("name", "before").lines, 1);
+    assert_int_equal(sum_of("name", "after").lines, 1);
+}
+
 static int set_up(void **state)
 {
     (void)state;
@@ -196,8 +209,9 @@ static int tear_down(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        TEST(test_repeats_become_one_line),  TEST(test_denials_are_written_when_they_stop),
-        TEST(test_names_cannot_forge_lines), TEST(test_floods_are_counted_and_leave_room),
-        TEST(test_lines_wait_for_the_file),  TEST(test_the_last_lines_go_to_the_log)};
+        TEST(test_repeats_become_one_line),           TEST(test_denials_are_written_when_they_stop),
+        TEST(test_names_cannot_forge_lines),          TEST(test_floods_are_counted_and_leave_room),
+        TEST(test_lines_wait_for_the_file),           TEST(test_the_last_lines_go_to_the_log),
+        TEST(test_a_cut_line_does_not_spoil_the_next)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
