@@ -157,6 +157,14 @@ void flag_raise(struct flag *flag)
     pthread_mutex_unlock(&flag_mu);
 }
 
+/* A call may be sent again. Its earlier answer must not end the wait for the next one. */
+static void flag_lower(struct flag *flag)
+{
+    pthread_mutex_lock(&flag_mu);
+    flag->raised = 0;
+    pthread_mutex_unlock(&flag_mu);
+}
+
 unsigned flag_get(struct flag *flag)
 {
     pthread_mutex_lock(&flag_mu);
@@ -208,6 +216,7 @@ void topic_call_set(struct topic_call *t, const char *key, const char *value)
 
 void topic_call_send(struct fixture *fix, fix_topic_fn *fn, struct topic_call *t)
 {
+    flag_lower(&t->done);
     int rc = fn(fix->self, &t->call, &t->err);
     assert_int_equal(rc, STI_OK);
 }
@@ -295,6 +304,7 @@ void produce_add(struct produce_call *p, const char *topic, int32_t partition, i
 
 void produce_send(struct fixture *fix, struct produce_call *p)
 {
+    flag_lower(&p->done);
     int rc = fix->vt->produce(fix->self, &p->call, &p->err);
     assert_int_equal(rc, STI_OK);
 }
@@ -361,6 +371,7 @@ void fetch_add(struct fetch_call *f, const char *topic, int32_t partition, int64
 
 void fetch_send(struct fixture *fix, struct fetch_call *f)
 {
+    flag_lower(&f->done);
     int rc = fix->vt->fetch(fix->self, &f->call, &f->err);
     assert_int_equal(rc, STI_OK);
 }
