@@ -214,7 +214,7 @@ struct brk_choice {
     const struct cat_image *image; /* has nodes, and the partitions of the rows */
     struct cat_elect *rows;        /* with `leader` -1 */
     uint32_t count;
-    bool forced; /* by an operator: all replicas that are up must answer, not only doubtful ones */
+    bool forced; /* by an operator */
     /* Once, on any thread, possibly within brk_choose. STI_E_UNAVAILABLE (a replica did not answer)
      * or STI_E_NO_MEMORY: `leader` is still -1 in the rows that could not be decided. */
     void (*done)(struct brk_choice *choice, int status, const struct sti_err *err);
@@ -225,6 +225,7 @@ void brk_choose(struct broker *broker, struct brk_choice *choice);
 /* What this node has of a replica. */
 struct brk_end {
     bool known;    /* it is online */
+    bool offline;  /* it takes no appends; with neither, it is still being opened */
     bool damaged;  /* it is offline, since its log is damaged or missing */
     int32_t epoch; /* of the last record */
     int64_t end;

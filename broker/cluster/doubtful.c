@@ -3,11 +3,14 @@
  *
  * Every replica that is up reports how far its log reaches. The one with the last record of the
  * highest epoch leads, and among those the one with the longest log: what it lacks is lost, and the
- * cluster state says so (loss_epoch). There are two occasions:
+ * cluster state says so (loss_epoch). There are three occasions:
  *
  *   - The machines of all in-sync replicas lost power, and are back. The controller decides, one
  *     round at a time. Each doubtful replica has to answer, since each may be the longest. What
  *     could not be decided is asked again.
+ *   - The topic has unclean.leader.election.enable. The controller decides in the same way. Each
+ *     replica that is up has to answer. One that is offline is passed over: it could take no
+ * writes.
  *   - An operator accepts a loss (change.c), on any node. Each replica that is up has to answer. A
  *     damaged log counts too: most of its records can still be read.
  *
@@ -25,6 +28,7 @@ struct doubt {
     struct cat_elect *elect; /* `leader` is the best one so far */
     const struct cat_topic *topic;
     uint32_t awaited; /* replicas that have to answer and have not, a bit for each */
+    bool unclean;     /* decided by the setting of the topic */
     struct brk_end best;
 };
 
@@ -56,7 +60,8 @@ struct brk_end brk_end_of(struct broker *broker, const uint8_t topic_id[16], int
         brk_lookup(broker, topic->name, topic_id, partition, &part, NULL) == STI_OK) {
         pthread_mutex_lock(&part->mu);
         end.known = part->state == BRK_PART_ONLINE;
-        end.damaged = part->state == BRK_PART_OFFLINE && part->why_code == STI_E_DATA_LOSS;
+        end.offline = part->state == BRK_PART_OFFLINE;
+        end.damaged = end.offline && part->why_code == STI_E_DATA_LOSS;
         end.epoch = part->store != NULL ? part->stored_epoch : -1;
         end.end = atomic_load(&part->written_end);
         end.compacted_end = part->compacted.end;
@@ -90,7 +95,7 @@ static void question_end(struct round *round)
             sti_err_set(
                 &err, STI_E_UNAVAILABLE,
                 "%.100s-%d: node %d did not report the end of its log, which may be the "
-                "longest or offline; try again, or stop that node to choose among the others",
+                "longest; try again, or set unclean.leader.election.enable if it is offline",
                 doubt->topic->name, doubt->elect->partition,
                 p->replicas[__builtin_ctz(doubt->awaited)]);
         }
@@ -118,12 +123,13 @@ static void take(struct round *round, struct doubt *doubt, int32_t node, const s
 {
     const struct cat_partition *p = &doubt->topic->partitions[doubt->elect->partition];
     int replica = cat_replica_of(p, node);
-    if (replica < 0 || !(end->known || (end->damaged && round->choice->forced))) {
+    bool candidate = end->known || (end->damaged && round->choice->forced);
+    if (replica < 0 || !(candidate || (end->offline && doubt->unclean))) {
         return;
     }
     pthread_mutex_lock(&round->mu);
     doubt->awaited &= ~(1u << replica);
-    int order = doubt->elect->leader < 0 ? 1 : end_compare(end, &doubt->best);
+    int order = !candidate ? -1 : doubt->elect->leader < 0 ? 1 : end_compare(end, &doubt->best);
     if (order > 0 || (order == 0 && replica < cat_replica_of(p, doubt->elect->leader))) {
         doubt->elect->leader = node;
         doubt->best = *end;
@@ -145,6 +151,7 @@ static void answered(struct sti_peer_call *call, int status, const struct sti_er
     }
     for (size_t i = 0; m != NULL && i < m->n_rows && i < round->count; i++) {
         const struct brk_end end = {.known = m->rows[i]->known,
+                                    .offline = m->rows[i]->offline,
                                     .damaged = m->rows[i]->damaged,
                                     .epoch = m->rows[i]->epoch,
                                     .end = m->rows[i]->end};
@@ -224,11 +231,13 @@ void brk_choose(struct broker *broker, struct brk_choice *choice)
         const struct cat_topic *topic = cat_find_id(image, choice->rows[i].id);
         const struct cat_partition *p = &topic->partitions[choice->rows[i].partition];
         if (p->leader < 0) {
+            bool unclean = !choice->forced && cat_allows_unclean(topic);
             choice->rows[i].accept_loss = true;
-            round->doubts[round->count++] =
-                (struct doubt){.elect = &choice->rows[i],
-                               .topic = topic,
-                               .awaited = choice->forced ? brk_replicas_up(image, p) : p->doubtful};
+            round->doubts[round->count++] = (struct doubt){
+                .elect = &choice->rows[i],
+                .topic = topic,
+                .unclean = unclean,
+                .awaited = choice->forced || unclean ? brk_replicas_up(image, p) : p->doubtful};
         }
     }
     uint8_t *data = round == NULL || questions == NULL ? NULL : question_pack(round, &len);
@@ -277,14 +286,14 @@ static void elected(struct brk_commit *commit, int status, const struct sti_err 
     struct election *election = BRK_CONTAINER_OF(commit, struct election, commit);
     sti_log(commit->broker->host, STI_LOG_WARN,
             status == STI_OK ? "doubtful_leaders_elected" : "doubtful_leaders_refused",
-            status == STI_OK ? "all replicas of some partitions may have lost records: the replica "
-                               "with the longest log becomes leader"
+            status == STI_OK ? "no available replica of some partitions is certain to have all "
+                               "records: the one with the longest log becomes leader"
                              : err->msg,
             STI_F_UINT("partitions", election->decided));
     election_free(election);
 }
 
-/* Elect where all doubtful replicas have answered. */
+/* Elect where all replicas have answered that had to. */
 static void chosen(struct brk_choice *choice, int status, const struct sti_err *err)
 {
     struct election *election = BRK_CONTAINER_OF(choice, struct election, choice);
@@ -306,7 +315,17 @@ static void chosen(struct brk_choice *choice, int status, const struct sti_err *
     }
 }
 
-/* Partitions that depend on their doubtful replicas, all of which are up. @return how many */
+/* May the controller accept a loss for this partition, which has no leader? */
+static bool is_decidable(const struct cat_image *image, const struct cat_topic *topic,
+                         const struct cat_partition *p)
+{
+    uint32_t up = brk_replicas_up(image, p);
+    return cat_allows_unclean(topic)
+               ? up != 0
+               : (p->isr | p->eligible) == 0 && p->doubtful != 0 && (p->doubtful & ~up) == 0;
+}
+
+/* @return the number of rows */
 static uint32_t find(const struct cat_image *image, struct cat_elect rows[ROWS_MAX])
 {
     struct cat_cursor at = {0};
@@ -315,8 +334,7 @@ static uint32_t find(const struct cat_image *image, struct cat_elect rows[ROWS_M
     while ((topic = cat_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count && count < ROWS_MAX; i++) {
             const struct cat_partition *p = &topic->partitions[i];
-            if (p->leader < 0 && (p->isr | p->eligible) == 0 && p->doubtful != 0 &&
-                (p->doubtful & ~brk_replicas_up(image, p)) == 0) {
+            if (p->leader < 0 && is_decidable(image, topic, p)) {
                 rows[count++] = (struct cat_elect){
                     .id = topic->id, .partition = i, .partition_epoch = p->epoch, .leader = -1};
             }

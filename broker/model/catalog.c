@@ -71,7 +71,7 @@ static void draft_elect(const struct cat_image *image, struct cat_topic *draft, 
             }
         }
         if (image->nodes != NULL) {
-            cat_elect(image, &all[i], &rules, -1);
+            cat_elect(image, &all[i], -1);
             cat_settle(image, draft, &all[i]);
         }
     }
@@ -250,7 +250,7 @@ static void draft_settle(const struct cat_image *image, const struct cat_topic *
             all[i].unsynced = cat_first(all[i].replica_count);
         }
         if (image->nodes != NULL) {
-            cat_elect(image, &all[i], &rules, -1);
+            cat_elect(image, &all[i], -1);
             cat_settle(image, draft, &all[i]);
         }
         all[i].epoch += partition_differs(&was, &all[i]) ? 1 : 0;

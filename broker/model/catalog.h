@@ -164,6 +164,8 @@ uint8_t *cat_encode_access(uint64_t version, const struct cat_strings *remove,
 
 /* min.insync.replicas of a topic, from the number of replicas of its partitions. */
 uint32_t cat_min_insync(const struct cat_topic *topic, uint32_t replicas);
+/* unclean.leader.election.enable of a topic. */
+bool cat_allows_unclean(const struct cat_topic *topic);
 /* Could this number of replicas be placed if all nodes were up? @param expected  nodes that the
  * configuration names; some may not have joined yet @return STI_OK, STI_E_INVALID_ARGUMENT */
 int cat_place_possible(const struct cat_image *image, uint32_t expected, int32_t replication,

@@ -10,8 +10,9 @@
  *
  * A leader is the first replica in their order that is up and in sync, else one that is eligible.
  * An eligible one becomes the only member of the ISR, and the former members become eligible. The
- * last member of an ISR stays in it while its node is down: it must come back, or an operator
- * decides.
+ * last member of an ISR stays in it while its node is down: it must come back, or a loss must be
+ * accepted. The cluster state does not know which of the other logs is the longest, so that
+ * election is a command of its own (cluster/doubtful.c).
  *
  * Everything here is a pure function of the cluster state.
  */
@@ -45,13 +46,16 @@ uint32_t cat_min_insync(const struct cat_topic *topic, uint32_t replicas)
     return own || least <= replicas ? least : replicas > 1 ? replicas : 1;
 }
 
+bool cat_allows_unclean(const struct cat_topic *topic)
+{
+    return setting_is(topic, "unclean.leader.election.enable", "true");
+}
+
 struct cat_rules cat_rules_of(const struct cat_topic *topic, const struct cat_partition *p)
 {
     /* More replicas than before count when they are there. */
     uint32_t settled = p->replica_count - count_of(p->joining);
     return (struct cat_rules){.min_insync = cat_min_insync(topic, settled),
-                              .unclean =
-                                  setting_is(topic, "unclean.leader.election.enable", "true"),
                               .commit = setting_is(topic, "flush.policy", "commit")};
 }
 
@@ -87,8 +91,7 @@ void cat_lead(struct cat_partition *p, int replica, bool loss)
     }
 }
 
-void cat_elect(const struct cat_image *image, struct cat_partition *p,
-               const struct cat_rules *rules, int32_t avoid)
+void cat_elect(const struct cat_image *image, struct cat_partition *p, int32_t avoid)
 {
     int led = cat_replica_of(p, p->leader);
     bool leads = led >= 0 && (p->isr & bit(led)) != 0 && cat_node_is_up(image, p->leader);
@@ -103,11 +106,6 @@ void cat_elect(const struct cat_image *image, struct cat_partition *p,
     }
     if (next < 0 && (p->isr | p->eligible) == 0 && p->replica_count == 1) {
         next = first_up(image, p, p->doubtful, avoid); /* nobody could have more */
-        loss = next >= 0;
-    }
-    if (next < 0 && rules->unclean) {
-        next = first_up(image, p, p->doubtful, avoid); /* it lacks the least */
-        next = next < 0 ? first_up(image, p, UINT32_MAX, avoid) : next;
         loss = next >= 0;
     }
     if (next < 0 ? p->leader >= 0 : !leads || next != led) {
@@ -159,8 +157,7 @@ void cat_settle(const struct cat_image *image, const struct cat_topic *topic,
         p->isr = wanted;
         p->unsynced &= wanted;
         p->eligible = p->doubtful = p->target = p->joining = 0;
-        const struct cat_rules rules = cat_rules_of(topic, p);
-        cat_elect(image, p, &rules, -1);
+        cat_elect(image, p, -1);
     }
     p->min_insync = cat_rules_of(topic, p).min_insync;
     if (p->leader >= 0 && count_of(p->isr) >= p->min_insync) {
@@ -288,7 +285,7 @@ static bool report_change(void *ctx, const struct cat_image *image, struct cat_t
     const Streamit__Internal__ReportReplica *c = ctx;
     const struct cat_rules rules = cat_rules_of(topic, p);
     cat_leave(image, p, &rules, cat_replica_of(p, c->node_id), c->state);
-    cat_elect(image, p, &rules, -1);
+    cat_elect(image, p, -1);
     cat_settle(image, topic, p);
     return false;
 }
@@ -317,9 +314,12 @@ static bool elect_change(void *ctx, const struct cat_image *image, struct cat_to
                          struct cat_partition *p)
 {
     const Streamit__Internal__ElectRow *row = ctx;
-    struct cat_rules rules = cat_rules_of(topic, p);
     int replica = row->leader < 0 ? first_up(image, p, p->isr, -1) : cat_replica_of(p, row->leader);
-    rules.unclean = rules.unclean || row->accept_loss;
+    if (replica < 0 &&
+        row->accept_loss) { /* only in logs of builds that did not compare replicas */
+        replica = first_up(image, p, p->doubtful, -1);
+        replica = replica < 0 ? first_up(image, p, UINT32_MAX, -1) : replica;
+    }
     if (replica >= 0 && (p->isr & bit(replica)) != 0) {
         if (p->replicas[replica] != p->leader) {
             cat_lead(p, replica, false);
@@ -327,7 +327,7 @@ static bool elect_change(void *ctx, const struct cat_image *image, struct cat_to
     } else if (replica >= 0 && p->leader < 0 && row->accept_loss) {
         cat_lead(p, replica, true);
     } else {
-        cat_elect(image, p, &rules, -1);
+        cat_elect(image, p, -1);
     }
     cat_settle(image, topic, p);
     return false;

@@ -34,14 +34,12 @@ Streamit__Internal__Setting **cat_setting_rows(const struct cat_setting *setting
  * every node decides the same. */
 struct cat_rules {
     uint32_t min_insync;
-    bool unclean; /* a replica that may lack records can lead */
-    bool commit;  /* records are synced before they are acknowledged */
+    bool commit; /* records are synced before they are acknowledged */
 };
 struct cat_rules cat_rules_of(const struct cat_topic *topic, const struct cat_partition *p);
 /* Is the partition in the hands of a node that is up? If not, elect a leader; -1 if none can.
  * @param avoid  a node that shall not lead if another can, -1: none */
-void cat_elect(const struct cat_image *image, struct cat_partition *p,
-               const struct cat_rules *rules, int32_t avoid);
+void cat_elect(const struct cat_image *image, struct cat_partition *p, int32_t avoid);
 /* Make a replica the leader, in a new leader epoch. It is in sync, and alone if records are lost.
  */
 void cat_lead(struct cat_partition *p, int replica, bool loss);

@@ -119,7 +119,7 @@ static bool start_change(void *ctx, const struct cat_image *image, struct cat_to
     if (replica >= 0) {
         cat_leave(image, p, &rules, replica, start_state(start, topic, p, replica));
         p->leader = p->leader == node ? -1 : p->leader; /* a new process begins a new epoch */
-        cat_elect(image, p, &rules, -1);
+        cat_elect(image, p, -1);
         cat_settle(image, topic, p);
     }
     return false;
@@ -218,7 +218,7 @@ static bool node_change(void *ctx, const struct cat_image *image, struct cat_top
     }
     bool goes = c->action == STREAMIT__INTERNAL__NODE_ACTION__DRAIN ||
                 c->action == STREAMIT__INTERNAL__NODE_ACTION__REMOVE;
-    cat_elect(image, p, &rules, goes ? c->node_id : -1);
+    cat_elect(image, p, goes ? c->node_id : -1);
     cat_settle(image, topic, p);
     return false;
 }

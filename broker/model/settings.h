@@ -99,7 +99,7 @@ enum { SET_STORAGE_MAX = 64 };
     TOPIC("unclean.leader.election.enable", unclean_leader_election, "false", 0, 0, set_bools,     \
           NULL,                                                                                    \
           "Whether a replica that may lack acknowledged records becomes leader when no in-sync "   \
-          "replica is available.")
+          "replica is available. The one with the newest records is elected.")
 
 #define SET_ROW_ONE(...) +1
 #define SET_ROW_NONE(...)

@@ -478,6 +478,7 @@ static void other_reports(struct fixture *fix, struct brk_end log)
     m.n_rows = 1;
     m.rows = &row;
     end.known = log.known;
+    end.offline = log.offline;
     end.damaged = log.damaged;
     end.epoch = log.epoch;
     end.end = log.end;
@@ -508,6 +509,30 @@ static void test_the_longest_log_leads(void **state)
     assert_int_equal(p.leader, OTHER);
     assert_int_equal(p.loss_epoch, p.leader_epoch);
     assert_int_equal(elect_a_doubtful_one(false).leader, SELF);
+}
+
+static void test_an_unclean_election_passes_over_an_offline_replica(void **state)
+{
+    static const struct {
+        struct brk_end other;
+        int32_t leader;
+    } cases[] = {
+        {{.known = true, .epoch = -1}, SELF},
+        {{.known = true, .end = 4}, OTHER},
+        {{.offline = true, .end = 4}, SELF},
+        {{.offline = true, .damaged = true, .end = 4}, SELF},
+    };
+    (void)state;
+    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
+        struct fixture *fix = leaderless_new();
+        assert_int_equal(fix_alter(fix, "t", -1, "unclean.leader.election.enable", "true"), STI_OK);
+        lead(fix, true, 5);
+        other_reports(fix, (struct brk_end){.known = false}); /* it is still being opened */
+        other_reports(fix, cases[i].other);
+        wait_image(fix, has_leader);
+        assert_int_equal(first_partition(fix).leader, cases[i].leader);
+        fix_free(fix);
+    }
 }
 
 /* ---- describing ---------------------------------------------------------------------------- */
@@ -756,6 +781,7 @@ int main(void)
         cmocka_unit_test(test_a_clock_differs),
         cmocka_unit_test(test_a_power_loss_is_noted_at_once),
         cmocka_unit_test(test_the_longest_log_leads),
+        cmocka_unit_test(test_an_unclean_election_passes_over_an_offline_replica),
         cmocka_unit_test(test_describes_the_cluster),
         cmocka_unit_test(test_describes_a_node_alone),
         cmocka_unit_test(test_an_operator_accepts_a_loss),

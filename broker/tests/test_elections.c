@@ -486,6 +486,8 @@ static void test_unclean(void **state_at)
     change(w, 2, CAT_UNFENCE);
     EXPECT(w, "-1 isr 1 eligible doubtful");
     assert_int_equal(set(w, "unclean.leader.election.enable", "true"), STI_OK);
+    EXPECT(w, "-1 isr 1 eligible doubtful"); /* the controller compares the logs first */
+    assert_int_equal(elect(w, 2, true), STI_OK);
     EXPECT(w, "2 isr 2 eligible doubtful");
     assert_int_equal(part(w)->loss_epoch, part(w)->leader_epoch);
     change(w, 1, CAT_UNFENCE);

@@ -72,7 +72,7 @@ class Recover(cluster.ClusterCase):
             self.assertGreater(row["leader_epoch"], 100000)
         self.assertEqual(self.consume(nodes, "t"), ["a", "b", "c", "d"])
 
-    def test_an_accepted_loss_keeps_the_longest_log(self):
+    def keeps_the_longest_log(self, *accept_loss):
         nodes = self.cluster().start()
         nodes.wait_formed()
         self.cli(nodes[1], "create-topic", "--name", "t", "--partitions", "3", "--replication", "3")
@@ -88,9 +88,15 @@ class Recover(cluster.ClusterCase):
         nodes.start(1)
         nodes.wait("t is offline", lambda: [row["leader"] for row in nodes.partitions("t")] == [-1] * 3)
         nodes.start(2, 3).wait_formed()
-        self.cli(nodes[2], "elect-leaders", "--topic", "t", "--allow-data-loss")
+        self.cli(nodes[2], *accept_loss)
         nodes.wait_in_sync("t")
         self.assertEqual(self.consume(nodes, "t"), ["0", "1", "2"])
+
+    def test_an_accepted_loss_keeps_the_longest_log(self):
+        self.keeps_the_longest_log("elect-leaders", "--topic", "t", "--allow-data-loss")
+
+    def test_an_unclean_election_keeps_the_longest_log(self):
+        self.keeps_the_longest_log("alter-topic", "t", "--config", "unclean.leader.election.enable=true")
 
     def test_a_backup_of_the_metadata(self):
         nodes = self.cluster().start()
