@@ -243,9 +243,9 @@ int brk_access_load(struct broker *broker, struct sti_err *err)
         return STI_OK;
     }
     if (!broker->limits->has_auth && broker->access->loaded == 0) {
-        /* It cannot refuse clients: this is also a step of a rolling change. */
+        /* This is also a step of a rolling change. See brk_rights_follow for its end. */
         static const char open[] = "there are users and rules, but this node has no auth plugin: "
-                                   "its clients may do everything, and nothing is audited";
+                                   "it applies no rules, and audits nothing";
         broker->host->health(broker->host->ctx, "users_ignored", STI_HEALTH_ADVICE, open);
         sti_log(broker->host, STI_LOG_WARN, "users_ignored", open);
     }

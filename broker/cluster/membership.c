@@ -154,6 +154,7 @@ static uint8_t *registration(struct broker *broker, const struct cat_image *imag
     (void)sti_peer_of(&cluster->peer)->info(cluster->peer.self, &info, NULL);
     struct cat_node row = {.id = node->node_id,
                            .controller_only = cluster->conf->controller_only,
+                           .secured = brk_is_secured(broker),
                            .incarnation = node->incarnation,
                            .level = cat_level(),
                            .address = info.address,
@@ -363,6 +364,18 @@ static void contact_check(struct broker *broker, bool in)
                  detail);
 }
 
+/* Another node that is secured; also one that is down, or stopping it would open the cluster.
+ * @return -1: none */
+static int32_t secured_node(const struct cat_image *image, int32_t self)
+{
+    for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
+        if (image->nodes->rows[i]->secured && image->nodes->rows[i]->id != self) {
+            return image->nodes->rows[i]->id;
+        }
+    }
+    return -1;
+}
+
 uint64_t brk_membership_run(void *ctx)
 {
     struct broker *broker = ctx;
@@ -383,9 +396,10 @@ uint64_t brk_membership_run(void *ctx)
     pthread_mutex_lock(&m->mu);
     bool listed = m->registered == m->listed;
     pthread_mutex_unlock(&m->mu);
+    brk_rights_follow(broker, secured_node(image, host->node->node_id)); /* before it joins */
     if (atomic_load(&m->leaving)) {
         leave_run(broker, image, now);
-    } else if (in ? !listed : !m->joined) {
+    } else if (in ? !listed || node->secured != brk_is_secured(broker) : !m->joined) {
         node_register(broker, image, now);
     }
     cat_unref(image);

@@ -47,6 +47,7 @@ int brk_limits_init(struct broker *broker, const struct brk_limits_conf *conf, s
 {
     struct brk_limits *limits = broker->limits;
     limits->conf = conf;
+    limits->secured_node = -1;
     limits->produce_room.limit = (uint64_t)conf->inflight_bytes_max;
     limits->fetch_room.limit = (uint64_t)conf->fetch_partitions_max;
     pthread_mutex_init(&limits->admit_mu, NULL);

@@ -37,6 +37,7 @@ struct brk_limits {
     const struct brk_limits_conf *conf;
     struct sti_binding auth;
     bool has_auth;
+    _Atomic int32_t secured_node; /* see brk_rights_follow; -1: none */
     struct quota quota;
     struct brk_room produce_room; /* bytes */
     struct brk_room fetch_room;   /* partitions */
@@ -82,6 +83,11 @@ int brk_authorize(struct broker *broker, const struct sti_request *request, int 
 /* The decision alone: to leave rows out of a list, or to repeat a check. */
 bool brk_may(struct broker *broker, const struct sti_request *request, int operation, int resource,
              const char *name);
+/* Does this node have an auth plugin that keeps clients without credentials from administering? */
+bool brk_is_secured(struct broker *broker);
+/* A node without an auth plugin refuses all clients while another node of its cluster is secured.
+ * @param secured_node  the id of such a node; -1: there is none */
+void brk_rights_follow(struct broker *broker, int32_t secured_node);
 /* Audit a request that needs no right, such as a list. @return STI_OK, STI_E_THROTTLED */
 int brk_audit_open(struct broker *broker, const struct sti_request *request, const char *action,
                    int resource, struct sti_err *err);

@@ -1,5 +1,7 @@
 /* rights.c -- who a client is and what it may do: the auth plugin decides, and each decision goes
- * to the audit log. Without an auth plugin everything is allowed and nothing is audited.
+ * to the audit log. Without an auth plugin everything is allowed and nothing is audited, unless
+ * another node of the cluster is secured. Then nothing is allowed: every node can read and change
+ * the whole cluster, so one forgotten configuration would open it.
  */
 #include <stdio.h>
 #include <string.h>
@@ -25,6 +27,33 @@ int brk_audit(struct broker *broker, struct sti_audit event, struct sti_err *err
                              "(node.audit_entries_max); try again later");
 }
 
+/* For a node without an auth plugin. @return STI_OK, STI_E_UNAVAILABLE */
+static int check_open(const struct broker *broker, struct sti_err *err)
+{
+    int32_t other = atomic_load(&broker->limits->secured_node);
+    return other < 0
+               ? STI_OK
+               : sti_err_set(err, STI_E_UNAVAILABLE,
+                             "node %d refuses all clients: it has no auth plugin, but node %d "
+                             "requires authentication. Set broker.auth as on that node",
+                             broker->host->node->node_id, other);
+}
+
+void brk_rights_follow(struct broker *broker, int32_t secured_node)
+{
+    const struct sti_host *host = broker->host;
+    struct sti_err why = {0};
+    if (broker->limits->has_auth ||
+        atomic_exchange(&broker->limits->secured_node, secured_node) == secured_node) {
+        return;
+    }
+    bool open = check_open(broker, &why) == STI_OK;
+    host->health(host->ctx, "auth_missing", open ? STI_HEALTH_OK : STI_HEALTH_NOT_READY, why.msg);
+    if (!open) {
+        sti_log(host, STI_LOG_ERROR, "auth_missing", why.msg);
+    }
+}
+
 int brk_authenticate(void *self, const struct sti_credentials *credentials, char *principal,
                      size_t principal_max, struct sti_err *err)
 {
@@ -34,7 +63,7 @@ int brk_authenticate(void *self, const struct sti_credentials *credentials, char
         size_t len = sizeof STI_PRINCIPAL_ANONYMOUS;
         memcpy(principal, STI_PRINCIPAL_ANONYMOUS, len < principal_max ? len : principal_max);
         principal[principal_max - 1] = '\0';
-        return STI_OK;
+        return check_open(broker, err);
     }
     struct sti_credentials from = {0}; /* that of an older transport is shorter */
     struct sti_err own;
@@ -77,9 +106,8 @@ int brk_authenticate(void *self, const struct sti_credentials *credentials, char
 static const struct sti_request *checked(const struct broker *broker,
                                          const struct sti_request *request)
 {
-    return !broker->limits->has_auth || request == &brk_own_request ? NULL
-           : request == NULL                                        ? &nobody
-                                                                    : request;
+    bool open = !broker->limits->has_auth && check_open(broker, NULL) == STI_OK;
+    return open || request == &brk_own_request ? NULL : request == NULL ? &nobody : request;
 }
 
 static bool decide(struct broker *broker, const struct sti_request *request, int operation,
@@ -88,8 +116,8 @@ static bool decide(struct broker *broker, const struct sti_request *request, int
     const struct sti_binding *auth = &broker->limits->auth;
     name = resource == STI_RESOURCE_CLUSTER ? "" : name;
     sti_err_clear(why);
-    return sti_auth_of(auth)->authorize(auth->self, request, operation, resource, name, why) ==
-           STI_OK;
+    return broker->limits->has_auth && sti_auth_of(auth)->authorize(auth->self, request, operation,
+                                                                    resource, name, why) == STI_OK;
 }
 
 static struct sti_audit event_of(const struct sti_request *request, const char *action,
@@ -110,6 +138,12 @@ bool brk_may(struct broker *broker, const struct sti_request *request, int opera
     struct sti_err why;
     request = checked(broker, request);
     return request == NULL || decide(broker, request, operation, resource, name, &why);
+}
+
+bool brk_is_secured(struct broker *broker)
+{
+    return broker->limits->has_auth &&
+           !brk_may(broker, NULL, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "");
 }
 
 int brk_audit_open(struct broker *broker, const struct sti_request *request, const char *action,
@@ -144,6 +178,9 @@ int brk_authorize_action(struct broker *broker, const struct sti_request *reques
     request = checked(broker, request);
     if (request == NULL) {
         return STI_OK;
+    }
+    if (!broker->limits->has_auth) { /* an open stream, or a question of another node's console */
+        return check_open(broker, err);
     }
     struct sti_audit event =
         event_of(request, action == NULL ? sti_operation_word(operation) : action, resource, name);

@@ -78,6 +78,7 @@ struct cat_node {
     bool draining;        /* it leads nothing if another replica can */
     bool leaving;         /* the same, and it is removed when others have its replicas */
     bool controller_only; /* it gets no partitions */
+    bool secured;         /* clients without credentials may not alter the cluster through it */
     uint8_t disk_id[16];
     uint64_t incarnation; /* of its process */
     uint64_t changed;     /* index of the command that registered, fenced or unfenced it last */

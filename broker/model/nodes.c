@@ -21,6 +21,7 @@ static struct cat_listener *node_take(const Streamit__Internal__Node *m, struct 
                              .draining = m->draining,
                              .leaving = m->leaving,
                              .controller_only = m->controller_only,
+                             .secured = m->secured,
                              .incarnation = m->incarnation,
                              .changed = m->changed,
                              .level = m->level,
@@ -68,6 +69,7 @@ Streamit__Internal__Listener **cat_node_message(const struct cat_node *node,
     m->rack = (char *)(uintptr_t)node->rack;
     m->version = (char *)(uintptr_t)node->version;
     m->controller_only = node->controller_only;
+    m->secured = node->secured;
     m->fenced = node->fenced;
     m->draining = node->draining;
     m->leaving = node->leaving;
@@ -186,7 +188,7 @@ int cat_apply_register(const struct cat_image *image, struct cat_image *next,
     }
     struct cat_listener *listeners = node_take(c->node, &node);
     bool same = old != NULL && memcmp(old->disk_id, node.disk_id, sizeof node.disk_id) == 0;
-    bool again = same && old->incarnation == node.incarnation; /* only addresses are new */
+    bool again = same && old->incarnation == node.incarnation; /* the same process */
     /* A node that was alone has partitions, and was never registered. */
     start.unknown = old != NULL;
     for (size_t i = 0; same && i < c->n_known; i++) {

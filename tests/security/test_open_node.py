@@ -1,0 +1,64 @@
+#!/usr/bin/python3
+"""A node without an auth plugin, in a cluster whose other nodes have one."""
+
+import queue
+import signal
+
+from test_rights import CALLS, FOR_ALL, PASSWORD, Case, outcome, pb, records, rule  # first: it sets the path
+
+import cluster
+import harness
+
+
+class OpenNode(Case, cluster.ClusterCase):
+    def test_it_refuses_clients_while_others_are_secured(self):
+        nodes = self.cluster()
+        plain = nodes[1].config
+        for node in nodes.nodes.values():
+            node.sets += self.ca.sets("transport_grpc", "metrics_prom", tls="accept", pair=self.ca.node(node.id, node.host))
+        nodes[1].config = nodes[2].config = self.config('anonymous = "allow";', base=plain)
+        nodes.start().wait_formed()
+        self.cli(nodes[1], "create-topic", "secret", "--partitions", 3, "--replication", 3)
+        nodes.wait_in_sync("secret")
+        led = nodes.wait("node 3 leads", lambda: [row for row in nodes.partitions("secret") if row["leader"] == 3])[0]["partition"]
+        admin, stranger = self.caller(nodes[1]), self.caller(nodes[3])
+        self.until(lambda: admin.code("Login", user="admin", password=PASSWORD) == "OK")
+        admin.login("admin").call("CreateUser", name="eve", password=PASSWORD)
+        admin.call("AddAcls", acls=[rule("User:eve", "describe", "cluster")])
+        requests = queue.Queue()
+        self.addCleanup(requests.put, None)
+        stream = stranger.api.ProduceStream(iter(requests.get, None), **stranger.options)
+
+        def produce(number):
+            requests.put(pb.ProduceStreamRequest(id=number, partitions=[{**records("secret")[0], "partition": led}]))
+            return outcome(lambda: next(stream))
+
+        def anonymous(policy):
+            self.config(f'anonymous = "{policy}";', base=plain)
+            for node in nodes[1], nodes[2]:
+                node.process.send_signal(signal.SIGHUP)
+
+        def all_is_refused():
+            self.visible(nodes[3], "this node has no auth plugin, but another one requires authentication")
+            self.assertEqual({stranger.code(call, **request) for call, (request, *_) in CALLS.items()}, {"UNAVAILABLE"})
+            self.assertEqual({stranger.code(call) for call in FOR_ALL}, {"UNAVAILABLE"})
+            for node, user in (nodes[3], None), (nodes[1], "eve"):
+                self.assertEqual(self.get(node, "/console/topic?name=secret&node=3", user)[0], 503)
+
+        self.assertEqual(produce(1), "OK")
+        anonymous("refuse")
+        all_is_refused()
+        self.assertEqual(produce(2), "UNAVAILABLE")
+        self.assertEqual(nodes[3].stop(), 0)
+        nodes[3].wipe()
+        nodes[3].start()
+        self.until(lambda: nodes[3].log_text().count('"node_joined"') == 2)
+        stranger = self.caller(nodes[3])
+        all_is_refused()
+        anonymous("allow")
+        self.until(lambda: stranger.code("DescribeTopic", name="secret") == "OK")
+        self.until(lambda: self.get(nodes[3], "/ready")[0] == 200)
+
+
+if __name__ == "__main__":
+    harness.main()
