@@ -498,7 +498,7 @@ void brk_controller_missed(struct broker *broker, uint64_t now_us)
 
 /* When was it last certain that a node does not lead what this one leads? It knew no more of the
  * cluster than this one; or its process had ended, and that before the contact was lost.
- * @locks c->mu held */
+ * @locks c->mu held @return 0: never */
 static uint64_t agreed_us(const struct brk_controller *c, const struct cat_image *image,
                           const struct cat_node *node)
 {
@@ -525,9 +525,10 @@ bool brk_controller_agree(struct broker *broker, const int32_t *nodes, uint32_t 
     pthread_mutex_lock(&c->mu);
     for (uint32_t i = 0; i < count; i++) {
         const struct cat_node *node = cat_node(image, nodes[i]);
+        uint64_t when_us = node == NULL ? 0 : agreed_us(c, image, node);
         agree = agree && node != NULL &&
                 (node->id == broker->host->node->node_id ||
-                 agreed_us(c, image, node) + session_us(broker) > now);
+                 (when_us != 0 && when_us + session_us(broker) > now));
     }
     pthread_mutex_unlock(&c->mu);
     cat_unref(image);

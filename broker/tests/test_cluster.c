@@ -171,7 +171,8 @@ static void test_refuses_without_contact(void **state)
     uint8_t data[96], out[256];
     size_t len;
     (void)state;
-    fix->conf.cluster.session_timeout_ms = 600000;
+    /* As on a machine that has just booted: the monotonic clock shows less than a session. */
+    fix->conf.cluster.session_timeout_ms = (int64_t)(sti_now_us(&fix->host) / 1000) + 600000;
     fix_start(fix);
     fix_wait_serving(fix);
     broker = fix->self;
@@ -204,10 +205,12 @@ static void test_refuses_without_contact(void **state)
     m.heard_us = 1;
     len = streamit__internal__ping__pack(&m, data);
     assert_int_equal(fp_ask(fix->fp, "ping", data, len, out, &len), STI_OK);
-    assert_true(brk_is_cut_off(broker, sti_now_us(&fix->host)));
+    uint64_t later_us = (uint64_t)fix->conf.cluster.session_timeout_ms * 1000u + 2;
+    assert_true(brk_is_cut_off(broker, later_us));
     m.heard_us = sti_now_us(&fix->host);
     len = streamit__internal__ping__pack(&m, data);
     assert_int_equal(fp_ask(fix->fp, "ping", data, len, out, &len), STI_OK);
+    assert_false(brk_is_cut_off(broker, later_us));
     (void)fix_produce(fix, "t", 0, 1);
     fix_free(fix);
 }
