@@ -317,6 +317,7 @@ static void why_complete(struct cl_tag *tag, bool ok)
                    GRPC_SLICE_LENGTH(connect->details));
     }
     grpc_slice_unref(connect->details);
+    grpc_metadata_array_destroy(&connect->initial);
     grpc_metadata_array_destroy(&connect->trailing);
     grpc_call_unref(connect->why);
     if (failed || cl_now_us() >= connect->due_us) {
@@ -330,17 +331,22 @@ static void why_complete(struct cl_tag *tag, bool ok)
 static void connect_ask_why(struct cl_connect *connect)
 {
     struct cl_conn *conn = connect->conn;
-    grpc_op ops[2] = {{.op = GRPC_OP_SEND_INITIAL_METADATA}, {.op = GRPC_OP_RECV_STATUS_ON_CLIENT}};
+    /* If the call reaches a server, gRPC reports its status only after its headers were taken. */
+    grpc_op ops[3] = {{.op = GRPC_OP_SEND_INITIAL_METADATA},
+                      {.op = GRPC_OP_RECV_STATUS_ON_CLIENT},
+                      {.op = GRPC_OP_RECV_INITIAL_METADATA}};
     connect->tag.complete = why_complete;
     connect->details = grpc_empty_slice();
+    grpc_metadata_array_init(&connect->initial);
     grpc_metadata_array_init(&connect->trailing);
     ops[1].data.recv_status_on_client.trailing_metadata = &connect->trailing;
     ops[1].data.recv_status_on_client.status = &connect->status;
     ops[1].data.recv_status_on_client.status_details = &connect->details;
+    ops[2].data.recv_initial_metadata.recv_initial_metadata = &connect->initial;
     connect->why = grpc_channel_create_registered_call(
         conn->channel, NULL, GRPC_PROPAGATE_DEFAULTS, conn->client->queue,
         conn->methods[CL_NOTHING], cl_deadline(connect->due_us), NULL);
-    if (cl_batch_start(connect->why, ops, 2, &connect->tag) != GRPC_CALL_OK) {
+    if (cl_batch_start(connect->why, ops, 3, &connect->tag) != GRPC_CALL_OK) {
         abort(); /* gRPC refuses only what breaks its rules */
     }
 }

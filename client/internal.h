@@ -158,7 +158,7 @@ struct cl_connect {
     struct cl_connect *next; /* among those that wait for a login */
     struct cl_alarm wait;
     grpc_call *why; /* the call that is told why there is no connection */
-    grpc_metadata_array trailing;
+    grpc_metadata_array initial, trailing;
     grpc_status_code status;
     grpc_slice details;
 };

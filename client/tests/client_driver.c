@@ -21,6 +21,7 @@
  *     commit|commitstart [TOPIC PARTITION OFFSET [EPOCH]] | committed TOPIC PARTITION
  *     letter TOPIC INDEX                   a record of the latest poll is put aside
  *     groups
+ *     stale                                the next check of a live connection finds it failed
  *     create NAME PARTITIONS | grow NAME PARTITIONS | describe NAME | await NAME MS | cancel MS |
  * end
  *
@@ -32,6 +33,7 @@
  * partitioner of our own takes the value's last digit. Changes of a group come as "assigned",
  * "revoked" or "removed" TOPIC PARTITION OFFSET, the end of a commitstart as "committed CODE".
  */
+#include <dlfcn.h>
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -49,7 +51,21 @@ static struct {
     uint64_t resend;
     uint32_t epoch; /* of the latest records */
     struct sti_records records;
+    _Atomic bool stale;
 } d;
+
+/* Replaces gRPC's function for the library. A thread that is preempted after this call acts on a
+ * state that has changed meanwhile. */
+__attribute__((visibility("default"))) grpc_connectivity_state
+grpc_channel_check_connectivity_state(grpc_channel *channel, int try_to_connect)
+{
+    grpc_connectivity_state (*check)(grpc_channel *, int);
+    *(void **)&check = dlsym(RTLD_NEXT, "grpc_channel_check_connectivity_state");
+    grpc_connectivity_state state = check(channel, try_to_connect);
+    return try_to_connect && state == GRPC_CHANNEL_READY && atomic_exchange(&d.stale, false)
+               ? GRPC_CHANNEL_TRANSIENT_FAILURE
+               : state;
+}
 
 static pthread_mutex_t out_mu = PTHREAD_MUTEX_INITIALIZER;
 
@@ -504,6 +520,8 @@ static int command(char **words, struct sti_err *err)
         rc = sti_admin_await_topic(d.client, words[1], (uint32_t)num(words[2]), err);
     } else if (strcmp(what, "describe") == 0) {
         rc = describe(words[1], err);
+    } else if (strcmp(what, "stale") == 0) {
+        d.stale = true;
     } else if (strcmp(what, "cancel") == 0) {
         pthread_t thread;
         pthread_create(&thread, NULL, cancel_main, (void *)(uintptr_t)num(words[1]));

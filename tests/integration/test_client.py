@@ -823,9 +823,21 @@ class Real(harness.TestCase):
         self.assertLessEqual(len(values) - 10, done + len(in_doubt))
         driver.end()
 
-    def test_a_reader_outlives_its_node(self):
+    def test_the_node_returns_while_the_client_asks_why_it_is_away(self):
         driver = self.driver
         driver.ok("producer")
+        driver.ok("topic", "t")
+        driver.ok("send", 10, 0, "v")
+        driver.ok("flush", 20000)
+        driver.ok("consumer", timeout_ms=60000)
+        driver.ok("stale")
+        driver.ok("assign", "t", 0, 0)
+        driver.ok("drain", 20000, 10)
+        driver.end()
+
+    def test_a_reader_outlives_its_node(self):
+        driver = self.driver
+        driver.ok("producer", acks=0)  # quorum: a batch that is written to the old connection is sent again
         driver.ok("topic", "t")
         driver.ok("consumer")
         driver.ok("assign", "t", 0, -2)
