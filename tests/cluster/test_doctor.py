@@ -98,7 +98,8 @@ class Doctor(ClusterCase):
             self.assertEqual(found["clock"]["node"], 3)
             self.assertAlmostEqual(clocks[3]["ahead_ms"], -3000, delta=clocks[3]["uncertainty_ms"] + clocks[1]["uncertainty_ms"] + 50)
         cluster[2].kill()
-        found = cluster.wait("the node is down", lambda: (lambda f: "node_down" in f and f)(self.doctor(cluster.servers)))
+        # Node 3 must know it, before it is the only one left to ask.
+        found = cluster.wait("the node is down", lambda: (lambda f: "node_down" in f and f)(self.doctor(cluster[3].server)))
         self.assertEqual(found["node_down"]["node"], 2)
         self.assertLessEqual({"under_replicated", "below_min_insync"}, set(found))
         cluster[1].kill()
