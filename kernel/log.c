@@ -308,11 +308,22 @@ static json_t *text_value(const char *text)
     return json_stringn_nocheck(buf, len);
 }
 
+/* A text that may quote the value of an option. */
+static json_t *masked_value(const char *text)
+{
+    char masked[TEXT_BYTES_MAX + 2]; /* one byte more, so that a cut shows */
+    if (text == NULL) {
+        return json_null();
+    }
+    krn_secret_mask(text, masked, sizeof masked);
+    return text_value(masked);
+}
+
 static json_t *field_value(const struct sti_field *field)
 {
     switch (field->type) {
     case STI_FIELD_STR:
-        return text_value(field->value.str);
+        return masked_value(field->value.str);
     case STI_FIELD_INT:
         return json_integer(field->value.i);
     case STI_FIELD_UINT:
@@ -363,34 +374,19 @@ static void set_field(json_t *line, const char *key, json_t *value)
     (void)json_object_set_new_nocheck(line, taken ? name : name + 1, value);
 }
 
-/* A text of the kernel, which may quote the value of an option. */
-static json_t *masked_value(const char *text)
-{
-    char masked[TEXT_BYTES_MAX + 2]; /* one byte more, so that a cut shows */
-    if (text == NULL) {
-        return json_null();
-    }
-    krn_secret_mask(text, masked, sizeof masked);
-    return text_value(masked);
-}
-
 static json_t *build(struct krn_log *log, int level, const char *component, const char *event,
                      const char *msg, const struct sti_field *const *fields, uint64_t suppressed)
 {
     char when[64];
-    bool kernel = strcmp(component, "kernel") == 0;
     krn_log_time(log->clock_us(STI_CLOCK_REALTIME), when, sizeof when);
     json_t *line = json_object();
     (void)json_object_set_new_nocheck(line, "time", json_string_nocheck(when));
     (void)json_object_set_new_nocheck(line, "level", json_string_nocheck(level_name(level)));
     (void)json_object_set_new_nocheck(line, "component", text_value(component));
     (void)json_object_set_new_nocheck(line, "event", text_value(event));
-    (void)json_object_set_new_nocheck(line, "message",
-                                      kernel ? masked_value(msg) : text_value(msg));
+    (void)json_object_set_new_nocheck(line, "message", masked_value(msg));
     for (size_t i = 0; fields != NULL && fields[i] != NULL; i++) {
-        bool masked = kernel && fields[i]->type == STI_FIELD_STR;
-        set_field(line, fields[i]->key,
-                  masked ? masked_value(fields[i]->value.str) : field_value(fields[i]));
+        set_field(line, fields[i]->key, field_value(fields[i]));
     }
     if (suppressed > 0) {
         set_field(line, "suppressed", json_integer((json_int_t)suppressed));

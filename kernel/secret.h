@@ -1,7 +1,7 @@
 /* secret.h -- values of options that are given as `file:PATH` or `env:NAME`.
  *
  * Story. The owner of an option sees only the value, and may quote it in an error, for example as a
- * folder that cannot be created. So the kernel remembers these values, and its messages show the
+ * folder that cannot be created. So the kernel remembers these values, and all log lines show the
  * reference in their place. Values of STI_OPT_SECRET options are not remembered: nobody quotes
  * them, and a replaced word would give a weak password away.
  *

@@ -27,16 +27,17 @@ class Secrets(harness.TestCase):
         self.assertNotIn(SECRET, result.out + result.err)
         return result.err
 
-    def test_values_are_used_and_the_kernel_logs_their_references(self):
+    def test_values_are_used_and_the_log_has_their_references(self):
         name = self.file("name", "orders\n")
         with mock.patch.dict(os.environ, DATA=self.path(SECRET)):
             node = self.node(sets=["node.data_dir=env:DATA"], config=self.config(f'topics = ( {{ name = "file:{name}"; }} );')).start()
         self.cli(node, "describe-topic", "orders")
         self.assertTrue(os.path.exists(self.path(SECRET, "identity")))
         self.assertEqual(node.stop(), 0)
-        kernel = str([line for line in node.logs() if line["component"] == "kernel"])
-        self.assertIn("(env:DATA)", kernel)
-        self.assertNotIn(SECRET, kernel)
+        self.assertIn("(env:DATA)", node.log_text())
+        self.assertIn(f"(file:{name})", str([line for line in node.logs() if line["component"] == "broker"]))
+        self.assertNotIn(SECRET, node.log_text())
+        self.assertNotIn("orders", node.log_text())
 
     def test_a_reload_reads_the_file_again(self):
         level = self.file("level", "broker=info\r\n")
