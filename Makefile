@@ -54,7 +54,7 @@ test: build-all build-faults ## build everything, and run all quick tests
 test-full: build-all build-faults ## also run the tests that take long or write large files
 	@STREAMIT_TEST_FULL=1 ctest --test-dir $(BUILD) -C full -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
 
-test-extra: build-all deps-deb ## run the tests of images, packages and Kafka's own tools
+test-extra: build-all deps-deb ## run the tests of images, packages, Go and Kafka's tools
 	@tools/install-deps.sh extra
 	@ctest --test-dir $(BUILD) -C extra -L '^extra$$' --output-on-failure -V $(CTEST_ARGS)
 

@@ -11,3 +11,4 @@ endfunction()
 
 streamit_client_test(kafka_python clients)
 streamit_client_test(kafka_tool extra)
+streamit_client_test(go extra)

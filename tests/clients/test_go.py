@@ -1,0 +1,80 @@
+#!/usr/bin/python3
+"""gRPC for Go, which shares no code with gRPC's C core, on both transport plugins: a program of ours, and grpcurl.
+
+The program is built from Debian's packages, with the command of docs/guides/applications.md. Debian has no grpcurl: one on the PATH is
+used, or else the `go` on the PATH builds it. Without either, its test is skipped.
+"""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "security"))
+from test_rights import PASSWORD, Case  # noqa: E402  (it sets the path for the next one)
+
+import harness  # noqa: E402
+
+PLUGINS = ("transport_http2.so", "transport_grpc.so")
+GRPCURL = "github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.8.9"
+
+
+class Go(Case):
+    def output(self, *command, cwd=None, **env):
+        run = subprocess.run(command, cwd=cwd, env={**os.environ, **env}, capture_output=True, text=True, timeout=600, check=False)
+        self.assertEqual(run.returncode, 0, run)
+        return run.stdout
+
+    def variants(self):
+        """Each plugin in turn, open and secured: the node, and its CA file or ""."""
+        for plugin in PLUGINS:
+            file = f"plugins.transport_grpc.file={plugin}"
+            for node, ca in (self.node(sets=[file]), ""), (self.secured(file, "plugins.transport_grpc.tls=require"), self.ca.file):
+                yield node.start(), ca
+                self.assertEqual(node.stop(), 0)
+                shutil.rmtree(node.data_dir)
+
+    def test_a_program(self):
+        folder = self.path("go", "src", "roundtrip")
+        os.makedirs(folder)
+        shutil.copy(os.path.join(os.path.dirname(os.path.abspath(__file__)), "roundtrip.go"), folder)
+        guide = harness.read(os.path.join(harness.ROOT, "docs", "guides", "applications.md")).decode()
+        self.output("sh", "-ec", re.search(r"```\n(M=.*?)```", guide, re.S)[1], cwd=folder, PROTO=os.path.join(harness.ROOT, "proto"))
+        self.output("/usr/bin/go", "build", cwd=folder, GO111MODULE="off", GOROOT="", GOFLAGS="", GOCACHE=self.path("cache"),
+                    GOPATH=f"{self.path('go')}:/usr/share/gocode")
+        for node, ca in self.variants():
+            self.assertEqual(self.output(os.path.join(folder, "roundtrip"), node.server, ca, PASSWORD).split(),
+                             ["SERVING", "Unauthenticated" if ca else "NotFound", "300", "300"])
+
+    def grpcurl(self):
+        if shutil.which("grpcurl"):
+            return "grpcurl"
+        got = subprocess.run(["go", "install", GRPCURL], env={**os.environ, "GOBIN": self.folder}, capture_output=True, text=True,
+                             timeout=600, check=False)
+        if got.returncode != 0:
+            self.skipTest(f"there is no grpcurl, and go cannot build it: {got.stderr[-300:]}")
+        return self.path("grpcurl")
+
+    def test_grpcurl_with_reflection(self):
+        program = self.grpcurl()
+        for node, ca in self.variants():
+            command = [program, "-cacert", ca] if ca else [program, "-plaintext"]
+
+            def call(method, request, command=command, server=node.server):
+                return json.loads(self.output(*command, "-d", json.dumps(request), server, method))
+
+            self.assertIn("streamit.v1.StreamIt", self.output(*command, node.server, "list").split())
+            self.assertEqual(call("grpc.health.v1.Health/Check", {}), {"status": "SERVING"})
+            if ca:
+                token = call("streamit.v1.StreamIt/Login", {"user": "admin", "password": PASSWORD})["token"]
+                command += ["-H", f"authorization: Bearer {token}"]
+            call("streamit.v1.StreamIt/CreateTopic", {"name": "t"})
+            call("streamit.v1.StreamIt/Produce", {"partitions": [{"topic": "t", "records": [{"value": "aGVsbG8="}]}]})
+            answer = call("streamit.v1.StreamIt/Fetch", {"decode": True, "partitions": [{"topic": "t"}]})
+            self.assertEqual([record["value"] for record in answer["partitions"][0]["records"]], ["aGVsbG8="])
+
+
+if __name__ == "__main__":
+    harness.main()
