@@ -133,6 +133,7 @@ struct brk_cluster {
     struct {
         struct brk_ticker ticker;
         _Atomic bool asking; /* a round of questions is under way */
+        uint32_t skip;       /* partitions that the last rounds left undecided: others go first */
     } resolving;             /* doubtful.c */
     struct {
         struct brk_ticker ticker;
@@ -225,7 +226,7 @@ void brk_choose(struct broker *broker, struct brk_choice *choice);
 /* What this node has of a replica. */
 struct brk_end {
     bool known;    /* it is online */
-    bool offline;  /* it takes no appends; with neither, it is still being opened */
+    bool failed;   /* it is offline for long: it is damaged, or its disk fails or is full */
     bool damaged;  /* it is offline, since its log is damaged or missing */
     int32_t epoch; /* of the last record */
     int64_t end;

@@ -9,8 +9,7 @@
  *     round at a time. Each doubtful replica has to answer, since each may be the longest. What
  *     could not be decided is asked again.
  *   - The topic has unclean.leader.election.enable. The controller decides in the same way. Each
- *     replica that is up has to answer. One that is offline is passed over: it could take no
- * writes.
+ *     replica that is up has to answer. One that has failed is passed over: it takes no writes.
  *   - An operator accepts a loss (change.c), on any node. Each replica that is up has to answer. A
  *     damaged log counts too: most of its records can still be read.
  *
@@ -60,8 +59,10 @@ struct brk_end brk_end_of(struct broker *broker, const uint8_t topic_id[16], int
         brk_lookup(broker, topic->name, topic_id, partition, &part, NULL) == STI_OK) {
         pthread_mutex_lock(&part->mu);
         end.known = part->state == BRK_PART_ONLINE;
-        end.offline = part->state == BRK_PART_OFFLINE;
-        end.damaged = end.offline && part->why_code == STI_E_DATA_LOSS;
+        int why = part->state == BRK_PART_OFFLINE ? part->why_code : STI_OK;
+        end.damaged = why == STI_E_DATA_LOSS;
+        end.failed =
+            end.damaged || why == STI_E_IO || why == STI_E_POISONED || why == STI_E_DISK_FULL;
         end.epoch = part->store != NULL ? part->stored_epoch : -1;
         end.end = atomic_load(&part->written_end);
         end.compacted_end = part->compacted.end;
@@ -95,7 +96,7 @@ static void question_end(struct round *round)
             sti_err_set(
                 &err, STI_E_UNAVAILABLE,
                 "%.100s-%d: node %d did not report the end of its log, which may be the "
-                "longest; try again, or set unclean.leader.election.enable if it is offline",
+                "longest; try again, or set unclean.leader.election.enable if its disk has failed",
                 doubt->topic->name, doubt->elect->partition,
                 p->replicas[__builtin_ctz(doubt->awaited)]);
         }
@@ -124,7 +125,7 @@ static void take(struct round *round, struct doubt *doubt, int32_t node, const s
     const struct cat_partition *p = &doubt->topic->partitions[doubt->elect->partition];
     int replica = cat_replica_of(p, node);
     bool candidate = end->known || (end->damaged && round->choice->forced);
-    if (replica < 0 || !(candidate || (end->offline && doubt->unclean))) {
+    if (replica < 0 || !(candidate || (end->failed && doubt->unclean))) {
         return;
     }
     pthread_mutex_lock(&round->mu);
@@ -151,7 +152,7 @@ static void answered(struct sti_peer_call *call, int status, const struct sti_er
     }
     for (size_t i = 0; m != NULL && i < m->n_rows && i < round->count; i++) {
         const struct brk_end end = {.known = m->rows[i]->known,
-                                    .offline = m->rows[i]->offline,
+                                    .failed = m->rows[i]->failed,
                                     .damaged = m->rows[i]->damaged,
                                     .epoch = m->rows[i]->epoch,
                                     .end = m->rows[i]->end};
@@ -307,6 +308,8 @@ static void chosen(struct brk_choice *choice, int status, const struct sti_err *
             election->rows[election->decided++] = election->rows[i];
         }
     }
+    uint32_t *skip = &broker->cluster->resolving.skip;
+    *skip = choice->count == ROWS_MAX ? *skip + choice->count - election->decided : 0;
     if (election->decided > 0 && brk_is_controller(broker, &term)) {
         uint8_t *command = cat_encode_elect(election->rows, election->decided, term, &len);
         brk_commit(broker, &election->commit, 0, command, len);
@@ -325,16 +328,16 @@ static bool is_decidable(const struct cat_image *image, const struct cat_topic *
                : (p->isr | p->eligible) == 0 && p->doubtful != 0 && (p->doubtful & ~up) == 0;
 }
 
-/* @return the number of rows */
-static uint32_t find(const struct cat_image *image, struct cat_elect rows[ROWS_MAX])
+/* Rows for such partitions, without the first `skip`. @return their number */
+static uint32_t find(const struct cat_image *image, uint32_t skip, struct cat_elect rows[ROWS_MAX])
 {
     struct cat_cursor at = {0};
     const struct cat_topic *topic;
-    uint32_t count = 0;
+    uint32_t count = 0, seen = 0;
     while ((topic = cat_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count && count < ROWS_MAX; i++) {
             const struct cat_partition *p = &topic->partitions[i];
-            if (p->leader < 0 && is_decidable(image, topic, p)) {
+            if (p->leader < 0 && is_decidable(image, topic, p) && seen++ >= skip) {
                 rows[count++] = (struct cat_elect){
                     .id = topic->id, .partition = i, .partition_epoch = p->epoch, .leader = -1};
             }
@@ -353,11 +356,13 @@ uint64_t brk_doubtful_run(void *ctx)
     const struct cat_image *image = cat_get(broker->catalog);
     bool any = image->leaderless > 0 && image->nodes != NULL;
     struct election *election = any ? calloc(1, sizeof *election) : NULL;
-    uint32_t count = election == NULL ? 0 : find(image, election->rows);
+    uint32_t skip = broker->cluster->resolving.skip;
+    uint32_t count = election == NULL ? 0 : find(image, skip, election->rows);
     if (count == 0) {
         free(election);
         cat_unref(image);
-        return BRK_NEVER;
+        broker->cluster->resolving.skip = 0;
+        return skip > 0 ? sti_now_us(broker->host) + AGAIN_US : BRK_NEVER;
     }
     election->commit.broker = broker;
     election->commit.done = elected;

@@ -105,7 +105,7 @@ static void ends(struct broker *broker, const struct sti_peer *peer,
             }
             streamit__internal__replica_end__init(m.rows[i]);
             m.rows[i]->known = end.known;
-            m.rows[i]->offline = end.offline;
+            m.rows[i]->failed = end.failed;
             m.rows[i]->damaged = end.damaged;
             m.rows[i]->epoch = end.epoch;
             m.rows[i]->end = end.end;

@@ -253,7 +253,9 @@ static void draft_settle(const struct cat_image *image, const struct cat_topic *
             cat_elect(image, &all[i], -1);
             cat_settle(image, draft, &all[i]);
         }
-        all[i].epoch += partition_differs(&was, &all[i]) ? 1 : 0;
+        /* An unclean election that is under way must not apply after it was forbidden. */
+        bool forbidden = was.leader < 0 && cat_allows_unclean(topic) && !cat_allows_unclean(draft);
+        all[i].epoch += forbidden || partition_differs(&was, &all[i]) ? 1 : 0;
     }
 }
 

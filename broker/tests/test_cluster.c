@@ -473,15 +473,18 @@ static struct fixture *leaderless_new(void)
     return fix;
 }
 
+/* The same answer for each partition of the next question. */
 static void other_reports(struct fixture *fix, struct brk_end log)
 {
+    enum { ROWS = 1000 };
     Streamit__Internal__EndsAnswer m = STREAMIT__INTERNAL__ENDS_ANSWER__INIT;
-    Streamit__Internal__ReplicaEnd end = STREAMIT__INTERNAL__REPLICA_END__INIT, *row = &end;
-    uint8_t data[64];
-    m.n_rows = 1;
-    m.rows = &row;
+    Streamit__Internal__ReplicaEnd end = STREAMIT__INTERNAL__REPLICA_END__INIT, *rows[ROWS];
+    uint8_t data[ROWS * 32];
+    for (m.rows = rows; m.n_rows < ROWS; m.n_rows++) {
+        rows[m.n_rows] = &end;
+    }
     end.known = log.known;
-    end.offline = log.offline;
+    end.failed = log.failed;
     end.damaged = log.damaged;
     end.epoch = log.epoch;
     end.end = log.end;
@@ -514,7 +517,7 @@ static void test_the_longest_log_leads(void **state)
     assert_int_equal(elect_a_doubtful_one(false).leader, SELF);
 }
 
-static void test_an_unclean_election_passes_over_an_offline_replica(void **state)
+static void test_an_unclean_election_passes_over_a_failed_replica(void **state)
 {
     static const struct {
         struct brk_end other;
@@ -522,8 +525,8 @@ static void test_an_unclean_election_passes_over_an_offline_replica(void **state
     } cases[] = {
         {{.known = true, .epoch = -1}, SELF},
         {{.known = true, .end = 4}, OTHER},
-        {{.offline = true, .end = 4}, SELF},
-        {{.offline = true, .damaged = true, .end = 4}, SELF},
+        {{.failed = true, .end = 4}, SELF},
+        {{.failed = true, .damaged = true, .end = 4}, SELF},
     };
     (void)state;
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
@@ -536,6 +539,26 @@ static void test_an_unclean_election_passes_over_an_offline_replica(void **state
         assert_int_equal(first_partition(fix).leader, cases[i].leader);
         fix_free(fix);
     }
+}
+
+static bool one_was_elected(const struct cat_image *image)
+{
+    return image->leaderless == 1000;
+}
+
+/* One round asks about 1,000 partitions. The other node has 1,001, and has lost them. */
+static void test_partitions_that_cannot_be_decided_block_no_others(void **state)
+{
+    struct fixture *fix = controller_new();
+    (void)state;
+    assert_int_equal(fix_create(fix, "t", 2002, "unclean.leader.election.enable", "true"), STI_OK);
+    assert_int_equal(other_registers(fix, OTHER, 8, 9), STI_OK);
+    fp_state(fix->fp, OTHER, STI_PEER_UP, 8);
+    lead(fix, true, 5);
+    other_reports(fix, (struct brk_end){.failed = true});
+    other_reports(fix, (struct brk_end){.known = true});
+    wait_image(fix, one_was_elected);
+    fix_free(fix);
 }
 
 /* ---- describing ---------------------------------------------------------------------------- */
@@ -784,7 +807,8 @@ int main(void)
         cmocka_unit_test(test_a_clock_differs),
         cmocka_unit_test(test_a_power_loss_is_noted_at_once),
         cmocka_unit_test(test_the_longest_log_leads),
-        cmocka_unit_test(test_an_unclean_election_passes_over_an_offline_replica),
+        cmocka_unit_test(test_partitions_that_cannot_be_decided_block_no_others),
+        cmocka_unit_test(test_an_unclean_election_passes_over_a_failed_replica),
         cmocka_unit_test(test_describes_the_cluster),
         cmocka_unit_test(test_describes_a_node_alone),
         cmocka_unit_test(test_an_operator_accepts_a_loss),

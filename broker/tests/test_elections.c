@@ -487,6 +487,9 @@ static void test_unclean(void **state_at)
     EXPECT(w, "-1 isr 1 eligible doubtful");
     assert_int_equal(set(w, "unclean.leader.election.enable", "true"), STI_OK);
     EXPECT(w, "-1 isr 1 eligible doubtful"); /* the controller compares the logs first */
+    int32_t epoch = part(w)->epoch;
+    assert_int_equal(set(w, "unclean.leader.election.enable", "false"), STI_OK);
+    assert_int_equal(part(w)->epoch, epoch + 1); /* what it has decided meanwhile is refused */
     assert_int_equal(elect(w, 2, true), STI_OK);
     EXPECT(w, "2 isr 2 eligible doubtful");
     assert_int_equal(part(w)->loss_epoch, part(w)->leader_epoch);
