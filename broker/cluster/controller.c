@@ -176,6 +176,12 @@ static void ping(struct brk_controller *c, struct brk_member *member, uint64_t n
         STI_OK;
 }
 
+static bool is_ping_due(const struct brk_member *member, uint64_t now, uint64_t pause)
+{
+    return member->connection != NULL && !member->pinging &&
+           (member->pinged_us == 0 || now >= member->pinged_us + pause);
+}
+
 /* ---- decisions ----------------------------------------------------------------------------- */
 
 static void decision_done(struct brk_commit *commit, int status, const struct sti_err *err)
@@ -263,7 +269,7 @@ static bool member_watch(struct brk_controller *c, struct brk_member *member,
     uint64_t session = session_us(broker), pause = session / PINGS_PER_SESSION;
     if (member->id == broker->host->node->node_id) {
         hear_self(member, image, now);
-    } else if (member->connection != NULL && !member->pinging && now >= member->pinged_us + pause) {
+    } else if (is_ping_due(member, now, pause)) {
         ping(c, member, now);
     }
     uint64_t due = member->pinging ? member->heard_us + session + 1 : member->pinged_us + pause;
@@ -311,7 +317,7 @@ static bool is_missed(const struct broker *broker, uint64_t now)
 static void members_ask(struct brk_controller *c, uint64_t now, uint64_t pause)
 {
     for (struct brk_member *member = c->members; member != NULL; member = member->next) {
-        if (member->connection != NULL && !member->pinging && now >= member->pinged_us + pause) {
+        if (is_ping_due(member, now, pause)) {
             ping(c, member, now);
         }
     }
