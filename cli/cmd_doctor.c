@@ -47,7 +47,8 @@ static const struct advice advice[] = {
     {"node_down", true, "Its replicas fall behind, and another failure can stop partitions.",
      "Look at its log, and start it again."},
     {"node_unreachable", true, "Clients cannot use the partitions that it leads.",
-     "Check the network, and advertised_host and advertised_port of its transport."},
+     "Read the error and the node's log. Check the network, and advertised_host and "
+     "advertised_port of its transport."},
     {"wrong_address", true, "Clients talk to the wrong node.",
      "Give each node an advertised_host and advertised_port of its own."},
     {"disk_full", true, "The node refuses records.",

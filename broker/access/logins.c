@@ -135,6 +135,9 @@ int brk_login(void *self, struct sti_login *call, struct sti_err *err)
     struct brk_logins *logins = &broker->access->logins;
     uint64_t now_us = sti_now_us(broker->host);
     sti_err_clear(&call->err);
+    if (brk_check_open(broker, err) != STI_OK) {
+        return STI_E_UNAVAILABLE;
+    }
     if (!broker->limits->has_auth) { /* a rolling change has not reached this node yet */
         call->token = (struct sti_token){OPEN_TOKEN_MS, STI_PRINCIPAL_ANONYMOUS, "anonymous"};
         call->status = STI_OK;

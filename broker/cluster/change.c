@@ -39,7 +39,7 @@ static bool is_electable(const struct cat_image *image, const struct cat_partiti
                          bool accept_loss)
 {
     const struct cat_node *first = cat_node(image, p->replicas[0]);
-    bool can = first != NULL && !first->fenced && !first->draining && (p->isr & 1u) != 0;
+    bool can = first != NULL && !first->fenced && !cat_node_yields(first) && (p->isr & 1u) != 0;
     return p->leader < 0 ? accept_loss && brk_replicas_up(image, p) != 0
                          : can && p->leader != p->replicas[0];
 }

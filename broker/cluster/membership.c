@@ -155,6 +155,7 @@ static uint8_t *registration(struct broker *broker, const struct cat_image *imag
     struct cat_node row = {.id = node->node_id,
                            .controller_only = cluster->conf->controller_only,
                            .secured = brk_is_secured(broker),
+                           .refuses = brk_check_open(broker, NULL) != STI_OK,
                            .incarnation = node->incarnation,
                            .level = cat_level(),
                            .address = info.address,
@@ -397,9 +398,11 @@ uint64_t brk_membership_run(void *ctx)
     bool listed = m->registered == m->listed;
     pthread_mutex_unlock(&m->mu);
     brk_rights_follow(broker, secured_node(image, host->node->node_id)); /* before it joins */
+    bool current = in && listed && node->secured == brk_is_secured(broker) &&
+                   node->refuses == (brk_check_open(broker, NULL) != STI_OK);
     if (atomic_load(&m->leaving)) {
         leave_run(broker, image, now);
-    } else if (in ? !listed || node->secured != brk_is_secured(broker) : !m->joined) {
+    } else if (in ? !current : !m->joined) {
         node_register(broker, image, now);
     }
     cat_unref(image);

@@ -74,7 +74,8 @@ extern const struct sti_request brk_own_request; /* of the node itself, which ma
 /* May this request do `operation` with the resource? The result goes to the audit log.
  * @param name    with STI_RESOURCE_CLUSTER: what is changed, for the audit log only
  * @param action  for the audit log, where it says more than the operation; else NULL
- * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_THROTTLED (the audit log has no room) */
+ * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_THROTTLED (the audit log has no room), or as
+ * brk_check_open */
 int brk_authorize_action(struct broker *broker, const struct sti_request *request, int operation,
                          int resource, const char *name, const char *action, struct sti_err *err);
 /* The same for a topic, or (topic "") for the cluster. */
@@ -88,7 +89,10 @@ bool brk_is_secured(struct broker *broker);
 /* A node without an auth plugin refuses all clients while another node of its cluster is secured.
  * @param secured_node  the id of such a node; -1: there is none */
 void brk_rights_follow(struct broker *broker, int32_t secured_node);
-/* Audit a request that needs no right, such as a list. @return STI_OK, STI_E_THROTTLED */
+/* @return STI_E_UNAVAILABLE while it refuses them, else STI_OK */
+int brk_check_open(const struct broker *broker, struct sti_err *err);
+/* Audit a request that needs no right, such as a list.
+ * @return STI_OK, STI_E_THROTTLED, or as brk_check_open */
 int brk_audit_open(struct broker *broker, const struct sti_request *request, const char *action,
                    int resource, struct sti_err *err);
 /* Audit a change that was committed. */

@@ -27,15 +27,15 @@ int brk_audit(struct broker *broker, struct sti_audit event, struct sti_err *err
                              "(node.audit_entries_max); try again later");
 }
 
-/* For a node without an auth plugin. @return STI_OK, STI_E_UNAVAILABLE */
-static int check_open(const struct broker *broker, struct sti_err *err)
+int brk_check_open(const struct broker *broker, struct sti_err *err)
 {
     int32_t other = atomic_load(&broker->limits->secured_node);
     return other < 0
                ? STI_OK
                : sti_err_set(err, STI_E_UNAVAILABLE,
                              "node %d refuses all clients: it has no auth plugin, but node %d "
-                             "requires authentication. Set broker.auth as on that node",
+                             "requires authentication. Set broker.auth as on that node, or allow "
+                             "anonymous clients there",
                              broker->host->node->node_id, other);
 }
 
@@ -47,7 +47,7 @@ void brk_rights_follow(struct broker *broker, int32_t secured_node)
         atomic_exchange(&broker->limits->secured_node, secured_node) == secured_node) {
         return;
     }
-    bool open = check_open(broker, &why) == STI_OK;
+    bool open = brk_check_open(broker, &why) == STI_OK;
     host->health(host->ctx, "auth_missing", open ? STI_HEALTH_OK : STI_HEALTH_NOT_READY, why.msg);
     if (!open) {
         sti_log(host, STI_LOG_ERROR, "auth_missing", why.msg);
@@ -63,7 +63,7 @@ int brk_authenticate(void *self, const struct sti_credentials *credentials, char
         size_t len = sizeof STI_PRINCIPAL_ANONYMOUS;
         memcpy(principal, STI_PRINCIPAL_ANONYMOUS, len < principal_max ? len : principal_max);
         principal[principal_max - 1] = '\0';
-        return check_open(broker, err);
+        return brk_check_open(broker, err);
     }
     struct sti_credentials from = {0}; /* that of an older transport is shorter */
     struct sti_err own;
@@ -106,7 +106,7 @@ int brk_authenticate(void *self, const struct sti_credentials *credentials, char
 static const struct sti_request *checked(const struct broker *broker,
                                          const struct sti_request *request)
 {
-    bool open = !broker->limits->has_auth && check_open(broker, NULL) == STI_OK;
+    bool open = !broker->limits->has_auth && brk_check_open(broker, NULL) == STI_OK;
     return open || request == &brk_own_request ? NULL : request == NULL ? &nobody : request;
 }
 
@@ -151,7 +151,9 @@ int brk_audit_open(struct broker *broker, const struct sti_request *request, con
 {
     request = checked(broker, request);
     return request == NULL ? STI_OK
-                           : brk_audit(broker, event_of(request, action, resource, ""), err);
+           : broker->limits->has_auth
+               ? brk_audit(broker, event_of(request, action, resource, ""), err)
+               : brk_check_open(broker, err);
 }
 
 void brk_audit_done(struct broker *broker, const struct sti_request *request, int operation,
@@ -180,7 +182,7 @@ int brk_authorize_action(struct broker *broker, const struct sti_request *reques
         return STI_OK;
     }
     if (!broker->limits->has_auth) { /* an open stream, or a question of another node's console */
-        return check_open(broker, err);
+        return brk_check_open(broker, err);
     }
     struct sti_audit event =
         event_of(request, action == NULL ? sti_operation_word(operation) : action, resource, name);

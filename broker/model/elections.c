@@ -59,7 +59,7 @@ struct cat_rules cat_rules_of(const struct cat_topic *topic, const struct cat_pa
                               .commit = setting_is(topic, "flush.policy", "commit")};
 }
 
-/* The first replica of a set that is up: one that is not draining, if there is such a one.
+/* The first replica of a set that is up: one that does not yield, if there is such a one.
  * @return -1: none */
 static int first_up(const struct cat_image *image, const struct cat_partition *p, uint32_t set,
                     int32_t avoid)
@@ -70,7 +70,7 @@ static int first_up(const struct cat_image *image, const struct cat_partition *p
         if (node == NULL || node->fenced) {
             continue;
         }
-        if (!node->draining && node->id != avoid) {
+        if (!cat_node_yields(node) && node->id != avoid) {
             return i;
         }
         found = found < 0 ? i : found;

@@ -79,6 +79,7 @@ struct cat_node {
     bool leaving;         /* the same, and it is removed when others have its replicas */
     bool controller_only; /* it gets no partitions */
     bool secured;         /* clients without credentials may not alter the cluster through it */
+    bool refuses; /* it serves no client, since it has no auth plugin and others are secured */
     uint8_t disk_id[16];
     uint64_t incarnation; /* of its process */
     uint64_t changed;     /* index of the command that registered, fenced or unfenced it last */
@@ -88,6 +89,12 @@ struct cat_node {
     const char *address; /* for other nodes */
     const char *rack, *version;
 };
+
+/* Does it lead only what no other replica can? */
+static inline bool cat_node_yields(const struct cat_node *node)
+{
+    return node->draining || node->refuses;
+}
 
 /* In the order of their ids. */
 struct cat_nodes {

@@ -22,6 +22,7 @@ static struct cat_listener *node_take(const Streamit__Internal__Node *m, struct 
                              .leaving = m->leaving,
                              .controller_only = m->controller_only,
                              .secured = m->secured,
+                             .refuses = m->refuses,
                              .incarnation = m->incarnation,
                              .changed = m->changed,
                              .level = m->level,
@@ -70,6 +71,7 @@ Streamit__Internal__Listener **cat_node_message(const struct cat_node *node,
     m->version = (char *)(uintptr_t)node->version;
     m->controller_only = node->controller_only;
     m->secured = node->secured;
+    m->refuses = node->refuses;
     m->fenced = node->fenced;
     m->draining = node->draining;
     m->leaving = node->leaving;
@@ -122,6 +124,17 @@ static bool start_change(void *ctx, const struct cat_image *image, struct cat_to
         cat_leave(image, p, &rules, replica, start_state(start, topic, p, replica));
         p->leader = p->leader == node ? -1 : p->leader; /* a new process begins a new epoch */
         cat_elect(image, p, -1);
+        cat_settle(image, topic, p);
+    }
+    return false;
+}
+
+static bool yield_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
+                         struct cat_partition *p)
+{
+    const struct start *start = ctx;
+    if (p->leader == start->c->node->node_id) {
+        cat_elect(image, p, p->leader);
         cat_settle(image, topic, p);
     }
     return false;
@@ -199,7 +212,8 @@ int cat_apply_register(const struct cat_image *image, struct cat_image *next,
     node.leaving = old != NULL && old->leaving;
     node.changed = again ? old->changed : next->index;
     bool ok = listeners != NULL && cat_image_put_node(next, old, &node) &&
-              (again || cat_all_change(image, next, start_change, &start));
+              (again || cat_all_change(image, next, start_change, &start)) &&
+              (!again || !node.refuses || cat_all_change(image, next, yield_change, &start));
     free(listeners);
     return ok ? STI_OK : cat_no_memory(err);
 }

@@ -91,7 +91,7 @@ static uint64_t cost(const struct candidate *all, size_t count, const struct can
 {
     uint64_t load = leads ? (uint64_t)c->leads << 24 | (c->replicas & 0xffffffu)
                           : (uint64_t)c->replicas << 24 | (c->leads & 0xffffffu);
-    return (uint64_t)(leads && c->node->draining) << 63 |
+    return (uint64_t)(leads && cat_node_yields(c->node)) << 63 |
            (uint64_t)rack_is_used(all, count, c->node->rack) << 62 | (load & (UINT64_MAX >> 2));
 }
 

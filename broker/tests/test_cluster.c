@@ -551,6 +551,7 @@ static void test_partitions_that_cannot_be_decided_block_no_others(void **state)
 {
     struct fixture *fix = controller_new();
     (void)state;
+    fix->conf.topics.partitions_per_topic_max = 2002;
     assert_int_equal(fix_create(fix, "t", 2002, "unclean.leader.election.enable", "true"), STI_OK);
     assert_int_equal(other_registers(fix, OTHER, 8, 9), STI_OK);
     fp_state(fix->fp, OTHER, STI_PEER_UP, 8);

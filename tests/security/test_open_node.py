@@ -41,14 +41,18 @@ class OpenNode(Case, cluster.ClusterCase):
         def all_is_refused():
             self.visible(nodes[3], "this node has no auth plugin, but another one requires authentication")
             self.assertEqual({stranger.code(call, **request) for call, (request, *_) in CALLS.items()}, {"UNAVAILABLE"})
-            self.assertEqual({stranger.code(call) for call in FOR_ALL}, {"UNAVAILABLE"})
+            self.assertEqual({stranger.code(call) for call in (*FOR_ALL, "Login")}, {"UNAVAILABLE"})
             for node, user in (nodes[3], None), (nodes[1], "eve"):
-                self.assertEqual(self.get(node, "/console/topic?name=secret&node=3", user)[0], 503)
+                for page in "topic?name=secret&", "topics?":
+                    self.assertEqual(self.get(node, f"/console/{page}node=3", user)[0], 503)
+            self.until(lambda: {row.leader for row in admin.call("DescribeTopic", name="secret").topic.partitions} <= {1, 2})
 
         self.assertEqual(produce(1), "OK")
         anonymous("refuse")
         all_is_refused()
         self.assertEqual(produce(2), "UNAVAILABLE")
+        admin.call("CreateTopic", name="new", partitions=6, replication=2)
+        self.assertEqual({row.leader for row in admin.call("DescribeTopic", name="new").topic.partitions}, {1, 2})
         self.assertEqual(nodes[3].stop(), 0)
         nodes[3].wipe()
         nodes[3].start()

@@ -6,6 +6,10 @@
  * Without it every client is "User:anonymous" and may do everything. A node with an auth plugin but
  * without broker.auth does not start, because the rules would have no effect.
  *
+ * A node is secured if `authorize` refuses ALTER of the cluster to "User:anonymous"; in a cluster
+ * the broker asks this ten times a second. While a node is secured, nodes without an auth plugin
+ * answer all clients with STI_E_UNAVAILABLE.
+ *
  * Permissions that each call needs:
  *   produce                         WRITE of each topic
  *   fetch                           READ of each topic

@@ -675,7 +675,8 @@ struct sti_broker {
      * transport puts it into the requests of this client. Does not block. Without an auth plugin
      * every client is STI_PRINCIPAL_ANONYMOUS, and the credentials are ignored.
      * @return STI_OK, STI_E_UNAUTHENTICATED, STI_E_UNSUPPORTED (mechanism), STI_E_UNAVAILABLE
-     * (the node is starting, and may not have all users yet) */
+     * (the node is starting, and may not have all users yet; or it lacks the auth plugin of its
+     * cluster, see auth.h) */
     int (*authenticate)(void *self, const struct sti_credentials *credentials, char *principal,
                         size_t principal_max, struct sti_err *err);
 
