@@ -341,6 +341,13 @@ static int truncate_where(struct brk_partition *part, const struct sti_replica_t
                            "records below %lld are acknowledged",
                            part->topic, part->index, (long long)*end, (long long)high);
     }
+    int64_t written = atomic_load(&part->written_end);
+    if (loss && *end < written) {
+        sti_log(part->broker->host, STI_LOG_WARN | STI_LOG_EVERY, "records_discarded",
+                "a leader was elected that lacks these records, so this replica deletes them",
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+                STI_F_INT("offset", *end), STI_F_INT("end_offset", written));
+    }
     return STI_OK;
 }
 

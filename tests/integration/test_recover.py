@@ -98,6 +98,22 @@ class Recover(cluster.ClusterCase):
     def test_an_unclean_election_keeps_the_longest_log(self):
         self.keeps_the_longest_log("alter-topic", "t", "--config", "unclean.leader.election.enable=true")
 
+    def test_a_replica_names_the_records_that_an_unclean_election_has_lost(self):
+        nodes = self.cluster().start()
+        nodes.wait("all nodes vote", lambda: all(node["voter"] for node in nodes.wait_formed()["nodes"]))
+        self.cli(nodes[1], "create-topic", "t", "--replication", "2", "--config", "unclean.leader.election.enable=true")
+        ahead, behind = (nodes[i] for i in nodes.wait_in_sync("t")[0]["replicas"])
+        self.cli(ahead, "produce", "t", data=b"a\n")
+        self.assertEqual(behind.stop(), 0)
+        self.cli(ahead, "produce", "t", data=b"b\nc\n")
+        ahead.kill()
+        behind.start()
+        nodes.wait("the other replica leads", lambda: [row["leader"] for row in nodes.partitions("t")] == [behind.id])
+        line = ahead.start().wait_log("records_discarded")
+        self.assertEqual([line[key] for key in ("topic", "partition", "offset", "end_offset")], ["t", 0, 1, 3])
+        nodes.wait_in_sync("t")
+        self.assertEqual(self.consume(nodes, "t"), ["a"])
+
     def test_a_backup_of_the_metadata(self):
         nodes = self.cluster().start()
         nodes.wait("all nodes vote", lambda: all(node["voter"] for node in nodes.wait_formed()["nodes"]))
