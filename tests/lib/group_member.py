@@ -89,9 +89,9 @@ class Once(Caller):
 class Span:
     """A time in which a member might read a partition: from the answer that gave it to the request that gave it back."""
 
-    def __init__(self, member, key, offset):
+    def __init__(self, member, key, offset, begin):
         self.member, self.key, self.offset = member, key, offset
-        self.begin, self.end = time.monotonic(), None
+        self.begin, self.end = begin, None
         self.lost = False  # the member was removed or crashed: the server decided when this ended
 
 
@@ -143,13 +143,14 @@ class Member:
             except Refused as error:
                 self._refused(error)
                 continue
+            answered = time.monotonic()  # a member that hangs may be removed before it acts on this answer
             with self.changed:
                 self.changed.wait_for(lambda: not self.halted or self.ended)
                 if self.ended:
                     return
                 self.request.member_id, self.request.member_epoch = answer.member_id, answer.member_epoch
                 if not answer.unchanged:
-                    self._take({(row.topic, row.partition): row for row in answer.assigned})
+                    self._take({(row.topic, row.partition): row for row in answer.assigned}, answered)
                 self.changed.notify_all()
 
     def _refused(self, error):
@@ -170,14 +171,14 @@ class Member:
             if span.end is None and (keys is None or span.key in keys):
                 span.end, span.lost = time.monotonic(), lost
 
-    def _take(self, rows):
+    def _take(self, rows, answered):
         """All that may be read from now on. How far the rest was read is committed before the next call gives it back."""
         gone = {key: row for key, row in self.rows.items() if key not in rows}
         for key, row in rows.items():
             if key not in self.rows:
                 assert row.HasField("offset"), f"{key} without an offset to begin at"
                 self.assigned[key] = row.offset
-                self.spans.append(Span(self, key, row.offset))
+                self.spans.append(Span(self, key, row.offset, answered))
         self.kept.update(gone)
         self.rows = rows
         if self.auto and gone:
