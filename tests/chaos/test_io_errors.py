@@ -174,7 +174,12 @@ class NthCall(Case):
                         errors[name].append(error)
             for name in TOPICS:
                 for offset in (0, 12, 29):
-                    row = client.fetch(name, 0, offset)
+                    try:
+                        row = client.fetch(name, 0, offset)
+                    except grpc_client.grpc.RpcError as error:  # a response that was begun cannot be turned into an error
+                        self.assertEqual(error.code(), grpc_client.grpc.StatusCode.UNAVAILABLE)
+                        errors[name].append(pb.Error(code=pb.UNAVAILABLE, message=error.details()))
+                        continue
                     if row.HasField("error"):
                         self.assertIn(row.error.code, TYPED | {pb.OFFSET_OUT_OF_RANGE}, row.error)
                         errors[name].append(row.error)
@@ -216,6 +221,15 @@ class NthCall(Case):
             self.assertEqual([e for all in errors.values() for e in all], [], "nobody notices")
 
         self.every(self.HARMLESS, check)
+
+    def test_short_reads_of_a_response_are_gone_on_with(self):
+        node = self.node()
+        shutil.copytree(self.base(), node.data_dir)
+        rule = self.under_layer(node).rule("read", path="storage_mmap/t-0/*.log", error=faultfs.SHORT, times=1000000)
+        errors = {name: [] for name in TOPICS}
+        self.use(node.start(), errors)
+        self.assertEqual(errors["t"], [])
+        self.assertGreater(rule.hits, 0)
 
 
 @unittest.skipUnless(faultfs.available(), "no fault layer in this build")

@@ -348,6 +348,8 @@ void h2_message_leaves(struct conn *conn, struct message *message);
 ssize_t h2_socket_read(struct conn *conn, struct iovec *iov, int count);
 ssize_t h2_socket_write(struct conn *conn, struct iovec *iov, size_t count, bool more);
 ssize_t h2_socket_file(struct conn *conn, int fd, uint64_t pos, uint64_t len);
+/* Bytes of a file that cannot go by sendfile. @return false: not all could be read */
+bool h2_file_read(int fd, uint64_t pos, void *to, size_t len);
 ssize_t h2_socket_encrypt(struct conn *conn, const struct out_piece *pieces, size_t count);
 bool h2_socket_pending(const struct conn *conn); /* read again: epoll will not report it */
 

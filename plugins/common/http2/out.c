@@ -15,7 +15,6 @@
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
 #include "http2_internal.h"
 
@@ -152,7 +151,7 @@ static const uint8_t *read_file(struct conn *conn, const struct sti_slice *slice
         return NULL;
     }
     *copy = (struct message){0};
-    if (pread(slice->fd, copy->slices, len, (off_t)(slice->file_pos + pos)) != (ssize_t)len) {
+    if (!h2_file_read(slice->fd, slice->file_pos + pos, copy->slices, len)) {
         free(copy);
         return NULL;
     }

@@ -2,6 +2,7 @@
  *
  * All functions return as the system calls do: -1 with EAGAIN when nothing can be done now.
  */
+#include <errno.h>
 #include <string.h>
 #include <sys/sendfile.h>
 #include <sys/socket.h>
@@ -40,6 +41,18 @@ ssize_t h2_socket_file(struct conn *conn, int fd, uint64_t pos, uint64_t len)
     return sendfile(conn->fd, fd, &at, len);
 }
 
+bool h2_file_read(int fd, uint64_t pos, void *to, size_t len)
+{
+    for (size_t got = 0; got < len;) {
+        ssize_t n = pread(fd, (uint8_t *)to + got, len - got, (off_t)(pos + got));
+        if (n == 0 || (n < 0 && errno != EINTR)) {
+            return false;
+        }
+        got += n > 0 ? (size_t)n : 0;
+    }
+    return true;
+}
+
 /* Send the first pieces over TLS. After EAGAIN the next call must begin with the same bytes. Files
  * are read with pread: an I/O error in their map would kill the process. 0: as h2_socket_file. */
 ssize_t h2_socket_encrypt(struct conn *conn, const struct out_piece *pieces, size_t count)
@@ -54,7 +67,7 @@ ssize_t h2_socket_encrypt(struct conn *conn, const struct out_piece *pieces, siz
         size_t n = at->len < sizeof plain - len ? (size_t)at->len : sizeof plain - len;
         if (at->data != NULL) {
             memcpy(plain + len, at->data, n);
-        } else if (pread(at->fd, plain + len, n, (off_t)at->file_pos) != (ssize_t)n) {
+        } else if (!h2_file_read(at->fd, at->file_pos, plain + len, n)) {
             h2_conn_broken(conn, "a part of a response could not be read from its file");
             return 0;
         }
