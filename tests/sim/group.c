@@ -319,7 +319,9 @@ static void commit_step(struct lane *lane)
     uint32_t count = 0;
     for (int32_t p = 0; p < sim->partition_count; p++) {
         int64_t left = sim_history_end(sim, p) - member->at[p];
-        bool late = !member->reads[p] && member->at[p] > 0 && sim_chance(sim, LATE_ODDS);
+        /* Without a member id it would set the offsets of an empty group, as a tool may. */
+        bool late = !member->reads[p] && member->at[p] > 0 && sim_chance(sim, LATE_ODDS) &&
+                    member->id[0] != '\0';
         if (!member->reads[p] && !late) {
             continue;
         }
