@@ -87,6 +87,7 @@ struct brk_member {
     uint64_t heard_us_there;         /* the last answer, by the node's own clock */
     uint64_t heard_us;               /* the last answer, or the begin of a session */
     uint64_t registered;             /* incarnation that this session is about */
+    uint64_t registered_us;          /* since when */
     uint64_t up_us;                  /* since when it is connected; 0: it is not */
     /* When its address has refused a connection first and last; 0: it has not since it was up. */
     uint64_t gone_from_us, gone_us;

@@ -212,11 +212,15 @@ static void decision_done(struct brk_commit *commit, int status, const struct st
 /* What is to be done about a node? @locks c->mu held @return false: nothing */
 static bool judge(struct brk_member *member, const struct cat_node *node, uint64_t now)
 {
-    bool dead = member->dead == node->incarnation;
     if (member->registered != node->incarnation) { /* a new process, a new session */
         member->registered = node->incarnation;
-        member->heard_us = now;
+        member->heard_us = member->registered_us = now;
     }
+    /* The connection to its successor may be older than our knowledge of this registration. */
+    bool replaced = member->answered_us >= member->registered_us &&
+                    member->incarnation != node->incarnation &&
+                    strcmp(member->address, node->address) == 0;
+    bool dead = member->dead == node->incarnation || replaced;
     member->silent = now - member->heard_us > session_us(member->broker);
     bool answers = !dead && !member->silent && !member->stopping &&
                    member->incarnation == node->incarnation && member->applied >= node->changed;

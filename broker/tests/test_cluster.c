@@ -281,6 +281,19 @@ static void test_fences_what_is_gone(void **state)
     fix_free(fix);
 }
 
+/* This node lags: it connects to process 9 before it learns that 8 had registered. */
+static void test_fences_what_was_replaced_before_it_was_known(void **state)
+{
+    struct fixture *fix = controller_new();
+    (void)state;
+    fp_state(fix->fp, OTHER, STI_PEER_UP, 9);
+    assert_int_equal(other_registers(fix, OTHER, 8, 9), STI_OK);
+    lead(fix, true, 5);
+    answer_ping(fix, OTHER, 9, 1000, false);
+    wait_image(fix, other_is_fenced);
+    fix_free(fix);
+}
+
 /* It comes back with an empty disk, and is the controller before anybody has fenced the process
  * that had its id. */
 static void test_the_controller_has_a_new_disk(void **state)
@@ -801,6 +814,7 @@ int main(void)
         cmocka_unit_test(test_leaves_in_order),
         cmocka_unit_test(test_refuses_without_contact),
         cmocka_unit_test(test_fences_what_is_gone),
+        cmocka_unit_test(test_fences_what_was_replaced_before_it_was_known),
         cmocka_unit_test(test_the_controller_has_a_new_disk),
         cmocka_unit_test(test_unfences_what_has_caught_up),
         cmocka_unit_test(test_fences_what_is_silent),
