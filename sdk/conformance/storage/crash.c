@@ -485,6 +485,10 @@ static void settle_ends(struct story *s, const struct sti_storage_state *state)
         s->synced = n->offset;
     } else if (n->kind == NOTE_RESET) { /* a first part of it is left, perhaps nothing */
         size_t i = cs_model_find(m, state->written_end);
+        /* An earlier trim that went past what was synced goes as far as the log that is left. */
+        if (s->power && state->written_end >= s->synced && state->written_end < m->log_start) {
+            m->log_start = state->written_end;
+        }
         CFM_CHECK(state->written_end <= m->end && state->log_start == m->log_start);
         CFM_CHECK(i == m->count || m->batches[i].base == state->written_end ||
                   state->written_end == m->log_start);
