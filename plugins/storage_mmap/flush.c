@@ -128,6 +128,11 @@ struct target {
 static bool next_target(const struct sti_storage_partition *part, int64_t want, struct target *out)
 {
     uint32_t i = smm_segment_find(part, part->synced_end);
+    /* A segment that was cut at the synced end, and closed there, lies before it. Its old end could
+     * come back in the place of all that follows. */
+    if (i > 0 && part->segs[i - 1]->cut != 0) {
+        i--;
+    }
     while (i < part->seg_count && part->segs[i]->synced_size >= part->segs[i]->size &&
            part->segs[i]->cut == 0) {
         i++;

@@ -157,6 +157,22 @@ static void test_a_cut_counts_when_it_is_synced(void **state)
     assert_int_equal(part->segs[0]->cut, 0);
 }
 
+/* The next append begins a new segment, so the synced end lies in that one, behind the cut. */
+static void test_a_cut_before_a_roll_is_synced(void **state)
+{
+    (void)state;
+    append(0, 16);
+    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fx.api->truncate(part, 15, NULL), STI_OK);
+    /* Too large for what is left, and of a higher epoch: it does not wait for a sync. */
+    assert_int_equal(fx_append_epoch(&fx, part, 15, 1, PAYLOAD + 500, 1, 1, 9, NULL), STI_OK);
+    assert_int_equal(part->seg_count, 2);
+    assert_int_not_equal(part->segs[0]->cut, 0);
+    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(check_truth(), 16);
+    assert_int_equal(part->segs[0]->cut, 0);
+}
+
 /* ---- a dirty segment behind synced ones ---------------------------------------------------- */
 
 struct blocker {
@@ -450,6 +466,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         CASE(test_append_beside_an_empty_round, setup),
         CASE(test_a_cut_counts_when_it_is_synced, setup),
+        CASE(test_a_cut_before_a_roll_is_synced, setup),
         CASE(test_older_segment_is_not_missed, setup_one_thread),
         CASE(test_no_descriptor_is_no_failed_sync, setup),
         CASE(test_truth_under_load, setup),
