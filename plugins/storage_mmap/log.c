@@ -173,6 +173,11 @@ int smm_roll(struct sti_storage_partition *part, int64_t base_offset, struct sti
         rc = make_segment(part, base_offset, 0, &seg, err);
     }
     if (rc == STI_OK) {
+        /* A trim may drop the old segment before its cut is synced. The next sync must not find
+         * nothing to do then: only the name of the new one keeps the old end from coming back. */
+        pthread_mutex_lock(&part->mu);
+        seg->cut = smm_segment_active(part)->cut;
+        pthread_mutex_unlock(&part->mu);
         enter_segment(part, seg);
     }
     return rc;

@@ -173,6 +173,20 @@ static void test_a_cut_before_a_roll_is_synced(void **state)
     assert_int_equal(part->segs[0]->cut, 0);
 }
 
+/* A trim drops the segment that was cut. It can come back, with its old end, until the folder is
+ * synced. */
+static void test_a_cut_before_a_trim_is_synced(void **state)
+{
+    (void)state;
+    append(0, 3);
+    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fx.api->truncate(part, 1, NULL), STI_OK);
+    assert_int_equal(fx.api->trim(part, 1, NULL), STI_OK);
+    assert_true(part->dir_dirty);
+    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_false(part->dir_dirty);
+}
+
 /* ---- a dirty segment behind synced ones ---------------------------------------------------- */
 
 struct blocker {
@@ -467,6 +481,7 @@ int main(void)
         CASE(test_append_beside_an_empty_round, setup),
         CASE(test_a_cut_counts_when_it_is_synced, setup),
         CASE(test_a_cut_before_a_roll_is_synced, setup),
+        CASE(test_a_cut_before_a_trim_is_synced, setup),
         CASE(test_older_segment_is_not_missed, setup_one_thread),
         CASE(test_no_descriptor_is_no_failed_sync, setup),
         CASE(test_truth_under_load, setup),
