@@ -571,6 +571,9 @@ static void settle_replaced(struct story *s, struct cs_part *p)
     if (n->kind == NOTE_REPLACE) {
         struct sti_batch_header header = {0};
         int64_t offset = n->offset > s->m.log_start ? n->offset : s->m.log_start;
+        if (s->power && p->opened.written_end <= offset) {
+            return; /* the old batches are lost: settle_loss sees whether they were synced */
+        }
         const struct cs_batch *old = &s->m.batches[cs_model_find(&s->m, offset)];
         CFM_EQ(cs_headers(p, offset, offset + 1, see_first, &header), 1);
         if (header.total_len != old->len || sti_batch_last_offset(&header) != cs_last(old)) {
