@@ -306,12 +306,21 @@ static void keep_old(struct story *s, int64_t offset)
     s->loose_at = offset;
 }
 
-static void take_rewritten(struct story *s)
+static void rewrite(struct cs_model *m, const struct note *note)
 {
     struct cs_model after = {0};
-    cs_model_rewrite(&s->m, s->under_way.offset, s->under_way.to, false, &after);
-    cs_model_fini(&s->m);
-    s->m = after;
+    cs_model_rewrite(m, note->offset, note->to, false, &after);
+    cs_model_fini(m);
+    *m = after;
+}
+
+static void take_rewritten(struct story *s)
+{
+    rewrite(&s->m, &s->under_way);
+    /* A truncation that comes undone brings back the old end, not what was replaced below it. */
+    if (s->loose && s->under_way.to <= s->loose_at) {
+        rewrite(&s->old, &s->under_way);
+    }
 }
 
 static void note_done(struct story *s, const struct note *note)
