@@ -585,7 +585,9 @@ static void settle_replaced(struct story *s, struct cs_part *p)
         }
         const struct cs_batch *old = &s->m.batches[cs_model_find(&s->m, offset)];
         CFM_EQ(cs_headers(p, offset, offset + 1, see_first, &header), 1);
-        if (header.total_len != old->len || sti_batch_last_offset(&header) != cs_last(old)) {
+        /* A gap that has taken in the batches before it differs only in where it begins. */
+        if (header.base_offset != old->base || header.total_len != old->len ||
+            sti_batch_last_offset(&header) != cs_last(old)) {
             take_rewritten(s);
         }
     }
