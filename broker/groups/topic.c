@@ -46,7 +46,6 @@ static void created(struct sti_topic_change *call)
     broker->groups->plain = broker->groups->plain || call->status == STI_E_UNSUPPORTED;
     broker->groups->create_us = sti_now_us(broker->host) + (ok ? 0 : GRP_RETRY_US);
     pthread_mutex_unlock(&broker->groups->mu);
-    brk_pending_end(&broker->groups->pending);
     free(creation);
 }
 
@@ -96,7 +95,7 @@ void grp_create_topic(struct broker *broker)
                                   .config_count = plain ? 1 : SETTINGS,
                                   .done = created,
                                   .user = creation};
-    brk_pending_add(&groups->pending, 1);
+    /* A stop does not wait for it: without a quorum it ends only when the metadata is closed. */
     brk_topic_create(broker, &creation->call);
 }
 

@@ -118,6 +118,13 @@ static void fake_close(void *self)
     struct fake_metadata *fm = self;
     pthread_mutex_lock(&fm->mu);
     fm->opened = false;
+    while (fm->held_count > 0) {
+        struct sti_proposal *proposal = fm->held[--fm->held_count];
+        struct sti_err err;
+        pthread_mutex_unlock(&fm->mu);
+        proposal->done(proposal, sti_err_set(&err, STI_E_TIMED_OUT, "the node is stopping"), &err);
+        pthread_mutex_lock(&fm->mu);
+    }
     pthread_mutex_unlock(&fm->mu);
 }
 

@@ -660,6 +660,20 @@ static void a_hundred_members_settle(void **state)
     free(many);
 }
 
+/* As without a quorum: the creation of the offsets topic is never decided. */
+static void a_stop_does_not_wait_for_the_offsets_topic(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r;
+    FAKE_SET(fix->fm, hold, true);
+    reader_init(&r, "g", "t");
+    reader_send(fix, &r);
+    flag_wait(&r.done, 1);
+    assert_int_equal(r.call.status, STI_E_UNAVAILABLE);
+    assert_int_equal(fix->fm->held_count, 1);
+    fix_stop(fix);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, fix_teardown)
 
 int main(void)
@@ -673,6 +687,7 @@ int main(void)
         TEST(the_members_of_a_group_subscribe_to_a_limited_number_of_topics),
         TEST(offsets_are_set_only_while_nobody_reads),
         TEST(a_group_follows_its_topics),
+        TEST(a_stop_does_not_wait_for_the_offsets_topic),
         TEST(a_group_skips_nothing_while_it_has_no_members),
         TEST(only_the_owner_answers),
         TEST(clients_cannot_change_the_offsets_topic),
