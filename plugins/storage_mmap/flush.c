@@ -242,7 +242,8 @@ int smm_flush_now(struct sti_storage_partition *part, int64_t want, struct sti_e
         if (more) {
             rc = sync_segment(part, &target, err);
         }
-    } while (more && rc == STI_OK && target.end_offset < want);
+        /* A closed segment may be followed by one that was cut at `want`. */
+    } while (more && rc == STI_OK && (target.end_offset < want || target.closed));
     if (rc == STI_OK) {
         rc = sync_folder(part, err);
     }

@@ -173,6 +173,21 @@ static void test_a_cut_before_a_roll_is_synced(void **state)
     assert_int_equal(part->segs[0]->cut, 0);
 }
 
+/* The new segment is cut too, and both end at the synced end. */
+static void test_two_cuts_at_one_offset_are_synced(void **state)
+{
+    (void)state;
+    append(0, 16);
+    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(fx.api->truncate(part, 15, NULL), STI_OK);
+    assert_int_equal(fx_append_epoch(&fx, part, 15, 1, PAYLOAD + 500, 1, 1, 9, NULL), STI_OK);
+    assert_int_equal(fx.api->truncate(part, 15, NULL), STI_OK);
+    assert_int_equal(part->seg_count, 2);
+    assert_int_equal(fx_sync(&fx, part, NULL), STI_OK);
+    assert_int_equal(part->segs[0]->cut, 0);
+    assert_int_equal(part->segs[1]->cut, 0);
+}
+
 /* A trim drops the segment that was cut. It can come back, with its old end, until the folder is
  * synced. */
 static void test_a_cut_before_a_trim_is_synced(void **state)
@@ -481,6 +496,7 @@ int main(void)
         CASE(test_append_beside_an_empty_round, setup),
         CASE(test_a_cut_counts_when_it_is_synced, setup),
         CASE(test_a_cut_before_a_roll_is_synced, setup),
+        CASE(test_two_cuts_at_one_offset_are_synced, setup),
         CASE(test_a_cut_before_a_trim_is_synced, setup),
         CASE(test_older_segment_is_not_missed, setup_one_thread),
         CASE(test_no_descriptor_is_no_failed_sync, setup),
