@@ -220,6 +220,10 @@ static bool isr_change(void *ctx, const struct cat_image *image, struct cat_topi
         int replica = cat_replica_of(p, change->row->lost[i]);
         p->eligible &= replica >= 0 ? ~bit(replica) : UINT32_MAX; /* also if it left earlier */
     }
+    const struct cat_node *leader = cat_node(image, p->leader);
+    if (leader != NULL && leader->refuses) { /* it led only because no other replica could */
+        cat_elect(image, p, p->leader);
+    }
     cat_settle(image, topic, p);
     return true;
 }

@@ -288,6 +288,7 @@ static void test_fences_what_was_replaced_before_it_was_known(void **state)
     (void)state;
     fp_state(fix->fp, OTHER, STI_PEER_UP, 9);
     assert_int_equal(other_registers(fix, OTHER, 8, 9), STI_OK);
+    test_host_settle(fix->th, NULL);
     lead(fix, true, 5);
     answer_ping(fix, OTHER, 9, 1000, false);
     wait_image(fix, other_is_fenced);

@@ -501,6 +501,27 @@ static void test_unclean(void **state_at)
     EXPECT(w, "1 isr 1 eligible doubtful");
 }
 
+static void test_a_node_that_refuses_clients_yields(void **state_at)
+{
+    struct world *w = begin(state_at, 2, NULL, NULL);
+    const struct cat_node node = {.id = 1,
+                                  .refuses = true,
+                                  .disk_id = {1},
+                                  .incarnation = w->incarnations[1],
+                                  .level = CAT_LEVEL,
+                                  .address = "",
+                                  .rack = "",
+                                  .version = ""};
+    size_t len;
+    uint8_t *command = cat_encode_register(&(struct cat_register){.node = &node}, &len);
+    change(w, 2, CAT_FENCE);
+    assert_int_equal(apply(w, command, len), STI_OK);
+    change(w, 2, CAT_UNFENCE);
+    EXPECT(w, "1 isr 1 eligible doubtful");
+    assert_int_equal(ISR(w, 0, 1, 2), STI_OK);
+    EXPECT(w, "2 isr 1,2 eligible doubtful");
+}
+
 static void test_drain(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
@@ -601,6 +622,7 @@ int main(void)
         TEST(lost_records),
         TEST(faulty_replicas),
         TEST(unclean),
+        TEST(a_node_that_refuses_clients_yields),
         TEST(drain),
         TEST(move),
         TEST(more_and_fewer_replicas),
