@@ -4,11 +4,13 @@
 #   tools/lint.sh BUILD      BUILD: a configured and built folder (compile_commands.json, plugins)
 #
 # clang-tidy remembers under BUILD/lint which files were clean, by the content of the file, of every header and
-# of .clang-tidy, so that a second run costs what has changed.
+# of .clang-tidy, so that a second run costs what has changed. ANALYZER_NODES limits the states that its static analyzer
+# explores in one function; the default is clang's.
 set -u
 cd "$(dirname "$0")/.." || exit 1
 build=${1:-build}
 jobs=${JOBS:-$(nproc)}
+nodes=${ANALYZER_NODES:-225000}
 failed=
 
 check()
@@ -38,8 +40,8 @@ format()
 tidy()
 {
     mkdir -p "$build/lint"
-    headers=$( (cat .clang-tidy; files '*.h' | xargs cat) | sha256sum | cut -c1-16)
-    export build headers
+    headers=$( (echo "$nodes"; cat .clang-tidy; files '*.h' | xargs cat) | sha256sum | cut -c1-16)
+    export build headers nodes
     # shellcheck disable=SC2016 # the inner shell expands them
     files '*.c' | grep -E '^(sdk|kernel|broker|plugins|daemon|client|cli|bench|tests|tools)/' |
         while read -r path; do
@@ -53,7 +55,8 @@ tidy()
             */tests/* | tests/* | bench/* | sdk/conformance/*) checks=-clang-analyzer-* ;;
             *) checks= ;;
             esac
-            clang-tidy --quiet -p "$build" --checks="$checks" "$1" 2> "$stamp.err" && : > "$stamp"
+            clang-tidy --quiet -p "$build" --checks="$checks" --extra-arg=-Xclang --extra-arg=-analyzer-config \
+                --extra-arg=-Xclang --extra-arg="max-nodes=$nodes" "$1" 2> "$stamp.err" && : > "$stamp"
             status=$?
             if [ $status -ne 0 ]; then grep -v "warnings\? generated\|^Suppressed\|^Use -header" "$stamp.err"; fi
             rm -f "$stamp.err"
