@@ -38,6 +38,16 @@ static void auto_done(struct sti_topic_change *call)
 {
     struct brk_auto *entry = call->user;
     struct broker *broker = entry->broker;
+    pthread_mutex_lock(&broker->admin_mu);
+    for (struct brk_auto **at = &broker->topics->autos; *at != NULL; at = &(*at)->next) {
+        if (*at == entry) {
+            *at = entry->next;
+            broker->topics->auto_count--;
+            break;
+        }
+    }
+    pthread_mutex_unlock(&broker->admin_mu);
+    /* Only now: when the end shows, the next creation must find room. */
     if (call->status == STI_OK) {
         sti_metric_add(broker->metrics.auto_created, 1);
         sti_log(broker->host, STI_LOG_INFO, "topic_auto_created", "created a topic on first use",
@@ -47,13 +57,6 @@ static void auto_done(struct sti_topic_change *call)
                 STI_F_STR("topic", entry->name), STI_F_STR("code", sti_status_name(call->status)));
     }
     pthread_mutex_lock(&broker->admin_mu);
-    for (struct brk_auto **at = &broker->topics->autos; *at != NULL; at = &(*at)->next) {
-        if (*at == entry) {
-            *at = entry->next;
-            broker->topics->auto_count--;
-            break;
-        }
-    }
     bool last = entry->ended;
     entry->ended = true;
     pthread_mutex_unlock(&broker->admin_mu);
