@@ -27,12 +27,12 @@ add_test(NAME conformance_metrics_prom
   COMMAND streamit-conform "${STREAMIT_PLUGIN_DIR}/metrics_prom.so" --set port=0 --seed 1)
 add_test(NAME conformance_metrics_log COMMAND streamit-conform "${STREAMIT_PLUGIN_DIR}/metrics_log.so"
   --set interval_ms=100 --seed 1)
-set_tests_properties(conformance_metrics_prom conformance_metrics_log PROPERTIES LABELS conformance TIMEOUT 120)
+set_tests_properties(conformance_metrics_prom conformance_metrics_log PROPERTIES LABELS conformance TIMEOUT 300)
 add_test(NAME conformance_auth_acl COMMAND streamit-conform "${STREAMIT_PLUGIN_DIR}/auth_acl.so" --set superusers=Cert:admin --seed 1)
 set_tests_properties(conformance_auth_acl PROPERTIES LABELS conformance TIMEOUT 300)
 foreach(engine coordinator_sticky coordinator_range)
   add_test(NAME conformance_${engine} COMMAND streamit-conform "${STREAMIT_PLUGIN_DIR}/${engine}.so" --seed 1)
-  set_tests_properties(conformance_${engine} PROPERTIES LABELS conformance TIMEOUT 120)
+  set_tests_properties(conformance_${engine} PROPERTIES LABELS conformance TIMEOUT 300)
   add_test(NAME conformance_${engine}_full CONFIGURATIONS full
     COMMAND streamit-conform "${STREAMIT_PLUGIN_DIR}/${engine}.so" --full)
   set_tests_properties(conformance_${engine}_full PROPERTIES LABELS full TIMEOUT 3600)

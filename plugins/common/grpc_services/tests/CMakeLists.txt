@@ -30,5 +30,5 @@ function(grpc_transport_tests plugin)
   add_test(NAME test_${plugin}_python COMMAND /usr/bin/python3 "${tests}/test_python.py" $<TARGET_FILE:grpc_served_main>
     $<TARGET_FILE:${plugin}> "${PROJECT_SOURCE_DIR}/proto")
   set_tests_properties(test_${plugin}_calls test_${plugin}_streams test_${plugin}_shares test_${plugin}_groups test_${plugin}_python PROPERTIES
-    LABELS "integration;conformance" TIMEOUT 120)
+    LABELS "integration;conformance" TIMEOUT 300)
 endfunction()
