@@ -345,7 +345,7 @@ class Waits(Hostile):
             began = time.monotonic()
             self.round()
             slowest = max(slowest, time.monotonic() - began)
-        self.assertLess(slowest, 1)
+        self.assertLess(slowest, 10 if harness.SANITIZED else 1)
         used = cpu_s(self.pid)
         time.sleep(1)
         self.assertLess(cpu_s(self.pid) - used, 0.3)
