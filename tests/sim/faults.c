@@ -116,14 +116,10 @@ static bool may_lose(struct sim *sim, const struct sim_node *node)
         may = may && !faults->cuts[i].active && !other->paused;
         running |= other->broker != NULL && other != node ? 1u << other->id : 0;
     }
-    for (int32_t p = 0; p < sim->partition_count; p++) {
-        for (int32_t i = 0; i < sim->node_count; i++) {
-            const struct sim_node *other = &sim->nodes[i];
-            struct sim_safe safe = sim_node_safe(other, p);
-            all = all && sim_node_isr(other, p) == (uint32_t)sim->replication &&
-                  !sim_disk_damaged(other->disk);
-            may = may && (other->broker == NULL || ((safe.in_sync | safe.eligible) & running) != 0);
-        }
+    for (int32_t i = 0; i < sim->node_count; i++) {
+        const struct sim_node *other = &sim->nodes[i];
+        all = all && sim_node_all_in_sync(other) && !sim_disk_damaged(other->disk);
+        may = may && sim_node_covered(other, running);
     }
     faults->lost = faults->lost && !all;
     may = may && running != 0 && !faults->lost && sim->replication > 2;

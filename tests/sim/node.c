@@ -13,6 +13,7 @@
 
 #include "broker/broker_plugin.h"
 #include "broker/common/broker.h"
+#include "broker/groups/groups.h"
 #include "broker/model/catalog.h"
 #include "kernel/option.h"
 #include "sim.h"
@@ -219,26 +220,47 @@ static uint32_t nodes_of(const struct cat_partition *p, uint32_t set)
     return nodes;
 }
 
-struct sim_safe sim_node_safe(const struct sim_node *node, int32_t partition)
+/* What the metadata of one node says about the partitions of one topic. */
+struct replicas {
+    bool exists, covered, all_in_sync;
+    uint32_t isr_counts[SIM_PARTITIONS_MAX];
+};
+
+static struct replicas replicas_of(const struct sim_node *node, const char *name, uint32_t nodes)
 {
-    struct sim_safe safe = {0};
+    struct replicas found = {.covered = true, .all_in_sync = true};
     const struct broker *broker = node->broker;
     const struct cat_image *image = broker == NULL ? NULL : cat_get(broker->catalog);
-    const struct cat_topic *topic = image == NULL ? NULL : cat_find(image, SIM_TOPIC);
-    if (topic != NULL) {
-        const struct cat_partition *p = &topic->partitions[partition];
-        safe.in_sync = nodes_of(p, p->isr);
-        safe.eligible = nodes_of(p, p->eligible);
+    const struct cat_topic *topic = image == NULL ? NULL : cat_find(image, name);
+    found.exists = topic != NULL;
+    for (int32_t i = 0; found.exists && i < topic->partition_count; i++) {
+        const struct cat_partition *p = &topic->partitions[i];
+        found.isr_counts[i] = (uint32_t)__builtin_popcount(p->isr);
+        found.covered = found.covered && (nodes_of(p, p->isr | p->eligible) & nodes) != 0;
+        found.all_in_sync = found.all_in_sync && found.isr_counts[i] == p->replica_count;
     }
     if (image != NULL) {
         cat_unref(image);
     }
-    return safe;
+    return found;
+}
+
+bool sim_node_covered(const struct sim_node *node, uint32_t nodes)
+{
+    struct replicas data = replicas_of(node, SIM_TOPIC, nodes);
+    return node->broker == NULL ||
+           (data.exists && data.covered && replicas_of(node, BRK_OFFSETS_TOPIC, nodes).covered);
+}
+
+bool sim_node_all_in_sync(const struct sim_node *node)
+{
+    struct replicas data = replicas_of(node, SIM_TOPIC, 0);
+    return data.exists && data.all_in_sync && replicas_of(node, BRK_OFFSETS_TOPIC, 0).all_in_sync;
 }
 
 uint32_t sim_node_isr(const struct sim_node *node, int32_t partition)
 {
-    return (uint32_t)__builtin_popcount(sim_node_safe(node, partition).in_sync);
+    return replicas_of(node, SIM_TOPIC, 0).isr_counts[partition];
 }
 
 static void count_voter(void *arg, const struct sti_metadata_member *member)

@@ -105,13 +105,14 @@ void sim_node_boot(struct sim_node *node);
 void sim_node_kill(struct sim_node *node, bool power);
 /* Stop its process in order, and then call `stopped`, unless the process is killed meanwhile. */
 void sim_node_stop(struct sim_node *node, void (*stopped)(struct sim_node *node));
-/* Which nodes have every acknowledged record of a partition, as the node knows it: a bit for each
- * id. None if it does not serve. */
-struct sim_safe {
-    uint32_t in_sync, eligible;
-};
-struct sim_safe sim_node_safe(const struct sim_node *node, int32_t partition);
-/* How many are in sync. */
+/* True if, in this node's metadata, every partition has an in-sync or eligible replica among
+ * `nodes` (one bit for each node id). The offsets topic counts too. Also true if the node is down.
+ */
+bool sim_node_covered(const struct sim_node *node, uint32_t nodes);
+/* True if the node runs and, in its metadata, every replica of every partition is in sync. */
+bool sim_node_all_in_sync(const struct sim_node *node);
+/* The size of the ISR of a partition of SIM_TOPIC in this node's metadata; 0 if the node is down.
+ */
 uint32_t sim_node_isr(const struct sim_node *node, int32_t partition);
 /* How many nodes vote on the metadata, as far as this one knows. */
 uint32_t sim_node_voters(const struct sim_node *node);
