@@ -3,10 +3,17 @@
 
 #include <string.h>
 
-static struct brk_wheel_shard *shard_of(struct brk_timeouts *t, const struct brk_wait *wait)
+/* The shard of a timeout is chosen when it is first started, and never changes. The choice does not
+ * depend on an address, so that a simulated seed takes the same course with any heap layout. */
+static struct brk_wheel_shard *shard_choose(struct brk_timeouts *t, struct brk_wait *wait)
 {
-    uintptr_t where = (uintptr_t)wait;
-    return &t->shards[((where >> 6) ^ (where >> 12)) % BRK_WHEEL_SHARDS];
+    static _Thread_local uint8_t turn;
+    uint8_t number = atomic_load_explicit(&wait->shard, memory_order_relaxed);
+    if (number == 0) {
+        number = (uint8_t)(1 + turn++ % BRK_WHEEL_SHARDS);
+        atomic_store_explicit(&wait->shard, number, memory_order_relaxed);
+    }
+    return &t->shards[number - 1];
 }
 
 /* ---- slots --------------------------------------------------------------------------------- */
@@ -132,7 +139,7 @@ static uint64_t timeouts_run(void *ctx)
 
 void brk_wait_arm(struct brk_timeouts *t, struct brk_wait *wait, uint64_t due_us)
 {
-    struct brk_wheel_shard *shard = shard_of(t, wait);
+    struct brk_wheel_shard *shard = shard_choose(t, wait);
     uint64_t tick = due_us / BRK_TICK_US + (due_us % BRK_TICK_US != 0 ? 1u : 0u);
     sti_metric_add(t->waits, 1);
     pthread_mutex_lock(&shard->mu);
@@ -145,7 +152,11 @@ void brk_wait_arm(struct brk_timeouts *t, struct brk_wait *wait, uint64_t due_us
 
 bool brk_wait_cancel(struct brk_timeouts *t, struct brk_wait *wait)
 {
-    struct brk_wheel_shard *shard = shard_of(t, wait);
+    uint8_t number = atomic_load_explicit(&wait->shard, memory_order_relaxed);
+    if (number == 0) {
+        return false;
+    }
+    struct brk_wheel_shard *shard = &t->shards[number - 1];
     pthread_mutex_lock(&shard->mu);
     bool armed = wait->armed;
     if (armed) {

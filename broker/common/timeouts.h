@@ -9,7 +9,7 @@
  * Precision. A timeout never expires early. It expires up to BRK_TICK_US late, plus the delay of
  * the executor.
  *
- * Threads. Timeouts are spread over shards by their address. The lock of a shard is held for list
+ * Threads. Timeouts are spread over shards in turn. The lock of a shard is held for list
  * operations only. `expire` runs on an executor thread, without a lock.
  */
 #ifndef STREAMIT_BROKER_COMMON_TIMEOUTS_H
@@ -29,6 +29,7 @@ struct brk_wait {
     struct brk_wait *next, *prev; /* in its slot. @locks shard mu */
     uint64_t due_tick;            /* @locks shard mu */
     bool armed;                   /* @locks shard mu */
+    _Atomic uint8_t shard;        /* 1 + the index of its shard; 0: it was never started */
     void (*expire)(struct brk_wait *wait);
 };
 

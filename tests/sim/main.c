@@ -5,9 +5,9 @@
  * Each seed runs in a process of its own, since the processes of the simulated machines leave their
  * memory behind. --files: keep the logs in real files, which no power loss can cut. --controllers:
  * three more nodes keep the metadata, and most of them fail, nothing else. --replay: run each seed
- * twice, and fail if it does not do the same. -v: tell the story on stderr. Exit status
- * 1: at least one seed has failed. --mutant N, in sim_mutants: switch on a known bug, and stop at
- * the first seed that finds it; exit status 1: none does.
+ * twice, with different heap layouts, and fail if the runs differ. -v: log every event to stderr.
+ * Exit status 1: at least one seed has failed. --mutant N, in sim_mutants: switch on a known bug,
+ * and stop at the first seed that finds it; exit status 1: none does.
  */
 #include <inttypes.h>
 #include <signal.h>
@@ -16,7 +16,6 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
-#include <sys/personality.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -161,14 +160,29 @@ static uint64_t sim_run(uint64_t seed)
     return virtual_host_hash(sim->vh);
 }
 
-/* @param hash  out, in shared memory. @return false: it has failed */
-static bool run_apart(uint64_t seed, uint64_t *hash)
+/* Leave holes of many sizes in the heap, so that later allocations get other addresses. */
+static void scatter_heap(void)
+{
+    static void *volatile blocks[512];
+    for (size_t i = 0; i < sizeof blocks / sizeof *blocks; i++) {
+        blocks[i] = sim_alloc(24 + i * 7);
+    }
+    for (size_t i = 0; i < sizeof blocks / sizeof *blocks; i += 3) {
+        free(blocks[i]);
+    }
+}
+
+/* Run one seed in a child process. @param hash  out, in shared memory @return false: it failed */
+static bool run_apart(uint64_t seed, bool scattered, uint64_t *hash)
 {
     int status;
     fflush(stdout);
     pid_t child = fork();
     if (child == 0) {
         (void)alarm(REAL_S_MAX);
+        if (scattered) {
+            scatter_heap();
+        }
         *hash = sim_run(seed);
         fflush(stdout);
         _exit(0);
@@ -190,29 +204,6 @@ static int usage(void)
           "[--mutant N] [-v]\n",
           stderr);
     return 2;
-}
-
-/* Some code goes by addresses, for example to spread waiting calls over locks. So that a seed does
- * the same each time, memory must lie where it lay: the program starts itself again without random
- * addresses, and allocates nothing that depends on its arguments. */
-static void fix_addresses(char **argv, bool verbose)
-{
-    static char buffer[BUFSIZ];
-    (void)setvbuf(stdout, buffer, _IOLBF, sizeof buffer);
-    if (getenv("STREAMIT_SIM") != NULL) {
-        return;
-    }
-    int now = personality(0xffffffff);
-    if (now == -1 || personality((unsigned long)now | ADDR_NO_RANDOMIZE) == -1) {
-        fputs("sim_cluster: addresses are random here, so a seed may not replay exactly\n", stderr);
-    }
-    (void)setenv("STREAMIT_SIM", "1", 1);
-    if (verbose) {
-        (void)setenv("STREAMIT_TEST_LOG", "1", 1);
-    }
-    (void)execv("/proc/self/exe", argv);
-    perror("sim_cluster");
-    exit(2);
 }
 
 int main(int argc, char **argv)
@@ -251,7 +242,10 @@ int main(int argc, char **argv)
         }
         i++;
     }
-    fix_addresses(argv, verbose);
+    (void)setvbuf(stdout, NULL, _IOLBF, 0);
+    if (verbose) {
+        (void)setenv("STREAMIT_TEST_LOG", "1", 1);
+    }
     uint64_t *hashes =
         mmap(NULL, 2 * sizeof *hashes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (hashes == MAP_FAILED) {
@@ -259,9 +253,9 @@ int main(int argc, char **argv)
         return 2;
     }
     for (uint64_t seed = first; seed <= last && (sim_mutant == 0 || failed == 0); seed++) {
-        bool ok = run_apart(seed, &hashes[0]);
+        bool ok = run_apart(seed, false, &hashes[0]);
         if (ok && replay) {
-            ok = run_apart(seed, &hashes[1]) && hashes[0] == hashes[1];
+            ok = run_apart(seed, true, &hashes[1]) && hashes[0] == hashes[1];
             printf("seed %" PRIu64 "%s\n", seed, ok ? " does the same again" : " FAILED to replay");
         }
         failed += ok ? 0 : 1;
