@@ -35,7 +35,8 @@ bool brk_await_partition(struct brk_await *await, struct brk_partition *part, bo
     const struct sti_host *host = await->broker->host;
     pthread_mutex_lock(&part->mu);
     bool opening = part->state == BRK_PART_OPENING;
-    bool unknown = watermark && part->leads && !atomic_load(&part->high_known);
+    bool unknown = watermark && part->state == BRK_PART_ONLINE && part->leads &&
+                   !atomic_load(&part->high_known);
     pthread_mutex_unlock(&part->mu);
     if (!opening && !unknown) {
         return false;

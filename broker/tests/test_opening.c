@@ -340,6 +340,7 @@ static void test_a_failure_is_its_own(void **state)
     struct produce_call p;
     struct fetch_call f;
     struct offsets_call o;
+    fix->conf.partitions.opening_wait_max_ms = 3600000; /* only the failure can end the waits */
     fix->fs->open_topic = "e";
     restarted(state, "e", NULL, NULL);
     FAKE_SET(fix->fs, open_status, STI_E_IO);
