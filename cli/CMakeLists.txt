@@ -5,7 +5,6 @@ target_compile_definitions(streamit PRIVATE STREAMIT_VERSION="${PROJECT_VERSION}
   STREAMIT_TEMPLATES="${CMAKE_INSTALL_DATADIR}/streamit/template")
 target_link_libraries(streamit PRIVATE streamit_flags streamit_client streamit_kernel PkgConfig::JANSSON
   Threads::Threads)
-set_target_properties(streamit PROPERTIES BUILD_RPATH "$ORIGIN/../lib")
 add_custom_command(TARGET streamit POST_BUILD
   COMMAND ${CMAKE_COMMAND} -E create_symlink bin/streamit "${CMAKE_BINARY_DIR}/streamit_cli")
 install(TARGETS streamit RUNTIME DESTINATION "${CMAKE_INSTALL_BINDIR}")

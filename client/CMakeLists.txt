@@ -6,7 +6,7 @@ target_include_directories(streamit_client PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}/i
 target_link_libraries(streamit_client PRIVATE streamit_flags streamit_proto streamit_grpc PkgConfig::CRYPTO
   PUBLIC streamit_sdk streamit_batch)
 set_target_properties(streamit_client PROPERTIES OUTPUT_NAME streamit VERSION 1.0.0 SOVERSION 1
-  BUILD_RPATH "$ORIGIN" INSTALL_RPATH "$ORIGIN")
+  INSTALL_RPATH "$ORIGIN")
 install(TARGETS streamit_client LIBRARY DESTINATION "${CMAKE_INSTALL_LIBDIR}")
 install(DIRECTORY include/streamit DESTINATION "${CMAKE_INSTALL_INCLUDEDIR}")
 configure_file(streamit.pc.in streamit.pc @ONLY)

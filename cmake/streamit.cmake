@@ -28,7 +28,11 @@ include(GNUInstallDirs)
 # From the folder of the pkg-config files to the prefix.
 file(RELATIVE_PATH STREAMIT_PC_TO_PREFIX "/prefix/${CMAKE_INSTALL_LIBDIR}/pkgconfig" "/prefix")
 string(REGEX REPLACE "/$" "" STREAMIT_PC_TO_PREFIX "${STREAMIT_PC_TO_PREFIX}")
-set(CMAKE_INSTALL_RPATH "$ORIGIN/../${CMAKE_INSTALL_LIBDIR}")
+# The build folder has the layout of an installation, and uses the same RUNPATH. A RUNPATH that CMake rewrites during
+# installation is padded with empty entries, and the loader takes an empty entry for the working directory.
+set(CMAKE_BUILD_WITH_INSTALL_RPATH ON)
+set(CMAKE_INSTALL_RPATH "$ORIGIN/../${CMAKE_INSTALL_LIBDIR}" "$ORIGIN/../lib")
+list(REMOVE_DUPLICATES CMAKE_INSTALL_RPATH)
 
 find_package(PkgConfig REQUIRED)
 find_package(Threads REQUIRED)
@@ -62,8 +66,7 @@ add_library(streamit_flags INTERFACE)
 target_compile_definitions(streamit_flags INTERFACE _GNU_SOURCE _FILE_OFFSET_BITS=64)
 target_compile_options(streamit_flags INTERFACE -Wall -Wextra -Wshadow -Wconversion -Wstrict-prototypes
   -Wmissing-prototypes -Wpointer-arith -Wwrite-strings -Wformat=2 -Wundef -Werror
-  -fno-strict-aliasing -fno-omit-frame-pointer -fstack-protector-strong)
-target_link_options(streamit_flags INTERFACE -Wl,-z,relro -Wl,-z,now)
+  -fno-strict-aliasing -fno-omit-frame-pointer)
 if(CMAKE_C_COMPILER_ID STREQUAL "Clang")
   target_compile_options(streamit_flags INTERFACE -Wno-gnu-zero-variadic-macro-arguments)
 endif()
@@ -84,7 +87,10 @@ if(STREAMIT_FUZZ)
   add_link_options(-fsanitize=address,undefined)
   set(STREAMIT_SANITIZED ON)
 endif()
+include(hardening)
 if(STREAMIT_SANITIZED)
+  # These builds run once, so the time to compile counts. -g1 is enough for stack traces with lines.
+  set(CMAKE_C_FLAGS_RELWITHDEBINFO "-O1 -g1")
   target_compile_definitions(streamit_flags INTERFACE STREAMIT_SANITIZED=1)
 else()
   target_compile_definitions(streamit_flags INTERFACE STREAMIT_SANITIZED=0)
@@ -101,7 +107,7 @@ function(streamit_plugin name)
   add_library(${name} MODULE ${ARG_UNPARSED_ARGUMENTS})
   target_link_libraries(${name} PRIVATE streamit_flags streamit_sdk ${ARG_LINK})
   set_target_properties(${name} PROPERTIES PREFIX "" LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_PLUGIN_DIR}"
-    BUILD_RPATH "$ORIGIN/.." INSTALL_RPATH "$ORIGIN/..")
+    INSTALL_RPATH "$ORIGIN/..")
   if(NOT STREAMIT_SANITIZED)
     target_link_options(${name} PRIVATE -Wl,-z,defs)
   endif()

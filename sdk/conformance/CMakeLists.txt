@@ -9,7 +9,6 @@ target_link_libraries(streamit_conform_suites PRIVATE streamit_flags PUBLIC stre
 # ThreadSanitizer calls what file_calls.c replaces before it can watch it. Without that file `power_loss` is skipped.
 add_executable(streamit-conform main.c runner.c host.c power.c $<$<NOT:$<BOOL:${STREAMIT_TSAN}>>:file_calls.c>)
 target_link_libraries(streamit-conform PRIVATE streamit_flags streamit_conform_suites streamit_kernel Threads::Threads ${CMAKE_DL_LIBS})
-set_target_properties(streamit-conform PROPERTIES BUILD_RPATH "$ORIGIN/../lib")
 install(TARGETS streamit-conform RUNTIME DESTINATION "${CMAKE_INSTALL_BINDIR}")
 
 add_subdirectory(mutants)

@@ -767,8 +767,9 @@ int pwr_boot_id(const char *path)
         return -1;
     }
     int fd = memfd_create("boot_id", MFD_CLOEXEC);
-    if (fd >= 0) {
-        (void)pwrite(fd, boot_id, strlen(boot_id), 0);
+    if (fd >= 0 && pwrite(fd, boot_id, strlen(boot_id), 0) < 0) {
+        (void)close(fd);
+        return -1;
     }
     return fd;
 }

@@ -1,8 +1,10 @@
 /* copies.c -- see copies.h. */
+#undef _FORTIFY_SOURCE
 #include "copies.h"
 
 #include <stdatomic.h>
 #include <stdint.h>
+#include <stdlib.h>
 #include <string.h>
 
 static atomic_size_t copied;
@@ -40,6 +42,20 @@ __attribute__((visibility("default"))) void *memmove(void *dest, const void *src
         }
     }
     return dest;
+}
+
+/* With _FORTIFY_SOURCE, code calls these in place of memcpy and memmove. */
+__attribute__((visibility("default"))) void *__memmove_chk(void *dest, const void *src, size_t n,
+                                                           size_t size);
+__attribute__((visibility("default"), alias("__memmove_chk"))) void *
+__memcpy_chk(void *dest, const void *src, size_t n, size_t size);
+
+void *__memmove_chk(void *dest, const void *src, size_t n, size_t size)
+{
+    if (n > size) {
+        abort();
+    }
+    return memmove(dest, src, n);
 }
 
 size_t copies_bytes(void)

@@ -13,7 +13,7 @@ function(streamit_mutant name bug engine)
   target_link_libraries(mutant_${name} PRIVATE streamit_flags streamit_sdk streamit_batch ${CMAKE_DL_LIBS} Threads::Threads)
   target_compile_definitions(mutant_${name} PRIVATE BUG=BUG_${bug} ENGINE="${STREAMIT_PLUGIN_DIR}/${engine}.so")
   set_target_properties(mutant_${name} PROPERTIES PREFIX "" OUTPUT_NAME ${name}
-    LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}/mutants" BUILD_RPATH "${CMAKE_LIBRARY_OUTPUT_DIRECTORY}")
+    LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}/mutants")
 endfunction()
 
 foreach(bug ${bugs})
@@ -28,7 +28,7 @@ foreach(bug blob_not_synced folder_not_synced never_syncs sync_not_awaited)
   target_link_options(mutant_${bug} PRIVATE -Wl,-u,sti_plugin,--wrap=fsync,--wrap=fdatasync)
   target_compile_definitions(mutant_${bug} PRIVATE BUG=BUG_${bug})
   set_target_properties(mutant_${bug} PROPERTIES PREFIX "" OUTPUT_NAME ${bug}
-    LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}/mutants" BUILD_RPATH "${CMAKE_LIBRARY_OUTPUT_DIRECTORY}")
+    LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}/mutants")
 endforeach()
 
 # An engine of another kind, for each way to sync its files.
@@ -39,7 +39,7 @@ foreach(sync fdatasync dsync msync stdio unseen elsewhere never)
     Threads::Threads)
   target_compile_definitions(mutant_journal_${sync} PRIVATE SYNC=${value} ENGINE="${STREAMIT_PLUGIN_DIR}/storage_memory.so")
   set_target_properties(mutant_journal_${sync} PROPERTIES PREFIX "" OUTPUT_NAME journal_${sync}
-    LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}/mutants" BUILD_RPATH "${CMAKE_LIBRARY_OUTPUT_DIRECTORY}")
+    LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}/mutants")
 endforeach()
 
 # The same of streamit.peer, over peer_sim.

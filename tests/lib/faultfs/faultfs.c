@@ -14,6 +14,7 @@
  * is found by the test, which holds the journal against the folder after each run.
  */
 #undef _FILE_OFFSET_BITS
+#undef _FORTIFY_SOURCE
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -714,6 +715,26 @@ EXPORT ssize_t preadv2(int fd, const struct iovec *iov, int count, off_t pos, in
     return syscall(SYS_preadv2, fd, iov, count, (unsigned long)pos, 0UL, flags);
 }
 
+/* With _FORTIFY_SOURCE, a program calls these in place of read and pread. */
+EXPORT ssize_t __read_chk(int fd, void *buf, size_t len, size_t size);
+EXPORT ssize_t __pread_chk(int fd, void *buf, size_t len, off_t pos, size_t size);
+EXPORT ssize_t __read_chk(int fd, void *buf, size_t len, size_t size)
+{
+    if (len > size) {
+        abort();
+    }
+    return read(fd, buf, len);
+}
+
+EXPORT ssize_t __pread_chk(int fd, void *buf, size_t len, off_t pos, size_t size)
+{
+    if (len > size) {
+        abort();
+    }
+    return pread(fd, buf, len, pos);
+}
+
+ALIAS(__pread_chk) ssize_t __pread64_chk(int fd, void *buf, size_t len, off_t pos, size_t size);
 ALIAS(pread) ssize_t pread64(int fd, void *buf, size_t len, off_t pos);
 ALIAS(preadv2) ssize_t preadv64v2(int fd, const struct iovec *iov, int count, off_t pos, int flags);
 
