@@ -8,7 +8,9 @@ enable_testing()
 
 # Top of the picture in README.md last: an arrow from a folder points to folders above it here.
 add_subdirectory(sdk)
+add_subdirectory(lib)
 add_subdirectory(kernel)
+add_subdirectory(conformance)
 add_subdirectory(proto)
 add_subdirectory(broker)
 add_subdirectory(plugins)

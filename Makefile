@@ -20,7 +20,7 @@ BENCH_ARGS ?=
 CTEST_ARGS ?=
 
 # A CMakeLists.txt that appears is picked up by a new configure run, even before the build system knows of it.
-LISTS := $(shell find CMakeLists.txt cmake sdk kernel proto broker plugins daemon client cli bench tests \
+LISTS := $(shell find CMakeLists.txt cmake sdk lib kernel conformance proto broker plugins daemon client cli bench tests \
            \( -name CMakeLists.txt -o -name '*.cmake' \) 2>/dev/null)
 
 .DEFAULT_GOAL := help

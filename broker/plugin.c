@@ -9,11 +9,11 @@
  */
 #include <stdlib.h>
 
-#include "broker/access/access.h"
 #include "broker/broker_plugin.h"
 #include "broker/cluster/cluster.h"
 #include "broker/compaction/compaction.h"
 #include "broker/options.h"
+#include "broker/users/access.h"
 
 enum { STOP_MS = 10000 /* to close what a start that fails has opened */ };
 

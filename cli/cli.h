@@ -138,7 +138,7 @@ bool cli_global_option(struct cli *cli, int option, const char *value, int *stat
  * @param name  of an option without "--", or of an argument in capitals */
 bool cli_number(const struct cli *cli, const char *name, const char *text, int64_t min, int64_t max,
                 int64_t *out);
-/* The same with a unit of kernel/units.h, for names that do not say it. */
+/* The same with a unit of lib/base/units.h, for names that do not say it. */
 bool cli_quantity(const struct cli *cli, const char *name, const char *unit, const char *text,
                   int64_t min, int64_t max, int64_t *out);
 /* Parse where to begin: beginning, end, an offset, or a time. Sets offset and timestamp_ms of *out

@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "cli.h"
-#include "kernel/secret.h"
+#include "lib/base/secret.h"
 
 enum {
     OPT_NEW_PASSWORD_FILE = CLI_OPT_OWN,

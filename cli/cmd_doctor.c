@@ -16,8 +16,8 @@
 #include <unistd.h>
 
 #include "cli.h"
-#include "kernel/machine.h"
 #include "kernel/node.h"
+#include "lib/datadir/machine.h"
 
 enum {
     OPT_CONFIG = CLI_OPT_OWN,

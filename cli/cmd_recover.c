@@ -16,9 +16,9 @@
 #include <unistd.h>
 
 #include "cli.h"
-#include "kernel/engine.h"
-#include "kernel/identity.h"
 #include "kernel/node.h"
+#include "lib/datadir/engine.h"
+#include "lib/datadir/identity.h"
 
 #define RAFT_INSTANCE  "metadata_raft"
 #define LOCAL_INSTANCE "metadata_local"

@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "cli.h"
-#include "kernel/units.h"
+#include "lib/base/units.h"
 
 enum {
     SETTINGS_MAX = 64,

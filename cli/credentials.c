@@ -8,7 +8,7 @@
 #include <unistd.h>
 
 #include "cli.h"
-#include "kernel/secret.h"
+#include "lib/base/secret.h"
 
 const char *cli_or_env(const char *option, const char *variable)
 {

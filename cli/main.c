@@ -6,9 +6,9 @@
 #include <unistd.h>
 
 #include "cli.h"
-#include "kernel/secret.h"
-#include "kernel/stdfds.h"
-#include "kernel/words.h"
+#include "lib/base/secret.h"
+#include "lib/base/stdfds.h"
+#include "lib/base/words.h"
 
 volatile sig_atomic_t cli_interrupted;
 

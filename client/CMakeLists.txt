@@ -3,7 +3,7 @@ add_library(streamit_client SHARED client.c tls.c login.c alarm.c call.c ask.c w
   producer_retry.c producer_stream.c consumer.c consumer_stream.c shares.c member.c commit.c
   admin.c admin_cluster.c admin_groups.c admin_access.c)
 target_include_directories(streamit_client PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}/include")
-target_link_libraries(streamit_client PRIVATE streamit_flags streamit_proto streamit_grpc PkgConfig::CRYPTO
+target_link_libraries(streamit_client PRIVATE streamit_flags lib_base streamit_proto streamit_grpc PkgConfig::CRYPTO
   PUBLIC streamit_sdk streamit_batch)
 set_target_properties(streamit_client PROPERTIES OUTPUT_NAME streamit VERSION 1.0.0 SOVERSION 1
   INSTALL_RPATH "$ORIGIN")
@@ -23,7 +23,7 @@ target_include_directories(test_client_shares PRIVATE "${CMAKE_CURRENT_SOURCE_DI
 
 # The library on a string, for tests that drive it from outside: tests/integration/test_client.py.
 add_executable(client_driver tests/client_driver.c)
-target_link_libraries(client_driver PRIVATE streamit_flags streamit_client streamit_proto streamit_grpc Threads::Threads)
+target_link_libraries(client_driver PRIVATE streamit_flags lib_base streamit_client streamit_proto streamit_grpc Threads::Threads)
 target_include_directories(client_driver PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}")
 set_target_properties(client_driver PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
 

@@ -20,8 +20,8 @@
 
 #include "broker/broker_plugin.h"
 #include "kernel/node.h"
-#include "kernel/secret.h"
-#include "kernel/stdfds.h"
+#include "lib/base/secret.h"
+#include "lib/base/stdfds.h"
 #include "notify.h"
 
 enum { EXIT_STOPPED = 0, EXIT_OTHER = 1, EXIT_REFUSED = 2 };

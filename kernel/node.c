@@ -15,9 +15,9 @@
 
 #include "streamit_commit.h"
 
-#include "kernel/engine.h"
-#include "kernel/lastend.h"
 #include "kernel/node_internal.h"
+#include "lib/datadir/engine.h"
+#include "lib/datadir/lastend.h"
 #include "streamit/auth.h"
 
 /* ---- options of group `node` --------------------------------------------------------------- */

@@ -16,7 +16,7 @@
 
 #include <stdio.h>
 
-#include "kernel/log.h"
+#include "kernel/services/log.h"
 #include "streamit/plugin.h"
 
 struct krn_node;

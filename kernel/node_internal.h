@@ -7,13 +7,13 @@
 
 #include <apr_pools.h>
 
-#include "kernel/config.h"
-#include "kernel/host.h"
-#include "kernel/identity.h"
-#include "kernel/lastend.h"
-#include "kernel/lifecycle.h"
+#include "kernel/config/config.h"
 #include "kernel/node.h"
-#include "kernel/registry.h"
+#include "kernel/plugin/lifecycle.h"
+#include "kernel/plugin/registry.h"
+#include "kernel/services/host.h"
+#include "lib/datadir/identity.h"
+#include "lib/datadir/lastend.h"
 
 /* What the table krn_node_options fills. */
 struct krn_node_conf {

@@ -1,10 +1,9 @@
 add_library(streamit_sdk INTERFACE)
 target_include_directories(streamit_sdk INTERFACE "${CMAKE_CURRENT_SOURCE_DIR}/include")
 
-add_subdirectory(batch)
+add_subdirectory(format)
 add_subdirectory(fault)
 add_subdirectory(engine)
-add_subdirectory(conformance)
 add_subdirectory(tests)
 
 # What a plugin author gets. The build folder has the same layout, so that `streamit plugin new` works there, too.

@@ -1,5 +1,6 @@
 add_subdirectory(lib)
 add_subdirectory(plugins)
+add_subdirectory(mutants)
 add_subdirectory(integration)
 add_subdirectory(chaos)
 add_subdirectory(cluster)

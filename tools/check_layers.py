@@ -3,7 +3,8 @@
 
 The rule is the picture in README.md: arrows point down only. Each folder has a row in LAYERS that names the folders
 whose headers it may include; everything else is an error that names file, line, both folders and the rule. Tests of a
-folder may use what the folder may, and the stand-in host of tests/lib.
+folder may use what the folder may, and the stand-in host of tests/lib. FOLDER_ORDER and FILE_ORDER forbid cycles
+inside a layer and inside a folder.
 
     tools/check_layers.py             check the tree
     tools/check_layers.py --self-test prove that the check finds what it looks for
@@ -15,45 +16,67 @@ import subprocess
 import sys
 import tempfile
 
+sys.dont_write_bytecode = True
+from check_tidy import strip_comments  # noqa: E402
+
 ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
-# `plugins/*` stands for one plugin: itself, never a sibling, but for plugins/common, which is no plugin and is compiled
-# into each that uses it. `proto/internal` holds the cluster commands, which are a format at rest and no wire: the broker
-# writes them, and never sees the public API. The command line reaches down to the kernel for `plugin check`, which must
-# refuse a plugin in the very words of the daemon.
+# `plugins/*` stands for one plugin: it may include itself, never another plugin. `proto/internal` holds the cluster
+# commands, which are a stored format: the broker writes them, and never sees the public API. The CLI uses the kernel
+# for `plugin check`, which must refuse a plugin with the same message as the daemon.
 LAYERS = {
     "sdk/include": {"sdk/include"},
     "sdk": {"sdk/include", "sdk"},
     "proto": {"sdk/include", "proto"},
     "proto/internal": {"proto/internal"},
-    "kernel": {"sdk/include", "sdk", "kernel"},
-    "broker": {"sdk/include", "sdk", "kernel", "broker", "proto/internal"},
-    "plugins/*": {"sdk/include", "sdk", "proto", "plugins/*"},
-    "daemon": {"sdk/include", "kernel", "broker", "daemon"},
-    "client": {"sdk/include", "sdk", "proto", "client"},
-    "cli": {"sdk/include", "sdk", "kernel", "proto", "client", "cli"},
-    "bench": {"sdk/include", "sdk", "proto", "client", "cli", "bench"},
-    "tools": {"sdk/include", "sdk", "kernel", "broker", "tools"},
-    "tests": {"sdk/include", "sdk", "kernel", "broker", "proto", "proto/internal", "client", "tests"},
+    "lib/base": {"sdk/include", "lib/base"},
+    "lib": {"sdk/include", "lib/base", "lib"},
+    "kernel": {"sdk/include", "lib/base", "lib", "kernel"},
+    "conformance": {"sdk/include", "lib/base", "lib", "kernel", "conformance"},
+    "broker": {"sdk/include", "lib/base", "broker", "proto/internal"},
+    "plugins/*": {"sdk/include", "lib/base", "lib", "proto", "plugins/*"},
+    "daemon": {"sdk/include", "lib/base", "kernel", "broker", "daemon"},
+    "client": {"sdk/include", "lib/base", "proto", "client"},
+    "cli": {"sdk/include", "lib/base", "lib", "kernel", "proto", "client", "cli"},
+    "bench": {"sdk/include", "lib/base", "proto", "client", "cli", "bench"},
+    "tools": {"sdk/include", "lib/base", "kernel", "broker", "tools"},
+    "tests": {"sdk/include", "sdk", "lib/base", "lib", "kernel", "broker", "proto", "proto/internal", "client", "tests"},
 }
 
-# The folders of the broker, in their order: each includes those before it and itself. The files above them come last.
-BROKER = ["common", "model", "limits", "partition", "cluster", "access", "compaction", "topics", "requests", "groups"]
+# The order of the folders inside a layer. A folder may include itself and the folders before it. Files that lie
+# directly in the layer come last.
+FOLDER_ORDER = {
+    "broker": ["common", "catalog", "limits", "partition", "cluster", "users", "compaction", "topics", "requests", "groups"],
+    "lib": ["base", "datadir", "tls", "net", "http2", "peer", "metadata_log", "console"],
+}
 
-# Single files that reach further than their folder, each by a decision. The driver of streamit-conform runs a plugin in
-# the daemon's own kernel (docs/decisions/0007-conformance.md); the suites beside it keep to the SDK.
+# The order of the C files inside a folder. A file may use the functions of the files before it. Names in one string
+# may use each other: they form one state machine. Every C file of the folder must be listed.
+FILE_ORDER = {
+    # "broker/catalog"
+
+    # "broker/partition"
+
+    # "broker/cluster"
+
+    # "broker/groups"
+}
+
+# The host that the tests of every folder may use.
+TEST_HOST = ("tests/lib/", "kernel/services/executor.h")
+
+# Single files that may include more than their folder.
 EXCEPTIONS = {
-    "sdk/conformance/host.c": {"kernel"},
-    "bench/storage.c": {"tests"},  # the stand-in for the kernel: an engine is measured alone
+    "bench/storage.c": {"tests"},  # it measures an engine alone, on the host of the tests
 }
 
 # Libraries whose types must not appear outside the folders named.
 LIBRARIES = [
     (re.compile(r"^libconfig\.h"), ("kernel", "tools", "tests")),
-    (re.compile(r"^apr[_a-z]*\.h|^apr-1"), ("kernel", "plugins/*", "client", "cli", "daemon", "tests")),
+    (re.compile(r"^apr[_a-z]*\.h|^apr-1"), ("lib/base", "lib", "kernel", "plugins/*", "client", "cli", "daemon", "tests")),
     (re.compile(r"^grpc/"), ("plugins/*", "client", "bench")),  # bench: a bare server, as a limit
     (re.compile(r"^microhttpd\.h"), ("plugins/*",)),
-    (re.compile(r"^nghttp2/"), ("plugins/*",)),
+    (re.compile(r"^nghttp2/"), ("lib",)),
     (re.compile(r"^raft\.h"), ("plugins/*",)),
     (re.compile(r"^google/protobuf"), ("proto", "plugins/*", "client")),
 ]
@@ -66,8 +89,10 @@ C_STANDARD = {
 }
 
 INCLUDE = re.compile(r'^\s*#\s*include\s*([<"])([^>"]+)[>"]')
+# The definition of a function that is not static. Its return type may stand on the line above.
+DEFINITION = re.compile(r"^(?!static)\w[\w *]*[ *\n](\w+)\([^;{]*\)\n\{", re.M)
 # Where compile commands let a quoted include start, besides the including file's own folder.
-SEARCH = ["", "sdk/include", "sdk/batch", "tests/lib", "client/include", "client"]
+SEARCH = ["", "sdk/include", "tests/lib", "client/include", "client"]
 
 
 def sources(root):
@@ -91,15 +116,17 @@ def layer_of(path):
         return "plugins/*", parts[1]
     if path.startswith("sdk/include/"):
         return "sdk/include", None
+    if path.startswith("lib/base/"):
+        return "lib/base", None
     if path.startswith("proto/streamit/internal/"):
         return "proto/internal", None
     return (parts[0], None) if parts[0] in LAYERS else (None, None)
 
 
-def broker_rank(path):
-    """The place of a file in the order of the broker's folders."""
-    folder = path.split("/")[1]
-    return BROKER.index(folder) if folder in BROKER else len(BROKER)
+def folder_rank(path):
+    """The position of a file in FOLDER_ORDER."""
+    layer, folder = path.split("/")[:2]
+    return FOLDER_ORDER[layer].index(folder) if folder in FOLDER_ORDER[layer] else len(FOLDER_ORDER[layer])
 
 
 def resolve(root, path, name):
@@ -135,21 +162,40 @@ def check_include(root, path, kind, name):
                     return f"{layer} may not use <{name}>: only {', '.join(allowed)}"
             return None
     their_layer, their_plugin = layer_of(target)
-    if their_layer is None or (in_tests and target.startswith("tests/lib/")):
+    if their_layer is None or (in_tests and target.startswith(TEST_HOST)):
         return None
     if their_layer in EXCEPTIONS.get(path, ()):
         return None
     if their_layer not in LAYERS[layer]:
         return f"{layer} may not include {target}: only {', '.join(sorted(LAYERS[layer]))}"
-    if layer == their_layer == "broker" and not in_tests and broker_rank(target) > broker_rank(path):
-        return f"{os.path.dirname(path)} may not include {target}: the broker's folders have an order, see broker/README.md"
-    if their_layer == "plugins/*" and their_plugin not in (plugin, "common"):
+    if layer == their_layer and layer in FOLDER_ORDER and not in_tests and folder_rank(target) > folder_rank(path):
+        return f"{os.path.dirname(path)} may not include {target}: the folders have an order, see {layer}/README.md"
+    if their_layer == "plugins/*" and their_plugin != plugin:
         return f"plugin {plugin} may not include {target}: plugins meet through interfaces of the SDK"
     return None
 
 
-def check(root):
-    errors = []
+def check_file_order(root, folder, order):
+    """One line for each use of a function that a later file of the folder defines."""
+    rank = {name + ".c": i for i, names in enumerate(order) for name in names.split()}
+    code = {}
+    for name in sorted(n for n in os.listdir(os.path.join(root, folder)) if n.endswith(".c")):
+        with open(os.path.join(root, folder, name), encoding="utf-8") as file:
+            code[name] = strip_comments(file.read())
+    errors = [f"{folder}/{name}: FILE_ORDER in tools/check_layers.py and the folder must both have this file"
+              for name in sorted(set(code) ^ set(rank))]
+    if errors:
+        return errors
+    defined_in = {function: name for name, text in code.items() for function in DEFINITION.findall(text)}
+    for name, text in code.items():
+        for number, line in enumerate(text.splitlines(), 1):
+            errors += [f"{folder}/{name}:{number}: may not use {word}: {defined_in[word]} comes later in FILE_ORDER"
+                       for word in re.findall(r"\w+", line) if word in defined_in and rank[defined_in[word]] > rank[name]]
+    return errors
+
+
+def check(root, file_order):
+    errors = [line for folder, order in file_order.items() for line in check_file_order(root, folder, order)]
     for path in sources(root):
         with open(os.path.join(root, path), encoding="utf-8", errors="replace") as file:
             for number, line in enumerate(file, 1):
@@ -171,27 +217,32 @@ def self_test():
         "plugins/one/one.h": "",
         "plugins/two/two.c": '#include "../one/one.h"\n',
         "plugins/two/kern.c": '#include "kernel/k.h"\n',
-        "plugins/common/c.c": '#include "../one/one.h"\n',
-        "plugins/common/c.h": "",
+        "lib/net/n.c": '#include "plugins/one/one.h"\n',
+        "lib/net/up.c": '#include "lib/http2/h.h"\n',
+        "lib/http2/h.h": "",
+        "lib/base/b.c": '#include "lib/http2/h.h"\n',
+        "broker/k.c": '#include "kernel/k.h"\n',
+        "client/order/low.c": "int low(void)\n{\n    return high();\n}\n",
         "kernel/k.h": "",
-        "sdk/conformance/runner.c": '#include "kernel/k.h"\n',
+        "sdk/engine/k.c": '#include "kernel/k.h"\n',
         "client/c.c": '#include "broker/b.h"\n',
         "broker/wire.c": '#include "streamit/v1/streamit.pb-c.h"\n',
-        "broker/model/up.c": '#include "broker/topics/down.h"\n',
+        "broker/catalog/up.c": '#include "broker/topics/down.h"\n',
         "broker/topics/down.h": "",
         "broker/common/whole.c": '#include "broker/b.h"\n',
     }
-    good = {"sdk/conformance/host.c": '#include "kernel/k.h"\n',
+    good = {"conformance/host.c": '#include "kernel/k.h"\n',
             "broker/requests/down.c": '#include "broker/topics/down.h"\n',
             "broker/commands.c": '#include "streamit/internal/cluster.pb-c.h"\n',
-            "plugins/one/common.c": '#include "../common/c.h"\n',
+            "plugins/one/library.c": '#include "lib/http2/h.h"\n',
+            "client/order/high.c": "int high(void)\n{\n    return low();\n}\n",
             "plugins/one/plugin.c": '#include "one.h"\n#include "streamit/x.h"\n#include <stdio.h>\n'}
     with tempfile.TemporaryDirectory() as root:
         for path, text in {**bad, **good}.items():
             os.makedirs(os.path.join(root, os.path.dirname(path)), exist_ok=True)
             with open(os.path.join(root, path), "w", encoding="utf-8") as file:
                 file.write(text)
-        found = {line.split(":")[0] for line in check(root)}
+        found = {line.split(":")[0] for line in check(root, {"client/order": ["low", "high"]})}
     wanted = {path for path, text in bad.items() if text}
     if found != wanted:
         print(f"check_layers: self test failed: missed {sorted(wanted - found)}, wrongly found {sorted(found - wanted)}")
@@ -202,7 +253,7 @@ def self_test():
 def main():
     if "--self-test" in sys.argv[1:]:
         return self_test()
-    errors = check(ROOT)
+    errors = check(ROOT, FILE_ORDER)
     for line in errors:
         print(line)
     return 1 if errors else 0

@@ -15,9 +15,9 @@
 #include <string.h>
 
 #include "broker/broker_plugin.h"
-#include "broker/model/settings.h"
+#include "broker/catalog/settings.h"
 #include "kernel/node.h"
-#include "kernel/units.h"
+#include "lib/base/units.h"
 
 struct doc {
     FILE *out;

@@ -43,7 +43,7 @@ tidy()
     headers=$( (echo "$nodes"; cat .clang-tidy; files '*.h' | xargs cat) | sha256sum | cut -c1-16)
     export build headers nodes
     # shellcheck disable=SC2016 # the inner shell expands them
-    files '*.c' | grep -E '^(sdk|kernel|broker|plugins|daemon|client|cli|bench|tests|tools)/' |
+    files '*.c' | grep -E '^(sdk|lib|kernel|conformance|broker|plugins|daemon|client|cli|bench|tests|tools)/' |
         while read -r path; do
             if grep -qF "/$path\"" "$build/compile_commands.json"; then
                 echo "$path"
@@ -52,7 +52,7 @@ tidy()
             stamp=$build/lint/$(cat "$1" | sha256sum | cut -c1-24)-$headers
             [ -e "$stamp" ] && exit 0
             case $1 in # the analyzer takes most of the time, and the sanitizers watch the tests
-            */tests/* | tests/* | bench/* | sdk/conformance/*) checks=-clang-analyzer-* ;;
+            */tests/* | tests/* | bench/* | conformance/*) checks=-clang-analyzer-* ;;
             *) checks= ;;
             esac
             clang-tidy --quiet -p "$build" --checks="$checks" --extra-arg=-Xclang --extra-arg=-analyzer-config \

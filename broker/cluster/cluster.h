@@ -6,8 +6,8 @@
 #ifndef STREAMIT_BROKER_CLUSTER_CLUSTER_H
 #define STREAMIT_BROKER_CLUSTER_CLUSTER_H
 
+#include "broker/catalog/catalog.h"
 #include "broker/common/ticker.h"
-#include "broker/model/catalog.h"
 #include "broker/partition/partition.h"
 #include "streamit/broker.h"
 #include "streamit/metadata.h"

@@ -8,7 +8,7 @@
  *             answers there. Or it has not answered for a session
  *   unfence   a fenced node answers again, and has applied the command that fenced it
  *
- * What follows for partitions is decided when the command is applied (model/nodes.c). The command
+ * What follows for partitions is decided when the command is applied (catalog/nodes.c). The command
  * names the controller's term and the node's incarnation, so that an old decision changes nothing.
  *
  * A new session begins with each controller, and when the controller's own timer was late: then

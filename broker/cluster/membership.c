@@ -5,7 +5,7 @@
  *
  * The note is on disk before the registration is proposed, and keeps the incarnations of earlier
  * processes until it is applied. The cluster knows one of them, unless the data folder is new or a
- * restored copy: then nothing that this node has counts (model/nodes.c).
+ * restored copy: then nothing that this node has counts (catalog/nodes.c).
  *
  * A stop in order goes the other way. The node asks to be fenced, so that others lead its
  * partitions, hands over the metadata if it leads them, and ends after that.

@@ -18,9 +18,9 @@
  */
 #include <stdlib.h>
 
+#include "broker/catalog/catalog.h"
 #include "broker/cluster/cluster.h"
 #include "broker/limits/limits.h"
-#include "broker/model/catalog.h"
 
 enum { BLOCK_FIRST = 1000, BLOCK_MAX = 1 << 30, IDS_PER_MS = 1000 };
 

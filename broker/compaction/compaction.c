@@ -15,7 +15,7 @@
 
 #include <stdlib.h>
 
-#include "broker/model/catalog.h"
+#include "broker/catalog/catalog.h"
 
 enum { RATIO_ONE = 1000000 /* as in the settings */ };
 

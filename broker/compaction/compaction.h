@@ -6,10 +6,10 @@
 #ifndef STREAMIT_BROKER_COMPACTION_COMPACTION_H
 #define STREAMIT_BROKER_COMPACTION_COMPACTION_H
 
+#include "broker/catalog/image.h"
 #include "broker/common/ticker.h"
 #include "broker/compaction/output.h"
 #include "broker/compaction/sieve.h"
-#include "broker/model/image.h"
 #include "broker/partition/partition.h"
 #include "streamit/peer.h"
 

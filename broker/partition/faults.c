@@ -13,7 +13,7 @@
  */
 #include <stdlib.h>
 
-#include "broker/model/catalog.h"
+#include "broker/catalog/catalog.h"
 #include "broker/partition/inner.h"
 
 struct report {

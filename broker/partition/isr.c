@@ -10,7 +10,7 @@
  */
 #include <stdlib.h>
 
-#include "broker/model/catalog.h"
+#include "broker/catalog/catalog.h"
 #include "broker/partition/inner.h"
 
 enum { ROWS_MAX = 4000 /* of one command */ };

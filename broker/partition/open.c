@@ -18,7 +18,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/model/image.h"
+#include "broker/catalog/image.h"
 #include "broker/partition/inner.h"
 
 /* An offline partition, and why it is offline. /ready shows the first one. */

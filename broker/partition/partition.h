@@ -8,9 +8,9 @@
 #ifndef STREAMIT_BROKER_PARTITION_PARTITION_H
 #define STREAMIT_BROKER_PARTITION_PARTITION_H
 
+#include "broker/catalog/settings.h"
 #include "broker/common/broker.h"
 #include "broker/limits/limits.h"
-#include "broker/model/settings.h"
 #include "broker/partition/producers.h"
 #include "streamit/broker.h"
 #include "streamit/log_files.h"

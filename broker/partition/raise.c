@@ -20,7 +20,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/model/catalog.h"
+#include "broker/catalog/catalog.h"
 #include "broker/partition/inner.h"
 
 enum { IDS_MAX = 10000 /* of one command; for more topics all are raised */ };

@@ -14,7 +14,7 @@
  */
 #include <stdlib.h>
 
-#include "broker/model/catalog.h"
+#include "broker/catalog/catalog.h"
 #include "broker/partition/inner.h"
 
 enum { TRIES_MAX = 20 }; /* doublings */

@@ -12,7 +12,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/model/catalog.h"
+#include "broker/catalog/catalog.h"
 #include "broker/partition/inner.h"
 
 /* Copies may be so much longer than produce calls and still be appended on the thread of their

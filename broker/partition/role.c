@@ -17,7 +17,7 @@
  */
 #include <stdlib.h>
 
-#include "broker/model/catalog.h"
+#include "broker/catalog/catalog.h"
 #include "broker/partition/inner.h"
 
 struct brk_role *brk_role_new(const struct cat_partition *from)

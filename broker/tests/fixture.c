@@ -5,7 +5,7 @@
 #include <string.h>
 #include <time.h>
 
-#include "kernel/units.h"
+#include "lib/base/units.h"
 
 /* ---- the broker ---------------------------------------------------------------------------------
  */

@@ -2,7 +2,7 @@
 #include <stdlib.h>
 
 #include "fixture.h"
-#include "kernel/executor.h"
+#include "kernel/services/executor.h"
 
 struct id_call {
     struct sti_init_producer call;

@@ -6,7 +6,7 @@
 #include <time.h>
 
 #include "fixture.h"
-#include "kernel/executor.h"
+#include "kernel/services/executor.h"
 
 /* The broker's clock. While it stands still no append is a slow one, however busy the machine. */
 static _Atomic uint64_t still_us;

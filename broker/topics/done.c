@@ -17,7 +17,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/model/catalog.h"
+#include "broker/catalog/catalog.h"
 #include "broker/topics/admin.h"
 #include "streamit/fault.h"
 #include "streamit/internal/cluster.pb-c.h"

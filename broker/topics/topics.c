@@ -12,9 +12,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/access/access.h"
 #include "broker/cluster/cluster.h"
 #include "broker/topics/admin.h"
+#include "broker/users/access.h"
 
 /* ---- making topics ------------------------------------------------------------------------- */
 

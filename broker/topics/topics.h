@@ -2,7 +2,7 @@
 #ifndef STREAMIT_BROKER_TOPICS_TOPICS_H
 #define STREAMIT_BROKER_TOPICS_TOPICS_H
 
-#include "broker/model/catalog.h"
+#include "broker/catalog/catalog.h"
 #include "broker/partition/partition.h"
 
 /* A topic that the configuration declares. */

@@ -15,7 +15,7 @@
 
 #include <jansson.h>
 
-#include "kernel/audit.h"
+#include "kernel/services/audit.h"
 #include "test_host.h"
 
 enum { ENTRIES_MAX = 1000, REPEATS = 20000, THREADS = 4 };

@@ -11,7 +11,7 @@
 
 #include <apr_general.h>
 
-#include "kernel/config.h"
+#include "kernel/config/config.h"
 #include "test_host.h"
 
 struct row {

@@ -10,7 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kernel/executor.h"
+#include "kernel/services/executor.h"
 
 /* A gate to wait at. */
 struct gate {

@@ -14,9 +14,9 @@
 
 #include <apr_general.h>
 
-#include "kernel/interfaces.h"
-#include "kernel/loader.h"
 #include "kernel/node.h"
+#include "kernel/plugin/interfaces.h"
+#include "kernel/plugin/loader.h"
 #include "streamit/storage.h"
 #include "test_host.h"
 

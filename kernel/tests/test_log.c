@@ -17,7 +17,7 @@
 
 #include <jansson.h>
 
-#include "kernel/log.h"
+#include "kernel/services/log.h"
 
 static uint64_t now_us;
 

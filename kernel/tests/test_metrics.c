@@ -10,7 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "kernel/metrics.h"
+#include "kernel/services/metrics.h"
 
 static void test_same_name_and_labels_same_value(void **state)
 {

@@ -5,7 +5,7 @@
 #include <pthread.h>
 #include <stdlib.h>
 
-#include "../common/metadata/snapshot.h"
+#include "lib/metadata_log/snapshot.h"
 #include "store.h"
 #include "streamit/fault.h"
 

@@ -5,9 +5,9 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-#include "../common/metadata/file.h"
-#include "../common/metadata/folder.h"
-#include "../common/metadata/snapshot.h"
+#include "lib/metadata_log/file.h"
+#include "lib/metadata_log/folder.h"
+#include "lib/metadata_log/snapshot.h"
 #include "streamit/fault.h"
 
 /* Restore the newest sound snapshot. None at all is fine while log 0 is there; a damaged one is

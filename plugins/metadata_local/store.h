@@ -12,7 +12,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "../common/metadata/log.h"
+#include "lib/metadata_log/log.h"
 #include "streamit/metadata.h"
 
 /* What mdl_store_open did, for the log of the node. */

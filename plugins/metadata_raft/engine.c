@@ -5,8 +5,8 @@
 #include <string.h>
 #include <time.h>
 
-#include "../common/metadata/file.h"
 #include "inner.h"
+#include "lib/metadata_log/file.h"
 
 enum { CLOSE_MS = 10000, INFLIGHT_MAX = 1024 };
 

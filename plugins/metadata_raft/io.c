@@ -6,7 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "../common/metadata/file.h"
+#include "lib/metadata_log/file.h"
 
 enum { BATCH_BYTES = 256 * 1024, RETRY_US = 200000, CAPACITY_KB = UINT16_MAX, HELD_MS = 1000 };
 

@@ -7,8 +7,8 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "../common/metadata/file.h"
-#include "../common/metadata/folder.h"
+#include "lib/metadata_log/file.h"
+#include "lib/metadata_log/folder.h"
 #include "streamit/fault.h"
 
 enum record_kind { RECORD_MEMBER = 1, RECORD_VOTE = 2, RECORD_ENTRY = 3, RECORD_RESET = 4 };

@@ -3,7 +3,7 @@
  * One log of records takes everything that is small: who this node is in the cluster, term and
  * vote, and the entries of the Raft log. What waits together is one frame and one sync. A record
  * about an entry replaces the entry of that index and all behind it, so nothing is ever cut out of
- * a file. Its files are those of plugins/common/metadata, which tell an unfinished tail from
+ * a file. Its files are those of lib/metadata_log, which tell an unfinished tail from
  * damage.
  *
  * A snapshot is a file of its own. After each the log goes on in a new file, which begins with who
@@ -24,9 +24,9 @@
 #ifndef MRA_JOURNAL_H
 #define MRA_JOURNAL_H
 
-#include "../common/metadata/log.h"
-#include "../common/metadata/snapshot.h"
 #include "bytes.h"
+#include "lib/metadata_log/log.h"
+#include "lib/metadata_log/snapshot.h"
 #include "streamit/plugin.h"
 
 /* Records to write, each behind its length in 4 bytes. */

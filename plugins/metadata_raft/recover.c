@@ -18,9 +18,9 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "../common/metadata/file.h"
-#include "../common/metadata/folder.h"
 #include "inner.h"
+#include "lib/metadata_log/file.h"
+#include "lib/metadata_log/folder.h"
 
 static const char recover_file[] = "recover", standalone[] = "standalone";
 

@@ -3,9 +3,9 @@
 
 #include <stdlib.h>
 
-#include "../common/tls/options.h"
-#include "console/console.h"
 #include "exposition.h"
+#include "lib/console/console.h"
+#include "lib/tls/options.h"
 #include "server.h"
 #include "streamit/metrics.h"
 #include "streamit/peer.h"

@@ -8,7 +8,7 @@
 
 #include <microhttpd.h>
 
-#include "console/console.h"
+#include "lib/console/console.h"
 
 struct mpr_question;
 

@@ -12,7 +12,7 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
-#include "../common/grpc/listen.h"
+#include "lib/base/address.h"
 
 enum {
     ACCEPTS = 8,   /* in one pass */

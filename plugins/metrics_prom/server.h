@@ -9,7 +9,7 @@
 #ifndef MPR_SERVER_H
 #define MPR_SERVER_H
 
-#include "../common/tls/tls.h"
+#include "lib/tls/tls.h"
 #include "streamit/plugin.h"
 
 /* The options of the instance. */

@@ -2,9 +2,9 @@
 #ifndef PEER_GRPC_PEER_GRPC_H
 #define PEER_GRPC_PEER_GRPC_H
 
-#include "../common/http2/http2.h"
-#include "../common/peer/core.h"
-#include "../common/tls/tls.h"
+#include "lib/http2/http2.h"
+#include "lib/peer/core.h"
+#include "lib/tls/tls.h"
 
 enum { PGR_GATHERED_BYTES = 1 << 20 /* of several frames in one message */ };
 

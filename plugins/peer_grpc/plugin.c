@@ -1,8 +1,8 @@
 /* plugin.c -- descriptor, options and lifecycle of peer_grpc; see README.md. */
 #include <stdlib.h>
 
-#include "../common/grpc/listen.h"
-#include "../common/tls/options.h"
+#include "lib/base/address.h"
+#include "lib/tls/options.h"
 #include "peer_grpc.h"
 
 enum { POLLERS_MAX = 16, SPARE_CONNECTIONS = 16 /* for those that are about to be closed */ };

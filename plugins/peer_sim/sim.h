@@ -2,7 +2,7 @@
 #ifndef PEER_SIM_SIM_H
 #define PEER_SIM_SIM_H
 
-#include "../common/peer/core.h"
+#include "lib/peer/core.h"
 #include "streamit/peer_sim.h"
 
 enum { PSI_CUTS_MAX = 256, PSI_ADDRESS_MAX = 63, PSI_LINKS_MAX = 1024 };

@@ -10,7 +10,7 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
-#include "../common/peer/frame.h"
+#include "lib/peer/frame.h"
 #include "streamit/replication.h"
 #include "wire.h"
 

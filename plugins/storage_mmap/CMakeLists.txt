@@ -5,7 +5,7 @@ streamit_plugin(storage_mmap ${storage_mmap_sources} LINK streamit_batch streami
 # The same sources for the tests, with fault points.
 add_library(storage_mmap_tested STATIC EXCLUDE_FROM_ALL ${storage_mmap_sources})
 target_compile_definitions(storage_mmap_tested PRIVATE STI_FAULT_TESTED=1)
-target_link_libraries(storage_mmap_tested PUBLIC streamit_flags streamit_sdk streamit_batch streamit_engine_tested)
+target_link_libraries(storage_mmap_tested PUBLIC streamit_flags lib_base streamit_batch streamit_engine_tested)
 target_include_directories(storage_mmap_tested PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")
 
 # What both storage engines' tests share.
@@ -14,7 +14,7 @@ target_link_libraries(storage_fixture PRIVATE streamit_flags PUBLIC streamit_tes
   PkgConfig::CMOCKA)
 target_include_directories(storage_fixture PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}/tests")
 
-# The rules of the interface are proved by sdk/conformance; here is what lies behind it.
+# The rules of the interface are proved by conformance; here is what lies behind it.
 streamit_unit_test(test_storage_mmap_recovery tests/test_recovery.c LINK storage_fixture storage_mmap_tested)
 target_compile_definitions(test_storage_mmap_recovery PRIVATE STI_FAULT_TESTED=1)
 streamit_unit_test(test_storage_mmap_loss tests/test_loss.c LINK storage_fixture storage_mmap_tested)

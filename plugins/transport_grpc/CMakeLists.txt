@@ -1,7 +1,3 @@
-# All but the descriptor of the plugin, so that tests reach the inside.
-add_library(transport_grpc_core STATIC call.c core_log.c request.c secure.c server.c slot.c)
-target_include_directories(transport_grpc_core PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")
-target_link_libraries(transport_grpc_core PRIVATE streamit_flags PUBLIC grpc_services grpc_listen tls_common streamit_grpc)
-
-streamit_plugin(transport_grpc plugin.c LINK transport_grpc_core)
-add_subdirectory(tests)
+add_subdirectory(api)
+add_subdirectory(http2)
+add_subdirectory(core)

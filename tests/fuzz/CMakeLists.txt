@@ -1,7 +1,7 @@
 # Each fuzzer twice: in an ordinary build it runs the kept corpus as a test; with -DSTREAMIT_FUZZ=ON (clang) it is a
 # libFuzzer program. `ninja fuzzers` builds them all; tests/fuzz/run.sh runs them.
 file(GLOB metadata_local_sources "${PROJECT_SOURCE_DIR}/plugins/metadata_local/*.c"
-  "${PROJECT_SOURCE_DIR}/plugins/common/metadata/*.c")
+  "${PROJECT_SOURCE_DIR}/lib/metadata_log/*.c")
 
 add_custom_target(fuzzers)
 
@@ -10,7 +10,7 @@ function(streamit_fuzzer name)
   cmake_parse_arguments(ARG "WORLD" "" "SOURCES;LINK;INCLUDE" ${ARGN})
   set(corpus "${CMAKE_CURRENT_SOURCE_DIR}/corpus/${name}")
   add_executable(fuzz_${name} fuzz_${name}.c folder.c plugin.c ${ARG_SOURCES})
-  target_link_libraries(fuzz_${name} PRIVATE streamit_flags streamit_sdk ${ARG_LINK})
+  target_link_libraries(fuzz_${name} PRIVATE streamit_flags ${ARG_LINK} lib_base)
   target_include_directories(fuzz_${name} PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}" ${ARG_INCLUDE})
   set_target_properties(fuzz_${name} PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
   add_dependencies(fuzzers fuzz_${name})
@@ -38,12 +38,12 @@ streamit_fuzzer(groups SOURCES "${PROJECT_SOURCE_DIR}/broker/groups/group.c" "${
 streamit_fuzzer(storage WORLD LINK storage_mmap_tested streamit_batch)
 streamit_fuzzer(metadata WORLD SOURCES ${metadata_local_sources} LINK streamit_batch streamit_engine
   INCLUDE "${PROJECT_SOURCE_DIR}/plugins/metadata_local")
-file(GLOB auth_sources "${PROJECT_SOURCE_DIR}/plugins/auth_acl/*.c" "${PROJECT_SOURCE_DIR}/broker/model/*.c")
-streamit_fuzzer(auth WORLD SOURCES ${auth_sources} LINK streamit_engine streamit_proto_internal streamit_words PkgConfig::NETTLE
+file(GLOB auth_sources "${PROJECT_SOURCE_DIR}/plugins/auth_acl/*.c" "${PROJECT_SOURCE_DIR}/broker/catalog/*.c")
+streamit_fuzzer(auth WORLD SOURCES ${auth_sources} LINK streamit_engine streamit_proto_internal lib_base PkgConfig::NETTLE
   INCLUDE "${PROJECT_SOURCE_DIR}/plugins/auth_acl" "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(config LINK streamit_kernel)
 streamit_fuzzer(wire LINK grpc_services)
-streamit_fuzzer(http2 LINK http2_common PkgConfig::NGHTTP2 INCLUDE "${PROJECT_SOURCE_DIR}/plugins/common/http2")
+streamit_fuzzer(http2 LINK lib_http2 PkgConfig::NGHTTP2 INCLUDE "${PROJECT_SOURCE_DIR}/lib/http2")
 target_link_options(fuzz_http2 PRIVATE -Wl,--wrap=connect)
 set(client "${PROJECT_SOURCE_DIR}/client")
 streamit_fuzzer(answer SOURCES "${client}/call.c" "${client}/ask.c" "${client}/alarm.c" "${client}/client.c" "${client}/wire.c" "${client}/topic.c"

@@ -7,7 +7,7 @@
  * through all rules.
  */
 #include "auth_acl.h"
-#include "broker/model/catalog.h"
+#include "broker/catalog/catalog.h"
 #include "fuzz.h"
 
 extern const struct sti_plugin sti_plugin;

@@ -6,7 +6,7 @@
 #include <apr_pools.h>
 
 #include "fuzz.h"
-#include "kernel/config.h"
+#include "kernel/config/config.h"
 
 static const char *const names[] = {"main.cfg", "more.cfg", "sets", NULL};
 

@@ -1,4 +1,4 @@
-/* fuzz_http2.c -- what may arrive on a connection of common/http2, on both sides.
+/* fuzz_http2.c -- what may arrive on a connection of lib/http2, on both sides.
  *
  * The input is a list of steps: frames of any kind, whole requests, answers and messages, bare
  * bytes, time that passes, a client that stops reading. The loop runs on this thread, between the

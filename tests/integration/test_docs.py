@@ -9,7 +9,7 @@ import subprocess
 import unittest
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-FOLDERS = ("broker", "client", "kernel", "plugins", "sdk", "tests")
+FOLDERS = ("broker", "client", "conformance", "kernel", "lib", "plugins", "sdk", "tests")
 DOCUMENT = os.path.join(ROOT, "docs", "DURABILITY.md")
 NAMED = re.compile(r"`(test_\w+\.(?:py|c)): ([\w.]+)`")
 NO_TEST = ("the same", "not offered yet")

@@ -11,6 +11,6 @@ foreach(call pthread_mutex_lock pthread_mutex_unlock pthread_rwlock_rdlock pthre
     clock_gettime nanosleep sched_yield fsync fdatasync)
   target_link_options(streamit_virtual_host INTERFACE "LINKER:--wrap=${call}")
 endforeach()
-target_link_libraries(streamit_virtual_host PRIVATE streamit_flags PUBLIC streamit_sdk)
+target_link_libraries(streamit_virtual_host PRIVATE streamit_flags PUBLIC lib_base)
 target_include_directories(streamit_virtual_host PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")
 streamit_unit_test(test_virtual_host test_virtual_host.c LINK streamit_virtual_host)

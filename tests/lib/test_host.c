@@ -9,7 +9,7 @@
 #include <sys/random.h>
 #include <unistd.h>
 
-#include "kernel/executor.h"
+#include "kernel/services/executor.h"
 
 enum { ENTRIES_MAX = 256, INSTANCES_MAX = 16 };
 

@@ -19,7 +19,7 @@ SERVICE = "streamit.internal.Peer"
 
 
 def frame(kind, number, word, rest, service=b"", method=b""):
-    """See plugins/common/peer/frame.h."""
+    """See lib/peer/frame.h."""
     rest = service + method + rest
     return struct.pack("<IBBBxQiI", 24 + len(rest), kind, len(service), len(method), number, word, 0) + rest
 

@@ -45,7 +45,7 @@ if(SIM_CLUSTER)
   # The same with known bugs. Their objects are linked in place of those of the libraries.
   set(mutated)
   foreach(file plugins/replication_isr/leader.c broker/partition/replica.c broker/partition/sequences.c broker/partition/role.c
-      broker/model/elections.c broker/model/nodes.c
+      broker/catalog/elections.c broker/catalog/nodes.c
       broker/groups/group.c broker/groups/shard.c broker/groups/journal.c broker/groups/load.c)
     string(REPLACE "/" "_" copy "${file}")
     set(copy "${CMAKE_CURRENT_BINARY_DIR}/${copy}")

@@ -12,10 +12,10 @@
 #include <unistd.h>
 
 #include "broker/broker_plugin.h"
+#include "broker/catalog/catalog.h"
 #include "broker/common/broker.h"
 #include "broker/groups/groups.h"
-#include "broker/model/catalog.h"
-#include "kernel/option.h"
+#include "kernel/config/option.h"
 #include "sim.h"
 #include "test_host.h"
 

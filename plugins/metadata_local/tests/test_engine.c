@@ -16,11 +16,11 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "../../common/metadata/file.h"
-#include "../../common/metadata/log.h"
-#include "../../common/metadata/tests/faults.h"
-#include "../../common/metadata/tests/model.h"
 #include "../engine.h"
+#include "lib/metadata_log/file.h"
+#include "lib/metadata_log/log.h"
+#include "lib/metadata_log/tests/faults.h"
+#include "lib/metadata_log/tests/model.h"
 #include "test_host.h"
 
 /* A proposal that can be waited for. */

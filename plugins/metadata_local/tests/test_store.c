@@ -12,11 +12,11 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "../../common/metadata/file.h"
-#include "../../common/metadata/snapshot.h"
-#include "../../common/metadata/tests/faults.h"
-#include "../../common/metadata/tests/model.h"
 #include "../store.h"
+#include "lib/metadata_log/file.h"
+#include "lib/metadata_log/snapshot.h"
+#include "lib/metadata_log/tests/faults.h"
+#include "lib/metadata_log/tests/model.h"
 #include "test_host.h"
 
 enum { RESERVE = 8192 };

@@ -11,9 +11,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "../../common/metadata/tests/faults.h"
-#include "../../common/metadata/tests/model.h"
 #include "../journal.h"
+#include "lib/metadata_log/tests/faults.h"
+#include "lib/metadata_log/tests/model.h"
 #include "test_host.h"
 
 enum { RESERVE = 4096, STEPS = 60 };

@@ -12,7 +12,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "console/console.h"
+#include "lib/console/console.h"
 #include "questions.h"
 #include "streamit/broker.h"
 #include "test_host.h"

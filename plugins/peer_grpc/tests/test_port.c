@@ -10,8 +10,8 @@
 
 #include <cmocka.h>
 
-#include "../../common/http2/tests/raw_client.h"
 #include "../peer_grpc.h"
+#include "lib/http2/tests/raw_client.h"
 #include "test_host.h"
 
 extern const struct sti_plugin sti_plugin;

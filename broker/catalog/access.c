@@ -1,0 +1,71 @@
+/* access.c -- the entries of the auth plugin: a sorted set of strings, with a version. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/catalog/inner.h"
+
+static const struct cat_access none;
+
+static int by_text(const void *a, const void *b)
+{
+    return strcmp(*(const char *const *)a, *(const char *const *)b);
+}
+
+/* Set to NULL in `copy` the entries that begin with the prefix. */
+static void strike(const struct cat_access *access, const char *prefix, const char **copy)
+{
+    size_t len = strlen(prefix);
+    uint32_t at = 0;
+    for (uint32_t end = access->count; at < end;) {
+        uint32_t middle = at + (end - at) / 2;
+        if (strcmp(access->entries[middle], prefix) < 0) {
+            at = middle + 1;
+        } else {
+            end = middle;
+        }
+    }
+    while (at < access->count && strncmp(access->entries[at], prefix, len) == 0) {
+        copy[at++] = NULL;
+    }
+}
+
+bool cat_access_change(struct cat_image *image, uint64_t version,
+                       Streamit__Internal__ChangeAccess *c)
+{
+    const struct cat_access *was = image->access == NULL ? &none : image->access;
+    const char **all = calloc(c->n_add + was->count + 1, sizeof *all);
+    if (all == NULL) {
+        return false;
+    }
+    const char **old = all + c->n_add; /* merging from the front never overtakes them */
+    uint32_t count = 0;
+    memcpy((void *)old, (const void *)was->entries, was->count * sizeof *old);
+    for (size_t i = 0; i < c->n_remove; i++) {
+        strike(was, c->remove[i], old);
+    }
+    if (c->n_add > 0) {
+        qsort((void *)c->add, c->n_add, sizeof *c->add, by_text);
+    }
+    for (size_t o = 0, a = 0; o < was->count || a < c->n_add;) {
+        bool is_old =
+            o < was->count && (a == c->n_add || old[o] == NULL || strcmp(old[o], c->add[a]) < 0);
+        const char *entry = is_old ? old[o++] : c->add[a++];
+        if (entry != NULL && (count == 0 || strcmp(all[count - 1], entry) != 0)) {
+            all[count++] = entry;
+        }
+    }
+    bool ok = cat_image_access(image, version, all, count);
+    free((void *)all);
+    return ok;
+}
+
+int cat_apply_access(struct cat_image *next, Streamit__Internal__ChangeAccess *c,
+                     struct sti_err *err)
+{
+    if (c->version != (next->access == NULL ? 0 : next->access->version)) {
+        return sti_err_set(err, STI_E_STALE_EPOCH, "users or rules were changed meanwhile");
+    }
+    return c->n_add + c->n_remove == 0 || cat_access_change(next, next->index, c)
+               ? STI_OK
+               : cat_no_memory(err);
+}

@@ -1,0 +1,694 @@
+/* catalog.c -- topics, the other commands by their kind, and snapshots: see catalog.h. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/catalog/inner.h"
+
+/* Version 1 was never released. The message is short, because the path of the file precedes it. */
+#define OLD_FORMAT                                                                                 \
+    "written by an earlier development build, and cannot be read: use a new data folder, or see "  \
+    "\"Upgrade\" in the operators' guide"
+
+int cat_no_memory(struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_NO_MEMORY, "cluster state: out of memory");
+}
+
+/* ---- building blocks ----------------------------------------------------------------------- */
+
+/* What a topic consists of, to be changed and put in its place. Its lists are still the topic's. */
+static struct cat_topic draft_of(const struct cat_topic *topic)
+{
+    struct cat_topic draft = {.replication = topic->replication,
+                              .partition_count = topic->partition_count,
+                              .setting_count = topic->setting_count,
+                              .altered = topic->altered,
+                              .partitions = topic->partitions,
+                              .settings = topic->settings,
+                              .defaults = topic->defaults,
+                              .name = topic->name};
+    memcpy(draft.id, topic->id, sizeof draft.id);
+    return draft;
+}
+
+/* Give a draft a list of its own, malloc'ed, with `more` partitions behind those that it had, which
+ * the command of that index adds. Their replicas stand one after another. */
+static struct cat_partition *draft_partitions(struct cat_topic *draft, int32_t more,
+                                              const int32_t *replicas, uint64_t index)
+{
+    size_t had = (size_t)draft->partition_count, per = (size_t)draft->replication;
+    struct cat_partition *all = calloc(had + (size_t)more + 1, sizeof *all);
+    if (all == NULL) {
+        return NULL;
+    }
+    if (had > 0) {
+        memcpy(all, draft->partitions, had * sizeof *all);
+    }
+    for (size_t i = 0; i < (size_t)more; i++, replicas += per) {
+        all[had + i] = (struct cat_partition){.leader = replicas[0],
+                                              .loss_epoch = -1,
+                                              .isr = cat_first((uint32_t)per),
+                                              .replica_count = (uint32_t)per,
+                                              .added = index,
+                                              .replicas = replicas};
+    }
+    draft->partitions = all;
+    draft->partition_count += more;
+    return all;
+}
+
+/* New partitions have no records: the nodes that are up are in sync. A cluster in which no node has
+ * registered is a single node. */
+static void draft_elect(const struct cat_image *image, struct cat_topic *draft, int32_t from)
+{
+    struct cat_partition *all = (struct cat_partition *)(uintptr_t)draft->partitions;
+    for (int32_t i = from; i < draft->partition_count; i++) {
+        const struct cat_rules rules = cat_rules_of(draft, &all[i]);
+        all[i].min_insync = rules.min_insync;
+        for (int r = 0; image->nodes != NULL && r < (int)all[i].replica_count; r++) {
+            if (!cat_node_is_up(image, all[i].replicas[r])) {
+                cat_leave(image, &all[i], &rules, r, STREAMIT__INTERNAL__REPLICA_STATE__BEHIND);
+            }
+        }
+        if (image->nodes != NULL) {
+            cat_elect(image, &all[i], -1);
+            cat_settle(image, draft, &all[i]);
+        }
+    }
+}
+
+static bool partition_differs(const struct cat_partition *a, const struct cat_partition *b)
+{
+    return a->leader != b->leader || a->leader_epoch != b->leader_epoch || a->isr != b->isr ||
+           a->eligible != b->eligible || a->doubtful != b->doubtful || a->target != b->target ||
+           a->joining != b->joining || a->unsynced != b->unsynced ||
+           a->min_insync != b->min_insync || a->replica_count != b->replica_count ||
+           a->replicas != b->replicas;
+}
+
+bool cat_topic_change(struct cat_image *next, const struct cat_topic *topic, int32_t index,
+                      cat_change_fn *change, void *ctx)
+{
+    struct cat_topic draft = draft_of(topic);
+    struct cat_partition *partitions = draft_partitions(&draft, 0, NULL, 0);
+    int32_t end = index < 0 ? draft.partition_count : index + 1;
+    bool changed = false;
+    for (int32_t i = index < 0 ? 0 : index; partitions != NULL && i < end; i++) {
+        const struct cat_partition was = partitions[i];
+        if (change(ctx, next, &draft, &partitions[i]) || partition_differs(&was, &partitions[i])) {
+            partitions[i].epoch++;
+            changed = true;
+        }
+    }
+    bool ok = partitions != NULL && (!changed || cat_image_put(next, topic, &draft));
+    free(partitions);
+    return ok;
+}
+
+bool cat_partition_change(struct cat_image *next, const struct cat_topic *topic, int32_t index,
+                          cat_change_fn *change, void *ctx)
+{
+    if (topic->made != next->index) {
+        return cat_topic_change(next, topic, index, change, ctx);
+    }
+    struct cat_topic draft = draft_of(topic);
+    struct cat_partition is = topic->partitions[index];
+    if (change(ctx, next, &draft, &is) || partition_differs(&topic->partitions[index], &is)) {
+        is.epoch++;
+        cat_image_set(next, topic, index, &is);
+    }
+    return true;
+}
+
+bool cat_all_change(const struct cat_image *image, struct cat_image *next, cat_change_fn *change,
+                    void *ctx)
+{
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    bool ok = true;
+    while (ok && (topic = cat_next(image, &at)) != NULL) {
+        ok = cat_topic_change(next, topic, -1, change, ctx);
+    }
+    return ok;
+}
+
+/* Give a draft a list of its own, malloc'ed, in which some settings are changed. */
+static struct cat_setting *draft_settings(struct cat_topic *draft,
+                                          Streamit__Internal__Setting *const *changes, size_t count)
+{
+    struct cat_setting *all = calloc(draft->setting_count + count + 1, sizeof *all);
+    uint32_t have = draft->setting_count;
+    if (all == NULL) {
+        return NULL;
+    }
+    if (have > 0) {
+        memcpy(all, draft->settings, have * sizeof *all);
+    }
+    for (size_t c = 0; c < count; c++) {
+        uint32_t i = 0;
+        while (i < have && strcmp(all[i].key, changes[c]->key) != 0) {
+            i++;
+        }
+        if (!changes[c]->reset) {
+            have += i == have ? 1 : 0;
+            all[i] = (struct cat_setting){.key = changes[c]->key, .value = changes[c]->value};
+        } else if (i < have) {
+            all[i] = all[--have];
+        }
+    }
+    draft->settings = all;
+    draft->setting_count = have;
+    return all;
+}
+
+/* ---- commands: each returns its verdict, or STI_E_NO_MEMORY, which is none ------------------ */
+
+/* Was the id of a topic ever used, as far as is remembered? */
+static bool id_is_used(const struct cat_image *image, const uint8_t id[16])
+{
+    bool used = cat_find_id(image, id) != NULL;
+    for (uint32_t i = 0; image->deleted != NULL && i < image->deleted->count; i++) {
+        used = used || memcmp(image->deleted->slots[i].topic->id, id, 16) == 0;
+    }
+    return used;
+}
+
+/* Nodes may have been removed since they were chosen. */
+static int placed_check(const struct cat_image *image, const int32_t *replicas, size_t count,
+                        struct sti_err *err)
+{
+    for (size_t i = 0; image->nodes != NULL && i < count; i++) {
+        if (cat_node(image, replicas[i]) == NULL) {
+            return sti_err_set(err, STI_E_PRECONDITION, "node %d was removed meanwhile; try again",
+                               replicas[i]);
+        }
+    }
+    return STI_OK;
+}
+
+static int apply_create(struct cat_image *next, const Streamit__Internal__CreateTopic *c,
+                        struct sti_err *err)
+{
+    const struct cat_topic *other = cat_find(next, c->name);
+    if (c->topic_id.len != 16 || c->partitions < 1 || c->replication < 1 ||
+        c->replication > CAT_REPLICATION_MAX ||
+        c->n_replicas != (size_t)c->partitions * (size_t)c->replication) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "topic %s: malformed creation", c->name);
+    }
+    if (other != NULL && memcmp(other->id, c->topic_id.data, 16) == 0) {
+        return STI_OK; /* this very command was applied before */
+    }
+    if (other != NULL) {
+        return sti_err_set(err, STI_E_ALREADY_EXISTS, "topic %s already exists", c->name);
+    }
+    if (id_is_used(next, c->topic_id.data)) {
+        return sti_err_set(err, STI_E_ALREADY_EXISTS,
+                           "topic %s: its id belongs to another topic, or to one that was deleted",
+                           c->name);
+    }
+    int rc = placed_check(next, c->replicas, c->n_replicas, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    struct cat_topic draft = {.replication = c->replication,
+                              .altered = next->index,
+                              .defaults = next->defaults,
+                              .name = c->name};
+    memcpy(draft.id, c->topic_id.data, sizeof draft.id);
+    struct cat_partition *partitions =
+        draft_partitions(&draft, c->partitions, c->replicas, next->index);
+    struct cat_setting *settings = draft_settings(&draft, c->settings, c->n_settings);
+    if (partitions != NULL && settings != NULL) {
+        draft_elect(next, &draft, 0);
+    }
+    bool ok = partitions != NULL && settings != NULL && cat_image_put(next, NULL, &draft);
+    free(partitions);
+    free(settings);
+    return ok ? STI_OK : cat_no_memory(err);
+}
+
+const struct cat_topic *cat_find_data(const struct cat_image *image, const ProtobufCBinaryData *id)
+{
+    return id->len == 16 ? cat_find_id(image, id->data) : NULL;
+}
+
+static int unknown_topic(struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "the topic was deleted in the meantime");
+}
+
+/* Rules may be others than before. */
+static void draft_settle(const struct cat_image *image, const struct cat_topic *topic,
+                         struct cat_topic *draft)
+{
+    struct cat_partition *all = (struct cat_partition *)(uintptr_t)draft->partitions;
+    for (int32_t i = 0; i < draft->partition_count; i++) {
+        const struct cat_partition was = all[i];
+        const struct cat_rules rules = cat_rules_of(draft, &all[i]);
+        all[i].min_insync = rules.min_insync;
+        if (rules.commit && i < topic->partition_count && !cat_rules_of(topic, &all[i]).commit) {
+            all[i].unsynced = cat_first(all[i].replica_count);
+        }
+        if (image->nodes != NULL) {
+            cat_elect(image, &all[i], -1);
+            cat_settle(image, draft, &all[i]);
+        }
+        /* An unclean election that is under way must not apply after it was forbidden. */
+        bool forbidden = was.leader < 0 && cat_allows_unclean(topic) && !cat_allows_unclean(draft);
+        all[i].epoch += forbidden || partition_differs(&was, &all[i]) ? 1 : 0;
+    }
+}
+
+/* Alter a topic, or with an empty command take over the new defaults.
+ * @param more  new partitions @return false: no memory */
+static bool topic_alter(struct cat_image *next, const struct cat_topic *topic,
+                        const Streamit__Internal__AlterTopic *c, int32_t more)
+{
+    struct cat_topic draft = draft_of(topic);
+    draft.altered = next->index;
+    draft.defaults = next->defaults;
+    struct cat_partition *partitions = draft_partitions(&draft, more, c->replicas, next->index);
+    struct cat_setting *settings = draft_settings(&draft, c->settings, c->n_settings);
+    if (partitions != NULL && settings != NULL) {
+        draft_elect(next, &draft, topic->partition_count);
+        draft_settle(next, topic, &draft);
+    }
+    bool ok = partitions != NULL && settings != NULL && cat_image_put(next, topic, &draft);
+    free(partitions);
+    free(settings);
+    return ok;
+}
+
+static int apply_alter(struct cat_image *next, const Streamit__Internal__AlterTopic *c,
+                       struct sti_err *err)
+{
+    const struct cat_topic *topic = cat_find_data(next, &c->topic_id);
+    if (topic == NULL) {
+        return unknown_topic(err);
+    }
+    bool fewer = c->partitions != 0 && c->partitions < topic->partition_count;
+    int32_t more = c->partitions == 0 || fewer ? 0 : c->partitions - topic->partition_count;
+    if (fewer) {
+        return sti_err_set(
+            err, STI_E_INVALID_ARGUMENT,
+            "topic %s has %d partitions, which cannot become %d: partitions can only be added",
+            topic->name, topic->partition_count, c->partitions);
+    }
+    if (c->n_replicas != (size_t)more * (size_t)topic->replication) {
+        return sti_err_set(err, STI_E_PRECONDITION,
+                           "topic %s was changed by another client; try again", topic->name);
+    }
+    int rc = placed_check(next, c->replicas, c->n_replicas, err);
+    return rc != STI_OK ? rc : topic_alter(next, topic, c, more) ? STI_OK : cat_no_memory(err);
+}
+
+/* Change the settings for all topics that have no value of their own. */
+static bool defaults_alter(struct cat_image *next, Streamit__Internal__Setting *const *changes,
+                           size_t count)
+{
+    struct cat_topic draft = {.name = ""};
+    if (next->defaults != NULL) {
+        draft = draft_of(next->defaults);
+    }
+    struct cat_setting *settings = draft_settings(&draft, changes, count);
+    bool ok = settings != NULL && cat_image_defaults(next, &draft);
+    free(settings);
+    return ok;
+}
+
+static int apply_defaults(const struct cat_image *image, struct cat_image *next,
+                          const Streamit__Internal__AlterTopic *c, struct sti_err *err)
+{
+    const Streamit__Internal__AlterTopic none = STREAMIT__INTERNAL__ALTER_TOPIC__INIT;
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    bool ok = defaults_alter(next, c->settings, c->n_settings);
+    while (ok && (topic = cat_next(image, &at)) != NULL) {
+        ok = topic_alter(next, topic, &none, 0);
+    }
+    return ok ? STI_OK : cat_no_memory(err);
+}
+
+static int apply_delete(struct cat_image *next, const Streamit__Internal__DeleteTopic *c,
+                        struct sti_err *err)
+{
+    const struct cat_topic *topic = cat_find_data(next, &c->topic_id);
+    if (topic == NULL) {
+        return unknown_topic(err);
+    }
+    struct cat_topic draft = draft_of(topic);
+    draft.deleted = next->index;
+    draft.defaults = NULL; /* those of the image end with it */
+    return cat_image_put(next, topic, NULL) && cat_image_bury(next, &draft) ? STI_OK
+                                                                            : cat_no_memory(err);
+}
+
+static bool raise_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
+                         struct cat_partition *p)
+{
+    const Streamit__Internal__RaiseEpochs *c = ctx;
+    int32_t by = c->recovered_by > 0 ? c->recovered_by : p->leader == c->leader ? 1 : 0;
+    (void)image;
+    (void)topic;
+    p->leader_epoch = p->leader_epoch > INT32_MAX - by ? INT32_MAX : p->leader_epoch + by;
+    return false;
+}
+
+static int apply_raise(const struct cat_image *image, struct cat_image *next,
+                       Streamit__Internal__RaiseEpochs *c, struct sti_err *err)
+{
+    bool ok = c->n_topic_ids > 0 || cat_all_change(image, next, raise_change, c);
+    for (size_t i = 0; ok && i < c->n_topic_ids; i++) {
+        const struct cat_topic *topic = cat_find_data(next, &c->topic_ids[i]);
+        ok = topic == NULL || cat_topic_change(next, topic, -1, raise_change, c);
+    }
+    return ok ? STI_OK : cat_no_memory(err);
+}
+
+static int apply_producer_ids(struct cat_image *next, const Streamit__Internal__TakeProducerIds *c,
+                              struct sti_err *err)
+{
+    if (c->first < next->next_producer_id) {
+        return sti_err_set(err, STI_E_PRECONDITION,
+                           "producer ids are free from %lld on, not from %lld; try again",
+                           (long long)next->next_producer_id, (long long)c->first);
+    }
+    if (c->count < 1 || c->count > INT64_MAX - c->first) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a block of %d producer ids", c->count);
+    }
+    next->next_producer_id = c->first + c->count;
+    return STI_OK;
+}
+
+static int apply(const struct cat_image *image, struct cat_image *next,
+                 const Streamit__Internal__Command *c, struct sti_err *err)
+{
+    switch (c->command_case) {
+    case STREAMIT__INTERNAL__COMMAND__COMMAND_CREATE_TOPIC:
+        return apply_create(next, c->create_topic, err);
+    case STREAMIT__INTERNAL__COMMAND__COMMAND_ALTER_TOPIC:
+        return apply_alter(next, c->alter_topic, err);
+    case STREAMIT__INTERNAL__COMMAND__COMMAND_ALTER_DEFAULTS:
+        return apply_defaults(image, next, c->alter_defaults, err);
+    case STREAMIT__INTERNAL__COMMAND__COMMAND_DELETE_TOPIC:
+        return apply_delete(next, c->delete_topic, err);
+    case STREAMIT__INTERNAL__COMMAND__COMMAND_RAISE_EPOCHS:
+        return apply_raise(image, next, c->raise_epochs, err);
+    case STREAMIT__INTERNAL__COMMAND__COMMAND_TAKE_PRODUCER_IDS:
+        return apply_producer_ids(next, c->take_producer_ids, err);
+    case STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_ISR:
+        return cat_apply_isr(image, next, c->change_isr, err);
+    case STREAMIT__INTERNAL__COMMAND__COMMAND_REPORT_REPLICA:
+        return cat_apply_report(image, next, c->report_replica, err);
+    case STREAMIT__INTERNAL__COMMAND__COMMAND_REGISTER_NODE:
+        return cat_apply_register(image, next, c->register_node, err);
+    case STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_NODE:
+        return cat_apply_node(image, next, c->change_node, c->term != 0, err);
+    case STREAMIT__INTERNAL__COMMAND__COMMAND_ELECT:
+        return cat_apply_elect(image, next, c->elect, err);
+    case STREAMIT__INTERNAL__COMMAND__COMMAND_REASSIGN:
+        return cat_apply_reassign(image, next, c->reassign, err);
+    case STREAMIT__INTERNAL__COMMAND__COMMAND_FINALIZE_LEVEL:
+        return cat_apply_level(next, c->finalize_level, err);
+    case STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_ACCESS:
+        return cat_apply_access(next, c->change_access, err);
+    default: /* cat_apply has looked */
+        return STI_OK;
+    }
+}
+
+uint32_t cat_level(void)
+{
+#if STREAMIT_FAULTS
+    const char *pretended = getenv("STREAMIT_FEATURE_LEVEL");
+    if (pretended != NULL) {
+        return (uint32_t)strtoul(pretended, NULL, 10);
+    }
+#endif
+    return CAT_LEVEL;
+}
+
+/* Can this node go on in a cluster with this finalized level? */
+static int level_check(uint32_t level, struct sti_err *err)
+{
+    return level <= cat_level()
+               ? STI_OK
+               : sti_err_set(err, STI_E_UNSUPPORTED,
+                             "the cluster uses feature level %u, but this version supports only "
+                             "levels up to %u: upgrade StreamIt",
+                             level, cat_level());
+}
+
+int cat_apply(const struct cat_image *image, uint64_t index, const void *command, size_t len,
+              struct cat_image **out, int *verdict, struct sti_err *err)
+{
+    int rc = STI_OK;
+    *out = NULL;
+    *verdict = STI_OK;
+    Streamit__Internal__Command *c = streamit__internal__command__unpack(NULL, len, command);
+    if (c == NULL) {
+        return sti_err_set(err, STI_E_DATA_LOSS, "a cluster command of %zu bytes cannot be decoded",
+                           len);
+    }
+    struct cat_image *next = cat_image_copy(image, index);
+    if (c->version < CAT_LEVEL_FIRST) {
+        rc = sti_err_set(err, STI_E_UNSUPPORTED, OLD_FORMAT);
+    } else if (next == NULL) {
+        rc = cat_no_memory(err);
+    } else if (c->version > next->level) { /* also where this node does not know the command */
+        *verdict = sti_err_set(
+            err, STI_E_UNSUPPORTED,
+            "this needs feature level %u, but the cluster uses %u: finalize the upgrade first",
+            c->version, next->level);
+    } else if (c->command_case == STREAMIT__INTERNAL__COMMAND__COMMAND__NOT_SET) {
+        rc = sti_err_set(err, STI_E_UNSUPPORTED,
+                         "this version does not support a cluster command of feature level %u: "
+                         "upgrade StreamIt",
+                         c->version);
+    } else if (c->term != 0 && c->term < next->term) {
+        *verdict = sti_err_set(
+            err, STI_E_NOT_CONTROLLER,
+            "the controller of term %llu made this change, but one of term %llu has taken over",
+            (unsigned long long)c->term, (unsigned long long)next->term);
+    } else {
+        next->term = c->term > next->term ? c->term : next->term;
+        *verdict = apply(image, next, c, err);
+        rc = *verdict == STI_E_NO_MEMORY ? STI_E_NO_MEMORY : level_check(next->level, err);
+    }
+    streamit__internal__command__free_unpacked(c, NULL);
+    if (rc == STI_OK) {
+        *out = next;
+    } else {
+        free(next); /* what it has of its own is lost with the process */
+    }
+    return rc;
+}
+
+/* ---- snapshots ----------------------------------------------------------------------------- */
+
+/* A reader of protobuf joins the lists of several messages. So a snapshot is written in parts, and
+ * takes the memory of one topic. */
+static int part_write(const Streamit__Internal__Snapshot *part,
+                      const struct sti_metadata_sink *sink, struct sti_err *err)
+{
+    size_t len = streamit__internal__snapshot__get_packed_size(part);
+    uint8_t *data = malloc(len + 1);
+    if (data == NULL) {
+        return cat_no_memory(err);
+    }
+    (void)streamit__internal__snapshot__pack(part, data);
+    int rc = sink->write(sink->ctx, data, len, err);
+    free(data);
+    return rc;
+}
+
+static int topic_write(const struct cat_topic *topic, const struct sti_metadata_sink *sink,
+                       struct sti_err *err)
+{
+    Streamit__Internal__Snapshot part = STREAMIT__INTERNAL__SNAPSHOT__INIT;
+    Streamit__Internal__Topic m = STREAMIT__INTERNAL__TOPIC__INIT, *row = &m;
+    part.n_topics = 1;
+    part.topics = &row;
+    m.name = (char *)(uintptr_t)topic->name;
+    m.topic_id = (ProtobufCBinaryData){.len = 16, .data = (uint8_t *)(uintptr_t)topic->id};
+    m.replication = topic->replication;
+    m.deleted = topic->deleted;
+    m.n_settings = topic->setting_count;
+    m.settings = cat_setting_rows(topic->settings, m.n_settings);
+    m.n_partitions = (size_t)topic->partition_count;
+    m.partitions = cat_rows(m.n_partitions, sizeof **m.partitions);
+    bool ok = m.settings != NULL && m.partitions != NULL;
+    for (size_t i = 0; ok && i < m.n_partitions; i++) {
+        const struct cat_partition *from = &topic->partitions[i];
+        streamit__internal__partition__init(m.partitions[i]);
+        m.partitions[i]->leader = from->leader;
+        m.partitions[i]->leader_epoch = from->leader_epoch;
+        m.partitions[i]->epoch = from->epoch;
+        m.partitions[i]->added = from->added;
+        m.partitions[i]->out_of_sync = cat_first(from->replica_count) & ~from->isr;
+        m.partitions[i]->eligible = from->eligible;
+        m.partitions[i]->doubtful = from->doubtful;
+        m.partitions[i]->target = from->target;
+        m.partitions[i]->joining = from->joining;
+        m.partitions[i]->unsynced = from->unsynced;
+        m.partitions[i]->loss_epoch = from->loss_epoch + 1;
+        m.partitions[i]->n_replicas = from->replica_count;
+        m.partitions[i]->replicas = (int32_t *)(uintptr_t)from->replicas;
+    }
+    int rc = ok ? part_write(&part, sink, err) : cat_no_memory(err);
+    free(m.settings);
+    free(m.partitions);
+    return rc;
+}
+
+static int node_write(const struct cat_node *node, const struct sti_metadata_sink *sink,
+                      struct sti_err *err)
+{
+    Streamit__Internal__Snapshot part = STREAMIT__INTERNAL__SNAPSHOT__INIT;
+    Streamit__Internal__Node m, *row = &m;
+    Streamit__Internal__Listener **listeners = cat_node_message(node, &m);
+    part.n_nodes = 1;
+    part.nodes = &row;
+    int rc = listeners != NULL ? part_write(&part, sink, err) : cat_no_memory(err);
+    free(listeners);
+    return rc;
+}
+
+int cat_snapshot(const struct cat_image *image, const struct sti_metadata_sink *sink,
+                 struct sti_err *err)
+{
+    Streamit__Internal__Snapshot head = STREAMIT__INTERNAL__SNAPSHOT__INIT;
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    head.version = CAT_LEVEL_FIRST;
+    head.level = image->level;
+    head.next_producer_id = image->next_producer_id;
+    head.term = image->term;
+    Streamit__Internal__ChangeAccess access = STREAMIT__INTERNAL__CHANGE_ACCESS__INIT;
+    if (image->access != NULL) {
+        access.version = image->access->version;
+        access.n_add = image->access->count;
+        access.add = (char **)(uintptr_t)image->access->entries;
+        head.access = &access;
+    }
+    head.n_defaults = image->defaults == NULL ? 0 : image->defaults->setting_count;
+    head.defaults =
+        cat_setting_rows(head.n_defaults == 0 ? NULL : image->defaults->settings, head.n_defaults);
+    int rc = head.defaults != NULL ? part_write(&head, sink, err) : cat_no_memory(err);
+    free(head.defaults);
+    for (uint32_t i = 0; rc == STI_OK && image->nodes != NULL && i < image->nodes->count; i++) {
+        rc = node_write(image->nodes->rows[i], sink, err);
+    }
+    while (rc == STI_OK && (topic = cat_next(image, &at)) != NULL) {
+        rc = topic_write(topic, sink, err);
+    }
+    for (uint32_t i = 0; rc == STI_OK && image->deleted != NULL && i < image->deleted->count; i++) {
+        rc = topic_write(image->deleted->slots[i].topic, sink, err);
+    }
+    return rc;
+}
+
+/* @return STI_OK, STI_E_DATA_LOSS, STI_E_NO_MEMORY */
+static int topic_restore(struct cat_image *image, const Streamit__Internal__Topic *m)
+{
+    bool ok = m->topic_id.len == 16 && m->replication >= 1 &&
+              m->replication <= CAT_REPLICATION_MAX && m->n_partitions > 0 &&
+              (m->deleted != 0 ||
+               (cat_find(image, m->name) == NULL && cat_find_id(image, m->topic_id.data) == NULL));
+    for (size_t i = 0; ok && i < m->n_partitions; i++) {
+        const Streamit__Internal__Partition *p = m->partitions[i];
+        ok = p->n_replicas >= 1 && p->n_replicas <= CAT_REPLICATION_MAX &&
+             p->target <= p->n_replicas;
+    }
+    if (!ok) {
+        return STI_E_DATA_LOSS;
+    }
+    struct cat_topic draft = {.replication = m->replication,
+                              .partition_count = (int32_t)m->n_partitions,
+                              .deleted = m->deleted,
+                              .defaults = m->deleted != 0 ? NULL : image->defaults,
+                              .name = m->name};
+    memcpy(draft.id, m->topic_id.data, sizeof draft.id);
+    struct cat_partition *partitions = calloc(m->n_partitions, sizeof *partitions);
+    struct cat_setting *settings = draft_settings(&draft, m->settings, m->n_settings);
+    for (size_t i = 0; partitions != NULL && i < m->n_partitions; i++) {
+        const Streamit__Internal__Partition *p = m->partitions[i];
+        uint32_t all = cat_first((uint32_t)p->n_replicas);
+        partitions[i] = (struct cat_partition){.leader = p->leader,
+                                               .leader_epoch = p->leader_epoch,
+                                               .epoch = p->epoch,
+                                               .added = p->added,
+                                               .loss_epoch = p->loss_epoch - 1,
+                                               .isr = all & ~p->out_of_sync,
+                                               .eligible = p->eligible & all,
+                                               .doubtful = p->doubtful & all,
+                                               .target = p->target,
+                                               .joining = p->joining & all,
+                                               .unsynced = p->unsynced & all,
+                                               .replica_count = (uint32_t)p->n_replicas,
+                                               .replicas = p->replicas};
+    }
+    draft.partitions = partitions;
+    for (size_t i = 0; partitions != NULL && settings != NULL && i < m->n_partitions; i++) {
+        partitions[i].min_insync = cat_rules_of(&draft, &partitions[i]).min_insync;
+    }
+    ok = partitions != NULL && settings != NULL &&
+         (m->deleted != 0 ? cat_image_bury(image, &draft) : cat_image_put(image, NULL, &draft));
+    free(partitions);
+    free(settings);
+    return ok ? STI_OK : STI_E_NO_MEMORY;
+}
+
+int cat_restore(uint64_t index, const void *data, size_t len, struct cat_image **out,
+                struct sti_err *err)
+{
+    int rc = STI_OK;
+    *out = NULL;
+    Streamit__Internal__Snapshot *m = streamit__internal__snapshot__unpack(NULL, len, data);
+    if (m == NULL) {
+        return sti_err_set(err, STI_E_DATA_LOSS,
+                           "a cluster snapshot of %zu bytes cannot be decoded", len);
+    }
+    struct cat_image *image = cat_image_copy(NULL, index);
+    if (m->version < CAT_LEVEL_FIRST) {
+        rc = sti_err_set(err, STI_E_UNSUPPORTED, OLD_FORMAT);
+    } else if (m->version != CAT_LEVEL_FIRST) {
+        rc = sti_err_set(err, STI_E_UNSUPPORTED,
+                         "this version does not support cluster snapshots of version %u: upgrade "
+                         "StreamIt",
+                         m->version);
+    } else if (level_check(m->level, err) != STI_OK) {
+        rc = STI_E_UNSUPPORTED;
+    } else if (image == NULL) {
+        rc = cat_no_memory(err);
+    } else {
+        image->level = m->level < CAT_LEVEL_FIRST ? CAT_LEVEL_FIRST : m->level;
+        image->next_producer_id = m->next_producer_id;
+        image->term = m->term;
+        bool ok = m->n_defaults == 0 || defaults_alter(image, m->defaults, m->n_defaults);
+        rc = ok && (m->access == NULL || cat_access_change(image, m->access->version, m->access))
+                 ? STI_OK
+                 : cat_no_memory(err);
+    }
+    for (size_t i = 0; rc == STI_OK && i < m->n_nodes; i++) {
+        rc = cat_node_restore(image, m->nodes[i]);
+        if (rc != STI_OK) {
+            (void)sti_err_set(err, rc, "node %d of a cluster snapshot is malformed",
+                              m->nodes[i]->node_id);
+        }
+    }
+    for (size_t i = 0; rc == STI_OK && i < m->n_topics; i++) {
+        rc = topic_restore(image, m->topics[i]);
+        if (rc != STI_OK) {
+            (void)sti_err_set(err, rc, "topic %s of a cluster snapshot is malformed",
+                              m->topics[i]->name);
+        }
+    }
+    streamit__internal__snapshot__free_unpacked(m, NULL);
+    if (rc == STI_OK) {
+        *out = image;
+    } else {
+        cat_unref(image);
+    }
+    return rc;
+}

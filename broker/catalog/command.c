@@ -1,0 +1,324 @@
+/* command.c -- commands as bytes. Each encoder fills a message on the stack and packs it. */
+#include <stdlib.h>
+
+#include "broker/catalog/inner.h"
+
+static uint8_t *pack(const Streamit__Internal__Command *command, size_t *len)
+{
+    *len = streamit__internal__command__get_packed_size(command);
+    uint8_t *data = malloc(*len);
+    if (data != NULL) {
+        (void)streamit__internal__command__pack(command, data);
+    }
+    return data;
+}
+
+static ProtobufCBinaryData id_bytes(const uint8_t id[16])
+{
+    return (ProtobufCBinaryData){.len = 16, .data = (uint8_t *)(uintptr_t)id};
+}
+
+void *cat_rows(size_t count, size_t size)
+{
+    char *block = calloc(count + 1, sizeof(void *) + size);
+    void **rows = (void **)(void *)block;
+    for (size_t i = 0; rows != NULL && i < count; i++) {
+        rows[i] = block + (count + 1) * sizeof(void *) + i * size;
+    }
+    return rows;
+}
+
+Streamit__Internal__Setting **cat_setting_rows(const struct cat_setting *settings, size_t count)
+{
+    static char empty[] = "";
+    Streamit__Internal__Setting **rows = cat_rows(count, sizeof **rows);
+    for (size_t i = 0; rows != NULL && i < count; i++) {
+        streamit__internal__setting__init(rows[i]);
+        rows[i]->key = (char *)(uintptr_t)settings[i].key;
+        rows[i]->value = settings[i].value == NULL ? empty : (char *)(uintptr_t)settings[i].value;
+        rows[i]->reset = settings[i].value == NULL;
+    }
+    return rows;
+}
+
+/* protobuf-c does not change what it packs. */
+static int32_t *numbers(const int32_t *from)
+{
+    return (int32_t *)(uintptr_t)from;
+}
+
+uint8_t *cat_encode_create(const struct cat_create *create, size_t *len)
+{
+    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
+    Streamit__Internal__CreateTopic topic = STREAMIT__INTERNAL__CREATE_TOPIC__INIT;
+    uint8_t *data = NULL;
+    Streamit__Internal__Setting **rows = cat_setting_rows(create->settings, create->setting_count);
+    if (rows != NULL) {
+        topic.name = (char *)(uintptr_t)create->name;
+        topic.topic_id = id_bytes(create->id);
+        topic.partitions = create->partitions;
+        topic.replication = create->replication;
+        topic.n_settings = create->setting_count;
+        topic.settings = rows;
+        topic.n_replicas = (size_t)create->partitions * (size_t)create->replication;
+        topic.replicas = numbers(create->replicas);
+        command.version = CAT_LEVEL_FIRST;
+        command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_CREATE_TOPIC;
+        command.create_topic = &topic;
+        data = pack(&command, len);
+    }
+    free(rows);
+    return data;
+}
+
+uint8_t *cat_encode_alter(const struct cat_alter *alter, size_t *len)
+{
+    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
+    Streamit__Internal__AlterTopic m = STREAMIT__INTERNAL__ALTER_TOPIC__INIT;
+    uint8_t *data = NULL;
+    Streamit__Internal__Setting **rows = cat_setting_rows(alter->settings, alter->setting_count);
+    if (rows != NULL) {
+        m.topic_id = alter->id == NULL ? m.topic_id : id_bytes(alter->id);
+        m.partitions = alter->partitions;
+        m.n_settings = alter->setting_count;
+        m.settings = rows;
+        m.n_replicas = alter->replica_count;
+        m.replicas = numbers(alter->replicas);
+        command.version = CAT_LEVEL_FIRST;
+        command.command_case = alter->id == NULL
+                                   ? STREAMIT__INTERNAL__COMMAND__COMMAND_ALTER_DEFAULTS
+                                   : STREAMIT__INTERNAL__COMMAND__COMMAND_ALTER_TOPIC;
+        command.alter_topic = &m;
+        data = pack(&command, len);
+    }
+    free(rows);
+    return data;
+}
+
+uint8_t *cat_encode_delete(const uint8_t id[16], size_t *len)
+{
+    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
+    Streamit__Internal__DeleteTopic deletion = STREAMIT__INTERNAL__DELETE_TOPIC__INIT;
+    deletion.topic_id = id_bytes(id);
+    command.version = CAT_LEVEL_FIRST;
+    command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_DELETE_TOPIC;
+    command.delete_topic = &deletion;
+    return pack(&command, len);
+}
+
+uint8_t *cat_encode_raise(const uint8_t *const *ids, uint32_t count, int32_t leader, size_t *len)
+{
+    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
+    Streamit__Internal__RaiseEpochs raise = STREAMIT__INTERNAL__RAISE_EPOCHS__INIT;
+    uint8_t *data = NULL;
+    ProtobufCBinaryData *rows = calloc(count + 1u, sizeof *rows);
+    if (rows != NULL) {
+        for (uint32_t i = 0; i < count; i++) {
+            rows[i] = id_bytes(ids[i]);
+        }
+        raise.n_topic_ids = count;
+        raise.topic_ids = rows;
+        raise.leader = leader;
+        command.version = CAT_LEVEL_FIRST;
+        command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_RAISE_EPOCHS;
+        command.raise_epochs = &raise;
+        data = pack(&command, len);
+    }
+    free(rows);
+    return data;
+}
+
+uint8_t *cat_encode_recovered(const uint8_t *id, int32_t by, size_t *len)
+{
+    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
+    Streamit__Internal__RaiseEpochs raise = STREAMIT__INTERNAL__RAISE_EPOCHS__INIT;
+    ProtobufCBinaryData row = id_bytes(id);
+    raise.n_topic_ids = id != NULL ? 1 : 0;
+    raise.topic_ids = &row;
+    raise.recovered_by = by;
+    command.version = CAT_LEVEL_FIRST;
+    command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_RAISE_EPOCHS;
+    command.raise_epochs = &raise;
+    return pack(&command, len);
+}
+
+uint8_t *cat_encode_isr(const struct cat_isr *rows, uint32_t count, size_t *len)
+{
+    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
+    Streamit__Internal__ChangeIsr change = STREAMIT__INTERNAL__CHANGE_ISR__INIT;
+    uint8_t *data = NULL;
+    change.n_rows = count;
+    change.rows = cat_rows(count, sizeof **change.rows);
+    for (uint32_t i = 0; change.rows != NULL && i < count; i++) {
+        Streamit__Internal__IsrRow *row = change.rows[i];
+        streamit__internal__isr_row__init(row);
+        row->topic_id = id_bytes(rows[i].id);
+        row->partition = rows[i].partition;
+        row->partition_epoch = rows[i].partition_epoch;
+        row->leader_epoch = rows[i].leader_epoch;
+        row->n_isr = rows[i].count;
+        row->isr = numbers(rows[i].nodes);
+        row->n_incarnations = rows[i].incarnations == NULL ? 0 : rows[i].count;
+        row->incarnations = (uint64_t *)(uintptr_t)rows[i].incarnations;
+        row->n_lost = rows[i].lost_count;
+        row->lost = numbers(rows[i].lost);
+    }
+    if (change.rows != NULL) {
+        command.version = CAT_LEVEL_FIRST;
+        command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_ISR;
+        command.change_isr = &change;
+        data = pack(&command, len);
+    }
+    free(change.rows);
+    return data;
+}
+
+uint8_t *cat_encode_report(const struct cat_report *report, size_t *len)
+{
+    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
+    Streamit__Internal__ReportReplica m = STREAMIT__INTERNAL__REPORT_REPLICA__INIT;
+    m.topic_id = id_bytes(report->id);
+    m.partition = report->partition;
+    m.partition_epoch = report->partition_epoch;
+    m.node_id = report->node;
+    m.incarnation = report->incarnation;
+    m.state = (Streamit__Internal__ReplicaState)report->state;
+    command.version = CAT_LEVEL_FIRST;
+    command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_REPORT_REPLICA;
+    command.report_replica = &m;
+    return pack(&command, len);
+}
+
+uint8_t *cat_encode_register(const struct cat_register *reg, size_t *len)
+{
+    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
+    Streamit__Internal__RegisterNode m = STREAMIT__INTERNAL__REGISTER_NODE__INIT;
+    Streamit__Internal__Node node;
+    uint8_t *data = NULL;
+    Streamit__Internal__Listener **listeners = cat_node_message(reg->node, &node);
+    ProtobufCBinaryData *empty = calloc(reg->empty_count + 1u, sizeof *empty);
+    if (listeners != NULL && empty != NULL) {
+        for (uint32_t i = 0; i < reg->empty_count; i++) {
+            empty[i] = id_bytes(reg->empty[i]);
+        }
+        m.node = &node;
+        m.n_known = reg->known_count;
+        m.known = (uint64_t *)(uintptr_t)reg->known;
+        m.end = (Streamit__Internal__NodeEnd)reg->end;
+        m.seen = reg->seen;
+        m.n_empty = reg->empty_count;
+        m.empty = empty;
+        command.version = CAT_LEVEL_FIRST;
+        command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_REGISTER_NODE;
+        command.register_node = &m;
+        data = pack(&command, len);
+    }
+    free(listeners);
+    free(empty);
+    return data;
+}
+
+uint8_t *cat_encode_node(int32_t node, uint64_t incarnation, enum cat_node_action action,
+                         uint64_t term, size_t *len)
+{
+    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
+    Streamit__Internal__ChangeNode m = STREAMIT__INTERNAL__CHANGE_NODE__INIT;
+    m.node_id = node;
+    m.incarnation = incarnation;
+    m.action = (Streamit__Internal__NodeAction)action;
+    command.version = CAT_LEVEL_FIRST;
+    command.term = term;
+    command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_NODE;
+    command.change_node = &m;
+    return pack(&command, len);
+}
+
+uint8_t *cat_encode_elect(const struct cat_elect *rows, uint32_t count, uint64_t term, size_t *len)
+{
+    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
+    Streamit__Internal__Elect elect = STREAMIT__INTERNAL__ELECT__INIT;
+    uint8_t *data = NULL;
+    elect.n_rows = count;
+    elect.rows = cat_rows(count, sizeof **elect.rows);
+    for (uint32_t i = 0; elect.rows != NULL && i < count; i++) {
+        streamit__internal__elect_row__init(elect.rows[i]);
+        elect.rows[i]->topic_id = id_bytes(rows[i].id);
+        elect.rows[i]->partition = rows[i].partition;
+        elect.rows[i]->partition_epoch = rows[i].partition_epoch;
+        elect.rows[i]->leader = rows[i].leader;
+        elect.rows[i]->accept_loss = rows[i].accept_loss;
+    }
+    if (elect.rows != NULL) {
+        command.version = CAT_LEVEL_FIRST;
+        command.term = term;
+        command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_ELECT;
+        command.elect = &elect;
+        data = pack(&command, len);
+    }
+    free(elect.rows);
+    return data;
+}
+
+uint8_t *cat_encode_reassign(const struct cat_move *rows, uint32_t count, size_t *len)
+{
+    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
+    Streamit__Internal__Reassign move = STREAMIT__INTERNAL__REASSIGN__INIT;
+    uint8_t *data = NULL;
+    move.n_rows = count;
+    move.rows = cat_rows(count, sizeof **move.rows);
+    for (uint32_t i = 0; move.rows != NULL && i < count; i++) {
+        streamit__internal__reassign_row__init(move.rows[i]);
+        move.rows[i]->topic_id = id_bytes(rows[i].id);
+        move.rows[i]->partition = rows[i].partition;
+        move.rows[i]->partition_epoch = rows[i].partition_epoch;
+        move.rows[i]->n_replicas = rows[i].replica_count;
+        move.rows[i]->replicas = numbers(rows[i].replicas);
+    }
+    if (move.rows != NULL) {
+        command.version = CAT_LEVEL_FIRST;
+        command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_REASSIGN;
+        command.reassign = &move;
+        data = pack(&command, len);
+    }
+    free(move.rows);
+    return data;
+}
+
+uint8_t *cat_encode_level(uint32_t level, size_t *len)
+{
+    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
+    Streamit__Internal__FinalizeLevel m = STREAMIT__INTERNAL__FINALIZE_LEVEL__INIT;
+    m.level = level;
+    command.version = CAT_LEVEL_FIRST;
+    command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_FINALIZE_LEVEL;
+    command.finalize_level = &m;
+    return pack(&command, len);
+}
+
+uint8_t *cat_encode_access(uint64_t version, const struct cat_strings *remove,
+                           const struct cat_strings *add, size_t *len)
+{
+    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
+    Streamit__Internal__ChangeAccess m = STREAMIT__INTERNAL__CHANGE_ACCESS__INIT;
+    m.version = version;
+    m.n_remove = remove->count;
+    m.remove = remove->items;
+    m.n_add = add->count;
+    m.add = add->items;
+    command.version = CAT_LEVEL_FIRST;
+    command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_ACCESS;
+    command.change_access = &m;
+    return pack(&command, len);
+}
+
+uint8_t *cat_encode_producer_ids(int64_t first, int32_t count, size_t *len)
+{
+    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
+    Streamit__Internal__TakeProducerIds take = STREAMIT__INTERNAL__TAKE_PRODUCER_IDS__INIT;
+    take.first = first;
+    take.count = count;
+    command.version = CAT_LEVEL_FIRST;
+    command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_TAKE_PRODUCER_IDS;
+    command.take_producer_ids = &take;
+    return pack(&command, len);
+}

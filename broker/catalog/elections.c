@@ -1,0 +1,478 @@
+/* elections.c -- who leads a partition, and which replicas have what was acknowledged.
+ *
+ * Each replica is in one of these places:
+ *
+ *   isr       in sync: it has every acknowledged record. The leader is one of them
+ *   eligible  it left an ISR that then had fewer than min.insync.replicas members. Nothing was
+ *             acknowledged since, so it still has everything
+ *   doubtful  it was in one of the two, and complete records may be gone from the end of its log
+ *   neither   it may lack records, and cannot lead without a loss
+ *
+ * A leader is the first replica in their order that is up and in sync, else one that is eligible.
+ * An eligible one becomes the only member of the ISR, and the former members become eligible. The
+ * last member of an ISR stays in it while its node is down: it must come back, or a loss must be
+ * accepted. The cluster state does not know which of the other logs is the longest, so that
+ * election is a command of its own (cluster/doubtful.c).
+ *
+ * Everything here is a pure function of the cluster state.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/catalog/inner.h"
+
+static uint32_t bit(int replica)
+{
+    return 1u << replica;
+}
+
+static uint32_t count_of(uint32_t set)
+{
+    return (uint32_t)__builtin_popcount(set);
+}
+
+static bool setting_is(const struct cat_topic *topic, const char *key, const char *value)
+{
+    const char *is = cat_setting(topic, key, NULL);
+    return is != NULL && strcmp(is, value) == 0;
+}
+
+uint32_t cat_min_insync(const struct cat_topic *topic, uint32_t replicas)
+{
+    bool own = false;
+    const char *value = cat_setting(topic, "min.insync.replicas", &own);
+    uint32_t least = value != NULL ? (uint32_t)strtoul(value, NULL, 10) : replicas >= 3 ? 2 : 1;
+    /* What is for all topics cannot be more than one of them has. */
+    return own || least <= replicas ? least : replicas > 1 ? replicas : 1;
+}
+
+bool cat_allows_unclean(const struct cat_topic *topic)
+{
+    return setting_is(topic, "unclean.leader.election.enable", "true");
+}
+
+struct cat_rules cat_rules_of(const struct cat_topic *topic, const struct cat_partition *p)
+{
+    /* More replicas than before count when they are there. */
+    uint32_t settled = p->replica_count - count_of(p->joining);
+    return (struct cat_rules){.min_insync = cat_min_insync(topic, settled),
+                              .commit = setting_is(topic, "flush.policy", "commit")};
+}
+
+/* The first replica of a set that is up: one that does not yield, if there is such a one.
+ * @return -1: none */
+static int first_up(const struct cat_image *image, const struct cat_partition *p, uint32_t set,
+                    int32_t avoid)
+{
+    int found = -1;
+    for (int i = 0; i < (int)p->replica_count; i++) {
+        const struct cat_node *node = (set & bit(i)) != 0 ? cat_node(image, p->replicas[i]) : NULL;
+        if (node == NULL || node->fenced) {
+            continue;
+        }
+        if (!cat_node_yields(node) && node->id != avoid) {
+            return i;
+        }
+        found = found < 0 ? i : found;
+    }
+    return found;
+}
+
+void cat_lead(struct cat_partition *p, int replica, bool loss)
+{
+    p->leader = replica < 0 ? -1 : p->replicas[replica];
+    if (p->leader_epoch < INT32_MAX) {
+        p->leader_epoch++;
+    }
+    if (loss) {
+        p->loss_epoch = p->leader_epoch;
+        p->isr = bit(replica);
+        p->eligible = p->doubtful = 0;
+    }
+}
+
+void cat_elect(const struct cat_image *image, struct cat_partition *p, int32_t avoid)
+{
+    int led = cat_replica_of(p, p->leader);
+    bool leads = led >= 0 && (p->isr & bit(led)) != 0 && cat_node_is_up(image, p->leader);
+    bool loss = false;
+    if (leads && p->leader != avoid) {
+        return;
+    }
+    int next = first_up(image, p, p->isr, avoid);
+    if (next < 0 && (next = first_up(image, p, p->eligible, avoid)) >= 0) {
+        p->eligible = (p->eligible | p->isr) & ~bit(next);
+        p->isr = bit(next);
+    }
+    if (next < 0 && (p->isr | p->eligible) == 0 && p->replica_count == 1) {
+        next = first_up(image, p, p->doubtful, avoid); /* nobody could have more */
+        loss = next >= 0;
+    }
+    if (next < 0 ? p->leader >= 0 : !leads || next != led) {
+        cat_lead(p, next, loss);
+    }
+}
+
+void cat_leave(const struct cat_image *image, struct cat_partition *p,
+               const struct cat_rules *rules, int replica, Streamit__Internal__ReplicaState state)
+{
+    uint32_t own = bit(replica);
+    bool member = (p->isr & own) != 0, known = member || (p->eligible & own) != 0;
+    switch (state) {
+    case STREAMIT__INTERNAL__REPLICA_STATE__BEHIND:
+        if (member && p->isr != own) {
+            p->isr &= ~own;
+            p->eligible |= count_of(p->isr) < rules->min_insync ? own : 0;
+        }
+        break;
+    case STREAMIT__INTERNAL__REPLICA_STATE__FAULTY:
+        p->eligible &= ~own;
+        if (p->isr == own) { /* without another one it stays, and serves what can be read */
+            int other = first_up(image, p, p->eligible, -1);
+            p->isr = other < 0 ? own : bit(other);
+            p->eligible &= ~p->isr;
+        } else {
+            p->isr &= ~own;
+        }
+        break;
+    case STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL:
+        p->isr &= ~own;
+        p->eligible &= ~own;
+        p->doubtful |= known ? own : 0;
+        break;
+    default:
+        p->isr &= ~own;
+        p->eligible &= ~own;
+        p->doubtful &= ~own;
+        break;
+    }
+}
+
+void cat_settle(const struct cat_image *image, const struct cat_topic *topic,
+                struct cat_partition *p)
+{
+    uint32_t wanted = cat_first(p->target);
+    if (p->target > 0 && (p->isr & wanted) == wanted) {
+        p->replica_count = p->target;
+        p->isr = wanted;
+        p->unsynced &= wanted;
+        p->eligible = p->doubtful = p->target = p->joining = 0;
+        cat_elect(image, p, -1);
+    }
+    p->min_insync = cat_rules_of(topic, p).min_insync;
+    if (p->leader >= 0 && count_of(p->isr) >= p->min_insync) {
+        p->eligible = p->doubtful = 0;
+    }
+}
+
+/* ---- commands about partitions ------------------------------------------------------------- */
+
+/* A partition in the epoch that a command names. @return STI_OK, or the verdict */
+static int find_partition(const struct cat_image *image, const ProtobufCBinaryData *id,
+                          int32_t index, int32_t epoch, const struct cat_topic **topic,
+                          struct sti_err *err)
+{
+    *topic = cat_find_data(image, id);
+    if (*topic == NULL) {
+        return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "the topic was deleted in the meantime");
+    }
+    if (index < 0 || index >= (*topic)->partition_count) {
+        return sti_err_set(err, STI_E_UNKNOWN_PARTITION, "%s-%d: there is no such partition",
+                           (*topic)->name, index);
+    }
+    const struct cat_partition *now = &(*topic)->partitions[index];
+    return epoch == now->epoch
+               ? STI_OK
+               : sti_err_set(err, STI_E_STALE_EPOCH, "%s-%d is in partition epoch %d, not in %d",
+                             (*topic)->name, index, now->epoch, epoch);
+}
+
+/* The first refusal of several rows is the verdict. */
+static void row_end(int rc, const struct sti_err *why, int *verdict, struct sti_err *err)
+{
+    if (rc != STI_OK && *verdict == STI_OK) {
+        *verdict = rc;
+        if (err != NULL) {
+            *err = *why;
+        }
+    }
+}
+
+struct isr_change {
+    const Streamit__Internal__IsrRow *row;
+    uint32_t isr;
+};
+
+static bool isr_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
+                       struct cat_partition *p)
+{
+    const struct isr_change *change = ctx;
+    const struct cat_rules rules = cat_rules_of(topic, p);
+    uint32_t leaving = p->isr & ~change->isr;
+    p->unsynced &= ~(change->isr & ~p->isr); /* with flush.policy=commit they join by synced ends */
+    p->isr = change->isr;
+    p->eligible &= ~p->isr;
+    p->doubtful &= ~p->isr;
+    if (count_of(p->isr) < rules.min_insync) {
+        p->eligible |= leaving;
+    }
+    for (size_t i = 0; i < change->row->n_lost; i++) {
+        int replica = cat_replica_of(p, change->row->lost[i]);
+        p->eligible &= replica >= 0 ? ~bit(replica) : UINT32_MAX; /* also if it left earlier */
+    }
+    const struct cat_node *leader = cat_node(image, p->leader);
+    if (leader != NULL && leader->refuses) { /* it led only because no other replica could */
+        cat_elect(image, p, p->leader);
+    }
+    cat_settle(image, topic, p);
+    return true;
+}
+
+/* Are the members of a new ISR up, and the processes that the leader has seen? */
+static int isr_check(const struct cat_image *image, const struct cat_topic *topic,
+                     const Streamit__Internal__IsrRow *row, struct sti_err *err)
+{
+    const struct cat_partition *now = &topic->partitions[row->partition];
+    if (row->leader_epoch != now->leader_epoch) {
+        return sti_err_set(err, STI_E_STALE_EPOCH, "%s-%d is in leader epoch %d, not in %d",
+                           topic->name, row->partition, now->leader_epoch, row->leader_epoch);
+    }
+    for (size_t i = 0; i < row->n_isr && row->n_incarnations > 0; i++) {
+        const struct cat_node *node = cat_node(image, row->isr[i]);
+        int replica = cat_replica_of(now, row->isr[i]);
+        bool stays = replica >= 0 && (now->isr & bit(replica)) != 0;
+        bool same =
+            node != NULL && i < row->n_incarnations && row->incarnations[i] == node->incarnation;
+        if (!same || (node->fenced && !stays)) {
+            return sti_err_set(err, STI_E_PRECONDITION,
+                               "%s-%d: node %d cannot join the in-sync replicas: %s", topic->name,
+                               row->partition, row->isr[i],
+                               same ? "it is fenced" : "it has been restarted");
+        }
+    }
+    return STI_OK;
+}
+
+int cat_apply_isr(const struct cat_image *image, struct cat_image *next,
+                  const Streamit__Internal__ChangeIsr *c, struct sti_err *err)
+{
+    int verdict = STI_OK;
+    for (size_t i = 0; i < c->n_rows; i++) {
+        struct isr_change change = {.row = c->rows[i]};
+        const struct cat_topic *topic;
+        struct sti_err why;
+        int rc = find_partition(next, &change.row->topic_id, change.row->partition,
+                                change.row->partition_epoch, &topic, &why);
+        rc = rc == STI_OK ? isr_check(image, topic, change.row, &why) : rc;
+        if (rc == STI_OK) {
+            const struct cat_partition *now = &topic->partitions[change.row->partition];
+            change.isr = cat_isr_bits(now->replicas, now->replica_count, now->leader,
+                                      change.row->isr, change.row->n_isr);
+            rc = change.isr != 0 ? STI_OK
+                                 : sti_err_set(&why, STI_E_INVALID_ARGUMENT,
+                                               "%s-%d: the in-sync replicas must include the "
+                                               "leader, and only replicas of the partition",
+                                               topic->name, change.row->partition);
+        }
+        if (rc == STI_OK &&
+            !cat_partition_change(next, topic, change.row->partition, isr_change, &change)) {
+            return cat_no_memory(err);
+        }
+        row_end(rc, &why, &verdict, err);
+    }
+    return verdict;
+}
+
+static bool report_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
+                          struct cat_partition *p)
+{
+    const Streamit__Internal__ReportReplica *c = ctx;
+    const struct cat_rules rules = cat_rules_of(topic, p);
+    cat_leave(image, p, &rules, cat_replica_of(p, c->node_id), c->state);
+    cat_elect(image, p, -1);
+    cat_settle(image, topic, p);
+    return false;
+}
+
+int cat_apply_report(const struct cat_image *image, struct cat_image *next,
+                     const Streamit__Internal__ReportReplica *c, struct sti_err *err)
+{
+    const struct cat_topic *topic;
+    const struct cat_node *node = cat_node(image, c->node_id);
+    int rc = find_partition(next, &c->topic_id, c->partition, c->partition_epoch, &topic, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (cat_replica_of(&topic->partitions[c->partition], c->node_id) < 0 || node == NULL ||
+        node->incarnation != c->incarnation) {
+        return sti_err_set(err, STI_E_PRECONDITION,
+                           "%s-%d: node %d has no replica, or has been restarted", topic->name,
+                           c->partition, c->node_id);
+    }
+    return cat_topic_change(next, topic, c->partition, report_change, (void *)(uintptr_t)c)
+               ? STI_OK
+               : cat_no_memory(err);
+}
+
+static bool elect_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
+                         struct cat_partition *p)
+{
+    const Streamit__Internal__ElectRow *row = ctx;
+    int replica = row->leader < 0 ? first_up(image, p, p->isr, -1) : cat_replica_of(p, row->leader);
+    if (replica < 0 &&
+        row->accept_loss) { /* only in logs of builds that did not compare replicas */
+        replica = first_up(image, p, p->doubtful, -1);
+        replica = replica < 0 ? first_up(image, p, UINT32_MAX, -1) : replica;
+    }
+    if (replica >= 0 && (p->isr & bit(replica)) != 0) {
+        if (p->replicas[replica] != p->leader) {
+            cat_lead(p, replica, false);
+        }
+    } else if (replica >= 0 && p->leader < 0 && row->accept_loss) {
+        cat_lead(p, replica, true);
+    } else {
+        cat_elect(image, p, -1);
+    }
+    cat_settle(image, topic, p);
+    return false;
+}
+
+int cat_apply_elect(const struct cat_image *image, struct cat_image *next,
+                    const Streamit__Internal__Elect *c, struct sti_err *err)
+{
+    int verdict = STI_OK;
+    for (size_t i = 0; i < c->n_rows; i++) {
+        const Streamit__Internal__ElectRow *row = c->rows[i];
+        const struct cat_topic *topic;
+        struct sti_err why;
+        int rc = find_partition(next, &row->topic_id, row->partition, row->partition_epoch, &topic,
+                                &why);
+        if (rc == STI_OK && row->leader >= 0 &&
+            (cat_replica_of(&topic->partitions[row->partition], row->leader) < 0 ||
+             !cat_node_is_up(image, row->leader))) {
+            rc =
+                sti_err_set(&why, STI_E_PRECONDITION, "%s-%d: node %d has no replica, or is not up",
+                            topic->name, row->partition, row->leader);
+        }
+        if (rc == STI_OK && !cat_partition_change(next, topic, row->partition, elect_change,
+                                                  (void *)(uintptr_t)row)) {
+            return cat_no_memory(err);
+        }
+        row_end(rc, &why, &verdict, err);
+    }
+    return verdict;
+}
+
+/* ---- moving replicas ----------------------------------------------------------------------- */
+
+struct move {
+    const Streamit__Internal__ReassignRow *row;
+    int32_t replicas[CAT_REPLICATION_MAX]; /* the wanted ones, then others that leave */
+};
+
+/* The bits of a set of the old list in the new one. */
+static uint32_t set_map(const struct cat_partition *from, uint32_t set,
+                        const struct cat_partition *to)
+{
+    uint32_t out = 0;
+    for (int i = 0; i < (int)from->replica_count; i++) {
+        int at = (set & bit(i)) != 0 ? cat_replica_of(to, from->replicas[i]) : -1;
+        out |= at >= 0 ? bit(at) : 0;
+    }
+    return out;
+}
+
+/* How many replicas a partition has when nothing moves any more. */
+static uint32_t wanted_count(const struct cat_partition *p)
+{
+    return p->target > 0 ? p->target : p->replica_count;
+}
+
+static bool move_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
+                        struct cat_partition *p)
+{
+    struct move *move = ctx;
+    const struct cat_partition was = *p;
+    uint32_t wanted = (uint32_t)move->row->n_replicas;
+    memcpy(move->replicas, move->row->replicas, wanted * sizeof move->replicas[0]);
+    p->replicas = move->replicas;
+    p->replica_count = wanted;
+    for (uint32_t i = 0; i < was.replica_count; i++) {
+        /* What an earlier move has added, and is not in sync, goes at once. */
+        bool needed = ((~was.joining | was.isr | was.eligible | was.doubtful) >> i & 1u) != 0;
+        if (needed && cat_replica_of(p, was.replicas[i]) < 0) {
+            move->replicas[p->replica_count++] = was.replicas[i];
+        }
+    }
+    p->isr = set_map(&was, was.isr, p);
+    p->eligible = set_map(&was, was.eligible, p);
+    p->doubtful = set_map(&was, was.doubtful, p);
+    p->unsynced = set_map(&was, was.unsynced, p);
+    uint32_t all = cat_first(p->replica_count), had = cat_first(was.replica_count);
+    p->joining = all & ~set_map(&was, had & ~was.joining, p);
+    if (p->leader >= 0 && (all & ~set_map(&was, had, p)) != 0 && p->leader_epoch < INT32_MAX) {
+        /* A new replica may have been one before, and has deleted its copy since. The leader must
+         * not go by what it said then: in a new epoch it forgets that. */
+        p->leader_epoch++;
+    }
+    p->target = wanted;
+    bool same = true;
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        same = same && wanted_count(&topic->partitions[i]) == wanted;
+    }
+    topic->replication = same ? (int32_t)wanted : topic->replication;
+    cat_settle(image, topic, p);
+    return true;
+}
+
+static int move_check(const struct cat_image *image, const struct cat_topic *topic,
+                      const Streamit__Internal__ReassignRow *row, struct sti_err *err)
+{
+    const struct cat_partition *now = &topic->partitions[row->partition];
+    bool own = false;
+    const char *value = cat_setting(topic, "min.insync.replicas", &own);
+    unsigned long least = own ? strtoul(value, NULL, 10) : 1;
+    if (row->n_replicas < 1 || row->n_replicas + now->replica_count > CAT_REPLICATION_MAX) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "%s-%d cannot have %zu replicas: the limit is %d while they are moved",
+                           topic->name, row->partition, row->n_replicas, CAT_REPLICATION_MAX);
+    }
+    if (row->n_replicas < least) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "%s-%d: %zu replicas are fewer than min.insync.replicas = %lu",
+                           topic->name, row->partition, row->n_replicas, least);
+    }
+    for (size_t i = 0; i < row->n_replicas; i++) {
+        const struct cat_node *node = cat_node(image, row->replicas[i]);
+        bool twice = false;
+        for (size_t k = 0; k < i; k++) {
+            twice = twice || row->replicas[k] == row->replicas[i];
+        }
+        if (node == NULL || node->controller_only || twice) {
+            return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s-%d: node %d %s", topic->name,
+                               row->partition, row->replicas[i],
+                               twice ? "is listed twice" : "is unknown, or takes no partitions");
+        }
+    }
+    return STI_OK;
+}
+
+int cat_apply_reassign(const struct cat_image *image, struct cat_image *next,
+                       const Streamit__Internal__Reassign *c, struct sti_err *err)
+{
+    int verdict = STI_OK;
+    for (size_t i = 0; i < c->n_rows; i++) {
+        struct move move = {.row = c->rows[i]};
+        const struct cat_topic *topic;
+        struct sti_err why;
+        int rc = find_partition(next, &move.row->topic_id, move.row->partition,
+                                move.row->partition_epoch, &topic, &why);
+        rc = rc == STI_OK ? move_check(image, topic, move.row, &why) : rc;
+        if (rc == STI_OK &&
+            !cat_topic_change(next, topic, move.row->partition, move_change, &move)) {
+            return cat_no_memory(err);
+        }
+        row_end(rc, &why, &verdict, err);
+    }
+    return verdict;
+}

@@ -1,0 +1,504 @@
+/* image.c -- see image.h. */
+#include "broker/catalog/image.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+/* ---- topics -------------------------------------------------------------------------------- */
+
+static const char *text_copy(char **at, const char *text)
+{
+    size_t len = strlen(text) + 1;
+    char *copy = memcpy(*at, text, len);
+    *at += len;
+    return copy;
+}
+
+/* A copy in one block. */
+static struct cat_topic *topic_copy(const struct cat_topic *from)
+{
+    size_t count = (size_t)from->partition_count, replica_count = 0;
+    for (size_t i = 0; i < count; i++) {
+        replica_count += from->partitions[i].replica_count;
+    }
+    size_t size = sizeof *from + count * sizeof *from->partitions +
+                  replica_count * sizeof(int32_t) + from->setting_count * sizeof *from->settings +
+                  strlen(from->name) + 1;
+    for (uint32_t i = 0; i < from->setting_count; i++) {
+        size += strlen(from->settings[i].key) + strlen(from->settings[i].value) + 2;
+    }
+    struct cat_topic *topic = malloc(size);
+    if (topic == NULL) {
+        return NULL;
+    }
+    struct cat_partition *partitions = (struct cat_partition *)(void *)(topic + 1);
+    struct cat_setting *settings = (struct cat_setting *)(void *)(partitions + count);
+    int32_t *replicas = (int32_t *)(void *)(settings + from->setting_count);
+    char *text = (char *)(replicas + replica_count);
+    *topic = *from;
+    topic->partitions = partitions;
+    topic->settings = settings;
+    topic->name = text_copy(&text, from->name);
+    for (size_t i = 0; i < count; replicas += partitions[i++].replica_count) {
+        partitions[i] = from->partitions[i];
+        partitions[i].replicas = memcpy(replicas, partitions[i].replicas,
+                                        partitions[i].replica_count * sizeof *replicas);
+    }
+    for (uint32_t i = 0; i < from->setting_count; i++) {
+        settings[i].key = text_copy(&text, from->settings[i].key);
+        settings[i].value = text_copy(&text, from->settings[i].value);
+    }
+    return topic;
+}
+
+const char *cat_setting(const struct cat_topic *topic, const char *key, bool *own)
+{
+    for (const struct cat_topic *from = topic; from != NULL; from = from->defaults) {
+        for (uint32_t i = 0; i < from->setting_count; i++) {
+            if (strcmp(from->settings[i].key, key) == 0) {
+                if (own != NULL) {
+                    *own = from == topic;
+                }
+                return from->settings[i].value;
+            }
+        }
+    }
+    return NULL;
+}
+
+/* ---- nodes ------------------------------------------------------------------------------------
+ */
+
+/* A copy in one block. */
+static struct cat_node *node_copy(const struct cat_node *from)
+{
+    size_t size = sizeof *from + from->listener_count * sizeof *from->listeners +
+                  strlen(from->address) + strlen(from->rack) + strlen(from->version) + 3;
+    for (uint32_t i = 0; i < from->listener_count; i++) {
+        size += strlen(from->listeners[i].name) + strlen(from->listeners[i].host) + 2;
+    }
+    struct cat_node *node = malloc(size);
+    if (node == NULL) {
+        return NULL;
+    }
+    struct cat_listener *listeners = (struct cat_listener *)(void *)(node + 1);
+    char *text = (char *)(listeners + from->listener_count);
+    *node = *from;
+    node->listeners = listeners;
+    node->address = text_copy(&text, from->address);
+    node->rack = text_copy(&text, from->rack);
+    node->version = text_copy(&text, from->version);
+    for (uint32_t i = 0; i < from->listener_count; i++) {
+        listeners[i] = (struct cat_listener){.name = text_copy(&text, from->listeners[i].name),
+                                             .host = text_copy(&text, from->listeners[i].host),
+                                             .port = from->listeners[i].port};
+    }
+    return node;
+}
+
+const struct cat_node *cat_node(const struct cat_image *image, int32_t id)
+{
+    for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
+        if (image->nodes->rows[i]->id == id) {
+            return image->nodes->rows[i];
+        }
+    }
+    return NULL;
+}
+
+bool cat_node_is_up(const struct cat_image *image, int32_t id)
+{
+    const struct cat_node *node = cat_node(image, id);
+    return node != NULL && !node->fenced;
+}
+
+int cat_replica_of(const struct cat_partition *partition, int32_t node)
+{
+    for (uint32_t i = 0; i < partition->replica_count; i++) {
+        if (partition->replicas[i] == node) {
+            return (int)i;
+        }
+    }
+    return -1;
+}
+
+/* ---- pages --------------------------------------------------------------------------------- */
+
+static uint32_t hash_name(const char *name)
+{
+    uint32_t hash = 2166136261u; /* FNV-1a */
+    for (; *name != '\0'; name++) {
+        hash = (hash ^ (uint8_t)*name) * 16777619u;
+    }
+    return hash ^ hash >> 16;
+}
+
+/* Ids are random but for the bits that say so, which are not among these. */
+static uint32_t hash_id(const uint8_t id[16])
+{
+    uint32_t hash;
+    memcpy(&hash, id, sizeof hash);
+    return hash;
+}
+
+/* Others may still see it: it is freed with the images that have it. */
+static void replace(struct cat_image *image, const void *block)
+{
+    struct cat_block *old = (struct cat_block *)(uintptr_t)block;
+    if (old != NULL) {
+        old->next = image->replaced;
+        image->replaced = old;
+    }
+}
+
+/* Make a page the image's own, with room for one topic more. */
+static struct cat_page *page_own(struct cat_image *image, struct cat_page **at)
+{
+    struct cat_page *old = *at;
+    bool own = old != NULL && old->index == image->index;
+    uint32_t count = old == NULL ? 0 : old->count;
+    size_t size = sizeof *old + count * sizeof old->slots[0];
+    struct cat_page *page = realloc(own ? old : NULL, size + sizeof old->slots[0]);
+    if (page == NULL) {
+        return NULL;
+    }
+    if (!own && old != NULL) {
+        memcpy(page, old, size);
+        replace(image, old);
+    }
+    page->index = image->index;
+    page->count = count;
+    *at = page;
+    return page;
+}
+
+static bool page_put(struct cat_image *image, struct cat_page **at, uint32_t hash,
+                     const struct cat_topic *old, const struct cat_topic *topic)
+{
+    struct cat_page *page = page_own(image, at);
+    uint32_t i = 0;
+    if (page == NULL) {
+        return false;
+    }
+    while (i < page->count && page->slots[i].topic != old) {
+        i++;
+    }
+    if (topic != NULL) {
+        page->count += i == page->count ? 1 : 0;
+        page->slots[i].hash = hash;
+        page->slots[i].topic = topic;
+    } else {
+        memmove(&page->slots[i], &page->slots[i + 1],
+                (--page->count - i) * sizeof page->slots[0]); /* in order */
+    }
+    return true;
+}
+
+/* ---- images -------------------------------------------------------------------------------- */
+
+static void free_topics(struct cat_page *page)
+{
+    for (uint32_t i = 0; page != NULL && i < page->count; i++) {
+        free((void *)(uintptr_t)page->slots[i].topic);
+    }
+    free(page);
+}
+
+/* Free an image that no other was made from, with all that it has. */
+static void free_all(struct cat_image *image)
+{
+    for (int i = 0; i < CAT_PAGES; i++) {
+        free_topics(image->by_id[i]);
+        free(image->by_name[i]);
+    }
+    free_topics(image->deleted);
+    for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
+        free((void *)(uintptr_t)image->nodes->rows[i]);
+    }
+    free(image->nodes);
+    free((void *)(uintptr_t)image->defaults);
+    free((void *)(uintptr_t)image->access);
+    free(image);
+}
+
+void cat_unref(const struct cat_image *image)
+{
+    struct cat_image *own = (struct cat_image *)(uintptr_t)image;
+    while (own != NULL && atomic_fetch_sub_explicit(&own->refs, 1, memory_order_acq_rel) == 1) {
+        struct cat_image *after = own->after;
+        if (after == NULL) {
+            free_all(own);
+            return;
+        }
+        while (after->replaced != NULL) {
+            struct cat_block *block = after->replaced;
+            after->replaced = block->next;
+            free(block);
+        }
+        free(own);
+        own = after;
+    }
+}
+
+const struct cat_image *cat_get(struct catalog *catalog)
+{
+    pthread_mutex_lock(&catalog->mu);
+    struct cat_image *image = catalog->image;
+    atomic_fetch_add_explicit(&image->refs, 1, memory_order_relaxed);
+    pthread_mutex_unlock(&catalog->mu);
+    return image;
+}
+
+void cat_publish(struct catalog *catalog, struct cat_image *image)
+{
+    struct cat_image *old = catalog->image;
+    if (old != NULL && image->base == old) {
+        old->after = image;
+        atomic_fetch_add_explicit(&image->refs, 1, memory_order_relaxed);
+    }
+    pthread_mutex_lock(&catalog->mu);
+    catalog->image = image;
+    pthread_mutex_unlock(&catalog->mu);
+    cat_unref(old);
+}
+
+const struct cat_topic *cat_find(const struct cat_image *image, const char *name)
+{
+    uint32_t hash = hash_name(name);
+    const struct cat_page *page = image->by_name[hash % CAT_PAGES];
+    for (uint32_t i = 0; page != NULL && i < page->count; i++) {
+        if (page->slots[i].hash == hash && strcmp(page->slots[i].topic->name, name) == 0) {
+            return page->slots[i].topic;
+        }
+    }
+    return NULL;
+}
+
+const struct cat_topic *cat_find_id(const struct cat_image *image, const uint8_t id[16])
+{
+    uint32_t hash = hash_id(id);
+    const struct cat_page *page = image->by_id[hash % CAT_PAGES];
+    for (uint32_t i = 0; page != NULL && i < page->count; i++) {
+        if (page->slots[i].hash == hash && memcmp(page->slots[i].topic->id, id, 16) == 0) {
+            return page->slots[i].topic;
+        }
+    }
+    return NULL;
+}
+
+const struct cat_topic *cat_next(const struct cat_image *image, struct cat_cursor *at)
+{
+    for (; at->page < CAT_PAGES; at->page++, at->slot = 0) {
+        const struct cat_page *page = image->by_id[at->page];
+        if (page != NULL && at->slot < page->count) {
+            return page->slots[at->slot++].topic;
+        }
+    }
+    return NULL;
+}
+
+uint32_t cat_isr_bits(const int32_t *replicas, uint32_t replica_count, int32_t leader,
+                      const int32_t *nodes, size_t count)
+{
+    uint32_t bits = 0;
+    bool leads = false;
+    for (size_t n = 0; n < count; n++) {
+        uint32_t i = 0;
+        while (i < replica_count && replicas[i] != nodes[n]) {
+            i++;
+        }
+        if (i == replica_count || (bits >> i & 1u) != 0) {
+            return 0;
+        }
+        bits |= 1u << i;
+        leads = leads || nodes[n] == leader;
+    }
+    return leads ? bits : 0;
+}
+
+void cat_diff(const struct cat_image *before, const struct cat_image *after,
+              void (*changed)(void *ctx, const struct cat_topic *before,
+                              const struct cat_topic *after),
+              void *ctx)
+{
+    for (int i = 0; before != NULL && i < CAT_PAGES; i++) {
+        const struct cat_page *page = before->by_id[i];
+        for (uint32_t k = 0; page != after->by_id[i] && page != NULL && k < page->count; k++) {
+            if (cat_find_id(after, page->slots[k].topic->id) == NULL) {
+                changed(ctx, page->slots[k].topic, NULL);
+            }
+        }
+    }
+    for (int i = 0; i < CAT_PAGES; i++) {
+        const struct cat_page *page = after->by_id[i];
+        bool same = before != NULL && page == before->by_id[i];
+        for (uint32_t k = 0; !same && page != NULL && k < page->count; k++) {
+            const struct cat_topic *topic = page->slots[k].topic;
+            const struct cat_topic *old = before == NULL ? NULL : cat_find_id(before, topic->id);
+            if (old != topic) {
+                changed(ctx, old, topic);
+            }
+        }
+    }
+}
+
+struct cat_image *cat_image_copy(const struct cat_image *from, uint64_t index)
+{
+    struct cat_image *image = calloc(1, sizeof *image);
+    if (image == NULL) {
+        return NULL;
+    }
+    atomic_init(&image->refs, 1);
+    image->index = index;
+    image->level = CAT_LEVEL_FIRST;
+    if (from != NULL) {
+        image->level = from->level;
+        image->topic_count = from->topic_count;
+        image->partition_count = from->partition_count;
+        image->leaderless = from->leaderless;
+        image->elections = from->elections;
+        image->losses = from->losses;
+        image->next_producer_id = from->next_producer_id;
+        image->base = from;
+        memcpy(image->by_name, from->by_name, sizeof image->by_name);
+        memcpy(image->by_id, from->by_id, sizeof image->by_id);
+        image->deleted = from->deleted;
+        image->term = from->term;
+        image->nodes = from->nodes;
+        image->defaults = from->defaults;
+        image->access = from->access;
+    }
+    return image;
+}
+
+bool cat_image_put_node(struct cat_image *image, const struct cat_node *old,
+                        const struct cat_node *as)
+{
+    uint32_t count = image->nodes == NULL ? 0 : image->nodes->count, at = 0;
+    struct cat_nodes *nodes = malloc(sizeof *nodes + (count + 1u) * sizeof nodes->rows[0]);
+    const struct cat_node *node = as == NULL ? NULL : node_copy(as);
+    if (nodes == NULL || (as != NULL && node == NULL)) {
+        free(nodes);
+        return false;
+    }
+    for (uint32_t i = 0; i < count; i++) {
+        const struct cat_node *row = image->nodes->rows[i];
+        if (node != NULL && row->id >= node->id) {
+            nodes->rows[at++] = node;
+            node = NULL;
+        }
+        if (row != old) {
+            nodes->rows[at++] = row;
+        }
+    }
+    if (node != NULL) {
+        nodes->rows[at++] = node;
+    }
+    nodes->count = at;
+    if (image->base == NULL) { /* nobody else has ever seen them */
+        free((void *)(uintptr_t)old);
+        free(image->nodes);
+    } else {
+        replace(image, old);
+        replace(image, image->nodes);
+    }
+    image->nodes = nodes;
+    return true;
+}
+
+static uint32_t leaderless(const struct cat_topic *topic)
+{
+    uint32_t count = 0;
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        count += topic->partitions[i].leader < 0;
+    }
+    return count;
+}
+
+static void count_election(struct cat_image *image, const struct cat_partition *was,
+                           const struct cat_partition *is)
+{
+    image->elections += is->leader >= 0 && is->leader != was->leader;
+    image->losses += is->loss_epoch != was->loss_epoch;
+}
+
+void cat_image_set(struct cat_image *image, const struct cat_topic *topic, int32_t partition,
+                   const struct cat_partition *as)
+{
+    struct cat_partition *own = (struct cat_partition *)(uintptr_t)&topic->partitions[partition];
+    image->leaderless -= own->leader < 0;
+    image->leaderless += as->leader < 0;
+    count_election(image, own, as);
+    *own = *as;
+}
+
+bool cat_image_put(struct cat_image *image, const struct cat_topic *old, const struct cat_topic *as)
+{
+    const struct cat_topic *any = as == NULL ? old : as; /* both have the same name and id */
+    uint32_t name = hash_name(any->name), id = hash_id(any->id);
+    struct cat_topic *topic = as == NULL ? NULL : topic_copy(as);
+    if (as != NULL && topic == NULL) {
+        return false;
+    }
+    if (old != NULL) {
+        image->topic_count--;
+        image->partition_count -= (uint32_t)old->partition_count;
+        image->leaderless -= leaderless(old);
+    }
+    if (topic != NULL) {
+        topic->made = image->index;
+        topic->defaults = image->defaults;
+        image->topic_count++;
+        image->partition_count += (uint32_t)topic->partition_count;
+        image->leaderless += leaderless(topic);
+    }
+    for (int32_t i = 0; old != NULL && topic != NULL && i < old->partition_count; i++) {
+        count_election(image, &old->partitions[i], &topic->partitions[i]);
+    }
+    replace(image, old);
+    return page_put(image, &image->by_name[name % CAT_PAGES], name, old, topic) &&
+           page_put(image, &image->by_id[id % CAT_PAGES], id, old, topic);
+}
+
+bool cat_image_defaults(struct cat_image *image, const struct cat_topic *as)
+{
+    const struct cat_topic *defaults = topic_copy(as);
+    if (defaults != NULL) {
+        replace(image, image->defaults);
+        image->defaults = defaults;
+    }
+    return defaults != NULL;
+}
+
+bool cat_image_access(struct cat_image *image, uint64_t version, const char *const *entries,
+                      uint32_t count)
+{
+    size_t size = sizeof *image->access + count * sizeof *entries;
+    for (uint32_t i = 0; i < count; i++) {
+        size += strlen(entries[i]) + 1;
+    }
+    struct cat_access *access = malloc(size);
+    if (access == NULL) {
+        return false;
+    }
+    char *text = (char *)&access->entries[count];
+    access->version = version;
+    access->count = count;
+    for (uint32_t i = 0; i < count; i++) {
+        access->entries[i] = text_copy(&text, entries[i]);
+    }
+    replace(image, image->access);
+    image->access = access;
+    return true;
+}
+
+bool cat_image_bury(struct cat_image *image, const struct cat_topic *as)
+{
+    const struct cat_page *page = image->deleted;
+    const struct cat_topic *oldest =
+        page != NULL && page->count >= CAT_DELETED_MAX ? page->slots[0].topic : NULL;
+    const struct cat_topic *topic = topic_copy(as);
+    replace(image, oldest);
+    return topic != NULL && (oldest == NULL || page_put(image, &image->deleted, 0, oldest, NULL)) &&
+           page_put(image, &image->deleted, 0, NULL, topic);
+}

@@ -1,0 +1,323 @@
+/* nodes.c -- nodes join, are fenced, answer again, are drained and go.
+ *
+ * Each of these is one small command without a list of partitions: what follows for each partition
+ * is worked out here, the same on every node. A node that has been restarted, is fenced or stops
+ * leaves every ISR that has another member. Where it led, another replica is elected.
+ */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/catalog/inner.h"
+
+/* ---- rows ---------------------------------------------------------------------------------- */
+
+/* As a node of the image; the listeners are malloc'ed, NULL without memory. */
+static struct cat_listener *node_take(const Streamit__Internal__Node *m, struct cat_node *out)
+{
+    struct cat_listener *listeners = calloc(m->n_listeners + 1u, sizeof *listeners);
+    *out = (struct cat_node){.id = m->node_id,
+                             .fenced = m->fenced,
+                             .draining = m->draining,
+                             .leaving = m->leaving,
+                             .controller_only = m->controller_only,
+                             .secured = m->secured,
+                             .refuses = m->refuses,
+                             .incarnation = m->incarnation,
+                             .changed = m->changed,
+                             .level = m->level,
+                             .listener_count = (uint32_t)m->n_listeners,
+                             .listeners = listeners,
+                             .address = m->address,
+                             .rack = m->rack,
+                             .version = m->version};
+    memcpy(out->disk_id, m->disk_id.data, sizeof out->disk_id);
+    for (size_t i = 0; listeners != NULL && i < m->n_listeners; i++) {
+        listeners[i] = (struct cat_listener){.name = m->listeners[i]->name,
+                                             .host = m->listeners[i]->host,
+                                             .port = m->listeners[i]->port};
+    }
+    return listeners;
+}
+
+static bool node_is_sound(const Streamit__Internal__Node *m)
+{
+    return m->node_id >= 0 && m->disk_id.len == 16;
+}
+
+int cat_node_restore(struct cat_image *image, const Streamit__Internal__Node *m)
+{
+    struct cat_node node;
+    if (!node_is_sound(m) || cat_node(image, m->node_id) != NULL) {
+        return STI_E_DATA_LOSS;
+    }
+    struct cat_listener *listeners = node_take(m, &node);
+    bool ok = listeners != NULL && cat_image_put_node(image, NULL, &node);
+    free(listeners);
+    return ok ? STI_OK : STI_E_NO_MEMORY;
+}
+
+Streamit__Internal__Listener **cat_node_message(const struct cat_node *node,
+                                                Streamit__Internal__Node *m)
+{
+    Streamit__Internal__Listener **rows = cat_rows(node->listener_count, sizeof **rows);
+    streamit__internal__node__init(m);
+    m->node_id = node->id;
+    m->disk_id = (ProtobufCBinaryData){.len = 16, .data = (uint8_t *)(uintptr_t)node->disk_id};
+    m->incarnation = node->incarnation;
+    m->level = node->level;
+    m->address = (char *)(uintptr_t)node->address;
+    m->rack = (char *)(uintptr_t)node->rack;
+    m->version = (char *)(uintptr_t)node->version;
+    m->controller_only = node->controller_only;
+    m->secured = node->secured;
+    m->refuses = node->refuses;
+    m->fenced = node->fenced;
+    m->draining = node->draining;
+    m->leaving = node->leaving;
+    m->changed = node->changed;
+    m->n_listeners = node->listener_count;
+    m->listeners = rows;
+    for (uint32_t i = 0; rows != NULL && i < node->listener_count; i++) {
+        streamit__internal__listener__init(rows[i]);
+        rows[i]->name = (char *)(uintptr_t)node->listeners[i].name;
+        rows[i]->host = (char *)(uintptr_t)node->listeners[i].host;
+        rows[i]->port = node->listeners[i].port;
+    }
+    return rows;
+}
+
+/* ---- a process has started ----------------------------------------------------------------- */
+
+struct start {
+    const Streamit__Internal__RegisterNode *c;
+    bool unknown; /* another disk, or an older copy of it: nothing that it has counts */
+};
+
+static Streamit__Internal__ReplicaState start_state(const struct start *start,
+                                                    const struct cat_topic *topic,
+                                                    const struct cat_partition *p, int replica)
+{
+    if (start->unknown) {
+        return STREAMIT__INTERNAL__REPLICA_STATE__LOST;
+    }
+    for (size_t i = 0; i < start->c->n_empty; i++) {
+        const ProtobufCBinaryData *id = &start->c->empty[i];
+        if (id->len == 16 && memcmp(id->data, topic->id, 16) == 0) {
+            return STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL;
+        }
+    }
+    bool synced = cat_rules_of(topic, p).commit && (p->unsynced >> replica & 1u) == 0;
+    return start->c->end == STREAMIT__INTERNAL__NODE_END__POWER_LOST && !synced
+               ? STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL
+               : STREAMIT__INTERNAL__REPLICA_STATE__BEHIND;
+}
+
+static bool start_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
+                         struct cat_partition *p)
+{
+    const struct start *start = ctx;
+    const struct cat_rules rules = cat_rules_of(topic, p);
+    int32_t node = start->c->node->node_id;
+    int replica = cat_replica_of(p, node);
+    if (replica >= 0) {
+        cat_leave(image, p, &rules, replica, start_state(start, topic, p, replica));
+        p->leader = p->leader == node ? -1 : p->leader; /* a new process begins a new epoch */
+        cat_elect(image, p, -1);
+        cat_settle(image, topic, p);
+    }
+    return false;
+}
+
+static bool yield_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
+                         struct cat_partition *p)
+{
+    const struct start *start = ctx;
+    if (p->leader == start->c->node->node_id) {
+        cat_elect(image, p, p->leader);
+        cat_settle(image, topic, p);
+    }
+    return false;
+}
+
+/* Was a partition added to the node after the command of index `seen`? */
+static bool has_newer(const struct cat_image *image, int32_t node, uint64_t seen)
+{
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    bool newer = false;
+    while (!newer && (topic = cat_next(image, &at)) != NULL) {
+        for (int32_t i = 0; !newer && i < topic->partition_count; i++) {
+            newer = topic->partitions[i].added > seen &&
+                    cat_replica_of(&topic->partitions[i], node) >= 0;
+        }
+    }
+    return newer;
+}
+
+static int register_check(const struct cat_image *image, const struct cat_node *old,
+                          const Streamit__Internal__RegisterNode *c, struct sti_err *err)
+{
+    const Streamit__Internal__Node *m = c->node;
+    if (!node_is_sound(m)) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "node %d: malformed registration",
+                           m->node_id);
+    }
+    if (old != NULL && !old->fenced && memcmp(old->disk_id, m->disk_id.data, 16) != 0) {
+        return sti_err_set(err, STI_E_IN_USE,
+                           "node id %d is in use by a node at %s with another data folder",
+                           m->node_id, old->address);
+    }
+    if (m->level < image->level) {
+        return sti_err_set(
+            err, STI_E_UNSUPPORTED,
+            "node %d supports feature level %u, but the cluster uses %u: upgrade the node",
+            m->node_id, m->level, image->level);
+    }
+    /* A command that was on its way for long may come after that of the next process, or not know
+     * of a partition that is gone with the process. */
+    if (old != NULL && old->incarnation != m->incarnation &&
+        (old->changed > c->seen || has_newer(image, m->node_id, c->seen))) {
+        return sti_err_set(
+            err, STI_E_STALE_EPOCH,
+            "the registration of node %d was based on outdated information; the node tries again",
+            m->node_id);
+    }
+    return STI_OK;
+}
+
+int cat_apply_register(const struct cat_image *image, struct cat_image *next,
+                       const Streamit__Internal__RegisterNode *c, struct sti_err *err)
+{
+    struct start start = {.c = c};
+    struct cat_node node;
+    if (c->node == NULL) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a registration without a node");
+    }
+    const struct cat_node *old = cat_node(image, c->node->node_id);
+    int rc = register_check(image, old, c, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    struct cat_listener *listeners = node_take(c->node, &node);
+    bool same = old != NULL && memcmp(old->disk_id, node.disk_id, sizeof node.disk_id) == 0;
+    bool again = same && old->incarnation == node.incarnation; /* the same process */
+    /* A node that was alone has partitions, and was never registered. */
+    start.unknown = old != NULL;
+    for (size_t i = 0; same && i < c->n_known; i++) {
+        start.unknown = start.unknown && c->known[i] != old->incarnation;
+    }
+    node.fenced = again && old->fenced;
+    node.draining = old != NULL && old->draining;
+    node.leaving = old != NULL && old->leaving;
+    node.changed = again ? old->changed : next->index;
+    bool ok = listeners != NULL && cat_image_put_node(next, old, &node) &&
+              (again || cat_all_change(image, next, start_change, &start)) &&
+              (!again || !node.refuses || cat_all_change(image, next, yield_change, &start));
+    free(listeners);
+    return ok ? STI_OK : cat_no_memory(err);
+}
+
+/* ---- a node is fenced, unfenced, drained, removed ------------------------------------------ */
+
+static bool node_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
+                        struct cat_partition *p)
+{
+    const Streamit__Internal__ChangeNode *c = ctx;
+    const struct cat_rules rules = cat_rules_of(topic, p);
+    int replica = cat_replica_of(p, c->node_id);
+    if (replica < 0) {
+        return false;
+    }
+    if (c->action == STREAMIT__INTERNAL__NODE_ACTION__FENCE) {
+        cat_leave(image, p, &rules, replica, STREAMIT__INTERNAL__REPLICA_STATE__BEHIND);
+    }
+    bool goes = c->action == STREAMIT__INTERNAL__NODE_ACTION__DRAIN ||
+                c->action == STREAMIT__INTERNAL__NODE_ACTION__REMOVE;
+    cat_elect(image, p, goes ? c->node_id : -1);
+    cat_settle(image, topic, p);
+    return false;
+}
+
+/* Partitions that have a replica on a node. */
+static uint32_t replicas_on(const struct cat_image *image, int32_t node)
+{
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    uint32_t count = 0;
+    while ((topic = cat_next(image, &at)) != NULL) {
+        for (int32_t i = 0; i < topic->partition_count; i++) {
+            count += cat_replica_of(&topic->partitions[i], node) >= 0 ? 1u : 0u;
+        }
+    }
+    return count;
+}
+
+int cat_apply_node(const struct cat_image *image, struct cat_image *next,
+                   const Streamit__Internal__ChangeNode *c, bool by_controller, struct sti_err *err)
+{
+    const struct cat_node *old = cat_node(image, c->node_id);
+    if (old == NULL) {
+        return sti_err_set(err, STI_E_NOT_FOUND, "node %d is not registered", c->node_id);
+    }
+    if (c->incarnation != 0 && c->incarnation != old->incarnation) {
+        return sti_err_set(err, STI_E_STALE_EPOCH, "node %d has been restarted meanwhile",
+                           c->node_id);
+    }
+    struct cat_node node = *old;
+    switch (c->action) {
+    case STREAMIT__INTERNAL__NODE_ACTION__FENCE:
+    case STREAMIT__INTERNAL__NODE_ACTION__UNFENCE:
+        node.fenced = c->action == STREAMIT__INTERNAL__NODE_ACTION__FENCE;
+        node.changed = node.fenced == old->fenced ? old->changed : next->index;
+        break;
+    case STREAMIT__INTERNAL__NODE_ACTION__DRAIN:
+    case STREAMIT__INTERNAL__NODE_ACTION__UNDRAIN:
+        node.draining = c->action == STREAMIT__INTERNAL__NODE_ACTION__DRAIN;
+        node.leaving = node.draining && old->leaving;
+        break;
+    case STREAMIT__INTERNAL__NODE_ACTION__REMOVE:
+        /* The controller takes it out of the quorum first. */
+        if (by_controller && replicas_on(image, old->id) == 0) {
+            return cat_image_put_node(next, old, NULL) ? STI_OK : cat_no_memory(err);
+        }
+        node.draining = node.leaving = true;
+        break;
+    default:
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "node %d: unknown action %d", c->node_id,
+                           (int)c->action);
+    }
+    if (node.fenced == old->fenced && node.draining == old->draining &&
+        node.leaving == old->leaving) {
+        return STI_OK; /* as it is */
+    }
+    return cat_image_put_node(next, old, &node) &&
+                   cat_all_change(image, next, node_change, (void *)(uintptr_t)c)
+               ? STI_OK
+               : cat_no_memory(err);
+}
+
+int cat_apply_level(struct cat_image *next, const Streamit__Internal__FinalizeLevel *c,
+                    struct sti_err *err)
+{
+    char old[128] = "";
+    size_t len = 0;
+    for (uint32_t i = 0; next->nodes != NULL && i < next->nodes->count; i++) {
+        const struct cat_node *node = next->nodes->rows[i];
+        if (node->level < c->level && len < sizeof old) {
+            len += (size_t)snprintf(old + len, sizeof old - len, "%snode %d", len == 0 ? "" : ", ",
+                                    node->id);
+        }
+    }
+    if (len > 0) {
+        return sti_err_set(err, STI_E_PRECONDITION,
+                           "not every node supports feature level %u: upgrade or remove %s first",
+                           c->level, old);
+    }
+    if (c->level < next->level) {
+        return sti_err_set(err, STI_E_PRECONDITION, "feature level %u cannot follow %u", c->level,
+                           next->level);
+    }
+    next->level = c->level; /* if this node does not support it, cat_apply reports that */
+    return STI_OK;
+}

@@ -1,0 +1,415 @@
+/* placement.c -- which nodes get the replicas of new partitions, and which ones are moved.
+ *
+ * Each replica goes to the node that has the fewest, and the first one, which will lead, to the
+ * node that leads the fewest. Replicas of one partition stand in different racks as long as there
+ * are any left.
+ *
+ * A plan changes the lists of partitions that are there. First each list gets as many usable nodes
+ * as it should have. Then, to balance, replicas go from nodes with more to nodes with fewer, until
+ * no step makes the difference smaller. What moves already counts as if it had arrived.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/catalog/catalog.h"
+
+struct candidate {
+    const struct cat_node *node;
+    uint32_t replicas, leads;
+    bool used; /* by the partition that is being placed */
+};
+
+/* The number of replicas that a partition has when nothing moves any more: its first ones stay. */
+static uint32_t settled_count(const struct cat_partition *p)
+{
+    return p->target > 0 ? p->target : p->replica_count;
+}
+
+static struct candidate *candidate_of(struct candidate *all, size_t count, int32_t node)
+{
+    for (size_t i = 0; i < count; i++) {
+        if (all[i].node->id == node) {
+            return &all[i];
+        }
+    }
+    return NULL;
+}
+
+/* A list of replicas comes (1) or goes (-1). */
+static void count_list(struct candidate *all, size_t count, const int32_t *replicas,
+                       uint32_t replica_count, int32_t sign)
+{
+    for (uint32_t i = 0; i < replica_count; i++) {
+        struct candidate *c = candidate_of(all, count, replicas[i]);
+        if (c != NULL) {
+            c->replicas += (uint32_t)sign;
+            c->leads += i == 0 ? (uint32_t)sign : 0u;
+        }
+    }
+}
+
+static void count_loads(const struct cat_image *image, struct candidate *all, size_t count)
+{
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    while ((topic = cat_next(image, &at)) != NULL) {
+        for (int32_t i = 0; i < topic->partition_count; i++) {
+            const struct cat_partition *p = &topic->partitions[i];
+            count_list(all, count, p->replicas, settled_count(p), 1);
+        }
+    }
+}
+
+/* The nodes that can take partitions now, malloc'ed. */
+static struct candidate *candidates(const struct cat_image *image, int32_t without, size_t *count)
+{
+    size_t nodes = image->nodes == NULL ? 0 : image->nodes->count;
+    struct candidate *all = calloc(nodes + 1u, sizeof *all);
+    *count = 0;
+    for (size_t i = 0; all != NULL && i < nodes; i++) {
+        const struct cat_node *node = image->nodes->rows[i];
+        if (!node->fenced && !node->controller_only && !node->leaving && node->id != without) {
+            all[(*count)++].node = node;
+        }
+    }
+    return all;
+}
+
+static bool rack_is_used(const struct candidate *all, size_t count, const char *rack)
+{
+    for (size_t i = 0; i < count; i++) {
+        if (all[i].used && strcmp(all[i].node->rack, rack) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* The less the better, the first digits first. */
+static uint64_t cost(const struct candidate *all, size_t count, const struct candidate *c,
+                     bool leads)
+{
+    uint64_t load = leads ? (uint64_t)c->leads << 24 | (c->replicas & 0xffffffu)
+                          : (uint64_t)c->replicas << 24 | (c->leads & 0xffffffu);
+    return (uint64_t)(leads && cat_node_yields(c->node)) << 63 |
+           (uint64_t)rack_is_used(all, count, c->node->rack) << 62 | (load & (UINT64_MAX >> 2));
+}
+
+static struct candidate *choose(struct candidate *all, size_t count, bool leads)
+{
+    struct candidate *best = NULL;
+    uint64_t best_cost = 0;
+    for (size_t i = 0; i < count; i++) {
+        uint64_t own = all[i].used ? UINT64_MAX : cost(all, count, &all[i], leads);
+        if (!all[i].used && (best == NULL || own < best_cost)) {
+            best = &all[i];
+            best_cost = own;
+        }
+    }
+    return best;
+}
+
+int cat_place_possible(const struct cat_image *image, uint32_t expected, int32_t replication,
+                       struct sti_err *err)
+{
+    uint32_t nodes = 0;
+    for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
+        nodes += image->nodes->rows[i]->controller_only ? 0 : 1;
+    }
+    nodes = nodes > expected ? nodes : expected;
+    if (nodes > 0 && (uint32_t)replication > nodes) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "replication %d exceeds the number of nodes in the cluster, %u",
+                           replication, nodes);
+    }
+    return STI_OK;
+}
+
+int cat_place(const struct cat_image *image, int32_t self, int32_t partitions, int32_t replication,
+              int32_t *out, struct sti_err *err)
+{
+    size_t nodes = image->nodes == NULL ? 0 : image->nodes->count, count;
+    struct candidate *all = candidates(image, -1, &count);
+    if (all == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    int rc = STI_OK;
+    if (nodes > 0 && partitions > 0 && (size_t)replication > count) {
+        rc = sti_err_set(err, STI_E_UNAVAILABLE,
+                         "replication %d needs as many nodes, but only %zu can take partitions now",
+                         replication, count);
+    }
+    if (rc == STI_OK && partitions > 0) {
+        count_loads(image, all, count);
+    }
+    for (int32_t p = 0; rc == STI_OK && p < partitions; p++) {
+        for (size_t i = 0; i < count; i++) {
+            all[i].used = false;
+        }
+        for (int32_t r = 0; r < replication; r++) {
+            struct candidate *best = nodes == 0 ? NULL : choose(all, count, r == 0);
+            *out++ = best == NULL ? self : best->node->id;
+            if (best != NULL) {
+                best->used = true;
+                best->replicas++;
+                best->leads += r == 0 ? 1u : 0u;
+            }
+        }
+    }
+    free(all);
+    return rc;
+}
+
+/* ---- plans --------------------------------------------------------------------------------- */
+
+/* A partition and the replicas that it shall have. */
+struct planned {
+    const struct cat_topic *topic;
+    const struct cat_partition *now;
+    uint32_t count;
+    int32_t replicas[CAT_REPLICATION_MAX];
+};
+
+static void mark_used(struct candidate *all, size_t count, const struct planned *p)
+{
+    for (size_t i = 0; i < count; i++) {
+        all[i].used = false;
+    }
+    for (uint32_t i = 0; i < p->count; i++) {
+        struct candidate *c = candidate_of(all, count, p->replicas[i]);
+        if (c != NULL) {
+            c->used = true;
+        }
+    }
+}
+
+static void list_remove(struct planned *p, uint32_t at)
+{
+    memmove(&p->replicas[at], &p->replicas[at + 1], (--p->count - at) * sizeof p->replicas[0]);
+}
+
+/* Which replica is missed the least: one that is not in sync, then that of the busiest node. */
+static uint32_t spare(struct candidate *all, size_t count, const struct planned *p)
+{
+    uint32_t best = p->count - 1;
+    uint64_t best_cost = 0;
+    for (uint32_t i = 0; i < p->count; i++) {
+        int replica = cat_replica_of(p->now, p->replicas[i]);
+        const struct candidate *c = candidate_of(all, count, p->replicas[i]);
+        bool in_sync = replica >= 0 && (p->now->isr >> replica & 1u) != 0;
+        uint64_t own = (uint64_t)!in_sync << 40 | (c == NULL ? UINT32_MAX : c->replicas);
+        if (own > best_cost) {
+            best = i;
+            best_cost = own;
+        }
+    }
+    return best;
+}
+
+/* Bring a list to its length, without nodes that go. @return false: too few nodes are up */
+static bool fill(const struct cat_image *image, struct candidate *all, size_t count,
+                 struct planned *p, int32_t wanted, int32_t without)
+{
+    for (uint32_t i = p->count; i-- > 0;) {
+        const struct cat_node *node = cat_node(image, p->replicas[i]);
+        if (node == NULL || node->leaving || node->controller_only || node->id == without) {
+            list_remove(p, i);
+        }
+    }
+    while (p->count > (uint32_t)wanted) {
+        list_remove(p, spare(all, count, p));
+    }
+    while (p->count < (uint32_t)wanted) {
+        mark_used(all, count, p);
+        struct candidate *best = choose(all, count, p->count == 0);
+        if (best == NULL) {
+            return false;
+        }
+        p->replicas[p->count++] = best->node->id;
+    }
+    return true;
+}
+
+/* Give a replica of a partition, of those from `first` on, to a node that has at least two fewer.
+ * @return false: none has */
+static bool give_replica(struct candidate *all, size_t count, struct planned *p, uint32_t first)
+{
+    struct candidate *from = NULL, *to = NULL;
+    uint32_t at = 0;
+    mark_used(all, count, p);
+    for (uint32_t i = first; i < p->count; i++) {
+        struct candidate *c = candidate_of(all, count, p->replicas[i]);
+        if (c != NULL && (from == NULL || c->replicas > from->replicas)) {
+            from = c;
+            at = i;
+        }
+    }
+    if (from != NULL) {
+        from->used = false; /* its rack is free then */
+        to = choose(all, count, false);
+    }
+    if (to == NULL || to == from || from->replicas < to->replicas + 2u ||
+        (at == 0 && from->leads <= to->leads)) { /* it would lead too much */
+        return false;
+    }
+    p->replicas[at] = to->node->id;
+    return true;
+}
+
+/* The preferred leader may have to stay, while another replica can go. */
+static bool balance_replicas(struct candidate *all, size_t count, struct planned *p)
+{
+    return give_replica(all, count, p, 0) || give_replica(all, count, p, 1);
+}
+
+/* Let another replica be the preferred leader, if its node has at least two fewer. */
+static bool balance_leader(struct candidate *all, size_t count, struct planned *p)
+{
+    const struct candidate *first = candidate_of(all, count, p->replicas[0]);
+    for (uint32_t i = 1; first != NULL && i < p->count; i++) {
+        const struct candidate *c = candidate_of(all, count, p->replicas[i]);
+        if (c != NULL && first->leads >= c->leads + 2u) {
+            int32_t node = p->replicas[0];
+            p->replicas[0] = p->replicas[i];
+            p->replicas[i] = node;
+            return true;
+        }
+    }
+    return false;
+}
+
+static void balance(struct candidate *all, size_t count, struct planned *list, uint32_t planned)
+{
+    bool changed = true;
+    for (int pass = 0; changed && pass < CAT_REPLICATION_MAX; pass++) {
+        changed = false;
+        for (uint32_t i = 0; i < planned; i++) {
+            struct planned was = list[i];
+            if (balance_replicas(all, count, &list[i]) || balance_leader(all, count, &list[i])) {
+                count_list(all, count, was.replicas, was.count, -1);
+                count_list(all, count, list[i].replicas, list[i].count, 1);
+                changed = true;
+            }
+        }
+    }
+}
+
+/* What the wish says of one partition. @return false: too few nodes are up */
+static bool plan_one(const struct cat_image *image, const struct cat_wish *wish,
+                     struct candidate *all, size_t count, struct planned *p)
+{
+    const struct cat_partition *now = p->now;
+    p->count = settled_count(now);
+    memcpy(p->replicas, now->replicas, p->count * sizeof p->replicas[0]);
+    count_list(all, count, p->replicas, p->count, -1);
+    bool ok = true;
+    if (wish->replicas != NULL) {
+        p->count = wish->replica_count;
+        memcpy(p->replicas, wish->replicas, p->count * sizeof p->replicas[0]);
+    } else if (wish->cancel) {
+        p->count = 0;
+        for (uint32_t i = 0; i < now->replica_count; i++) {
+            if ((now->joining >> i & 1u) == 0) {
+                p->replicas[p->count++] = now->replicas[i];
+            }
+        }
+    } else {
+        int32_t wanted = wish->replication > 0 ? wish->replication : (int32_t)p->count;
+        ok = fill(image, all, count, p, wanted, wish->without);
+    }
+    count_list(all, count, p->replicas, p->count, 1);
+    return ok;
+}
+
+static bool is_new(const struct planned *p)
+{
+    return p->count != settled_count(p->now) ||
+           memcmp(p->replicas, p->now->replicas, p->count * sizeof p->replicas[0]) != 0;
+}
+
+/* The partitions that differ, as moves. */
+static int plan_end(const struct planned *list, uint32_t planned, struct cat_plan *out,
+                    struct sti_err *err)
+{
+    uint32_t count = 0, at = 0;
+    for (uint32_t i = 0; i < planned; i++) {
+        count += is_new(&list[i]);
+    }
+    size_t row = sizeof *out->rows + sizeof list->replicas;
+    out->rows = count == 0 ? NULL : malloc(count * row);
+    out->count = out->rows == NULL ? 0 : count;
+    int32_t *replicas = (int32_t *)(void *)(out->rows + out->count);
+    for (uint32_t i = 0; out->rows != NULL && i < planned; i++) {
+        const struct planned *p = &list[i];
+        if (is_new(p)) {
+            memcpy(replicas, p->replicas, sizeof p->replicas);
+            out->rows[at++] =
+                (struct cat_move){.id = p->topic->id,
+                                  .partition = (int32_t)(p->now - p->topic->partitions),
+                                  .partition_epoch = p->now->epoch,
+                                  .replicas = replicas,
+                                  .replica_count = p->count};
+            replicas += CAT_REPLICATION_MAX;
+        }
+    }
+    return count > 0 && out->rows == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
+                                          : STI_OK;
+}
+
+static int wish_check(const struct cat_image *image, const struct cat_wish *wish,
+                      const struct cat_topic **topic, struct sti_err *err)
+{
+    *topic = wish->topic == NULL ? NULL : cat_find(image, wish->topic);
+    if (wish->topic != NULL && *topic == NULL) {
+        return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %.249s does not exist", wish->topic);
+    }
+    if (*topic != NULL && wish->partition >= (*topic)->partition_count) {
+        return sti_err_set(err, STI_E_UNKNOWN_PARTITION, "topic %s has %d partitions",
+                           (*topic)->name, (*topic)->partition_count);
+    }
+    if (wish->replica_count > CAT_REPLICATION_MAX || wish->replication > CAT_REPLICATION_MAX) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a partition has at most %d replicas",
+                           CAT_REPLICATION_MAX);
+    }
+    return STI_OK;
+}
+
+int cat_plan(const struct cat_image *image, const struct cat_wish *wish, struct cat_plan *out,
+             struct sti_err *err)
+{
+    const struct cat_topic *only, *topic;
+    struct cat_cursor at = {0};
+    uint32_t planned = 0;
+    size_t count;
+    *out = (struct cat_plan){.count = 0};
+    int rc = wish_check(image, wish, &only, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    struct candidate *all = candidates(image, wish->without, &count);
+    struct planned *list = calloc(image->partition_count + 1u, sizeof *list);
+    if (all == NULL || list == NULL) {
+        rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    } else {
+        count_loads(image, all, count);
+    }
+    while (list != NULL && rc == STI_OK && (topic = cat_next(image, &at)) != NULL) {
+        for (int32_t i = 0; rc == STI_OK && i < topic->partition_count; i++) {
+            bool meant =
+                (only == NULL || only == topic) && (wish->partition < 0 || wish->partition == i);
+            list[planned] = (struct planned){.topic = topic, .now = &topic->partitions[i]};
+            if (meant && !plan_one(image, wish, all, count, &list[planned++])) {
+                rc = sti_err_set(err, STI_E_PRECONDITION,
+                                 "%s-%d needs more nodes: only %zu can take partitions now",
+                                 topic->name, i, count);
+            }
+        }
+    }
+    if (rc == STI_OK && wish->balance) {
+        balance(all, count, list, planned);
+    }
+    rc = rc == STI_OK ? plan_end(list, planned, out, err) : rc;
+    free(all);
+    free(list);
+    return rc;
+}

@@ -1,0 +1,186 @@
+/* logins.c -- passwords are checked one at a time, because each check is slow and anybody can ask
+ * for one.
+ *
+ * After a wrong password the queue pauses, so guessing uses at most a fifth of a core. Attempts are
+ * counted by address and by connection, until they succeed or are old. The login with the fewest is
+ * next, and the one with the most is refused when the queue is full. So a client that guesses
+ * delays only its own address. They are not counted by user: anybody could lock a user out.
+ *
+ * A call needs no memory of the broker: state[0] links the queue, state[1..2] are its counters.
+ */
+#include <string.h>
+
+#include "broker/users/access.h"
+
+enum {
+    KEYS = 2,
+    PAUSE_FACTOR = 4, /* times the duration of a check that failed */
+    PAUSE_MAX_US = 1000000,
+    HALF_LIFE_US = 10000000,
+    OPEN_TOKEN_MS = 3600000
+};
+
+static uint32_t *counter_of(struct brk_logins *logins, const char *text, size_t len)
+{
+    uint32_t hash = 2166136261u; /* FNV-1a */
+    for (size_t i = 0; i < len; i++) {
+        hash = (hash ^ (uint8_t)text[i]) * 16777619u;
+    }
+    return &logins->attempts[hash % BRK_LOGIN_COUNTERS];
+}
+
+/* Take the login with the fewest attempts and of those the oldest, or the opposite.
+ * @locks logins->mu held */
+static struct sti_login *take(struct brk_logins *logins, bool worst)
+{
+    struct sti_login *found = NULL, *before_found = NULL, *before = NULL;
+    uint64_t found_sum = 0;
+    for (struct sti_login *call = logins->waiting; call != NULL; call = call->state[0]) {
+        uint64_t sum = 0;
+        for (int i = 1; i <= KEYS; i++) {
+            sum += *(uint32_t *)call->state[i];
+        }
+        if (found == NULL || (sum > found_sum) == worst) {
+            found = call;
+            found_sum = sum;
+            before_found = before;
+        }
+        before = call;
+    }
+    if (before_found != NULL) {
+        before_found->state[0] = found->state[0];
+    } else if (found != NULL) {
+        logins->waiting = found->state[0];
+    }
+    logins->count -= found != NULL;
+    return found;
+}
+
+static void answer(struct broker *broker, struct sti_login *call, int status)
+{
+    bool ok = status == STI_OK;
+    /* A name ends at its first unusual character: people enter tokens there by mistake. */
+    char name[STI_PRINCIPAL_MAX + 1] = "";
+    const char *given = call->credentials->identity;
+    for (size_t i = 0; i < STI_PRINCIPAL_MAX && given[i] > ' ' && given[i] < '~'; i++) {
+        name[i] = given[i];
+    }
+    const struct sti_audit event = {.allowed = ok,
+                                    .principal = ok ? call->token.principal : NULL,
+                                    .peer = call->request->peer,
+                                    .listener = call->request->listener,
+                                    .action = "login",
+                                    .resource = "user",
+                                    .name = name,
+                                    .reason = ok ? NULL : call->err.msg};
+    int rc = brk_audit(broker, event, &call->err);
+    sti_metric_add(broker->metrics.unauthenticated, status == STI_E_UNAUTHENTICATED);
+    call->status = ok ? rc : status;
+    call->done(call);
+}
+
+uint64_t brk_logins_run(void *ctx)
+{
+    struct broker *broker = ctx;
+    struct brk_logins *logins = &broker->access->logins;
+    uint64_t began_us = sti_now_us(broker->host);
+    pthread_mutex_lock(&logins->mu);
+    uint64_t next_us = logins->waiting == NULL ? BRK_NEVER : logins->resume_us;
+    struct sti_login *call = began_us < next_us ? NULL : take(logins, false);
+    pthread_mutex_unlock(&logins->mu);
+    if (call == NULL) {
+        return next_us;
+    }
+    int rc = brk_gone(broker, call->request);
+    rc = rc != STI_OK ? sti_err_set(&call->err, rc, "the login waited too long")
+                      : brk_managed(broker)->login(broker->limits->auth.self, call->credentials,
+                                                   &call->token, &call->err);
+    uint64_t now_us = sti_now_us(broker->host), pause_us = (now_us - began_us) * PAUSE_FACTOR;
+    pthread_mutex_lock(&logins->mu);
+    for (int i = 1; rc == STI_OK && i <= KEYS; i++) {
+        uint32_t *attempts = call->state[i];
+        *attempts -= *attempts > 0;
+    }
+    if (rc == STI_E_UNAUTHENTICATED) {
+        logins->resume_us = now_us + (pause_us < PAUSE_MAX_US ? pause_us : PAUSE_MAX_US);
+    }
+    pthread_mutex_unlock(&logins->mu);
+    answer(broker, call, rc);
+    return now_us;
+}
+
+/* @return the login for which there is no room, or NULL. @locks logins->mu held */
+static struct sti_login *enqueue(struct broker *broker, struct sti_login *call, uint64_t now_us)
+{
+    struct brk_logins *logins = &broker->access->logins;
+    const char *peer = call->request->peer, *port = strrchr(peer, ':');
+    uint64_t halves = (now_us - logins->halved_us) / HALF_LIFE_US;
+    for (size_t i = 0; halves > 0 && i < BRK_LOGIN_COUNTERS; i++) {
+        logins->attempts[i] = halves < 32 ? logins->attempts[i] >> halves : 0;
+    }
+    logins->halved_us += halves * HALF_LIFE_US;
+    call->state[0] = logins->waiting;
+    call->state[1] = counter_of(logins, peer, port == NULL ? 0 : (size_t)(port - peer));
+    call->state[2] = counter_of(logins, peer, strlen(peer));
+    for (int i = 1; i <= KEYS; i++) {
+        ++*(uint32_t *)call->state[i];
+    }
+    logins->waiting = call;
+    return ++logins->count > broker->limits->conf->logins_waiting_max ? take(logins, true) : NULL;
+}
+
+int brk_login(void *self, struct sti_login *call, struct sti_err *err)
+{
+    struct broker *broker = self;
+    struct brk_logins *logins = &broker->access->logins;
+    uint64_t now_us = sti_now_us(broker->host);
+    sti_err_clear(&call->err);
+    if (brk_check_open(broker, err) != STI_OK) {
+        return STI_E_UNAVAILABLE;
+    }
+    if (!broker->limits->has_auth) { /* a rolling change has not reached this node yet */
+        call->token = (struct sti_token){OPEN_TOKEN_MS, STI_PRINCIPAL_ANONYMOUS, "anonymous"};
+        call->status = STI_OK;
+        call->done(call);
+        return STI_OK;
+    }
+    if (brk_managed(broker) == NULL) {
+        return sti_err_set(err, STI_E_UNSUPPORTED, "%s does not support logins: use a token",
+                           broker->limits->auth.name);
+    }
+    pthread_mutex_lock(&logins->mu);
+    int rc = brk_serving(broker, err); /* under the lock: a stop finds all that were queued */
+    struct sti_login *refused = rc == STI_OK ? enqueue(broker, call, now_us) : NULL;
+    pthread_mutex_unlock(&logins->mu);
+    brk_ticker_want(&logins->ticker, now_us);
+    if (refused != NULL) {
+        sti_metric_add(broker->metrics.logins_throttled, 1);
+        answer(broker, refused,
+               sti_err_set(&refused->err, STI_E_THROTTLED,
+                           "too many logins are waiting (broker.logins_waiting_max)"));
+    }
+    return rc;
+}
+
+void brk_logins_pause(struct broker *broker, uint64_t resume_us)
+{
+    struct brk_logins *logins = &broker->access->logins;
+    pthread_mutex_lock(&logins->mu);
+    logins->resume_us = resume_us;
+    pthread_mutex_unlock(&logins->mu);
+    brk_ticker_want(&logins->ticker, resume_us);
+}
+
+void brk_logins_stop(struct broker *broker)
+{
+    struct brk_logins *logins = &broker->access->logins;
+    brk_ticker_stop(&logins->ticker);
+    pthread_mutex_lock(&logins->mu);
+    struct sti_login *next = logins->waiting;
+    logins->waiting = NULL;
+    pthread_mutex_unlock(&logins->mu);
+    for (struct sti_login *call = next; call != NULL; call = next) {
+        next = call->state[0];
+        answer(broker, call, brk_serving(broker, &call->err));
+    }
+}

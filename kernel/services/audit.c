@@ -1,0 +1,497 @@
+/* audit.c -- see audit.h for the story. */
+#include "kernel/services/audit.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "kernel/services/host.h"
+
+enum {
+    SHARDS = 64,
+    BUCKETS = 512,    /* of a shard */
+    CLIENTS = 4096,   /* counters; clients with the same hash share one */
+    FIELD_MAX = 600,  /* bytes; longer texts are cut */
+    SOON_US = 20000,  /* from the first event to its line */
+    TICK_US = 1000000 /* between writes while there are entries */
+};
+
+enum field { PRINCIPAL, ACTION, RESOURCE, ADDRESS, LISTENER, NAME, REASON, FIELDS };
+
+/* Each kind of event has room of its own, so that a flood of one hides nothing of the others. */
+enum kind { ALLOWED, DONE, DENIED, STRANGER, KINDS };
+
+static const struct {
+    const char *result;
+    int part, client_part; /* of entries_max: for all entries, and for those of one client */
+    int client;            /* the fields up to this one tell clients apart */
+    size_t name_max;
+} kinds[KINDS] = {[ALLOWED] = {"allowed", 1, 1, PRINCIPAL, 256},
+                  [DONE] = {"done", 1, 1, PRINCIPAL, FIELD_MAX},
+                  [DENIED] = {"denied", 10, 500, RESOURCE, 256},
+                  [STRANGER] = {"denied", 50, 1000, ADDRESS, 64}};
+
+struct entry {
+    struct entry *chain; /* in its bucket */
+    struct entry *next;  /* in its shard */
+    uint64_t hash;
+    uint64_t count;             /* events that are in no line yet */
+    uint64_t first_us, last_us; /* of those; wall clock */
+    uint64_t seen, seen_us;     /* `count` as the writer saw it last, and since when */
+    uint64_t written_us;        /* of its last line; 0: it has none */
+    uint32_t client, len;
+    enum kind kind;
+    bool stopped; /* its repeats have stopped once */
+    char text[];  /* the fields, each with its end */
+};
+
+/* An event, as its entry has it. */
+struct key {
+    uint64_t hash;
+    uint32_t len, client_len;
+    enum kind kind;
+    char text[FIELDS * (FIELD_MAX + 1)];
+};
+
+struct shard {
+    pthread_mutex_t mu;
+    struct entry *entries;
+};
+
+/* How many entries there are. */
+struct usage {
+    _Atomic int64_t all;
+    _Atomic int32_t clients[CLIENTS];
+};
+
+struct krn_audit {
+    struct sti_timer timer; /* first */
+    struct krn_audit_conf conf;
+    struct krn_executor *executor;
+    struct krn_log *log;
+    uint64_t seed;
+    _Atomic uint64_t lines, refused;
+    _Atomic int error;
+    pthread_mutex_t timer_mu;
+    bool running;       /* the timer is armed, or its task runs. @locks timer_mu */
+    uint64_t wanted_us; /* for the next run; 0: there is none. @locks timer_mu */
+    pthread_mutex_t write_mu;
+    char *unwritten; /* lines, of which `sent` bytes are in the file. @locks write_mu */
+    size_t len, sent;
+    struct shard shards[SHARDS];
+    struct usage usage[KINDS];
+    struct entry *buckets[BUCKETS * SHARDS]; /* bucket i belongs to shard i % SHARDS */
+};
+
+/* A line that is due. */
+struct line {
+    const struct entry *entry;
+    uint64_t count, first_us, last_us;
+};
+
+/* ---- events -------------------------------------------------------------------------------- */
+
+/* Seeded, since clients choose the texts. */
+static uint64_t hash_of(uint64_t seed, const char *text, size_t len)
+{
+    uint64_t hash = seed;
+    for (size_t at = 0; at < len; at += 8) {
+        uint64_t word = 0;
+        if (len - at >= 8) {
+            memcpy(&word, text + at, 8);
+        } else {
+            memcpy(&word, text + at, len - at);
+        }
+        __uint128_t product = (__uint128_t)(hash ^ word) * UINT64_C(0x9e3779b97f4a7c15);
+        hash = (uint64_t)product ^ (uint64_t)(product >> 64);
+    }
+    return hash;
+}
+
+static enum kind kind_of(const struct sti_audit *event)
+{
+    if (event->allowed) {
+        return event->done ? DONE : ALLOWED;
+    }
+    return event->principal == NULL || event->principal[0] == '\0' ? STRANGER : DENIED;
+}
+
+static void key_fill(struct key *key, uint64_t seed, const struct sti_audit *event)
+{
+    const char *const fields[FIELDS] = {event->principal, event->action,   event->resource,
+                                        event->peer,      event->listener, event->name,
+                                        event->reason};
+    key->len = key->client_len = 0;
+    key->kind = kind_of(event);
+    for (int i = 0; i < FIELDS; i++) {
+        const char *text = fields[i] == NULL ? "" : fields[i];
+        size_t len = strnlen(text, i == NAME ? kinds[key->kind].name_max : FIELD_MAX);
+        const char *port = i == ADDRESS ? memrchr(text, ':', len) : NULL;
+        len = port == NULL ? len : (size_t)(port - text);
+        memcpy(key->text + key->len, text, len);
+        key->len += (uint32_t)len;
+        key->text[key->len++] = '\0';
+        if (i == kinds[key->kind].client) {
+            key->client_len = key->len;
+        }
+    }
+    key->hash = hash_of(seed, key->text, key->len);
+}
+
+/* Have the writer run at `due_us` or earlier. */
+static void want(struct krn_audit *audit, uint64_t due_us)
+{
+    pthread_mutex_lock(&audit->timer_mu);
+    if (audit->wanted_us == 0 || due_us < audit->wanted_us) {
+        audit->wanted_us = due_us;
+        if (!audit->running || krn_timer_cancel(audit->executor, &audit->timer)) {
+            audit->running = true;
+            krn_timer_arm(audit->executor, &audit->timer, due_us);
+        }
+    }
+    pthread_mutex_unlock(&audit->timer_mu);
+}
+
+/* @return NULL: there are too many, of all clients or of this one */
+static struct entry *entry_new(struct krn_audit *audit, const struct key *key, int64_t all_max,
+                               int64_t client_max)
+{
+    struct usage *usage = &audit->usage[key->kind];
+    uint32_t client = (uint32_t)(hash_of(audit->seed, key->text, key->client_len) % CLIENTS);
+    int64_t own = usage->clients[client];
+    struct entry *entry =
+        own < client_max && own < all_max - usage->all ? calloc(1, sizeof *entry + key->len) : NULL;
+    if (entry != NULL) {
+        entry->hash = key->hash;
+        entry->client = client;
+        entry->len = key->len;
+        entry->kind = key->kind;
+        memcpy(entry->text, key->text, key->len);
+        usage->all++;
+        usage->clients[client]++;
+    }
+    return entry;
+}
+
+/* @return false: it needs a new entry, and there is no room */
+static bool count(struct krn_audit *audit, const struct sti_audit *event, int64_t all_max,
+                  int64_t client_max)
+{
+    struct key key;
+    key_fill(&key, audit->seed, event);
+    struct shard *shard = &audit->shards[key.hash % SHARDS];
+    struct entry **at = &audit->buckets[key.hash % (BUCKETS * SHARDS)];
+    uint64_t now_us = krn_clock_us(STI_CLOCK_REALTIME);
+    pthread_mutex_lock(&shard->mu);
+    while (*at != NULL && ((*at)->hash != key.hash || (*at)->kind != key.kind ||
+                           (*at)->len != key.len || memcmp((*at)->text, key.text, key.len) != 0)) {
+        at = &(*at)->chain;
+    }
+    bool is_new = *at == NULL && (*at = entry_new(audit, &key, all_max, client_max)) != NULL;
+    struct entry *entry = *at;
+    if (is_new) {
+        entry->next = shard->entries;
+        shard->entries = entry;
+    }
+    if (entry != NULL) {
+        entry->first_us = entry->count++ == 0 ? now_us : entry->first_us;
+        entry->last_us = now_us;
+    }
+    pthread_mutex_unlock(&shard->mu);
+    if (is_new || key.kind == DONE) {
+        want(audit, krn_clock_us(STI_CLOCK_MONOTONIC) + SOON_US);
+    }
+    return entry != NULL;
+}
+
+int krn_audit_add(struct krn_audit *audit, const struct sti_audit *event)
+{
+    int64_t max = audit->conf.entries_max;
+    enum kind kind = kind_of(event);
+    if (count(audit, event, max / kinds[kind].part, max / kinds[kind].client_part)) {
+        return STI_OK;
+    }
+    struct sti_audit rest = *event;
+    rest.allowed = kind == DONE;
+    rest.name = "*";
+    rest.reason = "too many different events to list";
+    if (!count(audit, &rest, 2 * max / kinds[kind_of(&rest)].part,
+               2 * max / kinds[kind_of(&rest)].client_part)) {
+        rest.principal = kind == STRANGER ? NULL : "*";
+        rest.peer = "*";
+        (void)count(audit, &rest, INT64_MAX, INT64_MAX);
+    }
+    audit->refused += kind == ALLOWED;
+    return kind == ALLOWED ? STI_E_THROTTLED : STI_OK;
+}
+
+/* ---- lines --------------------------------------------------------------------------------- */
+
+/* @locks mu of its shard held */
+static void entry_free(struct krn_audit *audit, struct entry *entry)
+{
+    struct entry **at = &audit->buckets[entry->hash % (BUCKETS * SHARDS)];
+    while (*at != entry) {
+        at = &(*at)->chain;
+    }
+    *at = entry->chain;
+    audit->usage[entry->kind].all--;
+    audit->usage[entry->kind].clients[entry->client]--;
+    free(entry);
+}
+
+/* Take the counts that are due, or all, and forget idle entries. @return the number of lines */
+static size_t shard_take(struct krn_audit *audit, struct shard *shard, bool all, struct line *lines,
+                         size_t max)
+{
+    uint64_t now_us = krn_clock_us(STI_CLOCK_MONOTONIC);
+    size_t taken = 0;
+    pthread_mutex_lock(&shard->mu);
+    for (struct entry **at = &shard->entries; *at != NULL && taken < max;) {
+        struct entry *entry = *at;
+        entry->seen_us = entry->seen == entry->count ? entry->seen_us : now_us;
+        entry->seen = entry->count;
+        bool stopped =
+            entry->kind >= DENIED && !entry->stopped && now_us - entry->seen_us >= TICK_US;
+        bool due = all || entry->written_us == 0 ||
+                   now_us - entry->written_us >= (uint64_t)audit->conf.repeat_ms * 1000u;
+        if (entry->count > 0 && (due || stopped || entry->kind == DONE)) {
+            entry->stopped |= stopped;
+            lines[taken++] = (struct line){entry, entry->count, entry->first_us, entry->last_us};
+            entry->count = entry->seen = 0;
+            entry->written_us = now_us;
+        } else if (due) {
+            *at = entry->next;
+            entry_free(audit, entry);
+            continue;
+        }
+        at = &entry->next;
+    }
+    pthread_mutex_unlock(&shard->mu);
+    return taken;
+}
+
+static void line_print(FILE *out, const struct line *line)
+{
+    static const char *const names[FIELDS] = {"principal", "action", "resource", "address",
+                                              "listener",  "name",   "reason"};
+    const char *text = line->entry->text;
+    char when[64];
+    krn_log_time(line->first_us, when, sizeof when);
+    fprintf(out, "{\"time\":\"%s\",\"result\":\"%s\"", when, kinds[line->entry->kind].result);
+    for (int i = 0; i < FIELDS; i++, text += strlen(text) + 1) {
+        if (text[0] != '\0') {
+            fprintf(out, ",\"%s\":", names[i]);
+            char shown[FIELD_MAX + 1]; /* an escape would take six bytes */
+            size_t len = 0;
+            for (; text[len] != '\0'; len++) {
+                shown[len] = (uint8_t)text[len] < ' ' ? '?' : text[len];
+            }
+            shown[len] = '\0';
+            krn_log_quote(out, shown);
+        }
+    }
+    if (line->count > 1) {
+        krn_log_time(line->last_us, when, sizeof when);
+        fprintf(out, ",\"last_time\":\"%s\"", when);
+    }
+    fprintf(out, ",\"count\":%llu}\n", (unsigned long long)line->count);
+}
+
+static int by_time(const void *a, const void *b)
+{
+    const struct line *one = a, *other = b;
+    return (one->first_us > other->first_us) - (one->first_us < other->first_us);
+}
+
+static size_t entry_count(const struct krn_audit *audit)
+{
+    int64_t sum = 0;
+    for (int i = 0; i < KINDS; i++) {
+        sum += audit->usage[i].all;
+    }
+    return (size_t)sum;
+}
+
+/* After a crash or a full disk, the file can end in the middle of a line. */
+static bool last_line_is_cut(const char *path)
+{
+    struct stat st;
+    int fd = stat(path, &st) == 0 && S_ISREG(st.st_mode) ? open(path, O_RDONLY | O_CLOEXEC) : -1;
+    if (fd < 0) {
+        return false;
+    }
+    char last;
+    bool cut = st.st_size > 0 && pread(fd, &last, 1, st.st_size - 1) == 1 && last != '\n';
+    (void)close(fd);
+    return cut;
+}
+
+/* Fill `unwritten`, which is empty. */
+static void lines_make(struct krn_audit *audit, bool all)
+{
+    size_t max = entry_count(audit), taken = 0;
+    struct line *lines = max == 0 ? NULL : malloc(max * sizeof *lines);
+    FILE *out = lines == NULL ? NULL : open_memstream(&audit->unwritten, &audit->len);
+    if (out != NULL) {
+        for (size_t i = 0; i < SHARDS; i++) {
+            taken += shard_take(audit, &audit->shards[i], all, lines + taken, max - taken);
+        }
+        qsort(lines, taken, sizeof *lines, by_time);
+        if (audit->lines == 0 && last_line_is_cut(audit->conf.path)) {
+            fputc('\n', out);
+        }
+        for (size_t i = 0; i < taken; i++) {
+            line_print(out, &lines[i]);
+        }
+        (void)fclose(out);
+        audit->lines += taken;
+    }
+    free(lines);
+}
+
+/* ---- the file ------------------------------------------------------------------------------ */
+
+static int file_open(const struct krn_audit *audit)
+{
+    return open(audit->conf.path, O_WRONLY | O_APPEND | O_CREAT | O_NONBLOCK | O_CLOEXEC, 0600);
+}
+
+/* @return 0 or an errno value */
+static int file_append(struct krn_audit *audit)
+{
+    int fd = file_open(audit), error = 0;
+    if (fd < 0) {
+        return errno;
+    }
+    while (error == 0 && audit->sent < audit->len) {
+        ssize_t n = write(fd, audit->unwritten + audit->sent, audit->len - audit->sent);
+        audit->sent += n > 0 ? (size_t)n : 0;
+        error = n < 0 && errno != EINTR ? errno : 0;
+    }
+    if (error == 0 && fdatasync(fd) != 0 && errno != EINVAL) { /* a pipe has no sync */
+        error = errno;
+    }
+    (void)close(fd);
+    return error;
+}
+
+/* Empty `unwritten`. @param last  there is no retry @return false: it is not empty */
+static bool lines_write(struct krn_audit *audit, bool last)
+{
+    int error = audit->len == 0 ? 0 : file_append(audit);
+    if (atomic_exchange(&audit->error, error) != error && error != 0) {
+        krn_log_event(audit->log, STI_LOG_ERROR, "audit_log_failed",
+                      "cannot write the audit log; its lines are kept and retried",
+                      STI_F_STR("file", audit->conf.path), STI_F_STR("error", strerror(error)));
+    }
+    if (error != 0 && !last) {
+        return false;
+    }
+    char *rest = audit->unwritten;
+    while (error != 0 && rest != NULL && *rest != '\0') {
+        const char *line = strsep(&rest, "\n");
+        if (line[0] != '\0' && (rest == NULL || rest > audit->unwritten + audit->sent)) {
+            krn_log_event(audit->log, STI_LOG_ERROR | STI_LOG_EVERY, "audit_line", line);
+        }
+    }
+    free(audit->unwritten);
+    audit->unwritten = NULL;
+    audit->len = audit->sent = 0;
+    return true;
+}
+
+static void flush(struct krn_audit *audit, bool all)
+{
+    pthread_mutex_lock(&audit->write_mu);
+    if (lines_write(audit, all)) {
+        lines_make(audit, all);
+        (void)lines_write(audit, all);
+    }
+    pthread_mutex_unlock(&audit->write_mu);
+}
+
+static void writer_run(struct sti_task *task)
+{
+    struct krn_audit *audit = (struct krn_audit *)(void *)task;
+    pthread_mutex_lock(&audit->timer_mu);
+    audit->wanted_us = 0;
+    pthread_mutex_unlock(&audit->timer_mu);
+    flush(audit, false);
+    if (entry_count(audit) > 0) {
+        want(audit, krn_clock_us(STI_CLOCK_MONOTONIC) + TICK_US);
+    }
+    pthread_mutex_lock(&audit->timer_mu);
+    audit->running = audit->wanted_us != 0;
+    if (audit->running) {
+        krn_timer_arm(audit->executor, &audit->timer, audit->wanted_us);
+    }
+    pthread_mutex_unlock(&audit->timer_mu);
+}
+
+/* ---- lifecycle ----------------------------------------------------------------------------- */
+
+struct krn_audit *krn_audit_new(const struct krn_audit_conf *conf, struct krn_executor *executor,
+                                struct krn_log *log)
+{
+    struct krn_audit *audit = calloc(1, sizeof *audit);
+    if (audit != NULL) {
+        audit->timer.task.run = writer_run;
+        audit->conf = *conf;
+        audit->executor = executor;
+        audit->log = log;
+        krn_host_random(NULL, &audit->seed, sizeof audit->seed);
+        pthread_mutex_init(&audit->timer_mu, NULL);
+        pthread_mutex_init(&audit->write_mu, NULL);
+        for (size_t i = 0; i < SHARDS; i++) {
+            pthread_mutex_init(&audit->shards[i].mu, NULL);
+        }
+    }
+    return audit;
+}
+
+int krn_audit_check(const struct krn_audit *audit, struct sti_err *err)
+{
+    int fd = file_open(audit);
+    if (fd >= 0) {
+        (void)close(fd);
+    } else if (errno != ENOSPC && errno != EDQUOT) {
+        return sti_err_set(err, STI_E_CONFIG, "node.audit_log: cannot open %s: %s",
+                           audit->conf.path, strerror(errno));
+    }
+    return STI_OK;
+}
+
+void krn_audit_stats(struct krn_audit *audit, struct krn_audit_stats *out)
+{
+    *out = (struct krn_audit_stats){.lines = audit->lines,
+                                    .entries = entry_count(audit),
+                                    .refused = audit->refused,
+                                    .error = audit->error};
+}
+
+void krn_audit_flush(struct krn_audit *audit)
+{
+    flush(audit, true);
+}
+
+void krn_audit_free(struct krn_audit *audit)
+{
+    if (audit == NULL) {
+        return;
+    }
+    flush(audit, true);
+    for (size_t i = 0; i < SHARDS; i++) {
+        for (struct entry *next, *entry = audit->shards[i].entries; entry != NULL; entry = next) {
+            next = entry->next;
+            free(entry);
+        }
+        pthread_mutex_destroy(&audit->shards[i].mu);
+    }
+    pthread_mutex_destroy(&audit->write_mu);
+    pthread_mutex_destroy(&audit->timer_mu);
+    free(audit);
+}

@@ -1,0 +1,53 @@
+/* audit.h -- the audit log: who did what to which object, allowed or denied. One JSON object a
+ * line, in a file of its own, because the node's log may drop lines.
+ *
+ * Repeats. Equal events are one entry of a table. The first event of an entry is written at once.
+ * Further ones are counted, and written as one line with their count after `repeat_ms`; denied ones
+ * also when they stop for the first time. An entry without events for `repeat_ms` is forgotten.
+ *
+ * Nothing is dropped, and the table is limited. If there is no room for an entry,
+ *   - a denied event is counted in an entry of its client and action, without the name;
+ *   - an allowed event is refused, and counted as denied. One principal gets at most half of the
+ *     room that others leave. So nothing is allowed without a line that names it.
+ *
+ * Failure. Lines that cannot be written are retried every second, and entries stay meanwhile. What
+ * is left at the end goes to the node's log. A crash loses the counts that were not due yet. The
+ * file is opened for each write, so it can be rotated by renaming it.
+ *
+ * Threads. krn_audit_add on any thread: it takes one of several mutexes and does no I/O. A task of
+ * the executor writes and syncs, and only that task removes entries.
+ */
+#ifndef STREAMIT_KERNEL_SERVICES_AUDIT_H
+#define STREAMIT_KERNEL_SERVICES_AUDIT_H
+
+#include "kernel/services/executor.h"
+#include "kernel/services/log.h"
+
+struct krn_audit;
+
+struct krn_audit_conf {
+    const char *path; /* valid until krn_audit_free */
+    int64_t repeat_ms, entries_max;
+};
+
+struct krn_audit_stats {
+    uint64_t lines;   /* since the start */
+    uint64_t entries; /* in the table */
+    uint64_t refused; /* allowed events for which there was no room */
+    int error;        /* errno of the last write; 0: it succeeded */
+};
+
+/* The file is not touched before the first event. @return NULL: out of memory */
+struct krn_audit *krn_audit_new(const struct krn_audit_conf *conf, struct krn_executor *executor,
+                                struct krn_log *log);
+/* Can the file be opened? A full disk is no error. @return STI_OK, STI_E_CONFIG */
+int krn_audit_check(const struct krn_audit *audit, struct sti_err *err);
+/* The service `audit` of struct sti_host. */
+int krn_audit_add(struct krn_audit *audit, const struct sti_audit *event);
+void krn_audit_stats(struct krn_audit *audit, struct krn_audit_stats *out);
+/* Write all counts now, on this thread. */
+void krn_audit_flush(struct krn_audit *audit);
+/* Flush and free, after the executor has ended. NULL is ignored. */
+void krn_audit_free(struct krn_audit *audit);
+
+#endif /* STREAMIT_KERNEL_SERVICES_AUDIT_H */

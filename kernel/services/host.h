@@ -1,0 +1,67 @@
+/* host.h -- the services of struct sti_host.
+ *
+ * One struct krn_services a node; each instance gets a table of its own whose ctx is the instance,
+ * so that a log line, a health condition or a listener has the name of the instance.
+ *
+ * Threads. All services on any thread. The mutex guards health conditions and listeners only, and
+ * is never held across a call of others: visits work on a copy.
+ */
+#ifndef STREAMIT_KERNEL_SERVICES_HOST_H
+#define STREAMIT_KERNEL_SERVICES_HOST_H
+
+#include <pthread.h>
+#include <stdatomic.h>
+
+#include "kernel/plugin/registry.h"
+#include "kernel/services/audit.h"
+#include "kernel/services/executor.h"
+#include "kernel/services/log.h"
+#include "kernel/services/metrics.h"
+#include "lib/datadir/identity.h"
+#include "streamit/plugin.h"
+
+enum { KRN_CONDITIONS_MAX = 256, KRN_LISTENERS_MAX = 64 };
+
+struct krn_condition {
+    char instance[72], name[64], detail[192];
+    int level;
+};
+
+struct krn_listener {
+    char instance[72], address[128];
+};
+
+struct krn_services {
+    struct krn_log *log;           /* borrowed */
+    struct krn_executor *executor; /* owned by the node, as are the next five */
+    struct krn_executor *urgent_executor;
+    struct sti_strand urgent; /* the only work of urgent_executor */
+    struct krn_metrics *metrics;
+    struct krn_audit *audit;
+    struct krn_registry *registry;
+    struct sti_node node;
+    struct krn_identity *identity; /* of the data folder; NULL before the start */
+    _Atomic int state;             /* enum sti_node_state */
+
+    pthread_mutex_t mu;
+    struct krn_condition *conditions; /* KRN_CONDITIONS_MAX, count in use */
+    size_t condition_count;
+    char open[512]; /* the listeners that krn_host_warn_open has named */
+    struct krn_listener listeners[KRN_LISTENERS_MAX];
+    size_t listener_count;
+};
+
+/* Mutex and the memory of conditions. @return STI_OK, STI_E_NO_MEMORY */
+int krn_services_init(struct krn_services *services, struct sti_err *err);
+void krn_services_fini(struct krn_services *services);
+/* As the service `random`; ctx is not used. */
+void krn_host_random(void *ctx, void *buf, size_t len);
+/* Fill the instance's table. */
+void krn_host_fill(struct krn_services *services, struct krn_instance *instance);
+/* Log one warning that names the listeners that lack authentication, and keep it as advice.
+ * @thread main, when all instances have started */
+void krn_host_warn_open(struct krn_services *s);
+/* Forget what an instance announced and reported: it has ended. */
+void krn_host_forget(struct krn_services *services, const struct krn_instance *instance);
+
+#endif /* STREAMIT_KERNEL_SERVICES_HOST_H */

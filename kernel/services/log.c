@@ -1,0 +1,611 @@
+/* log.c -- see log.h for the story. */
+#include "kernel/services/log.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <math.h>
+#include <poll.h>
+#include <pthread.h>
+#include <signal.h>
+#include <stdatomic.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <time.h>
+#include <unistd.h>
+
+#include <jansson.h>
+
+#include "kernel/services/executor.h"
+#include "lib/base/secret.h"
+
+enum {
+    SLOTS = 128,           /* events that are watched for repeats at a time */
+    WINDOW_US = 1000000,   /* KRN_LOG_BURST lines of one event in this time */
+    WAIT_MS = 50,          /* for room in the pipe                          */
+    END_MS = 1000,         /* for the relay, at the end                     */
+    TEXT_BYTES_MAX = 1024, /* of one string                                 */
+    KEY_BYTES_MAX = 384,   /* of one field's name                           */
+    CHUNK_BYTES = 4096     /* what a pipe takes in one piece: PIPE_BUF      */
+};
+
+/* 15 digits: what a double holds of a decimal number. */
+#define DUMP_FLAGS (JSON_COMPACT | JSON_REAL_PRECISION(15))
+
+struct slot {
+    uint64_t key, window_start_us;
+    uint32_t count;
+    uint64_t suppressed;
+};
+
+struct krn_log {
+    pthread_mutex_t mu;
+    int format;
+    _Atomic int level;
+    _Atomic int least;              /* of all levels: what is below needs no lock */
+    _Atomic size_t component_count; /* changed under mu */
+    struct krn_log_component components[KRN_LOG_COMPONENTS_MAX]; /* @locks mu */
+    uint64_t (*clock_us)(int clock_id);
+    struct slot slots[SLOTS];
+    struct krn_log_stats stats;
+    json_t *recent[KRN_LOG_RECENT]; /* line n is at (n - 1) % KRN_LOG_RECENT. @locks mu */
+    uint64_t recent_count;          /* the number of the newest. @locks mu */
+
+    bool stuck; /* the last line found no room: wait for none */
+    bool torn;  /* ... after a part of it had gone out */
+
+    /* Where the lines go. */
+    int fd; /* a write to it does not wait */
+    bool is_socket, is_own;
+    /* The relay, where there is no such descriptor: sink_open. */
+    int relay_from, relay_to; /* -1: there is none */
+    pthread_t relay;
+    pthread_cond_t relayed;
+    uint64_t relay_given, relay_done; /* bytes. @locks mu */
+};
+
+/* ---- where the lines go -------------------------------------------------------------------- */
+
+static struct timespec time_in(clockid_t clock, long ms)
+{
+    struct timespec until;
+    (void)clock_gettime(clock, &until);
+    until.tv_sec += ms / 1000;
+    until.tv_nsec += ms % 1000 * 1000000L;
+    until.tv_sec += until.tv_nsec / 1000000000L;
+    until.tv_nsec %= 1000000000L;
+    return until;
+}
+
+/* Copy what comes through the pipe, however long a write takes. */
+static void *relay_run(void *arg)
+{
+    struct krn_log *log = arg;
+    char buf[CHUNK_BYTES];
+    ssize_t len;
+    while ((len = read(log->relay_from, buf, sizeof buf)) > 0) {
+        ssize_t done = 0;
+        while (done < len) {
+            ssize_t n = write(log->relay_to, buf + done, (size_t)(len - done));
+            done += n > 0 ? n : 0;
+            if (n < 0 && errno == EAGAIN) { /* another process has made it so */
+                struct pollfd room = {.fd = log->relay_to, .events = POLLOUT};
+                (void)poll(&room, 1, -1);
+            } else if (n < 0 && errno != EINTR) {
+                break;
+            }
+        }
+        pthread_mutex_lock(&log->mu);
+        log->relay_done += (uint64_t)len;
+        pthread_cond_broadcast(&log->relayed);
+        pthread_mutex_unlock(&log->mu);
+    }
+    return NULL;
+}
+
+static void relay_start(struct krn_log *log, int fd)
+{
+    int ends[2];
+    sigset_t all, before;
+    if (pipe2(ends, O_CLOEXEC) != 0) {
+        return;
+    }
+    log->relay_from = ends[0];
+    log->relay_to = fd;
+    (void)sigfillset(&all);
+    (void)pthread_sigmask(SIG_BLOCK, &all, &before);
+    if (fcntl(ends[1], F_SETFL, O_NONBLOCK) == 0 &&
+        pthread_create(&log->relay, NULL, relay_run, log) == 0) {
+        log->fd = ends[1];
+        log->is_own = true;
+    } else {
+        log->relay_from = -1;
+        (void)close(ends[0]);
+        (void)close(ends[1]);
+    }
+    (void)pthread_sigmask(SIG_SETMASK, &before, NULL);
+}
+
+/* Find a way to write to the file behind `fd` without ever waiting for a reader. O_NONBLOCK cannot
+ * be set on `fd` itself, since other processes share its flags: a shell, or a container's runtime.
+ * Opening the file once more gives flags of our own. Where that is refused, as for a pipe that
+ * another user has made, a thread does the waiting. Files on a disk have no reader. */
+static void sink_open(struct krn_log *log, int fd)
+{
+    struct stat st = {0};
+    char path[32];
+    log->fd = fd;
+    log->relay_from = -1;
+    if (fstat(fd, &st) != 0 || S_ISREG(st.st_mode) || S_ISSOCK(st.st_mode)) {
+        log->is_socket = S_ISSOCK(st.st_mode);
+        return;
+    }
+    (void)snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
+    int own = open(path, O_WRONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
+    if (own >= 0) {
+        log->fd = own;
+        log->is_own = true;
+    } else {
+        relay_start(log, fd);
+    }
+}
+
+/* @return false: the relay still waits for a reader */
+static bool sink_close(struct krn_log *log)
+{
+    const struct timespec until = time_in(CLOCK_REALTIME, END_MS);
+    if (log->is_own) {
+        (void)close(log->fd); /* ends the relay */
+    }
+    if (log->relay_from < 0) {
+        return true;
+    }
+    if (pthread_timedjoin_np(log->relay, NULL, &until) != 0) {
+        return false;
+    }
+    (void)close(log->relay_from);
+    return true;
+}
+
+struct krn_log *krn_log_new(int fd, int format, int level)
+{
+    struct krn_log *log = calloc(1, sizeof *log);
+    if (log != NULL) {
+        pthread_condattr_t attr;
+        pthread_condattr_init(&attr);
+        pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
+        pthread_cond_init(&log->relayed, &attr);
+        pthread_condattr_destroy(&attr);
+        pthread_mutex_init(&log->mu, NULL);
+        log->format = format;
+        log->clock_us = krn_clock_us;
+        atomic_init(&log->level, level);
+        atomic_init(&log->least, level);
+        sink_open(log, fd);
+    }
+    return log;
+}
+
+void krn_log_free(struct krn_log *log)
+{
+    if (log != NULL && sink_close(log)) { /* else the relay keeps it until the process ends */
+        for (size_t i = 0; i < KRN_LOG_RECENT; i++) {
+            json_decref(log->recent[i]);
+        }
+        pthread_cond_destroy(&log->relayed);
+        pthread_mutex_destroy(&log->mu);
+        free(log);
+    }
+}
+
+void krn_log_level_set(struct krn_log *log, int level)
+{
+    krn_log_levels_set(log, level, NULL, 0);
+}
+
+void krn_log_levels_set(struct krn_log *log, int level, const struct krn_log_component *rows,
+                        size_t count)
+{
+    int least = level;
+    pthread_mutex_lock(&log->mu);
+    count = count < KRN_LOG_COMPONENTS_MAX ? count : KRN_LOG_COMPONENTS_MAX;
+    for (size_t i = 0; i < count; i++) {
+        log->components[i] = rows[i];
+        least = rows[i].level < least ? rows[i].level : least;
+    }
+    atomic_store_explicit(&log->component_count, count, memory_order_relaxed);
+    atomic_store_explicit(&log->level, level, memory_order_relaxed);
+    atomic_store_explicit(&log->least, least, memory_order_relaxed);
+    pthread_mutex_unlock(&log->mu);
+}
+
+bool krn_log_enabled(struct krn_log *log, const char *component, int level)
+{
+    level &= ~STI_LOG_EVERY;
+    if (level < atomic_load_explicit(&log->least, memory_order_relaxed)) {
+        return false;
+    }
+    int from = atomic_load_explicit(&log->level, memory_order_relaxed);
+    if (atomic_load_explicit(&log->component_count, memory_order_relaxed) > 0) {
+        pthread_mutex_lock(&log->mu);
+        size_t count = atomic_load_explicit(&log->component_count, memory_order_relaxed);
+        for (size_t i = 0; i < count; i++) {
+            if (strcmp(log->components[i].name, component) == 0) {
+                from = log->components[i].level;
+            }
+        }
+        pthread_mutex_unlock(&log->mu);
+    }
+    return level >= from;
+}
+
+void krn_log_clock_set(struct krn_log *log, uint64_t (*clock_us)(int clock_id))
+{
+    log->clock_us = clock_us;
+}
+
+/* ---- text ---------------------------------------------------------------------------------- */
+
+/* Bytes of the UTF-8 sequence at p, 0 when there is none. */
+static size_t utf8_len(const unsigned char *p, size_t left)
+{
+    static const struct {
+        unsigned char mask, lead;
+        uint32_t least;
+    } forms[] = {{0x80, 0x00, 0}, {0xe0, 0xc0, 0x80}, {0xf0, 0xe0, 0x800}, {0xf8, 0xf0, 0x10000}};
+    for (size_t len = 1; len <= 4; len++) {
+        if ((p[0] & forms[len - 1].mask) != forms[len - 1].lead) {
+            continue;
+        }
+        uint32_t point = (uint32_t)(p[0] & (unsigned char)~forms[len - 1].mask);
+        for (size_t i = 1; i < len; i++) {
+            if (i >= left || (p[i] & 0xc0) != 0x80) {
+                return 0;
+            }
+            point = point << 6 | (p[i] & 0x3fu);
+        }
+        bool surrogate = point >= 0xd800 && point <= 0xdfff;
+        return point < forms[len - 1].least || point > 0x10ffff || surrogate ? 0 : len;
+    }
+    return 0;
+}
+
+/* A copy that is UTF-8 and of bounded length. `out` has 3 * TEXT_BYTES_MAX + 8 bytes. */
+static size_t clean(const char *text, char *out)
+{
+    size_t left = strnlen(text, TEXT_BYTES_MAX + 1), used = 0;
+    const unsigned char *p = (const unsigned char *)text;
+    bool cut = left > TEXT_BYTES_MAX;
+    left = cut ? TEXT_BYTES_MAX : left;
+    while (left > 0) {
+        size_t len = utf8_len(p, left);
+        if (len == 0 && cut && left < 4 && (p[0] & 0xc0) == 0xc0) {
+            break; /* the sequence that the cut has split */
+        }
+        memcpy(out + used, len == 0 ? (const void *)"\xef\xbf\xbd" : (const void *)p,
+               len == 0 ? 3 : len);
+        used += len == 0 ? 3 : len;
+        p += len == 0 ? 1 : len;
+        left -= len == 0 ? 1 : len;
+    }
+    if (cut) {
+        memcpy(out + used, "...", 3);
+        used += 3;
+    }
+    out[used] = '\0';
+    return used;
+}
+
+static json_t *text_value(const char *text)
+{
+    char buf[3 * TEXT_BYTES_MAX + 8];
+    if (text == NULL) {
+        return json_null();
+    }
+    size_t len = clean(text, buf);
+    return json_stringn_nocheck(buf, len);
+}
+
+/* A text that may quote the value of an option. */
+static json_t *masked_value(const char *text)
+{
+    char masked[TEXT_BYTES_MAX + 2]; /* one byte more, so that a cut shows */
+    if (text == NULL) {
+        return json_null();
+    }
+    krn_secret_mask(text, masked, sizeof masked);
+    return text_value(masked);
+}
+
+static json_t *field_value(const struct sti_field *field)
+{
+    switch (field->type) {
+    case STI_FIELD_STR:
+        return masked_value(field->value.str);
+    case STI_FIELD_INT:
+        return json_integer(field->value.i);
+    case STI_FIELD_UINT:
+        return field->value.u > INT64_MAX ? json_real((double)field->value.u)
+                                          : json_integer((json_int_t)field->value.u);
+    case STI_FIELD_DOUBLE:
+        return isfinite(field->value.d) ? json_real(field->value.d) : json_null();
+    case STI_FIELD_BOOL:
+        return json_boolean(field->value.u != 0);
+    default:
+        return json_null();
+    }
+}
+
+static const char *level_name(int level)
+{
+    static const char *const names[] = {"debug", "info", "warn", "error"};
+    return names[level < STI_LOG_DEBUG ? 0 : level > STI_LOG_ERROR ? 3 : level];
+}
+
+void krn_log_quote(FILE *out, const char *text)
+{
+    json_t *value = text_value(text);
+    (void)json_dumpf(value, out, JSON_ENCODE_ANY);
+    json_decref(value);
+}
+
+void krn_log_time(uint64_t us, char *out, size_t size)
+{
+    time_t seconds = (time_t)(us / 1000000u);
+    struct tm tm;
+    if (gmtime_r(&seconds, &tm) == NULL) {
+        memset(&tm, 0, sizeof tm);
+    }
+    (void)snprintf(out, size, "%04d-%02d-%02dT%02d:%02d:%02d.%06uZ", tm.tm_year + 1900,
+                   tm.tm_mon + 1, tm.tm_mday, tm.tm_hour, tm.tm_min, tm.tm_sec,
+                   (unsigned)(us % 1000000u));
+}
+
+/* A field never hides one of the line's own. */
+static void set_field(json_t *line, const char *key, json_t *value)
+{
+    char own[KEY_BYTES_MAX + 1], name[3 * KEY_BYTES_MAX + 9]; /* "_" before the cleaned name */
+    (void)snprintf(own, sizeof own, "%s", key == NULL ? "" : key);
+    name[0] = '_';
+    (void)clean(own, name + 1);
+    bool taken = json_object_get(line, name + 1) != NULL;
+    (void)json_object_set_new_nocheck(line, taken ? name : name + 1, value);
+}
+
+static json_t *build(struct krn_log *log, int level, const char *component, const char *event,
+                     const char *msg, const struct sti_field *const *fields, uint64_t suppressed)
+{
+    char when[64];
+    krn_log_time(log->clock_us(STI_CLOCK_REALTIME), when, sizeof when);
+    json_t *line = json_object();
+    (void)json_object_set_new_nocheck(line, "time", json_string_nocheck(when));
+    (void)json_object_set_new_nocheck(line, "level", json_string_nocheck(level_name(level)));
+    (void)json_object_set_new_nocheck(line, "component", text_value(component));
+    (void)json_object_set_new_nocheck(line, "event", text_value(event));
+    (void)json_object_set_new_nocheck(line, "message", masked_value(msg));
+    for (size_t i = 0; fields != NULL && fields[i] != NULL; i++) {
+        set_field(line, fields[i]->key, field_value(fields[i]));
+    }
+    if (suppressed > 0) {
+        set_field(line, "suppressed", json_integer((json_int_t)suppressed));
+    }
+    return line;
+}
+
+/* `03:38:16.123456 info  storage_mmap segment_rolled: a new segment begins  topic="t" offset=5` */
+static char *render_text(json_t *line)
+{
+    static const char *const head[] = {"time", "level", "component", "event", "message"};
+    const char *part[5];
+    for (size_t i = 0; i < 5; i++) {
+        const char *text = json_string_value(json_object_get(line, head[i]));
+        part[i] = text == NULL ? "" : text;
+    }
+    char *out = NULL;
+    size_t size = 0;
+    FILE *stream = open_memstream(&out, &size);
+    if (stream == NULL) {
+        return NULL;
+    }
+    const char *clock_part = strchr(part[0], 'T');
+    fprintf(stream, "%.15s %-5s %s %s: %s", clock_part == NULL ? "" : clock_part + 1, part[1],
+            part[2], part[3], part[4]);
+    const char *key;
+    json_t *value;
+    size_t index = 0;
+    json_object_foreach(line, key, value)
+    {
+        if (index++ < 5) {
+            continue;
+        }
+        char *text = json_dumps(value, JSON_ENCODE_ANY | DUMP_FLAGS);
+        fprintf(stream, "%s%s=%s", index == 6 ? "  " : " ", key, text == NULL ? "" : text);
+        free(text);
+    }
+    (void)fclose(stream);
+    return out;
+}
+
+/* ---- thinning and writing ------------------------------------------------------------------ */
+
+static uint64_t event_key(const char *component, const char *event)
+{
+    uint64_t h = 14695981039346656037u;
+    for (const char *c = component; *c != '\0'; c++) {
+        h = (h ^ (unsigned char)*c) * 1099511628211u;
+    }
+    h = (h ^ 0xffu) * 1099511628211u;
+    for (const char *c = event; *c != '\0'; c++) {
+        h = (h ^ (unsigned char)*c) * 1099511628211u;
+    }
+    return h | 1u;
+}
+
+/* May this line pass? *suppressed: how many before it did not. Two events that share a slot push
+ * each other out, and then pass more often: never less.
+ * @locks log->mu held */
+static bool passes(struct krn_log *log, const char *component, const char *event,
+                   uint64_t *suppressed)
+{
+    uint64_t key = event_key(component, event), now = log->clock_us(STI_CLOCK_MONOTONIC);
+    struct slot *slot = &log->slots[(key >> 7) % SLOTS];
+    *suppressed = 0;
+    if (slot->key != key) {
+        *slot = (struct slot){.key = key, .window_start_us = now};
+    } else if (now - slot->window_start_us >= WINDOW_US) {
+        *suppressed = slot->suppressed;
+        *slot = (struct slot){.key = key, .window_start_us = now};
+    }
+    if (slot->count >= KRN_LOG_BURST) {
+        slot->suppressed++;
+        log->stats.suppressed++;
+        return false;
+    }
+    slot->count++;
+    return true;
+}
+
+/* What is left of WAIT_MS; nothing while the last line found no room. */
+static int wait_ms(const struct krn_log *log, uint64_t since_us)
+{
+    uint64_t ms = (krn_clock_us(STI_CLOCK_MONOTONIC) - since_us) / 1000u;
+    return log->stuck || ms >= WAIT_MS ? 0 : WAIT_MS - (int)ms;
+}
+
+/* @locks log->mu held. @return false: no room, or nobody reads any more */
+static bool write_all(struct krn_log *log, const char *text, size_t len)
+{
+    uint64_t since_us = krn_clock_us(STI_CLOCK_MONOTONIC);
+    size_t done = 0;
+    while (done < len) {
+        size_t part = len - done < CHUNK_BYTES ? len - done : CHUNK_BYTES;
+        ssize_t n = log->is_socket ? send(log->fd, text + done, part, MSG_DONTWAIT | MSG_NOSIGNAL)
+                                   : write(log->fd, text + done, part);
+        struct pollfd room = {.fd = log->fd, .events = POLLOUT};
+        int left = n < 0 && errno == EAGAIN ? wait_ms(log, since_us) : 0;
+        if (n < 0 && errno != EINTR && (left == 0 || poll(&room, 1, left) == 0)) {
+            log->torn = log->torn || done > 0;
+            return false;
+        }
+        done += n > 0 ? (size_t)n : 0;
+    }
+    return true;
+}
+
+/* Wait until the relay is through with a line, unless it was not with the one before.
+ * @locks log->mu held, given up while waiting */
+static bool relay_wait(struct krn_log *log, size_t len)
+{
+    const struct timespec until = time_in(CLOCK_MONOTONIC, WAIT_MS);
+    uint64_t end = log->relay_given += len;
+    int rc = 0;
+    while (log->relay_done < end && !log->stuck && rc == 0) {
+        rc = pthread_cond_timedwait(&log->relayed, &log->mu, &until);
+    }
+    return log->relay_done >= end;
+}
+
+/* @locks log->mu held */
+static void emit(struct krn_log *log, char *text)
+{
+    bool written = false, through = false;
+    if (text != NULL) {
+        size_t len = strlen(text);
+        char *line = malloc(len + 2);
+        if (line != NULL) {
+            line[0] = '\n'; /* ends a line that was torn */
+            memcpy(line + 1, text, len);
+            line[len + 1] = '\n';
+            size_t skip = log->torn ? 0 : 1;
+            log->torn = false;
+            written = write_all(log, line + skip, len + 2 - skip);
+            through = written && (log->relay_from < 0 || relay_wait(log, len + 2 - skip));
+            free(line);
+        }
+    }
+    log->stuck = !through;
+    log->stats.written += written ? 1 : 0;
+    log->stats.dropped += written ? 0 : 1;
+}
+
+/* Keep a line among the recent ones, if its level is worth it. Takes over the reference. */
+static void keep(struct krn_log *log, int level, json_t *line)
+{
+    if (level >= STI_LOG_INFO && line != NULL) {
+        pthread_mutex_lock(&log->mu);
+        json_t **place = &log->recent[log->recent_count++ % KRN_LOG_RECENT], *old = *place;
+        *place = line;
+        pthread_mutex_unlock(&log->mu);
+        line = old;
+    }
+    json_decref(line);
+}
+
+void krn_log_visit(struct krn_log *log, uint64_t after,
+                   void (*visit)(void *arg, uint64_t number, const char *line), void *arg)
+{
+    json_t *lines[KRN_LOG_RECENT];
+    size_t count = 0;
+    pthread_mutex_lock(&log->mu);
+    uint64_t end = log->recent_count, oldest = end > KRN_LOG_RECENT ? end - KRN_LOG_RECENT : 0;
+    for (uint64_t n = after > oldest ? after : oldest; n < end; n++) {
+        lines[count++] = json_incref(log->recent[n % KRN_LOG_RECENT]);
+    }
+    pthread_mutex_unlock(&log->mu);
+    for (size_t i = 0; i < count; i++) {
+        char *text = json_dumps(lines[i], DUMP_FLAGS);
+        if (text != NULL) {
+            visit(arg, end - count + i + 1, text);
+        }
+        free(text);
+        json_decref(lines[i]);
+    }
+}
+
+void krn_log_write_object(struct krn_log *log, int level, const char *component, const char *event,
+                          const char *msg, const struct sti_field *const *fields, const char *key,
+                          const struct krn_log_pair *pairs, size_t pair_count)
+{
+    bool every = (level & STI_LOG_EVERY) != 0;
+    level &= ~STI_LOG_EVERY;
+    uint64_t suppressed = 0;
+    const char *who = component == NULL ? "" : component, *what = event == NULL ? "" : event;
+    if (!krn_log_enabled(log, who, level)) {
+        return;
+    }
+    pthread_mutex_lock(&log->mu);
+    bool pass = every || passes(log, who, what, &suppressed);
+    pthread_mutex_unlock(&log->mu);
+    if (!pass) {
+        return;
+    }
+    json_t *line = build(log, level, who, what, msg, fields, suppressed);
+    if (key != NULL) {
+        json_t *object = json_object();
+        for (size_t i = 0; i < pair_count; i++) {
+            set_field(object, pairs[i].key, text_value(pairs[i].value));
+        }
+        set_field(line, key, object);
+    }
+    char *text = log->format == KRN_LOG_TEXT ? render_text(line) : json_dumps(line, DUMP_FLAGS);
+    keep(log, level, line);
+    pthread_mutex_lock(&log->mu);
+    emit(log, text);
+    pthread_mutex_unlock(&log->mu);
+    free(text);
+}
+
+void krn_log_write(struct krn_log *log, int level, const char *component, const char *event,
+                   const char *msg, const struct sti_field *const *fields)
+{
+    krn_log_write_object(log, level, component, event, msg, fields, NULL, NULL, 0);
+}
+
+void krn_log_stats(struct krn_log *log, struct krn_log_stats *out)
+{
+    pthread_mutex_lock(&log->mu);
+    *out = log->stats;
+    pthread_mutex_unlock(&log->mu);
+}

@@ -1,0 +1,27 @@
+/* address.c -- see address.h. */
+#include "address.h"
+
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+
+bool gco_advertised_host(char *out, size_t size, const char *named, const char *host)
+{
+    bool all = strcmp(host, "0.0.0.0") == 0 || strcmp(host, "::") == 0 || host[0] == '\0';
+    if (named != NULL && named[0] != '\0') {
+        host = named;
+        all = false;
+    }
+    (void)snprintf(out, size, "%s", host);
+    if (all && (gethostname(out, size - 1) != 0 || out[0] == '\0')) {
+        (void)snprintf(out, size, "localhost");
+    }
+    return !all;
+}
+
+void gco_address(char *out, size_t size, const char *host, int port)
+{
+    const char *named = host[0] == '\0' ? "0.0.0.0" : host;
+    bool bare_ipv6 = strchr(named, ':') != NULL && named[0] != '[';
+    (void)snprintf(out, size, bare_ipv6 ? "[%.250s]:%d" : "%.250s:%d", named, port);
+}

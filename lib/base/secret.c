@@ -1,0 +1,170 @@
+/* secret.c -- see secret.h for the story. */
+#include "lib/base/secret.h"
+
+#include <ctype.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <pthread.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include <apr_strings.h>
+
+enum { PART_MIN = 24 }; /* bytes by which a value is recognised that a message has cut */
+
+/* ---- masking ------------------------------------------------------------------------------- */
+
+static pthread_mutex_t mu = PTHREAD_MUTEX_INITIALIZER;
+static struct known {
+    char *value, *reference;
+} known[KRN_SECRET_REMEMBERED]; /* the newest first; ends early with a value NULL. @locks mu */
+
+static bool remember(const char *value, const char *reference)
+{
+    struct known row = {.value = strdup(value), .reference = strdup(reference)}, old = row;
+    bool made = row.value != NULL && row.reference != NULL;
+    if (made) {
+        size_t i = 0;
+        pthread_mutex_lock(&mu);
+        while (i + 1 < KRN_SECRET_REMEMBERED && known[i].value != NULL &&
+               strcmp(known[i].value, value) != 0) {
+            i++;
+        }
+        old = known[i];
+        memmove(known + 1, known, i * sizeof *known);
+        known[0] = row;
+        pthread_mutex_unlock(&mu);
+    }
+    krn_secret_free(old.value);
+    free(old.reference);
+    return made;
+}
+
+static bool inside_word(const char *text, size_t pos)
+{
+    return pos > 0 && isalnum((unsigned char)text[pos - 1]) && isalnum((unsigned char)text[pos]);
+}
+
+/* How many bytes at text[pos] are this value, or its beginning up to a cut. */
+static size_t match_len(const char *text, size_t pos, const char *value)
+{
+    size_t len = 0;
+    while (value[len] != '\0' && text[pos + len] == value[len]) {
+        len++;
+    }
+    bool cut = len >= PART_MIN && strchr("'\":", text[pos + len]) != NULL; /* also at the end */
+    bool found = value[len] == '\0' || cut;
+    return found && !inside_word(text, pos) && !inside_word(text, pos + len) ? len : 0;
+}
+
+void krn_secret_mask(const char *text, char *out, size_t size)
+{
+    size_t used = 0;
+    pthread_mutex_lock(&mu);
+    for (size_t pos = 0; text[pos] != '\0' && used + 1 < size;) {
+        const char *reference = NULL;
+        size_t longest = 0;
+        for (size_t i = 0; i < KRN_SECRET_REMEMBERED && known[i].value != NULL; i++) {
+            size_t len = match_len(text, pos, known[i].value);
+            if (len > longest) {
+                longest = len;
+                reference = known[i].reference;
+            }
+        }
+        if (reference == NULL) {
+            out[used++] = text[pos++];
+        } else {
+            (void)snprintf(out + used, size - used, "(%s)", reference);
+            used += strlen(out + used);
+            pos += longest;
+        }
+    }
+    pthread_mutex_unlock(&mu);
+    out[used] = '\0';
+}
+
+/* ---- reading ------------------------------------------------------------------------------- */
+
+void krn_secret_free(char *secret)
+{
+    if (secret != NULL) {
+        explicit_bzero(secret, strlen(secret));
+        free(secret);
+    }
+}
+
+const char *krn_secret_read(int fd, char **out)
+{
+    char *bytes = malloc(KRN_SECRET_BYTES_MAX + 1);
+    size_t len = 0;
+    ssize_t got = 1;
+    *out = NULL;
+    if (bytes == NULL) {
+        return "out of memory";
+    }
+    while (got > 0 && len <= KRN_SECRET_BYTES_MAX) {
+        got = read(fd, bytes + len, KRN_SECRET_BYTES_MAX + 1 - len);
+        len += got > 0 ? (size_t)got : 0;
+    }
+    if (got < 0 || len > KRN_SECRET_BYTES_MAX || memchr(bytes, '\0', len) != NULL) {
+        const char *why = got < 0                      ? strerror(errno)
+                          : len > KRN_SECRET_BYTES_MAX ? "the file is larger than 64 KiB"
+                                                       : "the file contains a NUL byte";
+        explicit_bzero(bytes, len);
+        free(bytes);
+        return why;
+    }
+    if (len > 0 && bytes[len - 1] == '\n') {
+        len -= len > 1 && bytes[len - 2] == '\r' ? 2 : 1;
+    }
+    bytes[len] = '\0';
+    *out = bytes;
+    return NULL;
+}
+
+/* Only regular files: a pipe could block the node, and could not be read again on SIGHUP. */
+static const char *file_read(const char *path, char **out)
+{
+    struct stat st;
+    if (stat(path, &st) == 0 && !S_ISREG(st.st_mode)) {
+        return "not a regular file";
+    }
+    int fd = open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
+    if (fd < 0) {
+        return strerror(errno);
+    }
+    const char *why = krn_secret_read(fd, out);
+    (void)close(fd);
+    return why;
+}
+
+static apr_status_t wipe(void *text)
+{
+    explicit_bzero(text, strlen(text));
+    return APR_SUCCESS;
+}
+
+int krn_secret_resolve(apr_pool_t *pool, const struct sti_option *opt, const char *where,
+                       const char *text, const char **out, struct sti_err *err)
+{
+    static const char file[] = "file:", env[] = "env:";
+    const char *value = text, *why = "the environment variable is not set";
+    char *content = NULL;
+    if (strncmp(text, file, strlen(file)) == 0) {
+        why = file_read(text + strlen(file), &content);
+        value = content;
+    } else if (strncmp(text, env, strlen(env)) == 0) {
+        value = getenv(text + strlen(env));
+    }
+    *out = "";
+    if (value == NULL) {
+        return sti_err_set(err, STI_E_CONFIG, "%s: cannot read %.120s: %s", where, text, why);
+    }
+    bool safe = value == text || (opt->flags & STI_OPT_SECRET) != 0 || remember(value, text);
+    *out = apr_pstrdup(pool, value);
+    apr_pool_cleanup_register(pool, *out, wipe, apr_pool_cleanup_null);
+    krn_secret_free(content);
+    return safe ? STI_OK : sti_err_set(err, STI_E_CONFIG, "%s: out of memory", where);
+}

@@ -1,0 +1,193 @@
+/* test_units.c -- durations, sizes and times: what is read, what is refused, and what errors say.
+ */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <string.h>
+
+#include <cmocka.h>
+
+#include "lib/base/units.h"
+
+static const int64_t minute = 60000, hour = 3600000, day = 86400000;
+
+static void test_numbers(void **state)
+{
+    const struct {
+        const char *unit, *text;
+        int64_t value;
+    } good[] = {{"ms", "500ms", 500},
+                {"ms", "30s", 30000},
+                {"ms", "10m", 10 * minute},
+                {"ms", "12h", 12 * hour},
+                {"ms", "7d", 7 * day},
+                {"ms", "0d", 0},
+                {"ms", "42", 42},
+                {"ms", "-1", -1},
+                {"ms", "106751991167d", 106751991167 * day},
+                {"s", "5m", 300},
+                {"us", "3ms", 3000},
+                {"us", "7us", 7},
+                {"bytes", "64k", 65536},
+                {"bytes", "64K", 65536},
+                {"bytes", "4M", 4194304},
+                {"bytes", "4m", 4194304},
+                {"bytes", "2G", INT64_C(2) << 30},
+                {"bytes", "1T", INT64_C(1) << 40},
+                {NULL, "9223372036854775807", INT64_MAX},
+                {"segments", "3", 3}};
+    (void)state;
+    for (size_t i = 0; i < sizeof good / sizeof good[0]; i++) {
+        int64_t value = -7;
+        assert_true(krn_units_parse(good[i].unit, good[i].text, &value));
+        assert_int_equal(value, good[i].value);
+    }
+}
+
+static void test_refused_numbers(void **state)
+{
+    static const char *const bad[][2] = {{"ms", ""},
+                                         {"ms", "-"},
+                                         {"ms", "d"},
+                                         {"ms", " 1"},
+                                         {"ms", "+1"},
+                                         {"ms", "1 "},
+                                         {"ms", "7 d"},
+                                         {"ms", "-7d"},
+                                         {"ms", "7D"},
+                                         {"ms", "7days"},
+                                         {"ms", "4M"},
+                                         {"ms", "1.5h"},
+                                         {"ms", "1h30m"},
+                                         {"ms", "0x10"},
+                                         {"ms", "5us"},
+                                         {"s", "500ms"},
+                                         {"bytes", "7d"},
+                                         {"bytes", "4MB"},
+                                         {"bytes", "4MiB"},
+                                         {"bytes", "-4M"},
+                                         {"bytes", "1s"},
+                                         {NULL, "1k"},
+                                         {NULL, "1ms"},
+                                         {"ms", "106751991168d"},
+                                         {"bytes", "8388608T"},
+                                         {NULL, "9223372036854775808"}};
+    (void)state;
+    for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
+        int64_t value;
+        assert_false(krn_units_parse(bad[i][0], bad[i][1], &value));
+    }
+}
+
+static void test_text(void **state)
+{
+    const struct {
+        const char *unit;
+        int64_t value;
+        const char *text;
+    } rows[] = {{"ms", 7 * day, "7d"},   {"ms", 90 * minute, "90m"},
+                {"ms", 1001, "1001ms"},  {"ms", -1, "-1"},
+                {"ms", 0, "0"},          {"bytes", 65536, "64k"},
+                {"bytes", 1000, "1000"}, {NULL, 86400000, "86400000"},
+                {"s", 3600, "1h"},       {NULL, INT64_MIN, "-9223372036854775808"}};
+    (void)state;
+    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+        char text[KRN_UNITS_TEXT_MAX];
+        int64_t again;
+        krn_units_text(rows[i].unit, rows[i].value, text);
+        assert_string_equal(text, rows[i].text);
+        assert_true(krn_units_parse(rows[i].unit, text, &again));
+        assert_int_equal(again, rows[i].value);
+    }
+}
+
+static void test_expected(void **state)
+{
+    static const struct {
+        const char *unit;
+        int64_t min, max;
+        const char *text;
+    } rows[] = {
+        {NULL, 1, 100, "a whole number from 1 to 100"},
+        {NULL, 0, INT64_MAX, "a whole number of at least 0"},
+        {NULL, 0, 0, "a whole number"},
+        {"ms", 1000, 86400000,
+         "a duration from 1s to 1d (such as 500ms, 30s, 10m, 12h, 7d; a plain number counts ms)"},
+        {"bytes", -1, INT64_MAX,
+         "-1 or a size (such as 64k, 4M, 2G; a plain number counts bytes)"}};
+    (void)state;
+    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+        char text[KRN_UNITS_EXPECTED_MAX];
+        krn_units_expected(rows[i].unit, rows[i].min, rows[i].max, text);
+        assert_string_equal(text, rows[i].text);
+    }
+}
+
+static void test_times(void **state)
+{
+    const int64_t now = INT64_C(1797588000000); /* 2026-12-18T10:00:00Z */
+    const struct {
+        const char *text;
+        int64_t value;
+    } good[] = {{"@0", 0},
+                {"@1797588000123", now + 123},
+                {"-0s", now},
+                {"-90s", now - 90000},
+                {"-500ms", now - 500},
+                {"-15m", now - 15 * minute},
+                {"-1h", now - hour},
+                {"-7d", now - 7 * day},
+                {"-99999d", 0},
+                {"2026-12-18T10:00:00Z", now},
+                {"2026-12-18T11:30:00+01:30", now},
+                {"2026-12-18T05:00:00-0500", now},
+                {"2026-12-18T12:00+02", now},
+                {"2026-12-18 10:00:00.25Z", now + 250},
+                {"2028-02-29T00:00:00Z", INT64_C(1835395200000)}};
+    static const char *const bad[] = {"",
+                                      "now",
+                                      "@",
+                                      "@-5",
+                                      "@1h",
+                                      "-",
+                                      "-15",
+                                      "-1w",
+                                      "--1h",
+                                      "-1.5h",
+                                      "1h",
+                                      "+1h",
+                                      "2026-12-18",
+                                      "-4M",
+                                      "2026-12-18T12+02",
+                                      "-99999999999999999999d",
+                                      "2026-12-18T10:00:00",
+                                      "2026-12-18T10:00:00 Z",
+                                      "2026-02-30T10:00:00Z",
+                                      "2026-13-01T10:00:00Z",
+                                      "2026-12-18T24:00:00Z",
+                                      "2026-12-18T10:60:00Z",
+                                      "2026-12-18T10:00:00+1",
+                                      "2026-12-18T10:00:00Zulu",
+                                      "1969-12-31T23:59:59Z",
+                                      "2026-12-18T10:00:00+01:00Z"};
+    int64_t value;
+    (void)state;
+    for (size_t i = 0; i < sizeof good / sizeof good[0]; i++) {
+        assert_true(krn_units_time(good[i].text, now, &value));
+        assert_int_equal(value, good[i].value);
+    }
+    for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
+        assert_false(krn_units_time(bad[i], now, &value));
+    }
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_numbers), cmocka_unit_test(test_refused_numbers),
+        cmocka_unit_test(test_text),    cmocka_unit_test(test_expected),
+        cmocka_unit_test(test_times),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,1 @@
+streamit_library(console console.c peers.c cluster.c groups.c records.c LINK lib_base streamit_batch PkgConfig::JANSSON)

@@ -1,0 +1,38 @@
+/* service.h -- a service for the tests of lib/http2, and a node that serves it.
+ *
+ *   /t/echo    one message: comes back
+ *   /t/thread  the same, answered by another thread
+ *   /t/bidi    each message comes back; ends when the client has ended
+ *   /t/fail    NOT_FOUND with a text and a binary trailer
+ *   /t/file    the message says how many bytes of the file are wanted, in decimal
+ *   /t/flood   messages of 1 MiB without end
+ *   /t/hang    reads one message and never answers
+ */
+#ifndef STREAMIT_LIB_HTTP2_TESTS_SERVICE_H
+#define STREAMIT_LIB_HTTP2_TESTS_SERVICE_H
+
+#include <pthread.h>
+#include <stdatomic.h>
+
+#include "../http2.h"
+#include "test_host.h"
+
+struct service {
+    struct test_host *th;
+    struct h2 *h2;
+    struct h2_conf conf;
+    int port;
+    atomic_int file;                     /* of /t/file */
+    _Atomic(const uint8_t *) file_data;  /* its bytes, or NULL */
+    atomic_uint begun, closed, answered; /* calls; closed with OK */
+    atomic_uint owners;                  /* references of slices that were given to the layer */
+    atomic_int last_code;                /* of `closed` */
+};
+
+void service_defaults(struct h2_conf *conf);
+void service_start(struct service *service, const struct h2_conf *conf);
+void service_stop(struct service *service);
+/* Wait until *value is `want`, for 5 s at most. */
+bool reaches(atomic_uint *value, unsigned want);
+
+#endif /* STREAMIT_LIB_HTTP2_TESTS_SERVICE_H */

@@ -1,0 +1,28 @@
+/* file.h -- bytes to and from files: whole or not at all, and what a failed call means.
+ *
+ * All integers on disk are big-endian, as in the record batches. Functions that do I/O return 0 or
+ * an errno value, so that the caller can say which file and position it was working on.
+ */
+#ifndef STREAMIT_LIB_METADATA_LOG_FILE_H
+#define STREAMIT_LIB_METADATA_LOG_FILE_H
+
+#include <stddef.h>
+#include <stdint.h>
+
+void mdc_put32(uint8_t *out, uint32_t value);
+uint32_t mdc_get32(const uint8_t *data);
+
+/* Write all `len` bytes at `pos`. On failure some of them may have been written.
+ * @return 0 or an errno value; a device that takes nothing is ENOSPC */
+int mdc_write_all(int fd, const void *data, size_t len, uint64_t pos);
+/* Read up to `len` bytes at `pos`; *got is less only at the end of the file.
+ * @return 0 or an errno value */
+int mdc_read_upto(int fd, void *data, size_t len, uint64_t pos, size_t *got);
+
+/* The end of a path that is too long for an error message; the path itself when it is not. */
+const char *mdc_shown(const char *path);
+
+/* "<a>/<b>" on the heap; the caller frees. NULL: no memory. */
+char *mdc_join(const char *a, const char *b);
+
+#endif /* STREAMIT_LIB_METADATA_LOG_FILE_H */

@@ -1,0 +1,52 @@
+/* status_map.h -- public status codes as gRPC statuses and Error messages: the only such table. */
+#ifndef STREAMIT_TRANSPORT_GRPC_API_STATUS_MAP_H
+#define STREAMIT_TRANSPORT_GRPC_API_STATUS_MAP_H
+
+#include <stddef.h>
+#include <stdint.h>
+
+#include "arena.h"
+#include "streamit/status.h"
+#include "streamit/v1/streamit.pb-c.h"
+
+enum { GSV_RETRY_AFTER_MS = 100 }; /* default */
+
+/* The status codes of gRPC. */
+enum gsv_grpc_code {
+    GSV_GRPC_OK,
+    GSV_GRPC_CANCELLED,
+    GSV_GRPC_UNKNOWN,
+    GSV_GRPC_INVALID_ARGUMENT,
+    GSV_GRPC_DEADLINE_EXCEEDED,
+    GSV_GRPC_NOT_FOUND,
+    GSV_GRPC_ALREADY_EXISTS,
+    GSV_GRPC_PERMISSION_DENIED,
+    GSV_GRPC_RESOURCE_EXHAUSTED,
+    GSV_GRPC_FAILED_PRECONDITION,
+    GSV_GRPC_ABORTED,
+    GSV_GRPC_OUT_OF_RANGE,
+    GSV_GRPC_UNIMPLEMENTED,
+    GSV_GRPC_INTERNAL,
+    GSV_GRPC_UNAVAILABLE,
+    GSV_GRPC_DATA_LOSS,
+    GSV_GRPC_UNAUTHENTICATED
+};
+
+#define GSV_STATUS_NUMBER_MAX 44 /* the highest number of STI_STATUS_LIST; a test compares */
+
+/* The gRPC status of a code (negative or positive). Codes whose outcome is unknown never become
+ * UNAVAILABLE, which gRPC libraries repeat by themselves. Unknown codes become UNKNOWN. */
+enum gsv_grpc_code gsv_grpc_status(int code);
+
+/* An Error for `code`, in the arena; its message is that of `err` when it speaks of the same code,
+ * else the code's text. Traits come from `err` in that case too. NULL when memory ran out. */
+Streamit__V1__Error *gsv_error_new(struct gsv_arena *arena, int code, const struct sti_err *err);
+
+/* When to try again. With THROTTLED and UNAVAILABLE an Error says it in any case: 0 leaves what it
+ * has from the beginning. NULL is ignored. */
+void gsv_error_retry(Streamit__V1__Error *error, uint32_t retry_after_ms);
+
+/* Write "CODE: sentence" to out, always terminated. */
+void gsv_error_text(char *out, size_t out_max, int code, const struct sti_err *err);
+
+#endif /* STREAMIT_TRANSPORT_GRPC_API_STATUS_MAP_H */

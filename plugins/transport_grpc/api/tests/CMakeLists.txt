@@ -1,0 +1,34 @@
+foreach(name fetch_encode orders produce_decode records status_map wire)
+  streamit_unit_test(test_grpc_${name} test_${name}.c LINK grpc_services)
+endforeach()
+
+streamit_unit_test(test_grpc_lanes test_lanes.c fake_broker.c fake_groups.c LINK grpc_services streamit_test_host)
+
+# Tests over loopback, with a broker in memory, of any plugin that is named by its file.
+add_library(grpc_served STATIC served.c fake_broker.c fake_groups.c grpc_client.c grpc_stream.c)
+target_link_libraries(grpc_served PRIVATE streamit_flags
+  PUBLIC streamit_sdk streamit_batch streamit_proto streamit_proto_grpc streamit_grpc streamit_test_host PkgConfig::CMOCKA
+    ${CMAKE_DL_LIBS})
+target_include_directories(grpc_served PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")
+add_executable(grpc_served_calls test_calls.c)
+add_executable(grpc_served_streams test_streams.c)
+add_executable(grpc_served_shares test_shares.c)
+add_executable(grpc_served_groups test_groups.c)
+add_executable(grpc_served_copies test_copies.c "${PROJECT_SOURCE_DIR}/tests/lib/copies.c")
+add_executable(grpc_served_main served_main.c)
+foreach(program calls streams shares groups copies main)
+  target_link_libraries(grpc_served_${program} PRIVATE streamit_flags grpc_served grpc_services)
+  set_target_properties(grpc_served_${program} PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
+endforeach()
+
+# grpc_transport_tests(PLUGIN): what every transport over gRPC must do, seen by gRPC's C core and by its Python library.
+function(grpc_transport_tests plugin)
+  set(tests "${PROJECT_SOURCE_DIR}/plugins/transport_grpc/api/tests")
+  foreach(name calls streams shares groups)
+    add_test(NAME test_${plugin}_${name} COMMAND grpc_served_${name} $<TARGET_FILE:${plugin}>)
+  endforeach()
+  add_test(NAME test_${plugin}_python COMMAND /usr/bin/python3 "${tests}/test_python.py" $<TARGET_FILE:grpc_served_main>
+    $<TARGET_FILE:${plugin}> "${PROJECT_SOURCE_DIR}/proto")
+  set_tests_properties(test_${plugin}_calls test_${plugin}_streams test_${plugin}_shares test_${plugin}_groups test_${plugin}_python PROPERTIES
+    LABELS "integration;conformance" TIMEOUT 300)
+endfunction()

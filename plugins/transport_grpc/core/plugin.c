@@ -1,0 +1,83 @@
+/* plugin.c -- descriptor and lifecycle of transport_grpc. */
+#include <stdlib.h>
+
+#include "../api/plugin.h"
+#include "lib/tls/options.h"
+#include "transport.h"
+
+TLS_CLIENT_OPTIONS(struct gsv_conf);
+
+static const struct sti_option *const options[] = {GSV_OPTION_ROWS, TLS_CLIENT_OPTION_ROWS, NULL};
+
+static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
+{
+    const struct tls_conf *tls = &((const struct gsv_conf *)conf)->tls;
+    *self = NULL;
+    if (tls->mode == TLS_ACCEPT) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "tls = \"accept\" needs file = \"transport_http2.so\": gRPC's core "
+                           "cannot serve TLS and plain connections on one port");
+    }
+    struct tgr_transport *t = calloc(1, sizeof *t);
+    if (t == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
+    }
+    t->host = host;
+    t->conf = conf;
+    int rc = tls_new(host, tls, TLS_PORT_GRPC, &t->tls, err);
+    rc = rc == STI_OK ? gsv_new(host, conf, &tgr_wire, &t->gsv, err) : rc;
+    if (rc != STI_OK) {
+        tls_free(t->tls);
+        free(t);
+        return rc;
+    }
+    pthread_mutex_init(&t->poll_mu, NULL);
+    for (unsigned i = 0; i < TGR_ORDERS; i++) {
+        pthread_mutex_init(&t->orders[i], NULL);
+    }
+    *self = t;
+    return STI_OK;
+}
+
+static int reload(void *self, const void *conf, struct sti_err *err)
+{
+    struct tgr_transport *t = self;
+    return tls_reload(t->tls, &((const struct gsv_conf *)conf)->tls, err);
+}
+
+static void destroy(void *self)
+{
+    struct tgr_transport *t = self;
+    for (unsigned i = 0; i < TGR_ORDERS; i++) {
+        pthread_mutex_destroy(&t->orders[i]);
+    }
+    pthread_mutex_destroy(&t->poll_mu);
+    tls_free(t->tls);
+    gsv_free(t->gsv);
+    free(t);
+}
+
+static const struct sti_lifecycle life = {.struct_size = sizeof life,
+                                          .create = create,
+                                          .start = tgr_server_start,
+                                          .reload = reload,
+                                          .drain = gsv_drain,
+                                          .stop = tgr_server_stop,
+                                          .destroy = destroy};
+
+extern const struct sti_plugin sti_plugin;
+STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
+    .magic = STI_PLUGIN_MAGIC,
+    .struct_size = sizeof(struct sti_plugin),
+    .abi_major = STI_ABI_MAJOR,
+    .abi_minor = STI_ABI_MINOR,
+    .flags = STI_PLUGIN_RESIDENT,
+    .name = "transport_grpc",
+    .version = "0.1.0",
+    .license = "Apache-2.0",
+    .summary = "The public API over gRPC, based on gRPC's C core. transport_http2 is the default.",
+    .options = options,
+    .conf_size = sizeof(struct gsv_conf),
+    .provides = gsv_provides,
+    .needs = gsv_needs,
+    .life = &life};

@@ -1,0 +1,223 @@
+/* server.c -- the gRPC server of one instance: open and stop.
+ *
+ * Start: completion queue, pollers, port, server start, slots; whatever fails is undone in reverse.
+ * Stop: the services end their streams, gRPC closes its ports and tells when the last call and
+ * connection have left; past half of the deadline, or soon after the last call, whatever is left is
+ * cut off. Only when no call is left is the queue shut down, because a broker that answers late
+ * would otherwise start a batch on a dead queue.
+ */
+#include <errno.h>
+#include <grpc/grpc_security.h>
+#include <netdb.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "lib/base/address.h"
+#include "thread_check.h"
+#include "transport.h"
+
+enum {
+    FRAME_BYTES = 1 << 20,
+    /* So far beyond what is taken, a request is still read, and refused with our own error. */
+    REFUSED_BYTES = 8 << 20,
+    ARGS_MAX = 20,
+    LOOK_NS = 1000000,
+    POLITE_MS = 50 /* for connections to close by themselves once no call is left */
+};
+
+const char *const tgr_paths[TGR_SLOT_ANY] = {"/streamit.v1.StreamIt/Produce",
+                                             "/streamit.v1.StreamIt/Fetch"};
+
+struct args {
+    grpc_arg rows[ARGS_MAX];
+    size_t count;
+};
+
+static void arg_add(struct args *args, const char *key, int64_t value)
+{
+    grpc_arg *arg = &args->rows[args->count++];
+    arg->type = GRPC_ARG_INTEGER;
+    arg->key = (char *)key;
+    arg->value.integer = value > INT32_MAX ? INT32_MAX : (int)value;
+}
+
+static grpc_server *server_new(const struct tgr_transport *t)
+{
+    const struct gsv_conf *conf = t->conf;
+    struct args args = {.count = 0};
+    grpc_resource_quota *quota = NULL;
+    arg_add(&args, "grpc.so_reuseport", 0);
+    arg_add(&args, GRPC_ARG_MAX_RECEIVE_MESSAGE_LENGTH,
+            conf->max_message_bytes + GSV_MESSAGE_SLACK_BYTES + REFUSED_BYTES);
+    arg_add(&args, GRPC_ARG_HTTP2_MAX_FRAME_SIZE, FRAME_BYTES);
+    arg_add(&args, GRPC_ARG_MAX_CONCURRENT_STREAMS, conf->max_concurrent_streams);
+    arg_add(&args, GRPC_ARG_ENABLE_PER_MESSAGE_COMPRESSION, 0);
+    arg_add(&args, GRPC_ARG_ENABLE_PER_MESSAGE_DECOMPRESSION, 0);
+    arg_add(&args, GRPC_ARG_ENABLE_CHANNELZ, 0);
+    arg_add(&args, GRPC_ARG_KEEPALIVE_TIME_MS, conf->keepalive_ms);
+    arg_add(&args, GRPC_ARG_KEEPALIVE_TIMEOUT_MS, conf->keepalive_timeout_ms);
+    arg_add(&args, GRPC_ARG_KEEPALIVE_PERMIT_WITHOUT_CALLS, 1);
+    arg_add(&args, GRPC_ARG_HTTP2_MAX_PINGS_WITHOUT_DATA, 0);
+    arg_add(&args, GRPC_ARG_HTTP2_MIN_RECV_PING_INTERVAL_WITHOUT_DATA_MS,
+            conf->keepalive_min_interval_ms);
+    if (conf->connection_idle_ms > 0) {
+        arg_add(&args, GRPC_ARG_MAX_CONNECTION_IDLE_MS, conf->connection_idle_ms);
+    }
+    if (conf->memory_bytes_max > 0) {
+        quota = grpc_resource_quota_create(t->host->instance);
+        grpc_resource_quota_resize(quota, (size_t)conf->memory_bytes_max);
+        grpc_arg *arg = &args.rows[args.count++];
+        arg->type = GRPC_ARG_POINTER;
+        arg->key = (char *)GRPC_ARG_RESOURCE_QUOTA;
+        arg->value.pointer.p = quota;
+        arg->value.pointer.vtable = grpc_resource_quota_arg_vtable();
+    }
+    grpc_channel_args channel_args = {args.count, args.rows};
+    grpc_server *server = grpc_server_create(&channel_args, NULL);
+    if (quota != NULL) {
+        grpc_resource_quota_unref(quota);
+    }
+    return server;
+}
+
+/* gRPC does not report why it cannot listen: try it, for the reason. */
+static int port_refused(const struct gsv_conf *conf, const char *address, struct sti_err *err)
+{
+    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE}, *found = NULL;
+    char port[16];
+    int reason = EADDRNOTAVAIL, fd = -1;
+    (void)snprintf(port, sizeof port, "%d", (int)conf->port);
+    if (getaddrinfo(conf->host, port, &hints, &found) == 0) {
+        fd = socket(found->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
+        reason = fd < 0 || bind(fd, found->ai_addr, found->ai_addrlen) != 0 ? errno : EADDRINUSE;
+        freeaddrinfo(found);
+    }
+    if (fd >= 0) {
+        (void)close(fd);
+    }
+    return sti_err_set(err, reason == EADDRINUSE ? STI_E_IN_USE : STI_E_INVALID_ARGUMENT,
+                       "cannot listen on %s: %s", address, strerror(reason));
+}
+
+static int port_open(struct tgr_transport *t, struct sti_err *err)
+{
+    const struct gsv_conf *conf = t->conf;
+    char address[320];
+    gco_address(address, sizeof address, conf->host, (int)conf->port);
+    grpc_server_credentials *credentials = tgr_credentials(t);
+    t->port = grpc_server_add_http2_port(t->server, address, credentials);
+    grpc_server_credentials_release(credentials);
+    return t->port > 0 ? STI_OK : port_refused(conf, address, err);
+}
+
+static int pollers_start(struct tgr_transport *t, struct sti_err *err)
+{
+    while ((int64_t)t->poller_count < t->conf->poller_threads) {
+        int rc = pthread_create(&t->pollers[t->poller_count], NULL, tgr_poller_main, t);
+        if (rc != 0) {
+            return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "cannot start poller thread %u: %s",
+                               t->poller_count + 1, strerror(rc));
+        }
+        (void)pthread_setname_np(t->pollers[t->poller_count], "grpc-poller");
+        t->poller_count++;
+    }
+    return STI_OK;
+}
+
+/* What is left when the server has shut down or was never started. */
+static void core_close(struct tgr_transport *t)
+{
+    grpc_completion_queue_shutdown(t->cq);
+    while (t->poller_count > 0) {
+        t->poller_count--;
+        (void)pthread_join(t->pollers[t->poller_count], NULL);
+    }
+    grpc_server_destroy(t->server);
+    grpc_completion_queue_destroy(t->cq);
+    t->server = NULL;
+    t->cq = NULL;
+    grpc_shutdown();
+    tgr_log_detach(t);
+}
+
+int tgr_server_start(void *self, struct sti_err *err)
+{
+    struct tgr_transport *t = self;
+    int rc = gsv_start(t->gsv, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    t->poller_events =
+        t->host->metric(t->host->ctx, STI_METRIC_COUNTER, "streamit_grpc_poller_events_total",
+                        gsv_labels(t->gsv), "Events that the poller threads took from gRPC.");
+    tgr_log_attach(t);
+    grpc_init();
+    t->server = server_new(t);
+    t->cq = grpc_completion_queue_create_for_next(NULL);
+    grpc_server_register_completion_queue(t->server, t->cq, NULL);
+    for (int slot = 0; slot < TGR_SLOT_ANY; slot++) {
+        t->registered[slot] = grpc_server_register_method(
+            t->server, tgr_paths[slot], NULL, GRPC_SRM_PAYLOAD_READ_INITIAL_BYTE_BUFFER, 0);
+    }
+    rc = pollers_start(t, err);
+    if (rc == STI_OK) {
+        rc = port_open(t, err);
+    }
+    if (rc != STI_OK) {
+        core_close(t);
+        return rc;
+    }
+    grpc_server_start(t->server);
+    rc = tgr_slots_post(t, err);
+    if (rc != STI_OK) {
+        (void)tgr_server_stop(t, 1000, NULL);
+        return rc;
+    }
+    tls_start(t->tls);
+    gsv_listening(t->gsv, t->port);
+    return STI_OK;
+}
+
+/* Wait for gRPC to say that no connection is left. */
+static bool shut_down_within(const struct tgr_transport *t, uint64_t ms)
+{
+    const struct timespec pause = {.tv_nsec = LOOK_NS};
+    uint64_t until_us = sti_now_us(t->host) + ms * 1000u;
+    while (!atomic_load(&t->shut_down) && sti_now_us(t->host) < until_us) {
+        (void)nanosleep(&pause, NULL);
+    }
+    return atomic_load(&t->shut_down);
+}
+
+int tgr_server_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
+{
+    struct tgr_transport *t = self;
+    struct sti_err late;
+    atomic_store(&t->stopping, true);
+    tls_stop(t->tls);
+    gsv_end(t->gsv);
+    if (!t->shutdown_begun) { /* a stop that missed its deadline may be called again */
+        t->shutdown_begun = true;
+        tgr_thread_release(&t->shutdown_tag);
+        grpc_server_shutdown_and_notify(t->server, t->cq, &t->shutdown_tag);
+    }
+    if (gsv_wait(t->gsv, deadline_ms / 2, &late) != STI_OK) {
+        sti_log(t->host, STI_LOG_WARN, "calls_cancelled",
+                "calls did not end in time and were cancelled", STI_F_STR("reason", late.msg));
+    }
+    /* A client that does not look at its socket would hold the shutdown up. */
+    if (!shut_down_within(t, POLITE_MS)) {
+        grpc_server_cancel_all_calls(t->server);
+    }
+    int rc = gsv_wait(t->gsv, deadline_ms / 2, err);
+    if (rc == STI_OK && !shut_down_within(t, deadline_ms / 2)) {
+        rc = sti_err_set(err, STI_E_TIMED_OUT, "connections did not close within %u ms",
+                         deadline_ms);
+    }
+    if (rc == STI_OK) {
+        core_close(t);
+    }
+    return rc;
+}
