@@ -13,7 +13,7 @@
 #include "broker/cluster/cluster.h"
 #include "broker/compaction/compaction.h"
 #include "broker/options.h"
-#include "broker/users/access.h"
+#include "broker/users/users.h"
 
 enum { STOP_MS = 10000 /* to close what a start that fails has opened */ };
 

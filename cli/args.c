@@ -6,8 +6,8 @@
 #include <string.h>
 
 #include "cli.h"
+#include "lib/base/suggest.h"
 #include "lib/base/units.h"
-#include "lib/base/words.h"
 
 enum { TIMEOUT_MAX_MS = 24 * 86400000 };  /* whole days that fit into 31 bits */
 #define SECONDS_MAX INT64_C(100000000000) /* ms of March 1973; as seconds, the year 5138 */

@@ -17,7 +17,7 @@
 
 #include "cli.h"
 #include "kernel/node.h"
-#include "lib/datadir/machine.h"
+#include "lib/datadir/system_limits.h"
 
 enum {
     OPT_CONFIG = CLI_OPT_OWN,

@@ -17,8 +17,8 @@
 
 #include "cli.h"
 #include "kernel/node.h"
-#include "lib/datadir/engine.h"
 #include "lib/datadir/identity.h"
+#include "lib/datadir/plugin_marker.h"
 
 #define RAFT_INSTANCE  "metadata_raft"
 #define LOCAL_INSTANCE "metadata_local"

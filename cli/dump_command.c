@@ -12,8 +12,8 @@
 #include <unistd.h>
 
 #include "dump.h"
-#include "lib/datadir/engine.h"
 #include "lib/datadir/identity.h"
+#include "lib/datadir/plugin_marker.h"
 #include "streamit/command_log.h"
 
 enum { PIECE = 64 * 1024, TEXT_MAX = 4096 };

@@ -8,7 +8,7 @@
 #include "cli.h"
 #include "lib/base/secret.h"
 #include "lib/base/stdfds.h"
-#include "lib/base/words.h"
+#include "lib/base/suggest.h"
 
 volatile sig_atomic_t cli_interrupted;
 

@@ -1,6 +1,6 @@
 # libstreamit, the C client library.
-add_library(streamit_client SHARED client.c tls.c login.c alarm.c call.c ask.c wire.c topic.c partitioner.c producer.c
-  producer_retry.c producer_stream.c consumer.c consumer_stream.c shares.c member.c commit.c
+add_library(streamit_client SHARED client.c tls.c login.c timer.c call.c request.c wire.c topic.c partitioner.c producer.c
+  producer_retry.c producer_stream.c consumer.c consumer_stream.c assignment.c member.c commit.c
   admin.c admin_cluster.c admin_groups.c admin_access.c)
 target_include_directories(streamit_client PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}/include")
 target_link_libraries(streamit_client PRIVATE streamit_flags lib_base streamit_proto streamit_grpc PkgConfig::CRYPTO
@@ -12,14 +12,14 @@ install(DIRECTORY include/streamit DESTINATION "${CMAKE_INSTALL_INCLUDEDIR}")
 configure_file(streamit.pc.in streamit.pc @ONLY)
 install(FILES "${CMAKE_CURRENT_BINARY_DIR}/streamit.pc" DESTINATION "${CMAKE_INSTALL_LIBDIR}/pkgconfig")
 
-streamit_unit_test(test_client_wire tests/test_wire.c wire.c call.c ask.c client.c alarm.c topic.c partitioner.c
+streamit_unit_test(test_client_wire tests/test_wire.c wire.c call.c request.c client.c timer.c topic.c partitioner.c
   admin.c tls.c login.c
   LINK PkgConfig::CRYPTO streamit_proto streamit_grpc streamit_batch)
 target_include_directories(test_client_wire PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}"
   "${CMAKE_CURRENT_SOURCE_DIR}/include")
 
-streamit_unit_test(test_client_shares tests/test_shares.c shares.c)
-target_include_directories(test_client_shares PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}")
+streamit_unit_test(test_client_assignment tests/test_assignment.c assignment.c)
+target_include_directories(test_client_assignment PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}")
 
 # The library on a string, for tests that drive it from outside: tests/integration/test_client.py.
 add_executable(client_driver tests/client_driver.c)

@@ -16,8 +16,8 @@
 #ifndef CLIENT_CONSUMER_H
 #define CLIENT_CONSUMER_H
 
+#include "assignment.h"
 #include "internal.h"
-#include "shares.h"
 
 /* A FetchResponse as it came; lives while a row of it does. @locks consumer->mu: refs */
 struct message {

@@ -39,7 +39,7 @@
 
 #define CL_DEADLINE_SLACK_US 500000u /* the server's own TIMED_OUT shall come first */
 
-/* ---- time, alarms (alarm.c) ---- */
+/* ---- time, alarms (timer.c) ---- */
 
 /* Something to do later on the poll thread. `fire` runs exactly once for each start. All zero but
  * `fire` before the first start. */
@@ -301,7 +301,7 @@ struct cl_ask {
     void (*done)(struct cl_ask *ask, const struct sti_err *err); /* err NULL: success */
     void *arg;                                                   /* done's */
 
-    struct sti_client *client; /* ask.c's own from here on */
+    struct sti_client *client; /* request.c's own from here on */
     struct cl_ask *next, **link;
     struct cl_call call;
     struct cl_alarm retry;

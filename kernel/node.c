@@ -16,8 +16,8 @@
 #include "streamit_commit.h"
 
 #include "kernel/node_internal.h"
-#include "lib/datadir/engine.h"
-#include "lib/datadir/lastend.h"
+#include "lib/datadir/clean_shutdown.h"
+#include "lib/datadir/plugin_marker.h"
 #include "streamit/auth.h"
 
 /* ---- options of group `node` --------------------------------------------------------------- */

@@ -12,8 +12,8 @@
 #include "kernel/plugin/lifecycle.h"
 #include "kernel/plugin/registry.h"
 #include "kernel/services/host.h"
+#include "lib/datadir/clean_shutdown.h"
 #include "lib/datadir/identity.h"
-#include "lib/datadir/lastend.h"
 
 /* What the table krn_node_options fills. */
 struct krn_node_conf {

@@ -15,7 +15,7 @@
 #include <string.h>
 
 #include "broker/broker_plugin.h"
-#include "broker/catalog/settings.h"
+#include "broker/catalog/topic_config.h"
 #include "kernel/node.h"
 #include "lib/base/units.h"
 

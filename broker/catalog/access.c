@@ -2,7 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/catalog/inner.h"
+#include "broker/catalog/internal.h"
 
 static const struct cat_access none;
 

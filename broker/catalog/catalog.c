@@ -2,7 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/catalog/inner.h"
+#include "broker/catalog/internal.h"
 
 /* Version 1 was never released. The message is short, because the path of the file precedes it. */
 #define OLD_FORMAT                                                                                 \

@@ -3,7 +3,7 @@
  * Commands arrive through the metadata log, in the same order on every node, and are applied
  * deterministically: no clock, no randomness, no I/O. Every precondition is checked here, when a
  * command is applied, because the state may have moved since it was proposed. What follows on this
- * node (opening partitions, deleting folders) is not done here: topics/topics.c compares the two
+ * node (opening partitions, deleting folders) is not done here: topics/apply.c compares the two
  * images.
  */
 #ifndef STREAMIT_BROKER_CATALOG_CATALOG_H

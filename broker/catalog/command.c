@@ -1,7 +1,7 @@
 /* command.c -- commands as bytes. Each encoder fills a message on the stack and packs it. */
 #include <stdlib.h>
 
-#include "broker/catalog/inner.h"
+#include "broker/catalog/internal.h"
 
 static uint8_t *pack(const Streamit__Internal__Command *command, size_t *len)
 {

@@ -12,14 +12,14 @@
  * An eligible one becomes the only member of the ISR, and the former members become eligible. The
  * last member of an ISR stays in it while its node is down: it must come back, or a loss must be
  * accepted. The cluster state does not know which of the other logs is the longest, so that
- * election is a command of its own (cluster/doubtful.c).
+ * election is a command of its own (cluster/unclean_recovery.c).
  *
  * Everything here is a pure function of the cluster state.
  */
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/catalog/inner.h"
+#include "broker/catalog/internal.h"
 
 static uint32_t bit(int replica)
 {

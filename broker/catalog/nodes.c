@@ -8,7 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/catalog/inner.h"
+#include "broker/catalog/internal.h"
 
 /* ---- rows ---------------------------------------------------------------------------------- */
 

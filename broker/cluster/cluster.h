@@ -1,7 +1,7 @@
 /* cluster.h -- this node as a member of the cluster, and as its controller.
  *
  * A node alone uses producer_ids.c only. A clustered node registers (membership.c), answers the
- * controller (ping.c), and watches the others while it leads the metadata (controller.c).
+ * controller (peer_service.c), and watches the others while it leads the metadata (controller.c).
  */
 #ifndef STREAMIT_BROKER_CLUSTER_CLUSTER_H
 #define STREAMIT_BROKER_CLUSTER_CLUSTER_H
@@ -135,13 +135,13 @@ struct brk_cluster {
         struct brk_ticker ticker;
         _Atomic bool asking; /* a round of questions is under way */
         uint32_t skip;       /* partitions that the last rounds left undecided: others go first */
-    } resolving;             /* doubtful.c */
+    } resolving;             /* unclean_recovery.c */
     struct {
         struct brk_ticker ticker;
         struct brk_commit commit; /* the command under way while `busy` */
         _Atomic bool busy;
         uint64_t balance_us; /* when to elect preferred leaders again. @thread ticker */
-    } upkeep;                /* change.c */
+    } upkeep;                /* maintenance.c */
 };
 
 /* ---- cluster.c: the folder as a whole ---- */
@@ -204,7 +204,7 @@ bool brk_controller_reaches(struct broker *broker);
 /* Is this node the controller? */
 bool brk_is_controller(struct broker *broker, uint64_t *term);
 
-/* ---- doubtful.c: partitions whose replicas may all have lost records ---- */
+/* ---- unclean_recovery.c: partitions whose replicas may all have lost records ---- */
 
 /* Look for them, with the work of the ticker, if this node is the controller. */
 uint64_t brk_doubtful_run(void *ctx);
@@ -236,7 +236,7 @@ struct brk_end {
 };
 struct brk_end brk_end_of(struct broker *broker, const uint8_t topic_id[16], int32_t partition);
 
-/* ---- change.c: what operators change ---- */
+/* ---- maintenance.c: what operators change ---- */
 
 /* What the controller does by itself, with the work of its ticker. */
 uint64_t brk_upkeep_run(void *ctx);
@@ -256,7 +256,7 @@ int brk_describe_cluster(void *self, const struct sti_request *request,
                          void (*visit)(void *arg, const struct sti_cluster_info *info), void *arg,
                          struct sti_err *err);
 
-/* ---- ping.c: what other nodes ask this one ---- */
+/* ---- peer_service.c: what other nodes ask this one ---- */
 
 /* Answer a call with a packed message. */
 void brk_ping_answer(struct broker *broker, struct sti_peer_incoming *incoming,

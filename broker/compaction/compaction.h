@@ -8,8 +8,8 @@
 
 #include "broker/catalog/image.h"
 #include "broker/common/ticker.h"
+#include "broker/compaction/filter.h"
 #include "broker/compaction/output.h"
-#include "broker/compaction/sieve.h"
 #include "broker/partition/partition.h"
 #include "streamit/peer.h"
 
@@ -29,7 +29,7 @@ void brk_compaction_start(struct broker *broker);
 /* Begin no more runs. Those that are under way end before their partitions are closed. */
 void brk_compaction_stop(struct broker *broker);
 
-/* ---- agreed.c: how far have all replicas been compacted? ---- */
+/* ---- tombstone_horizon.c: how far have all replicas been compacted? ---- */
 
 struct brk_agreed {
     void (*done)(struct brk_agreed *agreed); /* any thread, once */
@@ -45,7 +45,7 @@ struct brk_agreed {
 };
 void brk_agreed_ask(struct brk_partition *part, struct brk_agreed *agreed);
 
-/* ---- run.c: one partition is compacted once ---- */
+/* ---- cleaner.c: one partition is compacted once ---- */
 
 /* What a run shall do. */
 struct brk_compact_plan {

@@ -32,7 +32,7 @@ struct brk_groups {
     bool creating;              /* the offsets topic */
     bool plain;                 /* its storage cannot honour all settings */
     uint64_t create_us;         /* not before */
-    struct brk_ticker keeper;   /* topic.c */
+    struct brk_ticker keeper;   /* offsets_topic.c */
     struct brk_commit keep;     /* the command under way while `keeping` */
     _Atomic bool keeping;
     struct broker *broker;

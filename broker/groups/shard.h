@@ -61,7 +61,7 @@ struct grp_shard {
     struct sti_slice slices[STI_FETCH_SLICES_MAX];
     int read_status;
     struct sti_err read_err;
-    /* journal.c */
+    /* writer.c */
     struct sti_group_call *commits, **commits_end; /* linked by state[0]; those that wait */
     struct sti_group_call *sent;                   /* those under way */
     struct grp_group *work;                        /* groups that have to be looked at */
@@ -107,7 +107,7 @@ void grp_refresh(struct grp_shard *shard, struct grp_group *group);
 void grp_load(struct grp_shard *shard);
 void grp_load_run(struct sti_task *task);
 
-/* ---- journal.c ---- */
+/* ---- writer.c ---- */
 
 /* Something of the group may have to be decided or stored. */
 void grp_work(struct grp_shard *shard, struct grp_group *group);
@@ -130,7 +130,7 @@ void grp_journal_fail(struct grp_shard *shard, int status, int32_t leader,
 /* The topic was deleted: forget it and what was committed for it. */
 void grp_forget_topic(struct grp_shard *shard, struct grp_group *group, struct grp_topic *topic);
 
-/* ---- positions.c ---- */
+/* ---- log_offsets.c ---- */
 
 /* Where something lies in the log of a partition, as its leader says. */
 struct grp_position {
@@ -165,7 +165,7 @@ struct grp_ask *grp_ask_new(struct grp_shard *shard, size_t rows, size_t text_le
 const char *grp_ask_text(struct grp_ask *ask, const char *text);
 void grp_ask_send(struct grp_ask *ask);
 
-/* ---- begin.c ---- */
+/* ---- offset_reset.c ---- */
 
 /* Find out where the group begins in the partitions of a topic that have no offset, store that, and
  * have them assigned.
@@ -208,14 +208,14 @@ void grp_lag_moves(struct grp_shard *shard, struct grp_group *group, uint64_t no
 void grp_describe(struct grp_shard *shard, struct sti_group_call *call);
 void grp_list(struct broker *broker, struct sti_group_call *call);
 
-/* ---- topic.c ---- */
+/* ---- offsets_topic.c ---- */
 
 /* The work of the ticker in a cluster: give the offsets topic its replicas. */
 uint64_t grp_keep_topic(void *ctx);
 /* Create the offsets topic, unless that is under way. */
 void grp_create_topic(struct broker *broker);
 
-/* ---- calls.c ---- */
+/* ---- requests.c ---- */
 
 /* Does nobody wait for the answer any more? */
 bool grp_is_cancelled(const struct sti_group_poll *call);

@@ -67,7 +67,7 @@ void brk_room_leave(struct brk_room *room, const struct sti_request *request, ui
 void brk_admission_leave(struct broker *broker, const struct sti_request *request, uint64_t bytes);
 int brk_admit(void *self, struct sti_admit *admit);
 
-/* ---- rights.c ---- */
+/* ---- authorize.c ---- */
 
 extern const struct sti_request brk_own_request; /* of the node itself, which may do everything */
 
@@ -106,7 +106,7 @@ int brk_authenticate(void *self, const struct sti_credentials *credentials, char
 int brk_authorize_resource(void *self, const struct sti_request *request, int operation,
                            int resource, const char *name, struct sti_err *err);
 
-/* ---- context.c ---- */
+/* ---- request_context.c ---- */
 
 /* STI_OK, or STI_E_UNAVAILABLE while starting, draining or stopped. */
 int brk_serving(struct broker *broker, struct sti_err *err);

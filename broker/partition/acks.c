@@ -5,7 +5,7 @@
  * comes from the replication plugin, which was told to go by synced ends. written_end, synced_end
  * and the high watermark only grow while the partition is open.
  */
-#include "broker/partition/inner.h"
+#include "broker/partition/internal.h"
 
 /* ---- acknowledgements ---------------------------------------------------------------------- */
 

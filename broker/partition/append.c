@@ -23,7 +23,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/partition/inner.h"
+#include "broker/partition/internal.h"
 
 enum {
     APPEND_BATCHES_MAX = 512,  /* batches of one storage append */

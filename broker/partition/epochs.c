@@ -16,7 +16,7 @@
  */
 #include <stdlib.h>
 
-#include "broker/partition/inner.h"
+#include "broker/partition/internal.h"
 
 enum {
     LINE_MAX = 32, /* characters of an entry in the file */

@@ -11,7 +11,7 @@
 #include <stdlib.h>
 
 #include "broker/catalog/catalog.h"
-#include "broker/partition/inner.h"
+#include "broker/partition/internal.h"
 
 enum { ROWS_MAX = 4000 /* of one command */ };
 

@@ -1,15 +1,15 @@
 /* open.c -- opens and closes one partition, on its strand.
  *
- * Opening, when opening.c gives it a place: storage recovers the log, then replication takes charge
- * of it. A partition that cannot be opened is *offline*: it keeps its reason, refuses appends with
- * it, is counted and listed, and never stops the node. If storage could open it for reading
- * (damage), it is read outside the damage.
+ * Opening, when open_queue.c gives it a place: storage recovers the log, then replication takes
+ * charge of it. A partition that cannot be opened is *offline*: it keeps its reason, refuses
+ * appends with it, is counted and listed, and never stops the node. If storage could open it for
+ * reading (damage), it is read outside the damage.
  *
  * Missing storage. `create` says that the partition's storage may not have been created yet,
- * because no note says so (topics/done.c). Then it is created, and what an earlier topic has left
- * under that name is set aside. Otherwise a durable storage that has no such partition has lost it,
- * and the partition is offline with DATA_LOSS. A storage that is not durable begins empty after
- * every start.
+ * because no note says so (topics/applied_index.c). Then it is created, and what an earlier topic
+ * has left under that name is set aside. Otherwise a durable storage that has no such partition has
+ * lost it, and the partition is offline with DATA_LOSS. A storage that is not durable begins empty
+ * after every start.
  *
  * Closing: the task runs after all others of the strand, with no append under way; if reads are,
  * the last of them posts it once more. It is the strand's last, so it may drop the strand's
@@ -19,7 +19,7 @@
 #include <string.h>
 
 #include "broker/catalog/image.h"
-#include "broker/partition/inner.h"
+#include "broker/partition/internal.h"
 
 /* An offline partition, and why it is offline. /ready shows the first one. */
 struct brk_offline {

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/partition/inner.h"
+#include "broker/partition/internal.h"
 
 /* ---- references ---------------------------------------------------------------------------- */
 

@@ -1,5 +1,5 @@
 /* partition.h -- partitions of this node: their logs, the table of topics, opening, closing and
- * retention. What later folders may use; the files here share inner.h besides.
+ * retention. What later folders may use; the files here share internal.h besides.
  *
  * A topic has partitions. A partition owns a strand, a storage handle and a replication handle;
  * everything that changes its log runs on the strand. Topics and partitions have reference
@@ -8,10 +8,10 @@
 #ifndef STREAMIT_BROKER_PARTITION_PARTITION_H
 #define STREAMIT_BROKER_PARTITION_PARTITION_H
 
-#include "broker/catalog/settings.h"
+#include "broker/catalog/topic_config.h"
 #include "broker/common/broker.h"
 #include "broker/limits/limits.h"
-#include "broker/partition/producers.h"
+#include "broker/partition/producer_state.h"
 #include "streamit/broker.h"
 #include "streamit/log_files.h"
 #include "streamit/metadata.h"
@@ -23,7 +23,7 @@ enum {
     BRK_EARLY_TOLD = 256, /* clients with topics that a warning remembers: timestamp.c */
     BRK_STAMP_LEN = STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN,
     BRK_BATCH_COST = 16 << 10, /* bytes that could be read in the time that a batch takes beside its
-                              own: sequences.c */
+                              own: idempotence.c */
     BRK_STORAGE_MINOR_LEAST = 7 /* of the storage interface: it tells of every segment */
 };
 
@@ -48,7 +48,8 @@ struct brk_counts {
     uint64_t fetched;        /* bytes handed out: any thread */
 };
 
-/* A command of the cluster state that a partition needs: raise.c. Caller's memory until `done`. */
+/* A command of the cluster state that a partition needs: epoch_bump.c. Caller's memory until
+ * `done`. */
 struct brk_commit {
     struct sti_proposal proposal; /* first */
     struct broker *broker;
@@ -67,7 +68,7 @@ struct brk_isr_changes {
     struct brk_commit commit;
 };
 
-/* What is remembered of the partitions of a clustered node: marks.c. */
+/* What is remembered of the partitions of a clustered node: watermark_checkpoint.c. */
 struct brk_marks {
     struct brk_ticker ticker;
     _Atomic bool wanted; /* the note will be written; always, where there is none */
@@ -75,8 +76,8 @@ struct brk_marks {
     void *loaded; /* a Marks message, as noted before the start; NULL: none. @locks admin_mu */
 };
 
-/* The comparison of the replicas that follow with their leaders: compare.c. @thread the ticker's,
- * or that of an answer, which the ticker waits for */
+/* The comparison of the replicas that follow with their leaders: replica_verify.c. @thread the
+ * ticker's, or that of an answer, which the ticker waits for */
 struct brk_compare {
     struct brk_ticker ticker;
     struct brk_topic **topics; /* of the round, each with a reference; NULL: none is under way */
@@ -96,7 +97,7 @@ struct brk_table_shard {
     struct brk_topic *topics;
 };
 
-/* Partitions that wait to be opened: opening.c. */
+/* Partitions that wait to be opened: open_queue.c. */
 struct brk_open_list {
     struct brk_partition *head, *tail;
 };
@@ -167,7 +168,7 @@ struct brk_partitions {
         bool running, tried;
         uint32_t topics;
         struct sti_err err; /* why the epochs were not raised, or STI_OK */
-    } raising;              /* of a start: raise.c */
+    } raising;              /* of a start: epoch_bump.c */
     _Atomic bool unsaved;   /* a partition was closed whose last records may be lost */
     _Atomic uint64_t early_told[BRK_EARLY_TOLD];
 };
@@ -236,7 +237,7 @@ struct brk_role {
     int32_t replicas[]; /* the rest of the block */
 };
 
-/* How far the log of a replica was compacted: compacted.c. */
+/* How far the log of a replica was compacted: cleaner_checkpoint.c. */
 struct brk_compacted {
     int64_t end; /* no key has two records below it, nor one that the last of them deletes */
     int64_t changed_end; /* below it the log may differ from those of other replicas */
@@ -291,7 +292,7 @@ struct brk_partition {
     struct sti_storage_append append;                    /* the one under way: @thread strand */
     struct sti_append_batch *append_few[BRK_APPEND_FEW]; /* its batches, when they are few */
     struct brk_item *append_items;                       /* in the same order */
-    struct brk_item *append_repeats; /* whose batches it has, too: sequences.c */
+    struct brk_item *append_repeats; /* whose batches it has, too: idempotence.c */
     uint32_t append_count;
     uint64_t append_started_us, append_bytes;
     uint32_t holds;        /* brk_log_hold: no append begins. @locks mu */
@@ -317,7 +318,7 @@ struct brk_partition {
         uint8_t file;        /* that has it */
         bool complete;       /* `known` is what follows from the log */
         _Atomic bool saving; /* a snapshot is being written */
-    } producers;             /* sequences.c: @thread strand */
+    } producers;             /* idempotence.c: @thread strand */
 
     pthread_mutex_t mu;
     int state;              /* enum brk_part_state: @locks mu; also read relaxed */
@@ -327,7 +328,7 @@ struct brk_partition {
     bool lost;              /* complete records are gone from the end of the log, and the cluster
                                does not know. @locks mu */
     bool full;              /* the same for a disk that takes no appends. @locks mu */
-    bool fault_posted;      /* a report of faults.c is under way. @locks mu */
+    bool fault_posted;      /* a report of replica_failure.c is under way. @locks mu */
     int32_t fault_epoch;    /* partition epoch in which the cluster knows of the fault. @locks mu */
     bool reopen_posted;     /* @locks mu */
     bool repairing;         /* repair.c is at it. @locks mu */
@@ -373,7 +374,7 @@ struct brk_topic {
     uint32_t pending;             /* @locks admin_mu: opens or closes of this topic */
     struct sti_err first_failure; /* @locks admin_mu: of those */
     int removal;                  /* enum brk_removal, once `deleted`. @locks admin_mu */
-    bool undone;                  /* in the list of topics/done.c. @locks admin_mu */
+    bool undone;                  /* in the list of topics/applied_index.c. @locks admin_mu */
     bool noted;                   /* as it is, in the note that is being written: the same */
     struct brk_topic *undone_next;
 };
@@ -512,7 +513,7 @@ int brk_role_serves(const struct brk_partition *part, int32_t known_epoch, struc
 int brk_role_elsewhere(struct broker *broker, const char *topic, int32_t partition, int32_t *leader,
                        int32_t *epoch, struct sti_err *err);
 
-/* ---- compacted.c: how far the log was compacted ---- */
+/* ---- cleaner_checkpoint.c: how far the log was compacted ---- */
 
 /* Read it, unless that was done. `store` stays open meanwhile. Waits for the disk. */
 void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition *store);
@@ -537,12 +538,12 @@ void brk_producers_compacted(struct brk_partition *part, int64_t end);
  * and must not decide a deletion */
 bool brk_clock_read(struct broker *broker, int64_t *now_ms);
 
-/* ---- faults.c: a replica that cannot lead says so ---- */
+/* ---- replica_failure.c: a replica that cannot lead says so ---- */
 
 /* A leader's disk takes no appends. No lock is held. */
 void brk_fault_full(struct brk_partition *part);
 
-/* ---- marks.c: what is remembered of the partitions of a node in a cluster ---- */
+/* ---- watermark_checkpoint.c: what is remembered of the partitions of a node in a cluster ---- */
 
 struct brk_mark {
     int64_t high_watermark;

@@ -15,7 +15,7 @@
 #include <stdlib.h>
 
 #include "broker/catalog/catalog.h"
-#include "broker/partition/inner.h"
+#include "broker/partition/internal.h"
 
 enum { TRIES_MAX = 20 }; /* doublings */
 

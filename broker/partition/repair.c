@@ -1,7 +1,7 @@
 /* repair.c -- repairs a damaged log with records of the leader, while the node runs.
  *
- * The cluster has taken the replica out of the in-sync replicas, and another node leads (faults.c).
- * So nobody relies on this log, and it can be changed. For each damaged range:
+ * The cluster has taken the replica out of the in-sync replicas, and another node leads
+ * (replica_failure.c). So nobody relies on this log, and it can be changed. For each damaged range:
  *
  *     stage the closed segments that hold it --fetch from the leader--> full --replace--> next
  *
@@ -17,7 +17,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/partition/inner.h"
+#include "broker/partition/internal.h"
 
 enum { PART_BYTES = 1 << 20 /* asked for at once */ };
 

@@ -13,7 +13,7 @@
 #include <string.h>
 
 #include "broker/catalog/catalog.h"
-#include "broker/partition/inner.h"
+#include "broker/partition/internal.h"
 
 /* Copies may be so much longer than produce calls and still be appended on the thread of their
  * connection: several calls come in one message, and to receive it took that thread as long. */
@@ -530,7 +530,7 @@ static struct sti_replication_role role_now(struct brk_partition *part)
 {
     const struct brk_role *role = part->role;
     pthread_mutex_lock(&part->mu);
-    bool idle = !part->leads && part->state == BRK_PART_OFFLINE; /* faults.c says why */
+    bool idle = !part->leads && part->state == BRK_PART_OFFLINE; /* replica_failure.c says why */
     struct sti_replication_role out = {.struct_size = sizeof out,
                                        .generation = part->generation,
                                        .node = part->broker->host->node->node_id,

@@ -15,11 +15,11 @@
  * lost. If the wall clock jumps, it waits until wall clock and monotonic clock have agreed for
  * retention_clock_settle_ms. The two are compared at each reading that may decide a deletion. A
  * clock that was wrong before the process started is recognised in a cluster only, by the clocks of
- * the other nodes (cluster/ping.c).
+ * the other nodes (cluster/peer_service.c).
  */
 #include <stdlib.h>
 
-#include "broker/partition/inner.h"
+#include "broker/partition/internal.h"
 
 /* Between two readings the clocks may drift apart by a second and by 1 % of the time in between. A
  * reading is replaced after a minute, so that the second part stays small. */

@@ -18,7 +18,7 @@
 #include <stdlib.h>
 
 #include "broker/catalog/catalog.h"
-#include "broker/partition/inner.h"
+#include "broker/partition/internal.h"
 
 struct brk_role *brk_role_new(const struct cat_partition *from)
 {

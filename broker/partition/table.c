@@ -9,7 +9,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/partition/inner.h"
+#include "broker/partition/internal.h"
 
 void brk_table_clear(struct broker *broker)
 {

@@ -21,7 +21,7 @@
  */
 #include <string.h>
 
-#include "broker/partition/inner.h"
+#include "broker/partition/internal.h"
 
 static uint64_t hash_more(uint64_t hash, const char *text, size_t len)
 {

@@ -18,7 +18,7 @@ struct brk_requests_conf {
 
 struct brk_offsets;
 
-/* Searches by timestamp that take turns: offsets.c. @locks lanes_mu */
+/* Searches by timestamp that take turns: list_offsets.c. @locks lanes_mu */
 struct brk_lane {
     struct brk_offsets *head, *tail; /* waiting */
     bool busy;                       /* with another one */

@@ -9,7 +9,7 @@
 #include <string.h>
 #include <time.h>
 
-#include "broker/compaction/keys.h"
+#include "broker/compaction/offset_map.h"
 #include "fixture.h"
 
 extern const struct sti_plugin sti_plugin; /* the engine */

@@ -2,7 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/partition/inner.h"
+#include "broker/partition/internal.h"
 #include "fixture.h"
 
 /* What a fetch says whose caller has read up to `offset`, in `last_epoch`. */

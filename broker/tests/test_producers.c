@@ -8,7 +8,7 @@
 
 #include <cmocka.h>
 
-#include "broker/partition/producers.h"
+#include "broker/partition/producer_state.h"
 
 static const struct producers_limits LIMITS = {.max = 4, .idle_max_s = 100};
 

@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/partition/inner.h"
+#include "broker/partition/internal.h"
 #include "fixture.h"
 
 /* One batch of `records` records. */

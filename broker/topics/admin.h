@@ -38,8 +38,8 @@ void brk_changes_take(struct brk_topic *topic, struct brk_change **list);
 /* They are done. @locks none */
 void brk_changes_answer(struct brk_change *list);
 
-/* done.c: which changes this node has carried out on its files. @locks admin_mu held, but for the
- * last two */
+/* applied_index.c: which changes this node has carried out on its files. @locks admin_mu held, but
+ * for the last two */
 
 /* What was loaded is not needed any more. */
 void brk_done_forget(struct broker *broker);
@@ -63,7 +63,7 @@ uint64_t brk_orphans_run(void *ctx);
  * thread, without locks. */
 void brk_moved_purge(struct broker *broker, const struct sti_partition_id *id);
 
-/* series.c: a topic comes to, or leaves, the table. */
+/* metrics.c: a topic comes to, or leaves, the table. */
 void brk_series_add(struct broker *broker, struct brk_topic *topic);
 void brk_series_remove(struct broker *broker, struct brk_topic *topic);
 /* A partition leaves the table: what it has counted stays. */

@@ -9,7 +9,7 @@
  *
  * A partition may have moved to other nodes while this one was down. Its files are removed, if the
  * cluster state is newer than they are: in a newer partition epoch than the one that this node has
- * noted (partition/marks.c). After a restore of older metadata that may not be so.
+ * noted (partition/watermark_checkpoint.c). After a restore of older metadata that may not be so.
  *
  * Topics are created and deleted meanwhile. A topic is known before its files exist, and
  * until they are gone. So only what a second listing still contains counts.

@@ -25,7 +25,7 @@ struct brk_topics_conf {
     int64_t metrics_topics_max;
 };
 
-/* series.c: which topics have series of their own. */
+/* metrics.c: which topics have series of their own. */
 struct brk_topic_series {
     struct broker *broker;
     struct sti_collector collector;
@@ -44,7 +44,7 @@ struct brk_topics {
     struct brk_auto *autos; /* @locks admin_mu: topics that are being made on demand */
     int64_t auto_count;     /* @locks admin_mu */
     struct brk_topic_series series;
-    /* Which changes this node has carried out: done.c. @locks admin_mu */
+    /* Which changes this node has carried out: applied_index.c. @locks admin_mu */
     void *done;               /* a Done message: as noted before the start; NULL after it */
     struct brk_topic *undone; /* whose files are not as agreed, or not noted yet; references */
     bool note_wanted;
@@ -76,7 +76,7 @@ void brk_boot(struct broker *broker);
 void brk_orphans_start(struct broker *broker);
 /* The work that repeats ends, and what waits for partitions to be opened is answered. */
 void brk_topics_drain(struct broker *broker);
-/* Take part in visits of the metrics from the start on, until the stop: series.c */
+/* Take part in visits of the metrics from the start on, until the stop: metrics.c */
 void brk_series_start(struct broker *broker);
 void brk_series_stop(struct broker *broker);
 /* Close everything, and wait until the deadline. @return false: something still runs */

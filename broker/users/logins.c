@@ -10,7 +10,7 @@
  */
 #include <string.h>
 
-#include "broker/users/access.h"
+#include "broker/users/users.h"
 
 enum {
     KEYS = 2,

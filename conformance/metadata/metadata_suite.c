@@ -4,7 +4,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "machine.h"
+#include "fsm.h"
 
 enum { BURST = 300, THREADS = 6, LIVES = 12, LOSSES = 10, CALLS_MAX = 400 };
 

@@ -8,7 +8,7 @@
 #include <apr_strings.h>
 #include <libconfig.h>
 
-#include "kernel/config/configtext.h"
+#include "kernel/config/config_text.h"
 #include "kernel/config/option.h"
 
 /* One --set. */

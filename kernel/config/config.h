@@ -1,6 +1,6 @@
 /* config.h -- the configuration file and the overrides of the command line.
  *
- * Story. `krn_config_read` parses the whole file (configtext.c puts includes in place) and checks
+ * Story. `krn_config_read` parses the whole file (config_text.c puts includes in place) and checks
  * its top level: `node`, one group for each built-in plugin, and `plugins` with one group for each
  * instance. Then each owner reads its section into a struct, with its option table: defaults first,
  * then the file, then --set. At the end `krn_config_finish` refuses overrides that no section has

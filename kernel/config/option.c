@@ -11,8 +11,8 @@
 #include <apr_strings.h>
 
 #include "lib/base/secret.h"
+#include "lib/base/suggest.h"
 #include "lib/base/units.h"
-#include "lib/base/words.h"
 
 enum { KEY_MAX = 64, CONF_BYTES_MAX = 1 << 20 };
 

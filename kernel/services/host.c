@@ -8,7 +8,7 @@
 #include <sys/random.h>
 
 #include "kernel/plugin/registry.h"
-#include "lib/datadir/machine.h"
+#include "lib/datadir/system_limits.h"
 #include "streamit/auth.h"
 #include "streamit/peer.h"
 

@@ -1,5 +1,5 @@
 /* cluster.c -- the answers about nodes and topics. */
-#include "inner.h"
+#include "internal.h"
 
 #include <math.h>
 #include <stdlib.h>

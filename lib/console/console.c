@@ -1,5 +1,5 @@
 /* console.c -- see console.h: how questions begin and end. */
-#include "inner.h"
+#include "internal.h"
 
 #include <errno.h>
 #include <stdlib.h>

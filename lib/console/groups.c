@@ -1,5 +1,5 @@
 /* groups.c -- the answers about consumer groups. */
-#include "inner.h"
+#include "internal.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -10,7 +10,7 @@
  * A node is connected to when it is asked for the first time. The node that the client has asked
  * authenticates it; the other one believes that and checks the rights.
  */
-#include "inner.h"
+#include "internal.h"
 
 #include <stdlib.h>
 #include <string.h>

@@ -3,7 +3,7 @@
  * The leader has them, and is asked. RECORDS_MAX offsets before the end are fetched; where these
  * are more bytes than one fetch returns, fewer, so that the newest records are always among them.
  */
-#include "inner.h"
+#include "internal.h"
 
 #include <stdlib.h>
 #include <string.h>

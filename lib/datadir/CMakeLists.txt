@@ -1,5 +1,5 @@
-streamit_library(datadir identity.c engine.c lastend.c machine.c LINK lib_base)
+streamit_library(datadir identity.c plugin_marker.c clean_shutdown.c system_limits.c LINK lib_base)
 
-foreach(name identity engine lastend machine)
+foreach(name identity plugin_marker clean_shutdown system_limits)
   streamit_unit_test(test_datadir_${name} tests/test_${name}.c LINK lib_datadir streamit_test_host)
 endforeach()

@@ -5,7 +5,7 @@ if(RAFT_VERSION VERSION_LESS 0.22.1)
     "bookworm-backports (tools/install-deps.sh does)")
 endif()
 
-set(metadata_raft_core bytes.c engine.c form.c io.c journal.c links.c machine.c members.c message.c proposals.c recover.c votes.c)
+set(metadata_raft_core bytes.c engine.c bootstrap.c io.c journal.c links.c fsm.c members.c message.c proposals.c recover.c voters.c)
 streamit_plugin(metadata_raft plugin.c ${metadata_raft_core} LINK lib_metadata_log PkgConfig::RAFT Threads::Threads)
 
 # Several instances in one process, each plugin with a descriptor of its own name.

@@ -1,11 +1,11 @@
-/* engine.c -- the life of an instance: events, time, leadership. See inner.h. */
+/* engine.c -- the life of an instance: events, time, leadership. See internal.h. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
 
-#include "inner.h"
+#include "internal.h"
 #include "lib/metadata_log/file.h"
 
 enum { CLOSE_MS = 10000, INFLIGHT_MAX = 1024 };

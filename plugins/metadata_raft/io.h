@@ -7,7 +7,7 @@
  * written.
  *
  * Version 0.22.1 of the library has nine bugs that lose data or stop a cluster. None can be
- * repaired from outside, but each needs a message or a moment that io.c, message.c and machine.c do
+ * repaired from outside, but each needs a message or a moment that io.c, message.c and fsm.c do
  * not let happen. Look for "Guard" there, and see docs/decisions/0035-raft.md. The library also has
  * rules that it does not check:
  *

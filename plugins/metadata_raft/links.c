@@ -17,7 +17,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "inner.h"
+#include "internal.h"
 
 enum {
     PART_FIRST = 1,

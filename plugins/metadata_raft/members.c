@@ -3,7 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "inner.h"
+#include "internal.h"
 
 void mra_card_put(struct mra_out *out, const struct mra_card *card)
 {

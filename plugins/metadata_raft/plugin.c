@@ -1,7 +1,7 @@
 /* plugin.c -- metadata_raft: descriptor, options, lifecycle. See README.md. */
 #include <stdlib.h>
 
-#include "inner.h"
+#include "internal.h"
 
 static int raft_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
                      struct sti_err *err)

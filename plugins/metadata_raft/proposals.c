@@ -24,7 +24,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "inner.h"
+#include "internal.h"
 
 enum { ENTRY_VERSION = 1, PAUSE_US = 20000 };
 

@@ -18,7 +18,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#include "inner.h"
+#include "internal.h"
 #include "lib/metadata_log/file.h"
 #include "lib/metadata_log/folder.h"
 
@@ -128,7 +128,7 @@ struct import {
     struct mra_records records; /* of entries that are not written yet */
 };
 
-/* The snapshot as machine.c writes one: no member is in it yet. */
+/* The snapshot as fsm.c writes one: no member is in it yet. */
 static int fill_snapshot(void *ctx, const struct sti_metadata_sink *sink, struct sti_err *err)
 {
     const struct import *im = ctx;

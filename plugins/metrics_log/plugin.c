@@ -12,7 +12,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "figures.h"
+#include "stats.h"
 #include "streamit/metrics.h"
 
 enum { LINE_FIGURES = 128, LINES_MAX = 16 /* below what the log thins out */ };

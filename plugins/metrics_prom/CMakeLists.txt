@@ -1,4 +1,4 @@
-set(metrics_prom_core server.c questions.c connections.c relay.c pages.c exposition.c process.c text.c)
+set(metrics_prom_core server.c console_http.c connections.c tls_proxy.c pages.c exposition.c process.c text.c)
 set(console_dir "${PROJECT_SOURCE_DIR}/lib/console")
 set_source_files_properties(pages.c PROPERTIES COMPILE_DEFINITIONS "MPR_CONSOLE_DIR=\"${console_dir}\""
   OBJECT_DEPENDS "${console_dir}/console.html;${console_dir}/console.css;${console_dir}/console.js")

@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "relay.h"
+#include "tls_proxy.h"
 
 struct mpr_connection {
     struct mpr_connection *next, *prev;

@@ -7,9 +7,9 @@
  * without a request for longest. So a client cannot keep others from checking whether the node is
  * ready.
  *
- * Threads. Connections come and go on the threads of libmicrohttpd and of relay.h; a timer of the
- * host cuts them on the executor.
- * To cut is to shut the socket down: the library then closes it by itself.
+ * Threads. Connections come and go on the threads of libmicrohttpd and of tls_proxy.h; a timer of
+ * the host cuts them on the executor. To cut is to shut the socket down: the library then closes it
+ * by itself.
  */
 #ifndef MPR_CONNECTIONS_H
 #define MPR_CONNECTIONS_H

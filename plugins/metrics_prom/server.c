@@ -13,9 +13,9 @@
 #include <unistd.h>
 
 #include "connections.h"
+#include "console_http.h"
 #include "pages.h"
-#include "questions.h"
-#include "relay.h"
+#include "tls_proxy.h"
 
 enum {
     BACKLOG = 128,

@@ -1,4 +1,4 @@
-set(sources partition.c leader.c serve.c fetch.c parts.c nodes.c plugin.c)
+set(sources partition.c leader.c leader_fetch.c follower.c range_fetch.c nodes.c plugin.c)
 streamit_plugin(replication_isr ${sources} LINK lib_peer Threads::Threads)
 
 # Clusters in one thread, on a clock that the test moves. A program has one sti_plugin: the network's is renamed.

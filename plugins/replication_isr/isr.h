@@ -186,7 +186,7 @@ struct isr_fetch {
     bool silent;                            /* a call has timed out */
     bool pumping, pump_posted;
     bool taking;      /* an answer with records: positions wait for its end, and leave together */
-    uint32_t calling; /* threads that make a call of parts.c */
+    uint32_t calling; /* threads that make a call of range_fetch.c */
     uint64_t due_us;  /* ISR_CATCH_UP: no fetch before */
     uint64_t session;
     struct isr_link members, changed, retry;
@@ -293,7 +293,7 @@ void isr_lead_matched(struct isr_replica *replica, struct isr_after *after);
 void isr_after(struct isr_partition *part, struct isr_after *after);
 void isr_tick(struct sti_task *task);
 
-/* ---- serve.c: answers to followers ---- */
+/* ---- leader_fetch.c: answers to followers ---- */
 /* @return false: no memory */
 bool isr_serve_init(struct isr_serve *serve, struct isr_node *node);
 void isr_serve_fini(struct isr_serve *serve);
@@ -307,7 +307,7 @@ void isr_serve_news(struct isr_replica *replica, enum isr_news what, struct isr_
 void isr_serve_go(struct isr_serve *serve);
 void isr_serve_forget(struct isr_replica *replica);
 
-/* ---- fetch.c: what follows other nodes ---- */
+/* ---- follower.c: what follows other nodes ---- */
 void isr_fetch_init(struct isr_fetch *fetch, struct isr_node *node);
 void isr_fetch_fini(struct isr_fetch *fetch);
 /* The partition follows a node, NULL: none, and is to state its position again.
@@ -327,7 +327,8 @@ void isr_fetch_unpace(struct isr_fetch *fetch);
  * fetch->mu held */
 uint64_t isr_fetch_pace(struct isr_fetch *fetch, uint64_t bytes);
 
-/* ---- parts.c: parts of a leader's log, for replicas that compare their own or repair it ---- */
+/* ---- range_fetch.c: parts of a leader's log, for replicas that compare their own or repair it
+ * ---- */
 int isr_fetch_part(struct sti_replication_partition *opaque, int32_t leader, int32_t leader_epoch,
                    struct sti_replica_part *op);
 void isr_part_handle(struct isr *isr, struct sti_peer_incoming *incoming);

@@ -1,5 +1,5 @@
 set(storage_mmap_sources plugin.c store.c partition.c usage.c segment.c file.c index.c log.c read.c flush.c truncate.c replace.c
-  recovery.c epochs.c checkpoint.c blob.c space.c damage.c scrub.c doubt.c)
+  recovery.c epochs.c checkpoint.c blob.c space.c corruption.c scrub.c verify.c)
 streamit_plugin(storage_mmap ${storage_mmap_sources} LINK streamit_batch streamit_engine)
 
 # The same sources for the tests, with fault points.
@@ -26,8 +26,8 @@ streamit_unit_test(test_storage_mmap_files tests/test_files.c LINK storage_fixtu
 target_compile_definitions(test_storage_mmap_files PRIVATE STI_FAULT_TESTED=1)
 streamit_unit_test(test_storage_mmap_scrub tests/test_scrub.c LINK storage_fixture storage_mmap_tested)
 target_compile_definitions(test_storage_mmap_scrub PRIVATE STI_FAULT_TESTED=1)
-streamit_unit_test(test_storage_mmap_doubt tests/test_doubt.c LINK storage_fixture storage_mmap_tested)
-target_compile_definitions(test_storage_mmap_doubt PRIVATE STI_FAULT_TESTED=1)
+streamit_unit_test(test_storage_mmap_verify tests/test_verify.c LINK storage_fixture storage_mmap_tested)
+target_compile_definitions(test_storage_mmap_verify PRIVATE STI_FAULT_TESTED=1)
 streamit_unit_test(test_storage_mmap_space tests/test_space.c LINK storage_fixture storage_mmap_tested)
 target_compile_definitions(test_storage_mmap_space PRIVATE STI_FAULT_TESTED=1)
 target_link_options(test_storage_mmap_space PRIVATE -Wl,--wrap=fstatvfs64)

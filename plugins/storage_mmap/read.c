@@ -10,7 +10,7 @@
  * log. So every batch that is looked at is held against its place: it begins where the one before
  * ends. Where that does not hold, the reader looks for the next batch whose checksum and neighbours
  * hold; what lies between is answered with DATA_LOSS, and what lies behind is read as ever. The
- * place is handed on to be looked at again (doubt.c), so that appends do not go on for long.
+ * place is handed on to be looked at again (verify.c), so that appends do not go on for long.
  *
  * Segments may be retired meanwhile: the file that the view holds keeps the bytes; a segment that
  * is gone before its file was open sends the read back to the start.

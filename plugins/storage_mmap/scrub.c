@@ -5,9 +5,9 @@
  * checksum of each batch, that offsets follow each other and epochs never fall, that the segment
  * ends where the next begins, and that the entries of its indexes point where they should. Bad
  * batches are read a second time, past the page cache where the file system allows it; if they are
- * bad again, the range up to the next sound batch is damage (damage.c), and the partition is what
- * it would be had its open found it. A bad index is only rebuilt. A segment that retention or a
- * truncation takes meanwhile is left; one poisoned is too, for its next open reads it anyway.
+ * bad again, the range up to the next sound batch is damage (corruption.c), and the partition is
+ * what it would be had its open found it. A bad index is only rebuilt. A segment that retention or
+ * a truncation takes meanwhile is left; one poisoned is too, for its next open reads it anyway.
  *
  * The rate is bounded (scrub_bytes_per_s), and that is all it needs to stay out of the way: at the
  * default a disk that gives 200 MB/s is kept busy for a twelfth of the time, in reads of at most

@@ -447,7 +447,7 @@ DIR *smm_dir_list(int dir_fd, const char *name);
 int smm_space(void *self, struct sti_storage_space *out, struct sti_err *err);
 uint64_t smm_space_step(const struct smm_store *store, uint64_t step);
 
-/* ---- damage.c */
+/* ---- corruption.c */
 int smm_damage(struct sti_storage_partition *part, int64_t *from, int64_t *to);
 bool smm_damage_found(struct sti_storage_partition *part, uint64_t serial, int fd,
                       const struct smm_damage *range);
@@ -466,7 +466,7 @@ void smm_scrub_stop(struct smm_store *store);
 void smm_scrub_join(struct sti_storage_partition *part);
 void smm_scrub_leave(struct sti_storage_partition *part);
 
-/* ---- doubt.c */
+/* ---- verify.c */
 #define SMM_LOOK_BYTES (64 * 1024) /* of one window at the most */
 /* Bytes as the disk has them. */
 struct smm_look {

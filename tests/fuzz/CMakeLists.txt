@@ -31,7 +31,7 @@ function(streamit_fuzzer name)
 endfunction()
 
 streamit_fuzzer(batch LINK streamit_batch)
-streamit_fuzzer(files SOURCES "${PROJECT_SOURCE_DIR}/broker/partition/producers.c" LINK streamit_batch
+streamit_fuzzer(files SOURCES "${PROJECT_SOURCE_DIR}/broker/partition/producer_state.c" LINK streamit_batch
   INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(groups SOURCES "${PROJECT_SOURCE_DIR}/broker/groups/group.c" "${PROJECT_SOURCE_DIR}/broker/groups/records.c"
   LINK streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
@@ -46,7 +46,7 @@ streamit_fuzzer(wire LINK grpc_services)
 streamit_fuzzer(http2 LINK lib_http2 PkgConfig::NGHTTP2 INCLUDE "${PROJECT_SOURCE_DIR}/lib/http2")
 target_link_options(fuzz_http2 PRIVATE -Wl,--wrap=connect)
 set(client "${PROJECT_SOURCE_DIR}/client")
-streamit_fuzzer(answer SOURCES "${client}/call.c" "${client}/ask.c" "${client}/alarm.c" "${client}/client.c" "${client}/wire.c" "${client}/topic.c"
+streamit_fuzzer(answer SOURCES "${client}/call.c" "${client}/request.c" "${client}/timer.c" "${client}/client.c" "${client}/wire.c" "${client}/topic.c"
   "${client}/partitioner.c" "${client}/admin.c" "${client}/tls.c" "${client}/login.c"
   LINK PkgConfig::CRYPTO streamit_proto streamit_grpc streamit_batch
   INCLUDE "${client}" "${client}/include")

@@ -44,9 +44,9 @@ set_tests_properties(sim_cluster_full PROPERTIES LABELS full TIMEOUT 3600)
 if(SIM_CLUSTER)
   # The same with known bugs. Their objects are linked in place of those of the libraries.
   set(mutated)
-  foreach(file plugins/replication_isr/leader.c broker/partition/replica.c broker/partition/sequences.c broker/partition/role.c
+  foreach(file plugins/replication_isr/leader.c broker/partition/replica.c broker/partition/idempotence.c broker/partition/role.c
       broker/catalog/elections.c broker/catalog/nodes.c
-      broker/groups/group.c broker/groups/shard.c broker/groups/journal.c broker/groups/load.c)
+      broker/groups/group.c broker/groups/shard.c broker/groups/writer.c broker/groups/load.c)
     string(REPLACE "/" "_" copy "${file}")
     set(copy "${CMAKE_CURRENT_BINARY_DIR}/${copy}")
     add_custom_command(OUTPUT "${copy}" DEPENDS mutants.py "${PROJECT_SOURCE_DIR}/${file}" VERBATIM

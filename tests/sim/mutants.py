@@ -15,10 +15,10 @@ ROLES = "broker/partition/replica.c"
 ROLE = "broker/partition/role.c"
 ELECTIONS = "broker/catalog/elections.c"
 NODES = "broker/catalog/nodes.c"
-SEQUENCES = "broker/partition/sequences.c"
+SEQUENCES = "broker/partition/idempotence.c"
 GROUP = "broker/groups/group.c"
 GROUPS = "broker/groups/shard.c"
-JOURNAL = "broker/groups/journal.c"
+JOURNAL = "broker/groups/writer.c"
 LOAD = "broker/groups/load.c"
 
 # Number, file, text, replacement; the comment names the rule that is broken.

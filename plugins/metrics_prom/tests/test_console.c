@@ -12,8 +12,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "console_http.h"
 #include "lib/console/console.h"
-#include "questions.h"
 #include "streamit/broker.h"
 #include "test_host.h"
 

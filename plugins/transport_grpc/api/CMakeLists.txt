@@ -10,7 +10,7 @@ add_custom_command(OUTPUT "${descriptor_set}"
 add_custom_target(grpc_services_descriptors DEPENDS "${descriptor_set}")
 
 add_library(grpc_services STATIC access.c arena.c batches.c calls.c clients.c cluster.c context.c descriptors.c fetch.c fetch_encode.c fetch_stream.c groups.c
-  health.c init_producer.c lanes.c leader.c metrics.c orders.c park.c produce.c produce_decode.c produce_stream.c records.c reflection.c rpc.c services.c
+  health.c init_producer.c connection_order.c leader.c metrics.c stream_order.c park.c produce.c produce_decode.c produce_stream.c records.c reflection.c rpc.c services.c
   status_map.c topics.c wire.c)
 set_source_files_properties(descriptors.c PROPERTIES OBJECT_DEPENDS "${descriptor_set}"
   COMPILE_DEFINITIONS "GSV_DESCRIPTOR_SET=\"${descriptor_set}\"")

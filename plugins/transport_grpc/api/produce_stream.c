@@ -22,8 +22,8 @@
  */
 #include <string.h>
 
-#include "orders.h"
 #include "produce.h"
+#include "stream_order.h"
 
 enum { QUEUED_MAX = 2, RESPONSE_BYTES_MAX = 1 << 20 };
 

@@ -73,7 +73,7 @@ struct gsv_method_metrics {
 struct gsv_shard {
     pthread_mutex_t mu;
     struct gsv_rpc *parked;                  /* doubly linked through park_prev, park_next */
-    struct gsv_rpc *holders;                 /* through lane_next: see lanes.c */
+    struct gsv_rpc *holders;                 /* through lane_next: see connection_order.c */
     struct gsv_rpc *queue_head, *queue_tail; /* through lane_next */
     atomic_uint holder_count;
     struct gsv_member *members; /* answered, and expected to call again: groups.c; oldest first */
@@ -196,7 +196,7 @@ void gsv_client_give(struct gsv_rpc *rpc, uint64_t left);
 void gsv_clients_init(struct gsv *gsv);
 void gsv_clients_fini(struct gsv *gsv);
 
-/* ---- lanes.c: the order of the produce calls of one connection ---- */
+/* ---- connection_order.c: the order of the produce calls of one connection ---- */
 /* @return false: a call before it makes it wait, and it is handled later */
 bool gsv_lane_enter(struct gsv_rpc *rpc);
 /* The calls behind `rpc` on its connection wait until gsv_lane_resume. @thread the handler of a

@@ -1,8 +1,8 @@
-foreach(name fetch_encode orders produce_decode records status_map wire)
+foreach(name fetch_encode stream_order produce_decode records status_map wire)
   streamit_unit_test(test_grpc_${name} test_${name}.c LINK grpc_services)
 endforeach()
 
-streamit_unit_test(test_grpc_lanes test_lanes.c fake_broker.c fake_groups.c LINK grpc_services streamit_test_host)
+streamit_unit_test(test_grpc_connection_order test_connection_order.c fake_broker.c fake_groups.c LINK grpc_services streamit_test_host)
 
 # Tests over loopback, with a broker in memory, of any plugin that is named by its file.
 add_library(grpc_served STATIC served.c fake_broker.c fake_groups.c grpc_client.c grpc_stream.c)

@@ -1,0 +1,388 @@
+/* maintenance.c -- what an operator, or the controller by itself, changes in the cluster.
+ *
+ *     drain, undrain, remove    one command; the rest follows from the state of the node
+ *     elect, move, cancel       rows for partitions, in as many commands as they need
+ *     finalize                  the feature level of the cluster
+ *
+ * The answer comes when the commands are applied here. Replicas are moved in the background.
+ *
+ * Upkeep. The controller goes on with what takes longer: it moves replicas away from a node that is
+ * being removed, and takes it out of the cluster when it has none left. And it gives partitions
+ * back to their preferred leaders, which lose them with each restart.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/cluster/cluster.h"
+
+enum {
+    ROWS_MAX = 1000,     /* of one command */
+    UPKEEP_US = 1000000, /* between two looks of the controller */
+    MOVING_MAX = 500     /* partitions that leave a node at the same time */
+};
+
+/* Commands of an operator's call. */
+struct change {
+    struct brk_commit commit;
+    struct sti_cluster_change *call;
+    const struct cat_image *image; /* which the rows point into */
+    struct cat_plan moves;
+    struct brk_choice choice;
+    struct cat_elect *elects;
+    uint32_t elect_count, at; /* number of rows that were sent */
+};
+
+/* ---- elections ----------------------------------------------------------------------------- */
+
+/* Would another replica lead if it were elected now? */
+static bool is_electable(const struct cat_image *image, const struct cat_partition *p,
+                         bool accept_loss)
+{
+    const struct cat_node *first = cat_node(image, p->replicas[0]);
+    bool can = first != NULL && !first->fenced && !cat_node_yields(first) && (p->isr & 1u) != 0;
+    return p->leader < 0 ? accept_loss && brk_replicas_up(image, p) != 0
+                         : can && p->leader != p->replicas[0];
+}
+
+/* Rows for the partitions of a topic, or all, that shall get another leader; malloc'ed.
+ * @param accept_loss  also for those without a leader */
+static struct cat_elect *elect_rows(const struct cat_image *image, const struct cat_topic *only,
+                                    bool accept_loss, uint32_t *count)
+{
+    struct cat_elect *rows = calloc(image->partition_count + 1u, sizeof *rows);
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    *count = 0;
+    while (rows != NULL && (topic = cat_next(image, &at)) != NULL) {
+        for (int32_t i = 0; i < topic->partition_count; i++) {
+            const struct cat_partition *p = &topic->partitions[i];
+            if ((only == NULL || only == topic) && is_electable(image, p, accept_loss)) {
+                rows[(*count)++] = (struct cat_elect){
+                    .id = topic->id, .partition = i, .partition_epoch = p->epoch, .leader = -1};
+            }
+        }
+    }
+    return rows;
+}
+
+/* ---- calls --------------------------------------------------------------------------------- */
+
+static void change_end(struct change *change, int status, const struct sti_err *err)
+{
+    struct sti_cluster_change *call = change->call;
+    struct broker *broker = change->commit.broker;
+    const struct sti_request *request = call->request;
+    call->status = status;
+    if (status != STI_OK) {
+        call->err = *err;
+    }
+    if ((call->flags & STI_CLUSTER_VALIDATE_ONLY) == 0) {
+        sti_log(broker->host, STI_LOG_INFO | STI_LOG_EVERY,
+                status == STI_OK ? "cluster_changed" : "cluster_change_refused",
+                status == STI_OK ? "an operator has changed the cluster" : err->msg,
+                STI_F_INT("operation", call->operation), STI_F_INT("node_id", call->node_id),
+                STI_F_INT("partitions", call->changed),
+                STI_F_STR("principal", request == NULL ? "" : request->principal),
+                STI_F_STR("peer", request == NULL ? "" : request->peer));
+    }
+    cat_unref(change->image);
+    free(change->moves.rows);
+    free(change->elects);
+    free(change);
+    call->done(call);
+}
+
+/* Send the next rows. */
+static void change_next(struct brk_commit *commit, int status, const struct sti_err *err)
+{
+    struct change *change = BRK_CONTAINER_OF(commit, struct change, commit);
+    uint32_t all = change->moves.count + change->elect_count;
+    uint32_t count = all - change->at < ROWS_MAX ? all - change->at : ROWS_MAX;
+    size_t len = 0;
+    uint8_t *command;
+    if (status != STI_OK || count == 0) {
+        change_end(change, status, err);
+        return;
+    }
+    if (change->elects != NULL) {
+        command = cat_encode_elect(change->elects + change->at, count, 0, &len);
+    } else {
+        command = cat_encode_reassign(change->moves.rows + change->at, count, &len);
+    }
+    change->at += count;
+    brk_commit(commit->broker, commit, 0, command, len);
+}
+
+/* Nothing is elected unless every partition could be decided. */
+static void change_chosen(struct brk_choice *choice, int status, const struct sti_err *err)
+{
+    struct change *change = BRK_CONTAINER_OF(choice, struct change, choice);
+    change_next(&change->commit, status, err);
+}
+
+/* One command about a node. */
+static int change_node(struct change *change, uint8_t **command, size_t *len, struct sti_err *err)
+{
+    static const enum cat_node_action actions[] = {[STI_CLUSTER_DRAIN] = CAT_DRAIN,
+                                                   [STI_CLUSTER_UNDRAIN] = CAT_UNDRAIN,
+                                                   [STI_CLUSTER_REMOVE] = CAT_REMOVE};
+    struct sti_cluster_change *call = change->call;
+    const struct cat_image *image = change->image;
+    const struct cat_wish wish = {.partition = -1, .without = call->node_id};
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    if (cat_node(image, call->node_id) == NULL) {
+        return sti_err_set(err, STI_E_NOT_FOUND, "the cluster has no node %d", call->node_id);
+    }
+    if (call->operation == STI_CLUSTER_REMOVE) {
+        int rc = cat_plan(image, &wish, &change->moves, err);
+        call->changed = (int32_t)change->moves.count;
+        change->moves.count = 0; /* the controller moves them */
+        if (rc != STI_OK) {
+            return rc;
+        }
+    }
+    while (call->operation == STI_CLUSTER_DRAIN && (topic = cat_next(image, &at)) != NULL) {
+        for (int32_t i = 0; i < topic->partition_count; i++) {
+            call->changed += topic->partitions[i].leader == call->node_id;
+        }
+    }
+    *command = cat_encode_node(call->node_id, 0, actions[call->operation], 0, len);
+    return STI_OK;
+}
+
+static int change_partitions(struct change *change, struct sti_err *err)
+{
+    struct sti_cluster_change *call = change->call;
+    const struct cat_topic *topic =
+        call->topic == NULL ? NULL : cat_find(change->image, call->topic);
+    bool free_choice = call->replicas == NULL && call->replication == 0;
+    const struct cat_wish wish = {.topic = call->topic,
+                                  .partition = call->replicas == NULL ? -1 : call->partition,
+                                  .replication = call->replication,
+                                  .replicas = call->replicas,
+                                  .replica_count = call->replica_count,
+                                  .without = -1,
+                                  .balance = call->operation == STI_CLUSTER_MOVE && free_choice,
+                                  .cancel = call->operation == STI_CLUSTER_CANCEL};
+    if (call->operation != STI_CLUSTER_ELECT) {
+        int rc = cat_plan(change->image, &wish, &change->moves, err);
+        call->changed = (int32_t)change->moves.count;
+        return rc;
+    }
+    if (call->topic != NULL && topic == NULL) {
+        return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %.249s does not exist", call->topic);
+    }
+    change->elects = elect_rows(change->image, topic, (call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0,
+                                &change->elect_count);
+    call->changed = (int32_t)change->elect_count;
+    return change->elects != NULL ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+}
+
+/* The highest level that any node supports, so that also a node of the old version, asked during an
+ * upgrade, answers which nodes are missing. */
+static uint32_t newest_level(const struct cat_image *image)
+{
+    uint32_t level = cat_level();
+    for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
+        level = image->nodes->rows[i]->level > level ? image->nodes->rows[i]->level : level;
+    }
+    return level;
+}
+
+static int change_authorize(struct broker *broker, const struct sti_cluster_change *call,
+                            struct sti_err *err)
+{
+    static const char *const verbs[] = {"alter",
+                                        "drain",
+                                        "undrain",
+                                        "remove",
+                                        "elect leaders",
+                                        "reassign",
+                                        "cancel reassignment",
+                                        "finalize upgrade"};
+    const char *action =
+        verbs[(uint32_t)call->operation <= STI_CLUSTER_FINALIZE ? call->operation : 0];
+    char name[STI_TOPIC_NAME_MAX + 8] = "";
+    if ((call->flags & STI_CLUSTER_VALIDATE_ONLY) != 0) {
+        action = "dry run";
+    } else if (call->operation == STI_CLUSTER_ELECT &&
+               (call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0) {
+        action = "elect leaders with data loss";
+    }
+    if (call->operation <= STI_CLUSTER_REMOVE) {
+        (void)snprintf(name, sizeof name, "node %d", call->node_id);
+    } else if (call->topic != NULL) {
+        (void)snprintf(name, sizeof name, "topic %.249s", call->topic);
+    }
+    return brk_authorize_action(broker, call->request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, name,
+                                action, err);
+}
+
+int brk_change_cluster(void *self, struct sti_cluster_change *call, struct sti_err *err)
+{
+    struct broker *broker = self;
+    struct sti_err why;
+    uint32_t retry_after_ms;
+    uint8_t *command = NULL;
+    size_t len = 0;
+    int rc = brk_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
+    struct change *change = rc == STI_OK ? calloc(1, sizeof *change) : NULL;
+    if (change == NULL) {
+        return rc == STI_OK ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory") : rc;
+    }
+    sti_err_clear(&why);
+    call->changed = 0;
+    change->call = call;
+    change->commit.broker = broker;
+    change->commit.done = change_next;
+    change->image = cat_get(broker->catalog);
+    rc = change_authorize(broker, call, &why);
+    bool finalize = call->operation == STI_CLUSTER_FINALIZE;
+    if (rc == STI_OK && change->image->nodes == NULL && !finalize) {
+        rc = sti_err_set(&why, STI_E_PRECONDITION, "this node is not part of a cluster");
+    }
+    if (rc == STI_OK && finalize) {
+        uint32_t level = newest_level(change->image);
+        call->changed = (int32_t)level;
+        command = cat_encode_level(level, &len); /* refused if a node does not support it */
+    } else if (rc == STI_OK) {
+        rc = call->operation <= STI_CLUSTER_REMOVE ? change_node(change, &command, &len, &why)
+                                                   : change_partitions(change, &why);
+    }
+    if (rc != STI_OK || (call->flags & STI_CLUSTER_VALIDATE_ONLY) != 0) {
+        free(command);
+        change_end(change, rc, &why);
+    } else if (command != NULL) {
+        brk_commit(broker, &change->commit, 0, command, len);
+    } else if (change->elects != NULL) {
+        change->choice = (struct brk_choice){.image = change->image,
+                                             .rows = change->elects,
+                                             .count = change->elect_count,
+                                             .forced = true,
+                                             .done = change_chosen};
+        brk_choose(broker, &change->choice);
+    } else {
+        change_next(&change->commit, STI_OK, &why);
+    }
+    return STI_OK;
+}
+
+/* ---- upkeep -------------------------------------------------------------------------------- */
+
+static void upkeep_done(struct brk_commit *commit, int status, const struct sti_err *err)
+{
+    struct broker *broker = commit->broker;
+    if (status != STI_OK) {
+        sti_log(broker->host, STI_LOG_DEBUG, "upkeep_refused", err->msg);
+    }
+    atomic_store(&broker->cluster->upkeep.busy, false);
+}
+
+/* @param command  given; NULL: no memory */
+static void upkeep_commit(struct broker *broker, uint8_t *command, size_t len)
+{
+    atomic_store(&broker->cluster->upkeep.busy, true);
+    broker->cluster->upkeep.commit.done = upkeep_done;
+    brk_commit(broker, &broker->cluster->upkeep.commit, 0, command, len);
+}
+
+static void on_member(void *arg, const struct sti_metadata_member *member)
+{
+    int32_t *node = arg;
+    *node = *node == member->node_id ? -1 : *node;
+}
+
+/* A node without replicas leaves the quorum, and then the cluster state. */
+static void take_out(struct broker *broker, const struct cat_node *node, uint64_t term)
+{
+    const struct sti_metadata *metadata = sti_metadata_of(&broker->metadata);
+    int32_t left = node->id;
+    struct sti_err err;
+    size_t len = 0;
+    if (STI_IFACE_HAS(metadata, members)) {
+        (void)metadata->members(broker->metadata.self, on_member, &left);
+    }
+    if (left == -1 && node->id == broker->host->node->node_id) {
+        metadata->resign(broker->metadata.self); /* the next controller goes on */
+    } else if (left == -1) {
+        if (metadata->remove(broker->metadata.self, node->id, &err) != STI_OK) {
+            sti_log(broker->host, STI_LOG_WARN, "node_not_removed", err.msg,
+                    STI_F_INT("node_id", node->id));
+        }
+    } else {
+        uint8_t *command = cat_encode_node(node->id, 0, CAT_REMOVE, term, &len);
+        upkeep_commit(broker, command, len);
+    }
+}
+
+/* Go on with a node that is being removed. */
+static void empty_node(struct broker *broker, const struct cat_image *image,
+                       const struct cat_node *node, uint64_t term)
+{
+    const struct cat_wish wish = {.partition = -1, .without = node->id};
+    struct cat_plan plan;
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    struct sti_err err;
+    uint32_t here = 0, moving = 0;
+    size_t len = 0;
+    while ((topic = cat_next(image, &at)) != NULL) {
+        for (int32_t i = 0; i < topic->partition_count; i++) {
+            here += cat_replica_of(&topic->partitions[i], node->id) >= 0;
+            moving += topic->partitions[i].target > 0;
+        }
+    }
+    if (here == 0) {
+        take_out(broker, node, term);
+    } else if (moving < MOVING_MAX) {
+        if (cat_plan(image, &wish, &plan, &err) != STI_OK) {
+            sti_log(broker->host, STI_LOG_WARN, "node_not_removed", err.msg,
+                    STI_F_INT("node_id", node->id));
+        } else if (plan.count > 0) {
+            uint32_t count = plan.count < MOVING_MAX - moving ? plan.count : MOVING_MAX - moving;
+            uint8_t *command = cat_encode_reassign(plan.rows, count, &len);
+            upkeep_commit(broker, command, len);
+        }
+        free(plan.rows);
+    }
+}
+
+static void balance_leaders(struct broker *broker, const struct cat_image *image, uint64_t term)
+{
+    uint32_t count;
+    size_t len = 0;
+    struct cat_elect *rows = elect_rows(image, NULL, false, &count);
+    if (count > 0) {
+        uint8_t *command = cat_encode_elect(rows, count < ROWS_MAX ? count : ROWS_MAX, term, &len);
+        upkeep_commit(broker, command, len);
+    }
+    free(rows);
+}
+
+/* @thread executor */
+uint64_t brk_upkeep_run(void *ctx)
+{
+    struct broker *broker = ctx;
+    uint64_t pause = (uint64_t)broker->cluster->conf->leader_rebalance_interval_ms * 1000u;
+    uint64_t now = sti_now_us(broker->host), term;
+    if (!brk_is_controller(broker, &term)) {
+        broker->cluster->upkeep.balance_us = 0;
+        return BRK_NEVER;
+    }
+    if (broker->cluster->upkeep.balance_us == 0) {
+        broker->cluster->upkeep.balance_us = pause == 0 ? BRK_NEVER : now + pause;
+    }
+    const struct cat_image *image = cat_get(broker->catalog);
+    for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
+        if (image->nodes->rows[i]->leaving && !atomic_load(&broker->cluster->upkeep.busy)) {
+            empty_node(broker, image, image->nodes->rows[i], term);
+        }
+    }
+    if (now >= broker->cluster->upkeep.balance_us && !atomic_load(&broker->cluster->upkeep.busy)) {
+        balance_leaders(broker, image, term);
+        broker->cluster->upkeep.balance_us = now + pause;
+    }
+    cat_unref(image);
+    return now + UPKEEP_US;
+}

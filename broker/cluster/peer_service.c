@@ -1,0 +1,151 @@
+/* peer_service.c -- the peer service "cluster": what other nodes ask this one.
+ *
+ * Everything is answered at once and from memory, so that it never waits behind a disk.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/cluster/cluster.h"
+#include "streamit/internal/control.pb-c.h"
+
+enum { CLOCK_MS = 60000 };
+
+uint8_t *brk_slices_join(const struct sti_slice *slices, uint32_t count, size_t *len)
+{
+    uint8_t *data = malloc((size_t)sti_slices_len(slices, count) + 1);
+    *len = 0;
+    for (uint32_t i = 0; data != NULL && i < count; i++) {
+        memcpy(data + *len, slices[i].data, (size_t)slices[i].len);
+        *len += (size_t)slices[i].len;
+    }
+    return data;
+}
+
+void brk_ping_answer(struct broker *broker, struct sti_peer_incoming *incoming,
+                     const struct ProtobufCMessage *message)
+{
+    const struct sti_peer *peer = sti_peer_of(&broker->cluster->peer);
+    size_t len = protobuf_c_message_get_packed_size(message);
+    uint8_t *data = malloc(len + 1);
+    if (data == NULL) {
+        peer->respond(incoming, STI_E_NO_MEMORY, NULL, NULL, 0);
+        return;
+    }
+    (void)protobuf_c_message_pack(message, data);
+    struct sti_slice slice = sti_slice_borrow(data, len); /* copied by respond */
+    peer->respond(incoming, STI_OK, NULL, &slice, 1);
+    free(data);
+}
+
+void brk_clock_compare(struct broker *broker, int64_t ahead_ms)
+{
+    const struct sti_host *host = broker->host;
+    bool differs = llabs(ahead_ms) > CLOCK_MS;
+    if (atomic_exchange(&broker->clock_differs, differs) != differs) {
+        sti_log(host, differs ? STI_LOG_ERROR : STI_LOG_INFO, "clock_differs",
+                differs ? "the system clock of this node differs from the clocks of most nodes: "
+                          "retention by time pauses"
+                        : "the system clock agrees with the clocks of other nodes again",
+                STI_F_INT("ahead_ms", ahead_ms));
+        host->health(host->ctx, "clock_differs", differs ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
+                     "the system clock differs from the clocks of most nodes by more than a "
+                     "minute: retention by time pauses");
+    }
+}
+
+static void ping(struct broker *broker, struct sti_peer_incoming *incoming)
+{
+    Streamit__Internal__PingAnswer m = STREAMIT__INTERNAL__PING_ANSWER__INIT;
+    const struct cat_image *image = cat_get(broker->catalog);
+    uint64_t term;
+    int32_t leader;
+    size_t len;
+    uint8_t *data = brk_slices_join(incoming->request, incoming->request_count, &len);
+    Streamit__Internal__Ping *request =
+        data == NULL ? NULL : streamit__internal__ping__unpack(NULL, len, data);
+    (void)sti_metadata_of(&broker->metadata)->is_leader(broker->metadata.self, &term, &leader);
+    if (request != NULL && request->term >= term) { /* not from one that was replaced */
+        /* A node that does not know yet that it was fenced may believe that it leads. */
+        if (image->index >= request->changed && request->heard == broker->host->node->incarnation) {
+            brk_contact(broker, request->heard_us);
+        }
+        brk_clock_compare(
+            broker, request->clock_ms == 0 ? 0 : sti_now_ms(broker->host) - request->clock_ms);
+    }
+    streamit__internal__ping__free_unpacked(request, NULL);
+    free(data);
+    m.applied = image->index;
+    cat_unref(image);
+    m.incarnation = broker->host->node->incarnation;
+    m.clock_ms = sti_now_ms(broker->host);
+    m.stopping = brk_is_leaving(broker);
+    m.now_us = sti_now_us(broker->host);
+    brk_ping_answer(broker, incoming, &m.base);
+}
+
+static void ends(struct broker *broker, const struct sti_peer *peer,
+                 struct sti_peer_incoming *incoming)
+{
+    Streamit__Internal__EndsAnswer m = STREAMIT__INTERNAL__ENDS_ANSWER__INIT;
+    size_t len;
+    uint8_t *data = brk_slices_join(incoming->request, incoming->request_count, &len);
+    Streamit__Internal__EndsRequest *request =
+        data == NULL ? NULL : streamit__internal__ends_request__unpack(NULL, len, data);
+    m.rows = request == NULL ? NULL : cat_rows(request->n_rows, sizeof **m.rows);
+    free(data);
+    if (m.rows == NULL) {
+        peer->respond(incoming, STI_E_INVALID_ARGUMENT, NULL, NULL, 0);
+    } else {
+        m.n_rows = request->n_rows;
+        for (size_t i = 0; i < m.n_rows; i++) {
+            const Streamit__Internal__ReplicaOf *row = request->rows[i];
+            struct brk_end end = {.known = false};
+            if (row->topic_id.len == 16) {
+                end = brk_end_of(broker, row->topic_id.data, row->partition);
+            }
+            streamit__internal__replica_end__init(m.rows[i]);
+            m.rows[i]->known = end.known;
+            m.rows[i]->failed = end.failed;
+            m.rows[i]->damaged = end.damaged;
+            m.rows[i]->epoch = end.epoch;
+            m.rows[i]->end = end.end;
+            m.rows[i]->compacted_end = end.compacted_end;
+            m.rows[i]->partition_epoch = end.partition_epoch;
+        }
+        brk_ping_answer(broker, incoming, &m.base);
+    }
+    free(m.rows);
+    streamit__internal__ends_request__free_unpacked(request, NULL);
+}
+
+/* @thread the peer plugin's */
+static void handle(void *ctx, struct sti_peer_incoming *incoming)
+{
+    struct broker *broker = ctx;
+    const struct sti_peer *peer = sti_peer_of(&broker->cluster->peer);
+    if (strcmp(incoming->method, "ping") == 0) {
+        ping(broker, incoming);
+    } else if (strcmp(incoming->method, "ends") == 0) {
+        ends(broker, peer, incoming);
+    } else if (strcmp(incoming->method, "positions") == 0) {
+        broker->cluster->told->positions(broker, incoming);
+    } else {
+        peer->respond(incoming, STI_E_UNSUPPORTED, NULL, NULL, 0);
+    }
+}
+
+int brk_ping_serve(struct broker *broker, struct sti_err *err)
+{
+    const struct sti_binding *peer = &broker->cluster->peer;
+    const struct sti_peer_service service = {.struct_size = sizeof service,
+                                             .name = BRK_CLUSTER_SERVICE,
+                                             .handle = handle,
+                                             .ctx = broker};
+    return sti_peer_of(peer)->serve(peer->self, &service, err);
+}
+
+void brk_ping_withdraw(struct broker *broker)
+{
+    const struct sti_binding *peer = &broker->cluster->peer;
+    (void)sti_peer_of(peer)->withdraw(peer->self, BRK_CLUSTER_SERVICE, NULL);
+}

@@ -1,0 +1,567 @@
+/* cleaner.c -- one partition is compacted once.
+ *
+ *   1. How far have the other replicas been compacted? (tombstone_horizon.c)
+ *   2. Learn: read the headers of what was compacted before, for its producers; then everything
+ * that is new, for its keys. When the memory for keys is full, the run ends there, and the next one
+ *      goes on.
+ *   3. Look through the segments, from the oldest on. One of which everything stays is left alone.
+ *      At the first one that has less to keep, write what stays of it and of the segments behind it
+ *      to a staged log, and put that in their place. Small segments are merged by that.
+ *   4. Note how far the partition was compacted.
+ *
+ * Older segments are replaced first. So a tombstone never goes before the records that it deletes.
+ *
+ * A run is a chain of short tasks on the executor, each for one read or write. It holds the
+ * partition's storage open, and ends early when the partition is closed, or when its log was cut or
+ * repaired: what was read before may not be written back then. Damage ends it too. Reads and writes
+ * are spread over time by compaction_bytes_per_s.
+ *
+ * Threads: one task at a time, so nothing here needs a lock but what the partition shares.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/compaction/compaction.h"
+
+enum {
+    READ_BYTES = 256 << 10,  /* of one task */
+    HEADERS = 2000,          /* of one task */
+    GROUP_BYTES = 512 << 20, /* of segments that are rewritten together, unless one is larger */
+    CANCELLED_US = 1000000,  /* until the next one, */
+    FAILED_US = 600000000    /* and after a failure */
+};
+
+struct run {
+    struct sti_timer next;       /* posts the next task; first */
+    struct sti_task strand_task; /* runs `held`, and `step` is next */
+    int (*held)(struct run *run);
+    void (*step)(struct run *run);
+    struct broker *broker;
+    struct brk_partition *part;
+    const struct sti_storage *vt;
+    struct sti_storage_partition *store, *staged;
+    struct brk_compacted before; /* the partition, when the run began */
+    struct brk_agreed agreed;
+    struct sieve sieve;
+    struct output output;
+    int64_t at;                   /* the next offset to read */
+    int64_t segment, segment_end; /* where the one that is looked at begins, and ends */
+    uint64_t segment_bytes;
+    uint32_t headers;
+    int status; /* of the last step */
+    struct sti_err err;
+    struct sti_storage_read read;
+    struct sti_slice slice;
+    struct sti_storage_sync sync;
+    uint64_t started_us, read_bytes, written_bytes;
+    uint64_t removed_bytes;
+};
+
+static void run_end(struct run *run);
+
+/* ---- steps --------------------------------------------------------------------------------- */
+
+static bool is_closing(struct brk_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    bool closing = part->close_wanted;
+    pthread_mutex_unlock(&part->mu);
+    return closing;
+}
+
+static void run_task(struct sti_task *task)
+{
+    struct run *run = BRK_CONTAINER_OF(task, struct run, next.task);
+    if (run->status == STI_E_OFFSET_OUT_OF_RANGE || /* retention has taken what was to be read */
+        (run->status == STI_OK && is_closing(run->part))) {
+        run->status = STI_E_CANCELLED;
+    }
+    if (run->status == STI_OK) {
+        run->step(run);
+    } else {
+        run_end(run);
+    }
+}
+
+/* Go on with a task of its own, when the rate allows it. Any thread; the caller uses `run` no more.
+ */
+static void go_on(struct run *run)
+{
+    const struct sti_host *host = run->broker->host;
+    uint64_t rate = (uint64_t)run->broker->compaction->conf->bytes_per_s;
+    uint64_t due_us =
+        run->started_us + (run->read_bytes + run->written_bytes) * 1000 / (rate / 1000);
+    if (due_us > sti_now_us(host)) {
+        host->timer_arm(host->ctx, &run->next, due_us);
+    } else {
+        host->post(host->ctx, &run->next.task);
+    }
+}
+
+/* The step has ended with this status. */
+static void stepped(struct run *run, int status, void (*step)(struct run *run))
+{
+    run->status = status;
+    run->step = step;
+    go_on(run);
+}
+
+static void answered(struct run *run, int status, const struct sti_err *err)
+{
+    run->status = status;
+    if (status != STI_OK && err != NULL) {
+        run->err = *err;
+    }
+    go_on(run);
+}
+
+static void read_done(struct sti_storage_read *read, int status, const struct sti_err *err)
+{
+    struct run *run = BRK_CONTAINER_OF(read, struct run, read);
+    run->read_bytes += status == STI_OK ? read->bytes : 0;
+    answered(run, status, err);
+}
+
+/* Read batches from `at` on that begin below `end`. `step` gets them in `slice`: none is the end.
+ */
+static void read_on(struct run *run, int64_t end, void (*step)(struct run *run))
+{
+    run->step = step;
+    run->read = (struct sti_storage_read){.struct_size = sizeof run->read,
+                                          .flags = STI_READ_MEMORY,
+                                          .offset = run->at,
+                                          .end_offset = end,
+                                          .max_bytes = READ_BYTES,
+                                          .slices = &run->slice,
+                                          .slice_max = 1,
+                                          .done = read_done};
+    int rc = run->at >= end ? STI_E_END : run->vt->read(run->store, &run->read);
+    if (rc != STI_OK) {
+        answered(run, rc == STI_E_END ? STI_OK : rc, NULL);
+    }
+}
+
+/* Show each batch that was read to `visit`, until that returns anything but STI_OK, and release
+ * them. */
+static int each_batch(struct run *run, int (*visit)(struct run *run, const uint8_t *data,
+                                                    const struct sti_batch_header *header))
+{
+    int rc = STI_OK;
+    if (run->read.slice_count == 0) {
+        return rc;
+    }
+    for (uint64_t pos = 0; rc == STI_OK && pos < run->slice.len;) {
+        struct sti_batch_header header;
+        const uint8_t *data = run->slice.data + pos;
+        rc = sti_batch_header_decode(data, (size_t)(run->slice.len - pos), &header, &run->err);
+        if (rc == STI_OK) {
+            uint64_t left = run->slice.len - pos;
+            const struct sti_slice batch =
+                sti_slice_borrow(data, header.total_len < left ? header.total_len : left);
+            rc = sti_batch_check(&batch, 1, STI_CHECK_CRC, header.total_len, &header, &run->err);
+        }
+        if (rc != STI_OK) {
+            (void)sti_err_wrap(&run->err, rc, "the batch behind offset %lld", (long long)run->at);
+        }
+        rc = rc == STI_OK ? visit(run, data, &header) : rc;
+        pos += header.total_len;
+    }
+    sti_slice_release(&run->slice);
+    run->read.slice_count = 0;
+    return rc;
+}
+
+/* ---- 4. the end ---------------------------------------------------------------------------- */
+
+static void report(struct run *run)
+{
+    const struct sti_host *host = run->broker->host;
+    struct brk_metrics *m = &run->broker->metrics;
+    struct brk_partition *part = run->part;
+    uint64_t took_us = sti_now_us(host) - run->started_us;
+    sti_metric_add(m->compaction_read, run->read_bytes);
+    sti_metric_add(m->compaction_removed, run->removed_bytes);
+    sti_metric_add(m->compaction_records, run->sieve.removed);
+    if (run->status == STI_E_CANCELLED) {
+        return; /* the next one begins again */
+    }
+    if (run->status != STI_OK) {
+        if (run->err.msg[0] == '\0') {
+            sti_err_set(&run->err, run->status, "%s", sti_status_text(run->status));
+        }
+        sti_metric_add(m->compactions_failed, 1);
+        sti_log(host, STI_LOG_ERROR, "compaction_failed", run->err.msg,
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+                STI_F_STR("code", sti_status_name(run->status)));
+        return;
+    }
+    sti_histogram_record(m->compaction_us, took_us);
+    sti_log(host, STI_LOG_INFO, "compacted", "compacted a partition",
+            STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+            STI_F_INT("end", run->sieve.end), STI_F_UINT("records_removed", run->sieve.removed),
+            STI_F_UINT("bytes_removed", run->removed_bytes), STI_F_UINT("took_ms", took_us / 1000));
+}
+
+static void run_end(struct run *run)
+{
+    struct broker *broker = run->broker;
+    struct brk_partition *part = run->part;
+    uint64_t now = sti_now_us(broker->host);
+    if (run->read.slice_count > 0) {
+        sti_slice_release(&run->slice);
+    }
+    if (run->staged != NULL) {
+        (void)run->vt->close(run->staged, NULL);
+    }
+    report(run);
+    pthread_mutex_lock(&part->mu);
+    part->compacting = false;
+    part->compact_us = run->status == STI_OK            ? 0
+                       : run->status == STI_E_CANCELLED ? now + CANCELLED_US
+                                                        : now + FAILED_US;
+    pthread_mutex_unlock(&part->mu);
+    atomic_fetch_sub(&broker->compaction->running, 1);
+    brk_ticker_want(&broker->compaction->ticker, now); /* who is next? */
+    sieve_fini(&run->sieve);
+    output_fini(&run->output);
+    free(run);
+    brk_partition_read_end(part); /* the broker may be gone after it */
+    brk_partition_unref(part);
+}
+
+/* ---- on the strand ------------------------------------------------------------------------- */
+
+static void strand_run(struct sti_task *task)
+{
+    struct run *run = BRK_CONTAINER_OF(task, struct run, strand_task);
+    struct brk_partition *part = run->part;
+    pthread_mutex_lock(&part->mu);
+    bool same = part->store != NULL && !part->poisoned && part->compacted.cuts == run->before.cuts;
+    pthread_mutex_unlock(&part->mu);
+    int rc = same ? run->held(run) : STI_E_CANCELLED;
+    brk_log_release(part);
+    stepped(run, rc, run->step);
+}
+
+/* Run `held` on the strand, without an append under way, unless the log was cut or repaired since
+ * the run began. */
+static void hold(struct run *run, int (*held)(struct run *run), void (*step)(struct run *run))
+{
+    struct brk_partition *part = run->part;
+    run->strand_task.run = strand_run;
+    run->held = held;
+    run->step = step;
+    pthread_mutex_lock(&part->mu);
+    bool open = !part->close_wanted;
+    if (open) {
+        brk_log_hold(part, &run->strand_task);
+    }
+    pthread_mutex_unlock(&part->mu);
+    if (!open) {
+        stepped(run, STI_E_CANCELLED, NULL);
+    }
+}
+
+/* Everything below the end was compacted. */
+static int note_end(struct run *run)
+{
+    run->before.end = run->sieve.end > run->before.end ? run->sieve.end : run->before.end;
+    run->before.horizon_ms = run->sieve.horizon_ms;
+    return brk_compacted_save(run->part, &run->before, &run->err);
+}
+
+/* ---- 3. the segments ----------------------------------------------------------------------- */
+
+static void next_segment(struct run *run);
+static void write_batches(struct run *run);
+
+static int put_in_place(struct run *run)
+{
+    struct sti_storage_state before = {.struct_size = sizeof before}, after = before;
+    int64_t end = run->output.next;
+    int rc = STI_OK;
+    run->vt->state(run->store, &before);
+    if (run->before.changed_end < run->sieve.end) { /* from now on */
+        run->before.changed_end = run->sieve.end;
+        rc = brk_compacted_save(run->part, &run->before, &run->err);
+    }
+    if (rc == STI_OK) {
+        rc = run->vt->replace(run->store, run->staged, &run->err);
+        run->staged = NULL;
+    }
+    if (rc == STI_OK) {
+        brk_producers_compacted(run->part, end);
+        run->at = end;
+        run->vt->state(run->store, &after);
+        run->removed_bytes += before.bytes > after.bytes ? before.bytes - after.bytes : 0;
+    }
+    return rc == STI_E_PRECONDITION ? STI_E_CANCELLED : rc; /* retention was faster */
+}
+
+/* The staged log is complete and synced, so the strand does not wait long. */
+static void replace(struct run *run)
+{
+    hold(run, put_in_place, next_segment);
+}
+
+static void sync_done(struct sti_storage_sync *sync, int status, const struct sti_err *err)
+{
+    answered(BRK_CONTAINER_OF(sync, struct run, sync), status, err);
+}
+
+static void sync_staged(struct run *run)
+{
+    run->step = replace;
+    run->sync = (struct sti_storage_sync){.struct_size = sizeof run->sync, .done = sync_done};
+    int rc = run->vt->sync(run->staged, &run->sync);
+    if (rc != STI_OK) {
+        answered(run, rc, NULL);
+    }
+}
+
+static void append_done(struct sti_storage_append *append, int status, const struct sti_err *err)
+{
+    answered(BRK_CONTAINER_OF(append, struct run, output.append), status, err);
+}
+
+/* Append what was collected, and go on with `step`. */
+static void append(struct run *run, void (*step)(struct run *run))
+{
+    run->step = step;
+    run->output.append.done = append_done;
+    run->written_bytes += run->output.len;
+    int rc =
+        output_append(&run->output) ? run->vt->append(run->staged, &run->output.append) : STI_E_END;
+    if (rc != STI_OK) {
+        answered(run, rc == STI_E_END ? STI_OK : rc, NULL);
+    }
+}
+
+static void read_to_write(struct run *run)
+{
+    read_on(run, run->segment_end, write_batches);
+}
+
+static int write_batch(struct run *run, const uint8_t *data, const struct sti_batch_header *header)
+{
+    const uint8_t *less;
+    size_t len;
+    int rc = sieve_pass(&run->sieve, header, data, &less, &len, &run->err);
+    run->at = sti_batch_last_offset(header) + 1;
+    return rc == SIEVE_SAME   ? output_add(&run->output, data, (size_t)header->total_len)
+           : rc == SIEVE_LESS ? output_add(&run->output, less, len)
+           : rc == SIEVE_GONE ? output_skip(&run->output, run->at, header->leader_epoch)
+                              : rc;
+}
+
+static void write_batches(struct run *run)
+{
+    bool last = run->read.slice_count == 0;
+    int rc = each_batch(run, write_batch);
+    if (rc == STI_OK && last) {
+        rc = output_close(&run->output);
+    }
+    if (rc != STI_OK) {
+        stepped(run, rc, NULL);
+    } else {
+        append(run, last ? sync_staged : read_to_write);
+    }
+}
+
+/* Rewrite the segment that is looked at, and some behind it. */
+static void stage(struct run *run)
+{
+    struct sti_storage_space space = {.struct_size = sizeof space, .free_bytes = UINT64_MAX};
+    const struct sti_binding *storage = &run->part->storage;
+    int64_t from = run->segment, to = run->segment_end, end, newest_ms;
+    uint64_t bytes, sum = run->segment_bytes;
+    if (STI_IFACE_HAS(run->vt, space)) {
+        (void)run->vt->space(storage->self, &space, NULL);
+    }
+    if (sum > space.free_bytes / 2) { /* the rest is for producers */
+        stepped(run,
+                sti_err_set(&run->err, STI_E_DISK_FULL,
+                            "rewriting a segment needs %llu bytes, but only %llu are free",
+                            (unsigned long long)sum, (unsigned long long)space.free_bytes),
+                NULL);
+        return;
+    }
+    while (to < run->sieve.end &&
+           run->vt->segment(run->store, to, &end, &bytes, &newest_ms) == STI_OK &&
+           sum + bytes <= GROUP_BYTES && sum + bytes <= space.free_bytes / 2) {
+        to = end;
+        sum += bytes;
+    }
+    int rc = run->vt->stage(run->store, &from, &to, &run->staged, &run->err);
+    if (rc != STI_OK) {
+        stepped(run, rc == STI_E_NOT_FOUND ? STI_E_CANCELLED : rc, NULL);
+        return;
+    }
+    output_begin(&run->output, from);
+    run->at = run->segment;
+    run->segment_end = to;
+    read_to_write(run);
+}
+
+/* @return STI_E_END: not all of it stays */
+static int look_at(struct run *run, const uint8_t *data, const struct sti_batch_header *header)
+{
+    int rc = sieve_pass(&run->sieve, header, data, NULL, NULL, &run->err);
+    run->at = sti_batch_last_offset(header) + 1;
+    return rc == SIEVE_LESS || (rc == SIEVE_GONE && header->record_count > 0) ? STI_E_END
+           : rc > 0                                                           ? STI_OK
+                                                                              : rc;
+}
+
+static void look(struct run *run)
+{
+    bool last = run->read.slice_count == 0;
+    int rc = each_batch(run, look_at);
+    if (rc == STI_E_END) {
+        stage(run);
+    } else if (rc != STI_OK) {
+        stepped(run, rc, NULL);
+    } else if (last) {
+        run->at = run->segment_end;
+        next_segment(run);
+    } else {
+        read_on(run, run->segment_end, look);
+    }
+}
+
+static void next_segment(struct run *run)
+{
+    int64_t newest_ms;
+    if (run->at >= run->sieve.end) {
+        hold(run, note_end, run_end);
+        return;
+    }
+    run->segment = run->at;
+    int rc =
+        run->vt->segment(run->store, run->at, &run->segment_end, &run->segment_bytes, &newest_ms);
+    if (rc != STI_OK) { /* it was closed when the run began: the log has begun again elsewhere */
+        stepped(run, STI_E_CANCELLED, NULL);
+        return;
+    }
+    read_on(run, run->segment_end, look);
+}
+
+/* ---- 2. keys and producers ----------------------------------------------------------------- */
+
+/* Only the number of producers is bounded here: no time has passed since they wrote. */
+static int learn_producer(struct run *run, const struct sti_batch_header *header)
+{
+    const struct producers_limits limits = {.max = atomic_load(&run->part->producers_max)};
+    return producers_note(&run->sieve.producers, &limits, header, header->base_offset, 0);
+}
+
+static int learn_batch(struct run *run, const uint8_t *data, const struct sti_batch_header *header)
+{
+    int rc = learn_producer(run, header);
+    rc = rc == STI_OK ? sieve_learn(&run->sieve, data, (size_t)header->total_len, &run->err) : rc;
+    if (rc == STI_E_RESOURCE_EXHAUSTED) {
+        if (header->base_offset <= run->segment) {
+            return sti_err_set(&run->err, rc,
+                               "compaction_memory_bytes is too small for the keys of the batch at "
+                               "offset %lld",
+                               (long long)header->base_offset);
+        }
+        run->sieve.end = header->base_offset;
+        return STI_E_END;
+    }
+    run->at = sti_batch_last_offset(header) + 1;
+    return rc;
+}
+
+static void learn_keys(struct run *run)
+{
+    bool last = run->read.slice_count == 0;
+    int rc = each_batch(run, learn_batch);
+    if (rc != STI_OK && rc != STI_E_END) {
+        stepped(run, rc, NULL);
+    } else if (last || rc == STI_E_END) {
+        run->at = atomic_load(&run->part->log_start);
+        next_segment(run);
+    } else {
+        read_on(run, run->sieve.end, learn_keys);
+    }
+}
+
+static int on_header(void *arg, const struct sti_batch_header *header)
+{
+    struct run *run = arg;
+    run->at = sti_batch_last_offset(header) + 1;
+    int rc = learn_producer(run, header);
+    return rc != STI_OK ? rc : --run->headers > 0 ? 0 : 1;
+}
+
+static void learn_producers(struct run *run)
+{
+    int rc = STI_OK;
+    run->headers = HEADERS;
+    if (run->at < run->before.end) {
+        rc = run->vt->headers(run->store, run->at, run->before.end, on_header, run, &run->err);
+    }
+    if (rc == 1) {
+        stepped(run, STI_OK, learn_producers);
+    } else if (rc != STI_OK) {
+        stepped(run, rc, NULL);
+    } else {
+        run->at = run->at < run->before.end ? run->before.end : run->at;
+        run->segment = run->at; /* what is new begins here */
+        read_on(run, run->sieve.end, learn_keys);
+    }
+}
+
+/* ---- 1. the beginning ---------------------------------------------------------------------- */
+
+static void on_agreed(struct brk_agreed *agreed)
+{
+    struct run *run = BRK_CONTAINER_OF(agreed, struct run, agreed);
+    run->sieve.safe_end = atomic_load(&agreed->end);
+    go_on(run);
+}
+
+static void ask(struct run *run)
+{
+    run->step = learn_producers;
+    brk_agreed_ask(run->part, &run->agreed);
+}
+
+bool brk_compact_begin(const struct brk_compact_plan *plan)
+{
+    struct brk_partition *part = plan->part;
+    struct broker *broker = part->broker;
+    const struct brk_compaction_conf *conf = broker->compaction->conf;
+    struct run *run = calloc(1, sizeof *run);
+    uint64_t secret[2];
+    if (run == NULL) {
+        return false;
+    }
+    broker->host->random(broker->host->ctx, secret, sizeof secret);
+    run->next.task.run = run_task;
+    run->broker = broker;
+    run->part = part;
+    run->vt = sti_storage_of(&part->storage);
+    run->store = plan->store;
+    run->started_us = sti_now_us(broker->host);
+    run->sieve.end = plan->end;
+    run->sieve.now_ms = plan->now_ms;
+    run->sieve.delete_retention_ms = plan->delete_retention_ms < INT64_MAX - plan->now_ms
+                                         ? plan->delete_retention_ms
+                                         : INT64_MAX - plan->now_ms;
+    run->agreed.done = on_agreed;
+    run->at = atomic_load(&part->log_start);
+    pthread_mutex_lock(&part->mu);
+    run->before = part->compacted;
+    pthread_mutex_unlock(&part->mu);
+    int64_t first = run->at > run->before.end ? run->at : run->before.end;
+    /* The first batch may begin before the log does. */
+    if (!keys_init(&run->sieve.keys, (size_t)(conf->memory_bytes / conf->parallel),
+                   first > INT32_MAX ? first - INT32_MAX : 0, secret)) {
+        free(run);
+        return false;
+    }
+    stepped(run, STI_OK, ask);
+    return true;
+}

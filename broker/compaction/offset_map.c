@@ -1,0 +1,125 @@
+/* offset_map.c -- see offset_map.h. Open addressing with linear probing; the hash is SipHash-2-4
+ * with 128 bits.
+ */
+#include "broker/compaction/offset_map.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+/* Slots in use: of 1000. Above that, a search for a key that is not there takes long. */
+enum { FULL = 800 };
+
+struct __attribute__((packed)) keys_slot {
+    uint64_t hash[2];
+    uint32_t distance; /* of the offset from the base, plus 1; 0: the slot is free */
+};
+
+struct sip {
+    uint64_t v[4];
+};
+
+static inline uint64_t rotate(uint64_t x, int bits)
+{
+    return x << bits | x >> (64 - bits);
+}
+
+static inline void sip_round(struct sip *s)
+{
+    uint64_t *v = s->v;
+    v[0] += v[1];
+    v[2] += v[3];
+    v[1] = rotate(v[1], 13) ^ v[0];
+    v[3] = rotate(v[3], 16) ^ v[2];
+    v[0] = rotate(v[0], 32);
+    v[2] += v[1];
+    v[0] += v[3];
+    v[1] = rotate(v[1], 17) ^ v[2];
+    v[3] = rotate(v[3], 21) ^ v[0];
+    v[2] = rotate(v[2], 32);
+}
+
+static inline void sip_word(struct sip *s, uint64_t word)
+{
+    s->v[3] ^= word;
+    sip_round(s);
+    sip_round(s);
+    s->v[0] ^= word;
+}
+
+static inline uint64_t sip_end(struct sip *s)
+{
+    for (int i = 0; i < 4; i++) {
+        sip_round(s);
+    }
+    return s->v[0] ^ s->v[1] ^ s->v[2] ^ s->v[3];
+}
+
+static void hash_key(const uint64_t secret[2], const void *key, size_t len, uint64_t out[2])
+{
+    struct sip s = {
+        {secret[0] ^ UINT64_C(0x736f6d6570736575), secret[1] ^ UINT64_C(0x646f72616e646f83),
+         secret[0] ^ UINT64_C(0x6c7967656e657261), secret[1] ^ UINT64_C(0x7465646279746573)}};
+    const uint8_t *at = key;
+    uint64_t word = 0;
+    for (size_t left = len; left >= sizeof word; left -= sizeof word, at += sizeof word) {
+        memcpy(&word, at, sizeof word);
+        sip_word(&s, word);
+    }
+    word = 0;
+    memcpy(&word, at, len % sizeof word);
+    sip_word(&s, word | (uint64_t)len << 56);
+    s.v[2] ^= 0xee;
+    out[0] = sip_end(&s);
+    s.v[1] ^= 0xdd;
+    out[1] = sip_end(&s);
+}
+
+bool keys_init(struct keys *keys, size_t bytes, int64_t base, const uint64_t secret[2])
+{
+    *keys = (struct keys){
+        .room = bytes / sizeof *keys->slots, .base = base, .secret = {secret[0], secret[1]}};
+    keys->slots = calloc(keys->room, sizeof *keys->slots);
+    return keys->slots != NULL;
+}
+
+void keys_fini(struct keys *keys)
+{
+    free(keys->slots);
+    keys->slots = NULL;
+}
+
+/* The slot of a key, or the free one where it would be. */
+static struct keys_slot *find(const struct keys *keys, const uint64_t hash[2])
+{
+    uint64_t i = (uint64_t)((unsigned __int128)hash[0] * keys->room >> 64);
+    struct keys_slot *slot = &keys->slots[i];
+    while (slot->distance != 0 && (slot->hash[0] != hash[0] || slot->hash[1] != hash[1])) {
+        i = i + 1 < keys->room ? i + 1 : 0;
+        slot = &keys->slots[i];
+    }
+    return slot;
+}
+
+bool keys_put(struct keys *keys, const void *key, size_t len, int64_t offset)
+{
+    uint64_t hash[2];
+    hash_key(keys->secret, key, len, hash);
+    struct keys_slot *slot = find(keys, hash);
+    bool fresh = slot->distance == 0;
+    if (offset - keys->base >= UINT32_MAX || (fresh && keys->count >= keys->room * FULL / 1000)) {
+        return false;
+    }
+    keys->count += fresh;
+    slot->hash[0] = hash[0];
+    slot->hash[1] = hash[1];
+    slot->distance = (uint32_t)(offset - keys->base) + 1;
+    return true;
+}
+
+int64_t keys_last(const struct keys *keys, const void *key, size_t len)
+{
+    uint64_t hash[2];
+    hash_key(keys->secret, key, len, hash);
+    const struct keys_slot *slot = find(keys, hash);
+    return slot->distance == 0 ? -1 : keys->base + slot->distance - 1;
+}

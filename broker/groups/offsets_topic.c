@@ -1,0 +1,165 @@
+/* offsets_topic.c -- the offsets topic: created when the first group needs it, and kept safe.
+ *
+ * It gets three replicas as soon as there are three nodes: when it is created, or later from the
+ * controller. A single replica is synced before a commit is acknowledged, since nothing else has a
+ * copy. The settings are set one by one, so that no default for other topics applies. A storage
+ * that keeps nothing over a restart cannot do all of them, and gets the last one.
+ */
+#include "broker/cluster/cluster.h"
+#include "broker/groups/shard.h"
+#include "broker/topics/admin.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+enum { REPLICAS = 3, SETTINGS = 5, KEEP_US = 5000000 };
+
+/* Those that depend on the replicas come first, and what every storage can do comes last. */
+static const struct sti_config_entry alone[SETTINGS] = {
+    {.key = "flush.policy", .value = "commit"},
+    {.key = "min.insync.replicas", .value = "1"},
+    {.key = "cleanup.policy", .value = "compact"},
+    {.key = "segment.bytes", .value = "16777216"}, /* a new owner reads at least one */
+    {.key = "retention.ms", .value = "-1"}};
+static const struct cat_setting replicated[] = {{.key = "flush.policy", .value = "onroll"},
+                                                {.key = "min.insync.replicas", .value = "2"}};
+
+struct creation {
+    struct sti_topic_change call;
+    struct broker *broker;
+    struct sti_config_entry entries[SETTINGS];
+    const struct sti_config_entry *rows[SETTINGS];
+};
+
+static void created(struct sti_topic_change *call)
+{
+    struct creation *creation = call->user;
+    struct broker *broker = creation->broker;
+    bool ok = call->status == STI_OK || call->status == STI_E_ALREADY_EXISTS;
+    sti_log(broker->host, ok ? STI_LOG_INFO : STI_LOG_ERROR,
+            ok ? "offsets_topic_created" : "offsets_topic_failed",
+            ok ? "created the topic for the offsets of consumer groups" : call->err.msg,
+            STI_F_INT("partitions", call->partitions), STI_F_INT("replication", call->replication),
+            STI_F_STR("code", sti_status_name(call->status)));
+    pthread_mutex_lock(&broker->groups->mu);
+    broker->groups->creating = false;
+    broker->groups->plain = broker->groups->plain || call->status == STI_E_UNSUPPORTED;
+    broker->groups->create_us = sti_now_us(broker->host) + (ok ? 0 : GRP_RETRY_US);
+    pthread_mutex_unlock(&broker->groups->mu);
+    free(creation);
+}
+
+/* Nodes that can have replicas; 1 on a node alone. */
+static int32_t nodes_up(const struct cat_image *image)
+{
+    int32_t count = 0;
+    for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
+        const struct cat_node *node = image->nodes->rows[i];
+        count += !node->fenced && !node->leaving && !node->controller_only;
+    }
+    return count == 0 ? 1 : count;
+}
+
+void grp_create_topic(struct broker *broker)
+{
+    struct brk_groups *groups = broker->groups;
+    struct creation *creation = NULL;
+    pthread_mutex_lock(&groups->mu);
+    if (!groups->creating && !groups->stopping && sti_now_us(broker->host) >= groups->create_us) {
+        creation = calloc(1, sizeof *creation);
+        groups->creating = creation != NULL;
+    }
+    bool plain = groups->plain;
+    pthread_mutex_unlock(&groups->mu);
+    if (creation == NULL) {
+        return;
+    }
+    const struct cat_image *image = cat_get(broker->catalog);
+    bool safe = nodes_up(image) >= REPLICAS;
+    cat_unref(image);
+    creation->broker = broker;
+    for (int i = 0; i < SETTINGS; i++) {
+        creation->entries[i] = alone[i];
+        creation->rows[i] = &creation->entries[i];
+    }
+    for (int i = 0; safe && i < 2; i++) {
+        creation->entries[i].value = replicated[i].value;
+    }
+    creation->call =
+        (struct sti_topic_change){.struct_size = sizeof creation->call,
+                                  .flags = BRK_TOPIC_INTERNAL,
+                                  .partitions = (int32_t)groups->conf->partitions,
+                                  .replication = safe ? REPLICAS : 1,
+                                  .name = BRK_OFFSETS_TOPIC,
+                                  .config = plain ? &creation->rows[SETTINGS - 1] : creation->rows,
+                                  .config_count = plain ? 1 : SETTINGS,
+                                  .done = created,
+                                  .user = creation};
+    /* A stop does not wait for it: without a quorum it ends only when the metadata is closed. */
+    brk_topic_create(broker, &creation->call);
+}
+
+/* ---- more replicas ------------------------------------------------------------------------- */
+
+static void kept(struct brk_commit *commit, int status, const struct sti_err *err)
+{
+    struct broker *broker = commit->broker;
+    if (status != STI_OK) {
+        sti_log(broker->host, STI_LOG_DEBUG, "offsets_topic_unchanged", err->msg);
+    }
+    atomic_store(&broker->groups->keeping, false);
+}
+
+/* What has to change now, as a command; NULL: nothing. */
+static uint8_t *keep_command(const struct cat_image *image, const struct cat_topic *topic,
+                             size_t *len)
+{
+    const struct cat_wish wish = {
+        .topic = topic->name, .partition = -1, .replication = REPLICAS, .without = -1};
+    struct cat_plan plan;
+    struct sti_err err;
+    bool moving = false, synced = false;
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        moving = moving || topic->partitions[i].target > 0;
+    }
+    for (uint32_t i = 0; i < topic->setting_count; i++) {
+        synced = synced || (strcmp(topic->settings[i].key, alone[0].key) == 0 &&
+                            strcmp(topic->settings[i].value, alone[0].value) == 0);
+    }
+    if (moving || nodes_up(image) < REPLICAS) {
+        return NULL;
+    }
+    if (topic->replication < REPLICAS) {
+        uint8_t *command = cat_plan(image, &wish, &plan, &err) == STI_OK && plan.count > 0
+                               ? cat_encode_reassign(plan.rows, plan.count, len)
+                               : NULL;
+        free(plan.rows);
+        return command;
+    }
+    const struct cat_alter alter = {.id = topic->id, .settings = replicated, .setting_count = 2};
+    return synced ? cat_encode_alter(&alter, len) : NULL;
+}
+
+uint64_t grp_keep_topic(void *ctx)
+{
+    struct broker *broker = ctx;
+    struct brk_groups *groups = broker->groups;
+    uint64_t term;
+    size_t len = 0;
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_topic *topic = cat_find(image, BRK_OFFSETS_TOPIC);
+    uint8_t *command =
+        topic != NULL && brk_is_controller(broker, &term) && !atomic_load(&groups->keeping)
+            ? keep_command(image, topic, &len)
+            : NULL;
+    cat_unref(image);
+    if (command != NULL) {
+        sti_log(broker->host, STI_LOG_INFO, "offsets_topic_replicated",
+                "the topic for the offsets of consumer groups gets three replicas, and its "
+                "settings for them");
+        atomic_store(&groups->keeping, true);
+        groups->keep.done = kept;
+        brk_commit(broker, &groups->keep, 0, command, len);
+    }
+    return sti_now_us(broker->host) + KEEP_US;
+}

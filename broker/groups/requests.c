@@ -1,0 +1,681 @@
+/* requests.c -- the calls of clients about groups: from the transport to the strand of the shard,
+ * and their answers.
+ *
+ *     any thread   checks and rights, then to the shard that owns the group (call_send)
+ *     strand       everything else; `done` runs there
+ *
+ * A call needs no memory of the broker: its state holds the task (state[0..1]), the shard of a poll
+ * while it may be cancelled (state[2]), and whether it was (state[3]).
+ */
+#include "broker/groups/shard.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+enum {
+    FINISHING_MS = 100,     /* answer early while a member still finishes what it has to give up */
+    PATTERNS_LEN_MAX = 500, /* of a member: when it joins, they are compared with every topic */
+    /* Bytes of what all members of a group subscribe to. The record of the group has to fit into
+     * one message between nodes, or the partition with all its groups stands still. */
+    TOPICS_LEN_MAX = 8 << 20
+};
+
+/* ---- which shard --------------------------------------------------------------------------- */
+
+/* As Kafka finds the partition of a group: Java's hash code of the name. */
+static int32_t partition_of(const char *group, int32_t count)
+{
+    uint32_t hash = 0;
+    for (; *group != '\0'; group++) {
+        hash = hash * 31 + (uint8_t)*group;
+    }
+    int32_t code = (int32_t)hash;
+    return (code == INT32_MIN ? 0 : code < 0 ? -code : code) % count;
+}
+
+/* Post a task to the shard that owns the group. With `now` it may run on this thread.
+ * @return STI_OK: it runs, or has run; STI_E_COORDINATOR_MOVED, STI_E_UNAVAILABLE */
+static int call_send(struct broker *broker, const char *group, struct sti_task *task, void **where,
+                     int32_t *leader, struct sti_err *err)
+{
+    const struct sti_host *host = broker->host;
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_topic *topic = cat_find(image, BRK_OFFSETS_TOPIC);
+    int32_t index = topic == NULL ? 0 : partition_of(group, topic->partition_count);
+    *leader = topic == NULL ? -1 : topic->partitions[index].leader;
+    bool there = topic != NULL;
+    cat_unref(image);
+    if (!there) {
+        grp_create_topic(broker);
+        return sti_err_set(err, STI_E_UNAVAILABLE,
+                           "the topic " BRK_OFFSETS_TOPIC " is being created; try again");
+    }
+    if (*leader < 0) {
+        return sti_err_set(err, STI_E_UNAVAILABLE, BRK_OFFSETS_TOPIC "-%d has no leader now",
+                           index);
+    }
+    if (*leader != host->node->node_id) {
+        return sti_err_set(err, STI_E_COORDINATOR_MOVED, "node %d owns group %.80s", *leader,
+                           group);
+    }
+    *leader = -1;
+    pthread_mutex_lock(&broker->groups->mu);
+    struct grp_shard *shard = grp_shard_get(broker, index);
+    *where = shard;
+    pthread_mutex_unlock(&broker->groups->mu);
+    if (shard == NULL) {
+        return sti_err_set(err, STI_E_UNAVAILABLE, "the node is stopping");
+    }
+    if (!host->strand_try_run(host->ctx, &shard->strand, task)) {
+        host->strand_post(host->ctx, &shard->strand, task);
+    }
+    return STI_OK;
+}
+
+/* ---- polls --------------------------------------------------------------------------------- */
+
+static bool is_text(const char *text, size_t max)
+{
+    size_t len = strlen(text);
+    for (size_t i = 0; i < len; i++) {
+        if ((uint8_t)text[i] < ' ' || text[i] == 127) {
+            return false;
+        }
+    }
+    return len <= max;
+}
+
+static int name_check(const char *group, struct sti_err *err)
+{
+    return group != NULL && group[0] != '\0' && is_text(group, GRP_NAME_MAX)
+               ? STI_OK
+               : sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                             "a group name must have 1 to %d bytes and no control characters",
+                             GRP_NAME_MAX);
+}
+
+bool grp_is_cancelled(const struct sti_group_poll *call)
+{
+    return __atomic_load_n(&call->state[3], __ATOMIC_ACQUIRE) != NULL;
+}
+
+/* From here on it cannot be cancelled. */
+static void poll_answer(struct broker *broker, struct sti_group_poll *call, int status,
+                        const struct sti_err *err)
+{
+    pthread_mutex_lock(&broker->groups->mu);
+    call->state[2] = NULL;
+    pthread_mutex_unlock(&broker->groups->mu);
+    call->status = status;
+    if (status != STI_OK) {
+        call->err = *err;
+        call->retry_after_ms = status == STI_E_UNAVAILABLE ? BRK_RETRY_AFTER_MS : 0;
+    }
+    call->done(call);
+}
+
+void grp_poll_end(struct grp_shard *shard, struct grp_member *member, int status,
+                  const struct sti_err *err)
+{
+    struct sti_group_poll *call = member->poll;
+    member->poll = NULL;
+    call->unchanged = status == STI_OK;
+    call->epoch = call->member_epoch;
+    call->member = member->id;
+    poll_answer(shard->broker, call, status, err);
+}
+
+/* Say everything that the member may read. */
+static void poll_assigned(struct grp_shard *shard, const struct grp_group *group,
+                          struct grp_member *member)
+{
+    struct sti_group_poll *call = member->poll;
+    struct sti_err err;
+    uint32_t count = 0;
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        for (int32_t i = 0; i < group->topics[t]->count; i++) {
+            const struct grp_partition *p = &group->topics[t]->partitions[i];
+            count += p->owner == member && p->taken == 0;
+        }
+    }
+    struct sti_group_row *rows = calloc(count + 1u, sizeof *rows + sizeof(struct sti_group_row *));
+    if (rows == NULL) {
+        sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
+        grp_poll_end(shard, member, STI_E_UNAVAILABLE, &err);
+        return;
+    }
+    const struct sti_group_row **pointers =
+        (const struct sti_group_row **)(void *)(rows + count + 1);
+    count = 0;
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        const struct grp_topic *topic = group->topics[t];
+        /* The caller may have taken the place of a member with other rights. */
+        bool may =
+            brk_may(shard->broker, call->request, STI_OP_READ, STI_RESOURCE_TOPIC, topic->name);
+        for (int32_t i = 0; may && i < topic->count; i++) {
+            const struct grp_partition *p = &topic->partitions[i];
+            if (p->owner == member && p->taken == 0) {
+                rows[count] = (struct sti_group_row){.struct_size = sizeof rows[count],
+                                                     .partition = i,
+                                                     .topic = topic->name,
+                                                     .offset = p->offset < 0 ? 0 : p->offset,
+                                                     .last_epoch = p->last_epoch,
+                                                     .metadata = p->metadata,
+                                                     .end = -1,
+                                                     .lag_ms = -1};
+                memcpy(rows[count].topic_id, topic->id, sizeof topic->id);
+                pointers[count] = &rows[count];
+                count++;
+            }
+        }
+    }
+    member->poll = NULL;
+    member->told = member->epoch;
+    call->epoch = member->epoch;
+    call->member = member->id;
+    call->assigned = pointers;
+    call->assigned_count = count;
+    poll_answer(shard->broker, call, STI_OK, NULL);
+    free(rows);
+}
+
+void grp_tell(struct grp_shard *shard, struct grp_group *group)
+{
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        struct grp_member *member = group->members[i];
+        if (member->poll != NULL && member->epoch != member->poll->member_epoch &&
+            member->epoch <= group->stored) {
+            poll_assigned(shard, group, member);
+        }
+    }
+}
+
+static uint32_t timeout_of(uint32_t wanted, int64_t normal, int64_t min, int64_t max)
+{
+    int64_t timeout = wanted == 0 ? normal : wanted;
+    return (uint32_t)(timeout < min ? min : timeout > max ? max : timeout);
+}
+
+/* The member is known, and waits for news. A call of it, or of its predecessor, that still waits is
+ * answered. */
+static void poll_wait(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
+                      struct sti_group_poll *call, uint64_t now)
+{
+    struct sti_err err;
+    if (member->poll != NULL && call->member_id[0] != '\0') {
+        grp_poll_end(shard, member, STI_OK, NULL);
+    } else if (member->poll != NULL) { /* of another process */
+        sti_err_set(&err, STI_E_FENCED, "group %s: another member has taken over the instance id",
+                    group->name);
+        grp_poll_end(shard, member, STI_E_FENCED, &err);
+    }
+    uint32_t wait_ms = member->session_ms / 3;
+    wait_ms = member->taken > 0 && wait_ms > FINISHING_MS ? FINISHING_MS : wait_ms;
+    uint64_t due = now + wait_ms * UINT64_C(1000), deadline = brk_deadline_us(call->request);
+    if (due > deadline) { /* the answer needs some time, too */
+        due = deadline > now ? deadline - (deadline - now) / 8 : now;
+    }
+    member->poll = call;
+    member->poll_due_us = due;
+    grp_shard_want(shard, member->poll_due_us);
+    grp_work(shard, group);
+    if (grp_is_cancelled(call)) {
+        grp_shard_sweep(shard);
+    }
+}
+
+static void new_id(const struct broker *broker, char id[33])
+{
+    uint8_t bytes[16];
+    broker->host->random(broker->host->ctx, bytes, sizeof bytes);
+    for (int i = 0; i < 16; i++) {
+        snprintf(id + 2 * i, 3, "%02x", bytes[i]);
+    }
+}
+
+/* Find or make a group, within the limit. */
+static int group_get(struct grp_shard *shard, const char *name, struct grp_group **group,
+                     struct sti_err *err)
+{
+    int64_t max = shard->broker->groups->conf->groups_max;
+    *group = grp_find(&shard->groups, name);
+    if (*group == NULL && shard->groups.count >= max) {
+        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                           "group %.80s would exceed broker.groups_per_partition_max = %lld", name,
+                           (long long)max);
+    }
+    *group = *group != NULL ? *group : grp_get(&shard->groups, name);
+    return *group != NULL ? STI_OK : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+}
+
+/* May the group have one member more, or one that subscribes to this? */
+static int room_check(const struct grp_group *group, const struct sti_group_poll *call,
+                      int64_t members_max, struct sti_err *err)
+{
+    bool joins = call->member_id[0] == '\0';
+    const struct grp_member *member =
+        joins ? grp_instance(group, call->instance_id) : grp_member(group, call->member_id);
+    if (member == NULL && !joins) {
+        return STI_OK; /* it is refused for that */
+    }
+    if (member == NULL && group->member_count >= members_max) {
+        return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                           "group %s has %u members, as many as broker.group_members_max allows",
+                           group->name, group->member_count);
+    }
+    size_t len = grp_topics_len(call->topics, call->topic_count);
+    if (member != NULL && len <= member->subscription->len) {
+        return STI_OK;
+    }
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        len += group->members[i] == member ? 0 : group->members[i]->subscription->len;
+    }
+    return len <= TOPICS_LEN_MAX
+               ? STI_OK
+               : sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                             "the members of group %s subscribe to too many topics by name: use a "
+                             "pattern",
+                             group->name);
+}
+
+static void poll_run(struct sti_task *task)
+{
+    struct sti_group_poll *call = BRK_CONTAINER_OF(task, struct sti_group_poll, state);
+    struct grp_shard *shard = call->state[2];
+    const struct brk_groups_conf *conf = shard->broker->groups->conf;
+    uint64_t now = sti_now_us(shard->broker->host);
+    const struct grp_times times = {
+        .now_us = now,
+        .session_ms = timeout_of(call->session_timeout_ms, conf->session_timeout_ms,
+                                 conf->session_timeout_min_ms, conf->session_timeout_max_ms),
+        .rebalance_ms =
+            timeout_of(call->rebalance_timeout_ms, conf->rebalance_timeout_ms, 1, INT32_MAX)};
+    struct grp_member *member = NULL;
+    struct grp_group *group = NULL;
+    struct sti_err err;
+    char id[33];
+    int rc = grp_shard_serves(shard, &call->leader_hint, &err);
+    bool joins = call->member_id[0] == '\0';
+    if (rc == STI_OK && joins) {
+        rc = group_get(shard, call->group, &group, &err);
+    } else if (rc == STI_OK && (group = grp_find(&shard->groups, call->group)) == NULL) {
+        rc = sti_err_set(&err, STI_E_UNKNOWN_MEMBER, "there is no group %.80s", call->group);
+    }
+    if (rc == STI_OK && group != NULL && group->going) {
+        rc = sti_err_set(&err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
+    }
+    if (rc == STI_OK && group != NULL) {
+        rc = room_check(group, call, conf->members_max, &err);
+    }
+    if (rc == STI_OK && group != NULL) {
+        new_id(shard->broker, id);
+        rc = grp_poll(group, call, &times, id, &member, &err);
+    }
+    if (rc == STI_OK && group != NULL) {
+        poll_wait(shard, group, member, call, now);
+        grp_journal(shard);
+    } else {
+        poll_answer(shard->broker, call, rc, &err);
+    }
+}
+
+static int topics_check(struct broker *broker, const struct sti_group_poll *call,
+                        struct sti_err *err)
+{
+    int rc = STI_OK;
+    size_t len = 0; /* of the patterns */
+    for (uint32_t i = 0; rc == STI_OK && i < call->topic_count; i++) {
+        if (!is_text(call->topics[i], STI_TOPIC_NAME_MAX) || call->topics[i][0] == '\0') {
+            rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                             "a subscription is the name of a topic or a pattern, of at most %u "
+                             "characters",
+                             STI_TOPIC_NAME_MAX);
+        } else if (strpbrk(call->topics[i], "*?") == NULL) {
+            rc = brk_authorize(broker, call->request, STI_OP_READ, call->topics[i], err);
+        } else if ((len += strlen(call->topics[i])) > PATTERNS_LEN_MAX) {
+            rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                             "the patterns of a member have at most %d characters together",
+                             PATTERNS_LEN_MAX);
+        } else { /* for every topic that the pattern can ever match */
+            char prefix[STI_TOPIC_NAME_MAX + 1] = "";
+            memcpy(prefix, call->topics[i], strcspn(call->topics[i], "*?"));
+            rc = brk_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX,
+                                      prefix, NULL, err);
+        }
+    }
+    return rc;
+}
+
+static int poll_check(struct broker *broker, const struct sti_group_poll *call, struct sti_err *err)
+{
+    int rc = name_check(call->group, err);
+    if (rc == STI_OK && broker->groups->assignment.vtable == NULL) {
+        rc = sti_err_set(err, STI_E_UNSUPPORTED,
+                         "this node has no plugin that assigns partitions to members: add "
+                         "coordinator_sticky to its configuration");
+    }
+    if (rc == STI_OK &&
+        (call->topic_count == 0 || call->member_id == NULL || call->instance_id == NULL ||
+         !is_text(call->member_id, GRP_NAME_MAX) || !is_text(call->instance_id, GRP_NAME_MAX))) {
+        rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                         call->topic_count == 0 ? "a member must subscribe to at least one topic"
+                                                : "the id of a member has at most 255 bytes");
+    }
+    if (rc == STI_OK) {
+        rc = brk_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_GROUP,
+                                  call->group, NULL, err);
+    }
+    return rc == STI_OK ? topics_check(broker, call, err) : rc;
+}
+
+int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
+{
+    struct broker *broker = self;
+    struct sti_err why;
+    struct sti_task *task = (struct sti_task *)(void *)call->state;
+    sti_err_clear(&why);
+    call->status = STI_OK;
+    call->epoch = 0;
+    call->member = "";
+    call->assigned = NULL;
+    call->assigned_count = 0;
+    call->unchanged = false;
+    call->leader_hint = -1;
+    call->retry_after_ms = 0;
+    call->state[2] = call->state[3] = NULL;
+    sti_err_clear(&call->err);
+    int rc =
+        brk_enter(broker, call->request, sti_now_us(broker->host), &call->retry_after_ms, &why);
+    if (rc == STI_E_UNAVAILABLE) {
+        return sti_err_set(err, rc, "%s", why.msg);
+    }
+    rc = rc == STI_OK ? poll_check(broker, call, &why) : rc;
+    task->run = poll_run;
+    if (rc == STI_OK) {
+        rc = call_send(broker, call->group, task, &call->state[2], &call->leader_hint, &why);
+    }
+    if (rc != STI_OK) {
+        poll_answer(broker, call, rc, &why);
+    }
+    return STI_OK;
+}
+
+void brk_group_poll_cancel(void *self, struct sti_group_poll *call)
+{
+    struct broker *broker = self;
+    pthread_mutex_lock(&broker->groups->mu);
+    struct grp_shard *shard = call->state[2];
+    __atomic_store_n(&call->state[3], call, __ATOMIC_RELEASE);
+    if (shard != NULL && !broker->groups->stopping) {
+        grp_shard_look(shard);
+    }
+    pthread_mutex_unlock(&broker->groups->mu);
+}
+
+/* ---- other calls --------------------------------------------------------------------------- */
+
+void grp_call_end(struct broker *broker, struct sti_group_call *call, int status, int32_t leader,
+                  const struct sti_err *err)
+{
+    (void)broker;
+    call->status = status;
+    call->leader_hint = leader;
+    if (status != STI_OK) {
+        call->err = *err;
+        call->retry_after_ms = status == STI_E_UNAVAILABLE ? BRK_RETRY_AFTER_MS : 0;
+    }
+    call->done(call);
+}
+
+static void row_fail(struct sti_group_row *row, int status, const char *why)
+{
+    row->status = status;
+    row->message = why;
+}
+
+/* The partition that a row means, in the cluster and in the group. NULL: the row has its status. */
+static struct grp_partition *row_find(struct grp_group *group, const struct cat_image *image,
+                                      struct sti_group_row *row)
+{
+    const struct cat_topic *cat = cat_find(image, row->topic);
+    bool known = brk_id_is_zero(row->topic_id);
+    if (cat == NULL || (!known && memcmp(cat->id, row->topic_id, sizeof cat->id) != 0)) {
+        row_fail(
+            row, STI_E_UNKNOWN_TOPIC,
+            cat == NULL
+                ? "the topic does not exist"
+                : "the topic was deleted and created again: the request refers to the old one");
+        return NULL;
+    }
+    if (row->partition < 0 || row->partition >= cat->partition_count) {
+        row_fail(row, STI_E_UNKNOWN_PARTITION, "the topic has no such partition");
+        return NULL;
+    }
+    memcpy(row->topic_id, cat->id, sizeof cat->id);
+    struct grp_topic *topic = grp_topic(group, row->topic);
+    if (topic != NULL && memcmp(topic->id, cat->id, sizeof cat->id) != 0) {
+        row_fail(row, STI_E_UNKNOWN_TOPIC, "the topic has just been created again; try again");
+        return NULL;
+    }
+    topic = grp_topic_put(group, cat->name, cat->id, cat->partition_count);
+    if (topic == NULL) {
+        row_fail(row, STI_E_NO_MEMORY, "out of memory");
+        return NULL;
+    }
+    return &topic->partitions[row->partition];
+}
+
+/* @return STI_OK: it ends when the offsets are stored */
+static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err)
+{
+    bool of_member = call->member_id != NULL && call->member_id[0] != '\0';
+    struct grp_group *group = grp_find(&shard->groups, call->group);
+    const struct grp_member *member =
+        group == NULL || !of_member ? NULL : grp_member(group, call->member_id);
+    if (of_member && member == NULL) {
+        return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "group %.80s has no member %.80s",
+                           call->group, call->member_id);
+    }
+    int rc = group_get(shard, call->group, &group, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (group->going) {
+        return sti_err_set(err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
+    }
+    group->active_ms = sti_now_ms(shard->broker->host);
+    if (!of_member && group->member_count > 0) {
+        return sti_err_set(err, STI_E_PRECONDITION,
+                           "group %.80s has members: only they commit offsets", call->group);
+    }
+    const struct cat_image *image = cat_get(shard->broker->catalog);
+    size_t notes = shard->groups.notes_len;
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        struct sti_group_row *row = call->rows[i];
+        const struct grp_partition *p = row->status == STI_OK ? row_find(group, image, row) : NULL;
+        if (p != NULL && member != NULL && !grp_reads(p, member, call->member_epoch)) {
+            row_fail(row, STI_E_FENCED, "the partition is not this member's");
+        } else if (p != NULL && row->metadata != NULL && row->metadata[0] != '\0') {
+            notes += strlen(row->metadata) - (p->metadata == NULL ? 0 : strlen(p->metadata));
+            if (notes > GRP_NOTES_MAX) {
+                row_fail(row, STI_E_RESOURCE_EXHAUSTED,
+                         "the metadata beside offsets take too much memory: commit without them");
+            }
+        }
+    }
+    cat_unref(image);
+    grp_commit(shard, call);
+    return STI_OK;
+}
+
+static void offsets_find(const struct grp_shard *shard, struct sti_group_call *call)
+{
+    const struct grp_group *group = grp_find(&shard->groups, call->group);
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        struct sti_group_row *row = call->rows[i];
+        const struct grp_topic *topic = group == NULL ? NULL : grp_topic(group, row->topic);
+        row->offset = -1;
+        row->last_epoch = -1;
+        row->metadata = NULL;
+        if (row->status == STI_OK && topic != NULL && row->partition >= 0 &&
+            row->partition < topic->count &&
+            (brk_id_is_zero(row->topic_id) ||
+             memcmp(row->topic_id, topic->id, sizeof topic->id) == 0)) {
+            const struct grp_partition *p = &topic->partitions[row->partition];
+            memcpy(row->topic_id, topic->id, sizeof topic->id);
+            row->offset = p->offset;
+            row->last_epoch = p->last_epoch;
+            row->metadata = p->metadata;
+        }
+    }
+}
+
+static int leave(struct grp_shard *shard, const struct sti_group_call *call, struct sti_err *err)
+{
+    struct grp_group *group = grp_find(&shard->groups, call->group);
+    struct grp_member *member = group == NULL ? NULL : grp_member(group, call->member_id);
+    if (member == NULL) {
+        return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "group %.80s has no member %.80s",
+                           call->group, call->member_id);
+    }
+    grp_member_goes(shard, group, member, NULL);
+    return STI_OK;
+}
+
+/* The last response to the member was lost: the member has a second to call again. */
+static void gone(struct grp_shard *shard, const struct sti_group_call *call)
+{
+    struct grp_group *group = grp_find(&shard->groups, call->group);
+    struct grp_member *member = group == NULL ? NULL : grp_member(group, call->member_id);
+    uint64_t soon = sti_now_us(shard->broker->host) + GRP_RETURN_US;
+    if (member != NULL && member->poll == NULL && member->instance_id[0] == '\0' &&
+        member->due_us > soon) {
+        member->due_us = soon;
+        grp_shard_want(shard, soon);
+    }
+}
+
+static int delete_begin(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err)
+{
+    struct grp_group *group = grp_find(&shard->groups, call->group);
+    if (group == NULL || group->going) {
+        return sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
+    }
+    if (group->member_count > 0) {
+        return sti_err_set(err, STI_E_PRECONDITION, "group %.80s has %u members: stop them first",
+                           call->group, group->member_count);
+    }
+    sti_log(shard->broker->host, STI_LOG_INFO | STI_LOG_EVERY, "group_deleted",
+            "a client deletes a consumer group", STI_F_STR("group", call->group),
+            STI_F_STR("principal", call->request == NULL ? "" : call->request->principal),
+            STI_F_STR("peer", call->request == NULL ? "" : call->request->peer));
+    call->row_count = 0;
+    grp_delete(shard, group, call);
+    return STI_OK;
+}
+
+static void call_run(struct sti_task *task)
+{
+    struct sti_group_call *call = BRK_CONTAINER_OF(task, struct sti_group_call, state);
+    struct grp_shard *shard = call->state[2];
+    struct sti_err err;
+    int32_t leader;
+    int rc = grp_shard_serves(shard, &leader, &err);
+    int operation = rc == STI_OK ? call->operation : 0;
+    bool ends = operation == 0; /* else the operation ends the call, unless it fails */
+    if (operation == STI_GROUP_COMMIT) {
+        rc = commit_begin(shard, call, &err);
+    } else if (operation == STI_GROUP_DELETE) {
+        rc = delete_begin(shard, call, &err);
+    } else if (operation == STI_GROUP_DESCRIBE) {
+        grp_describe(shard, call);
+    } else if (operation == STI_GROUP_RESET) {
+        grp_reset(shard, call);
+    } else if (operation == STI_GROUP_OFFSETS) {
+        offsets_find(shard, call);
+        ends = true;
+    } else if (operation == STI_GROUP_LEAVE) {
+        rc = leave(shard, call, &err);
+        ends = true;
+    } else if (operation == STI_GROUP_GONE) {
+        gone(shard, call);
+        ends = true;
+    }
+    if (ends || rc != STI_OK) {
+        grp_call_end(shard->broker, call, rc, leader, &err);
+    }
+    grp_journal(shard);
+}
+
+static int call_check(struct broker *broker, struct sti_group_call *call, struct sti_err *err)
+{
+    static const int operations[] = {
+        [STI_GROUP_COMMIT] = STI_OP_READ,       [STI_GROUP_OFFSETS] = STI_OP_DESCRIBE,
+        [STI_GROUP_LEAVE] = STI_OP_READ,        [STI_GROUP_LIST] = STI_OP_DESCRIBE,
+        [STI_GROUP_DESCRIBE] = STI_OP_DESCRIBE, [STI_GROUP_RESET] = STI_OP_READ,
+        [STI_GROUP_DELETE] = STI_OP_DELETE,     [STI_GROUP_GONE] = STI_OP_READ};
+    if (call->operation < STI_GROUP_COMMIT || call->operation > STI_GROUP_GONE) {
+        return sti_err_set(err, STI_E_UNSUPPORTED, "unknown group operation %d", call->operation);
+    }
+    if (call->operation == STI_GROUP_LIST) {
+        return brk_audit_open(broker, call->request, "list", STI_RESOURCE_GROUP, err);
+    }
+    int rc = name_check(call->group, err);
+    if (rc == STI_OK) {
+        rc = brk_authorize_action(broker, call->request, operations[call->operation],
+                                  STI_RESOURCE_GROUP, call->group,
+                                  call->operation == STI_GROUP_RESET ? "reset offsets" : NULL, err);
+    }
+    for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {
+        struct sti_group_row *row = call->rows[i];
+        struct sti_err why;
+        row->message = NULL;
+        row->status =
+            brk_authorize(broker, call->request, operations[call->operation], row->topic, &why);
+        if (row->status != STI_OK && call->operation == STI_GROUP_RESET) {
+            rc = sti_err_set(err, row->status, "%s", why.msg);
+        } else if (row->status != STI_OK) {
+            row->message =
+                row->status == STI_E_PERMISSION_DENIED ? "no permission for the topic" : NULL;
+        } else if (call->operation == STI_GROUP_COMMIT &&
+                   (row->offset < 0 ||
+                    (row->metadata != NULL && !is_text(row->metadata, GRP_METADATA_MAX)))) {
+            row_fail(row, STI_E_INVALID_ARGUMENT,
+                     row->offset < 0
+                         ? "an offset cannot be negative"
+                         : "metadata can have at most 4096 bytes and no control characters");
+        }
+    }
+    return rc;
+}
+
+int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
+{
+    struct broker *broker = self;
+    struct sti_task *task = (struct sti_task *)(void *)call->state;
+    struct sti_err why;
+    int32_t leader = -1;
+    sti_err_clear(&why);
+    sti_err_clear(&call->err);
+    call->retry_after_ms = 0;
+    call->group_count = 0;
+    call->groups = NULL;
+    int rc =
+        brk_enter(broker, call->request, sti_now_us(broker->host), &call->retry_after_ms, &why);
+    if (rc == STI_E_UNAVAILABLE) {
+        return sti_err_set(err, rc, "%s", why.msg);
+    }
+    rc = rc == STI_OK ? call_check(broker, call, &why) : rc;
+    task->run = call_run;
+    if (rc == STI_OK && call->operation == STI_GROUP_LIST) {
+        grp_list(broker, call);
+        return STI_OK;
+    }
+    if (rc == STI_OK) {
+        rc = call_send(broker, call->group, task, &call->state[2], &leader, &why);
+    }
+    if (rc != STI_OK) {
+        grp_call_end(broker, call, rc, leader, &why);
+    }
+    return STI_OK;
+}

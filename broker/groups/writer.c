@@ -1,0 +1,476 @@
+/* writer.c -- writes the changes of groups to the log: see shard.h.
+ *
+ * Nobody is told of anything that is not stored with acks=quorum. If a batch is refused, its
+ * commits fail, and its groups are written again as they are then.
+ */
+#include "broker/groups/shard.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+enum { BATCH_BYTES = 1 << 20 /* of a batch, unless a single call or group needs more */ };
+
+void grp_work(struct grp_shard *shard, struct grp_group *group)
+{
+    if (!group->working) {
+        group->working = true;
+        group->work_next = shard->work;
+        shard->work = group;
+    }
+}
+
+/* The partition of a row, if the group still has the topic that the row means. */
+static struct grp_partition *row_partition(const struct grp_group *group,
+                                           const struct sti_group_row *row)
+{
+    struct grp_topic *topic = group == NULL ? NULL : grp_topic(group, row->topic);
+    bool same = topic != NULL && memcmp(topic->id, row->topic_id, sizeof topic->id) == 0;
+    return same && row->partition < topic->count ? &topic->partitions[row->partition] : NULL;
+}
+
+void grp_commit(struct grp_shard *shard, struct sti_group_call *call)
+{
+    const struct grp_group *group = grp_find(&shard->groups, call->group);
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        struct grp_partition *p =
+            call->rows[i]->status == STI_OK ? row_partition(group, call->rows[i]) : NULL;
+        if (p != NULL) {
+            p->writes++;
+        }
+    }
+    call->state[0] = NULL;
+    *shard->commits_end = call;
+    shard->commits_end = (struct sti_group_call **)&call->state[0];
+    /* It may be of the first group, and of one without members. */
+    grp_shard_want(shard, sti_now_us(shard->broker->host) + GRP_TICK_US);
+}
+
+void grp_journal_fail(struct grp_shard *shard, int status, int32_t leader,
+                      const struct sti_err *err)
+{
+    struct sti_group_call *call = shard->commits, *next;
+    shard->commits = NULL;
+    shard->commits_end = &shard->commits;
+    for (; call != NULL; call = next) {
+        next = call->state[0];
+        grp_call_end(shard->broker, call, status, leader, err);
+    }
+}
+
+struct sti_group_call *grp_own_call(const char *group, const char *topic, const uint8_t id[16],
+                                    int32_t count, size_t text_len,
+                                    void (*done)(struct sti_group_call *call))
+{
+    struct own {
+        struct sti_group_call call;
+        struct sti_group_row rows[];
+    };
+    size_t rows = (size_t)count, group_len = strlen(group) + 1, topic_len = strlen(topic) + 1;
+    struct own *own = calloc(1, sizeof *own + rows * (sizeof *own->rows + sizeof own->call.rows) +
+                                    group_len + topic_len + text_len);
+    if (own == NULL) {
+        return NULL;
+    }
+    struct sti_group_row **pointers = (struct sti_group_row **)(void *)(own->rows + rows);
+    char *text = (char *)(pointers + rows);
+    own->call = (struct sti_group_call){.struct_size = sizeof own->call,
+                                        .operation = STI_GROUP_COMMIT,
+                                        .group = memcpy(text, group, group_len),
+                                        .member_id = "",
+                                        .rows = pointers,
+                                        .row_count = (uint32_t)count,
+                                        .done = done,
+                                        .user = text + group_len + topic_len};
+    memcpy(text + group_len, topic, topic_len);
+    for (size_t i = 0; i < rows; i++) {
+        pointers[i] = &own->rows[i];
+        own->rows[i] = (struct sti_group_row){.struct_size = sizeof own->rows[i],
+                                              .partition = (int32_t)i,
+                                              .topic = text + group_len,
+                                              .offset = -1,
+                                              .last_epoch = -1};
+        memcpy(own->rows[i].topic_id, id, sizeof own->rows[i].topic_id);
+    }
+    return &own->call;
+}
+
+static void forgotten(struct sti_group_call *call)
+{
+    free(call);
+}
+
+/* Delete the offsets of a topic in the log, also those that are still on their way there. Nothing
+ * is lost without memory: they are found again. */
+static void forget_offsets(struct grp_shard *shard, const struct grp_group *group,
+                           const struct grp_topic *topic)
+{
+    struct sti_group_call *call =
+        grp_own_call(group->name, topic->name, topic->id, topic->count, 0, forgotten);
+    for (int32_t i = 0; call != NULL && i < topic->count; i++) {
+        const struct grp_partition *p = &topic->partitions[i];
+        call->rows[i]->status = p->offset >= 0 || p->writes > 0 ? STI_OK : STI_E_NOT_FOUND;
+    }
+    if (call != NULL) {
+        grp_commit(shard, call);
+    }
+}
+
+void grp_forget_topic(struct grp_shard *shard, struct grp_group *group, struct grp_topic *topic)
+{
+    sti_log(shard->broker->host, STI_LOG_INFO, "group_topic_deleted",
+            "a topic was deleted, and with it the offsets of the group",
+            STI_F_STR("group", group->name), STI_F_STR("topic", topic->name));
+    forget_offsets(shard, group, topic);
+    /* Nothing is skipped of the next topic of that name, also if only commits have named this. */
+    const char *name = topic->name;
+    struct grp_subscription *subscription =
+        grp_expected(group, name, UINT64_MAX) ? NULL : grp_subscribe(group, NULL, &name, 1);
+    if (subscription != NULL) {
+        subscription->since = 1;
+        grp_subscriptions_trim(group);
+    }
+    grp_topic_drop(group, topic);
+}
+
+void grp_delete(struct grp_shard *shard, struct grp_group *group, struct sti_group_call *call)
+{
+    group->going = true;
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        forget_offsets(shard, group, group->topics[t]);
+    }
+    grp_commit(shard, call);
+}
+
+/* ---- writing ------------------------------------------------------------------------------- */
+
+/* Put the groups into the batch that have to be stored, and tell the members of the others. */
+static int fill_groups(struct grp_shard *shard, int64_t now_ms, struct sti_err *err)
+{
+    uint64_t now = sti_now_us(shard->broker->host);
+    int rc = STI_OK;
+    while (shard->work != NULL && rc == STI_OK) {
+        struct grp_group *group = shard->work;
+        shard->work = group->work_next;
+        group->working = false;
+        if (group->going) {
+            continue;
+        }
+        if (group->stale) {
+            grp_refresh(shard, group);
+        }
+        grp_settle(group, now);
+        grp_lag_moves(shard, group, now);
+        if (group->epoch == group->stored) {
+            grp_tell(shard, group);
+            continue;
+        }
+        rc = grp_write_group(shard->builder, group, now_ms, err);
+        if (rc != STI_OK) {
+            grp_work(shard, group);
+            break;
+        }
+        group->sent = group->epoch;
+        group->sent_next = shard->sent_groups;
+        shard->sent_groups = group;
+        if (sti_batch_builder_len(shard->builder) > BATCH_BYTES) {
+            break;
+        }
+    }
+    return rc;
+}
+
+static int fill_commits(struct grp_shard *shard, int64_t now_ms, struct sti_err *err)
+{
+    struct sti_group_call **end = &shard->sent;
+    int rc = STI_OK;
+    while (shard->commits != NULL && rc == STI_OK &&
+           sti_batch_builder_len(shard->builder) <= BATCH_BYTES) {
+        struct sti_group_call *call = shard->commits;
+        shard->commits = call->state[0];
+        shard->commits_end = shard->commits == NULL ? &shard->commits : shard->commits_end;
+        call->state[0] = NULL;
+        *end = call;
+        end = (struct sti_group_call **)&call->state[0];
+        if (call->operation == STI_GROUP_DELETE) {
+            rc = grp_write_gone(shard->builder, call->group, now_ms, err);
+        }
+        for (uint32_t i = 0; i < call->row_count && rc == STI_OK; i++) {
+            if (call->rows[i]->status == STI_OK) {
+                rc = grp_write_offset(shard->builder, call->group, call->rows[i], now_ms, err);
+            }
+        }
+    }
+    return rc;
+}
+
+static void item_done(struct brk_item *item, int status, const struct sti_err *err)
+{
+    struct grp_shard *shard = BRK_CONTAINER_OF(item, struct grp_shard, item);
+    const struct sti_host *host = shard->broker->host;
+    shard->write_status = status;
+    if (status != STI_OK) {
+        shard->write_err = *err;
+    }
+    /* Often on this thread: waking another one would cost more. */
+    if (atomic_exchange(&shard->write_step, 1) == 1 &&
+        !host->strand_try_run(host->ctx, &shard->strand, &shard->wrote_task)) {
+        host->strand_post(host->ctx, &shard->strand, &shard->wrote_task);
+    }
+}
+
+/* Append the batch. @return whether it has ended already, with write_status */
+static bool send(struct grp_shard *shard)
+{
+    const uint8_t *data;
+    size_t len;
+    struct sti_slice slice;
+    struct brk_item *item = &shard->item;
+    struct brk_partition *part = shard->part;
+    struct sti_err *err = &shard->write_err;
+    sti_err_clear(err);
+    *item = (struct brk_item){.part = part,
+                              .done = item_done,
+                              .acks = STI_ACKS_QUORUM,
+                              .started_us = sti_now_us(shard->broker->host),
+                              .slices = shard->item_slices};
+    atomic_store(&shard->write_step, 0);
+    int rc = sti_batch_builder_finish(shard->builder, &data, &len, err);
+    if (rc == STI_OK) {
+        rc = sti_batch_header_decode(data, len, &item->header, err);
+    }
+    if (rc == STI_OK) {
+        slice = sti_slice_borrow(data, len);
+        brk_item_payload(item, &slice, 1);
+        rc = brk_log_append(part, item, BRK_APPEND_HERE, err);
+    }
+    if (rc != STI_OK) {
+        shard->write_status = rc;
+        return true;
+    }
+    return atomic_exchange(&shard->write_step, 1) == 1;
+}
+
+/* ---- the outcome of a call ----------------------------------------------------------------- */
+
+/* Forget a group that is not under way itself. */
+static void drop(struct grp_shard *shard, struct grp_group *group)
+{
+    struct grp_group **at = &shard->work;
+    while (*at != NULL && *at != group) {
+        at = &(*at)->work_next;
+    }
+    if (*at != NULL) {
+        *at = group->work_next;
+    }
+    grp_drop(&shard->groups, group);
+}
+
+/* The offsets of a call are stored, or could not be. */
+static void apply(struct grp_shard *shard, const struct sti_group_call *call, bool stored)
+{
+    struct grp_group *group = grp_find(&shard->groups, call->group);
+    if (group != NULL && call->operation == STI_GROUP_DELETE) {
+        group->going = false;
+        if (stored) {
+            drop(shard, group);
+            return;
+        }
+    }
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        const struct sti_group_row *row = call->rows[i];
+        struct grp_partition *p = row->status == STI_OK ? row_partition(group, row) : NULL;
+        if (p == NULL) {
+            continue;
+        }
+        p->writes -= p->writes > 0;
+        if (stored) {
+            grp_note(group, p, row->metadata);
+            p->offset = row->offset;
+            p->last_epoch = row->last_epoch;
+            sti_metric_add(shard->broker->groups->commits, 1);
+            group->active_ms = sti_now_ms(shard->broker->host);
+        }
+        if (p->writes == 0 && p->owner != p->next) {
+            grp_work(shard, group); /* the next member may have waited for it */
+        }
+    }
+}
+
+/* ---- too few replicas ---------------------------------------------------------------------- */
+
+static const char *keep(char **room, const char *text)
+{
+    size_t len = text == NULL ? 0 : strlen(text) + 1;
+    const char *copy = text == NULL ? NULL : memcpy(*room, text, len);
+    *room += len;
+    return copy;
+}
+
+/* A copy of a call that is under way, to wait for the outcome in its place. NULL: no memory */
+static struct sti_group_call *call_copy(const struct sti_group_call *call)
+{
+    static const uint8_t any[16];
+    size_t text = 0;
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        const char *metadata = call->rows[i]->metadata;
+        text += strlen(call->rows[i]->topic) + 1 + (metadata == NULL ? 0 : strlen(metadata) + 1);
+    }
+    struct sti_group_call *copy =
+        grp_own_call(call->group, "", any, (int32_t)call->row_count, text, forgotten);
+    char *room = copy == NULL ? NULL : copy->user;
+    for (uint32_t i = 0; copy != NULL && i < call->row_count; i++) {
+        const struct sti_group_row *from = call->rows[i];
+        struct sti_group_row *row = copy->rows[i];
+        row->status = from->status;
+        row->partition = from->partition;
+        row->offset = from->offset;
+        row->last_epoch = from->last_epoch;
+        row->topic = keep(&room, from->topic);
+        row->metadata = keep(&room, from->metadata);
+        memcpy(row->topic_id, from->topic_id, sizeof row->topic_id);
+    }
+    if (copy != NULL) {
+        copy->operation = call->operation;
+        copy->state[0] = call->state[0];
+    }
+    return copy;
+}
+
+/* Does the batch under way wait for replicas that are not in sync? */
+static bool is_stuck(const struct grp_shard *shard, struct sti_err *err)
+{
+    struct brk_partition *part = shard->part;
+    if (!shard->writing || part == NULL || shard->write_generation != shard->generation) {
+        return false;
+    }
+    pthread_mutex_lock(&part->mu);
+    uint32_t synced = part->isr_least;
+    pthread_mutex_unlock(&part->mu);
+    int32_t min = atomic_load(&part->min_insync);
+    if (min <= 0 || synced >= (uint32_t)min) {
+        return false;
+    }
+    sti_err_set(err, STI_E_NOT_ENOUGH_REPLICAS,
+                "%s-%d: %u replicas are in sync, min.insync.replicas is %d; try again", part->topic,
+                part->index, synced, min);
+    return true;
+}
+
+/* Is a call behind the batch under way refused? What the node writes by itself waits. But the
+ * offsets of a group stay if its deletion, which comes behind them, is refused. */
+static bool is_refused(const struct grp_shard *shard, const struct sti_group_call *call)
+{
+    const struct grp_group *group = grp_find(&shard->groups, call->group);
+    return call->state[2] != NULL || (group != NULL && group->going);
+}
+
+/* Answer the clients that wait for the batch under way, and those behind it. */
+static void answer_stuck(struct grp_shard *shard, const struct sti_err *err)
+{
+    for (struct sti_group_call **at = &shard->sent; *at != NULL;
+         at = (struct sti_group_call **)&(*at)->state[0]) {
+        struct sti_group_call *call = *at;
+        struct sti_group_call *copy = call->state[2] == NULL ? NULL : call_copy(call);
+        if (copy != NULL) {
+            *at = copy;
+            grp_call_end(shard->broker, call, err->code, -1, err);
+        }
+    }
+    struct sti_group_call *call = shard->commits, *next;
+    shard->commits = NULL;
+    shard->commits_end = &shard->commits;
+    for (; call != NULL; call = next) {
+        next = call->state[0];
+        call->state[0] = NULL;
+        if (is_refused(shard, call)) {
+            apply(shard, call, false);
+            grp_call_end(shard->broker, call, err->code, -1, err);
+        } else {
+            *shard->commits_end = call;
+            shard->commits_end = (struct sti_group_call **)&call->state[0];
+        }
+    }
+}
+
+/* ---- the outcome of a batch ---------------------------------------------------------------- */
+
+static void wrote(struct grp_shard *shard)
+{
+    struct sti_group_call *call = shard->sent, *next;
+    struct grp_group *groups = shard->sent_groups, *next_group;
+    bool current = shard->write_generation == shard->generation, stored;
+    struct sti_err err = shard->write_err;
+    int32_t leader = -1;
+    int rc = shard->write_status;
+    brk_partition_unref(shard->item.part);
+    shard->writing = false;
+    shard->sent = NULL;
+    shard->sent_groups = NULL;
+    stored = rc == STI_OK;
+    if (!stored) {
+        sti_log(shard->broker->host, STI_LOG_WARN, "group_write_failed", err.msg,
+                STI_F_INT("partition", shard->index), STI_F_STR("code", sti_status_name(rc)));
+        shard->retry_us = sti_now_us(shard->broker->host) + GRP_RETRY_US;
+        grp_shard_want(shard, shard->retry_us);
+        if (grp_shard_serves(shard, &leader, &err) != STI_OK) {
+            rc = err.code;
+        } else if (rc == STI_E_NOT_ENOUGH_REPLICAS) {
+            err = shard->write_err;
+        } else {
+            rc = sti_err_set(&err, STI_E_UNAVAILABLE, "not stored: %.200s", shard->write_err.msg);
+        }
+    }
+    for (; call != NULL; call = next) {
+        next = call->state[0];
+        if (current) {
+            apply(shard, call, stored);
+        }
+        grp_call_end(shard->broker, call, rc, leader, &err);
+    }
+    for (; groups != NULL; groups = next_group) { /* none after an unload */
+        next_group = groups->sent_next;
+        groups->stored = stored ? groups->sent : groups->stored;
+        if (stored) {
+            grp_tell(shard, groups);
+        }
+        if (!stored || groups->moving > 0 || groups->epoch != groups->stored) {
+            grp_work(shard, groups);
+        }
+    }
+}
+
+void grp_journal(struct grp_shard *shard)
+{
+    struct sti_err stuck;
+    bool waits = shard->commits != NULL || shard->sent != NULL;
+    if (waits && sti_now_us(shard->broker->host) > shard->item.started_us + GRP_RETRY_US &&
+        is_stuck(shard, &stuck)) {
+        answer_stuck(shard, &stuck);
+    }
+    while (!shard->writing && shard->state == GRP_SERVING &&
+           (shard->commits != NULL || shard->work != NULL) &&
+           sti_now_us(shard->broker->host) >= shard->retry_us) {
+        int64_t now_ms = sti_now_ms(shard->broker->host);
+        sti_batch_builder_reset(shard->builder);
+        int rc = fill_groups(shard, now_ms, &shard->write_err);
+        if (rc == STI_OK) {
+            rc = fill_commits(shard, now_ms, &shard->write_err);
+        }
+        shard->writing = true;
+        shard->write_generation = shard->generation;
+        shard->write_status = rc;
+        shard->item.part = shard->part;
+        brk_partition_ref(shard->part);
+        if (rc != STI_OK || sti_batch_builder_count(shard->builder) == 0 || send(shard)) {
+            wrote(shard);
+        }
+    }
+}
+
+void grp_wrote_run(struct sti_task *task)
+{
+    struct grp_shard *shard = BRK_CONTAINER_OF(task, struct grp_shard, wrote_task);
+    wrote(shard);
+    grp_journal(shard);
+    grp_shard_check_end(shard);
+}

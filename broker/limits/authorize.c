@@ -1,0 +1,216 @@
+/* authorize.c -- who a client is and what it may do: the auth plugin decides, and each decision
+ * goes to the audit log. Without an auth plugin everything is allowed and nothing is audited,
+ * unless another node of the cluster is secured. Then nothing is allowed: every node can read and
+ * change the whole cluster, so one forgotten configuration would open it.
+ */
+#include <stdio.h>
+#include <string.h>
+
+#include "broker/limits/limits.h"
+
+#define REQUEST_OF(who)                                                                            \
+    {                                                                                              \
+        .struct_size = sizeof(struct sti_request), .principal = (who), .client_id = "",            \
+        .peer = "", .listener = "", .trace_id = ""                                                 \
+    }
+const struct sti_request brk_own_request = REQUEST_OF("");
+static const struct sti_request nobody = REQUEST_OF(STI_PRINCIPAL_ANONYMOUS);
+
+int brk_audit(struct broker *broker, struct sti_audit event, struct sti_err *err)
+{
+    const struct sti_host *host = broker->host;
+    event.struct_size = sizeof event;
+    return !STI_HAS(host, audit) || host->audit(host->ctx, &event) == STI_OK
+               ? STI_OK
+               : sti_err_set(err, STI_E_THROTTLED,
+                             "too many different requests for the audit log "
+                             "(node.audit_entries_max); try again later");
+}
+
+int brk_check_open(const struct broker *broker, struct sti_err *err)
+{
+    int32_t other = atomic_load(&broker->limits->secured_node);
+    return other < 0
+               ? STI_OK
+               : sti_err_set(err, STI_E_UNAVAILABLE,
+                             "node %d refuses all clients: it has no auth plugin, but node %d "
+                             "requires authentication. Set broker.auth as on that node, or allow "
+                             "anonymous clients there",
+                             broker->host->node->node_id, other);
+}
+
+void brk_rights_follow(struct broker *broker, int32_t secured_node)
+{
+    const struct sti_host *host = broker->host;
+    struct sti_err why = {0};
+    if (broker->limits->has_auth ||
+        atomic_exchange(&broker->limits->secured_node, secured_node) == secured_node) {
+        return;
+    }
+    bool open = brk_check_open(broker, &why) == STI_OK;
+    host->health(host->ctx, "auth_missing", open ? STI_HEALTH_OK : STI_HEALTH_NOT_READY, why.msg);
+    if (!open) {
+        sti_log(host, STI_LOG_ERROR, "auth_missing", why.msg);
+    }
+}
+
+int brk_authenticate(void *self, const struct sti_credentials *credentials, char *principal,
+                     size_t principal_max, struct sti_err *err)
+{
+    struct broker *broker = self;
+    const struct sti_binding *auth = &broker->limits->auth;
+    if (!broker->limits->has_auth) {
+        size_t len = sizeof STI_PRINCIPAL_ANONYMOUS;
+        memcpy(principal, STI_PRINCIPAL_ANONYMOUS, len < principal_max ? len : principal_max);
+        principal[principal_max - 1] = '\0';
+        return brk_check_open(broker, err);
+    }
+    struct sti_credentials from = {0}; /* that of an older transport is shorter */
+    struct sti_err own;
+    memcpy(&from, credentials,
+           credentials->struct_size < sizeof from ? credentials->struct_size : sizeof from);
+    from.struct_size = sizeof from;
+    err = err == NULL ? &own : err;
+    sti_err_clear(err);
+    principal[0] = '\0';
+    bool starting = atomic_load(&broker->state) == BRK_CREATED;
+    int rc = sti_auth_of(auth)->authenticate(auth->self, &from, principal, principal_max, err);
+    if (rc == STI_E_UNSUPPORTED && strcmp(from.mechanism, "x509") == 0) {
+        from.mechanism = "none"; /* the certificate only served to connect */
+        from.identity = "";
+        rc = sti_auth_of(auth)->authenticate(auth->self, &from, principal, principal_max, err);
+    }
+    if (rc == STI_OK && principal[0] != '\0') {
+        return STI_OK;
+    }
+    if (starting) {
+        rc = sti_err_set(err, STI_E_UNAVAILABLE, "the node is starting");
+    } else if (rc == STI_OK) {
+        rc = sti_err_set(err, STI_E_UNAUTHENTICATED, "%s returned no principal", auth->name);
+    } else if (rc != STI_E_UNAUTHENTICATED && rc != STI_E_UNSUPPORTED) {
+        rc = sti_err_set(err, STI_E_UNAUTHENTICATED, "the credentials could not be checked");
+    }
+    sti_metric_add(broker->metrics.unauthenticated, 1);
+    (void)brk_audit(broker,
+                    (struct sti_audit){.peer = from.peer,
+                                       .listener = from.listener,
+                                       .action = "authenticate",
+                                       .resource = "call",
+                                       .name = from.target,
+                                       .reason = err->msg},
+                    NULL);
+    return rc;
+}
+
+/* The request whose rights count. NULL: it may do everything. */
+static const struct sti_request *checked(const struct broker *broker,
+                                         const struct sti_request *request)
+{
+    bool open = !broker->limits->has_auth && brk_check_open(broker, NULL) == STI_OK;
+    return open || request == &brk_own_request ? NULL : request == NULL ? &nobody : request;
+}
+
+static bool decide(struct broker *broker, const struct sti_request *request, int operation,
+                   int resource, const char *name, struct sti_err *why)
+{
+    const struct sti_binding *auth = &broker->limits->auth;
+    name = resource == STI_RESOURCE_CLUSTER ? "" : name;
+    sti_err_clear(why);
+    return broker->limits->has_auth && sti_auth_of(auth)->authorize(auth->self, request, operation,
+                                                                    resource, name, why) == STI_OK;
+}
+
+static struct sti_audit event_of(const struct sti_request *request, const char *action,
+                                 int resource, const char *name)
+{
+    return (struct sti_audit){.allowed = true,
+                              .principal = request->principal,
+                              .peer = request->peer,
+                              .listener = request->listener,
+                              .action = action,
+                              .resource = sti_resource_name(resource),
+                              .name = name};
+}
+
+bool brk_may(struct broker *broker, const struct sti_request *request, int operation, int resource,
+             const char *name)
+{
+    struct sti_err why;
+    request = checked(broker, request);
+    return request == NULL || decide(broker, request, operation, resource, name, &why);
+}
+
+bool brk_is_secured(struct broker *broker)
+{
+    return broker->limits->has_auth &&
+           !brk_may(broker, NULL, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "");
+}
+
+int brk_audit_open(struct broker *broker, const struct sti_request *request, const char *action,
+                   int resource, struct sti_err *err)
+{
+    request = checked(broker, request);
+    return request == NULL ? STI_OK
+           : broker->limits->has_auth
+               ? brk_audit(broker, event_of(request, action, resource, ""), err)
+               : brk_check_open(broker, err);
+}
+
+void brk_audit_done(struct broker *broker, const struct sti_request *request, int operation,
+                    int resource, const char *name)
+{
+    request = checked(broker, request);
+    if (request != NULL) {
+        struct sti_audit event = event_of(request, sti_operation_word(operation), resource, name);
+        event.done = true;
+        (void)brk_audit(broker, event, NULL);
+    }
+}
+
+int brk_authorize_action(struct broker *broker, const struct sti_request *request, int operation,
+                         int resource, const char *name, const char *action, struct sti_err *err)
+{
+    static const char *const objects[] = {[STI_RESOURCE_CLUSTER] = "the cluster",
+                                          [STI_RESOURCE_TOPIC] = "topic ",
+                                          [STI_RESOURCE_GROUP] = "group ",
+                                          [STI_RESOURCE_TOPIC_PREFIX] = "every topic that matches ",
+                                          [STI_RESOURCE_USER] = "users: only superusers may",
+                                          [STI_RESOURCE_ACL] = "ACL rules: only superusers may"};
+    struct sti_err why;
+    request = checked(broker, request);
+    if (request == NULL) {
+        return STI_OK;
+    }
+    if (!broker->limits->has_auth) { /* an open stream, or a question of another node's console */
+        return brk_check_open(broker, err);
+    }
+    struct sti_audit event =
+        event_of(request, action == NULL ? sti_operation_word(operation) : action, resource, name);
+    if (decide(broker, request, operation, resource, name, &why)) {
+        return brk_audit(broker, event, err);
+    }
+    event.allowed = false;
+    event.reason = why.msg;
+    (void)brk_audit(broker, event, NULL);
+    sti_metric_add(broker->metrics.denied, 1);
+    return sti_err_set(err, STI_E_PERMISSION_DENIED, "%.60s may not %s %s%.120s%s",
+                       request->principal, sti_operation_name(operation), objects[resource],
+                       resource > STI_RESOURCE_CLUSTER && resource < STI_RESOURCE_USER ? name : "",
+                       resource == STI_RESOURCE_TOPIC_PREFIX ? "*" : "");
+}
+
+int brk_authorize(struct broker *broker, const struct sti_request *request, int operation,
+                  const char *topic, struct sti_err *err)
+{
+    return brk_authorize_action(broker, request, operation,
+                                topic[0] == '\0' ? STI_RESOURCE_CLUSTER : STI_RESOURCE_TOPIC, topic,
+                                NULL, err);
+}
+
+int brk_authorize_resource(void *self, const struct sti_request *request, int operation,
+                           int resource, const char *name, struct sti_err *err)
+{
+    return resource < STI_RESOURCE_CLUSTER || resource > STI_RESOURCE_ACL
+               ? sti_err_set(err, STI_E_PERMISSION_DENIED, "unknown resource %d", resource)
+               : brk_authorize_action(self, request, operation, resource, name, NULL, err);
+}

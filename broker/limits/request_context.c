@@ -1,0 +1,118 @@
+/* request_context.c -- checks at the start of every request, and the log of changed topics.
+ *
+ * The order is fixed. brk_enter checks that the node serves, that the deadline has not passed, and
+ * the quota of requests. Then brk_authorize runs for each topic, before the topic is looked up, so
+ * that a refusal does not reveal whether it exists.
+ *
+ * Without an auth plugin and quotas this costs three loads and one reading of the clock.
+ */
+#include <stdio.h>
+#include <string.h>
+
+#include "broker/limits/limits.h"
+
+int brk_serving(struct broker *broker, struct sti_err *err)
+{
+    int state = atomic_load_explicit(&broker->state, memory_order_relaxed);
+    if (state == BRK_SERVING) {
+        return STI_OK;
+    }
+    return sti_err_set(err, STI_E_UNAVAILABLE,
+                       state == BRK_CREATED ? "the node is starting" : "the node is stopping");
+}
+
+void brk_retry_after(const struct sti_request *request, uint32_t retry_after_ms)
+{
+    if (request != NULL && STI_REQUEST_HAS(request, retry_after_ms) &&
+        request->retry_after_ms != NULL) {
+        *request->retry_after_ms = retry_after_ms;
+    }
+}
+
+int brk_gone(const struct broker *broker, const struct sti_request *request)
+{
+    if (request != NULL && STI_REQUEST_HAS(request, cancelled) &&
+        __atomic_load_n(&request->cancelled, __ATOMIC_RELAXED) != 0) {
+        return STI_E_CANCELLED;
+    }
+    return sti_now_us(broker->host) >= brk_deadline_us(request) ? STI_E_TIMED_OUT : STI_OK;
+}
+
+int brk_enter(struct broker *broker, const struct sti_request *request, uint64_t now_us,
+              uint32_t *retry_after_ms, struct sti_err *err)
+{
+    struct quota_refusal refusal;
+    *retry_after_ms = 0;
+    int rc = brk_serving(broker, err);
+    if (rc != STI_OK) {
+        *retry_after_ms = BRK_RETRY_AFTER_MS;
+        brk_retry_after(request, BRK_RETRY_AFTER_MS);
+        return rc;
+    }
+    if (now_us >= brk_deadline_us(request)) {
+        sti_metric_add(broker->metrics.late, 1);
+        return sti_err_set(
+            err, STI_E_TIMED_OUT,
+            "the deadline had passed before the request was started; it had no effect");
+    }
+    if (request != &brk_own_request && quota_active(&broker->limits->quota, QUOTA_REQUESTS) &&
+        !quota_take(&broker->limits->quota, request, QUOTA_REQUESTS, 1, now_us, &refusal)) {
+        *retry_after_ms = refusal.retry_after_ms;
+        brk_retry_after(request, refusal.retry_after_ms);
+        return brk_quota_refused(broker, request, &refusal, err);
+    }
+    return STI_OK;
+}
+
+static const char *or_nothing(const char *text)
+{
+    return text == NULL ? "" : text;
+}
+
+int brk_quota_refused(struct broker *broker, const struct sti_request *request,
+                      const struct quota_refusal *refusal, struct sti_err *err)
+{
+    const char *what = quota_kind_name(refusal->kind);
+    const char *by = refusal->by == QUOTA_CLIENT_ID ? "client id" : "principal";
+    const char *name = request == NULL                  ? ""
+                       : refusal->by == QUOTA_CLIENT_ID ? or_nothing(request->client_id)
+                                                        : or_nothing(request->principal);
+    if (refusal->tell && request != NULL) {
+        sti_log(broker->host, STI_LOG_INFO, "quota_exceeded",
+                "refused a request of a client that is over its quota", STI_F_STR("quota", what),
+                STI_F_INT("per_s", refusal->rate),
+                STI_F_UINT("retry_after_ms", refusal->retry_after_ms),
+                STI_F_STR("client_id", request->client_id),
+                STI_F_STR("principal", request->principal), STI_F_STR("peer", request->peer),
+                STI_F_STR("trace_id", request->trace_id));
+    }
+    return sti_err_set(err, STI_E_THROTTLED, "%s \"%.60s\" is over its quota of %s = %lld", by,
+                       name, what, (long long)refusal->rate);
+}
+
+void brk_log_change(struct broker *broker, const struct sti_topic_change *call, int operation,
+                    int status, const struct sti_err *err)
+{
+    const struct sti_request *request = call->request;
+    const char *event = operation == STI_OP_CREATE  ? "topic_created"
+                        : operation == STI_OP_ALTER ? "topic_altered"
+                                                    : "topic_deleted";
+    if ((call->flags & STI_TOPIC_VALIDATE_ONLY) != 0 || request == NULL) {
+        return;
+    }
+    bool done = status == STI_OK;
+    if (done) {
+        brk_audit_done(broker, request, operation,
+                       call->name[0] == '\0' ? STI_RESOURCE_CLUSTER : STI_RESOURCE_TOPIC,
+                       call->name);
+    }
+    sti_log(broker->host, done ? STI_LOG_INFO | STI_LOG_EVERY : STI_LOG_INFO,
+            done ? event : "topic_change_refused",
+            done          ? "changed a topic"
+            : err == NULL ? sti_status_text(status)
+                          : err->msg,
+            STI_F_STR("topic", call->name), STI_F_STR("operation", sti_operation_name(operation)),
+            STI_F_STR("code", sti_status_name(status)), STI_F_STR("principal", request->principal),
+            STI_F_STR("client_id", request->client_id), STI_F_STR("peer", request->peer),
+            STI_F_STR("listener", request->listener), STI_F_STR("trace_id", request->trace_id));
+}

@@ -1,0 +1,98 @@
+/* cleaner_checkpoint.c -- how far the log of this replica was compacted.
+ *
+ * The blob `compaction-point` has it (docs/FORMAT.md). It is written after the log was changed, so
+ * after a crash some of the log is compacted once more.
+ *
+ * What it promises, `end`, is relied on by the other replicas: they remove tombstones (records that
+ * delete a key) below it. So code that puts older records back below it, or cuts the log there,
+ * lowers it first.
+ */
+#include <inttypes.h>
+#include <stdlib.h>
+
+#include "broker/partition/internal.h"
+
+static const char file[] = "compaction-point";
+
+static bool keeps_blobs(const struct brk_partition *part)
+{
+    return (part->storage.vtable->caps & STI_STORAGE_BLOBS) != 0;
+}
+
+/* Read the lines of the file. @return false: it is not whole */
+static bool parse(const char *text, struct brk_compacted *out)
+{
+    int64_t numbers[4] = {-1};
+    for (int i = 0; i < 4; i++) {
+        char *end;
+        numbers[i] = strtoll(text, &end, 10);
+        if (end == text || *end != '\n' || numbers[i] < 0) {
+            return false;
+        }
+        text = end + 1;
+    }
+    *out = (struct brk_compacted){
+        .end = numbers[1], .changed_end = numbers[2], .horizon_ms = numbers[3], .known = true};
+    return numbers[0] == 0;
+}
+
+void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition *store)
+{
+    struct brk_compacted found = {.known = true}, none = found;
+    void *data = NULL;
+    size_t len = 0;
+    char text[80] = "";
+    pthread_mutex_lock(&part->mu);
+    bool known = part->compacted.known;
+    pthread_mutex_unlock(&part->mu);
+    if (known || !keeps_blobs(part)) {
+        return;
+    }
+    int rc = sti_storage_of(&part->storage)->blob_get(store, file, &data, &len, NULL);
+    if (rc == STI_OK && len < sizeof text) {
+        memcpy(text, data, len);
+    }
+    free(data);
+    if (rc != STI_OK && rc != STI_E_NOT_FOUND) {
+        return; /* the next look tries again */
+    }
+    found = parse(text, &found) ? found : none;
+    pthread_mutex_lock(&part->mu);
+    if (!part->compacted.known) {
+        found.cuts = part->compacted.cuts;
+        part->compacted = found;
+    }
+    pthread_mutex_unlock(&part->mu);
+}
+
+int brk_compacted_save(struct brk_partition *part, const struct brk_compacted *now,
+                       struct sti_err *err)
+{
+    char text[80];
+    int len = snprintf(text, sizeof text, "0\n%" PRId64 "\n%" PRId64 "\n%" PRId64 "\n", now->end,
+                       now->changed_end, now->horizon_ms);
+    int rc = STI_OK;
+    if (keeps_blobs(part)) {
+        rc = sti_storage_of(&part->storage)->blob_put(part->store, file, text, (size_t)len, err);
+    }
+    if (rc == STI_OK) {
+        pthread_mutex_lock(&part->mu);
+        part->compacted = *now;
+        pthread_mutex_unlock(&part->mu);
+    }
+    return rc;
+}
+
+int brk_compacted_cut(struct brk_partition *part, int64_t offset, struct sti_err *err)
+{
+    brk_compacted_load(part, part->store);
+    pthread_mutex_lock(&part->mu);
+    part->compacted.cuts++; /* a compaction that is under way changes nothing any more */
+    struct brk_compacted now = part->compacted;
+    pthread_mutex_unlock(&part->mu);
+    if (now.end <= offset) {
+        return STI_OK;
+    }
+    now.end = offset;
+    return brk_compacted_save(part, &now, err);
+}

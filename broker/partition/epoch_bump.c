@@ -1,0 +1,190 @@
+/* epoch_bump.c -- raises leader epochs where records may have been lost.
+ *
+ * The offsets of lost records are given to new ones. From an offset alone, a consumer that had read
+ * further cannot see that; the leader epochs tell it where the logs part (epochs.c, fetch.c). So
+ * the epochs are raised before anything is appended:
+ *
+ *   - of all partitions, after the node has ended without an orderly stop;
+ *   - of partitions on storage that is not durable, at every start: their logs are empty again;
+ *   - of one topic, when the log of a partition that is opened again while the node runs (reopen.c)
+ *     ends below what could be read before, or when a log is newer than the metadata (open.c).
+ *
+ * Each is one command of the metadata log. A start does not wait for it: the node is ready, and the
+ * partitions are opened once the command is committed.
+ *
+ * Where several nodes keep the metadata, a start raises nothing: the registration of the node does.
+ *
+ * Failure. Without the command nothing may be appended; reading goes on. The timer of reopen.c
+ * tries again. The command is small, and may use what metadata keeps in reserve for a full disk.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/catalog/catalog.h"
+#include "broker/partition/internal.h"
+
+enum { IDS_MAX = 10000 /* of one command; for more topics all are raised */ };
+
+static void commit_done(struct sti_proposal *proposal, int status, const struct sti_err *err)
+{
+    struct brk_commit *commit = BRK_CONTAINER_OF(proposal, struct brk_commit, proposal);
+    struct sti_err own;
+    sti_err_set(&own, status, "%.200s",
+                err == NULL || err->msg[0] == '\0' ? sti_status_text(status) : err->msg);
+    free((void *)(uintptr_t)proposal->command);
+    commit->done(commit, status, &own);
+}
+
+void brk_commit(struct broker *broker, struct brk_commit *commit, uint32_t flags, uint8_t *command,
+                size_t len)
+{
+    struct sti_err err;
+    commit->broker = broker;
+    commit->proposal = (struct sti_proposal){.struct_size = sizeof commit->proposal,
+                                             .flags = flags,
+                                             .command = command,
+                                             .len = len,
+                                             .done = commit_done};
+    sti_err_clear(&err);
+    int rc = command == NULL ? sti_err_set(&err, STI_E_NO_MEMORY, "out of memory")
+                             : sti_metadata_of(&broker->metadata)
+                                   ->propose(broker->metadata.self, &commit->proposal, &err);
+    if (rc != STI_OK) {
+        commit_done(&commit->proposal, rc, &err);
+    }
+}
+
+/* ---- at a start ---------------------------------------------------------------------------- */
+
+/* Does the topic lie on an instance that is there and not durable? */
+static bool is_forgotten(struct broker *broker, const struct cat_topic *topic)
+{
+    const struct sti_host *host = broker->host;
+    struct set_values values;
+    struct sti_binding binding;
+    set_of_topic(broker->defaults, topic, &values);
+    return host->bind(host->ctx, STI_STORAGE_ID, values.storage, STI_STORAGE_MAJOR,
+                      BRK_STORAGE_MINOR_LEAST, &binding, NULL) == STI_OK &&
+           (binding.vtable->caps & STI_STORAGE_DURABLE) == 0;
+}
+
+const uint8_t **brk_find_forgotten(struct broker *broker, const struct cat_image *image,
+                                   uint32_t *count)
+{
+    const uint8_t **ids = calloc(image->topic_count + 1u, sizeof *ids);
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    *count = 0;
+    while (ids != NULL && (topic = cat_next(image, &at)) != NULL) {
+        if (is_forgotten(broker, topic)) {
+            ids[(*count)++] = topic->id;
+        }
+    }
+    return ids;
+}
+
+static void start_done(struct brk_commit *raise, int status, const struct sti_err *err)
+{
+    struct broker *broker = raise->broker;
+    pthread_mutex_lock(&broker->partitions->raising.mu);
+    bool first = !broker->partitions->raising.tried;
+    uint32_t topics = broker->partitions->raising.topics;
+    bool told = strcmp(broker->partitions->raising.err.msg, err->msg) == 0; /* by the last try */
+    broker->partitions->raising.tried = true;
+    broker->partitions->raising.running = false;
+    broker->partitions->raising.err = *err;
+    pthread_mutex_unlock(&broker->partitions->raising.mu);
+    if (status == STI_OK) {
+        sti_log(
+            broker->host, STI_LOG_INFO, "epochs_raised",
+            broker->partitions->raising.all
+                ? "the node was killed, the machine restarted or the data folder copied: leader "
+                  "epochs were raised, so that consumers notice if records were lost"
+                : "topics on storage that is not durable are empty: their leader epochs were "
+                  "raised",
+            STI_F_UINT("topics", topics));
+    } else if (!told) {
+        sti_log(broker->host, STI_LOG_ERROR, "epochs_not_raised", err->msg,
+                STI_F_UINT("topics", topics), STI_F_STR("code", sti_status_name(status)));
+    }
+    if (first) {
+        brk_opening_release(broker);
+    }
+    if (status != STI_OK) {
+        brk_reopen_ask(broker);
+    }
+}
+
+/* The command for the topics that there are now. @return NULL with *topics 0: there are none */
+static uint8_t *start_command(struct broker *broker, uint32_t *topics, size_t *len)
+{
+    uint32_t count = 0;
+    uint8_t *command = NULL;
+    const struct cat_image *image = cat_get(broker->catalog);
+    const uint8_t **ids =
+        broker->partitions->raising.all ? NULL : brk_find_forgotten(broker, image, &count);
+    /* Without memory for a list, or with one that is too long for a command, all are raised. */
+    bool all = ids == NULL || count > IDS_MAX;
+    *topics = all ? image->topic_count : count;
+    if (*topics > 0) {
+        command = cat_encode_raise(ids, all ? 0 : count, broker->host->node->node_id, len);
+    }
+    cat_unref(image);
+    free(ids);
+    return command;
+}
+
+/* @return false: there is nothing to raise */
+static bool start_propose(struct broker *broker)
+{
+    uint32_t topics;
+    size_t len = 0;
+    uint8_t *command = start_command(broker, &topics, &len);
+    pthread_mutex_lock(&broker->partitions->raising.mu);
+    broker->partitions->raising.topics = topics;
+    broker->partitions->raising.running = topics > 0;
+    if (topics == 0) {
+        sti_err_clear(&broker->partitions->raising.err);
+    }
+    pthread_mutex_unlock(&broker->partitions->raising.mu);
+    if (topics > 0) {
+        broker->partitions->raising.raise.done = start_done;
+        brk_commit(broker, &broker->partitions->raising.raise, STI_PROPOSAL_FREES_SPACE, command,
+                   len);
+    }
+    return topics > 0;
+}
+
+void brk_raise_start(struct broker *broker)
+{
+    broker->partitions->raising.all = broker->host->node->last_end != STI_END_ORDERLY;
+    brk_opening_hold(broker);
+    if (!start_propose(broker)) {
+        brk_opening_release(broker);
+    }
+}
+
+bool brk_raise_again(struct broker *broker)
+{
+    pthread_mutex_lock(&broker->partitions->raising.mu);
+    bool failed = broker->partitions->raising.err.code != STI_OK,
+         running = broker->partitions->raising.running;
+    pthread_mutex_unlock(&broker->partitions->raising.mu);
+    if (failed && !running) {
+        (void)start_propose(broker);
+    }
+    return failed;
+}
+
+int brk_raise_check(struct broker *broker, bool durable, struct sti_err *err)
+{
+    pthread_mutex_lock(&broker->partitions->raising.mu);
+    int rc =
+        broker->partitions->raising.all || !durable ? broker->partitions->raising.err.code : STI_OK;
+    if (rc != STI_OK) {
+        sti_err_set(err, rc, "the leader epochs could not be raised: %.180s",
+                    broker->partitions->raising.err.msg);
+    }
+    pthread_mutex_unlock(&broker->partitions->raising.mu);
+    return rc;
+}

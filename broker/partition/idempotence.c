@@ -1,0 +1,406 @@
+/* idempotence.c -- may a batch be appended now, or is one missing before it?
+ *
+ * Two things are numbered: the records of an idempotent producer (producer_state.h), and the rows
+ * of a stream of requests (struct sti_produce_order). Both are checked on the strand, in the order
+ * of the log, when a batch gets its offsets.
+ *
+ * The state of the producers follows from the log. Code that changes the log in another way than by
+ * appending forgets the state, and the next batch of a producer reads it again: the newest snapshot
+ * that this log confirms, then the headers of the batches behind it.
+ *
+ * Snapshots are written in the background once reading the headers behind the last one would take
+ * several milliseconds, and when the partition is closed. There are two files. The newest snapshot
+ * that a truncation or a loss of power cannot make useless is never overwritten.
+ */
+#include <stdlib.h>
+
+#include "broker/partition/internal.h"
+
+enum {
+    SAVE_AFTER = 128 << 20,         /* bytes behind a snapshot: 8,000 small batches */
+    SAVE_AT_CLOSE = SAVE_AFTER / 8, /* fewer are read as fast as a snapshot, which is synced */
+    PRODUCER_COST = 128 << 10,      /* more bytes for each producer: the snapshot grows */
+    US_PER_S = 1000000
+};
+
+static const char *const files[] = {"producers-0.snapshot", "producers-1.snapshot"};
+
+static struct producers_limits limits_of(const struct brk_partition *part)
+{
+    return (struct producers_limits){.max = atomic_load(&part->producers_max),
+                                     .idle_max_s = atomic_load(&part->producer_idle_max_s)};
+}
+
+static uint32_t now_s(const struct brk_partition *part)
+{
+    return (uint32_t)(sti_now_us(part->broker->host) / US_PER_S);
+}
+
+static bool keeps_snapshots(const struct brk_partition *part)
+{
+    return (part->storage.vtable->caps & STI_STORAGE_BLOBS) != 0;
+}
+
+/* Bring the metrics up to date. @param before  producers that were counted */
+static void count(struct brk_partition *part, uint32_t before)
+{
+    struct brk_metrics *m = &part->broker->metrics;
+    struct producers *producers = &part->producers.known;
+    if (producers->count != before) {
+        sti_metric_add(m->producers, producers->count);
+        sti_metric_sub(m->producers, before);
+    }
+    if (producers->evicted != 0) {
+        sti_metric_add(m->producers_evicted, producers->evicted);
+        producers->evicted = 0;
+    }
+}
+
+void brk_producers_forget(struct brk_partition *part)
+{
+    uint32_t before = part->producers.known.count;
+    producers_clear(&part->producers.known);
+    part->producers.complete = false;
+    count(part, before);
+}
+
+void brk_producers_opened(struct brk_partition *part, const struct sti_storage_state *state)
+{
+    brk_producers_forget(part);
+    part->producers.complete = state->written_end == state->log_start;
+    part->producers.saved_end = -1;
+    part->producers.behind = state->bytes; /* until somebody looks for a snapshot */
+}
+
+void brk_producers_compacted(struct brk_partition *part, int64_t end)
+{
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    if (part->producers.saved_end < 0 || part->producers.saved_end > end) {
+        return;
+    }
+    /* The batch that proves the newest snapshot may have changed: the log has to be read. */
+    sti_storage_of(&part->storage)->state(part->store, &state);
+    part->producers.saved_end = -1;
+    part->producers.behind = state.bytes;
+}
+
+void brk_producers_expire(struct brk_partition *part)
+{
+    uint32_t before = part->producers.known.count;
+    const struct producers_limits limits = limits_of(part);
+    producers_expire(&part->producers.known, &limits, now_s(part));
+    count(part, before);
+}
+
+/* ---- reading the state ------------------------------------------------------------------------
+ */
+
+struct reading {
+    struct brk_partition *part;
+    struct producers *producers;
+    struct producers_limits limits;
+    uint64_t cost;
+    uint32_t now_s;
+};
+
+static int note(void *arg, const struct sti_batch_header *header)
+{
+    struct reading *r = arg;
+    r->cost += header->total_len + BRK_BATCH_COST;
+    return producers_note(r->producers, &r->limits, header, header->base_offset, r->now_s);
+}
+
+static int keep(void *arg, const struct sti_batch_header *header)
+{
+    *(struct sti_batch_header *)arg = *header;
+    return 0;
+}
+
+/* The batch that has the record at `offset`. */
+static int batch_at(struct brk_partition *part, struct sti_storage_partition *store, int64_t offset,
+                    struct sti_batch_header *out, struct sti_err *err)
+{
+    return sti_storage_of(&part->storage)->headers(store, offset, offset + 1, keep, out, err);
+}
+
+/* Read a snapshot, if it is newer than *end. Whatever is wrong with it, there is the log. */
+static void read_snapshot(struct reading *r, int file, int64_t *end)
+{
+    struct brk_partition *part = r->part;
+    struct producers found = {.buckets = NULL};
+    struct producers_end to;
+    struct sti_batch_header last;
+    void *data = NULL;
+    size_t len = 0;
+    int rc = sti_storage_of(&part->storage)->blob_get(part->store, files[file], &data, &len, NULL);
+    if (rc == STI_OK) {
+        rc = producers_load(&found, &r->limits, data, len, r->now_s, &to);
+    }
+    free(data);
+    if (rc == STI_OK && to.offset > *end && to.offset <= part->next_offset &&
+        batch_at(part, part->store, to.offset - 1, &last, NULL) == STI_OK &&
+        sti_batch_last_offset(&last) == to.offset - 1 && last.leader_epoch == to.leader_epoch &&
+        last.crc == to.crc) {
+        struct producers older = *r->producers;
+        *r->producers = found;
+        found = older;
+        *end = part->producers.saved_end = to.offset;
+        part->producers.file = (uint8_t)file;
+    }
+    producers_clear(&found);
+}
+
+static int read_state(struct brk_partition *part, struct sti_err *err)
+{
+    struct producers *producers = &part->producers.known;
+    struct reading r = {
+        .part = part, .producers = producers, .limits = limits_of(part), .now_s = now_s(part)};
+    int64_t end = atomic_load(&part->log_start);
+    uint32_t before = producers->count;
+    producers_clear(producers);
+    part->producers.saved_end = -1;
+    if (keeps_snapshots(part)) {
+        read_snapshot(&r, 0, &end);
+        read_snapshot(&r, 1, &end);
+    }
+    int rc =
+        sti_storage_of(&part->storage)->headers(part->store, end, part->next_offset, note, &r, err);
+    if (rc != STI_OK) {
+        producers_clear(producers);
+        (void)sti_err_wrap(err, rc, "%.80s-%d: read the state of producers", part->topic,
+                           part->index);
+    }
+    producers->evicted = 0; /* counted when it happened */
+    part->producers.complete = rc == STI_OK;
+    part->producers.behind = r.cost;
+    count(part, before);
+    return rc;
+}
+
+/* ---- snapshots --------------------------------------------------------------------------------
+ */
+
+/* A snapshot on its way to the disk, beside appends. */
+struct saving {
+    struct sti_task task; /* first */
+    struct brk_partition *part;
+    struct sti_storage_partition *store;
+    const char *file;
+    uint8_t *data;
+    size_t len;
+};
+
+static void write_snapshot(const struct saving *s)
+{
+    struct brk_partition *part = s->part;
+    struct sti_err err;
+    int rc = sti_storage_of(&part->storage)->blob_put(s->store, s->file, s->data, s->len, &err);
+    if (rc != STI_OK) { /* the next start reads more of the log */
+        sti_log(part->broker->host, STI_LOG_WARN, "producer_snapshot_failed", err.msg,
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
+    }
+    free(s->data);
+}
+
+static void saving_run(struct sti_task *task)
+{
+    struct saving *s = (struct saving *)(void *)task;
+    struct brk_partition *part = s->part;
+    write_snapshot(s);
+    free(s);
+    atomic_store(&part->producers.saving, false);
+    brk_partition_read_end(part); /* the broker may be gone after it */
+    brk_partition_unref(part);
+}
+
+/* Make a snapshot of the whole log. @return false: it is not possible now */
+static bool make_snapshot(struct brk_partition *part, struct sti_storage_partition *store,
+                          struct saving *out)
+{
+    struct producers_end end = {.offset = part->next_offset};
+    struct sti_batch_header last;
+    int64_t synced = atomic_load(&part->synced_end), high = atomic_load(&part->high_watermark);
+    if (batch_at(part, store, end.offset - 1, &last, NULL) != STI_OK) {
+        return false;
+    }
+    end.leader_epoch = last.leader_epoch;
+    end.crc = last.crc;
+    *out = (struct saving){.task.run = saving_run, .part = part, .store = store};
+    out->data = producers_save(&part->producers.known, &end, &out->len);
+    if (out->data == NULL) {
+        return false;
+    }
+    if (part->producers.saved_end >= 0 && part->producers.saved_end <= synced &&
+        part->producers.saved_end <= high) {
+        part->producers.file ^= 1; /* nothing can happen to the batches of that one: keep it */
+    }
+    out->file = files[part->producers.file];
+    part->producers.saved_end = end.offset;
+    part->producers.behind = 0;
+    return true;
+}
+
+bool brk_producers_due(const struct brk_partition *part)
+{
+    return part->producers.behind >=
+           SAVE_AFTER + (uint64_t)part->producers.known.count * PRODUCER_COST;
+}
+
+void brk_producers_save(struct brk_partition *part)
+{
+    const struct sti_host *host = part->broker->host;
+    struct saving made;
+    struct sti_err err;
+    if (!keeps_snapshots(part)) {
+        part->producers.behind = 0;
+    } else if (!part->producers.complete) {
+        sti_err_clear(&err);
+        (void)read_state(part, &err); /* it may find a snapshot that is new enough */
+    }
+    if (!brk_producers_due(part) || atomic_load(&part->producers.saving)) {
+        return;
+    }
+    struct saving *s = malloc(sizeof *s);
+    if (s == NULL || !part->producers.complete || !make_snapshot(part, part->store, &made)) {
+        free(s);
+        part->producers.behind = 0; /* not again at each append */
+        return;
+    }
+    *s = made;
+    atomic_store(&part->producers.saving, true);
+    brk_partition_ref(part);
+    (void)brk_partition_read_begin(part);
+    host->post(host->ctx, &s->task);
+}
+
+void brk_producers_close(struct brk_partition *part)
+{
+    struct saving made;
+    if (part->closing != NULL && !part->remove_after_close && part->producers.complete &&
+        part->producers.known.count > 0 && part->producers.behind >= SAVE_AT_CLOSE &&
+        keeps_snapshots(part) && make_snapshot(part, part->closing, &made)) {
+        write_snapshot(&made);
+    }
+    brk_producers_forget(part);
+}
+
+/* ---- batches ----------------------------------------------------------------------------------
+ */
+
+/* The log has the batch already. Its row is answered with what the log says of it. */
+static int replayed(struct brk_partition *part, struct brk_item *item, int64_t first)
+{
+    struct sti_append_batch *batch = &item->batch;
+    struct sti_batch_header found;
+    if (first < part->next_offset && part->append_inline) {
+        return STI_E_WOULD_BLOCK;
+    }
+    batch->base_offset = first;
+    batch->last_offset = first + item->header.last_offset_delta;
+    /* One that is in the same append has the same epoch and time. */
+    if (first < part->next_offset && batch_at(part, part->store, first, &found, NULL) == STI_OK) {
+        batch->leader_epoch = found.leader_epoch;
+        batch->max_timestamp = found.max_timestamp;
+        item->header.attributes = found.attributes;
+    }
+    sti_metric_add(part->broker->metrics.producer_replays, 1);
+    return STI_E_IDEMPOTENT_REPLAY;
+}
+
+static int refused(const struct brk_partition *part, const struct brk_item *item, int rc,
+                   struct sti_err *err)
+{
+    const struct sti_batch_header *h = &item->header;
+    const char *why = rc == STI_E_FENCED ? "a newer epoch of this producer has written already"
+                      : rc == STI_E_UNKNOWN_PRODUCER
+                          ? "unknown producer: it was idle for too long, there were too many "
+                            "others, or its records were deleted"
+                          : "the sequence has a gap, or the batch was appended too long ago";
+    return sti_err_set(err, rc, "%.80s-%d: producer %lld, epoch %d, sequence %d: %s", part->topic,
+                       part->index, (long long)h->producer_id, h->producer_epoch, h->base_sequence,
+                       why);
+}
+
+static int check_producer(struct brk_partition *part, struct brk_item *item, struct sti_err *err)
+{
+    struct producers *producers = &part->producers.known;
+    const struct sti_batch_header *header = &item->header;
+    int64_t first;
+    int rc = STI_OK;
+    if (!part->producers.complete) {
+        rc = part->append_inline ? STI_E_WOULD_BLOCK : read_state(part, err);
+    }
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (!item->copied) {
+        rc = producers_check(producers, header, &first);
+    }
+    if (rc == STI_E_IDEMPOTENT_REPLAY) {
+        return replayed(part, item, first);
+    }
+    if (rc != STI_OK) {
+        return refused(part, item, rc, err);
+    }
+    const struct producers_limits limits = limits_of(part);
+    uint32_t before = producers->count; /* read_state has counted those that it found */
+    rc = producers_note(producers, &limits, header, item->batch.base_offset,
+                        (uint32_t)(part->append_started_us / US_PER_S));
+    count(part, before);
+    return rc == STI_OK ? rc
+                        : sti_err_set(err, rc, "%.80s-%d: out of memory", part->topic, part->index);
+}
+
+/* ---- rows of a stream -------------------------------------------------------------------------
+ */
+
+/* NULL: the row stands alone. */
+static struct sti_produce_order *order_of(const struct brk_item *item)
+{
+    return item->row == NULL || item->row->struct_size < sizeof *item->row ? NULL
+                                                                           : item->row->order;
+}
+
+int brk_sequence_check(struct brk_partition *part, struct brk_item *item, struct sti_err *err)
+{
+    const struct sti_produce_row *row = item->row;
+    struct sti_produce_order *order = order_of(item);
+    bool follows = order == NULL || producers_follows(order->epoch, order->next, row->order_epoch,
+                                                      row->order_sequence) == STI_OK;
+    int rc = STI_OK;
+    if (item->header.producer_id >= 0) { /* which has an order of its own */
+        rc = check_producer(part, item, err);
+    } else if (!follows) {
+        rc = sti_err_set(err, STI_E_PRECONDITION,
+                         "%.80s-%d: an earlier batch of this stream was not appended", part->topic,
+                         part->index);
+        err->traits |= STI_TRAIT_RETRIABLE;
+    }
+    if (order != NULL && follows && (rc == STI_OK || rc == STI_E_IDEMPOTENT_REPLAY)) {
+        order->epoch = row->order_epoch;
+        order->next = producers_sequence(row->order_sequence, 1);
+    }
+    return rc;
+}
+
+/* Was the row of this number already counted as appended? Numbers wrap. */
+static bool is_counted(const struct sti_produce_order *order, int32_t sequence)
+{
+    return producers_sequence(order->next, -1 - (int64_t)sequence) < INT32_MAX / 2;
+}
+
+void brk_sequence_failed(struct brk_partition *part, const struct brk_item *items)
+{
+    bool noted = false;
+    for (const struct brk_item *item = items; item != NULL; item = item->next) {
+        struct sti_produce_order *order = order_of(item);
+        noted = noted || item->header.producer_id >= 0;
+        if (order != NULL && order->epoch == item->row->order_epoch &&
+            is_counted(order, item->row->order_sequence)) {
+            order->next = item->row->order_sequence; /* which will not come again */
+        }
+    }
+    if (noted) {
+        brk_producers_forget(part);
+    }
+}

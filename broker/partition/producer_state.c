@@ -1,0 +1,409 @@
+/* producer_state.c -- see producer_state.h.
+ *
+ * Producers are in a hash table by id, and in a list in the order of their last batches. The
+ * batches that are remembered of a producer follow each other without a gap, so the sequence that
+ * is due next and their lengths give the sequence of each.
+ */
+#include "broker/partition/producer_state.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+struct producer {
+    struct producer *next; /* in its bucket */
+    struct producer *older, *newer;
+    int64_t id;
+    uint32_t used_s;
+    int16_t epoch;
+    uint8_t batches;       /* that are remembered, >= 1 */
+    uint8_t last;          /* place of the newest */
+    int32_t next_sequence; /* that is due */
+    int32_t records[PRODUCERS_BATCHES];
+    int64_t offsets[PRODUCERS_BATCHES]; /* of the first record */
+};
+
+/* One that was forgotten. */
+struct producer_gone {
+    int64_t id;
+    uint32_t since_s;
+    int16_t epoch;
+};
+
+enum { BUCKETS_MIN = 4, GONE_MIN = 4 };
+
+/* ---- the table ----------------------------------------------------------------------------- */
+
+static struct producer **bucket_of(const struct producers *producers, int64_t id)
+{
+    uint64_t hash = (uint64_t)id * 0x9e3779b97f4a7c15u; /* ids are consecutive */
+    return &producers->buckets[(hash >> 32) & (producers->bucket_count - 1)];
+}
+
+static struct producer *find(const struct producers *producers, int64_t id)
+{
+    struct producer *p = producers->count == 0 ? NULL : *bucket_of(producers, id);
+    while (p != NULL && p->id != id) {
+        p = p->next;
+    }
+    return p;
+}
+
+static bool grow(struct producers *producers)
+{
+    struct producers wider = *producers;
+    wider.bucket_count = producers->bucket_count == 0 ? BUCKETS_MIN : producers->bucket_count * 2;
+    wider.buckets = (struct producer **)calloc(wider.bucket_count, sizeof(struct producer *));
+    if (wider.buckets == NULL) {
+        return false;
+    }
+    for (struct producer *p = producers->oldest; p != NULL; p = p->newer) {
+        struct producer **bucket = bucket_of(&wider, p->id);
+        p->next = *bucket;
+        *bucket = p;
+    }
+    free((void *)producers->buckets);
+    *producers = wider;
+    return true;
+}
+
+static void unlink_aged(struct producers *producers, struct producer *p)
+{
+    *(p->older != NULL ? &p->older->newer : &producers->oldest) = p->newer;
+    *(p->newer != NULL ? &p->newer->older : &producers->newest) = p->older;
+}
+
+static void link_newest(struct producers *producers, struct producer *p)
+{
+    p->older = producers->newest;
+    p->newer = NULL;
+    *(p->older != NULL ? &p->older->newer : &producers->oldest) = p;
+    producers->newest = p;
+}
+
+static struct producer *add(struct producers *producers, int64_t id)
+{
+    if (producers->count >= producers->bucket_count && !grow(producers)) {
+        return NULL;
+    }
+    struct producer *p = calloc(1, sizeof *p);
+    if (p != NULL) {
+        struct producer **bucket = bucket_of(producers, id);
+        p->id = id;
+        p->next = *bucket;
+        *bucket = p;
+        link_newest(producers, p);
+        producers->count++;
+    }
+    return p;
+}
+
+/* ---- those that are forgotten -------------------------------------------------------------- */
+
+static void gone_drop(struct producers *producers, uint32_t at, uint32_t count)
+{
+    producers->gone_count -= count;
+    memmove(producers->gone + at, producers->gone + at + count,
+            (producers->gone_count - at) * sizeof *producers->gone);
+}
+
+/* @return its place, or gone_count */
+static uint32_t gone_find(const struct producers *producers, int64_t id)
+{
+    uint32_t at = 0;
+    while (at < producers->gone_count && producers->gone[at].id != id) {
+        at++;
+    }
+    return at;
+}
+
+/* Keep id and epoch. Without memory they are not kept, as if there were too many. */
+static void gone_add(struct producers *producers, const struct producer_gone *gone, uint32_t max)
+{
+    if (producers->gone_count >= max) {
+        gone_drop(producers, 0, producers->gone_count - max + 1);
+    }
+    if (producers->gone_count == producers->gone_room) {
+        uint32_t room = producers->gone_room == 0 ? GONE_MIN : producers->gone_room * 2;
+        struct producer_gone *rows = realloc(producers->gone, room * sizeof *rows);
+        if (rows == NULL) {
+            return;
+        }
+        producers->gone = rows;
+        producers->gone_room = room;
+    }
+    producers->gone[producers->gone_count++] = *gone;
+}
+
+static void forget_oldest(struct producers *producers, uint32_t max, uint32_t now_s)
+{
+    struct producer *p = producers->oldest, **at = bucket_of(producers, p->id);
+    while (*at != p) {
+        at = &(*at)->next;
+    }
+    *at = p->next;
+    unlink_aged(producers, p);
+    producers->count--;
+    gone_add(producers, &(struct producer_gone){.id = p->id, .since_s = now_s, .epoch = p->epoch},
+             max);
+    free(p);
+}
+
+void producers_expire(struct producers *producers, const struct producers_limits *limits,
+                      uint32_t now_s)
+{
+    uint32_t gone = 0;
+    while (gone < producers->gone_count &&
+           now_s - producers->gone[gone].since_s > limits->idle_max_s) {
+        gone++;
+    }
+    if (gone > 0) {
+        gone_drop(producers, 0, gone);
+    }
+    while (producers->oldest != NULL && now_s - producers->oldest->used_s > limits->idle_max_s) {
+        forget_oldest(producers, limits->max, now_s);
+    }
+    if (producers->count == 0 && producers->gone_count == 0) {
+        producers_clear(producers);
+    }
+}
+
+void producers_clear(struct producers *producers)
+{
+    while (producers->oldest != NULL) {
+        struct producer *p = producers->oldest;
+        producers->oldest = p->newer;
+        free(p);
+    }
+    free((void *)producers->buckets);
+    free(producers->gone);
+    *producers = (struct producers){.evicted = producers->evicted};
+}
+
+/* ---- batches ------------------------------------------------------------------------------- */
+
+int32_t producers_sequence(int32_t sequence, int64_t records)
+{
+    return (int32_t)((uint64_t)(sequence + records) & INT32_MAX);
+}
+
+int producers_follows(int32_t epoch, int32_t next, int32_t batch_epoch, int32_t batch_sequence)
+{
+    if (batch_epoch < epoch) {
+        return STI_E_FENCED;
+    }
+    return batch_sequence == (batch_epoch == epoch ? next : 0) ? STI_OK
+                                                               : STI_E_OUT_OF_ORDER_SEQUENCE;
+}
+
+/* Of a producer that is not in the table. */
+static int check_unknown(const struct producers *producers, const struct sti_batch_header *header)
+{
+    uint32_t at = gone_find(producers, header->producer_id);
+    if (at < producers->gone_count && header->producer_epoch <= producers->gone[at].epoch) {
+        return header->producer_epoch < producers->gone[at].epoch ? STI_E_FENCED
+                                                                  : STI_E_UNKNOWN_PRODUCER;
+    }
+    return header->base_sequence == 0 ? STI_OK : STI_E_UNKNOWN_PRODUCER;
+}
+
+int producers_check(const struct producers *producers, const struct sti_batch_header *header,
+                    int64_t *first_offset)
+{
+    const struct producer *p = find(producers, header->producer_id);
+    if (p == NULL) {
+        return check_unknown(producers, header);
+    }
+    int rc = producers_follows(p->epoch, p->next_sequence, header->producer_epoch,
+                               header->base_sequence);
+    if (rc != STI_E_OUT_OF_ORDER_SEQUENCE || header->producer_epoch != p->epoch) {
+        return rc;
+    }
+    int32_t sequence = p->next_sequence;
+    for (uint32_t i = 0; i < p->batches; i++) {
+        uint32_t at = (p->last + PRODUCERS_BATCHES - i) % PRODUCERS_BATCHES;
+        sequence = producers_sequence(sequence, -(int64_t)p->records[at]);
+        if (sequence == header->base_sequence && p->records[at] == header->last_offset_delta + 1) {
+            *first_offset = p->offsets[at];
+            return STI_E_IDEMPOTENT_REPLAY;
+        }
+    }
+    return rc;
+}
+
+bool producers_needs(const struct producers *producers, int64_t producer_id, int64_t offset)
+{
+    const struct producer *p = find(producers, producer_id);
+    for (uint32_t i = 0; p != NULL && i < p->batches; i++) {
+        if (p->offsets[(p->last + PRODUCERS_BATCHES - i) % PRODUCERS_BATCHES] == offset) {
+            return true;
+        }
+    }
+    return false;
+}
+
+int producers_note(struct producers *producers, const struct producers_limits *limits,
+                   const struct sti_batch_header *header, int64_t offset, uint32_t now_s)
+{
+    if (header->producer_id < 0 || header->base_sequence < 0) {
+        return STI_OK;
+    }
+    struct producer *p = find(producers, header->producer_id);
+    if (p == NULL) {
+        p = add(producers, header->producer_id);
+        if (p == NULL) {
+            return STI_E_NO_MEMORY;
+        }
+        uint32_t gone = gone_find(producers, p->id);
+        if (gone < producers->gone_count) {
+            gone_drop(producers, gone, 1);
+        }
+        /* Several, if the limit was lowered. */
+        while (producers->oldest != NULL && producers->count > limits->max) {
+            producers->evicted += now_s - producers->oldest->used_s <= limits->idle_max_s;
+            forget_oldest(producers, limits->max, now_s);
+        }
+    } else if (p != producers->newest) {
+        unlink_aged(producers, p);
+        link_newest(producers, p);
+    }
+    if (p->epoch != header->producer_epoch || p->next_sequence != header->base_sequence) {
+        p->batches = 0; /* a new epoch, or the batches between are not in the log any more */
+    }
+    p->used_s = now_s;
+    p->epoch = (int16_t)header->producer_epoch;
+    p->last = (uint8_t)((p->last + 1u) % PRODUCERS_BATCHES);
+    p->batches = (uint8_t)(p->batches < PRODUCERS_BATCHES ? p->batches + 1 : p->batches);
+    p->records[p->last] = header->last_offset_delta + 1;
+    p->offsets[p->last] = offset;
+    p->next_sequence =
+        producers_sequence(header->base_sequence, (int64_t)header->last_offset_delta + 1);
+    return STI_OK;
+}
+
+/* ---- snapshots ----------------------------------------------------------------------------- */
+
+/* docs/FORMAT.md has the layout. There is a row for each batch, so reading a snapshot is noting its
+ * rows as if they were batches of the log. */
+enum { SNAP_VERSION = 1, SNAP_HEAD = 10, SNAP_CRC_FROM = 6, SNAP_ROW = 46, SNAP_TAIL = 16 };
+
+static void put(uint8_t **at, int64_t value, uint32_t len)
+{
+    for (uint32_t i = len; i-- > 0;) {
+        *(*at)++ = (uint8_t)((uint64_t)value >> (8 * i));
+    }
+}
+
+/* Of `len` bytes, with its sign. */
+static int64_t get(const uint8_t **at, uint32_t len)
+{
+    uint64_t value = 0;
+    for (uint32_t i = 0; i < len; i++) {
+        value = value << 8 | *(*at)++;
+    }
+    return (int64_t)(value << (64 - 8 * len)) >> (64 - 8 * len);
+}
+
+static void put_row(uint8_t **at, int64_t id, int32_t epoch, int32_t last_sequence,
+                    int64_t last_offset, int32_t offset_delta)
+{
+    put(at, id, 8);
+    put(at, epoch, 2);
+    put(at, last_sequence, 4);
+    put(at, last_offset, 8);
+    put(at, offset_delta, 4);
+    put(at, -1, 8);
+    put(at, -1, 4);
+    put(at, -1, 8);
+}
+
+static void put_batches(uint8_t **at, const struct producer *p)
+{
+    int32_t next = p->next_sequence;
+    for (uint32_t i = 0; i < p->batches; i++) {
+        next = producers_sequence(
+            next, -(int64_t)p->records[(p->last + PRODUCERS_BATCHES - i) % PRODUCERS_BATCHES]);
+    }
+    for (uint32_t i = p->batches; i-- > 0;) {
+        uint32_t from = (p->last + PRODUCERS_BATCHES - i) % PRODUCERS_BATCHES;
+        int32_t delta = p->records[from] - 1;
+        next = producers_sequence(next, p->records[from]);
+        put_row(at, p->id, p->epoch, producers_sequence(next, -1), p->offsets[from] + delta, delta);
+    }
+}
+
+uint8_t *producers_save(const struct producers *producers, const struct producers_end *end,
+                        size_t *len)
+{
+    uint32_t rows = producers->gone_count;
+    for (const struct producer *p = producers->oldest; p != NULL; p = p->newer) {
+        rows += p->batches;
+    }
+    *len = SNAP_HEAD + (size_t)rows * SNAP_ROW + SNAP_TAIL;
+    uint8_t *data = malloc(*len), *at = data;
+    if (data == NULL) {
+        return NULL;
+    }
+    put(&at, SNAP_VERSION, 2);
+    put(&at, 0, 4);
+    put(&at, rows, 4);
+    for (uint32_t i = 0; i < producers->gone_count; i++) {
+        put_row(&at, producers->gone[i].id, producers->gone[i].epoch, -1, -1, 0);
+    }
+    for (const struct producer *p = producers->oldest; p != NULL; p = p->newer) {
+        put_batches(&at, p);
+    }
+    put(&at, end->offset, 8);
+    put(&at, end->leader_epoch, 4);
+    put(&at, end->crc, 4);
+    at = data + 2;
+    put(&at, sti_crc32c(0, data + SNAP_CRC_FROM, *len - SNAP_CRC_FROM), 4);
+    return data;
+}
+
+static int load_row(struct producers *producers, const struct producers_limits *limits,
+                    const uint8_t *at, uint32_t now_s)
+{
+    struct sti_batch_header header = {.producer_id = get(&at, 8),
+                                      .producer_epoch = (int32_t)get(&at, 2)};
+    int32_t last_sequence = (int32_t)get(&at, 4);
+    int64_t last_offset = get(&at, 8);
+    header.last_offset_delta = (int32_t)get(&at, 4);
+    if (last_offset < 0) {
+        gone_add(producers,
+                 &(struct producer_gone){.id = header.producer_id,
+                                         .since_s = now_s,
+                                         .epoch = (int16_t)header.producer_epoch},
+                 limits->max);
+        return STI_OK;
+    }
+    if (last_sequence < 0 || header.last_offset_delta < 0 ||
+        header.last_offset_delta == INT32_MAX || header.last_offset_delta > last_offset) {
+        return STI_E_DATA_LOSS;
+    }
+    header.base_sequence = producers_sequence(last_sequence, -(int64_t)header.last_offset_delta);
+    return producers_note(producers, limits, &header, last_offset - header.last_offset_delta,
+                          now_s);
+}
+
+int producers_load(struct producers *producers, const struct producers_limits *limits,
+                   const uint8_t *data, size_t len, uint32_t now_s, struct producers_end *end)
+{
+    const uint8_t *at = data;
+    if (len < SNAP_HEAD + SNAP_TAIL || get(&at, 2) != SNAP_VERSION ||
+        (uint32_t)get(&at, 4) != sti_crc32c(0, data + SNAP_CRC_FROM, len - SNAP_CRC_FROM) ||
+        (uint64_t)get(&at, 4) * SNAP_ROW != len - SNAP_HEAD - SNAP_TAIL) {
+        return STI_E_DATA_LOSS;
+    }
+    int rc = STI_OK;
+    for (; rc == STI_OK && at < data + len - SNAP_TAIL; at += SNAP_ROW) {
+        rc = load_row(producers, limits, at, now_s);
+    }
+    if (rc != STI_OK) {
+        producers_clear(producers);
+        return rc;
+    }
+    end->offset = get(&at, 8);
+    end->leader_epoch = (int32_t)get(&at, 4);
+    end->crc = (uint32_t)get(&at, 4);
+    return STI_OK;
+}

@@ -1,0 +1,139 @@
+/* replica_failure.c -- reports replicas of this node that are damaged or may lack records.
+ *
+ * A replica is faulty when it takes no appends: its log is damaged or missing, a write or sync has
+ * failed, or its disk is full while it leads. It is doubtful when complete records are gone from
+ * the end of its log. The node says so at once, and the cluster elects another leader. If there is
+ * no other, it stays leader and serves what can be read.
+ *
+ * A follower that takes no appends is told to replication as one without a leader. Otherwise it
+ * would state the end that its log has, and join the in-sync replicas again while nobody writes.
+ *
+ * A replica that nobody relies on any more is repaired if its log is damaged (repair.c), or removed
+ * and copied again if the log is missing (topics/apply.c).
+ */
+#include <stdlib.h>
+
+#include "broker/catalog/catalog.h"
+#include "broker/partition/internal.h"
+
+struct report {
+    struct sti_task task;
+    struct brk_commit commit;
+    struct brk_partition *part; /* with a reference */
+    int32_t epoch;              /* partition epoch that it names */
+    bool lost;
+};
+
+uint8_t *brk_fault_encode(const struct brk_partition *part, int32_t epoch, bool lost, size_t *len)
+{
+    struct broker *broker = part->broker;
+    int32_t self = broker->host->node->node_id;
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_node *node = cat_node(image, self);
+    const struct cat_report report = {.id = part->topic_id,
+                                      .partition = part->index,
+                                      .partition_epoch = epoch,
+                                      .node = self,
+                                      .incarnation = node == NULL ? 0 : node->incarnation,
+                                      .state = lost ? CAT_DOUBTFUL : CAT_FAULTY};
+    cat_unref(image);
+    return cat_encode_report(&report, len);
+}
+
+static void report_free(struct report *report)
+{
+    struct brk_partition *part = report->part;
+    free(report);
+    brk_partition_unref(part);
+}
+
+static void report_done(struct brk_commit *commit, int status, const struct sti_err *err)
+{
+    struct report *report = BRK_CONTAINER_OF(commit, struct report, commit);
+    struct brk_partition *part = report->part;
+    struct broker *broker = part->broker;
+    pthread_mutex_lock(&part->mu);
+    part->fault_posted = false;
+    bool newer = part->next_role != NULL || part->role->partition_epoch != report->epoch;
+    if (status == STI_OK) {
+        part->fault_epoch = report->epoch;
+        part->lost = part->lost && !report->lost;
+    } else if (newer) {
+        brk_fault_post(part); /* it may still be needed */
+    }
+    pthread_mutex_unlock(&part->mu);
+    if (status == STI_OK) {
+        sti_log(
+            broker->host, STI_LOG_WARN, "replica_reported",
+            report->lost
+                ? "records are missing at the end of this replica: it becomes leader only if no "
+                  "other replica can"
+                : "this replica takes no appends: it becomes leader only if no other replica can",
+            STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
+    } else if (!newer) {
+        sti_log(broker->host, STI_LOG_WARN, "replica_not_reported", err->msg,
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+                STI_F_STR("code", sti_status_name(status)));
+        brk_reopen_ask(broker); /* which tries again */
+    }
+    report_free(report);
+}
+
+static void report_run(struct sti_task *task)
+{
+    struct report *report = BRK_CONTAINER_OF(task, struct report, task);
+    struct brk_partition *part = report->part;
+    pthread_mutex_lock(&part->mu);
+    bool faulty = part->state == BRK_PART_OFFLINE || (part->full && part->leads);
+    report->epoch = part->role->partition_epoch;
+    part->lost = part->lost && part->relied; /* else nobody needs to know */
+    report->lost = part->lost;
+    part->full = false;
+    bool news = part->lost || (faulty && part->fault_epoch != report->epoch && part->relied);
+    part->fault_epoch = faulty && !news ? report->epoch : part->fault_epoch; /* nobody need know */
+    part->fault_posted = news;
+    pthread_mutex_unlock(&part->mu);
+    brk_replication_tell(part);
+    if (!news) {
+        report_free(report);
+        return;
+    }
+    size_t len = 0;
+    uint8_t *command = brk_fault_encode(part, report->epoch, report->lost, &len);
+    report->commit.done = report_done;
+    brk_commit(part->broker, &report->commit, STI_PROPOSAL_FREES_SPACE, command, len);
+}
+
+bool brk_fault_wanted(const struct brk_partition *part)
+{
+    return part->lost ||
+           (part->state == BRK_PART_OFFLINE && part->fault_epoch != part->role->partition_epoch);
+}
+
+void brk_fault_post(struct brk_partition *part)
+{
+    const struct sti_host *host = part->broker->host;
+    if (part->fault_posted || part->close_wanted || !part->broker->clustered) {
+        return;
+    }
+    struct report *report = calloc(1, sizeof *report);
+    if (report == NULL) {
+        brk_reopen_ask(part->broker);
+        return;
+    }
+    part->fault_posted = true;
+    report->task.run = report_run;
+    report->part = part;
+    brk_partition_ref(part);
+    host->strand_post(host->ctx, &part->strand, &report->task);
+}
+
+void brk_fault_full(struct brk_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    if (part->leads && part->fault_epoch != part->role->partition_epoch) {
+        part->full = true;
+        brk_fault_post(part);
+    }
+    pthread_mutex_unlock(&part->mu);
+}

@@ -1,0 +1,217 @@
+/* watermark_checkpoint.c -- stores the high watermark and the partition epoch of each partition on
+ * a node of a cluster.
+ *
+ * A follower learns the high watermark from its leader. After a restart it may be elected, and
+ * would begin at the start of the log without this. The partition epoch allows it to remove the
+ * files of a partition that other nodes have got meanwhile (topics/orphans.c): a cluster state that
+ * is older than these files, from a backup, removes nothing.
+ *
+ * A watermark from before an accepted loss is not valid for the log that the loss has left. The
+ * leader epoch in which the log ended tells them apart (open_ends in open.c).
+ *
+ * One note has all partitions. It is written some seconds after something has changed, and when the
+ * node stops, so it may be old: a watermark in it is only a lower bound.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/partition/internal.h"
+#include "streamit/internal/cluster.pb-c.h"
+
+enum { WRITE_MS = 5000 };
+
+static const char note_name[] = "watermarks";
+
+/* ---- after a start ------------------------------------------------------------------------- */
+
+static int by_partition(const void *a, const void *b)
+{
+    const Streamit__Internal__Mark *left = *(Streamit__Internal__Mark *const *)a;
+    const Streamit__Internal__Mark *right = *(Streamit__Internal__Mark *const *)b;
+    int differ = memcmp(left->topic_id.data, right->topic_id.data, 16);
+    return differ != 0
+               ? differ
+               : (left->partition > right->partition) - (left->partition < right->partition);
+}
+
+static bool is_sound(const Streamit__Internal__Marks *marks)
+{
+    bool sound = marks != NULL;
+    for (size_t i = 0; sound && i < marks->n_rows; i++) {
+        sound = marks->rows[i]->topic_id.len == 16;
+    }
+    return sound;
+}
+
+void brk_marks_load(struct broker *broker)
+{
+    struct brk_marks *all = &broker->partitions->marks;
+    const struct sti_metadata *metadata = sti_metadata_of(&broker->metadata);
+    struct sti_err err;
+    void *data = NULL;
+    size_t len = 0;
+    if (!broker->clustered) {
+        return; /* it stays `wanted`, so that it is never asked for */
+    }
+    all->on = true;
+    atomic_store(&all->wanted, false);
+    int rc = metadata->note_get(broker->metadata.self, note_name, &data, &len, &err);
+    if (rc == STI_E_NOT_FOUND) {
+        return;
+    }
+    Streamit__Internal__Marks *marks =
+        rc == STI_OK ? streamit__internal__marks__unpack(NULL, len, data) : NULL;
+    free(data);
+    if (!is_sound(marks)) {
+        sti_log(broker->host, STI_LOG_WARN, "watermarks_lost",
+                "the stored high watermarks cannot be read: replicas start without them",
+                STI_F_STR("code", sti_status_name(rc == STI_OK ? STI_E_DATA_LOSS : rc)));
+        streamit__internal__marks__free_unpacked(marks, NULL);
+        return;
+    }
+    if (marks->n_rows > 0) {
+        qsort(marks->rows, marks->n_rows, sizeof(void *), by_partition);
+    }
+    all->loaded = marks;
+}
+
+bool brk_marks_find(const struct broker *broker, const uint8_t id[16], int32_t partition,
+                    struct brk_mark *out)
+{
+    const Streamit__Internal__Marks *marks = broker->partitions->marks.loaded;
+    Streamit__Internal__Mark key = STREAMIT__INTERNAL__MARK__INIT, *at = &key, **found = NULL;
+    key.topic_id.data = (uint8_t *)(uintptr_t)id;
+    key.partition = partition;
+    if (marks != NULL && marks->n_rows > 0) {
+        found = bsearch(&at, marks->rows, marks->n_rows, sizeof(void *), by_partition);
+    }
+    if (found != NULL) {
+        *out = (struct brk_mark){.high_watermark = (*found)->high_watermark,
+                                 .partition_epoch = (*found)->partition_epoch,
+                                 .last_epoch = (*found)->last_epoch};
+    }
+    return found != NULL;
+}
+
+void brk_marks_forget(struct broker *broker)
+{
+    streamit__internal__marks__free_unpacked(broker->partitions->marks.loaded, NULL);
+    broker->partitions->marks.loaded = NULL;
+}
+
+/* ---- the note ------------------------------------------------------------------------------ */
+
+struct mark {
+    Streamit__Internal__Mark row;
+    uint8_t id[16];
+};
+
+/* All partitions of this node. */
+struct marks {
+    struct mark *all;
+    size_t count, room;
+};
+
+/* @return false: no memory */
+static bool mark_add(struct marks *marks, struct brk_partition *part)
+{
+    if (marks->count == marks->room) {
+        size_t room = marks->room * 2 + 64;
+        struct mark *grown = realloc(marks->all, room * sizeof *grown);
+        if (grown == NULL) {
+            return false;
+        }
+        marks->all = grown;
+        marks->room = room;
+    }
+    struct mark *mark = &marks->all[marks->count++];
+    streamit__internal__mark__init(&mark->row);
+    memcpy(mark->id, part->topic_id, sizeof mark->id);
+    mark->row.partition = part->index;
+    mark->row.high_watermark = atomic_load(&part->high_watermark);
+    pthread_mutex_lock(&part->mu);
+    mark->row.partition_epoch = part->role->partition_epoch;
+    mark->row.last_epoch = part->stored_epoch;
+    pthread_mutex_unlock(&part->mu);
+    return true;
+}
+
+static bool marks_collect(struct broker *broker, struct marks *marks)
+{
+    struct brk_topic **topics = NULL;
+    struct brk_partition *part;
+    int64_t count = brk_table_all(broker, &topics);
+    bool ok = true;
+    for (int64_t i = 0; i < count; i++) {
+        for (int32_t at = 0; ok && (part = brk_partition_next(topics[i], &at)) != NULL;) {
+            ok = mark_add(marks, part);
+            brk_partition_unref(part);
+        }
+        brk_topic_unref(topics[i]);
+    }
+    free(topics);
+    return ok;
+}
+
+static int note_write(struct broker *broker, struct sti_err *err)
+{
+    Streamit__Internal__Marks note = STREAMIT__INTERNAL__MARKS__INIT;
+    struct marks marks = {.all = NULL};
+    uint8_t *data = NULL;
+    size_t len = 0;
+    bool ok = marks_collect(broker, &marks);
+    note.rows = ok ? calloc(marks.count + 1, sizeof(void *)) : NULL;
+    for (; note.rows != NULL && note.n_rows < marks.count; note.n_rows++) {
+        struct mark *mark = &marks.all[note.n_rows];
+        mark->row.topic_id = (ProtobufCBinaryData){.len = sizeof mark->id, .data = mark->id};
+        note.rows[note.n_rows] = &mark->row;
+    }
+    if (note.rows != NULL) {
+        len = streamit__internal__marks__get_packed_size(&note);
+        data = malloc(len + 1);
+    }
+    int rc = data == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory") : STI_OK;
+    if (rc == STI_OK) {
+        (void)streamit__internal__marks__pack(&note, data);
+        rc = sti_metadata_of(&broker->metadata)
+                 ->note_put(broker->metadata.self, note_name, data, len, err);
+    }
+    free(data);
+    free(note.rows);
+    free(marks.all);
+    return rc;
+}
+
+uint64_t brk_marks_run(void *ctx)
+{
+    struct broker *broker = ctx;
+    struct brk_marks *all = &broker->partitions->marks;
+    struct sti_err err;
+    atomic_store(&all->wanted, false); /* what changes from here on asks again */
+    int rc = note_write(broker, &err);
+    if (rc != STI_OK && !all->failed) { /* the next change tries again */
+        sti_log(broker->host, STI_LOG_WARN, "watermarks_not_noted", err.msg,
+                STI_F_STR("code", sti_status_name(rc)));
+    }
+    all->failed = rc != STI_OK;
+    return BRK_NEVER;
+}
+
+void brk_marks_want(struct broker *broker)
+{
+    struct brk_marks *all = &broker->partitions->marks;
+    if (!atomic_load_explicit(&all->wanted, memory_order_relaxed) &&
+        !atomic_exchange(&all->wanted, true)) {
+        brk_ticker_want(&all->ticker, sti_now_us(broker->host) + WRITE_MS * UINT64_C(1000));
+    }
+}
+
+void brk_marks_stop(struct broker *broker)
+{
+    struct brk_marks *all = &broker->partitions->marks;
+    brk_ticker_stop(&all->ticker);
+    if (all->on && atomic_load(&all->wanted)) {
+        (void)brk_marks_run(broker);
+    }
+    brk_marks_forget(broker);
+}

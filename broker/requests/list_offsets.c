@@ -1,0 +1,527 @@
+/* list_offsets.c -- list offsets: the start and the end of a log, and search by timestamp; and
+ * moving the start, which deletes records.
+ *
+ * A search reads files, so it runs on the executor. If a partition is still being opened, the
+ * request waits for it without a thread.
+ *
+ * Storage finds the first batch whose max timestamp is high enough. That batch is decoded, and its
+ * first record with such a timestamp is the answer. There may be none, because that record lies
+ * before the start of the log, or because an older version stored a wrong max timestamp in the
+ * header. Then the following batches are decoded one by one.
+ *
+ * Fairness. A request with a search is assigned to one of BRK_LANES lanes, by its connection. A
+ * lane runs one request at a time, for LANE_TURN_US each. So searches use at most BRK_LANES threads
+ * of the executor, one connection uses at most one, and a short search does not wait for a long
+ * one. If the client cancels or its deadline passes, the request ends after the current row.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/requests/await.h"
+
+enum { LANE_TURN_US = 1000 };
+
+struct brk_offsets {
+    struct sti_task task;
+    struct brk_lane *lane;         /* NULL: no row needs a search */
+    struct brk_offsets *lane_next; /* in the queue of the lane. @locks lanes_mu */
+    uint64_t turn_ends_us;
+    struct brk_await await;
+    struct broker *broker;
+    struct sti_list_offsets *call;
+    uint32_t next;  /* row */
+    uint32_t asked; /* rows before this one passed authorization */
+    /* The search of row `next`. */
+    struct brk_partition *part; /* with a reference and an open read; NULL: no search */
+    struct sti_storage_partition *store;
+    struct sti_storage_read read; /* of one batch */
+    struct sti_slice slices[STI_FETCH_SLICES_MAX];
+    struct sti_err read_err;
+    int read_status;
+    bool looked;           /* the last batch that was read has been searched */
+    _Atomic int read_step; /* the call of read and its completion: the later one continues */
+    bool deletes, deleted; /* the call deletes records; it has deleted those of row `next` */
+    struct brk_deletion deletion;
+};
+
+/* ---- turns --------------------------------------------------------------------------------- */
+
+/* Continue a request on the executor, when it is its turn. The caller must not use it any more. */
+static void lane_enter(struct brk_offsets *o)
+{
+    struct broker *broker = o->broker;
+    struct brk_lane *lane = o->lane;
+    bool now = lane == NULL;
+    pthread_mutex_lock(&broker->requests->lanes_mu);
+    if (lane != NULL && !lane->busy) {
+        lane->busy = now = true;
+    } else if (lane != NULL) {
+        o->lane_next = NULL;
+        *(lane->head != NULL ? &lane->tail->lane_next : &lane->head) = o;
+        lane->tail = o;
+    }
+    pthread_mutex_unlock(&broker->requests->lanes_mu);
+    if (now) {
+        broker->host->post(broker->host->ctx, &o->task);
+    }
+}
+
+/* The turn of a request is over: continue the next one of its lane. */
+static void lane_leave(struct broker *broker, struct brk_lane *lane)
+{
+    if (lane == NULL) {
+        return;
+    }
+    pthread_mutex_lock(&broker->requests->lanes_mu);
+    struct brk_offsets *next = lane->head;
+    lane->busy = next != NULL;
+    lane->head = next != NULL ? next->lane_next : NULL;
+    pthread_mutex_unlock(&broker->requests->lanes_mu);
+    if (next != NULL) {
+        broker->host->post(broker->host->ctx, &next->task);
+    }
+}
+
+/* @return true: the turn is over. The request continues later, and the caller must not use it. */
+static bool lane_yield(struct brk_offsets *o)
+{
+    if (o->lane == NULL || sti_now_us(o->broker->host) < o->turn_ends_us) {
+        return false;
+    }
+    lane_leave(o->broker, o->lane);
+    lane_enter(o);
+    return true;
+}
+
+/* ---- search by timestamp ------------------------------------------------------------------- */
+
+/* Set the row's status to the reason why the partition has no storage handle. */
+static void row_not_open(struct brk_partition *part, struct sti_list_offsets_row *row)
+{
+    pthread_mutex_lock(&part->mu);
+    brk_partition_why(part, &row->err);
+    row->status = part->why_code;
+    pthread_mutex_unlock(&part->mu);
+    if (row->status == STI_OK) {
+        row->status = sti_err_set(&row->err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic,
+                                  part->index);
+    }
+}
+
+/* End the search with a result. Offset -1: no record has such a timestamp, which is no error. */
+static void time_answer(struct brk_offsets *o, int status, int64_t offset, int64_t found_ms)
+{
+    struct sti_list_offsets_row *row = o->call->rows[o->next];
+    row->status = status;
+    row->offset = offset;
+    row->found_ms = found_ms;
+    brk_partition_read_end(o->part);
+    brk_partition_unref(o->part);
+    o->part = NULL;
+}
+
+static void time_read_done(struct sti_storage_read *op, int status, const struct sti_err *err);
+
+/* Start a search. If o->part is NULL afterwards, the row has its result. */
+static void time_begin(struct brk_offsets *o, struct brk_partition *part,
+                       struct sti_list_offsets_row *row)
+{
+    int64_t offset = -1, found_ms, end = atomic_load(&part->high_watermark);
+    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    if (store == NULL) {
+        row_not_open(part, row);
+        return;
+    }
+    brk_partition_ref(part);
+    o->part = part;
+    o->store = store;
+    o->looked = true;
+    int rc = sti_storage_of(&part->storage)
+                 ->offset_for_time(store, row->timestamp_ms, &offset, &found_ms, &row->err);
+    if (rc == STI_E_NOT_FOUND || (rc == STI_OK && offset >= end)) {
+        sti_err_clear(&row->err); /* no record that consumers may read */
+        time_answer(o, STI_OK, -1, -1);
+        return;
+    }
+    if (rc != STI_OK) {
+        time_answer(o, rc, -1, -1);
+        return;
+    }
+    o->read = (struct sti_storage_read){.struct_size = sizeof o->read,
+                                        .flags = STI_READ_MEMORY,
+                                        .offset = offset,
+                                        .end_offset = end,
+                                        .max_bytes = 1, /* the first batch comes whole */
+                                        .slices = o->slices,
+                                        .slice_max = STI_FETCH_SLICES_MAX,
+                                        .done = time_read_done};
+}
+
+static void time_read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
+{
+    struct brk_offsets *o = BRK_CONTAINER_OF(op, struct brk_offsets, read);
+    const struct sti_host *host = o->broker->host;
+    o->read_status = status;
+    sti_err_clear(&o->read_err);
+    if (status != STI_OK && err != NULL) {
+        o->read_err = *err;
+    }
+    if (atomic_exchange(&o->read_step, 1) == 1) {
+        host->post(host->ctx, &o->task);
+    }
+}
+
+/* Read one batch. @return false: not yet complete; the task continues when it is */
+static bool time_read(struct brk_offsets *o)
+{
+    atomic_store(&o->read_step, 0);
+    o->looked = false;
+    o->read.slice_count = 0;
+    o->read.bytes = 0;
+    int rc = sti_storage_of(&o->part->storage)->read(o->store, &o->read);
+    if (rc != STI_OK) {
+        time_read_done(&o->read, rc, NULL);
+    }
+    return atomic_exchange(&o->read_step, 1) == 1;
+}
+
+/* Find the first record in the batch with that timestamp or a later one.
+ * @return STI_OK; STI_E_END: none; STI_E_DATA_LOSS, STI_E_NO_MEMORY */
+static int batch_find(const struct sti_storage_read *read, int64_t timestamp_ms,
+                      struct sti_record *record, int64_t *next_offset, struct sti_err *err)
+{
+    struct sti_batch_iter iter = {.pos = NULL};
+    struct sti_batch_header header;
+    int rc = sti_batch_check(read->slices, read->slice_count, 0, read->bytes, &header, err);
+    *next_offset = sti_batch_last_offset(&header) + 1;
+    if (rc == STI_OK &&
+        (header.max_timestamp < timestamp_ms || (header.attributes & STI_BATCH_CONTROL) != 0)) {
+        return STI_E_END;
+    }
+    if (rc == STI_OK) {
+        rc = sti_batch_check(read->slices, read->slice_count, STI_CHECK_CRC, read->bytes, &header,
+                             err);
+    }
+    if (rc == STI_OK) {
+        rc = sti_batch_iter_init_slices(&iter, read->slices, read->slice_count,
+                                        STI_BATCH_INFLATED_MAX, err);
+    }
+    while (rc == STI_OK && (rc = sti_batch_iter_next(&iter, record, err)) == STI_OK &&
+           (record->offset < read->offset || record->timestamp < timestamp_ms)) {
+    }
+    sti_batch_iter_fini(&iter);
+    return rc == STI_OK || rc == STI_E_END || rc == STI_E_NO_MEMORY ? rc : STI_E_DATA_LOSS;
+}
+
+/* If retention has deleted the batch meanwhile, continue at the new start of the log. */
+static bool time_trimmed(struct brk_offsets *o)
+{
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    sti_storage_of(&o->part->storage)->state(o->store, &state);
+    if (o->read_status != STI_E_OFFSET_OUT_OF_RANGE || state.log_start <= o->read.offset ||
+        state.log_start > o->read.end_offset) {
+        return false;
+    }
+    o->read.offset = state.log_start;
+    return true;
+}
+
+/* Search the batch that was read. If o->part is still set afterwards, the next batch must be read.
+ */
+static void time_look(struct brk_offsets *o)
+{
+    struct sti_list_offsets_row *row = o->call->rows[o->next];
+    struct sti_record record = {.offset = -1};
+    struct sti_err cause;
+    int64_t next = 0;
+    o->looked = true;
+    if (o->read_status != STI_OK && time_trimmed(o)) {
+        return;
+    }
+    if (o->read_status != STI_OK) {
+        row->err = o->read_err;
+        if (row->err.msg[0] == '\0') {
+            sti_err_set(&row->err, o->read_status, "%s-%d: offset %lld: %s", o->part->topic,
+                        o->part->index, (long long)o->read.offset, sti_status_text(o->read_status));
+        }
+        time_answer(o, o->read_status, -1, -1);
+        return;
+    }
+    int rc = o->read.bytes == 0 ? STI_E_END
+                                : batch_find(&o->read, row->timestamp_ms, &record, &next, &cause);
+    for (uint32_t i = 0; i < o->read.slice_count; i++) {
+        sti_slice_release(&o->slices[i]);
+    }
+    if (rc == STI_OK) {
+        time_answer(o, STI_OK, record.offset, record.timestamp);
+    } else if (rc != STI_E_END) {
+        sti_err_set(&row->err, rc, "%s-%d: the batch at offset %lld cannot be read: %.120s",
+                    o->part->topic, o->part->index, (long long)o->read.offset, cause.msg);
+        time_answer(o, rc, -1, -1);
+    } else if (o->read.bytes == 0 || next >= o->read.end_offset) {
+        time_answer(o, STI_OK, -1, -1);
+    } else if ((rc = brk_gone(o->broker, o->call->request)) != STI_OK) {
+        sti_err_set(&row->err, rc, "%s-%d: no record at or after %lld ms up to offset %lld",
+                    o->part->topic, o->part->index, (long long)row->timestamp_ms, (long long)next);
+        time_answer(o, rc, -1, -1);
+    } else {
+        o->read.offset = next;
+    }
+}
+
+/* ---- rows ---------------------------------------------------------------------------------- */
+
+static void row_retry_after(struct sti_list_offsets_row *row, uint32_t retry_after_ms)
+{
+    if (row->struct_size >=
+        offsetof(struct sti_list_offsets_row, retry_after_ms) + sizeof(uint32_t)) {
+        row->retry_after_ms = retry_after_ms;
+    }
+}
+
+static void row_clear(struct sti_list_offsets_row *row)
+{
+    row->status = STI_OK;
+    row->offset = -1;
+    row->found_ms = -1;
+    row->leader_epoch = -1;
+    sti_err_clear(&row->err);
+    row_retry_after(row, 0);
+}
+
+/* @return the partition with a reference, or NULL: the row has its result */
+static struct brk_partition *row_partition(struct brk_offsets *o, struct sti_list_offsets_row *row)
+{
+    struct brk_partition *part = NULL;
+    int64_t before = row->offset;
+    row_clear(row);
+    row->offset = o->deletes ? before : -1; /* what a deletion asks for */
+    if (o->asked <= o->next) {              /* once, although this runs again after a wait */
+        row->status = brk_authorize_action(
+            o->broker, o->call->request, o->deletes ? STI_OP_DELETE : STI_OP_DESCRIBE,
+            STI_RESOURCE_TOPIC, row->topic, o->deletes ? "delete records" : NULL, &row->err);
+        o->asked = o->next + 1;
+    }
+    if (row->status == STI_OK && o->deletes) {
+        row->status = brk_topic_reserved(row->topic, &row->err);
+    }
+    if (row->status == STI_OK) {
+        row->status =
+            brk_lookup(o->broker, row->topic, row->topic_id, row->partition, &part, &row->err);
+    }
+    if (row->status == STI_E_NOT_LEADER) {
+        int32_t leader;
+        row->status = brk_role_elsewhere(o->broker, row->topic, row->partition, &leader,
+                                         &row->leader_epoch, &row->err);
+    }
+    return part;
+}
+
+/* Only the start of the log is known without the high watermark. */
+static bool needs_watermark(const struct brk_offsets *o, const struct sti_list_offsets_row *row)
+{
+    return o->deletes || row->timestamp_ms != STI_OFFSET_EARLIEST;
+}
+
+/* If o->part is set afterwards, a search was started, or the partition shall delete records. Else
+ * the row has its result. */
+static void row_answer(struct brk_offsets *o, struct brk_partition *part,
+                       struct sti_list_offsets_row *row)
+{
+    pthread_mutex_lock(&part->mu);
+    row->leader_epoch = part->role->leader_epoch;
+    row->status = brk_role_serves(part, -1, &row->err);
+    if (row->status == STI_OK && part->store != NULL && needs_watermark(o, row) &&
+        !atomic_load(&part->high_known)) {
+        row->status =
+            sti_err_set(&row->err, STI_E_UNAVAILABLE,
+                        "%s-%d: the new leader does not know the high watermark yet; try again",
+                        part->topic, part->index);
+    }
+    pthread_mutex_unlock(&part->mu);
+    if (row->status != STI_OK) {
+        return;
+    }
+    if (o->deletes) {
+        brk_partition_ref(part);
+        o->part = part;
+    } else if (row->timestamp_ms >= 0) {
+        time_begin(o, part, row);
+    } else if (row->timestamp_ms == STI_OFFSET_LATEST || row->timestamp_ms == STI_OFFSET_EARLIEST) {
+        struct sti_storage_partition *store = brk_partition_read_begin(part);
+        if (store != NULL) {
+            row->offset = row->timestamp_ms == STI_OFFSET_LATEST
+                              ? atomic_load(&part->high_watermark)
+                              : atomic_load(&part->log_start);
+            brk_partition_read_end(part);
+        } else {
+            row_not_open(part, row);
+        }
+    } else {
+        row->status = sti_err_set(&row->err, STI_E_INVALID_ARGUMENT,
+                                  "timestamp %lld: expected -1 (end), -2 (start) or a time",
+                                  (long long)row->timestamp_ms);
+    }
+}
+
+/* The records of row `next` are deleted, or not. */
+static void deletion_done(struct brk_deletion *deletion, int status, const struct sti_err *err)
+{
+    struct brk_offsets *o = BRK_CONTAINER_OF(deletion, struct brk_offsets, deletion);
+    struct sti_list_offsets_row *row = o->call->rows[o->next];
+    row->status = status;
+    row->offset = deletion->offset;
+    if (status != STI_OK) {
+        row->err = *err;
+    }
+    o->part = NULL;
+    o->deleted = true;
+    lane_enter(o);
+}
+
+/* Start row `next`. @return false: it waits for its partition, and `o` must not be used any more */
+static bool row_begin(struct brk_offsets *o, struct sti_list_offsets_row *row)
+{
+    struct broker *broker = o->broker;
+    struct brk_lane *lane = o->lane;
+    struct brk_partition *part = row_partition(o, row);
+    bool waits = part != NULL && brk_await_partition(&o->await, part, needs_watermark(o, row));
+    if (part != NULL && !waits) {
+        row_answer(o, part, row);
+    }
+    if (part != NULL) {
+        brk_partition_unref(part);
+    }
+    if (waits) {
+        lane_leave(broker, lane);
+    }
+    return !waits;
+}
+
+/* Continue row `next`. @return false: it waits for something, which will continue it */
+static bool row_go_on(struct brk_offsets *o)
+{
+    struct sti_list_offsets_row *row = o->call->rows[o->next];
+    if (o->part != NULL && !o->looked) { /* a batch was read */
+        time_look(o);
+    } else if (o->part == NULL && !o->deleted && !row_begin(o, row)) {
+        return false;
+    }
+    o->deleted = false;
+    if (o->deletes && o->part != NULL) {
+        o->deletion = (struct brk_deletion){.offset = row->offset, .done = deletion_done};
+        brk_records_delete(o->part, &o->deletion);
+        return false;
+    }
+    while (o->part != NULL) {
+        if (lane_yield(o) || !time_read(o)) {
+            return false;
+        }
+        time_look(o);
+    }
+    row->offset = row->status == STI_OK ? row->offset : -1;
+    row_retry_after(row, row->status == STI_E_UNAVAILABLE ? BRK_RETRY_AFTER_MS : 0);
+    return true;
+}
+
+/* ---- the call ------------------------------------------------------------------------------ */
+
+/* The client cancelled, or the deadline has passed: end the remaining rows. */
+static void offsets_give_up(struct brk_offsets *o, int status)
+{
+    for (; o->next < o->call->row_count; o->next++) {
+        struct sti_list_offsets_row *row = o->call->rows[o->next];
+        row_clear(row);
+        row->status =
+            sti_err_set(&row->err, status, "%.80s-%d: %s", row->topic, row->partition,
+                        status == STI_E_CANCELLED ? "the client has disconnected" : "timed out");
+    }
+}
+
+static void offsets_run(struct sti_task *task)
+{
+    struct brk_offsets *o = BRK_CONTAINER_OF(task, struct brk_offsets, task);
+    struct sti_list_offsets *call = o->call;
+    o->turn_ends_us = sti_now_us(o->broker->host) + LANE_TURN_US;
+    while (o->next < call->row_count) {
+        int gone = o->part == NULL && !o->deleted ? brk_gone(o->broker, call->request) : STI_OK;
+        if (gone != STI_OK) {
+            offsets_give_up(o, gone);
+            break;
+        }
+        if ((o->part == NULL && lane_yield(o)) || !row_go_on(o)) {
+            return;
+        }
+        o->next++;
+    }
+    lane_leave(o->broker, o->lane);
+    free(o);
+    call->done(call);
+}
+
+/* Check again whether the partition is open. */
+static void offsets_go_on(struct brk_await *await)
+{
+    lane_enter(BRK_CONTAINER_OF(await, struct brk_offsets, await));
+}
+
+/* The lane of a request; NULL if no row needs a search. */
+static struct brk_lane *lane_of(struct broker *broker, const struct sti_list_offsets *call)
+{
+    uint64_t connection = call->request == NULL ? 0 : call->request->connection;
+    bool times = false;
+    for (uint32_t i = 0; i < call->row_count && !times; i++) {
+        times = call->rows[i]->timestamp_ms >= 0;
+    }
+    return times ? &broker->requests->lanes[connection % BRK_LANES] : NULL;
+}
+
+static void offsets_put_off(struct sti_list_offsets *call, const char *why, uint32_t retry_after_ms)
+{
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        struct sti_list_offsets_row *row = call->rows[i];
+        row_clear(row);
+        row->status = sti_err_set(&row->err, STI_E_THROTTLED, "%.80s-%d: %s", row->topic,
+                                  row->partition, why);
+        row_retry_after(row, retry_after_ms);
+    }
+    call->done(call);
+}
+
+static int offsets_call(struct broker *broker, struct sti_list_offsets *call, bool deletes,
+                        struct sti_err *err)
+{
+    uint32_t retry_after_ms;
+    struct sti_err own;
+    err = err == NULL ? &own : err;
+    int rc = brk_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
+    if (rc == STI_E_THROTTLED) {
+        offsets_put_off(call, err->msg, retry_after_ms);
+        return STI_OK;
+    }
+    if (rc != STI_OK) {
+        return rc;
+    }
+    struct brk_offsets *o = calloc(1, sizeof *o);
+    if (o == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "list offsets: out of memory");
+    }
+    o->task.run = offsets_run;
+    o->broker = broker;
+    o->call = call;
+    o->deletes = deletes;
+    o->lane = deletes ? NULL : lane_of(broker, call);
+    brk_await_init(&o->await, broker, brk_deadline_us(call->request), offsets_go_on);
+    lane_enter(o);
+    return STI_OK;
+}
+
+int brk_list_offsets(void *self, struct sti_list_offsets *call, struct sti_err *err)
+{
+    return offsets_call(self, call, false, err);
+}
+
+int brk_delete_records(void *self, struct sti_list_offsets *call, struct sti_err *err)
+{
+    return offsets_call(self, call, true, err);
+}

@@ -1,0 +1,619 @@
+/* apply.c -- what follows from the state of the cluster on this node: topics in the table,
+ * partitions open or gone.
+ *
+ * A command makes a new image of the cluster. What differs from the one before is done here, and
+ * then the image becomes the current one. Opening and closing run on the strands of the partitions,
+ * opening in the order of partition/open_queue.c. Each reports to brk_topic_settled. After the last
+ * one of a topic the calls that wait for it are answered (admin.c), if files were created once that
+ * is noted (applied_index.c).
+ *
+ * @locks everything here runs under admin_mu unless it says otherwise
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/cluster/cluster.h"
+#include "broker/topics/admin.h"
+#include "broker/users/users.h"
+
+/* ---- making topics ------------------------------------------------------------------------- */
+
+/* Has this node a replica? */
+static bool is_here(const struct broker *broker, const struct cat_partition *from)
+{
+    return cat_replica_of(from, broker->host->node->node_id) >= 0;
+}
+
+static struct brk_topic *topic_make(struct broker *broker, const struct cat_topic *from)
+{
+    struct brk_topic *topic = calloc(1, sizeof *topic);
+    if (topic == NULL || (topic->name = strdup(from->name)) == NULL) {
+        brk_fatal(broker, "out of memory while applying a committed topic");
+    }
+    atomic_init(&topic->refs, 1);
+    topic->broker = broker;
+    memcpy(topic->id, from->id, sizeof topic->id);
+    topic->replication = from->replication;
+    return topic;
+}
+
+/* Files that are missing are created if this node has not created them yet, or if nobody counts on
+ * them: a replica that has never been in sync copies everything from its leader. */
+static bool may_create(const struct broker *broker, const struct cat_topic *topic, int32_t i)
+{
+    const struct cat_partition *p = &topic->partitions[i];
+    int replica = cat_replica_of(p, broker->host->node->node_id);
+    uint32_t relied = p->isr | p->eligible | p->doubtful;
+    return !brk_is_done(broker, p->added, topic->id, i) ||
+           (replica >= 0 && (relied >> replica & 1u) == 0);
+}
+
+static struct brk_partition *partition_make(struct brk_topic *topic, const struct cat_topic *from,
+                                            int32_t i, const struct set_values *values)
+{
+    bool create = may_create(topic->broker, from, i);
+    struct brk_mark mark;
+    struct brk_partition *part =
+        brk_partition_new(topic, i, brk_role_new(&from->partitions[i]), values, create);
+    if (part == NULL) {
+        brk_fatal(topic->broker, "out of memory while applying committed partitions");
+    }
+    if (!create && !topic->broker->topics->booted &&
+        brk_marks_find(topic->broker, topic->id, i, &mark)) {
+        atomic_store(&part->high_watermark, mark.high_watermark);
+        part->stored_epoch = mark.last_epoch;
+    }
+    return part;
+}
+
+/* Bring the partitions up to what was committed.
+ * @param all  also those of which this node has no replica: it may have had one
+ * @return how many places are new */
+static int32_t topic_grow(struct brk_topic *topic, const struct cat_topic *from, bool all)
+{
+    struct broker *broker = topic->broker;
+    struct brk_table_shard *shard = brk_shard_of(broker, topic->name);
+    int32_t had = topic->partition_count, count = from->partition_count;
+    struct set_values values;
+    struct brk_partition **grown = calloc((size_t)count, sizeof(*grown));
+    if (grown == NULL) {
+        brk_fatal(broker, "out of memory while applying committed partitions");
+    }
+    set_of_topic(broker->defaults, from, &values);
+    for (int32_t i = 0; i < count; i++) {
+        grown[i] = i < had ? topic->partitions[i]
+                   : all || is_here(topic->broker, &from->partitions[i])
+                       ? partition_make(topic, from, i, &values)
+                       : NULL;
+    }
+    pthread_rwlock_wrlock(&shard->lock);
+    struct brk_partition **old = topic->partitions;
+    topic->partitions = grown;
+    topic->partition_count = count;
+    pthread_rwlock_unlock(&shard->lock);
+    free(old);
+    return count - had;
+}
+
+static void topic_count(struct brk_topic *topic, uint32_t more)
+{
+    if (topic->pending == 0) {
+        sti_err_clear(&topic->first_failure);
+    }
+    topic->pending += more;
+    brk_pending_add(&topic->broker->pending, more);
+}
+
+/* @param urgent  somebody waits for it */
+static void topic_open(struct brk_topic *topic, int32_t from, bool urgent)
+{
+    for (int32_t i = from; i < topic->partition_count; i++) {
+        if (topic->partitions[i] != NULL) {
+            topic_count(topic, 1);
+            brk_partition_open(topic->partitions[i], urgent);
+        }
+    }
+}
+
+static void topic_close(struct brk_topic *topic, bool remove)
+{
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        struct brk_partition *part = topic->partitions[i];
+        if (part != NULL && !part->leaving) { /* else it is being closed already */
+            topic_count(topic, 1);
+            brk_partition_close(part, remove);
+        }
+    }
+}
+
+static void count_metrics(struct broker *broker)
+{
+    sti_metric_set(broker->metrics.topics, broker->catalog->image->topic_count);
+    sti_metric_set(broker->metrics.partitions, broker->catalog->image->partition_count);
+}
+
+/* ---- partitions that move ------------------------------------------------------------------ */
+
+/* The cluster has given this node a replica. */
+static void partition_enter(struct brk_topic *topic, const struct cat_topic *from, int32_t i)
+{
+    struct set_values values;
+    set_of_topic(topic->broker->defaults, from, &values);
+    struct brk_partition *part = partition_make(topic, from, i, &values);
+    brk_table_put(topic, i, part);
+    brk_undone_add(topic);
+    topic_count(topic, 1);
+    brk_partition_open(part, true);
+}
+
+/* It has given the replica of this node to others, in a newer partition epoch: the files go. */
+static void partition_leave(struct brk_topic *topic, struct brk_partition *part,
+                            const struct cat_partition *to)
+{
+    struct brk_table_shard *shard = brk_shard_of(topic->broker, topic->name);
+    pthread_rwlock_wrlock(&shard->lock);
+    part->leaving = true;
+    pthread_rwlock_unlock(&shard->lock);
+    topic_count(topic, 1);
+    brk_partition_leave(part, brk_role_new(to));
+}
+
+/* Its files cannot be used, and no other node needs them: remove the replica and copy it again. */
+static void partition_replace(struct brk_topic *topic, struct brk_partition *part,
+                              const struct cat_partition *as)
+{
+    sti_log(topic->broker->host, STI_LOG_WARN, "replica_replaced",
+            "the log of this replica is corrupted or missing: copying it from the leader",
+            STI_F_STR("topic", topic->name), STI_F_INT("partition", part->index),
+            STI_F_INT("leader", as->leader));
+    partition_leave(topic, part, as);
+}
+
+/* A partition that leaves is closed, and its files are gone. Meanwhile it may have come back: then
+ * it begins from nothing. */
+static void partition_left(struct brk_topic *topic, const struct brk_partition *part)
+{
+    struct broker *broker = topic->broker;
+    const struct cat_topic *cat = cat_find_id(broker->catalog->image, topic->id);
+    int32_t i = part->index;
+    brk_series_leave(topic, part);
+    if (broker->topics->booted && cat != NULL && is_here(broker, &cat->partitions[i])) {
+        partition_enter(topic, cat, i);
+    }
+}
+
+void brk_moved_purge(struct broker *broker, const struct sti_partition_id *id)
+{
+    struct set_values values;
+    struct brk_mark mark;
+    int32_t i = id->partition;
+    pthread_mutex_lock(&broker->admin_mu);
+    struct brk_topic *topic = brk_topic_get(broker, id->topic);
+    const struct cat_topic *cat = cat_find_id(broker->catalog->image, id->topic_id);
+    bool moved = topic != NULL && cat != NULL && broker->topics->booted &&
+                 topic->partitions[i] == NULL && !is_here(broker, &cat->partitions[i]);
+    bool older = moved && brk_marks_find(broker, id->topic_id, i, &mark) &&
+                 mark.partition_epoch < cat->partitions[i].epoch;
+    if (older) {
+        set_of_topic(broker->defaults, cat, &values);
+        struct brk_partition *part = partition_make(topic, cat, i, &values);
+        brk_table_put(topic, i, part);
+        brk_partition_adopt(part);
+        partition_leave(topic, part, &cat->partitions[i]);
+    }
+    pthread_mutex_unlock(&broker->admin_mu);
+    brk_topic_unref(topic);
+    if (moved) {
+        sti_log(broker->host, older ? STI_LOG_INFO : STI_LOG_WARN,
+                older ? "replica_removed" : "replica_kept",
+                older ? "the partition has moved to other nodes: removing its files on this node"
+                      : "the partition is on other nodes, but its files on this node may be newer "
+                        "than the metadata: remove them if they are not needed",
+                STI_F_STR("topic", id->topic), STI_F_INT("partition", i));
+    }
+}
+
+/* Is the log missing, or damaged beyond repair, and are there enough others in sync? Then nobody
+ * relies on it. */
+static bool is_spoiled(struct brk_partition *part, const struct cat_partition *is)
+{
+    int replica = cat_replica_of(is, part->broker->host->node->node_id);
+    uint32_t relied = is->isr | is->eligible | is->doubtful;
+    pthread_mutex_lock(&part->mu);
+    bool spoiled = part->state == BRK_PART_OFFLINE && part->why_code == STI_E_DATA_LOSS &&
+                   !brk_repairable(part);
+    pthread_mutex_unlock(&part->mu);
+    return spoiled && is->leader >= 0 && (relied >> replica & 1u) == 0 &&
+           (uint32_t)__builtin_popcount(is->isr) >= is->min_insync;
+}
+
+static void partition_alter(struct brk_topic *topic, const struct cat_topic *after, int32_t i)
+{
+    struct brk_partition *part = topic->partitions[i];
+    const struct cat_partition *is = &after->partitions[i];
+    bool here = is_here(topic->broker, is);
+    if (part == NULL) {
+        if (here) {
+            partition_enter(topic, after, i);
+        }
+    } else if (part->leaving) {
+        return; /* partition_left looks again */
+    } else if (!here) {
+        partition_leave(topic, part, is);
+    } else if (is_spoiled(part, is)) {
+        partition_replace(topic, part, is);
+    } else {
+        brk_partition_role(part, brk_role_new(is));
+    }
+}
+
+/* ---- what a command changes ---------------------------------------------------------------- */
+
+static void topic_take(struct broker *broker, const struct cat_topic *from, bool urgent)
+{
+    struct brk_topic *topic = topic_make(broker, from);
+    (void)topic_grow(topic, from, false);
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        if (topic->partitions[i] != NULL && atomic_load(&topic->partitions[i]->create)) {
+            brk_undone_add(topic);
+        }
+    }
+    brk_series_add(broker, topic);
+    topic_open(topic, 0, urgent);
+}
+
+static void topic_alter(struct broker *broker, const struct cat_topic *before,
+                        const struct cat_topic *after)
+{
+    struct set_values values;
+    struct brk_topic *topic = brk_topic_get(broker, after->name);
+    int32_t had = topic->partition_count;
+    for (int32_t i = 0; i < had; i++) {
+        const struct cat_partition *was = &before->partitions[i], *is = &after->partitions[i];
+        if (was->leader_epoch != is->leader_epoch || was->epoch != is->epoch) {
+            partition_alter(topic, after, i);
+        }
+    }
+    if (before->altered != after->altered || before->replication != after->replication) {
+        set_of_topic(broker->defaults, after, &values);
+        for (int32_t i = 0; i < had; i++) {
+            if (topic->partitions[i] != NULL) {
+                brk_partition_settings(topic->partitions[i], &values);
+            }
+        }
+        if (topic_grow(topic, after, false) > 0) {
+            brk_undone_add(topic);
+            topic_open(topic, had, true);
+        }
+    }
+    brk_topic_unref(topic);
+}
+
+static void topic_drop(struct broker *broker, const struct cat_topic *from)
+{
+    struct brk_topic *topic = brk_topic_get(broker, from->name);
+    topic->deleted = true;
+    sti_err_clear(&topic->first_failure);
+    brk_series_remove(broker, topic);
+    topic_close(topic, true);
+    if (topic->pending > 0) {
+        brk_undone_add(topic);
+    } else { /* this node has nothing of it */
+        brk_deletion_purged(broker, topic->id);
+    }
+    brk_topic_unref(topic); /* ours */
+    brk_topic_unref(topic); /* the table's; the partitions hold theirs until they are closed */
+}
+
+static void on_changed(void *ctx, const struct cat_topic *before, const struct cat_topic *after)
+{
+    struct broker *broker = ctx;
+    if (after == NULL) {
+        topic_drop(broker, before);
+        return;
+    }
+    brk_change_applied(broker, after);
+    if (before == NULL) {
+        topic_take(broker, after, true);
+    } else {
+        topic_alter(broker, before, after);
+    }
+}
+
+/* Make an image the current one, and act on what is new in it. */
+static void image_take(struct broker *broker, struct cat_image *image)
+{
+    brk_cluster_nodes(broker, broker->catalog->image, image); /* before roles that name them */
+    pthread_mutex_lock(&broker->admin_mu);
+    if (broker->topics->booted) {
+        cat_diff(broker->catalog->image, image, on_changed, broker);
+        broker->topics->index = image->index;
+    }
+    cat_publish(broker->catalog, image);
+    count_metrics(broker);
+    bool replays = !broker->clustered && !broker->topics->booted;
+    pthread_mutex_unlock(&broker->admin_mu);
+    struct sti_err err;
+    if (!replays && brk_access_load(broker, &err) != STI_OK) {
+        brk_fatal(broker, err.msg);
+    }
+    brk_cluster_image(broker);
+}
+
+/* ---- deletions that were not finished ------------------------------------------------------- */
+
+/* Before the last stop, or because of an error. */
+static void purge_again(struct broker *broker, const struct cat_topic *from)
+{
+    struct brk_topic *topic = topic_make(broker, from);
+    (void)topic_grow(topic, from, true);
+    topic->deleted = true;
+    brk_undone_add(topic);
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        brk_partition_adopt(topic->partitions[i]);
+    }
+    topic_close(topic, true);
+    brk_topic_unref(topic);
+}
+
+/* Replace what is spoiled. @locks admin_mu held */
+static void replace_spoiled(struct broker *broker)
+{
+    struct cat_cursor at = {0};
+    const struct cat_topic *from;
+    while (broker->topics->booted && (from = cat_next(broker->catalog->image, &at)) != NULL) {
+        struct brk_topic *topic = brk_topic_get(broker, from->name);
+        for (int32_t i = 0; i < from->partition_count; i++) {
+            struct brk_partition *part = topic->partitions[i];
+            if (part != NULL && !part->leaving && is_spoiled(part, &from->partitions[i])) {
+                partition_replace(topic, part, &from->partitions[i]);
+            }
+        }
+        brk_topic_unref(topic);
+    }
+}
+
+/* Try again where files could not be removed, or not be opened. Those that fail again ask for the
+ * next time. */
+static uint64_t purge_run(void *ctx)
+{
+    struct broker *broker = ctx;
+    pthread_mutex_lock(&broker->admin_mu);
+    if (broker->clustered) {
+        replace_spoiled(broker);
+    }
+    const struct cat_page *deleted = broker->catalog->image->deleted;
+    for (struct brk_topic *topic = broker->topics->undone; topic != NULL;
+         topic = topic->undone_next) {
+        for (uint32_t i = 0;
+             topic->removal == BRK_REMOVAL_FAILED && deleted != NULL && i < deleted->count; i++) {
+            if (memcmp(deleted->slots[i].topic->id, topic->id, sizeof topic->id) == 0) {
+                topic->removal = BRK_REMOVED; /* another one takes its place */
+                purge_again(broker, deleted->slots[i].topic);
+            }
+        }
+    }
+    pthread_mutex_unlock(&broker->admin_mu);
+    return BRK_NEVER;
+}
+
+/* ---- the state machine of the metadata plugin ---------------------------------------------- */
+
+static int fsm_apply(void *ctx, uint64_t index, const void *command, size_t len, int *verdict,
+                     struct sti_err *err)
+{
+    struct broker *broker = ctx;
+    struct cat_image *next;
+    /* Only this thread replaces the current image. */
+    int rc = cat_apply(broker->catalog->image, index, command, len, &next, verdict, err);
+    if (rc == STI_OK) {
+        image_take(broker, next);
+    } else if (broker->topics->booted || broker->clustered) {
+        brk_fatal(broker, err->msg);
+    }
+    return rc;
+}
+
+static int fsm_recovered(void *ctx, uint64_t index, struct sti_err *err)
+{
+    size_t len;
+    int verdict;
+    uint8_t *command = cat_encode_recovered(NULL, CAT_RECOVERED_EPOCHS, &len);
+    int rc = command == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a command")
+                             : fsm_apply(ctx, index, command, len, &verdict, err);
+    free(command);
+    return rc;
+}
+
+static int fsm_snapshot(void *ctx, const struct sti_metadata_sink *sink, struct sti_err *err)
+{
+    struct broker *broker = ctx;
+    const struct cat_image *image = cat_get(broker->catalog);
+    int rc = cat_snapshot(image, sink, err);
+    cat_unref(image);
+    return rc;
+}
+
+static int fsm_restore(void *ctx, uint64_t index, const void *data, size_t len, struct sti_err *err)
+{
+    struct broker *broker = ctx;
+    struct cat_image *image;
+    int rc = cat_restore(index, data, len, &image, err);
+    if (rc == STI_OK) {
+        image_take(broker, image);
+    }
+    return rc;
+}
+
+static void fsm_leadership(void *ctx, bool leader, uint64_t term)
+{
+    struct broker *broker = ctx;
+    sti_log(broker->host, STI_LOG_INFO, "metadata_leadership",
+            leader ? "this node is the controller now" : "this node is no longer the controller",
+            STI_F_UINT("term", term));
+    brk_cluster_leadership(broker, leader, term);
+}
+
+const struct sti_metadata_fsm brk_fsm = {.struct_size = sizeof(struct sti_metadata_fsm),
+                                         .apply = fsm_apply,
+                                         .snapshot = fsm_snapshot,
+                                         .restore = fsm_restore,
+                                         .leadership = fsm_leadership,
+                                         .recovered = fsm_recovered};
+
+/* ---- settling ------------------------------------------------------------------------------ */
+
+void brk_topics_spoiled(struct broker *broker)
+{
+    uint64_t pause_us = (uint64_t)broker->partitions->conf->reopen_min_ms * 1000u;
+    if (pause_us > 0) {
+        brk_ticker_want(&broker->topics->purging, sti_now_us(broker->host) + pause_us);
+    }
+}
+
+/* A topic has been deleted, or could not be: what is left is tried again. @locks admin_mu held */
+static void topic_removed(struct brk_topic *topic)
+{
+    struct broker *broker = topic->broker;
+    bool failed = topic->first_failure.code != STI_OK;
+    topic->removal = failed ? BRK_REMOVAL_FAILED : BRK_REMOVED;
+    if (failed) {
+        brk_topics_spoiled(broker);
+    }
+}
+
+void brk_topic_settled(struct brk_partition *part, bool closed, int status,
+                       const struct sti_err *err)
+{
+    struct broker *broker = part->broker;
+    struct brk_topic *topic = part->owner;
+    struct brk_change *waiting = NULL;
+    pthread_mutex_lock(&broker->admin_mu);
+    bool left = closed && part->leaving && !topic->deleted;
+    if (left) {
+        partition_left(topic, part);
+    } else if (!closed && status == STI_E_DATA_LOSS && broker->clustered) {
+        brk_topics_spoiled(broker);
+    }
+    /* Of a topic that is being deleted only the closes matter. */
+    if (status != STI_OK && closed == topic->deleted && topic->first_failure.code == STI_OK) {
+        topic->first_failure = *err;
+        topic->first_failure.code = status;
+    }
+    bool last = --topic->pending == 0, gone = closed && topic->deleted;
+    struct sti_err failure = topic->first_failure;
+    if (last && gone) {
+        topic_removed(topic);
+    }
+    bool note = last && topic->undone && failure.code == STI_OK;
+    if (note) {
+        brk_done_note(broker);
+    }
+    bool answer = last && ((closed && !left) || !note); /* else the note does */
+    if (answer) {
+        waiting = topic->waiting;
+        topic->waiting = NULL;
+    }
+    pthread_mutex_unlock(&broker->admin_mu);
+    brk_offline_report(broker);
+    if (answer) {
+        brk_change_settled(topic, waiting, gone, &failure);
+    }
+    if (closed) {
+        part->owner = NULL;
+        brk_topic_unref(topic);
+    }
+    brk_pending_end(&broker->pending);
+}
+
+/* ---- all topics at once -------------------------------------------------------------------- */
+
+void brk_boot(struct broker *broker)
+{
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    brk_marks_load(broker); /* reads a file: the state machine must not wait for that */
+    pthread_mutex_lock(&broker->admin_mu);
+    const struct cat_image *image = broker->catalog->image;
+    brk_opening_hold(broker);
+    while ((topic = cat_next(image, &at)) != NULL) {
+        topic_take(broker, topic, false);
+    }
+    for (uint32_t i = 0; image->deleted != NULL && i < image->deleted->count; i++) {
+        topic = image->deleted->slots[i].topic;
+        if (!brk_is_done(broker, topic->deleted, topic->id, -1)) {
+            purge_again(broker, topic);
+        }
+    }
+    brk_done_forget(broker);
+    broker->topics->index = image->index;
+    broker->topics->booted = true;
+    pthread_mutex_unlock(&broker->admin_mu);
+    brk_opening_release(broker);
+}
+
+/* Answer what waits for partitions to be opened. */
+static void drain_partitions(struct broker *broker)
+{
+    struct brk_topic **topics = NULL;
+    int64_t count = brk_table_all(broker, &topics);
+    for (int64_t i = 0; i < count; i++) {
+        struct brk_partition *part;
+        for (int32_t at = 0; (part = brk_partition_next(topics[i], &at)) != NULL;) {
+            brk_partition_drain(part);
+            brk_partition_unref(part);
+        }
+        brk_topic_unref(topics[i]);
+    }
+    free(topics);
+}
+
+void brk_topics_drain(struct broker *broker)
+{
+    brk_ticker_stop(&broker->topics->orphans.ticker);
+    brk_ticker_stop(&broker->topics->declaring);
+    brk_ticker_stop(&broker->topics->purging);
+    brk_ticker_stop(&broker->topics->noting);
+    drain_partitions(broker);
+}
+
+bool brk_close_all(struct broker *broker, uint32_t deadline_ms)
+{
+    struct brk_topic **topics = NULL;
+    pthread_mutex_lock(&broker->admin_mu);
+    broker->topics->booted =
+        false; /* what the cluster agrees on now is done after the next start */
+    int64_t count = brk_table_all(broker, &topics);
+    for (int64_t i = 0; i < count; i++) {
+        topic_close(topics[i], false);
+    }
+    pthread_mutex_unlock(&broker->admin_mu);
+    bool all = brk_pending_wait(&broker->pending, deadline_ms);
+    brk_done_stop(broker);
+    brk_marks_stop(broker);
+    for (int64_t i = 0; i < count; i++) {
+        brk_topic_unref(topics[i]);
+    }
+    free(topics);
+    return all;
+}
+
+void brk_topics_init(struct broker *broker, const struct brk_topics_conf *conf)
+{
+    struct brk_topics *topics = broker->topics;
+    topics->conf = conf;
+    pthread_mutex_init(&topics->series.mu, NULL);
+    brk_ticker_init(&topics->orphans.ticker, broker->host, brk_orphans_run, broker);
+    brk_ticker_init(&topics->declaring, broker->host, brk_declared_run, broker);
+    brk_ticker_init(&topics->purging, broker->host, purge_run, broker);
+    brk_ticker_init(&topics->noting, broker->host, brk_done_run, broker);
+}
+
+void brk_topics_fini(struct broker *broker)
+{
+    brk_ticker_fini(&broker->topics->orphans.ticker);
+    brk_ticker_fini(&broker->topics->declaring);
+    brk_ticker_fini(&broker->topics->purging);
+    brk_ticker_fini(&broker->topics->noting);
+    pthread_mutex_destroy(&broker->topics->series.mu);
+}

@@ -1,0 +1,190 @@
+/* metrics.c -- metrics per topic.
+ *
+ * Each partition counts in its own memory. When metrics are collected, the counts are added up per
+ * topic. The first broker.metrics_topics_max topics have series of their own; the others share the
+ * row topic="*", which is no valid topic name. A topic keeps its row while it exists. Counts of
+ * deleted topics stay in row "*", so no counter goes back. Topic names need no escaping in labels.
+ *
+ * Cost. A collection locks each partition once. Appends and fetches pay nothing.
+ */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/topics/admin.h"
+
+#define OTHERS "*"
+
+/* One row: a topic, or all others. */
+struct sums {
+    char labels[STI_TOPIC_NAME_MAX + 16];
+    struct brk_counts counts;
+    uint64_t partitions, offline, bytes;
+};
+
+static void counts_add(struct brk_counts *to, const struct brk_counts *from)
+{
+    to->records += __atomic_load_n(&from->records, __ATOMIC_RELAXED);
+    to->bytes += __atomic_load_n(&from->bytes, __ATOMIC_RELAXED);
+    to->fetched += __atomic_load_n(&from->fetched, __ATOMIC_RELAXED);
+}
+
+static void partition_add(struct sums *to, struct brk_partition *part)
+{
+    struct sti_storage_state state = {.struct_size = sizeof state};
+    struct sti_storage_partition *store = brk_partition_read_begin(part);
+    if (store != NULL) {
+        sti_storage_of(&part->storage)->state(store, &state);
+        brk_partition_read_end(part);
+    }
+    counts_add(&to->counts, &part->counts);
+    to->partitions++;
+    to->offline += __atomic_load_n(&part->state, __ATOMIC_RELAXED) == BRK_PART_OFFLINE ? 1 : 0;
+    to->bytes += state.bytes;
+}
+
+static void topic_add(struct sums *to, struct brk_topic *topic)
+{
+    struct brk_partition *part;
+    counts_add(&to->counts, &topic->moved);
+    for (int32_t at = 0; (part = brk_partition_next(topic, &at)) != NULL;) {
+        partition_add(to, part);
+        brk_partition_unref(part);
+    }
+}
+
+void brk_series_add(struct broker *broker, struct brk_topic *topic)
+{
+    struct brk_topic_series *series = &broker->topics->series;
+    pthread_mutex_lock(&series->mu);
+    topic->own_series = series->own < broker->topics->conf->metrics_topics_max;
+    series->own += topic->own_series ? 1 : 0;
+    brk_table_add(broker, topic);
+    pthread_mutex_unlock(&series->mu);
+}
+
+void brk_series_remove(struct broker *broker, struct brk_topic *topic)
+{
+    struct brk_topic_series *series = &broker->topics->series;
+    pthread_mutex_lock(&series->mu);
+    series->own -= topic->own_series ? 1 : 0;
+    if (!topic->own_series) {
+        counts_add(&series->gone, &topic->moved);
+    }
+    for (int32_t i = 0; !topic->own_series && i < topic->partition_count; i++) {
+        if (topic->partitions[i] != NULL) {
+            counts_add(&series->gone, &topic->partitions[i]->counts);
+        }
+    }
+    brk_table_remove(broker, topic);
+    pthread_mutex_unlock(&series->mu);
+}
+
+void brk_series_leave(struct brk_topic *topic, const struct brk_partition *part)
+{
+    struct brk_topic_series *series = &topic->broker->topics->series;
+    pthread_mutex_lock(&series->mu);
+    counts_add(&topic->moved, &part->counts);
+    brk_table_put(topic, part->index, NULL);
+    pthread_mutex_unlock(&series->mu);
+}
+
+static void rows_tell(const struct sums *rows, size_t count,
+                      const struct sti_metrics_visitor *visitor, void *arg)
+{
+    static const struct {
+        int type;
+        size_t at;
+        const char *name, *help;
+    } families[] = {
+        {STI_METRIC_COUNTER, offsetof(struct sums, counts.records),
+         "streamit_topic_produced_records_total", "Records appended, by topic"},
+        {STI_METRIC_COUNTER, offsetof(struct sums, counts.bytes),
+         "streamit_topic_produced_bytes_total", "Bytes of record batches appended, by topic"},
+        {STI_METRIC_COUNTER, offsetof(struct sums, counts.fetched),
+         "streamit_topic_fetched_bytes_total",
+         "Bytes of record batches returned by fetch requests, by topic"},
+        {STI_METRIC_GAUGE, offsetof(struct sums, bytes), "streamit_topic_log_bytes",
+         "Bytes of a topic's log on this node, without indexes"},
+        {STI_METRIC_GAUGE, offsetof(struct sums, partitions), "streamit_topic_partitions",
+         "Partitions of a topic on this node"},
+        {STI_METRIC_GAUGE, offsetof(struct sums, offline), "streamit_topic_partitions_offline",
+         "Partitions of a topic that take no appends"},
+    };
+    for (size_t f = 0; f < sizeof families / sizeof families[0]; f++) {
+        for (size_t i = 0; i < count; i++) {
+            uint64_t value;
+            memcpy(&value, (const char *)&rows[i] + families[f].at, sizeof value);
+            visitor->value(arg, families[f].type, families[f].name, rows[i].labels,
+                           families[f].help, (double)value);
+        }
+    }
+}
+
+/* Row 0 is topic="*". @locks series.mu held, so that no topic changes its row */
+static void collect_topics(struct broker *broker, struct brk_topic **topics, int64_t topic_count,
+                           const struct sti_metrics_visitor *visitor, void *arg)
+{
+    struct sums *rows = calloc((size_t)topic_count + 1, sizeof *rows);
+    size_t count = 1;
+    if (rows == NULL) {
+        return; /* this collection has no topics */
+    }
+    (void)snprintf(rows[0].labels, sizeof rows[0].labels, "topic=\"" OTHERS "\"");
+    rows[0].counts = broker->topics->series.gone;
+    for (int64_t i = 0; i < topic_count; i++) {
+        struct sums *row = &rows[0];
+        if (topics[i]->own_series) {
+            row = &rows[count++];
+            (void)snprintf(row->labels, sizeof row->labels, "topic=\"%s\"", topics[i]->name);
+        }
+        topic_add(row, topics[i]);
+    }
+    rows_tell(rows, count, visitor, arg);
+    uint64_t partitions = 0;
+    for (size_t i = 0; i < count; i++) {
+        partitions += rows[i].partitions;
+    }
+    free(rows);
+    sti_metric_set(broker->metrics.memory,
+                   sizeof *broker + (uint64_t)topic_count * sizeof(struct brk_topic) +
+                       partitions * (sizeof(struct brk_partition) + sizeof(void *)));
+}
+
+static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
+                    void *arg)
+{
+    struct brk_topic_series *series =
+        BRK_CONTAINER_OF(collector, struct brk_topic_series, collector);
+    struct broker *broker = series->broker;
+    struct brk_topic **topics;
+    if (visitor->value == NULL) {
+        return;
+    }
+    pthread_mutex_lock(&series->mu);
+    int64_t count = brk_table_all(broker, &topics);
+    collect_topics(broker, topics, count, visitor, arg);
+    pthread_mutex_unlock(&series->mu);
+    for (int64_t i = 0; i < count; i++) {
+        brk_topic_unref(topics[i]);
+    }
+    free(topics);
+}
+
+void brk_series_start(struct broker *broker)
+{
+    const struct sti_host *host = broker->host;
+    broker->topics->series.broker = broker;
+    broker->topics->series.collector.collect = collect;
+    if (STI_HAS(host, collector_add)) {
+        host->collector_add(host->ctx, &broker->topics->series.collector);
+    }
+}
+
+void brk_series_stop(struct broker *broker)
+{
+    const struct sti_host *host = broker->host;
+    if (STI_HAS(host, collector_remove)) {
+        host->collector_remove(host->ctx, &broker->topics->series.collector);
+    }
+}

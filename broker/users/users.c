@@ -1,0 +1,326 @@
+/* users.c -- commands about users and rules, one at a time.
+ *
+ *     authorize -> queue -> the plugin's `manage` -> commit -> the plugin's `load` -> answer
+ *
+ * A commit names the version of the entries that the plugin saw. If another node has changed them
+ * meanwhile, it is refused and the command is queued again. "Not found" and "already exists" are
+ * confirmed by an empty commit, since this node may lag.
+ */
+#include "broker/users/users.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/catalog/catalog.h"
+#include "streamit/transport.h"
+
+enum { RETRY_US = 1000000 };
+
+/* What the plugin reports of a command. */
+struct change {
+    struct sti_auth_change out; /* first */
+    struct cat_strings remove, add;
+    bool no_memory;
+};
+
+static void strings_add(struct change *change, struct cat_strings *list, const char *text)
+{
+    char **items = realloc((void *)list->items, (list->count + 1) * sizeof *items);
+    list->items = items == NULL ? list->items : items;
+    if (items != NULL && (items[list->count] = strdup(text)) != NULL) {
+        list->count++;
+    } else {
+        change->no_memory = true;
+    }
+}
+
+static void strings_free(struct cat_strings *list)
+{
+    while (list->count > 0) {
+        free(list->items[--list->count]);
+    }
+    free((void *)list->items);
+    list->items = NULL;
+}
+
+static void on_add(struct sti_auth_change *out, const char *entry)
+{
+    struct change *change = BRK_CONTAINER_OF(out, struct change, out);
+    strings_add(change, &change->add, entry);
+}
+
+static void on_remove(struct sti_auth_change *out, const char *prefix)
+{
+    struct change *change = BRK_CONTAINER_OF(out, struct change, out);
+    strings_add(change, &change->remove, prefix);
+}
+
+/* ---- rights -------------------------------------------------------------------------------- */
+
+/* Authorize a command, or audit that it was `done`. Each rule gets its own line. */
+static int account(struct broker *broker, const struct sti_access *call, bool done,
+                   struct sti_err *err)
+{
+    static const int operations[] = {
+        [STI_ACCESS_CREATE_USER] = STI_OP_CREATE, [STI_ACCESS_REPLACE_USER] = STI_OP_ALTER,
+        [STI_ACCESS_DELETE_USER] = STI_OP_DELETE, [STI_ACCESS_LIST_USERS] = STI_OP_DESCRIBE,
+        [STI_ACCESS_ADD_ACLS] = STI_OP_CREATE,    [STI_ACCESS_REMOVE_ACLS] = STI_OP_DELETE,
+        [STI_ACCESS_LIST_ACLS] = STI_OP_DESCRIBE};
+    const struct sti_access_command *command = call->command;
+    int resource =
+        command->operation <= STI_ACCESS_LIST_USERS ? STI_RESOURCE_USER : STI_RESOURCE_ACL;
+    int operation = operations[command->operation], rc = STI_OK;
+    bool has_rules = resource == STI_RESOURCE_ACL && operation != STI_OP_DESCRIBE;
+    uint32_t count = has_rules ? command->acl_count : 1;
+    if (count == 0 || count > STI_ACLS_MAX) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a request must have 1 to %u rules, not %u",
+                           STI_ACLS_MAX, count);
+    }
+    for (uint32_t i = 0; rc == STI_OK && i < count; i++) {
+        char text[600];
+        const char *name = has_rules ? text : command->user;
+        if (has_rules) {
+            const struct sti_acl *acl = command->acls[i];
+            (void)snprintf(text, sizeof text, "%s %.255s %s %s%s%.256s",
+                           acl->deny ? "deny" : "allow", acl->principal,
+                           sti_operation_word(acl->operation), sti_resource_name(acl->resource),
+                           acl->name[0] == '\0' ? "" : " ", acl->name);
+        }
+        if (done) {
+            brk_audit_done(broker, call->request, operation, resource, name);
+        } else {
+            rc = brk_authorize_resource(broker, call->request, operation, resource, name, err);
+        }
+    }
+    return rc;
+}
+
+/* ---- the queue ----------------------------------------------------------------------------- */
+
+static int stopping(struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_UNAVAILABLE, "the node is stopping");
+}
+
+/* @return STI_OK, STI_E_UNAVAILABLE */
+static int enqueue(struct broker *broker, struct sti_access *call, uint64_t delay_us,
+                   struct sti_err *err)
+{
+    struct brk_access *access = broker->access;
+    call->state[0] = NULL;
+    pthread_mutex_lock(&access->mu);
+    bool stopped = access->stopped;
+    if (!stopped) {
+        if (access->head == NULL) {
+            access->head = call;
+        } else {
+            access->tail->state[0] = call;
+        }
+        access->tail = call;
+    }
+    pthread_mutex_unlock(&access->mu);
+    brk_ticker_want(&access->ticker, sti_now_us(broker->host) + delay_us);
+    return stopped ? stopping(err) : STI_OK;
+}
+
+/* Answer the current call with its status, or queue it again. */
+static void current_end(struct broker *broker, bool again)
+{
+    struct brk_access *access = broker->access;
+    pthread_mutex_lock(&access->mu);
+    struct sti_access *call = access->current;
+    bool more = access->head != NULL;
+    access->current = NULL;
+    pthread_mutex_unlock(&access->mu);
+    if (more) {
+        brk_ticker_want(&access->ticker, sti_now_us(broker->host));
+    }
+    if (!again || enqueue(broker, call, 0, &call->err) != STI_OK) {
+        call->status = again ? STI_E_UNAVAILABLE : call->status;
+        call->done(call);
+    }
+}
+
+static void on_committed(struct brk_commit *commit, int status, const struct sti_err *err)
+{
+    struct brk_access *access = commit->broker->access;
+    struct sti_access *call = access->current;
+    if (status != STI_OK) {
+        call->status = status;
+        call->err = *err;
+    } else if (call->status == STI_OK && call != &access->bootstrap) {
+        (void)account(commit->broker, call, true, NULL);
+    }
+    current_end(commit->broker, status == STI_E_STALE_EPOCH ||
+                                    (call == &access->bootstrap && call->status == STI_OK));
+}
+
+static void current_run(struct broker *broker, struct sti_access *call)
+{
+    struct change change = {.out = {.add = on_add, .remove = on_remove}};
+    size_t len = 0;
+    sti_err_clear(&call->err);
+    int rc = brk_gone(broker, call->request);
+    if (rc == STI_OK) {
+        rc = brk_managed(broker)->manage(broker->limits->auth.self, call->command, &change.out,
+                                         &call->err);
+    }
+    call->status = rc;
+    if (rc != STI_OK) {
+        strings_free(&change.add);
+        strings_free(&change.remove);
+    }
+    if (change.add.count + change.remove.count > 0 || change.no_memory || rc == STI_E_NOT_FOUND ||
+        rc == STI_E_ALREADY_EXISTS) {
+        uint8_t *command = change.no_memory ? NULL
+                                            : cat_encode_access(change.out.version, &change.remove,
+                                                                &change.add, &len);
+        /* Rights can be taken away on a full disk too. */
+        brk_commit(broker, &broker->access->commit,
+                   change.remove.count > 0 ? STI_PROPOSAL_FREES_SPACE : 0, command, len);
+    } else {
+        current_end(broker, false);
+    }
+    strings_free(&change.add);
+    strings_free(&change.remove);
+}
+
+static uint64_t queue_run(void *ctx)
+{
+    struct broker *broker = ctx;
+    struct brk_access *access = broker->access;
+    pthread_mutex_lock(&access->mu);
+    struct sti_access *call = access->current == NULL ? access->head : NULL;
+    if (call != NULL) {
+        access->head = call->state[0];
+        access->current = call;
+    }
+    pthread_mutex_unlock(&access->mu);
+    if (call != NULL) {
+        current_run(broker, call);
+    }
+    return BRK_NEVER;
+}
+
+/* ---- calls --------------------------------------------------------------------------------- */
+
+int brk_access(void *self, struct sti_access *call, struct sti_err *err)
+{
+    struct broker *broker = self;
+    uint32_t retry_after_ms;
+    if (brk_managed(broker) == NULL) {
+        return sti_err_set(
+            err, STI_E_UNSUPPORTED,
+            "this node has no users and rules: add the plugin auth_acl and set broker.auth");
+    }
+    if (call->command->operation < STI_ACCESS_CREATE_USER ||
+        call->command->operation > STI_ACCESS_LIST_ACLS) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "unknown operation %d",
+                           call->command->operation);
+    }
+    int rc = brk_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
+    rc = rc == STI_OK ? account(broker, call, false, err) : rc;
+    return rc == STI_OK ? enqueue(broker, call, 0, err) : rc;
+}
+
+int brk_offer(void *self, uint32_t offers, struct sti_err *err)
+{
+    struct broker *broker = self;
+    const struct sti_auth *auth = brk_managed(broker);
+    broker->access->offers |= offers;
+    return --broker->access->transports > 0 || auth == NULL
+               ? STI_OK
+               : auth->reachable(broker->limits->auth.self, broker->access->offers, err);
+}
+
+/* ---- lifecycle ----------------------------------------------------------------------------- */
+
+int brk_access_load(struct broker *broker, struct sti_err *err)
+{
+    const struct sti_auth *auth = brk_managed(broker);
+    const struct cat_access *now = broker->catalog->image->access;
+    if (now == NULL || now->version == broker->access->loaded) {
+        return STI_OK;
+    }
+    if (!broker->limits->has_auth && broker->access->loaded == 0) {
+        /* This is also a step of a rolling change. See brk_rights_follow for its end. */
+        static const char open[] = "there are users and rules, but this node has no auth plugin: "
+                                   "it applies no rules, and audits nothing";
+        broker->host->health(broker->host->ctx, "users_ignored", STI_HEALTH_ADVICE, open);
+        sti_log(broker->host, STI_LOG_WARN, "users_ignored", open);
+    }
+    broker->access->loaded = now->version;
+    sti_err_clear(err);
+    return auth == NULL
+               ? STI_OK
+               : auth->load(broker->limits->auth.self, now->version, now->entries, now->count, err);
+}
+
+static void on_bootstrapped(struct sti_access *call)
+{
+    struct broker *broker = call->user;
+    const struct sti_host *host = broker->host;
+    const struct sti_err why = call->err; /* the call may run again before this returns */
+    brk_logins_pause(broker, sti_now_us(host));
+    host->health(host->ctx, "no_superuser",
+                 call->status == STI_OK ? STI_HEALTH_OK : STI_HEALTH_DEGRADED, call->err.msg);
+    if (call->status != STI_OK && enqueue(broker, call, RETRY_US, NULL) == STI_OK) {
+        sti_log(host, STI_LOG_WARN, "superuser_not_created", why.msg);
+    }
+}
+
+void brk_access_start(struct broker *broker)
+{
+    static const struct sti_access_command command = {.struct_size = sizeof command,
+                                                      .operation = STI_ACCESS_BOOTSTRAP,
+                                                      .user = "",
+                                                      .password = ""};
+    if (brk_managed(broker) != NULL) {
+        broker->access->bootstrap =
+            (struct sti_access){.command = &command, .done = on_bootstrapped, .user = broker};
+        brk_logins_pause(broker, BRK_NEVER); /* the first one is that of the superuser */
+        (void)enqueue(broker, &broker->access->bootstrap, 0, NULL);
+    }
+}
+
+void brk_access_stop(struct broker *broker)
+{
+    struct brk_access *access = broker->access;
+    brk_logins_stop(broker);
+    brk_ticker_stop(&access->ticker);
+    pthread_mutex_lock(&access->mu);
+    struct sti_access *next = access->head;
+    access->head = NULL;
+    access->stopped = true;
+    pthread_mutex_unlock(&access->mu);
+    for (struct sti_access *call = next; call != NULL; call = next) {
+        next = call->state[0];
+        call->status = stopping(&call->err);
+        call->done(call);
+    }
+}
+
+static void count_one(void *arg, const struct sti_binding *binding)
+{
+    (void)binding;
+    ++*(uint32_t *)arg;
+}
+
+void brk_access_init(struct broker *broker)
+{
+    struct brk_access *access = broker->access;
+    access->commit.done = on_committed;
+    broker->host->each(broker->host->ctx, STI_TRANSPORT_ID, count_one, &access->transports);
+    pthread_mutex_init(&access->mu, NULL);
+    pthread_mutex_init(&access->logins.mu, NULL);
+    brk_ticker_init(&access->ticker, broker->host, queue_run, broker);
+    brk_ticker_init(&access->logins.ticker, broker->host, brk_logins_run, broker);
+}
+
+void brk_access_fini(struct broker *broker)
+{
+    brk_ticker_fini(&broker->access->logins.ticker);
+    brk_ticker_fini(&broker->access->ticker);
+    pthread_mutex_destroy(&broker->access->logins.mu);
+    pthread_mutex_destroy(&broker->access->mu);
+}

@@ -1,0 +1,136 @@
+/* test_assignment.c -- what a member of a group reads after each answer, written as
+ * "topic-partition state", against answers by hand and against a model under random ones. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include <cmocka.h>
+
+#include "assignment.h"
+
+static char text[512];
+
+static const char *told(const struct cl_shares *shares)
+{
+    text[0] = '\0';
+    for (size_t i = 0; i < shares->count; i++) {
+        const struct cl_share *s = &shares->rows[i];
+        size_t len = strlen(text);
+        snprintf(text + len, sizeof text - len, "%s%s-%d%c", i == 0 ? "" : " ", s->topic,
+                 (int)s->partition, "grt"[s->state]);
+    }
+    return text;
+}
+
+static struct cl_share share(const char *topic, int32_t partition, uint8_t id, int64_t offset)
+{
+    return (struct cl_share){
+        .topic = topic, .partition = partition, .topic_id = {id}, .offset = offset};
+}
+
+/* The application does what it has to. */
+static void apply(struct cl_shares *shares)
+{
+    cl_shares_remove(shares, SHARE_TAKEN);
+    for (size_t i = 0; i < shares->count; i++) {
+        shares->rows[i].state = SHARE_READ;
+    }
+}
+
+static void test_answers(void **state)
+{
+    struct cl_shares shares = {.count = 0};
+    (void)state;
+    struct cl_share first[] = {share("b", 0, 1, 5), share("a", 1, 1, 7), share("a", 0, 1, 6)};
+    assert_true(cl_shares_take(&shares, first, 3));
+    assert_string_equal(told(&shares), "a-0g a-1g b-0g");
+    /* Never begun: it is gone at once, or begins where the newest answer says. */
+    struct cl_share second[] = {share("a", 1, 1, 8), share("c", 0, 1, 9)};
+    assert_true(cl_shares_take(&shares, second, 2));
+    assert_string_equal(told(&shares), "a-1g c-0g");
+    assert_int_equal(shares.rows[0].offset, 8);
+    apply(&shares);
+    /* Begun: it has to be given up, and can come back before that. */
+    struct cl_share third[] = {share("c", 0, 1, 100), share("d", 0, 1, 0)};
+    assert_true(cl_shares_take(&shares, third, 2));
+    assert_string_equal(told(&shares), "a-1t c-0r d-0g");
+    assert_int_equal(shares.rows[1].offset, 9);
+    assert_int_equal(cl_shares_count(&shares, SHARE_TAKEN), 1);
+    struct cl_share fourth[] = {share("a", 1, 1, 100)};
+    assert_true(cl_shares_take(&shares, fourth, 1));
+    assert_string_equal(told(&shares), "a-1r c-0t");
+    apply(&shares);
+    assert_string_equal(told(&shares), "a-1r");
+    /* A topic that was created again: the old partition goes, the new one comes. */
+    struct cl_share fifth[] = {share("a", 1, 2, 0)};
+    assert_true(cl_shares_take(&shares, fifth, 1));
+    assert_string_equal(told(&shares), "a-1t a-1g");
+    assert_true(cl_shares_take(&shares, NULL, 0));
+    assert_string_equal(told(&shares), "a-1t");
+    apply(&shares);
+    assert_string_equal(told(&shares), "");
+    cl_shares_free(&shares);
+}
+
+enum { PARTITIONS = 40 };
+
+static unsigned some(unsigned below)
+{
+    static uint64_t number = 7;
+    number = number * UINT64_C(6364136223846793005) + 1442695040888963407u;
+    return (unsigned)(number >> 33) % below;
+}
+
+static void test_random_answers(void **state)
+{
+    struct cl_shares shares = {.count = 0};
+    int expected[PARTITIONS]; /* -1: not there */
+    (void)state;
+    for (int i = 0; i < PARTITIONS; i++) {
+        expected[i] = -1;
+    }
+    for (int round = 0; round < 2000; round++) {
+        struct cl_share answer[PARTITIONS];
+        size_t count = 0;
+        for (int i = 0; i < PARTITIONS; i++) {
+            bool named = some(3) > 0;
+            if (named) {
+                answer[count++] = share(i % 2 == 0 ? "x" : "y", i, 1, round);
+            }
+            expected[i] = expected[i] <= SHARE_GIVEN ? (named ? SHARE_GIVEN : -1)
+                                                     : (named ? SHARE_READ : SHARE_TAKEN);
+        }
+        for (size_t i = count; i > 1; i--) { /* in any order */
+            size_t other = some((unsigned)i);
+            struct cl_share moved = answer[other];
+            answer[other] = answer[i - 1];
+            answer[i - 1] = moved;
+        }
+        assert_true(cl_shares_take(&shares, answer, count));
+        size_t there = 0;
+        for (int i = 0; i < PARTITIONS; i++) {
+            there += expected[i] >= 0;
+        }
+        assert_int_equal(shares.count, there);
+        for (size_t i = 0; i < shares.count; i++) {
+            assert_int_equal(shares.rows[i].state, expected[shares.rows[i].partition]);
+        }
+        if (some(3) == 0) {
+            apply(&shares);
+            for (int i = 0; i < PARTITIONS; i++) {
+                expected[i] = expected[i] == SHARE_TAKEN || expected[i] < 0 ? -1 : SHARE_READ;
+            }
+        }
+    }
+    cl_shares_free(&shares);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_answers),
+                                       cmocka_unit_test(test_random_answers)};
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}

@@ -1,0 +1,58 @@
+/* fsm.h -- a state machine that remembers every command by its index, and proposals that can be
+ * waited for.
+ */
+#ifndef STREAMIT_CONFORMANCE_METADATA_FSM_H
+#define STREAMIT_CONFORMANCE_METADATA_FSM_H
+
+#include <pthread.h>
+
+#include "../conform.h"
+#include "streamit/metadata.h"
+
+enum { MTE_COMMANDS_MAX = 100000, MTE_LEN_MIN = 4 };
+
+/* What the plugin has applied. */
+struct mte {
+    struct cfm *cfm;
+    const struct sti_metadata *api;
+    void *self;
+    pthread_mutex_t mu;
+    pthread_cond_t changed;
+    _Atomic uint64_t index;             /* of the last command */
+    uint32_t numbers[MTE_COMMANDS_MAX]; /* of each */
+    uint32_t lens[MTE_COMMANDS_MAX];
+    uint32_t snapshots, restores;
+    bool inside; /* a call into the state machine runs */
+    bool leads;
+    uint64_t term;
+    /* Called in apply, after a command; NULL: nothing. */
+    void (*applied)(struct mte *m, uint64_t index);
+};
+
+/* A command on its way. Zero before the first use. */
+struct mte_proposal {
+    struct sti_proposal base; /* first */
+    struct mte *machine;
+    uint32_t number;
+    unsigned answers;
+    int status;
+    struct sti_err err;
+    uint8_t *bytes; /* owned */
+};
+
+/* Start a node, open the instance, and wait until it leads. */
+void mte_open(struct mte *m, struct cfm *cfm);
+/* Close it, and stop the node. */
+void mte_close(struct mte *m);
+/* What apply decides about a command: every seventh is refused. */
+int mte_verdict(uint32_t number);
+/* @return what propose returned */
+int mte_propose(struct mte *m, struct mte_proposal *p, uint32_t number, uint32_t len);
+/* Wait for the answer, and check it. */
+void mte_wait(struct mte_proposal *p);
+/* Propose and wait. */
+void mte_commit(struct mte *m, uint32_t number, uint32_t len);
+/* Wait until so many commands are applied. */
+void mte_reach(struct mte *m, uint64_t index);
+
+#endif /* STREAMIT_CONFORMANCE_METADATA_FSM_H */

@@ -1,0 +1,43 @@
+/* suggest.c -- see suggest.h. */
+#include "lib/base/suggest.h"
+
+#include <stdint.h>
+#include <string.h>
+
+/* Edit distance of two short words, a swap of neighbours counting as one; large when not short. */
+static size_t distance(const char *a, const char *b)
+{
+    enum { SIDE = 40 };
+    size_t la = strlen(a), lb = strlen(b);
+    if (la >= SIDE || lb >= SIDE) {
+        return SIZE_MAX;
+    }
+    size_t d[SIDE][SIDE];
+    for (size_t i = 0; i <= la; i++) {
+        for (size_t j = 0; j <= lb; j++) {
+            if (i == 0 || j == 0) {
+                d[i][j] = i + j;
+                continue;
+            }
+            size_t best = d[i - 1][j - 1] + (a[i - 1] == b[j - 1] ? 0u : 1u);
+            best = d[i - 1][j] + 1 < best ? d[i - 1][j] + 1 : best;
+            best = d[i][j - 1] + 1 < best ? d[i][j - 1] + 1 : best;
+            if (i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] &&
+                d[i - 2][j - 2] + 1 < best) {
+                best = d[i - 2][j - 2] + 1;
+            }
+            d[i][j] = best;
+        }
+    }
+    return d[la][lb];
+}
+
+void krn_words_try(struct krn_words *words, const char *candidate)
+{
+    size_t mistakes = distance(words->word, candidate), len = strlen(candidate);
+    size_t allowed = len <= 4 ? 1 : len <= 8 ? 2 : 3;
+    if (mistakes <= allowed && (words->nearest == NULL || mistakes < words->distance)) {
+        words->nearest = candidate;
+        words->distance = mistakes;
+    }
+}

@@ -1,0 +1,121 @@
+/* clean_shutdown.c -- see clean_shutdown.h. */
+#include "lib/datadir/clean_shutdown.h"
+
+#include <fcntl.h>
+#include <inttypes.h>
+#include <limits.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "streamit/plugin.h"
+
+enum { BOOT_ID_LEN = 36 };
+
+/* What the file says in this state on this boot. @return its length, 0 when the boot has no id */
+static size_t text_for(const char *state, const struct stat *st, char text[KRN_LASTEND_MAX])
+{
+    char boot[BOOT_ID_LEN + 1] = "";
+    int fd = open("/proc/sys/kernel/random/boot_id", O_RDONLY | O_CLOEXEC);
+    ssize_t n = fd < 0 ? 0 : read(fd, boot, BOOT_ID_LEN);
+    if (fd >= 0) {
+        (void)close(fd);
+    }
+    return n != BOOT_ID_LEN ? 0
+                            : (size_t)snprintf(text, KRN_LASTEND_MAX, "%s %s %ju\n", state, boot,
+                                               (uintmax_t)st->st_ino);
+}
+
+static bool path_of(const char *data_dir, char path[PATH_MAX])
+{
+    return snprintf(path, PATH_MAX, "%s/last-end", data_dir) < PATH_MAX;
+}
+
+int32_t krn_lastend_read(const char *data_dir)
+{
+    enum { STATE_LEN = sizeof "running " - 1 };
+    char path[PATH_MAX], found[KRN_LASTEND_MAX], expected[KRN_LASTEND_MAX];
+    struct stat st;
+    int32_t end = STI_END_UNCLEAN;
+    int fd = path_of(data_dir, path) ? open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW) : -1;
+    if (fd < 0) {
+        return end;
+    }
+    if (fstat(fd, &st) == 0 && st.st_mtim.tv_sec == st.st_ctim.tv_sec &&
+        st.st_mtim.tv_nsec == st.st_ctim.tv_nsec) {
+        size_t len = text_for("stopped", &st, expected), behind = STATE_LEN + BOOT_ID_LEN;
+        bool own = len > 0 && read(fd, found, sizeof found) == (ssize_t)len &&
+                   memcmp(found + behind, expected + behind, len - behind) == 0;
+        bool same_boot = own && memcmp(found + STATE_LEN, expected + STATE_LEN, BOOT_ID_LEN) == 0;
+        if (own && memcmp(found, "running ", STATE_LEN) == 0) {
+            end = same_boot ? STI_END_UNCLEAN : STI_END_POWER_LOST;
+        } else if (same_boot && memcmp(found, expected, STATE_LEN) == 0) {
+            end = STI_END_ORDERLY;
+        }
+    }
+    (void)close(fd);
+    return end;
+}
+
+/* Overwrite the file in place: it is smaller than a sector, so that a loss of power leaves the old
+ * text or the new one. */
+static void note(const char *data_dir, const char *state)
+{
+    char path[PATH_MAX], text[KRN_LASTEND_MAX];
+    struct stat st;
+    int fd = path_of(data_dir, path) ? open(path, O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0640)
+                                     : -1;
+    if (fd < 0) {
+        return;
+    }
+    size_t len = fstat(fd, &st) == 0 ? text_for(state, &st, text) : 0;
+    bool written = len > 0 && pwrite(fd, text, len, 0) == (ssize_t)len && fdatasync(fd) == 0;
+    if (written && st.st_size == 0) { /* it is new: its name has to last, too */
+        int dir_fd = open(data_dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+        written = dir_fd >= 0 && fsync(dir_fd) == 0;
+        if (dir_fd >= 0) {
+            (void)close(dir_fd);
+        }
+    }
+    if (!written && unlink(path) != 0 && ftruncate(fd, 0) != 0) {
+        /* An old text stays, and may hide the next crash. */
+    }
+    (void)close(fd);
+}
+
+size_t krn_lastend_keep(const char *data_dir, char text[KRN_LASTEND_MAX])
+{
+    char path[PATH_MAX];
+    int fd = path_of(data_dir, path) ? open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW) : -1;
+    ssize_t len = fd < 0 ? 0 : read(fd, text, KRN_LASTEND_MAX);
+    if (fd >= 0) {
+        (void)close(fd);
+    }
+    return len < 0 ? 0 : (size_t)len;
+}
+
+void krn_lastend_restore(const char *data_dir, const char *text, size_t len)
+{
+    char path[PATH_MAX];
+    int fd = path_of(data_dir, path) ? open(path, O_WRONLY | O_CLOEXEC | O_NOFOLLOW) : -1;
+    if (fd < 0) {
+        return;
+    }
+    if (len == 0 || pwrite(fd, text, len, 0) != (ssize_t)len || ftruncate(fd, (off_t)len) != 0 ||
+        fdatasync(fd) != 0) {
+        (void)unlink(path); /* without the file the end counts as unclean */
+    }
+    (void)close(fd);
+}
+
+void krn_lastend_running(const char *data_dir)
+{
+    note(data_dir, "running");
+}
+
+void krn_lastend_stopped(const char *data_dir)
+{
+    note(data_dir, "stopped");
+}

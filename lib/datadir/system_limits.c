@@ -1,0 +1,158 @@
+/* system_limits.c -- see system_limits.h. */
+#include "lib/datadir/system_limits.h"
+
+#include <inttypes.h>
+#include <limits.h>
+#include <linux/magic.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/resource.h>
+#include <sys/vfs.h>
+
+#include "streamit/plugin.h"
+
+#define MIB (1024u * 1024u)
+
+/* What a node needs at least. */
+enum {
+    FILES = 4096,       /* a sixteenth is for segments, three quarters for connections */
+    MAPS = 65530,       /* the default of Linux */
+    MEMORY_MIB = 512,   /* requests in flight, partitions, connections, some page cache */
+    SWAPPED_MIB = 16,   /* less are pages that nobody uses */
+    FILE_MIB = 1024,    /* a segment of the default size */
+    DISK_MIB = 4 * 1024 /* retention deletes whole segments */
+};
+
+/* The number after `key` in a small file; `other` if there is none. */
+static uint64_t number_in(const char *path, const char *key, uint64_t other)
+{
+    char line[256], *end;
+    FILE *file = fopen(path, "re");
+    size_t len = strlen(key);
+    while (file != NULL && fgets(line, sizeof line, file) != NULL) {
+        if (strncmp(line, key, len) == 0) {
+            uint64_t value = strtoull(line + len, &end, 10);
+            other = end > line + len ? value : other; /* "max" is no number */
+            break;
+        }
+    }
+    if (file != NULL) {
+        (void)fclose(file);
+    }
+    return other;
+}
+
+static uint64_t kib_in(const char *path, const char *key, uint64_t other)
+{
+    uint64_t value = number_in(path, key, KRN_UNLIMITED);
+    return value == KRN_UNLIMITED ? other : value * 1024u;
+}
+
+/* The memory limit of the control group (version 2), as containers and services have one. */
+static uint64_t group_memory(void)
+{
+    char line[PATH_MAX], path[PATH_MAX + 64];
+    uint64_t most = KRN_UNLIMITED;
+    FILE *file = fopen("/proc/self/cgroup", "re");
+    while (file != NULL && fgets(line, sizeof line, file) != NULL) {
+        if (strncmp(line, "0::", 3) == 0) {
+            line[strcspn(line, "\n")] = '\0';
+            (void)snprintf(path, sizeof path, "/sys/fs/cgroup%s/memory.max", line + 3);
+            most = number_in(path, "", KRN_UNLIMITED);
+        }
+    }
+    if (file != NULL) {
+        (void)fclose(file);
+    }
+    return most;
+}
+
+/* The hard limit: the daemon raises the other one to it when it starts. */
+static uint64_t limit_of(int resource)
+{
+    struct rlimit limit;
+    return getrlimit((__rlimit_resource_t)resource, &limit) != 0 || limit.rlim_max == RLIM_INFINITY
+               ? KRN_UNLIMITED
+               : limit.rlim_max;
+}
+
+void krn_machine_measure(const char *data_dir, struct krn_machine *out)
+{
+    struct statfs disk;
+    uint64_t group = group_memory();
+    *out =
+        (struct krn_machine){.files_max = limit_of(RLIMIT_NOFILE),
+                             .file_bytes_max = limit_of(RLIMIT_FSIZE),
+                             .address_bytes_max = limit_of(RLIMIT_AS),
+                             .maps_max = number_in("/proc/sys/vm/max_map_count", "", KRN_UNLIMITED),
+                             .memory_bytes = kib_in("/proc/meminfo", "MemTotal:", KRN_UNLIMITED),
+                             .swapped_bytes = kib_in("/proc/self/status", "VmSwap:", 0),
+                             .disk_bytes = KRN_UNLIMITED,
+                             .disk_free_bytes = KRN_UNLIMITED};
+    out->memory_bytes = group < out->memory_bytes ? group : out->memory_bytes;
+    if (statfs(data_dir, &disk) == 0) {
+        out->disk_type = (uint32_t)disk.f_type;
+        out->disk_bytes = (uint64_t)disk.f_blocks * (uint64_t)disk.f_bsize;
+        out->disk_free_bytes = (uint64_t)disk.f_bavail * (uint64_t)disk.f_bsize;
+    }
+}
+
+static const char *disk_condition(uint32_t type, const char **detail)
+{
+    switch (type) {
+    case TMPFS_MAGIC:
+    case RAMFS_MAGIC:
+        *detail = "the data folder is in memory (tmpfs)";
+        return "data_in_memory";
+    case NFS_SUPER_MAGIC:
+    case SMB_SUPER_MAGIC:
+    case CIFS_SUPER_MAGIC:
+    case SMB2_SUPER_MAGIC:
+    case CEPH_SUPER_MAGIC:
+        *detail = "the data folder is on a network file system";
+        return "data_on_network";
+    case OVERLAYFS_SUPER_MAGIC:
+        *detail = "the data folder is in the writable layer of a container (overlayfs)";
+        return "data_in_container";
+    default:
+        return NULL;
+    }
+}
+
+void krn_machine_judge(const struct krn_machine *m, krn_condition_visit *visit, void *arg)
+{
+    const struct {
+        const char *name, *what;
+        uint64_t value;
+        const char *unit;
+        bool bad;
+    } rows[] = {
+        {"open_files", "the process may open only", m->files_max, "files", m->files_max < FILES},
+        {"memory_maps", "the process may have only", m->maps_max, "memory maps",
+         m->maps_max < MAPS},
+        {"address_space", "the address space of the process is limited to",
+         m->address_bytes_max / MIB, "MB", m->address_bytes_max != KRN_UNLIMITED},
+        {"file_size", "the process may write files of only", m->file_bytes_max / MIB, "MB",
+         m->file_bytes_max / MIB < FILE_MIB},
+        {"memory", "the node can use only", m->memory_bytes / MIB, "MB of memory",
+         m->memory_bytes / MIB < MEMORY_MIB},
+        {"swapped", "the system has swapped out", m->swapped_bytes / MIB, "MB of the node's memory",
+         m->swapped_bytes / MIB >= SWAPPED_MIB},
+        {"disk_small", "the disk of the data folder has only", m->disk_bytes / MIB, "MB",
+         m->disk_bytes / MIB < DISK_MIB},
+    };
+    char text[128];
+    const char *detail = NULL, *disk = disk_condition(m->disk_type, &detail);
+    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+        if (rows[i].bad) {
+            (void)snprintf(text, sizeof text, "%s %" PRIu64 " %s", rows[i].what, rows[i].value,
+                           rows[i].unit);
+            visit(arg, "kernel", rows[i].name, STI_HEALTH_ADVICE, text);
+        }
+    }
+    if (disk != NULL) {
+        visit(arg, "kernel", disk, STI_HEALTH_ADVICE, detail);
+    }
+}

@@ -1,0 +1,114 @@
+/* test_clean_shutdown.c -- the mark that an orderly end leaves, and what does not count as one. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+
+#include <cmocka.h>
+
+#include <fcntl.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "lib/datadir/clean_shutdown.h"
+#include "streamit/plugin.h"
+#include "test_host.h"
+
+static char *dir, file[600];
+
+static void test_it_counts_once(void **state)
+{
+    (void)state;
+    assert_int_equal(krn_lastend_read(dir), STI_END_UNCLEAN); /* the first start */
+    krn_lastend_stopped(dir);
+    assert_int_equal(krn_lastend_read(dir), STI_END_ORDERLY);
+    assert_int_equal(krn_lastend_read(dir), STI_END_ORDERLY); /* the start has failed */
+    krn_lastend_running(dir);
+    assert_int_equal(krn_lastend_read(dir), STI_END_UNCLEAN); /* killed meanwhile */
+}
+
+static void test_a_failed_start_puts_it_back(void **state)
+{
+    (void)state;
+    char text[KRN_LASTEND_MAX];
+    krn_lastend_stopped(dir);
+    size_t len = krn_lastend_keep(dir, text);
+    krn_lastend_running(dir);
+    krn_lastend_restore(dir, text, len);
+    assert_int_equal(krn_lastend_read(dir), STI_END_ORDERLY);
+    krn_lastend_restore(dir, text, 0);
+    assert_int_equal(krn_lastend_keep(dir, text), 0);
+    assert_int_equal(krn_lastend_read(dir), STI_END_UNCLEAN);
+}
+
+/* As an earlier boot would have left it. */
+static void test_another_boot(void **state)
+{
+    (void)state;
+    for (int running = 0; running < 2; running++) {
+        (running ? krn_lastend_running : krn_lastend_stopped)(dir);
+        int fd = open(file, O_WRONLY);
+        assert_int_equal(pwrite(fd, "xxxxxxxx", 8, 8), 8);
+        close(fd);
+        int32_t end = running ? STI_END_POWER_LOST : STI_END_UNCLEAN;
+        assert_int_equal(krn_lastend_read(dir), end);
+        assert_int_equal(krn_lastend_read(dir), end); /* the start has failed */
+    }
+    krn_lastend_running(dir);
+    assert_int_equal(krn_lastend_read(dir), STI_END_UNCLEAN);
+}
+
+/* The folder was restored from a copy: its log may be older than what clients have read. */
+static void test_a_copy(void **state)
+{
+    char copy[700], text[100];
+    struct stat st;
+    (void)state;
+    snprintf(copy, sizeof copy, "%s.copy", file);
+    for (int kind = 0; kind < 4; kind++) {
+        bool with_times = kind % 2 != 0;
+        (kind < 2 ? krn_lastend_stopped : krn_lastend_running)(dir);
+        int from = open(file, O_RDONLY), to = open(copy, O_WRONLY | O_CREAT | O_EXCL, 0600);
+        assert_int_equal(fstat(from, &st), 0);
+        ssize_t len = read(from, text, sizeof text);
+        assert_int_equal(write(to, text, (size_t)len), len);
+        const struct timespec times[2] = {st.st_atim, st.st_mtim};
+        assert_int_equal(with_times ? futimens(to, times) : 0, 0);
+        close(from);
+        close(to);
+        assert_int_equal(rename(copy, file), 0);
+        assert_int_equal(krn_lastend_read(dir), STI_END_UNCLEAN);
+        krn_lastend_running(dir);
+    }
+}
+
+static void test_it_cannot_be_written(void **state)
+{
+    (void)state;
+    assert_int_equal(unlink(file), 0);
+    assert_int_equal(mkdir(file, 0700), 0);
+    krn_lastend_stopped(dir);
+    assert_int_equal(krn_lastend_read(dir), STI_END_UNCLEAN);
+    assert_int_equal(rmdir(file), 0);
+    krn_lastend_stopped("/nonexistent");
+    assert_int_equal(krn_lastend_read("/nonexistent"), STI_END_UNCLEAN);
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_it_counts_once),
+        cmocka_unit_test(test_a_failed_start_puts_it_back),
+        cmocka_unit_test(test_another_boot),
+        cmocka_unit_test(test_a_copy),
+        cmocka_unit_test(test_it_cannot_be_written),
+    };
+    dir = test_dir_new("lastend");
+    snprintf(file, sizeof file, "%s/last-end", dir);
+    int failed = cmocka_run_group_tests(tests, NULL, NULL);
+    test_dir_remove(dir);
+    return failed;
+}

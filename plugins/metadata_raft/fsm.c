@@ -1,0 +1,262 @@
+/* fsm.c -- the replicated state: the broker's state machine, and beside it who the members are.
+ *
+ * The index that the broker sees counts its own commands only. A snapshot is
+ *
+ *   version (1)  index (8)  term of the last entry (8)  members  the broker's snapshot
+ */
+#include <inttypes.h>
+#include <stdlib.h>
+
+#include "internal.h"
+
+enum {
+    SNAPSHOT_VERSION = 1,
+    SNAPSHOT_PAUSE_US = 1000000,
+    TRAILING_MIN = 16,
+    TRAILING_MAX = 4096,
+    TRAILING_BYTES = 4 * 1024 * 1024 /* entries kept for followers that are a little behind */
+};
+
+static struct mra *mra_of(const struct raft_fsm *machine)
+{
+    return machine->data;
+}
+
+/* The state would no longer be that of the log. */
+static _Noreturn void die(struct mra *mra, const char *what, const struct sti_err *err)
+{
+    sti_log(mra->host, STI_LOG_ERROR, "metadata_not_applied", what, STI_F_UINT("index", mra->index),
+            STI_F_STR("cause", err->msg));
+    abort();
+}
+
+void mra_publish(struct mra *mra)
+{
+    raft_id leader = 0;
+    const char *address;
+    if (mra->running) {
+        raft_leader(&mra->raft, &leader, &address);
+    }
+    for (size_t i = 0; i < mra->members.count; i++) {
+        struct mra_member *member = &mra->members.items[i];
+        member->role = -1;
+        for (unsigned k = 0; mra->running && k < mra->raft.configuration.n; k++) {
+            if (mra->raft.configuration.servers[k].id == member->card.raft_id) {
+                member->role = mra->raft.configuration.servers[k].role;
+            }
+        }
+    }
+    const struct mra_member *leads = mra_member_of(&mra->members, leader);
+    pthread_mutex_lock(&mra->mu);
+    mra->leads = mra->told_term != 0;
+    mra->term = mra->running ? raft_current_term(&mra->raft) : 0;
+    mra->leader = leader != 0 && leader == mra->self.raft_id ? mra->self.node_id
+                  : leads == NULL                            ? -1
+                                                             : leads->card.node_id;
+    mra_members_copy(&mra->view, &mra->members);
+    pthread_mutex_unlock(&mra->mu);
+}
+
+/* ---- entries --------------------------------------------------------------------------------- */
+
+static void tell_recovered(struct mra *mra)
+{
+    struct sti_err err;
+    mra->index++;
+    if (STI_HAS(mra->fsm, recovered) &&
+        mra->fsm->recovered(mra->fsm_ctx, mra->index, &err) != STI_OK) {
+        die(mra, "the recovery of the cluster could not be stored", &err);
+    }
+}
+
+static void apply_own(struct mra *mra, enum mra_item_kind kind, struct mra_in *in, uint64_t term)
+{
+    struct mra_card card;
+    struct mra_member *member;
+    switch (kind) {
+    case MRA_LEAD:
+        if (mra_get64(in) == mra->self.raft_id) {
+            mra->ready_term = term;
+        }
+        return;
+    case MRA_JOIN:
+        mra_card_get(in, &card);
+        if (!in->bad) {
+            mra_members_join(&mra->members, &card);
+        }
+        break;
+    case MRA_LEAVE:
+        member = mra_member_of(&mra->members, mra_get64(in));
+        if (member != NULL) {
+            member->leaving = true;
+        }
+        break;
+    case MRA_FORGET:
+        mra_members_forget(&mra->members, mra_get64(in));
+        break;
+    case MRA_ALONE:
+        mra_card_get(in, &card);
+        mra->members.count = 0;
+        mra_members_join(&mra->members, &card);
+        tell_recovered(mra);
+        break;
+    default: {
+        struct sti_err err;
+        (void)sti_err_set(&err, STI_E_UNSUPPORTED, "an entry of kind %d", (int)kind);
+        die(mra, "an entry of a newer version; upgrade this node", &err);
+    }
+    }
+    mra->step_us = 0; /* the members have changed */
+    mra_publish(mra);
+}
+
+static void apply_item(struct mra *mra, struct mra_in *in, uint64_t term, uint64_t session)
+{
+    enum mra_item_kind kind = (enum mra_item_kind)mra_get8(in);
+    uint64_t number = mra_get64(in);
+    size_t len = mra_get32(in);
+    const uint8_t *data = mra_get(in, len);
+    struct sti_err err;
+    int verdict = STI_OK;
+    if (data == NULL) {
+        return;
+    }
+    sti_err_clear(&err);
+    if (kind != MRA_COMMAND) {
+        struct mra_in own = {.data = data, .left = len};
+        apply_own(mra, kind, &own, term);
+    } else if (mra->fsm->apply(mra->fsm_ctx, ++mra->index, data, len, &verdict, &err) != STI_OK) {
+        die(mra, "the broker could not apply a command of the cluster", &err);
+    }
+    if (session == mra->proposals.session) {
+        mra_proposals_applied(mra, number, mra->index, verdict, &err);
+    }
+}
+
+static int machine_apply(struct raft_fsm *machine, const struct raft_buffer *buf, void **result)
+{
+    struct mra *mra = mra_of(machine);
+    struct mra_in in = {.data = buf->base, .left = buf->len};
+    uint8_t version = mra_get8(&in);
+    uint64_t term = mra_get64(&in), session = mra_get64(&in);
+    uint32_t count = mra_get32(&in);
+    *result = NULL;
+    if (term > mra->applied_term) {
+        mra->applied_term = term;
+        mra_proposals_term(mra, term);
+    }
+    for (uint32_t i = 0; i < count && !in.bad; i++) {
+        apply_item(mra, &in, term, session);
+    }
+    if (in.bad || version != 1) {
+        struct sti_err err;
+        (void)sti_err_set(&err, STI_E_DATA_LOSS, "an entry of version %u is malformed", version);
+        die(mra, "an entry of the cluster's log cannot be read", &err);
+    }
+    sti_metric_add(mra->figures.commands, count);
+    sti_metric_set(mra->figures.index, mra->index);
+    mra->applied_bytes += buf->len;
+    if (mra->applied_bytes > (uint64_t)mra->conf->snapshot_log_bytes) {
+        raft_set_snapshot_threshold(&mra->raft, 1); /* at once */
+    }
+    return 0;
+}
+
+/* ---- snapshots ------------------------------------------------------------------------------- */
+
+static int sink_write(void *ctx, const void *data, size_t len, struct sti_err *err)
+{
+    (void)err;
+    mra_put(ctx, data, len);
+    return STI_OK;
+}
+
+void mra_state_put(struct mra_out *out, uint64_t index, uint64_t term,
+                   const struct mra_members *members)
+{
+    mra_put8(out, SNAPSHOT_VERSION);
+    mra_put64(out, index);
+    mra_put64(out, term);
+    mra_members_put(members, out);
+}
+
+/* How many entries stay for followers: fewer when they are large. */
+static unsigned trailing(const struct mra *mra)
+{
+    const struct raft *raft = &mra->raft;
+    uint64_t count = raft->last_applied - raft->trail.snapshot.index + 1;
+    uint64_t fit = TRAILING_BYTES / (mra->applied_bytes / count + 1);
+    return (unsigned)(fit < TRAILING_MIN ? TRAILING_MIN : fit > TRAILING_MAX ? TRAILING_MAX : fit);
+}
+
+static int machine_snapshot(struct raft_fsm *machine, struct raft_buffer **bufs, unsigned *count)
+{
+    struct mra *mra = mra_of(machine);
+    const struct sti_host *host = mra->host;
+    struct mra_out out = {0};
+    const struct sti_metadata_sink sink = {.write = sink_write, .ctx = &out};
+    struct sti_err err;
+    uint64_t now_us = sti_now_us(host);
+    /* Guard: the library may ask between applying a change of the members and noting it as
+     * committed. The snapshot would hold the old members, and two majorities may come of that. */
+    const struct raft *raft = &mra->raft;
+    bool changes = raft->configuration_uncommitted_index != 0 &&
+                   raft->configuration_uncommitted_index <= raft->last_applied;
+    if (changes || now_us < mra->snapshot_us) {
+        return RAFT_BUSY; /* it asks again */
+    }
+    mra->snapshot_us = now_us + SNAPSHOT_PAUSE_US;
+    mra_state_put(&out, mra->index, mra->applied_term, &mra->members);
+    int rc = mra->fsm->snapshot(mra->fsm_ctx, &sink, &err);
+    if (rc != STI_OK) {
+        sti_log(host, STI_LOG_WARN, "metadata_snapshot_failed",
+                "no snapshot of the cluster could be stored; the log keeps growing",
+                STI_F_STR("cause", err.msg));
+        mra_out_fini(&out);
+        return RAFT_INVALID;
+    }
+    raft_set_snapshot_trailing(&mra->raft, trailing(mra));
+    raft_set_snapshot_threshold(&mra->raft, (unsigned)mra->conf->snapshot_log_entries);
+    mra->applied_bytes = 0;
+    sti_metric_add(mra->figures.snapshots, 1);
+    *count = 1;
+    *bufs = mra_alloc(sizeof **bufs);
+    **bufs = (struct raft_buffer){.base = out.data, .len = out.len};
+    return 0;
+}
+
+static int machine_restore(struct raft_fsm *machine, struct raft_buffer *buf)
+{
+    struct mra *mra = mra_of(machine);
+    struct mra_in in = {.data = buf->base, .left = buf->len};
+    struct sti_err err;
+    sti_err_clear(&err);
+    uint8_t version = mra_get8(&in);
+    mra->index = mra_get64(&in);
+    mra->applied_term = mra_get64(&in);
+    mra_members_get(&mra->members, &in);
+    int rc = in.bad || version != SNAPSHOT_VERSION
+                 ? sti_err_set(&err, STI_E_UNSUPPORTED, "a snapshot of version %u", version)
+                 : mra->fsm->restore(mra->fsm_ctx, mra->index, in.data, in.left, &err);
+    if (rc != STI_OK && !mra->running) {
+        mra->failure = err; /* open returns it */
+        return RAFT_INVALID;
+    }
+    if (rc != STI_OK) {
+        die(mra, "a snapshot of the cluster could not be restored", &err);
+    }
+    raft_free(buf->base);
+    mra->applied_bytes = 0;
+    mra_proposals_restored(mra, mra->applied_term);
+    mra_publish(mra);
+    return 0;
+}
+
+void mra_machine_init(struct mra *mra)
+{
+    mra->machine = (struct raft_fsm){.version = 1,
+                                     .data = mra,
+                                     .apply = machine_apply,
+                                     .snapshot = machine_snapshot,
+                                     .restore = machine_restore};
+}

@@ -1,0 +1,217 @@
+/* voters.c -- who votes: the leader brings C-Raft's configuration in line with the members.
+ *
+ * One change at a time, each decided again from what is there, so that a new leader goes on where
+ * the last one was:
+ *
+ *   - A new member gets the log first, as a stand-by.
+ *   - Stand-bys that have caught up get votes until there are `voters_max`. From one voter the way
+ *     leads to three, never to two for long: with two, one failure stops the cluster. The first
+ *     votes go to listed nodes; later ones also to others, in the place of a voter that leaves.
+ *   - A member leaves when it was removed, or when its node has come back with another disk, and so
+ *     as another member. Its vote is replaced first.
+ *   - A vote is taken away only if two other voters remain, and both have all that is committed.
+ *     Otherwise one crash could leave a cluster that never elects again.
+ */
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "internal.h"
+
+static int role_of(const struct mra *mra, uint64_t raft_id)
+{
+    const struct raft_configuration *conf = &mra->raft.configuration;
+    for (unsigned i = 0; i < conf->n; i++) {
+        if (conf->servers[i].id == raft_id) {
+            return conf->servers[i].role;
+        }
+    }
+    return -1;
+}
+
+/* It was removed, or its node has another disk now. As long as the old one answers, there are two
+ * machines with the same node id, and it stays. */
+static bool leaves(struct mra *mra, const struct mra_member *member)
+{
+    if (member->leaving) {
+        return true;
+    }
+    for (size_t i = (size_t)(member - mra->members.items) + 1; i < mra->members.count; i++) {
+        if (mra->members.items[i].card.node_id == member->card.node_id) {
+            return member->card.raft_id != mra->self.raft_id &&
+                   mra_link_of(mra, member->card.raft_id) == NULL;
+        }
+    }
+    return false;
+}
+
+static bool has_caught_up(struct mra *mra, uint64_t raft_id)
+{
+    raft_index match;
+    return raft_match_index(&mra->raft, raft_id, &match) == 0 &&
+           match >= raft_commit_index(&mra->raft);
+}
+
+static bool may_lose_vote(struct mra *mra, uint64_t raft_id)
+{
+    const struct raft_configuration *conf = &mra->raft.configuration;
+    unsigned rest = 0;
+    for (unsigned i = 0; i < conf->n; i++) {
+        if (conf->servers[i].role == RAFT_VOTER && conf->servers[i].id != raft_id) {
+            if (!has_caught_up(mra, conf->servers[i].id)) {
+                return false;
+            }
+            rest++;
+        }
+    }
+    return rest >= 2 && raft_id != mra->self.raft_id;
+}
+
+/* ---- changes --------------------------------------------------------------------------------- */
+
+static void changed(struct raft_change *req, int status)
+{
+    struct mra *mra = (struct mra *)(void *)((char *)req - offsetof(struct mra, change));
+    (void)status; /* the next step looks at what is there */
+    mra->changing = false;
+    mra->step_us = 0;
+    mra_publish(mra);
+}
+
+static bool assign(struct mra *mra, uint64_t raft_id, int role)
+{
+    mra->changing = raft_assign(&mra->raft, &mra->change, raft_id, role, changed) == 0;
+    return true;
+}
+
+/* Admit members that C-Raft does not know, or not as stand-bys. @return true: there was one */
+static bool admit(struct mra *mra)
+{
+    for (size_t i = 0; i < mra->members.count; i++) {
+        const struct mra_member *member = &mra->members.items[i];
+        int role = role_of(mra, member->card.raft_id);
+        char address[24]; /* C-Raft refuses two servers with one address; real ones are ours */
+        if ((role != -1 && role != RAFT_SPARE) || leaves(mra, member)) {
+            continue;
+        }
+        if (role == -1) {
+            (void)snprintf(address, sizeof address, "%" PRIu64, member->card.raft_id);
+            mra->changing =
+                raft_add(&mra->raft, &mra->change, member->card.raft_id, address, changed) == 0;
+            return true;
+        }
+        return assign(mra, member->card.raft_id, RAFT_STANDBY);
+    }
+    return false;
+}
+
+/* Does it live at an address of node.cluster? */
+static bool is_listed(const struct mra *mra, uint64_t raft_id)
+{
+    const struct mra_link *link = mra->links;
+    while (link != NULL && !(link->configured && link->card.raft_id == raft_id)) {
+        link = link->next;
+    }
+    return link != NULL;
+}
+
+/* Find stand-bys that may vote, the one that shall be the next first. @return how many there are */
+static unsigned candidates(struct mra *mra, bool listed_only, uint64_t *next)
+{
+    unsigned count = 0;
+    bool next_listed = false;
+    for (size_t i = 0; i < mra->members.count; i++) {
+        const struct mra_member *member = &mra->members.items[i];
+        uint64_t id = member->card.raft_id;
+        bool listed = is_listed(mra, id);
+        if (role_of(mra, id) != RAFT_STANDBY || (listed_only && !listed) || leaves(mra, member) ||
+            mra_link_of(mra, id) == NULL) {
+            continue;
+        }
+        if (!has_caught_up(mra, id)) {
+            mra->step_us = sti_now_us(mra->host) + MRA_SOON_US; /* it will */
+            continue;
+        }
+        if (count == 0 || (listed && !next_listed)) {
+            *next = id;
+            next_listed = listed;
+        }
+        count++;
+    }
+    return count;
+}
+
+static bool give_vote(struct mra *mra)
+{
+    unsigned voters = 0;
+    uint64_t next = 0;
+    for (size_t i = 0; i < mra->members.count; i++) {
+        const struct mra_member *member = &mra->members.items[i];
+        voters += role_of(mra, member->card.raft_id) == RAFT_VOTER && !leaves(mra, member);
+    }
+    if (voters >= (unsigned)mra->conf->voters_max) {
+        return false;
+    }
+    unsigned found = candidates(mra, voters == 1, &next);
+    /* An even number of voters survives no more failures than one less. */
+    return found > 0 && (voters % 2 == 0 || found > 1) && assign(mra, next, RAFT_VOTER);
+}
+
+/* Take one out that leaves. */
+static bool take_out(struct mra *mra)
+{
+    for (size_t i = 0; i < mra->members.count; i++) {
+        const struct mra_member *member = &mra->members.items[i];
+        uint64_t id = member->card.raft_id;
+        int role = role_of(mra, id);
+        if (!leaves(mra, member)) {
+            continue;
+        }
+        if (role == -1) {
+            struct mra_out out = {0};
+            mra_put64(&out, id);
+            mra_propose_own(mra, MRA_FORGET, out.data, out.len);
+            mra_out_fini(&out);
+            return true;
+        }
+        if (role != RAFT_VOTER || may_lose_vote(mra, id)) {
+            mra->changing = raft_remove(&mra->raft, &mra->change, id, changed) == 0;
+            return true;
+        }
+    }
+    return false;
+}
+
+void mra_votes_step(struct mra *mra)
+{
+    if (mra->told_term == 0 || mra->changing || mra->transferring) {
+        return;
+    }
+    (void)(admit(mra) || give_vote(mra) || take_out(mra));
+}
+
+/* ---- handing over ---------------------------------------------------------------------------- */
+
+static void transferred(struct raft_transfer *req)
+{
+    struct mra *mra = (struct mra *)(void *)((char *)req - offsetof(struct mra, transfer));
+    mra->transferring = false;
+}
+
+void mra_transfer(struct mra *mra)
+{
+    const struct raft_configuration *conf = &mra->raft.configuration;
+    raft_id best = 0;
+    raft_index best_match = 0, match;
+    for (unsigned i = 0; i < conf->n; i++) {
+        raft_id id = conf->servers[i].id;
+        if (conf->servers[i].role == RAFT_VOTER && id != mra->self.raft_id &&
+            mra_link_of(mra, id) != NULL && raft_match_index(&mra->raft, id, &match) == 0 &&
+            match >= best_match) {
+            best = id;
+            best_match = match;
+        }
+    }
+    if (best != 0 && !mra->transferring) {
+        mra->transferring = raft_transfer(&mra->raft, &mra->transfer, best, transferred) == 0;
+    }
+}

@@ -1,0 +1,37 @@
+/* stats.h -- the values of all metrics, and what changed since the visit before.
+ *
+ * Counters change by their growth. If a counter is smaller than before, its series was created
+ * again, and it grew by its whole value. Gauges have no growth: a change is their value, unless it
+ * is 0 and was 0. A histogram becomes two counters, `_count` and `_sum`. Histograms whose name ends
+ * with _seconds are recorded in microseconds and reported in seconds.
+ *
+ * Threads. One visit at a time.
+ */
+#ifndef STREAMIT_METRICS_LOG_STATS_H
+#define STREAMIT_METRICS_LOG_STATS_H
+
+#include "streamit/plugin.h"
+
+struct mlg_figure {
+    char *key; /* name{labels} */
+    double value, change;
+    bool changed;
+};
+
+struct mlg_list {
+    struct mlg_figure *rows;
+    size_t count, capacity;
+};
+
+struct mlg_figures {
+    const char *const *match; /* patterns of fnmatch(3): other metrics are skipped */
+    size_t match_count, series_max;
+    struct mlg_list now, before; /* `before` is sorted by key */
+    uint64_t left_out;           /* series beyond series_max, or without memory */
+};
+
+/* Visit the metrics of the node. `now` is valid until the next visit. */
+void mlg_figures_visit(struct mlg_figures *figures, const struct sti_host *host);
+void mlg_figures_fini(struct mlg_figures *figures);
+
+#endif /* STREAMIT_METRICS_LOG_STATS_H */

@@ -1,0 +1,198 @@
+/* console_http.c -- see console_http.h. */
+#include "console_http.h"
+
+#include <arpa/inet.h>
+#include <netinet/in.h>
+#include <stdlib.h>
+#include <string.h>
+#include <strings.h>
+
+#include "pages.h"
+#include "server.h"
+
+struct mpr_question {
+    struct con_question console; /* first */
+    struct MHD_Connection *connection;
+    char *user, *password; /* of libmicrohttpd */
+    char peer[INET6_ADDRSTRLEN + 8];
+    char certificate_name[TLS_NAME_MAX + 1];
+};
+
+/* ---- who asks ------------------------------------------------------------------------------ */
+
+static bool is_loopback(const struct sockaddr *from)
+{
+    if (from->sa_family == AF_INET6) {
+        const struct in6_addr *in6 = &((const struct sockaddr_in6 *)(const void *)from)->sin6_addr;
+        return IN6_IS_ADDR_LOOPBACK(in6) || (IN6_IS_ADDR_V4MAPPED(in6) && in6->s6_addr[12] == 127);
+    }
+    return from->sa_family == AF_INET &&
+           ntohl(((const struct sockaddr_in *)(const void *)from)->sin_addr.s_addr) >> 24 == 127;
+}
+
+bool mpr_is_local(const struct sockaddr *from, const char *host, bool forwarded)
+{
+    char name[64] = "";
+    struct in_addr in;
+    if (!is_loopback(from) || host == NULL || forwarded) {
+        return false;
+    }
+    size_t len = host[0] == '[' ? strcspn(host, "]") + 1 : strcspn(host, ":");
+    if (len < sizeof name && len <= strlen(host)) {
+        memcpy(name, host, len);
+    }
+    return strcasecmp(name, "localhost") == 0 || strcmp(name, "[::1]") == 0 ||
+           (inet_pton(AF_INET, name, &in) == 1 && ntohl(in.s_addr) >> 24 == 127);
+}
+
+static const char *header_of(struct MHD_Connection *connection, const char *name)
+{
+    return MHD_lookup_connection_value(connection, MHD_HEADER_KIND, name);
+}
+
+static void peer_show(const struct sockaddr *from, char *out, size_t size)
+{
+    char host[INET6_ADDRSTRLEN] = "?";
+    if (from->sa_family == AF_INET6) {
+        const struct sockaddr_in6 *in6 = (const struct sockaddr_in6 *)(const void *)from;
+        (void)inet_ntop(AF_INET6, &in6->sin6_addr, host, sizeof host);
+        (void)snprintf(out, size, "[%s]:%u", host, ntohs(in6->sin6_port));
+    } else {
+        const struct sockaddr_in *in = (const struct sockaddr_in *)(const void *)from;
+        (void)inet_ntop(AF_INET, &in->sin_addr, host, sizeof host);
+        (void)snprintf(out, size, "%s:%u", host, ntohs(in->sin_port));
+    }
+}
+
+static void credentials_fill(struct mpr_question *q, const char *url)
+{
+    static const char scheme[] = "Bearer ";
+    const char *header = header_of(q->connection, MHD_HTTP_HEADER_AUTHORIZATION);
+    struct sti_credentials *from = &q->console.from;
+    *from = (struct sti_credentials){.struct_size = sizeof *from,
+                                     .mechanism = header == NULL ? "none" : "unknown",
+                                     .identity = "",
+                                     .peer = q->peer,
+                                     .target = url};
+    const char *name;
+    from->encrypted = mpr_server_encrypted(q->connection, &name);
+    q->user = MHD_basic_auth_get_username_password(q->connection, &q->password);
+    if (q->user != NULL && q->password != NULL) {
+        from->mechanism = "plain";
+        from->identity = q->user;
+        from->secret = q->password;
+        from->secret_len = (uint32_t)strlen(q->password);
+    } else if (header != NULL && strncasecmp(header, scheme, sizeof scheme - 1) == 0) {
+        from->mechanism = "bearer";
+        from->secret = header + sizeof scheme - 1;
+        from->secret_len = (uint32_t)strlen(header + sizeof scheme - 1);
+    } else if (header == NULL && name != NULL) {
+        (void)snprintf(q->certificate_name, sizeof q->certificate_name, "%s", name);
+        from->mechanism = "x509";
+        from->identity = q->certificate_name;
+    }
+}
+
+/* ---- questions ----------------------------------------------------------------------------- */
+
+static enum MHD_Result on_argument(void *arg, enum MHD_ValueKind kind, const char *key,
+                                   const char *value)
+{
+    (void)kind;
+    (void)json_object_set_new(arg, key, json_string(value == NULL ? "" : value));
+    return MHD_YES;
+}
+
+static void on_done(struct con_question *console)
+{
+    MHD_resume_connection(((struct mpr_question *)(void *)console)->connection);
+}
+
+struct mpr_question *mpr_question_ask(struct con *con, struct MHD_Connection *connection,
+                                      const char *url)
+{
+    struct mpr_question *q = calloc(1, sizeof *q);
+    if (q == NULL) {
+        return NULL;
+    }
+    const struct sockaddr *from =
+        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
+    bool forwarded = header_of(connection, "X-Forwarded-For") != NULL ||
+                     header_of(connection, "Forwarded") != NULL;
+    q->connection = connection;
+    peer_show(from, q->peer, sizeof q->peer);
+    credentials_fill(q, url);
+    q->console.what = mpr_page_is_private(url) ? "access" : strrchr(url, '/') + 1;
+    q->console.args = json_object();
+    q->console.local = mpr_is_local(from, header_of(connection, MHD_HTTP_HEADER_HOST), forwarded);
+    q->console.done = on_done;
+    (void)MHD_get_connection_values(connection, MHD_GET_ARGUMENT_KIND, on_argument,
+                                    q->console.args);
+    MHD_suspend_connection(connection);
+    con_ask(con, &q->console);
+    return q;
+}
+
+bool mpr_question_succeeded(const struct mpr_question *question)
+{
+    return question->console.status == STI_OK;
+}
+
+static unsigned http_status(int status)
+{
+    switch (status) {
+    case STI_OK:
+        return 200;
+    case STI_E_INVALID_ARGUMENT:
+        return 400;
+    case STI_E_UNAUTHENTICATED:
+        return 401;
+    case STI_E_PERMISSION_DENIED:
+        return 403;
+    case STI_E_NOT_FOUND:
+    case STI_E_UNKNOWN_TOPIC:
+    case STI_E_UNKNOWN_PARTITION:
+        return 404;
+    default:
+        return 503;
+    }
+}
+
+struct MHD_Response *mpr_question_response(struct mpr_question *question, unsigned *status)
+{
+    struct con_question *q = &question->console;
+    *status = http_status(q->status);
+    if (q->status != STI_OK) {
+        json_t *error = json_pack("{s:s,s:b}", "error", q->err.msg, "login", (int)q->login);
+        q->body = json_dumps(error, JSON_COMPACT);
+        q->len = q->body == NULL ? 0 : strlen(q->body);
+        json_decref(error);
+    }
+    struct MHD_Response *response =
+        MHD_create_response_from_buffer(q->len, q->body, MHD_RESPMEM_MUST_FREE);
+    if (response == NULL) {
+        return NULL;
+    }
+    q->body = NULL; /* it belongs to the response now */
+    (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CONTENT_TYPE, "application/json");
+    /* A browser asks for a password only when its user wants to log in, and then shows the page. */
+    bool is_login = strcmp(q->what, "login") == 0;
+    if (is_login && q->status == STI_OK) {
+        *status = MHD_HTTP_SEE_OTHER;
+        (void)MHD_add_response_header(response, MHD_HTTP_HEADER_LOCATION, "../");
+    } else if ((is_login || strcmp(q->what, "access") == 0) && q->login) {
+        (void)MHD_add_response_header(response, MHD_HTTP_HEADER_WWW_AUTHENTICATE,
+                                      "Basic realm=\"StreamIt\", charset=\"UTF-8\"");
+    }
+    return response;
+}
+
+void mpr_question_free(struct mpr_question *q)
+{
+    if (q != NULL) {
+        MHD_free(q->user);
+        MHD_free(q->password);
+        free(q->console.body);
+        free(q);
+    }
+}

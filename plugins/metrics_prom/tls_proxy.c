@@ -1,0 +1,312 @@
+/* tls_proxy.c -- see tls_proxy.h. */
+#include "tls_proxy.h"
+
+#include <errno.h>
+#include <microhttpd.h>
+#include <netdb.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
+#include <poll.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/eventfd.h>
+#include <unistd.h>
+
+#include "lib/base/address.h"
+
+enum {
+    ACCEPTS = 8,   /* in one pass */
+    PAUSE_MS = 50, /* of the listener, when descriptors are short */
+    PIECE = 16 << 10,
+    OWN_FDS = 2 /* `stop` and the listener */
+};
+
+struct client {
+    int outer, inner; /* to the client; to the server, -1 during the handshake */
+    struct tls_session *session;
+    struct mpr_connection *limited; /* `outer`, while the limits apply to it */
+    bool blocked;                   /* `outer` takes no more now */
+    bool client_ended, server_ended;
+    union {
+        struct sockaddr any;
+        struct sockaddr_in6 in6;
+    } from;
+    socklen_t from_len;
+    char peer[80];
+    size_t request_pos, request_len; /* what the server has not taken yet */
+    uint8_t request[PIECE];
+};
+
+struct mpr_relay {
+    int listener, stop;
+    struct tls *tls;
+    struct MHD_Daemon *daemon;
+    struct mpr_connections *all;
+    pthread_t thread;
+    size_t count, count_max;
+    struct client **clients;
+    struct pollfd *fds; /* OWN_FDS, then `outer` and `inner` of each client */
+};
+
+/* ---- a client. Functions return false when it is to be freed --------------------------------- */
+
+static void client_free(struct mpr_relay *relay, struct client *client)
+{
+    mpr_connection_close(relay->all, client->limited);
+    tls_session_free(client->session);
+    if (client->outer >= 0) {
+        (void)close(client->outer);
+    }
+    if (client->inner >= 0) {
+        (void)close(client->inner);
+    }
+    free(client);
+}
+
+/* The server owns `fd` afterwards, also if it fails. */
+static bool hand_over(struct mpr_relay *relay, struct client *client, int fd)
+{
+    mpr_connection_close(relay->all, client->limited);
+    client->limited = NULL;
+    return MHD_add_connection(relay->daemon, fd, &client->from.any, client->from_len) == MHD_YES;
+}
+
+static bool pair_open(struct mpr_relay *relay, struct client *client)
+{
+    char name[TLS_NAME_MAX + 1] = "";
+    int pair[2];
+    if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0, pair) != 0) {
+        return false;
+    }
+    client->inner = pair[0];
+    if (tls_name(client->session) != NULL) {
+        (void)snprintf(name, sizeof name, "%s", tls_name(client->session));
+    }
+    if (send(pair[0], name, sizeof name, MSG_NOSIGNAL) != (ssize_t)sizeof name) {
+        (void)close(pair[1]);
+        return false;
+    }
+    return hand_over(relay, client, pair[1]);
+}
+
+bool mpr_relay_identify(int fd, char name[TLS_NAME_MAX + 1])
+{
+    int domain = AF_UNSPEC;
+    socklen_t len = sizeof domain;
+    bool relayed = getsockopt(fd, SOL_SOCKET, SO_DOMAIN, &domain, &len) == 0 && domain == AF_UNIX &&
+                   recv(fd, name, TLS_NAME_MAX + 1, 0) == TLS_NAME_MAX + 1;
+    name[relayed ? TLS_NAME_MAX : 0] = '\0';
+    return relayed;
+}
+
+static bool handshake(struct mpr_relay *relay, struct client *client)
+{
+    static const char refusal[] = "HTTP/1.1 400 Bad Request\r\nConnection: close\r\n"
+                                  "Content-Type: text/plain\r\nContent-Length: 37\r\n\r\n"
+                                  "this port requires TLS: use https://\n";
+    enum tls_step step = tls_handshake(client->session);
+    client->blocked = step == TLS_WANTS_WRITE;
+    if (step == TLS_PLAIN && tls_required(relay->tls)) {
+        /* Closing with unread bytes would reset the connection. */
+        (void)recv(client->outer, client->request, sizeof client->request, 0);
+        (void)send(client->outer, refusal, sizeof refusal - 1, MSG_NOSIGNAL);
+    } else if (step == TLS_PLAIN) {
+        (void)hand_over(relay, client, client->outer);
+        client->outer = -1;
+    }
+    return step == TLS_DONE ? pair_open(relay, client)
+                            : step == TLS_WANTS_READ || step == TLS_WANTS_WRITE;
+}
+
+static void copy_request(struct client *client)
+{
+    do {
+        if (client->request_len == 0) {
+            ssize_t got = tls_read(client->session, &(struct iovec){client->request, PIECE}, 1);
+            if (got == 0 || (got < 0 && errno != EAGAIN)) {
+                client->client_ended = true;
+                (void)shutdown(client->inner, SHUT_WR);
+            }
+            if (got <= 0) {
+                return;
+            }
+            client->request_pos = 0;
+            client->request_len = (size_t)got;
+        }
+        ssize_t sent = send(client->inner, client->request + client->request_pos,
+                            client->request_len, MSG_NOSIGNAL);
+        if (sent < 0 && errno == EAGAIN) {
+            return;
+        }
+        /* If the server reads no more, its answer may still be on the way. */
+        size_t done = sent < 0 ? client->request_len : (size_t)sent;
+        client->request_pos += done;
+        client->request_len -= done;
+    } while (client->request_len == 0 && tls_pending(client->session));
+}
+
+static bool copy_answer(struct client *client)
+{
+    uint8_t piece[PIECE];
+    ssize_t sent = tls_flush(client->session);
+    client->blocked = false;
+    if (sent >= 0) {
+        ssize_t got = recv(client->inner, piece, sizeof piece, 0);
+        if (got <= 0) {
+            return got < 0 && errno == EAGAIN;
+        }
+        sent = tls_write(client->session, piece, (size_t)got);
+    }
+    client->blocked = sent < 0;
+    return sent >= 0 || errno == EAGAIN;
+}
+
+static bool client_run(struct mpr_relay *relay, struct client *client, const struct pollfd fds[2])
+{
+    if (fds[0].revents == 0 && fds[1].revents == 0) {
+        return true;
+    }
+    if (client->inner < 0) {
+        bool cut = (fds[0].revents & (POLLHUP | POLLERR)) == POLLHUP; /* by connections.c */
+        return !cut && handshake(relay, client);
+    }
+    if ((fds[0].revents & (POLLHUP | POLLERR)) != 0) {
+        return false;
+    }
+    if (!client->client_ended) {
+        copy_request(client);
+    }
+    if (!copy_answer(client)) {
+        return false;
+    }
+    if ((fds[1].revents & (POLLHUP | POLLERR)) != 0 && client->blocked && !client->server_ended) {
+        client->server_ended = true;
+        client->limited = mpr_connection_open(relay->all, client->outer, &client->from.any);
+    }
+    return true;
+}
+
+static void client_watch(const struct client *client, struct pollfd fds[2])
+{
+    bool reads =
+        client->inner < 0 ? !client->blocked : client->request_len == 0 && !client->client_ended;
+    fds[0] =
+        (struct pollfd){.fd = client->outer,
+                        .events = (short)((reads ? POLLIN : 0) | (client->blocked ? POLLOUT : 0))};
+    fds[1] = (struct pollfd){.fd = client->server_ended && client->blocked ? -1 : client->inner,
+                             .events = (short)((client->blocked ? 0 : POLLIN) |
+                                               (client->request_len > 0 ? POLLOUT : 0))};
+}
+
+/* ---- the thread ------------------------------------------------------------------------------ */
+
+/* @return 0, or why there is no new client as errno */
+static int accept_one(struct mpr_relay *relay)
+{
+    const int on = 1;
+    char host[64] = "?";
+    struct client *client = calloc(1, sizeof *client);
+    if (client == NULL) {
+        return ENOMEM;
+    }
+    client->inner = -1;
+    client->from_len = sizeof client->from;
+    client->outer = accept4(relay->listener, &client->from.any, &client->from_len,
+                            SOCK_NONBLOCK | SOCK_CLOEXEC);
+    if (client->outer >= 0) {
+        client->session = tls_session_new(relay->tls, client->outer, client->peer, false);
+    }
+    if (client->session == NULL) {
+        int why = errno;
+        client_free(relay, client);
+        return why;
+    }
+    (void)setsockopt(client->outer, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
+    (void)getnameinfo(&client->from.any, client->from_len, host, sizeof host, NULL, 0,
+                      NI_NUMERICHOST);
+    /* The port is at the same place in IPv4. */
+    gco_address(client->peer, sizeof client->peer, host, ntohs(client->from.in6.sin6_port));
+    client->limited = mpr_connection_open(relay->all, client->outer, &client->from.any);
+    relay->clients[relay->count++] = client;
+    return 0;
+}
+
+static void *run(void *arg)
+{
+    struct mpr_relay *relay = arg;
+    struct pollfd *fds = relay->fds;
+    int why = 0;
+    do {
+        bool paused =
+            (why != 0 && why != EAGAIN && why != ECONNABORTED) || relay->count == relay->count_max;
+        fds[0] = (struct pollfd){.fd = relay->stop, .events = POLLIN};
+        fds[1] = (struct pollfd){.fd = paused ? -1 : relay->listener, .events = POLLIN};
+        for (size_t i = 0; i < relay->count; i++) {
+            client_watch(relay->clients[i], &fds[OWN_FDS + 2 * i]);
+        }
+        (void)poll(fds, OWN_FDS + 2 * relay->count, paused ? PAUSE_MS : -1);
+        for (size_t i = relay->count; i-- > 0;) {
+            if (!client_run(relay, relay->clients[i], &fds[OWN_FDS + 2 * i])) {
+                client_free(relay, relay->clients[i]);
+                relay->clients[i] = relay->clients[--relay->count];
+            }
+        }
+        why = fds[1].revents != 0 ? 0 : EAGAIN;
+        for (int i = 0; i < ACCEPTS && why == 0 && relay->count < relay->count_max; i++) {
+            why = accept_one(relay);
+        }
+    } while (fds[0].revents == 0);
+    return NULL;
+}
+
+static void relay_free(struct mpr_relay *relay)
+{
+    if (relay->stop >= 0) {
+        (void)close(relay->stop);
+    }
+    free(relay->clients);
+    free(relay->fds);
+    free(relay);
+}
+
+struct mpr_relay *mpr_relay_start(int listener, struct tls *tls, struct MHD_Daemon *daemon,
+                                  struct mpr_connections *all)
+{
+    /* With room for newcomers, which take the places of others. poll() takes no more entries than
+     * the process may have open files. */
+    size_t most = (size_t)all->conf->connections_max + ACCEPTS;
+    size_t allowed = ((size_t)sysconf(_SC_OPEN_MAX) - OWN_FDS) / 2;
+    struct mpr_relay *relay = malloc(sizeof *relay);
+    if (relay == NULL) {
+        return NULL;
+    }
+    *relay = (struct mpr_relay){.listener = listener,
+                                .stop = eventfd(0, EFD_CLOEXEC),
+                                .tls = tls,
+                                .daemon = daemon,
+                                .all = all,
+                                .count_max = most < allowed ? most : allowed,
+                                .clients = calloc(most, sizeof(struct client *)),
+                                .fds = calloc(OWN_FDS + 2 * most, sizeof(struct pollfd))};
+    if (relay->stop < 0 || relay->clients == NULL || relay->fds == NULL ||
+        pthread_create(&relay->thread, NULL, run, relay) != 0) {
+        relay_free(relay);
+        return NULL;
+    }
+    (void)pthread_setname_np(relay->thread, "http-tls");
+    return relay;
+}
+
+void mpr_relay_stop(struct mpr_relay *relay)
+{
+    if (relay == NULL) {
+        return;
+    }
+    (void)eventfd_write(relay->stop, 1);
+    (void)pthread_join(relay->thread, NULL);
+    (void)close(relay->listener);
+    for (size_t i = 0; i < relay->count; i++) {
+        client_free(relay, relay->clients[i]);
+    }
+    relay_free(relay);
+}

@@ -1,0 +1,196 @@
+/* stream_order.c -- see stream_order.h. */
+#include "stream_order.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+enum { BUCKETS_FIRST = 16 };
+
+struct gsv_order {
+    struct sti_produce_order order; /* first: a row points to it */
+    int32_t epoch, sequence;        /* of the next row */
+    uint64_t began;                 /* the request with which the epoch began */
+    uint64_t failed;                /* the first one since then that was not appended; 0: none */
+    struct gsv_order *next;
+    uint64_t hash;
+    uint32_t rows; /* in progress */
+    int32_t partition;
+    uint8_t topic_id[16]; /* zero when there is a name */
+    char topic[];
+};
+
+static uint64_t hash_bytes(uint64_t h, const void *data, size_t len)
+{
+    const uint8_t *bytes = data;
+    for (size_t i = 0; i < len; i++) {
+        h = (h ^ bytes[i]) * 1099511628211u; /* FNV-1a */
+    }
+    return h;
+}
+
+static uint64_t row_hash(const struct sti_produce_row *row)
+{
+    uint64_t h = hash_bytes(14695981039346656037u, &row->partition, sizeof row->partition);
+    h = row->topic[0] != '\0' ? hash_bytes(h, row->topic, strlen(row->topic))
+                              : hash_bytes(h, row->topic_id, sizeof row->topic_id);
+    return h ^ (h >> 32);
+}
+
+static bool matches(const struct gsv_order *order, const struct sti_produce_row *row, uint64_t hash)
+{
+    return order->hash == hash && order->partition == row->partition &&
+           strcmp(order->topic, row->topic) == 0 &&
+           (row->topic[0] != '\0' ||
+            memcmp(order->topic_id, row->topic_id, sizeof row->topic_id) == 0);
+}
+
+/* Drop what no row needs any more, of a client that has read all answers up to `answered`. */
+static void sweep(struct gsv_orders *orders, uint64_t answered)
+{
+    for (size_t b = 0; b < orders->bucket_count; b++) {
+        struct gsv_order **at = &orders->buckets[b];
+        while (*at != NULL) {
+            struct gsv_order *order = *at;
+            if (order->rows == 0 && order->failed <= answered) {
+                *at = order->next;
+                orders->count--;
+                free(order);
+            } else {
+                at = &order->next;
+            }
+        }
+    }
+}
+
+static bool grow(struct gsv_orders *orders)
+{
+    size_t count = orders->bucket_count == 0 ? BUCKETS_FIRST : orders->bucket_count * 2;
+    struct gsv_order **buckets = (struct gsv_order **)calloc(count, sizeof(void *));
+    if (buckets == NULL) {
+        return false;
+    }
+    for (size_t b = 0; b < orders->bucket_count; b++) {
+        while (orders->buckets[b] != NULL) {
+            struct gsv_order *order = orders->buckets[b];
+            orders->buckets[b] = order->next;
+            order->next = buckets[order->hash & (count - 1)];
+            buckets[order->hash & (count - 1)] = order;
+        }
+    }
+    free((void *)orders->buckets);
+    orders->buckets = buckets;
+    orders->bucket_count = count;
+    return true;
+}
+
+static struct gsv_order *find(const struct gsv_orders *orders, const struct sti_produce_row *row,
+                              uint64_t hash)
+{
+    struct gsv_order *order =
+        orders->bucket_count == 0 ? NULL : orders->buckets[hash & (orders->bucket_count - 1)];
+    while (order != NULL && !matches(order, row, hash)) {
+        order = order->next;
+    }
+    return order;
+}
+
+static struct gsv_order *add(struct gsv_orders *orders, const struct sti_produce_row *row,
+                             uint64_t hash)
+{
+    size_t len = strlen(row->topic);
+    if (orders->count >= orders->bucket_count && !grow(orders)) {
+        return NULL;
+    }
+    struct gsv_order *order = calloc(1, sizeof *order + len + 1);
+    if (order == NULL) {
+        return NULL;
+    }
+    order->hash = hash;
+    order->partition = row->partition;
+    memcpy(order->topic, row->topic, len + 1);
+    if (len == 0) {
+        memcpy(order->topic_id, row->topic_id, sizeof order->topic_id);
+    }
+    struct gsv_order **bucket = &orders->buckets[hash & (orders->bucket_count - 1)];
+    order->next = *bucket;
+    *bucket = order;
+    orders->count++;
+    return order;
+}
+
+static void number(struct gsv_order *order, const struct gsv_produce *produce,
+                   struct sti_produce_row *row)
+{
+    if (order->failed != 0 && order->failed <= produce->answered) {
+        order->epoch++;
+        order->sequence = 0;
+        order->began = produce->id;
+        order->failed = 0;
+    }
+    order->rows++;
+    row->order = &order->order;
+    row->order_epoch = order->epoch;
+    row->order_sequence = order->sequence;
+    row->base_offset = -1; /* until the broker says otherwise */
+    order->sequence = (int32_t)(((uint32_t)order->sequence + 1) & INT32_MAX);
+}
+
+int gsv_orders_take(struct gsv_orders *orders, struct gsv_produce *produce, size_t count_max,
+                    struct sti_err *err)
+{
+    int rc = STI_OK;
+    for (uint32_t i = 0; rc == STI_OK && i < produce->call.row_count; i++) {
+        struct sti_produce_row *row = &produce->rows[i].row;
+        uint64_t hash = row_hash(row);
+        struct gsv_order *order = find(orders, row, hash);
+        if (order == NULL &&
+            (orders->count >= orders->bucket_count || orders->count >= count_max)) {
+            sweep(orders, produce->answered); /* before the table grows */
+        }
+        if (order == NULL && orders->count >= count_max) {
+            rc = sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
+                             "ProduceStreamRequest.partitions: more than %zu partitions of the "
+                             "stream have requests in flight or unread failures",
+                             count_max);
+        } else if (order == NULL && (order = add(orders, row, hash)) == NULL) {
+            rc = sti_err_set(err, STI_E_NO_MEMORY, "no memory for the order of a stream");
+        }
+        if (rc == STI_OK) {
+            number(order, produce, row);
+        }
+    }
+    if (rc != STI_OK) {
+        gsv_orders_drop(produce);
+    }
+    return rc;
+}
+
+void gsv_orders_drop(struct gsv_produce *produce)
+{
+    for (uint32_t i = 0; i < produce->call.row_count; i++) {
+        struct sti_produce_row *row = &produce->rows[i].row;
+        struct gsv_order *order = (struct gsv_order *)(void *)row->order;
+        if (order == NULL) {
+            continue;
+        }
+        if (row->base_offset < 0 && produce->id >= order->began &&
+            (order->failed == 0 || produce->id < order->failed)) {
+            order->failed = produce->id;
+        }
+        order->rows--;
+        row->order = NULL;
+    }
+}
+
+void gsv_orders_fini(struct gsv_orders *orders)
+{
+    for (size_t b = 0; b < orders->bucket_count; b++) {
+        while (orders->buckets[b] != NULL) {
+            struct gsv_order *order = orders->buckets[b];
+            orders->buckets[b] = order->next;
+            free(order);
+        }
+    }
+    free((void *)orders->buckets);
+    *orders = (struct gsv_orders){.buckets = NULL};
+}
