@@ -33,11 +33,12 @@
                                                  .offset = AT(defaults.name),                      \
                                                  .def = default_text,                              \
                                                  .min = 1,                                         \
-                                                 .max = SET_STORAGE_MAX,                           \
+                                                 .max = TOPIC_CONFIG_STORAGE_MAX,                  \
                                                  .iface = STI_STORAGE_ID,                          \
                                                  .help = "Default of the topic setting " topic_key \
                                                          ": the storage instance of new topics."};
-SET_ROWS(OPT_SETTING, OPT_WORD, OPT_NAME, SET_ROW_NONE, SET_ROW_NONE, SET_ROW_NONE)
+TOPIC_CONFIG_ROWS(OPT_SETTING, OPT_WORD, OPT_NAME, TOPIC_CONFIG_ROW_NONE, TOPIC_CONFIG_ROW_NONE,
+                  TOPIC_CONFIG_ROW_NONE)
 
 static const struct sti_option declared_where = {.struct_size = sizeof(struct sti_option),
                                                  .key = "where",
@@ -103,7 +104,7 @@ OPT_INT(auto_create_parallel, topics.auto_create_parallel, "64", 1, 10000, NULL,
                                                  .type = STI_OPT_STRING,                           \
                                                  .offset = AT(name),                               \
                                                  .min = 1,                                         \
-                                                 .max = SET_STORAGE_MAX,                           \
+                                                 .max = TOPIC_CONFIG_STORAGE_MAX,                  \
                                                  .iface = id,                                      \
                                                  .help = text}
 OPT_INSTANCE(metadata, STI_METADATA_ID,
@@ -117,7 +118,7 @@ static const struct sti_option opt_peer = {
     .type = STI_OPT_STRING,
     .offset = AT(cluster.peer),
     .min = 1,
-    .max = SET_STORAGE_MAX,
+    .max = TOPIC_CONFIG_STORAGE_MAX,
     .iface = STI_PEER_ID,
     .help = "Peer instance for calls to other nodes; needed only if several are configured."};
 static const struct sti_option opt_rack = {
@@ -152,7 +153,7 @@ static const struct sti_option opt_assignment = {
     .type = STI_OPT_STRING,
     .offset = AT(groups.assignment),
     .min = 1,
-    .max = SET_STORAGE_MAX,
+    .max = TOPIC_CONFIG_STORAGE_MAX,
     .iface = STI_ASSIGNMENT_ID,
     .help = "Assignment instance that distributes partitions over the members of consumer groups; "
             "needed only if several are configured."};

@@ -8,7 +8,7 @@
 #include "streamit/assignment.h"
 
 struct brk_conf {
-    struct set_defaults defaults;
+    struct topic_config_defaults defaults;
     const char *metadata, *replication; /* instances; NULL: the only one */
     struct brk_limits_conf limits;
     struct brk_partitions_conf partitions;

@@ -24,28 +24,28 @@ struct whole {
     struct brk_limits limits;
     struct brk_partitions partitions;
     struct brk_cluster cluster;
-    struct brk_access access;
+    struct brk_users access;
     struct brk_compaction compaction;
     struct brk_topics topics;
     struct brk_requests requests;
     struct brk_groups groups;
 };
 
-static const struct brk_partitions_told told = {.wake = brk_fetch_wake,
-                                                .settled = brk_topic_settled,
-                                                .spoiled = brk_topics_spoiled,
-                                                .role = brk_groups_role,
-                                                .agree = brk_controller_agree};
+static const struct brk_partitions_callbacks told = {.wake = brk_fetch_wake,
+                                                     .settled = brk_topic_settled,
+                                                     .spoiled = brk_topics_schedule_recheck,
+                                                     .role = brk_groups_role,
+                                                     .agree = brk_confirm_leadership};
 
 /* The topics of the cluster state are there, and are opened. */
 static void begin_serving(struct broker *broker)
 {
     int created = BRK_CREATED;
     brk_retention_start(broker);
-    brk_compare_start(broker);
+    brk_verify_start(broker);
     brk_compaction_start(broker);
     brk_orphans_start(broker);
-    brk_access_start(broker);
+    brk_users_start(broker);
     (void)atomic_compare_exchange_strong(&broker->state, &created, BRK_SERVING);
 }
 
@@ -53,11 +53,11 @@ static void on_joined(struct broker *broker)
 {
     brk_boot(broker);
     begin_serving(broker);
-    brk_declared_later(broker);
+    brk_declared_start_background(broker);
 }
 
-static const struct brk_cluster_told cluster_told = {.joined = on_joined,
-                                                     .positions = brk_groups_positions};
+static const struct brk_cluster_callbacks cluster_told = {
+    .joined = on_joined, .positions = brk_groups_serve_log_offsets};
 
 /* ---- lifecycle ----------------------------------------------------------------------------- */
 
@@ -68,7 +68,7 @@ static void broker_destroy(void *self)
     brk_requests_fini(broker);
     brk_topics_fini(broker);
     brk_compaction_fini(broker);
-    brk_access_fini(broker);
+    brk_users_fini(broker);
     brk_cluster_fini(broker);
     brk_partitions_fini(broker);
     brk_limits_fini(broker);
@@ -97,7 +97,7 @@ static int broker_create(const struct sti_host *host, const void *options, void 
                               .limits = &whole->limits,
                               .partitions = &whole->partitions,
                               .cluster = &whole->cluster,
-                              .access = &whole->access,
+                              .users = &whole->access,
                               .compaction = &whole->compaction,
                               .topics = &whole->topics,
                               .requests = &whole->requests,
@@ -109,7 +109,7 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     int rc = brk_limits_init(broker, &conf->limits, err);
     brk_partitions_init(broker, &conf->partitions, &told);
     brk_cluster_init(broker, &conf->cluster, &cluster_told);
-    brk_access_init(broker);
+    brk_users_init(broker);
     brk_compaction_init(broker, &conf->compaction);
     brk_topics_init(broker, &conf->topics);
     brk_requests_init(broker, &conf->requests);
@@ -157,9 +157,9 @@ static int broker_reload(void *self, const void *conf, struct sti_err *err)
 static void quiesce(struct broker *broker)
 {
     atomic_store(&broker->state, BRK_DRAINING);
-    brk_access_stop(broker);
+    brk_users_stop(broker);
     brk_retention_stop(broker);
-    brk_compare_stop(broker);
+    brk_verify_stop(broker);
     brk_compaction_stop(broker);
     brk_reopen_stop(broker);
     brk_disk_stop(broker);
@@ -181,7 +181,7 @@ static int broker_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     struct broker *broker = self;
     brk_cluster_stop(broker);
     quiesce(broker);
-    brk_series_stop(broker);
+    brk_topic_metrics_stop(broker);
     atomic_store(&broker->state, BRK_STOPPED);
     brk_groups_stop(broker);
     bool all = brk_close_all(broker, deadline_ms);
@@ -198,7 +198,7 @@ static int broker_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
                            "the last records of a partition may be lost after a disk error: see "
                            "partition_poisoned and partition_close_failed in the log");
     }
-    return brk_raise_check(broker, true, err);
+    return brk_epoch_bump_check(broker, true, err);
 }
 
 static int broker_start(void *self, struct sti_err *err)
@@ -213,8 +213,8 @@ static int broker_start(void *self, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
-    rc = broker->clustered ? STI_OK : brk_access_load(broker, err); /* once, after the replay */
-    rc = rc == STI_OK ? brk_done_load(broker, err) : rc;
+    rc = broker->clustered ? STI_OK : brk_users_load(broker, err); /* once, after the replay */
+    rc = rc == STI_OK ? brk_applied_index_load(broker, err) : rc;
     if (rc == STI_OK) {
         rc = brk_disk_start(broker, err);
     }
@@ -225,12 +225,12 @@ static int broker_start(void *self, struct sti_err *err)
         sti_metadata_of(&broker->metadata)->close(broker->metadata.self);
         return rc;
     }
-    brk_series_start(broker);
+    brk_topic_metrics_start(broker);
     brk_groups_start(broker);
     if (broker->clustered) {
         return STI_OK; /* on_joined goes on */
     }
-    brk_raise_start(broker);
+    brk_epoch_bump_start(broker);
     brk_boot(broker);
     rc = brk_declared_start(broker, err);
     if (rc != STI_OK) {

@@ -50,13 +50,13 @@ bool cli_number(const struct cli *cli, const char *name, const char *text, int64
 bool cli_quantity(const struct cli *cli, const char *name, const char *unit, const char *text,
                   int64_t min, int64_t max, int64_t *out)
 {
-    char expected[KRN_UNITS_EXPECTED_MAX];
+    char expected[UNITS_EXPECTED_MAX];
     int64_t value;
-    if (krn_units_parse(unit, text, &value) && value >= min && value <= max) {
+    if (units_parse(unit, text, &value) && value >= min && value <= max) {
         *out = value;
         return true;
     }
-    krn_units_expected(unit, min, max, expected);
+    units_expected(unit, min, max, expected);
     (void)cli_usage(cli, "%s%s: expected %s, found \"%s\"", name[0] >= 'a' ? "--" : "", name,
                     expected, text);
     return false;
@@ -74,15 +74,14 @@ bool cli_start(const struct cli *cli, const char *name, const char *text, struct
         out->offset = STI_START_END;
         return true;
     }
-    if (text[0] != '-' && krn_units_parse(NULL, text, &out->offset)) {
+    if (text[0] != '-' && units_parse(NULL, text, &out->offset)) {
         return true;
     }
-    if (!krn_units_time(text, (int64_t)(cli_real_us() / 1000u), &out->timestamp_ms)) {
-        (void)cli_usage(
-            cli,
-            "--%s: expected beginning, end, an offset, or a time as " KRN_UNITS_TIME_FORMS
-            ", found \"%s\"",
-            name, text);
+    if (!units_time(text, (int64_t)(cli_real_us() / 1000u), &out->timestamp_ms)) {
+        (void)cli_usage(cli,
+                        "--%s: expected beginning, end, an offset, or a time as " UNITS_TIME_FORMS
+                        ", found \"%s\"",
+                        name, text);
         return false;
     }
     if (text[0] == '@' && out->timestamp_ms > 0 && out->timestamp_ms < SECONDS_MAX) {
@@ -222,10 +221,10 @@ static int unknown_option(const struct cli *cli, const char *text, const struct 
     char name[64], list[256] = "", meant[64] = "";
     int matches = 0;
     snprintf(name, sizeof name, "%.*s", (int)strcspn(text, "="), text);
-    struct krn_words near = {.word = name + strspn(name, "-")};
+    struct suggestion near = {.word = name + strspn(name, "-")};
     const char *kafka = kafka_option(name);
     for (size_t i = 0; strncmp(name, "--", 2) == 0 && options[i].name != NULL; i++) {
-        krn_words_try(&near, options[i].name);
+        suggestion_try(&near, options[i].name);
         if (strncmp(options[i].name, name + 2, strlen(name) - 2) == 0) {
             size_t used = strlen(list);
             snprintf(list + used, sizeof list - used, "%s--%s", matches++ == 0 ? "" : ", ",

@@ -175,7 +175,7 @@ int cli_credentials_apply(const struct cli *cli, struct sti_client_config *confi
 enum cli_secret { CLI_PASSWORD, CLI_NEW_PASSWORD, CLI_TOKEN };
 /* Get a secret from `file` ("-": standard input), else from the environment, else from a prompt.
  * @param user  for the prompt
- * @param out   returned: free it with krn_secret_free
+ * @param out   returned: free it with secret_free
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int cli_secret_read(enum cli_secret kind, const char *file, const char *user, char **out,
                     struct sti_err *err);

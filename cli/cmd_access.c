@@ -110,7 +110,7 @@ static int run_user_create(struct cli *cli, int argc, char **argv)
     int rc = cli_secret_read(CLI_NEW_PASSWORD, file, name, &password, &err);
     if (rc == STI_OK) {
         rc = sti_admin_create_user(cli->client, name, password, replace, &err);
-        krn_secret_free(password);
+        secret_free(password);
     }
     if (rc == STI_E_ALREADY_EXISTS) {
         size_t len = strlen(err.msg);

@@ -464,7 +464,7 @@ static int judge_cluster(struct doctor *d)
 /* The machine, for a node that does not run. */
 static int judge_machine(struct doctor *d, const char *config)
 {
-    struct krn_machine machine;
+    struct system_limits machine;
     struct sti_err err;
     char *dir;
     int rc = krn_node_folder(config, &dir, &d->node, &err);
@@ -477,8 +477,8 @@ static int judge_machine(struct doctor *d, const char *config)
     if (access(dir, R_OK | W_OK | X_OK) != 0) {
         (void)add(d, "data_folder", "%s: %s", dir, strerror(errno));
     }
-    krn_machine_measure(dir, &machine);
-    krn_machine_judge(&machine, on_condition, d);
+    system_limits_measure(dir, &machine);
+    system_limits_check(&machine, on_condition, d);
     if (machine.disk_free_bytes / FREE_PERCENT < machine.disk_bytes / 100) {
         (void)add(d, "disk_full", "less than %d%% of the disk of %s is free", FREE_PERCENT, dir);
     }

@@ -33,7 +33,7 @@ struct args {
 /* The folder of a stopped node, locked. */
 struct folder {
     char path[PATH_MAX];
-    struct krn_identity identity;
+    struct datadir_identity identity;
     int dir_fd; /* of metadata_raft in it */
 };
 
@@ -95,9 +95,9 @@ static int folder_open(struct folder *f, const char *config)
     if (status != CLI_OK) {
         return status;
     }
-    rc = krn_identity_open(f->path, node_id, true, &f->identity, &err);
+    rc = datadir_identity_open(f->path, node_id, true, &f->identity, &err);
     if (rc == STI_OK && f->identity.created != 0) {
-        krn_identity_close(&f->identity);
+        datadir_identity_close(&f->identity);
         rc = sti_err_set(&err, STI_E_NOT_FOUND, "%.150s is no data folder of a node", f->path);
     }
     if (rc != STI_OK) {
@@ -114,7 +114,7 @@ static int folder_open(struct folder *f, const char *config)
 static void folder_close(struct folder *f)
 {
     (void)close(f->dir_fd);
-    krn_identity_close(&f->identity);
+    datadir_identity_close(&f->identity);
 }
 
 static bool is_log(const char *name)
@@ -145,15 +145,15 @@ static int logs_of(const struct folder *f, bool remove)
 /* ---- cluster recover ------------------------------------------------------------------------- */
 
 /* The id of the new cluster: that of an attempt before, or a random one. */
-static int write_recover(const struct folder *f, char id[KRN_CLUSTER_ID_LEN + 1])
+static int write_recover(const struct folder *f, char id[DATADIR_CLUSTER_ID_LEN + 1])
 {
-    unsigned char bytes[KRN_CLUSTER_ID_LEN / 2];
+    unsigned char bytes[DATADIR_CLUSTER_ID_LEN / 2];
     int fd = openat(f->dir_fd, "recover", O_RDONLY | O_CLOEXEC);
-    ssize_t got = fd < 0 ? 0 : read(fd, id, KRN_CLUSTER_ID_LEN);
+    ssize_t got = fd < 0 ? 0 : read(fd, id, DATADIR_CLUSTER_ID_LEN);
     if (fd >= 0) {
         (void)close(fd);
     }
-    if (got == KRN_CLUSTER_ID_LEN) {
+    if (got == DATADIR_CLUSTER_ID_LEN) {
         return CLI_OK;
     }
     if (getrandom(bytes, sizeof bytes, 0) != (ssize_t)sizeof bytes) {
@@ -163,7 +163,7 @@ static int write_recover(const struct folder *f, char id[KRN_CLUSTER_ID_LEN + 1]
         (void)snprintf(id + 2 * i, 3, "%02x", bytes[i]);
     }
     fd = openat(f->dir_fd, "recover.tmp", O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0640);
-    bool ok = fd >= 0 && write(fd, id, KRN_CLUSTER_ID_LEN) == KRN_CLUSTER_ID_LEN &&
+    bool ok = fd >= 0 && write(fd, id, DATADIR_CLUSTER_ID_LEN) == DATADIR_CLUSTER_ID_LEN &&
               write(fd, "\n", 1) == 1 && fsync(fd) == 0;
     if (fd >= 0) {
         (void)close(fd);
@@ -174,7 +174,7 @@ static int write_recover(const struct folder *f, char id[KRN_CLUSTER_ID_LEN + 1]
 }
 
 /* Ask a node of the recovered cluster for its id. */
-static int ask_id(struct cli *cli, const char *server, char id[KRN_CLUSTER_ID_LEN + 1])
+static int ask_id(struct cli *cli, const char *server, char id[DATADIR_CLUSTER_ID_LEN + 1])
 {
     struct sti_admin_cluster *cluster;
     struct sti_err err;
@@ -186,14 +186,14 @@ static int ask_id(struct cli *cli, const char *server, char id[KRN_CLUSTER_ID_LE
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
-    (void)snprintf(id, KRN_CLUSTER_ID_LEN + 1, "%s", cluster->cluster_id);
+    (void)snprintf(id, DATADIR_CLUSTER_ID_LEN + 1, "%s", cluster->cluster_id);
     sti_admin_cluster_free(cluster);
     return CLI_OK;
 }
 
 static int recover(struct cli *cli, struct folder *f, const struct args *args)
 {
-    char id[KRN_CLUSTER_ID_LEN + 1] = "";
+    char id[DATADIR_CLUSTER_ID_LEN + 1] = "";
     struct sti_err err;
     if (args->join == NULL && logs_of(f, false) <= 0) {
         return cli_error(sti_err_set(&err, STI_E_NOT_FOUND,
@@ -211,7 +211,7 @@ static int recover(struct cli *cli, struct folder *f, const struct args *args)
             return failed(f->path, "removing the old cluster's metadata");
         }
     }
-    int rc = krn_identity_replace(&f->identity, id, &err);
+    int rc = datadir_identity_replace(&f->identity, id, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
@@ -255,7 +255,7 @@ static int init(struct cli *cli, const struct folder *f)
     if (renameat(f->identity.dir_fd, LOCAL_INSTANCE, f->dir_fd, "standalone") != 0) {
         return failed(f->path, "moving the folder " LOCAL_INSTANCE);
     }
-    (void)unlinkat(f->dir_fd, "standalone/" KRN_ENGINE_FILE, 0);
+    (void)unlinkat(f->dir_fd, "standalone/" PLUGIN_MARKER_FILE, 0);
     if (fsync(f->dir_fd) != 0 || fsync(f->identity.dir_fd) != 0) {
         return failed(f->path, "syncing it");
     }

@@ -253,13 +253,13 @@ static void print_settings(const struct sti_admin_description *d)
         const char *unit = len > 3 && strcmp(c->key + len - 3, ".ms") == 0      ? "ms"
                            : len > 6 && strcmp(c->key + len - 6, ".bytes") == 0 ? "bytes"
                                                                                 : NULL;
-        char text[KRN_UNITS_TEXT_MAX];
+        char text[UNITS_TEXT_MAX];
         int64_t number;
-        bool explain = unit != NULL && krn_units_parse(NULL, c->value, &number);
+        bool explain = unit != NULL && units_parse(NULL, c->value, &number);
         if (explain && (number == -1 || number == INT64_MAX)) {
             snprintf(text, sizeof text, "unlimited");
         } else if (explain) {
-            krn_units_text(unit, number, text);
+            units_text(unit, number, text);
             explain = strlen(text) < strlen(c->value);
         }
         json_array_append_new(rows, json_pack("{s:s,s:o,s:s}", "key", c->key, "value",

@@ -69,7 +69,7 @@ static char *prompt(const char *question, const char *user)
 static int secret_from_file(const char *source, const char *file, char **out, struct sti_err *err)
 {
     int fd = strcmp(file, "-") == 0 ? dup(STDIN_FILENO) : open(file, O_RDONLY | O_CLOEXEC);
-    const char *why = fd < 0 ? strerror(errno) : krn_secret_read(fd, out);
+    const char *why = fd < 0 ? strerror(errno) : secret_read(fd, out);
     if (fd >= 0) {
         (void)close(fd);
     }
@@ -104,9 +104,9 @@ int cli_secret_read(enum cli_secret kind, const char *file, const char *user, ch
     if (value == NULL && kind == CLI_NEW_PASSWORD) {
         char *again = prompt("Repeat the new password", user);
         bool same = again != NULL && strcmp(again, secret) == 0;
-        krn_secret_free(again);
+        secret_free(again);
         if (!same) {
-            krn_secret_free(secret);
+            secret_free(secret);
             return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the two passwords differ");
         }
     }

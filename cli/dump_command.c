@@ -239,10 +239,10 @@ static void summed_text(struct dump *dump, int dir_fd, const char *dir, const ch
     if (sum == NULL || end != sum + sizeof key - 1 + 8 || *end != '\n' || end + 1 != text + len) {
         dump_damage(dump, &file, sum == NULL ? len : (uint64_t)(sum - text),
                     "there is no checksum at its end");
-    } else if (krn_identity_sum(text, (size_t)(sum - text)) != said) {
+    } else if (datadir_identity_sum(text, (size_t)(sum - text)) != said) {
         dump_damage(dump, &file, (uint64_t)(sum - text),
                     "checksum %08lx, its content has %08" PRIx32, said,
-                    krn_identity_sum(text, (size_t)(sum - text)));
+                    datadir_identity_sum(text, (size_t)(sum - text)));
     } else if (!dump->quiet) {
         json_t *members = json_object();
         for (char *save = NULL, *line = strtok_r(text, "\n", &save); line != NULL;
@@ -266,7 +266,7 @@ bool dump_command_file(struct dump *dump, int dir_fd, const char *dir, const cha
         command_log(dump, dir_fd, dir, name, index);
     } else if (kind == 's') {
         snapshot(dump, dir_fd, dir, name, index);
-    } else if (strcmp(name, "identity") == 0 || strcmp(name, KRN_ENGINE_FILE) == 0) {
+    } else if (strcmp(name, "identity") == 0 || strcmp(name, PLUGIN_MARKER_FILE) == 0) {
         summed_text(dump, dir_fd, dir, name);
     } else {
         return false;

@@ -179,9 +179,9 @@ static int half_a_command(const struct cli *cli, const char *word, bool help)
  * "topics". */
 static int unknown_command(const struct cli *cli, const char *word)
 {
-    struct krn_words near = {.word = word};
+    struct suggestion near = {.word = word};
     for (int i = 0; i < COMMAND_COUNT; i++) {
-        krn_words_try(&near, commands[i]->name);
+        suggestion_try(&near, commands[i]->name);
     }
     for (int i = 0; i < COMMAND_COUNT && near.nearest == NULL; i++) {
         near.nearest = strstr(commands[i]->name, word) != NULL ? commands[i]->name : NULL;
@@ -263,13 +263,13 @@ int main(int argc, char **argv)
     if (cli.server == NULL) {
         cli.server = "localhost:8080";
     }
-    krn_stdfds_init();
+    stdfds_init();
     keep_memory();
     signals_init();
     optind = 0;
     int status = run(&cli, argc, argv);
     sti_client_free(cli.client);
-    krn_secret_free(credentials.secret);
+    secret_free(credentials.secret);
     /* An earlier flush may have failed, and has emptied the buffer: the flag remembers. */
     if ((fflush(stdout) != 0 || ferror(stdout) != 0) && status == CLI_OK && !cli_reader_gone()) {
         fprintf(stderr, "error: IO: standard output: cannot be written\n");

@@ -272,10 +272,10 @@ static void make_identity(const char *data_dir, unsigned cluster, int32_t node_i
         abort();
     }
     int len = snprintf(text, sizeof text, "format_version=%d\ncluster_id=%032x\nnode_id=%d\n",
-                       KRN_IDENTITY_FORMAT, cluster, (int)node_id);
+                       DATADIR_IDENTITY_FORMAT, cluster, (int)node_id);
     FILE *out = mkdir(data_dir, 0700) == 0 || errno == EEXIST ? fopen(path, "we") : NULL;
     CFM_EXPECT(out != NULL, "%s: %s", path, strerror(errno));
-    fprintf(out, "%scrc32=%08x\n", text, krn_identity_sum(text, (size_t)len));
+    fprintf(out, "%scrc32=%08x\n", text, datadir_identity_sum(text, (size_t)len));
     CFM_EXPECT(fclose(out) == 0, "%s: %s", path, strerror(errno));
     free(path);
 }

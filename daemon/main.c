@@ -325,7 +325,7 @@ static int run_mode(const struct args *args, struct krn_log *log, const sigset_t
                       STI_F_STR("code", sti_status_name(status)));
     } else if (status != STI_OK) {
         char masked[2 * sizeof err.msg];
-        krn_secret_mask(err.msg, masked, sizeof masked);
+        secret_mask(err.msg, masked, sizeof masked);
         fprintf(stderr, "streamitd: %s\n", masked);
     }
     return exit_status(status);
@@ -335,7 +335,7 @@ int main(int argc, char **argv)
 {
     struct args args = {.program = argv[0], .log_format = -1};
     sigset_t waited;
-    krn_stdfds_init();
+    stdfds_init();
     args.sets = calloc((size_t)argc, sizeof *args.sets);
     if (args.sets == NULL) {
         return EXIT_OTHER;

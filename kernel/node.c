@@ -583,23 +583,23 @@ static void tell_ready(struct krn_node *node)
 
 static int take_data_dir(struct krn_node *node, struct sti_err *err)
 {
-    int status = krn_identity_open(node->data_dir, (int32_t)node->conf.node_id,
-                                   node->conf.cluster.count > 0, &node->identity, err);
+    int status = datadir_identity_open(node->data_dir, (int32_t)node->conf.node_id,
+                                       node->conf.cluster.count > 0, &node->identity, err);
     if (status != STI_OK) {
         return status;
     }
     node->services.identity = &node->identity;
-    node->services.node.last_end = krn_lastend_read(node->data_dir);
-    node->last_end_len = krn_lastend_keep(node->data_dir, node->last_end);
+    node->services.node.last_end = clean_shutdown_read(node->data_dir);
+    node->last_end_len = clean_shutdown_keep(node->data_dir, node->last_end);
     return STI_OK;
 }
 
 static void settle_run(struct sti_task *task)
 {
     struct krn_settling *s = (struct krn_settling *)(void *)task;
-    s->status = s->identity == NULL ? STI_OK : krn_identity_settle(s->identity, &s->err);
+    s->status = s->identity == NULL ? STI_OK : datadir_identity_settle(s->identity, &s->err);
     (void)sem_post(&s->over);
-    krn_lastend_running(s->data_dir);
+    clean_shutdown_running(s->data_dir);
     (void)sem_post(&s->over);
 }
 
@@ -657,14 +657,14 @@ static void settle_over(struct krn_node *node)
 static int check_engines(struct krn_node *node, struct sti_err *err)
 {
     size_t count = node->registry.count;
-    const struct krn_engine **engines = apr_pcalloc(node->pool, (count + 1) * sizeof *engines);
+    const struct plugin_marker **engines = apr_pcalloc(node->pool, (count + 1) * sizeof *engines);
     for (size_t i = 0; i < count; i++) {
         const struct krn_instance *item = node->registry.items[i];
-        struct krn_engine *engine = apr_pcalloc(node->pool, sizeof *engine);
-        *engine = (struct krn_engine){.instance = item->name, .engine = item->plugin.desc->name};
+        struct plugin_marker *engine = apr_pcalloc(node->pool, sizeof *engine);
+        *engine = (struct plugin_marker){.instance = item->name, .engine = item->plugin.desc->name};
         engines[i] = engine;
     }
-    return krn_engine_check(node->data_dir, engines, count, err);
+    return plugin_marker_check(node->data_dir, engines, count, err);
 }
 
 /* Note in the folder of each instance which plugin wrote it. The start does not wait for it: the
@@ -673,10 +673,10 @@ static void note_engines(struct krn_node *node)
 {
     for (size_t i = 0; i < node->registry.count; i++) {
         const struct krn_instance *item = node->registry.items[i];
-        const struct krn_engine engine = {.instance = item->name,
-                                          .engine = item->plugin.desc->name};
+        const struct plugin_marker engine = {.instance = item->name,
+                                             .engine = item->plugin.desc->name};
         struct sti_err err = {0};
-        if (krn_engine_note(node->data_dir, &engine, &err) != STI_OK) {
+        if (plugin_marker_note(node->data_dir, &engine, &err) != STI_OK) {
             krn_log_event(node->args.log, STI_LOG_WARN, "engine_not_noted", err.msg,
                           STI_F_STR("instance", item->name));
         }
@@ -721,7 +721,7 @@ static int start(struct krn_node *node, struct sti_err *err)
         return status;
     }
     if (node->services.node.last_end == STI_END_POWER_LOST) {
-        krn_lastend_running(node->data_dir);
+        clean_shutdown_running(node->data_dir);
     }
     krn_host_warn_open(&node->services);
     atomic_store(&node->services.state, STI_NODE_READY);
@@ -736,7 +736,7 @@ int krn_node_start(struct krn_node *node, struct sti_err *err)
     int status = start(node, err);
     if (status != STI_OK && node->settling.posted) {
         settle_over(node);
-        krn_lastend_restore(node->data_dir, node->last_end, node->last_end_len);
+        clean_shutdown_restore(node->data_dir, node->last_end, node->last_end_len);
     }
     return status;
 }
@@ -757,8 +757,8 @@ int krn_node_stop(struct krn_node *node, struct sti_err *err)
     }
     krn_lifecycle_destroy(&node->life);
     settle_over(node);
-    krn_lastend_stopped(node->data_dir);
-    krn_identity_close(&node->identity);
+    clean_shutdown_stopped(node->data_dir);
+    datadir_identity_close(&node->identity);
     atomic_store(&node->services.state, STI_NODE_STOPPED);
     krn_log_event(node->args.log, STI_LOG_INFO, "stopped", "the node has stopped",
                   STI_F_UINT("us", krn_clock_us(STI_CLOCK_MONOTONIC) - since));
@@ -789,7 +789,7 @@ void krn_node_free(struct krn_node *node)
     for (size_t i = node->registry.count; i > 0; i--) {
         krn_loader_close(&node->registry.items[i - 1]->plugin);
     }
-    krn_identity_close(&node->identity);
+    datadir_identity_close(&node->identity);
     krn_metrics_free(node->services.metrics);
     krn_services_fini(&node->services);
     apr_pool_destroy(node->pool);

@@ -42,8 +42,8 @@ struct krn_stage_time {
 
 /* A new identity becomes durable on the executor while the instances start. */
 struct krn_settling {
-    struct sti_task task;          /* first */
-    struct krn_identity *identity; /* NULL: it is durable */
+    struct sti_task task;              /* first */
+    struct datadir_identity *identity; /* NULL: it is durable */
     const char *data_dir;
     sem_t over;
     bool posted;
@@ -68,9 +68,9 @@ struct krn_node {
     struct krn_services services;
     struct krn_registry registry;
     struct krn_lifecycle life;
-    struct krn_identity identity;
+    struct datadir_identity identity;
     struct krn_settling settling;
-    char last_end[KRN_LASTEND_MAX]; /* as this start has found it */
+    char last_end[CLEAN_SHUTDOWN_MAX]; /* as this start has found it */
     size_t last_end_len;
     struct krn_pulse pulse;
 };

@@ -52,13 +52,13 @@ static void cell(FILE *out, const char *text)
 /* "100ms to 1h", "0 or more" */
 static void range(FILE *out, int64_t min, int64_t max, const char *unit)
 {
-    char text[KRN_UNITS_TEXT_MAX];
-    krn_units_text(unit, min, text);
+    char text[UNITS_TEXT_MAX];
+    units_text(unit, min, text);
     fputs(text, out);
     if (max == INT64_MAX) {
         fputs(" or more", out);
     } else {
-        krn_units_text(unit, max, text);
+        units_text(unit, max, text);
         fprintf(out, " to %s", text);
     }
 }
@@ -66,14 +66,14 @@ static void range(FILE *out, int64_t min, int64_t max, const char *unit)
 /* A default as a person would write it: 10000 of ms is `10s`. */
 static void default_cell(FILE *out, const char *def, const char *unit)
 {
-    char text[KRN_UNITS_TEXT_MAX];
+    char text[UNITS_TEXT_MAX];
     int64_t value;
-    if (krn_units_parse(unit, def, &value)) {
+    if (units_parse(unit, def, &value)) {
         if (value == INT64_MAX) {
             fputs("unlimited", out);
             return;
         }
-        krn_units_text(unit, value, text);
+        units_text(unit, value, text);
         def = text;
     }
     fputc('`', out);
@@ -189,7 +189,7 @@ static void markdown_head(FILE *out)
         out);
 }
 
-/* One setting of a topic: the rows of SET_ROWS. */
+/* One setting of a topic: the rows of TOPIC_CONFIG_ROWS. */
 static void setting_int(FILE *out, const char *key, const char *def, int64_t min, int64_t max,
                         const char *unit, const char *help)
 {
@@ -232,7 +232,7 @@ static void markdown_settings(FILE *out)
                     : setting_word(out, key, def, words, help);
 #define RATIO(key, field, def, help)                                                               \
     fprintf(out, "| `%s` | `%s` | 0 to 1 | %s |\n", key, def, help);
-    SET_ROWS(INT, WORD, NAME, FIXED, TOPIC, RATIO)
+    TOPIC_CONFIG_ROWS(INT, WORD, NAME, FIXED, TOPIC, RATIO)
 #undef INT
 #undef WORD
 #undef NAME

@@ -182,7 +182,7 @@ int cat_place(const struct cat_image *image, int32_t self, int32_t partitions, i
 void *cat_rows(size_t count, size_t size);
 
 /* What an operator wants of partitions that are there. */
-struct cat_wish {
+struct cat_selection {
     const char *topic;       /* NULL: all */
     int32_t partition;       /* of the topic; -1: all */
     int32_t replication;     /* replicas of each partition; 0: as now */
@@ -201,7 +201,7 @@ struct cat_plan {
 
 /* @return STI_OK, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION, STI_E_PRECONDITION (too few nodes
  * are up), STI_E_NO_MEMORY. The ids point into the image. */
-int cat_plan(const struct cat_image *image, const struct cat_wish *wish, struct cat_plan *out,
+int cat_plan(const struct cat_image *image, const struct cat_selection *wish, struct cat_plan *out,
              struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_CATALOG_CATALOG_H */

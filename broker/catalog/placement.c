@@ -295,7 +295,7 @@ static void balance(struct candidate *all, size_t count, struct planned *list, u
 }
 
 /* What the wish says of one partition. @return false: too few nodes are up */
-static bool plan_one(const struct cat_image *image, const struct cat_wish *wish,
+static bool plan_one(const struct cat_image *image, const struct cat_selection *wish,
                      struct candidate *all, size_t count, struct planned *p)
 {
     const struct cat_partition *now = p->now;
@@ -356,7 +356,7 @@ static int plan_end(const struct planned *list, uint32_t planned, struct cat_pla
                                           : STI_OK;
 }
 
-static int wish_check(const struct cat_image *image, const struct cat_wish *wish,
+static int wish_check(const struct cat_image *image, const struct cat_selection *wish,
                       const struct cat_topic **topic, struct sti_err *err)
 {
     *topic = wish->topic == NULL ? NULL : cat_find(image, wish->topic);
@@ -374,7 +374,7 @@ static int wish_check(const struct cat_image *image, const struct cat_wish *wish
     return STI_OK;
 }
 
-int cat_plan(const struct cat_image *image, const struct cat_wish *wish, struct cat_plan *out,
+int cat_plan(const struct cat_image *image, const struct cat_selection *wish, struct cat_plan *out,
              struct sti_err *err)
 {
     const struct cat_topic *only, *topic;

@@ -13,10 +13,10 @@
 #include "streamit/broker.h"
 #include "streamit/storage.h"
 
-enum { SET_STORAGE_MAX = 64 };
+enum { TOPIC_CONFIG_STORAGE_MAX = 64 };
 
 /* The one setting that is not a topic's: it is found among the cluster's defaults only. */
-#define SET_FOLLOWER_RATE "follower.replication.throttled.rate"
+#define TOPIC_CONFIG_FOLLOWER_RATE "follower.replication.throttled.rate"
 
 /* The one table, sorted by key. From it come the checks and the defaults of a topic
  * (topic_config.c), the node's options of the same names (plugin.c) and their documentation.
@@ -31,8 +31,8 @@ enum { SET_STORAGE_MAX = 64 };
  *                                                   elections depend on it, which are the same on
  * all nodes: the node has no option for it. With words NULL it is a whole number
  */
-#define SET_ROWS(INT, WORD, NAME, FIXED, TOPIC, RATIO)                                             \
-    WORD("cleanup.policy", cleanup_policy, "delete", set_cleanup_policies,                         \
+#define TOPIC_CONFIG_ROWS(INT, WORD, NAME, FIXED, TOPIC, RATIO)                                    \
+    WORD("cleanup.policy", cleanup_policy, "delete", topic_config_cleanup_policies,                \
          "What happens to old records. delete: segments are deleted by retention.ms and "          \
          "retention.bytes. compact: the last record of each key is kept, and records without a "   \
          "key are refused.")                                                                       \
@@ -43,10 +43,10 @@ enum { SET_STORAGE_MAX = 64 };
         "deletes its key) is kept after it was first compacted.")                                  \
     INT("flush.interval.ms", flush_interval_ms, "1s", 1, 86400000, "ms",                           \
         "With flush.policy=interval: longest time until appended records are synced to disk.")     \
-    WORD("flush.policy", flush_policy, "onroll", set_flush_policies,                               \
+    WORD("flush.policy", flush_policy, "onroll", topic_config_flush_policies,                      \
          "When data is synced to disk: onroll (when a segment is closed), interval (every "        \
          "flush.interval.ms), or commit (before the acknowledgement).")                            \
-    TOPIC(SET_FOLLOWER_RATE, follower_rate, "0", 0, INT64_MAX, NULL, "bytes",                      \
+    TOPIC(TOPIC_CONFIG_FOLLOWER_RATE, follower_rate, "0", 0, INT64_MAX, NULL, "bytes",             \
           "Bytes per second that a node fetches from each other node for replicas that are not "   \
           "in sync. Only for the whole cluster, not for a single topic. 0: the plugin's option "   \
           "catch_up_bytes_per_second.")                                                            \
@@ -65,7 +65,8 @@ enum { SET_STORAGE_MAX = 64 };
         0, INT64_MAX, "ms",                                                                        \
         "With CreateTime: a batch is refused if its first timestamp is further behind the node's " \
         "clock than this.")                                                                        \
-    WORD("message.timestamp.type", message_timestamp_type, "CreateTime", set_timestamp_types,      \
+    WORD("message.timestamp.type", message_timestamp_type, "CreateTime",                           \
+         topic_config_timestamp_types,                                                             \
          "Source of timestamps: CreateTime (the producer's clock) or LogAppendTime (the node's "   \
          "clock at the append).")                                                                  \
     RATIO("min.cleanable.dirty.ratio", min_cleanable_dirty_ratio, "0.5",                           \
@@ -96,80 +97,85 @@ enum { SET_STORAGE_MAX = 64 };
     NAME("storage", storage, "storage_mmap",                                                       \
          "Storage instance that stores the topic. It cannot be changed after the topic was "       \
          "created.")                                                                               \
-    TOPIC("unclean.leader.election.enable", unclean_leader_election, "false", 0, 0, set_bools,     \
-          NULL,                                                                                    \
+    TOPIC("unclean.leader.election.enable", unclean_leader_election, "false", 0, 0,                \
+          topic_config_bools, NULL,                                                                \
           "Whether a replica that may lack acknowledged records becomes leader when no in-sync "   \
           "replica is available. The one with the newest records is elected.")
 
-#define SET_ROW_ONE(...) +1
-#define SET_ROW_NONE(...)
+#define TOPIC_CONFIG_ROW_ONE(...) +1
+#define TOPIC_CONFIG_ROW_NONE(...)
 enum {
-    SET_COUNT =
-        0 SET_ROWS(SET_ROW_ONE, SET_ROW_ONE, SET_ROW_ONE, SET_ROW_ONE, SET_ROW_ONE, SET_ROW_ONE)
+    TOPIC_CONFIG_COUNT =
+        0 TOPIC_CONFIG_ROWS(TOPIC_CONFIG_ROW_ONE, TOPIC_CONFIG_ROW_ONE, TOPIC_CONFIG_ROW_ONE,
+                            TOPIC_CONFIG_ROW_ONE, TOPIC_CONFIG_ROW_ONE, TOPIC_CONFIG_ROW_ONE)
 };
 
 /* Values in effect. */
-struct set_values {
-#define SET_INT(key, field, ...)  int64_t field;
-#define SET_NAME(key, field, ...) char field[SET_STORAGE_MAX + 1];
-    SET_ROWS(SET_INT, SET_INT, SET_NAME, SET_ROW_NONE, SET_INT, SET_INT)
-#undef SET_INT
-#undef SET_NAME
+struct topic_config {
+#define TOPIC_CONFIG_INT(key, field, ...)  int64_t field;
+#define TOPIC_CONFIG_NAME(key, field, ...) char field[TOPIC_CONFIG_STORAGE_MAX + 1];
+    TOPIC_CONFIG_ROWS(TOPIC_CONFIG_INT, TOPIC_CONFIG_INT, TOPIC_CONFIG_NAME, TOPIC_CONFIG_ROW_NONE,
+                      TOPIC_CONFIG_INT, TOPIC_CONFIG_INT)
+#undef TOPIC_CONFIG_INT
+#undef TOPIC_CONFIG_NAME
 };
 
 /* The node's defaults, in the broker's conf struct: the options of the section `broker`. */
-struct set_defaults {
-#define SET_INT(key, field, ...)  int64_t field;
-#define SET_WORD(key, field, ...) int32_t field;
-#define SET_NAME(key, field, ...) const char *field;
-    SET_ROWS(SET_INT, SET_WORD, SET_NAME, SET_ROW_NONE, SET_ROW_NONE, SET_ROW_NONE)
-#undef SET_INT
-#undef SET_WORD
-#undef SET_NAME
+struct topic_config_defaults {
+#define TOPIC_CONFIG_INT(key, field, ...)  int64_t field;
+#define TOPIC_CONFIG_WORD(key, field, ...) int32_t field;
+#define TOPIC_CONFIG_NAME(key, field, ...) const char *field;
+    TOPIC_CONFIG_ROWS(TOPIC_CONFIG_INT, TOPIC_CONFIG_WORD, TOPIC_CONFIG_NAME, TOPIC_CONFIG_ROW_NONE,
+                      TOPIC_CONFIG_ROW_NONE, TOPIC_CONFIG_ROW_NONE)
+#undef TOPIC_CONFIG_INT
+#undef TOPIC_CONFIG_WORD
+#undef TOPIC_CONFIG_NAME
 };
 
 /* The first three words of cleanup.policy; the fourth is the third in another order. */
-enum set_cleanup_policy { SET_DELETE = 0, SET_COMPACT = 1, SET_COMPACT_DELETE = 2 };
-static inline bool set_compacts(const struct set_values *values)
+enum topic_cleanup_policy { TOPIC_DELETE = 0, TOPIC_COMPACT = 1, TOPIC_COMPACT_DELETE = 2 };
+static inline bool topic_config_compacts(const struct topic_config *values)
 {
-    return values->cleanup_policy != SET_DELETE;
+    return values->cleanup_policy != TOPIC_DELETE;
 }
-static inline bool set_deletes(const struct set_values *values)
+static inline bool topic_config_deletes(const struct topic_config *values)
 {
-    return values->cleanup_policy != SET_COMPACT;
+    return values->cleanup_policy != TOPIC_COMPACT;
 }
 
-enum set_timestamp_type { SET_CREATE_TIME = 0, SET_LOG_APPEND_TIME = 1 };
+enum topic_timestamp_type { TOPIC_CREATE_TIME = 0, TOPIC_LOG_APPEND_TIME = 1 };
 
 /* The i-th setting for describe: key, help, the value in effect as text, and where it comes from:
  * the topic, the cluster, the node if its option is not the table's default, else the table. */
-void set_describe(int i, const struct set_defaults *defaults, const struct cat_topic *topic,
-                  char *value, size_t value_max, struct sti_topic_config *out);
+void topic_config_describe(int i, const struct topic_config_defaults *defaults,
+                           const struct cat_topic *topic, char *value, size_t value_max,
+                           struct sti_topic_config *out);
 /* Check one override. @return STI_OK, STI_E_INVALID_ARGUMENT (key, type, range, word),
  * STI_E_UNSUPPORTED */
-int set_check(const char *key, const char *value, struct sti_err *err);
+int topic_config_check(const char *key, const char *value, struct sti_err *err);
 /* A checked value as it is stored: numbers without a unit, in `number`; others as they are. */
-const char *set_stored(const char *key, const char *value, char number[KRN_UNITS_TEXT_MAX]);
+const char *topic_config_stored(const char *key, const char *value, char number[UNITS_TEXT_MAX]);
 /* Can these values of a topic work together? Only what `given` sets, of checked rows, is judged, so
  * that a topic which has other values already can be altered.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int set_agree(const struct cat_setting *given, uint32_t count, int32_t replication,
-              const struct set_values *values, struct sti_err *err);
+int topic_config_check_combination(const struct cat_setting *given, uint32_t count,
+                                   int32_t replication, const struct topic_config *values,
+                                   struct sti_err *err);
 /* Is there such a key? Otherwise err says so, and which one was perhaps meant. */
-int set_known(const char *key, struct sti_err *err);
+int topic_config_check_key(const char *key, struct sti_err *err);
 /* The value in effect of the setting `key`, which is known, as text. */
-void set_text(const char *key, const struct set_values *values, char *text, size_t max);
+void topic_config_text(const char *key, const struct topic_config *values, char *text, size_t max);
 /* Values in effect of a topic, or of a draft: its replication, settings and defaults count. They
  * have been checked. */
-void set_of_topic(const struct set_defaults *defaults, const struct cat_topic *topic,
-                  struct set_values *out);
+void topic_config_of(const struct topic_config_defaults *defaults, const struct cat_topic *topic,
+                     struct topic_config *out);
 /* What storage acts on. */
-void set_for_storage(const struct set_values *values, struct sti_storage_settings *out);
+void topic_config_for_storage(const struct topic_config *values, struct sti_storage_settings *out);
 
 /* The words of settings whose number is a subscript; NULL-terminated. */
-extern const char *const set_cleanup_policies[];
-extern const char *const set_flush_policies[];
-extern const char *const set_timestamp_types[];
-extern const char *const set_bools[];
+extern const char *const topic_config_cleanup_policies[];
+extern const char *const topic_config_flush_policies[];
+extern const char *const topic_config_timestamp_types[];
+extern const char *const topic_config_bools[];
 
 #endif /* STREAMIT_BROKER_CATALOG_TOPIC_CONFIG_H */

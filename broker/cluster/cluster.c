@@ -6,10 +6,10 @@
 enum { SOON_US = 20000 /* several images come one after another */ };
 
 void brk_cluster_init(struct broker *broker, const struct brk_cluster_conf *conf,
-                      const struct brk_cluster_told *told)
+                      const struct brk_cluster_callbacks *callbacks)
 {
     broker->cluster->conf = conf;
-    broker->cluster->told = told;
+    broker->cluster->callbacks = callbacks;
     brk_producer_ids_init(broker);
     brk_membership_init(broker);
     brk_controller_init(broker);
@@ -47,7 +47,7 @@ int brk_cluster_start(struct broker *broker, struct sti_err *err)
         atomic_store(&broker->cluster->started, true);
         brk_controller_start(broker);
         brk_membership_start(broker);
-        brk_ticker_want(&broker->cluster->resolving.ticker, sti_now_us(broker->host));
+        brk_ticker_schedule(&broker->cluster->resolving.ticker, sti_now_us(broker->host));
     }
     return rc;
 }
@@ -69,8 +69,9 @@ void brk_cluster_stop(struct broker *broker)
 /* How fast replicas that are not in sync may fetch; 0: the cluster does not say. */
 static int64_t follower_rate(const struct cat_image *image)
 {
-    const char *rate =
-        image->defaults == NULL ? NULL : cat_setting(image->defaults, SET_FOLLOWER_RATE, NULL);
+    const char *rate = image->defaults == NULL
+                           ? NULL
+                           : cat_setting(image->defaults, TOPIC_CONFIG_FOLLOWER_RATE, NULL);
     return rate == NULL ? 0 : strtoll(rate, NULL, 10);
 }
 
@@ -123,11 +124,11 @@ void brk_cluster_image(struct broker *broker)
     }
     uint64_t now = sti_now_us(broker->host);
     if (broker->clustered && broker->cluster->figures.leaderless > 0) {
-        brk_ticker_want(&broker->cluster->resolving.ticker, now + SOON_US);
+        brk_ticker_schedule(&broker->cluster->resolving.ticker, now + SOON_US);
     }
     if (broker->cluster->news) {
-        brk_ticker_want(&broker->cluster->membership.ticker, now);
-        brk_ticker_want(&broker->cluster->controller.keeping, now);
-        brk_ticker_want(&broker->cluster->controller.watching, now);
+        brk_ticker_schedule(&broker->cluster->membership.ticker, now);
+        brk_ticker_schedule(&broker->cluster->controller.keeping, now);
+        brk_ticker_schedule(&broker->cluster->controller.watching, now);
     }
 }

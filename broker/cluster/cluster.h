@@ -26,7 +26,7 @@ struct brk_cluster_conf {
 };
 
 /* What this folder tells later ones. No lock is held. */
-struct brk_cluster_told {
+struct brk_cluster_callbacks {
     /* The cluster knows this process: it may take roles. Once. @thread executor */
     void (*joined)(struct broker *broker);
     /* Another node asks for the positions of offsets: answer it. @thread the peer plugin's */
@@ -61,8 +61,8 @@ struct brk_membership {
     struct brk_pending left; /* counts the handover of a node that leaves */
     _Atomic bool leaving;    /* it shall lead nothing */
 
-    struct brk_commit commit; /* the command under way */
-    pthread_mutex_t mu;       /* a leaf, for all below */
+    struct brk_proposal commit; /* the command under way */
+    pthread_mutex_t mu;         /* a leaf, for all below */
     bool committing;
     uint64_t again_us;              /* no command before that */
     struct sti_err why;             /* the last one has failed, or STI_OK */
@@ -78,7 +78,7 @@ struct brk_member {
     struct broker *broker;
     struct sti_peer_connection *connection; /* NULL: this node itself, or not dialed yet */
     struct sti_peer_call ping;              /* under way while `pinging` */
-    struct brk_commit decision;             /* under way while `deciding` */
+    struct brk_proposal decision;           /* under way while `deciding` */
     enum cat_node_action action;            /* that it asks for */
     struct brk_member *decided;             /* the next one in a run of `watching` */
     /* @locks mu of the controller */
@@ -115,7 +115,7 @@ struct brk_controller {
 
 struct brk_cluster {
     const struct brk_cluster_conf *conf;
-    const struct brk_cluster_told *told;
+    const struct brk_cluster_callbacks *callbacks;
     struct sti_binding peer; /* of a clustered node */
     _Atomic bool started;    /* the metadata is open */
     bool news;               /* the image that is being taken over has other nodes.
@@ -138,7 +138,7 @@ struct brk_cluster {
     } resolving;             /* unclean_recovery.c */
     struct {
         struct brk_ticker ticker;
-        struct brk_commit commit; /* the command under way while `busy` */
+        struct brk_proposal commit; /* the command under way while `busy` */
         _Atomic bool busy;
         uint64_t balance_us; /* when to elect preferred leaders again. @thread ticker */
     } upkeep;                /* maintenance.c */
@@ -147,7 +147,7 @@ struct brk_cluster {
 /* ---- cluster.c: the folder as a whole ---- */
 
 void brk_cluster_init(struct broker *broker, const struct brk_cluster_conf *conf,
-                      const struct brk_cluster_told *told);
+                      const struct brk_cluster_callbacks *callbacks);
 void brk_cluster_fini(struct broker *broker);
 /* Find the peer plugin of a clustered node; before the metadata is opened. */
 int brk_cluster_bind(struct broker *broker, struct sti_err *err);
@@ -194,11 +194,11 @@ void brk_contact(struct broker *broker, uint64_t when_us);
 /* Ask the other nodes what they know, if no controller has asked for this one for a while. */
 void brk_controller_missed(struct broker *broker, uint64_t now_us);
 /* Is it certain that none of these nodes has begun to lead what this one leads? See
- * struct brk_partitions_told. */
-bool brk_controller_agree(struct broker *broker, const int32_t *nodes, uint32_t count);
+ * struct brk_partitions_callbacks. */
+bool brk_confirm_leadership(struct broker *broker, const int32_t *nodes, uint32_t count);
 /* May this node tell where partitions are? Not when other nodes may know better.
  * @return STI_OK, STI_E_UNAVAILABLE */
-int brk_informed(struct broker *broker, struct sti_err *err);
+int brk_check_metadata_current(struct broker *broker, struct sti_err *err);
 /* Is any other node connected? */
 bool brk_controller_reaches(struct broker *broker);
 /* Is this node the controller? */
@@ -259,8 +259,8 @@ int brk_describe_cluster(void *self, const struct sti_request *request,
 /* ---- peer_service.c: what other nodes ask this one ---- */
 
 /* Answer a call with a packed message. */
-void brk_ping_answer(struct broker *broker, struct sti_peer_incoming *incoming,
-                     const struct ProtobufCMessage *message);
+void brk_peer_reply(struct broker *broker, struct sti_peer_incoming *incoming,
+                    const struct ProtobufCMessage *message);
 int brk_ping_serve(struct broker *broker, struct sti_err *err);
 void brk_ping_withdraw(struct broker *broker);
 /* The wall clock of this node is so far ahead of the median of all. */

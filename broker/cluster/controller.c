@@ -15,7 +15,7 @@
  * this process was paused, and the answers may be waiting. Nothing here is needed for safety.
  *
  * Without a controller. A node that no controller asks for pings the others by itself. What none of
- * them can lead it goes on to serve: brk_controller_agree.
+ * them can lead it goes on to serve: brk_confirm_leadership.
  *
  * Threads. `watching` runs as an urgent task and never blocks. Callbacks of the peer plugin note
  * what they have seen, and wake it. `keeping` dials and hangs up on the executor, because a hang-up
@@ -36,7 +36,7 @@ static uint64_t session_us(const struct broker *broker)
 
 static void watch(struct broker *broker, uint64_t due_us)
 {
-    brk_ticker_want(&broker->cluster->controller.watching, due_us);
+    brk_ticker_schedule(&broker->cluster->controller.watching, due_us);
 }
 
 static void member_unref(struct brk_member *member)
@@ -184,7 +184,7 @@ static bool is_ping_due(const struct brk_member *member, uint64_t now, uint64_t 
 
 /* ---- decisions ----------------------------------------------------------------------------- */
 
-static void decision_done(struct brk_commit *commit, int status, const struct sti_err *err)
+static void decision_done(struct brk_proposal *commit, int status, const struct sti_err *err)
 {
     struct brk_member *member = BRK_CONTAINER_OF(commit, struct brk_member, decision);
     struct broker *broker = commit->broker;
@@ -306,7 +306,7 @@ static struct brk_member *members_watch(struct broker *broker, const struct cat_
     }
     brk_contact(broker, alone ? now : answered);
     if (stuck) {
-        brk_ticker_want(&c->keeping, now);
+        brk_ticker_schedule(&c->keeping, now);
     }
     return decided;
 }
@@ -361,7 +361,7 @@ static uint64_t watching_run(void *ctx)
         member->decision.done = decision_done;
         uint8_t *command = cat_encode_node(member->id, cat_node(image, member->id)->incarnation,
                                            member->action, term, &len);
-        brk_commit(broker, &member->decision, STI_PROPOSAL_FREES_SPACE, command, len);
+        brk_propose(broker, &member->decision, STI_PROPOSAL_FREES_SPACE, command, len);
     }
     cat_unref(image);
     return next;
@@ -384,8 +384,8 @@ void brk_cluster_leadership(struct broker *broker, bool leads, uint64_t term)
     }
     pthread_mutex_unlock(&c->mu);
     watch(broker, now);
-    brk_ticker_want(&broker->cluster->resolving.ticker, now);
-    brk_ticker_want(&broker->cluster->upkeep.ticker, now);
+    brk_ticker_schedule(&broker->cluster->resolving.ticker, now);
+    brk_ticker_schedule(&broker->cluster->upkeep.ticker, now);
 }
 
 /* ---- connections --------------------------------------------------------------------------- */
@@ -526,7 +526,7 @@ static uint64_t agreed_us(const struct brk_controller *c, const struct cat_image
     return ended ? member->gone_us : agrees ? member->answered_us : 0;
 }
 
-bool brk_controller_agree(struct broker *broker, const int32_t *nodes, uint32_t count)
+bool brk_confirm_leadership(struct broker *broker, const int32_t *nodes, uint32_t count)
 {
     struct brk_controller *c = &broker->cluster->controller;
     uint64_t now = sti_now_us(broker->host);
@@ -545,7 +545,7 @@ bool brk_controller_agree(struct broker *broker, const int32_t *nodes, uint32_t 
     return agree;
 }
 
-int brk_informed(struct broker *broker, struct sti_err *err)
+int brk_check_metadata_current(struct broker *broker, struct sti_err *err)
 {
     bool informed = !broker->clustered || !brk_is_cut_off(broker, sti_now_us(broker->host));
     if (!informed) {
@@ -554,8 +554,8 @@ int brk_informed(struct broker *broker, struct sti_err *err)
         informed = self != NULL && self->incarnation == broker->host->node->incarnation;
         for (uint32_t i = 0; informed && i < image->nodes->count; i++) {
             const struct cat_node *node = image->nodes->rows[i];
-            informed =
-                node->fenced || node->controller_only || brk_controller_agree(broker, &node->id, 1);
+            informed = node->fenced || node->controller_only ||
+                       brk_confirm_leadership(broker, &node->id, 1);
         }
         cat_unref(image);
     }
@@ -597,7 +597,7 @@ void brk_controller_init(struct broker *broker)
 
 void brk_controller_start(struct broker *broker)
 {
-    brk_ticker_want(&broker->cluster->controller.keeping, sti_now_us(broker->host));
+    brk_ticker_schedule(&broker->cluster->controller.keeping, sti_now_us(broker->host));
 }
 
 void brk_controller_stop(struct broker *broker)

@@ -153,9 +153,9 @@ int brk_describe_cluster(void *self, const struct sti_request *request,
     uint32_t retry_after_ms;
     int rc = brk_authorize(broker, request, STI_OP_DESCRIBE, "", err);
     if (rc == STI_OK) {
-        rc = brk_enter(broker, request, sti_now_us(host), &retry_after_ms, err);
+        rc = brk_request_enter(broker, request, sti_now_us(host), &retry_after_ms, err);
     }
-    rc = rc == STI_OK ? brk_informed(broker, err) : rc;
+    rc = rc == STI_OK ? brk_check_metadata_current(broker, err) : rc;
     if (rc != STI_OK) {
         return rc;
     }

@@ -23,7 +23,7 @@ enum {
 
 /* Commands of an operator's call. */
 struct change {
-    struct brk_commit commit;
+    struct brk_proposal commit;
     struct sti_cluster_change *call;
     const struct cat_image *image; /* which the rows point into */
     struct cat_plan moves;
@@ -93,7 +93,7 @@ static void change_end(struct change *change, int status, const struct sti_err *
 }
 
 /* Send the next rows. */
-static void change_next(struct brk_commit *commit, int status, const struct sti_err *err)
+static void change_next(struct brk_proposal *commit, int status, const struct sti_err *err)
 {
     struct change *change = BRK_CONTAINER_OF(commit, struct change, commit);
     uint32_t all = change->moves.count + change->elect_count;
@@ -110,7 +110,7 @@ static void change_next(struct brk_commit *commit, int status, const struct sti_
         command = cat_encode_reassign(change->moves.rows + change->at, count, &len);
     }
     change->at += count;
-    brk_commit(commit->broker, commit, 0, command, len);
+    brk_propose(commit->broker, commit, 0, command, len);
 }
 
 /* Nothing is elected unless every partition could be decided. */
@@ -128,7 +128,7 @@ static int change_node(struct change *change, uint8_t **command, size_t *len, st
                                                    [STI_CLUSTER_REMOVE] = CAT_REMOVE};
     struct sti_cluster_change *call = change->call;
     const struct cat_image *image = change->image;
-    const struct cat_wish wish = {.partition = -1, .without = call->node_id};
+    const struct cat_selection wish = {.partition = -1, .without = call->node_id};
     struct cat_cursor at = {0};
     const struct cat_topic *topic;
     if (cat_node(image, call->node_id) == NULL) {
@@ -157,14 +157,15 @@ static int change_partitions(struct change *change, struct sti_err *err)
     const struct cat_topic *topic =
         call->topic == NULL ? NULL : cat_find(change->image, call->topic);
     bool free_choice = call->replicas == NULL && call->replication == 0;
-    const struct cat_wish wish = {.topic = call->topic,
-                                  .partition = call->replicas == NULL ? -1 : call->partition,
-                                  .replication = call->replication,
-                                  .replicas = call->replicas,
-                                  .replica_count = call->replica_count,
-                                  .without = -1,
-                                  .balance = call->operation == STI_CLUSTER_MOVE && free_choice,
-                                  .cancel = call->operation == STI_CLUSTER_CANCEL};
+    const struct cat_selection wish = {.topic = call->topic,
+                                       .partition = call->replicas == NULL ? -1 : call->partition,
+                                       .replication = call->replication,
+                                       .replicas = call->replicas,
+                                       .replica_count = call->replica_count,
+                                       .without = -1,
+                                       .balance =
+                                           call->operation == STI_CLUSTER_MOVE && free_choice,
+                                       .cancel = call->operation == STI_CLUSTER_CANCEL};
     if (call->operation != STI_CLUSTER_ELECT) {
         int rc = cat_plan(change->image, &wish, &change->moves, err);
         call->changed = (int32_t)change->moves.count;
@@ -226,7 +227,8 @@ int brk_change_cluster(void *self, struct sti_cluster_change *call, struct sti_e
     uint32_t retry_after_ms;
     uint8_t *command = NULL;
     size_t len = 0;
-    int rc = brk_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
+    int rc =
+        brk_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
     struct change *change = rc == STI_OK ? calloc(1, sizeof *change) : NULL;
     if (change == NULL) {
         return rc == STI_OK ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory") : rc;
@@ -254,7 +256,7 @@ int brk_change_cluster(void *self, struct sti_cluster_change *call, struct sti_e
         free(command);
         change_end(change, rc, &why);
     } else if (command != NULL) {
-        brk_commit(broker, &change->commit, 0, command, len);
+        brk_propose(broker, &change->commit, 0, command, len);
     } else if (change->elects != NULL) {
         change->choice = (struct brk_choice){.image = change->image,
                                              .rows = change->elects,
@@ -270,7 +272,7 @@ int brk_change_cluster(void *self, struct sti_cluster_change *call, struct sti_e
 
 /* ---- upkeep -------------------------------------------------------------------------------- */
 
-static void upkeep_done(struct brk_commit *commit, int status, const struct sti_err *err)
+static void upkeep_done(struct brk_proposal *commit, int status, const struct sti_err *err)
 {
     struct broker *broker = commit->broker;
     if (status != STI_OK) {
@@ -284,7 +286,7 @@ static void upkeep_commit(struct broker *broker, uint8_t *command, size_t len)
 {
     atomic_store(&broker->cluster->upkeep.busy, true);
     broker->cluster->upkeep.commit.done = upkeep_done;
-    brk_commit(broker, &broker->cluster->upkeep.commit, 0, command, len);
+    brk_propose(broker, &broker->cluster->upkeep.commit, 0, command, len);
 }
 
 static void on_member(void *arg, const struct sti_metadata_member *member)
@@ -320,7 +322,7 @@ static void take_out(struct broker *broker, const struct cat_node *node, uint64_
 static void empty_node(struct broker *broker, const struct cat_image *image,
                        const struct cat_node *node, uint64_t term)
 {
-    const struct cat_wish wish = {.partition = -1, .without = node->id};
+    const struct cat_selection wish = {.partition = -1, .without = node->id};
     struct cat_plan plan;
     struct cat_cursor at = {0};
     const struct cat_topic *topic;

@@ -93,7 +93,7 @@ static int note_add(struct broker *broker, struct sti_err *err)
 /* ---- the registration ---------------------------------------------------------------------- */
 
 /* A command has ended. Each new reason of a failure is logged. */
-static void command_done(struct brk_commit *commit, int status, const struct sti_err *err)
+static void command_done(struct brk_proposal *commit, int status, const struct sti_err *err)
 {
     struct brk_membership *m = BRK_CONTAINER_OF(commit, struct brk_membership, commit);
     struct broker *broker = commit->broker;
@@ -117,7 +117,7 @@ static void command_done(struct brk_commit *commit, int status, const struct sti
                 STI_F_INT("node_id", broker->host->node->node_id),
                 STI_F_STR("code", sti_status_name(status)));
     }
-    brk_ticker_want(&m->ticker, stale ? now + START_LOOK_US : now);
+    brk_ticker_schedule(&m->ticker, stale ? now + START_LOOK_US : now);
 }
 
 /* @return false: one is under way, or it is too early */
@@ -147,7 +147,7 @@ static uint8_t *registration(struct broker *broker, const struct cat_image *imag
     struct brk_membership *m = &broker->cluster->membership;
     struct sti_peer_info info = {.struct_size = sizeof info, .address = ""};
     uint32_t empty_count = 0;
-    const uint8_t **empty = brk_find_forgotten(broker, image, &empty_count);
+    const uint8_t **empty = brk_volatile_topics(broker, image, &empty_count);
     if (empty == NULL) {
         return NULL;
     }
@@ -155,7 +155,7 @@ static uint8_t *registration(struct broker *broker, const struct cat_image *imag
     struct cat_node row = {.id = node->node_id,
                            .controller_only = cluster->conf->controller_only,
                            .secured = brk_is_secured(broker),
-                           .refuses = brk_check_open(broker, NULL) != STI_OK,
+                           .refuses = brk_check_auth_plugin(broker, NULL) != STI_OK,
                            .incarnation = node->incarnation,
                            .level = cat_level(),
                            .address = info.address,
@@ -196,7 +196,7 @@ static void node_register(struct broker *broker, const struct cat_image *image, 
         return;
     }
     uint8_t *command = registration(broker, image, &len);
-    brk_commit(broker, &m->commit, STI_PROPOSAL_FREES_SPACE, command, len);
+    brk_propose(broker, &m->commit, STI_PROPOSAL_FREES_SPACE, command, len);
 }
 
 /* The image names this process. */
@@ -211,7 +211,7 @@ static void join(struct broker *broker)
         sti_log(broker->host, STI_LOG_WARN, "registration_note_failed", err.msg);
     }
     brk_contact(broker, sti_now_us(broker->host));
-    broker->cluster->told->joined(broker);
+    broker->cluster->callbacks->joined(broker);
 }
 
 int brk_listener(void *self, const char *instance, const char *host, int32_t port,
@@ -278,7 +278,7 @@ static void leave_run(struct broker *broker, const struct cat_image *image, uint
             m->commit.done = command_done;
             uint8_t *command =
                 cat_encode_node(self->node_id, self->incarnation, CAT_FENCE, 0, &len);
-            brk_commit(broker, &m->commit, STI_PROPOSAL_FREES_SPACE, command, len);
+            brk_propose(broker, &m->commit, STI_PROPOSAL_FREES_SPACE, command, len);
         }
     } else if (metadata->is_leader(broker->metadata.self, &term, &leader) &&
                STI_IFACE_HAS(metadata, resign)) {
@@ -296,7 +296,7 @@ void brk_cluster_leave(struct broker *broker, uint32_t deadline_ms)
     struct brk_membership *m = &broker->cluster->membership;
     if (broker->clustered) {
         atomic_store(&m->leaving, true);
-        brk_ticker_want(&m->ticker, sti_now_us(broker->host));
+        brk_ticker_schedule(&m->ticker, sti_now_us(broker->host));
         if (!brk_pending_wait(&m->left, deadline_ms)) {
             sti_log(broker->host, STI_LOG_WARN, "handover_incomplete",
                     "this node stops before other nodes lead its partitions: they take over after "
@@ -316,7 +316,7 @@ static void wake_fetches(struct broker *broker)
         struct brk_partition *part;
         int32_t at = 0;
         while ((part = brk_partition_next(topics[i], &at)) != NULL) {
-            broker->partitions->told->wake(part, BRK_WAKE_ALL);
+            broker->partitions->callbacks->wake(part, BRK_WAKE_ALL);
             brk_partition_unref(part);
         }
         brk_topic_unref(topics[i]);
@@ -397,9 +397,9 @@ uint64_t brk_membership_run(void *ctx)
     pthread_mutex_lock(&m->mu);
     bool listed = m->registered == m->listed;
     pthread_mutex_unlock(&m->mu);
-    brk_rights_follow(broker, secured_node(image, host->node->node_id)); /* before it joins */
+    brk_set_secured_node(broker, secured_node(image, host->node->node_id)); /* before it joins */
     bool current = in && listed && node->secured == brk_is_secured(broker) &&
-                   node->refuses == (brk_check_open(broker, NULL) != STI_OK);
+                   node->refuses == (brk_check_auth_plugin(broker, NULL) != STI_OK);
     if (atomic_load(&m->leaving)) {
         leave_run(broker, image, now);
     } else if (in ? !current : !m->joined) {
@@ -421,7 +421,7 @@ void brk_membership_start(struct broker *broker)
     if (broker->host->node->last_end == STI_END_POWER_LOST) {
         (void)note_add(broker, &err);
     }
-    brk_ticker_want(&broker->cluster->membership.ticker, sti_now_us(broker->host));
+    brk_ticker_schedule(&broker->cluster->membership.ticker, sti_now_us(broker->host));
 }
 
 void brk_membership_init(struct broker *broker)

@@ -21,8 +21,8 @@ uint8_t *brk_slices_join(const struct sti_slice *slices, uint32_t count, size_t 
     return data;
 }
 
-void brk_ping_answer(struct broker *broker, struct sti_peer_incoming *incoming,
-                     const struct ProtobufCMessage *message)
+void brk_peer_reply(struct broker *broker, struct sti_peer_incoming *incoming,
+                    const struct ProtobufCMessage *message)
 {
     const struct sti_peer *peer = sti_peer_of(&broker->cluster->peer);
     size_t len = protobuf_c_message_get_packed_size(message);
@@ -80,7 +80,7 @@ static void ping(struct broker *broker, struct sti_peer_incoming *incoming)
     m.clock_ms = sti_now_ms(broker->host);
     m.stopping = brk_is_leaving(broker);
     m.now_us = sti_now_us(broker->host);
-    brk_ping_answer(broker, incoming, &m.base);
+    brk_peer_reply(broker, incoming, &m.base);
 }
 
 static void ends(struct broker *broker, const struct sti_peer *peer,
@@ -112,7 +112,7 @@ static void ends(struct broker *broker, const struct sti_peer *peer,
             m.rows[i]->compacted_end = end.compacted_end;
             m.rows[i]->partition_epoch = end.partition_epoch;
         }
-        brk_ping_answer(broker, incoming, &m.base);
+        brk_peer_reply(broker, incoming, &m.base);
     }
     free(m.rows);
     streamit__internal__ends_request__free_unpacked(request, NULL);
@@ -128,7 +128,7 @@ static void handle(void *ctx, struct sti_peer_incoming *incoming)
     } else if (strcmp(incoming->method, "ends") == 0) {
         ends(broker, peer, incoming);
     } else if (strcmp(incoming->method, "positions") == 0) {
-        broker->cluster->told->positions(broker, incoming);
+        broker->cluster->callbacks->positions(broker, incoming);
     } else {
         peer->respond(incoming, STI_E_UNSUPPORTED, NULL, NULL, 0);
     }

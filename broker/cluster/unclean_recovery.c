@@ -59,7 +59,7 @@ struct brk_end brk_end_of(struct broker *broker, const uint8_t topic_id[16], int
         brk_lookup(broker, topic->name, topic_id, partition, &part, NULL) == STI_OK) {
         pthread_mutex_lock(&part->mu);
         end.known = part->state == BRK_PART_ONLINE;
-        int why = part->state == BRK_PART_OFFLINE ? part->why_code : STI_OK;
+        int why = part->state == BRK_PART_OFFLINE ? part->offline_code : STI_OK;
         end.damaged = why == STI_E_DATA_LOSS;
         end.failed =
             end.damaged || why == STI_E_IO || why == STI_E_POISONED || why == STI_E_DISK_FULL;
@@ -69,7 +69,7 @@ struct brk_end brk_end_of(struct broker *broker, const uint8_t topic_id[16], int
         end.partition_epoch = part->role->partition_epoch;
         pthread_mutex_unlock(&part->mu);
         if (!end.known) {
-            brk_opening_touch(part);
+            brk_open_queue_prioritize(part);
         }
         brk_partition_unref(part);
     }
@@ -268,7 +268,7 @@ void brk_choose(struct broker *broker, struct brk_choice *choice)
 
 struct election {
     struct brk_choice choice;
-    struct brk_commit commit;
+    struct brk_proposal commit;
     uint32_t decided;
     struct cat_elect rows[ROWS_MAX];
 };
@@ -279,10 +279,10 @@ static void election_free(struct election *election)
     cat_unref(election->choice.image);
     free(election);
     atomic_store(&broker->cluster->resolving.asking, false);
-    brk_ticker_want(&broker->cluster->resolving.ticker, sti_now_us(broker->host) + AGAIN_US);
+    brk_ticker_schedule(&broker->cluster->resolving.ticker, sti_now_us(broker->host) + AGAIN_US);
 }
 
-static void elected(struct brk_commit *commit, int status, const struct sti_err *err)
+static void elected(struct brk_proposal *commit, int status, const struct sti_err *err)
 {
     struct election *election = BRK_CONTAINER_OF(commit, struct election, commit);
     sti_log(commit->broker->host, STI_LOG_WARN,
@@ -312,7 +312,7 @@ static void chosen(struct brk_choice *choice, int status, const struct sti_err *
     *skip = choice->count == ROWS_MAX ? *skip + choice->count - election->decided : 0;
     if (election->decided > 0 && brk_is_controller(broker, &term)) {
         uint8_t *command = cat_encode_elect(election->rows, election->decided, term, &len);
-        brk_commit(broker, &election->commit, 0, command, len);
+        brk_propose(broker, &election->commit, 0, command, len);
     } else {
         election_free(election);
     }

@@ -42,14 +42,14 @@ struct broker {
     _Atomic uint64_t contact_until_us; /* see brk_is_cut_off */
     _Atomic bool clock_differs; /* from those of other nodes: nothing is deleted by its age */
 
-    const struct set_defaults *defaults; /* of the settings of topics */
-    struct catalog *catalog;             /* the state of the cluster: cat_get */
-    pthread_mutex_t admin_mu;            /* changes of it, and of the table of topics */
+    const struct topic_config_defaults *defaults; /* of the settings of topics */
+    struct catalog *catalog;                      /* the state of the cluster: cat_get */
+    pthread_mutex_t admin_mu;                     /* changes of it, and of the table of topics */
 
     struct brk_limits *limits;
     struct brk_partitions *partitions;
     struct brk_cluster *cluster;
-    struct brk_access *access;
+    struct brk_users *users;
     struct brk_compaction *compaction;
     struct brk_topics *topics;
     struct brk_requests *requests;

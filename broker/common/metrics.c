@@ -173,8 +173,8 @@ void brk_metrics_failed(struct broker *broker, int call, int status)
     sti_metric_add(found, 1);
 }
 
-void brk_metrics_trouble(struct broker *broker, int call, const char *topic, int32_t partition,
-                         int status, const struct sti_err *err)
+void brk_metrics_failed_and_log(struct broker *broker, int call, const char *topic,
+                                int32_t partition, int status, const struct sti_err *err)
 {
     if (status == STI_E_IO || status == STI_E_RESOURCE_EXHAUSTED || status == STI_E_NO_MEMORY) {
         sti_log(broker->host, STI_LOG_WARN, answers[call].event,

@@ -88,7 +88,7 @@ void brk_metrics_register(struct broker *broker);
 /* Count an error of one partition of a request. */
 void brk_metrics_failed(struct broker *broker, int call, int status);
 /* Log it too, if a disk failed, or file descriptors or memory ran out. */
-void brk_metrics_trouble(struct broker *broker, int call, const char *topic, int32_t partition,
-                         int status, const struct sti_err *err);
+void brk_metrics_failed_and_log(struct broker *broker, int call, const char *topic,
+                                int32_t partition, int status, const struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_COMMON_METRICS_H */

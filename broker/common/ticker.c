@@ -12,7 +12,7 @@ static void arm(struct brk_ticker *ticker, uint64_t due_us)
     ticker->host->timer_arm(ticker->host->ctx, &ticker->timer, due_us);
 }
 
-void brk_ticker_want(struct brk_ticker *ticker, uint64_t due_us)
+void brk_ticker_schedule(struct brk_ticker *ticker, uint64_t due_us)
 {
     const struct sti_host *host = ticker->host;
     if (due_us >= atomic_load(&ticker->due_us)) {

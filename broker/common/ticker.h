@@ -3,8 +3,8 @@
  * The function returns when it wants to run next. Other code can ask for an earlier run. Runs never
  * overlap, and a stop waits for the current one.
  *
- * Threads. `run` runs on an executor thread, without a lock. brk_ticker_want may be called on any
- * thread, also by `run`. It takes no lock if the ticker runs early enough anyway.
+ * Threads. `run` runs on an executor thread, without a lock. brk_ticker_schedule may be called on
+ * any thread, also by `run`. It takes no lock if the ticker runs early enough anyway.
  */
 #ifndef STREAMIT_BROKER_COMMON_TICKER_H
 #define STREAMIT_BROKER_COMMON_TICKER_H
@@ -33,7 +33,7 @@ struct brk_ticker {
 void brk_ticker_init(struct brk_ticker *ticker, const struct sti_host *host,
                      uint64_t (*run)(void *ctx), void *ctx);
 /* Run at `due_us` (monotonic) or earlier. Has no effect after a stop. */
-void brk_ticker_want(struct brk_ticker *ticker, uint64_t due_us);
+void brk_ticker_schedule(struct brk_ticker *ticker, uint64_t due_us);
 /* Wait for the current run; there are no others afterwards. May be called twice. */
 void brk_ticker_stop(struct brk_ticker *ticker);
 void brk_ticker_fini(struct brk_ticker *ticker);

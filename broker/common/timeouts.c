@@ -5,7 +5,7 @@
 
 /* The shard of a timeout is chosen when it is first started, and never changes. The choice does not
  * depend on an address, so that a simulated seed takes the same course with any heap layout. */
-static struct brk_wheel_shard *shard_choose(struct brk_timeouts *t, struct brk_wait *wait)
+static struct brk_wheel_shard *shard_choose(struct brk_timeouts *t, struct brk_timeout *wait)
 {
     static _Thread_local uint8_t turn;
     uint8_t number = atomic_load_explicit(&wait->shard, memory_order_relaxed);
@@ -19,7 +19,7 @@ static struct brk_wheel_shard *shard_choose(struct brk_timeouts *t, struct brk_w
 /* ---- slots --------------------------------------------------------------------------------- */
 
 /* @locks shard->mu held */
-static void slot_link(struct brk_wheel_shard *shard, struct brk_wait *wait)
+static void slot_link(struct brk_wheel_shard *shard, struct brk_timeout *wait)
 {
     uint64_t slot = wait->due_tick % BRK_WHEEL_SLOTS;
     wait->prev = NULL;
@@ -34,7 +34,7 @@ static void slot_link(struct brk_wheel_shard *shard, struct brk_wait *wait)
 }
 
 /* @locks shard->mu held */
-static void slot_unlink(struct brk_wheel_shard *shard, struct brk_wait *wait)
+static void slot_unlink(struct brk_wheel_shard *shard, struct brk_timeout *wait)
 {
     uint64_t slot = wait->due_tick % BRK_WHEEL_SLOTS;
     if (wait->prev != NULL) {
@@ -60,18 +60,18 @@ static bool slot_used(const struct brk_wheel_shard *shard, uint64_t tick)
 
 /* Remove the timeouts that are due at `now`. @return a list, linked by next. @locks shard->mu held
  */
-static struct brk_wait *take_due(struct brk_wheel_shard *shard, uint64_t now)
+static struct brk_timeout *take_due(struct brk_wheel_shard *shard, uint64_t now)
 {
-    struct brk_wait *due = NULL, **tail = &due;
+    struct brk_timeout *due = NULL, **tail = &due;
     uint64_t from = shard->seen_tick + 1;
     if (now >= BRK_WHEEL_SLOTS && from <= now - BRK_WHEEL_SLOTS) {
         from = now - BRK_WHEEL_SLOTS + 1; /* each slot once is enough */
     }
     for (uint64_t tick = from; tick <= now && shard->count > 0; tick++) {
-        struct brk_wait *next =
+        struct brk_timeout *next =
             slot_used(shard, tick) ? shard->slots[tick % BRK_WHEEL_SLOTS] : NULL;
         while (next != NULL) {
-            struct brk_wait *wait = next;
+            struct brk_timeout *wait = next;
             next = wait->next;
             if (wait->due_tick <= now) {
                 slot_unlink(shard, wait);
@@ -91,7 +91,7 @@ static uint64_t next_due(const struct brk_wheel_shard *shard)
 {
     uint64_t last = shard->seen_tick + BRK_WHEEL_SLOTS;
     for (uint64_t tick = shard->seen_tick + 1; tick < last && shard->count > 0; tick++) {
-        const struct brk_wait *wait =
+        const struct brk_timeout *wait =
             slot_used(shard, tick) ? shard->slots[tick % BRK_WHEEL_SLOTS] : NULL;
         while (wait != NULL && wait->due_tick != tick) {
             wait = wait->next;
@@ -110,11 +110,11 @@ static uint64_t shard_run(struct brk_timeouts *t, struct brk_wheel_shard *shard,
 {
     uint64_t expired = 0;
     pthread_mutex_lock(&shard->mu);
-    struct brk_wait *due = take_due(shard, now);
+    struct brk_timeout *due = take_due(shard, now);
     uint64_t next = next_due(shard);
     pthread_mutex_unlock(&shard->mu);
     while (due != NULL) {
-        struct brk_wait *wait = due;
+        struct brk_timeout *wait = due;
         due = wait->next;
         expired++;
         wait->expire(wait); /* may free it */
@@ -137,7 +137,7 @@ static uint64_t timeouts_run(void *ctx)
 
 /* ---- starting and cancelling --------------------------------------------------------------- */
 
-void brk_wait_arm(struct brk_timeouts *t, struct brk_wait *wait, uint64_t due_us)
+void brk_timeout_start(struct brk_timeouts *t, struct brk_timeout *wait, uint64_t due_us)
 {
     struct brk_wheel_shard *shard = shard_choose(t, wait);
     uint64_t tick = due_us / BRK_TICK_US + (due_us % BRK_TICK_US != 0 ? 1u : 0u);
@@ -147,10 +147,10 @@ void brk_wait_arm(struct brk_timeouts *t, struct brk_wait *wait, uint64_t due_us
     wait->due_tick = tick;
     slot_link(shard, wait);
     pthread_mutex_unlock(&shard->mu);
-    brk_ticker_want(&t->ticker, tick * BRK_TICK_US);
+    brk_ticker_schedule(&t->ticker, tick * BRK_TICK_US);
 }
 
-bool brk_wait_cancel(struct brk_timeouts *t, struct brk_wait *wait)
+bool brk_timeout_cancel(struct brk_timeouts *t, struct brk_timeout *wait)
 {
     uint8_t number = atomic_load_explicit(&wait->shard, memory_order_relaxed);
     if (number == 0) {

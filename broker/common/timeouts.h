@@ -25,12 +25,12 @@
 enum { BRK_TICK_US = 4000, BRK_WHEEL_SLOTS = 1024, BRK_WHEEL_SHARDS = 4 };
 
 /* A timeout, in the memory of its owner. All of it but `expire` is zero before the first use. */
-struct brk_wait {
-    struct brk_wait *next, *prev; /* in its slot. @locks shard mu */
-    uint64_t due_tick;            /* @locks shard mu */
-    bool armed;                   /* @locks shard mu */
-    _Atomic uint8_t shard;        /* 1 + the index of its shard; 0: it was never started */
-    void (*expire)(struct brk_wait *wait);
+struct brk_timeout {
+    struct brk_timeout *next, *prev; /* in its slot. @locks shard mu */
+    uint64_t due_tick;               /* @locks shard mu */
+    bool armed;                      /* @locks shard mu */
+    _Atomic uint8_t shard;           /* 1 + the index of its shard; 0: it was never started */
+    void (*expire)(struct brk_timeout *wait);
 };
 
 struct brk_wheel_shard {
@@ -38,7 +38,7 @@ struct brk_wheel_shard {
     uint64_t seen_tick; /* all timeouts up to this tick have expired */
     uint64_t count;
     uint64_t used[BRK_WHEEL_SLOTS / 64]; /* one bit per slot: not empty */
-    struct brk_wait *slots[BRK_WHEEL_SLOTS];
+    struct brk_timeout *slots[BRK_WHEEL_SLOTS];
 };
 
 struct brk_timeouts {
@@ -54,8 +54,8 @@ void brk_timeouts_fini(struct brk_timeouts *timeouts);
 
 /* Start a timeout: wait->expire is called once, after `due_us` (monotonic). It must not be started
  * again before it has expired or was cancelled. Any thread. */
-void brk_wait_arm(struct brk_timeouts *timeouts, struct brk_wait *wait, uint64_t due_us);
+void brk_timeout_start(struct brk_timeouts *timeouts, struct brk_timeout *wait, uint64_t due_us);
 /* @return true: `expire` will not be called; false: it was, will be now, or nothing was started */
-bool brk_wait_cancel(struct brk_timeouts *timeouts, struct brk_wait *wait);
+bool brk_timeout_cancel(struct brk_timeouts *timeouts, struct brk_timeout *wait);
 
 #endif /* STREAMIT_BROKER_COMMON_TIMEOUTS_H */

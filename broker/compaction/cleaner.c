@@ -221,7 +221,7 @@ static void run_end(struct run *run)
                                                         : now + FAILED_US;
     pthread_mutex_unlock(&part->mu);
     atomic_fetch_sub(&broker->compaction->running, 1);
-    brk_ticker_want(&broker->compaction->ticker, now); /* who is next? */
+    brk_ticker_schedule(&broker->compaction->ticker, now); /* who is next? */
     sieve_fini(&run->sieve);
     output_fini(&run->output);
     free(run);

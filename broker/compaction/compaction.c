@@ -28,7 +28,7 @@ struct found {
 };
 
 static void measure(struct brk_partition *part, struct sti_storage_partition *store,
-                    const struct set_values *values, int64_t now_ms, struct found *out)
+                    const struct topic_config *values, int64_t now_ms, struct found *out)
 {
     const struct sti_storage *vt = sti_storage_of(&part->storage);
     struct sti_storage_state state = {.struct_size = sizeof state};
@@ -61,7 +61,8 @@ static int first_time(void *arg, const struct sti_batch_header *header)
 
 /* How urgent is it? 0: not at all. */
 static uint64_t urgency(struct brk_partition *part, struct sti_storage_partition *store,
-                        const struct set_values *values, int64_t now_ms, const struct found *found)
+                        const struct topic_config *values, int64_t now_ms,
+                        const struct found *found)
 {
     uint64_t ratio =
         found->dirty == 0 ? 0 : found->dirty * RATIO_ONE / (found->clean + found->dirty);
@@ -96,7 +97,7 @@ static void forgo(struct brk_compact_plan *plan)
 
 /* @param part  with a reference, which is given */
 static void consider(struct choice *choice, struct brk_partition *part,
-                     const struct set_values *values)
+                     const struct topic_config *values)
 {
     struct brk_compact_plan plan = {.part = part,
                                     .store = brk_partition_read_begin(part),
@@ -133,10 +134,10 @@ static void choose(struct broker *broker, struct choice *choice)
     struct cat_cursor at = {0};
     const struct cat_topic *topic;
     while ((topic = cat_next(image, &at)) != NULL) {
-        struct set_values values;
+        struct topic_config values;
         struct brk_partition *part;
-        set_of_topic(broker->defaults, topic, &values);
-        for (int32_t i = 0; set_compacts(&values) && i < topic->partition_count; i++) {
+        topic_config_of(broker->defaults, topic, &values);
+        for (int32_t i = 0; topic_config_compacts(&values) && i < topic->partition_count; i++) {
             if (brk_lookup(broker, topic->name, topic->id, i, &part, NULL) == STI_OK) {
                 consider(choice, part, &values);
             }
@@ -189,9 +190,9 @@ void brk_compaction_fini(struct broker *broker)
 
 void brk_compaction_start(struct broker *broker)
 {
-    brk_ticker_want(&broker->compaction->ticker,
-                    sti_now_us(broker->host) +
-                        (uint64_t)broker->compaction->conf->interval_ms * 1000u);
+    brk_ticker_schedule(&broker->compaction->ticker,
+                        sti_now_us(broker->host) +
+                            (uint64_t)broker->compaction->conf->interval_ms * 1000u);
 }
 
 void brk_compaction_stop(struct broker *broker)

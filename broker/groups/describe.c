@@ -30,7 +30,7 @@ static const struct grp_partition *partition_of(const struct grp_group *group,
                : NULL;
 }
 
-static uint32_t rows_fill(const struct grp_ask *ask, const struct grp_group *group,
+static uint32_t rows_fill(const struct grp_offset_query *ask, const struct grp_group *group,
                           struct sti_group_row *rows, const struct sti_group_row **pointers)
 {
     int64_t now_ms = sti_now_ms(ask->shard->broker->host);
@@ -61,7 +61,7 @@ static uint32_t rows_fill(const struct grp_ask *ask, const struct grp_group *gro
     return count;
 }
 
-static void described(struct grp_ask *ask)
+static void described(struct grp_offset_query *ask)
 {
     struct grp_shard *shard = ask->shard;
     struct sti_group_call *call = ask->user;
@@ -120,7 +120,7 @@ void grp_describe(struct grp_shard *shard, struct sti_group_call *call)
         rows += (size_t)group->topics[t]->count;
         text += strlen(group->topics[t]->name) + 1;
     }
-    struct grp_ask *ask = grp_ask_new(shard, rows, text, described);
+    struct grp_offset_query *ask = grp_offset_query_new(shard, rows, text, described);
     if (ask == NULL) {
         sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
         grp_call_end(shard->broker, call, STI_E_UNAVAILABLE, -1, &err);
@@ -128,11 +128,11 @@ void grp_describe(struct grp_shard *shard, struct sti_group_call *call)
     }
     for (uint32_t t = 0; group != NULL && t < group->topic_count; t++) {
         const struct grp_topic *topic = group->topics[t];
-        if (!brk_may(shard->broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
-                     topic->name)) {
+        if (!brk_is_authorized(shard->broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
+                               topic->name)) {
             continue;
         }
-        const char *name = grp_ask_text(ask, topic->name);
+        const char *name = grp_offset_query_text(ask, topic->name);
         for (int32_t i = 0; i < topic->count; i++) {
             const struct grp_partition *p = &topic->partitions[i];
             if (!topic->wanted && p->offset < 0 && p->owner == NULL) {
@@ -148,7 +148,7 @@ void grp_describe(struct grp_shard *shard, struct sti_group_call *call)
         }
     }
     ask->user = call;
-    grp_ask_send(ask);
+    grp_offset_query_send(ask);
 }
 
 /* ---- all groups ---------------------------------------------------------------------------- */
@@ -188,7 +188,7 @@ static int32_t next_owner(struct broker *broker)
         }
     }
     cat_unref(image);
-    return next != self || brk_informed(broker, NULL) == STI_OK ? next : -1;
+    return next != self || brk_check_metadata_current(broker, NULL) == STI_OK ? next : -1;
 }
 
 static void list_end(struct list *list)
@@ -220,8 +220,8 @@ static void list_end(struct list *list)
 static void list_add(struct list *list, const struct grp_group *group)
 {
     if (list->status != STI_OK || (group->epoch == 0 && group->topic_count == 0) ||
-        !brk_may(list->broker, list->call->request, STI_OP_DESCRIBE, STI_RESOURCE_GROUP,
-                 group->name)) {
+        !brk_is_authorized(list->broker, list->call->request, STI_OP_DESCRIBE, STI_RESOURCE_GROUP,
+                           group->name)) {
         return;
     }
     if (list->count == list->capacity) {

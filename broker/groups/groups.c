@@ -74,7 +74,7 @@ void brk_groups_start(struct broker *broker)
 {
     grp_count(broker);
     if (broker->clustered) {
-        brk_ticker_want(&broker->groups->keeper, sti_now_us(broker->host));
+        brk_ticker_schedule(&broker->groups->keeper, sti_now_us(broker->host));
     }
 }
 

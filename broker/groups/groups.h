@@ -33,7 +33,7 @@ struct brk_groups {
     bool plain;                 /* its storage cannot honour all settings */
     uint64_t create_us;         /* not before */
     struct brk_ticker keeper;   /* offsets_topic.c */
-    struct brk_commit keep;     /* the command under way while `keeping` */
+    struct brk_proposal keep;   /* the command under way while `keeping` */
     _Atomic bool keeping;
     struct broker *broker;
     struct sti_collector collector; /* lag.c, as are the metrics */
@@ -46,10 +46,10 @@ void brk_groups_fini(struct broker *broker);
 /* Find the assignment plugin. @return STI_OK, STI_E_NOT_FOUND (the one that is configured),
  * STI_E_PRECONDITION (there are several) */
 int brk_groups_bind(struct broker *broker, struct sti_err *err);
-/* A partition was opened or has another role: struct brk_partitions_told. */
+/* A partition was opened or has another role: struct brk_partitions_callbacks. */
 void brk_groups_role(struct brk_partition *part);
-/* See struct brk_cluster_told. */
-void brk_groups_positions(struct broker *broker, struct sti_peer_incoming *incoming);
+/* See struct brk_cluster_callbacks. */
+void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Work that repeats, and metrics. */
 void brk_groups_start(struct broker *broker);
 /* Answer all calls that wait, and take no more. */

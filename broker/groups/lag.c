@@ -76,7 +76,7 @@ static void add(struct grp_lags *lags, const struct grp_position *from, int64_t 
     row->ms = ms > row->ms ? ms : row->ms;
 }
 
-static void lag_found(struct grp_ask *ask)
+static void lag_found(struct grp_offset_query *ask)
 {
     struct grp_shard *shard = ask->shard;
     int64_t now_ms = sti_now_ms(shard->broker->host);
@@ -116,16 +116,16 @@ static void lag_found(struct grp_ask *ask)
 }
 
 /* Count, or put into the ask, all partitions that have an offset. */
-static size_t gather(const struct grp_shard *shard, struct grp_ask *ask, size_t *text)
+static size_t gather(const struct grp_shard *shard, struct grp_offset_query *ask, size_t *text)
 {
     size_t rows = 0;
     for (uint32_t s = 0; s < shard->groups.size; s++) {
         for (const struct grp_group *g = shard->groups.slots[s]; g != NULL; g = g->next) {
-            const char *group = ask == NULL ? NULL : grp_ask_text(ask, g->name);
+            const char *group = ask == NULL ? NULL : grp_offset_query_text(ask, g->name);
             *text += strlen(g->name) + 1;
             for (uint32_t t = 0; t < g->topic_count; t++) {
                 const struct grp_topic *topic = g->topics[t];
-                const char *name = ask == NULL ? NULL : grp_ask_text(ask, topic->name);
+                const char *name = ask == NULL ? NULL : grp_offset_query_text(ask, topic->name);
                 *text += strlen(topic->name) + 1;
                 for (int32_t i = 0; i < topic->count; i++) {
                     if (topic->partitions[i].offset < 0) {
@@ -160,11 +160,11 @@ void grp_lag_ask(struct grp_shard *shard, uint64_t now_us)
     }
     shard->lag_us = now_us + ASK_US;
     size_t rows = gather(shard, NULL, &text);
-    struct grp_ask *ask = grp_ask_new(shard, rows, text, lag_found);
+    struct grp_offset_query *ask = grp_offset_query_new(shard, rows, text, lag_found);
     if (ask != NULL) {
         shard->lag_asking = true;
         (void)gather(shard, ask, &text);
-        grp_ask_send(ask);
+        grp_offset_query_send(ask);
     }
 }
 

@@ -189,7 +189,7 @@ static void asked_done(struct here *here)
         m.rows[i]->time_ms = row->time_ms;
         m.rows[i]->epoch = (uint32_t)row->last_epoch + 1u;
     }
-    brk_ping_answer(broker, asked->incoming, &m.base);
+    brk_peer_reply(broker, asked->incoming, &m.base);
     free(m.rows);
     cat_unref(asked->image);
     free(asked);
@@ -197,7 +197,7 @@ static void asked_done(struct here *here)
     brk_pending_end(&broker->groups->pending);
 }
 
-void brk_groups_positions(struct broker *broker, struct sti_peer_incoming *incoming)
+void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incoming *incoming)
 {
     size_t len;
     uint8_t *data = brk_slices_join(incoming->request, incoming->request_count, &len);
@@ -242,13 +242,13 @@ void brk_groups_positions(struct broker *broker, struct sti_peer_incoming *incom
 /* A request to one node. */
 struct question {
     struct sti_peer_call call;
-    struct grp_ask *ask;
+    struct grp_offset_query *ask;
     uint32_t count;
     struct grp_position *rows[];
 };
 
 /* A question has ended: the last one continues on the strand. */
-static void ask_step(struct grp_ask *ask)
+static void ask_step(struct grp_offset_query *ask)
 {
     const struct sti_host *host = ask->shard->broker->host;
     if (atomic_fetch_sub(&ask->open, 1) == 1) {
@@ -258,7 +258,7 @@ static void ask_step(struct grp_ask *ask)
 
 static void ask_run(struct sti_task *task)
 {
-    struct grp_ask *ask = BRK_CONTAINER_OF(task, struct grp_ask, task);
+    struct grp_offset_query *ask = BRK_CONTAINER_OF(task, struct grp_offset_query, task);
     struct grp_shard *shard = ask->shard;
     shard->asks--;
     ask->done(ask);
@@ -268,7 +268,7 @@ static void ask_run(struct sti_task *task)
 
 static void ask_here_done(struct here *here)
 {
-    struct grp_ask *ask = here->user;
+    struct grp_offset_query *ask = here->user;
     free(here);
     ask_step(ask);
 }
@@ -276,7 +276,7 @@ static void ask_here_done(struct here *here)
 static void question_done(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
     struct question *q = BRK_CONTAINER_OF(call, struct question, call);
-    struct grp_ask *ask = q->ask;
+    struct grp_offset_query *ask = q->ask;
     size_t len;
     (void)err;
     uint8_t *data =
@@ -333,10 +333,10 @@ static bool question_send(struct question *q, int32_t node)
     return sent;
 }
 
-struct grp_ask *grp_ask_new(struct grp_shard *shard, size_t rows, size_t text_len,
-                            void (*done)(struct grp_ask *ask))
+struct grp_offset_query *grp_offset_query_new(struct grp_shard *shard, size_t rows, size_t text_len,
+                                              void (*done)(struct grp_offset_query *ask))
 {
-    struct grp_ask *ask = calloc(1, sizeof *ask + rows * sizeof *ask->rows + text_len);
+    struct grp_offset_query *ask = calloc(1, sizeof *ask + rows * sizeof *ask->rows + text_len);
     if (ask != NULL) {
         ask->task.run = ask_run;
         ask->shard = shard;
@@ -348,7 +348,7 @@ struct grp_ask *grp_ask_new(struct grp_shard *shard, size_t rows, size_t text_le
     return ask;
 }
 
-const char *grp_ask_text(struct grp_ask *ask, const char *text)
+const char *grp_offset_query_text(struct grp_offset_query *ask, const char *text)
 {
     size_t len = strlen(text) + 1;
     char *copy = memcpy(ask->text, text, len);
@@ -357,7 +357,7 @@ const char *grp_ask_text(struct grp_ask *ask, const char *text)
 }
 
 /* Ask a node for all of its rows. @param leaders  of each row; those that were asked become -1 */
-static void ask_node(struct grp_ask *ask, int32_t *leaders, int32_t node)
+static void ask_node(struct grp_offset_query *ask, int32_t *leaders, int32_t node)
 {
     struct broker *broker = ask->shard->broker;
     uint32_t count = 0;
@@ -391,7 +391,7 @@ static void ask_node(struct grp_ask *ask, int32_t *leaders, int32_t node)
     }
 }
 
-void grp_ask_send(struct grp_ask *ask)
+void grp_offset_query_send(struct grp_offset_query *ask)
 {
     int32_t *leaders = calloc(ask->count + 1u, sizeof *leaders);
     const struct cat_image *image = cat_get(ask->shard->broker->catalog);

@@ -10,7 +10,7 @@
 #include <string.h>
 
 /* A call that stores what an ask has found, for a group; the ask stays until it has ended. */
-static struct sti_group_call *call_of(struct grp_ask *ask, const char *group,
+static struct sti_group_call *call_of(struct grp_offset_query *ask, const char *group,
                                       void (*done)(struct sti_group_call *call))
 {
     static const uint8_t any[16];
@@ -34,7 +34,7 @@ static struct sti_group_call *call_of(struct grp_ask *ask, const char *group,
 
 /* ---- a new topic --------------------------------------------------------------------------- */
 
-static struct grp_topic *topic_of(const struct grp_ask *ask, struct grp_group **group)
+static struct grp_topic *topic_of(const struct grp_offset_query *ask, struct grp_group **group)
 {
     *group = ask->generation == ask->shard->generation
                  ? grp_find(&ask->shard->groups, ask->rows[0].group)
@@ -44,11 +44,11 @@ static struct grp_topic *topic_of(const struct grp_ask *ask, struct grp_group **
     return same ? topic : NULL;
 }
 
-static void begin_found(struct grp_ask *ask);
+static void begin_found(struct grp_offset_query *ask);
 
 static void begin_stored(struct sti_group_call *call)
 {
-    struct grp_ask *ask = call->user;
+    struct grp_offset_query *ask = call->user;
     struct grp_group *group;
     struct grp_topic *topic = topic_of(ask, &group);
     bool stored = call->status == STI_OK;
@@ -66,7 +66,7 @@ static void begin_stored(struct sti_group_call *call)
 }
 
 /* If a leader has not answered, the timer of the shard asks again. */
-static void begin_found(struct grp_ask *ask)
+static void begin_found(struct grp_offset_query *ask)
 {
     struct grp_shard *shard = ask->shard;
     struct grp_group *group;
@@ -94,13 +94,13 @@ static void begin_found(struct grp_ask *ask)
 void grp_begin_topic(struct grp_shard *shard, struct grp_group *group, struct grp_topic *topic,
                      const struct sti_group_start *from, bool expected)
 {
-    struct grp_ask *ask = grp_ask_new(shard, (size_t)topic->count,
-                                      strlen(group->name) + strlen(topic->name) + 2, begin_found);
+    struct grp_offset_query *ask = grp_offset_query_new(
+        shard, (size_t)topic->count, strlen(group->name) + strlen(topic->name) + 2, begin_found);
     if (ask == NULL) {
         return; /* the timer tries again */
     }
-    const char *group_name = grp_ask_text(ask, group->name);
-    const char *topic_name = grp_ask_text(ask, topic->name);
+    const char *group_name = grp_offset_query_text(ask, group->name);
+    const char *topic_name = grp_offset_query_text(ask, topic->name);
     struct sti_group_start start = *from;
     if (expected && start.offset < 0 && start.timestamp_ms == STI_OFFSET_LATEST) {
         start.timestamp_ms = STI_OFFSET_EARLIEST; /* when the group subscribed, that was the end */
@@ -115,12 +115,12 @@ void grp_begin_topic(struct grp_shard *shard, struct grp_group *group, struct gr
         memcpy(row->topic_id, topic->id, sizeof row->topic_id);
     }
     topic->asking = true;
-    grp_ask_send(ask);
+    grp_offset_query_send(ask);
 }
 
 /* ---- offsets that an operator sets --------------------------------------------------------- */
 
-static void reset_end(struct grp_ask *ask, const struct sti_group_call *stored, int status,
+static void reset_end(struct grp_offset_query *ask, const struct sti_group_call *stored, int status,
                       int32_t leader, const struct sti_err *err)
 {
     struct sti_group_call *call = ask->user;
@@ -160,7 +160,7 @@ static int reset_check(const struct grp_shard *shard, const char *name, struct g
     return STI_OK;
 }
 
-static void reset_found(struct grp_ask *ask)
+static void reset_found(struct grp_offset_query *ask)
 {
     struct grp_shard *shard = ask->shard;
     const struct sti_group_call *call = ask->user;
@@ -199,7 +199,7 @@ static void reset_found(struct grp_ask *ask)
 }
 
 /* Count or add the partitions that a row means. */
-static uint32_t reset_row(struct grp_ask *ask, const struct sti_group_call *call,
+static uint32_t reset_row(struct grp_offset_query *ask, const struct sti_group_call *call,
                           const struct cat_topic *topic, int32_t partition, const char *name)
 {
     uint32_t count = 0;
@@ -220,7 +220,7 @@ void grp_reset(struct grp_shard *shard, struct sti_group_call *call)
 {
     const struct cat_image *image = cat_get(shard->broker->catalog);
     struct grp_group *group;
-    struct grp_ask *ask = NULL;
+    struct grp_offset_query *ask = NULL;
     struct sti_err err;
     size_t rows = 0, text = 0;
     int rc = reset_check(shard, call->group, &group, &err);
@@ -237,19 +237,19 @@ void grp_reset(struct grp_shard *shard, struct sti_group_call *call)
         rows += count;
         text += strlen(row->topic) + 1;
     }
-    if (rc == STI_OK && (ask = grp_ask_new(shard, rows, text, reset_found)) == NULL) {
+    if (rc == STI_OK && (ask = grp_offset_query_new(shard, rows, text, reset_found)) == NULL) {
         rc = sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
     }
     for (uint32_t i = 0; ask != NULL && i < call->row_count; i++) {
         const struct sti_group_row *row = call->rows[i];
         (void)reset_row(ask, call, cat_find(image, row->topic), row->partition,
-                        grp_ask_text(ask, row->topic));
+                        grp_offset_query_text(ask, row->topic));
     }
     cat_unref(image);
     if (ask == NULL) {
         grp_call_end(shard->broker, call, rc, -1, &err);
     } else {
         ask->user = call;
-        grp_ask_send(ask);
+        grp_offset_query_send(ask);
     }
 }

@@ -101,7 +101,7 @@ void grp_create_topic(struct broker *broker)
 
 /* ---- more replicas ------------------------------------------------------------------------- */
 
-static void kept(struct brk_commit *commit, int status, const struct sti_err *err)
+static void kept(struct brk_proposal *commit, int status, const struct sti_err *err)
 {
     struct broker *broker = commit->broker;
     if (status != STI_OK) {
@@ -114,7 +114,7 @@ static void kept(struct brk_commit *commit, int status, const struct sti_err *er
 static uint8_t *keep_command(const struct cat_image *image, const struct cat_topic *topic,
                              size_t *len)
 {
-    const struct cat_wish wish = {
+    const struct cat_selection wish = {
         .topic = topic->name, .partition = -1, .replication = REPLICAS, .without = -1};
     struct cat_plan plan;
     struct sti_err err;
@@ -159,7 +159,7 @@ uint64_t grp_keep_topic(void *ctx)
                 "settings for them");
         atomic_store(&groups->keeping, true);
         groups->keep.done = kept;
-        brk_commit(broker, &groups->keep, 0, command, len);
+        brk_propose(broker, &groups->keep, 0, command, len);
     }
     return sti_now_us(broker->host) + KEEP_US;
 }

@@ -150,8 +150,8 @@ static void poll_assigned(struct grp_shard *shard, const struct grp_group *group
     for (uint32_t t = 0; t < group->topic_count; t++) {
         const struct grp_topic *topic = group->topics[t];
         /* The caller may have taken the place of a member with other rights. */
-        bool may =
-            brk_may(shard->broker, call->request, STI_OP_READ, STI_RESOURCE_TOPIC, topic->name);
+        bool may = brk_is_authorized(shard->broker, call->request, STI_OP_READ, STI_RESOURCE_TOPIC,
+                                     topic->name);
         for (int32_t i = 0; may && i < topic->count; i++) {
             const struct grp_partition *p = &topic->partitions[i];
             if (p->owner == member && p->taken == 0) {
@@ -384,8 +384,8 @@ int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
     call->retry_after_ms = 0;
     call->state[2] = call->state[3] = NULL;
     sti_err_clear(&call->err);
-    int rc =
-        brk_enter(broker, call->request, sti_now_us(broker->host), &call->retry_after_ms, &why);
+    int rc = brk_request_enter(broker, call->request, sti_now_us(broker->host),
+                               &call->retry_after_ms, &why);
     if (rc == STI_E_UNAVAILABLE) {
         return sti_err_set(err, rc, "%s", why.msg);
     }
@@ -660,8 +660,8 @@ int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
     call->retry_after_ms = 0;
     call->group_count = 0;
     call->groups = NULL;
-    int rc =
-        brk_enter(broker, call->request, sti_now_us(broker->host), &call->retry_after_ms, &why);
+    int rc = brk_request_enter(broker, call->request, sti_now_us(broker->host),
+                               &call->retry_after_ms, &why);
     if (rc == STI_E_UNAVAILABLE) {
         return sti_err_set(err, rc, "%s", why.msg);
     }

@@ -67,7 +67,7 @@ struct grp_shard {
     struct grp_group *work;                        /* groups that have to be looked at */
     struct grp_group *sent_groups;                 /* whose state is under way */
     struct sti_batch_builder *builder;
-    struct brk_item item;
+    struct brk_batch item;
     struct sti_slice item_slices[2];
     bool writing;
     uint32_t write_generation;
@@ -147,23 +147,23 @@ struct grp_position {
 };
 
 /* A question to the leaders of partitions. Each node is asked once. */
-struct grp_ask {
+struct grp_offset_query {
     struct sti_task task;
     struct grp_shard *shard;
     uint32_t generation; /* of the shard */
     _Atomic uint32_t open;
-    void (*done)(struct grp_ask *ask); /* on the strand; frees it */
+    void (*done)(struct grp_offset_query *ask); /* on the strand; frees it */
     void *user;
     char *text; /* room for names */
     uint32_t count;
     struct grp_position rows[];
 };
 /* @param text_len  of the names of groups and topics with their ends. NULL: no memory */
-struct grp_ask *grp_ask_new(struct grp_shard *shard, size_t rows, size_t text_len,
-                            void (*done)(struct grp_ask *ask));
+struct grp_offset_query *grp_offset_query_new(struct grp_shard *shard, size_t rows, size_t text_len,
+                                              void (*done)(struct grp_offset_query *ask));
 /* Keep a name for as long as the ask. */
-const char *grp_ask_text(struct grp_ask *ask, const char *text);
-void grp_ask_send(struct grp_ask *ask);
+const char *grp_offset_query_text(struct grp_offset_query *ask, const char *text);
+void grp_offset_query_send(struct grp_offset_query *ask);
 
 /* ---- offset_reset.c ---- */
 

@@ -203,7 +203,7 @@ static int fill_commits(struct grp_shard *shard, int64_t now_ms, struct sti_err 
     return rc;
 }
 
-static void item_done(struct brk_item *item, int status, const struct sti_err *err)
+static void item_done(struct brk_batch *item, int status, const struct sti_err *err)
 {
     struct grp_shard *shard = BRK_CONTAINER_OF(item, struct grp_shard, item);
     const struct sti_host *host = shard->broker->host;
@@ -224,15 +224,15 @@ static bool send(struct grp_shard *shard)
     const uint8_t *data;
     size_t len;
     struct sti_slice slice;
-    struct brk_item *item = &shard->item;
+    struct brk_batch *item = &shard->item;
     struct brk_partition *part = shard->part;
     struct sti_err *err = &shard->write_err;
     sti_err_clear(err);
-    *item = (struct brk_item){.part = part,
-                              .done = item_done,
-                              .acks = STI_ACKS_QUORUM,
-                              .started_us = sti_now_us(shard->broker->host),
-                              .slices = shard->item_slices};
+    *item = (struct brk_batch){.part = part,
+                               .done = item_done,
+                               .acks = STI_ACKS_QUORUM,
+                               .started_us = sti_now_us(shard->broker->host),
+                               .slices = shard->item_slices};
     atomic_store(&shard->write_step, 0);
     int rc = sti_batch_builder_finish(shard->builder, &data, &len, err);
     if (rc == STI_OK) {
@@ -240,8 +240,8 @@ static bool send(struct grp_shard *shard)
     }
     if (rc == STI_OK) {
         slice = sti_slice_borrow(data, len);
-        brk_item_payload(item, &slice, 1);
-        rc = brk_log_append(part, item, BRK_APPEND_HERE, err);
+        brk_batch_payload(item, &slice, 1);
+        rc = brk_log_append(part, item, BRK_APPEND_INLINE, err);
     }
     if (rc != STI_OK) {
         shard->write_status = rc;

@@ -16,7 +16,8 @@
  */
 #include "broker/limits/limits.h"
 
-static _Atomic uint64_t *counter(struct brk_room *room, const struct sti_request *request, int row)
+static _Atomic uint64_t *counter(struct brk_budget *room, const struct sti_request *request,
+                                 int row)
 {
     static const uint64_t factors[BRK_SHARE_ROWS] = {UINT64_C(0x9e3779b97f4a7c15),
                                                      UINT64_C(0xc2b2ae3d27d4eb4f)};
@@ -25,7 +26,7 @@ static _Atomic uint64_t *counter(struct brk_room *room, const struct sti_request
 }
 
 /* What the connection has in flight, or more: see above. */
-static uint64_t share_of(struct brk_room *room, const struct sti_request *request)
+static uint64_t share_of(struct brk_budget *room, const struct sti_request *request)
 {
     uint64_t a = atomic_load_explicit(counter(room, request, 0), memory_order_relaxed);
     uint64_t b = atomic_load_explicit(counter(room, request, 1), memory_order_relaxed);
@@ -33,30 +34,30 @@ static uint64_t share_of(struct brk_room *room, const struct sti_request *reques
 }
 
 /* May the connection add `amount`? It has `own` of the `now` in flight. */
-static enum brk_room_verdict verdict_of(const struct brk_room *room, uint64_t percent, uint64_t now,
-                                        uint64_t own, uint64_t amount)
+static enum brk_budget_verdict verdict_of(const struct brk_budget *room, uint64_t percent,
+                                          uint64_t now, uint64_t own, uint64_t amount)
 {
     if (now == 0) {
-        return BRK_ROOM_TAKEN;
+        return BRK_BUDGET_TAKEN;
     }
     if (amount > room->limit || now > room->limit - amount) {
-        return BRK_ROOM_FULL;
+        return BRK_BUDGET_FULL;
     }
     uint64_t free_after = room->limit - now - amount;
     bool within = own == 0 || percent == 0 ||
                   own + amount <= free_after / 100 * percent + free_after % 100 * percent / 100;
-    return within ? BRK_ROOM_TAKEN : BRK_ROOM_SHARE;
+    return within ? BRK_BUDGET_TAKEN : BRK_BUDGET_SHARE;
 }
 
-enum brk_room_verdict brk_room_enter(struct broker *broker, struct brk_room *room,
-                                     const struct sti_request *request, uint64_t amount)
+enum brk_budget_verdict brk_budget_enter(struct broker *broker, struct brk_budget *room,
+                                         const struct sti_request *request, uint64_t amount)
 {
     uint64_t percent = (uint64_t)broker->limits->conf->inflight_share_percent;
     uint64_t own = share_of(room, request);
     uint64_t now = atomic_load_explicit(&room->used, memory_order_relaxed);
     do {
-        enum brk_room_verdict verdict = verdict_of(room, percent, now, own, amount);
-        if (verdict != BRK_ROOM_TAKEN) {
+        enum brk_budget_verdict verdict = verdict_of(room, percent, now, own, amount);
+        if (verdict != BRK_BUDGET_TAKEN) {
             sti_metric_add(room->refused[verdict], 1);
             return verdict;
         }
@@ -65,10 +66,10 @@ enum brk_room_verdict brk_room_enter(struct broker *broker, struct brk_room *roo
         atomic_fetch_add_explicit(counter(room, request, row), amount, memory_order_relaxed);
     }
     sti_metric_add(room->gauge, amount);
-    return BRK_ROOM_TAKEN;
+    return BRK_BUDGET_TAKEN;
 }
 
-void brk_room_leave(struct brk_room *room, const struct sti_request *request, uint64_t amount)
+void brk_budget_leave(struct brk_budget *room, const struct sti_request *request, uint64_t amount)
 {
     for (int row = 0; row < BRK_SHARE_ROWS; row++) {
         atomic_fetch_sub_explicit(counter(room, request, row), amount, memory_order_relaxed);
@@ -81,7 +82,7 @@ void brk_room_leave(struct brk_room *room, const struct sti_request *request, ui
 
 void brk_admission_leave(struct broker *broker, const struct sti_request *request, uint64_t bytes)
 {
-    brk_room_leave(&broker->limits->produce_room, request, bytes);
+    brk_budget_leave(&broker->limits->produce_room, request, bytes);
     if (!atomic_load(&broker->limits->admit_waiting)) {
         return;
     }
@@ -99,11 +100,11 @@ void brk_admission_leave(struct broker *broker, const struct sti_request *reques
 
 static bool admit_waits(struct broker *broker, const struct sti_admit *admit)
 {
-    struct brk_room *room = &broker->limits->produce_room;
+    struct brk_budget *room = &broker->limits->produce_room;
     uint64_t percent = (uint64_t)broker->limits->conf->inflight_share_percent;
     uint64_t now = atomic_load(&room->used);
     uint64_t own = admit->request == NULL ? 0 : share_of(room, admit->request);
-    return verdict_of(room, percent, now, own, admit->bytes) != BRK_ROOM_TAKEN;
+    return verdict_of(room, percent, now, own, admit->bytes) != BRK_BUDGET_TAKEN;
 }
 
 /* The flag is set before the second check. So a request that ends meanwhile is either noticed by

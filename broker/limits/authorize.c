@@ -27,7 +27,7 @@ int brk_audit(struct broker *broker, struct sti_audit event, struct sti_err *err
                              "(node.audit_entries_max); try again later");
 }
 
-int brk_check_open(const struct broker *broker, struct sti_err *err)
+int brk_check_auth_plugin(const struct broker *broker, struct sti_err *err)
 {
     int32_t other = atomic_load(&broker->limits->secured_node);
     return other < 0
@@ -39,7 +39,7 @@ int brk_check_open(const struct broker *broker, struct sti_err *err)
                              broker->host->node->node_id, other);
 }
 
-void brk_rights_follow(struct broker *broker, int32_t secured_node)
+void brk_set_secured_node(struct broker *broker, int32_t secured_node)
 {
     const struct sti_host *host = broker->host;
     struct sti_err why = {0};
@@ -47,7 +47,7 @@ void brk_rights_follow(struct broker *broker, int32_t secured_node)
         atomic_exchange(&broker->limits->secured_node, secured_node) == secured_node) {
         return;
     }
-    bool open = brk_check_open(broker, &why) == STI_OK;
+    bool open = brk_check_auth_plugin(broker, &why) == STI_OK;
     host->health(host->ctx, "auth_missing", open ? STI_HEALTH_OK : STI_HEALTH_NOT_READY, why.msg);
     if (!open) {
         sti_log(host, STI_LOG_ERROR, "auth_missing", why.msg);
@@ -63,7 +63,7 @@ int brk_authenticate(void *self, const struct sti_credentials *credentials, char
         size_t len = sizeof STI_PRINCIPAL_ANONYMOUS;
         memcpy(principal, STI_PRINCIPAL_ANONYMOUS, len < principal_max ? len : principal_max);
         principal[principal_max - 1] = '\0';
-        return brk_check_open(broker, err);
+        return brk_check_auth_plugin(broker, err);
     }
     struct sti_credentials from = {0}; /* that of an older transport is shorter */
     struct sti_err own;
@@ -106,7 +106,7 @@ int brk_authenticate(void *self, const struct sti_credentials *credentials, char
 static const struct sti_request *checked(const struct broker *broker,
                                          const struct sti_request *request)
 {
-    bool open = !broker->limits->has_auth && brk_check_open(broker, NULL) == STI_OK;
+    bool open = !broker->limits->has_auth && brk_check_auth_plugin(broker, NULL) == STI_OK;
     return open || request == &brk_own_request ? NULL : request == NULL ? &nobody : request;
 }
 
@@ -132,8 +132,8 @@ static struct sti_audit event_of(const struct sti_request *request, const char *
                               .name = name};
 }
 
-bool brk_may(struct broker *broker, const struct sti_request *request, int operation, int resource,
-             const char *name)
+bool brk_is_authorized(struct broker *broker, const struct sti_request *request, int operation,
+                       int resource, const char *name)
 {
     struct sti_err why;
     request = checked(broker, request);
@@ -143,7 +143,7 @@ bool brk_may(struct broker *broker, const struct sti_request *request, int opera
 bool brk_is_secured(struct broker *broker)
 {
     return broker->limits->has_auth &&
-           !brk_may(broker, NULL, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "");
+           !brk_is_authorized(broker, NULL, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "");
 }
 
 int brk_audit_open(struct broker *broker, const struct sti_request *request, const char *action,
@@ -153,7 +153,7 @@ int brk_audit_open(struct broker *broker, const struct sti_request *request, con
     return request == NULL ? STI_OK
            : broker->limits->has_auth
                ? brk_audit(broker, event_of(request, action, resource, ""), err)
-               : brk_check_open(broker, err);
+               : brk_check_auth_plugin(broker, err);
 }
 
 void brk_audit_done(struct broker *broker, const struct sti_request *request, int operation,
@@ -182,7 +182,7 @@ int brk_authorize_action(struct broker *broker, const struct sti_request *reques
         return STI_OK;
     }
     if (!broker->limits->has_auth) { /* an open stream, or a question of another node's console */
-        return brk_check_open(broker, err);
+        return brk_check_auth_plugin(broker, err);
     }
     struct sti_audit event =
         event_of(request, action == NULL ? sti_operation_word(operation) : action, resource, name);

@@ -154,7 +154,8 @@ static void check_once(struct brk_disk *disk, bool timer)
         atomic_store(&disk->trim_failed, false);
         broker->limits->retain(broker, disk);
     } else if (rose) {
-        brk_ticker_want(&broker->limits->disk_ticker, now); /* retention runs from the timer only */
+        brk_ticker_schedule(&broker->limits->disk_ticker,
+                            now); /* retention runs from the timer only */
     }
 }
 
@@ -237,9 +238,9 @@ int brk_disk_start(struct broker *broker, struct sti_err *err)
     for (uint32_t i = 0; i < broker->limits->disk_count; i++) {
         check(&broker->limits->disks[i], false);
     }
-    brk_ticker_want(&broker->limits->disk_ticker,
-                    sti_now_us(host) +
-                        (uint64_t)broker->limits->conf->disk.check_interval_ms * 1000u);
+    brk_ticker_schedule(&broker->limits->disk_ticker,
+                        sti_now_us(host) +
+                            (uint64_t)broker->limits->conf->disk.check_interval_ms * 1000u);
     return STI_OK;
 }
 

@@ -5,20 +5,20 @@ static void rooms_register(struct broker *broker)
 {
     static const char produce[] = "Produce requests refused by a limit on requests in flight";
     static const char fetch[] = "Fetch requests refused by a limit on requests in flight";
-    struct brk_room *in = &broker->limits->produce_room, *out = &broker->limits->fetch_room;
+    struct brk_budget *in = &broker->limits->produce_room, *out = &broker->limits->fetch_room;
     in->gauge = brk_metric(broker, STI_METRIC_GAUGE, "streamit_produce_inflight_bytes", NULL,
                            "Bytes of produce requests in flight, plus 1 KiB per partition");
-    in->refused[BRK_ROOM_FULL] =
+    in->refused[BRK_BUDGET_FULL] =
         brk_metric(broker, STI_METRIC_COUNTER, "streamit_produce_throttled_total",
                    "limit=\"inflight_bytes\"", produce);
-    in->refused[BRK_ROOM_SHARE] = brk_metric(
+    in->refused[BRK_BUDGET_SHARE] = brk_metric(
         broker, STI_METRIC_COUNTER, "streamit_produce_throttled_total", "limit=\"share\"", produce);
     out->gauge = brk_metric(broker, STI_METRIC_GAUGE, "streamit_fetch_partitions_in_flight", NULL,
                             "Partitions of fetch requests in flight");
-    out->refused[BRK_ROOM_FULL] =
+    out->refused[BRK_BUDGET_FULL] =
         brk_metric(broker, STI_METRIC_COUNTER, "streamit_fetch_throttled_total",
                    "limit=\"fetch_partitions_max\"", fetch);
-    out->refused[BRK_ROOM_SHARE] = brk_metric(
+    out->refused[BRK_BUDGET_SHARE] = brk_metric(
         broker, STI_METRIC_COUNTER, "streamit_fetch_throttled_total", "limit=\"share\"", fetch);
 }
 

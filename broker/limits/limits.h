@@ -23,24 +23,24 @@ struct brk_limits_conf {
     struct brk_disk_options disk;
 };
 
-enum brk_room_verdict { BRK_ROOM_TAKEN = 0, BRK_ROOM_FULL = 1, BRK_ROOM_SHARE = 2 };
+enum brk_budget_verdict { BRK_BUDGET_TAKEN = 0, BRK_BUDGET_FULL = 1, BRK_BUDGET_SHARE = 2 };
 
 /* A limit on requests in flight, and the share that each connection uses of it: admission.c. */
-struct brk_room {
+struct brk_budget {
     uint64_t limit;
     _Atomic uint64_t used;
     _Atomic uint64_t share[BRK_SHARE_ROWS][BRK_SHARE_COUNTERS]; /* by connection */
-    struct sti_metric *gauge, *refused[3];                      /* by enum brk_room_verdict */
+    struct sti_metric *gauge, *refused[3];                      /* by enum brk_budget_verdict */
 };
 
 struct brk_limits {
     const struct brk_limits_conf *conf;
     struct sti_binding auth;
     bool has_auth;
-    _Atomic int32_t secured_node; /* see brk_rights_follow; -1: none */
+    _Atomic int32_t secured_node; /* see brk_set_secured_node; -1: none */
     struct quota quota;
-    struct brk_room produce_room; /* bytes */
-    struct brk_room fetch_room;   /* partitions */
+    struct brk_budget produce_room; /* bytes */
+    struct brk_budget fetch_room;   /* partitions */
     pthread_mutex_t admit_mu;
     struct sti_admit *admit_head, *admit_tail; /* @locks admit_mu */
     _Atomic bool admit_waiting;                /* the list may have entries */
@@ -59,11 +59,11 @@ int brk_limits_start(struct broker *broker, struct sti_err *err);
 
 /* ---- admission.c ---- */
 
-/* Add `amount`, until brk_room_leave. @return BRK_ROOM_TAKEN, or the limit that refused it */
-enum brk_room_verdict brk_room_enter(struct broker *broker, struct brk_room *room,
-                                     const struct sti_request *request, uint64_t amount);
-void brk_room_leave(struct brk_room *room, const struct sti_request *request, uint64_t amount);
-/* brk_room_leave for produce requests. Continues transports that wait for room. */
+/* Add `amount`, until brk_budget_leave. @return BRK_BUDGET_TAKEN, or the limit that refused it */
+enum brk_budget_verdict brk_budget_enter(struct broker *broker, struct brk_budget *room,
+                                         const struct sti_request *request, uint64_t amount);
+void brk_budget_leave(struct brk_budget *room, const struct sti_request *request, uint64_t amount);
+/* brk_budget_leave for produce requests. Continues transports that wait for room. */
 void brk_admission_leave(struct broker *broker, const struct sti_request *request, uint64_t bytes);
 int brk_admit(void *self, struct sti_admit *admit);
 
@@ -75,24 +75,24 @@ extern const struct sti_request brk_own_request; /* of the node itself, which ma
  * @param name    with STI_RESOURCE_CLUSTER: what is changed, for the audit log only
  * @param action  for the audit log, where it says more than the operation; else NULL
  * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_THROTTLED (the audit log has no room), or as
- * brk_check_open */
+ * brk_check_auth_plugin */
 int brk_authorize_action(struct broker *broker, const struct sti_request *request, int operation,
                          int resource, const char *name, const char *action, struct sti_err *err);
 /* The same for a topic, or (topic "") for the cluster. */
 int brk_authorize(struct broker *broker, const struct sti_request *request, int operation,
                   const char *topic, struct sti_err *err);
 /* The decision alone: to leave rows out of a list, or to repeat a check. */
-bool brk_may(struct broker *broker, const struct sti_request *request, int operation, int resource,
-             const char *name);
+bool brk_is_authorized(struct broker *broker, const struct sti_request *request, int operation,
+                       int resource, const char *name);
 /* Does this node have an auth plugin that keeps clients without credentials from administering? */
 bool brk_is_secured(struct broker *broker);
 /* A node without an auth plugin refuses all clients while another node of its cluster is secured.
  * @param secured_node  the id of such a node; -1: there is none */
-void brk_rights_follow(struct broker *broker, int32_t secured_node);
+void brk_set_secured_node(struct broker *broker, int32_t secured_node);
 /* @return STI_E_UNAVAILABLE while it refuses them, else STI_OK */
-int brk_check_open(const struct broker *broker, struct sti_err *err);
+int brk_check_auth_plugin(const struct broker *broker, struct sti_err *err);
 /* Audit a request that needs no right, such as a list.
- * @return STI_OK, STI_E_THROTTLED, or as brk_check_open */
+ * @return STI_OK, STI_E_THROTTLED, or as brk_check_auth_plugin */
 int brk_audit_open(struct broker *broker, const struct sti_request *request, const char *action,
                    int resource, struct sti_err *err);
 /* Audit a change that was committed. */
@@ -115,8 +115,8 @@ int brk_serving(struct broker *broker, struct sti_err *err);
  * @param request  may be NULL: a request of the node itself
  * @param now_us   STI_CLOCK_MONOTONIC
  * @return STI_OK, STI_E_UNAVAILABLE, STI_E_TIMED_OUT, STI_E_THROTTLED */
-int brk_enter(struct broker *broker, const struct sti_request *request, uint64_t now_us,
-              uint32_t *retry_after_ms, struct sti_err *err);
+int brk_request_enter(struct broker *broker, const struct sti_request *request, uint64_t now_us,
+                      uint32_t *retry_after_ms, struct sti_err *err);
 /* Describe the refusal of a quota in `err`, and log it if it was not logged lately. */
 int brk_quota_refused(struct broker *broker, const struct sti_request *request,
                       const struct quota_refusal *refusal, struct sti_err *err);
@@ -127,7 +127,7 @@ static inline uint64_t brk_deadline_us(const struct sti_request *request)
 }
 /* Has the client cancelled, or has the deadline passed?
  * @return STI_OK, STI_E_CANCELLED, STI_E_TIMED_OUT */
-int brk_gone(const struct broker *broker, const struct sti_request *request);
+int brk_request_check_alive(const struct broker *broker, const struct sti_request *request);
 /* Set request->retry_after_ms, if the caller wants it. */
 void brk_retry_after(const struct sti_request *request, uint32_t retry_after_ms);
 /* Log a change of a topic, with the client that requested it. */

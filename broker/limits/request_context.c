@@ -1,8 +1,8 @@
 /* request_context.c -- checks at the start of every request, and the log of changed topics.
  *
- * The order is fixed. brk_enter checks that the node serves, that the deadline has not passed, and
- * the quota of requests. Then brk_authorize runs for each topic, before the topic is looked up, so
- * that a refusal does not reveal whether it exists.
+ * The order is fixed. brk_request_enter checks that the node serves, that the deadline has not
+ * passed, and the quota of requests. Then brk_authorize runs for each topic, before the topic is
+ * looked up, so that a refusal does not reveal whether it exists.
  *
  * Without an auth plugin and quotas this costs three loads and one reading of the clock.
  */
@@ -29,7 +29,7 @@ void brk_retry_after(const struct sti_request *request, uint32_t retry_after_ms)
     }
 }
 
-int brk_gone(const struct broker *broker, const struct sti_request *request)
+int brk_request_check_alive(const struct broker *broker, const struct sti_request *request)
 {
     if (request != NULL && STI_REQUEST_HAS(request, cancelled) &&
         __atomic_load_n(&request->cancelled, __ATOMIC_RELAXED) != 0) {
@@ -38,8 +38,8 @@ int brk_gone(const struct broker *broker, const struct sti_request *request)
     return sti_now_us(broker->host) >= brk_deadline_us(request) ? STI_E_TIMED_OUT : STI_OK;
 }
 
-int brk_enter(struct broker *broker, const struct sti_request *request, uint64_t now_us,
-              uint32_t *retry_after_ms, struct sti_err *err)
+int brk_request_enter(struct broker *broker, const struct sti_request *request, uint64_t now_us,
+                      uint32_t *retry_after_ms, struct sti_err *err)
 {
     struct quota_refusal refusal;
     *retry_after_ms = 0;

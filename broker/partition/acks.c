@@ -10,7 +10,7 @@
 /* ---- acknowledgements ---------------------------------------------------------------------- */
 
 /* Is the item as safe as its producer asked? @locks part->mu held */
-static bool item_is_safe(const struct brk_partition *part, const struct brk_item *item)
+static bool item_is_safe(const struct brk_partition *part, const struct brk_batch *item)
 {
     int64_t end = item->batch.last_offset + 1;
     int acks = item->acks;
@@ -22,7 +22,7 @@ static bool item_is_safe(const struct brk_partition *part, const struct brk_item
 }
 
 /* The floor that the producer asked for; 0 when it is reached. */
-static int item_floor(struct brk_item *item, struct sti_err *err)
+static int item_floor(struct brk_batch *item, struct sti_err *err)
 {
     if (item->row != NULL && (item->row->replicas < item->replicas_min ||
                               item->row->replicas_synced < item->replicas_synced_min)) {
@@ -38,7 +38,7 @@ static int item_floor(struct brk_item *item, struct sti_err *err)
 }
 
 /* Fill what an ack says. @locks part->mu held */
-static void item_result(struct brk_partition *part, struct brk_item *item)
+static void item_result(struct brk_partition *part, struct brk_batch *item)
 {
     int64_t end = item->batch.last_offset + 1;
     if (item->row == NULL) {
@@ -65,7 +65,7 @@ static uint64_t clock_once(const struct brk_partition *part, uint64_t *now)
 }
 
 /* Note when an item that waits for it was synced. @locks part->mu held */
-static void item_stamp_synced(const struct brk_partition *part, struct brk_item *item,
+static void item_stamp_synced(const struct brk_partition *part, struct brk_batch *item,
                               uint64_t *now)
 {
     if (item->at.synced == 0 && item->acks != STI_ACKS_NONE && atomic_load(&part->durable) &&
@@ -74,11 +74,11 @@ static void item_stamp_synced(const struct brk_partition *part, struct brk_item 
     }
 }
 
-void brk_acks_add(struct brk_partition *part, struct brk_item *items)
+void brk_acks_add(struct brk_partition *part, struct brk_batch *items)
 {
     *(part->acks_tail != NULL ? &part->acks_tail->next : &part->acks_head) = items;
-    for (struct brk_item *item = items; item != NULL; item = item->next) {
-        item->state = BRK_ITEM_WAITING;
+    for (struct brk_batch *item = items; item != NULL; item = item->next) {
+        item->state = BRK_BATCH_WAITING;
         part->acks_tail = item;
         if (item->row != NULL) { /* also if its acks never come: it is in the log */
             item->row->base_offset = item->batch.base_offset;
@@ -88,13 +88,13 @@ void brk_acks_add(struct brk_partition *part, struct brk_item *items)
 
 void brk_acks_resolve(struct brk_partition *part)
 {
-    struct brk_item *ready = NULL, **ready_tail = &ready;
+    struct brk_batch *ready = NULL, **ready_tail = &ready;
     uint64_t now = 0; /* read once, when the first item needs it */
     pthread_mutex_lock(&part->mu);
-    struct brk_item **at = &part->acks_head;
+    struct brk_batch **at = &part->acks_head;
     part->acks_tail = NULL;
     while (*at != NULL) {
-        struct brk_item *item = *at;
+        struct brk_batch *item = *at;
         item_stamp_synced(part, item, &now);
         bool safe = item_is_safe(part, item);
         if (safe || item->late) {
@@ -102,7 +102,7 @@ void brk_acks_resolve(struct brk_partition *part)
             item->at.acked = brk_stamp(item->started_us, clock_once(part, &now));
             *at = item->next;
             item->next = NULL;
-            item->state = BRK_ITEM_DONE;
+            item->state = BRK_BATCH_DONE;
             item_result(part, item);
             *ready_tail = item;
             ready_tail = &item->next;
@@ -113,7 +113,7 @@ void brk_acks_resolve(struct brk_partition *part)
     }
     pthread_mutex_unlock(&part->mu);
     while (ready != NULL) {
-        struct brk_item *item = ready;
+        struct brk_batch *item = ready;
         struct sti_err err;
         ready = item->next;
         sti_metric_sub(part->broker->metrics.acks_waiting, 1);
@@ -175,13 +175,13 @@ void brk_high_watermark(void *ctx, uint32_t generation, int64_t offset, int32_t 
     }
     pthread_mutex_unlock(&part->mu);
     if (moved) {
-        brk_marks_want(part->broker);
+        brk_checkpoint_schedule(part->broker);
     }
     if (moved && waiting) {
         brk_acks_resolve(part);
     }
     if (fetches) {
-        part->broker->partitions->told->wake(part, BRK_WAKE_NEWS);
+        part->broker->partitions->callbacks->wake(part, BRK_WAKE_RECORDS);
     }
 }
 
@@ -197,10 +197,10 @@ void brk_partition_fail_acks(struct brk_partition *part, int status, const char 
 {
     uint32_t count;
     pthread_mutex_lock(&part->mu);
-    struct brk_item *items = brk_items_take(&part->acks_head, &part->acks_tail, &count);
+    struct brk_batch *items = brk_batches_take(&part->acks_head, &part->acks_tail, &count);
     pthread_mutex_unlock(&part->mu);
     sti_metric_sub(part->broker->metrics.acks_waiting, count);
-    brk_items_fail(part, items, status, why);
+    brk_batches_fail(part, items, status, why);
 }
 
 void brk_partition_fail_poisoned(struct brk_partition *part)

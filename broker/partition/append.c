@@ -30,7 +30,7 @@ enum {
     APPEND_BYTES_MAX = 8 << 20 /* and their bytes, unless one is larger */
 };
 
-void brk_item_payload(struct brk_item *item, const struct sti_slice *slices, uint32_t slice_count)
+void brk_batch_payload(struct brk_batch *item, const struct sti_slice *slices, uint32_t slice_count)
 {
     struct sti_slice *out = item->slices + 1; /* the first is kept free for a stamp */
     uint64_t skip = STI_BATCH_PATCH_LEN;
@@ -56,18 +56,18 @@ void brk_item_payload(struct brk_item *item, const struct sti_slice *slices, uin
 /* ---- appending ----------------------------------------------------------------------------- */
 
 /* Take from the queue what one append may hold. @locks part->mu held */
-static struct brk_item *queue_take(struct brk_partition *part, uint32_t *count)
+static struct brk_batch *queue_take(struct brk_partition *part, uint32_t *count)
 {
-    struct brk_item *first = part->queue_head, *last = NULL;
+    struct brk_batch *first = part->queue_head, *last = NULL;
     uint64_t bytes = 0;
     *count = 0;
-    for (struct brk_item *item = first; item != NULL; item = item->next) {
+    for (struct brk_batch *item = first; item != NULL; item = item->next) {
         if (*count > 0 &&
             (*count == APPEND_BATCHES_MAX || bytes + item->batch.len > APPEND_BYTES_MAX)) {
             break;
         }
         bytes += item->batch.len;
-        item->state = BRK_ITEM_APPENDING;
+        item->state = BRK_BATCH_APPENDING;
         last = item;
         (*count)++;
     }
@@ -83,7 +83,7 @@ static struct brk_item *queue_take(struct brk_partition *part, uint32_t *count)
 
 static void append_done(struct sti_storage_append *op, int status, const struct sti_err *err);
 static void append_over(struct brk_partition *part, bool appended);
-static void append_failed(struct brk_partition *part, struct brk_item *items, int status,
+static void append_failed(struct brk_partition *part, struct brk_batch *items, int status,
                           const struct sti_err *err);
 
 /* Is this batch of a leader's log, whose offsets this log has, the one that is here? It is not if
@@ -98,7 +98,7 @@ static bool log_has(struct brk_partition *part, const struct sti_append_batch *b
     return !ended && found == epoch;
 }
 
-void brk_gap_shorten(struct brk_item *item, int64_t from, int64_t last)
+void brk_gap_shorten(struct brk_batch *item, int64_t from, int64_t last)
 {
     struct sti_append_batch *batch = &item->batch;
     uint8_t gap[STI_BATCH_HEADER_LEN];
@@ -112,7 +112,7 @@ void brk_gap_shorten(struct brk_item *item, int64_t from, int64_t last)
 }
 
 /* Give an item its place in the log, behind `offset`. @return as brk_sequence_check */
-static int item_place(struct brk_partition *part, struct brk_item *item, int64_t offset,
+static int item_place(struct brk_partition *part, struct brk_batch *item, int64_t offset,
                       int32_t epoch, struct sti_err *err)
 {
     struct sti_append_batch *batch = &item->batch;
@@ -143,10 +143,10 @@ static int item_place(struct brk_partition *part, struct brk_item *item, int64_t
 }
 
 /* Items whose batches the log has already wait for their acks. No lock is held. */
-static void repeats_wait(struct brk_partition *part, struct brk_item *items)
+static void repeats_wait(struct brk_partition *part, struct brk_batch *items)
 {
     uint32_t count = 0;
-    for (const struct brk_item *item = items; item != NULL; item = item->next) {
+    for (const struct brk_batch *item = items; item != NULL; item = item->next) {
         count++;
     }
     pthread_mutex_lock(&part->mu);
@@ -160,7 +160,7 @@ static void repeats_wait(struct brk_partition *part, struct brk_item *items)
 }
 
 /* An item that was taken, but will not be appended. */
-static void item_leaves(struct brk_partition *part, struct brk_item *item, int status,
+static void item_leaves(struct brk_partition *part, struct brk_batch *item, int status,
                         const struct sti_err *err)
 {
     item->next = NULL;
@@ -184,7 +184,7 @@ static int append_place(struct brk_partition *part, struct sti_err *err)
     struct sti_append_batch **batches = part->append_few;
     int64_t offset = part->next_offset;
     int32_t epoch = part->role->leader_epoch;
-    struct brk_item **at = &part->append_items;
+    struct brk_batch **at = &part->append_items;
     part->append_bytes = 0;
     part->append_started_us = sti_now_us(part->broker->host);
     part->append = (struct sti_storage_append){
@@ -198,7 +198,7 @@ static int append_place(struct brk_partition *part, struct sti_err *err)
         part->append.batches = batches;
     }
     while (*at != NULL) {
-        struct brk_item *item = *at;
+        struct brk_batch *item = *at;
         item->at.taken = brk_stamp(item->started_us, part->append_started_us);
         int rc = item_place(part, item, offset, epoch, err);
         if (rc == STI_E_WOULD_BLOCK) {
@@ -248,7 +248,7 @@ static void append_start(struct brk_partition *part)
 }
 
 /* Move appended items to those that wait for their acks. */
-static void append_succeeded(struct brk_partition *part, struct brk_item *items)
+static void append_succeeded(struct brk_partition *part, struct brk_batch *items)
 {
     struct brk_metrics *m = &part->broker->metrics;
     uint64_t now = sti_now_us(part->broker->host), records = 0;
@@ -257,7 +257,7 @@ static void append_succeeded(struct brk_partition *part, struct brk_item *items)
     bool copied = false; /* read now: an answered item is freed */
     pthread_mutex_lock(&part->mu);
     brk_acks_add(part, items);
-    for (struct brk_item *item = items; item != NULL; item = item->next) {
+    for (struct brk_batch *item = items; item != NULL; item = item->next) {
         part->next_offset = item->batch.last_offset + 1;
         epoch = item->batch.leader_epoch;
         copied = item->copied;
@@ -298,7 +298,7 @@ static int append_refused(struct brk_partition *part, struct sti_err *err)
     pthread_mutex_lock(&part->mu);
     bool known = part->damaged && part->state == BRK_PART_OFFLINE;
     if (known) {
-        brk_partition_why(part, err);
+        brk_partition_offline_reason(part, err);
     }
     pthread_mutex_unlock(&part->mu);
     if (known) {
@@ -313,7 +313,7 @@ static int append_refused(struct brk_partition *part, struct sti_err *err)
     return STI_E_POISONED;
 }
 
-static void append_failed(struct brk_partition *part, struct brk_item *items, int status,
+static void append_failed(struct brk_partition *part, struct brk_batch *items, int status,
                           const struct sti_err *err)
 {
     struct sti_err damage;
@@ -322,15 +322,15 @@ static void append_failed(struct brk_partition *part, struct brk_item *items, in
         err = status == STI_E_POISONED ? err : &damage;
     }
     pthread_mutex_lock(&part->mu);
-    for (struct brk_item *item = items; item != NULL; item = item->next) {
+    for (struct brk_batch *item = items; item != NULL; item = item->next) {
         if (item->row != NULL) {
             item->row->bytes_needed = part->append.bytes_needed;
         }
-        item->state = BRK_ITEM_DONE;
+        item->state = BRK_BATCH_DONE;
     }
     pthread_mutex_unlock(&part->mu);
     while (items != NULL) {
-        struct brk_item *item = items;
+        struct brk_batch *item = items;
         items = item->next;
         item->done(item, status, err);
     }
@@ -400,7 +400,7 @@ static void append_over(struct brk_partition *part, bool appended)
         brk_acks_resolve(part);
     }
     if (append_ended(part)) {
-        part->broker->partitions->told->wake(part, BRK_WAKE_HERE);
+        part->broker->partitions->callbacks->wake(part, BRK_WAKE_INLINE);
     }
 }
 
@@ -409,7 +409,7 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
 {
     struct brk_partition *part = BRK_CONTAINER_OF(op, struct brk_partition, append);
     struct brk_metrics *m = &part->broker->metrics;
-    struct brk_item *items = part->append_items, *repeats = part->append_repeats;
+    struct brk_batch *items = part->append_items, *repeats = part->append_repeats;
     uint64_t took_us = sti_now_us(part->broker->host) - part->append_started_us;
     part->append_items = part->append_repeats = NULL;
     sti_metric_add(m->appends, 1);
@@ -431,9 +431,10 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
     } else {
         if (status == STI_E_DISK_FULL) {
             op->bytes_needed = op->bytes_needed == 0 ? part->append_bytes : op->bytes_needed;
-            brk_fault_full(part);
+            brk_replica_report_disk_full(part);
         }
-        brk_metrics_trouble(part->broker, BRK_CALL_PRODUCE, part->topic, part->index, status, &why);
+        brk_metrics_failed_and_log(part->broker, BRK_CALL_PRODUCE, part->topic, part->index, status,
+                                   &why);
         brk_sequence_failed(part, items);
         brk_sequence_failed(part, repeats);
         append_failed(part, items, status, &why);
@@ -469,7 +470,7 @@ static void append_defer(struct brk_partition *part)
     host->strand_post(host->ctx, &part->strand, &part->append_task);
     pthread_mutex_unlock(&part->mu);
     if (wake) {
-        part->broker->partitions->told->wake(part, BRK_WAKE_NEWS);
+        part->broker->partitions->callbacks->wake(part, BRK_WAKE_RECORDS);
     }
 }
 
@@ -479,7 +480,7 @@ void brk_inline_run(struct sti_task *task)
     const struct sti_storage *vt = sti_storage_of(&part->storage);
     struct sti_err err;
     uint64_t bytes = 0;
-    for (const struct brk_item *item = part->append_items; item != NULL; item = item->next) {
+    for (const struct brk_batch *item = part->append_items; item != NULL; item = item->next) {
         bytes += item->batch.len;
     }
     if ((vt->iface.caps & STI_STORAGE_NO_WAIT) == 0 || !brk_disk_may_inline(part->disk, bytes) ||
@@ -503,7 +504,7 @@ void brk_inline_run(struct sti_task *task)
 }
 
 /* May the queue, which begins with these items, be appended on this thread? @locks part->mu held */
-static bool may_enter(const struct brk_partition *part, const struct brk_item *items)
+static bool may_enter(const struct brk_partition *part, const struct brk_batch *items)
 {
     return part->queue_head == items && !part->append_posted && !part->appending &&
            part->holds == 0 && !atomic_load_explicit(&part->durable, memory_order_relaxed);
@@ -511,19 +512,20 @@ static bool may_enter(const struct brk_partition *part, const struct brk_item *i
 
 /* Put items at the end of the queue, and have them appended. @return whether they are to be
  * appended on this thread. @locks part->mu held */
-static bool queue_add(struct brk_partition *part, struct brk_item *items, enum brk_append_mode mode)
+static bool queue_add(struct brk_partition *part, struct brk_batch *items,
+                      enum brk_append_mode mode)
 {
     *(part->queue_tail != NULL ? &part->queue_tail->next : &part->queue_head) = items;
-    for (struct brk_item *item = items; item != NULL; item = item->next) {
-        item->state = BRK_ITEM_QUEUED;
+    for (struct brk_batch *item = items; item != NULL; item = item->next) {
+        item->state = BRK_BATCH_QUEUED;
         item->copied = (mode & BRK_APPEND_COPIES) != 0;
         part->queue_tail = item;
     }
     if (part->state != BRK_PART_ONLINE) {
-        brk_opening_touch(part); /* brk_partition_opened goes on */
+        brk_open_queue_prioritize(part); /* brk_partition_opened goes on */
         return false;
     }
-    bool enter = (mode & BRK_APPEND_HERE) != 0 && may_enter(part, items);
+    bool enter = (mode & BRK_APPEND_INLINE) != 0 && may_enter(part, items);
     if (enter) {
         part->append_items = queue_take(part, &part->append_count);
         part->appending = part->append_inline = true;
@@ -534,7 +536,7 @@ static bool queue_add(struct brk_partition *part, struct brk_item *items, enum b
 }
 
 /* May these items be appended, as far as the role goes? @locks part->mu held */
-static int role_admits(const struct brk_partition *part, const struct brk_item *items,
+static int role_admits(const struct brk_partition *part, const struct brk_batch *items,
                        enum brk_append_mode mode, struct sti_err *err)
 {
     int64_t min = atomic_load_explicit(&part->min_insync, memory_order_relaxed);
@@ -557,7 +559,7 @@ static int role_admits(const struct brk_partition *part, const struct brk_item *
     return STI_OK;
 }
 
-int brk_log_append(struct brk_partition *part, struct brk_item *items, enum brk_append_mode mode,
+int brk_log_append(struct brk_partition *part, struct brk_batch *items, enum brk_append_mode mode,
                    struct sti_err *err)
 {
     const struct sti_host *host = part->broker->host;
@@ -570,10 +572,10 @@ int brk_log_append(struct brk_partition *part, struct brk_item *items, enum brk_
     } else if (part->state == BRK_PART_ONLINE || part->state == BRK_PART_OPENING) {
         enter = queue_add(part, items, mode);
     } else if (part->state == BRK_PART_CLOSED) {
-        rc = brk_partition_closed(part, err);
+        rc = brk_partition_closed_error(part, err);
     } else {
-        rc = part->why_code;
-        brk_partition_why(part, err);
+        rc = part->offline_code;
+        brk_partition_offline_reason(part, err);
     }
     pthread_mutex_unlock(&part->mu);
     if (enter && !host->strand_try_run(host->ctx, &part->strand, &part->inline_task)) {
@@ -583,10 +585,11 @@ int brk_log_append(struct brk_partition *part, struct brk_item *items, enum brk_
 }
 
 /* Unlink an item from a list. @locks part->mu held */
-static bool list_remove(struct brk_item **head, struct brk_item **tail, const struct brk_item *item)
+static bool list_remove(struct brk_batch **head, struct brk_batch **tail,
+                        const struct brk_batch *item)
 {
-    struct brk_item *before = NULL;
-    for (struct brk_item **at = head; *at != NULL; before = *at, at = &(*at)->next) {
+    struct brk_batch *before = NULL;
+    for (struct brk_batch **at = head; *at != NULL; before = *at, at = &(*at)->next) {
         if (*at == item) {
             *at = item->next;
             if (*tail == item) {
@@ -598,42 +601,44 @@ static bool list_remove(struct brk_item **head, struct brk_item **tail, const st
     return false;
 }
 
-bool brk_partition_withdraw(struct brk_partition *part, struct brk_item *item)
+bool brk_partition_withdraw(struct brk_partition *part, struct brk_batch *item)
 {
     bool out = false;
     pthread_mutex_lock(&part->mu);
-    if (item->state == BRK_ITEM_APPENDING) {
+    if (item->state == BRK_BATCH_APPENDING) {
         item->late = true;
-    } else if (item->state == BRK_ITEM_QUEUED) {
+    } else if (item->state == BRK_BATCH_QUEUED) {
         out = list_remove(&part->queue_head, &part->queue_tail, item);
-    } else if (item->state == BRK_ITEM_WAITING) {
+    } else if (item->state == BRK_BATCH_WAITING) {
         out = list_remove(&part->acks_head, &part->acks_tail, item);
         sti_metric_sub(part->broker->metrics.acks_waiting, out ? 1 : 0);
     }
     if (out) {
-        item->state = BRK_ITEM_DONE;
+        item->state = BRK_BATCH_DONE;
     }
     pthread_mutex_unlock(&part->mu);
     return out;
 }
 
-void brk_items_fail(struct brk_partition *part, struct brk_item *items, int status, const char *why)
+void brk_batches_fail(struct brk_partition *part, struct brk_batch *items, int status,
+                      const char *why)
 {
     struct sti_err err;
     sti_err_set(&err, status, "%s-%d %s", part->topic, part->index, why);
     while (items != NULL) {
-        struct brk_item *item = items;
+        struct brk_batch *item = items;
         items = item->next;
         item->done(item, status, &err);
     }
 }
 
-struct brk_item *brk_items_take(struct brk_item **head, struct brk_item **tail, uint32_t *count)
+struct brk_batch *brk_batches_take(struct brk_batch **head, struct brk_batch **tail,
+                                   uint32_t *count)
 {
-    struct brk_item *first = *head;
+    struct brk_batch *first = *head;
     *count = 0;
-    for (struct brk_item *item = first; item != NULL; item = item->next) {
-        item->state = BRK_ITEM_DONE;
+    for (struct brk_batch *item = first; item != NULL; item = item->next) {
+        item->state = BRK_BATCH_DONE;
         (*count)++;
     }
     *head = *tail = NULL;

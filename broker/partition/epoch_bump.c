@@ -27,7 +27,7 @@ enum { IDS_MAX = 10000 /* of one command; for more topics all are raised */ };
 
 static void commit_done(struct sti_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct brk_commit *commit = BRK_CONTAINER_OF(proposal, struct brk_commit, proposal);
+    struct brk_proposal *commit = BRK_CONTAINER_OF(proposal, struct brk_proposal, proposal);
     struct sti_err own;
     sti_err_set(&own, status, "%.200s",
                 err == NULL || err->msg[0] == '\0' ? sti_status_text(status) : err->msg);
@@ -35,8 +35,8 @@ static void commit_done(struct sti_proposal *proposal, int status, const struct 
     commit->done(commit, status, &own);
 }
 
-void brk_commit(struct broker *broker, struct brk_commit *commit, uint32_t flags, uint8_t *command,
-                size_t len)
+void brk_propose(struct broker *broker, struct brk_proposal *commit, uint32_t flags,
+                 uint8_t *command, size_t len)
 {
     struct sti_err err;
     commit->broker = broker;
@@ -60,16 +60,16 @@ void brk_commit(struct broker *broker, struct brk_commit *commit, uint32_t flags
 static bool is_forgotten(struct broker *broker, const struct cat_topic *topic)
 {
     const struct sti_host *host = broker->host;
-    struct set_values values;
+    struct topic_config values;
     struct sti_binding binding;
-    set_of_topic(broker->defaults, topic, &values);
+    topic_config_of(broker->defaults, topic, &values);
     return host->bind(host->ctx, STI_STORAGE_ID, values.storage, STI_STORAGE_MAJOR,
                       BRK_STORAGE_MINOR_LEAST, &binding, NULL) == STI_OK &&
            (binding.vtable->caps & STI_STORAGE_DURABLE) == 0;
 }
 
-const uint8_t **brk_find_forgotten(struct broker *broker, const struct cat_image *image,
-                                   uint32_t *count)
+const uint8_t **brk_volatile_topics(struct broker *broker, const struct cat_image *image,
+                                    uint32_t *count)
 {
     const uint8_t **ids = calloc(image->topic_count + 1u, sizeof *ids);
     struct cat_cursor at = {0};
@@ -83,7 +83,7 @@ const uint8_t **brk_find_forgotten(struct broker *broker, const struct cat_image
     return ids;
 }
 
-static void start_done(struct brk_commit *raise, int status, const struct sti_err *err)
+static void start_done(struct brk_proposal *raise, int status, const struct sti_err *err)
 {
     struct broker *broker = raise->broker;
     pthread_mutex_lock(&broker->partitions->raising.mu);
@@ -108,7 +108,7 @@ static void start_done(struct brk_commit *raise, int status, const struct sti_er
                 STI_F_UINT("topics", topics), STI_F_STR("code", sti_status_name(status)));
     }
     if (first) {
-        brk_opening_release(broker);
+        brk_open_queue_resume(broker);
     }
     if (status != STI_OK) {
         brk_reopen_ask(broker);
@@ -122,7 +122,7 @@ static uint8_t *start_command(struct broker *broker, uint32_t *topics, size_t *l
     uint8_t *command = NULL;
     const struct cat_image *image = cat_get(broker->catalog);
     const uint8_t **ids =
-        broker->partitions->raising.all ? NULL : brk_find_forgotten(broker, image, &count);
+        broker->partitions->raising.all ? NULL : brk_volatile_topics(broker, image, &count);
     /* Without memory for a list, or with one that is too long for a command, all are raised. */
     bool all = ids == NULL || count > IDS_MAX;
     *topics = all ? image->topic_count : count;
@@ -149,22 +149,22 @@ static bool start_propose(struct broker *broker)
     pthread_mutex_unlock(&broker->partitions->raising.mu);
     if (topics > 0) {
         broker->partitions->raising.raise.done = start_done;
-        brk_commit(broker, &broker->partitions->raising.raise, STI_PROPOSAL_FREES_SPACE, command,
-                   len);
+        brk_propose(broker, &broker->partitions->raising.raise, STI_PROPOSAL_FREES_SPACE, command,
+                    len);
     }
     return topics > 0;
 }
 
-void brk_raise_start(struct broker *broker)
+void brk_epoch_bump_start(struct broker *broker)
 {
     broker->partitions->raising.all = broker->host->node->last_end != STI_END_ORDERLY;
-    brk_opening_hold(broker);
+    brk_open_queue_pause(broker);
     if (!start_propose(broker)) {
-        brk_opening_release(broker);
+        brk_open_queue_resume(broker);
     }
 }
 
-bool brk_raise_again(struct broker *broker)
+bool brk_epoch_bump_retry(struct broker *broker)
 {
     pthread_mutex_lock(&broker->partitions->raising.mu);
     bool failed = broker->partitions->raising.err.code != STI_OK,
@@ -176,7 +176,7 @@ bool brk_raise_again(struct broker *broker)
     return failed;
 }
 
-int brk_raise_check(struct broker *broker, bool durable, struct sti_err *err)
+int brk_epoch_bump_check(struct broker *broker, bool durable, struct sti_err *err)
 {
     pthread_mutex_lock(&broker->partitions->raising.mu);
     int rc =

@@ -288,7 +288,7 @@ void brk_producers_close(struct brk_partition *part)
  */
 
 /* The log has the batch already. Its row is answered with what the log says of it. */
-static int replayed(struct brk_partition *part, struct brk_item *item, int64_t first)
+static int replayed(struct brk_partition *part, struct brk_batch *item, int64_t first)
 {
     struct sti_append_batch *batch = &item->batch;
     struct sti_batch_header found;
@@ -307,7 +307,7 @@ static int replayed(struct brk_partition *part, struct brk_item *item, int64_t f
     return STI_E_IDEMPOTENT_REPLAY;
 }
 
-static int refused(const struct brk_partition *part, const struct brk_item *item, int rc,
+static int refused(const struct brk_partition *part, const struct brk_batch *item, int rc,
                    struct sti_err *err)
 {
     const struct sti_batch_header *h = &item->header;
@@ -321,7 +321,7 @@ static int refused(const struct brk_partition *part, const struct brk_item *item
                        why);
 }
 
-static int check_producer(struct brk_partition *part, struct brk_item *item, struct sti_err *err)
+static int check_producer(struct brk_partition *part, struct brk_batch *item, struct sti_err *err)
 {
     struct producers *producers = &part->producers.known;
     const struct sti_batch_header *header = &item->header;
@@ -355,13 +355,13 @@ static int check_producer(struct brk_partition *part, struct brk_item *item, str
  */
 
 /* NULL: the row stands alone. */
-static struct sti_produce_order *order_of(const struct brk_item *item)
+static struct sti_produce_order *order_of(const struct brk_batch *item)
 {
     return item->row == NULL || item->row->struct_size < sizeof *item->row ? NULL
                                                                            : item->row->order;
 }
 
-int brk_sequence_check(struct brk_partition *part, struct brk_item *item, struct sti_err *err)
+int brk_sequence_check(struct brk_partition *part, struct brk_batch *item, struct sti_err *err)
 {
     const struct sti_produce_row *row = item->row;
     struct sti_produce_order *order = order_of(item);
@@ -389,10 +389,10 @@ static bool is_counted(const struct sti_produce_order *order, int32_t sequence)
     return producers_sequence(order->next, -1 - (int64_t)sequence) < INT32_MAX / 2;
 }
 
-void brk_sequence_failed(struct brk_partition *part, const struct brk_item *items)
+void brk_sequence_failed(struct brk_partition *part, const struct brk_batch *items)
 {
     bool noted = false;
-    for (const struct brk_item *item = items; item != NULL; item = item->next) {
+    for (const struct brk_batch *item = items; item != NULL; item = item->next) {
         struct sti_produce_order *order = order_of(item);
         noted = noted || item->header.producer_id >= 0;
         if (order != NULL && order->epoch == item->row->order_epoch &&

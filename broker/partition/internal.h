@@ -11,7 +11,7 @@ struct brk_epochs {
 
 /* Batches of a leader's log, as they came. */
 struct brk_copy {
-    struct brk_item item;
+    struct brk_batch item;
     struct brk_copies *all;
 };
 
@@ -36,17 +36,17 @@ int brk_role_follows(const struct brk_partition *part, int32_t epoch, struct sti
 void brk_role_run(struct sti_task *task);
 /* replica.c: open replication, or tell it of a new role, settings or generation. @thread strand */
 int brk_replication_open(struct brk_partition *part, struct sti_err *err);
-void brk_replication_tell(struct brk_partition *part);
+void brk_replication_notify(struct brk_partition *part);
 /* Find the batches in slices, which are borrowed, and check them. *out is malloc'ed.
  * @return STI_OK, STI_E_CORRUPT_BATCH, STI_E_NO_MEMORY */
 int brk_copies_new(const struct sti_slice *from, uint32_t from_count, struct brk_copies **out);
 /* append.c: take a part of a batch without records. The leader has compacted its log, and the batch
  * stands for offsets on both sides of where this log ends, or a segment does. */
-void brk_gap_shorten(struct brk_item *item, int64_t from, int64_t last);
+void brk_gap_shorten(struct brk_batch *item, int64_t from, int64_t last);
 /* replica_verify.c: `digest` of struct sti_replication_ops, and the work of its ticker */
 int brk_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part *op);
-uint64_t brk_compare_run(void *ctx);
-void brk_compare_fini(struct brk_compare *compare);
+uint64_t brk_verify_run(void *ctx);
+void brk_verify_fini(struct brk_verify *compare);
 /* repair.c: begin to repair a damaged log, if that can be done now. @locks part->mu held
  * @return whether it has to be looked at again */
 bool brk_repair_post(struct brk_partition *part);
@@ -68,12 +68,13 @@ void brk_append_post(struct brk_partition *part);
 void brk_append_run(struct sti_task *task);
 void brk_inline_run(struct sti_task *task);
 /* Empty a list of items. @return their first @locks part->mu held */
-struct brk_item *brk_items_take(struct brk_item **head, struct brk_item **tail, uint32_t *count);
+struct brk_batch *brk_batches_take(struct brk_batch **head, struct brk_batch **tail,
+                                   uint32_t *count);
 /* Answer items that were taken off their list. No lock is held. */
-void brk_items_fail(struct brk_partition *part, struct brk_item *items, int status,
-                    const char *why);
+void brk_batches_fail(struct brk_partition *part, struct brk_batch *items, int status,
+                      const char *why);
 /* acks.c: items that are in the log wait for their acks. @locks part->mu held */
-void brk_acks_add(struct brk_partition *part, struct brk_item *items);
+void brk_acks_add(struct brk_partition *part, struct brk_batch *items);
 /* Answer every written item whose acks are reached. No lock is held. */
 void brk_acks_resolve(struct brk_partition *part);
 /* Take the storage handle away from readers. @return false: reads are under way, and the last one
@@ -84,16 +85,16 @@ bool brk_partition_reads_end(struct brk_partition *part);
 void brk_partition_opened(struct brk_partition *part, int state, const struct sti_err *why);
 /* open_queue.c: which partition is opened when. No lock but opening.mu is taken, which is a leaf.
  */
-void brk_opening_init(struct broker *broker);
-void brk_opening_fini(struct broker *broker);
+void brk_open_queue_init(struct broker *broker);
+void brk_open_queue_fini(struct broker *broker);
 /* Queue a partition. Those that are not urgent are what a start has to open, and count as that. */
-void brk_opening_add(struct brk_partition *part, bool urgent);
+void brk_open_queue_add(struct brk_partition *part, bool urgent);
 /* It is being closed: post its task at once, which will find nothing to do. */
-void brk_opening_skip(struct brk_partition *part);
+void brk_open_queue_skip(struct brk_partition *part);
 /* Recovery has read so much more of it. */
-void brk_opening_read(struct brk_partition *part, uint64_t bytes);
+void brk_open_queue_read(struct brk_partition *part, uint64_t bytes);
 /* Its task has ended. The last use of the broker may be over right after it. @thread strand */
-void brk_opening_ended(struct brk_partition *part, bool failed, uint64_t cut_bytes);
+void brk_open_queue_ended(struct brk_partition *part, bool failed, uint64_t cut_bytes);
 /* open.c: the coming and going of partitions, on their strands. They return true when the task's
  * last reference was dropped. */
 void brk_open_run(struct sti_task *task);
@@ -105,7 +106,7 @@ void brk_settings_run(struct sti_task *task);
 /* The state changed; counts offline ones. @locks part->mu held */
 void brk_partition_set_state(struct brk_partition *part, int state, const struct sti_err *why);
 /* Keep why it takes no appends. @locks part->mu held */
-void brk_partition_keep_why(struct brk_partition *part, const struct sti_err *why);
+void brk_partition_set_offline_reason(struct brk_partition *part, const struct sti_err *why);
 /* Answer everything that waits at a partition that is being closed: what is queued was not done,
  * what was written has an unknown outcome unless it was deleted. What was written may still get its
  * acks until storage is `closed`. Wakes the fetches. @thread strand */
@@ -125,7 +126,7 @@ int brk_reopen_raise(struct brk_partition *part, struct sti_err *err);
  * failure. @locks part->mu held */
 void brk_reopen_pause(struct brk_partition *part, bool failed);
 /* Try again if that has failed. @return whether it had */
-bool brk_raise_again(struct broker *broker);
+bool brk_epoch_bump_retry(struct broker *broker);
 /* replica_failure.c: tell the cluster what is wrong with this replica, unless it knows. @locks
  * part->mu held
  */
@@ -136,8 +137,8 @@ bool brk_fault_wanted(const struct brk_partition *part);
  * @return malloc'ed, NULL: out of memory */
 uint8_t *brk_fault_encode(const struct brk_partition *part, int32_t epoch, bool lost, size_t *len);
 /* watermark_checkpoint.c: a watermark or a role has changed. Cheap, any thread. */
-void brk_marks_want(struct broker *broker);
-uint64_t brk_marks_run(void *ctx);
+void brk_checkpoint_schedule(struct broker *broker);
+uint64_t brk_checkpoint_run(void *ctx);
 /* retention.c: its clock, and the work of its ticker */
 void brk_clock_init(struct broker *broker);
 uint64_t brk_retention_tick(void *ctx);
@@ -146,7 +147,7 @@ void brk_retention_post(struct brk_partition *part);
 void brk_retention_run(struct sti_task *task);
 /* Give the batch of a row the time of its append, if the topic goes by that; else correct its max
  * timestamp, if that is wrong. */
-void brk_timestamp_append(struct brk_partition *part, struct brk_item *item);
+void brk_timestamp_append(struct brk_partition *part, struct brk_batch *item);
 /* The log ends in another epoch than before, or was truncated. @locks part->mu held */
 void brk_epochs_changed(struct brk_partition *part, int32_t stored_epoch);
 /* Write the copy of the epochs, if it is not up to date. `store` stays open meanwhile. It waits for
@@ -157,9 +158,9 @@ void brk_epochs_save(struct brk_partition *part, struct sti_storage_partition *s
  * @return STI_OK: append it. STI_E_IDEMPOTENT_REPLAY: the log has it already; the item has the
  * offsets that it has there, and waits for its acks as if it had been appended now.
  * STI_E_WOULD_BLOCK: not on this thread; nothing has changed. Anything else: it is refused. */
-int brk_sequence_check(struct brk_partition *part, struct brk_item *item, struct sti_err *err);
+int brk_sequence_check(struct brk_partition *part, struct brk_batch *item, struct sti_err *err);
 /* Items that have passed the check were not appended. No lock is held. */
-void brk_sequence_failed(struct brk_partition *part, const struct brk_item *items);
+void brk_sequence_failed(struct brk_partition *part, const struct brk_batch *items);
 /* The log was changed in another way than by appending: read the state of its producers again
  * before the next batch of one. @thread strand, without an append under way; so are all that follow
  */

@@ -71,7 +71,7 @@ static void change_refused(struct brk_partition *part, int32_t partition_epoch)
 
 static void changes_send(struct broker *broker);
 
-static void changes_done(struct brk_commit *commit, int status, const struct sti_err *err)
+static void changes_done(struct brk_proposal *commit, int status, const struct sti_err *err)
 {
     struct broker *broker = commit->broker;
     struct brk_isr_changes *all = &broker->partitions->isr;
@@ -137,7 +137,7 @@ static void changes_send(struct broker *broker)
         size_t len = 0;
         uint8_t *command = changes_encode(all->sent, count, &len);
         all->commit.done = changes_done;
-        brk_commit(broker, &all->commit, 0, command, len);
+        brk_propose(broker, &all->commit, 0, command, len);
     }
 }
 

@@ -2,35 +2,35 @@
 #include "broker/partition/internal.h"
 
 void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf *conf,
-                         const struct brk_partitions_told *told)
+                         const struct brk_partitions_callbacks *callbacks)
 {
     struct brk_partitions *parts = broker->partitions;
     parts->conf = conf;
-    parts->told = told;
+    parts->callbacks = callbacks;
     for (int i = 0; i < BRK_SHARDS; i++) {
         pthread_rwlock_init(&parts->table[i].lock, NULL);
     }
     pthread_mutex_init(&parts->offline_mu, NULL);
     pthread_mutex_init(&parts->raising.mu, NULL);
     brk_isr_init(&parts->isr);
-    brk_opening_init(broker);
+    brk_open_queue_init(broker);
     brk_clock_init(broker);
     brk_ticker_init(&parts->reopening, broker->host, brk_reopen_run, broker);
-    brk_ticker_init(&parts->marks.ticker, broker->host, brk_marks_run, broker);
+    brk_ticker_init(&parts->marks.ticker, broker->host, brk_checkpoint_run, broker);
     atomic_init(&parts->marks.wanted, true);
-    brk_ticker_init(&parts->compare.ticker, broker->host, brk_compare_run, broker);
+    brk_ticker_init(&parts->compare.ticker, broker->host, brk_verify_run, broker);
     brk_ticker_init(&parts->retention, broker->host, brk_retention_tick, broker);
 }
 
 void brk_partitions_fini(struct broker *broker)
 {
     struct brk_partitions *parts = broker->partitions;
-    brk_compare_fini(&parts->compare);
+    brk_verify_fini(&parts->compare);
     brk_table_clear(broker);
     brk_ticker_fini(&parts->marks.ticker);
     brk_ticker_fini(&parts->retention);
     brk_ticker_fini(&parts->reopening);
-    brk_opening_fini(broker);
+    brk_open_queue_fini(broker);
     pthread_mutex_destroy(&parts->clock.mu);
     pthread_mutex_destroy(&parts->isr.mu);
     pthread_mutex_destroy(&parts->raising.mu);

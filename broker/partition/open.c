@@ -38,7 +38,7 @@ static void offline_add(struct brk_partition *part)
     if (node == NULL) {
         return; /* counted, if not explained */
     }
-    brk_partition_why(part, &why);
+    brk_partition_offline_reason(part, &why);
     node->part = part;
     snprintf(node->text, sizeof node->text, "%.143s", why.msg);
     pthread_mutex_lock(&broker->partitions->offline_mu);
@@ -88,7 +88,7 @@ void brk_offline_report(struct broker *broker)
     } while (offline != atomic_load(&broker->partitions->offline));
 }
 
-int brk_partition_closed(const struct brk_partition *part, struct sti_err *err)
+int brk_partition_closed_error(const struct brk_partition *part, struct sti_err *err)
 {
     return part->moved ? sti_err_set(err, part->leads ? STI_E_NOT_LEADER : STI_E_UNAVAILABLE,
                                      "%s-%d was moved to other nodes", part->topic, part->index)
@@ -98,25 +98,26 @@ int brk_partition_closed(const struct brk_partition *part, struct sti_err *err)
                              part->topic, part->index);
 }
 
-void brk_partition_keep_why(struct brk_partition *part, const struct sti_err *why)
+void brk_partition_set_offline_reason(struct brk_partition *part, const struct sti_err *why)
 {
-    part->why_code = why->code;
-    if (part->why == NULL && why->code != STI_OK) {
-        part->why = malloc(sizeof *part->why); /* without memory the code has to do */
+    part->offline_code = why->code;
+    if (part->offline_reason == NULL && why->code != STI_OK) {
+        part->offline_reason =
+            malloc(sizeof *part->offline_reason); /* without memory the code has to do */
     }
-    if (part->why != NULL) {
-        *part->why = *why;
+    if (part->offline_reason != NULL) {
+        *part->offline_reason = *why;
     }
 }
 
-void brk_partition_why(const struct brk_partition *part, struct sti_err *out)
+void brk_partition_offline_reason(const struct brk_partition *part, struct sti_err *out)
 {
     sti_err_clear(out);
-    if (part->why != NULL) {
-        *out = *part->why;
-    } else if (part->why_code != STI_OK) {
-        sti_err_set(out, part->why_code, "%s-%d is offline: %s", part->topic, part->index,
-                    sti_status_text(part->why_code));
+    if (part->offline_reason != NULL) {
+        *out = *part->offline_reason;
+    } else if (part->offline_code != STI_OK) {
+        sti_err_set(out, part->offline_code, "%s-%d is offline: %s", part->topic, part->index,
+                    sti_status_text(part->offline_code));
     }
 }
 
@@ -125,7 +126,7 @@ void brk_partition_set_state(struct brk_partition *part, int state, const struct
     bool was = part->state == BRK_PART_OFFLINE, is = state == BRK_PART_OFFLINE;
     part->state = state;
     if (why != NULL) {
-        brk_partition_keep_why(part, why);
+        brk_partition_set_offline_reason(part, why);
     }
     if (is && !was) {
         offline_add(part);
@@ -178,7 +179,7 @@ static void on_failed(void *ctx, const struct sti_err *err)
     if (part->state == BRK_PART_ONLINE) {
         brk_partition_set_state(part, BRK_PART_OFFLINE, &why);
     } else if (part->state == BRK_PART_OPENING && !part->damaged) {
-        brk_partition_keep_why(part, &why); /* brk_partition_opened goes by it */
+        brk_partition_set_offline_reason(part, &why); /* brk_partition_opened goes by it */
     }
     pthread_mutex_unlock(&part->mu);
     sti_log(part->broker->host, STI_LOG_ERROR, "partition_poisoned", why.msg,
@@ -203,7 +204,7 @@ static void on_damaged(void *ctx, const struct sti_err *err)
     if (first && part->state == BRK_PART_ONLINE) {
         brk_partition_set_state(part, BRK_PART_OFFLINE, &why);
     } else if (first && part->state == BRK_PART_OPENING) {
-        brk_partition_keep_why(part, &why); /* brk_partition_opened goes by it */
+        brk_partition_set_offline_reason(part, &why); /* brk_partition_opened goes by it */
     }
     pthread_mutex_unlock(&part->mu);
     sti_log(part->broker->host, STI_LOG_ERROR, "partition_offline", why.msg,
@@ -221,7 +222,7 @@ static int on_recovering(void *ctx, uint64_t bytes)
     pthread_mutex_lock(&part->mu);
     bool closed = part->close_wanted;
     pthread_mutex_unlock(&part->mu);
-    brk_opening_read(part, bytes);
+    brk_open_queue_read(part, bytes);
     return closed ? 1 : 0;
 }
 
@@ -270,7 +271,7 @@ static int open_storage(struct brk_partition *part, struct sti_storage_partition
                                     .epoch_end = epoch_end(part)};
     const struct sti_host *host = part->broker->host;
     memcpy(id.topic_id, part->topic_id, sizeof id.topic_id);
-    set_for_storage(&part->values, &settings);
+    topic_config_for_storage(&part->values, &settings);
     int rc = host->bind(host->ctx, STI_STORAGE_ID, part->values.storage, STI_STORAGE_MAJOR,
                         BRK_STORAGE_MINOR_LEAST, &part->storage, err);
     if (rc != STI_OK) {
@@ -332,7 +333,7 @@ static void open_ends(struct brk_partition *part, struct sti_storage_partition *
     part->stored_epoch = -1;
     brk_epochs_changed(part, state->last_epoch);
     pthread_mutex_unlock(&part->mu);
-    brk_marks_want(part->broker);
+    brk_checkpoint_schedule(part->broker);
     brk_producers_opened(part, state);
 }
 
@@ -394,7 +395,7 @@ static int open_all(struct brk_partition *part, struct sti_storage_state *state,
     }
     if (rc == STI_OK) {
         bool durable = (part->storage.vtable->caps & STI_STORAGE_DURABLE) != 0;
-        rc = brk_raise_check(part->broker, durable, err);
+        rc = brk_epoch_bump_check(part->broker, durable, err);
         if (rc != STI_OK) {
             (void)sti_err_wrap(err, rc, "%s-%d takes no appends", part->topic, part->index);
         }
@@ -438,8 +439,8 @@ void brk_open_run(struct sti_task *task)
         brk_reopen_ask(broker);
         brk_offline_report(broker); /* before it counts as opened: /ready never knows of neither */
     }
-    brk_opening_ended(part, rc != STI_OK && rc != STI_E_CANCELLED, state.truncated_bytes);
-    broker->partitions->told->settled(part, false, rc, &err);
+    brk_open_queue_ended(part, rc != STI_OK && rc != STI_E_CANCELLED, state.truncated_bytes);
+    broker->partitions->callbacks->settled(part, false, rc, &err);
 }
 
 /* ---- closing ------------------------------------------------------------------------------- */
@@ -510,8 +511,8 @@ void brk_close_run(struct sti_task *task)
         rc = remove_storage(part, &err);
         close_report(part, rc, &err);
     }
-    part->broker->partitions->told->settled(part, true, rc,
-                                            &err); /* the broker may be gone after it */
+    part->broker->partitions->callbacks->settled(part, true, rc,
+                                                 &err); /* the broker may be gone after it */
     host->strand_fini(host->ctx, &part->strand);
     brk_partition_unref(part); /* the strand's: the memory may go with it */
 }
@@ -536,7 +537,7 @@ void brk_settings_run(struct sti_task *task)
         atomic_store(&part->durable, durable); /* nothing is written, so nothing waits for a sync */
         return;
     }
-    set_for_storage(&part->values, &settings);
+    topic_config_for_storage(&part->values, &settings);
     int rc = sti_storage_of(&part->storage)->configure(store, &settings, &err);
     if (rc != STI_OK) {
         sti_log(broker->host, STI_LOG_ERROR, "partition_settings_refused", err.msg,
@@ -550,5 +551,5 @@ void brk_settings_run(struct sti_task *task)
               (part->next_values != NULL && part->next_values->flush_policy == STI_FLUSH_COMMIT);
     atomic_store(&part->durable, durable);
     pthread_mutex_unlock(&part->mu);
-    brk_replication_tell(part); /* what waits for a sync may now be safe without */
+    brk_replication_notify(part); /* what waits for a sync may now be safe without */
 }

@@ -23,9 +23,9 @@
 
 enum { PROGRESS_US = 1000000, HEALTH_US = 100000, PARALLEL_LEAST = 2, PARALLEL_MOST = 64 };
 
-void brk_opening_init(struct broker *broker)
+void brk_open_queue_init(struct broker *broker)
 {
-    struct brk_opening *o = &broker->partitions->opening;
+    struct brk_open_queue *o = &broker->partitions->opening;
     long cores = sysconf(_SC_NPROCESSORS_ONLN);
     int64_t parallel = broker->partitions->conf->opening_parallel;
     if (parallel == 0) {
@@ -38,14 +38,14 @@ void brk_opening_init(struct broker *broker)
     o->parallel = (uint32_t)parallel;
 }
 
-void brk_opening_fini(struct broker *broker)
+void brk_open_queue_fini(struct broker *broker)
 {
     pthread_mutex_destroy(&broker->partitions->opening.mu);
 }
 
 /* ---- the queues: @locks opening.mu held ---------------------------------------------------- */
 
-static struct brk_open_list *list_of(struct brk_opening *o, const struct brk_partition *part)
+static struct brk_open_list *list_of(struct brk_open_queue *o, const struct brk_partition *part)
 {
     return part->open_place == BRK_OPEN_URGENT ? &o->urgent : &o->background;
 }
@@ -77,7 +77,7 @@ static void list_remove(struct brk_open_list *list, struct brk_partition *part)
     part->open_next = part->open_prev = NULL;
 }
 
-static void place_and_post(struct brk_opening *o, struct brk_partition *part)
+static void place_and_post(struct brk_open_queue *o, struct brk_partition *part)
 {
     const struct sti_host *host = part->broker->host;
     list_remove(list_of(o, part), part);
@@ -87,7 +87,7 @@ static void place_and_post(struct brk_opening *o, struct brk_partition *part)
 }
 
 /* Post what has a place. */
-static void pump(struct brk_opening *o)
+static void pump(struct brk_open_queue *o)
 {
     uint32_t background = o->parallel > 1 ? o->parallel - 1 : 1;
     while (o->held == 0 && o->running < o->parallel && o->urgent.head != NULL) {
@@ -109,7 +109,7 @@ static bool is_due(_Atomic uint64_t *last, uint64_t now, uint64_t period)
 
 static void health_report(struct broker *broker)
 {
-    struct brk_opening *o = &broker->partitions->opening;
+    struct brk_open_queue *o = &broker->partitions->opening;
     const struct sti_host *host = broker->host;
     char detail[128];
     uint32_t pending;
@@ -129,7 +129,7 @@ static void health_report(struct broker *broker)
 
 static void progress_report(struct broker *broker)
 {
-    struct brk_opening *o = &broker->partitions->opening;
+    struct brk_open_queue *o = &broker->partitions->opening;
     uint32_t total = atomic_load(&o->total), pending = atomic_load(&o->pending);
     sti_log(broker->host, STI_LOG_INFO, "recovery_progress", "opening partitions",
             STI_F_UINT("partitions", total - pending), STI_F_UINT("of", total),
@@ -138,7 +138,7 @@ static void progress_report(struct broker *broker)
 
 static void done_report(struct broker *broker)
 {
-    struct brk_opening *o = &broker->partitions->opening;
+    struct brk_open_queue *o = &broker->partitions->opening;
     sti_log(broker->host, STI_LOG_INFO, "recovery_done", "every partition is open or offline",
             STI_F_UINT("partitions", atomic_load(&o->total)),
             STI_F_UINT("offline", atomic_load(&o->failed)),
@@ -149,9 +149,9 @@ static void done_report(struct broker *broker)
 
 /* ---- the way of a partition ---------------------------------------------------------------- */
 
-void brk_opening_hold(struct broker *broker)
+void brk_open_queue_pause(struct broker *broker)
 {
-    struct brk_opening *o = &broker->partitions->opening;
+    struct brk_open_queue *o = &broker->partitions->opening;
     pthread_mutex_lock(&o->mu);
     o->held++;
     pthread_mutex_unlock(&o->mu);
@@ -159,9 +159,9 @@ void brk_opening_hold(struct broker *broker)
     atomic_store(&o->progress_us, o->started_us);
 }
 
-void brk_opening_release(struct broker *broker)
+void brk_open_queue_resume(struct broker *broker)
 {
-    struct brk_opening *o = &broker->partitions->opening;
+    struct brk_open_queue *o = &broker->partitions->opening;
     if (atomic_load(&o->pending) > 0) {
         health_report(broker);
     }
@@ -171,9 +171,9 @@ void brk_opening_release(struct broker *broker)
     pthread_mutex_unlock(&o->mu);
 }
 
-void brk_opening_add(struct brk_partition *part, bool urgent)
+void brk_open_queue_add(struct brk_partition *part, bool urgent)
 {
-    struct brk_opening *o = &part->broker->partitions->opening;
+    struct brk_open_queue *o = &part->broker->partitions->opening;
     pthread_mutex_lock(&o->mu);
     part->open_place = urgent ? BRK_OPEN_URGENT : BRK_OPEN_BACKGROUND;
     part->open_counts = !urgent;
@@ -186,9 +186,9 @@ void brk_opening_add(struct brk_partition *part, bool urgent)
     pthread_mutex_unlock(&o->mu);
 }
 
-void brk_opening_touch(struct brk_partition *part)
+void brk_open_queue_prioritize(struct brk_partition *part)
 {
-    struct brk_opening *o = &part->broker->partitions->opening;
+    struct brk_open_queue *o = &part->broker->partitions->opening;
     pthread_mutex_lock(&o->mu);
     if (part->open_place == BRK_OPEN_BACKGROUND) {
         list_remove(&o->background, part);
@@ -199,9 +199,9 @@ void brk_opening_touch(struct brk_partition *part)
     pthread_mutex_unlock(&o->mu);
 }
 
-void brk_opening_skip(struct brk_partition *part)
+void brk_open_queue_skip(struct brk_partition *part)
 {
-    struct brk_opening *o = &part->broker->partitions->opening;
+    struct brk_open_queue *o = &part->broker->partitions->opening;
     pthread_mutex_lock(&o->mu);
     if (part->open_place == BRK_OPEN_BACKGROUND || part->open_place == BRK_OPEN_URGENT) {
         place_and_post(o, part);
@@ -209,20 +209,20 @@ void brk_opening_skip(struct brk_partition *part)
     pthread_mutex_unlock(&o->mu);
 }
 
-void brk_opening_read(struct brk_partition *part, uint64_t bytes)
+void brk_open_queue_read(struct brk_partition *part, uint64_t bytes)
 {
     struct broker *broker = part->broker;
-    struct brk_opening *o = &broker->partitions->opening;
+    struct brk_open_queue *o = &broker->partitions->opening;
     atomic_fetch_add(&o->bytes, bytes);
     if (part->open_counts && is_due(&o->progress_us, sti_now_us(broker->host), PROGRESS_US)) {
         progress_report(broker);
     }
 }
 
-void brk_opening_ended(struct brk_partition *part, bool failed, uint64_t cut_bytes)
+void brk_open_queue_ended(struct brk_partition *part, bool failed, uint64_t cut_bytes)
 {
     struct broker *broker = part->broker;
-    struct brk_opening *o = &broker->partitions->opening;
+    struct brk_open_queue *o = &broker->partitions->opening;
     bool counts = part->open_counts, last = false;
     pthread_mutex_lock(&o->mu);
     part->open_place = BRK_OPEN_NOWHERE;

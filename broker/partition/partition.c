@@ -22,7 +22,7 @@ void brk_partition_unref(struct brk_partition *part)
         pthread_mutex_destroy(&part->mu);
         free(part->topic);
         free(part->epochs);
-        free(part->why);
+        free(part->offline_reason);
         free(part->next_values);
         free(part);
     }
@@ -67,29 +67,29 @@ bool brk_partition_reads_end(struct brk_partition *part)
 
 void brk_partition_drain(struct brk_partition *part)
 {
-    struct brk_item *items = NULL;
+    struct brk_batch *items = NULL;
     uint32_t count;
     pthread_mutex_lock(&part->mu);
     if (part->state == BRK_PART_OPENING) {
-        items = brk_items_take(&part->queue_head, &part->queue_tail, &count);
+        items = brk_batches_take(&part->queue_head, &part->queue_tail, &count);
     }
     pthread_mutex_unlock(&part->mu);
-    brk_items_fail(part, items, STI_E_UNAVAILABLE, "was not opened yet: this node is stopping");
-    part->broker->partitions->told->wake(part, BRK_WAKE_ALL);
+    brk_batches_fail(part, items, STI_E_UNAVAILABLE, "was not opened yet: this node is stopping");
+    part->broker->partitions->callbacks->wake(part, BRK_WAKE_ALL);
 }
 
 void brk_partition_opened(struct brk_partition *part, int state, const struct sti_err *why)
 {
-    struct brk_item *failed = NULL;
+    struct brk_batch *failed = NULL;
     uint32_t count;
     bool poisoned = false;
     pthread_mutex_lock(&part->mu);
     if (part->state == BRK_PART_OPENING) {
         struct sti_err found;
-        brk_partition_why(part, &found);
+        brk_partition_offline_reason(part, &found);
         brk_partition_set_state(part, state, why);
         if (state != BRK_PART_ONLINE) {
-            failed = brk_items_take(&part->queue_head, &part->queue_tail, &count);
+            failed = brk_batches_take(&part->queue_head, &part->queue_tail, &count);
         }
         brk_append_post(part);
         poisoned = part->poisoned;
@@ -106,12 +106,12 @@ void brk_partition_opened(struct brk_partition *part, int state, const struct st
         brk_reopen_ask(part->broker);
     }
     while (failed != NULL) {
-        struct brk_item *item = failed;
+        struct brk_batch *item = failed;
         failed = item->next;
         item->done(item, why->code, why);
     }
-    part->broker->partitions->told->wake(part, BRK_WAKE_ALL);
-    part->broker->partitions->told->role(part);
+    part->broker->partitions->callbacks->wake(part, BRK_WAKE_ALL);
+    part->broker->partitions->callbacks->role(part);
     brk_retention_post(part);
 }
 
@@ -119,7 +119,7 @@ void brk_partition_fail_all(struct brk_partition *part, bool closed)
 {
     uint32_t count;
     pthread_mutex_lock(&part->mu);
-    struct brk_item *queued = brk_items_take(&part->queue_head, &part->queue_tail, &count);
+    struct brk_batch *queued = brk_batches_take(&part->queue_head, &part->queue_tail, &count);
     bool moved = part->moved, remove = part->remove_after_close && !moved;
     pthread_mutex_unlock(&part->mu);
     if (closed || remove) { /* with a move the new role has answered them */
@@ -128,11 +128,11 @@ void brk_partition_fail_all(struct brk_partition *part, bool closed)
                                        : "was closed before the acknowledgement, since this node "
                                          "is stopping; the records may be stored");
     }
-    brk_items_fail(part, queued, remove ? STI_E_UNKNOWN_TOPIC : STI_E_UNAVAILABLE,
-                   remove  ? "is being deleted"
-                   : moved ? "was moved to other nodes"
-                           : "is closed: this node is stopping");
-    part->broker->partitions->told->wake(part, BRK_WAKE_ALL);
+    brk_batches_fail(part, queued, remove ? STI_E_UNKNOWN_TOPIC : STI_E_UNAVAILABLE,
+                     remove  ? "is being deleted"
+                     : moved ? "was moved to other nodes"
+                             : "is closed: this node is stopping");
+    part->broker->partitions->callbacks->wake(part, BRK_WAKE_ALL);
 }
 
 static void fail_run(struct sti_task *task)
@@ -143,10 +143,10 @@ static void fail_run(struct sti_task *task)
 /* ---- making and posting -------------------------------------------------------------------- */
 
 /* What any thread looks at. */
-static void values_publish(struct brk_partition *part, const struct set_values *values)
+static void values_publish(struct brk_partition *part, const struct topic_config *values)
 {
     atomic_store(&part->max_message_bytes, values->max_message_bytes);
-    atomic_store(&part->keyed, set_compacts(values));
+    atomic_store(&part->keyed, topic_config_compacts(values));
     atomic_store(&part->timestamp_type, values->message_timestamp_type);
     atomic_store(&part->timestamp_before, values->message_timestamp_before_max_ms);
     atomic_store(&part->timestamp_after, values->message_timestamp_after_max_ms);
@@ -156,7 +156,7 @@ static void values_publish(struct brk_partition *part, const struct set_values *
 }
 
 struct brk_partition *brk_partition_new(struct brk_topic *owner, int32_t index,
-                                        struct brk_role *role, const struct set_values *values,
+                                        struct brk_role *role, const struct topic_config *values,
                                         bool create)
 {
     struct broker *broker = owner->broker;
@@ -200,7 +200,7 @@ void brk_partition_adopt(struct brk_partition *part)
 void brk_partition_open(struct brk_partition *part, bool urgent)
 {
     brk_partition_adopt(part); /* until the close has run */
-    brk_opening_add(part, urgent);
+    brk_open_queue_add(part, urgent);
 }
 
 void brk_partition_close(struct brk_partition *part, bool remove)
@@ -210,7 +210,7 @@ void brk_partition_close(struct brk_partition *part, bool remove)
     part->close_wanted = true;
     part->remove_after_close = remove;
     brk_partition_set_state(part, BRK_PART_CLOSED, NULL);
-    brk_opening_skip(part);
+    brk_open_queue_skip(part);
     if (!part->moved) {
         /* Those who wait are answered on the strand: the caller holds admin_mu. */
         host->strand_post(host->ctx, &part->strand, &part->fail_task);
@@ -240,7 +240,7 @@ bool brk_partition_withhold(struct brk_partition *part, const struct sti_err *wh
     return unused;
 }
 
-void brk_partition_settings(struct brk_partition *part, const struct set_values *values)
+void brk_partition_settings(struct brk_partition *part, const struct topic_config *values)
 {
     const struct sti_host *host = part->broker->host;
     pthread_mutex_lock(&part->mu);

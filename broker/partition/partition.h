@@ -50,26 +50,26 @@ struct brk_counts {
 
 /* A command of the cluster state that a partition needs: epoch_bump.c. Caller's memory until
  * `done`. */
-struct brk_commit {
+struct brk_proposal {
     struct sti_proposal proposal; /* first */
     struct broker *broker;
-    void (*done)(struct brk_commit *commit, int status, const struct sti_err *err);
+    void (*done)(struct brk_proposal *commit, int status, const struct sti_err *err);
 };
 /* Commit a command, which is given; NULL: no memory for it. `done` runs once, possibly before this
  * returns. No lock is held. @param flags  STI_PROPOSAL_* */
-void brk_commit(struct broker *broker, struct brk_commit *commit, uint32_t flags, uint8_t *command,
-                size_t len);
+void brk_propose(struct broker *broker, struct brk_proposal *commit, uint32_t flags,
+                 uint8_t *command, size_t len);
 
 /* Changes of in-sync replicas: isr.c. */
 struct brk_isr_changes {
     pthread_mutex_t mu;                                   /* a leaf */
     bool busy;                                            /* a command is under way. @locks mu */
     struct brk_isr_change *waiting, **waiting_end, *sent; /* @locks mu */
-    struct brk_commit commit;
+    struct brk_proposal commit;
 };
 
 /* What is remembered of the partitions of a clustered node: watermark_checkpoint.c. */
-struct brk_marks {
+struct brk_checkpoint {
     struct brk_ticker ticker;
     _Atomic bool wanted; /* the note will be written; always, where there is none */
     bool on, failed;
@@ -78,7 +78,7 @@ struct brk_marks {
 
 /* The comparison of the replicas that follow with their leaders: replica_verify.c. @thread the
  * ticker's, or that of an answer, which the ticker waits for */
-struct brk_compare {
+struct brk_verify {
     struct brk_ticker ticker;
     struct brk_topic **topics; /* of the round, each with a reference; NULL: none is under way */
     int64_t topic_count, topic;
@@ -102,7 +102,7 @@ struct brk_open_list {
     struct brk_partition *head, *tail;
 };
 
-struct brk_opening {
+struct brk_open_queue {
     pthread_mutex_t mu;
     struct brk_open_list urgent, background; /* @locks mu */
     uint32_t running;                        /* posted, not ended. @locks mu */
@@ -125,13 +125,13 @@ struct brk_clock {
 
 /* Why fetches that wait at a partition are woken. */
 enum brk_wake {
-    BRK_WAKE_NEWS = 0, /* records below the high watermark have come */
-    BRK_WAKE_HERE = 1, /* the same, and one of the calls may go on on this thread */
-    BRK_WAKE_ALL = 2   /* the state of the partition has changed */
+    BRK_WAKE_RECORDS = 0, /* records below the high watermark have come */
+    BRK_WAKE_INLINE = 1,  /* the same, and one of the calls may go on on this thread */
+    BRK_WAKE_ALL = 2      /* the state of the partition has changed */
 };
 
 /* What this folder tells later ones. No lock is held. */
-struct brk_partitions_told {
+struct brk_partitions_callbacks {
     void (*wake)(struct brk_partition *part, enum brk_wake why);
     /* A partition has finished opening or closing. After a close its reference on the topic is
      * gone. When it returns the broker may be gone too. */
@@ -149,20 +149,20 @@ struct brk_partitions_told {
 /* The state of this folder. */
 struct brk_partitions {
     const struct brk_partitions_conf *conf;
-    const struct brk_partitions_told *told;
+    const struct brk_partitions_callbacks *callbacks;
     struct sti_binding replication;
     struct brk_table_shard table[BRK_SHARDS];
-    struct brk_opening opening;
+    struct brk_open_queue opening;
     struct brk_ticker reopening, retention;
     struct brk_isr_changes isr;
-    struct brk_marks marks;
-    struct brk_compare compare;
+    struct brk_checkpoint marks;
+    struct brk_verify compare;
     struct brk_clock clock;
     _Atomic uint32_t offline;
     pthread_mutex_t offline_mu;
     struct brk_offline *offline_list; /* @locks offline_mu: why; the first one failed first */
     struct {
-        struct brk_commit raise;
+        struct brk_proposal raise;
         bool all; /* epochs of all topics, not only of those on storage that is not durable */
         pthread_mutex_t mu; /* a leaf, for all below */
         bool running, tried;
@@ -187,32 +187,32 @@ enum brk_open_place {
     BRK_OPEN_POSTED = 3      /* its task runs, or will */
 };
 
-enum brk_item_state {
-    BRK_ITEM_IDLE = 0,
-    BRK_ITEM_QUEUED,
-    BRK_ITEM_APPENDING,
-    BRK_ITEM_WAITING, /* written, and waits for its acks */
-    BRK_ITEM_DONE
+enum brk_batch_state {
+    BRK_BATCH_IDLE = 0,
+    BRK_BATCH_QUEUED,
+    BRK_BATCH_APPENDING,
+    BRK_BATCH_WAITING, /* written, and waits for its acks */
+    BRK_BATCH_DONE
 };
 
 /* Whose batches are appended, and where: bits for brk_log_append. */
 enum brk_append_mode {
     BRK_APPEND_NEW = 0,    /* producers' or the broker's own: they get the next offsets */
-    BRK_APPEND_HERE = 1,   /* the caller can afford a write into memory of the operating system */
+    BRK_APPEND_INLINE = 1, /* the caller can afford a write into memory of the operating system */
     BRK_APPEND_COPIES = 2, /* of the leader's log: offsets and epochs stay as they are, and what
                               this log has already is left out */
 };
 
 /* One batch on its way into the log of a partition. Memory of the caller until `done`. */
-struct brk_item {
-    struct brk_item *next;
+struct brk_batch {
+    struct brk_batch *next;
     struct brk_partition *part;  /* with a reference */
     struct sti_produce_row *row; /* takes the results; NULL: nobody asks for more than `batch` */
-    void (*done)(struct brk_item *item, int status, const struct sti_err *err); /* without locks */
-    int acks;                                                                   /* enum sti_acks */
+    void (*done)(struct brk_batch *item, int status, const struct sti_err *err); /* without locks */
+    int acks;                                                                    /* enum sti_acks */
     int32_t replicas_min, replicas_synced_min; /* floors: see struct sti_produce */
     uint64_t started_us;
-    int state;            /* enum brk_item_state: @locks part->mu */
+    int state;            /* enum brk_batch_state: @locks part->mu */
     bool stamped;         /* its header was changed: timestamp.c */
     bool late;            /* its time was over while it was written: @locks part->mu */
     bool copied;          /* BRK_APPEND_COPIES */
@@ -266,8 +266,8 @@ struct brk_partition {
     _Atomic bool keyed;                /* its records need keys, since it is compacted */
     _Atomic int64_t timestamp_type, timestamp_before, timestamp_after;
     _Atomic uint32_t producers_max, producer_idle_max_s;
-    struct set_values values; /* @thread strand */
-    _Atomic bool create;      /* storage may have to be created: strand writes */
+    struct topic_config values; /* @thread strand */
+    _Atomic bool create;        /* storage may have to be created: strand writes */
 
     struct sti_strand strand;
     struct sti_binding storage;            /* vtable and self of its instance */
@@ -281,18 +281,18 @@ struct brk_partition {
     bool open_counts;                            /* among those that a start had to open */
     struct sti_task open_task, append_task, inline_task, role_task, settings_task, retention_task,
         fail_task, close_task;
-    struct set_values *next_values; /* @locks mu: for settings_task; NULL: none */
-    bool settings_posted;           /* @locks mu */
-    bool retention_posted;          /* @locks mu */
-    bool remove_after_close;        /* @locks mu */
-    bool moved;                     /* ... because this node has no replica any more. @locks mu */
-    bool close_wanted;              /* @locks mu */
-    bool close_waits;               /* @locks mu: for the last read, which posts the close again */
+    struct topic_config *next_values; /* @locks mu: for settings_task; NULL: none */
+    bool settings_posted;             /* @locks mu */
+    bool retention_posted;            /* @locks mu */
+    bool remove_after_close;          /* @locks mu */
+    bool moved;                       /* ... because this node has no replica any more. @locks mu */
+    bool close_wanted;                /* @locks mu */
+    bool close_waits; /* @locks mu: for the last read, which posts the close again */
 
     struct sti_storage_append append;                    /* the one under way: @thread strand */
     struct sti_append_batch *append_few[BRK_APPEND_FEW]; /* its batches, when they are few */
-    struct brk_item *append_items;                       /* in the same order */
-    struct brk_item *append_repeats; /* whose batches it has, too: idempotence.c */
+    struct brk_batch *append_items;                      /* in the same order */
+    struct brk_batch *append_repeats; /* whose batches it has, too: idempotence.c */
     uint32_t append_count;
     uint64_t append_started_us, append_bytes;
     uint32_t holds;        /* brk_log_hold: no append begins. @locks mu */
@@ -334,12 +334,13 @@ struct brk_partition {
     bool repairing;         /* repair.c is at it. @locks mu */
     uint8_t reopen_tries;   /* that failed one after the other. @locks mu */
     uint64_t reopen_due_us; /* not before. @locks mu */
-    struct sti_err *why;    /* NULL until there is one: few partitions ever have one. @locks mu */
-    int why_code;           /* of it. @locks mu */
-    struct brk_item *queue_head, *queue_tail; /* wait for the strand */
+    struct sti_err
+        *offline_reason; /* NULL until there is one: few partitions ever have one. @locks mu */
+    int offline_code;    /* of it. @locks mu */
+    struct brk_batch *queue_head, *queue_tail; /* wait for the strand */
     bool append_posted;
-    struct brk_item *acks_head, *acks_tail; /* written, wait for their acks; by offset */
-    struct brk_fetch_row *waiters;          /* parked fetches */
+    struct brk_batch *acks_head, *acks_tail; /* written, wait for their acks; by offset */
+    struct brk_fetch_row *waiters;           /* parked fetches */
     /* Bytes appended since the start: those that can be read, and those up to a batch behind them,
      * which begins at `mark`. */
     uint64_t readable_bytes, mark_bytes;
@@ -382,7 +383,7 @@ struct brk_topic {
 /* ---- the folder as a whole ---- */
 
 void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf *conf,
-                         const struct brk_partitions_told *told);
+                         const struct brk_partitions_callbacks *callbacks);
 void brk_partitions_fini(struct broker *broker);
 
 /* ---- topics and partitions ---- */
@@ -408,11 +409,12 @@ struct brk_table_shard *brk_shard_of(struct broker *broker, const char *name);
 int64_t brk_table_all(struct broker *broker, struct brk_topic ***out);
 /* @param role  given; NULL: out of memory @return NULL: out of memory */
 struct brk_partition *brk_partition_new(struct brk_topic *owner, int32_t index,
-                                        struct brk_role *role, const struct set_values *values,
+                                        struct brk_role *role, const struct topic_config *values,
                                         bool create);
 void brk_partition_ref(struct brk_partition *part);
 void brk_partition_unref(struct brk_partition *part);
-/* Queue it to be opened on its strand; `settled` of struct brk_partitions_told is called when done.
+/* Queue it to be opened on its strand; `settled` of struct brk_partitions_callbacks is called when
+ * done.
  */
 void brk_partition_open(struct brk_partition *part, bool urgent);
 /* Take the strand's references of a partition that is only closed, never opened. */
@@ -423,22 +425,23 @@ void brk_partition_close(struct brk_partition *part, bool remove);
 /* The cluster has given the replica of this node to others, as the role says, which is given. The
  * same as a close that deletes the data. */
 void brk_partition_leave(struct brk_partition *part, struct brk_role *role);
-void brk_partition_settings(struct brk_partition *part, const struct set_values *values);
+void brk_partition_settings(struct brk_partition *part, const struct topic_config *values);
 /* Take no appends any more, if there was none yet: the partition's topic will be deleted. If it is
  * not, reopen.c brings the partition back. @return false: it was written to, and serves on */
 bool brk_partition_withhold(struct brk_partition *part, const struct sti_err *why);
 /* Take over the batch of an item, whose header was decoded: it lies in these slices, whole. The
  * item has room for one slice more. */
-void brk_item_payload(struct brk_item *item, const struct sti_slice *slices, uint32_t slice_count);
+void brk_batch_payload(struct brk_batch *item, const struct sti_slice *slices,
+                       uint32_t slice_count);
 /* Append checked batches, linked by `next`, in their order. `done` of each is called later, or
  * before this returns when a single one may be appended on this thread and nothing is before it.
  * @return STI_OK, or why the partition takes none of them */
-int brk_log_append(struct brk_partition *part, struct brk_item *items, enum brk_append_mode mode,
+int brk_log_append(struct brk_partition *part, struct brk_batch *items, enum brk_append_mode mode,
                    struct sti_err *err);
 /* The time of an item is over: take it out, unless it has its answer or storage writes it just now.
  * In the latter case it is answered once it is written, whether it has its acks or not.
  * @return false: `done` has run, or will */
-bool brk_partition_withdraw(struct brk_partition *part, struct brk_item *item);
+bool brk_partition_withdraw(struct brk_partition *part, struct brk_batch *item);
 /* Use the storage handle outside the strand: it stays open until the read ends. NULL: there is
  * none. */
 struct sti_storage_partition *brk_partition_read_begin(struct brk_partition *part);
@@ -447,33 +450,33 @@ void brk_partition_read_end(struct brk_partition *part);
  * for records are answered. */
 void brk_partition_drain(struct brk_partition *part);
 /* Post none between the two: while the topics of a start are taken over. @thread main */
-void brk_opening_hold(struct broker *broker);
-void brk_opening_release(struct broker *broker);
+void brk_open_queue_pause(struct broker *broker);
+void brk_open_queue_resume(struct broker *broker);
 /* A client waits for it: open it before partitions that no client waits for. No effect if it is
  * being opened. */
-void brk_opening_touch(struct brk_partition *part);
+void brk_open_queue_prioritize(struct brk_partition *part);
 /* Why a closed partition does nothing more: its topic goes, the node does, or other nodes have it.
  * @locks part->mu held
  * @return STI_E_UNKNOWN_TOPIC, STI_E_UNAVAILABLE, STI_E_NOT_LEADER (it has led until now) */
-int brk_partition_closed(const struct brk_partition *part, struct sti_err *err);
+int brk_partition_closed_error(const struct brk_partition *part, struct sti_err *err);
 /* Why it takes no appends; code STI_OK when nothing was kept. @locks part->mu held */
-void brk_partition_why(const struct brk_partition *part, struct sti_err *out);
+void brk_partition_offline_reason(const struct brk_partition *part, struct sti_err *out);
 void brk_offline_report(struct broker *broker);
 void brk_reopen_stop(struct broker *broker);
 /* Compare replicas with their leaders from now on, from time to time. */
-void brk_compare_start(struct broker *broker);
-void brk_compare_stop(struct broker *broker);
+void brk_verify_start(struct broker *broker);
+void brk_verify_stop(struct broker *broker);
 /* Is a damaged log repaired in its place? Otherwise the whole replica has to be copied again.
  * @locks part->mu held */
 bool brk_repairable(const struct brk_partition *part);
 /* Raise what has to be raised after a start. Partitions are opened when that has ended. */
-void brk_raise_start(struct broker *broker);
+void brk_epoch_bump_start(struct broker *broker);
 /* The ids of the topics on storage of this node that is not durable, malloc'ed; they point into the
  * image. @return NULL: out of memory */
-const uint8_t **brk_find_forgotten(struct broker *broker, const struct cat_image *image,
-                                   uint32_t *count);
+const uint8_t **brk_volatile_topics(struct broker *broker, const struct cat_image *image,
+                                    uint32_t *count);
 /* May a partition take appends, as far as that goes? @return STI_OK, or why it failed */
-int brk_raise_check(struct broker *broker, bool durable, struct sti_err *err);
+int brk_epoch_bump_check(struct broker *broker, bool durable, struct sti_err *err);
 void brk_retention_start(struct broker *broker);
 void brk_retention_stop(struct broker *broker);
 /* Records to delete at the wish of a client. */
@@ -541,24 +544,25 @@ bool brk_clock_read(struct broker *broker, int64_t *now_ms);
 /* ---- replica_failure.c: a replica that cannot lead says so ---- */
 
 /* A leader's disk takes no appends. No lock is held. */
-void brk_fault_full(struct brk_partition *part);
+void brk_replica_report_disk_full(struct brk_partition *part);
 
 /* ---- watermark_checkpoint.c: what is remembered of the partitions of a node in a cluster ---- */
 
-struct brk_mark {
+struct brk_checkpoint_entry {
     int64_t high_watermark;
     int32_t partition_epoch;
     int32_t last_epoch; /* leader epoch of the last batch */
 };
 
 /* Read what was noted before the start. @thread of the boot */
-void brk_marks_load(struct broker *broker);
-/* @return false: nothing was noted of the partition. @locks admin_mu held; as brk_marks_forget */
-bool brk_marks_find(const struct broker *broker, const uint8_t id[16], int32_t partition,
-                    struct brk_mark *out);
-void brk_marks_forget(struct broker *broker);
+void brk_checkpoint_load(struct broker *broker);
+/* @return false: nothing was noted of the partition. @locks admin_mu held; as brk_checkpoint_forget
+ */
+bool brk_checkpoint_find(const struct broker *broker, const uint8_t id[16], int32_t partition,
+                         struct brk_checkpoint_entry *out);
+void brk_checkpoint_forget(struct broker *broker);
 /* All partitions are closed: write the note a last time. */
-void brk_marks_stop(struct broker *broker);
+void brk_checkpoint_stop(struct broker *broker);
 
 /* ---- epochs.c: where the leader epochs of a log begin and end ---- */
 

@@ -23,7 +23,7 @@ enum { TRIES_MAX = 20 }; /* doublings */
 struct reopening {
     struct sti_task task;
     struct brk_partition *part; /* a reference */
-    struct brk_commit raise;
+    struct brk_proposal raise;
 };
 
 /* Is it one that reading again may bring back? @locks part->mu held */
@@ -33,7 +33,7 @@ static bool may_return(const struct brk_partition *part)
         (part->damaged && !part->poisoned)) {
         return false;
     }
-    switch (part->why_code) {
+    switch (part->offline_code) {
     case STI_E_DATA_LOSS:
         return part->poisoned;
     case STI_E_POISONED:
@@ -60,7 +60,7 @@ static uint64_t next_us(const struct broker *broker)
 void brk_reopen_ask(struct broker *broker)
 {
     if (broker->partitions->conf->reopen_min_ms > 0) {
-        brk_ticker_want(&broker->partitions->reopening, next_us(broker));
+        brk_ticker_schedule(&broker->partitions->reopening, next_us(broker));
     }
 }
 
@@ -139,13 +139,13 @@ static void reopen_end(struct reopening *job, int rc, const struct sti_err *err)
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_INT("end", atomic_load(&part->written_end)));
     } else if (rc == STI_E_DATA_LOSS && broker->clustered) {
-        broker->partitions->told->spoiled(broker); /* its files may be gone */
+        broker->partitions->callbacks->spoiled(broker); /* its files may be gone */
     }
     job_free(job);
 }
 
 /* @thread of the metadata plugin */
-static void raise_done(struct brk_commit *raise, int status, const struct sti_err *err)
+static void raise_done(struct brk_proposal *raise, int status, const struct sti_err *err)
 {
     struct reopening *job = BRK_CONTAINER_OF(raise, struct reopening, raise);
     struct sti_err why = *err;
@@ -171,7 +171,7 @@ static void raise_begin(struct reopening *job)
                            ? brk_fault_encode(part, part->role->partition_epoch, true, &len)
                            : cat_encode_recovered(part->topic_id, by, &len);
     job->raise.done = raise_done;
-    brk_commit(part->broker, &job->raise, STI_PROPOSAL_FREES_SPACE, command, len);
+    brk_propose(part->broker, &job->raise, STI_PROPOSAL_FREES_SPACE, command, len);
 }
 
 int brk_reopen_raise(struct brk_partition *part, struct sti_err *err)
@@ -244,7 +244,7 @@ static bool partition_post(struct brk_partition *part, bool raised)
 static bool post_all(struct broker *broker)
 {
     struct brk_topic **topics = NULL;
-    bool raised = !brk_raise_again(broker);
+    bool raised = !brk_epoch_bump_retry(broker);
     int64_t count = brk_table_all(broker, &topics);
     bool later = false;
     for (int64_t i = 0; i < count; i++) {

@@ -94,7 +94,7 @@ static void repair_end(struct repair *job, bool repaired)
     if (repaired) {
         part->damaged = false;
         part->reopen_due_us = 0;
-        brk_partition_keep_why(part, &why);
+        brk_partition_set_offline_reason(part, &why);
     }
     pthread_mutex_unlock(&part->mu);
     brk_reopen_ask(part->broker);
@@ -220,7 +220,7 @@ static int batches_find(struct repair *job)
 {
     uint32_t count = 0;
     for (uint32_t i = 0; i < job->copies->count; i++) {
-        struct brk_item *item = &job->copies->rows[i].item;
+        struct brk_batch *item = &job->copies->rows[i].item;
         struct sti_append_batch *batch = &item->batch;
         if (batch->base_offset >= job->to) {
             break;
@@ -349,7 +349,7 @@ static void range_next(struct sti_task *task)
 bool brk_repair_post(struct brk_partition *part)
 {
     const struct sti_host *host = part->broker->host;
-    if (part->state != BRK_PART_OFFLINE || part->why_code != STI_E_DATA_LOSS ||
+    if (part->state != BRK_PART_OFFLINE || part->offline_code != STI_E_DATA_LOSS ||
         part->role->replica_count == 1 || !brk_repairable(part)) {
         return false;
     }

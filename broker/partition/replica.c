@@ -141,7 +141,7 @@ static uint64_t batch_len(struct cursor c)
                : 0;
 }
 
-static void copy_done(struct brk_item *item, int status, const struct sti_err *err)
+static void copy_done(struct brk_batch *item, int status, const struct sti_err *err)
 {
     struct brk_copies *all = BRK_CONTAINER_OF(item, struct brk_copy, item)->all;
     struct sti_replica_append *op = all->op;
@@ -174,7 +174,7 @@ static void copy_done(struct brk_item *item, int status, const struct sti_err *e
 static int copy_init(struct brk_copy *copy, struct cursor *c, struct sti_slice **room)
 {
     struct sti_slice *slices = *room;
-    struct brk_item *item = &copy->item;
+    struct brk_batch *item = &copy->item;
     uint64_t len = batch_len(*c);
     int count = cursor_take(c, len, slices + 1);
     struct sti_err err;
@@ -183,7 +183,7 @@ static int copy_init(struct brk_copy *copy, struct cursor *c, struct sti_slice *
     item->done = copy_done;
     item->acks = STI_ACKS_NONE;
     item->slices = slices;
-    brk_item_payload(item, slices + 1, (uint32_t)count);
+    brk_batch_payload(item, slices + 1, (uint32_t)count);
     item->batch.base_offset = item->header.base_offset;
     item->batch.last_offset = sti_batch_last_offset(&item->header);
     item->batch.leader_epoch = item->header.leader_epoch;
@@ -237,7 +237,7 @@ int brk_copies_new(const struct sti_slice *from, uint32_t from_count, struct brk
 
 /* Does this log have nothing yet, and begin within the first of these batches? It does where a
  * client has deleted records up to the middle of a batch on the leader. */
-static bool begins_within(const struct brk_partition *part, const struct brk_item *first)
+static bool begins_within(const struct brk_partition *part, const struct brk_batch *first)
 {
     int64_t end = atomic_load(&part->written_end);
     return atomic_load(&part->log_start) == end && first->batch.base_offset < end &&
@@ -269,7 +269,7 @@ static int replica_append(void *ctx, struct sti_replica_append *op)
         rc = widen(part, all);
     } else {
         rc = brk_log_append(part, &all->rows[0].item,
-                            here ? BRK_APPEND_COPIES | BRK_APPEND_HERE : BRK_APPEND_COPIES, &err);
+                            here ? BRK_APPEND_COPIES | BRK_APPEND_INLINE : BRK_APPEND_COPIES, &err);
     }
     if (rc != STI_OK) {
         brk_partition_unref(part);
@@ -369,7 +369,7 @@ static void ends_change(struct brk_partition *part)
     brk_epochs_changed(part, state.last_epoch);
     pthread_mutex_unlock(&part->mu);
     brk_producers_forget(part);
-    brk_replication_tell(part);
+    brk_replication_notify(part);
 }
 
 static int keep_start(void *arg, const struct sti_batch_header *header)
@@ -457,7 +457,7 @@ static void widen_run(struct sti_task *task)
     struct cut *job = BRK_CONTAINER_OF(task, struct cut, task);
     struct brk_partition *part = job->part;
     struct brk_copies *all = job->copies;
-    struct brk_item *first = &all->rows[0].item;
+    struct brk_batch *first = &all->rows[0].item;
     struct sti_replica_append *op = all->op;
     struct sti_err err;
     int rc = STI_OK;
@@ -570,12 +570,12 @@ int brk_replication_open(struct brk_partition *part, struct sti_err *err)
     part->repl = repl;
     pthread_mutex_unlock(&part->mu);
     if (rc == STI_OK) {
-        brk_replication_tell(part); /* what was synced meanwhile */
+        brk_replication_notify(part); /* what was synced meanwhile */
     }
     return rc;
 }
 
-void brk_replication_tell(struct brk_partition *part)
+void brk_replication_notify(struct brk_partition *part)
 {
     if (part->repl != NULL) {
         struct sti_replication_role role = role_now(part);

@@ -18,7 +18,7 @@
 
 struct report {
     struct sti_task task;
-    struct brk_commit commit;
+    struct brk_proposal commit;
     struct brk_partition *part; /* with a reference */
     int32_t epoch;              /* partition epoch that it names */
     bool lost;
@@ -47,7 +47,7 @@ static void report_free(struct report *report)
     brk_partition_unref(part);
 }
 
-static void report_done(struct brk_commit *commit, int status, const struct sti_err *err)
+static void report_done(struct brk_proposal *commit, int status, const struct sti_err *err)
 {
     struct report *report = BRK_CONTAINER_OF(commit, struct report, commit);
     struct brk_partition *part = report->part;
@@ -93,7 +93,7 @@ static void report_run(struct sti_task *task)
     part->fault_epoch = faulty && !news ? report->epoch : part->fault_epoch; /* nobody need know */
     part->fault_posted = news;
     pthread_mutex_unlock(&part->mu);
-    brk_replication_tell(part);
+    brk_replication_notify(part);
     if (!news) {
         report_free(report);
         return;
@@ -101,7 +101,7 @@ static void report_run(struct sti_task *task)
     size_t len = 0;
     uint8_t *command = brk_fault_encode(part, report->epoch, report->lost, &len);
     report->commit.done = report_done;
-    brk_commit(part->broker, &report->commit, STI_PROPOSAL_FREES_SPACE, command, len);
+    brk_propose(part->broker, &report->commit, STI_PROPOSAL_FREES_SPACE, command, len);
 }
 
 bool brk_fault_wanted(const struct brk_partition *part)
@@ -128,7 +128,7 @@ void brk_fault_post(struct brk_partition *part)
     host->strand_post(host->ctx, &part->strand, &report->task);
 }
 
-void brk_fault_full(struct brk_partition *part)
+void brk_replica_report_disk_full(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     if (part->leads && part->fault_epoch != part->role->partition_epoch) {

@@ -110,14 +110,14 @@ static void report(struct broker *broker, uint64_t different)
                          "replicas on this node differ from their leaders: see the node's log");
 }
 
-static void part_end(struct brk_compare *c)
+static void part_end(struct brk_verify *c)
 {
     brk_partition_unref(c->part);
     c->part = NULL;
 }
 
 /* Go on with the next partition. @return false: the round has seen all */
-static bool part_next(struct broker *broker, struct brk_compare *c)
+static bool part_next(struct broker *broker, struct brk_verify *c)
 {
     if (c->topics == NULL) {
         c->topic_count = brk_table_all(broker, &c->topics);
@@ -138,7 +138,7 @@ static bool part_next(struct broker *broker, struct brk_compare *c)
     return c->part != NULL;
 }
 
-static void round_end(struct brk_compare *c)
+static void round_end(struct brk_verify *c)
 {
     while (c->topic < c->topic_count) {
         brk_topic_unref(c->topics[c->topic++]);
@@ -149,7 +149,7 @@ static void round_end(struct brk_compare *c)
 }
 
 /* The leader has answered, or has not. @return how long to pause, without an answer */
-static void piece_ended(struct broker *broker, struct brk_compare *c, int status)
+static void piece_ended(struct broker *broker, struct brk_verify *c, int status)
 {
     const struct sti_replica_part *ask = &c->ask;
     bool equal = status == STI_OK && ask->digest == c->digest;
@@ -177,20 +177,20 @@ static void piece_done(struct sti_replica_part *op, int status, const struct sti
 {
     struct brk_partition *part = op->user;
     struct broker *broker = part->broker;
-    struct brk_compare *c = &broker->partitions->compare;
+    struct brk_verify *c = &broker->partitions->compare;
     uint64_t now_us = sti_now_us(broker->host);
     uint64_t pause_us = (now_us - c->began_us) * PAUSE_SHARE;
     (void)err;
     piece_ended(broker, c, status);
     pause_us = pause_us > PAUSE_MIN_US ? pause_us : PAUSE_MIN_US;
-    brk_ticker_want(&c->ticker, now_us + (c->tries > 0 ? RETRY_US : pause_us));
+    brk_ticker_schedule(&c->ticker, now_us + (c->tries > 0 ? RETRY_US : pause_us));
     brk_partition_read_end(part); /* the broker may be gone after it */
     brk_partition_unref(part);
 }
 
 /* Ask the leader about the next piece.
  * @return STI_OK: piece_done follows; STI_E_END: there is none; STI_E_UNAVAILABLE: not now */
-static int piece_begin(struct broker *broker, struct brk_compare *c)
+static int piece_begin(struct broker *broker, struct brk_verify *c)
 {
     struct brk_partition *part = c->part;
     struct sti_storage_partition *store = brk_partition_read_begin(part);
@@ -229,10 +229,10 @@ static int piece_begin(struct broker *broker, struct brk_compare *c)
     return rc;
 }
 
-uint64_t brk_compare_run(void *ctx)
+uint64_t brk_verify_run(void *ctx)
 {
     struct broker *broker = ctx;
-    struct brk_compare *c = &broker->partitions->compare;
+    struct brk_verify *c = &broker->partitions->compare;
     while (c->part != NULL || part_next(broker, c)) {
         c->began_us = sti_now_us(broker->host);
         int rc = c->tries < TRIES_MAX ? piece_begin(broker, c) : STI_E_END;
@@ -251,22 +251,22 @@ uint64_t brk_compare_run(void *ctx)
            (uint64_t)broker->partitions->conf->compare_interval_ms * 1000u;
 }
 
-void brk_compare_start(struct broker *broker)
+void brk_verify_start(struct broker *broker)
 {
     uint64_t pause_us = (uint64_t)broker->partitions->conf->compare_interval_ms * 1000u;
     if (pause_us > 0 && broker->clustered &&
         STI_IFACE_HAS(sti_replication_of(&broker->partitions->replication), fetch_part)) {
-        brk_ticker_want(&broker->partitions->compare.ticker,
-                        sti_now_us(broker->host) + (pause_us < BEGIN_US ? pause_us : BEGIN_US));
+        brk_ticker_schedule(&broker->partitions->compare.ticker,
+                            sti_now_us(broker->host) + (pause_us < BEGIN_US ? pause_us : BEGIN_US));
     }
 }
 
-void brk_compare_stop(struct broker *broker)
+void brk_verify_stop(struct broker *broker)
 {
     brk_ticker_stop(&broker->partitions->compare.ticker);
 }
 
-void brk_compare_fini(struct brk_compare *compare)
+void brk_verify_fini(struct brk_verify *compare)
 {
     if (compare->part != NULL) {
         part_end(compare);

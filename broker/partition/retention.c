@@ -83,7 +83,7 @@ bool brk_clock_read(struct broker *broker, int64_t *now_ms)
 static bool is_unwanted(struct brk_partition *part, struct sti_storage_partition *store,
                         const struct sti_storage_state *state, int64_t *end)
 {
-    const struct set_values *values = &part->values;
+    const struct topic_config *values = &part->values;
     int64_t newest_ms, now_ms;
     uint64_t bytes;
     int rc = sti_storage_of(&part->storage)->segment(store, 0, end, &bytes, &newest_ms);
@@ -92,7 +92,8 @@ static bool is_unwanted(struct brk_partition *part, struct sti_storage_partition
         *end = state->written_end;
         newest_ms = state->max_timestamp;
     }
-    if (state->bytes == 0 || *end > atomic_load(&part->high_watermark) || !set_deletes(values)) {
+    if (state->bytes == 0 || *end > atomic_load(&part->high_watermark) ||
+        !topic_config_deletes(values)) {
         return false;
     }
     if (!only && values->retention_bytes >= 0 &&
@@ -116,7 +117,7 @@ static int move_start(struct brk_partition *part, struct sti_storage_partition *
     if (rc == STI_OK) {
         sti_storage_of(&part->storage)->state(store, &state);
         atomic_store(&part->log_start, state.log_start);
-        brk_replication_tell(part); /* or the replicas of a log without new records keep theirs */
+        brk_replication_notify(part); /* or the replicas of a log without new records keep theirs */
     }
     return rc;
 }
@@ -195,7 +196,7 @@ static int records_delete(struct brk_partition *part, int64_t *offset, struct st
     int64_t high = atomic_load(&part->high_watermark), start = atomic_load(&part->log_start);
     int64_t before = *offset == STI_OFFSET_LATEST ? high : *offset;
     int rc = brk_role_check(part, -1, err);
-    if (rc == STI_OK && !set_deletes(&part->values)) {
+    if (rc == STI_OK && !topic_config_deletes(&part->values)) {
         rc =
             sti_err_set(err, STI_E_PRECONDITION,
                         "topic %s is compacted and keeps the last record of each key: delete a key "
@@ -241,7 +242,7 @@ void brk_records_delete(struct brk_partition *part, struct brk_deletion *deletio
     if (post) { /* under the lock: a close that follows is posted behind this task */
         host->strand_post(host->ctx, &part->strand, &deletion->task);
     } else {
-        brk_partition_why(part, &err);
+        brk_partition_offline_reason(part, &err);
     }
     pthread_mutex_unlock(&part->mu);
     if (!post) {
@@ -308,7 +309,7 @@ uint64_t brk_retention_tick(void *ctx)
 
 void brk_retention_start(struct broker *broker)
 {
-    brk_ticker_want(&broker->partitions->retention, next_us(broker));
+    brk_ticker_schedule(&broker->partitions->retention, next_us(broker));
 }
 
 void brk_retention_stop(struct broker *broker)

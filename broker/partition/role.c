@@ -102,7 +102,7 @@ static bool is_alone(const struct brk_partition *part)
 {
     const struct brk_role *role = part->role;
     return (uint32_t)__builtin_popcount(role->complete) == role->isr_count &&
-           part->broker->partitions->told->agree(part->broker, role->isr, role->isr_count);
+           part->broker->partitions->callbacks->agree(part->broker, role->isr, role->isr_count);
 }
 
 int brk_role_serves(const struct brk_partition *part, int32_t known_epoch, struct sti_err *err)
@@ -133,11 +133,11 @@ int brk_role_follows(const struct brk_partition *part, int32_t epoch, struct sti
 /* ---- a change ------------------------------------------------------------------------------ */
 
 /* Answer requests that a leader took which leads no more. No lock is held. */
-static void items_move(struct brk_item *items, const struct brk_role *role,
+static void items_move(struct brk_batch *items, const struct brk_role *role,
                        const struct sti_err *err)
 {
     while (items != NULL) {
-        struct brk_item *item = items;
+        struct brk_batch *item = items;
         items = item->next;
         if (item->row != NULL) {
             item->row->leader_hint = role->leader;
@@ -150,8 +150,8 @@ static void items_move(struct brk_item *items, const struct brk_role *role,
 /* Leadership is lost: see above.
  * @param led  else the node has followed, and what is queued are copies of a log that may have
  * changed */
-static void leader_ends(struct brk_partition *part, bool led, struct brk_item *queued,
-                        struct brk_item *written)
+static void leader_ends(struct brk_partition *part, bool led, struct brk_batch *queued,
+                        struct brk_batch *written)
 {
     const struct brk_role *role = part->role;
     struct sti_err err;
@@ -165,13 +165,13 @@ static void leader_ends(struct brk_partition *part, bool led, struct brk_item *q
     (void)sti_err_wrap(&err, STI_E_NOT_LEADER, "not acknowledged, the records may be stored");
     err.traits |= STI_TRAIT_INDEFINITE;
     items_move(written, role, &err);
-    part->broker->partitions->told->wake(part, BRK_WAKE_ALL);
+    part->broker->partitions->callbacks->wake(part, BRK_WAKE_ALL);
 }
 
 void brk_role_run(struct sti_task *task)
 {
     struct brk_partition *part = BRK_CONTAINER_OF(task, struct brk_partition, role_task);
-    struct brk_item *queued = NULL, *written = NULL;
+    struct brk_batch *queued = NULL, *written = NULL;
     uint32_t queued_count, written_count = 0;
     pthread_mutex_lock(&part->mu);
     struct brk_role *old = part->role;
@@ -186,14 +186,14 @@ void brk_role_run(struct sti_task *task)
         atomic_store(&part->high_known, false);
     }
     if (lost) {
-        queued = brk_items_take(&part->queue_head, &part->queue_tail, &queued_count);
-        written = brk_items_take(&part->acks_head, &part->acks_tail, &written_count);
+        queued = brk_batches_take(&part->queue_head, &part->queue_tail, &queued_count);
+        written = brk_batches_take(&part->acks_head, &part->acks_tail, &written_count);
     }
     pthread_mutex_unlock(&part->mu);
     free(old);
-    brk_marks_want(part->broker);
+    brk_checkpoint_schedule(part->broker);
     sti_metric_sub(part->broker->metrics.acks_waiting, written_count);
-    brk_replication_tell(part);
+    brk_replication_notify(part);
     if (lost) {
         leader_ends(part, led, queued, written);
     }
@@ -203,7 +203,7 @@ void brk_role_run(struct sti_task *task)
     }
     pthread_mutex_unlock(&part->mu);
     brk_log_release(part);
-    part->broker->partitions->told->role(part);
+    part->broker->partitions->callbacks->role(part);
 }
 
 void brk_partition_role(struct brk_partition *part, struct brk_role *role)

@@ -61,7 +61,8 @@ int brk_timestamp_check(struct brk_partition *part, const struct sti_request *re
 {
     int64_t before = atomic_load_explicit(&part->timestamp_before, memory_order_relaxed);
     int64_t after = atomic_load_explicit(&part->timestamp_after, memory_order_relaxed);
-    if (atomic_load_explicit(&part->timestamp_type, memory_order_relaxed) == SET_LOG_APPEND_TIME) {
+    if (atomic_load_explicit(&part->timestamp_type, memory_order_relaxed) ==
+        TOPIC_LOG_APPEND_TIME) {
         return STI_OK;
     }
     int64_t now = sti_now_ms(part->broker->host);
@@ -102,11 +103,11 @@ static uint32_t take_head(struct sti_slice *slices, uint8_t out[BRK_STAMP_LEN])
     return i;
 }
 
-void brk_timestamp_append(struct brk_partition *part, struct brk_item *item)
+void brk_timestamp_append(struct brk_partition *part, struct brk_batch *item)
 {
     struct sti_slice *slices = item->slices;
     bool timed =
-        atomic_load_explicit(&part->timestamp_type, memory_order_relaxed) == SET_LOG_APPEND_TIME;
+        atomic_load_explicit(&part->timestamp_type, memory_order_relaxed) == TOPIC_LOG_APPEND_TIME;
     if (item->stamped || /* an append that was left to the strand: it keeps the time that it has */
         (!timed && item->header.restamp == 0)) {
         return;

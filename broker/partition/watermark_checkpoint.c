@@ -43,9 +43,9 @@ static bool is_sound(const Streamit__Internal__Marks *marks)
     return sound;
 }
 
-void brk_marks_load(struct broker *broker)
+void brk_checkpoint_load(struct broker *broker)
 {
-    struct brk_marks *all = &broker->partitions->marks;
+    struct brk_checkpoint *all = &broker->partitions->marks;
     const struct sti_metadata *metadata = sti_metadata_of(&broker->metadata);
     struct sti_err err;
     void *data = NULL;
@@ -75,8 +75,8 @@ void brk_marks_load(struct broker *broker)
     all->loaded = marks;
 }
 
-bool brk_marks_find(const struct broker *broker, const uint8_t id[16], int32_t partition,
-                    struct brk_mark *out)
+bool brk_checkpoint_find(const struct broker *broker, const uint8_t id[16], int32_t partition,
+                         struct brk_checkpoint_entry *out)
 {
     const Streamit__Internal__Marks *marks = broker->partitions->marks.loaded;
     Streamit__Internal__Mark key = STREAMIT__INTERNAL__MARK__INIT, *at = &key, **found = NULL;
@@ -86,14 +86,14 @@ bool brk_marks_find(const struct broker *broker, const uint8_t id[16], int32_t p
         found = bsearch(&at, marks->rows, marks->n_rows, sizeof(void *), by_partition);
     }
     if (found != NULL) {
-        *out = (struct brk_mark){.high_watermark = (*found)->high_watermark,
-                                 .partition_epoch = (*found)->partition_epoch,
-                                 .last_epoch = (*found)->last_epoch};
+        *out = (struct brk_checkpoint_entry){.high_watermark = (*found)->high_watermark,
+                                             .partition_epoch = (*found)->partition_epoch,
+                                             .last_epoch = (*found)->last_epoch};
     }
     return found != NULL;
 }
 
-void brk_marks_forget(struct broker *broker)
+void brk_checkpoint_forget(struct broker *broker)
 {
     streamit__internal__marks__free_unpacked(broker->partitions->marks.loaded, NULL);
     broker->partitions->marks.loaded = NULL;
@@ -182,10 +182,10 @@ static int note_write(struct broker *broker, struct sti_err *err)
     return rc;
 }
 
-uint64_t brk_marks_run(void *ctx)
+uint64_t brk_checkpoint_run(void *ctx)
 {
     struct broker *broker = ctx;
-    struct brk_marks *all = &broker->partitions->marks;
+    struct brk_checkpoint *all = &broker->partitions->marks;
     struct sti_err err;
     atomic_store(&all->wanted, false); /* what changes from here on asks again */
     int rc = note_write(broker, &err);
@@ -197,21 +197,21 @@ uint64_t brk_marks_run(void *ctx)
     return BRK_NEVER;
 }
 
-void brk_marks_want(struct broker *broker)
+void brk_checkpoint_schedule(struct broker *broker)
 {
-    struct brk_marks *all = &broker->partitions->marks;
+    struct brk_checkpoint *all = &broker->partitions->marks;
     if (!atomic_load_explicit(&all->wanted, memory_order_relaxed) &&
         !atomic_exchange(&all->wanted, true)) {
-        brk_ticker_want(&all->ticker, sti_now_us(broker->host) + WRITE_MS * UINT64_C(1000));
+        brk_ticker_schedule(&all->ticker, sti_now_us(broker->host) + WRITE_MS * UINT64_C(1000));
     }
 }
 
-void brk_marks_stop(struct broker *broker)
+void brk_checkpoint_stop(struct broker *broker)
 {
-    struct brk_marks *all = &broker->partitions->marks;
+    struct brk_checkpoint *all = &broker->partitions->marks;
     brk_ticker_stop(&all->ticker);
     if (all->on && atomic_load(&all->wanted)) {
-        (void)brk_marks_run(broker);
+        (void)brk_checkpoint_run(broker);
     }
-    brk_marks_forget(broker);
+    brk_checkpoint_forget(broker);
 }

@@ -41,7 +41,7 @@ bool brk_await_partition(struct brk_await *await, struct brk_partition *part, bo
     if (!opening && !unknown) {
         return false;
     }
-    brk_opening_touch(part);
+    brk_open_queue_prioritize(part);
     uint64_t now = sti_now_us(host);
     if (now >= await->due_us || atomic_load(&await->broker->state) != BRK_SERVING) {
         return false;
@@ -89,7 +89,8 @@ int brk_await_topic(void *self, struct sti_await *call, struct sti_err *err)
         return rc;
     }
     /* Without permission there is nothing to wait for; the next request will report it. */
-    bool may = brk_may(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, call->topic);
+    bool may =
+        brk_is_authorized(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, call->topic);
     struct brk_topic *topic = may ? brk_topic_get(broker, call->topic) : NULL;
     if (topic == NULL) {
         call->done(call);
@@ -105,7 +106,7 @@ int brk_await_topic(void *self, struct sti_await *call, struct sti_err *err)
     t->topic = topic;
     struct brk_partition *part;
     for (int32_t at = 0; (part = brk_partition_next(topic, &at)) != NULL;) {
-        brk_opening_touch(part); /* all of them at once */
+        brk_open_queue_prioritize(part); /* all of them at once */
         brk_partition_unref(part);
     }
     topic_go_on(&t->await);

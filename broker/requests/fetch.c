@@ -54,7 +54,7 @@ struct brk_fetch {
     struct broker *broker;
     struct sti_fetch *call;
     struct sti_task task; /* continues on the executor */
-    struct brk_wait wait;
+    struct brk_timeout wait;
     _Atomic uint32_t refs;
     _Atomic int state;
     _Atomic int read_step; /* see read_rows */
@@ -108,10 +108,10 @@ static void fetch_answer(struct brk_fetch *f)
 {
     struct broker *broker = f->broker;
     const struct sti_host *host = broker->host;
-    if (f->timer_armed && brk_wait_cancel(&broker->timeouts, &f->wait)) {
+    if (f->timer_armed && brk_timeout_cancel(&broker->timeouts, &f->wait)) {
         fetch_unref(f);
     }
-    brk_room_leave(&broker->limits->fetch_room, f->call->request, f->row_count);
+    brk_budget_leave(&broker->limits->fetch_room, f->call->request, f->row_count);
     uint64_t now = sti_now_us(host);
     if (f->bytes > 0 && quota_active(&broker->limits->quota, QUOTA_FETCH_BYTES)) {
         quota_charge(&broker->limits->quota, f->call->request, QUOTA_FETCH_BYTES, f->bytes, now);
@@ -262,7 +262,7 @@ static void fetch_resume(struct brk_fetch *f)
     host->post(host->ctx, &f->task);
 }
 
-static void time_is_up(struct brk_wait *wait)
+static void time_is_up(struct brk_timeout *wait)
 {
     struct brk_fetch *f = BRK_CONTAINER_OF(wait, struct brk_fetch, wait);
     atomic_store(&f->timer_armed,
@@ -297,7 +297,7 @@ static void fetch_park(struct brk_fetch *f, uint64_t missing)
         atomic_fetch_add(&f->refs, 1);
         atomic_store(&f->timer_armed, true);
         /* First the timeout of waiting for records, then that of opening. */
-        brk_wait_arm(&f->broker->timeouts, &f->wait, now < f->due_us ? f->due_us : due);
+        brk_timeout_start(&f->broker->timeouts, &f->wait, now < f->due_us ? f->due_us : due);
     }
     bool cancelled = fetch_cancelled(f);
     atomic_store(&f->state, FETCH_PARKED);
@@ -324,7 +324,7 @@ void brk_fetch_wake(struct brk_partition *part, enum brk_wake why)
         if ((why != BRK_WAKE_ALL && !row_has_news(row)) || !fetch_claim(row->fetch)) {
             continue;
         }
-        if (why == BRK_WAKE_HERE && here == NULL && row->fetch->row_count <= HERE_ROWS) {
+        if (why == BRK_WAKE_INLINE && here == NULL && row->fetch->row_count <= HERE_ROWS) {
             here = row->fetch;
         } else {
             fetch_resume(row->fetch);
@@ -469,11 +469,11 @@ static enum row_step row_prepare(struct brk_fetch_row *row, int64_t *end)
         out->leader_hint = part->role->leader;
     }
     if (state == BRK_PART_CLOSED && (rc == STI_OK || !part->moved)) {
-        rc = brk_partition_closed(part, &err);
+        rc = brk_partition_closed_error(part, &err);
     } else if (rc != STI_OK) {
         row->opening = false;
     } else if (!readable || row->opening) {
-        brk_partition_why(part, &err);
+        brk_partition_offline_reason(part, &err);
     } else if (last_epoch >= 0 && !brk_epochs_known(part, last_epoch)) {
         pthread_mutex_unlock(&part->mu);
         return ROW_EPOCHS;
@@ -485,7 +485,7 @@ static enum row_step row_prepare(struct brk_fetch_row *row, int64_t *end)
     out->bytes = 0; /* the row may be read for a second time */
     row_next(out, out->offset, -1);
     if (row->opening) {
-        brk_opening_touch(part);
+        brk_open_queue_prioritize(part);
         return ROW_ANSWERED;
     }
     if (rc != STI_OK || !readable) {
@@ -584,8 +584,8 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
                         (long long)op->offset, sti_status_text(status));
             err = &own;
         }
-        brk_metrics_trouble(row->part->broker, BRK_CALL_FETCH, row->part->topic, row->part->index,
-                            status, err);
+        brk_metrics_failed_and_log(row->part->broker, BRK_CALL_FETCH, row->part->topic,
+                                   row->part->index, status, err);
         row_fail(row, status, err);
     }
     f->would_block = status == STI_E_WOULD_BLOCK;
@@ -679,7 +679,8 @@ static void read_begin(struct brk_fetch *f)
 static void row_authorize_again(struct brk_fetch *f, struct brk_fetch_row *row)
 {
     struct sti_err err;
-    if (!brk_may(f->broker, f->call->request, STI_OP_READ, STI_RESOURCE_TOPIC, row->row->topic) &&
+    if (!brk_is_authorized(f->broker, f->call->request, STI_OP_READ, STI_RESOURCE_TOPIC,
+                           row->row->topic) &&
         brk_authorize(f->broker, f->call->request, STI_OP_READ, row->row->topic, &err) != STI_OK) {
         row_fail(row, err.code, &err);
     }
@@ -802,11 +803,11 @@ static void fetch_put_off(struct broker *broker, struct sti_fetch *call, const c
 static int fetch_room_enter(struct broker *broker, const struct sti_fetch *call,
                             uint32_t *retry_after_ms, struct sti_err *err)
 {
-    enum brk_room_verdict verdict =
-        brk_room_enter(broker, &broker->limits->fetch_room, call->request, call->row_count);
-    *retry_after_ms = verdict == BRK_ROOM_TAKEN ? 0 : BRK_RETRY_AFTER_MS;
-    return verdict == BRK_ROOM_TAKEN ? STI_OK
-           : verdict == BRK_ROOM_FULL
+    enum brk_budget_verdict verdict =
+        brk_budget_enter(broker, &broker->limits->fetch_room, call->request, call->row_count);
+    *retry_after_ms = verdict == BRK_BUDGET_TAKEN ? 0 : BRK_RETRY_AFTER_MS;
+    return verdict == BRK_BUDGET_TAKEN ? STI_OK
+           : verdict == BRK_BUDGET_FULL
                ? sti_err_set(err, STI_E_THROTTLED,
                              "too many partitions in fetch requests: the node has reached "
                              "fetch_partitions_max")
@@ -824,7 +825,7 @@ static int fetch_enter(struct broker *broker, const struct sti_fetch *call, uint
     if (call->row_count == 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "fetch: no partitions");
     }
-    int rc = brk_enter(broker, call->request, now_us, retry_after_ms, err);
+    int rc = brk_request_enter(broker, call->request, now_us, retry_after_ms, err);
     if (rc == STI_OK && quota_active(&broker->limits->quota, QUOTA_FETCH_BYTES) &&
         !quota_take(&broker->limits->quota, call->request, QUOTA_FETCH_BYTES, 0, now_us,
                     &refusal)) {
@@ -878,7 +879,7 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     }
     struct brk_fetch *f = fetch_new(broker, call, now);
     if (f == NULL) {
-        brk_room_leave(&broker->limits->fetch_room, call->request, call->row_count);
+        brk_budget_leave(&broker->limits->fetch_room, call->request, call->row_count);
         return sti_err_set(err, STI_E_NO_MEMORY, "fetch: out of memory");
     }
     sti_metric_add(broker->metrics.fetch_requests, 1);
@@ -889,7 +890,7 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     }
     rc = call->row_count > 1 ? rows_differ(f, err) : STI_OK;
     if (rc != STI_OK) {
-        brk_room_leave(&broker->limits->fetch_room, call->request, call->row_count);
+        brk_budget_leave(&broker->limits->fetch_room, call->request, call->row_count);
         fetch_unref(f);
         return rc;
     }

@@ -99,8 +99,8 @@ static bool lane_yield(struct brk_offsets *o)
 static void row_not_open(struct brk_partition *part, struct sti_list_offsets_row *row)
 {
     pthread_mutex_lock(&part->mu);
-    brk_partition_why(part, &row->err);
-    row->status = part->why_code;
+    brk_partition_offline_reason(part, &row->err);
+    row->status = part->offline_code;
     pthread_mutex_unlock(&part->mu);
     if (row->status == STI_OK) {
         row->status = sti_err_set(&row->err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic,
@@ -260,7 +260,7 @@ static void time_look(struct brk_offsets *o)
         time_answer(o, rc, -1, -1);
     } else if (o->read.bytes == 0 || next >= o->read.end_offset) {
         time_answer(o, STI_OK, -1, -1);
-    } else if ((rc = brk_gone(o->broker, o->call->request)) != STI_OK) {
+    } else if ((rc = brk_request_check_alive(o->broker, o->call->request)) != STI_OK) {
         sti_err_set(&row->err, rc, "%s-%d: no record at or after %lld ms up to offset %lld",
                     o->part->topic, o->part->index, (long long)row->timestamp_ms, (long long)next);
         time_answer(o, rc, -1, -1);
@@ -444,7 +444,9 @@ static void offsets_run(struct sti_task *task)
     struct sti_list_offsets *call = o->call;
     o->turn_ends_us = sti_now_us(o->broker->host) + LANE_TURN_US;
     while (o->next < call->row_count) {
-        int gone = o->part == NULL && !o->deleted ? brk_gone(o->broker, call->request) : STI_OK;
+        int gone = o->part == NULL && !o->deleted
+                       ? brk_request_check_alive(o->broker, call->request)
+                       : STI_OK;
         if (gone != STI_OK) {
             offsets_give_up(o, gone);
             break;
@@ -494,7 +496,8 @@ static int offsets_call(struct broker *broker, struct sti_list_offsets *call, bo
     uint32_t retry_after_ms;
     struct sti_err own;
     err = err == NULL ? &own : err;
-    int rc = brk_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
+    int rc =
+        brk_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_E_THROTTLED) {
         offsets_put_off(call, err->msg, retry_after_ms);
         return STI_OK;

@@ -41,7 +41,7 @@ static void produce_settle(struct brk_produce *p)
     if (atomic_fetch_sub_explicit(&p->pending, 1, memory_order_acq_rel) != 1) {
         return;
     }
-    if (p->timer_armed && brk_wait_cancel(&broker->timeouts, &p->wait)) {
+    if (p->timer_armed && brk_timeout_cancel(&broker->timeouts, &p->wait)) {
         produce_unref(p);
     }
     uint64_t now = sti_now_us(host);
@@ -56,7 +56,7 @@ static void produce_settle(struct brk_produce *p)
 }
 
 /* A row has its result. Called without locks. */
-static void row_done(struct brk_item *item, int status, const struct sti_err *err)
+static void row_done(struct brk_batch *item, int status, const struct sti_err *err)
 {
     struct brk_produce *p = BRK_CONTAINER_OF(item, struct brk_produce_row, item)->produce;
     struct brk_metrics *m = &p->broker->metrics;
@@ -89,11 +89,11 @@ static uint64_t produce_due_us(const struct brk_produce *p)
 
 /* The acks did not arrive in time. Fail the rows that storage is not writing now; the others get
  * their result when they are written. */
-static void time_is_up(struct brk_wait *wait)
+static void time_is_up(struct brk_timeout *wait)
 {
     struct brk_produce *p = BRK_CONTAINER_OF(wait, struct brk_produce, wait);
     for (uint32_t i = 0; i < p->row_count; i++) {
-        struct brk_item *item = &p->rows[i].item;
+        struct brk_batch *item = &p->rows[i].item;
         struct sti_err err;
         struct brk_partition *part = item->part;
         /* `call` is valid only while a row has no result: check the row first. */
@@ -125,7 +125,8 @@ static void row_clear(struct sti_produce_row *row)
     sti_err_clear(&row->err);
 }
 
-static int item_check(struct brk_item *item, const struct sti_request *request, struct sti_err *err)
+static int item_check(struct brk_batch *item, const struct sti_request *request,
+                      struct sti_err *err)
 {
     const struct sti_produce_row *in = item->row;
     struct brk_partition *part = item->part;
@@ -153,7 +154,7 @@ static int item_check(struct brk_item *item, const struct sti_request *request, 
     return brk_timestamp_check(part, request, &item->header, err);
 }
 
-static int item_submit(struct brk_produce *p, struct brk_item *item, bool may_inline,
+static int item_submit(struct brk_produce *p, struct brk_batch *item, bool may_inline,
                        struct sti_err *err)
 {
     struct broker *broker = p->broker;
@@ -184,12 +185,12 @@ static int item_submit(struct brk_produce *p, struct brk_item *item, bool may_in
         }
         item->row->bytes_needed = rc == STI_E_DISK_FULL ? item->header.total_len : 0;
         if (rc == STI_E_DISK_FULL) {
-            brk_fault_full(item->part);
+            brk_replica_report_disk_full(item->part);
         }
     }
     if (rc == STI_OK) {
-        brk_item_payload(item, in->slices, in->slice_count);
-        rc = brk_log_append(item->part, item, may_inline ? BRK_APPEND_HERE : BRK_APPEND_NEW, err);
+        brk_batch_payload(item, in->slices, in->slice_count);
+        rc = brk_log_append(item->part, item, may_inline ? BRK_APPEND_INLINE : BRK_APPEND_NEW, err);
     }
     return rc;
 }
@@ -220,13 +221,13 @@ static struct brk_produce *produce_new(struct broker *broker, struct sti_produce
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct brk_produce_row *row = &p->rows[i];
         row->produce = p;
-        row->item = (struct brk_item){.row = call->rows[i],
-                                      .done = row_done,
-                                      .acks = call->acks,
-                                      .replicas_min = call->replicas_min,
-                                      .replicas_synced_min = call->replicas_synced_min,
-                                      .started_us = now_us,
-                                      .slices = p->slices + first};
+        row->item = (struct brk_batch){.row = call->rows[i],
+                                       .done = row_done,
+                                       .acks = call->acks,
+                                       .replicas_min = call->replicas_min,
+                                       .replicas_synced_min = call->replicas_synced_min,
+                                       .started_us = now_us,
+                                       .slices = p->slices + first};
         first += call->rows[i]->slice_count + 1u;
         p->bytes += sti_slices_len(call->rows[i]->slices, call->rows[i]->slice_count);
     }
@@ -253,11 +254,11 @@ static bool produce_admit(struct broker *broker, struct brk_produce *p, struct s
 {
     const struct sti_request *request = p->call->request;
     struct quota_refusal refusal;
-    enum brk_room_verdict room =
-        brk_room_enter(broker, &broker->limits->produce_room, request, p->cost);
-    const char *why = room == BRK_ROOM_FULL ? "too many bytes of produce requests in flight: the "
-                                              "node has reached inflight_bytes_max"
-                      : room == BRK_ROOM_SHARE
+    enum brk_budget_verdict room =
+        brk_budget_enter(broker, &broker->limits->produce_room, request, p->cost);
+    const char *why = room == BRK_BUDGET_FULL ? "too many bytes of produce requests in flight: the "
+                                                "node has reached inflight_bytes_max"
+                      : room == BRK_BUDGET_SHARE
                           ? "too many bytes of produce requests in flight: the connection has "
                             "reached its share of inflight_bytes_max"
                           : NULL;
@@ -299,7 +300,7 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
     err = err == NULL ? &own : err;
     int rc = produce_check(call, err);
     if (rc == STI_OK) {
-        rc = brk_enter(broker, call->request, now, &retry_after_ms, err);
+        rc = brk_request_enter(broker, call->request, now, &retry_after_ms, err);
     }
     for (uint32_t i = 0; i < call->row_count; i++) {
         row_clear(call->rows[i]);
@@ -335,7 +336,7 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
     if (atomic_load(&p->pending) > 1) {
         atomic_fetch_add(&p->refs, 1); /* the timer's */
         p->timer_armed = true;
-        brk_wait_arm(&broker->timeouts, &p->wait, produce_due_us(p));
+        brk_timeout_start(&broker->timeouts, &p->wait, produce_due_us(p));
     }
     produce_settle(p);
     return STI_OK;

@@ -33,7 +33,7 @@ struct brk_requests {
 
 void brk_requests_init(struct broker *broker, const struct brk_requests_conf *conf);
 void brk_requests_fini(struct broker *broker);
-/* Wake the fetches that wait at a partition: struct brk_partitions_told. */
+/* Wake the fetches that wait at a partition: struct brk_partitions_callbacks. */
 void brk_fetch_wake(struct brk_partition *part, enum brk_wake why);
 
 /* ---- calls of the broker interface: see struct sti_broker ---- */

@@ -16,7 +16,7 @@ void fix_conf_defaults(struct brk_conf *conf)
     for (const struct sti_option *const *o = sti_broker_plugin.options; *o != NULL; o++) {
         void *at = (char *)conf + (*o)->offset;
         if ((*o)->type == STI_OPT_INT) {
-            assert_true((*o)->def == NULL || krn_units_parse((*o)->unit, (*o)->def, at));
+            assert_true((*o)->def == NULL || units_parse((*o)->unit, (*o)->def, at));
         } else if ((*o)->type == STI_OPT_STRING) {
             *(const char **)at = (*o)->def;
         } else if ((*o)->type == STI_OPT_BOOL) {

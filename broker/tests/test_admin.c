@@ -221,7 +221,7 @@ static void visit_whole(void *arg, const struct sti_topic_info *topic)
 {
     unsigned *own = arg;
     assert_string_equal(topic->name, "b");
-    assert_int_equal(topic->config_count, SET_COUNT - 1); /* one is the cluster's */
+    assert_int_equal(topic->config_count, TOPIC_CONFIG_COUNT - 1); /* one is the cluster's */
     for (uint32_t i = 0; i < topic->config_count; i++) {
         *own += topic->config[i]->source == STI_CONFIG_TOPIC ? 1u : 0u;
         assert_true(i == 0 || strcmp(topic->config[i - 1]->key, topic->config[i]->key) < 0);
@@ -301,8 +301,9 @@ static void test_defaults(void **state)
                      STI_OK);
     assert_int_equal(shown.source, STI_CONFIG_DEFAULT);
     assert_int_equal(alter_defaults(fix, &t, "storage", "fast"), STI_E_UNSUPPORTED);
-    assert_int_equal(alter_defaults(fix, &t, SET_FOLLOWER_RATE, "1000"), STI_OK);
-    assert_int_equal(fix_alter(fix, "t", -1, SET_FOLLOWER_RATE, "1000"), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(alter_defaults(fix, &t, TOPIC_CONFIG_FOLLOWER_RATE, "1000"), STI_OK);
+    assert_int_equal(fix_alter(fix, "t", -1, TOPIC_CONFIG_FOLLOWER_RATE, "1000"),
+                     STI_E_INVALID_ARGUMENT);
     topic_call_init(&t, "t", -1);
     t.call.flags = STI_TOPIC_DEFAULTS;
     refused(fix, fix->vt->alter_topic, &t, STI_E_INVALID_ARGUMENT,

@@ -67,7 +67,7 @@ static int setup(void **state)
     fix->provided = true;
     fix->conf.compaction.interval_ms = 10;
     fix->conf.defaults.segment_bytes = 16384;
-    fix->conf.defaults.cleanup_policy = SET_COMPACT;
+    fix->conf.defaults.cleanup_policy = TOPIC_COMPACT;
     fix->conf.defaults.delete_retention_ms = 0;
     fix_start(fix);
     *state = fix;

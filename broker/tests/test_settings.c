@@ -114,13 +114,13 @@ static const struct row rows[] = {
 
 enum { ROWS = sizeof rows / sizeof rows[0] };
 
-static int setting_index(const struct set_defaults *defaults, const char *key)
+static int setting_index(const struct topic_config_defaults *defaults, const char *key)
 {
     struct cat_topic none = {.setting_count = 0};
-    for (int i = 0; i < SET_COUNT; i++) {
+    for (int i = 0; i < TOPIC_CONFIG_COUNT; i++) {
         struct sti_topic_config out;
         char value[96];
-        set_describe(i, defaults, &none, value, sizeof value, &out);
+        topic_config_describe(i, defaults, &none, value, sizeof value, &out);
         if (strcmp(out.key, key) == 0) {
             return i;
         }
@@ -141,13 +141,13 @@ static void test_defaults_and_overrides(void **state)
         char value[96];
         int i = setting_index(&conf.defaults, rows[r].key);
         assert_true(i >= 0);
-        set_describe(i, &conf.defaults, &topic, value, sizeof value, &out);
+        topic_config_describe(i, &conf.defaults, &topic, value, sizeof value, &out);
         assert_string_equal(value, rows[r].def);
         assert_string_equal(out.value, rows[r].def);
         assert_int_equal(out.source, STI_CONFIG_DEFAULT);
         assert_true(strlen(out.help) > 10);
         topic.setting_count = 1;
-        set_describe(i, &conf.defaults, &topic, value, sizeof value, &out);
+        topic_config_describe(i, &conf.defaults, &topic, value, sizeof value, &out);
         assert_string_equal(value, rows[r].good);
         assert_int_equal(out.source, STI_CONFIG_TOPIC);
     }
@@ -167,10 +167,10 @@ static void test_source(void **state)
     conf.defaults.flush_policy = STI_FLUSH_COMMIT;
     conf.defaults.storage = "other";
     int node = 0;
-    for (int i = 0; i < SET_COUNT; i++) {
+    for (int i = 0; i < TOPIC_CONFIG_COUNT; i++) {
         struct sti_topic_config out;
         char value[96];
-        set_describe(i, &conf.defaults, &none, value, sizeof value, &out);
+        topic_config_describe(i, &conf.defaults, &none, value, sizeof value, &out);
         node += out.source == STI_CONFIG_NODE ? 1 : 0;
         for (size_t c = 0; c < 3; c++) {
             if (strcmp(out.key, changed[c].key) == 0) {
@@ -187,8 +187,8 @@ static void test_refusals(void **state)
     (void)state;
     for (int r = 0; r < ROWS; r++) {
         struct sti_err err;
-        assert_int_equal(set_check(rows[r].key, rows[r].good, &err), STI_OK);
-        assert_int_equal(set_check(rows[r].key, rows[r].bad, &err), rows[r].code);
+        assert_int_equal(topic_config_check(rows[r].key, rows[r].good, &err), STI_OK);
+        assert_int_equal(topic_config_check(rows[r].key, rows[r].bad, &err), rows[r].code);
         assert_string_equal(err.msg, rows[r].text);
         assert_int_equal(err.code, rows[r].code);
     }
@@ -200,11 +200,11 @@ static void test_every_setting_is_covered(void **state)
     struct cat_topic none = {.setting_count = 0};
     (void)state;
     fix_conf_defaults(&conf);
-    for (int i = 0; i < SET_COUNT; i++) {
+    for (int i = 0; i < TOPIC_CONFIG_COUNT; i++) {
         struct sti_topic_config out;
         char value[96];
         bool found = false;
-        set_describe(i, &conf.defaults, &none, value, sizeof value, &out);
+        topic_config_describe(i, &conf.defaults, &none, value, sizeof value, &out);
         for (int r = 0; r < ROWS; r++) {
             found = found || strcmp(rows[r].key, out.key) == 0;
         }
@@ -225,19 +225,20 @@ static void test_did_you_mean(void **state)
     char long_key[200];
     struct sti_err err;
     (void)state;
-    assert_int_equal(set_known("retention.ms", &err), STI_OK);
-    assert_int_equal(set_known("retention.mss", &err), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(topic_config_check_key("retention.ms", &err), STI_OK);
+    assert_int_equal(topic_config_check_key("retention.mss", &err), STI_E_INVALID_ARGUMENT);
     assert_string_equal(err.msg,
                         "unknown topic setting \"retention.mss\"; did you mean \"retention.ms\"?");
-    assert_int_equal(set_known("segment_bytes", &err), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(topic_config_check_key("segment_bytes", &err), STI_E_INVALID_ARGUMENT);
     assert_string_equal(err.msg,
                         "unknown topic setting \"segment_bytes\"; did you mean \"segment.bytes\"?");
-    assert_int_equal(set_known("completely.different.thing", &err), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(topic_config_check_key("completely.different.thing", &err),
+                     STI_E_INVALID_ARGUMENT);
     assert_string_equal(err.msg, "unknown topic setting \"completely.different.thing\"");
-    assert_int_equal(set_known("", &err), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(topic_config_check_key("", &err), STI_E_INVALID_ARGUMENT);
     memset(long_key, 'k', sizeof long_key - 1);
     long_key[sizeof long_key - 1] = '\0';
-    assert_int_equal(set_known(long_key, &err), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(topic_config_check_key(long_key, &err), STI_E_INVALID_ARGUMENT);
     assert_null(strstr(err.msg, "did you mean"));
 }
 
@@ -248,22 +249,22 @@ static void test_resolve(void **state)
     struct cat_setting own[] = {
         {policy_key, policy}, {storage_key, storage}, {segment_key, segment}};
     struct sti_storage_settings out;
-    struct set_values values;
+    struct topic_config values;
     struct brk_conf conf;
     (void)state;
     fix_conf_defaults(&conf);
     conf.defaults.segment_ms = 77;
     struct cat_topic topic = {.replication = 1, .setting_count = 3, .settings = own};
-    set_of_topic(&conf.defaults, &topic, &values);
+    topic_config_of(&conf.defaults, &topic, &values);
     assert_int_equal(values.min_insync_replicas, 1);
     topic.replication = 3;
-    set_of_topic(&conf.defaults, &topic, &values);
+    topic_config_of(&conf.defaults, &topic, &values);
     assert_int_equal(values.min_insync_replicas, 2);
     assert_int_equal(values.flush_policy, STI_FLUSH_INTERVAL);
     assert_string_equal(values.storage, "fast");
     assert_int_equal(values.segment_bytes, 20000);
     assert_int_equal(values.segment_ms, 77);
-    set_for_storage(&values, &out);
+    topic_config_for_storage(&values, &out);
     assert_int_equal(out.struct_size, sizeof out);
     assert_int_equal(out.flush_policy, STI_FLUSH_INTERVAL);
     assert_int_equal(out.segment_bytes, 20000);

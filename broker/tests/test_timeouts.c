@@ -39,20 +39,20 @@ static const struct sti_host host = {.struct_size = sizeof host,
                                      .timer_cancel = timer_cancel};
 
 struct call {
-    struct brk_wait wait;
+    struct brk_timeout wait;
     uint64_t due_us, expired_us;
     unsigned expired;
     struct brk_timeouts *again; /* waits once more when it expires */
 };
 
-static void expire(struct brk_wait *wait)
+static void expire(struct brk_timeout *wait)
 {
     struct call *call = (struct call *)(void *)wait;
     call->expired++;
     call->expired_us = now_us;
     if (call->again != NULL && call->expired < 3) {
         call->due_us = now_us + 5000;
-        brk_wait_arm(call->again, wait, call->due_us);
+        brk_timeout_start(call->again, wait, call->due_us);
     }
 }
 
@@ -90,7 +90,7 @@ static void pass_until(uint64_t until_us)
 static void put(struct brk_timeouts *p, struct call *call, uint64_t in_us)
 {
     *call = (struct call){.wait = {.expire = expire}, .due_us = now_us + in_us};
-    brk_wait_arm(p, &call->wait, call->due_us);
+    brk_timeout_start(p, &call->wait, call->due_us);
 }
 
 static void in_time(const struct call *call)
@@ -118,7 +118,7 @@ static void test_expires_once_and_never_early(void **state)
     pass_until(now_us + 400000000);
     for (size_t i = 0; i < CALLS; i++) {
         in_time(&calls[i]);
-        assert_false(brk_wait_cancel(p, &calls[i].wait));
+        assert_false(brk_timeout_cancel(p, &calls[i].wait));
     }
     assert_null(armed); /* nothing waits: no timer */
     timeouts_free(p);
@@ -131,13 +131,13 @@ static void test_cancelled(void **state)
     struct call *calls = calloc(CALLS, sizeof *calls);
     (void)state;
     struct call never = {.wait = {.expire = expire}};
-    assert_false(brk_wait_cancel(p, &never.wait));
+    assert_false(brk_timeout_cancel(p, &never.wait));
     for (size_t i = 0; i < CALLS; i++) {
         put(p, &calls[i], 1000000 + i % 7 * 4000); /* many share a slot */
     }
     for (size_t i = 0; i < CALLS; i += 2) {
-        assert_true(brk_wait_cancel(p, &calls[i].wait));
-        assert_false(brk_wait_cancel(p, &calls[i].wait));
+        assert_true(brk_timeout_cancel(p, &calls[i].wait));
+        assert_false(brk_timeout_cancel(p, &calls[i].wait));
     }
     pass_until(now_us + 2000000);
     for (size_t i = 0; i < CALLS; i++) {
@@ -160,7 +160,7 @@ static void test_many_waits_one_timer(void **state)
     assert_true(arms <= 2);
     for (int round = 0; round < 10; round++) {
         for (size_t i = 0; i < CALLS; i++) {
-            assert_true(brk_wait_cancel(p, &calls[i].wait));
+            assert_true(brk_timeout_cancel(p, &calls[i].wait));
             put(p, &calls[i], 30000000 + i);
         }
         pass_until(now_us + 1000000);
@@ -209,7 +209,7 @@ static void test_stopped(void **state)
     assert_null(armed);
     pass_until(now_us + 1000000);
     assert_int_equal(call.expired, 0);
-    assert_true(brk_wait_cancel(p, &call.wait));
+    assert_true(brk_timeout_cancel(p, &call.wait));
     timeouts_free(p);
 }
 

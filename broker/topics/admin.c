@@ -245,7 +245,7 @@ static void change_done(struct sti_proposal *proposal, int status, const struct 
         /* Its partitions may have been opened already, and not noted yet. */
         bool unnoted = topic != NULL && topic->undone && topic->first_failure.code == STI_OK;
         if (unnoted && topic->pending == 0) {
-            brk_done_note(broker);
+            brk_applied_index_note(broker);
         }
         if (topic != NULL && (topic->pending > 0 || unnoted)) {
             change->next = topic->waiting;
@@ -253,7 +253,8 @@ static void change_done(struct sti_proposal *proposal, int status, const struct 
             waits = true;
             for (int32_t i = 0; i < topic->partition_count; i++) {
                 if (topic->partitions[i] != NULL) {
-                    brk_opening_touch(topic->partitions[i]); /* those that a start has left */
+                    brk_open_queue_prioritize(
+                        topic->partitions[i]); /* those that a start has left */
                 }
             }
         } else if (topic != NULL) {
@@ -313,7 +314,7 @@ static void find_storage_visit(void *arg, const struct sti_binding *binding)
              binding->name);
 }
 
-int brk_topic_storage_check(const struct sti_host *host, const struct set_values *values,
+int brk_topic_storage_check(const struct sti_host *host, const struct topic_config *values,
                             struct sti_err *err)
 {
     struct find_storage find = {.name = values->storage};
@@ -326,7 +327,7 @@ int brk_topic_storage_check(const struct sti_host *host, const struct set_values
         (find.vt->iface.caps & STI_STORAGE_DURABLE) == 0) {
         return sti_err_set(err, STI_E_UNSUPPORTED,
                            "flush.policy=%s: storage %s is not durable and never syncs; use onroll",
-                           set_flush_policies[values->flush_policy], values->storage);
+                           topic_config_flush_policies[values->flush_policy], values->storage);
     }
     return STI_OK;
 }
@@ -346,8 +347,8 @@ int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, st
 {
     for (uint32_t i = 0; i < call->config_count; i++) {
         const struct sti_config_entry *entry = call->config[i];
-        int rc = entry->value == NULL ? set_known(entry->key, err)
-                                      : set_check(entry->key, entry->value, err);
+        int rc = entry->value == NULL ? topic_config_check_key(entry->key, err)
+                                      : topic_config_check(entry->key, entry->value, err);
         if (rc != STI_OK) {
             return rc;
         }
@@ -355,7 +356,8 @@ int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, st
             return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%.80s: a value is missing",
                                entry->key);
         }
-        if ((call->flags & STI_TOPIC_DEFAULTS) == 0 && strcmp(entry->key, SET_FOLLOWER_RATE) == 0) {
+        if ((call->flags & STI_TOPIC_DEFAULTS) == 0 &&
+            strcmp(entry->key, TOPIC_CONFIG_FOLLOWER_RATE) == 0) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "%s cannot be set for a single topic: set it for the whole cluster, "
                                "as a default of all topics",
@@ -379,15 +381,15 @@ static int settings_rows(const struct sti_topic_change *call, struct cat_setting
                          struct sti_err *err)
 {
     size_t rows = call->config_count + 2u; /* and those of settings_pin */
-    *out = calloc(1, rows * sizeof **out + call->config_count * (size_t)KRN_UNITS_TEXT_MAX);
+    *out = calloc(1, rows * sizeof **out + call->config_count * (size_t)UNITS_TEXT_MAX);
     if (*out == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     char *number = (char *)(*out + rows);
-    for (uint32_t i = 0; i < call->config_count; i++, number += KRN_UNITS_TEXT_MAX) {
+    for (uint32_t i = 0; i < call->config_count; i++, number += UNITS_TEXT_MAX) {
         const struct sti_config_entry *entry = call->config[i];
         (*out)[i].key = entry->key;
-        (*out)[i].value = set_stored(entry->key, entry->value, number);
+        (*out)[i].value = topic_config_stored(entry->key, entry->value, number);
     }
     return STI_OK;
 }
@@ -587,7 +589,8 @@ static int call_begin(struct broker *broker, struct sti_topic_change *call, int 
                       struct sti_err *err)
 {
     call_clear(broker, call, operation);
-    int rc = brk_enter(broker, call->request, sti_now_us(broker->host), &call->retry_after_ms, err);
+    int rc = brk_request_enter(broker, call->request, sti_now_us(broker->host),
+                               &call->retry_after_ms, err);
     if (rc == STI_OK && (call->flags & STI_TOPIC_DEFAULTS) == 0) {
         rc = brk_topic_name_check(call->name, err);
     } else if (rc == STI_OK && (operation != STI_OP_ALTER || call->name[0] != '\0')) {
@@ -628,7 +631,7 @@ static uint32_t settings_pin(const struct broker *broker, const struct cat_topic
     int32_t policy = broker->defaults->flush_policy;
     bool shared = defaults != NULL && cat_setting(defaults, "flush.policy", NULL) != NULL;
     if (broker->clustered && policy != STI_FLUSH_ONROLL && !shared) {
-        count = setting_pin(settings, count, "flush.policy", set_flush_policies[policy]);
+        count = setting_pin(settings, count, "flush.policy", topic_config_flush_policies[policy]);
     }
     return setting_pin(settings, count, "storage", broker->defaults->storage);
 }
@@ -642,9 +645,10 @@ static int create_check(struct broker *broker, struct sti_topic_change *call, in
                                     .setting_count = call->config_count,
                                     .settings = settings,
                                     .defaults = defaults};
-    struct set_values values;
-    set_of_topic(broker->defaults, &draft, &values);
-    int rc = set_agree(settings, call->config_count, call->replication, &values, err);
+    struct topic_config values;
+    topic_config_of(broker->defaults, &draft, &values);
+    int rc = topic_config_check_combination(settings, call->config_count, call->replication,
+                                            &values, err);
     if (rc == STI_OK) {
         rc = brk_topic_storage_check(broker->host, &values, err);
     }
@@ -809,15 +813,16 @@ static int alter_fits(struct broker *broker, const struct sti_topic_change *call
                       struct sti_err *err)
 {
     struct cat_topic draft = *cat;
-    struct set_values values;
+    struct topic_config values;
     struct cat_setting *merged =
         settings_merge(cat, settings, call->config_count, &draft.setting_count);
     if (merged == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     draft.settings = merged;
-    set_of_topic(broker->defaults, &draft, &values);
-    int rc = set_agree(settings, call->config_count, cat->replication, &values, err);
+    topic_config_of(broker->defaults, &draft, &values);
+    int rc = topic_config_check_combination(settings, call->config_count, cat->replication, &values,
+                                            err);
     if (rc == STI_OK) {
         rc = brk_topic_storage_check(broker->host, &values, err);
     }
@@ -847,9 +852,9 @@ static int defaults_fit(struct broker *broker, const struct sti_topic_change *ca
     defaults.settings = merged;
     while (rc == STI_OK && (topic = cat_next(image, &at)) != NULL) {
         struct cat_topic draft = *topic;
-        struct set_values values;
+        struct topic_config values;
         draft.defaults = &defaults;
-        set_of_topic(broker->defaults, &draft, &values);
+        topic_config_of(broker->defaults, &draft, &values);
         /* The instance may be one that only other nodes have. */
         if (brk_topic_storage_check(broker->host, &values, &why) == STI_E_UNSUPPORTED) {
             rc = sti_err_set(err, STI_E_UNSUPPORTED, "topic %s: %.180s", topic->name, why.msg);

@@ -17,7 +17,7 @@ int brk_topic_name_check(const char *name, struct sti_err *err);
 int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, struct sti_err *err);
 /* The instance that keeps a topic of these settings must be there, and keep what their flush policy
  * promises. From `create` on. @return STI_OK, STI_E_NOT_FOUND, STI_E_UNSUPPORTED */
-int brk_topic_storage_check(const struct sti_host *host, const struct set_values *values,
+int brk_topic_storage_check(const struct sti_host *host, const struct topic_config *values,
                             struct sti_err *err);
 /* A creation or alteration was applied: what it takes is committed now and no longer
  * reserved for it. @locks admin_mu held */
@@ -42,7 +42,7 @@ void brk_changes_answer(struct brk_change *list);
  * for the last two */
 
 /* What was loaded is not needed any more. */
-void brk_done_forget(struct broker *broker);
+void brk_applied_index_forget(struct broker *broker);
 /* Had this node, before it started, carried out the command of that index for this partition?
  * @param partition  -1: the deletion of the topic */
 bool brk_is_done(const struct broker *broker, uint64_t index, const uint8_t id[16],
@@ -52,10 +52,10 @@ void brk_undone_add(struct brk_topic *topic);
 /* Are there still files of a deleted topic of that name? */
 bool brk_is_being_deleted(const struct broker *broker, const char *name);
 /* Files were created or deleted: write that down soon, and answer then who waits for the topics. */
-void brk_done_note(struct broker *broker);
-uint64_t brk_done_run(void *ctx);
+void brk_applied_index_note(struct broker *broker);
+uint64_t brk_applied_index_run(void *ctx);
 /* All partitions are closed. */
-void brk_done_stop(struct broker *broker);
+void brk_applied_index_stop(struct broker *broker);
 /* The work of the ticker that looks for topics that the metadata has lost: orphans.c */
 uint64_t brk_orphans_run(void *ctx);
 
@@ -64,9 +64,9 @@ uint64_t brk_orphans_run(void *ctx);
 void brk_moved_purge(struct broker *broker, const struct sti_partition_id *id);
 
 /* metrics.c: a topic comes to, or leaves, the table. */
-void brk_series_add(struct broker *broker, struct brk_topic *topic);
-void brk_series_remove(struct broker *broker, struct brk_topic *topic);
+void brk_topic_metrics_add(struct broker *broker, struct brk_topic *topic);
+void brk_topic_metrics_remove(struct broker *broker, struct brk_topic *topic);
 /* A partition leaves the table: what it has counted stays. */
-void brk_series_leave(struct brk_topic *topic, const struct brk_partition *part);
+void brk_topic_metrics_leave(struct brk_topic *topic, const struct brk_partition *part);
 
 #endif /* STREAMIT_BROKER_TOPICS_ADMIN_H */

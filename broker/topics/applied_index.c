@@ -28,7 +28,7 @@ static const char note_name[] = "done";
 
 /* ---- after a start ------------------------------------------------------------------------- */
 
-int brk_done_load(struct broker *broker, struct sti_err *err)
+int brk_applied_index_load(struct broker *broker, struct sti_err *err)
 {
     void *data = NULL;
     size_t len = 0;
@@ -45,11 +45,12 @@ int brk_done_load(struct broker *broker, struct sti_err *err)
                              note_name);
 }
 
-void brk_done_forget(struct broker *broker)
+void brk_applied_index_forget(struct broker *broker)
 {
     Streamit__Internal__Done *done = broker->topics->done;
     if (done->index > broker->catalog->image->index) {
-        brk_done_note(broker); /* the metadata has lost its end, and gives its indexes again */
+        brk_applied_index_note(
+            broker); /* the metadata has lost its end, and gives its indexes again */
     }
     streamit__internal__done__free_unpacked(done, NULL);
     broker->topics->done = NULL;
@@ -132,10 +133,10 @@ static uint8_t *note_make(struct broker *broker, size_t *len)
 
 /* ---- the note ------------------------------------------------------------------------------ */
 
-void brk_done_note(struct broker *broker)
+void brk_applied_index_note(struct broker *broker)
 {
     broker->topics->note_wanted = true;
-    brk_ticker_want(&broker->topics->noting, sti_now_us(broker->host));
+    brk_ticker_schedule(&broker->topics->noting, sti_now_us(broker->host));
 }
 
 /* Answer who has waited for the note, and let go of topics of which nothing is left to do. */
@@ -194,13 +195,13 @@ static bool note_write(struct broker *broker)
     return rc == STI_OK;
 }
 
-uint64_t brk_done_run(void *ctx)
+uint64_t brk_applied_index_run(void *ctx)
 {
     struct broker *broker = ctx;
     return note_write(broker) ? BRK_NEVER : sti_now_us(broker->host) + AGAIN_MS * UINT64_C(1000);
 }
 
-void brk_done_stop(struct broker *broker)
+void brk_applied_index_stop(struct broker *broker)
 {
     pthread_mutex_lock(&broker->admin_mu);
     broker->topics->note_wanted |= broker->topics->undone != NULL;

@@ -49,17 +49,17 @@ static bool may_create(const struct broker *broker, const struct cat_topic *topi
 }
 
 static struct brk_partition *partition_make(struct brk_topic *topic, const struct cat_topic *from,
-                                            int32_t i, const struct set_values *values)
+                                            int32_t i, const struct topic_config *values)
 {
     bool create = may_create(topic->broker, from, i);
-    struct brk_mark mark;
+    struct brk_checkpoint_entry mark;
     struct brk_partition *part =
         brk_partition_new(topic, i, brk_role_new(&from->partitions[i]), values, create);
     if (part == NULL) {
         brk_fatal(topic->broker, "out of memory while applying committed partitions");
     }
     if (!create && !topic->broker->topics->booted &&
-        brk_marks_find(topic->broker, topic->id, i, &mark)) {
+        brk_checkpoint_find(topic->broker, topic->id, i, &mark)) {
         atomic_store(&part->high_watermark, mark.high_watermark);
         part->stored_epoch = mark.last_epoch;
     }
@@ -74,12 +74,12 @@ static int32_t topic_grow(struct brk_topic *topic, const struct cat_topic *from,
     struct broker *broker = topic->broker;
     struct brk_table_shard *shard = brk_shard_of(broker, topic->name);
     int32_t had = topic->partition_count, count = from->partition_count;
-    struct set_values values;
+    struct topic_config values;
     struct brk_partition **grown = calloc((size_t)count, sizeof(*grown));
     if (grown == NULL) {
         brk_fatal(broker, "out of memory while applying committed partitions");
     }
-    set_of_topic(broker->defaults, from, &values);
+    topic_config_of(broker->defaults, from, &values);
     for (int32_t i = 0; i < count; i++) {
         grown[i] = i < had ? topic->partitions[i]
                    : all || is_here(topic->broker, &from->partitions[i])
@@ -137,8 +137,8 @@ static void count_metrics(struct broker *broker)
 /* The cluster has given this node a replica. */
 static void partition_enter(struct brk_topic *topic, const struct cat_topic *from, int32_t i)
 {
-    struct set_values values;
-    set_of_topic(topic->broker->defaults, from, &values);
+    struct topic_config values;
+    topic_config_of(topic->broker->defaults, from, &values);
     struct brk_partition *part = partition_make(topic, from, i, &values);
     brk_table_put(topic, i, part);
     brk_undone_add(topic);
@@ -176,7 +176,7 @@ static void partition_left(struct brk_topic *topic, const struct brk_partition *
     struct broker *broker = topic->broker;
     const struct cat_topic *cat = cat_find_id(broker->catalog->image, topic->id);
     int32_t i = part->index;
-    brk_series_leave(topic, part);
+    brk_topic_metrics_leave(topic, part);
     if (broker->topics->booted && cat != NULL && is_here(broker, &cat->partitions[i])) {
         partition_enter(topic, cat, i);
     }
@@ -184,18 +184,18 @@ static void partition_left(struct brk_topic *topic, const struct brk_partition *
 
 void brk_moved_purge(struct broker *broker, const struct sti_partition_id *id)
 {
-    struct set_values values;
-    struct brk_mark mark;
+    struct topic_config values;
+    struct brk_checkpoint_entry mark;
     int32_t i = id->partition;
     pthread_mutex_lock(&broker->admin_mu);
     struct brk_topic *topic = brk_topic_get(broker, id->topic);
     const struct cat_topic *cat = cat_find_id(broker->catalog->image, id->topic_id);
     bool moved = topic != NULL && cat != NULL && broker->topics->booted &&
                  topic->partitions[i] == NULL && !is_here(broker, &cat->partitions[i]);
-    bool older = moved && brk_marks_find(broker, id->topic_id, i, &mark) &&
+    bool older = moved && brk_checkpoint_find(broker, id->topic_id, i, &mark) &&
                  mark.partition_epoch < cat->partitions[i].epoch;
     if (older) {
-        set_of_topic(broker->defaults, cat, &values);
+        topic_config_of(broker->defaults, cat, &values);
         struct brk_partition *part = partition_make(topic, cat, i, &values);
         brk_table_put(topic, i, part);
         brk_partition_adopt(part);
@@ -220,7 +220,7 @@ static bool is_spoiled(struct brk_partition *part, const struct cat_partition *i
     int replica = cat_replica_of(is, part->broker->host->node->node_id);
     uint32_t relied = is->isr | is->eligible | is->doubtful;
     pthread_mutex_lock(&part->mu);
-    bool spoiled = part->state == BRK_PART_OFFLINE && part->why_code == STI_E_DATA_LOSS &&
+    bool spoiled = part->state == BRK_PART_OFFLINE && part->offline_code == STI_E_DATA_LOSS &&
                    !brk_repairable(part);
     pthread_mutex_unlock(&part->mu);
     return spoiled && is->leader >= 0 && (relied >> replica & 1u) == 0 &&
@@ -258,14 +258,14 @@ static void topic_take(struct broker *broker, const struct cat_topic *from, bool
             brk_undone_add(topic);
         }
     }
-    brk_series_add(broker, topic);
+    brk_topic_metrics_add(broker, topic);
     topic_open(topic, 0, urgent);
 }
 
 static void topic_alter(struct broker *broker, const struct cat_topic *before,
                         const struct cat_topic *after)
 {
-    struct set_values values;
+    struct topic_config values;
     struct brk_topic *topic = brk_topic_get(broker, after->name);
     int32_t had = topic->partition_count;
     for (int32_t i = 0; i < had; i++) {
@@ -275,7 +275,7 @@ static void topic_alter(struct broker *broker, const struct cat_topic *before,
         }
     }
     if (before->altered != after->altered || before->replication != after->replication) {
-        set_of_topic(broker->defaults, after, &values);
+        topic_config_of(broker->defaults, after, &values);
         for (int32_t i = 0; i < had; i++) {
             if (topic->partitions[i] != NULL) {
                 brk_partition_settings(topic->partitions[i], &values);
@@ -294,7 +294,7 @@ static void topic_drop(struct broker *broker, const struct cat_topic *from)
     struct brk_topic *topic = brk_topic_get(broker, from->name);
     topic->deleted = true;
     sti_err_clear(&topic->first_failure);
-    brk_series_remove(broker, topic);
+    brk_topic_metrics_remove(broker, topic);
     topic_close(topic, true);
     if (topic->pending > 0) {
         brk_undone_add(topic);
@@ -334,7 +334,7 @@ static void image_take(struct broker *broker, struct cat_image *image)
     bool replays = !broker->clustered && !broker->topics->booted;
     pthread_mutex_unlock(&broker->admin_mu);
     struct sti_err err;
-    if (!replays && brk_access_load(broker, &err) != STI_OK) {
+    if (!replays && brk_users_load(broker, &err) != STI_OK) {
         brk_fatal(broker, err.msg);
     }
     brk_cluster_image(broker);
@@ -463,11 +463,11 @@ const struct sti_metadata_fsm brk_fsm = {.struct_size = sizeof(struct sti_metada
 
 /* ---- settling ------------------------------------------------------------------------------ */
 
-void brk_topics_spoiled(struct broker *broker)
+void brk_topics_schedule_recheck(struct broker *broker)
 {
     uint64_t pause_us = (uint64_t)broker->partitions->conf->reopen_min_ms * 1000u;
     if (pause_us > 0) {
-        brk_ticker_want(&broker->topics->purging, sti_now_us(broker->host) + pause_us);
+        brk_ticker_schedule(&broker->topics->purging, sti_now_us(broker->host) + pause_us);
     }
 }
 
@@ -478,7 +478,7 @@ static void topic_removed(struct brk_topic *topic)
     bool failed = topic->first_failure.code != STI_OK;
     topic->removal = failed ? BRK_REMOVAL_FAILED : BRK_REMOVED;
     if (failed) {
-        brk_topics_spoiled(broker);
+        brk_topics_schedule_recheck(broker);
     }
 }
 
@@ -493,7 +493,7 @@ void brk_topic_settled(struct brk_partition *part, bool closed, int status,
     if (left) {
         partition_left(topic, part);
     } else if (!closed && status == STI_E_DATA_LOSS && broker->clustered) {
-        brk_topics_spoiled(broker);
+        brk_topics_schedule_recheck(broker);
     }
     /* Of a topic that is being deleted only the closes matter. */
     if (status != STI_OK && closed == topic->deleted && topic->first_failure.code == STI_OK) {
@@ -507,7 +507,7 @@ void brk_topic_settled(struct brk_partition *part, bool closed, int status,
     }
     bool note = last && topic->undone && failure.code == STI_OK;
     if (note) {
-        brk_done_note(broker);
+        brk_applied_index_note(broker);
     }
     bool answer = last && ((closed && !left) || !note); /* else the note does */
     if (answer) {
@@ -532,10 +532,10 @@ void brk_boot(struct broker *broker)
 {
     struct cat_cursor at = {0};
     const struct cat_topic *topic;
-    brk_marks_load(broker); /* reads a file: the state machine must not wait for that */
+    brk_checkpoint_load(broker); /* reads a file: the state machine must not wait for that */
     pthread_mutex_lock(&broker->admin_mu);
     const struct cat_image *image = broker->catalog->image;
-    brk_opening_hold(broker);
+    brk_open_queue_pause(broker);
     while ((topic = cat_next(image, &at)) != NULL) {
         topic_take(broker, topic, false);
     }
@@ -545,11 +545,11 @@ void brk_boot(struct broker *broker)
             purge_again(broker, topic);
         }
     }
-    brk_done_forget(broker);
+    brk_applied_index_forget(broker);
     broker->topics->index = image->index;
     broker->topics->booted = true;
     pthread_mutex_unlock(&broker->admin_mu);
-    brk_opening_release(broker);
+    brk_open_queue_resume(broker);
 }
 
 /* Answer what waits for partitions to be opened. */
@@ -589,8 +589,8 @@ bool brk_close_all(struct broker *broker, uint32_t deadline_ms)
     }
     pthread_mutex_unlock(&broker->admin_mu);
     bool all = brk_pending_wait(&broker->pending, deadline_ms);
-    brk_done_stop(broker);
-    brk_marks_stop(broker);
+    brk_applied_index_stop(broker);
+    brk_checkpoint_stop(broker);
     for (int64_t i = 0; i < count; i++) {
         brk_topic_unref(topics[i]);
     }
@@ -606,7 +606,7 @@ void brk_topics_init(struct broker *broker, const struct brk_topics_conf *conf)
     brk_ticker_init(&topics->orphans.ticker, broker->host, brk_orphans_run, broker);
     brk_ticker_init(&topics->declaring, broker->host, brk_declared_run, broker);
     brk_ticker_init(&topics->purging, broker->host, purge_run, broker);
-    brk_ticker_init(&topics->noting, broker->host, brk_done_run, broker);
+    brk_ticker_init(&topics->noting, broker->host, brk_applied_index_run, broker);
 }
 
 void brk_topics_fini(struct broker *broker)

@@ -101,12 +101,12 @@ static int call_init(struct declared_call *d, const struct brk_declared *row, st
 }
 
 /* Check one declaration. */
-static int row_check(const struct sti_host *host, const struct set_defaults *defaults,
+static int row_check(const struct sti_host *host, const struct topic_config_defaults *defaults,
                      const struct brk_topics_conf *conf, size_t i, struct sti_err *err)
 {
     const struct brk_declared *row = row_at(conf, i);
     struct declared_call d;
-    struct set_values values;
+    struct topic_config values;
     struct sti_err why;
     sti_err_clear(&why);
     int rc = brk_topic_name_check(row->name, &why);
@@ -132,7 +132,7 @@ static int row_check(const struct sti_host *host, const struct set_defaults *def
         if (rc == STI_OK) {
             const struct cat_topic draft = {
                 .replication = 1, .setting_count = d.call.config_count, .settings = d.settings};
-            set_of_topic(defaults, &draft, &values);
+            topic_config_of(defaults, &draft, &values);
             rc = brk_topic_storage_check(host, &values, &why);
         }
         if (rc != STI_OK) {
@@ -145,7 +145,7 @@ static int row_check(const struct sti_host *host, const struct set_defaults *def
     return rc;
 }
 
-int brk_declared_check(const struct sti_host *host, const struct set_defaults *defaults,
+int brk_declared_check(const struct sti_host *host, const struct topic_config_defaults *defaults,
                        const struct brk_topics_conf *conf, struct sti_err *err)
 {
     int rc = STI_OK;
@@ -187,8 +187,8 @@ static void differs_number(struct broker *broker, const struct brk_declared *row
 static void compare(struct broker *broker, const struct brk_declared *row,
                     const struct declared_call *d, const struct cat_topic *cat)
 {
-    struct set_values is, declared;
-    set_of_topic(broker->defaults, cat, &is);
+    struct topic_config is, declared;
+    topic_config_of(broker->defaults, cat, &is);
     differs_number(broker, row, "partitions", cat->partition_count, row->partitions);
     differs_number(broker, row, "replication", cat->replication, row->replication);
     for (uint32_t i = 0; i < d->call.config_count; i++) {
@@ -196,9 +196,9 @@ static void compare(struct broker *broker, const struct brk_declared *row,
         char a[TEXT_MAX], b[TEXT_MAX];
         const struct cat_topic draft = {
             .replication = cat->replication, .setting_count = 1, .settings = &d->settings[i]};
-        set_of_topic(broker->defaults, &draft, &declared);
-        set_text(key, &is, a, sizeof a);
-        set_text(key, &declared, b, sizeof b);
+        topic_config_of(broker->defaults, &draft, &declared);
+        topic_config_text(key, &is, a, sizeof a);
+        topic_config_text(key, &declared, b, sizeof b);
         if (strcmp(a, b) != 0) {
             differs(broker, row, key, a, b);
         }
@@ -304,8 +304,8 @@ static void later_done(struct sti_topic_change *call)
     broker->topics->declared += again ? 0 : 1;
     call_fini(&later->d);
     free(later);
-    brk_ticker_want(&broker->topics->declaring,
-                    sti_now_us(broker->host) + (again ? AGAIN_MS * UINT64_C(1000) : 0));
+    brk_ticker_schedule(&broker->topics->declaring,
+                        sti_now_us(broker->host) + (again ? AGAIN_MS * UINT64_C(1000) : 0));
 }
 
 /* The next row. Its answer asks for the one after it. */
@@ -343,7 +343,7 @@ uint64_t brk_declared_run(void *ctx)
     return sti_now_us(broker->host) + (cat != NULL ? 0 : AGAIN_MS * UINT64_C(1000));
 }
 
-void brk_declared_later(struct broker *broker)
+void brk_declared_start_background(struct broker *broker)
 {
-    brk_ticker_want(&broker->topics->declaring, sti_now_us(broker->host));
+    brk_ticker_schedule(&broker->topics->declaring, sti_now_us(broker->host));
 }

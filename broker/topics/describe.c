@@ -41,7 +41,7 @@ int brk_list_topics(void *self, const struct sti_request *request,
     struct cat_cursor at = {0};
     uint32_t retry_after_ms;
     size_t count = 0;
-    int rc = brk_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
+    int rc = brk_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
     rc = rc == STI_OK ? brk_audit_open(broker, request, "list", STI_RESOURCE_TOPIC, err) : rc;
     if (rc != STI_OK) {
         return rc;
@@ -50,7 +50,7 @@ int brk_list_topics(void *self, const struct sti_request *request,
     const struct cat_topic **topics = calloc(image->topic_count + 1u, sizeof *topics), *topic;
     while (topics != NULL && (topic = cat_next(image, &at)) != NULL) {
         /* What a caller may not describe it does not see. */
-        if (brk_may(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, topic->name)) {
+        if (brk_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, topic->name)) {
             topics[count++] = topic;
         }
     }
@@ -74,9 +74,9 @@ struct description {
     struct sti_partition_info *partitions;
     const struct sti_partition_info **partition_rows;
     int32_t *isr; /* of one partition after the other */
-    struct sti_topic_config config[SET_COUNT];
-    const struct sti_topic_config *config_rows[SET_COUNT];
-    char values[SET_COUNT][VALUE_MAX];
+    struct sti_topic_config config[TOPIC_CONFIG_COUNT];
+    const struct sti_topic_config *config_rows[TOPIC_CONFIG_COUNT];
+    char values[TOPIC_CONFIG_COUNT][VALUE_MAX];
 };
 
 /* What this node has of a partition; NULL: nothing. */
@@ -102,7 +102,7 @@ static void partition_describe(struct brk_partition *part, struct sti_partition_
         out->high_watermark = -1;
     }
     if (part->state == BRK_PART_ONLINE || part->state == BRK_PART_OFFLINE) {
-        out->status = part->state == BRK_PART_ONLINE ? STI_OK : part->why_code;
+        out->status = part->state == BRK_PART_ONLINE ? STI_OK : part->offline_code;
     }
     pthread_mutex_unlock(&part->mu);
 }
@@ -155,9 +155,9 @@ static int description_fill(struct broker *broker, const struct cat_topic *topic
     }
     partitions_fill(broker, topic, d);
     uint32_t shown = 0;
-    for (int i = 0; i < SET_COUNT; i++) {
-        set_describe(i, broker->defaults, topic, d->values[i], VALUE_MAX, &d->config[i]);
-        if (count == 0 || strcmp(d->config[i].key, SET_FOLLOWER_RATE) != 0) {
+    for (int i = 0; i < TOPIC_CONFIG_COUNT; i++) {
+        topic_config_describe(i, broker->defaults, topic, d->values[i], VALUE_MAX, &d->config[i]);
+        if (count == 0 || strcmp(d->config[i].key, TOPIC_CONFIG_FOLLOWER_RATE) != 0) {
             d->config_rows[shown++] = &d->config[i];
         }
     }
@@ -187,7 +187,7 @@ int brk_describe_topic(void *self, const struct sti_request *request, const char
     struct broker *broker = self;
     struct description *d = NULL;
     uint32_t retry_after_ms;
-    int rc = brk_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
+    int rc = brk_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_OK) {
         rc = brk_authorize(broker, request, STI_OP_DESCRIBE, name, err);
     }
@@ -239,11 +239,11 @@ int brk_find_leader(void *self, const struct sti_request *request, const char *n
 {
     struct broker *broker = self;
     uint32_t retry_after_ms;
-    int rc = brk_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
+    int rc = brk_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_OK) {
         rc = brk_authorize(broker, request, STI_OP_DESCRIBE, name, err);
     }
-    if (rc == STI_OK && brk_informed(broker, err) != STI_OK &&
+    if (rc == STI_OK && brk_check_metadata_current(broker, err) != STI_OK &&
         !leads_here(broker, name, partition)) {
         rc = STI_E_UNAVAILABLE;
     }

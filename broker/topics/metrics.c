@@ -53,7 +53,7 @@ static void topic_add(struct sums *to, struct brk_topic *topic)
     }
 }
 
-void brk_series_add(struct broker *broker, struct brk_topic *topic)
+void brk_topic_metrics_add(struct broker *broker, struct brk_topic *topic)
 {
     struct brk_topic_series *series = &broker->topics->series;
     pthread_mutex_lock(&series->mu);
@@ -63,7 +63,7 @@ void brk_series_add(struct broker *broker, struct brk_topic *topic)
     pthread_mutex_unlock(&series->mu);
 }
 
-void brk_series_remove(struct broker *broker, struct brk_topic *topic)
+void brk_topic_metrics_remove(struct broker *broker, struct brk_topic *topic)
 {
     struct brk_topic_series *series = &broker->topics->series;
     pthread_mutex_lock(&series->mu);
@@ -80,7 +80,7 @@ void brk_series_remove(struct broker *broker, struct brk_topic *topic)
     pthread_mutex_unlock(&series->mu);
 }
 
-void brk_series_leave(struct brk_topic *topic, const struct brk_partition *part)
+void brk_topic_metrics_leave(struct brk_topic *topic, const struct brk_partition *part)
 {
     struct brk_topic_series *series = &topic->broker->topics->series;
     pthread_mutex_lock(&series->mu);
@@ -171,7 +171,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
     free(topics);
 }
 
-void brk_series_start(struct broker *broker)
+void brk_topic_metrics_start(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
     broker->topics->series.broker = broker;
@@ -181,7 +181,7 @@ void brk_series_start(struct broker *broker)
     }
 }
 
-void brk_series_stop(struct broker *broker)
+void brk_topic_metrics_stop(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
     if (STI_HAS(host, collector_remove)) {

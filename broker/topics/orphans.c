@@ -155,7 +155,7 @@ uint64_t brk_orphans_run(void *ctx)
     bool opening = atomic_load(&broker->partitions->opening.pending) > 0; /* that goes first */
     if (!opening && !search_all(broker)) {
         pthread_mutex_lock(&broker->admin_mu);
-        brk_marks_forget(broker);
+        brk_checkpoint_forget(broker);
         pthread_mutex_unlock(&broker->admin_mu);
         return BRK_NEVER;
     }
@@ -164,5 +164,5 @@ uint64_t brk_orphans_run(void *ctx)
 
 void brk_orphans_start(struct broker *broker)
 {
-    brk_ticker_want(&broker->topics->orphans.ticker, sti_now_us(broker->host));
+    brk_ticker_schedule(&broker->topics->orphans.ticker, sti_now_us(broker->host));
 }

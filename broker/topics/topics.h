@@ -62,14 +62,14 @@ extern const struct sti_metadata_fsm brk_fsm;
 
 void brk_topics_init(struct broker *broker, const struct brk_topics_conf *conf);
 void brk_topics_fini(struct broker *broker);
-/* A partition has finished opening or closing: struct brk_partitions_told. */
+/* A partition has finished opening or closing: struct brk_partitions_callbacks. */
 void brk_topic_settled(struct brk_partition *part, bool closed, int status,
                        const struct sti_err *err);
 /* Look soon for replicas that have to be copied again, and for files that could not be removed. */
-void brk_topics_spoiled(struct broker *broker);
+void brk_topics_schedule_recheck(struct broker *broker);
 /* Read what this node has done before. @return STI_OK, STI_E_DATA_LOSS, STI_E_IO, STI_E_NO_MEMORY
  */
-int brk_done_load(struct broker *broker, struct sti_err *err);
+int brk_applied_index_load(struct broker *broker, struct sti_err *err);
 /* Act on the cluster state. Partitions are opened from then on. */
 void brk_boot(struct broker *broker);
 /* Look for topics that the metadata has lost: orphans.c */
@@ -77,8 +77,8 @@ void brk_orphans_start(struct broker *broker);
 /* The work that repeats ends, and what waits for partitions to be opened is answered. */
 void brk_topics_drain(struct broker *broker);
 /* Take part in visits of the metrics from the start on, until the stop: metrics.c */
-void brk_series_start(struct broker *broker);
-void brk_series_stop(struct broker *broker);
+void brk_topic_metrics_start(struct broker *broker);
+void brk_topic_metrics_stop(struct broker *broker);
 /* Close everything, and wait until the deadline. @return false: something still runs */
 bool brk_close_all(struct broker *broker, uint32_t deadline_ms);
 
@@ -89,12 +89,12 @@ int brk_topic_reserved(const char *name, struct sti_err *err);
 /* declared.c: the topics that the configuration declares. Checked by themselves (create), then made
  * where they are missing (start). @return STI_OK, STI_E_CONFIG: the message begins with the place
  */
-int brk_declared_check(const struct sti_host *host, const struct set_defaults *defaults,
+int brk_declared_check(const struct sti_host *host, const struct topic_config_defaults *defaults,
                        const struct brk_topics_conf *conf, struct sti_err *err);
 int brk_declared_start(struct broker *broker, struct sti_err *err);
 /* The same in a cluster, in the background: whichever node is first creates a topic. Failures are
  * logged, and tried again where that can help. */
-void brk_declared_later(struct broker *broker);
+void brk_declared_start_background(struct broker *broker);
 uint64_t brk_declared_run(void *ctx);
 
 /* autocreate.c: a topic is not there. With broker.auto_create_topics it is made in the background,

@@ -82,7 +82,7 @@ static void answer(struct broker *broker, struct sti_login *call, int status)
 uint64_t brk_logins_run(void *ctx)
 {
     struct broker *broker = ctx;
-    struct brk_logins *logins = &broker->access->logins;
+    struct brk_logins *logins = &broker->users->logins;
     uint64_t began_us = sti_now_us(broker->host);
     pthread_mutex_lock(&logins->mu);
     uint64_t next_us = logins->waiting == NULL ? BRK_NEVER : logins->resume_us;
@@ -91,7 +91,7 @@ uint64_t brk_logins_run(void *ctx)
     if (call == NULL) {
         return next_us;
     }
-    int rc = brk_gone(broker, call->request);
+    int rc = brk_request_check_alive(broker, call->request);
     rc = rc != STI_OK ? sti_err_set(&call->err, rc, "the login waited too long")
                       : brk_managed(broker)->login(broker->limits->auth.self, call->credentials,
                                                    &call->token, &call->err);
@@ -112,7 +112,7 @@ uint64_t brk_logins_run(void *ctx)
 /* @return the login for which there is no room, or NULL. @locks logins->mu held */
 static struct sti_login *enqueue(struct broker *broker, struct sti_login *call, uint64_t now_us)
 {
-    struct brk_logins *logins = &broker->access->logins;
+    struct brk_logins *logins = &broker->users->logins;
     const char *peer = call->request->peer, *port = strrchr(peer, ':');
     uint64_t halves = (now_us - logins->halved_us) / HALF_LIFE_US;
     for (size_t i = 0; halves > 0 && i < BRK_LOGIN_COUNTERS; i++) {
@@ -132,10 +132,10 @@ static struct sti_login *enqueue(struct broker *broker, struct sti_login *call, 
 int brk_login(void *self, struct sti_login *call, struct sti_err *err)
 {
     struct broker *broker = self;
-    struct brk_logins *logins = &broker->access->logins;
+    struct brk_logins *logins = &broker->users->logins;
     uint64_t now_us = sti_now_us(broker->host);
     sti_err_clear(&call->err);
-    if (brk_check_open(broker, err) != STI_OK) {
+    if (brk_check_auth_plugin(broker, err) != STI_OK) {
         return STI_E_UNAVAILABLE;
     }
     if (!broker->limits->has_auth) { /* a rolling change has not reached this node yet */
@@ -152,7 +152,7 @@ int brk_login(void *self, struct sti_login *call, struct sti_err *err)
     int rc = brk_serving(broker, err); /* under the lock: a stop finds all that were queued */
     struct sti_login *refused = rc == STI_OK ? enqueue(broker, call, now_us) : NULL;
     pthread_mutex_unlock(&logins->mu);
-    brk_ticker_want(&logins->ticker, now_us);
+    brk_ticker_schedule(&logins->ticker, now_us);
     if (refused != NULL) {
         sti_metric_add(broker->metrics.logins_throttled, 1);
         answer(broker, refused,
@@ -164,16 +164,16 @@ int brk_login(void *self, struct sti_login *call, struct sti_err *err)
 
 void brk_logins_pause(struct broker *broker, uint64_t resume_us)
 {
-    struct brk_logins *logins = &broker->access->logins;
+    struct brk_logins *logins = &broker->users->logins;
     pthread_mutex_lock(&logins->mu);
     logins->resume_us = resume_us;
     pthread_mutex_unlock(&logins->mu);
-    brk_ticker_want(&logins->ticker, resume_us);
+    brk_ticker_schedule(&logins->ticker, resume_us);
 }
 
 void brk_logins_stop(struct broker *broker)
 {
-    struct brk_logins *logins = &broker->access->logins;
+    struct brk_logins *logins = &broker->users->logins;
     brk_ticker_stop(&logins->ticker);
     pthread_mutex_lock(&logins->mu);
     struct sti_login *next = logins->waiting;

@@ -106,7 +106,7 @@ static int stopping(struct sti_err *err)
 static int enqueue(struct broker *broker, struct sti_access *call, uint64_t delay_us,
                    struct sti_err *err)
 {
-    struct brk_access *access = broker->access;
+    struct brk_users *access = broker->users;
     call->state[0] = NULL;
     pthread_mutex_lock(&access->mu);
     bool stopped = access->stopped;
@@ -119,21 +119,21 @@ static int enqueue(struct broker *broker, struct sti_access *call, uint64_t dela
         access->tail = call;
     }
     pthread_mutex_unlock(&access->mu);
-    brk_ticker_want(&access->ticker, sti_now_us(broker->host) + delay_us);
+    brk_ticker_schedule(&access->ticker, sti_now_us(broker->host) + delay_us);
     return stopped ? stopping(err) : STI_OK;
 }
 
 /* Answer the current call with its status, or queue it again. */
 static void current_end(struct broker *broker, bool again)
 {
-    struct brk_access *access = broker->access;
+    struct brk_users *access = broker->users;
     pthread_mutex_lock(&access->mu);
     struct sti_access *call = access->current;
     bool more = access->head != NULL;
     access->current = NULL;
     pthread_mutex_unlock(&access->mu);
     if (more) {
-        brk_ticker_want(&access->ticker, sti_now_us(broker->host));
+        brk_ticker_schedule(&access->ticker, sti_now_us(broker->host));
     }
     if (!again || enqueue(broker, call, 0, &call->err) != STI_OK) {
         call->status = again ? STI_E_UNAVAILABLE : call->status;
@@ -141,9 +141,9 @@ static void current_end(struct broker *broker, bool again)
     }
 }
 
-static void on_committed(struct brk_commit *commit, int status, const struct sti_err *err)
+static void on_committed(struct brk_proposal *commit, int status, const struct sti_err *err)
 {
-    struct brk_access *access = commit->broker->access;
+    struct brk_users *access = commit->broker->users;
     struct sti_access *call = access->current;
     if (status != STI_OK) {
         call->status = status;
@@ -160,7 +160,7 @@ static void current_run(struct broker *broker, struct sti_access *call)
     struct change change = {.out = {.add = on_add, .remove = on_remove}};
     size_t len = 0;
     sti_err_clear(&call->err);
-    int rc = brk_gone(broker, call->request);
+    int rc = brk_request_check_alive(broker, call->request);
     if (rc == STI_OK) {
         rc = brk_managed(broker)->manage(broker->limits->auth.self, call->command, &change.out,
                                          &call->err);
@@ -176,8 +176,8 @@ static void current_run(struct broker *broker, struct sti_access *call)
                                             : cat_encode_access(change.out.version, &change.remove,
                                                                 &change.add, &len);
         /* Rights can be taken away on a full disk too. */
-        brk_commit(broker, &broker->access->commit,
-                   change.remove.count > 0 ? STI_PROPOSAL_FREES_SPACE : 0, command, len);
+        brk_propose(broker, &broker->users->commit,
+                    change.remove.count > 0 ? STI_PROPOSAL_FREES_SPACE : 0, command, len);
     } else {
         current_end(broker, false);
     }
@@ -188,7 +188,7 @@ static void current_run(struct broker *broker, struct sti_access *call)
 static uint64_t queue_run(void *ctx)
 {
     struct broker *broker = ctx;
-    struct brk_access *access = broker->access;
+    struct brk_users *access = broker->users;
     pthread_mutex_lock(&access->mu);
     struct sti_access *call = access->current == NULL ? access->head : NULL;
     if (call != NULL) {
@@ -218,7 +218,8 @@ int brk_access(void *self, struct sti_access *call, struct sti_err *err)
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "unknown operation %d",
                            call->command->operation);
     }
-    int rc = brk_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
+    int rc =
+        brk_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
     rc = rc == STI_OK ? account(broker, call, false, err) : rc;
     return rc == STI_OK ? enqueue(broker, call, 0, err) : rc;
 }
@@ -227,29 +228,29 @@ int brk_offer(void *self, uint32_t offers, struct sti_err *err)
 {
     struct broker *broker = self;
     const struct sti_auth *auth = brk_managed(broker);
-    broker->access->offers |= offers;
-    return --broker->access->transports > 0 || auth == NULL
+    broker->users->offers |= offers;
+    return --broker->users->transports > 0 || auth == NULL
                ? STI_OK
-               : auth->reachable(broker->limits->auth.self, broker->access->offers, err);
+               : auth->reachable(broker->limits->auth.self, broker->users->offers, err);
 }
 
 /* ---- lifecycle ----------------------------------------------------------------------------- */
 
-int brk_access_load(struct broker *broker, struct sti_err *err)
+int brk_users_load(struct broker *broker, struct sti_err *err)
 {
     const struct sti_auth *auth = brk_managed(broker);
     const struct cat_access *now = broker->catalog->image->access;
-    if (now == NULL || now->version == broker->access->loaded) {
+    if (now == NULL || now->version == broker->users->loaded) {
         return STI_OK;
     }
-    if (!broker->limits->has_auth && broker->access->loaded == 0) {
-        /* This is also a step of a rolling change. See brk_rights_follow for its end. */
+    if (!broker->limits->has_auth && broker->users->loaded == 0) {
+        /* This is also a step of a rolling change. See brk_set_secured_node for its end. */
         static const char open[] = "there are users and rules, but this node has no auth plugin: "
                                    "it applies no rules, and audits nothing";
         broker->host->health(broker->host->ctx, "users_ignored", STI_HEALTH_ADVICE, open);
         sti_log(broker->host, STI_LOG_WARN, "users_ignored", open);
     }
-    broker->access->loaded = now->version;
+    broker->users->loaded = now->version;
     sti_err_clear(err);
     return auth == NULL
                ? STI_OK
@@ -269,23 +270,23 @@ static void on_bootstrapped(struct sti_access *call)
     }
 }
 
-void brk_access_start(struct broker *broker)
+void brk_users_start(struct broker *broker)
 {
     static const struct sti_access_command command = {.struct_size = sizeof command,
                                                       .operation = STI_ACCESS_BOOTSTRAP,
                                                       .user = "",
                                                       .password = ""};
     if (brk_managed(broker) != NULL) {
-        broker->access->bootstrap =
+        broker->users->bootstrap =
             (struct sti_access){.command = &command, .done = on_bootstrapped, .user = broker};
         brk_logins_pause(broker, BRK_NEVER); /* the first one is that of the superuser */
-        (void)enqueue(broker, &broker->access->bootstrap, 0, NULL);
+        (void)enqueue(broker, &broker->users->bootstrap, 0, NULL);
     }
 }
 
-void brk_access_stop(struct broker *broker)
+void brk_users_stop(struct broker *broker)
 {
-    struct brk_access *access = broker->access;
+    struct brk_users *access = broker->users;
     brk_logins_stop(broker);
     brk_ticker_stop(&access->ticker);
     pthread_mutex_lock(&access->mu);
@@ -306,9 +307,9 @@ static void count_one(void *arg, const struct sti_binding *binding)
     ++*(uint32_t *)arg;
 }
 
-void brk_access_init(struct broker *broker)
+void brk_users_init(struct broker *broker)
 {
-    struct brk_access *access = broker->access;
+    struct brk_users *access = broker->users;
     access->commit.done = on_committed;
     broker->host->each(broker->host->ctx, STI_TRANSPORT_ID, count_one, &access->transports);
     pthread_mutex_init(&access->mu, NULL);
@@ -317,10 +318,10 @@ void brk_access_init(struct broker *broker)
     brk_ticker_init(&access->logins.ticker, broker->host, brk_logins_run, broker);
 }
 
-void brk_access_fini(struct broker *broker)
+void brk_users_fini(struct broker *broker)
 {
-    brk_ticker_fini(&broker->access->logins.ticker);
-    brk_ticker_fini(&broker->access->ticker);
-    pthread_mutex_destroy(&broker->access->logins.mu);
-    pthread_mutex_destroy(&broker->access->mu);
+    brk_ticker_fini(&broker->users->logins.ticker);
+    brk_ticker_fini(&broker->users->ticker);
+    pthread_mutex_destroy(&broker->users->logins.mu);
+    pthread_mutex_destroy(&broker->users->mu);
 }

@@ -19,13 +19,13 @@ struct brk_logins {
     uint32_t attempts[BRK_LOGIN_COUNTERS]; /* that wait or have failed, by hash */
 };
 
-struct brk_access {
+struct brk_users {
     struct brk_logins logins;
     uint64_t loaded; /* version that the plugin has. @thread state machine */
     uint32_t transports,
         offers; /* that have not called `offer`; what the others offer. @thread main */
     struct brk_ticker ticker;
-    struct brk_commit commit; /* of the current call */
+    struct brk_proposal commit; /* of the current call */
     struct sti_access bootstrap;
     pthread_mutex_t mu;             /* a leaf, for all below */
     struct sti_access *current;     /* it is with the plugin, or being committed */
@@ -45,14 +45,14 @@ static inline const struct sti_auth *brk_managed(const struct broker *broker)
 
 /* ---- users.c ---- */
 
-void brk_access_init(struct broker *broker);
-void brk_access_fini(struct broker *broker);
+void brk_users_init(struct broker *broker);
+void brk_users_fini(struct broker *broker);
 /* Give the plugin the entries of the current image, if they have changed. @thread state machine */
-int brk_access_load(struct broker *broker, struct sti_err *err);
+int brk_users_load(struct broker *broker, struct sti_err *err);
 /* The node has the state of the cluster: let the plugin create its first user. */
-void brk_access_start(struct broker *broker);
+void brk_users_start(struct broker *broker);
 /* Refuse what waits. A command that is being committed ends with the metadata. */
-void brk_access_stop(struct broker *broker);
+void brk_users_stop(struct broker *broker);
 /* See struct sti_broker. */
 int brk_access(void *self, struct sti_access *call, struct sti_err *err);
 int brk_offer(void *self, uint32_t offers, struct sti_err *err);

@@ -20,18 +20,18 @@ enum { KEY_MAX = 64, CONF_BYTES_MAX = 1 << 20 };
 
 const char *krn_option_suggest(const char *word, const char *const *words)
 {
-    struct krn_words near = {.word = word};
+    struct suggestion near = {.word = word};
     for (; words != NULL && *words != NULL; words++) {
-        krn_words_try(&near, *words);
+        suggestion_try(&near, *words);
     }
     return near.nearest;
 }
 
 const char *krn_option_suggest_key(const char *word, const struct sti_option *const *table)
 {
-    struct krn_words near = {.word = word};
+    struct suggestion near = {.word = word};
     for (; table != NULL && *table != NULL; table++) {
-        krn_words_try(&near, (*table)->key);
+        suggestion_try(&near, (*table)->key);
     }
     return near.nearest;
 }
@@ -81,10 +81,10 @@ int krn_option_store_int(const struct sti_option *opt, const char *where, int64_
 {
     bool bounded = opt->min != 0 || opt->max != 0;
     if (bounded && (value < opt->min || value > opt->max)) {
-        char is[KRN_UNITS_TEXT_MAX], least[KRN_UNITS_TEXT_MAX], most[KRN_UNITS_TEXT_MAX];
-        krn_units_text(opt->unit, value, is);
-        krn_units_text(opt->unit, opt->min, least);
-        krn_units_text(opt->unit, opt->max, most);
+        char is[UNITS_TEXT_MAX], least[UNITS_TEXT_MAX], most[UNITS_TEXT_MAX];
+        units_text(opt->unit, value, is);
+        units_text(opt->unit, opt->min, least);
+        units_text(opt->unit, opt->max, most);
         return (opt->flags & STI_OPT_SECRET) != 0
                    ? sti_err_set(err, STI_E_CONFIG, "%s: out of range", where)
                    : sti_err_set(err, STI_E_CONFIG, "%s: %s is out of range: expected %s %s%s",
@@ -98,12 +98,12 @@ int krn_option_store_int(const struct sti_option *opt, const char *where, int64_
 int krn_option_store_number(const struct sti_option *opt, const char *where, const char *text,
                             void *conf, struct sti_err *err)
 {
-    char expected[KRN_UNITS_EXPECTED_MAX];
+    char expected[UNITS_EXPECTED_MAX];
     int64_t value;
-    if (krn_units_parse(opt->unit, text, &value)) {
+    if (units_parse(opt->unit, text, &value)) {
         return krn_option_store_int(opt, where, value, conf, err);
     }
-    krn_units_expected(opt->unit, opt->min, opt->max, expected);
+    units_expected(opt->unit, opt->min, opt->max, expected);
     return sti_err_set(err, STI_E_CONFIG, "%s: expected %s, found '%.40s'", where, expected,
                        shown(opt, text));
 }
@@ -117,7 +117,7 @@ int krn_option_store_string(apr_pool_t *pool, const struct sti_option *opt, cons
                             const char *text, void *conf, struct sti_err *err)
 {
     const char *value;
-    int status = krn_secret_resolve(pool, opt, where, text, &value, err);
+    int status = secret_resolve(pool, opt, where, text, &value, err);
     if (status != STI_OK) {
         return status;
     }
@@ -163,7 +163,7 @@ int krn_option_store_strings(apr_pool_t *pool, const struct sti_option *opt, con
     }
     const char **values = apr_pcalloc(pool, (strings.count + 1) * sizeof *values);
     for (size_t i = 0; i < strings.count; i++) {
-        int status = krn_secret_resolve(pool, opt, where, strings.items[i], &values[i], err);
+        int status = secret_resolve(pool, opt, where, strings.items[i], &values[i], err);
         if (status != STI_OK) {
             return status;
         }

@@ -220,7 +220,7 @@ static void host_each(void *ctx, const char *iface,
 
 static void host_cluster_id(void *ctx, char id[STI_CLUSTER_ID_LEN + 1])
 {
-    struct krn_identity *identity = services_of(ctx)->identity;
+    struct datadir_identity *identity = services_of(ctx)->identity;
     id[0] = '\0';
     if (identity != NULL) {
         pthread_mutex_lock(&identity->mu);
@@ -231,7 +231,7 @@ static void host_cluster_id(void *ctx, char id[STI_CLUSTER_ID_LEN + 1])
 
 static int host_cluster_join(void *ctx, const char *id, struct sti_err *err)
 {
-    return krn_identity_join(services_of(ctx)->identity, id, err);
+    return datadir_identity_join(services_of(ctx)->identity, id, err);
 }
 
 static void host_announce(void *ctx, const char *address)
@@ -347,7 +347,7 @@ void krn_host_warn_open(struct krn_services *s)
     }
 }
 
-static void visit_open_listener(struct krn_services *s, krn_condition_visit *visit, void *arg)
+static void visit_open_listener(struct krn_services *s, system_limits_visit *visit, void *arg)
 {
     char detail[sizeof s->conditions->detail] = "";
     pthread_mutex_lock(&s->mu);
@@ -388,9 +388,9 @@ static void host_health_visit(void *ctx,
         visit(arg, "kernel", "audit_log", STI_HEALTH_DEGRADED,
               "the audit log cannot be written; its lines are kept and retried");
     }
-    struct krn_machine machine;
-    krn_machine_measure(s->node.data_dir, &machine);
-    krn_machine_judge(&machine, visit, arg);
+    struct system_limits machine;
+    system_limits_measure(s->node.data_dir, &machine);
+    system_limits_check(&machine, visit, arg);
     visit_open_listener(s, visit, arg);
 }
 

@@ -40,8 +40,8 @@ struct krn_services {
     struct krn_audit *audit;
     struct krn_registry *registry;
     struct sti_node node;
-    struct krn_identity *identity; /* of the data folder; NULL before the start */
-    _Atomic int state;             /* enum sti_node_state */
+    struct datadir_identity *identity; /* of the data folder; NULL before the start */
+    _Atomic int state;                 /* enum sti_node_state */
 
     pthread_mutex_t mu;
     struct krn_condition *conditions; /* KRN_CONDITIONS_MAX, count in use */

@@ -315,7 +315,7 @@ static json_t *masked_value(const char *text)
     if (text == NULL) {
         return json_null();
     }
-    krn_secret_mask(text, masked, sizeof masked);
+    secret_mask(text, masked, sizeof masked);
     return text_value(masked);
 }
 

@@ -5,7 +5,7 @@
 #include <string.h>
 #include <unistd.h>
 
-bool gco_advertised_host(char *out, size_t size, const char *named, const char *host)
+bool address_advertised_host(char *out, size_t size, const char *named, const char *host)
 {
     bool all = strcmp(host, "0.0.0.0") == 0 || strcmp(host, "::") == 0 || host[0] == '\0';
     if (named != NULL && named[0] != '\0') {
@@ -19,7 +19,7 @@ bool gco_advertised_host(char *out, size_t size, const char *named, const char *
     return !all;
 }
 
-void gco_address(char *out, size_t size, const char *host, int port)
+void address_format(char *out, size_t size, const char *host, int port)
 {
     const char *named = host[0] == '\0' ? "0.0.0.0" : host;
     bool bare_ipv6 = strchr(named, ':') != NULL && named[0] != '[';

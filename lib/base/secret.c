@@ -19,7 +19,7 @@ enum { PART_MIN = 24 }; /* bytes by which a value is recognised that a message h
 static pthread_mutex_t mu = PTHREAD_MUTEX_INITIALIZER;
 static struct known {
     char *value, *reference;
-} known[KRN_SECRET_REMEMBERED]; /* the newest first; ends early with a value NULL. @locks mu */
+} known[SECRET_REMEMBERED]; /* the newest first; ends early with a value NULL. @locks mu */
 
 static bool remember(const char *value, const char *reference)
 {
@@ -28,7 +28,7 @@ static bool remember(const char *value, const char *reference)
     if (made) {
         size_t i = 0;
         pthread_mutex_lock(&mu);
-        while (i + 1 < KRN_SECRET_REMEMBERED && known[i].value != NULL &&
+        while (i + 1 < SECRET_REMEMBERED && known[i].value != NULL &&
                strcmp(known[i].value, value) != 0) {
             i++;
         }
@@ -37,7 +37,7 @@ static bool remember(const char *value, const char *reference)
         known[0] = row;
         pthread_mutex_unlock(&mu);
     }
-    krn_secret_free(old.value);
+    secret_free(old.value);
     free(old.reference);
     return made;
 }
@@ -59,14 +59,14 @@ static size_t match_len(const char *text, size_t pos, const char *value)
     return found && !inside_word(text, pos) && !inside_word(text, pos + len) ? len : 0;
 }
 
-void krn_secret_mask(const char *text, char *out, size_t size)
+void secret_mask(const char *text, char *out, size_t size)
 {
     size_t used = 0;
     pthread_mutex_lock(&mu);
     for (size_t pos = 0; text[pos] != '\0' && used + 1 < size;) {
         const char *reference = NULL;
         size_t longest = 0;
-        for (size_t i = 0; i < KRN_SECRET_REMEMBERED && known[i].value != NULL; i++) {
+        for (size_t i = 0; i < SECRET_REMEMBERED && known[i].value != NULL; i++) {
             size_t len = match_len(text, pos, known[i].value);
             if (len > longest) {
                 longest = len;
@@ -87,7 +87,7 @@ void krn_secret_mask(const char *text, char *out, size_t size)
 
 /* ---- reading ------------------------------------------------------------------------------- */
 
-void krn_secret_free(char *secret)
+void secret_free(char *secret)
 {
     if (secret != NULL) {
         explicit_bzero(secret, strlen(secret));
@@ -95,23 +95,23 @@ void krn_secret_free(char *secret)
     }
 }
 
-const char *krn_secret_read(int fd, char **out)
+const char *secret_read(int fd, char **out)
 {
-    char *bytes = malloc(KRN_SECRET_BYTES_MAX + 1);
+    char *bytes = malloc(SECRET_BYTES_MAX + 1);
     size_t len = 0;
     ssize_t got = 1;
     *out = NULL;
     if (bytes == NULL) {
         return "out of memory";
     }
-    while (got > 0 && len <= KRN_SECRET_BYTES_MAX) {
-        got = read(fd, bytes + len, KRN_SECRET_BYTES_MAX + 1 - len);
+    while (got > 0 && len <= SECRET_BYTES_MAX) {
+        got = read(fd, bytes + len, SECRET_BYTES_MAX + 1 - len);
         len += got > 0 ? (size_t)got : 0;
     }
-    if (got < 0 || len > KRN_SECRET_BYTES_MAX || memchr(bytes, '\0', len) != NULL) {
-        const char *why = got < 0                      ? strerror(errno)
-                          : len > KRN_SECRET_BYTES_MAX ? "the file is larger than 64 KiB"
-                                                       : "the file contains a NUL byte";
+    if (got < 0 || len > SECRET_BYTES_MAX || memchr(bytes, '\0', len) != NULL) {
+        const char *why = got < 0                  ? strerror(errno)
+                          : len > SECRET_BYTES_MAX ? "the file is larger than 64 KiB"
+                                                   : "the file contains a NUL byte";
         explicit_bzero(bytes, len);
         free(bytes);
         return why;
@@ -135,7 +135,7 @@ static const char *file_read(const char *path, char **out)
     if (fd < 0) {
         return strerror(errno);
     }
-    const char *why = krn_secret_read(fd, out);
+    const char *why = secret_read(fd, out);
     (void)close(fd);
     return why;
 }
@@ -146,8 +146,8 @@ static apr_status_t wipe(void *text)
     return APR_SUCCESS;
 }
 
-int krn_secret_resolve(apr_pool_t *pool, const struct sti_option *opt, const char *where,
-                       const char *text, const char **out, struct sti_err *err)
+int secret_resolve(apr_pool_t *pool, const struct sti_option *opt, const char *where,
+                   const char *text, const char **out, struct sti_err *err)
 {
     static const char file[] = "file:", env[] = "env:";
     const char *value = text, *why = "the environment variable is not set";
@@ -165,6 +165,6 @@ int krn_secret_resolve(apr_pool_t *pool, const struct sti_option *opt, const cha
     bool safe = value == text || (opt->flags & STI_OPT_SECRET) != 0 || remember(value, text);
     *out = apr_pstrdup(pool, value);
     apr_pool_cleanup_register(pool, *out, wipe, apr_pool_cleanup_null);
-    krn_secret_free(content);
+    secret_free(content);
     return safe ? STI_OK : sti_err_set(err, STI_E_CONFIG, "%s: out of memory", where);
 }

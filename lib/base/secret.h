@@ -16,23 +16,23 @@
 #include "streamit/status.h"
 
 enum {
-    KRN_SECRET_BYTES_MAX = 65536, /* of a file */
-    KRN_SECRET_REMEMBERED = 256   /* different values; the one read longest ago is forgotten */
+    SECRET_BYTES_MAX = 65536, /* of a file */
+    SECRET_REMEMBERED = 256   /* different values; the one read longest ago is forgotten */
 };
 
 /* Read a file to its end, and remove one trailing newline (LF or CR LF).
- * @param out  returned: free it with krn_secret_free
+ * @param out  returned: free it with secret_free
  * @return NULL, or why it failed */
-const char *krn_secret_read(int fd, char **out);
+const char *secret_read(int fd, char **out);
 /* Overwrite and free. NULL is allowed. */
-void krn_secret_free(char *secret);
+void secret_free(char *secret);
 
 /* The value that `text` refers to, or a copy of `text`. It is overwritten when the pool ends.
  * @return STI_OK; STI_E_CONFIG, with `where` and the reference */
-int krn_secret_resolve(apr_pool_t *pool, const struct sti_option *opt, const char *where,
-                       const char *text, const char **out, struct sti_err *err);
+int secret_resolve(apr_pool_t *pool, const struct sti_option *opt, const char *where,
+                   const char *text, const char **out, struct sti_err *err);
 
 /* Copy a message, with references in place of remembered values; cut it to `size`. */
-void krn_secret_mask(const char *text, char *out, size_t size);
+void secret_mask(const char *text, char *out, size_t size);
 
 #endif /* STREAMIT_LIB_BASE_SECRET_H */

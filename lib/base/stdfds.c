@@ -7,7 +7,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-__attribute__((no_sanitize("address", "thread", "undefined"))) void krn_stdfds_init(void)
+__attribute__((no_sanitize("address", "thread", "undefined"))) void stdfds_init(void)
 {
     for (int fd = STDIN_FILENO; fd <= STDERR_FILENO; fd++) {
         /* The lowest free number is given, hence this one: those below it are open by now. */
@@ -19,4 +19,4 @@ __attribute__((no_sanitize("address", "thread", "undefined"))) void krn_stdfds_i
 }
 
 /* What the loader runs first of all in an executable. */
-__attribute__((section(".preinit_array"), used)) static void (*const first)(void) = krn_stdfds_init;
+__attribute__((section(".preinit_array"), used)) static void (*const first)(void) = stdfds_init;

@@ -10,6 +10,6 @@
  * as if it were closed still. A program that calls this has it done before anything else runs, also
  * before the constructors of its libraries, of which some open files; the call itself does no more.
  */
-void krn_stdfds_init(void);
+void stdfds_init(void);
 
 #endif /* STREAMIT_LIB_BASE_STDFDS_H */

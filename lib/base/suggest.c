@@ -32,7 +32,7 @@ static size_t distance(const char *a, const char *b)
     return d[la][lb];
 }
 
-void krn_words_try(struct krn_words *words, const char *candidate)
+void suggestion_try(struct suggestion *words, const char *candidate)
 {
     size_t mistakes = distance(words->word, candidate), len = strlen(candidate);
     size_t allowed = len <= 4 ? 1 : len <= 8 ? 2 : 3;

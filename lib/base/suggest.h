@@ -8,7 +8,7 @@
 #include <stddef.h>
 
 /* The closest candidate so far; begin with {word}. */
-struct krn_words {
+struct suggestion {
     const char *word;
     const char *nearest; /* NULL: none is close */
     size_t distance;     /* of the nearest */
@@ -16,6 +16,6 @@ struct krn_words {
 
 /* Compare with one more candidate. One typing mistake is allowed in up to 4 characters, two in up
  * to 8, else three; two characters that changed places are one mistake. */
-void krn_words_try(struct krn_words *words, const char *candidate);
+void suggestion_try(struct suggestion *words, const char *candidate);
 
 #endif /* STREAMIT_LIB_BASE_SUGGEST_H */

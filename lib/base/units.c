@@ -44,7 +44,7 @@ static const struct family *family_of(const char *unit)
                                         : &none;
 }
 
-bool krn_units_parse(const char *unit, const char *text, int64_t *out)
+bool units_parse(const char *unit, const char *text, int64_t *out)
 {
     const struct family *family = family_of(unit);
     char *end = NULL;
@@ -67,28 +67,27 @@ bool krn_units_parse(const char *unit, const char *text, int64_t *out)
     return false;
 }
 
-void krn_units_text(const char *unit, int64_t value, char out[KRN_UNITS_TEXT_MAX])
+void units_text(const char *unit, int64_t value, char out[UNITS_TEXT_MAX])
 {
     const struct family *family = family_of(unit);
     for (size_t i = family->count; i > 0 && value > 0; i--) {
         int64_t factor = family->suffixes[i - 1].factor / family->base;
         if (value % factor == 0) {
-            snprintf(out, KRN_UNITS_TEXT_MAX, "%" PRId64 "%s", value / factor,
+            snprintf(out, UNITS_TEXT_MAX, "%" PRId64 "%s", value / factor,
                      family->suffixes[i - 1].text);
             return;
         }
     }
-    snprintf(out, KRN_UNITS_TEXT_MAX, "%" PRId64, value);
+    snprintf(out, UNITS_TEXT_MAX, "%" PRId64, value);
 }
 
-void krn_units_expected(const char *unit, int64_t min, int64_t max,
-                        char out[KRN_UNITS_EXPECTED_MAX])
+void units_expected(const char *unit, int64_t min, int64_t max, char out[UNITS_EXPECTED_MAX])
 {
     const struct family *family = family_of(unit);
-    char least[KRN_UNITS_TEXT_MAX], most[KRN_UNITS_TEXT_MAX], range[64] = "", forms[80] = "";
+    char least[UNITS_TEXT_MAX], most[UNITS_TEXT_MAX], range[64] = "", forms[80] = "";
     bool or_less = min < 0 && family->count > 0; /* "-1 or a size" */
-    krn_units_text(unit, or_less ? 0 : min, least);
-    krn_units_text(unit, max, most);
+    units_text(unit, or_less ? 0 : min, least);
+    units_text(unit, max, most);
     if (max < INT64_MAX && (min != 0 || max != 0)) {
         snprintf(range, sizeof range, " from %s to %s", least, most);
     } else if (min > 0 || (min == 0 && max > 0 && family->count == 0)) {
@@ -98,7 +97,7 @@ void krn_units_expected(const char *unit, int64_t min, int64_t max,
         snprintf(forms, sizeof forms, " (such as %s; a plain number counts %s)", family->forms,
                  unit);
     }
-    snprintf(out, KRN_UNITS_EXPECTED_MAX, "%s%s%s%s", or_less ? "-1 or " : "", family->noun, range,
+    snprintf(out, UNITS_EXPECTED_MAX, "%s%s%s%s", or_less ? "-1 or " : "", family->noun, range,
              forms);
 }
 
@@ -174,18 +173,18 @@ static bool iso(const char *at, int64_t *out)
            *out >= 0;
 }
 
-bool krn_units_time(const char *text, int64_t now_ms, int64_t *out)
+bool units_time(const char *text, int64_t now_ms, int64_t *out)
 {
     int64_t ago;
     *out = 0;
     if (text[0] == '@') {
-        return krn_units_parse(NULL, text + 1, out) && *out >= 0;
+        return units_parse(NULL, text + 1, out) && *out >= 0;
     }
     if (text[0] != '-') {
         return iso(text, out);
     }
     /* A number without a unit would be milliseconds, which nobody means by -15. */
-    if (!krn_units_parse("ms", text + 1, &ago) || ago < 0 ||
+    if (!units_parse("ms", text + 1, &ago) || ago < 0 ||
         isdigit((unsigned char)text[strlen(text) - 1])) {
         return false;
     }

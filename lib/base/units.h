@@ -17,19 +17,18 @@
 #include <stddef.h>
 #include <stdint.h>
 
-enum { KRN_UNITS_TEXT_MAX = 24, KRN_UNITS_EXPECTED_MAX = 160 };
+enum { UNITS_TEXT_MAX = 24, UNITS_EXPECTED_MAX = 160 };
 
 /* Parse a whole number with an optional suffix. A negative number has none, because -1 means "no
  * limit" and -7d means nothing. @return false: not such a number, or it overflows */
-bool krn_units_parse(const char *unit, const char *text, int64_t *out);
-/* The shortest text that krn_units_parse reads as this value: 604800000 ms is "7d". */
-void krn_units_text(const char *unit, int64_t value, char out[KRN_UNITS_TEXT_MAX]);
+bool units_parse(const char *unit, const char *text, int64_t *out);
+/* The shortest text that units_parse reads as this value: 604800000 ms is "7d". */
+void units_text(const char *unit, int64_t value, char out[UNITS_TEXT_MAX]);
 /* What may be written, for "expected ..., found ...": "a duration from 1ms to 1d (...)". */
-void krn_units_expected(const char *unit, int64_t min, int64_t max,
-                        char out[KRN_UNITS_EXPECTED_MAX]);
+void units_expected(const char *unit, int64_t min, int64_t max, char out[UNITS_EXPECTED_MAX]);
 
 /* Parse a point in time, to milliseconds since 1970. @return false: it is none */
-bool krn_units_time(const char *text, int64_t now_ms, int64_t *out);
-#define KRN_UNITS_TIME_FORMS "@UNIX_MS, -90s, -15m, -1h, -7d or 2026-12-18T10:00:00Z"
+bool units_time(const char *text, int64_t now_ms, int64_t *out);
+#define UNITS_TIME_FORMS "@UNIX_MS, -90s, -15m, -1h, -7d or 2026-12-18T10:00:00Z"
 
 #endif /* STREAMIT_LIB_BASE_UNITS_H */

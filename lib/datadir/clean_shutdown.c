@@ -15,7 +15,7 @@
 enum { BOOT_ID_LEN = 36 };
 
 /* What the file says in this state on this boot. @return its length, 0 when the boot has no id */
-static size_t text_for(const char *state, const struct stat *st, char text[KRN_LASTEND_MAX])
+static size_t text_for(const char *state, const struct stat *st, char text[CLEAN_SHUTDOWN_MAX])
 {
     char boot[BOOT_ID_LEN + 1] = "";
     int fd = open("/proc/sys/kernel/random/boot_id", O_RDONLY | O_CLOEXEC);
@@ -24,7 +24,7 @@ static size_t text_for(const char *state, const struct stat *st, char text[KRN_L
         (void)close(fd);
     }
     return n != BOOT_ID_LEN ? 0
-                            : (size_t)snprintf(text, KRN_LASTEND_MAX, "%s %s %ju\n", state, boot,
+                            : (size_t)snprintf(text, CLEAN_SHUTDOWN_MAX, "%s %s %ju\n", state, boot,
                                                (uintmax_t)st->st_ino);
 }
 
@@ -33,10 +33,10 @@ static bool path_of(const char *data_dir, char path[PATH_MAX])
     return snprintf(path, PATH_MAX, "%s/last-end", data_dir) < PATH_MAX;
 }
 
-int32_t krn_lastend_read(const char *data_dir)
+int32_t clean_shutdown_read(const char *data_dir)
 {
     enum { STATE_LEN = sizeof "running " - 1 };
-    char path[PATH_MAX], found[KRN_LASTEND_MAX], expected[KRN_LASTEND_MAX];
+    char path[PATH_MAX], found[CLEAN_SHUTDOWN_MAX], expected[CLEAN_SHUTDOWN_MAX];
     struct stat st;
     int32_t end = STI_END_UNCLEAN;
     int fd = path_of(data_dir, path) ? open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW) : -1;
@@ -63,7 +63,7 @@ int32_t krn_lastend_read(const char *data_dir)
  * text or the new one. */
 static void note(const char *data_dir, const char *state)
 {
-    char path[PATH_MAX], text[KRN_LASTEND_MAX];
+    char path[PATH_MAX], text[CLEAN_SHUTDOWN_MAX];
     struct stat st;
     int fd = path_of(data_dir, path) ? open(path, O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0640)
                                      : -1;
@@ -85,18 +85,18 @@ static void note(const char *data_dir, const char *state)
     (void)close(fd);
 }
 
-size_t krn_lastend_keep(const char *data_dir, char text[KRN_LASTEND_MAX])
+size_t clean_shutdown_keep(const char *data_dir, char text[CLEAN_SHUTDOWN_MAX])
 {
     char path[PATH_MAX];
     int fd = path_of(data_dir, path) ? open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW) : -1;
-    ssize_t len = fd < 0 ? 0 : read(fd, text, KRN_LASTEND_MAX);
+    ssize_t len = fd < 0 ? 0 : read(fd, text, CLEAN_SHUTDOWN_MAX);
     if (fd >= 0) {
         (void)close(fd);
     }
     return len < 0 ? 0 : (size_t)len;
 }
 
-void krn_lastend_restore(const char *data_dir, const char *text, size_t len)
+void clean_shutdown_restore(const char *data_dir, const char *text, size_t len)
 {
     char path[PATH_MAX];
     int fd = path_of(data_dir, path) ? open(path, O_WRONLY | O_CLOEXEC | O_NOFOLLOW) : -1;
@@ -110,12 +110,12 @@ void krn_lastend_restore(const char *data_dir, const char *text, size_t len)
     (void)close(fd);
 }
 
-void krn_lastend_running(const char *data_dir)
+void clean_shutdown_running(const char *data_dir)
 {
     note(data_dir, "running");
 }
 
-void krn_lastend_stopped(const char *data_dir)
+void clean_shutdown_stopped(const char *data_dir)
 {
     note(data_dir, "stopped");
 }

@@ -20,16 +20,16 @@
 #include <stddef.h>
 #include <stdint.h>
 
-enum { KRN_LASTEND_MAX = 96 };
+enum { CLEAN_SHUTDOWN_MAX = 96 };
 
 /* The caller holds the folder's lock. @return enum sti_last_end */
-int32_t krn_lastend_read(const char *data_dir);
+int32_t clean_shutdown_read(const char *data_dir);
 /* From now on only an orderly end counts as one. */
-void krn_lastend_running(const char *data_dir);
+void clean_shutdown_running(const char *data_dir);
 /* What the file says, so that a start that fails can put it back. @return its length; 0: no file */
-size_t krn_lastend_keep(const char *data_dir, char text[KRN_LASTEND_MAX]);
-void krn_lastend_restore(const char *data_dir, const char *text, size_t len);
+size_t clean_shutdown_keep(const char *data_dir, char text[CLEAN_SHUTDOWN_MAX]);
+void clean_shutdown_restore(const char *data_dir, const char *text, size_t len);
 /* The next start finds an unclean end when this cannot be written. */
-void krn_lastend_stopped(const char *data_dir);
+void clean_shutdown_stopped(const char *data_dir);
 
 #endif /* STREAMIT_LIB_DATADIR_CLEAN_SHUTDOWN_H */

@@ -19,7 +19,7 @@ enum { TEXT_BYTES_MAX = 512 };
 
 static const char checksum_key[] = "crc32=";
 
-uint32_t krn_identity_sum(const char *bytes, size_t len)
+uint32_t datadir_identity_sum(const char *bytes, size_t len)
 {
     uint32_t crc = 0xffffffffu;
     for (size_t i = 0; i < len; i++) {
@@ -45,7 +45,7 @@ static int sync_folder(const char *path, struct sti_err *err)
 }
 
 /* Make the folder and those above it; out->made says from where on they are new. */
-static int make_folder(const char *path, struct krn_identity *out, struct sti_err *err)
+static int make_folder(const char *path, struct datadir_identity *out, struct sti_err *err)
 {
     char part[PATH_MAX];
     if ((size_t)snprintf(part, sizeof part, "%s", path) >= sizeof part) {
@@ -72,7 +72,7 @@ static int make_folder(const char *path, struct krn_identity *out, struct sti_er
 }
 
 /* Make the names of the new folders durable, each in the folder above it. */
-static int sync_names(const struct krn_identity *identity, struct sti_err *err)
+static int sync_names(const struct datadir_identity *identity, struct sti_err *err)
 {
     char parent[PATH_MAX];
     int status = STI_OK;
@@ -97,7 +97,7 @@ static int lock_file(int fd)
 }
 
 /* Lock the folder, and the file `lock` in it. On success both descriptors are in `out`. */
-static int take_lock(const char *data_dir, int dir_fd, struct krn_identity *out,
+static int take_lock(const char *data_dir, int dir_fd, struct datadir_identity *out,
                      struct sti_err *err)
 {
     char pid[32] = "";
@@ -167,19 +167,19 @@ static bool value_of(const char *text, const char *key, char *out, size_t size)
 static bool is_id(const char *value, bool or_empty)
 {
     size_t len = strlen(value);
-    return (len == KRN_CLUSTER_ID_LEN && strspn(value, "0123456789abcdef") == len) ||
+    return (len == DATADIR_CLUSTER_ID_LEN && strspn(value, "0123456789abcdef") == len) ||
            (or_empty && len == 0);
 }
 
-static int parse(const char *data_dir, const char *text, int32_t node_id, struct krn_identity *out,
-                 struct sti_err *err)
+static int parse(const char *data_dir, const char *text, int32_t node_id,
+                 struct datadir_identity *out, struct sti_err *err)
 {
     char value[64], expected[64];
     const char *sum_at = strstr(text, checksum_key);
     if (sum_at == NULL || !value_of(sum_at, checksum_key, value, sizeof value)) {
         return damaged(data_dir, "no checksum", err);
     }
-    uint32_t sum = krn_identity_sum(text, (size_t)(sum_at - text));
+    uint32_t sum = datadir_identity_sum(text, (size_t)(sum_at - text));
     (void)snprintf(expected, sizeof expected, "%s%08" PRIx32 "\n", checksum_key, sum);
     if (strcmp(sum_at, expected) != 0) { /* exactly that, and the end of the file */
         char what[80];
@@ -190,11 +190,11 @@ static int parse(const char *data_dir, const char *text, int32_t node_id, struct
         return damaged(data_dir, "no format_version", err);
     }
     long format = strtol(value, NULL, 10);
-    if (format > KRN_IDENTITY_FORMAT) {
+    if (format > DATADIR_IDENTITY_FORMAT) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "data folder %s: format_version %ld, this version of StreamIt supports "
                            "%d: upgrade StreamIt",
-                           data_dir, format, KRN_IDENTITY_FORMAT);
+                           data_dir, format, DATADIR_IDENTITY_FORMAT);
     }
     if (!value_of(text, "node_id=", value, sizeof value)) {
         return damaged(data_dir, "no node_id", err);
@@ -209,18 +209,18 @@ static int parse(const char *data_dir, const char *text, int32_t node_id, struct
     if (!value_of(text, "cluster_id=", value, sizeof value) || !is_id(value, true)) {
         return damaged(data_dir, "no cluster_id", err);
     }
-    memcpy(out->cluster_id, value, KRN_CLUSTER_ID_LEN + 1);
+    memcpy(out->cluster_id, value, DATADIR_CLUSTER_ID_LEN + 1);
     if (value_of(text, "disk_id=", value, sizeof value) && !is_id(value, false)) {
         return damaged(data_dir, "no disk_id", err);
     }
-    memcpy(out->disk_id, value, KRN_CLUSTER_ID_LEN + 1);
+    memcpy(out->disk_id, value, DATADIR_CLUSTER_ID_LEN + 1);
     out->node_id = node_id;
     return STI_OK;
 }
 
-static int choose_id(char out[KRN_CLUSTER_ID_LEN + 1])
+static int choose_id(char out[DATADIR_CLUSTER_ID_LEN + 1])
 {
-    unsigned char id[KRN_CLUSTER_ID_LEN / 2];
+    unsigned char id[DATADIR_CLUSTER_ID_LEN / 2];
     if (getrandom(id, sizeof id, 0) != (ssize_t)sizeof id) {
         return STI_E_IO;
     }
@@ -230,8 +230,8 @@ static int choose_id(char out[KRN_CLUSTER_ID_LEN + 1])
     return STI_OK;
 }
 
-static int choose_new(const char *data_dir, int32_t node_id, bool joins, struct krn_identity *out,
-                      struct sti_err *err)
+static int choose_new(const char *data_dir, int32_t node_id, bool joins,
+                      struct datadir_identity *out, struct sti_err *err)
 {
     if (choose_id(out->disk_id) != STI_OK || (!joins && choose_id(out->cluster_id) != STI_OK)) {
         return sti_err_set(err, STI_E_IO, "data folder %s: no random bytes for its identity",
@@ -243,13 +243,13 @@ static int choose_new(const char *data_dir, int32_t node_id, bool joins, struct 
 }
 
 /* @return 0 or an errno */
-static int write_new(const struct krn_identity *identity, int dir_fd)
+static int write_new(const struct datadir_identity *identity, int dir_fd)
 {
     char text[TEXT_BYTES_MAX];
     int len = snprintf(
         text, sizeof text, "format_version=%d\ndisk_id=%s\ncluster_id=%s\nnode_id=%" PRId32 "\n",
-        KRN_IDENTITY_FORMAT, identity->disk_id, identity->cluster_id, identity->node_id);
-    uint32_t sum = krn_identity_sum(text, (size_t)len);
+        DATADIR_IDENTITY_FORMAT, identity->disk_id, identity->cluster_id, identity->node_id);
+    uint32_t sum = datadir_identity_sum(text, (size_t)len);
     len += snprintf(text + len, sizeof text - (size_t)len, "%s%08" PRIx32 "\n", checksum_key, sum);
     int fd = openat(dir_fd, "identity.tmp", O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0640);
     int cause = fd < 0 ? errno : STI_FAULT("identity.before_write");
@@ -269,7 +269,7 @@ static int write_new(const struct krn_identity *identity, int dir_fd)
 }
 
 /* @locks identity->mu held */
-static int write_durably(const struct krn_identity *identity, struct sti_err *err)
+static int write_durably(const struct datadir_identity *identity, struct sti_err *err)
 {
     const char *data_dir = identity->data_dir;
     int dir_fd = open(data_dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -285,7 +285,7 @@ static int write_durably(const struct krn_identity *identity, struct sti_err *er
     return sync_folder(data_dir, err);
 }
 
-int krn_identity_settle(struct krn_identity *identity, struct sti_err *err)
+int datadir_identity_settle(struct datadir_identity *identity, struct sti_err *err)
 {
     if (identity->created == 0) {
         return STI_OK;
@@ -299,7 +299,8 @@ int krn_identity_settle(struct krn_identity *identity, struct sti_err *err)
     return rc == STI_OK ? STI_OK : STI_E_IO;
 }
 
-int krn_identity_join(struct krn_identity *identity, const char *cluster_id, struct sti_err *err)
+int datadir_identity_join(struct datadir_identity *identity, const char *cluster_id,
+                          struct sti_err *err)
 {
     int rc = STI_OK;
     pthread_mutex_lock(&identity->mu);
@@ -318,7 +319,8 @@ int krn_identity_join(struct krn_identity *identity, const char *cluster_id, str
     return rc;
 }
 
-int krn_identity_replace(struct krn_identity *identity, const char *cluster_id, struct sti_err *err)
+int datadir_identity_replace(struct datadir_identity *identity, const char *cluster_id,
+                             struct sti_err *err)
 {
     pthread_mutex_lock(&identity->mu);
     (void)snprintf(identity->cluster_id, sizeof identity->cluster_id, "%s", cluster_id);
@@ -328,7 +330,7 @@ int krn_identity_replace(struct krn_identity *identity, const char *cluster_id, 
 }
 
 static int read_or_make(const char *data_dir, int dir_fd, int32_t node_id, bool joins,
-                        struct krn_identity *out, struct sti_err *err)
+                        struct datadir_identity *out, struct sti_err *err)
 {
     char text[TEXT_BYTES_MAX];
     int fd = openat(dir_fd, "identity", O_RDONLY | O_CLOEXEC);
@@ -348,10 +350,10 @@ static int read_or_make(const char *data_dir, int dir_fd, int32_t node_id, bool 
     return parse(data_dir, text, node_id, out, err);
 }
 
-int krn_identity_open(const char *data_dir, int32_t node_id, bool joins, struct krn_identity *out,
-                      struct sti_err *err)
+int datadir_identity_open(const char *data_dir, int32_t node_id, bool joins,
+                          struct datadir_identity *out, struct sti_err *err)
 {
-    *out = (struct krn_identity){
+    *out = (struct datadir_identity){
         .dir_fd = -1, .lock_fd = -1, .node_id = node_id, .data_dir = data_dir};
     (void)pthread_mutex_init(&out->mu, NULL);
     int status = make_folder(data_dir, out, err);
@@ -369,12 +371,12 @@ int krn_identity_open(const char *data_dir, int32_t node_id, bool joins, struct 
     }
     status = read_or_make(data_dir, dir_fd, node_id, joins, out, err);
     if (status != STI_OK) {
-        krn_identity_close(out);
+        datadir_identity_close(out);
     }
     return status;
 }
 
-void krn_identity_close(struct krn_identity *identity)
+void datadir_identity_close(struct datadir_identity *identity)
 {
     if (identity->lock_fd >= 0) {
         (void)close(identity->lock_fd);

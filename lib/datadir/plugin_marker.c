@@ -19,7 +19,7 @@ static const char guide[] = "see \"Changing an engine\" in docs/guides/operators
 static int format_text(const char *engine, char *text, size_t size)
 {
     int len = snprintf(text, size, "engine=%s\n", engine);
-    uint32_t sum = krn_identity_sum(text, (size_t)len);
+    uint32_t sum = datadir_identity_sum(text, (size_t)len);
     return len + snprintf(text + len, size - (size_t)len, "crc32=%08" PRIx32 "\n", sum);
 }
 
@@ -47,7 +47,7 @@ static int read_note(const char *data_dir, const char *instance, int dir_fd,
 {
     char text[TEXT_BYTES_MAX];
     engine[0] = '\0';
-    int fd = openat(dir_fd, KRN_ENGINE_FILE, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
+    int fd = openat(dir_fd, PLUGIN_MARKER_FILE, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
     if (fd < 0 && errno == ENOENT) {
         return STI_OK;
     }
@@ -57,7 +57,7 @@ static int read_note(const char *data_dir, const char *instance, int dir_fd,
         (void)close(fd);
     }
     if (len < 0) {
-        return sti_err_set(err, STI_E_IO, "%s/%s/" KRN_ENGINE_FILE ": %s", data_dir, instance,
+        return sti_err_set(err, STI_E_IO, "%s/%s/" PLUGIN_MARKER_FILE ": %s", data_dir, instance,
                            strerror(cause));
     }
     text[len] = '\0';
@@ -68,7 +68,8 @@ static int read_note(const char *data_dir, const char *instance, int dir_fd,
         return STI_OK;
     }
     return sti_err_set(err, STI_E_DATA_LOSS,
-                       "%.100s/%s/" KRN_ENGINE_FILE " is damaged: restore it, or remove it if the "
+                       "%.100s/%s/" PLUGIN_MARKER_FILE
+                       " is damaged: restore it, or remove it if the "
                        "folder was written by the plugin that is configured",
                        data_dir, instance);
 }
@@ -82,7 +83,7 @@ static bool holds_data(int dir_fd)
     struct dirent *entry;
     while (dir != NULL && !found && (entry = readdir(dir)) != NULL) {
         found = strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0 &&
-                strncmp(entry->d_name, KRN_ENGINE_FILE, strlen(KRN_ENGINE_FILE)) != 0;
+                strncmp(entry->d_name, PLUGIN_MARKER_FILE, strlen(PLUGIN_MARKER_FILE)) != 0;
     }
     if (dir != NULL) {
         (void)closedir(dir);
@@ -92,8 +93,8 @@ static bool holds_data(int dir_fd)
     return found;
 }
 
-static const struct krn_engine *find(const struct krn_engine *const *engines, size_t count,
-                                     const char *instance)
+static const struct plugin_marker *find(const struct plugin_marker *const *engines, size_t count,
+                                        const char *instance)
 {
     for (size_t i = 0; i < count; i++) {
         if (strcmp(engines[i]->instance, instance) == 0) {
@@ -104,7 +105,7 @@ static const struct krn_engine *find(const struct krn_engine *const *engines, si
 }
 
 static int check_one(const char *data_dir, const char *name, int dir_fd,
-                     const struct krn_engine *configured, struct sti_err *err)
+                     const struct plugin_marker *configured, struct sti_err *err)
 {
     char engine[ENGINE_NAME_MAX];
     int status = read_note(data_dir, name, dir_fd, engine, err);
@@ -123,8 +124,8 @@ static int check_one(const char *data_dir, const char *name, int dir_fd,
                        data_dir, name, engine, name, guide);
 }
 
-int krn_engine_check(const char *data_dir, const struct krn_engine *const *engines, size_t count,
-                     struct sti_err *err)
+int plugin_marker_check(const char *data_dir, const struct plugin_marker *const *engines,
+                        size_t count, struct sti_err *err)
 {
     DIR *dir = opendir(data_dir);
     if (dir == NULL) {
@@ -152,7 +153,7 @@ static int write_note(int dir_fd, const char *engine)
 {
     char text[TEXT_BYTES_MAX];
     int len = format_text(engine, text, sizeof text), cause = 0;
-    int fd = openat(dir_fd, KRN_ENGINE_FILE ".tmp",
+    int fd = openat(dir_fd, PLUGIN_MARKER_FILE ".tmp",
                     O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, 0640);
     if (fd < 0) {
         return errno;
@@ -164,17 +165,19 @@ static int write_note(int dir_fd, const char *engine)
         cause = errno;
     }
     (void)close(fd);
-    if (cause == 0 && renameat(dir_fd, KRN_ENGINE_FILE ".tmp", dir_fd, KRN_ENGINE_FILE) != 0) {
+    if (cause == 0 &&
+        renameat(dir_fd, PLUGIN_MARKER_FILE ".tmp", dir_fd, PLUGIN_MARKER_FILE) != 0) {
         cause = errno;
     }
     if (cause != 0) {
-        (void)unlinkat(dir_fd, KRN_ENGINE_FILE ".tmp", 0);
+        (void)unlinkat(dir_fd, PLUGIN_MARKER_FILE ".tmp", 0);
         return cause;
     }
     return 0; /* without its name in the folder the next start makes it again */
 }
 
-int krn_engine_note(const char *data_dir, const struct krn_engine *engine, struct sti_err *err)
+int plugin_marker_note(const char *data_dir, const struct plugin_marker *engine,
+                       struct sti_err *err)
 {
     char said[ENGINE_NAME_MAX];
     int parent = open(data_dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -195,6 +198,6 @@ int krn_engine_note(const char *data_dir, const struct krn_engine *engine, struc
     }
     (void)close(fd);
     return cause == 0 ? STI_OK
-                      : sti_err_set(err, STI_E_IO, "%s/%s/" KRN_ENGINE_FILE ": %s", data_dir,
+                      : sti_err_set(err, STI_E_IO, "%s/%s/" PLUGIN_MARKER_FILE ": %s", data_dir,
                                     engine->instance, strerror(cause));
 }

@@ -25,17 +25,18 @@
 
 #include "streamit/status.h"
 
-#define KRN_ENGINE_FILE "engine"
+#define PLUGIN_MARKER_FILE "engine"
 
-struct krn_engine {
+struct plugin_marker {
     const char *instance; /* the folder's name     */
     const char *engine;   /* the plugin's own name */
 };
 
 /* Hold what the data folder says against the instances of the configuration. */
-int krn_engine_check(const char *data_dir, const struct krn_engine *const *engines, size_t count,
-                     struct sti_err *err);
+int plugin_marker_check(const char *data_dir, const struct plugin_marker *const *engines,
+                        size_t count, struct sti_err *err);
 /* Name the engine in the instance's folder, if there is one and it does not say so already. */
-int krn_engine_note(const char *data_dir, const struct krn_engine *engine, struct sti_err *err);
+int plugin_marker_note(const char *data_dir, const struct plugin_marker *engine,
+                       struct sti_err *err);
 
 #endif /* STREAMIT_LIB_DATADIR_PLUGIN_MARKER_H */

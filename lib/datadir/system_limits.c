@@ -46,21 +46,21 @@ static uint64_t number_in(const char *path, const char *key, uint64_t other)
 
 static uint64_t kib_in(const char *path, const char *key, uint64_t other)
 {
-    uint64_t value = number_in(path, key, KRN_UNLIMITED);
-    return value == KRN_UNLIMITED ? other : value * 1024u;
+    uint64_t value = number_in(path, key, SYSTEM_LIMITS_UNLIMITED);
+    return value == SYSTEM_LIMITS_UNLIMITED ? other : value * 1024u;
 }
 
 /* The memory limit of the control group (version 2), as containers and services have one. */
 static uint64_t group_memory(void)
 {
     char line[PATH_MAX], path[PATH_MAX + 64];
-    uint64_t most = KRN_UNLIMITED;
+    uint64_t most = SYSTEM_LIMITS_UNLIMITED;
     FILE *file = fopen("/proc/self/cgroup", "re");
     while (file != NULL && fgets(line, sizeof line, file) != NULL) {
         if (strncmp(line, "0::", 3) == 0) {
             line[strcspn(line, "\n")] = '\0';
             (void)snprintf(path, sizeof path, "/sys/fs/cgroup%s/memory.max", line + 3);
-            most = number_in(path, "", KRN_UNLIMITED);
+            most = number_in(path, "", SYSTEM_LIMITS_UNLIMITED);
         }
     }
     if (file != NULL) {
@@ -74,23 +74,23 @@ static uint64_t limit_of(int resource)
 {
     struct rlimit limit;
     return getrlimit((__rlimit_resource_t)resource, &limit) != 0 || limit.rlim_max == RLIM_INFINITY
-               ? KRN_UNLIMITED
+               ? SYSTEM_LIMITS_UNLIMITED
                : limit.rlim_max;
 }
 
-void krn_machine_measure(const char *data_dir, struct krn_machine *out)
+void system_limits_measure(const char *data_dir, struct system_limits *out)
 {
     struct statfs disk;
     uint64_t group = group_memory();
-    *out =
-        (struct krn_machine){.files_max = limit_of(RLIMIT_NOFILE),
-                             .file_bytes_max = limit_of(RLIMIT_FSIZE),
-                             .address_bytes_max = limit_of(RLIMIT_AS),
-                             .maps_max = number_in("/proc/sys/vm/max_map_count", "", KRN_UNLIMITED),
-                             .memory_bytes = kib_in("/proc/meminfo", "MemTotal:", KRN_UNLIMITED),
-                             .swapped_bytes = kib_in("/proc/self/status", "VmSwap:", 0),
-                             .disk_bytes = KRN_UNLIMITED,
-                             .disk_free_bytes = KRN_UNLIMITED};
+    *out = (struct system_limits){
+        .files_max = limit_of(RLIMIT_NOFILE),
+        .file_bytes_max = limit_of(RLIMIT_FSIZE),
+        .address_bytes_max = limit_of(RLIMIT_AS),
+        .maps_max = number_in("/proc/sys/vm/max_map_count", "", SYSTEM_LIMITS_UNLIMITED),
+        .memory_bytes = kib_in("/proc/meminfo", "MemTotal:", SYSTEM_LIMITS_UNLIMITED),
+        .swapped_bytes = kib_in("/proc/self/status", "VmSwap:", 0),
+        .disk_bytes = SYSTEM_LIMITS_UNLIMITED,
+        .disk_free_bytes = SYSTEM_LIMITS_UNLIMITED};
     out->memory_bytes = group < out->memory_bytes ? group : out->memory_bytes;
     if (statfs(data_dir, &disk) == 0) {
         out->disk_type = (uint32_t)disk.f_type;
@@ -121,7 +121,7 @@ static const char *disk_condition(uint32_t type, const char **detail)
     }
 }
 
-void krn_machine_judge(const struct krn_machine *m, krn_condition_visit *visit, void *arg)
+void system_limits_check(const struct system_limits *m, system_limits_visit *visit, void *arg)
 {
     const struct {
         const char *name, *what;
@@ -133,7 +133,7 @@ void krn_machine_judge(const struct krn_machine *m, krn_condition_visit *visit, 
         {"memory_maps", "the process may have only", m->maps_max, "memory maps",
          m->maps_max < MAPS},
         {"address_space", "the address space of the process is limited to",
-         m->address_bytes_max / MIB, "MB", m->address_bytes_max != KRN_UNLIMITED},
+         m->address_bytes_max / MIB, "MB", m->address_bytes_max != SYSTEM_LIMITS_UNLIMITED},
         {"file_size", "the process may write files of only", m->file_bytes_max / MIB, "MB",
          m->file_bytes_max / MIB < FILE_MIB},
         {"memory", "the node can use only", m->memory_bytes / MIB, "MB of memory",

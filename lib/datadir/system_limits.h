@@ -8,9 +8,9 @@
 
 #include <stdint.h>
 
-#define KRN_UNLIMITED UINT64_MAX /* also where something cannot be measured */
+#define SYSTEM_LIMITS_UNLIMITED UINT64_MAX /* also where something cannot be measured */
 
-struct krn_machine {
+struct system_limits {
     uint64_t files_max;         /* open files of the process: ulimit -n */
     uint64_t file_bytes_max;    /* of one file: ulimit -f */
     uint64_t address_bytes_max; /* of the process: ulimit -v */
@@ -23,11 +23,12 @@ struct krn_machine {
 };
 
 /* As sti_host.health_visit has it. */
-typedef void krn_condition_visit(void *arg, const char *instance, const char *condition, int level,
+typedef void system_limits_visit(void *arg, const char *instance, const char *condition, int level,
                                  const char *detail);
 
-void krn_machine_measure(const char *data_dir, struct krn_machine *out);
+void system_limits_measure(const char *data_dir, struct system_limits *out);
 /* Visit a condition of level STI_HEALTH_ADVICE for everything that a node should not run with. */
-void krn_machine_judge(const struct krn_machine *machine, krn_condition_visit *visit, void *arg);
+void system_limits_check(const struct system_limits *machine, system_limits_visit *visit,
+                         void *arg);
 
 #endif /* STREAMIT_LIB_DATADIR_SYSTEM_LIMITS_H */

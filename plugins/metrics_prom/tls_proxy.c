@@ -225,7 +225,7 @@ static int accept_one(struct mpr_relay *relay)
     (void)getnameinfo(&client->from.any, client->from_len, host, sizeof host, NULL, 0,
                       NI_NUMERICHOST);
     /* The port is at the same place in IPv4. */
-    gco_address(client->peer, sizeof client->peer, host, ntohs(client->from.in6.sin6_port));
+    address_format(client->peer, sizeof client->peer, host, ntohs(client->from.in6.sin6_port));
     client->limited = mpr_connection_open(relay->all, client->outer, &client->from.any);
     relay->clients[relay->count++] = client;
     return 0;

@@ -101,11 +101,11 @@ static int start(void *self, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
-    (void)gco_advertised_host(advertised_host, sizeof advertised_host, conf->advertised_host,
-                              conf->host);
-    gco_address(advertised, sizeof advertised, advertised_host,
-                conf->advertised_port > 0 ? (int)conf->advertised_port : port);
-    gco_address(address, sizeof address, conf->host, port);
+    (void)address_advertised_host(advertised_host, sizeof advertised_host, conf->advertised_host,
+                                  conf->host);
+    address_format(advertised, sizeof advertised, advertised_host,
+                   conf->advertised_port > 0 ? (int)conf->advertised_port : port);
+    address_format(address, sizeof address, conf->host, port);
     tls_start(node->h2_conf.tls);
     pco_start(&node->core, advertised);
     host->announce(host->ctx, address);

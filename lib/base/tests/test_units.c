@@ -40,7 +40,7 @@ static void test_numbers(void **state)
     (void)state;
     for (size_t i = 0; i < sizeof good / sizeof good[0]; i++) {
         int64_t value = -7;
-        assert_true(krn_units_parse(good[i].unit, good[i].text, &value));
+        assert_true(units_parse(good[i].unit, good[i].text, &value));
         assert_int_equal(value, good[i].value);
     }
 }
@@ -76,7 +76,7 @@ static void test_refused_numbers(void **state)
     (void)state;
     for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
         int64_t value;
-        assert_false(krn_units_parse(bad[i][0], bad[i][1], &value));
+        assert_false(units_parse(bad[i][0], bad[i][1], &value));
     }
 }
 
@@ -93,11 +93,11 @@ static void test_text(void **state)
                 {"s", 3600, "1h"},       {NULL, INT64_MIN, "-9223372036854775808"}};
     (void)state;
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
-        char text[KRN_UNITS_TEXT_MAX];
+        char text[UNITS_TEXT_MAX];
         int64_t again;
-        krn_units_text(rows[i].unit, rows[i].value, text);
+        units_text(rows[i].unit, rows[i].value, text);
         assert_string_equal(text, rows[i].text);
-        assert_true(krn_units_parse(rows[i].unit, text, &again));
+        assert_true(units_parse(rows[i].unit, text, &again));
         assert_int_equal(again, rows[i].value);
     }
 }
@@ -118,8 +118,8 @@ static void test_expected(void **state)
          "-1 or a size (such as 64k, 4M, 2G; a plain number counts bytes)"}};
     (void)state;
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
-        char text[KRN_UNITS_EXPECTED_MAX];
-        krn_units_expected(rows[i].unit, rows[i].min, rows[i].max, text);
+        char text[UNITS_EXPECTED_MAX];
+        units_expected(rows[i].unit, rows[i].min, rows[i].max, text);
         assert_string_equal(text, rows[i].text);
     }
 }
@@ -174,11 +174,11 @@ static void test_times(void **state)
     int64_t value;
     (void)state;
     for (size_t i = 0; i < sizeof good / sizeof good[0]; i++) {
-        assert_true(krn_units_time(good[i].text, now, &value));
+        assert_true(units_time(good[i].text, now, &value));
         assert_int_equal(value, good[i].value);
     }
     for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
-        assert_false(krn_units_time(bad[i], now, &value));
+        assert_false(units_time(bad[i], now, &value));
     }
 }
 

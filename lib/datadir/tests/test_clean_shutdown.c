@@ -22,26 +22,26 @@ static char *dir, file[600];
 static void test_it_counts_once(void **state)
 {
     (void)state;
-    assert_int_equal(krn_lastend_read(dir), STI_END_UNCLEAN); /* the first start */
-    krn_lastend_stopped(dir);
-    assert_int_equal(krn_lastend_read(dir), STI_END_ORDERLY);
-    assert_int_equal(krn_lastend_read(dir), STI_END_ORDERLY); /* the start has failed */
-    krn_lastend_running(dir);
-    assert_int_equal(krn_lastend_read(dir), STI_END_UNCLEAN); /* killed meanwhile */
+    assert_int_equal(clean_shutdown_read(dir), STI_END_UNCLEAN); /* the first start */
+    clean_shutdown_stopped(dir);
+    assert_int_equal(clean_shutdown_read(dir), STI_END_ORDERLY);
+    assert_int_equal(clean_shutdown_read(dir), STI_END_ORDERLY); /* the start has failed */
+    clean_shutdown_running(dir);
+    assert_int_equal(clean_shutdown_read(dir), STI_END_UNCLEAN); /* killed meanwhile */
 }
 
 static void test_a_failed_start_puts_it_back(void **state)
 {
     (void)state;
-    char text[KRN_LASTEND_MAX];
-    krn_lastend_stopped(dir);
-    size_t len = krn_lastend_keep(dir, text);
-    krn_lastend_running(dir);
-    krn_lastend_restore(dir, text, len);
-    assert_int_equal(krn_lastend_read(dir), STI_END_ORDERLY);
-    krn_lastend_restore(dir, text, 0);
-    assert_int_equal(krn_lastend_keep(dir, text), 0);
-    assert_int_equal(krn_lastend_read(dir), STI_END_UNCLEAN);
+    char text[CLEAN_SHUTDOWN_MAX];
+    clean_shutdown_stopped(dir);
+    size_t len = clean_shutdown_keep(dir, text);
+    clean_shutdown_running(dir);
+    clean_shutdown_restore(dir, text, len);
+    assert_int_equal(clean_shutdown_read(dir), STI_END_ORDERLY);
+    clean_shutdown_restore(dir, text, 0);
+    assert_int_equal(clean_shutdown_keep(dir, text), 0);
+    assert_int_equal(clean_shutdown_read(dir), STI_END_UNCLEAN);
 }
 
 /* As an earlier boot would have left it. */
@@ -49,16 +49,16 @@ static void test_another_boot(void **state)
 {
     (void)state;
     for (int running = 0; running < 2; running++) {
-        (running ? krn_lastend_running : krn_lastend_stopped)(dir);
+        (running ? clean_shutdown_running : clean_shutdown_stopped)(dir);
         int fd = open(file, O_WRONLY);
         assert_int_equal(pwrite(fd, "xxxxxxxx", 8, 8), 8);
         close(fd);
         int32_t end = running ? STI_END_POWER_LOST : STI_END_UNCLEAN;
-        assert_int_equal(krn_lastend_read(dir), end);
-        assert_int_equal(krn_lastend_read(dir), end); /* the start has failed */
+        assert_int_equal(clean_shutdown_read(dir), end);
+        assert_int_equal(clean_shutdown_read(dir), end); /* the start has failed */
     }
-    krn_lastend_running(dir);
-    assert_int_equal(krn_lastend_read(dir), STI_END_UNCLEAN);
+    clean_shutdown_running(dir);
+    assert_int_equal(clean_shutdown_read(dir), STI_END_UNCLEAN);
 }
 
 /* The folder was restored from a copy: its log may be older than what clients have read. */
@@ -70,7 +70,7 @@ static void test_a_copy(void **state)
     snprintf(copy, sizeof copy, "%s.copy", file);
     for (int kind = 0; kind < 4; kind++) {
         bool with_times = kind % 2 != 0;
-        (kind < 2 ? krn_lastend_stopped : krn_lastend_running)(dir);
+        (kind < 2 ? clean_shutdown_stopped : clean_shutdown_running)(dir);
         int from = open(file, O_RDONLY), to = open(copy, O_WRONLY | O_CREAT | O_EXCL, 0600);
         assert_int_equal(fstat(from, &st), 0);
         ssize_t len = read(from, text, sizeof text);
@@ -80,8 +80,8 @@ static void test_a_copy(void **state)
         close(from);
         close(to);
         assert_int_equal(rename(copy, file), 0);
-        assert_int_equal(krn_lastend_read(dir), STI_END_UNCLEAN);
-        krn_lastend_running(dir);
+        assert_int_equal(clean_shutdown_read(dir), STI_END_UNCLEAN);
+        clean_shutdown_running(dir);
     }
 }
 
@@ -90,11 +90,11 @@ static void test_it_cannot_be_written(void **state)
     (void)state;
     assert_int_equal(unlink(file), 0);
     assert_int_equal(mkdir(file, 0700), 0);
-    krn_lastend_stopped(dir);
-    assert_int_equal(krn_lastend_read(dir), STI_END_UNCLEAN);
+    clean_shutdown_stopped(dir);
+    assert_int_equal(clean_shutdown_read(dir), STI_END_UNCLEAN);
     assert_int_equal(rmdir(file), 0);
-    krn_lastend_stopped("/nonexistent");
-    assert_int_equal(krn_lastend_read("/nonexistent"), STI_END_UNCLEAN);
+    clean_shutdown_stopped("/nonexistent");
+    assert_int_equal(clean_shutdown_read("/nonexistent"), STI_END_UNCLEAN);
 }
 
 int main(void)

@@ -17,15 +17,17 @@
 
 static char *dir;
 
-static const struct krn_engine mapped = {.instance = "store", .engine = "storage_mmap"};
-static const struct krn_engine memory = {.instance = "store", .engine = "storage_memory"};
-static const struct krn_engine second = {.instance = "cache", .engine = "storage_memory"};
+static const struct plugin_marker mapped = {.instance = "store", .engine = "storage_mmap"};
+static const struct plugin_marker memory = {.instance = "store", .engine = "storage_memory"};
+static const struct plugin_marker second = {.instance = "cache", .engine = "storage_memory"};
 
-static int check(const struct krn_engine *one, const struct krn_engine *two, struct sti_err *err)
+static int check(const struct plugin_marker *one, const struct plugin_marker *two,
+                 struct sti_err *err)
 {
-    const struct krn_engine *const engines[] = {one, two, NULL};
+    const struct plugin_marker *const engines[] = {one, two, NULL};
     *err = (struct sti_err){0};
-    return krn_engine_check(dir, engines, (one != NULL ? 1u : 0u) + (two != NULL ? 1u : 0u), err);
+    return plugin_marker_check(dir, engines, (one != NULL ? 1u : 0u) + (two != NULL ? 1u : 0u),
+                               err);
 }
 
 static void path_of(const char *name, char *out, size_t size)
@@ -67,7 +69,7 @@ static void written_by_mapped(void)
 {
     struct sti_err err = {0};
     folder("store");
-    assert_int_equal(krn_engine_note(dir, &mapped, &err), STI_OK);
+    assert_int_equal(plugin_marker_note(dir, &mapped, &err), STI_OK);
     folder("store/t-0");
 }
 
@@ -78,7 +80,7 @@ static void test_the_same_engine_is_let_in(void **state)
     written_by_mapped();
     assert_int_equal(check(&mapped, NULL, &err), STI_OK);
     assert_int_equal(check(&mapped, &second, &err), STI_OK);
-    assert_int_equal(krn_engine_note(dir, &mapped, &err), STI_OK);
+    assert_int_equal(plugin_marker_note(dir, &mapped, &err), STI_OK);
     assert_int_equal(check(&mapped, NULL, &err), STI_OK);
 }
 
@@ -116,10 +118,10 @@ static void test_an_empty_folder_binds_nobody(void **state)
     struct sti_err err = {0};
     char text[64] = "";
     folder("store");
-    assert_int_equal(krn_engine_note(dir, &mapped, &err), STI_OK);
+    assert_int_equal(plugin_marker_note(dir, &mapped, &err), STI_OK);
     assert_int_equal(check(&memory, NULL, &err), STI_OK);
     assert_int_equal(check(NULL, NULL, &err), STI_OK);
-    assert_int_equal(krn_engine_note(dir, &memory, &err), STI_OK);
+    assert_int_equal(plugin_marker_note(dir, &memory, &err), STI_OK);
     size_t len = get("store/engine", text, sizeof text - 1);
     assert_true(len > 0);
     assert_int_equal(strncmp(text, "engine=storage_memory\n", 22), 0);
@@ -130,7 +132,7 @@ static void test_what_keeps_nothing_gets_no_folder(void **state)
     (void)state;
     struct sti_err err = {0};
     char path[512];
-    assert_int_equal(krn_engine_note(dir, &second, &err), STI_OK);
+    assert_int_equal(plugin_marker_note(dir, &second, &err), STI_OK);
     path_of("cache", path, sizeof path);
     assert_int_equal(access(path, F_OK), -1);
 }
@@ -178,7 +180,7 @@ static void test_damage_of_the_file_is_named(void **state)
     path_of("store/engine", path, sizeof path);
     assert_int_equal(unlink(path), 0);
     assert_int_equal(check(&mapped, NULL, &err), STI_OK);
-    assert_int_equal(krn_engine_note(dir, &mapped, &err), STI_OK);
+    assert_int_equal(plugin_marker_note(dir, &mapped, &err), STI_OK);
     assert_int_equal(get("store/engine", bad, sizeof bad), len);
     assert_memory_equal(bad, text, len);
 }

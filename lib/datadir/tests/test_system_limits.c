@@ -26,21 +26,21 @@ static void on_condition(void *arg, const char *instance, const char *name, int 
     (void)snprintf(seen + len, sizeof seen - len, "%s: %s\n", name, detail);
 }
 
-static const char *judged(const struct krn_machine *machine)
+static const char *judged(const struct system_limits *machine)
 {
     seen[0] = '\0';
-    krn_machine_judge(machine, on_condition, NULL);
+    system_limits_check(machine, on_condition, NULL);
     return seen;
 }
 
-static const struct krn_machine good = {.files_max = 20000,
-                                        .file_bytes_max = KRN_UNLIMITED,
-                                        .address_bytes_max = KRN_UNLIMITED,
-                                        .maps_max = 65530,
-                                        .memory_bytes = 2 * GIB,
-                                        .disk_bytes = 100 * GIB,
-                                        .disk_free_bytes = 50 * GIB,
-                                        .disk_type = EXT4_SUPER_MAGIC};
+static const struct system_limits good = {.files_max = 20000,
+                                          .file_bytes_max = SYSTEM_LIMITS_UNLIMITED,
+                                          .address_bytes_max = SYSTEM_LIMITS_UNLIMITED,
+                                          .maps_max = 65530,
+                                          .memory_bytes = 2 * GIB,
+                                          .disk_bytes = 100 * GIB,
+                                          .disk_free_bytes = 50 * GIB,
+                                          .disk_type = EXT4_SUPER_MAGIC};
 
 static void test_a_good_machine_has_no_findings(void **state)
 {
@@ -51,7 +51,7 @@ static void test_a_good_machine_has_no_findings(void **state)
 static void test_each_limit(void **state)
 {
     (void)state;
-    struct krn_machine m = good;
+    struct system_limits m = good;
     m.files_max = 256;
     assert_string_equal(judged(&m), "open_files: the process may open only 256 files\n");
     m = good;
@@ -83,13 +83,13 @@ static void test_each_limit(void **state)
 static void test_this_machine_is_measured(void **state)
 {
     (void)state;
-    struct krn_machine m;
-    krn_machine_measure("/proc", &m);
-    assert_true(m.files_max > 0 && m.memory_bytes > 0 && m.memory_bytes != KRN_UNLIMITED);
+    struct system_limits m;
+    system_limits_measure("/proc", &m);
+    assert_true(m.files_max > 0 && m.memory_bytes > 0 && m.memory_bytes != SYSTEM_LIMITS_UNLIMITED);
     assert_int_equal(m.disk_type, PROC_SUPER_MAGIC);
-    krn_machine_measure("/no/such/folder", &m);
+    system_limits_measure("/no/such/folder", &m);
     assert_int_equal(m.disk_type, 0);
-    assert_true(m.disk_bytes == KRN_UNLIMITED);
+    assert_true(m.disk_bytes == SYSTEM_LIMITS_UNLIMITED);
 }
 
 int main(void)

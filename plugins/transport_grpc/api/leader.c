@@ -19,8 +19,8 @@
 void gsv_advertised_init(struct gsv *gsv)
 {
     const struct gsv_conf *conf = gsv->conf;
-    gsv->advertise_dialed = !gco_advertised_host(gsv->advertised_host, sizeof gsv->advertised_host,
-                                                 conf->advertised_host, conf->host);
+    gsv->advertise_dialed = !address_advertised_host(
+        gsv->advertised_host, sizeof gsv->advertised_host, conf->advertised_host, conf->host);
 }
 
 /* The address that the client dialed, "host:port", "[::1]:port" or "host". @return false: the
@@ -80,7 +80,7 @@ char *gsv_leader_hint(const struct gsv_rpc *rpc, struct gsv_arena *arena, int32_
         out = gsv_arena_alloc(arena, 1, sizeof host + 16);
     }
     if (out != NULL) {
-        gco_address(out, sizeof host + 16, host, port);
+        address_format(out, sizeof host + 16, host, port);
     }
     return out;
 }

@@ -105,7 +105,7 @@ static int port_open(struct tgr_transport *t, struct sti_err *err)
 {
     const struct gsv_conf *conf = t->conf;
     char address[320];
-    gco_address(address, sizeof address, conf->host, (int)conf->port);
+    address_format(address, sizeof address, conf->host, (int)conf->port);
     grpc_server_credentials *credentials = tgr_credentials(t);
     t->port = grpc_server_add_http2_port(t->server, address, credentials);
     grpc_server_credentials_release(credentials);
