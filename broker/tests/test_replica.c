@@ -260,7 +260,7 @@ static void test_a_gap_across_the_end(void **state)
 {
     struct fixture *fix = *state;
     struct sti_replica_append append;
-    uint8_t bytes[STI_BATCH_HEADER_LEN];
+    uint8_t bytes[STI_BATCH_HEADER_LEN] = {0};
     const struct sti_slice gap = sti_slice_borrow(bytes, sizeof bytes);
     elect(fix, 0);
     fix_produce(fix, "t", 0, 10);

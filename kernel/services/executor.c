@@ -9,6 +9,8 @@
 #include <string.h>
 #include <time.h>
 
+#include "lib/base/assert.h"
+
 enum {
     STRAND_BURST = 64, /* tasks of one strand before others get their turn */
     PROBE_EVERY = 32   /* one in this number of tasks is measured                 */
@@ -43,7 +45,8 @@ struct strand {
     struct sti_task *ready;           /* oldest first; owned by the thread that runs it    */
     struct krn_executor *executor;
 };
-_Static_assert(sizeof(struct strand) <= sizeof(struct sti_strand), "a strand fits its words");
+_Static_assert(sizeof(struct strand) <= STRAND_THREAD_WORD * sizeof(uint64_t),
+               "a strand fits its words");
 
 static struct sti_task busy_mark; /* ends an inbox of a strand that is queued or running */
 #define BUSY (&busy_mark)
@@ -247,6 +250,24 @@ static void strand_gather(struct strand *s)
     s->ready = ready;
 }
 
+/* Run one task of a strand. The calling thread may be inside a task of another strand.
+ * @return false if the task called krn_strand_fini: the memory of the strand may be gone */
+static bool strand_run_task(struct strand *s, struct sti_task *task)
+{
+    struct sti_strand *strand = (struct sti_strand *)(void *)s;
+    struct strand *outer = running_strand;
+    atomic_fetch_add_explicit(&s->executor->tasks_run, 1, memory_order_relaxed);
+    running_strand = s;
+    strand_set_current(strand, true);
+    task->run(task);
+    bool alive = running_strand != NULL;
+    if (alive) {
+        strand_set_current(strand, false);
+    }
+    running_strand = outer;
+    return alive;
+}
+
 static void strand_run(struct sti_task *self)
 {
     struct strand *s = (struct strand *)(void *)self;
@@ -265,13 +286,9 @@ static void strand_run(struct sti_task *self)
         }
         struct sti_task *task = s->ready;
         s->ready = task->next;
-        atomic_fetch_add_explicit(&ex->tasks_run, 1, memory_order_relaxed);
-        running_strand = s;
-        task->run(task);
-        if (running_strand == NULL) {
-            return; /* the task called krn_strand_fini: the memory is gone */
+        if (!strand_run_task(s, task)) {
+            return;
         }
-        running_strand = NULL;
     }
     krn_executor_post(ex, &s->task);
 }
@@ -302,19 +319,14 @@ bool krn_strand_try_run(struct sti_strand *strand, struct sti_task *task)
 {
     struct strand *s = strand_of(strand);
     struct krn_executor *ex = s->executor;
-    struct strand *outer = running_strand; /* the caller may run on another strand */
     struct sti_task *expected = IDLE;
     if (!atomic_compare_exchange_strong_explicit(&s->inbox, &expected, BUSY, memory_order_acq_rel,
                                                  memory_order_relaxed)) {
         return false;
     }
-    atomic_fetch_add_explicit(&ex->tasks_run, 1, memory_order_relaxed);
-    running_strand = s;
-    task->run(task);
-    bool gone = running_strand == NULL; /* the task called krn_strand_fini */
-    running_strand = outer;
+    bool alive = strand_run_task(s, task);
     expected = BUSY;
-    if (!gone && !atomic_compare_exchange_strong_explicit(
+    if (alive && !atomic_compare_exchange_strong_explicit(
                      &s->inbox, &expected, IDLE, memory_order_acq_rel, memory_order_relaxed)) {
         krn_executor_post(ex, &s->task);
     }

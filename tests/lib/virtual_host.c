@@ -4,6 +4,7 @@
  * a timer, or a strand that has tasks. A strand has one event at most, so its tasks run one after
  * the other.
  */
+#include "lib/base/assert.h"
 #include "virtual_inner.h"
 
 #include <stdio.h>
@@ -122,9 +123,11 @@ static void strand_run(struct virtual_node *node, struct sti_strand *given, stru
     struct frame frame = {.outer = vh->fiber->frame, .strand = (struct strand *)(void *)given};
     frame.strand->busy = true;
     vh->fiber->frame = &frame;
+    strand_set_current(given, true);
     task->run(task);
     vh->fiber->frame = frame.outer;
     if (frame.strand != NULL) {
+        strand_set_current(given, false);
         frame.strand->busy = frame.strand->first != NULL;
         if (frame.strand->busy) {
             virtual_event_new(node, virtual_soon_us(vh))->strand = given;
