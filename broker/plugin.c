@@ -129,7 +129,7 @@ static int broker_create(const struct sti_host *host, const void *options, void 
 static int broker_bind(struct broker *broker, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
-    const struct brk_conf *conf = BRK_CONTAINER_OF(broker->defaults, struct brk_conf, defaults);
+    const struct brk_conf *conf = STI_CONTAINER_OF(broker->defaults, struct brk_conf, defaults);
     int rc = host->bind(host->ctx, STI_METADATA_ID, conf->metadata, STI_METADATA_MAJOR,
                         STI_METADATA_MINOR, &broker->metadata, err);
     if (rc == STI_OK) {

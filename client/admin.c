@@ -51,7 +51,7 @@ struct create_ask {
 static int create_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
                         struct cl_failure *failure)
 {
-    struct create_ask *create = CL_CONTAINER_OF(ask, struct create_ask, ask);
+    struct create_ask *create = STI_CONTAINER_OF(ask, struct create_ask, ask);
     Streamit__V1__CreateTopicResponse *m =
         streamit__v1__create_topic_response__unpack(NULL, len, data);
     if (m == NULL) {
@@ -147,7 +147,7 @@ struct topics_block {
 static int list_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
                       struct cl_failure *failure)
 {
-    struct list_ask *list = CL_CONTAINER_OF(ask, struct list_ask, ask);
+    struct list_ask *list = STI_CONTAINER_OF(ask, struct list_ask, ask);
     Streamit__V1__ListTopicsResponse *m =
         streamit__v1__list_topics_response__unpack(NULL, len, data);
     if (m == NULL) {
@@ -190,7 +190,7 @@ int sti_admin_list_topics(struct sti_client *client, struct sti_admin_topics **o
 void sti_admin_topics_free(struct sti_admin_topics *topics)
 {
     if (topics != NULL) {
-        struct topics_block *block = CL_CONTAINER_OF(topics, struct topics_block, topics);
+        struct topics_block *block = STI_CONTAINER_OF(topics, struct topics_block, topics);
         streamit__v1__list_topics_response__free_unpacked(block->message, NULL);
         free(block);
     }
@@ -236,7 +236,7 @@ static int describe_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
                           struct cl_failure *failure)
 {
     static const char *const sources[] = {"default", "node", "topic", "cluster"};
-    struct describe_ask *describe = CL_CONTAINER_OF(ask, struct describe_ask, ask);
+    struct describe_ask *describe = STI_CONTAINER_OF(ask, struct describe_ask, ask);
     struct description_block *block = calloc(1, sizeof *block);
     if (block == NULL) {
         return no_memory(&failure->err);
@@ -296,7 +296,7 @@ static int describe(struct sti_client *client, const char *name, int32_t leader_
 
 static struct description_block *block_of(struct sti_admin_description *description)
 {
-    return CL_CONTAINER_OF(description, struct description_block, description);
+    return STI_CONTAINER_OF(description, struct description_block, description);
 }
 
 /* Take the rows of the partitions that a node leads out of its own answer. */
@@ -424,7 +424,7 @@ struct leader_ask {
 static int leader_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
                         struct cl_failure *failure)
 {
-    struct leader_ask *leader = CL_CONTAINER_OF(ask, struct leader_ask, ask);
+    struct leader_ask *leader = STI_CONTAINER_OF(ask, struct leader_ask, ask);
     Streamit__V1__FindLeaderResponse *m =
         streamit__v1__find_leader_response__unpack(NULL, len, data);
     if (m == NULL) {
@@ -461,7 +461,7 @@ struct offset_ask {
 static int offset_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
                         struct cl_failure *failure)
 {
-    struct offset_ask *offset = CL_CONTAINER_OF(ask, struct offset_ask, ask);
+    struct offset_ask *offset = STI_CONTAINER_OF(ask, struct offset_ask, ask);
     Streamit__V1__ListOffsetsResponse *m =
         streamit__v1__list_offsets_response__unpack(NULL, len, data);
     int rc = STI_OK;

@@ -119,7 +119,7 @@ static int list_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
     block->message = m;
     block->access = (struct sti_admin_access){
         .user_count = m->n_users, .acl_count = m->n_acls, .users = users, .acls = block->acls};
-    CL_CONTAINER_OF(ask, struct list_ask, ask)->access = &block->access;
+    STI_CONTAINER_OF(ask, struct list_ask, ask)->access = &block->access;
     return STI_OK;
 }
 
@@ -153,7 +153,7 @@ int sti_admin_list_acls(struct sti_client *client, struct sti_admin_access **out
 void sti_admin_access_free(struct sti_admin_access *access)
 {
     if (access != NULL) {
-        struct access_block *block = CL_CONTAINER_OF(access, struct access_block, access);
+        struct access_block *block = STI_CONTAINER_OF(access, struct access_block, access);
         streamit__v1__access_response__free_unpacked(block->message, NULL);
         free(block);
     }

@@ -42,7 +42,7 @@ static struct sti_admin_node node_of(const Streamit__V1__NodeDescription *n)
 static int describe_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
                           struct cl_failure *failure)
 {
-    struct describe_ask *describe = CL_CONTAINER_OF(ask, struct describe_ask, ask);
+    struct describe_ask *describe = STI_CONTAINER_OF(ask, struct describe_ask, ask);
     Streamit__V1__DescribeClusterResponse *m =
         streamit__v1__describe_cluster_response__unpack(NULL, len, data);
     bool good = m != NULL && m->partitions != NULL;
@@ -107,7 +107,7 @@ int sti_admin_describe_cluster(struct sti_client *client, struct sti_admin_clust
 void sti_admin_cluster_free(struct sti_admin_cluster *cluster)
 {
     if (cluster != NULL) {
-        struct cluster_block *block = CL_CONTAINER_OF(cluster, struct cluster_block, cluster);
+        struct cluster_block *block = STI_CONTAINER_OF(cluster, struct cluster_block, cluster);
         streamit__v1__describe_cluster_response__free_unpacked(block->message, NULL);
         free(block);
     }
@@ -123,7 +123,7 @@ struct change_ask {
 static int change_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
                         struct cl_failure *failure)
 {
-    struct change_ask *change = CL_CONTAINER_OF(ask, struct change_ask, ask);
+    struct change_ask *change = STI_CONTAINER_OF(ask, struct change_ask, ask);
     Streamit__V1__ChangeClusterResponse *m =
         streamit__v1__change_cluster_response__unpack(NULL, len, data);
     if (m == NULL) {

@@ -51,7 +51,7 @@ static void messages_free(struct list_message *messages)
 static int list_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
                       struct cl_failure *failure)
 {
-    struct list_ask *list = CL_CONTAINER_OF(ask, struct list_ask, ask);
+    struct list_ask *list = STI_CONTAINER_OF(ask, struct list_ask, ask);
     Streamit__V1__ListGroupsResponse *m =
         streamit__v1__list_groups_response__unpack(NULL, len, data);
     struct list_message *message = m == NULL ? NULL : malloc(sizeof *message);
@@ -176,7 +176,7 @@ int sti_admin_list_groups(struct sti_client *client, struct sti_admin_groups **o
 void sti_admin_groups_free(struct sti_admin_groups *groups)
 {
     if (groups != NULL) {
-        struct groups_block *block = CL_CONTAINER_OF(groups, struct groups_block, groups);
+        struct groups_block *block = STI_CONTAINER_OF(groups, struct groups_block, groups);
         messages_free(block->messages);
         free(block);
     }
@@ -231,7 +231,7 @@ static struct sti_admin_group_offset offset_of(const Streamit__V1__GroupPartitio
 static int describe_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
                           struct cl_failure *failure)
 {
-    struct group_ask *group = CL_CONTAINER_OF(ask, struct group_ask, ask);
+    struct group_ask *group = STI_CONTAINER_OF(ask, struct group_ask, ask);
     Streamit__V1__DescribeGroupResponse *m =
         streamit__v1__describe_group_response__unpack(NULL, len, data);
     bool good = m != NULL;
@@ -290,7 +290,7 @@ void sti_admin_group_description_free(struct sti_admin_group_description *descri
     if (description == NULL) {
         return;
     }
-    struct group_block *block = CL_CONTAINER_OF(description, struct group_block, group);
+    struct group_block *block = STI_CONTAINER_OF(description, struct group_block, group);
     if (block->description != NULL) {
         streamit__v1__describe_group_response__free_unpacked(block->description, NULL);
     }
@@ -305,7 +305,7 @@ void sti_admin_group_description_free(struct sti_admin_group_description *descri
 static int reset_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
                        struct cl_failure *failure)
 {
-    struct group_ask *group = CL_CONTAINER_OF(ask, struct group_ask, ask);
+    struct group_ask *group = STI_CONTAINER_OF(ask, struct group_ask, ask);
     Streamit__V1__ResetOffsetsResponse *m =
         streamit__v1__reset_offsets_response__unpack(NULL, len, data);
     struct group_block *block = m == NULL ? NULL : group_block_new(0, m->n_partitions);

@@ -172,7 +172,7 @@ static void call_release(struct cl_call *call)
 
 static void call_complete(struct cl_tag *tag, bool ok)
 {
-    struct cl_call *call = CL_CONTAINER_OF(tag, struct cl_call, tag);
+    struct cl_call *call = STI_CONTAINER_OF(tag, struct cl_call, tag);
     struct cl_failure failure;
     grpc_byte_buffer *in = call->in;
     bool good = ok && call->status == GRPC_STATUS_OK && in != NULL;
@@ -203,7 +203,7 @@ static void call_fail(struct cl_call *call, int code, const char *why)
 
 static void call_connected(struct cl_connect *connect, const struct cl_failure *failure)
 {
-    struct cl_call *call = CL_CONTAINER_OF(connect, struct cl_call, connect);
+    struct cl_call *call = STI_CONTAINER_OF(connect, struct cl_call, connect);
     struct cl_conn *conn = connect->conn;
     if (failure != NULL) {
         call_release(call);

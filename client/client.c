@@ -309,7 +309,7 @@ static void connect_end(struct cl_connect *connect, bool connected)
 
 static void why_complete(struct cl_tag *tag, bool ok)
 {
-    struct cl_connect *connect = CL_CONTAINER_OF(tag, struct cl_connect, tag);
+    struct cl_connect *connect = STI_CONTAINER_OF(tag, struct cl_connect, tag);
     bool failed = connect->status == GRPC_STATUS_UNAVAILABLE;
     (void)ok;
     if (failed) {
@@ -371,7 +371,7 @@ static void connect_step(struct cl_connect *connect)
 static void connect_complete(struct cl_tag *tag, bool ok)
 {
     (void)ok; /* false: the time is over, which connect_step sees for itself */
-    connect_step(CL_CONTAINER_OF(tag, struct cl_connect, tag));
+    connect_step(STI_CONTAINER_OF(tag, struct cl_connect, tag));
 }
 
 void cl_connect_start(struct cl_connect *connect, struct cl_conn *conn, uint64_t due_us)

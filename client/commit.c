@@ -120,7 +120,7 @@ static int offsets_add(struct commit *commit, const struct sti_assigned *offsets
 static int commit_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
                         struct cl_failure *failure)
 {
-    struct commit *commit = CL_CONTAINER_OF(ask, struct commit, ask);
+    struct commit *commit = STI_CONTAINER_OF(ask, struct commit, ask);
     Streamit__V1__CommitOffsetsResponse *m =
         streamit__v1__commit_offsets_response__unpack(NULL, len, data);
     int rc = STI_OK;
@@ -200,7 +200,7 @@ static bool is_news(int code)
 
 static void commit_done(struct cl_ask *ask, const struct sti_err *err)
 {
-    struct commit *commit = CL_CONTAINER_OF(ask, struct commit, ask);
+    struct commit *commit = STI_CONTAINER_OF(ask, struct commit, ask);
     struct member *m = commit->member;
     struct sti_consumer *c = m->consumer;
     if (err != NULL) {
@@ -245,7 +245,7 @@ static bool commit_push(struct commit *commit)
 
 void commit_turn_fire(struct cl_alarm *alarm, bool cancelled)
 {
-    struct member *m = CL_CONTAINER_OF(alarm, struct member, commit_turn);
+    struct member *m = STI_CONTAINER_OF(alarm, struct member, commit_turn);
     struct sti_consumer *c = m->consumer;
     (void)cancelled;
     pthread_mutex_lock(&c->mu);
@@ -383,7 +383,7 @@ struct committed_ask {
 static int committed_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
                            struct cl_failure *failure)
 {
-    struct committed_ask *committed = CL_CONTAINER_OF(ask, struct committed_ask, ask);
+    struct committed_ask *committed = STI_CONTAINER_OF(ask, struct committed_ask, ask);
     Streamit__V1__FetchOffsetsResponse *m =
         streamit__v1__fetch_offsets_response__unpack(NULL, len, data);
     int rc = STI_OK;

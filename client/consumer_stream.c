@@ -53,7 +53,7 @@ void consumer_drop(struct reader *r, bool told)
 
 static void reader_retry_fire(struct cl_alarm *alarm, bool cancelled)
 {
-    struct reader *r = CL_CONTAINER_OF(alarm, struct reader, retry);
+    struct reader *r = STI_CONTAINER_OF(alarm, struct reader, retry);
     struct sti_consumer *c = r->consumer;
     (void)cancelled;
     pthread_mutex_lock(&c->mu);
@@ -132,7 +132,7 @@ static bool reader_returns(struct reader *r, const struct cl_fetch_row *row)
 
 static void stream_retry_fire(struct cl_alarm *alarm, bool cancelled)
 {
-    struct fstream *s = CL_CONTAINER_OF(alarm, struct fstream, retry);
+    struct fstream *s = STI_CONTAINER_OF(alarm, struct fstream, retry);
     struct sti_consumer *c = s->consumer;
     (void)cancelled;
     pthread_mutex_lock(&c->mu);
@@ -361,7 +361,7 @@ static void op_done(struct fstream *s)
 
 static void send_complete(struct cl_tag *tag, bool ok)
 {
-    struct fstream *s = CL_CONTAINER_OF(tag, struct fstream, send_tag);
+    struct fstream *s = STI_CONTAINER_OF(tag, struct fstream, send_tag);
     (void)ok;
     grpc_byte_buffer_destroy(s->out);
     pthread_mutex_lock(&s->consumer->mu);
@@ -371,7 +371,7 @@ static void send_complete(struct cl_tag *tag, bool ok)
 
 static void recv_complete(struct cl_tag *tag, bool ok)
 {
-    struct fstream *s = CL_CONTAINER_OF(tag, struct fstream, recv_tag);
+    struct fstream *s = STI_CONTAINER_OF(tag, struct fstream, recv_tag);
     struct sti_consumer *c = s->consumer;
     pthread_mutex_lock(&c->mu);
     c->pending++;
@@ -392,7 +392,7 @@ static void recv_complete(struct cl_tag *tag, bool ok)
 
 static void status_complete(struct cl_tag *tag, bool ok)
 {
-    struct fstream *s = CL_CONTAINER_OF(tag, struct fstream, status_tag);
+    struct fstream *s = STI_CONTAINER_OF(tag, struct fstream, status_tag);
     (void)ok;
     pthread_mutex_lock(&s->consumer->mu);
     s->consumer->pending++;
@@ -428,7 +428,7 @@ static void watch_arm(struct fstream *s, uint64_t now_us)
 /* The server has had nothing to say, not even that there is no news; or there is a new leader. */
 static void watch_fire(struct cl_alarm *alarm, bool cancelled)
 {
-    struct fstream *s = CL_CONTAINER_OF(alarm, struct fstream, watch);
+    struct fstream *s = STI_CONTAINER_OF(alarm, struct fstream, watch);
     struct sti_consumer *c = s->consumer;
     uint64_t wait_us = (uint64_t)c->config.max_wait_ms * 1000u, now = cl_now_us();
     (void)cancelled;
@@ -546,7 +546,7 @@ static void stream_start(struct fstream *s)
 
 static void stream_connected(struct cl_connect *connect, const struct cl_failure *failure)
 {
-    struct fstream *s = CL_CONTAINER_OF(connect, struct fstream, connect);
+    struct fstream *s = STI_CONTAINER_OF(connect, struct fstream, connect);
     struct sti_consumer *c = s->consumer;
     pthread_mutex_lock(&c->mu);
     if (failure != NULL && !c->closing) {

@@ -32,10 +32,9 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
+#include "lib/base/list.h"
 #include "streamit/client.h"
 #include "streamit/v1/streamit.pb-c.h"
-
-#define CL_CONTAINER_OF(ptr, type, member) ((type *)(void *)((char *)(ptr)-offsetof(type, member)))
 
 #define CL_DEADLINE_SLACK_US 500000u /* the server's own TIMED_OUT shall come first */
 

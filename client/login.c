@@ -84,7 +84,7 @@ static void token_set(struct cl_auth *auth, const char *token)
 static int login_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
                        struct cl_failure *failure)
 {
-    struct sti_admin_token *out = &CL_CONTAINER_OF(ask, struct cl_login, ask)->answer;
+    struct sti_admin_token *out = &STI_CONTAINER_OF(ask, struct cl_login, ask)->answer;
     Streamit__V1__LoginResponse *m = streamit__v1__login_response__unpack(NULL, len, data);
     bool good = m != NULL && token_valid(m->token);
     if (good) {
@@ -139,7 +139,7 @@ static void login_failed(struct cl_login *login, const struct sti_err *err)
 
 static void login_done(struct cl_ask *ask, const struct sti_err *err)
 {
-    struct cl_login *login = CL_CONTAINER_OF(ask, struct cl_login, ask);
+    struct cl_login *login = STI_CONTAINER_OF(ask, struct cl_login, ask);
     struct sti_client *client = ask->client;
     pthread_mutex_lock(&client->mu);
     login->running = false;
@@ -181,7 +181,7 @@ static struct cl_ask *login_prepare(struct cl_conn *conn)
 
 static void renew_fire(struct cl_alarm *alarm, bool cancelled)
 {
-    struct sti_client *client = CL_CONTAINER_OF(alarm, struct sti_client, auth.renew);
+    struct sti_client *client = STI_CONTAINER_OF(alarm, struct sti_client, auth.renew);
     struct cl_auth *auth = &client->auth;
     struct cl_conn *other = cl_conn_any(client, NULL);
     struct cl_ask *ask = NULL;
@@ -215,7 +215,7 @@ static void connect_go(struct cl_connect *connect)
 
 static void wait_fire(struct cl_alarm *alarm, bool cancelled)
 {
-    struct cl_connect *connect = CL_CONTAINER_OF(alarm, struct cl_connect, wait);
+    struct cl_connect *connect = STI_CONTAINER_OF(alarm, struct cl_connect, wait);
     struct cl_conn *conn = connect->conn;
     struct sti_client *client = conn->client;
     struct cl_failure failure = {.retry_after_ms = 0};

@@ -91,7 +91,7 @@ static void called(struct cl_call *call, grpc_byte_buffer *in, const struct cl_f
 
 static void turn_fire(struct cl_alarm *alarm, bool cancelled)
 {
-    struct member *m = CL_CONTAINER_OF(alarm, struct member, turn);
+    struct member *m = STI_CONTAINER_OF(alarm, struct member, turn);
     struct sti_consumer *c = m->consumer;
     (void)cancelled;
     pthread_mutex_lock(&c->mu);
@@ -232,7 +232,7 @@ static uint64_t told(struct member *m, const Streamit__V1__PollAssignmentRespons
 
 static void called(struct cl_call *call, grpc_byte_buffer *in, const struct cl_failure *failure)
 {
-    struct member *m = CL_CONTAINER_OF(call, struct member, call);
+    struct member *m = STI_CONTAINER_OF(call, struct member, call);
     struct sti_consumer *c = m->consumer;
     Streamit__V1__PollAssignmentResponse *answer = NULL;
     struct cl_share *shares = NULL;
@@ -272,7 +272,7 @@ static void called(struct cl_call *call, grpc_byte_buffer *in, const struct cl_f
 /* Nothing is read for it while the application does not poll, so that others can. */
 static void watch_fire(struct cl_alarm *alarm, bool cancelled)
 {
-    struct member *m = CL_CONTAINER_OF(alarm, struct member, watch);
+    struct member *m = STI_CONTAINER_OF(alarm, struct member, watch);
     struct sti_consumer *c = m->consumer;
     uint64_t most_us = (uint64_t)m->config.max_poll_interval_ms * 1000u;
     (void)cancelled;

@@ -233,7 +233,7 @@ void producer_batch_end(struct batch *b, const Streamit__V1__ProduceResult *resu
 
 static void ended_fire(struct cl_alarm *alarm, bool cancelled)
 {
-    struct sti_producer *producer = CL_CONTAINER_OF(alarm, struct sti_producer, ended_alarm);
+    struct sti_producer *producer = STI_CONTAINER_OF(alarm, struct sti_producer, ended_alarm);
     (void)cancelled;
     pthread_mutex_lock(&producer->mu);
     producer->ended_armed = false;
@@ -309,7 +309,7 @@ struct batch *producer_open_take(struct partition *part)
 
 static void linger_fire(struct cl_alarm *alarm, bool cancelled)
 {
-    struct sti_producer *producer = CL_CONTAINER_OF(alarm, struct sti_producer, linger);
+    struct sti_producer *producer = STI_CONTAINER_OF(alarm, struct sti_producer, linger);
     uint64_t linger_us = (uint64_t)producer->config.linger_ms * 1000u;
     (void)cancelled;
     pthread_mutex_lock(&producer->mu);

@@ -38,7 +38,7 @@ enum { REFUSALS_FREE = 3, EPOCH_MAX = INT16_MAX, FINISH_WAIT_US = 10000 };
 
 static int id_parse(struct cl_ask *ask, const uint8_t *data, size_t len, struct cl_failure *failure)
 {
-    struct sti_producer *producer = CL_CONTAINER_OF(ask, struct sti_producer, id_ask);
+    struct sti_producer *producer = STI_CONTAINER_OF(ask, struct sti_producer, id_ask);
     Streamit__V1__InitProducerResponse *m =
         streamit__v1__init_producer_response__unpack(NULL, len, data);
     if (m == NULL) {
@@ -54,7 +54,7 @@ static int id_parse(struct cl_ask *ask, const uint8_t *data, size_t len, struct 
 
 static void id_done(struct cl_ask *ask, const struct sti_err *err)
 {
-    struct sti_producer *producer = CL_CONTAINER_OF(ask, struct sti_producer, id_ask);
+    struct sti_producer *producer = STI_CONTAINER_OF(ask, struct sti_producer, id_ask);
     pthread_mutex_lock(&producer->mu);
     producer->id_wanted = false;
     if (err != NULL && !cl_may_retry(err->traits, true) && err->code != STI_E_CANCELLED) {
@@ -73,7 +73,7 @@ static void id_done(struct cl_ask *ask, const struct sti_err *err)
 /* On the poll thread, since an ask may end while it is being started. */
 static void id_fire(struct cl_alarm *alarm, bool cancelled)
 {
-    struct sti_producer *producer = CL_CONTAINER_OF(alarm, struct sti_producer, id_alarm);
+    struct sti_producer *producer = STI_CONTAINER_OF(alarm, struct sti_producer, id_alarm);
     Streamit__V1__InitProducerRequest request = STREAMIT__V1__INIT_PRODUCER_REQUEST__INIT;
     (void)cancelled;
     producer->id_ask.request = &request.base;
@@ -283,7 +283,7 @@ static bool row_failed(struct batch *b, const struct cl_failure *failure)
 
 static void retry_fire(struct cl_alarm *alarm, bool cancelled)
 {
-    struct partition *part = CL_CONTAINER_OF(alarm, struct partition, retry);
+    struct partition *part = STI_CONTAINER_OF(alarm, struct partition, retry);
     struct sti_producer *producer = part->topic->producer;
     (void)cancelled; /* by close, which fails what is left */
     pthread_mutex_lock(&producer->mu);
@@ -440,7 +440,7 @@ static bool batch_expire(struct batch *b)
 
 void producer_expiry_fire(struct cl_alarm *alarm, bool cancelled)
 {
-    struct sti_producer *producer = CL_CONTAINER_OF(alarm, struct sti_producer, expiry);
+    struct sti_producer *producer = STI_CONTAINER_OF(alarm, struct sti_producer, expiry);
     uint64_t timeout_us = (uint64_t)producer->config.delivery_timeout_ms * 1000u;
     pthread_mutex_lock(&producer->mu);
     producer->expiry_armed = false;

@@ -139,7 +139,7 @@ static void stream_release(struct pstream *s)
 
 static void stream_retry_fire(struct cl_alarm *alarm, bool cancelled)
 {
-    struct pstream *s = CL_CONTAINER_OF(alarm, struct pstream, retry);
+    struct pstream *s = STI_CONTAINER_OF(alarm, struct pstream, retry);
     (void)cancelled;
     pthread_mutex_lock(&s->producer->mu);
     s->backing_off = false;
@@ -192,7 +192,7 @@ static void stream_ops(struct pstream *s)
 
 static void stream_connected(struct cl_connect *connect, const struct cl_failure *failure)
 {
-    struct pstream *s = CL_CONTAINER_OF(connect, struct pstream, connect);
+    struct pstream *s = STI_CONTAINER_OF(connect, struct pstream, connect);
     struct sti_producer *producer = s->producer;
     pthread_mutex_lock(&producer->mu);
     if (failure != NULL || producer->closing) {
@@ -481,18 +481,18 @@ static void stream_pump(struct pstream *s)
 static void init_complete(struct cl_tag *tag, bool ok)
 {
     (void)ok; /* a failure shows in the status */
-    stream_completed(CL_CONTAINER_OF(tag, struct pstream, init_tag));
+    stream_completed(STI_CONTAINER_OF(tag, struct pstream, init_tag));
 }
 
 static void close_complete(struct cl_tag *tag, bool ok)
 {
     (void)ok;
-    stream_completed(CL_CONTAINER_OF(tag, struct pstream, close_tag));
+    stream_completed(STI_CONTAINER_OF(tag, struct pstream, close_tag));
 }
 
 static void send_complete(struct cl_tag *tag, bool ok)
 {
-    struct pstream *s = CL_CONTAINER_OF(tag, struct pstream, send_tag);
+    struct pstream *s = STI_CONTAINER_OF(tag, struct pstream, send_tag);
     (void)ok;
     grpc_byte_buffer_destroy(s->out);
     pthread_mutex_lock(&s->producer->mu);
@@ -530,7 +530,7 @@ static bool answer_take(struct pstream *s, const Streamit__V1__ProduceStreamResp
 
 static void recv_complete(struct cl_tag *tag, bool ok)
 {
-    struct pstream *s = CL_CONTAINER_OF(tag, struct pstream, recv_tag);
+    struct pstream *s = STI_CONTAINER_OF(tag, struct pstream, recv_tag);
     struct sti_producer *producer = s->producer;
     grpc_byte_buffer *in = s->in;
     Streamit__V1__ProduceStreamResponse *m = NULL;
@@ -592,7 +592,7 @@ static void stream_silent(struct pstream *s)
 
 static void silence_fire(struct cl_alarm *alarm, bool cancelled)
 {
-    struct sti_producer *producer = CL_CONTAINER_OF(alarm, struct sti_producer, silence);
+    struct sti_producer *producer = STI_CONTAINER_OF(alarm, struct sti_producer, silence);
     (void)cancelled;
     pthread_mutex_lock(&producer->mu);
     producer->silence_armed = false;
@@ -725,7 +725,7 @@ static void stream_completed(struct pstream *s)
 
 static void status_complete(struct cl_tag *tag, bool ok)
 {
-    struct pstream *s = CL_CONTAINER_OF(tag, struct pstream, status_tag);
+    struct pstream *s = STI_CONTAINER_OF(tag, struct pstream, status_tag);
     (void)ok;
     pthread_mutex_lock(&s->producer->mu);
     s->has_status = true;

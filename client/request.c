@@ -133,7 +133,7 @@ static void ask_failed(struct cl_ask *ask)
 
 static void retry_fire(struct cl_alarm *alarm, bool cancelled)
 {
-    struct cl_ask *ask = CL_CONTAINER_OF(alarm, struct cl_ask, retry);
+    struct cl_ask *ask = STI_CONTAINER_OF(alarm, struct cl_ask, retry);
     if (cancelled) {
         ask_failed(ask);
     } else {
@@ -144,7 +144,7 @@ static void retry_fire(struct cl_alarm *alarm, bool cancelled)
 static void attempt_done(struct cl_call *call, grpc_byte_buffer *in,
                          const struct cl_failure *failure)
 {
-    struct cl_ask *ask = CL_CONTAINER_OF(call, struct cl_ask, call);
+    struct cl_ask *ask = STI_CONTAINER_OF(call, struct cl_ask, call);
     size_t len = 0;
     memset(&ask->failure, 0, sizeof ask->failure);
     if (failure != NULL) {

@@ -45,7 +45,7 @@ static bool reachable(const struct cl_conn *conn)
 
 static void look_fire(struct cl_alarm *alarm, bool cancelled)
 {
-    struct cl_topic *topic = CL_CONTAINER_OF(alarm, struct cl_topic, look);
+    struct cl_topic *topic = STI_CONTAINER_OF(alarm, struct cl_topic, look);
     (void)cancelled;
     pthread_mutex_lock(&topic->mu);
     topic->looking = false;
@@ -190,7 +190,7 @@ static struct cl_conn **nodes_connect(struct sti_client *client,
 static int describe_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
                           struct cl_failure *failure)
 {
-    struct cl_refresh *r = CL_CONTAINER_OF(ask, struct cl_refresh, ask);
+    struct cl_refresh *r = STI_CONTAINER_OF(ask, struct cl_refresh, ask);
     Streamit__V1__DescribeTopicResponse *m =
         streamit__v1__describe_topic_response__unpack(NULL, len, data);
     if (m == NULL || m->topic == NULL || m->topic->n_partitions == 0 ||
@@ -229,7 +229,7 @@ static int describe_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
 
 static void describe_done(struct cl_ask *ask, const struct sti_err *err)
 {
-    refresh_end(CL_CONTAINER_OF(ask, struct cl_refresh, ask), err);
+    refresh_end(STI_CONTAINER_OF(ask, struct cl_refresh, ask), err);
 }
 
 /* Begin a refresh unless one is under way. */
@@ -352,7 +352,7 @@ struct cl_topic *cl_topic_get(struct sti_client *client, const char *name)
 
 static void watch_fire(struct cl_alarm *alarm, bool cancelled)
 {
-    struct sti_client *client = CL_CONTAINER_OF(alarm, struct sti_client, watch);
+    struct sti_client *client = STI_CONTAINER_OF(alarm, struct sti_client, watch);
     (void)cancelled;
     pthread_mutex_lock(&client->mu);
     struct cl_topic *topic = client->topics;

@@ -100,7 +100,7 @@ static Streamit__Internal__PingAnswer *answer_read(const struct sti_peer_call *c
 /* @thread the peer plugin's */
 static void ping_done(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
-    struct brk_member *member = BRK_CONTAINER_OF(call, struct brk_member, ping);
+    struct brk_member *member = STI_CONTAINER_OF(call, struct brk_member, ping);
     struct broker *broker = member->broker;
     struct brk_controller *c = &broker->cluster->controller;
     Streamit__Internal__PingAnswer *answer = status == STI_OK ? answer_read(call) : NULL;
@@ -186,7 +186,7 @@ static bool is_ping_due(const struct brk_member *member, uint64_t now, uint64_t 
 
 static void decision_done(struct brk_proposal *commit, int status, const struct sti_err *err)
 {
-    struct brk_member *member = BRK_CONTAINER_OF(commit, struct brk_member, decision);
+    struct brk_member *member = STI_CONTAINER_OF(commit, struct brk_member, decision);
     struct broker *broker = commit->broker;
     struct brk_controller *c = &broker->cluster->controller;
     pthread_mutex_lock(&c->mu);

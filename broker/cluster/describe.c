@@ -197,7 +197,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
                     void *arg)
 {
     struct broker *broker =
-        BRK_CONTAINER_OF(collector, struct brk_cluster, figures.collector)->figures.broker;
+        STI_CONTAINER_OF(collector, struct brk_cluster, figures.collector)->figures.broker;
     uint32_t up = 0, fenced = 0, draining = 0;
     uint64_t term;
     int32_t controller;

@@ -95,7 +95,7 @@ static void change_end(struct change *change, int status, const struct sti_err *
 /* Send the next rows. */
 static void change_next(struct brk_proposal *commit, int status, const struct sti_err *err)
 {
-    struct change *change = BRK_CONTAINER_OF(commit, struct change, commit);
+    struct change *change = STI_CONTAINER_OF(commit, struct change, commit);
     uint32_t all = change->moves.count + change->elect_count;
     uint32_t count = all - change->at < ROWS_MAX ? all - change->at : ROWS_MAX;
     size_t len = 0;
@@ -116,7 +116,7 @@ static void change_next(struct brk_proposal *commit, int status, const struct st
 /* Nothing is elected unless every partition could be decided. */
 static void change_chosen(struct brk_choice *choice, int status, const struct sti_err *err)
 {
-    struct change *change = BRK_CONTAINER_OF(choice, struct change, choice);
+    struct change *change = STI_CONTAINER_OF(choice, struct change, choice);
     change_next(&change->commit, status, err);
 }
 

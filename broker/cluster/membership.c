@@ -95,7 +95,7 @@ static int note_add(struct broker *broker, struct sti_err *err)
 /* A command has ended. Each new reason of a failure is logged. */
 static void command_done(struct brk_proposal *commit, int status, const struct sti_err *err)
 {
-    struct brk_membership *m = BRK_CONTAINER_OF(commit, struct brk_membership, commit);
+    struct brk_membership *m = STI_CONTAINER_OF(commit, struct brk_membership, commit);
     struct broker *broker = commit->broker;
     uint64_t now = sti_now_us(broker->host);
     pthread_mutex_lock(&m->mu);

@@ -90,7 +90,7 @@ static void block_ask(struct brk_producer_ids *ids);
 
 static void block_done(struct sti_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct brk_producer_ids *ids = BRK_CONTAINER_OF(proposal, struct brk_producer_ids, proposal);
+    struct brk_producer_ids *ids = STI_CONTAINER_OF(proposal, struct brk_producer_ids, proposal);
     free((void *)(uintptr_t)proposal->command);
     if (block_ended(ids, status, err)) {
         block_ask(ids);

@@ -140,7 +140,7 @@ static void take(struct round *round, struct doubt *doubt, int32_t node, const s
 
 static void answered(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
-    struct question *question = BRK_CONTAINER_OF(call, struct question, call);
+    struct question *question = STI_CONTAINER_OF(call, struct question, call);
     struct round *round = question->round;
     Streamit__Internal__EndsAnswer *m = NULL;
     size_t len;
@@ -284,7 +284,7 @@ static void election_free(struct election *election)
 
 static void elected(struct brk_proposal *commit, int status, const struct sti_err *err)
 {
-    struct election *election = BRK_CONTAINER_OF(commit, struct election, commit);
+    struct election *election = STI_CONTAINER_OF(commit, struct election, commit);
     sti_log(commit->broker->host, STI_LOG_WARN,
             status == STI_OK ? "doubtful_leaders_elected" : "doubtful_leaders_refused",
             status == STI_OK ? "no available replica of some partitions is certain to have all "
@@ -297,7 +297,7 @@ static void elected(struct brk_proposal *commit, int status, const struct sti_er
 /* Elect where all replicas have answered that had to. */
 static void chosen(struct brk_choice *choice, int status, const struct sti_err *err)
 {
-    struct election *election = BRK_CONTAINER_OF(choice, struct election, choice);
+    struct election *election = STI_CONTAINER_OF(choice, struct election, choice);
     struct broker *broker = election->commit.broker;
     uint64_t term;
     size_t len = 0;

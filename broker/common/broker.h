@@ -16,9 +16,8 @@
 
 #include "broker/common/metrics.h"
 #include "broker/common/timeouts.h"
+#include "lib/base/list.h"
 #include "streamit/plugin.h"
-
-#define BRK_CONTAINER_OF(ptr, type, member) ((type *)(void *)((char *)(ptr)-offsetof(type, member)))
 
 enum { BRK_SHARDS = 64, BRK_RETRY_AFTER_MS = 20 };
 

@@ -71,7 +71,7 @@ static bool is_closing(struct brk_partition *part)
 
 static void run_task(struct sti_task *task)
 {
-    struct run *run = BRK_CONTAINER_OF(task, struct run, next.task);
+    struct run *run = STI_CONTAINER_OF(task, struct run, next.task);
     if (run->status == STI_E_OFFSET_OUT_OF_RANGE || /* retention has taken what was to be read */
         (run->status == STI_OK && is_closing(run->part))) {
         run->status = STI_E_CANCELLED;
@@ -117,7 +117,7 @@ static void answered(struct run *run, int status, const struct sti_err *err)
 
 static void read_done(struct sti_storage_read *read, int status, const struct sti_err *err)
 {
-    struct run *run = BRK_CONTAINER_OF(read, struct run, read);
+    struct run *run = STI_CONTAINER_OF(read, struct run, read);
     run->read_bytes += status == STI_OK ? read->bytes : 0;
     answered(run, status, err);
 }
@@ -233,7 +233,7 @@ static void run_end(struct run *run)
 
 static void strand_run(struct sti_task *task)
 {
-    struct run *run = BRK_CONTAINER_OF(task, struct run, strand_task);
+    struct run *run = STI_CONTAINER_OF(task, struct run, strand_task);
     struct brk_partition *part = run->part;
     pthread_mutex_lock(&part->mu);
     bool same = part->store != NULL && !part->poisoned && part->compacted.cuts == run->before.cuts;
@@ -306,7 +306,7 @@ static void replace(struct run *run)
 
 static void sync_done(struct sti_storage_sync *sync, int status, const struct sti_err *err)
 {
-    answered(BRK_CONTAINER_OF(sync, struct run, sync), status, err);
+    answered(STI_CONTAINER_OF(sync, struct run, sync), status, err);
 }
 
 static void sync_staged(struct run *run)
@@ -321,7 +321,7 @@ static void sync_staged(struct run *run)
 
 static void append_done(struct sti_storage_append *append, int status, const struct sti_err *err)
 {
-    answered(BRK_CONTAINER_OF(append, struct run, output.append), status, err);
+    answered(STI_CONTAINER_OF(append, struct run, output.append), status, err);
 }
 
 /* Append what was collected, and go on with `step`. */
@@ -517,7 +517,7 @@ static void learn_producers(struct run *run)
 
 static void on_agreed(struct brk_agreed *agreed)
 {
-    struct run *run = BRK_CONTAINER_OF(agreed, struct run, agreed);
+    struct run *run = STI_CONTAINER_OF(agreed, struct run, agreed);
     run->sieve.safe_end = atomic_load(&agreed->end);
     go_on(run);
 }

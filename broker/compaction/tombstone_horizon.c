@@ -34,7 +34,7 @@ static void lower(struct brk_agreed *agreed, int64_t end)
 /* @thread the peer plugin's */
 static void answered(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
-    struct brk_agreed *agreed = BRK_CONTAINER_OF(call, struct brk_agreed_question, call)->agreed;
+    struct brk_agreed *agreed = STI_CONTAINER_OF(call, struct brk_agreed_question, call)->agreed;
     Streamit__Internal__EndsAnswer *m = NULL;
     int64_t end = 0;
     size_t len;

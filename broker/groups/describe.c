@@ -153,7 +153,7 @@ void grp_describe(struct grp_shard *shard, struct sti_group_call *call)
 
 /* ---- all groups ---------------------------------------------------------------------------- */
 
-struct list {
+struct listing {
     struct sti_task task;
     struct broker *broker;
     struct sti_group_call *call;
@@ -191,7 +191,7 @@ static int32_t next_owner(struct broker *broker)
     return next != self || brk_check_metadata_current(broker, NULL) == STI_OK ? next : -1;
 }
 
-static void list_end(struct list *list)
+static void list_end(struct listing *list)
 {
     struct sti_group_call *call = list->call;
     const struct sti_group_info **pointers = calloc(list->count + 1u, sizeof(*pointers));
@@ -217,7 +217,7 @@ static void list_end(struct list *list)
     free(list);
 }
 
-static void list_add(struct list *list, const struct grp_group *group)
+static void list_add(struct listing *list, const struct grp_group *group)
 {
     if (list->status != STI_OK || (group->epoch == 0 && group->topic_count == 0) ||
         !brk_is_authorized(list->broker, list->call->request, STI_OP_DESCRIBE, STI_RESOURCE_GROUP,
@@ -247,7 +247,7 @@ static void list_add(struct list *list, const struct grp_group *group)
 }
 
 /* Go on with the next shard, or answer. */
-static void list_next(struct list *list)
+static void listing_next(struct listing *list)
 {
     const struct sti_host *host = list->broker->host;
     struct brk_groups *groups = list->broker->groups;
@@ -268,7 +268,7 @@ static void list_next(struct list *list)
 
 static void list_run(struct sti_task *task)
 {
-    struct list *list = BRK_CONTAINER_OF(task, struct list, task);
+    struct listing *list = STI_CONTAINER_OF(task, struct listing, task);
     const struct grp_shard *shard = list->shard;
     if (shard->state == GRP_LOADING && list->status == STI_OK) {
         list->status = sti_err_set(&list->err, STI_E_UNAVAILABLE,
@@ -279,13 +279,13 @@ static void list_run(struct sti_task *task)
             list_add(list, g);
         }
     }
-    list_next(list);
+    listing_next(list);
 }
 
 void grp_list(struct broker *broker, struct sti_group_call *call)
 {
     struct sti_err err;
-    struct list *list = calloc(1, sizeof *list);
+    struct listing *list = calloc(1, sizeof *list);
     if (list == NULL) {
         sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
         grp_call_end(broker, call, STI_E_UNAVAILABLE, -1, &err);
@@ -296,5 +296,5 @@ void grp_list(struct broker *broker, struct sti_group_call *call)
     list->call = call;
     sti_err_clear(&list->err);
     brk_pending_add(&broker->groups->pending, 1);
-    list_next(list);
+    listing_next(list);
 }

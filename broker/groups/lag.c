@@ -234,7 +234,7 @@ static void tell(const struct brk_groups *groups, size_t field, bool sum, double
 static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
                     void *arg)
 {
-    struct brk_groups *groups = BRK_CONTAINER_OF(collector, struct brk_groups, collector);
+    struct brk_groups *groups = STI_CONTAINER_OF(collector, struct brk_groups, collector);
     uint64_t count = 0, members = 0;
     if (visitor->value == NULL) {
         return;

@@ -14,7 +14,7 @@ enum { READ_BYTES = 1 << 20, WAIT_US = 5000 };
 
 static void read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
 {
-    struct grp_shard *shard = BRK_CONTAINER_OF(op, struct grp_shard, read);
+    struct grp_shard *shard = STI_CONTAINER_OF(op, struct grp_shard, read);
     const struct sti_host *host = shard->broker->host;
     shard->read_status = status;
     sti_err_clear(&shard->read_err);
@@ -128,7 +128,7 @@ static int slices_take(struct grp_shard *shard, struct sti_err *err)
 
 void grp_load_run(struct sti_task *task)
 {
-    struct grp_shard *shard = BRK_CONTAINER_OF(task, struct grp_shard, read_task);
+    struct grp_shard *shard = STI_CONTAINER_OF(task, struct grp_shard, read_task);
     struct brk_partition *part = shard->load_part;
     struct sti_err err = shard->read_err;
     int rc = shard->read_status;

@@ -102,7 +102,7 @@ static bool names_time(const struct grp_position *row)
 
 static void here_run(struct sti_task *task)
 {
-    struct here *here = BRK_CONTAINER_OF(task, struct here, task);
+    struct here *here = STI_CONTAINER_OF(task, struct here, task);
     const struct sti_list_offsets_row *found = here->searches;
     for (uint32_t i = 0; i < here->count; i++) {
         bool searched = names_time(here->rows[i]);
@@ -258,7 +258,7 @@ static void ask_step(struct grp_offset_query *ask)
 
 static void ask_run(struct sti_task *task)
 {
-    struct grp_offset_query *ask = BRK_CONTAINER_OF(task, struct grp_offset_query, task);
+    struct grp_offset_query *ask = STI_CONTAINER_OF(task, struct grp_offset_query, task);
     struct grp_shard *shard = ask->shard;
     shard->asks--;
     ask->done(ask);
@@ -275,7 +275,7 @@ static void ask_here_done(struct here *here)
 
 static void question_done(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
-    struct question *q = BRK_CONTAINER_OF(call, struct question, call);
+    struct question *q = STI_CONTAINER_OF(call, struct question, call);
     struct grp_offset_query *ask = q->ask;
     size_t len;
     (void)err;

@@ -280,7 +280,7 @@ static int room_check(const struct grp_group *group, const struct sti_group_poll
 
 static void poll_run(struct sti_task *task)
 {
-    struct sti_group_poll *call = BRK_CONTAINER_OF(task, struct sti_group_poll, state);
+    struct sti_group_poll *call = STI_CONTAINER_OF(task, struct sti_group_poll, state);
     struct grp_shard *shard = call->state[2];
     const struct brk_groups_conf *conf = shard->broker->groups->conf;
     uint64_t now = sti_now_us(shard->broker->host);
@@ -576,7 +576,7 @@ static int delete_begin(struct grp_shard *shard, struct sti_group_call *call, st
 
 static void call_run(struct sti_task *task)
 {
-    struct sti_group_call *call = BRK_CONTAINER_OF(task, struct sti_group_call, state);
+    struct sti_group_call *call = STI_CONTAINER_OF(task, struct sti_group_call, state);
     struct grp_shard *shard = call->state[2];
     struct sti_err err;
     int32_t leader;

@@ -406,7 +406,7 @@ static void tick(struct grp_shard *shard)
 
 static void timer_run(struct sti_task *task)
 {
-    struct grp_shard *shard = BRK_CONTAINER_OF(task, struct grp_shard, timer.task);
+    struct grp_shard *shard = STI_CONTAINER_OF(task, struct grp_shard, timer.task);
     shard->ticked_us = shard->timer_us;
     shard->timer_us = GRP_NEVER;
     if (!shard->ending) {
@@ -461,7 +461,7 @@ void grp_shard_sweep(struct grp_shard *shard)
 
 static void look_run(struct sti_task *task)
 {
-    struct grp_shard *shard = BRK_CONTAINER_OF(task, struct grp_shard, look_task);
+    struct grp_shard *shard = STI_CONTAINER_OF(task, struct grp_shard, look_task);
     atomic_store(&shard->look_posted, false);
     if (!shard->ending) {
         grp_shard_sweep(shard);
@@ -481,7 +481,7 @@ void grp_shard_look(struct grp_shard *shard)
 
 static void drain_run(struct sti_task *task)
 {
-    struct grp_shard *shard = BRK_CONTAINER_OF(task, struct grp_shard, drain_task);
+    struct grp_shard *shard = STI_CONTAINER_OF(task, struct grp_shard, drain_task);
     shard->draining = true;
     if (shard->state != GRP_AWAY) {
         unload(shard);
@@ -490,7 +490,7 @@ static void drain_run(struct sti_task *task)
 
 static void end_run(struct sti_task *task)
 {
-    struct grp_shard *shard = BRK_CONTAINER_OF(task, struct grp_shard, end_task);
+    struct grp_shard *shard = STI_CONTAINER_OF(task, struct grp_shard, end_task);
     const struct sti_host *host = shard->broker->host;
     if (shard->timer_us != GRP_NEVER && host->timer_cancel(host->ctx, &shard->timer)) {
         shard->timer_us = GRP_NEVER;

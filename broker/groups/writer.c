@@ -205,7 +205,7 @@ static int fill_commits(struct grp_shard *shard, int64_t now_ms, struct sti_err 
 
 static void item_done(struct brk_batch *item, int status, const struct sti_err *err)
 {
-    struct grp_shard *shard = BRK_CONTAINER_OF(item, struct grp_shard, item);
+    struct grp_shard *shard = STI_CONTAINER_OF(item, struct grp_shard, item);
     const struct sti_host *host = shard->broker->host;
     shard->write_status = status;
     if (status != STI_OK) {
@@ -219,7 +219,7 @@ static void item_done(struct brk_batch *item, int status, const struct sti_err *
 }
 
 /* Append the batch. @return whether it has ended already, with write_status */
-static bool send(struct grp_shard *shard)
+static bool send_pending(struct grp_shard *shard)
 {
     const uint8_t *data;
     size_t len;
@@ -461,7 +461,7 @@ void grp_journal(struct grp_shard *shard)
         shard->write_status = rc;
         shard->item.part = shard->part;
         brk_partition_ref(shard->part);
-        if (rc != STI_OK || sti_batch_builder_count(shard->builder) == 0 || send(shard)) {
+        if (rc != STI_OK || sti_batch_builder_count(shard->builder) == 0 || send_pending(shard)) {
             wrote(shard);
         }
     }
@@ -469,7 +469,7 @@ void grp_journal(struct grp_shard *shard)
 
 void grp_wrote_run(struct sti_task *task)
 {
-    struct grp_shard *shard = BRK_CONTAINER_OF(task, struct grp_shard, wrote_task);
+    struct grp_shard *shard = STI_CONTAINER_OF(task, struct grp_shard, wrote_task);
     wrote(shard);
     grp_journal(shard);
     grp_shard_check_end(shard);

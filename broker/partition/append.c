@@ -407,7 +407,7 @@ static void append_over(struct brk_partition *part, bool appended)
 /* Any thread; often the strand itself, inside the call of append. */
 static void append_done(struct sti_storage_append *op, int status, const struct sti_err *err)
 {
-    struct brk_partition *part = BRK_CONTAINER_OF(op, struct brk_partition, append);
+    struct brk_partition *part = STI_CONTAINER_OF(op, struct brk_partition, append);
     struct brk_metrics *m = &part->broker->metrics;
     struct brk_batch *items = part->append_items, *repeats = part->append_repeats;
     uint64_t took_us = sti_now_us(part->broker->host) - part->append_started_us;
@@ -445,7 +445,7 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
 
 void brk_append_run(struct sti_task *task)
 {
-    struct brk_partition *part = BRK_CONTAINER_OF(task, struct brk_partition, append_task);
+    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, append_task);
     pthread_mutex_lock(&part->mu);
     bool start = part->append_again;
     part->append_posted = part->append_again = false;
@@ -476,7 +476,7 @@ static void append_defer(struct brk_partition *part)
 
 void brk_inline_run(struct sti_task *task)
 {
-    struct brk_partition *part = BRK_CONTAINER_OF(task, struct brk_partition, inline_task);
+    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, inline_task);
     const struct sti_storage *vt = sti_storage_of(&part->storage);
     struct sti_err err;
     uint64_t bytes = 0;
@@ -585,8 +585,8 @@ int brk_log_append(struct brk_partition *part, struct brk_batch *items, enum brk
 }
 
 /* Unlink an item from a list. @locks part->mu held */
-static bool list_remove(struct brk_batch **head, struct brk_batch **tail,
-                        const struct brk_batch *item)
+static bool queue_remove(struct brk_batch **head, struct brk_batch **tail,
+                         const struct brk_batch *item)
 {
     struct brk_batch *before = NULL;
     for (struct brk_batch **at = head; *at != NULL; before = *at, at = &(*at)->next) {
@@ -608,9 +608,9 @@ bool brk_partition_withdraw(struct brk_partition *part, struct brk_batch *item)
     if (item->state == BRK_BATCH_APPENDING) {
         item->late = true;
     } else if (item->state == BRK_BATCH_QUEUED) {
-        out = list_remove(&part->queue_head, &part->queue_tail, item);
+        out = queue_remove(&part->queue_head, &part->queue_tail, item);
     } else if (item->state == BRK_BATCH_WAITING) {
-        out = list_remove(&part->acks_head, &part->acks_tail, item);
+        out = queue_remove(&part->acks_head, &part->acks_tail, item);
         sti_metric_sub(part->broker->metrics.acks_waiting, out ? 1 : 0);
     }
     if (out) {

@@ -27,7 +27,7 @@ enum { IDS_MAX = 10000 /* of one command; for more topics all are raised */ };
 
 static void commit_done(struct sti_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct brk_proposal *commit = BRK_CONTAINER_OF(proposal, struct brk_proposal, proposal);
+    struct brk_proposal *commit = STI_CONTAINER_OF(proposal, struct brk_proposal, proposal);
     struct sti_err own;
     sti_err_set(&own, status, "%.200s",
                 err == NULL || err->msg[0] == '\0' ? sti_status_text(status) : err->msg);

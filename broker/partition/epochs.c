@@ -19,8 +19,8 @@
 #include "broker/partition/internal.h"
 
 enum {
-    LINE_MAX = 32, /* characters of an entry in the file */
-    TRIES = 10     /* while the log changes */
+    EPOCHS_LINE_MAX = 32, /* characters of an entry in the file */
+    TRIES = 10            /* while the log changes */
 };
 
 void brk_epochs_changed(struct brk_partition *part, int32_t stored_epoch)
@@ -186,7 +186,7 @@ void brk_epochs_save(struct brk_partition *part, struct sti_storage_partition *s
     }
     pthread_mutex_lock(&part->mu);
     if (part->epochs != NULL) { /* else one has begun just now */
-        size_t size = ((size_t)part->epochs->count + 1) * LINE_MAX;
+        size_t size = ((size_t)part->epochs->count + 1) * EPOCHS_LINE_MAX;
         text = malloc(size);
         len = text == NULL ? 0
                            : sti_epochs_format(text, size, part->epochs->rows, part->epochs->count);

@@ -417,7 +417,7 @@ int brk_open_storage(struct brk_partition *part, struct sti_err *err)
 
 void brk_open_run(struct sti_task *task)
 {
-    struct brk_partition *part = BRK_CONTAINER_OF(task, struct brk_partition, open_task);
+    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, open_task);
     struct broker *broker = part->broker;
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_err err;
@@ -473,7 +473,7 @@ static int remove_storage(struct brk_partition *part, struct sti_err *err)
 
 void brk_close_run(struct sti_task *task)
 {
-    struct brk_partition *part = BRK_CONTAINER_OF(task, struct brk_partition, close_task);
+    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, close_task);
     const struct sti_host *host = part->broker->host;
     struct sti_err err;
     int rc = STI_OK;
@@ -521,7 +521,7 @@ void brk_close_run(struct sti_task *task)
 
 void brk_settings_run(struct sti_task *task)
 {
-    struct brk_partition *part = BRK_CONTAINER_OF(task, struct brk_partition, settings_task);
+    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, settings_task);
     struct broker *broker = part->broker;
     struct sti_storage_settings settings;
     struct sti_err err;

@@ -50,7 +50,7 @@ static struct brk_open_list *list_of(struct brk_open_queue *o, const struct brk_
     return part->open_place == BRK_OPEN_URGENT ? &o->urgent : &o->background;
 }
 
-static void list_append(struct brk_open_list *list, struct brk_partition *part)
+static void queue_append(struct brk_open_list *list, struct brk_partition *part)
 {
     part->open_next = NULL;
     part->open_prev = list->tail;
@@ -62,7 +62,7 @@ static void list_append(struct brk_open_list *list, struct brk_partition *part)
     list->tail = part;
 }
 
-static void list_remove(struct brk_open_list *list, struct brk_partition *part)
+static void queue_remove(struct brk_open_list *list, struct brk_partition *part)
 {
     if (part->open_prev != NULL) {
         part->open_prev->open_next = part->open_next;
@@ -80,7 +80,7 @@ static void list_remove(struct brk_open_list *list, struct brk_partition *part)
 static void place_and_post(struct brk_open_queue *o, struct brk_partition *part)
 {
     const struct sti_host *host = part->broker->host;
-    list_remove(list_of(o, part), part);
+    queue_remove(list_of(o, part), part);
     part->open_place = BRK_OPEN_POSTED;
     o->running++;
     host->strand_post(host->ctx, &part->strand, &part->open_task);
@@ -181,7 +181,7 @@ void brk_open_queue_add(struct brk_partition *part, bool urgent)
         atomic_fetch_add(&o->total, 1);
         atomic_fetch_add(&o->pending, 1);
     }
-    list_append(list_of(o, part), part);
+    queue_append(list_of(o, part), part);
     pump(o);
     pthread_mutex_unlock(&o->mu);
 }
@@ -191,9 +191,9 @@ void brk_open_queue_prioritize(struct brk_partition *part)
     struct brk_open_queue *o = &part->broker->partitions->opening;
     pthread_mutex_lock(&o->mu);
     if (part->open_place == BRK_OPEN_BACKGROUND) {
-        list_remove(&o->background, part);
+        queue_remove(&o->background, part);
         part->open_place = BRK_OPEN_URGENT;
-        list_append(&o->urgent, part);
+        queue_append(&o->urgent, part);
         pump(o);
     }
     pthread_mutex_unlock(&o->mu);

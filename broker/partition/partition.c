@@ -137,7 +137,7 @@ void brk_partition_fail_all(struct brk_partition *part, bool closed)
 
 static void fail_run(struct sti_task *task)
 {
-    brk_partition_fail_all(BRK_CONTAINER_OF(task, struct brk_partition, fail_task), false);
+    brk_partition_fail_all(STI_CONTAINER_OF(task, struct brk_partition, fail_task), false);
 }
 
 /* ---- making and posting -------------------------------------------------------------------- */

@@ -147,7 +147,7 @@ static void reopen_end(struct reopening *job, int rc, const struct sti_err *err)
 /* @thread of the metadata plugin */
 static void raise_done(struct brk_proposal *raise, int status, const struct sti_err *err)
 {
-    struct reopening *job = BRK_CONTAINER_OF(raise, struct reopening, raise);
+    struct reopening *job = STI_CONTAINER_OF(raise, struct reopening, raise);
     struct sti_err why = *err;
     if (status == STI_OK) {
         pthread_mutex_lock(&job->part->mu);
@@ -192,7 +192,7 @@ int brk_reopen_raise(struct brk_partition *part, struct sti_err *err)
 
 static void reopen_run(struct sti_task *task)
 {
-    struct reopening *job = BRK_CONTAINER_OF(task, struct reopening, task);
+    struct reopening *job = STI_CONTAINER_OF(task, struct reopening, task);
     struct brk_partition *part = job->part;
     struct broker *broker = part->broker;
     if (!begin(part)) {

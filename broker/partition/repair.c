@@ -141,7 +141,7 @@ static void changed(struct repair *job, int rc, const struct sti_err *err)
 
 static void replace_run(struct sti_task *task)
 {
-    struct repair *job = BRK_CONTAINER_OF(task, struct repair, task);
+    struct repair *job = STI_CONTAINER_OF(task, struct repair, task);
     const struct brk_partition *part = job->part;
     struct sti_err err = {.code = STI_OK};
     int rc = STI_E_CANCELLED;
@@ -162,7 +162,7 @@ static void replace_run(struct sti_task *task)
 /* Records behind the damage go as well: others must have them. */
 static void cut_run(struct sti_task *task)
 {
-    struct repair *job = BRK_CONTAINER_OF(task, struct repair, task);
+    struct repair *job = STI_CONTAINER_OF(task, struct repair, task);
     struct brk_partition *part = job->part;
     struct sti_err err = {.code = STI_OK};
     int64_t end = atomic_load(&part->written_end);
@@ -203,7 +203,7 @@ static void part_drop(struct repair *job)
 
 static void appended(struct sti_storage_append *op, int status, const struct sti_err *err)
 {
-    struct repair *job = BRK_CONTAINER_OF(op, struct repair, append);
+    struct repair *job = STI_CONTAINER_OF(op, struct repair, append);
     part_drop(job);
     if (status != STI_OK) {
         repair_failed(job, status, err);
@@ -327,7 +327,7 @@ static bool is_settled(const struct repair *job)
 /* Repair the first damaged range that is left. */
 static void range_next(struct sti_task *task)
 {
-    struct repair *job = BRK_CONTAINER_OF(task, struct repair, task);
+    struct repair *job = STI_CONTAINER_OF(task, struct repair, task);
     struct sti_err err;
     if (storage_of(job)->damage(job->store, &job->damage, &job->to) != STI_OK) {
         repair_end(job, true);

@@ -29,7 +29,7 @@ static int not_open(const struct brk_partition *part, struct sti_err *err)
 
 static void read_done(struct sti_storage_read *read, int status, const struct sti_err *err)
 {
-    struct sti_replica_read *op = BRK_CONTAINER_OF(read, struct sti_replica_read, read);
+    struct sti_replica_read *op = STI_CONTAINER_OF(read, struct sti_replica_read, read);
     brk_partition_read_end(op->state);
     op->done(op, status, err);
 }
@@ -143,7 +143,7 @@ static uint64_t batch_len(struct cursor c)
 
 static void copy_done(struct brk_batch *item, int status, const struct sti_err *err)
 {
-    struct brk_copies *all = BRK_CONTAINER_OF(item, struct brk_copy, item)->all;
+    struct brk_copies *all = STI_CONTAINER_OF(item, struct brk_copy, item)->all;
     struct sti_replica_append *op = all->op;
     struct brk_partition *part = all->part;
     bool there = status == STI_OK || status == STI_E_IDEMPOTENT_REPLAY;
@@ -391,7 +391,7 @@ static int truncate_below(struct brk_partition *part, int64_t *end, struct sti_e
 
 static void truncate_run(struct sti_task *task)
 {
-    struct cut *job = BRK_CONTAINER_OF(task, struct cut, task);
+    struct cut *job = STI_CONTAINER_OF(task, struct cut, task);
     struct sti_replica_truncate *op = job->op;
     struct brk_partition *part = job->part;
     struct sti_err err;
@@ -421,7 +421,7 @@ static int replica_truncate(void *ctx, struct sti_replica_truncate *op)
  */
 static void renew_run(struct sti_task *task)
 {
-    struct cut *job = BRK_CONTAINER_OF(task, struct cut, task);
+    struct cut *job = STI_CONTAINER_OF(task, struct cut, task);
     struct brk_partition *part = job->part;
     struct sti_err err;
     pthread_mutex_lock(&part->mu);
@@ -454,7 +454,7 @@ static void renew_run(struct sti_task *task)
  * the leader has deleted. */
 static void widen_run(struct sti_task *task)
 {
-    struct cut *job = BRK_CONTAINER_OF(task, struct cut, task);
+    struct cut *job = STI_CONTAINER_OF(task, struct cut, task);
     struct brk_partition *part = job->part;
     struct brk_copies *all = job->copies;
     struct brk_batch *first = &all->rows[0].item;

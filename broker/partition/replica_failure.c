@@ -49,7 +49,7 @@ static void report_free(struct report *report)
 
 static void report_done(struct brk_proposal *commit, int status, const struct sti_err *err)
 {
-    struct report *report = BRK_CONTAINER_OF(commit, struct report, commit);
+    struct report *report = STI_CONTAINER_OF(commit, struct report, commit);
     struct brk_partition *part = report->part;
     struct broker *broker = part->broker;
     pthread_mutex_lock(&part->mu);
@@ -81,7 +81,7 @@ static void report_done(struct brk_proposal *commit, int status, const struct st
 
 static void report_run(struct sti_task *task)
 {
-    struct report *report = BRK_CONTAINER_OF(task, struct report, task);
+    struct report *report = STI_CONTAINER_OF(task, struct report, task);
     struct brk_partition *part = report->part;
     pthread_mutex_lock(&part->mu);
     bool faulty = part->state == BRK_PART_OFFLINE || (part->full && part->leads);

@@ -170,7 +170,7 @@ static bool drop_oldest(struct brk_partition *part, struct sti_storage_partition
 
 void brk_retention_run(struct sti_task *task)
 {
-    struct brk_partition *part = BRK_CONTAINER_OF(task, struct brk_partition, retention_task);
+    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, retention_task);
     pthread_mutex_lock(&part->mu);
     part->retention_posted = false;
     struct sti_storage_partition *store = part->poisoned ? NULL : part->store;
@@ -222,7 +222,7 @@ static int records_delete(struct brk_partition *part, int64_t *offset, struct st
 
 static void deletion_run(struct sti_task *task)
 {
-    struct brk_deletion *deletion = BRK_CONTAINER_OF(task, struct brk_deletion, task);
+    struct brk_deletion *deletion = STI_CONTAINER_OF(task, struct brk_deletion, task);
     struct brk_partition *part = deletion->part;
     struct sti_err err;
     sti_err_clear(&err);

@@ -170,7 +170,7 @@ static void leader_ends(struct brk_partition *part, bool led, struct brk_batch *
 
 void brk_role_run(struct sti_task *task)
 {
-    struct brk_partition *part = BRK_CONTAINER_OF(task, struct brk_partition, role_task);
+    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, role_task);
     struct brk_batch *queued = NULL, *written = NULL;
     uint32_t queued_count, written_count = 0;
     pthread_mutex_lock(&part->mu);

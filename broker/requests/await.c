@@ -14,7 +14,7 @@ enum { PAUSE_FIRST_US = 1000, PAUSE_MOST_US = 16000 };
 
 static void timer_run(struct sti_task *task)
 {
-    struct brk_await *await = BRK_CONTAINER_OF(task, struct brk_await, timer.task);
+    struct brk_await *await = STI_CONTAINER_OF(task, struct brk_await, timer.task);
     await->go_on(await);
 }
 
@@ -64,7 +64,7 @@ struct topic_await {
 
 static void topic_go_on(struct brk_await *await)
 {
-    struct topic_await *t = BRK_CONTAINER_OF(await, struct topic_await, await);
+    struct topic_await *t = STI_CONTAINER_OF(await, struct topic_await, await);
     struct sti_await *call = t->call;
     struct brk_partition *part;
     int32_t at = t->next;

@@ -264,7 +264,7 @@ static void fetch_resume(struct brk_fetch *f)
 
 static void time_is_up(struct brk_timeout *wait)
 {
-    struct brk_fetch *f = BRK_CONTAINER_OF(wait, struct brk_fetch, wait);
+    struct brk_fetch *f = STI_CONTAINER_OF(wait, struct brk_fetch, wait);
     atomic_store(&f->timer_armed,
                  false); /* before the claim, so that the next park starts it again */
     if (fetch_claim(f)) {
@@ -552,7 +552,7 @@ static int judge_damage(struct brk_partition *part, int64_t offset, struct sti_e
 
 static void read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
 {
-    struct brk_fetch *f = BRK_CONTAINER_OF(op, struct brk_fetch, read);
+    struct brk_fetch *f = STI_CONTAINER_OF(op, struct brk_fetch, read);
     struct brk_fetch_row *row = &f->rows[f->next_row];
     struct sti_err own;
     if (status == STI_E_OFFSET_OUT_OF_RANGE) {
@@ -709,7 +709,7 @@ static void fetch_again(struct brk_fetch *f)
 
 static void fetch_task_run(struct sti_task *task)
 {
-    struct brk_fetch *f = BRK_CONTAINER_OF(task, struct brk_fetch, task);
+    struct brk_fetch *f = STI_CONTAINER_OF(task, struct brk_fetch, task);
     f->on_executor = true;
     fetch_again(f);
 }

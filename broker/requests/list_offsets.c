@@ -159,7 +159,7 @@ static void time_begin(struct brk_offsets *o, struct brk_partition *part,
 
 static void time_read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
 {
-    struct brk_offsets *o = BRK_CONTAINER_OF(op, struct brk_offsets, read);
+    struct brk_offsets *o = STI_CONTAINER_OF(op, struct brk_offsets, read);
     const struct sti_host *host = o->broker->host;
     o->read_status = status;
     sti_err_clear(&o->read_err);
@@ -367,7 +367,7 @@ static void row_answer(struct brk_offsets *o, struct brk_partition *part,
 /* The records of row `next` are deleted, or not. */
 static void deletion_done(struct brk_deletion *deletion, int status, const struct sti_err *err)
 {
-    struct brk_offsets *o = BRK_CONTAINER_OF(deletion, struct brk_offsets, deletion);
+    struct brk_offsets *o = STI_CONTAINER_OF(deletion, struct brk_offsets, deletion);
     struct sti_list_offsets_row *row = o->call->rows[o->next];
     row->status = status;
     row->offset = deletion->offset;
@@ -440,7 +440,7 @@ static void offsets_give_up(struct brk_offsets *o, int status)
 
 static void offsets_run(struct sti_task *task)
 {
-    struct brk_offsets *o = BRK_CONTAINER_OF(task, struct brk_offsets, task);
+    struct brk_offsets *o = STI_CONTAINER_OF(task, struct brk_offsets, task);
     struct sti_list_offsets *call = o->call;
     o->turn_ends_us = sti_now_us(o->broker->host) + LANE_TURN_US;
     while (o->next < call->row_count) {
@@ -464,7 +464,7 @@ static void offsets_run(struct sti_task *task)
 /* Check again whether the partition is open. */
 static void offsets_go_on(struct brk_await *await)
 {
-    lane_enter(BRK_CONTAINER_OF(await, struct brk_offsets, await));
+    lane_enter(STI_CONTAINER_OF(await, struct brk_offsets, await));
 }
 
 /* The lane of a request; NULL if no row needs a search. */

@@ -58,7 +58,7 @@ static void produce_settle(struct brk_produce *p)
 /* A row has its result. Called without locks. */
 static void row_done(struct brk_batch *item, int status, const struct sti_err *err)
 {
-    struct brk_produce *p = BRK_CONTAINER_OF(item, struct brk_produce_row, item)->produce;
+    struct brk_produce *p = STI_CONTAINER_OF(item, struct brk_produce_row, item)->produce;
     struct brk_metrics *m = &p->broker->metrics;
     struct sti_produce_row *out = item->row;
     out->status = status;
@@ -91,7 +91,7 @@ static uint64_t produce_due_us(const struct brk_produce *p)
  * their result when they are written. */
 static void time_is_up(struct brk_timeout *wait)
 {
-    struct brk_produce *p = BRK_CONTAINER_OF(wait, struct brk_produce, wait);
+    struct brk_produce *p = STI_CONTAINER_OF(wait, struct brk_produce, wait);
     for (uint32_t i = 0; i < p->row_count; i++) {
         struct brk_batch *item = &p->rows[i].item;
         struct sti_err err;

@@ -108,7 +108,7 @@ static int pick(struct world *w, int count)
     return (int)((unsigned)rand_r(&w->seed) % (unsigned)count);
 }
 
-static int send(struct world *w, const struct sent *sent, int64_t *offset)
+static int send_record(struct world *w, const struct sent *sent, int64_t *offset)
 {
     struct produce_call p;
     produce_init(&p, STI_ACKS_LEADER);
@@ -124,7 +124,7 @@ static int send(struct world *w, const struct sent *sent, int64_t *offset)
 }
 
 /* One batch of a random producer. */
-static void write(struct world *w)
+static void write_records(struct world *w)
 {
     struct writer *writer = &w->writers[pick(w, PRODUCERS)];
     struct sti_batch_builder *builder;
@@ -152,7 +152,7 @@ static void write(struct world *w)
     memcpy(sent.data, data, sent.len);
     sti_batch_builder_free(builder);
     int64_t offset;
-    assert_int_equal(send(w, &sent, &offset), STI_OK);
+    assert_int_equal(send_record(w, &sent, &offset), STI_OK);
     assert_int_equal(offset, w->end);
     w->end += count;
     writer->sequence += count;
@@ -235,7 +235,7 @@ static struct seen check(struct world *w)
         const struct writer *writer = &w->writers[i];
         for (int n = 0; writer->id >= 0 && n < RETRIES && writer->last[n].data != NULL; n++) {
             int64_t offset;
-            assert_int_equal(send(w, &writer->last[n], &offset), STI_E_IDEMPOTENT_REPLAY);
+            assert_int_equal(send_record(w, &writer->last[n], &offset), STI_E_IDEMPOTENT_REPLAY);
             assert_int_equal(offset, writer->last[n].offset);
         }
     }
@@ -280,7 +280,7 @@ static void test_model(void **state)
     print_message("STREAMIT_SEED=%u\n", w.seed);
     for (int round = 0; round < 12; round++) {
         for (int i = 0; i < 300; i++) {
-            write(&w);
+            write_records(&w);
         }
         (void)check(&w);
         if (round % 3 == 2 && (sti_plugin.provides[0]->caps & STI_STORAGE_DURABLE) != 0) {
@@ -303,7 +303,7 @@ static void test_little_memory(void **state)
     fix_start(fix);
     world_begin(&w, fix, 5);
     for (int i = 0; i < 1000; i++) {
-        write(&w);
+        write_records(&w);
     }
     (void)settle(&w, KEYS + 400);
     assert_int_equal(test_host_metric(fix->th, "streamit_compactions_failed_total", NULL), 0);

@@ -175,7 +175,7 @@ static void deletion_unlink(struct broker *broker, struct brk_change *change)
 /* The deletion was committed (or not); its answer waits for the purge. @thread metadata's */
 static void deletion_done(struct sti_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct brk_change *change = BRK_CONTAINER_OF(proposal, struct brk_change, proposal);
+    struct brk_change *change = STI_CONTAINER_OF(proposal, struct brk_change, proposal);
     struct broker *broker = change->broker;
     pthread_mutex_lock(&broker->admin_mu);
     change->committed = true;
@@ -221,7 +221,7 @@ void brk_change_settled(struct brk_topic *topic, struct brk_change *waiting, boo
 /* The command was applied (or not). @thread metadata's */
 static void change_done(struct sti_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct brk_change *change = BRK_CONTAINER_OF(proposal, struct brk_change, proposal);
+    struct brk_change *change = STI_CONTAINER_OF(proposal, struct brk_change, proposal);
     struct broker *broker = change->broker;
     struct sti_topic_change *call = change->call;
     struct sti_err failure;

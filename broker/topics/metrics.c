@@ -155,7 +155,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
                     void *arg)
 {
     struct brk_topic_series *series =
-        BRK_CONTAINER_OF(collector, struct brk_topic_series, collector);
+        STI_CONTAINER_OF(collector, struct brk_topic_series, collector);
     struct broker *broker = series->broker;
     struct brk_topic **topics;
     if (visitor->value == NULL) {

@@ -45,13 +45,13 @@ static void strings_free(struct cat_strings *list)
 
 static void on_add(struct sti_auth_change *out, const char *entry)
 {
-    struct change *change = BRK_CONTAINER_OF(out, struct change, out);
+    struct change *change = STI_CONTAINER_OF(out, struct change, out);
     strings_add(change, &change->add, entry);
 }
 
 static void on_remove(struct sti_auth_change *out, const char *prefix)
 {
-    struct change *change = BRK_CONTAINER_OF(out, struct change, out);
+    struct change *change = STI_CONTAINER_OF(out, struct change, out);
     strings_add(change, &change->remove, prefix);
 }
 

@@ -279,7 +279,7 @@ static uint64_t fired_latest;
 
 static void alarm_fire(struct cl_alarm *alarm, bool cancelled)
 {
-    struct test_alarm *t = CL_CONTAINER_OF(alarm, struct test_alarm, alarm);
+    struct test_alarm *t = STI_CONTAINER_OF(alarm, struct test_alarm, alarm);
     if (!cancelled) {
         assert_true(alarm->due_us >= fired_latest);
         fired_latest = alarm->due_us;

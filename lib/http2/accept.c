@@ -29,7 +29,7 @@ bool h2_evict(struct loop *loop)
     if (at == NULL) {
         return false;
     }
-    struct conn *conn = H2_OF(at, struct conn, idle_link);
+    struct conn *conn = STI_CONTAINER_OF(at, struct conn, idle_link);
     (void)atomic_fetch_add(&loop->h2->evicted, 1);
     sti_log(loop->h2->host, STI_LOG_WARN, "connection_evicted",
             "closed the connection that was idle for the longest time, to accept a new one: the "
@@ -105,7 +105,7 @@ static bool evict_of_crowd(struct loop *loop, const struct conn *newcomer)
     const struct address *from = crowd(newcomer);
     struct conn *silent = NULL;
     for (struct link *at = loop->conns.next; from != NULL && at != &loop->conns; at = at->next) {
-        struct conn *conn = H2_OF(at, struct conn, link);
+        struct conn *conn = STI_CONTAINER_OF(at, struct conn, link);
         if (conn->from == from && !conn->closing &&
             (silent == NULL || conn->heard_us < silent->heard_us)) {
             silent = conn;
@@ -156,7 +156,7 @@ static void peer_set(struct conn *conn, const union h2_address *from)
 
 void h2_accepted(struct ask *ask)
 {
-    struct conn *conn = H2_OF(ask, struct conn, ask);
+    struct conn *conn = STI_CONTAINER_OF(ask, struct conn, ask);
     struct loop *loop = conn->loop;
     struct h2 *h2 = conn->h2;
     uint64_t count = atomic_fetch_add(&h2->connections, 1) + 1;

@@ -510,7 +510,7 @@ int h2_call_finish(struct h2_call *call, struct sti_slice *slices, size_t count,
 
 static void run_call(struct ask *ask)
 {
-    struct h2_call *call = H2_OF(ask, struct h2_call, ask);
+    struct h2_call *call = STI_CONTAINER_OF(ask, struct h2_call, ask);
     unsigned asked = atomic_exchange(&call->asked, 0);
     if (!call->closed && (asked & ASKED_CUT) != 0) {
         cut(call, call->cut != NULL ? call->cut->code : H2_GRPC_CANCELLED, call->cut);

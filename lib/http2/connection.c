@@ -189,7 +189,7 @@ void h2_conn_close(struct conn *conn)
     conn->fd = -1;
     h2_out_drop(conn);
     while ((at = link_first(&conn->calls)) != NULL) {
-        h2_call_lost(H2_OF(at, struct h2_call, link), &status);
+        h2_call_lost(STI_CONTAINER_OF(at, struct h2_call, link), &status);
     }
     if (!conn->dialed && conn->h2->events->gone != NULL) {
         conn->h2->events->gone(conn->h2->ctx, conn->number);
@@ -293,7 +293,8 @@ static uint64_t calls_check(struct conn *conn, uint64_t now_us, uint64_t stall_u
     struct link *next;
     for (struct link *at = conn->calls.next; at != &conn->calls; at = next) {
         next = at->next;
-        due_us = sooner(due_us, call_check(H2_OF(at, struct h2_call, link), now_us, stall_us));
+        due_us = sooner(due_us,
+                        call_check(STI_CONTAINER_OF(at, struct h2_call, link), now_us, stall_us));
     }
     return due_us;
 }

@@ -57,7 +57,7 @@ void h2_dial_drop(struct conn *conn)
 
 static void connected(struct conn *conn)
 {
-    struct h2_call *call = H2_OF(link_first(&conn->calls), struct h2_call, link);
+    struct h2_call *call = STI_CONTAINER_OF(link_first(&conn->calls), struct h2_call, link);
     h2_dial_drop(conn);
     if (h2_conn_open(conn) != 0) {
         h2_conn_close(conn);
@@ -159,7 +159,7 @@ static int look_up(struct dialing *dialing, int flags)
 /* On the loop: the executor has found something, or nothing. */
 static void run_found(struct ask *ask)
 {
-    struct dialing *dialing = H2_OF(ask, struct dialing, ask);
+    struct dialing *dialing = STI_CONTAINER_OF(ask, struct dialing, ask);
     struct conn *conn = dialing->conn;
     conn->loop->resolving--;
     dialing->looking_up = false;
@@ -188,7 +188,7 @@ static void run_task(struct sti_task *task)
 /* On the loop: a new call. */
 static void run_dial(struct ask *ask)
 {
-    struct conn *conn = H2_OF(ask, struct conn, ask);
+    struct conn *conn = STI_CONTAINER_OF(ask, struct conn, ask);
     struct loop *loop = conn->loop;
     struct dialing *dialing = conn->dialing;
     const struct sti_host *host = conn->h2->host;

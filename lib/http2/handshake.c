@@ -69,7 +69,7 @@ void h2_handshakes_run(struct loop *loop)
     struct link *at;
     for (int i = 0; i < STEPS && (at = link_first(&loop->handshakes)) != NULL; i++) {
         link_del(at);
-        step(H2_OF(at, struct conn, handshake_link));
+        step(STI_CONTAINER_OF(at, struct conn, handshake_link));
     }
 }
 

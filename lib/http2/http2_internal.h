@@ -14,6 +14,7 @@
 #include <sys/uio.h>
 
 #include "http2.h"
+#include "lib/base/list.h"
 #include "lib/tls/tls.h"
 #include "streamit/engine.h"
 
@@ -42,8 +43,6 @@ enum {
 struct link {
     struct link *next, *prev;
 };
-
-#define H2_OF(link, type, member) ((type *)(void *)((char *)(link)-offsetof(type, member)))
 
 static inline void link_init(struct link *list)
 {

@@ -85,7 +85,7 @@ static void run_later(struct loop *loop)
     struct link now, *at;
     link_take(&loop->later, &now);
     while ((at = link_first(&now)) != NULL) {
-        struct h2_call *call = H2_OF(at, struct h2_call, later_link);
+        struct h2_call *call = STI_CONTAINER_OF(at, struct h2_call, later_link);
         link_del(at);
         call->later(call);
         h2_call_unref(call);
@@ -98,7 +98,7 @@ static void settle_dirty(struct loop *loop)
     link_take(&loop->dirty, &now);
     while ((at = link_first(&now)) != NULL) {
         link_del(at);
-        h2_conn_settle(H2_OF(at, struct conn, dirty_link));
+        h2_conn_settle(STI_CONTAINER_OF(at, struct conn, dirty_link));
     }
 }
 
@@ -107,7 +107,7 @@ static void free_dead(struct loop *loop)
     struct link *at;
     while ((at = link_first(&loop->dead)) != NULL) {
         link_del(at);
-        h2_conn_unref(H2_OF(at, struct conn, link));
+        h2_conn_unref(STI_CONTAINER_OF(at, struct conn, link));
     }
 }
 
@@ -160,7 +160,7 @@ static void check(struct loop *loop)
     }
     for (struct link *at = loop->conns.next; at != &loop->conns; at = next) {
         next = at->next;
-        uint64_t us = h2_conn_check(H2_OF(at, struct conn, link));
+        uint64_t us = h2_conn_check(STI_CONTAINER_OF(at, struct conn, link));
         due_us = us < due_us ? us : due_us;
     }
     h2_check_at(loop, due_us);
@@ -195,12 +195,12 @@ static void stop(struct loop *loop, int how)
         loop->h2->listener = -1;
     }
     for (struct link *at = loop->conns.next; at != &loop->conns; at = next) {
-        struct conn *conn = H2_OF(at, struct conn, link);
+        struct conn *conn = STI_CONTAINER_OF(at, struct conn, link);
         next = at->next;
         if (how > 1) {
             struct link *call;
             while ((call = link_first(&conn->calls)) != NULL) {
-                h2_call_refuse(H2_OF(call, struct h2_call, link), H2_GRPC_UNAVAILABLE,
+                h2_call_refuse(STI_CONTAINER_OF(call, struct h2_call, link), H2_GRPC_UNAVAILABLE,
                                "the node is stopping");
             }
             h2_conn_settle(conn);
@@ -242,7 +242,7 @@ static bool busy(const struct loop *loop)
 }
 
 /* @return the number of events */
-static int wait(struct loop *loop, struct epoll_event *events)
+static int wait_for_events(struct loop *loop, struct epoll_event *events)
 {
     int ms = 0;
     if (!busy(loop)) {
@@ -260,7 +260,7 @@ void h2_loop_pass(struct loop *loop)
 {
     struct epoll_event events[EVENTS];
     bool newcomers = false;
-    int count = wait(loop, events);
+    int count = wait_for_events(loop, events);
     for (int i = 0; i < count; i++) {
         if (events[i].data.ptr == &loop->h2->listener) {
             newcomers = true;

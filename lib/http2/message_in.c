@@ -76,7 +76,7 @@ void h2_waiting_look(struct loop *loop)
     struct link *next;
     for (struct link *at = loop->waiting.next; at != &loop->waiting && room != ROOM_NOT_NODE;
          at = next) {
-        struct h2_call *call = H2_OF(at, struct h2_call, waiting_link);
+        struct h2_call *call = STI_CONTAINER_OF(at, struct h2_call, waiting_link);
         next = at->next;
         room = take_rest(call);
         if (room == ROOM) {
@@ -100,7 +100,7 @@ static void too_large(struct h2_call *call, size_t len)
 bool h2_give_way(struct loop *loop, const struct conn *conn, bool waiting_too)
 {
     for (struct link *at = loop->incoming.next; at != &loop->incoming; at = at->next) {
-        struct h2_call *call = H2_OF(at, struct h2_call, incoming_link);
+        struct h2_call *call = STI_CONTAINER_OF(at, struct h2_call, incoming_link);
         if (loop->now_us - call->step_us < GIVE_WAY_US) {
             return false; /* those behind it have moved later */
         }

@@ -117,7 +117,7 @@ static void windows_in(struct conn *conn)
         conn->credit = 0;
     }
     while ((at = link_first(&conn->granting)) != NULL && room(conn)) {
-        struct h2_call *call = H2_OF(at, struct h2_call, granting_link);
+        struct h2_call *call = STI_CONTAINER_OF(at, struct h2_call, granting_link);
         int64_t more = h2_grant_due(call);
         link_del(at);
         if (more > 0) {
@@ -321,7 +321,7 @@ static bool fill(struct conn *conn)
         windows_in(conn);
     }
     while (rc == 1 && room(conn) && (at = link_first(&conn->sending)) != NULL) {
-        rc = turn(conn, H2_OF(at, struct h2_call, sending_link));
+        rc = turn(conn, STI_CONTAINER_OF(at, struct h2_call, sending_link));
     }
     return rc >= 0;
 }
@@ -339,7 +339,7 @@ void h2_window_out(struct conn *conn, int32_t stream, uint32_t more)
         bool closed = conn->window_out <= 0;
         conn->window_out += more;
         for (struct link *at = conn->calls.next; closed && at != &conn->calls; at = at->next) {
-            h2_call_queue(H2_OF(at, struct h2_call, link));
+            h2_call_queue(STI_CONTAINER_OF(at, struct h2_call, link));
         }
     }
     if (conn->window_out > INT32_MAX || (call != NULL && call->window_out > INT32_MAX)) {

@@ -94,7 +94,7 @@ static void on_settings(struct conn *conn)
         nghttp2_session_get_remote_settings(conn->session, NGHTTP2_SETTINGS_MAX_FRAME_SIZE);
     conn->stream_window_out = window;
     for (struct link *at = conn->calls.next; more != 0 && at != &conn->calls; at = at->next) {
-        struct h2_call *call = H2_OF(at, struct h2_call, link);
+        struct h2_call *call = STI_CONTAINER_OF(at, struct h2_call, link);
         call->window_out += more;
         h2_call_queue(call);
     }

@@ -151,7 +151,7 @@ static void session_begin(struct isr_fetch *fetch)
     fetch->session++;
     fetch->ready = true;
     for (struct isr_link *at = fetch->members.next; at != &fetch->members; at = at->next) {
-        isr_insert(&fetch->changed, &ISR_OF(at, struct isr_partition, member)->link);
+        isr_insert(&fetch->changed, &STI_CONTAINER_OF(at, struct isr_partition, member)->link);
     }
 }
 
@@ -182,7 +182,7 @@ static void session_lost(struct isr_fetch *fetch, uint64_t session, int status)
 
 static void retry_run(struct sti_task *task)
 {
-    struct isr_fetch *fetch = ISR_OF(task, struct isr_fetch, retry_timer.task);
+    struct isr_fetch *fetch = STI_CONTAINER_OF(task, struct isr_fetch, retry_timer.task);
     pthread_mutex_lock(&fetch->mu);
     fetch->retry_armed = false;
     while (!isr_list_empty(&fetch->retry)) {
@@ -245,7 +245,7 @@ static void call_fill(struct isr_fetch *fetch, struct isr_call *call)
         pthread_mutex_lock(&fetch->mu);
         struct isr_partition *part = NULL;
         if (!isr_list_empty(&fetch->changed)) {
-            part = ISR_OF(fetch->changed.next, struct isr_partition, link);
+            part = STI_CONTAINER_OF(fetch->changed.next, struct isr_partition, link);
             isr_unlink(&part->link);
             (void)atomic_fetch_add(&part->refs, 1);
         }
@@ -363,7 +363,7 @@ void isr_fetch_pump(struct isr_fetch *fetch)
 
 static void pump_run(struct sti_task *task)
 {
-    struct isr_fetch *fetch = ISR_OF(task, struct isr_fetch, pump);
+    struct isr_fetch *fetch = STI_CONTAINER_OF(task, struct isr_fetch, pump);
     pthread_mutex_lock(&fetch->mu);
     fetch->pump_posted = false;
     pthread_mutex_unlock(&fetch->mu);
@@ -626,7 +626,7 @@ static void call_done(struct sti_peer_call *op, int status, const struct sti_err
 /* It may fetch again. */
 static void pace_run(struct sti_task *task)
 {
-    struct isr_fetch *fetch = ISR_OF(task, struct isr_fetch, pace_timer.task);
+    struct isr_fetch *fetch = STI_CONTAINER_OF(task, struct isr_fetch, pace_timer.task);
     pthread_mutex_lock(&fetch->mu);
     fetch->pace_armed = false;
     pthread_mutex_unlock(&fetch->mu);

@@ -10,6 +10,7 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
+#include "lib/base/list.h"
 #include "lib/peer/frame.h"
 #include "streamit/replication.h"
 #include "wire.h"
@@ -65,8 +66,6 @@ static inline void isr_insert(struct isr_link *at, struct isr_link *link)
     at->prev->next = link;
     at->prev = link;
 }
-
-#define ISR_OF(link, type, member) ((type *)(void *)((char *)(link)-offsetof(type, member)))
 
 /* ---- partitions */
 

@@ -313,7 +313,7 @@ static uint64_t tick_one(struct isr_partition *part, bool late)
 
 void isr_tick(struct sti_task *task)
 {
-    struct isr *isr = ISR_OF(task, struct isr, tick.task);
+    struct isr *isr = STI_CONTAINER_OF(task, struct isr, tick.task);
     struct isr_link todo;
     uint64_t lag = 0;
     isr_list_init(&todo);
@@ -327,7 +327,7 @@ void isr_tick(struct sti_task *task)
         isr_list_init(&isr->watched);
     }
     while (!isr_list_empty(&todo)) {
-        struct isr_partition *part = ISR_OF(todo.next, struct isr_partition, watch);
+        struct isr_partition *part = STI_CONTAINER_OF(todo.next, struct isr_partition, watch);
         isr_unlink(&part->watch);
         (void)atomic_fetch_add(&part->refs, 1);
         pthread_mutex_unlock(&isr->mu);

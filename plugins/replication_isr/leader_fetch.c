@@ -83,7 +83,7 @@ static struct isr_replica *take(struct isr_serve *serve)
     pthread_mutex_lock(&serve->mu);
     struct isr_link *list = !isr_list_empty(&serve->news) ? &serve->news : &serve->watermarks;
     if (!isr_list_empty(list)) {
-        r = ISR_OF(list->next, struct isr_replica, link);
+        r = STI_CONTAINER_OF(list->next, struct isr_replica, link);
         isr_unlink(&r->link);
         r->urgent = false;
         (void)atomic_fetch_add(&r->part->refs, 1);
@@ -356,7 +356,7 @@ static void answer_begin(struct isr_serve *serve, bool due, bool here)
 
 static void serve_run(struct sti_task *task)
 {
-    struct isr_serve *serve = ISR_OF(task, struct isr_serve, task);
+    struct isr_serve *serve = STI_CONTAINER_OF(task, struct isr_serve, task);
     pthread_mutex_lock(&serve->mu);
     bool interrupted = serve->interrupted;
     serve->posted = serve->interrupted = false;
@@ -386,7 +386,7 @@ void isr_serve_go(struct isr_serve *serve)
 
 static void timer_run(struct sti_task *task)
 {
-    struct isr_serve *serve = ISR_OF(task, struct isr_serve, timer.task);
+    struct isr_serve *serve = STI_CONTAINER_OF(task, struct isr_serve, timer.task);
     struct isr *isr = serve->node->isr;
     pthread_mutex_lock(&serve->mu);
     bool due = serve->waiting != NULL && serve->answer_us <= sti_now_us(isr->host);

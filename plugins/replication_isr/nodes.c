@@ -170,7 +170,7 @@ static void connect_one(struct isr_fetch *fetch)
 
 static void connect_run(struct sti_task *task)
 {
-    struct isr *isr = ISR_OF(task, struct isr, connect);
+    struct isr *isr = STI_CONTAINER_OF(task, struct isr, connect);
     bool again = true;
     while (again) {
         for (struct isr_node *node = atomic_load(&isr->nodes); node != NULL; node = node->next) {

@@ -30,7 +30,7 @@ struct part_call {
 
 static void pass_on(struct sti_task *task)
 {
-    struct part_call *call = ISR_OF(task, struct part_call, timer.task);
+    struct part_call *call = STI_CONTAINER_OF(task, struct part_call, timer.task);
     struct sti_replica_part *op = call->op;
     uint32_t count = op->slice_count;
     op->done(op, call->status, NULL);
@@ -197,7 +197,7 @@ static void read_done(struct sti_replica_read *op, int status, const struct sti_
 
 static void answer_run(struct sti_task *task)
 {
-    struct part_answer *a = ISR_OF(task, struct part_answer, task);
+    struct part_answer *a = STI_CONTAINER_OF(task, struct part_answer, task);
     const struct isr_part_request *request = &a->request;
     struct isr_partition *part = a->part;
     bool digest = (request->flags & STI_PART_DIGEST) != 0;

@@ -355,7 +355,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     }
     steps(h2, how % 2 != 0, data, len);
     while ((at = link_first(&h2->loops[0].conns)) != NULL) {
-        h2_conn_close(H2_OF(at, struct conn, link));
+        h2_conn_close(STI_CONTAINER_OF(at, struct conn, link));
     }
     if (call != NULL) {
         h2_call_unref(call);
