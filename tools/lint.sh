@@ -4,8 +4,11 @@
 #   tools/lint.sh BUILD      BUILD: a configured and built folder (compile_commands.json, plugins)
 #
 # clang-tidy remembers under BUILD/lint which files were clean, by the content of the file, of every header and
-# of .clang-tidy, so that a second run costs what has changed. ANALYZER_NODES limits the states that its static analyzer
-# explores in one function; the default is clang's.
+# of .clang-tidy, so that a second run costs what has changed.
+#
+# The static analyzer takes most of the time, so it reads only the files that differ from the commit of its last complete run, which
+# docs/TEST_FULL.md records. It reads all files with ANALYZE=all, or if that commit is not in the history of this clone.
+# ANALYZER_NODES limits the states that it explores in one function; the default is clang's.
 set -u
 cd "$(dirname "$0")/.." || exit 1
 build=${1:-build}
@@ -37,9 +40,23 @@ format()
     files '*.c' '*.h' | xargs clang-format --dry-run -Werror
 }
 
+to_analyze()
+{
+    commit=$(sed -n 's/^Last complete run of the static analyzer: commit \([0-9a-f]*\).*/\1/p' docs/TEST_FULL.md)
+    if [ "${ANALYZE-}" != all ] && git merge-base --is-ancestor "$commit" HEAD 2> /dev/null; then
+        git diff --name-only "$commit" -- '*.c'
+        git ls-files -o --exclude-standard -- '*.c'
+    else
+        files '*.c'
+    fi
+}
+
+# _FORTIFY_SOURCE turns calls of the C library into builtins, which the checks do not recognize.
 tidy()
 {
     mkdir -p "$build/lint"
+    to_analyze | grep -vE '(^|/)tests/|^(bench|conformance)/' > "$build/lint/analyzed" # the sanitizers watch these
+    echo "lint: the static analyzer reads $(wc -l < "$build/lint/analyzed") files"
     headers=$( (echo "$nodes"; cat .clang-tidy; files '*.h' | xargs cat) | sha256sum | cut -c1-16)
     export build headers nodes
     # shellcheck disable=SC2016 # the inner shell expands them
@@ -49,14 +66,12 @@ tidy()
                 echo "$path"
             fi
         done | xargs -P "$jobs" -I{} sh -c '
-            stamp=$build/lint/$(cat "$1" | sha256sum | cut -c1-24)-$headers
-            [ -e "$stamp" ] && exit 0
-            case $1 in # the analyzer takes most of the time, and the sanitizers watch the tests
-            */tests/* | tests/* | bench/* | conformance/*) checks=-clang-analyzer-* ;;
-            *) checks= ;;
-            esac
-            clang-tidy --quiet -p "$build" --checks="$checks" --extra-arg=-Xclang --extra-arg=-analyzer-config \
-                --extra-arg=-Xclang --extra-arg="max-nodes=$nodes" "$1" 2> "$stamp.err" && : > "$stamp"
+            checks=-clang-analyzer-* stamp=$build/lint/$(cat "$1" | sha256sum | cut -c1-24)-$headers
+            if grep -qxF "$1" "$build/lint/analyzed"; then checks= stamp=$stamp-analyzed; fi
+            if [ -e "$stamp" ] || [ -e "$stamp-analyzed" ]; then exit 0; fi
+            clang-tidy --quiet -p "$build" --checks="$checks" --extra-arg=-U_FORTIFY_SOURCE \
+                --extra-arg=-Xclang --extra-arg=-analyzer-config --extra-arg=-Xclang --extra-arg="max-nodes=$nodes" \
+                "$1" 2> "$stamp.err" && : > "$stamp"
             status=$?
             if [ $status -ne 0 ]; then grep -v "warnings\? generated\|^Suppressed\|^Use -header" "$stamp.err"; fi
             rm -f "$stamp.err"
@@ -74,14 +89,15 @@ spelling()
         xargs codespell -I tools/codespell-words.txt
 }
 
-# A public header compiles by itself, as C and as C++.
+# A public header compiles by itself, as C and as C++, with both compilers.
 self_contained()
 {
     bad=0
     for header in sdk/include/streamit/*.h; do
-        name=streamit/${header##*/}
-        echo "#include \"$name\"" | gcc -std=gnu11 -Wall -Wextra -Werror -Isdk/include -fsyntax-only -xc - || bad=1
-        echo "#include \"$name\"" | g++ -std=c++17 -Wall -Wextra -Werror -Isdk/include -fsyntax-only -xc++ - || bad=1
+        for compiler in "gcc -std=gnu11 -xc" "g++ -std=c++17 -xc++" "clang -std=c11 -xc" "clang++ -std=c++17 -xc++"; do
+            echo "#include \"streamit/${header##*/}\"" |
+                $compiler -Wall -Wextra -Wshadow -Wconversion -pedantic -Werror -Isdk/include -fsyntax-only - || bad=1
+        done
     done
     return $bad
 }
