@@ -17,16 +17,12 @@ add_subdirectory(plugins)
 add_subdirectory(daemon)
 add_subdirectory(client)
 add_subdirectory(cli)
-add_subdirectory(bench)
+if(NOT STREAMIT_SANITIZED)
+  add_subdirectory(bench)
+endif()
 add_subdirectory(tests)
 
 # `node`: the daemon and its plugins. `programs`: everything that is installed. `all` adds tests and benchmarks, most of the work.
 get_property(streamit_plugins GLOBAL PROPERTY STREAMIT_PLUGINS)
 add_custom_target(node DEPENDS streamitd ${streamit_plugins})
 add_custom_target(programs DEPENDS node streamit streamit_client streamit_batch streamit_engine streamit-conform streamit_manuals)
-
-# `ctest` in the ordinary build folder runs what `make test` runs, also after `make build`.
-if(CMAKE_BINARY_DIR STREQUAL "${PROJECT_SOURCE_DIR}/build")
-  file(WRITE "${CMAKE_BINARY_DIR}/CTestCustom.cmake"
-    "set(CTEST_CUSTOM_PRE_TEST \"${PROJECT_SOURCE_DIR}/tools/built-tests.sh ${CMAKE_BINARY_DIR}\")\n")
-endif()

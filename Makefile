@@ -6,7 +6,8 @@ CONFIG    ?= etc/standalone.cfg
 PREFIX    ?= /usr/local
 DESTDIR   ?=
 JOBS      ?= $(shell nproc 2>/dev/null || echo 2)
-TEST_JOBS ?= $(JOBS)
+# Most tests wait more than they compute, so three run on each core.
+TEST_JOBS ?= $(shell echo $$((3 * $(JOBS))))
 # Extra arguments for cmake, e.g. CMAKE_ARGS=-DSTREAMIT_ASAN=ON (give BUILD a folder of its own then).
 CMAKE_ARGS ?=
 # Seconds of each fuzzer.
@@ -24,7 +25,7 @@ LISTS := $(shell find CMakeLists.txt cmake sdk lib kernel conformance proto brok
            \( -name CMakeLists.txt -o -name '*.cmake' \) 2>/dev/null)
 
 .DEFAULT_GOAL := help
-.PHONY: help build build-all build-faults run test test-full test-extra fuzz demo chaos bench bench-storage lint format install deb clean \
+.PHONY: help build build-all build-faults run test test-slow test-full test-extra fuzz demo chaos bench bench-storage lint format install deb clean \
         deps-build deps-deb deps-python deps-test deps-bench deps-lint
 
 help: ## this list
@@ -48,11 +49,19 @@ run: deps-build $(BUILD)/build.ninja ## build and run a node (CONFIG=etc/standal
 	@ninja -C $(BUILD) -j $(JOBS) node streamit
 	@exec $(BUILD)/bin/streamitd --config $(CONFIG) --first-steps
 
-test: build-all build-faults ## build everything, and run all quick tests
-	@ctest --test-dir $(BUILD) -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
+test: build-all build-faults ## build everything, and run the quick tests (5 min)
+	@ctest --test-dir $(BUILD) -LE '^slow$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
 
-test-full: build-all build-faults ## also run the tests that take long or write large files
-	@STREAMIT_TEST_FULL=1 ctest --test-dir $(BUILD) -C full -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
+test-slow: build-all build-faults ## run the tests that `make test` leaves to .ci/run
+	@ctest --test-dir $(BUILD) -L '^slow$$' -j $(TEST_JOBS) --output-on-failure $(CTEST_ARGS)
+
+# The long versions compute and write much more, so only one runs on each core. With CTEST_ARGS, only ctest runs.
+test-full: build-all build-faults ## run all tests at length with new seeds, the static analyzer, the fuzzers
+	@STREAMIT_TEST_FULL=1 ctest --test-dir $(BUILD) -C full -j $(JOBS) --output-on-failure $(CTEST_ARGS)
+ifeq ($(CTEST_ARGS),)
+	@ANALYZE=all $(MAKE) --no-print-directory lint
+	@$(MAKE) --no-print-directory fuzz
+endif
 
 test-extra: build-all deps-deb ## run the tests of images, packages, Go and Kafka's tools
 	@tools/install-deps.sh extra

@@ -20,18 +20,7 @@ streamit_bench_program(groups streamit_client)
 streamit_bench_program(assign ${CMAKE_DL_LIBS})
 streamit_bench_program(storage streamit_batch streamit_test_host ${CMAKE_DL_LIBS})
 
-# The arithmetic and the limit programs with the unit tests, a whole quick round under a label of its own.
-function(streamit_bench_test name label)
-  streamit_when("${label}")
-  add_test(NAME ${name} ${when} COMMAND /usr/bin/python3 ${ARGN})
-  set_tests_properties(${name} PROPERTIES LABELS ${label} TIMEOUT 240
-    ENVIRONMENT "STREAMIT_BUILD=${CMAKE_BINARY_DIR};PYTHONDONTWRITEBYTECODE=1")
-endfunction()
-
-streamit_bench_test(bench_programs unit "${CMAKE_CURRENT_SOURCE_DIR}/tests/test_run.py")
-streamit_bench_test(bench_round bench "${CMAKE_CURRENT_SOURCE_DIR}/tests/test_run.py" --round)
-streamit_bench_test(bench_command integration "${CMAKE_CURRENT_SOURCE_DIR}/tests/test_command.py")
-# The guide compiles its program as a reader would, without the sanitizers that the library then wants loaded first.
-if(NOT STREAMIT_SANITIZED)
-  streamit_bench_test(client_guide integration "${CMAKE_CURRENT_SOURCE_DIR}/tests/test_client_guide.py")
-endif()
+streamit_test(bench_programs LABELS unit release TIMEOUT 240 COMMAND tests/test_run.py)
+streamit_test(bench_round LABELS integration release bench TIMEOUT 240 COMMAND tests/test_run.py --round)
+streamit_test(bench_command LABELS integration release TIMEOUT 240 COMMAND tests/test_command.py)
+streamit_test(client_guide LABELS integration release TIMEOUT 240 COMMAND tests/test_client_guide.py)

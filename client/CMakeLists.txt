@@ -28,9 +28,4 @@ target_include_directories(client_driver PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}")
 set_target_properties(client_driver PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
 
 install(FILES man/libstreamit.3 DESTINATION "${CMAKE_INSTALL_MANDIR}/man3")
-# As a reader would compile, without the sanitizers that the library then wants loaded first.
-if(NOT STREAMIT_SANITIZED)
-  add_test(NAME client_install COMMAND /usr/bin/python3 "${CMAKE_CURRENT_SOURCE_DIR}/tests/test_install.py")
-  set_tests_properties(client_install PROPERTIES LABELS integration TIMEOUT 240
-    ENVIRONMENT "STREAMIT_BUILD=${CMAKE_BINARY_DIR};PYTHONDONTWRITEBYTECODE=1")
-endif()
+streamit_test(client_install LABELS integration release TIMEOUT 240 COMMAND tests/test_install.py)

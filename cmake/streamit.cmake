@@ -115,20 +115,4 @@ function(streamit_plugin name)
   install(TARGETS ${name} LIBRARY DESTINATION "${CMAKE_INSTALL_LIBDIR}/streamit")
 endfunction()
 
-# streamit_when(LABEL): set `when`, arguments for add_test(). Tests labelled full, extra or bench run only with `ctest -C LABEL`.
-function(streamit_when label)
-  set(when "" PARENT_SCOPE)
-  if(label MATCHES "^(full|extra|bench)$")
-    set(when CONFIGURATIONS ${label} PARENT_SCOPE)
-  endif()
-endfunction()
-
-# streamit_unit_test(NAME SOURCES... [LINK libraries...]): a cmocka program under the ctest label `unit`.
-function(streamit_unit_test name)
-  cmake_parse_arguments(ARG "" "" "LINK" ${ARGN})
-  add_executable(${name} ${ARG_UNPARSED_ARGUMENTS})
-  target_link_libraries(${name} PRIVATE streamit_flags PkgConfig::CMOCKA ${ARG_LINK} lib_base)
-  set_target_properties(${name} PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
-  add_test(NAME ${name} COMMAND ${name})
-  set_tests_properties(${name} PROPERTIES LABELS unit TIMEOUT 400)
-endfunction()
+include(tests)

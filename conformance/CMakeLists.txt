@@ -11,50 +11,27 @@ add_executable(streamit-conform main.c runner.c host.c power.c $<$<NOT:$<BOOL:${
 target_link_libraries(streamit-conform PRIVATE streamit_flags streamit_conform_suites streamit_kernel Threads::Threads ${CMAKE_DL_LIBS})
 install(TARGETS streamit-conform RUNTIME DESTINATION "${CMAKE_INSTALL_BINDIR}")
 
-# Both engines, and the tool itself. The quick runs have a fixed seed; the long ones take a new one each time and print it.
-foreach(engine storage_mmap storage_memory)
-  add_test(NAME conformance_${engine}
-    COMMAND streamit-conform "${STREAMIT_PLUGIN_DIR}/${engine}.so" --seed 1)
-  set_tests_properties(conformance_${engine} PROPERTIES LABELS conformance TIMEOUT 300)
-  add_test(NAME conformance_${engine}_full CONFIGURATIONS full
-    COMMAND streamit-conform "${STREAMIT_PLUGIN_DIR}/${engine}.so" --full)
-  set_tests_properties(conformance_${engine}_full PROPERTIES LABELS full TIMEOUT 3600)
-endforeach()
-add_test(NAME conformance_metrics_prom
-  COMMAND streamit-conform "${STREAMIT_PLUGIN_DIR}/metrics_prom.so" --set port=0 --seed 1)
-add_test(NAME conformance_metrics_log COMMAND streamit-conform "${STREAMIT_PLUGIN_DIR}/metrics_log.so"
-  --set interval_ms=100 --seed 1)
-set_tests_properties(conformance_metrics_prom conformance_metrics_log PROPERTIES LABELS conformance TIMEOUT 300)
-add_test(NAME conformance_auth_acl COMMAND streamit-conform "${STREAMIT_PLUGIN_DIR}/auth_acl.so" --set superusers=Cert:admin --seed 1)
-set_tests_properties(conformance_auth_acl PROPERTIES LABELS conformance TIMEOUT 300)
-foreach(engine coordinator_sticky coordinator_range)
-  add_test(NAME conformance_${engine} COMMAND streamit-conform "${STREAMIT_PLUGIN_DIR}/${engine}.so" --seed 1)
-  set_tests_properties(conformance_${engine} PROPERTIES LABELS conformance TIMEOUT 300)
-  add_test(NAME conformance_${engine}_full CONFIGURATIONS full
-    COMMAND streamit-conform "${STREAMIT_PLUGIN_DIR}/${engine}.so" --full)
-  set_tests_properties(conformance_${engine}_full PROPERTIES LABELS full TIMEOUT 3600)
-endforeach()
-set(peer_sets --set message_bytes_max=2M --set bytes_in_flight_max=8M)
-set(peer_sim_sets "")
-set(peer_grpc_sets --set host=127.0.0.1 --set port=0)
-foreach(engine peer_sim peer_grpc)
-  add_test(NAME conformance_${engine}
-    COMMAND streamit-conform "${STREAMIT_PLUGIN_DIR}/${engine}.so" ${peer_sets} ${${engine}_sets} --seed 1)
-  set_tests_properties(conformance_${engine} PROPERTIES LABELS conformance TIMEOUT 300)
-  add_test(NAME conformance_${engine}_full CONFIGURATIONS full
-    COMMAND streamit-conform "${STREAMIT_PLUGIN_DIR}/${engine}.so" ${${engine}_sets} --full)
-  set_tests_properties(conformance_${engine}_full PROPERTIES LABELS full TIMEOUT 3600)
-endforeach()
-set(metadata_local_sets --set snapshot_log_commands=500)
-set(metadata_raft_sets --set snapshot_log_entries=200 --with "${STREAMIT_PLUGIN_DIR}/peer_sim.so")
-foreach(engine metadata_local metadata_raft)
-  add_test(NAME conformance_${engine}
-    COMMAND streamit-conform "${STREAMIT_PLUGIN_DIR}/${engine}.so" ${${engine}_sets} --seed 1)
-  set_tests_properties(conformance_${engine} PROPERTIES LABELS conformance TIMEOUT 300)
-  add_test(NAME conformance_${engine}_full CONFIGURATIONS full
-    COMMAND streamit-conform "${STREAMIT_PLUGIN_DIR}/${engine}.so" ${${engine}_sets} --full)
-  set_tests_properties(conformance_${engine}_full PROPERTIES LABELS full TIMEOUT 3600)
-endforeach()
-add_test(NAME conformance_tool COMMAND /usr/bin/python3 "${CMAKE_CURRENT_SOURCE_DIR}/tests/test_conform.py")
-set_tests_properties(conformance_tool PROPERTIES LABELS conformance TIMEOUT 300
-  ENVIRONMENT "STREAMIT_BUILD=${CMAKE_BINARY_DIR};PYTHONDONTWRITEBYTECODE=1")
+# conformance_test(PLUGIN [FULL] [LABELS labels...] [ARGS arguments...] [QUICK_ARGS arguments...]): a quick run with a fixed seed.
+# FULL adds a long run, which takes a new seed each time and prints it.
+function(conformance_test plugin)
+  cmake_parse_arguments(ARG "FULL" "" "LABELS;ARGS;QUICK_ARGS" ${ARGN})
+  set(command streamit-conform "${STREAMIT_PLUGIN_DIR}/${plugin}.so" ${ARG_ARGS})
+  streamit_test(conformance_${plugin} LABELS conformance ${ARG_LABELS} COMMAND ${command} ${ARG_QUICK_ARGS} --seed 1)
+  if(ARG_FULL)
+    streamit_test(conformance_${plugin}_full LABELS conformance full TIMEOUT 3600 COMMAND ${command} --full)
+  endif()
+endfunction()
+
+set(small_messages --set message_bytes_max=2M --set bytes_in_flight_max=8M)
+conformance_test(storage_mmap FULL)
+conformance_test(storage_memory FULL)
+conformance_test(metrics_prom ARGS --set port=0)
+conformance_test(metrics_log ARGS --set interval_ms=100)
+conformance_test(auth_acl ARGS --set superusers=Cert:admin)
+conformance_test(coordinator_sticky FULL)
+conformance_test(coordinator_range FULL)
+conformance_test(peer_sim FULL LABELS threads QUICK_ARGS ${small_messages})
+conformance_test(peer_grpc FULL ARGS --set host=127.0.0.1 --set port=0 QUICK_ARGS ${small_messages})
+conformance_test(metadata_local FULL ARGS --set snapshot_log_commands=500)
+conformance_test(metadata_raft FULL ARGS --set snapshot_log_entries=200 --with "${STREAMIT_PLUGIN_DIR}/peer_sim.so")
+streamit_test(conformance_tool LABELS conformance COMMAND tests/test_conform.py)

@@ -18,6 +18,10 @@ add_custom_target(docs
 get_property(plugin_targets GLOBAL PROPERTY STREAMIT_PLUGINS)
 add_dependencies(docs ${plugin_targets})
 
-add_test(NAME config_doc_markdown COMMAND config_doc markdown "${STREAMIT_PLUGIN_DIR}" --check "${config_md}")
-add_test(NAME config_doc_reference COMMAND config_doc reference "${STREAMIT_PLUGIN_DIR}" --check "${reference_cfg}")
-set_tests_properties(config_doc_markdown config_doc_reference PROPERTIES LABELS unit TIMEOUT 60)
+streamit_test(config_doc_markdown LABELS unit release TIMEOUT 60
+  COMMAND config_doc markdown "${STREAMIT_PLUGIN_DIR}" --check "${config_md}")
+streamit_test(config_doc_reference LABELS unit release TIMEOUT 60
+  COMMAND config_doc reference "${STREAMIT_PLUGIN_DIR}" --check "${reference_cfg}")
+
+streamit_test(build_hardening LABELS unit release COMMAND tests/test_hardening.py)
+streamit_test(build_selection LABELS unit release COMMAND tests/test_selection.py)

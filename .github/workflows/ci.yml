@@ -14,11 +14,13 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [test, lint, clang, sanitizers, fuzz]
+        step: [test, slow, lint, sanitizers, tsan, fuzz]
     steps:
       - name: make and git, all that a bare machine is expected to have
         run: apt-get update && apt-get install -y --no-install-recommends make git ca-certificates
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # lint compares with the commit in docs/TEST_FULL.md
       - name: the checkout belongs to another user than the container's
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run ${{ matrix.step }}

@@ -2,7 +2,9 @@ streamit_library(http2 accept.c call.c connection.c dial.c frames_in.c headers.c
   session.c socket.c LINK lib_tls PkgConfig::NGHTTP2)
 
 # Over loopback, with gRPC's own client and with frames by hand.
-streamit_unit_test(test_http2 tests/test_http2.c tests/service.c tests/core_client.c LINK lib_http2 streamit_grpc streamit_test_host)
-streamit_unit_test(test_http2_dial tests/test_dial.c tests/service.c LINK lib_http2 streamit_test_host)
-streamit_unit_test(test_http2_limits tests/test_limits.c tests/service.c tests/raw_client.c LINK lib_http2 streamit_test_host)
-set_tests_properties(test_http2 test_http2_dial test_http2_limits PROPERTIES LABELS integration)
+streamit_unit_test(test_http2 tests/test_http2.c tests/service.c tests/core_client.c LINK lib_http2 streamit_grpc streamit_test_host
+  LABELS integration)
+streamit_unit_test(test_http2_dial tests/test_dial.c tests/service.c LINK lib_http2 streamit_test_host
+  LABELS integration)
+streamit_unit_test(test_http2_limits tests/test_limits.c tests/service.c tests/raw_client.c LINK lib_http2 streamit_test_host
+  LABELS integration)

@@ -7,5 +7,5 @@ if(STREAMIT_FAULTS)
   target_link_libraries(streamit_sdk INTERFACE streamit_fault)
 endif()
 
-streamit_unit_test(test_sdk_fault tests/test_fault.c LINK streamit_fault)
+streamit_unit_test(test_sdk_fault tests/test_fault.c LINK streamit_fault LABELS unit one_thread)
 target_compile_definitions(test_sdk_fault PRIVATE STI_FAULT_TESTED=1)

@@ -42,8 +42,5 @@ foreach(language ${languages})
 endforeach()
 
 # The installed SDK, used as outsiders do. With a sanitizer each program would need its library loaded first.
-if(NOT STREAMIT_SANITIZED AND CMAKE_CXX_COMPILER)
-  add_test(NAME sdk_install COMMAND /usr/bin/python3 "${CMAKE_CURRENT_SOURCE_DIR}/test_install.py")
-  set_tests_properties(sdk_install PROPERTIES LABELS integration TIMEOUT 1800
-    ENVIRONMENT "STREAMIT_BUILD=${CMAKE_BINARY_DIR};PYTHONDONTWRITEBYTECODE=1")
-endif()
+streamit_test(sdk_template LABELS integration release COMMAND test_install.py Author.test_transport_takes_datagrams)
+streamit_test(sdk_install LABELS integration release slow TIMEOUT 1800 COMMAND test_install.py)

@@ -14,3 +14,6 @@ endforeach()
 target_link_libraries(streamit_virtual_host PRIVATE streamit_flags PUBLIC lib_base)
 target_include_directories(streamit_virtual_host PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")
 streamit_unit_test(test_virtual_host test_virtual_host.c LINK streamit_virtual_host)
+
+# The oracles that check the results of other tests.
+streamit_scripts(oracle record_batch history LABELS unit TIMEOUT 60)

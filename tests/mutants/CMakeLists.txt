@@ -1,5 +1,22 @@
 # One plugin a bug, and the control, over storage_mmap; the control once more over storage_memory. They are for the tests
 # alone and are not installed.
+
+# An engine of another kind, for each way to sync its files.
+foreach(sync fdatasync dsync msync stdio unseen elsewhere never)
+  string(TOUPPER ${sync} value)
+  add_library(mutant_journal_${sync} MODULE journal_engine.c)
+  target_link_libraries(mutant_journal_${sync} PRIVATE streamit_flags streamit_sdk streamit_batch ${CMAKE_DL_LIBS}
+    Threads::Threads)
+  target_compile_definitions(mutant_journal_${sync} PRIVATE SYNC=${value} ENGINE="${STREAMIT_PLUGIN_DIR}/storage_memory.so")
+  set_target_properties(mutant_journal_${sync} PROPERTIES PREFIX "" OUTPUT_NAME journal_${sync}
+    LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}/mutants")
+endforeach()
+
+# The mutants prove the suites, which has nothing to do with memory or threads. conformance_tool needs only a journal engine.
+if(STREAMIT_SANITIZED)
+  return()
+endif()
+
 set(bugs none answer_lost_on_error answer_twice blob_not_replaced blob_put_in_two_steps close_loses_tail configure_ignored epoch_stays event_after_close gap_accepted headers_skip_batch list_visits_twice lock_across_done next_offset_short no_wait_waits opened_not_synced read_skips_batch recovery_cuts_more refusal_appends_part remove_by_name remove_keeps_data replace_keeps_old reset_keeps_start segment_too_long short_read slice_reused status_undocumented sync_answers_old_end synced_too_far time_one_batch_late topic_id_ignored trim_too_much truncate_leaves_batch would_block_always)
 
 function(streamit_mutant name bug engine)
@@ -31,17 +48,6 @@ foreach(bug blob_not_synced folder_not_synced never_syncs sync_not_awaited)
     LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}/mutants")
 endforeach()
 
-# An engine of another kind, for each way to sync its files.
-foreach(sync fdatasync dsync msync stdio unseen elsewhere never)
-  string(TOUPPER ${sync} value)
-  add_library(mutant_journal_${sync} MODULE journal_engine.c)
-  target_link_libraries(mutant_journal_${sync} PRIVATE streamit_flags streamit_sdk streamit_batch ${CMAKE_DL_LIBS}
-    Threads::Threads)
-  target_compile_definitions(mutant_journal_${sync} PRIVATE SYNC=${value} ENGINE="${STREAMIT_PLUGIN_DIR}/storage_memory.so")
-  set_target_properties(mutant_journal_${sync} PROPERTIES PREFIX "" OUTPUT_NAME journal_${sync}
-    LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}/mutants")
-endforeach()
-
 # The same of streamit.peer, over peer_sim.
 set(peer_bugs answer_short cancel_ignored cluster_ignored done_after_hang_up done_twice down_untold gone_as_down
   incarnation_kept lost_as_unavailable   node_ignored order_swapped reference_dropped reference_kept sentence_lost timeout_early timeout_ignored withdraw_early)
@@ -63,6 +69,4 @@ foreach(bug moves_all order_matters partition_lost remembers status_wrong subscr
 endforeach()
 streamit_mutant(assignment_topics_apart assignment_topics_apart coordinator_range)
 
-add_test(NAME conformance_mutants COMMAND /usr/bin/python3 "${CMAKE_CURRENT_SOURCE_DIR}/test_mutants.py")
-set_tests_properties(conformance_mutants PROPERTIES LABELS conformance TIMEOUT 600
-  ENVIRONMENT "STREAMIT_BUILD=${CMAKE_BINARY_DIR};PYTHONDONTWRITEBYTECODE=1")
+streamit_test(conformance_mutants LABELS conformance release slow TIMEOUT 600 COMMAND test_mutants.py)

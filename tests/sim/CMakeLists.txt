@@ -33,13 +33,13 @@ endfunction()
 sim_program(sim_cluster)
 
 # A seed takes some 0.1 s of a core.
-add_test(NAME sim_cluster COMMAND sim_cluster --seeds 1-$<IF:$<BOOL:${STREAMIT_SANITIZED}>,300,1000>)
-add_test(NAME sim_files COMMAND sim_cluster --files --seeds 1-50)
-add_test(NAME sim_controllers COMMAND sim_cluster --controllers --seeds 1-20)
-add_test(NAME sim_replay COMMAND sim_cluster --seeds 301-310 --replay)
-add_test(NAME sim_cluster_full CONFIGURATIONS full COMMAND sim_cluster --seeds 1001-2000)
-set_tests_properties(sim_cluster sim_files sim_controllers sim_replay PROPERTIES LABELS sim TIMEOUT 900)
-set_tests_properties(sim_cluster_full PROPERTIES LABELS full TIMEOUT 3600)
+streamit_test(sim_cluster LABELS sim TIMEOUT 900 COMMAND sim_cluster --seeds 1-200)
+streamit_test(sim_cluster_slow LABELS sim slow TIMEOUT 900
+  COMMAND sim_cluster --seeds 201-$<IF:$<BOOL:${STREAMIT_SANITIZED}>,300,1000>)
+streamit_test(sim_cluster_full LABELS sim full TIMEOUT 3600 COMMAND sim_cluster --seeds 1001-2000)
+streamit_test(sim_files LABELS sim TIMEOUT 900 COMMAND sim_cluster --files --seeds 1-50)
+streamit_test(sim_controllers LABELS sim TIMEOUT 900 COMMAND sim_cluster --controllers --seeds 1-20)
+streamit_test(sim_replay LABELS sim TIMEOUT 900 COMMAND sim_cluster --seeds 301-310 --replay)
 
 if(SIM_CLUSTER)
   # The same with known bugs. Their objects are linked in place of those of the libraries.
@@ -59,12 +59,12 @@ if(SIM_CLUSTER)
   target_link_libraries(sim_mutants PRIVATE streamit_proto_internal)
   set_target_properties(sim_mutants PROPERTIES EXCLUDE_FROM_ALL ON)
   # Built by a test: a change that moves a rule must not stop the build of the product.
-  add_test(NAME sim_mutants_build CONFIGURATIONS full
+  streamit_test(sim_mutants_build LABELS sim full TIMEOUT 900
     COMMAND ${CMAKE_COMMAND} --build "${CMAKE_BINARY_DIR}" --target sim_mutants)
-  set_tests_properties(sim_mutants_build PROPERTIES LABELS full TIMEOUT 900 FIXTURES_SETUP sim_mutants)
+  set_tests_properties(sim_mutants_build PROPERTIES FIXTURES_SETUP sim_mutants)
   foreach(mutant RANGE 1 20)
-    add_test(NAME sim_mutant_${mutant} CONFIGURATIONS full
-      COMMAND sim_mutants --mutant ${mutant} --seeds 1-2000) # it ends at the first seed that finds the bug
-    set_tests_properties(sim_mutant_${mutant} PROPERTIES LABELS full TIMEOUT 1800 FIXTURES_REQUIRED sim_mutants)
+    # It ends at the first seed that finds the bug.
+    streamit_test(sim_mutant_${mutant} LABELS sim full TIMEOUT 1800 COMMAND sim_mutants --mutant ${mutant} --seeds 1-2000)
+    set_tests_properties(sim_mutant_${mutant} PROPERTIES FIXTURES_REQUIRED sim_mutants)
   endforeach()
 endif()

@@ -4,4 +4,4 @@ target_include_directories(transport_grpc_core PUBLIC "${CMAKE_CURRENT_SOURCE_DI
 target_link_libraries(transport_grpc_core PRIVATE streamit_flags PUBLIC grpc_services lib_base lib_tls streamit_grpc)
 
 streamit_plugin(transport_grpc plugin.c LINK transport_grpc_core)
-add_subdirectory(tests)
+grpc_transport_tests(transport_grpc)

@@ -1,6 +1,2 @@
 streamit_plugin(transport_http2 plugin.c LINK grpc_services lib_http2)
-grpc_transport_tests(transport_http2)
-if(NOT STREAMIT_ASAN AND NOT STREAMIT_TSAN)
-  add_test(NAME test_transport_http2_copies COMMAND grpc_served_copies $<TARGET_FILE:transport_http2> 65536)
-  set_tests_properties(test_transport_http2_copies PROPERTIES LABELS integration)
-endif()
+grpc_transport_tests(transport_http2 65536)

@@ -17,10 +17,7 @@ target_link_options(test_batch_memory PRIVATE -Wl,--wrap=malloc -Wl,--wrap=callo
 add_executable(batch_text batch_text.c)
 target_link_libraries(batch_text PRIVATE streamit_flags streamit_batch)
 set_target_properties(batch_text PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
-add_test(NAME oracle_batch
-  COMMAND /usr/bin/python3 "${CMAKE_CURRENT_SOURCE_DIR}/batch_oracle.py" $<TARGET_FILE:batch_text>)
-set_tests_properties(oracle_batch PROPERTIES LABELS integration TIMEOUT 120 SKIP_RETURN_CODE 77
-  ENVIRONMENT PYTHONDONTWRITEBYTECODE=1)
+streamit_test(oracle_batch LABELS integration TIMEOUT 120 COMMAND batch_oracle.py $<TARGET_FILE:batch_text>)
 
 # Figures for a person; no test.
 add_executable(batch_speed batch_speed.c)

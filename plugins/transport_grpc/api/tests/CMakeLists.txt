@@ -21,14 +21,13 @@ foreach(program calls streams shares groups copies main)
   set_target_properties(grpc_served_${program} PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
 endforeach()
 
-# grpc_transport_tests(PLUGIN): what every transport over gRPC must do, seen by gRPC's C core and by its Python library.
+# grpc_transport_tests(PLUGIN [BYTES]): what every transport over gRPC must do, seen by gRPC's C core and by its Python library.
+# BYTES is an argument of test_copies.c, which cannot count copies in a sanitizer build.
 function(grpc_transport_tests plugin)
-  set(tests "${PROJECT_SOURCE_DIR}/plugins/transport_grpc/api/tests")
   foreach(name calls streams shares groups)
-    add_test(NAME test_${plugin}_${name} COMMAND grpc_served_${name} $<TARGET_FILE:${plugin}>)
+    streamit_test(test_${plugin}_${name} LABELS integration conformance COMMAND grpc_served_${name} $<TARGET_FILE:${plugin}>)
   endforeach()
-  add_test(NAME test_${plugin}_python COMMAND /usr/bin/python3 "${tests}/test_python.py" $<TARGET_FILE:grpc_served_main>
-    $<TARGET_FILE:${plugin}> "${PROJECT_SOURCE_DIR}/proto")
-  set_tests_properties(test_${plugin}_calls test_${plugin}_streams test_${plugin}_shares test_${plugin}_groups test_${plugin}_python PROPERTIES
-    LABELS "integration;conformance" TIMEOUT 300)
+  streamit_test(test_${plugin}_python LABELS integration conformance COMMAND "${CMAKE_CURRENT_FUNCTION_LIST_DIR}/test_python.py"
+    $<TARGET_FILE:grpc_served_main> $<TARGET_FILE:${plugin}> "${PROJECT_SOURCE_DIR}/proto")
+  streamit_test(test_${plugin}_copies LABELS integration release COMMAND grpc_served_copies $<TARGET_FILE:${plugin}> ${ARGN})
 endfunction()

@@ -1,0 +1,79 @@
+# How a test is defined. tests/README.md describes the labels.
+include(test_times)
+
+# The daemon with fault points is in this build if it was configured so, or else in the folder that `make test` builds.
+set(STREAMIT_FAULT_BUILD "${CMAKE_BINARY_DIR}-faults")
+if(STREAMIT_FAULTS)
+  set(STREAMIT_FAULT_BUILD "${CMAKE_BINARY_DIR}")
+endif()
+set(STREAMIT_TEST_ENVIRONMENT "STREAMIT_BUILD=${CMAKE_BINARY_DIR}" "STREAMIT_FAULT_BUILD=${STREAMIT_FAULT_BUILD}"
+  "STREAMIT_SANITIZED=$<BOOL:${STREAMIT_SANITIZED}>" PYTHONDONTWRITEBYTECODE=1)
+if(STREAMIT_ASAN)
+  list(APPEND STREAMIT_TEST_ENVIRONMENT "LSAN_OPTIONS=suppressions=${PROJECT_SOURCE_DIR}/tests/lib/lsan.supp:print_suppressions=0")
+endif()
+
+# streamit_test(NAME LABELS labels... [TIMEOUT seconds] [SERIAL] COMMAND command...)
+#
+# The command is a target, a program, or a Python script relative to the current folder. The timeout is 300 s by default.
+# A SERIAL test runs alone. A test with the label `release` does not exist in a sanitizer build. A test with the label `full`,
+# `extra` or `bench` runs only with `ctest -C LABEL`. test_times.cmake decides when a test starts.
+function(streamit_test name)
+  cmake_parse_arguments(ARG "SERIAL" "TIMEOUT" "LABELS;COMMAND" ${ARGN})
+  if(STREAMIT_SANITIZED AND "release" IN_LIST ARG_LABELS)
+    return()
+  endif()
+  if(NOT ARG_TIMEOUT)
+    set(ARG_TIMEOUT 300)
+  endif()
+  set(properties TIMEOUT ${ARG_TIMEOUT} RUN_SERIAL ${ARG_SERIAL})
+
+  list(GET ARG_COMMAND 0 program)
+  if(program MATCHES "\\.py$")
+    cmake_path(ABSOLUTE_PATH program NORMALIZE)
+    list(POP_FRONT ARG_COMMAND)
+    list(PREPEND ARG_COMMAND /usr/bin/python3 "${program}")
+    list(APPEND properties SKIP_RETURN_CODE 77)
+  endif()
+
+  if(";${STREAMIT_TEST_TIMES};" MATCHES ";${name} +([0-9]+) +([0-9]+);")
+    list(APPEND properties COST ${CMAKE_MATCH_1} PROCESSORS ${CMAKE_MATCH_2})
+  endif()
+  if(";${ARG_LABELS};" MATCHES ";(integration|chaos);")
+    set_property(GLOBAL APPEND PROPERTY STREAMIT_DAEMON_TESTS ${name})
+  endif()
+  set(configuration "")
+  if(";${ARG_LABELS};" MATCHES ";(full|extra|bench);")
+    set(configuration CONFIGURATIONS ${CMAKE_MATCH_1})
+  endif()
+
+  add_test(NAME ${name} ${configuration} COMMAND ${ARG_COMMAND})
+  set_tests_properties(${name} PROPERTIES ${properties} LABELS "${ARG_LABELS}" ENVIRONMENT "${STREAMIT_TEST_ENVIRONMENT}")
+endfunction()
+
+# streamit_scripts(PREFIX NAMES... LABELS ...): the test PREFIX_NAME for each script test_NAME.py, with the options of streamit_test.
+function(streamit_scripts prefix)
+  list(FIND ARGN LABELS count)
+  list(SUBLIST ARGN 0 ${count} names)
+  list(SUBLIST ARGN ${count} -1 options)
+  foreach(name ${names})
+    streamit_test(${prefix}_${name} ${options} COMMAND test_${name}.py)
+  endforeach()
+endfunction()
+
+# streamit_unit_test(NAME SOURCES... [LINK libraries...] [LABELS labels...]): a cmocka program. Its label is `unit` by default.
+function(streamit_unit_test name)
+  cmake_parse_arguments(ARG "" "" "LINK;LABELS" ${ARGN})
+  if(NOT ARG_LABELS)
+    set(ARG_LABELS unit)
+  endif()
+  add_executable(${name} ${ARG_UNPARSED_ARGUMENTS})
+  target_link_libraries(${name} PRIVATE streamit_flags PkgConfig::CMOCKA ${ARG_LINK} lib_base)
+  set_target_properties(${name} PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
+  streamit_test(${name} LABELS ${ARG_LABELS} TIMEOUT 400 COMMAND ${name})
+endfunction()
+
+function(streamit_write_ctest_custom)
+  get_property(daemon_tests GLOBAL PROPERTY STREAMIT_DAEMON_TESTS)
+  configure_file("${PROJECT_SOURCE_DIR}/cmake/CTestCustom.cmake.in" "${CMAKE_BINARY_DIR}/CTestCustom.cmake" @ONLY)
+endfunction()
+cmake_language(DEFER CALL streamit_write_ctest_custom)
