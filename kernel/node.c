@@ -16,6 +16,7 @@
 #include "streamit_commit.h"
 
 #include "kernel/node_internal.h"
+#include "lib/base/option_row.h"
 #include "lib/datadir/clean_shutdown.h"
 #include "lib/datadir/plugin_marker.h"
 #include "streamit/auth.h"
@@ -24,137 +25,45 @@
 
 enum { PATH_BYTES_MAX = 4000, THREADS_LEAST = 16, THREADS_A_CORE = 2, THREADS_MAX = 1024 };
 
-static const struct sti_option opt_node_id = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "node_id",
-    .type = STI_OPT_INT,
-    .offset = offsetof(struct krn_node_conf, node_id),
-    .def = "1",
-    .min = 1,
-    .max = INT32_MAX,
-    .help = "Number of this node, unique in its cluster. It is stored in the data folder at the "
-            "first start and cannot be changed later."};
-static const struct sti_option opt_data_dir = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "data_dir",
-    .type = STI_OPT_STRING,
-    .offset = offsetof(struct krn_node_conf, data_dir),
-    .def = "data",
-    .min = 1,
-    .max = PATH_BYTES_MAX,
-    .help = "Folder for all data of the node; created if it is missing. A relative path starts at "
-            "the working directory."};
-static const struct sti_option opt_plugin_dir = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "plugin_dir",
-    .type = STI_OPT_STRING,
-    .offset = offsetof(struct krn_node_conf, plugin_dir),
-    .min = 1,
-    .max = PATH_BYTES_MAX,
-    .help = "Folder of the plugins whose `file` is a bare name. Default: ../lib/streamit, relative "
-            "to the folder of the program."};
-static const struct sti_option opt_drain_timeout_ms = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "drain_timeout_ms",
-    .type = STI_OPT_INT,
-    .offset = offsetof(struct krn_node_conf, drain_timeout_ms),
-    .def = "10000",
-    .min = 100,
-    .max = 3600000,
-    .unit = "ms",
-    .flags = STI_OPT_RELOADABLE,
-    .help = "Timeout of a shutdown. After it the process ends with exit status 1."};
-static const struct sti_option opt_executor_threads = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "executor_threads",
-    .type = STI_OPT_INT,
-    .offset = offsetof(struct krn_node_conf, executor_threads),
-    .def = "0",
-    .min = 0,
-    .max = THREADS_MAX,
-    .help = "Limit on the threads that run appends, disk reads and other work; threads are started "
-            "as needed. 0: two per core, at least 16."};
-static const struct sti_option opt_metrics_max = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "metrics_max",
-    .type = STI_OPT_INT,
-    .offset = offsetof(struct krn_node_conf, metrics_max),
-    .def = "16384",
-    .min = 64,
-    .max = 1048576,
-    .help = "Limit on the values in the metrics registry. Further metrics are not counted."};
-static const struct sti_option opt_log_level = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "log_level",
-    .type = STI_OPT_ENUM,
-    .offset = offsetof(struct krn_node_conf, log_level),
-    .def = "info",
-    .choices = krn_level_words,
-    .flags = STI_OPT_RELOADABLE,
-    .help = "Lowest level of the log lines that are written."};
-
-static const struct sti_option opt_log_levels = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "log_levels",
-    .type = STI_OPT_STRINGS,
-    .offset = offsetof(struct krn_node_conf, log_levels),
-    .flags = STI_OPT_RELOADABLE,
-    .help = "Log levels of single components, each \"COMPONENT=LEVEL\". A component is kernel, "
-            "broker or the name of a plugin instance."};
-
-static const struct sti_option opt_cluster = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "cluster",
-    .type = STI_OPT_STRINGS,
-    .offset = offsetof(struct krn_node_conf, cluster),
-    .help = "Peer addresses (\"HOST:PORT\") of the nodes that form the cluster, the same list on "
-            "each of them. Nodes that join later use the list to find the cluster. Empty: a "
-            "standalone node."};
-
-static const struct sti_option opt_audit_log = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "audit_log",
-    .type = STI_OPT_STRING,
-    .offset = offsetof(struct krn_node_conf, audit.path),
-    .def = "audit.log",
-    .min = 1,
-    .max = PATH_BYTES_MAX,
-    .help = "File of the audit log, which nodes with authentication or TLS write. A relative path "
-            "starts at the data folder. To rotate it, rename it."};
-static const struct sti_option opt_audit_repeat_ms = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "audit_repeat_ms",
-    .type = STI_OPT_INT,
-    .offset = offsetof(struct krn_node_conf, audit.repeat_ms),
-    .def = "60000",
-    .min = 1000,
-    .max = 86400000,
-    .unit = "ms",
-    .help = "Repeats of an event within this time become one line of the audit log, with a count."};
-static const struct sti_option opt_audit_entries_max = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "audit_entries_max",
-    .type = STI_OPT_INT,
-    .offset = offsetof(struct krn_node_conf, audit.entries_max),
-    .def = "100000",
-    .min = 1000,
-    .max = 10000000,
-    .help = "Limit on the different allowed events that the audit log counts at a time; one "
-            "principal can use half of it. Beyond it, requests fail with THROTTLED."};
-
-const struct sti_option *const krn_node_options[] = {&opt_cluster,
-                                                     &opt_node_id,
-                                                     &opt_data_dir,
-                                                     &opt_plugin_dir,
-                                                     &opt_drain_timeout_ms,
-                                                     &opt_executor_threads,
-                                                     &opt_metrics_max,
-                                                     &opt_log_level,
-                                                     &opt_log_levels,
-                                                     &opt_audit_log,
-                                                     &opt_audit_repeat_ms,
-                                                     &opt_audit_entries_max,
-                                                     NULL};
+#define CONF struct krn_node_conf
+const struct sti_option *const krn_node_options[] = {
+    OPTION_ROW(CONF, "cluster", cluster, STRINGS,
+               "Peer addresses (\"HOST:PORT\") of the nodes that form the cluster, the same list "
+               "on each of them. Nodes that join later use the list to find the cluster. Empty: a "
+               "standalone node."),
+    OPTION_INT(CONF, "node_id", node_id, "1", 1, INT32_MAX, NULL,
+               "Number of this node, unique in its cluster. It is stored in the data folder at the "
+               "first start and cannot be changed later."),
+    OPTION_STRING(CONF, "data_dir", data_dir, "data", 1, PATH_BYTES_MAX,
+                  "Folder for all data of the node; created if it is missing. A relative path "
+                  "starts at the working directory."),
+    OPTION_STRING(CONF, "plugin_dir", plugin_dir, NULL, 1, PATH_BYTES_MAX,
+                  "Folder of the plugins whose `file` is a bare name. Default: ../lib/streamit, "
+                  "relative to the folder of the program."),
+    OPTION_INT(CONF, "drain_timeout_ms", drain_timeout_ms, "10000", 100, 3600000, "ms",
+               "Timeout of a shutdown. After it the process ends with exit status 1.",
+               .flags = STI_OPT_RELOADABLE),
+    OPTION_INT(CONF, "executor_threads", executor_threads, "0", 0, THREADS_MAX, NULL,
+               "Limit on the threads that run appends, disk reads and other work; threads are "
+               "started as needed. 0: two per core, at least 16."),
+    OPTION_INT(CONF, "metrics_max", metrics_max, "16384", 64, 1048576, NULL,
+               "Limit on the values in the metrics registry. Further metrics are not counted."),
+    OPTION_ENUM(CONF, "log_level", log_level, "info", krn_level_words,
+                "Lowest level of the log lines that are written.", .flags = STI_OPT_RELOADABLE),
+    OPTION_ROW(CONF, "log_levels", log_levels, STRINGS,
+               "Log levels of single components, each \"COMPONENT=LEVEL\". A component is kernel, "
+               "broker or the name of a plugin instance.",
+               .flags = STI_OPT_RELOADABLE),
+    OPTION_STRING(CONF, "audit_log", audit.path, "audit.log", 1, PATH_BYTES_MAX,
+                  "File of the audit log, which nodes with authentication or TLS write. A relative "
+                  "path starts at the data folder. To rotate it, rename it."),
+    OPTION_INT(
+        CONF, "audit_repeat_ms", audit.repeat_ms, "60000", 1000, 86400000, "ms",
+        "Repeats of an event within this time become one line of the audit log, with a count."),
+    OPTION_INT(CONF, "audit_entries_max", audit.entries_max, "100000", 1000, 10000000, NULL,
+               "Limit on the different allowed events that the audit log counts at a time; one "
+               "principal can use half of it. Beyond it, requests fail with THROTTLED."),
+    NULL};
 
 const char *krn_version(void)
 {

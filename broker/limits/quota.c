@@ -14,50 +14,36 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/option_row.h"
 #include "streamit/status.h"
 
 enum { SLOTS_MIN = 16, TELL_EVERY_S = 10 };
 
 #define NS_PER_S    1000000000u
 #define DEBT_MAX_NS ((uint64_t)QUOTA_DEBT_MAX_MS * 1000000u)
-#define RATE_OF(k)  offsetof(struct quota_rule, rate[k])
 #define RATE_MAX    INT64_C(1000000000000)
 #define ANY         "*"
 
 /* ---- options ------------------------------------------------------------------------------- */
 
-#define RATE(name, k, of, text)                                                                    \
-    static const struct sti_option opt_##name = {.struct_size = sizeof(struct sti_option),         \
-                                                 .key = #name,                                     \
-                                                 .type = STI_OPT_INT,                              \
-                                                 .offset = RATE_OF(k),                             \
-                                                 .def = "0",                                       \
-                                                 .min = 0,                                         \
-                                                 .max = RATE_MAX,                                  \
-                                                 .unit = of,                                       \
-                                                 .flags = STI_OPT_RELOADABLE,                      \
-                                                 .help = text}
-RATE(produce_bytes_per_s, QUOTA_PRODUCE_BYTES, "bytes",
-     "Bytes of record batches that a client may produce per second; 0: no limit.");
-RATE(fetch_bytes_per_s, QUOTA_FETCH_BYTES, "bytes",
-     "Bytes of record batches that a client may fetch per second; 0: no limit.");
-RATE(requests_per_s, QUOTA_REQUESTS, NULL,
-     "Requests of any kind that a client may send per second; 0: no limit.");
-
-#define NAME(name, text)                                                                           \
-    static const struct sti_option opt_##name = {.struct_size = sizeof(struct sti_option),         \
-                                                 .key = #name,                                     \
-                                                 .type = STI_OPT_STRING,                           \
-                                                 .offset = offsetof(struct quota_rule, name),      \
-                                                 .max = QUOTA_NAME_MAX,                            \
-                                                 .flags = STI_OPT_RELOADABLE,                      \
-                                                 .help = text}
-NAME(client_id, "Client ID to limit, or \"*\": each client ID without a row of its own.");
-NAME(principal, "Principal to limit, or \"*\": each principal without a row of its own.");
-
+#define CONF struct quota_rule
 const struct sti_option *const quota_rule_options[] = {
-    &opt_client_id,         &opt_principal,      &opt_produce_bytes_per_s,
-    &opt_fetch_bytes_per_s, &opt_requests_per_s, NULL};
+    OPTION_STRING(CONF, "client_id", client_id, NULL, 0, QUOTA_NAME_MAX,
+                  "Client ID to limit, or \"*\": each client ID without a row of its own.",
+                  .flags = STI_OPT_RELOADABLE),
+    OPTION_STRING(CONF, "principal", principal, NULL, 0, QUOTA_NAME_MAX,
+                  "Principal to limit, or \"*\": each principal without a row of its own.",
+                  .flags = STI_OPT_RELOADABLE),
+    OPTION_INT(CONF, "produce_bytes_per_s", rate[QUOTA_PRODUCE_BYTES], "0", 0, RATE_MAX, "bytes",
+               "Bytes of record batches that a client may produce per second; 0: no limit.",
+               .flags = STI_OPT_RELOADABLE),
+    OPTION_INT(CONF, "fetch_bytes_per_s", rate[QUOTA_FETCH_BYTES], "0", 0, RATE_MAX, "bytes",
+               "Bytes of record batches that a client may fetch per second; 0: no limit.",
+               .flags = STI_OPT_RELOADABLE),
+    OPTION_INT(CONF, "requests_per_s", rate[QUOTA_REQUESTS], "0", 0, RATE_MAX, NULL,
+               "Requests of any kind that a client may send per second; 0: no limit.",
+               .flags = STI_OPT_RELOADABLE),
+    NULL};
 
 const char *quota_kind_name(enum quota_kind kind)
 {

@@ -20,6 +20,7 @@
 #include <stdatomic.h>
 
 #include "frame.h"
+#include "lib/base/option_row.h"
 
 enum { PCO_STATUS_MAX = 64, PCO_SERVICES_MAX = 32, PCO_MESSAGE_SLACK = 64 << 10 };
 
@@ -191,40 +192,27 @@ void pco_connection_closed(struct pco_link *link, const struct sti_err *why);
     .call = pco_call, .cancel = pco_cancel, .sever = pco_sever, .hang_up = pco_hang_up,            \
     .info = pco_info
 
-#define PCO_OPTION(owner, name, ...)                                                               \
-    static const struct sti_option opt_##name = {.struct_size = sizeof(struct sti_option),         \
-                                                 .key = #name,                                     \
-                                                 .type = STI_OPT_INT,                              \
-                                                 .offset = offsetof(owner, peer) +                 \
-                                                           offsetof(struct pco_conf, name),        \
-                                                 __VA_ARGS__}
-
-#define PCO_OPTIONS(owner)                                                                         \
-    PCO_OPTION(                                                                                    \
-        owner, message_bytes_max, .def = "32M", .min = 1024, .max = 1 << 30, .unit = "bytes",      \
-        .help =                                                                                    \
-            "Limit on the size of a request or response between nodes. Larger ones are refused."); \
-    PCO_OPTION(owner, calls_in_flight_max, .def = "1024", .min = 1, .max = 1 << 20,                \
-               .help = "Limit on the calls in flight on one connection. Further outgoing calls "   \
-                       "are refused; further incoming calls are not read until others end.");      \
-    PCO_OPTION(owner, bytes_in_flight_max, .def = "64M", .min = 1024, .max = INT64_C(1) << 40,     \
-               .unit = "bytes",                                                                    \
-               .help = "Limit on the bytes of the requests in flight on one connection, applied "  \
-                       "like calls_in_flight_max. A single request may be larger.");               \
-    PCO_OPTION(owner, connections_max, .def = "256", .min = 1, .max = 1 << 16,                     \
-               .help = "Limit on the outgoing connections, and on the incoming ones.");            \
-    PCO_OPTION(owner, connect_timeout_ms, .def = "5000", .min = 10, .max = 600000, .unit = "ms",   \
-               .help = "Timeout for establishing a connection, including the handshake.");         \
-    PCO_OPTION(owner, reconnect_min_ms, .def = "50", .min = 1, .max = 60000, .unit = "ms",         \
-               .help =                                                                             \
+/* The option rows of every peer plugin. `conf` has a member `struct pco_conf peer`. */
+#define PCO_OPTION_ROWS(conf)                                                                      \
+    OPTION_INT(                                                                                    \
+        conf, "message_bytes_max", peer.message_bytes_max, "32M", 1024, 1 << 30, "bytes",          \
+        "Limit on the size of a request or response between nodes. Larger ones are refused."),     \
+        OPTION_INT(conf, "calls_in_flight_max", peer.calls_in_flight_max, "1024", 1, 1 << 20,      \
+                   NULL,                                                                           \
+                   "Limit on the calls in flight on one connection. Further outgoing calls are "   \
+                   "refused; further incoming calls are not read until others end."),              \
+        OPTION_INT(conf, "bytes_in_flight_max", peer.bytes_in_flight_max, "64M", 1024,             \
+                   INT64_C(1) << 40, "bytes",                                                      \
+                   "Limit on the bytes of the requests in flight on one connection, applied like " \
+                   "calls_in_flight_max. A single request may be larger."),                        \
+        OPTION_INT(conf, "connections_max", peer.connections_max, "256", 1, 1 << 16, NULL,         \
+                   "Limit on the outgoing connections, and on the incoming ones."),                \
+        OPTION_INT(conf, "connect_timeout_ms", peer.connect_timeout_ms, "5000", 10, 600000, "ms",  \
+                   "Timeout for establishing a connection, including the handshake."),             \
+        OPTION_INT(conf, "reconnect_min_ms", peer.reconnect_min_ms, "50", 1, 60000, "ms",          \
                    "Time to wait after a failed attempt to connect; doubled after each further "   \
-                   "failure, with jitter. A broken connection is re-established at once.");        \
-    PCO_OPTION(owner, reconnect_max_ms, .def = "500", .min = 1, .max = 600000, .unit = "ms",       \
-               .help = "Longest time to wait between two attempts to connect.")
-
-#define PCO_OPTION_ROWS                                                                            \
-    &opt_message_bytes_max, &opt_calls_in_flight_max, &opt_bytes_in_flight_max,                    \
-        &opt_connections_max, &opt_connect_timeout_ms, &opt_reconnect_min_ms,                      \
-        &opt_reconnect_max_ms
+                   "failure, with jitter. A broken connection is re-established at once."),        \
+        OPTION_INT(conf, "reconnect_max_ms", peer.reconnect_max_ms, "500", 1, 600000, "ms",        \
+                   "Longest time to wait between two attempts to connect.")
 
 #endif /* STREAMIT_LIB_PEER_CORE_H */

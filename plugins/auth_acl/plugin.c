@@ -2,6 +2,7 @@
 #include <stdlib.h>
 
 #include "auth_acl.h"
+#include "lib/base/option_row.h"
 
 static void destroy(void *self)
 {
@@ -86,45 +87,41 @@ static int reachable(void *self, uint32_t offers, struct sti_err *err)
     return acl_superuser_check(acl, acl->conf, err);
 }
 
-#define OPTION(name, its_type, ...)                                                                \
-    static const struct sti_option opt_##name = {.struct_size = sizeof(struct sti_option),         \
-                                                 .key = #name,                                     \
-                                                 .type = STI_OPT_##its_type,                       \
-                                                 .offset = offsetof(struct acl_conf, name),        \
-                                                 .flags = STI_OPT_RELOADABLE,                      \
-                                                 __VA_ARGS__}
-
 static const char *const anonymous_words[] = {"refuse", "rules", "allow", NULL};
 
-OPTION(superusers, STRINGS,
-       .help = "Who may do everything, and manage users and rules: names of users, or "
-               "\"Cert:NAME\" for client certificates. Use the same list on all nodes.");
-OPTION(
-    superuser_password_file, STRING, .min = 1, .max = 4000,
-    .help =
-        "Path of a file with the password of the first user in superusers, which is created at a "
-        "start if it does not exist. After the first start of a node with this plugin, the "
-        "file can be deleted.");
-OPTION(anonymous, ENUM, .def = "refuse", .choices = anonymous_words,
-       .help =
-           "Clients without credentials: refuse them; apply the rules for User:anonymous; or allow "
-           "them everything except managing users and rules, while you introduce authentication.");
-OPTION(allow_plaintext, BOOL, .def = "false",
-       .help = "Accept passwords and tokens on connections without TLS, for example behind a proxy "
-               "that adds TLS.");
-OPTION(token_lifetime_ms, INT, .def = "3600000", .min = 500, .max = INT64_C(31536000000),
-       .unit = "ms",
-       .help = "How long a token is valid. It must be longer than the difference between the "
-               "clocks of the nodes.");
-OPTION(password_iterations, INT, .def = "16384", .min = 4096, .max = ACL_ITERATIONS_MAX,
-       .help = "Iterations of SCRAM-SHA-256 for new passwords. More iterations make guessing and "
-               "logins slower.");
-OPTION(entries_max, INT, .def = "20000", .min = 1, .max = 200000,
-       .help = "Limit on the number of users and rules together.");
-
+#define CONF struct acl_conf
 static const struct sti_option *const options[] = {
-    &opt_superusers,        &opt_superuser_password_file, &opt_anonymous,   &opt_allow_plaintext,
-    &opt_token_lifetime_ms, &opt_password_iterations,     &opt_entries_max, NULL};
+    OPTION_ROW(CONF, "superusers", superusers, STRINGS,
+               "Who may do everything, and manage users and rules: names of users, or "
+               "\"Cert:NAME\" for client certificates. Use the same list on all nodes.",
+               .flags = STI_OPT_RELOADABLE),
+    OPTION_STRING(CONF, "superuser_password_file", superuser_password_file, NULL, 1, 4000,
+                  "Path of a file with the password of the first user in superusers, which is "
+                  "created at a start if it does not exist. After the first start of a node with "
+                  "this plugin, the file can be deleted.",
+                  .flags = STI_OPT_RELOADABLE),
+    OPTION_ENUM(
+        CONF, "anonymous", anonymous, "refuse", anonymous_words,
+        "Clients without credentials: refuse them; apply the rules for User:anonymous; or allow "
+        "them everything except managing users and rules, while you introduce authentication.",
+        .flags = STI_OPT_RELOADABLE),
+    OPTION_BOOL(CONF, "allow_plaintext", allow_plaintext, "false",
+                "Accept passwords and tokens on connections without TLS, for example behind a "
+                "proxy that adds TLS.",
+                .flags = STI_OPT_RELOADABLE),
+    OPTION_INT(CONF, "token_lifetime_ms", token_lifetime_ms, "3600000", 500, INT64_C(31536000000),
+               "ms",
+               "How long a token is valid. It must be longer than the difference between the "
+               "clocks of the nodes.",
+               .flags = STI_OPT_RELOADABLE),
+    OPTION_INT(CONF, "password_iterations", password_iterations, "16384", 4096, ACL_ITERATIONS_MAX,
+               NULL,
+               "Iterations of SCRAM-SHA-256 for new passwords. More iterations make guessing and "
+               "logins slower.",
+               .flags = STI_OPT_RELOADABLE),
+    OPTION_INT(CONF, "entries_max", entries_max, "20000", 1, 200000, NULL,
+               "Limit on the number of users and rules together.", .flags = STI_OPT_RELOADABLE),
+    NULL};
 
 static const struct sti_auth auth = {.iface = {.struct_size = sizeof auth,
                                                .major = STI_AUTH_MAJOR,

@@ -2,6 +2,7 @@
 #include "streamit/plugin.h"
 
 #include "engine.h"
+#include "lib/base/option_row.h"
 
 static int local_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
                       struct sti_err *err)
@@ -78,52 +79,20 @@ static void local_destroy(void *self)
     mdl_engine_free(self);
 }
 
-static const struct sti_option opt_snapshot_log_bytes = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "snapshot_log_bytes",
-    .type = STI_OPT_INT,
-    .offset = offsetof(struct mdl_conf, snapshot_log_bytes),
-    .def = "1M",
-    .min = 4096,
-    .max = INT64_C(1) << 32,
-    .unit = "bytes",
-    .help = "A snapshot is stored when the command log is longer than this and longer than the "
-            "last snapshot."};
-
-static const struct sti_option opt_snapshot_log_commands = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "snapshot_log_commands",
-    .type = STI_OPT_INT,
-    .offset = offsetof(struct mdl_conf, snapshot_log_commands),
-    .def = "100000",
-    .min = 1,
-    .max = 100000000,
-    .help = "A snapshot is also stored when the command log holds this many commands."};
-
-static const struct sti_option opt_log_reserve_bytes = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "log_reserve_bytes",
-    .type = STI_OPT_INT,
-    .offset = offsetof(struct mdl_conf, log_reserve_bytes),
-    .def = "1M",
-    .min = 4096,
-    .max = 1 << 30,
-    .unit = "bytes",
-    .help = "Disk space kept allocated ahead of the command log, so that topics can be deleted on "
-            "a full disk."};
-
-static const struct sti_option opt_proposals_max = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "proposals_max",
-    .type = STI_OPT_INT,
-    .offset = offsetof(struct mdl_conf, proposals_max),
-    .def = "10000",
-    .min = 1,
-    .max = 1000000,
-    .help = "Limit on the commands that wait to be committed. Further ones fail with THROTTLED."};
-
+#define CONF struct mdl_conf
 static const struct sti_option *const local_options[] = {
-    &opt_snapshot_log_bytes, &opt_snapshot_log_commands, &opt_log_reserve_bytes, &opt_proposals_max,
+    OPTION_INT(CONF, "snapshot_log_bytes", snapshot_log_bytes, "1M", 4096, INT64_C(1) << 32,
+               "bytes",
+               "A snapshot is stored when the command log is longer than this and longer than the "
+               "last snapshot."),
+    OPTION_INT(CONF, "snapshot_log_commands", snapshot_log_commands, "100000", 1, 100000000, NULL,
+               "A snapshot is also stored when the command log holds this many commands."),
+    OPTION_INT(CONF, "log_reserve_bytes", log_reserve_bytes, "1M", 4096, 1 << 30, "bytes",
+               "Disk space kept allocated ahead of the command log, so that topics can be deleted "
+               "on a full disk."),
+    OPTION_INT(
+        CONF, "proposals_max", proposals_max, "10000", 1, 1000000, NULL,
+        "Limit on the commands that wait to be committed. Further ones fail with THROTTLED."),
     NULL};
 
 static const struct sti_iface *const local_provides[] = {&local_metadata.iface, NULL};

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 
 #include "internal.h"
+#include "lib/base/option_row.h"
 
 static int raft_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
                      struct sti_err *err)
@@ -139,41 +140,30 @@ static void destroy(void *self)
     mra_free(self);
 }
 
-#define OPTION(name, ...)                                                                          \
-    static const struct sti_option opt_##name = {.struct_size = sizeof(struct sti_option),         \
-                                                 .key = #name,                                     \
-                                                 .type = STI_OPT_INT,                              \
-                                                 .offset = offsetof(struct mra_conf, name),        \
-                                                 __VA_ARGS__}
-
-OPTION(election_timeout_ms, .def = "500", .min = 50, .max = 60000, .unit = "ms",
-       .help = "The voters elect another leader after one to two times this long without a "
-               "heartbeat. Raise it if the network between the nodes is slow.");
-OPTION(heartbeat_ms, .def = "50", .min = 5, .max = 20000, .unit = "ms",
-       .help = "Interval of the leader's heartbeats.");
-OPTION(proposal_timeout_ms, .def = "10000", .min = 100, .max = 600000, .unit = "ms",
-       .help = "Timeout for committing a change of the cluster's metadata.");
-OPTION(voters_max, .def = "3", .min = 1, .max = 5,
-       .help = "Nodes that vote on metadata: 1, 3 or 5. Other nodes get a copy. With 3, one node "
-               "may fail; with 5, two.");
-OPTION(
-    snapshot_log_bytes, .def = "8M", .min = 4096, .max = INT64_C(1) << 32, .unit = "bytes",
-    .help =
-        "A snapshot is stored when this many bytes of changes were committed after the last one.");
-OPTION(snapshot_log_entries, .def = "20000", .min = 16, .max = 100000000,
-       .help = "A snapshot is also stored after this many entries of the Raft log.");
-OPTION(log_reserve_bytes, .def = "1M", .min = 4096, .max = 1 << 30, .unit = "bytes",
-       .help =
-           "Disk space kept allocated ahead of the log, so that topics can be deleted on a full "
-           "disk.");
-OPTION(
-    proposals_max, .def = "10000", .min = 1, .max = 1000000,
-    .help = "Limit on the commands that wait to be committed. Further ones fail with THROTTLED.");
-
+#define CONF struct mra_conf
 static const struct sti_option *const options[] = {
-    &opt_election_timeout_ms, &opt_heartbeat_ms,       &opt_proposal_timeout_ms,
-    &opt_voters_max,          &opt_snapshot_log_bytes, &opt_snapshot_log_entries,
-    &opt_log_reserve_bytes,   &opt_proposals_max,      NULL};
+    OPTION_INT(CONF, "election_timeout_ms", election_timeout_ms, "500", 50, 60000, "ms",
+               "The voters elect another leader after one to two times this long without a "
+               "heartbeat. Raise it if the network between the nodes is slow."),
+    OPTION_INT(CONF, "heartbeat_ms", heartbeat_ms, "50", 5, 20000, "ms",
+               "Interval of the leader's heartbeats."),
+    OPTION_INT(CONF, "proposal_timeout_ms", proposal_timeout_ms, "10000", 100, 600000, "ms",
+               "Timeout for committing a change of the cluster's metadata."),
+    OPTION_INT(CONF, "voters_max", voters_max, "3", 1, 5, NULL,
+               "Nodes that vote on metadata: 1, 3 or 5. Other nodes get a copy. With 3, one node "
+               "may fail; with 5, two."),
+    OPTION_INT(
+        CONF, "snapshot_log_bytes", snapshot_log_bytes, "8M", 4096, INT64_C(1) << 32, "bytes",
+        "A snapshot is stored when this many bytes of changes were committed after the last one."),
+    OPTION_INT(CONF, "snapshot_log_entries", snapshot_log_entries, "20000", 16, 100000000, NULL,
+               "A snapshot is also stored after this many entries of the Raft log."),
+    OPTION_INT(CONF, "log_reserve_bytes", log_reserve_bytes, "1M", 4096, 1 << 30, "bytes",
+               "Disk space kept allocated ahead of the log, so that topics can be deleted on a "
+               "full disk."),
+    OPTION_INT(
+        CONF, "proposals_max", proposals_max, "10000", 1, 1000000, NULL,
+        "Limit on the commands that wait to be committed. Further ones fail with THROTTLED."),
+    NULL};
 
 static const struct sti_iface *const provides[] = {&raft_metadata.iface, NULL};
 static const struct sti_requirement need_peer = {.struct_size = sizeof need_peer,

@@ -12,6 +12,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/option_row.h"
 #include "stats.h"
 #include "streamit/metrics.h"
 
@@ -213,33 +214,17 @@ static void destroy(void *self)
 
 /* ---- descriptor ---------------------------------------------------------------------------- */
 
-static const struct sti_option opt_interval = {.struct_size = sizeof(struct sti_option),
-                                               .key = "interval_ms",
-                                               .type = STI_OPT_INT,
-                                               .offset = offsetof(struct conf, interval_ms),
-                                               .def = "60000",
-                                               .min = 100,
-                                               .max = 86400000,
-                                               .unit = "ms",
-                                               .help = "How often metrics are written."};
-static const struct sti_option opt_match = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "match",
-    .type = STI_OPT_STRINGS,
-    .offset = offsetof(struct conf, match),
-    .def = "[ \"streamit_*\" ]",
-    .help = "Metrics to write: patterns with * and ?, as in a shell."};
-static const struct sti_option opt_series = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "series_max",
-    .type = STI_OPT_INT,
-    .offset = offsetof(struct conf, series_max),
-    .def = "10000",
-    .min = 1,
-    .max = 1000000,
-    .help = "Limit on the series that are written. Others are counted in "
-            "streamit_metrics_log_left_out_total."};
-static const struct sti_option *const options[] = {&opt_interval, &opt_match, &opt_series, NULL};
+#define CONF struct conf
+static const struct sti_option *const options[] = {
+    OPTION_INT(CONF, "interval_ms", interval_ms, "60000", 100, 86400000, "ms",
+               "How often metrics are written."),
+    OPTION_ROW(CONF, "match", match, STRINGS,
+               "Metrics to write: patterns with * and ?, as in a shell.",
+               .def = "[ \"streamit_*\" ]"),
+    OPTION_INT(CONF, "series_max", series_max, "10000", 1, 1000000, NULL,
+               "Limit on the series that are written. Others are counted in "
+               "streamit_metrics_log_left_out_total."),
+    NULL};
 
 static const struct sti_iface *const provides[] = {&metrics.iface, NULL};
 

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "exposition.h"
+#include "lib/base/option_row.h"
 #include "lib/console/console.h"
 #include "lib/tls/options.h"
 #include "server.h"
@@ -116,75 +117,27 @@ static void prom_destroy(void *self)
     free(prom);
 }
 
-static const struct sti_option opt_address = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "address",
-    .type = STI_OPT_STRING,
-    .offset = offsetof(struct mpr_conf, address),
-    .def = "0.0.0.0",
-    .min = 1,
-    .max = 255,
-    .help = "Address to listen on. 0.0.0.0: all IPv4 addresses, \"::\": all addresses, 127.0.0.1: "
-            "this machine only."};
-
-static const struct sti_option opt_port = {.struct_size = sizeof(struct sti_option),
-                                           .key = "port",
-                                           .type = STI_OPT_INT,
-                                           .offset = offsetof(struct mpr_conf, port),
-                                           .def = "9090",
-                                           .min = 0,
-                                           .max = 65535,
-                                           .help = "TCP port to listen on. 0: any free port."};
-
-static const struct sti_option opt_connections_max = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "connections_max",
-    .type = STI_OPT_INT,
-    .offset = offsetof(struct mpr_conf, connections_max),
-    .def = "64",
-    .min = 1,
-    .max = 10000,
-    .help = "Limit on open connections. Beyond it, the connection that had no request for the "
-            "longest time is closed."};
-
-static const struct sti_option opt_connections_per_ip_max = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "connections_per_ip_max",
-    .type = STI_OPT_INT,
-    .offset = offsetof(struct mpr_conf, connections_per_ip_max),
-    .def = "32",
-    .min = 1,
-    .max = 10000,
-    .help =
-        "Limit on open connections per client address. Beyond it, the connection of that address "
-        "that had no request for the longest time is closed."};
-
-static const struct sti_option opt_timeout_ms = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "timeout_ms",
-    .type = STI_OPT_INT,
-    .offset = offsetof(struct mpr_conf, timeout_ms),
-    .def = "5000",
-    .min = 100,
-    .max = 600000,
-    .unit = "ms",
-    .help = "Timeout for a client to send a complete request, and then to read the response. An "
-            "idle connection is closed after the same time."};
-
-static const struct sti_option opt_console = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "console",
-    .type = STI_OPT_BOOL,
-    .offset = offsetof(struct mpr_conf, console),
-    .def = "true",
-    .help = "Serve the web console at / : nodes, topics, groups, events. It is read-only. Without "
-            "authentication, records are shown to clients on this machine only."};
-
-TLS_CLIENT_OPTIONS(struct mpr_conf);
-
+#define CONF struct mpr_conf
 static const struct sti_option *const prom_options[] = {
-    &opt_address,    &opt_port,    &opt_connections_max,   &opt_connections_per_ip_max,
-    &opt_timeout_ms, &opt_console, TLS_CLIENT_OPTION_ROWS, NULL};
+    OPTION_STRING(CONF, "address", address, "0.0.0.0", 1, 255,
+                  "Address to listen on. 0.0.0.0: all IPv4 addresses, \"::\": all addresses, "
+                  "127.0.0.1: this machine only."),
+    OPTION_INT(CONF, "port", port, "9090", 0, 65535, NULL,
+               "TCP port to listen on. 0: any free port."),
+    OPTION_INT(CONF, "connections_max", connections_max, "64", 1, 10000, NULL,
+               "Limit on open connections. Beyond it, the connection that had no request for the "
+               "longest time is closed."),
+    OPTION_INT(CONF, "connections_per_ip_max", connections_per_ip_max, "32", 1, 10000, NULL,
+               "Limit on open connections per client address. Beyond it, the connection of that "
+               "address that had no request for the longest time is closed."),
+    OPTION_INT(CONF, "timeout_ms", timeout_ms, "5000", 100, 600000, "ms",
+               "Timeout for a client to send a complete request, and then to read the response. An "
+               "idle connection is closed after the same time."),
+    OPTION_BOOL(CONF, "console", console, "true",
+                "Serve the web console at / : nodes, topics, groups, events. It is read-only. "
+                "Without authentication, records are shown to clients on this machine only."),
+    TLS_CLIENT_OPTION_ROWS(CONF),
+    NULL};
 
 /* The console asks other nodes. */
 static const struct sti_requirement need_peer = {.struct_size = sizeof(struct sti_requirement),

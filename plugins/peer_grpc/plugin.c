@@ -2,51 +2,36 @@
 #include <stdlib.h>
 
 #include "lib/base/address.h"
+#include "lib/base/option_row.h"
 #include "lib/tls/options.h"
 #include "peer_grpc.h"
 
 enum { POLLERS_MAX = 16, SPARE_CONNECTIONS = 16 /* for those that are about to be closed */ };
 
-#define OPTION(name, ...)                                                                          \
-    static const struct sti_option opt_##name = {.struct_size = sizeof(struct sti_option),         \
-                                                 .key = #name,                                     \
-                                                 .offset = offsetof(struct pgr_conf, name),        \
-                                                 __VA_ARGS__}
-
-OPTION(host, .type = STI_OPT_STRING, .def = "0.0.0.0", .max = 250,
-       .help = "Address to listen on for other nodes. 0.0.0.0: all addresses, including IPv6.");
-OPTION(port, .type = STI_OPT_INT, .def = "8081", .min = 0, .max = 65535,
-       .help = "TCP port to listen on. 0: any free port.");
-OPTION(advertised_host, .type = STI_OPT_STRING, .max = 250,
-       .help = "Host name that other nodes are told to connect to. Default: `host`; if that is "
-               "0.0.0.0, the name of the machine.");
-OPTION(advertised_port, .type = STI_OPT_INT, .def = "0", .min = 0, .max = 65535,
-       .help = "Port that other nodes are told to connect to. 0: the port of the listener.");
-OPTION(poller_threads, .type = STI_OPT_INT, .def = "1", .min = 1, .max = POLLERS_MAX,
-       .help = "Threads that serve the connections. One is enough for up to two cores.");
-OPTION(keepalive_ms, .type = STI_OPT_INT, .def = "5000", .min = 100, .max = 3600000, .unit = "ms",
-       .help = "A keepalive ping is sent on a connection on which nothing arrived for this long.");
-OPTION(keepalive_timeout_ms, .type = STI_OPT_INT, .def = "5000", .min = 100, .max = 3600000,
-       .unit = "ms",
-       .help = "A connection that does not answer a keepalive ping within this time is closed.");
-PCO_OPTIONS(struct pgr_conf);
-TLS_OPTIONS(struct pgr_conf);
-TLS_OPTION(struct pgr_conf, tls_node_names, node_names, .type = STI_OPT_STRINGS,
-           .flags = STI_OPT_RELOADABLE,
-           .help = "The only certificate names that are accepted as nodes, each as ID=NAME, such "
-                   "as 1=a.example.com. Default: the name node-ID is accepted as that node.");
-
-static const struct sti_option *const options[] = {&opt_host,
-                                                   &opt_port,
-                                                   &opt_advertised_host,
-                                                   &opt_advertised_port,
-                                                   &opt_poller_threads,
-                                                   &opt_keepalive_ms,
-                                                   &opt_keepalive_timeout_ms,
-                                                   PCO_OPTION_ROWS,
-                                                   TLS_OPTION_ROWS,
-                                                   &opt_tls_node_names,
-                                                   NULL};
+#define CONF struct pgr_conf
+static const struct sti_option *const options[] = {
+    OPTION_STRING(CONF, "host", host, "0.0.0.0", 0, 250,
+                  "Address to listen on for other nodes. 0.0.0.0: all addresses, including IPv6."),
+    OPTION_INT(CONF, "port", port, "8081", 0, 65535, NULL,
+               "TCP port to listen on. 0: any free port."),
+    OPTION_STRING(CONF, "advertised_host", advertised_host, NULL, 0, 250,
+                  "Host name that other nodes are told to connect to. Default: `host`; if that is "
+                  "0.0.0.0, the name of the machine."),
+    OPTION_INT(CONF, "advertised_port", advertised_port, "0", 0, 65535, NULL,
+               "Port that other nodes are told to connect to. 0: the port of the listener."),
+    OPTION_INT(CONF, "poller_threads", poller_threads, "1", 1, POLLERS_MAX, NULL,
+               "Threads that serve the connections. One is enough for up to two cores."),
+    OPTION_INT(CONF, "keepalive_ms", keepalive_ms, "5000", 100, 3600000, "ms",
+               "A keepalive ping is sent on a connection on which nothing arrived for this long."),
+    OPTION_INT(CONF, "keepalive_timeout_ms", keepalive_timeout_ms, "5000", 100, 3600000, "ms",
+               "A connection that does not answer a keepalive ping within this time is closed."),
+    PCO_OPTION_ROWS(CONF),
+    TLS_OPTION_ROWS(CONF),
+    OPTION_ROW(CONF, "tls_node_names", tls.node_names, STRINGS,
+               "The only certificate names that are accepted as nodes, each as ID=NAME, such as "
+               "1=a.example.com. Default: the name node-ID is accepted as that node.",
+               .flags = STI_OPT_RELOADABLE),
+    NULL};
 
 /* There is no stall_ms: handlers may hold calls, and reading with them, for as long as they want. A
  * node that is gone does not answer a probe. */

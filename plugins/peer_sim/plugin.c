@@ -4,50 +4,29 @@
 #include <string.h>
 #include <time.h>
 
+#include "lib/base/option_row.h"
 #include "sim.h"
 
-static const struct sti_option opt_network = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "network",
-    .type = STI_OPT_STRING,
-    .offset = offsetof(struct psi_conf, network),
-    .def = "default",
-    .min = 1,
-    .max = PSI_ADDRESS_MAX,
-    .help = "Name of the simulated network. Instances of one process with the same name can "
-            "connect to each other."};
-static const struct sti_option opt_address = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "address",
-    .type = STI_OPT_STRING,
-    .offset = offsetof(struct psi_conf, address),
-    .max = PSI_ADDRESS_MAX,
-    .help = "Address on the simulated network. Default: any free one."};
-
-#define OPTION(name, ...)                                                                          \
-    static const struct sti_option opt_##name = {.struct_size = sizeof(struct sti_option),         \
-                                                 .key = #name,                                     \
-                                                 .type = STI_OPT_INT,                              \
-                                                 .offset = offsetof(struct psi_conf, name),        \
-                                                 __VA_ARGS__}
-
-OPTION(seed, .def = "1", .min = 0, .max = INT64_MAX,
-       .help = "Seed for random delays and losses. The first instance on a network sets seed, "
-               "delays and losses for all.");
-OPTION(delay_min_us, .def = "0", .min = 0, .max = 60000000, .unit = "us",
-       .help = "Shortest delay of a message.");
-OPTION(delay_max_us, .def = "200", .min = 0, .max = 60000000, .unit = "us",
-       .help = "Longest delay of a message.");
-OPTION(lost_per_million, .def = "0", .min = 0, .max = 1000000,
-       .help = "Lost messages per million. A lost message breaks its connection.");
-OPTION(detect_ms, .def = "1000", .min = 1, .max = 3600000, .unit = "ms",
-       .help = "Time until a connection that lets nothing pass is reported as broken.");
-PCO_OPTIONS(struct psi_conf);
-
+#define CONF struct psi_conf
 static const struct sti_option *const options[] = {
-    &opt_network,      &opt_address,      &opt_seed,
-    &opt_delay_min_us, &opt_delay_max_us, &opt_lost_per_million,
-    &opt_detect_ms,    PCO_OPTION_ROWS,   NULL};
+    OPTION_STRING(CONF, "network", network, "default", 1, PSI_ADDRESS_MAX,
+                  "Name of the simulated network. Instances of one process with the same name can "
+                  "connect to each other."),
+    OPTION_STRING(CONF, "address", address, NULL, 0, PSI_ADDRESS_MAX,
+                  "Address on the simulated network. Default: any free one."),
+    OPTION_INT(CONF, "seed", seed, "1", 0, INT64_MAX, NULL,
+               "Seed for random delays and losses. The first instance on a network sets seed, "
+               "delays and losses for all."),
+    OPTION_INT(CONF, "delay_min_us", delay_min_us, "0", 0, 60000000, "us",
+               "Shortest delay of a message."),
+    OPTION_INT(CONF, "delay_max_us", delay_max_us, "200", 0, 60000000, "us",
+               "Longest delay of a message."),
+    OPTION_INT(CONF, "lost_per_million", lost_per_million, "0", 0, 1000000, NULL,
+               "Lost messages per million. A lost message breaks its connection."),
+    OPTION_INT(CONF, "detect_ms", detect_ms, "1000", 1, 3600000, "ms",
+               "Time until a connection that lets nothing pass is reported as broken."),
+    PCO_OPTION_ROWS(CONF),
+    NULL};
 
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {

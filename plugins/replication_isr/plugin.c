@@ -3,35 +3,27 @@
 #include <time.h>
 
 #include "isr.h"
+#include "lib/base/option_row.h"
 
-#define OPTION(name, ...)                                                                          \
-    static const struct sti_option opt_##name = {.struct_size = sizeof(struct sti_option),         \
-                                                 .key = #name,                                     \
-                                                 .type = STI_OPT_INT,                              \
-                                                 .offset = offsetof(struct isr_conf, name),        \
-                                                 __VA_ARGS__}
-
-OPTION(fetch_bytes, .def = "4M", .min = 1 << 16, .max = 1 << 30, .unit = "bytes",
-       .help = "Limit on the bytes of records in one response to a follower, for all partitions "
-               "together.");
-OPTION(fetch_partition_bytes, .def = "1M", .min = 1 << 12, .max = 1 << 30, .unit = "bytes",
-       .help = "Limit on the bytes of records of one partition in one response to a follower.");
-OPTION(
-    fetch_wait_ms, .def = "500", .min = 1, .max = 60000, .unit = "ms",
-    .help =
-        "Longest time that a leader waits for new records before it answers a follower's fetch.");
-OPTION(
-    replica_lag_max_ms, .def = "2000", .min = 100, .max = 3600000, .unit = "ms",
-    .help =
-        "A replica is removed from the in-sync replicas when it has lacked records for this long.");
-
-OPTION(catch_up_bytes_per_second, .def = "0", .min = 0, .max = INT64_MAX, .unit = "bytes",
-       .help = "Limit on the bytes per second that replicas which are not in sync fetch from one "
-               "leader. 0: no limit.");
-
+#define CONF struct isr_conf
 static const struct sti_option *const options[] = {
-    &opt_fetch_bytes,        &opt_fetch_partition_bytes,     &opt_fetch_wait_ms,
-    &opt_replica_lag_max_ms, &opt_catch_up_bytes_per_second, NULL};
+    OPTION_INT(CONF, "fetch_bytes", fetch_bytes, "4M", 1 << 16, 1 << 30, "bytes",
+               "Limit on the bytes of records in one response to a follower, for all partitions "
+               "together."),
+    OPTION_INT(CONF, "fetch_partition_bytes", fetch_partition_bytes, "1M", 1 << 12, 1 << 30,
+               "bytes",
+               "Limit on the bytes of records of one partition in one response to a follower."),
+    OPTION_INT(
+        CONF, "fetch_wait_ms", fetch_wait_ms, "500", 1, 60000, "ms",
+        "Longest time that a leader waits for new records before it answers a follower's fetch."),
+    OPTION_INT(
+        CONF, "replica_lag_max_ms", replica_lag_max_ms, "2000", 100, 3600000, "ms",
+        "A replica is removed from the in-sync replicas when it has lacked records for this long."),
+    OPTION_INT(CONF, "catch_up_bytes_per_second", catch_up_bytes_per_second, "0", 0, INT64_MAX,
+               "bytes",
+               "Limit on the bytes per second that replicas which are not in sync fetch from one "
+               "leader. 0: no limit."),
+    NULL};
 
 /* ---- tasks ----------------------------------------------------------------------------------- */
 

@@ -2,19 +2,14 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "lib/base/option_row.h"
 #include "storage_memory.h"
 
-static const struct sti_option opt_bytes = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "bytes_max",
-    .type = STI_OPT_INT,
-    .def = "256M",
-    .min = 1048576,
-    .max = INT64_C(1) << 46,
-    .unit = "bytes",
-    .offset = offsetof(struct sme_conf, bytes_max),
-    .help = "Memory limit for all partitions of this instance. Appends beyond it are refused."};
-static const struct sti_option *const options[] = {&opt_bytes, NULL};
+#define CONF struct sme_conf
+static const struct sti_option *const options[] = {
+    OPTION_INT(CONF, "bytes_max", bytes_max, "256M", 1048576, INT64_C(1) << 46, "bytes",
+               "Memory limit for all partitions of this instance. Appends beyond it are refused."),
+    NULL};
 
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {

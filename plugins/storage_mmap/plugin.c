@@ -3,99 +3,39 @@
 #include <string.h>
 #include <sys/resource.h>
 
+#include "lib/base/option_row.h"
 #include "storage_mmap.h"
 
-static const struct sti_option opt_files = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "max_open_files",
-    .type = STI_OPT_INT,
-    .def = "1024",
-    .min = 8,
-    .max = 1000000,
-    .offset = offsetof(struct smm_conf, max_open_files),
-    .help = "Limit on open segments. Each uses two file descriptors and at most one memory map; "
-            "the least recently used segment is closed first. Slow readers can keep as many closed "
-            "segments open again; beyond that, reads return copies. Never more than a sixteenth of "
-            "the open files that the process may have."};
-static const struct sti_option opt_idle = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "idle_close_ms",
-    .type = STI_OPT_INT,
-    .def = "30000",
-    .min = 10,
-    .max = 86400000,
-    .unit = "ms",
-    .offset = offsetof(struct smm_conf, idle_close_ms),
-    .help = "A segment that was not used for this long is synced and closed, and its reserved disk "
-            "space is released."};
-static const struct sti_option opt_reserve = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "reserve_bytes_max",
-    .type = STI_OPT_INT,
-    .def = "1M",
-    .min = 0,
-    .max = 1073741824,
-    .unit = "bytes",
-    .offset = offsetof(struct smm_conf, reserve_bytes_max),
-    .help = "Limit on the disk space that is reserved ahead of the writer of a segment. 0: none. "
-            "Large values slow down ext4, which writes to reserved space at a lower rate."};
-static const struct sti_option opt_maps = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "max_maps",
-    .type = STI_OPT_INT,
-    .def = "4096",
-    .min = 8,
-    .max = 1000000,
-    .offset = offsetof(struct smm_conf, max_maps),
-    .help = "Limit on memory-mapped segments, including closed ones that slow readers still use. "
-            "Reads that need another one are refused."};
-static const struct sti_option opt_scrub_rate = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "scrub_bytes_per_s",
-    .type = STI_OPT_INT,
-    .def = "16M",
-    .min = 0,
-    .max = 1099511627776,
-    .unit = "bytes",
-    .offset = offsetof(struct smm_conf, scrub_bytes_per_s),
-    .help = "Rate at which stored data is read again in the background (scrub) to find corruption "
-            "early. 16 MiB/s reads 1.3 TiB per day. 0: disabled."};
-static const struct sti_option opt_scrub_delay = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "scrub_delay_ms",
-    .type = STI_OPT_INT,
-    .def = "60000",
-    .min = 0,
-    .max = 86400000,
-    .unit = "ms",
-    .offset = offsetof(struct smm_conf, scrub_delay_ms),
-    .help = "Time from the start of the node to the first scrub of stored data."};
-static const struct sti_option opt_scrub_interval = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "scrub_interval_ms",
-    .type = STI_OPT_INT,
-    .def = "86400000",
-    .min = 1,
-    .max = 31536000000,
-    .unit = "ms",
-    .offset = offsetof(struct smm_conf, scrub_interval_ms),
-    .help = "Time from the end of a scrub to the start of the next."};
-static const struct sti_option opt_group = {
-    .struct_size = sizeof(struct sti_option),
-    .key = "flush_group_bytes_max",
-    .type = STI_OPT_INT,
-    .def = "4M",
-    .min = 4096,
-    .max = 1073741824,
-    .unit = "bytes",
-    .offset = offsetof(struct smm_conf, flush_group_bytes_max),
-    .help =
+#define CONF struct smm_conf
+static const struct sti_option *const options[] = {
+    OPTION_INT(CONF, "max_open_files", max_open_files, "1024", 8, 1000000, NULL,
+               "Limit on open segments. Each uses two file descriptors and at most one memory map; "
+               "the least recently used segment is closed first. Slow readers can keep as many "
+               "closed segments open again; beyond that, reads return copies. Never more than a "
+               "sixteenth of the open files that the process may have."),
+    OPTION_INT(
+        CONF, "flush_group_bytes_max", flush_group_bytes_max, "4M", 4096, 1073741824, "bytes",
         "With flush.policy=commit: limit on the bytes that are written but not synced yet; a "
         "single batch may be larger. After a power failure, a gap this close to the end of the log "
-        "is an unfinished write and is cut off; a gap further away is reported as corruption."};
-static const struct sti_option *const options[] = {
-    &opt_files,      &opt_group,       &opt_idle,           &opt_reserve, &opt_maps,
-    &opt_scrub_rate, &opt_scrub_delay, &opt_scrub_interval, NULL};
+        "is an unfinished write and is cut off; a gap further away is reported as corruption."),
+    OPTION_INT(CONF, "idle_close_ms", idle_close_ms, "30000", 10, 86400000, "ms",
+               "A segment that was not used for this long is synced and closed, and its reserved "
+               "disk space is released."),
+    OPTION_INT(
+        CONF, "reserve_bytes_max", reserve_bytes_max, "1M", 0, 1073741824, "bytes",
+        "Limit on the disk space that is reserved ahead of the writer of a segment. 0: none. Large "
+        "values slow down ext4, which writes to reserved space at a lower rate."),
+    OPTION_INT(CONF, "max_maps", max_maps, "4096", 8, 1000000, NULL,
+               "Limit on memory-mapped segments, including closed ones that slow readers still "
+               "use. Reads that need another one are refused."),
+    OPTION_INT(CONF, "scrub_bytes_per_s", scrub_bytes_per_s, "16M", 0, 1099511627776, "bytes",
+               "Rate at which stored data is read again in the background (scrub) to find "
+               "corruption early. 16 MiB/s reads 1.3 TiB per day. 0: disabled."),
+    OPTION_INT(CONF, "scrub_delay_ms", scrub_delay_ms, "60000", 0, 86400000, "ms",
+               "Time from the start of the node to the first scrub of stored data."),
+    OPTION_INT(CONF, "scrub_interval_ms", scrub_interval_ms, "86400000", 1, 31536000000, "ms",
+               "Time from the end of a scrub to the start of the next."),
+    NULL};
 
 static void make_metrics(struct smm_store *store)
 {

@@ -9,6 +9,7 @@
 #ifndef STREAMIT_TRANSPORT_GRPC_API_PLUGIN_H
 #define STREAMIT_TRANSPORT_GRPC_API_PLUGIN_H
 
+#include "lib/base/option_row.h"
 #include "services.h"
 
 /* The interface "streamit.transport". The plugin's instance begins with `struct gsv *`. */
@@ -16,94 +17,79 @@ extern const struct sti_iface *const gsv_provides[];
 /* The broker. */
 extern const struct sti_requirement *const gsv_needs[];
 
-#define GSV_OPTION(name, ...)                                                                      \
-    static const struct sti_option opt_##name = {.struct_size = sizeof(struct sti_option),         \
-                                                 .key = #name,                                     \
-                                                 .offset = offsetof(struct gsv_conf, name),        \
-                                                 __VA_ARGS__}
-
-GSV_OPTION(host, .type = STI_OPT_STRING, .def = "0.0.0.0", .max = 250,
-           .help = "Address to listen on. 0.0.0.0: all addresses, including IPv6.");
-GSV_OPTION(port, .type = STI_OPT_INT, .def = "8080", .min = 0, .max = 65535,
-           .help = "TCP port to listen on. 0: any free port.");
-GSV_OPTION(advertised_host, .type = STI_OPT_STRING, .max = 250,
-           .help = "Host name that clients are told to connect to. Default: `host`; if that is "
-                   "0.0.0.0, the address that the client has connected to.");
-GSV_OPTION(advertised_port, .type = STI_OPT_INT, .def = "0", .min = 0, .max = 65535,
-           .help = "Port that clients are told to connect to. 0: the port of the listener.");
-GSV_OPTION(poller_threads, .type = STI_OPT_INT, .def = "1", .min = 1, .max = GSV_POLLERS_MAX,
-           .help = "Threads that serve the connections. One is enough for up to two cores.");
-GSV_OPTION(
-    max_message_bytes, .type = STI_OPT_INT, .def = "16777216", .min = 65536, .max = 1 << 30,
-    .unit = "bytes",
-    .help = "Limit on the bytes of record batches in one request. Larger requests are refused.");
-GSV_OPTION(max_concurrent_streams, .type = STI_OPT_INT, .def = "1024", .min = 1, .max = 1 << 20,
-           .help = "Limit on the calls in flight on one connection.");
-GSV_OPTION(
-    calls_in_flight_max, .type = STI_OPT_INT, .def = "65536", .min = 1, .max = 1 << 24,
-    .help = "Limit on the calls in flight on all connections. Further calls fail with THROTTLED.");
-GSV_OPTION(partitions_per_call_max, .type = STI_OPT_INT, .def = "4096", .min = 1, .max = 1 << 20,
-           .help = "Limit on the partitions in one call.");
-GSV_OPTION(fetch_response_bytes_max, .type = STI_OPT_INT, .def = "67108864", .min = 1024,
-           .max = 1 << 30, .unit = "bytes",
-           .help = "Limit on the bytes of one fetch response. The first batch is returned even if "
-                   "it is larger.");
-GSV_OPTION(
-    memory_bytes_max, .type = STI_OPT_INT, .def = "1G", .min = 0, .max = INT64_C(1) << 40,
-    .unit = "bytes",
-    .help = "Memory for incoming messages, and for long responses other than stored batches. One "
-            "connection may use an eighth of it. When it is used up, clients that send data have "
-            "to wait, and requests that need more memory are refused. 0: no limit.");
-GSV_OPTION(stream_requests_max, .type = STI_OPT_INT, .def = "64", .min = 1, .max = 65536,
-           .help = "Limit on the requests in flight on one produce stream. At the limit, the node "
-                   "stops reading from the stream until a request completes.");
-GSV_OPTION(stream_partitions_max, .type = STI_OPT_INT, .def = "16384", .min = 1, .max = 1 << 20,
-           .help = "Limit on the partitions of one produce stream that have requests in flight, or "
-                   "failures that the client has not read yet. Beyond it the stream is closed.");
-GSV_OPTION(calls_per_client_max, .type = STI_OPT_INT, .def = "32768", .min = 0, .max = 1 << 24,
-           .help = "Limit on the calls in flight of one client, which is a principal, or an "
-                   "address without authentication. Beyond it, a new call ends the one that made "
-                   "no progress for the longest time. 0: no limit.");
-GSV_OPTION(
-    waiting_fetches_per_client_max, .type = STI_OPT_INT, .def = "16384", .min = 0, .max = 1 << 24,
-    .help = "Limit on the waiting calls of one client: fetches without data, fetch streams, and "
-            "members of consumer groups. Further ones fail with THROTTLED. 0: no limit.");
-GSV_OPTION(unread_bytes_per_client_max, .type = STI_OPT_INT, .def = "128M", .min = 0,
-           .max = INT64_C(1) << 40, .unit = "bytes",
-           .help = "Limit on the bytes of fetched records and other long responses that one client "
-                   "has not read yet. Beyond it, requests fail with THROTTLED, and fetch streams "
-                   "wait. One response is always sent. 0: no limit.");
-GSV_OPTION(connections_max, .type = STI_OPT_INT, .def = "15000", .min = 0, .max = 1 << 20,
-           .help = "Limit on open connections. Beyond it, idle connections are closed; if there "
-                   "are none, calls on new connections fail with RESOURCE_EXHAUSTED. Never more "
-                   "than three quarters of the open files that the process may have. 0: no limit. "
-                   "Has no effect in transport_grpc.so.");
-GSV_OPTION(connections_per_address_max, .type = STI_OPT_INT, .def = "0", .min = 0, .max = 1 << 20,
-           .help = "Limit on open connections per client address. 0: no limit. Has no effect in "
-                   "transport_grpc.so.");
-GSV_OPTION(connection_idle_ms, .type = STI_OPT_INT, .def = "0", .min = 0, .max = 86400000,
-           .unit = "ms",
-           .help = "A connection without calls for this long is closed gracefully; clients "
-                   "reconnect by themselves. 0: never.");
-GSV_OPTION(keepalive_ms, .type = STI_OPT_INT, .def = "60000", .min = 1000, .max = 86400000,
-           .unit = "ms",
-           .help = "A keepalive ping is sent on a connection that was idle for this long.");
-GSV_OPTION(
-    keepalive_timeout_ms, .type = STI_OPT_INT, .def = "20000", .min = 100, .max = 3600000,
-    .unit = "ms",
-    .help = "A connection that does not answer a keepalive ping within this time is closed.");
-GSV_OPTION(keepalive_min_interval_ms, .type = STI_OPT_INT, .def = "10000", .min = 0, .max = 3600000,
-           .unit = "ms",
-           .help = "Shortest time between two keepalive pings of a client while no data is sent. "
-                   "Clients that ping more often are disconnected (too_many_pings).");
-
-#define GSV_OPTION_ROWS                                                                            \
-    &opt_host, &opt_port, &opt_advertised_host, &opt_advertised_port, &opt_poller_threads,         \
-        &opt_max_message_bytes, &opt_max_concurrent_streams, &opt_calls_in_flight_max,             \
-        &opt_partitions_per_call_max, &opt_fetch_response_bytes_max, &opt_memory_bytes_max,        \
-        &opt_stream_requests_max, &opt_stream_partitions_max, &opt_calls_per_client_max,           \
-        &opt_waiting_fetches_per_client_max, &opt_unread_bytes_per_client_max,                     \
-        &opt_connections_max, &opt_connections_per_address_max, &opt_connection_idle_ms,           \
-        &opt_keepalive_ms, &opt_keepalive_timeout_ms, &opt_keepalive_min_interval_ms
+/* The option rows of both transports. `conf` is struct gsv_conf. */
+#define GSV_OPTION_ROWS(conf)                                                                      \
+    OPTION_STRING(conf, "host", host, "0.0.0.0", 0, 250,                                           \
+                  "Address to listen on. 0.0.0.0: all addresses, including IPv6."),                \
+        OPTION_INT(conf, "port", port, "8080", 0, 65535, NULL,                                     \
+                   "TCP port to listen on. 0: any free port."),                                    \
+        OPTION_STRING(conf, "advertised_host", advertised_host, NULL, 0, 250,                      \
+                      "Host name that clients are told to connect to. Default: `host`; if that "   \
+                      "is 0.0.0.0, the address that the client has connected to."),                \
+        OPTION_INT(conf, "advertised_port", advertised_port, "0", 0, 65535, NULL,                  \
+                   "Port that clients are told to connect to. 0: the port of the listener."),      \
+        OPTION_INT(conf, "poller_threads", poller_threads, "1", 1, GSV_POLLERS_MAX, NULL,          \
+                   "Threads that serve the connections. One is enough for up to two cores."),      \
+        OPTION_INT(                                                                                \
+            conf, "max_message_bytes", max_message_bytes, "16777216", 65536, 1 << 30, "bytes",     \
+            "Limit on the bytes of record batches in one request. Larger requests are refused."),  \
+        OPTION_INT(conf, "max_concurrent_streams", max_concurrent_streams, "1024", 1, 1 << 20,     \
+                   NULL, "Limit on the calls in flight on one connection."),                       \
+        OPTION_INT(conf, "calls_in_flight_max", calls_in_flight_max, "65536", 1, 1 << 24, NULL,    \
+                   "Limit on the calls in flight on all connections. Further calls fail with "     \
+                   "THROTTLED."),                                                                  \
+        OPTION_INT(conf, "partitions_per_call_max", partitions_per_call_max, "4096", 1, 1 << 20,   \
+                   NULL, "Limit on the partitions in one call."),                                  \
+        OPTION_INT(conf, "fetch_response_bytes_max", fetch_response_bytes_max, "67108864", 1024,   \
+                   1 << 30, "bytes",                                                               \
+                   "Limit on the bytes of one fetch response. The first batch is returned even "   \
+                   "if it is larger."),                                                            \
+        OPTION_INT(                                                                                \
+            conf, "memory_bytes_max", memory_bytes_max, "1G", 0, INT64_C(1) << 40, "bytes",        \
+            "Memory for incoming messages, and for long responses other than stored batches. One " \
+            "connection may use an eighth of it. When it is used up, clients that send data have " \
+            "to wait, and requests that need more memory are refused. 0: no limit."),              \
+        OPTION_INT(conf, "stream_requests_max", stream_requests_max, "64", 1, 65536, NULL,         \
+                   "Limit on the requests in flight on one produce stream. At the limit, the "     \
+                   "node stops reading from the stream until a request completes."),               \
+        OPTION_INT(                                                                                \
+            conf, "stream_partitions_max", stream_partitions_max, "16384", 1, 1 << 20, NULL,       \
+            "Limit on the partitions of one produce stream that have requests in flight, or "      \
+            "failures that the client has not read yet. Beyond it the stream is closed."),         \
+        OPTION_INT(conf, "calls_per_client_max", calls_per_client_max, "32768", 0, 1 << 24, NULL,  \
+                   "Limit on the calls in flight of one client, which is a principal, or an "      \
+                   "address without authentication. Beyond it, a new call ends the one that made " \
+                   "no progress for the longest time. 0: no limit."),                              \
+        OPTION_INT(                                                                                \
+            conf, "waiting_fetches_per_client_max", waiting_fetches_per_client_max, "16384", 0,    \
+            1 << 24, NULL,                                                                         \
+            "Limit on the waiting calls of one client: fetches without data, fetch streams, and "  \
+            "members of consumer groups. Further ones fail with THROTTLED. 0: no limit."),         \
+        OPTION_INT(conf, "unread_bytes_per_client_max", unread_bytes_per_client_max, "128M", 0,    \
+                   INT64_C(1) << 40, "bytes",                                                      \
+                   "Limit on the bytes of fetched records and other long responses that one "      \
+                   "client has not read yet. Beyond it, requests fail with THROTTLED, and fetch "  \
+                   "streams wait. One response is always sent. 0: no limit."),                     \
+        OPTION_INT(conf, "connections_max", connections_max, "15000", 0, 1 << 20, NULL,            \
+                   "Limit on open connections. Beyond it, idle connections are closed; if there "  \
+                   "are none, calls on new connections fail with RESOURCE_EXHAUSTED. Never more "  \
+                   "than three quarters of the open files that the process may have. 0: no "       \
+                   "limit. Has no effect in transport_grpc.so."),                                  \
+        OPTION_INT(conf, "connections_per_address_max", connections_per_address_max, "0", 0,       \
+                   1 << 20, NULL,                                                                  \
+                   "Limit on open connections per client address. 0: no limit. Has no effect in "  \
+                   "transport_grpc.so."),                                                          \
+        OPTION_INT(conf, "connection_idle_ms", connection_idle_ms, "0", 0, 86400000, "ms",         \
+                   "A connection without calls for this long is closed gracefully; clients "       \
+                   "reconnect by themselves. 0: never."),                                          \
+        OPTION_INT(conf, "keepalive_ms", keepalive_ms, "60000", 1000, 86400000, "ms",              \
+                   "A keepalive ping is sent on a connection that was idle for this long."),       \
+        OPTION_INT(                                                                                \
+            conf, "keepalive_timeout_ms", keepalive_timeout_ms, "20000", 100, 3600000, "ms",       \
+            "A connection that does not answer a keepalive ping within this time is closed."),     \
+        OPTION_INT(conf, "keepalive_min_interval_ms", keepalive_min_interval_ms, "10000", 0,       \
+                   3600000, "ms",                                                                  \
+                   "Shortest time between two keepalive pings of a client while no data is sent. " \
+                   "Clients that ping more often are disconnected (too_many_pings).")
 
 #endif /* STREAMIT_TRANSPORT_GRPC_API_PLUGIN_H */

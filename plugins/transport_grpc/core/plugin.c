@@ -5,9 +5,8 @@
 #include "lib/tls/options.h"
 #include "transport.h"
 
-TLS_CLIENT_OPTIONS(struct gsv_conf);
-
-static const struct sti_option *const options[] = {GSV_OPTION_ROWS, TLS_CLIENT_OPTION_ROWS, NULL};
+static const struct sti_option *const options[] = {GSV_OPTION_ROWS(struct gsv_conf),
+                                                   TLS_CLIENT_OPTION_ROWS(struct gsv_conf), NULL};
 
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {

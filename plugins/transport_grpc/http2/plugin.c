@@ -320,23 +320,13 @@ static int start(void *self, struct sti_err *err)
     return rc;
 }
 
-static const struct sti_option opt_stall_timeout_ms = {
-    .struct_size = sizeof(struct sti_option),
-    .type = STI_OPT_INT,
-    .key = "stall_timeout_ms",
-    .offset = offsetof(struct conf, stall_timeout_ms),
-    .def = "30000",
-    .min = 0,
-    .max = 86400000,
-    .unit = "ms",
-    .help = "A call ends if its request is incomplete, or its response is not read by the client, "
-            "and nothing moves for this long. A new connection without a call is closed after the "
-            "same time. 0: never."};
-
-TLS_CLIENT_OPTIONS(struct gsv_conf);
-
-static const struct sti_option *const options[] = {GSV_OPTION_ROWS, &opt_stall_timeout_ms,
-                                                   TLS_CLIENT_OPTION_ROWS, NULL};
+static const struct sti_option *const options[] = {
+    GSV_OPTION_ROWS(struct gsv_conf),
+    OPTION_INT(struct conf, "stall_timeout_ms", stall_timeout_ms, "30000", 0, 86400000, "ms",
+               "A call ends if its request is incomplete, or its response is not read by the "
+               "client, and nothing moves for this long. A new connection without a call is closed "
+               "after the same time. 0: never."),
+    TLS_CLIENT_OPTION_ROWS(struct gsv_conf), NULL};
 
 static const struct sti_lifecycle life = {.struct_size = sizeof life,
                                           .create = create,
