@@ -25,37 +25,6 @@
 
 enum { IDS_MAX = 10000 /* of one command; for more topics all are raised */ };
 
-static void commit_done(struct sti_proposal *proposal, int status, const struct sti_err *err)
-{
-    struct brk_proposal *commit = STI_CONTAINER_OF(proposal, struct brk_proposal, proposal);
-    struct sti_err own;
-    sti_err_set(&own, status, "%.200s",
-                err == NULL || err->msg[0] == '\0' ? sti_status_text(status) : err->msg);
-    free((void *)(uintptr_t)proposal->command);
-    commit->done(commit, status, &own);
-}
-
-void brk_propose(struct broker *broker, struct brk_proposal *commit, uint32_t flags,
-                 uint8_t *command, size_t len)
-{
-    struct sti_err err;
-    commit->broker = broker;
-    commit->proposal = (struct sti_proposal){.struct_size = sizeof commit->proposal,
-                                             .flags = flags,
-                                             .command = command,
-                                             .len = len,
-                                             .done = commit_done};
-    sti_err_clear(&err);
-    int rc = command == NULL ? sti_err_set(&err, STI_E_NO_MEMORY, "out of memory")
-                             : sti_metadata_of(&broker->metadata)
-                                   ->propose(broker->metadata.self, &commit->proposal, &err);
-    if (rc != STI_OK) {
-        commit_done(&commit->proposal, rc, &err);
-    }
-}
-
-/* ---- at a start ---------------------------------------------------------------------------- */
-
 /* Does the topic lie on an instance that is there and not durable? */
 static bool is_forgotten(struct broker *broker, const struct cat_topic *topic)
 {

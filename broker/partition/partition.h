@@ -10,11 +10,11 @@
 
 #include "broker/catalog/topic_config.h"
 #include "broker/common/broker.h"
+#include "broker/common/propose.h"
 #include "broker/limits/limits.h"
 #include "broker/partition/producer_state.h"
 #include "streamit/broker.h"
 #include "streamit/log_files.h"
-#include "streamit/metadata.h"
 #include "streamit/replication.h"
 #include "streamit/storage.h"
 
@@ -47,18 +47,6 @@ struct brk_counts {
     uint64_t records, bytes; /* appended: @thread strand writes, any reads */
     uint64_t fetched;        /* bytes handed out: any thread */
 };
-
-/* A command of the cluster state that a partition needs: epoch_bump.c. Caller's memory until
- * `done`. */
-struct brk_proposal {
-    struct sti_proposal proposal; /* first */
-    struct broker *broker;
-    void (*done)(struct brk_proposal *commit, int status, const struct sti_err *err);
-};
-/* Commit a command, which is given; NULL: no memory for it. `done` runs once, possibly before this
- * returns. No lock is held. @param flags  STI_PROPOSAL_* */
-void brk_propose(struct broker *broker, struct brk_proposal *commit, uint32_t flags,
-                 uint8_t *command, size_t len);
 
 /* Changes of in-sync replicas: isr.c. */
 struct brk_isr_changes {
