@@ -57,17 +57,16 @@ struct brk_end brk_end_of(struct broker *broker, const uint8_t topic_id[16], int
     const struct cat_topic *topic = cat_find_id(image, topic_id);
     if (topic != NULL &&
         brk_lookup(broker, topic->name, topic_id, partition, &part, NULL) == STI_OK) {
-        pthread_mutex_lock(&part->mu);
-        end.known = part->state == BRK_PART_ONLINE;
-        int why = part->state == BRK_PART_OFFLINE ? part->offline_code : STI_OK;
+        struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+        int why = snapshot.offline_code;
+        end.known = snapshot.state == BRK_PART_ONLINE;
         end.damaged = why == STI_E_DATA_LOSS;
         end.failed =
             end.damaged || why == STI_E_IO || why == STI_E_POISONED || why == STI_E_DISK_FULL;
-        end.epoch = part->store != NULL ? part->stored_epoch : -1;
-        end.end = atomic_load(&part->written_end);
-        end.compacted_end = part->compacted.end;
-        end.partition_epoch = part->role->partition_epoch;
-        pthread_mutex_unlock(&part->mu);
+        end.epoch = snapshot.readable ? snapshot.last_epoch : -1;
+        end.end = snapshot.written_end;
+        end.compacted_end = snapshot.compacted.end;
+        end.partition_epoch = snapshot.partition_epoch;
         if (!end.known) {
             brk_open_queue_prioritize(part);
         }

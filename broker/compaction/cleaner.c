@@ -61,19 +61,11 @@ static void run_end(struct run *run);
 
 /* ---- steps --------------------------------------------------------------------------------- */
 
-static bool is_closing(struct brk_partition *part)
-{
-    pthread_mutex_lock(&part->mu);
-    bool closing = part->close_wanted;
-    pthread_mutex_unlock(&part->mu);
-    return closing;
-}
-
 static void run_task(struct sti_task *task)
 {
     struct run *run = STI_CONTAINER_OF(task, struct run, next.task);
     if (run->status == STI_E_OFFSET_OUT_OF_RANGE || /* retention has taken what was to be read */
-        (run->status == STI_OK && is_closing(run->part))) {
+        (run->status == STI_OK && brk_partition_snapshot(run->part).closing)) {
         run->status = STI_E_CANCELLED;
     }
     if (run->status == STI_OK) {
@@ -214,12 +206,10 @@ static void run_end(struct run *run)
         (void)run->vt->close(run->staged, NULL);
     }
     report(run);
-    pthread_mutex_lock(&part->mu);
-    part->compacting = false;
-    part->compact_us = run->status == STI_OK            ? 0
-                       : run->status == STI_E_CANCELLED ? now + CANCELLED_US
-                                                        : now + FAILED_US;
-    pthread_mutex_unlock(&part->mu);
+    atomic_store(&part->compaction.retry_us, run->status == STI_OK            ? 0
+                                             : run->status == STI_E_CANCELLED ? now + CANCELLED_US
+                                                                              : now + FAILED_US);
+    atomic_store(&part->compaction.running, false); /* last: the ticker reads it first */
     atomic_fetch_sub(&broker->compaction->running, 1);
     brk_ticker_schedule(&broker->compaction->ticker, now); /* who is next? */
     sieve_fini(&run->sieve);
@@ -235,9 +225,9 @@ static void strand_run(struct sti_task *task)
 {
     struct run *run = STI_CONTAINER_OF(task, struct run, strand_task);
     struct brk_partition *part = run->part;
-    pthread_mutex_lock(&part->mu);
-    bool same = part->store != NULL && !part->poisoned && part->compacted.cuts == run->before.cuts;
-    pthread_mutex_unlock(&part->mu);
+    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    bool same =
+        snapshot.readable && !snapshot.poisoned && snapshot.compacted.cuts == run->before.cuts;
     int rc = same ? run->held(run) : STI_E_CANCELLED;
     brk_log_release(part);
     stepped(run, rc, run->step);
@@ -251,13 +241,7 @@ static void hold(struct run *run, int (*held)(struct run *run), void (*step)(str
     run->strand_task.run = strand_run;
     run->held = held;
     run->step = step;
-    pthread_mutex_lock(&part->mu);
-    bool open = !part->close_wanted;
-    if (open) {
-        brk_log_hold(part, &run->strand_task);
-    }
-    pthread_mutex_unlock(&part->mu);
-    if (!open) {
+    if (!brk_log_try_hold(part, &run->strand_task)) {
         stepped(run, STI_E_CANCELLED, NULL);
     }
 }
@@ -451,7 +435,7 @@ static void next_segment(struct run *run)
 /* Only the number of producers is bounded here: no time has passed since they wrote. */
 static int learn_producer(struct run *run, const struct sti_batch_header *header)
 {
-    const struct producers_limits limits = {.max = atomic_load(&run->part->producers_max)};
+    const struct producers_limits limits = {.max = atomic_load(&run->part->config.producers_max)};
     return producers_note(&run->sieve.producers, &limits, header, header->base_offset, 0);
 }
 
@@ -480,7 +464,7 @@ static void learn_keys(struct run *run)
     if (rc != STI_OK && rc != STI_E_END) {
         stepped(run, rc, NULL);
     } else if (last || rc == STI_E_END) {
-        run->at = atomic_load(&run->part->log_start);
+        run->at = atomic_load(&run->part->offsets.log_start);
         next_segment(run);
     } else {
         read_on(run, run->sieve.end, learn_keys);
@@ -551,10 +535,8 @@ bool brk_compact_begin(const struct brk_compact_plan *plan)
                                          ? plan->delete_retention_ms
                                          : INT64_MAX - plan->now_ms;
     run->agreed.done = on_agreed;
-    run->at = atomic_load(&part->log_start);
-    pthread_mutex_lock(&part->mu);
-    run->before = part->compacted;
-    pthread_mutex_unlock(&part->mu);
+    run->at = atomic_load(&part->offsets.log_start);
+    run->before = brk_partition_snapshot(part).compacted;
     int64_t first = run->at > run->before.end ? run->at : run->before.end;
     /* The first batch may begin before the log does. */
     if (!keys_init(&run->sieve.keys, (size_t)(conf->memory_bytes / conf->parallel),

@@ -32,15 +32,13 @@ static void measure(struct brk_partition *part, struct sti_storage_partition *st
 {
     const struct sti_storage *vt = sti_storage_of(&part->storage);
     struct sti_storage_state state = {.struct_size = sizeof state};
-    int64_t high = atomic_load(&part->high_watermark), end, newest_ms;
-    int64_t start = atomic_load(&part->log_start);
+    int64_t high = atomic_load(&part->offsets.high_watermark), end, newest_ms;
+    int64_t start = atomic_load(&part->offsets.log_start);
     uint64_t bytes;
     vt->state(store, &state);
     int64_t limit = high < state.synced_end ? high : state.synced_end;
     brk_compacted_load(part, store);
-    pthread_mutex_lock(&part->mu);
-    *out = (struct found){.end = start, .compacted = part->compacted};
-    pthread_mutex_unlock(&part->mu);
+    *out = (struct found){.end = start, .compacted = brk_partition_snapshot(part).compacted};
     out->new_start = out->compacted.end > start ? out->compacted.end : start;
     while (vt->segment(store, out->end, &end, &bytes, &newest_ms) == STI_OK && end <= limit) {
         bool fresh = end > out->compacted.end;
@@ -108,10 +106,10 @@ static void consider(struct choice *choice, struct brk_partition *part,
         brk_partition_unref(part);
         return;
     }
-    pthread_mutex_lock(&part->mu);
-    bool possible = part->state == BRK_PART_ONLINE && !part->compacting && !part->close_wanted &&
-                    part->compact_us <= now_us;
-    pthread_mutex_unlock(&part->mu);
+    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    bool possible = snapshot.state == BRK_PART_ONLINE && !snapshot.closing &&
+                    !atomic_load(&part->compaction.running) &&
+                    atomic_load(&part->compaction.retry_us) <= now_us;
     if (possible && STI_IFACE_HAS(sti_storage_of(&part->storage), replace)) {
         struct found found;
         measure(part, plan.store, values, choice->now_ms, &found);
@@ -162,17 +160,13 @@ static uint64_t tick(void *ctx)
     if (part == NULL) {
         return next;
     }
-    pthread_mutex_lock(&part->mu);
-    part->compacting = true;
-    pthread_mutex_unlock(&part->mu);
+    atomic_store(&part->compaction.running, true);
     atomic_fetch_add(&all->running, 1);
     if (brk_compact_begin(&choice.plan)) {
         return sti_now_us(broker->host); /* is there another one? */
     }
     atomic_fetch_sub(&all->running, 1);
-    pthread_mutex_lock(&part->mu);
-    part->compacting = false;
-    pthread_mutex_unlock(&part->mu);
+    atomic_store(&part->compaction.running, false);
     forgo(&choice.plan);
     return next;
 }

@@ -69,14 +69,13 @@ void brk_agreed_ask(struct brk_partition *part, struct brk_agreed *agreed)
     atomic_store(&agreed->end, INT64_MAX);
     atomic_store(&agreed->open, 1);
     agreed->count = 0;
-    pthread_mutex_lock(&part->mu);
-    agreed->partition_epoch = part->role->partition_epoch;
-    for (uint32_t i = 0; i < part->role->replica_count; i++) {
-        if (part->role->replicas[i] != broker->host->node->node_id) {
-            others[agreed->count++] = part->role->replicas[i];
+    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    agreed->partition_epoch = snapshot.partition_epoch;
+    for (uint32_t i = 0; i < snapshot.replica_count; i++) {
+        if (snapshot.replicas[i] != broker->host->node->node_id) {
+            others[agreed->count++] = snapshot.replicas[i];
         }
     }
-    pthread_mutex_unlock(&part->mu);
     for (uint32_t i = 0; i < agreed->count; i++) {
         struct brk_agreed_question *question = &agreed->questions[i];
         *question = (struct brk_agreed_question){.agreed = agreed,

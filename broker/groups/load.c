@@ -28,7 +28,7 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
 static void load_next(struct grp_shard *shard)
 {
     struct sti_err err;
-    int64_t start = atomic_load(&shard->part->log_start);
+    int64_t start = atomic_load(&shard->part->offsets.log_start);
     shard->load_at = shard->load_at > start ? shard->load_at : start;
     if (shard->load_at >= shard->load_end) {
         grp_shard_loaded(shard, STI_OK, NULL);
@@ -59,11 +59,9 @@ static void load_next(struct grp_shard *shard)
 
 void grp_load(struct grp_shard *shard)
 {
-    struct brk_partition *part = shard->part;
-    pthread_mutex_lock(&part->mu);
-    int64_t high = atomic_load(&part->high_watermark);
-    bool known = atomic_load(&part->high_known) && high == atomic_load(&part->written_end);
-    pthread_mutex_unlock(&part->mu);
+    struct brk_partition_snapshot snapshot = brk_partition_snapshot(shard->part);
+    int64_t high = snapshot.high_watermark;
+    bool known = snapshot.high_known && high == snapshot.written_end;
     if (!known || shard->load_part != NULL || shard->writing) {
         shard->load_end = -1;
         grp_shard_want(shard, sti_now_us(shard->broker->host) + WAIT_US);

@@ -65,15 +65,14 @@ static void row_answer(struct broker *broker, struct grp_position *row,
     if (row->status != STI_OK) {
         return;
     }
-    pthread_mutex_lock(&part->mu);
-    row->status = brk_role_serves(part, -1, &err);
-    if (row->status == STI_OK && (part->store == NULL || !atomic_load(&part->high_known))) {
+    struct brk_partition_snapshot snapshot;
+    row->status = brk_partition_check_serving(part, -1, &snapshot, &err);
+    if (row->status == STI_OK && (!snapshot.readable || !snapshot.high_known)) {
         row->status = STI_E_UNAVAILABLE;
     }
-    row->start = atomic_load(&part->log_start);
-    row->end = atomic_load(&part->high_watermark);
-    int32_t end_epoch = row->end == atomic_load(&part->written_end) ? part->stored_epoch : -1;
-    pthread_mutex_unlock(&part->mu);
+    row->start = snapshot.log_start;
+    row->end = snapshot.high_watermark;
+    int32_t end_epoch = row->end == snapshot.written_end ? snapshot.last_epoch : -1;
     bool to_end = found != NULL ? found->offset < 0 : row->from.timestamp_ms == STI_OFFSET_LATEST;
     row->offset = row->from.offset >= 0 ? row->from.offset
                   : to_end              ? row->end

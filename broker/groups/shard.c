@@ -54,10 +54,9 @@ static void look(struct grp_shard *shard)
     int32_t epoch = -1;
     bool leads = false;
     if (brk_lookup(shard->broker, BRK_OFFSETS_TOPIC, any, shard->index, &part, &err) == STI_OK) {
-        pthread_mutex_lock(&part->mu);
-        leads = part->leads && part->state == BRK_PART_ONLINE;
-        epoch = part->role->leader_epoch;
-        pthread_mutex_unlock(&part->mu);
+        struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+        leads = snapshot.leads && snapshot.state == BRK_PART_ONLINE;
+        epoch = snapshot.leader_epoch;
     }
     if (shard->state != GRP_AWAY &&
         (!leads || part != shard->part || epoch != shard->leader_epoch)) {
@@ -96,9 +95,7 @@ int grp_shard_serves(struct grp_shard *shard, int32_t *leader, struct sti_err *e
     if (shard->state == GRP_AWAY) {
         return owned_elsewhere(shard, leader, err);
     }
-    pthread_mutex_lock(&shard->part->mu);
-    int rc = brk_role_serves(shard->part, shard->leader_epoch, err);
-    pthread_mutex_unlock(&shard->part->mu);
+    int rc = brk_partition_check_serving(shard->part, shard->leader_epoch, NULL, err);
     if (rc == STI_OK || rc == STI_E_UNAVAILABLE) {
         return rc;
     }

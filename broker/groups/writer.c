@@ -343,10 +343,9 @@ static bool is_stuck(const struct grp_shard *shard, struct sti_err *err)
     if (!shard->writing || part == NULL || shard->write_generation != shard->generation) {
         return false;
     }
-    pthread_mutex_lock(&part->mu);
-    uint32_t synced = part->isr_least;
-    pthread_mutex_unlock(&part->mu);
-    int32_t min = atomic_load(&part->min_insync);
+    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    uint32_t synced = snapshot.isr_count_min;
+    int32_t min = snapshot.min_insync;
     if (min <= 0 || synced >= (uint32_t)min) {
         return false;
     }

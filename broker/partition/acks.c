@@ -14,11 +14,11 @@ static bool item_is_safe(const struct brk_partition *part, const struct brk_batc
 {
     int64_t end = item->batch.last_offset + 1;
     int acks = item->acks;
-    if (acks != STI_ACKS_NONE && atomic_load(&part->durable) &&
-        atomic_load(&part->synced_end) < end) {
+    if (acks != STI_ACKS_NONE && atomic_load(&part->config.durable) &&
+        atomic_load(&part->offsets.synced_end) < end) {
         return false; /* whatever the watermark says: it may have moved under another policy */
     }
-    return acks != STI_ACKS_QUORUM || atomic_load(&part->high_watermark) >= end;
+    return acks != STI_ACKS_QUORUM || atomic_load(&part->offsets.high_watermark) >= end;
 }
 
 /* The floor that the producer asked for; 0 when it is reached. */
@@ -44,15 +44,15 @@ static void item_result(struct brk_partition *part, struct brk_batch *item)
     if (item->row == NULL) {
         return;
     }
-    bool quorum = atomic_load(&part->high_watermark) >= end;
-    bool synced = atomic_load(&part->synced_end) >= end;
+    bool quorum = atomic_load(&part->offsets.high_watermark) >= end;
+    bool synced = atomic_load(&part->offsets.synced_end) >= end;
     item->row->leader_epoch = item->batch.leader_epoch;
-    item->row->log_start = atomic_load(&part->log_start);
+    item->row->log_start = atomic_load(&part->offsets.log_start);
     bool timed = (item->header.attributes & STI_BATCH_LOG_APPEND_TIME) != 0;
     item->row->append_time_ms = timed ? item->batch.max_timestamp : -1;
-    item->row->replicas = quorum && part->replicas > 1 ? part->replicas : 1;
+    item->row->replicas = quorum && part->acks.replicas > 1 ? part->acks.replicas : 1;
     item->row->replicas_synced =
-        synced ? (quorum && part->replicas_synced > 1 ? part->replicas_synced : 1) : 0;
+        synced ? (quorum && part->acks.replicas_synced > 1 ? part->acks.replicas_synced : 1) : 0;
 }
 
 /* The time, read the first time only. */
@@ -68,18 +68,18 @@ static uint64_t clock_once(const struct brk_partition *part, uint64_t *now)
 static void item_stamp_synced(const struct brk_partition *part, struct brk_batch *item,
                               uint64_t *now)
 {
-    if (item->at.synced == 0 && item->acks != STI_ACKS_NONE && atomic_load(&part->durable) &&
-        atomic_load(&part->synced_end) > item->batch.last_offset) {
+    if (item->at.synced == 0 && item->acks != STI_ACKS_NONE && atomic_load(&part->config.durable) &&
+        atomic_load(&part->offsets.synced_end) > item->batch.last_offset) {
         item->at.synced = brk_stamp(item->started_us, clock_once(part, now));
     }
 }
 
 void brk_acks_add(struct brk_partition *part, struct brk_batch *items)
 {
-    *(part->acks_tail != NULL ? &part->acks_tail->next : &part->acks_head) = items;
+    *(part->acks.tail != NULL ? &part->acks.tail->next : &part->acks.head) = items;
     for (struct brk_batch *item = items; item != NULL; item = item->next) {
         item->state = BRK_BATCH_WAITING;
-        part->acks_tail = item;
+        part->acks.tail = item;
         if (item->row != NULL) { /* also if its acks never come: it is in the log */
             item->row->base_offset = item->batch.base_offset;
         }
@@ -91,8 +91,8 @@ void brk_acks_resolve(struct brk_partition *part)
     struct brk_batch *ready = NULL, **ready_tail = &ready;
     uint64_t now = 0; /* read once, when the first item needs it */
     pthread_mutex_lock(&part->mu);
-    struct brk_batch **at = &part->acks_head;
-    part->acks_tail = NULL;
+    struct brk_batch **at = &part->acks.head;
+    part->acks.tail = NULL;
     while (*at != NULL) {
         struct brk_batch *item = *at;
         item_stamp_synced(part, item, &now);
@@ -107,7 +107,7 @@ void brk_acks_resolve(struct brk_partition *part)
             *ready_tail = item;
             ready_tail = &item->next;
         } else {
-            part->acks_tail = item;
+            part->acks.tail = item;
             at = &item->next;
         }
     }
@@ -136,13 +136,13 @@ void brk_acks_resolve(struct brk_partition *part)
  * @locks part->mu held */
 static void count_readable(struct brk_partition *part, int64_t high)
 {
-    if (high >= part->mark) {
-        part->readable_bytes = part->mark_bytes;
-        part->mark = atomic_load(&part->written_end);
-        part->mark_bytes = part->counts.bytes;
+    if (high >= part->fetch.mark) {
+        part->fetch.readable_bytes = part->fetch.mark_bytes;
+        part->fetch.mark = atomic_load(&part->offsets.written_end);
+        part->fetch.mark_bytes = part->counts.bytes;
     }
-    if (high >= part->mark) {
-        part->readable_bytes = part->mark_bytes;
+    if (high >= part->fetch.mark) {
+        part->fetch.readable_bytes = part->fetch.mark_bytes;
     }
 }
 
@@ -150,27 +150,28 @@ void brk_high_watermark(void *ctx, uint32_t generation, int64_t offset, int32_t 
                         int32_t synced)
 {
     struct brk_partition *part = ctx;
-    int64_t end = atomic_load(&part->written_end);
+    int64_t end = atomic_load(&part->offsets.written_end);
     offset = offset < end ? offset : end; /* a follower's log may not reach it yet */
-    if (offset <= atomic_load(&part->high_watermark) && atomic_load(&part->high_known)) {
+    if (offset <= atomic_load(&part->offsets.high_watermark) &&
+        atomic_load(&part->offsets.high_known)) {
         return;
     }
     pthread_mutex_lock(&part->mu);
-    bool current = generation == part->generation;
-    bool moved = current && offset > atomic_load(&part->high_watermark);
+    bool current = generation == part->offsets.generation;
+    bool moved = current && offset > atomic_load(&part->offsets.high_watermark);
     if (current) {
-        atomic_store(&part->high_known, true);
+        atomic_store(&part->offsets.high_known, true);
     }
     if (moved) {
-        atomic_store(&part->high_watermark, offset);
+        atomic_store(&part->offsets.high_watermark, offset);
         count_readable(part, offset);
-        part->replicas = replicas;
-        part->replicas_synced = synced;
+        part->acks.replicas = replicas;
+        part->acks.replicas_synced = synced;
     }
-    bool waiting = part->acks_head != NULL;
-    bool fetches = moved && part->waiters != NULL;
-    if (fetches && part->append_inline) {
-        part->wake_wanted = true; /* once the append is over: append_ended */
+    bool waiting = part->acks.head != NULL;
+    bool fetches = moved && part->fetch.waiters != NULL;
+    if (fetches && part->append.is_inline) {
+        part->append.wake_pending = true; /* once the append is over: append_ended */
         fetches = false;
     }
     pthread_mutex_unlock(&part->mu);
@@ -197,7 +198,7 @@ void brk_partition_fail_acks(struct brk_partition *part, int status, const char 
 {
     uint32_t count;
     pthread_mutex_lock(&part->mu);
-    struct brk_batch *items = brk_batches_take(&part->acks_head, &part->acks_tail, &count);
+    struct brk_batch *items = brk_batches_take(&part->acks.head, &part->acks.tail, &count);
     pthread_mutex_unlock(&part->mu);
     sti_metric_sub(part->broker->metrics.acks_waiting, count);
     brk_batches_fail(part, items, status, why);

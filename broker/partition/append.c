@@ -58,7 +58,7 @@ void brk_batch_payload(struct brk_batch *item, const struct sti_slice *slices, u
 /* Take from the queue what one append may hold. @locks part->mu held */
 static struct brk_batch *queue_take(struct brk_partition *part, uint32_t *count)
 {
-    struct brk_batch *first = part->queue_head, *last = NULL;
+    struct brk_batch *first = part->append.head, *last = NULL;
     uint64_t bytes = 0;
     *count = 0;
     for (struct brk_batch *item = first; item != NULL; item = item->next) {
@@ -72,9 +72,9 @@ static struct brk_batch *queue_take(struct brk_partition *part, uint32_t *count)
         (*count)++;
     }
     if (last != NULL) {
-        part->queue_head = last->next;
-        if (part->queue_head == NULL) {
-            part->queue_tail = NULL;
+        part->append.head = last->next;
+        if (part->append.head == NULL) {
+            part->append.tail = NULL;
         }
         last->next = NULL;
     }
@@ -130,7 +130,7 @@ static int item_place(struct brk_partition *part, struct brk_batch *item, int64_
                 "%s-%d: a batch at offset %lld in epoch %d does not continue the log, "
                 "which ends at %lld in epoch %d",
                 part->topic, part->index, (long long)batch->base_offset, batch->leader_epoch,
-                (long long)offset, part->stored_epoch);
+                (long long)offset, part->epochs.last);
         }
     } else {
         batch->base_offset = offset;
@@ -151,7 +151,7 @@ static void repeats_wait(struct brk_partition *part, struct brk_batch *items)
     }
     pthread_mutex_lock(&part->mu);
     brk_acks_add(part, items);
-    bool poisoned = part->poisoned;
+    bool poisoned = part->health.poisoned;
     pthread_mutex_unlock(&part->mu);
     sti_metric_add(part->broker->metrics.acks_waiting, count);
     if (poisoned) {
@@ -169,11 +169,11 @@ static void item_leaves(struct brk_partition *part, struct brk_batch *item, int 
         return;
     }
     item->repeated = true;
-    if (item->batch.last_offset < part->next_offset) {
+    if (item->batch.last_offset < part->append.next_offset) {
         repeats_wait(part, item);
     } else { /* its batch is in the append that is being made, which may fail */
-        item->next = part->append_repeats;
-        part->append_repeats = item;
+        item->next = part->append.duplicates;
+        part->append.duplicates = item;
     }
 }
 
@@ -181,25 +181,25 @@ static void item_leaves(struct brk_partition *part, struct brk_batch *item, int 
  * leave. @return STI_OK; STI_E_NO_MEMORY, STI_E_WOULD_BLOCK: nothing was placed @thread strand */
 static int append_place(struct brk_partition *part, struct sti_err *err)
 {
-    struct sti_append_batch **batches = part->append_few;
-    int64_t offset = part->next_offset;
+    struct sti_append_batch **batches = part->append.few;
+    int64_t offset = part->append.next_offset;
     int32_t epoch = part->role->leader_epoch;
-    struct brk_batch **at = &part->append_items;
-    part->append_bytes = 0;
-    part->append_started_us = sti_now_us(part->broker->host);
-    part->append = (struct sti_storage_append){
-        .struct_size = sizeof part->append, .batches = batches, .done = append_done};
-    if (part->append_count > BRK_APPEND_FEW) {
-        batches = malloc(part->append_count * sizeof(*batches));
+    struct brk_batch **at = &part->append.batches;
+    part->append.bytes = 0;
+    part->append.started_us = sti_now_us(part->broker->host);
+    part->append.op = (struct sti_storage_append){
+        .struct_size = sizeof part->append.op, .batches = batches, .done = append_done};
+    if (part->append.count > BRK_APPEND_FEW) {
+        batches = malloc(part->append.count * sizeof(*batches));
         if (batches == NULL) {
             return sti_err_set(err, STI_E_NO_MEMORY, "%s-%d: out of memory", part->topic,
                                part->index);
         }
-        part->append.batches = batches;
+        part->append.op.batches = batches;
     }
     while (*at != NULL) {
         struct brk_batch *item = *at;
-        item->at.taken = brk_stamp(item->started_us, part->append_started_us);
+        item->at.taken = brk_stamp(item->started_us, part->append.started_us);
         int rc = item_place(part, item, offset, epoch, err);
         if (rc == STI_E_WOULD_BLOCK) {
             return rc;
@@ -210,8 +210,8 @@ static int append_place(struct brk_partition *part, struct sti_err *err)
             continue;
         }
         offset = item->batch.last_offset + 1;
-        part->append_bytes += item->batch.len;
-        batches[part->append.batch_count++] = &item->batch;
+        part->append.bytes += item->batch.len;
+        batches[part->append.op.batch_count++] = &item->batch;
         at = &item->next;
     }
     return STI_OK;
@@ -225,25 +225,25 @@ static void append_start(struct brk_partition *part)
     if (brk_producers_due(part)) {
         brk_producers_save(part);
     }
-    int rc = part->append_placed ? STI_OK : append_place(part, &err);
-    part->append_placed = false;
-    part->append.flags = 0;
-    if (part->append_items == NULL) {
+    int rc = part->append.assigned ? STI_OK : append_place(part, &err);
+    part->append.assigned = false;
+    part->append.op.flags = 0;
+    if (part->append.batches == NULL) {
         append_over(part, false);
         return;
     }
-    if (rc == STI_OK && (rc = brk_disk_append(part->disk, part->append_bytes, &err)) != STI_OK) {
+    if (rc == STI_OK && (rc = brk_disk_append(part->disk, part->append.bytes, &err)) != STI_OK) {
         (void)sti_err_wrap(&err, rc, "%.80s-%d", part->topic, part->index);
     }
     if (rc == STI_OK) {
-        rc = sti_storage_of(&part->storage)->append(part->store, &part->append);
+        rc = sti_storage_of(&part->storage)->append(part->store, &part->append.op);
         if (rc != STI_OK) {
             sti_err_set(&err, rc, "%s-%d: the append failed: %s", part->topic, part->index,
                         sti_status_text(rc));
         }
     }
     if (rc != STI_OK) {
-        append_done(&part->append, rc, &err);
+        append_done(&part->append.op, rc, &err);
     }
 }
 
@@ -258,33 +258,33 @@ static void append_succeeded(struct brk_partition *part, struct brk_batch *items
     pthread_mutex_lock(&part->mu);
     brk_acks_add(part, items);
     for (struct brk_batch *item = items; item != NULL; item = item->next) {
-        part->next_offset = item->batch.last_offset + 1;
+        part->append.next_offset = item->batch.last_offset + 1;
         epoch = item->batch.leader_epoch;
         copied = item->copied;
         item->at.written = brk_stamp(item->started_us, now);
         records += (uint64_t)item->header.record_count;
         count++;
     }
-    if (epoch != part->stored_epoch) {
+    if (epoch != part->epochs.last) {
         brk_epochs_changed(part, epoch);
     }
-    part->producers.behind += part->append_bytes + (uint64_t)count * BRK_BATCH_COST;
+    part->producers.behind += part->append.bytes + (uint64_t)count * BRK_BATCH_COST;
     __atomic_store_n(&part->counts.records, part->counts.records + records, __ATOMIC_RELAXED);
-    __atomic_store_n(&part->counts.bytes, part->counts.bytes + part->append_bytes,
+    __atomic_store_n(&part->counts.bytes, part->counts.bytes + part->append.bytes,
                      __ATOMIC_RELAXED);
-    atomic_store(&part->written_end, part->next_offset);
-    int64_t synced = atomic_load(&part->synced_end);
-    uint32_t generation = part->generation;
+    atomic_store(&part->offsets.written_end, part->append.next_offset);
+    int64_t synced = atomic_load(&part->offsets.synced_end);
+    uint32_t generation = part->offsets.generation;
     bool poisoned =
-        part->poisoned; /* the sync may have failed before this item could wait for it */
+        part->health.poisoned; /* the sync may have failed before this item could wait for it */
     pthread_mutex_unlock(&part->mu);
     if (!copied) {
         sti_metric_add(m->produce_batches, count);
         sti_metric_add(m->produce_records, records);
-        sti_metric_add(m->produce_bytes, part->append_bytes);
+        sti_metric_add(m->produce_bytes, part->append.bytes);
     }
     sti_metric_add(m->acks_waiting, count);
-    brk_partition_progress(part, generation, part->next_offset, synced);
+    brk_partition_progress(part, generation, part->append.next_offset, synced);
     if (poisoned) {
         brk_partition_fail_poisoned(part);
     }
@@ -296,7 +296,7 @@ static int append_refused(struct brk_partition *part, struct sti_err *err)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     pthread_mutex_lock(&part->mu);
-    bool known = part->damaged && part->state == BRK_PART_OFFLINE;
+    bool known = part->health.damaged && part->state == BRK_PART_OFFLINE;
     if (known) {
         brk_partition_offline_reason(part, err);
     }
@@ -324,7 +324,7 @@ static void append_failed(struct brk_partition *part, struct brk_batch *items, i
     pthread_mutex_lock(&part->mu);
     for (struct brk_batch *item = items; item != NULL; item = item->next) {
         if (item->row != NULL) {
-            item->row->bytes_needed = part->append.bytes_needed;
+            item->row->bytes_needed = part->append.op.bytes_needed;
         }
         item->state = BRK_BATCH_DONE;
     }
@@ -339,9 +339,10 @@ static void append_failed(struct brk_partition *part, struct brk_batch *items, i
 void brk_append_post(struct brk_partition *part)
 {
     const struct sti_host *host = part->broker->host;
-    if (part->queue_head != NULL && !part->append_posted && !part->appending && part->holds == 0) {
-        part->append_posted = true;
-        host->strand_post(host->ctx, &part->strand, &part->append_task);
+    if (part->append.head != NULL && !part->append.posted && !part->append.active &&
+        part->append.holds == 0) {
+        part->append.posted = true;
+        host->strand_post(host->ctx, &part->strand, &part->append.task);
     }
 }
 
@@ -351,11 +352,11 @@ static bool append_ended(struct brk_partition *part)
 {
     const struct sti_host *host = part->broker->host;
     pthread_mutex_lock(&part->mu);
-    bool wake = part->wake_wanted;
-    part->appending = part->append_inline = part->wake_wanted = false;
-    while (part->held != NULL) {
-        struct sti_task *task = part->held;
-        part->held = task->next;
+    bool wake = part->append.wake_pending;
+    part->append.active = part->append.is_inline = part->append.wake_pending = false;
+    while (part->append.held != NULL) {
+        struct sti_task *task = part->append.held;
+        part->append.held = task->next;
         host->strand_post(host->ctx, &part->strand, task);
     }
     brk_append_post(part);
@@ -366,9 +367,9 @@ static bool append_ended(struct brk_partition *part)
 void brk_log_hold(struct brk_partition *part, struct sti_task *task)
 {
     const struct sti_host *host = part->broker->host;
-    struct sti_task **at = &part->held;
-    part->holds++;
-    if (!part->appending) {
+    struct sti_task **at = &part->append.held;
+    part->append.holds++;
+    if (!part->append.active) {
         host->strand_post(host->ctx, &part->strand, task);
         return;
     }
@@ -379,10 +380,21 @@ void brk_log_hold(struct brk_partition *part, struct sti_task *task)
     *at = task;
 }
 
+bool brk_log_try_hold(struct brk_partition *part, struct sti_task *task)
+{
+    pthread_mutex_lock(&part->mu);
+    bool open = !part->close.requested;
+    if (open) {
+        brk_log_hold(part, task);
+    }
+    pthread_mutex_unlock(&part->mu);
+    return open;
+}
+
 void brk_log_release(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    part->holds--;
+    part->append.holds--;
     if (part->state == BRK_PART_ONLINE) {
         brk_append_post(part);
     }
@@ -393,8 +405,8 @@ void brk_log_release(struct brk_partition *part)
  * @param appended  else the repeated ones among them have not been looked at yet */
 static void append_over(struct brk_partition *part, bool appended)
 {
-    if (part->append.batches != part->append_few) {
-        free((void *)(uintptr_t)part->append.batches);
+    if (part->append.op.batches != part->append.few) {
+        free((void *)(uintptr_t)part->append.op.batches);
     }
     if (!appended) {
         brk_acks_resolve(part);
@@ -407,11 +419,11 @@ static void append_over(struct brk_partition *part, bool appended)
 /* Any thread; often the strand itself, inside the call of append. */
 static void append_done(struct sti_storage_append *op, int status, const struct sti_err *err)
 {
-    struct brk_partition *part = STI_CONTAINER_OF(op, struct brk_partition, append);
+    struct brk_partition *part = STI_CONTAINER_OF(op, struct brk_partition, append.op);
     struct brk_metrics *m = &part->broker->metrics;
-    struct brk_batch *items = part->append_items, *repeats = part->append_repeats;
-    uint64_t took_us = sti_now_us(part->broker->host) - part->append_started_us;
-    part->append_items = part->append_repeats = NULL;
+    struct brk_batch *items = part->append.batches, *repeats = part->append.duplicates;
+    uint64_t took_us = sti_now_us(part->broker->host) - part->append.started_us;
+    part->append.batches = part->append.duplicates = NULL;
     sti_metric_add(m->appends, 1);
     if ((op->flags & STI_APPEND_NO_WAIT) != 0) {
         sti_metric_add(m->appends_inline, 1);
@@ -420,7 +432,7 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
     struct sti_err why;
     sti_err_clear(&why);
     why = err == NULL ? why : *err;
-    if (brk_disk_appended(part->disk, part->append_bytes, status, &why)) {
+    if (brk_disk_appended(part->disk, part->append.bytes, status, &why)) {
         (void)sti_err_wrap(&why, status, "%.80s-%d", part->topic, part->index);
     }
     if (status == STI_OK) {
@@ -430,7 +442,7 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
         append_succeeded(part, items);
     } else {
         if (status == STI_E_DISK_FULL) {
-            op->bytes_needed = op->bytes_needed == 0 ? part->append_bytes : op->bytes_needed;
+            op->bytes_needed = op->bytes_needed == 0 ? part->append.bytes : op->bytes_needed;
             brk_replica_report_disk_full(part);
         }
         brk_metrics_failed_and_log(part->broker, BRK_CALL_PRODUCE, part->topic, part->index, status,
@@ -445,13 +457,13 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
 
 void brk_append_run(struct sti_task *task)
 {
-    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, append_task);
+    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, append.task);
     pthread_mutex_lock(&part->mu);
-    bool start = part->append_again;
-    part->append_posted = part->append_again = false;
-    if (!part->appending && part->holds == 0) {
-        part->append_items = queue_take(part, &part->append_count);
-        part->appending = start = part->append_items != NULL;
+    bool start = part->append.deferred;
+    part->append.posted = part->append.deferred = false;
+    if (!part->append.active && part->append.holds == 0) {
+        part->append.batches = queue_take(part, &part->append.count);
+        part->append.active = start = part->append.batches != NULL;
     }
     pthread_mutex_unlock(&part->mu);
     if (start) {
@@ -464,10 +476,11 @@ static void append_defer(struct brk_partition *part)
 {
     const struct sti_host *host = part->broker->host;
     pthread_mutex_lock(&part->mu);
-    bool wake = part->wake_wanted; /* by another thread meanwhile: not to wait for this append */
-    part->append_inline = part->wake_wanted = false;
-    part->append_again = part->append_posted = true;
-    host->strand_post(host->ctx, &part->strand, &part->append_task);
+    bool wake =
+        part->append.wake_pending; /* by another thread meanwhile: not to wait for this append */
+    part->append.is_inline = part->append.wake_pending = false;
+    part->append.deferred = part->append.posted = true;
+    host->strand_post(host->ctx, &part->strand, &part->append.task);
     pthread_mutex_unlock(&part->mu);
     if (wake) {
         part->broker->partitions->callbacks->wake(part, BRK_WAKE_RECORDS);
@@ -476,11 +489,11 @@ static void append_defer(struct brk_partition *part)
 
 void brk_inline_run(struct sti_task *task)
 {
-    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, inline_task);
+    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, append.inline_task);
     const struct sti_storage *vt = sti_storage_of(&part->storage);
     struct sti_err err;
     uint64_t bytes = 0;
-    for (const struct brk_batch *item = part->append_items; item != NULL; item = item->next) {
+    for (const struct brk_batch *item = part->append.batches; item != NULL; item = item->next) {
         bytes += item->batch.len;
     }
     if ((vt->iface.caps & STI_STORAGE_NO_WAIT) == 0 || !brk_disk_may_inline(part->disk, bytes) ||
@@ -488,17 +501,17 @@ void brk_inline_run(struct sti_task *task)
         append_defer(part);
         return;
     }
-    if (part->append_items == NULL) {
+    if (part->append.batches == NULL) {
         append_over(part, false);
         return;
     }
-    part->append.flags = STI_APPEND_NO_WAIT;
-    int rc = brk_disk_append(part->disk, part->append_bytes, &err);
+    part->append.op.flags = STI_APPEND_NO_WAIT;
+    int rc = brk_disk_append(part->disk, part->append.bytes, &err);
     if (rc == STI_OK) {
-        rc = vt->append(part->store, &part->append);
+        rc = vt->append(part->store, &part->append.op);
     }
     if (rc != STI_OK) {
-        part->append_placed = true;
+        part->append.assigned = true;
         append_defer(part); /* there it is told what is wrong */
     }
 }
@@ -506,8 +519,9 @@ void brk_inline_run(struct sti_task *task)
 /* May the queue, which begins with these items, be appended on this thread? @locks part->mu held */
 static bool may_enter(const struct brk_partition *part, const struct brk_batch *items)
 {
-    return part->queue_head == items && !part->append_posted && !part->appending &&
-           part->holds == 0 && !atomic_load_explicit(&part->durable, memory_order_relaxed);
+    return part->append.head == items && !part->append.posted && !part->append.active &&
+           part->append.holds == 0 &&
+           !atomic_load_explicit(&part->config.durable, memory_order_relaxed);
 }
 
 /* Put items at the end of the queue, and have them appended. @return whether they are to be
@@ -515,11 +529,11 @@ static bool may_enter(const struct brk_partition *part, const struct brk_batch *
 static bool queue_add(struct brk_partition *part, struct brk_batch *items,
                       enum brk_append_mode mode)
 {
-    *(part->queue_tail != NULL ? &part->queue_tail->next : &part->queue_head) = items;
+    *(part->append.tail != NULL ? &part->append.tail->next : &part->append.head) = items;
     for (struct brk_batch *item = items; item != NULL; item = item->next) {
         item->state = BRK_BATCH_QUEUED;
         item->copied = (mode & BRK_APPEND_COPIES) != 0;
-        part->queue_tail = item;
+        part->append.tail = item;
     }
     if (part->state != BRK_PART_ONLINE) {
         brk_open_queue_prioritize(part); /* brk_partition_opened goes on */
@@ -527,8 +541,8 @@ static bool queue_add(struct brk_partition *part, struct brk_batch *items,
     }
     bool enter = (mode & BRK_APPEND_INLINE) != 0 && may_enter(part, items);
     if (enter) {
-        part->append_items = queue_take(part, &part->append_count);
-        part->appending = part->append_inline = true;
+        part->append.batches = queue_take(part, &part->append.count);
+        part->append.active = part->append.is_inline = true;
     } else {
         brk_append_post(part);
     }
@@ -551,10 +565,10 @@ static int role_admits(const struct brk_partition *part, const struct brk_batch 
         }
         return rc;
     }
-    if (items->acks == STI_ACKS_QUORUM && part->isr_least < min) {
+    if (items->acks == STI_ACKS_QUORUM && part->isr_count_min < min) {
         return sti_err_set(err, STI_E_NOT_ENOUGH_REPLICAS,
                            "%s-%d: %u replicas are in sync, min.insync.replicas is %lld",
-                           part->topic, part->index, part->isr_least, (long long)min);
+                           part->topic, part->index, part->isr_count_min, (long long)min);
     }
     return STI_OK;
 }
@@ -574,11 +588,11 @@ int brk_log_append(struct brk_partition *part, struct brk_batch *items, enum brk
     } else if (part->state == BRK_PART_CLOSED) {
         rc = brk_partition_closed_error(part, err);
     } else {
-        rc = part->offline_code;
+        rc = part->health.offline_code;
         brk_partition_offline_reason(part, err);
     }
     pthread_mutex_unlock(&part->mu);
-    if (enter && !host->strand_try_run(host->ctx, &part->strand, &part->inline_task)) {
+    if (enter && !host->strand_try_run(host->ctx, &part->strand, &part->append.inline_task)) {
         append_defer(part);
     }
     return rc;
@@ -608,9 +622,9 @@ bool brk_partition_withdraw(struct brk_partition *part, struct brk_batch *item)
     if (item->state == BRK_BATCH_APPENDING) {
         item->late = true;
     } else if (item->state == BRK_BATCH_QUEUED) {
-        out = queue_remove(&part->queue_head, &part->queue_tail, item);
+        out = queue_remove(&part->append.head, &part->append.tail, item);
     } else if (item->state == BRK_BATCH_WAITING) {
-        out = queue_remove(&part->acks_head, &part->acks_tail, item);
+        out = queue_remove(&part->acks.head, &part->acks.tail, item);
         sti_metric_sub(part->broker->metrics.acks_waiting, out ? 1 : 0);
     }
     if (out) {

@@ -43,7 +43,7 @@ void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition
     size_t len = 0;
     char text[80] = "";
     pthread_mutex_lock(&part->mu);
-    bool known = part->compacted.known;
+    bool known = part->compaction.progress.known;
     pthread_mutex_unlock(&part->mu);
     if (known || !keeps_blobs(part)) {
         return;
@@ -58,9 +58,9 @@ void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition
     }
     found = parse(text, &found) ? found : none;
     pthread_mutex_lock(&part->mu);
-    if (!part->compacted.known) {
-        found.cuts = part->compacted.cuts;
-        part->compacted = found;
+    if (!part->compaction.progress.known) {
+        found.cuts = part->compaction.progress.cuts;
+        part->compaction.progress = found;
     }
     pthread_mutex_unlock(&part->mu);
 }
@@ -77,7 +77,7 @@ int brk_compacted_save(struct brk_partition *part, const struct brk_compacted *n
     }
     if (rc == STI_OK) {
         pthread_mutex_lock(&part->mu);
-        part->compacted = *now;
+        part->compaction.progress = *now;
         pthread_mutex_unlock(&part->mu);
     }
     return rc;
@@ -87,8 +87,8 @@ int brk_compacted_cut(struct brk_partition *part, int64_t offset, struct sti_err
 {
     brk_compacted_load(part, part->store);
     pthread_mutex_lock(&part->mu);
-    part->compacted.cuts++; /* a compaction that is under way changes nothing any more */
-    struct brk_compacted now = part->compacted;
+    part->compaction.progress.cuts++; /* a compaction that is under way changes nothing any more */
+    struct brk_compacted now = part->compaction.progress;
     pthread_mutex_unlock(&part->mu);
     if (now.end <= offset) {
         return STI_OK;

@@ -25,25 +25,25 @@ enum {
 
 void brk_epochs_changed(struct brk_partition *part, int32_t stored_epoch)
 {
-    part->epochs_unsaved = part->epochs_unsaved || part->stored_epoch >= 0;
-    part->stored_epoch = stored_epoch;
-    free(part->epochs);
-    part->epochs = NULL;
+    part->epochs.unsaved = part->epochs.unsaved || part->epochs.last >= 0;
+    part->epochs.last = stored_epoch;
+    free(part->epochs.table);
+    part->epochs.table = NULL;
 }
 
 bool brk_epochs_known(const struct brk_partition *part, int32_t epoch)
 {
-    return epoch >= part->stored_epoch || part->epochs != NULL;
+    return epoch >= part->epochs.last || part->epochs.table != NULL;
 }
 
 int64_t brk_epochs_end(const struct brk_partition *part, int32_t epoch, int32_t *found)
 {
-    int64_t log_start = atomic_load(&part->log_start);
-    const struct brk_epochs *epochs = part->epochs;
+    int64_t log_start = atomic_load(&part->offsets.log_start);
+    const struct brk_epochs *epochs = part->epochs.table;
     uint32_t i = 0;
-    if (epoch >= part->stored_epoch) {
-        *found = part->stored_epoch;
-        return atomic_load(&part->written_end);
+    if (epoch >= part->epochs.last) {
+        *found = part->epochs.last;
+        return atomic_load(&part->offsets.written_end);
     }
     while (epochs->rows[i].epoch <= epoch) { /* the last one is stored_epoch */
         i++;
@@ -56,7 +56,7 @@ int64_t brk_epochs_end(const struct brk_partition *part, int32_t epoch, int32_t 
 bool brk_epochs_diverge(const struct brk_partition *part, int64_t offset, int32_t last_epoch,
                         int64_t *end, int32_t *epoch)
 {
-    if (last_epoch < 0 || offset <= atomic_load(&part->log_start)) {
+    if (last_epoch < 0 || offset <= atomic_load(&part->offsets.log_start)) {
         return false;
     }
     *end = brk_epochs_end(part, last_epoch, epoch);
@@ -146,8 +146,8 @@ int brk_epochs_load(struct brk_partition *part, struct sti_storage_partition *st
         struct search s = {.part = part, .store = store};
         struct sti_storage_state state = {.struct_size = sizeof state};
         pthread_mutex_lock(&part->mu);
-        uint32_t generation = part->generation;
-        bool known = part->epochs != NULL;
+        uint32_t generation = part->offsets.generation;
+        bool known = part->epochs.table != NULL;
         pthread_mutex_unlock(&part->mu);
         if (known) {
             return STI_OK;
@@ -155,9 +155,10 @@ int brk_epochs_load(struct brk_partition *part, struct sti_storage_partition *st
         sti_storage_of(&part->storage)->state(store, &state);
         rc = search_all(&s, &state, err);
         pthread_mutex_lock(&part->mu);
-        if (rc == STI_OK && part->epochs == NULL) {
-            bool holds = generation == part->generation && state.last_epoch == part->stored_epoch;
-            part->epochs = holds ? s.epochs : NULL;
+        if (rc == STI_OK && part->epochs.table == NULL) {
+            bool holds =
+                generation == part->offsets.generation && state.last_epoch == part->epochs.last;
+            part->epochs.table = holds ? s.epochs : NULL;
             s.epochs = holds ? NULL : s.epochs;
             rc = holds ? STI_OK : STI_E_OFFSET_OUT_OF_RANGE; /* it has changed meanwhile */
         }
@@ -178,26 +179,27 @@ void brk_epochs_save(struct brk_partition *part, struct sti_storage_partition *s
     char *text = NULL;
     int len = 0;
     pthread_mutex_lock(&part->mu);
-    bool unsaved = part->epochs_unsaved;
+    bool unsaved = part->epochs.unsaved;
     pthread_mutex_unlock(&part->mu);
     if (!unsaved || (part->storage.vtable->caps & STI_STORAGE_BLOBS) == 0 ||
         brk_epochs_load(part, store, &err) != STI_OK) {
         return;
     }
     pthread_mutex_lock(&part->mu);
-    if (part->epochs != NULL) { /* else one has begun just now */
-        size_t size = ((size_t)part->epochs->count + 1) * EPOCHS_LINE_MAX;
+    if (part->epochs.table != NULL) { /* else one has begun just now */
+        size_t size = ((size_t)part->epochs.table->count + 1) * EPOCHS_LINE_MAX;
         text = malloc(size);
         len = text == NULL ? 0
-                           : sti_epochs_format(text, size, part->epochs->rows, part->epochs->count);
-        part->epochs_unsaved = false;
+                           : sti_epochs_format(text, size, part->epochs.table->rows,
+                                               part->epochs.table->count);
+        part->epochs.unsaved = false;
     }
     pthread_mutex_unlock(&part->mu);
     if (len <= 0 ||
         sti_storage_of(&part->storage)->blob_put(store, STI_FILE_EPOCHS, text, (size_t)len, &err) !=
             STI_OK) {
         pthread_mutex_lock(&part->mu);
-        part->epochs_unsaved = true;
+        part->epochs.unsaved = true;
         pthread_mutex_unlock(&part->mu);
     }
     free(text);

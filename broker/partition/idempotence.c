@@ -27,8 +27,8 @@ static const char *const files[] = {"producers-0.snapshot", "producers-1.snapsho
 
 static struct producers_limits limits_of(const struct brk_partition *part)
 {
-    return (struct producers_limits){.max = atomic_load(&part->producers_max),
-                                     .idle_max_s = atomic_load(&part->producer_idle_max_s)};
+    return (struct producers_limits){.max = atomic_load(&part->config.producers_max),
+                                     .idle_max_s = atomic_load(&part->config.producer_idle_max_s)};
 }
 
 static uint32_t now_s(const struct brk_partition *part)
@@ -137,7 +137,7 @@ static void read_snapshot(struct reading *r, int file, int64_t *end)
         rc = producers_load(&found, &r->limits, data, len, r->now_s, &to);
     }
     free(data);
-    if (rc == STI_OK && to.offset > *end && to.offset <= part->next_offset &&
+    if (rc == STI_OK && to.offset > *end && to.offset <= part->append.next_offset &&
         batch_at(part, part->store, to.offset - 1, &last, NULL) == STI_OK &&
         sti_batch_last_offset(&last) == to.offset - 1 && last.leader_epoch == to.leader_epoch &&
         last.crc == to.crc) {
@@ -155,7 +155,7 @@ static int read_state(struct brk_partition *part, struct sti_err *err)
     struct producers *producers = &part->producers.known;
     struct reading r = {
         .part = part, .producers = producers, .limits = limits_of(part), .now_s = now_s(part)};
-    int64_t end = atomic_load(&part->log_start);
+    int64_t end = atomic_load(&part->offsets.log_start);
     uint32_t before = producers->count;
     producers_clear(producers);
     part->producers.saved_end = -1;
@@ -163,8 +163,8 @@ static int read_state(struct brk_partition *part, struct sti_err *err)
         read_snapshot(&r, 0, &end);
         read_snapshot(&r, 1, &end);
     }
-    int rc =
-        sti_storage_of(&part->storage)->headers(part->store, end, part->next_offset, note, &r, err);
+    int rc = sti_storage_of(&part->storage)
+                 ->headers(part->store, end, part->append.next_offset, note, &r, err);
     if (rc != STI_OK) {
         producers_clear(producers);
         (void)sti_err_wrap(err, rc, "%.80s-%d: read the state of producers", part->topic,
@@ -217,9 +217,10 @@ static void saving_run(struct sti_task *task)
 static bool make_snapshot(struct brk_partition *part, struct sti_storage_partition *store,
                           struct saving *out)
 {
-    struct producers_end end = {.offset = part->next_offset};
+    struct producers_end end = {.offset = part->append.next_offset};
     struct sti_batch_header last;
-    int64_t synced = atomic_load(&part->synced_end), high = atomic_load(&part->high_watermark);
+    int64_t synced = atomic_load(&part->offsets.synced_end),
+            high = atomic_load(&part->offsets.high_watermark);
     if (batch_at(part, store, end.offset - 1, &last, NULL) != STI_OK) {
         return false;
     }
@@ -276,9 +277,9 @@ void brk_producers_save(struct brk_partition *part)
 void brk_producers_close(struct brk_partition *part)
 {
     struct saving made;
-    if (part->closing != NULL && !part->remove_after_close && part->producers.complete &&
+    if (part->close.store != NULL && !part->close.remove && part->producers.complete &&
         part->producers.known.count > 0 && part->producers.behind >= SAVE_AT_CLOSE &&
-        keeps_snapshots(part) && make_snapshot(part, part->closing, &made)) {
+        keeps_snapshots(part) && make_snapshot(part, part->close.store, &made)) {
         write_snapshot(&made);
     }
     brk_producers_forget(part);
@@ -292,13 +293,14 @@ static int replayed(struct brk_partition *part, struct brk_batch *item, int64_t 
 {
     struct sti_append_batch *batch = &item->batch;
     struct sti_batch_header found;
-    if (first < part->next_offset && part->append_inline) {
+    if (first < part->append.next_offset && part->append.is_inline) {
         return STI_E_WOULD_BLOCK;
     }
     batch->base_offset = first;
     batch->last_offset = first + item->header.last_offset_delta;
     /* One that is in the same append has the same epoch and time. */
-    if (first < part->next_offset && batch_at(part, part->store, first, &found, NULL) == STI_OK) {
+    if (first < part->append.next_offset &&
+        batch_at(part, part->store, first, &found, NULL) == STI_OK) {
         batch->leader_epoch = found.leader_epoch;
         batch->max_timestamp = found.max_timestamp;
         item->header.attributes = found.attributes;
@@ -328,7 +330,7 @@ static int check_producer(struct brk_partition *part, struct brk_batch *item, st
     int64_t first;
     int rc = STI_OK;
     if (!part->producers.complete) {
-        rc = part->append_inline ? STI_E_WOULD_BLOCK : read_state(part, err);
+        rc = part->append.is_inline ? STI_E_WOULD_BLOCK : read_state(part, err);
     }
     if (rc != STI_OK) {
         return rc;
@@ -345,7 +347,7 @@ static int check_producer(struct brk_partition *part, struct brk_batch *item, st
     const struct producers_limits limits = limits_of(part);
     uint32_t before = producers->count; /* read_state has counted those that it found */
     rc = producers_note(producers, &limits, header, item->batch.base_offset,
-                        (uint32_t)(part->append_started_us / US_PER_S));
+                        (uint32_t)(part->append.started_us / US_PER_S));
     count(part, before);
     return rc == STI_OK ? rc
                         : sti_err_set(err, rc, "%.80s-%d: out of memory", part->topic, part->index);

@@ -35,8 +35,8 @@ static int change_begin(struct brk_partition *part, const struct sti_isr_change 
              : !part->leads                               ? STI_E_NOT_LEADER
              : isr == 0                                   ? STI_E_INVALID_ARGUMENT
                                                           : STI_OK;
-    if (rc == STI_OK && op->isr_count < part->isr_least) {
-        part->isr_least = op->isr_count;
+    if (rc == STI_OK && op->isr_count < part->isr_count_min) {
+        part->isr_count_min = op->isr_count;
     }
     *leader_epoch = role->leader_epoch;
     pthread_mutex_unlock(&part->mu);
@@ -64,7 +64,7 @@ static void change_refused(struct brk_partition *part, int32_t partition_epoch)
 {
     pthread_mutex_lock(&part->mu);
     if (part->role->partition_epoch == partition_epoch) {
-        part->isr_least = part->role->isr_count;
+        part->isr_count_min = part->role->isr_count;
     }
     pthread_mutex_unlock(&part->mu);
 }

@@ -90,9 +90,10 @@ void brk_offline_report(struct broker *broker)
 
 int brk_partition_closed_error(const struct brk_partition *part, struct sti_err *err)
 {
-    return part->moved ? sti_err_set(err, part->leads ? STI_E_NOT_LEADER : STI_E_UNAVAILABLE,
-                                     "%s-%d was moved to other nodes", part->topic, part->index)
-           : part->remove_after_close
+    return part->close.moved
+               ? sti_err_set(err, part->leads ? STI_E_NOT_LEADER : STI_E_UNAVAILABLE,
+                             "%s-%d was moved to other nodes", part->topic, part->index)
+           : part->close.remove
                ? sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %s is being deleted", part->topic)
                : sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is closed: this node is stopping",
                              part->topic, part->index);
@@ -100,24 +101,24 @@ int brk_partition_closed_error(const struct brk_partition *part, struct sti_err 
 
 void brk_partition_set_offline_reason(struct brk_partition *part, const struct sti_err *why)
 {
-    part->offline_code = why->code;
-    if (part->offline_reason == NULL && why->code != STI_OK) {
-        part->offline_reason =
-            malloc(sizeof *part->offline_reason); /* without memory the code has to do */
+    part->health.offline_code = why->code;
+    if (part->health.offline_reason == NULL && why->code != STI_OK) {
+        part->health.offline_reason =
+            malloc(sizeof *part->health.offline_reason); /* without memory the code has to do */
     }
-    if (part->offline_reason != NULL) {
-        *part->offline_reason = *why;
+    if (part->health.offline_reason != NULL) {
+        *part->health.offline_reason = *why;
     }
 }
 
 void brk_partition_offline_reason(const struct brk_partition *part, struct sti_err *out)
 {
     sti_err_clear(out);
-    if (part->offline_reason != NULL) {
-        *out = *part->offline_reason;
-    } else if (part->offline_code != STI_OK) {
-        sti_err_set(out, part->offline_code, "%s-%d is offline: %s", part->topic, part->index,
-                    sti_status_text(part->offline_code));
+    if (part->health.offline_reason != NULL) {
+        *out = *part->health.offline_reason;
+    } else if (part->health.offline_code != STI_OK) {
+        sti_err_set(out, part->health.offline_code, "%s-%d is offline: %s", part->topic,
+                    part->index, sti_status_text(part->health.offline_code));
     }
 }
 
@@ -148,20 +149,20 @@ static void on_synced(void *ctx, int64_t synced_end)
     uint32_t generation;
     do {
         struct sti_storage_state state = {.struct_size = sizeof state, .synced_end = synced_end};
-        struct sti_storage_partition *store = part->store != NULL ? part->store : part->closing;
-        generation = part->generation;
+        struct sti_storage_partition *store = part->store != NULL ? part->store : part->close.store;
+        generation = part->offsets.generation;
         pthread_mutex_unlock(&part->mu);
         if (store != NULL) { /* else it is being opened */
             sti_storage_of(&part->storage)->state(store, &state);
         }
         synced_end = state.synced_end;
         pthread_mutex_lock(&part->mu);
-    } while (generation != part->generation);
-    if (synced_end > atomic_load(&part->synced_end)) {
-        atomic_store(&part->synced_end, synced_end);
+    } while (generation != part->offsets.generation);
+    if (synced_end > atomic_load(&part->offsets.synced_end)) {
+        atomic_store(&part->offsets.synced_end, synced_end);
         moved = part->repl != NULL;
     }
-    int64_t written = atomic_load(&part->written_end);
+    int64_t written = atomic_load(&part->offsets.written_end);
     pthread_mutex_unlock(&part->mu);
     if (moved) {
         brk_partition_progress(part, generation, written, synced_end);
@@ -175,10 +176,10 @@ static void on_failed(void *ctx, const struct sti_err *err)
     sti_err_set(&why, STI_E_POISONED, "%s-%d takes no appends until it is reopened: %.150s",
                 part->topic, part->index, err->msg);
     pthread_mutex_lock(&part->mu);
-    part->poisoned = part->unsaved = true;
+    part->health.poisoned = part->health.unsaved = true;
     if (part->state == BRK_PART_ONLINE) {
         brk_partition_set_state(part, BRK_PART_OFFLINE, &why);
-    } else if (part->state == BRK_PART_OPENING && !part->damaged) {
+    } else if (part->state == BRK_PART_OPENING && !part->health.damaged) {
         brk_partition_set_offline_reason(part, &why); /* brk_partition_opened goes by it */
     }
     pthread_mutex_unlock(&part->mu);
@@ -199,8 +200,8 @@ static void on_damaged(void *ctx, const struct sti_err *err)
     sti_err_set(&why, STI_E_DATA_LOSS, "%s-%d takes no appends: %.180s", part->topic, part->index,
                 err->msg);
     pthread_mutex_lock(&part->mu);
-    bool first = !part->damaged;
-    part->damaged = true;
+    bool first = !part->health.damaged;
+    part->health.damaged = true;
     if (first && part->state == BRK_PART_ONLINE) {
         brk_partition_set_state(part, BRK_PART_OFFLINE, &why);
     } else if (first && part->state == BRK_PART_OPENING) {
@@ -220,7 +221,7 @@ static int on_recovering(void *ctx, uint64_t bytes)
 {
     struct brk_partition *part = ctx;
     pthread_mutex_lock(&part->mu);
-    bool closed = part->close_wanted;
+    bool closed = part->close.requested;
     pthread_mutex_unlock(&part->mu);
     brk_open_queue_read(part, bytes);
     return closed ? 1 : 0;
@@ -271,8 +272,8 @@ static int open_storage(struct brk_partition *part, struct sti_storage_partition
                                     .epoch_end = epoch_end(part)};
     const struct sti_host *host = part->broker->host;
     memcpy(id.topic_id, part->topic_id, sizeof id.topic_id);
-    topic_config_for_storage(&part->values, &settings);
-    int rc = host->bind(host->ctx, STI_STORAGE_ID, part->values.storage, STI_STORAGE_MAJOR,
+    topic_config_for_storage(&part->config.values, &settings);
+    int rc = host->bind(host->ctx, STI_STORAGE_ID, part->config.values.storage, STI_STORAGE_MAJOR,
                         BRK_STORAGE_MINOR_LEAST, &part->storage, err);
     if (rc != STI_OK) {
         return rc;
@@ -299,7 +300,8 @@ static int open_storage(struct brk_partition *part, struct sti_storage_partition
     return sti_err_set(
         err, STI_E_DATA_LOSS,
         "%s-%d: its data is missing on storage %s%s%.100s; restore the folder, or delete the topic",
-        part->topic, part->index, part->values.storage, why.msg[0] != '\0' ? ": " : "", why.msg);
+        part->topic, part->index, part->config.values.storage, why.msg[0] != '\0' ? ": " : "",
+        why.msg);
 }
 
 /* From here on the partition can be read. One that is opened again in the same run, or after a
@@ -311,26 +313,26 @@ static void open_ends(struct brk_partition *part, struct sti_storage_partition *
 {
     pthread_mutex_lock(&part->mu);
     int32_t loss = part->role->loss_epoch;
-    bool renewed = state->last_epoch >= loss && part->stored_epoch < loss; /* since it was known */
-    int64_t high = renewed ? 0 : atomic_load(&part->high_watermark);
+    bool renewed = state->last_epoch >= loss && part->epochs.last < loss; /* since it was known */
+    int64_t high = renewed ? 0 : atomic_load(&part->offsets.high_watermark);
     bool shorter =
-        state->written_end < high || state->written_end < atomic_load(&part->written_end);
-    part->lost = part->lost || (shorter && part->broker->clustered);
+        state->written_end < high || state->written_end < atomic_load(&part->offsets.written_end);
+    part->health.records_lost = part->health.records_lost || (shorter && part->broker->clustered);
     if (high > state->written_end) {
-        part->lost_epoch = part->role->leader_epoch;
+        part->epochs.lost = part->role->leader_epoch;
         high = state->written_end;
     }
     part->store = store;
-    atomic_store(&part->log_start, state->log_start);
-    atomic_store(&part->written_end, state->written_end);
-    if (state->synced_end > atomic_load(&part->synced_end)) {
-        atomic_store(&part->synced_end, state->synced_end);
+    atomic_store(&part->offsets.log_start, state->log_start);
+    atomic_store(&part->offsets.written_end, state->written_end);
+    if (state->synced_end > atomic_load(&part->offsets.synced_end)) {
+        atomic_store(&part->offsets.synced_end, state->synced_end);
     }
-    atomic_store(&part->high_watermark, high > state->log_start ? high : state->log_start);
-    atomic_store(&part->high_known, part->role->replica_count == 1);
-    part->mark = 0;
-    part->next_offset = state->written_end;
-    part->stored_epoch = -1;
+    atomic_store(&part->offsets.high_watermark, high > state->log_start ? high : state->log_start);
+    atomic_store(&part->offsets.high_known, part->role->replica_count == 1);
+    part->fetch.mark = 0;
+    part->append.next_offset = state->written_end;
+    part->epochs.last = -1;
     brk_epochs_changed(part, state->last_epoch);
     pthread_mutex_unlock(&part->mu);
     brk_checkpoint_schedule(part->broker);
@@ -343,16 +345,16 @@ static void open_ends(struct brk_partition *part, struct sti_storage_partition *
  * @return whether the epoch has to be raised */
 static bool epoch_compare(struct brk_partition *part, bool unused)
 {
-    int64_t ahead = (int64_t)part->stored_epoch - part->role->leader_epoch;
+    int64_t ahead = (int64_t)part->epochs.last - part->role->leader_epoch;
     bool outdated = !part->broker->clustered && ahead >= (unused ? 0 : 1) &&
-                    part->stored_epoch < epoch_end(part);
+                    part->epochs.last < epoch_end(part);
     if (outdated) {
-        part->lost_epoch = part->stored_epoch;
+        part->epochs.lost = part->epochs.last;
         sti_log(part->broker->host, STI_LOG_WARN, "epoch_outdated",
                 "the metadata is older than the log of a partition: its leader epoch is raised",
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_INT("epoch", part->role->leader_epoch),
-                STI_F_INT("log_epoch", part->stored_epoch));
+                STI_F_INT("log_epoch", part->epochs.last));
     }
     return outdated;
 }
@@ -362,7 +364,7 @@ static bool epoch_compare(struct brk_partition *part, bool unused)
 static bool not_wanted(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    bool closed = part->state == BRK_PART_CLOSED && (!part->create || part->remove_after_close);
+    bool closed = part->state == BRK_PART_CLOSED && (!part->create || part->close.remove);
     pthread_mutex_unlock(&part->mu);
     return closed;
 }
@@ -417,7 +419,7 @@ int brk_open_storage(struct brk_partition *part, struct sti_err *err)
 
 void brk_open_run(struct sti_task *task)
 {
-    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, open_task);
+    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, open.task);
     struct broker *broker = part->broker;
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_err err;
@@ -461,7 +463,7 @@ static int remove_storage(struct brk_partition *part, struct sti_err *err)
         .struct_size = sizeof id, .partition = part->index, .topic = part->topic};
     int rc = STI_OK;
     if (part->storage.vtable == NULL) {
-        rc = host->bind(host->ctx, STI_STORAGE_ID, part->values.storage, STI_STORAGE_MAJOR,
+        rc = host->bind(host->ctx, STI_STORAGE_ID, part->config.values.storage, STI_STORAGE_MAJOR,
                         BRK_STORAGE_MINOR_LEAST, &part->storage, err);
     }
     if (rc == STI_OK) {
@@ -473,7 +475,7 @@ static int remove_storage(struct brk_partition *part, struct sti_err *err)
 
 void brk_close_run(struct sti_task *task)
 {
-    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, close_task);
+    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, close.task);
     const struct sti_host *host = part->broker->host;
     struct sti_err err;
     int rc = STI_OK;
@@ -482,22 +484,21 @@ void brk_close_run(struct sti_task *task)
         return; /* the last read posts this task again */
     }
     brk_producers_close(part);
-    if (part->closing != NULL) {
-        if (!part->remove_after_close) {
-            brk_epochs_save(part, part->closing);
+    if (part->close.store != NULL) {
+        if (!part->close.remove) {
+            brk_epochs_save(part, part->close.store);
         }
         const struct sti_storage *vt = sti_storage_of(&part->storage);
-        rc = part->remove_after_close && STI_IFACE_HAS(vt, discard)
-                 ? vt->discard(part->closing, &err)
-                 : vt->close(part->closing, &err);
-        part->closing = NULL;
+        rc = part->close.remove && STI_IFACE_HAS(vt, discard) ? vt->discard(part->close.store, &err)
+                                                              : vt->close(part->close.store, &err);
+        part->close.store = NULL;
         close_report(part, rc, &err);
     }
     /* Only now: until storage was closed its events could still reach replication. */
     pthread_mutex_lock(&part->mu);
     struct sti_replication_partition *repl = part->repl;
     part->repl = NULL;
-    if (!part->remove_after_close && (rc != STI_OK || part->unsaved)) {
+    if (!part->close.remove && (rc != STI_OK || part->health.unsaved)) {
         atomic_store(&part->broker->partitions->unsaved, true);
     }
     pthread_mutex_unlock(&part->mu);
@@ -505,7 +506,7 @@ void brk_close_run(struct sti_task *task)
         sti_replication_of(&part->broker->partitions->replication)->close(repl);
     }
     brk_partition_fail_all(part, true); /* what the last append left waiting */
-    if (part->remove_after_close) {
+    if (part->close.remove) {
         /* Also when the close has failed: what it could not save is not wanted any more. */
         sti_err_clear(&err);
         rc = remove_storage(part, &err);
@@ -521,23 +522,24 @@ void brk_close_run(struct sti_task *task)
 
 void brk_settings_run(struct sti_task *task)
 {
-    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, settings_task);
+    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, config.task);
     struct broker *broker = part->broker;
     struct sti_storage_settings settings;
     struct sti_err err;
     pthread_mutex_lock(&part->mu);
-    part->settings_posted = false;
-    if (part->next_values != NULL) {
-        part->values = *part->next_values;
+    part->config.posted = false;
+    if (part->config.next != NULL) {
+        part->config.values = *part->config.next;
     }
     struct sti_storage_partition *store = part->store;
     pthread_mutex_unlock(&part->mu);
-    bool durable = part->values.flush_policy == STI_FLUSH_COMMIT;
+    bool durable = part->config.values.flush_policy == STI_FLUSH_COMMIT;
     if (store == NULL) {
-        atomic_store(&part->durable, durable); /* nothing is written, so nothing waits for a sync */
+        atomic_store(&part->config.durable,
+                     durable); /* nothing is written, so nothing waits for a sync */
         return;
     }
-    topic_config_for_storage(&part->values, &settings);
+    topic_config_for_storage(&part->config.values, &settings);
     int rc = sti_storage_of(&part->storage)->configure(store, &settings, &err);
     if (rc != STI_OK) {
         sti_log(broker->host, STI_LOG_ERROR, "partition_settings_refused", err.msg,
@@ -548,8 +550,8 @@ void brk_settings_run(struct sti_task *task)
     pthread_mutex_lock(&part->mu);
     /* Unless the next change, which was confirmed meanwhile, asks for it again. */
     durable = durable ||
-              (part->next_values != NULL && part->next_values->flush_policy == STI_FLUSH_COMMIT);
-    atomic_store(&part->durable, durable);
+              (part->config.next != NULL && part->config.next->flush_policy == STI_FLUSH_COMMIT);
+    atomic_store(&part->config.durable, durable);
     pthread_mutex_unlock(&part->mu);
     brk_replication_notify(part); /* what waits for a sync may now be safe without */
 }

@@ -47,15 +47,15 @@ void brk_open_queue_fini(struct broker *broker)
 
 static struct brk_open_list *list_of(struct brk_open_queue *o, const struct brk_partition *part)
 {
-    return part->open_place == BRK_OPEN_URGENT ? &o->urgent : &o->background;
+    return part->open.queue_state == BRK_OPEN_URGENT ? &o->urgent : &o->background;
 }
 
 static void queue_append(struct brk_open_list *list, struct brk_partition *part)
 {
-    part->open_next = NULL;
-    part->open_prev = list->tail;
+    part->open.next = NULL;
+    part->open.prev = list->tail;
     if (list->tail != NULL) {
-        list->tail->open_next = part;
+        list->tail->open.next = part;
     } else {
         list->head = part;
     }
@@ -64,26 +64,26 @@ static void queue_append(struct brk_open_list *list, struct brk_partition *part)
 
 static void queue_remove(struct brk_open_list *list, struct brk_partition *part)
 {
-    if (part->open_prev != NULL) {
-        part->open_prev->open_next = part->open_next;
+    if (part->open.prev != NULL) {
+        part->open.prev->open.next = part->open.next;
     } else {
-        list->head = part->open_next;
+        list->head = part->open.next;
     }
-    if (part->open_next != NULL) {
-        part->open_next->open_prev = part->open_prev;
+    if (part->open.next != NULL) {
+        part->open.next->open.prev = part->open.prev;
     } else {
-        list->tail = part->open_prev;
+        list->tail = part->open.prev;
     }
-    part->open_next = part->open_prev = NULL;
+    part->open.next = part->open.prev = NULL;
 }
 
 static void place_and_post(struct brk_open_queue *o, struct brk_partition *part)
 {
     const struct sti_host *host = part->broker->host;
     queue_remove(list_of(o, part), part);
-    part->open_place = BRK_OPEN_POSTED;
+    part->open.queue_state = BRK_OPEN_POSTED;
     o->running++;
-    host->strand_post(host->ctx, &part->strand, &part->open_task);
+    host->strand_post(host->ctx, &part->strand, &part->open.task);
 }
 
 /* Post what has a place. */
@@ -175,8 +175,8 @@ void brk_open_queue_add(struct brk_partition *part, bool urgent)
 {
     struct brk_open_queue *o = &part->broker->partitions->opening;
     pthread_mutex_lock(&o->mu);
-    part->open_place = urgent ? BRK_OPEN_URGENT : BRK_OPEN_BACKGROUND;
-    part->open_counts = !urgent;
+    part->open.queue_state = urgent ? BRK_OPEN_URGENT : BRK_OPEN_BACKGROUND;
+    part->open.at_startup = !urgent;
     if (!urgent) {
         atomic_fetch_add(&o->total, 1);
         atomic_fetch_add(&o->pending, 1);
@@ -190,9 +190,9 @@ void brk_open_queue_prioritize(struct brk_partition *part)
 {
     struct brk_open_queue *o = &part->broker->partitions->opening;
     pthread_mutex_lock(&o->mu);
-    if (part->open_place == BRK_OPEN_BACKGROUND) {
+    if (part->open.queue_state == BRK_OPEN_BACKGROUND) {
         queue_remove(&o->background, part);
-        part->open_place = BRK_OPEN_URGENT;
+        part->open.queue_state = BRK_OPEN_URGENT;
         queue_append(&o->urgent, part);
         pump(o);
     }
@@ -203,7 +203,8 @@ void brk_open_queue_skip(struct brk_partition *part)
 {
     struct brk_open_queue *o = &part->broker->partitions->opening;
     pthread_mutex_lock(&o->mu);
-    if (part->open_place == BRK_OPEN_BACKGROUND || part->open_place == BRK_OPEN_URGENT) {
+    if (part->open.queue_state == BRK_OPEN_BACKGROUND ||
+        part->open.queue_state == BRK_OPEN_URGENT) {
         place_and_post(o, part);
     }
     pthread_mutex_unlock(&o->mu);
@@ -214,7 +215,7 @@ void brk_open_queue_read(struct brk_partition *part, uint64_t bytes)
     struct broker *broker = part->broker;
     struct brk_open_queue *o = &broker->partitions->opening;
     atomic_fetch_add(&o->bytes, bytes);
-    if (part->open_counts && is_due(&o->progress_us, sti_now_us(broker->host), PROGRESS_US)) {
+    if (part->open.at_startup && is_due(&o->progress_us, sti_now_us(broker->host), PROGRESS_US)) {
         progress_report(broker);
     }
 }
@@ -223,9 +224,9 @@ void brk_open_queue_ended(struct brk_partition *part, bool failed, uint64_t cut_
 {
     struct broker *broker = part->broker;
     struct brk_open_queue *o = &broker->partitions->opening;
-    bool counts = part->open_counts, last = false;
+    bool counts = part->open.at_startup, last = false;
     pthread_mutex_lock(&o->mu);
-    part->open_place = BRK_OPEN_NOWHERE;
+    part->open.queue_state = BRK_OPEN_NOWHERE;
     o->running--;
     pump(o);
     pthread_mutex_unlock(&o->mu);

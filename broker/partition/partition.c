@@ -21,9 +21,9 @@ void brk_partition_unref(struct brk_partition *part)
         free(part->next_role);
         pthread_mutex_destroy(&part->mu);
         free(part->topic);
-        free(part->epochs);
-        free(part->offline_reason);
-        free(part->next_values);
+        free(part->epochs.table);
+        free(part->health.offline_reason);
+        free(part->config.next);
         free(part);
     }
 }
@@ -44,10 +44,10 @@ struct sti_storage_partition *brk_partition_read_begin(struct brk_partition *par
 void brk_partition_read_end(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    if (--part->reads == 0 && part->close_waits) {
+    if (--part->reads == 0 && part->close.waits_for_reads) {
         const struct sti_host *host = part->broker->host;
-        part->close_waits = false;
-        host->strand_post(host->ctx, &part->strand, &part->close_task);
+        part->close.waits_for_reads = false;
+        host->strand_post(host->ctx, &part->strand, &part->close.task);
     }
     pthread_mutex_unlock(&part->mu);
 }
@@ -55,10 +55,10 @@ void brk_partition_read_end(struct brk_partition *part)
 bool brk_partition_reads_end(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    part->closing = part->store != NULL ? part->store : part->closing;
+    part->close.store = part->store != NULL ? part->store : part->close.store;
     part->store = NULL;
-    part->close_waits = part->reads > 0;
-    bool ended = !part->close_waits;
+    part->close.waits_for_reads = part->reads > 0;
+    bool ended = !part->close.waits_for_reads;
     pthread_mutex_unlock(&part->mu);
     return ended;
 }
@@ -71,7 +71,7 @@ void brk_partition_drain(struct brk_partition *part)
     uint32_t count;
     pthread_mutex_lock(&part->mu);
     if (part->state == BRK_PART_OPENING) {
-        items = brk_batches_take(&part->queue_head, &part->queue_tail, &count);
+        items = brk_batches_take(&part->append.head, &part->append.tail, &count);
     }
     pthread_mutex_unlock(&part->mu);
     brk_batches_fail(part, items, STI_E_UNAVAILABLE, "was not opened yet: this node is stopping");
@@ -89,15 +89,15 @@ void brk_partition_opened(struct brk_partition *part, int state, const struct st
         brk_partition_offline_reason(part, &found);
         brk_partition_set_state(part, state, why);
         if (state != BRK_PART_ONLINE) {
-            failed = brk_batches_take(&part->queue_head, &part->queue_tail, &count);
+            failed = brk_batches_take(&part->append.head, &part->append.tail, &count);
         }
         brk_append_post(part);
-        poisoned = part->poisoned;
-        if (state == BRK_PART_ONLINE && (part->damaged || poisoned)) {
+        poisoned = part->health.poisoned;
+        if (state == BRK_PART_ONLINE && (part->health.damaged || poisoned)) {
             /* Found between the two; the queue gets it. */
             brk_partition_set_state(part, BRK_PART_OFFLINE, &found);
         }
-        if (part->lost) {
+        if (part->health.records_lost) {
             brk_fault_post(part);
         }
     }
@@ -119,8 +119,8 @@ void brk_partition_fail_all(struct brk_partition *part, bool closed)
 {
     uint32_t count;
     pthread_mutex_lock(&part->mu);
-    struct brk_batch *queued = brk_batches_take(&part->queue_head, &part->queue_tail, &count);
-    bool moved = part->moved, remove = part->remove_after_close && !moved;
+    struct brk_batch *queued = brk_batches_take(&part->append.head, &part->append.tail, &count);
+    bool moved = part->close.moved, remove = part->close.remove && !moved;
     pthread_mutex_unlock(&part->mu);
     if (closed || remove) { /* with a move the new role has answered them */
         brk_partition_fail_acks(part, remove ? STI_E_UNKNOWN_TOPIC : STI_E_TIMED_OUT,
@@ -137,7 +137,7 @@ void brk_partition_fail_all(struct brk_partition *part, bool closed)
 
 static void fail_run(struct sti_task *task)
 {
-    brk_partition_fail_all(STI_CONTAINER_OF(task, struct brk_partition, fail_task), false);
+    brk_partition_fail_all(STI_CONTAINER_OF(task, struct brk_partition, close.fail_task), false);
 }
 
 /* ---- making and posting -------------------------------------------------------------------- */
@@ -145,13 +145,13 @@ static void fail_run(struct sti_task *task)
 /* What any thread looks at. */
 static void values_publish(struct brk_partition *part, const struct topic_config *values)
 {
-    atomic_store(&part->max_message_bytes, values->max_message_bytes);
-    atomic_store(&part->keyed, topic_config_compacts(values));
-    atomic_store(&part->timestamp_type, values->message_timestamp_type);
-    atomic_store(&part->timestamp_before, values->message_timestamp_before_max_ms);
-    atomic_store(&part->timestamp_after, values->message_timestamp_after_max_ms);
-    atomic_store(&part->producers_max, (uint32_t)values->producers_per_partition_max);
-    atomic_store(&part->producer_idle_max_s,
+    atomic_store(&part->config.max_message_bytes, values->max_message_bytes);
+    atomic_store(&part->config.keyed, topic_config_compacts(values));
+    atomic_store(&part->config.timestamp_type, values->message_timestamp_type);
+    atomic_store(&part->config.timestamp_before, values->message_timestamp_before_max_ms);
+    atomic_store(&part->config.timestamp_after, values->message_timestamp_after_max_ms);
+    atomic_store(&part->config.producers_max, (uint32_t)values->producers_per_partition_max);
+    atomic_store(&part->config.producer_idle_max_s,
                  (uint32_t)((values->producer_id_expiration_ms + 999) / 1000));
 }
 
@@ -168,24 +168,24 @@ struct brk_partition *brk_partition_new(struct brk_topic *owner, int32_t index,
     }
     atomic_init(&part->refs, 1);
     part->broker = broker;
-    part->owner = owner;
+    part->parent = owner;
     part->disk = brk_disk_find(broker, values->storage);
     memcpy(part->topic_id, owner->id, sizeof part->topic_id);
     part->index = index;
     brk_role_set(part, role);
-    part->lost_epoch = part->fault_epoch = -1;
-    part->values = *values;
+    part->epochs.lost = part->health.reported_epoch = -1;
+    part->config.values = *values;
     values_publish(part, values);
-    atomic_init(&part->durable, values->flush_policy == STI_FLUSH_COMMIT);
+    atomic_init(&part->config.durable, values->flush_policy == STI_FLUSH_COMMIT);
     part->create = create;
-    part->open_task.run = brk_open_run;
-    part->append_task.run = brk_append_run;
-    part->inline_task.run = brk_inline_run;
+    part->open.task.run = brk_open_run;
+    part->append.task.run = brk_append_run;
+    part->append.inline_task.run = brk_inline_run;
     part->role_task.run = brk_role_run;
-    part->settings_task.run = brk_settings_run;
-    part->retention_task.run = brk_retention_run;
-    part->fail_task.run = fail_run;
-    part->close_task.run = brk_close_run;
+    part->config.task.run = brk_settings_run;
+    part->retention.task.run = brk_retention_run;
+    part->close.fail_task.run = fail_run;
+    part->close.task.run = brk_close_run;
     pthread_mutex_init(&part->mu, NULL);
     broker->host->strand_init(broker->host->ctx, &part->strand);
     return part;
@@ -194,7 +194,7 @@ struct brk_partition *brk_partition_new(struct brk_topic *owner, int32_t index,
 void brk_partition_adopt(struct brk_partition *part)
 {
     brk_partition_ref(part);
-    atomic_fetch_add_explicit(&part->owner->refs, 1, memory_order_relaxed);
+    atomic_fetch_add_explicit(&part->parent->refs, 1, memory_order_relaxed);
 }
 
 void brk_partition_open(struct brk_partition *part, bool urgent)
@@ -207,15 +207,15 @@ void brk_partition_close(struct brk_partition *part, bool remove)
 {
     const struct sti_host *host = part->broker->host;
     pthread_mutex_lock(&part->mu);
-    part->close_wanted = true;
-    part->remove_after_close = remove;
+    part->close.requested = true;
+    part->close.remove = remove;
     brk_partition_set_state(part, BRK_PART_CLOSED, NULL);
     brk_open_queue_skip(part);
-    if (!part->moved) {
+    if (!part->close.moved) {
         /* Those who wait are answered on the strand: the caller holds admin_mu. */
-        host->strand_post(host->ctx, &part->strand, &part->fail_task);
+        host->strand_post(host->ctx, &part->strand, &part->close.fail_task);
     }
-    brk_log_hold(part, &part->close_task); /* never released */
+    brk_log_hold(part, &part->close.task); /* never released */
     pthread_mutex_unlock(&part->mu);
 }
 
@@ -223,7 +223,7 @@ void brk_partition_leave(struct brk_partition *part, struct brk_role *role)
 {
     brk_partition_role(part, role); /* runs before the close, and answers who waits */
     pthread_mutex_lock(&part->mu);
-    part->moved = true;
+    part->close.moved = true;
     pthread_mutex_unlock(&part->mu);
     brk_partition_close(part, true);
 }
@@ -231,8 +231,8 @@ void brk_partition_leave(struct brk_partition *part, struct brk_role *role)
 bool brk_partition_withhold(struct brk_partition *part, const struct sti_err *why)
 {
     pthread_mutex_lock(&part->mu);
-    bool unused =
-        atomic_load(&part->written_end) == 0 && !part->appending && part->queue_head == NULL;
+    bool unused = atomic_load(&part->offsets.written_end) == 0 && !part->append.active &&
+                  part->append.head == NULL;
     if (unused && part->state == BRK_PART_ONLINE) {
         brk_partition_set_state(part, BRK_PART_OFFLINE, why);
     }
@@ -244,23 +244,23 @@ void brk_partition_settings(struct brk_partition *part, const struct topic_confi
 {
     const struct sti_host *host = part->broker->host;
     pthread_mutex_lock(&part->mu);
-    if (part->next_values == NULL) {
-        part->next_values = malloc(sizeof *part->next_values);
-        if (part->next_values == NULL) {
+    if (part->config.next == NULL) {
+        part->config.next = malloc(sizeof *part->config.next);
+        if (part->config.next == NULL) {
             brk_fatal(part->broker, "out of memory while applying committed settings");
         }
     }
-    *part->next_values = *values;
+    *part->config.next = *values;
     /* What the broker checks by itself counts from now on, the rest from the next append on. */
     values_publish(part, values);
     if (values->flush_policy == STI_FLUSH_COMMIT) {
         /* Also what is appended before the strand has come to the rest is acknowledged when it is
          * synced. */
-        atomic_store(&part->durable, true);
+        atomic_store(&part->config.durable, true);
     }
-    if (!part->settings_posted && !part->close_wanted) {
-        part->settings_posted = true;
-        host->strand_post(host->ctx, &part->strand, &part->settings_task);
+    if (!part->config.posted && !part->close.requested) {
+        part->config.posted = true;
+        host->strand_post(host->ctx, &part->strand, &part->config.task);
     }
     pthread_mutex_unlock(&part->mu);
 }

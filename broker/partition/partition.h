@@ -8,6 +8,7 @@
 #ifndef STREAMIT_BROKER_PARTITION_PARTITION_H
 #define STREAMIT_BROKER_PARTITION_PARTITION_H
 
+#include "broker/catalog/image.h"
 #include "broker/catalog/topic_config.h"
 #include "broker/common/broker.h"
 #include "broker/common/propose.h"
@@ -28,8 +29,6 @@ enum {
 };
 
 struct brk_change;
-struct cat_image;
-struct cat_partition;
 struct brk_fetch_row;
 struct brk_partition;
 struct brk_topic;
@@ -234,114 +233,163 @@ struct brk_compacted {
     bool known;          /* it was read */
 };
 
+/* The local replica of a partition. `mu` protects every field that is not constant or atomic and
+ * has no other note. "Strand writes" means that only the strand changes a field, with `mu` held, so
+ * the strand may read it without the lock. Other folders use brk_partition_snapshot. */
 struct brk_partition {
     _Atomic uint32_t refs;
-    struct broker *broker;
-    struct brk_topic *owner; /* counted from open to the end of close */
-    char *topic;             /* its name; lives as long as the partition */
-    uint8_t topic_id[16];
     int32_t index;
-    bool leaving; /* other nodes have the replicas now: closed, and its files removed. @locks shard
-                     lock */
-    struct brk_role *role;      /* strand writes, @locks mu: the strand reads it without */
-    struct brk_role *next_role; /* @locks mu: for role_task; NULL: none */
-    bool leads;                 /* this node does, as `role` says. As `role` */
-    bool relied;        /* the cluster takes it for complete: in sync or eligible. As `role` */
-    uint32_t isr_least; /* members of the smallest ISR that may be in force: `role`'s, or one that
-                           was proposed in its partition epoch. @locks mu */
-    _Atomic int32_t min_insync;        /* of `role`, for any thread */
-    _Atomic int64_t max_message_bytes; /* of `values`, for any thread; so are these */
-    _Atomic bool keyed;                /* its records need keys, since it is compacted */
-    _Atomic int64_t timestamp_type, timestamp_before, timestamp_after;
-    _Atomic uint32_t producers_max, producer_idle_max_s;
-    struct topic_config values; /* @thread strand */
-    _Atomic bool create;        /* storage may have to be created: strand writes */
-
-    struct sti_strand strand;
-    struct sti_binding storage;            /* vtable and self of its instance */
-    struct brk_disk *disk;                 /* its room; NULL: no such instance */
-    struct sti_storage_partition *store;   /* @locks mu; NULL unless open for readers */
-    struct sti_storage_partition *closing; /* `store`, while it is closed: @thread strand */
-    struct sti_replication_partition *repl;
-
-    struct brk_partition *open_next, *open_prev; /* in its queue: @locks opening.mu */
-    int open_place;                              /* enum brk_open_place: @locks opening.mu */
-    bool open_counts;                            /* among those that a start had to open */
-    struct sti_task open_task, append_task, inline_task, role_task, settings_task, retention_task,
-        fail_task, close_task;
-    struct topic_config *next_values; /* @locks mu: for settings_task; NULL: none */
-    bool settings_posted;             /* @locks mu */
-    bool retention_posted;            /* @locks mu */
-    bool remove_after_close;          /* @locks mu */
-    bool moved;                       /* ... because this node has no replica any more. @locks mu */
-    bool close_wanted;                /* @locks mu */
-    bool close_waits; /* @locks mu: for the last read, which posts the close again */
-
-    struct sti_storage_append append;                    /* the one under way: @thread strand */
-    struct sti_append_batch *append_few[BRK_APPEND_FEW]; /* its batches, when they are few */
-    struct brk_batch *append_items;                      /* in the same order */
-    struct brk_batch *append_repeats; /* whose batches it has, too: idempotence.c */
-    uint32_t append_count;
-    uint64_t append_started_us, append_bytes;
-    uint32_t holds;        /* brk_log_hold: no append begins. @locks mu */
-    struct sti_task *held; /* tasks that wait for the end of the append under way. @locks mu */
-    bool appending;        /* @locks mu */
-    bool append_again;     /* rows were taken, and wait for the strand. @locks mu */
-    bool append_placed;    /* ... and have their offsets: @thread strand */
-    bool append_inline;    /* the append under way runs on a caller's thread. @locks mu */
-    bool wake_wanted;      /* fetches are to be woken behind it. @locks mu */
-    int64_t next_offset;   /* @thread strand */
-    int32_t stored_epoch;  /* of the last batch: strand writes, @locks mu */
-    bool epochs_unsaved;   /* their copy beside the log is older than they are. @locks mu */
-    int32_t
-        lost_epoch; /* in which records were lost that could be read, -1: none. @thread strand */
-    struct brk_epochs *epochs;      /* where all of them begin, or NULL: not known. @locks mu */
-    struct brk_compacted compacted; /* strand writes, @locks mu */
-    bool compacting;                /* a run of the compaction is under way. @locks mu */
-    uint64_t compact_us;            /* none before that, since the last one has failed. @locks mu */
-    struct {
-        struct producers known;
-        int64_t saved_end;   /* of the newest snapshot, -1: none that is known */
-        uint64_t behind;     /* bytes of the log behind it, and BRK_BATCH_COST for each batch */
-        uint8_t file;        /* that has it */
-        bool complete;       /* `known` is what follows from the log */
-        _Atomic bool saving; /* a snapshot is being written */
-    } producers;             /* idempotence.c: @thread strand */
-
+    struct broker *broker;
+    struct brk_topic *parent; /* holds a reference from the open to the end of the close */
+    char *topic;              /* the name of the topic */
+    uint8_t topic_id[16];
     pthread_mutex_t mu;
-    int state;              /* enum brk_part_state: @locks mu; also read relaxed */
-    bool damaged;           /* storage has found damage since it was opened; `why` says what */
-    bool poisoned;          /* a write or sync has failed: no sync will come. @locks mu */
-    bool unsaved;           /* ... and the partition has not served again since. @locks mu */
-    bool lost;              /* complete records are gone from the end of the log, and the cluster
-                               does not know. @locks mu */
-    bool full;              /* the same for a disk that takes no appends. @locks mu */
-    bool fault_posted;      /* a report of replica_failure.c is under way. @locks mu */
-    int32_t fault_epoch;    /* partition epoch in which the cluster knows of the fault. @locks mu */
-    bool reopen_posted;     /* @locks mu */
-    bool repairing;         /* repair.c is at it. @locks mu */
-    uint8_t reopen_tries;   /* that failed one after the other. @locks mu */
-    uint64_t reopen_due_us; /* not before. @locks mu */
-    struct sti_err
-        *offline_reason; /* NULL until there is one: few partitions ever have one. @locks mu */
-    int offline_code;    /* of it. @locks mu */
-    struct brk_batch *queue_head, *queue_tail; /* wait for the strand */
-    bool append_posted;
-    struct brk_batch *acks_head, *acks_tail; /* written, wait for their acks; by offset */
-    struct brk_fetch_row *waiters;           /* parked fetches */
-    /* Bytes appended since the start: those that can be read, and those up to a batch behind them,
-     * which begins at `mark`. */
-    uint64_t readable_bytes, mark_bytes;
-    int64_t mark;
-    int32_t replicas, replicas_synced; /* as of the high watermark */
-    int64_t leader_start;              /* a follower's log may begin there */
-    uint32_t reads;                    /* users of `store` outside the strand */
-    uint32_t generation;               /* of the ends: they grow until it changes. @locks mu */
-    _Atomic int64_t written_end, synced_end, high_watermark, log_start;
-    _Atomic bool durable;    /* acks go by synced ends */
-    _Atomic bool high_known; /* the watermark is what consumers have seen, or more: not on a new
-                                leader, until all in-sync replicas have stated their ends */
+    struct sti_strand strand;
+    int state;           /* enum brk_part_state; metrics read it without the lock */
+    uint32_t reads;      /* users of `store` outside the strand */
+    bool leaving;        /* the replica was reassigned and is being removed. @locks table shard */
+    _Atomic bool create; /* the log may not exist yet, and is created when it is opened */
+    struct sti_binding storage;
+    struct brk_disk *disk;               /* free space; NULL if the storage instance is unknown */
+    struct sti_storage_partition *store; /* NULL unless the log can be read. Strand writes */
+    struct sti_replication_partition *repl; /* strand writes */
     struct brk_counts counts;
+
+    /* role.c */
+    struct brk_role *role;      /* strand writes */
+    struct brk_role *next_role; /* waits for role_task, or is NULL */
+    struct sti_task role_task;
+    bool leads;                 /* this node is the leader. Strand writes */
+    bool electable;             /* this replica is in sync or eligible. Strand writes */
+    uint32_t isr_count_min;     /* the size of the ISR, or of a smaller one that was proposed */
+    _Atomic int32_t min_insync; /* a copy from `role` */
+
+    struct { /* The topic's configuration. The atomic fields are copies for any thread. */
+        struct topic_config values; /* @thread strand */
+        struct topic_config *next;  /* the newest change, which `task` applies; or NULL */
+        struct sti_task task;
+        bool posted;
+        _Atomic bool durable; /* acknowledgements wait for a sync */
+        _Atomic bool keyed;   /* the topic is compacted, so records need keys */
+        _Atomic int64_t max_message_bytes, timestamp_type, timestamp_before, timestamp_after;
+        _Atomic uint32_t producers_max, producer_idle_max_s;
+    } config;
+
+    struct { /* Only a new generation or a reopen can lower these offsets. */
+        _Atomic int64_t log_start, high_watermark, synced_end, written_end;
+        int64_t leader_start; /* on a follower: the log start offset of the leader */
+        uint32_t generation;  /* grows with each leader epoch and each truncation */
+        /* False on a new leader until all in-sync replicas have reported their log ends. Until then
+         * consumers may have seen a higher watermark than this one. */
+        _Atomic bool high_known;
+    } offsets;
+
+    struct {                           /* append.c */
+        struct brk_batch *head, *tail; /* the queue of batches that wait for the strand */
+        struct sti_task task, inline_task;
+        struct sti_task *held; /* tasks that wait for the end of the active append */
+        uint32_t holds;        /* brk_log_hold: no append starts while this is above 0 */
+        bool posted;           /* `task` is posted */
+        bool active;           /* an append is in progress */
+        bool is_inline;        /* the active append runs on the thread of its request */
+        bool deferred;         /* the active append was passed on to the strand */
+        bool wake_pending;     /* wake the fetches when the inline append ends */
+        /* The fields from here on belong to the active append, and need no lock. */
+        bool assigned; /* the batches of a deferred append already have their offsets */
+        uint32_t count;
+        struct brk_batch *batches;
+        struct brk_batch *duplicates; /* retries of batches that are in the current append */
+        struct sti_storage_append op;
+        struct sti_append_batch *few[BRK_APPEND_FEW]; /* op.batches of a small append */
+        uint64_t started_us, bytes;
+        int64_t next_offset; /* the offset of the next record */
+    } append;
+
+    struct {                               /* acks.c */
+        struct brk_batch *head, *tail;     /* written batches that wait for acknowledgement */
+        int32_t replicas, replicas_synced; /* copies of the records below the high watermark */
+    } acks;
+
+    struct {
+        struct brk_fetch_row *waiters; /* parked fetches: requests/fetch.c */
+        uint64_t readable_bytes;       /* the part of counts.bytes below the high watermark */
+        int64_t mark;                  /* an earlier log end offset */
+        uint64_t mark_bytes;           /* the part of counts.bytes below `mark` */
+    } fetch;
+
+    struct {                      /* epochs.c */
+        struct brk_epochs *table; /* the start offset of each epoch; NULL if it is not loaded */
+        int32_t last;             /* the leader epoch of the last batch */
+        int32_t
+            lost; /* the last epoch in which readable records were lost, or -1. @thread strand */
+        bool unsaved; /* the checkpoint file is out of date */
+    } epochs;
+
+    struct { /* idempotence.c. @thread strand */
+        struct producers known;
+        int64_t saved_end;   /* the end offset of the newest snapshot; -1 if none is known */
+        uint64_t behind;     /* log bytes after that snapshot, plus BRK_BATCH_COST for each batch */
+        uint8_t file;        /* the index of the file with that snapshot */
+        bool complete;       /* `known` matches the log */
+        _Atomic bool saving; /* a snapshot is being written */
+    } producers;
+
+    struct {
+        struct brk_compacted progress;
+        _Atomic uint64_t retry_us; /* after a failure, the cleaner does not run before this time */
+        _Atomic bool running;      /* the cleaner works on this partition */
+    } compaction;
+
+    struct { /* retention.c */
+        struct sti_task task;
+        bool posted;
+    } retention;
+
+    struct {
+        struct sti_err *offline_reason; /* allocated when the partition first goes offline */
+        int offline_code;               /* the code of the reason, even if that allocation fails */
+        int32_t reported_epoch; /* the partition epoch in which a failure was last reported */
+        uint64_t retry_us;      /* no reopen or repair starts before this time */
+        uint8_t retries;        /* consecutive failed reopens and repairs */
+        bool damaged;           /* storage has found corruption since the log was opened */
+        bool poisoned;          /* a write or sync has failed, so no further sync will complete */
+        bool unsaved;           /* the log was poisoned, and has not been online since */
+        bool records_lost;      /* the end of the log is missing, and that is not reported yet */
+        bool disk_full;         /* the leader's disk is full, and that is not reported yet */
+        bool report_posted;     /* replica_failure.c is sending a report */
+        bool reopen_posted;     /* reopen.c or open.c is bringing the partition online */
+        bool repairing;         /* repair.c is repairing the log */
+    } health;
+
+    struct { /* open_queue.c. @locks open_queue.mu */
+        struct brk_partition *next, *prev;
+        struct sti_task task;
+        int queue_state; /* enum brk_open_state */
+        bool at_startup; /* the partition counts in the progress reports of the startup */
+    } open;
+
+    struct {
+        struct sti_storage_partition *store; /* the log while it is being closed. Strand writes */
+        struct sti_task task, fail_task;
+        bool requested;
+        bool remove;          /* delete the log after the close */
+        bool moved;           /* the log is deleted because the replica was reassigned */
+        bool waits_for_reads; /* the last read posts `task` again */
+    } close;
+};
+
+/* The role and the offsets of a partition at one moment. See the fields of struct brk_partition. */
+struct brk_partition_snapshot {
+    int state;        /* enum brk_part_state */
+    int offline_code; /* STI_OK unless the state is BRK_PART_OFFLINE */
+    bool readable;    /* the log is open for reads */
+    bool poisoned, closing, leads, high_known;
+    int32_t leader, leader_epoch, partition_epoch, min_insync;
+    int32_t last_epoch; /* the leader epoch of the last batch */
+    uint32_t isr_count, isr_count_min, replica_count;
+    int32_t replicas[CAT_REPLICATION_MAX];
+    int64_t log_start, high_watermark, written_end;
+    struct brk_compacted compacted;
 };
 
 /* The files of a deleted topic. */
@@ -401,6 +449,12 @@ struct brk_partition *brk_partition_new(struct brk_topic *owner, int32_t index,
                                         bool create);
 void brk_partition_ref(struct brk_partition *part);
 void brk_partition_unref(struct brk_partition *part);
+/* Return the role and the offsets, read in one critical section. @locks takes part->mu */
+struct brk_partition_snapshot brk_partition_snapshot(struct brk_partition *part);
+/* brk_role_serves for a caller that does not hold part->mu.
+ * @param out  receives a snapshot from the same critical section; may be NULL */
+int brk_partition_check_serving(struct brk_partition *part, int32_t known_epoch,
+                                struct brk_partition_snapshot *out, struct sti_err *err);
 /* Queue it to be opened on its strand; `settled` of struct brk_partitions_callbacks is called when
  * done.
  */
@@ -454,9 +508,9 @@ void brk_reopen_stop(struct broker *broker);
 /* Compare replicas with their leaders from now on, from time to time. */
 void brk_verify_start(struct broker *broker);
 void brk_verify_stop(struct broker *broker);
-/* Is a damaged log repaired in its place? Otherwise the whole replica has to be copied again.
- * @locks part->mu held */
-bool brk_repairable(const struct brk_partition *part);
+/* True if the log is missing, or is corrupted and cannot be repaired in place. The whole replica must
+ * then be copied again. @locks takes part->mu */
+bool brk_partition_is_unusable(struct brk_partition *part);
 /* Raise what has to be raised after a start. Partitions are opened when that has ended. */
 void brk_epoch_bump_start(struct broker *broker);
 /* The ids of the topics on storage of this node that is not durable, malloc'ed; they point into the
@@ -521,6 +575,9 @@ int brk_compacted_cut(struct brk_partition *part, int64_t offset, struct sti_err
 /* Run a task on the strand while no append is under way; none begins until brk_log_release. Several
  * run in their order. @locks part->mu held */
 void brk_log_hold(struct brk_partition *part, struct sti_task *task);
+/* brk_log_hold for a caller that does not hold part->mu.
+ * @return false if the partition is closing; the task then does not run */
+bool brk_log_try_hold(struct brk_partition *part, struct sti_task *task);
 void brk_log_release(struct brk_partition *part);
 /* Batches below `end` have changed without any effect on the state of the producers.
  * @thread strand */

@@ -29,13 +29,13 @@ struct reopening {
 /* Is it one that reading again may bring back? @locks part->mu held */
 static bool may_return(const struct brk_partition *part)
 {
-    if (part->state != BRK_PART_OFFLINE || part->close_wanted || part->repairing ||
-        (part->damaged && !part->poisoned)) {
+    if (part->state != BRK_PART_OFFLINE || part->close.requested || part->health.repairing ||
+        (part->health.damaged && !part->health.poisoned)) {
         return false;
     }
-    switch (part->offline_code) {
+    switch (part->health.offline_code) {
     case STI_E_DATA_LOSS:
-        return part->poisoned;
+        return part->health.poisoned;
     case STI_E_POISONED:
     case STI_E_IO:
     case STI_E_RESOURCE_EXHAUSTED:
@@ -72,10 +72,10 @@ void brk_reopen_ask(struct broker *broker)
 static bool begin(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    bool ours = may_return(part) && !part->appending && part->reads == 0;
+    bool ours = may_return(part) && !part->append.active && part->reads == 0;
     if (ours) {
         brk_partition_set_state(part, BRK_PART_OPENING, NULL);
-        part->closing = part->store;
+        part->close.store = part->store;
         part->store = NULL;
     }
     pthread_mutex_unlock(&part->mu);
@@ -85,16 +85,16 @@ static bool begin(struct brk_partition *part)
 static void let_go(struct brk_partition *part)
 {
     struct sti_err err;
-    if (part->closing != NULL) {
+    if (part->close.store != NULL) {
         /* Its events still come while it is closed. That it could not save everything is known. */
-        (void)sti_storage_of(&part->storage)->close(part->closing, &err);
-        part->closing = NULL;
+        (void)sti_storage_of(&part->storage)->close(part->close.store, &err);
+        part->close.store = NULL;
     }
     pthread_mutex_lock(&part->mu);
     struct sti_replication_partition *repl = part->repl;
     part->repl = NULL;
-    part->poisoned = part->damaged = false;
-    atomic_store(&part->synced_end, 0);
+    part->health.poisoned = part->health.damaged = false;
+    atomic_store(&part->offsets.synced_end, 0);
     pthread_mutex_unlock(&part->mu);
     if (repl != NULL) {
         sti_replication_of(&part->broker->partitions->replication)->close(repl);
@@ -106,7 +106,7 @@ static void job_free(struct reopening *job)
     struct brk_partition *part = job->part;
     free(job);
     pthread_mutex_lock(&part->mu);
-    part->reopen_posted = false;
+    part->health.reopen_posted = false;
     pthread_mutex_unlock(&part->mu);
     brk_partition_unref(part);
 }
@@ -114,11 +114,11 @@ static void job_free(struct reopening *job)
 void brk_reopen_pause(struct brk_partition *part, bool failed)
 {
     const struct brk_partitions_conf *conf = part->broker->partitions->conf;
-    uint32_t tries = part->reopen_tries < TRIES_MAX ? part->reopen_tries + 1u : TRIES_MAX;
+    uint32_t tries = part->health.retries < TRIES_MAX ? part->health.retries + 1u : TRIES_MAX;
     uint64_t pause_ms = (uint64_t)conf->reopen_min_ms << tries;
     uint64_t most_ms = (uint64_t)conf->reopen_max_ms;
-    part->reopen_tries = failed ? (uint8_t)tries : 0;
-    part->reopen_due_us =
+    part->health.retries = failed ? (uint8_t)tries : 0;
+    part->health.retry_us =
         sti_now_us(part->broker->host) + (pause_ms < most_ms ? pause_ms : most_ms) * 1000u;
 }
 
@@ -128,7 +128,7 @@ static void reopen_end(struct reopening *job, int rc, const struct sti_err *err)
     struct brk_partition *part = job->part;
     struct broker *broker = part->broker;
     pthread_mutex_lock(&part->mu);
-    part->unsaved = rc == STI_OK ? part->poisoned : part->unsaved;
+    part->health.unsaved = rc == STI_OK ? part->health.poisoned : part->health.unsaved;
     brk_reopen_pause(part, rc != STI_OK);
     pthread_mutex_unlock(&part->mu);
     brk_partition_opened(part, rc == STI_OK ? BRK_PART_ONLINE : BRK_PART_OFFLINE, err);
@@ -137,7 +137,7 @@ static void reopen_end(struct reopening *job, int rc, const struct sti_err *err)
         sti_metric_add(broker->metrics.reopened, 1);
         sti_log(broker->host, STI_LOG_INFO, "partition_reopened", "the partition is online again",
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
-                STI_F_INT("end", atomic_load(&part->written_end)));
+                STI_F_INT("end", atomic_load(&part->offsets.written_end)));
     } else if (rc == STI_E_DATA_LOSS && broker->clustered) {
         broker->partitions->callbacks->spoiled(broker); /* its files may be gone */
     }
@@ -151,7 +151,7 @@ static void raise_done(struct brk_proposal *raise, int status, const struct sti_
     struct sti_err why = *err;
     if (status == STI_OK) {
         pthread_mutex_lock(&job->part->mu);
-        job->part->lost = false; /* the cluster knows */
+        job->part->health.records_lost = false; /* the cluster knows */
         pthread_mutex_unlock(&job->part->mu);
     } else {
         (void)sti_err_wrap(&why, status, "%s-%d: its leader epoch could not be raised",
@@ -165,7 +165,7 @@ static void raise_done(struct brk_proposal *raise, int status, const struct sti_
 static void raise_begin(struct reopening *job)
 {
     struct brk_partition *part = job->part;
-    int32_t by = part->lost_epoch - part->role->leader_epoch + 1;
+    int32_t by = part->epochs.lost - part->role->leader_epoch + 1;
     size_t len = 0;
     uint8_t *command = part->broker->clustered
                            ? brk_fault_encode(part, part->role->partition_epoch, true, &len)
@@ -183,7 +183,7 @@ int brk_reopen_raise(struct brk_partition *part, struct sti_err *err)
     job->part = part;
     brk_partition_ref(part);
     pthread_mutex_lock(&part->mu);
-    part->reopen_posted = true;
+    part->health.reopen_posted = true;
     pthread_mutex_unlock(&part->mu);
     brk_reopen_ask(part->broker); /* in case the command fails */
     raise_begin(job);
@@ -202,8 +202,8 @@ static void reopen_run(struct sti_task *task)
     struct sti_err err;
     let_go(part);
     int rc = brk_open_storage(part, &err);
-    bool lost = broker->clustered ? part->lost && part->leads
-                                  : part->lost_epoch >= part->role->leader_epoch;
+    bool lost = broker->clustered ? part->health.records_lost && part->leads
+                                  : part->epochs.lost >= part->role->leader_epoch;
     if (rc == STI_OK && lost) {
         raise_begin(job);
     } else {
@@ -219,12 +219,13 @@ static bool partition_post(struct brk_partition *part, bool raised)
     bool wanted = may_return(part);
     /* One that is open lacks only its new epoch, if that is what all wait for. */
     bool useful = raised || part->store == NULL;
-    bool due = wanted && useful && !part->reopen_posted && sti_now_us(host) >= part->reopen_due_us;
+    bool due = wanted && useful && !part->health.reopen_posted &&
+               sti_now_us(host) >= part->health.retry_us;
     struct reopening *job = due ? calloc(1, sizeof *job) : NULL;
     if (job != NULL) {
         job->task.run = reopen_run;
         job->part = part;
-        part->reopen_posted = true;
+        part->health.reopen_posted = true;
         brk_partition_ref(part);
         /* Under the lock: a close that follows is posted behind this task. */
         host->strand_post(host->ctx, &part->strand, &job->task);
@@ -234,7 +235,7 @@ static bool partition_post(struct brk_partition *part, bool raised)
         brk_fault_post(part);
     }
     bool repair = brk_repair_post(part);
-    bool later = wanted || part->reopen_posted || tell || repair;
+    bool later = wanted || part->health.reopen_posted || tell || repair;
     pthread_mutex_unlock(&part->mu);
     return later;
 }

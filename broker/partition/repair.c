@@ -45,7 +45,7 @@ static const struct sti_storage *storage_of(const struct repair *job)
 
 /* ---- when ---------------------------------------------------------------------------------- */
 
-bool brk_repairable(const struct brk_partition *part)
+static bool can_repair(const struct brk_partition *part)
 {
     const struct brk_partitions *parts = part->broker->partitions;
     return part->broker->clustered && part->store != NULL && parts->conf->reopen_min_ms > 0 &&
@@ -54,11 +54,20 @@ bool brk_repairable(const struct brk_partition *part)
            STI_IFACE_HAS(sti_replication_of(&parts->replication), fetch_part);
 }
 
+bool brk_partition_is_unusable(struct brk_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    bool unusable = part->state == BRK_PART_OFFLINE &&
+                    part->health.offline_code == STI_E_DATA_LOSS && !can_repair(part);
+    pthread_mutex_unlock(&part->mu);
+    return unusable;
+}
+
 /* Does another node lead, and nobody rely on this log? @locks part->mu held */
 static bool may_go(const struct brk_partition *part)
 {
-    return part->state == BRK_PART_OFFLINE && !part->close_wanted && !part->poisoned &&
-           !part->leads && !part->relied && part->role->leader >= 0;
+    return part->state == BRK_PART_OFFLINE && !part->close.requested && !part->health.poisoned &&
+           !part->leads && !part->electable && part->role->leader >= 0;
 }
 
 static bool goes_on(const struct repair *job)
@@ -89,11 +98,11 @@ static void repair_end(struct repair *job, bool repaired)
     sti_err_set(&why, STI_E_UNAVAILABLE, "%s-%d was repaired, and is opened again", part->topic,
                 part->index);
     pthread_mutex_lock(&part->mu);
-    part->repairing = false;
+    part->health.repairing = false;
     brk_reopen_pause(part, !repaired);
     if (repaired) {
-        part->damaged = false;
-        part->reopen_due_us = 0;
+        part->health.damaged = false;
+        part->health.retry_us = 0;
         brk_partition_set_offline_reason(part, &why);
     }
     pthread_mutex_unlock(&part->mu);
@@ -165,7 +174,7 @@ static void cut_run(struct sti_task *task)
     struct repair *job = STI_CONTAINER_OF(task, struct repair, task);
     struct brk_partition *part = job->part;
     struct sti_err err = {.code = STI_OK};
-    int64_t end = atomic_load(&part->written_end);
+    int64_t end = atomic_load(&part->offsets.written_end);
     staged_drop(job);
     pthread_mutex_lock(&part->mu);
     bool enough = may_go(part) && (int64_t)part->role->isr_count >= part->role->min_insync;
@@ -271,8 +280,8 @@ static void part_done(struct sti_replica_part *op, int status, const struct sti_
     if (status == STI_E_OFFSET_OUT_OF_RANGE && op->log_start >= job->to) {
         /* The leader has dropped these segments, and so does this node, in its next round. */
         pthread_mutex_lock(&part->mu);
-        part->leader_start =
-            op->log_start > part->leader_start ? op->log_start : part->leader_start;
+        part->offsets.leader_start =
+            op->log_start > part->offsets.leader_start ? op->log_start : part->offsets.leader_start;
         pthread_mutex_unlock(&part->mu);
         brk_retention_post(part);
         repair_end(job, false);
@@ -319,9 +328,9 @@ static bool is_settled(const struct repair *job)
 {
     struct brk_partition *part = job->part;
     pthread_mutex_lock(&part->mu);
-    bool loss = part->role->loss_epoch > part->stored_epoch; /* accepted after this log's end */
+    bool loss = part->role->loss_epoch > part->epochs.last; /* accepted after this log's end */
     pthread_mutex_unlock(&part->mu);
-    return !loss && job->to <= atomic_load(&part->high_watermark);
+    return !loss && job->to <= atomic_load(&part->offsets.high_watermark);
 }
 
 /* Repair the first damaged range that is left. */
@@ -349,17 +358,17 @@ static void range_next(struct sti_task *task)
 bool brk_repair_post(struct brk_partition *part)
 {
     const struct sti_host *host = part->broker->host;
-    if (part->state != BRK_PART_OFFLINE || part->offline_code != STI_E_DATA_LOSS ||
-        part->role->replica_count == 1 || !brk_repairable(part)) {
+    if (part->state != BRK_PART_OFFLINE || part->health.offline_code != STI_E_DATA_LOSS ||
+        part->role->replica_count == 1 || !can_repair(part)) {
         return false;
     }
-    bool due = may_go(part) && !part->repairing && sti_now_us(host) >= part->reopen_due_us;
+    bool due = may_go(part) && !part->health.repairing && sti_now_us(host) >= part->health.retry_us;
     struct repair *job = due ? calloc(1, sizeof *job) : NULL;
     if (job != NULL) {
         job->task.run = range_next;
         job->part = part;
         job->store = part->store;
-        part->repairing = true;
+        part->health.repairing = true;
         part->reads++; /* as brk_partition_read_begin */
         brk_partition_ref(part);
         host->post(host->ctx, &job->task);

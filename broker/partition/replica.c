@@ -42,8 +42,8 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
     bool diverges = false;
     pthread_mutex_lock(&part->mu);
     int rc = brk_role_check(part, op->leader_epoch, &err);
-    op->high_watermark = atomic_load(&part->high_watermark);
-    op->log_start = atomic_load(&part->log_start);
+    op->high_watermark = atomic_load(&part->offsets.high_watermark);
+    op->log_start = atomic_load(&part->offsets.log_start);
     op->diverging_offset = op->diverging_epoch = -1;
     if (rc == STI_OK && op->last_epoch >= 0 && !brk_epochs_known(part, op->last_epoch)) {
         rc = STI_E_WOULD_BLOCK;
@@ -155,8 +155,8 @@ static void copy_done(struct brk_batch *item, int status, const struct sti_err *
         return;
     }
     pthread_mutex_lock(&part->mu);
-    op->last_epoch = part->stored_epoch;
-    op->end_offset = atomic_load(&part->written_end);
+    op->last_epoch = part->epochs.last;
+    op->end_offset = atomic_load(&part->offsets.written_end);
     pthread_mutex_unlock(&part->mu);
     struct sti_err why = all->err;
     bool widened = all->widened && why.code == STI_OK;
@@ -239,8 +239,8 @@ int brk_copies_new(const struct sti_slice *from, uint32_t from_count, struct brk
  * client has deleted records up to the middle of a batch on the leader. */
 static bool begins_within(const struct brk_partition *part, const struct brk_batch *first)
 {
-    int64_t end = atomic_load(&part->written_end);
-    return atomic_load(&part->log_start) == end && first->batch.base_offset < end &&
+    int64_t end = atomic_load(&part->offsets.written_end);
+    return atomic_load(&part->offsets.log_start) == end && first->batch.base_offset < end &&
            end <= first->batch.last_offset && first->header.total_len > STI_BATCH_HEADER_LEN;
 }
 
@@ -301,7 +301,7 @@ static int cut_post(const struct cut *cut)
     }
     *job = *cut;
     pthread_mutex_lock(&part->mu);
-    bool open = !part->close_wanted;
+    bool open = !part->close.requested;
     if (open) {
         brk_partition_ref(part);
         brk_log_hold(part, &job->task);
@@ -332,16 +332,16 @@ static int truncate_where(struct brk_partition *part, const struct sti_replica_t
     pthread_mutex_lock(&part->mu);
     *end = brk_epochs_end(part, op->diverging_epoch, &epoch);
     *end = *end < op->diverging_offset ? *end : op->diverging_offset;
-    bool loss = part->role->loss_epoch > part->stored_epoch; /* accepted after this log's end */
+    bool loss = part->role->loss_epoch > part->epochs.last; /* accepted after this log's end */
     pthread_mutex_unlock(&part->mu);
-    int64_t high = atomic_load(&part->high_watermark);
+    int64_t high = atomic_load(&part->offsets.high_watermark);
     if (*end < high && !loss) {
         return sti_err_set(err, STI_E_DATA_LOSS,
                            "%s-%d: the leader's log differs from this one from offset %lld on, but "
                            "records below %lld are acknowledged",
                            part->topic, part->index, (long long)*end, (long long)high);
     }
-    int64_t written = atomic_load(&part->written_end);
+    int64_t written = atomic_load(&part->offsets.written_end);
     if (loss && *end < written) {
         sti_log(part->broker->host, STI_LOG_WARN | STI_LOG_EVERY, "records_discarded",
                 "a leader was elected that lacks these records, so this replica deletes them",
@@ -357,15 +357,16 @@ static void ends_change(struct brk_partition *part)
     struct sti_storage_state state = {.struct_size = sizeof state};
     sti_storage_of(&part->storage)->state(part->store, &state);
     pthread_mutex_lock(&part->mu);
-    part->generation++;
-    part->next_offset = state.written_end;
-    part->mark = 0;
-    atomic_store(&part->written_end, state.written_end);
-    atomic_store(&part->synced_end, state.synced_end);
-    int64_t high = atomic_load(&part->high_watermark);
+    part->offsets.generation++;
+    part->append.next_offset = state.written_end;
+    part->fetch.mark = 0;
+    atomic_store(&part->offsets.written_end, state.written_end);
+    atomic_store(&part->offsets.synced_end, state.synced_end);
+    int64_t high = atomic_load(&part->offsets.high_watermark);
     high = high < state.log_start ? state.log_start : high;
-    atomic_store(&part->high_watermark, high < state.written_end ? high : state.written_end);
-    atomic_store(&part->log_start, state.log_start);
+    atomic_store(&part->offsets.high_watermark,
+                 high < state.written_end ? high : state.written_end);
+    atomic_store(&part->offsets.log_start, state.log_start);
     brk_epochs_changed(part, state.last_epoch);
     pthread_mutex_unlock(&part->mu);
     brk_producers_forget(part);
@@ -398,7 +399,7 @@ static void truncate_run(struct sti_task *task)
     int64_t end;
     free(job);
     int rc = truncate_where(part, op, &end, &err);
-    if (rc == STI_OK && end < atomic_load(&part->high_watermark)) {
+    if (rc == STI_OK && end < atomic_load(&part->offsets.high_watermark)) {
         rc = truncate_below(part, &end, &err);
     }
     if (rc == STI_OK) {
@@ -425,9 +426,9 @@ static void renew_run(struct sti_task *task)
     struct brk_partition *part = job->part;
     struct sti_err err;
     pthread_mutex_lock(&part->mu);
-    int64_t start = job->start, end = atomic_load(&part->written_end);
-    bool wanted = job->generation == part->generation && !part->leads && start > end &&
-                  part->store != NULL && !part->poisoned;
+    int64_t start = job->start, end = atomic_load(&part->offsets.written_end);
+    bool wanted = job->generation == part->offsets.generation && !part->leads && start > end &&
+                  part->store != NULL && !part->health.poisoned;
     pthread_mutex_unlock(&part->mu);
     free(job);
     int rc = wanted ? sti_storage_of(&part->storage)->reset(part->store, start, &err) : STI_OK;
@@ -465,7 +466,7 @@ static void widen_run(struct sti_task *task)
     free(job);
     pthread_mutex_lock(&part->mu);
     bool wanted =
-        !part->leads && part->store != NULL && !part->poisoned && begins_within(part, first);
+        !part->leads && part->store != NULL && !part->health.poisoned && begins_within(part, first);
     pthread_mutex_unlock(&part->mu);
     if (wanted) {
         const struct sti_storage *vt = sti_storage_of(&part->storage);
@@ -473,7 +474,7 @@ static void widen_run(struct sti_task *task)
         rc = vt->reset(part->store, first->batch.base_offset, &err);
         vt->state(part->store, &state);
         pthread_mutex_lock(&part->mu);
-        part->next_offset = state.written_end;
+        part->append.next_offset = state.written_end;
         pthread_mutex_unlock(&part->mu);
         brk_producers_opened(part, &state);
         all->widened = rc == STI_OK;
@@ -499,11 +500,13 @@ static void set_log_start(void *ctx, uint32_t generation, int64_t offset)
 {
     struct brk_partition *part = ctx;
     pthread_mutex_lock(&part->mu);
-    bool current = generation == part->generation && !part->leads;
-    int64_t high = atomic_load(&part->high_watermark), start = offset < high ? offset : high;
-    bool behind = current && offset > atomic_load(&part->written_end);
-    bool trims = current && start > atomic_load(&part->log_start);
-    part->leader_start = current && offset > part->leader_start ? offset : part->leader_start;
+    bool current = generation == part->offsets.generation && !part->leads;
+    int64_t high = atomic_load(&part->offsets.high_watermark),
+            start = offset < high ? offset : high;
+    bool behind = current && offset > atomic_load(&part->offsets.written_end);
+    bool trims = current && start > atomic_load(&part->offsets.log_start);
+    part->offsets.leader_start =
+        current && offset > part->offsets.leader_start ? offset : part->offsets.leader_start;
     pthread_mutex_unlock(&part->mu);
     if (behind) {
         /* Without memory the leader's next answer tries again. */
@@ -532,7 +535,7 @@ static struct sti_replication_role role_now(struct brk_partition *part)
     pthread_mutex_lock(&part->mu);
     bool idle = !part->leads && part->state == BRK_PART_OFFLINE; /* replica_failure.c says why */
     struct sti_replication_role out = {.struct_size = sizeof out,
-                                       .generation = part->generation,
+                                       .generation = part->offsets.generation,
                                        .node = part->broker->host->node->node_id,
                                        .leader = idle ? -1 : role->leader,
                                        .leader_epoch = role->leader_epoch,
@@ -542,12 +545,12 @@ static struct sti_replication_role role_now(struct brk_partition *part)
                                        .replica_count = role->replica_count,
                                        .isr_count = role->isr_count,
                                        .min_insync = part->role->min_insync,
-                                       .last_epoch = part->stored_epoch,
-                                       .log_start = atomic_load(&part->log_start),
-                                       .written_end = atomic_load(&part->written_end),
-                                       .synced_end = atomic_load(&part->synced_end),
-                                       .high_watermark = atomic_load(&part->high_watermark),
-                                       .durable_ends = atomic_load(&part->durable)};
+                                       .last_epoch = part->epochs.last,
+                                       .log_start = atomic_load(&part->offsets.log_start),
+                                       .written_end = atomic_load(&part->offsets.written_end),
+                                       .synced_end = atomic_load(&part->offsets.synced_end),
+                                       .high_watermark = atomic_load(&part->offsets.high_watermark),
+                                       .durable_ends = atomic_load(&part->config.durable)};
     pthread_mutex_unlock(&part->mu);
     return out;
 }

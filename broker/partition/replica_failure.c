@@ -53,11 +53,11 @@ static void report_done(struct brk_proposal *commit, int status, const struct st
     struct brk_partition *part = report->part;
     struct broker *broker = part->broker;
     pthread_mutex_lock(&part->mu);
-    part->fault_posted = false;
+    part->health.report_posted = false;
     bool newer = part->next_role != NULL || part->role->partition_epoch != report->epoch;
     if (status == STI_OK) {
-        part->fault_epoch = report->epoch;
-        part->lost = part->lost && !report->lost;
+        part->health.reported_epoch = report->epoch;
+        part->health.records_lost = part->health.records_lost && !report->lost;
     } else if (newer) {
         brk_fault_post(part); /* it may still be needed */
     }
@@ -84,14 +84,17 @@ static void report_run(struct sti_task *task)
     struct report *report = STI_CONTAINER_OF(task, struct report, task);
     struct brk_partition *part = report->part;
     pthread_mutex_lock(&part->mu);
-    bool faulty = part->state == BRK_PART_OFFLINE || (part->full && part->leads);
+    bool faulty = part->state == BRK_PART_OFFLINE || (part->health.disk_full && part->leads);
     report->epoch = part->role->partition_epoch;
-    part->lost = part->lost && part->relied; /* else nobody needs to know */
-    report->lost = part->lost;
-    part->full = false;
-    bool news = part->lost || (faulty && part->fault_epoch != report->epoch && part->relied);
-    part->fault_epoch = faulty && !news ? report->epoch : part->fault_epoch; /* nobody need know */
-    part->fault_posted = news;
+    part->health.records_lost =
+        part->health.records_lost && part->electable; /* else nobody needs to know */
+    report->lost = part->health.records_lost;
+    part->health.disk_full = false;
+    bool news = part->health.records_lost ||
+                (faulty && part->health.reported_epoch != report->epoch && part->electable);
+    part->health.reported_epoch =
+        faulty && !news ? report->epoch : part->health.reported_epoch; /* nobody need know */
+    part->health.report_posted = news;
     pthread_mutex_unlock(&part->mu);
     brk_replication_notify(part);
     if (!news) {
@@ -106,14 +109,15 @@ static void report_run(struct sti_task *task)
 
 bool brk_fault_wanted(const struct brk_partition *part)
 {
-    return part->lost ||
-           (part->state == BRK_PART_OFFLINE && part->fault_epoch != part->role->partition_epoch);
+    return part->health.records_lost ||
+           (part->state == BRK_PART_OFFLINE &&
+            part->health.reported_epoch != part->role->partition_epoch);
 }
 
 void brk_fault_post(struct brk_partition *part)
 {
     const struct sti_host *host = part->broker->host;
-    if (part->fault_posted || part->close_wanted || !part->broker->clustered) {
+    if (part->health.report_posted || part->close.requested || !part->broker->clustered) {
         return;
     }
     struct report *report = calloc(1, sizeof *report);
@@ -121,7 +125,7 @@ void brk_fault_post(struct brk_partition *part)
         brk_reopen_ask(part->broker);
         return;
     }
-    part->fault_posted = true;
+    part->health.report_posted = true;
     report->task.run = report_run;
     report->part = part;
     brk_partition_ref(part);
@@ -131,8 +135,8 @@ void brk_fault_post(struct brk_partition *part)
 void brk_replica_report_disk_full(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    if (part->leads && part->fault_epoch != part->role->partition_epoch) {
-        part->full = true;
+    if (part->leads && part->health.reported_epoch != part->role->partition_epoch) {
+        part->health.disk_full = true;
         brk_fault_post(part);
     }
     pthread_mutex_unlock(&part->mu);

@@ -71,7 +71,8 @@ static int64_t first_offset(struct brk_partition *part, struct sti_storage_parti
 {
     brk_compacted_load(part, store);
     pthread_mutex_lock(&part->mu);
-    int64_t start = atomic_load(&part->log_start), changed = part->compacted.changed_end;
+    int64_t start = atomic_load(&part->offsets.log_start),
+            changed = part->compaction.progress.changed_end;
     pthread_mutex_unlock(&part->mu);
     return start > changed ? start : changed;
 }
@@ -89,8 +90,8 @@ int brk_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part *op)
     int rc = brk_role_check(part, leader_epoch, &err);
     pthread_mutex_unlock(&part->mu);
     op->log_start = first_offset(part, store);
-    if (rc == STI_OK &&
-        (op->offset < op->log_start || op->end_offset > atomic_load(&part->high_watermark))) {
+    if (rc == STI_OK && (op->offset < op->log_start ||
+                         op->end_offset > atomic_load(&part->offsets.high_watermark))) {
         rc = STI_E_OFFSET_OUT_OF_RANGE;
     }
     if (rc == STI_OK) {
@@ -199,9 +200,10 @@ static int piece_begin(struct broker *broker, struct brk_verify *c)
     }
     pthread_mutex_lock(&part->mu);
     int32_t leader = part->role->leader, epoch = part->role->leader_epoch;
-    bool follows = part->state == BRK_PART_ONLINE && !part->leads && part->relied &&
-                   part->repl != NULL && !atomic_load(&part->keyed);
-    int64_t high = atomic_load(&part->high_watermark), end = atomic_load(&part->written_end);
+    bool follows = part->state == BRK_PART_ONLINE && !part->leads && part->electable &&
+                   part->repl != NULL && !atomic_load(&part->config.keyed);
+    int64_t high = atomic_load(&part->offsets.high_watermark),
+            end = atomic_load(&part->offsets.written_end);
     struct digest digest = {.left = PIECE_BATCHES, .to = high < end ? high : end};
     pthread_mutex_unlock(&part->mu);
     int64_t first = first_offset(part, store);

@@ -83,7 +83,7 @@ bool brk_clock_read(struct broker *broker, int64_t *now_ms)
 static bool is_unwanted(struct brk_partition *part, struct sti_storage_partition *store,
                         const struct sti_storage_state *state, int64_t *end)
 {
-    const struct topic_config *values = &part->values;
+    const struct topic_config *values = &part->config.values;
     int64_t newest_ms, now_ms;
     uint64_t bytes;
     int rc = sti_storage_of(&part->storage)->segment(store, 0, end, &bytes, &newest_ms);
@@ -92,7 +92,7 @@ static bool is_unwanted(struct brk_partition *part, struct sti_storage_partition
         *end = state->written_end;
         newest_ms = state->max_timestamp;
     }
-    if (state->bytes == 0 || *end > atomic_load(&part->high_watermark) ||
+    if (state->bytes == 0 || *end > atomic_load(&part->offsets.high_watermark) ||
         !topic_config_deletes(values)) {
         return false;
     }
@@ -116,7 +116,7 @@ static int move_start(struct brk_partition *part, struct sti_storage_partition *
     }
     if (rc == STI_OK) {
         sti_storage_of(&part->storage)->state(store, &state);
-        atomic_store(&part->log_start, state.log_start);
+        atomic_store(&part->offsets.log_start, state.log_start);
         brk_replication_notify(part); /* or the replicas of a log without new records keep theirs */
     }
     return rc;
@@ -126,8 +126,8 @@ static int move_start(struct brk_partition *part, struct sti_storage_partition *
 static int64_t follower_start(struct brk_partition *part, struct sti_storage_partition *store,
                               const struct sti_storage_state *state)
 {
-    int64_t high = atomic_load(&part->high_watermark), newest_ms, end;
-    int64_t start = part->leader_start < high ? part->leader_start : high;
+    int64_t high = atomic_load(&part->offsets.high_watermark), newest_ms, end;
+    int64_t start = part->offsets.leader_start < high ? part->offsets.leader_start : high;
     uint64_t bytes;
     start = start < state->written_end ? start : state->written_end; /* it may just begin */
     int rc = sti_storage_of(&part->storage)->segment(store, 0, &end, &bytes, &newest_ms);
@@ -170,11 +170,11 @@ static bool drop_oldest(struct brk_partition *part, struct sti_storage_partition
 
 void brk_retention_run(struct sti_task *task)
 {
-    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, retention_task);
+    struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, retention.task);
     pthread_mutex_lock(&part->mu);
-    part->retention_posted = false;
-    struct sti_storage_partition *store = part->poisoned ? NULL : part->store;
-    bool appending = part->appending;
+    part->retention.posted = false;
+    struct sti_storage_partition *store = part->health.poisoned ? NULL : part->store;
+    bool appending = part->append.active;
     pthread_mutex_unlock(&part->mu);
     if (!appending) { /* and none begins while the strand is here */
         brk_producers_expire(part);
@@ -193,10 +193,11 @@ void brk_retention_run(struct sti_task *task)
 /* @param offset  as in struct brk_deletion. @thread strand */
 static int records_delete(struct brk_partition *part, int64_t *offset, struct sti_err *err)
 {
-    int64_t high = atomic_load(&part->high_watermark), start = atomic_load(&part->log_start);
+    int64_t high = atomic_load(&part->offsets.high_watermark),
+            start = atomic_load(&part->offsets.log_start);
     int64_t before = *offset == STI_OFFSET_LATEST ? high : *offset;
     int rc = brk_role_check(part, -1, err);
-    if (rc == STI_OK && !topic_config_deletes(&part->values)) {
+    if (rc == STI_OK && !topic_config_deletes(&part->config.values)) {
         rc =
             sti_err_set(err, STI_E_PRECONDITION,
                         "topic %s is compacted and keeps the last record of each key: delete a key "
@@ -216,7 +217,7 @@ static int records_delete(struct brk_partition *part, int64_t *offset, struct st
                     STI_F_INT("partition", part->index), STI_F_INT("log_start", before));
         }
     }
-    *offset = atomic_load(&part->log_start);
+    *offset = atomic_load(&part->offsets.log_start);
     return rc;
 }
 
@@ -238,7 +239,7 @@ void brk_records_delete(struct brk_partition *part, struct brk_deletion *deletio
     deletion->part = part;
     deletion->task.run = deletion_run;
     pthread_mutex_lock(&part->mu);
-    bool post = part->store != NULL && !part->poisoned && !part->close_wanted;
+    bool post = part->store != NULL && !part->health.poisoned && !part->close.requested;
     if (post) { /* under the lock: a close that follows is posted behind this task */
         host->strand_post(host->ctx, &part->strand, &deletion->task);
     } else {
@@ -261,12 +262,12 @@ void brk_retention_post(struct brk_partition *part)
     const struct sti_host *host = part->broker->host;
     pthread_mutex_lock(&part->mu);
     /* Also while it takes no appends because of damage: expired records go even so. */
-    bool post = part->store != NULL && !part->retention_posted && !part->close_wanted;
-    part->retention_posted = part->retention_posted || post;
+    bool post = part->store != NULL && !part->retention.posted && !part->close.requested;
+    part->retention.posted = part->retention.posted || post;
     if (post) {
         /* Under the lock: a close that follows is posted behind this task. */
         brk_partition_ref(part);
-        host->strand_post(host->ctx, &part->strand, &part->retention_task);
+        host->strand_post(host->ctx, &part->strand, &part->retention.task);
     }
     pthread_mutex_unlock(&part->mu);
 }

@@ -16,6 +16,7 @@
  * that nothing that replication has found out in an older one moves the high watermark.
  */
 #include <stdlib.h>
+#include <string.h>
 
 #include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
@@ -47,13 +48,13 @@ void brk_role_set(struct brk_partition *part, struct brk_role *role)
 {
     int32_t self = part->broker->host->node->node_id;
     part->role = role;
-    part->isr_least = role->isr_count;
+    part->isr_count_min = role->isr_count;
     atomic_store(&part->min_insync, role->min_insync); /* with the ISR: elections count on it */
     part->leads = role->leader == self;
-    part->relied = false;
+    part->electable = false;
     for (uint32_t i = 0; i < role->replica_count; i++) {
-        part->relied =
-            part->relied || (role->replicas[i] == self && (role->complete >> i & 1u) != 0);
+        part->electable =
+            part->electable || (role->replicas[i] == self && (role->complete >> i & 1u) != 0);
     }
 }
 
@@ -119,6 +120,53 @@ int brk_role_serves(const struct brk_partition *part, int32_t known_epoch, struc
     return rc;
 }
 
+static void snapshot_fill(const struct brk_partition *part, struct brk_partition_snapshot *out)
+{
+    const struct brk_role *role = part->role;
+    *out = (struct brk_partition_snapshot){
+        .state = part->state,
+        .offline_code = part->state == BRK_PART_OFFLINE ? part->health.offline_code : STI_OK,
+        .readable = part->store != NULL,
+        .poisoned = part->health.poisoned,
+        .closing = part->close.requested,
+        .leads = part->leads,
+        .high_known = atomic_load(&part->offsets.high_known),
+        .leader = role->leader,
+        .leader_epoch = role->leader_epoch,
+        .partition_epoch = role->partition_epoch,
+        .min_insync = role->min_insync,
+        .last_epoch = part->epochs.last,
+        .isr_count = role->isr_count,
+        .isr_count_min = part->isr_count_min,
+        .replica_count = role->replica_count,
+        .log_start = atomic_load(&part->offsets.log_start),
+        .high_watermark = atomic_load(&part->offsets.high_watermark),
+        .written_end = atomic_load(&part->offsets.written_end),
+        .compacted = part->compaction.progress};
+    memcpy(out->replicas, role->replicas, role->replica_count * sizeof role->replicas[0]);
+}
+
+struct brk_partition_snapshot brk_partition_snapshot(struct brk_partition *part)
+{
+    struct brk_partition_snapshot snapshot;
+    pthread_mutex_lock(&part->mu);
+    snapshot_fill(part, &snapshot);
+    pthread_mutex_unlock(&part->mu);
+    return snapshot;
+}
+
+int brk_partition_check_serving(struct brk_partition *part, int32_t known_epoch,
+                                struct brk_partition_snapshot *out, struct sti_err *err)
+{
+    pthread_mutex_lock(&part->mu);
+    int rc = brk_role_serves(part, known_epoch, err);
+    if (out != NULL) {
+        snapshot_fill(part, out);
+    }
+    pthread_mutex_unlock(&part->mu);
+    return rc;
+}
+
 int brk_role_follows(const struct brk_partition *part, int32_t epoch, struct sti_err *err)
 {
     int32_t current = part->role->leader_epoch;
@@ -180,14 +228,15 @@ void brk_role_run(struct sti_task *task)
     part->next_role = NULL;
     bool newer = part->role->leader_epoch != old->leader_epoch;
     bool lost = newer && (!led || !part->leads);
-    part->generation += newer ? 1u : 0u;
-    part->leader_start = newer ? 0 : part->leader_start; /* the new leader says where it begins */
+    part->offsets.generation += newer ? 1u : 0u;
+    part->offsets.leader_start =
+        newer ? 0 : part->offsets.leader_start; /* the new leader says where it begins */
     if (newer && part->role->replica_count > 1) {
-        atomic_store(&part->high_known, false);
+        atomic_store(&part->offsets.high_known, false);
     }
     if (lost) {
-        queued = brk_batches_take(&part->queue_head, &part->queue_tail, &queued_count);
-        written = brk_batches_take(&part->acks_head, &part->acks_tail, &written_count);
+        queued = brk_batches_take(&part->append.head, &part->append.tail, &queued_count);
+        written = brk_batches_take(&part->acks.head, &part->acks.tail, &written_count);
     }
     pthread_mutex_unlock(&part->mu);
     free(old);
@@ -213,8 +262,8 @@ void brk_partition_role(struct brk_partition *part, struct brk_role *role)
     }
     pthread_mutex_lock(&part->mu);
     const struct brk_role *now = part->next_role != NULL ? part->next_role : part->role;
-    bool news = !part->close_wanted && (role->leader_epoch > now->leader_epoch ||
-                                        role->partition_epoch > now->partition_epoch);
+    bool news = !part->close.requested && (role->leader_epoch > now->leader_epoch ||
+                                           role->partition_epoch > now->partition_epoch);
     bool post = news && part->next_role == NULL;
     if (news) {
         struct brk_role *never = part->next_role;

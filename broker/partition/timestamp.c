@@ -59,9 +59,9 @@ static void early_tell(struct brk_partition *part, const struct sti_request *req
 int brk_timestamp_check(struct brk_partition *part, const struct sti_request *request,
                         const struct sti_batch_header *header, struct sti_err *err)
 {
-    int64_t before = atomic_load_explicit(&part->timestamp_before, memory_order_relaxed);
-    int64_t after = atomic_load_explicit(&part->timestamp_after, memory_order_relaxed);
-    if (atomic_load_explicit(&part->timestamp_type, memory_order_relaxed) ==
+    int64_t before = atomic_load_explicit(&part->config.timestamp_before, memory_order_relaxed);
+    int64_t after = atomic_load_explicit(&part->config.timestamp_after, memory_order_relaxed);
+    if (atomic_load_explicit(&part->config.timestamp_type, memory_order_relaxed) ==
         TOPIC_LOG_APPEND_TIME) {
         return STI_OK;
     }
@@ -106,8 +106,8 @@ static uint32_t take_head(struct sti_slice *slices, uint8_t out[BRK_STAMP_LEN])
 void brk_timestamp_append(struct brk_partition *part, struct brk_batch *item)
 {
     struct sti_slice *slices = item->slices;
-    bool timed =
-        atomic_load_explicit(&part->timestamp_type, memory_order_relaxed) == TOPIC_LOG_APPEND_TIME;
+    bool timed = atomic_load_explicit(&part->config.timestamp_type, memory_order_relaxed) ==
+                 TOPIC_LOG_APPEND_TIME;
     if (item->stamped || /* an append that was left to the strand: it keeps the time that it has */
         (!timed && item->header.restamp == 0)) {
         return;

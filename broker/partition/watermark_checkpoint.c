@@ -128,10 +128,10 @@ static bool mark_add(struct marks *marks, struct brk_partition *part)
     streamit__internal__mark__init(&mark->row);
     memcpy(mark->id, part->topic_id, sizeof mark->id);
     mark->row.partition = part->index;
-    mark->row.high_watermark = atomic_load(&part->high_watermark);
+    mark->row.high_watermark = atomic_load(&part->offsets.high_watermark);
     pthread_mutex_lock(&part->mu);
     mark->row.partition_epoch = part->role->partition_epoch;
-    mark->row.last_epoch = part->stored_epoch;
+    mark->row.last_epoch = part->epochs.last;
     pthread_mutex_unlock(&part->mu);
     return true;
 }

@@ -36,7 +36,7 @@ bool brk_await_partition(struct brk_await *await, struct brk_partition *part, bo
     pthread_mutex_lock(&part->mu);
     bool opening = part->state == BRK_PART_OPENING;
     bool unknown = watermark && part->state == BRK_PART_ONLINE && part->leads &&
-                   !atomic_load(&part->high_known);
+                   !atomic_load(&part->offsets.high_known);
     pthread_mutex_unlock(&part->mu);
     if (!opening && !unknown) {
         return false;

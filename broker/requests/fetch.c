@@ -40,14 +40,14 @@ enum fetch_state { FETCH_RUNNING = 0, FETCH_PARKED = 1 };
 enum { HERE_ROWS = 16 }; /* of a fetch that may continue on the thread of an append */
 
 struct brk_fetch_row {
-    struct brk_fetch_row *next, *prev; /* in part->waiters: @locks part->mu */
+    struct brk_fetch_row *next, *prev; /* in part->fetch.waiters: @locks part->mu */
     struct brk_fetch *fetch;
     struct sti_fetch_row *row;
     struct brk_partition *part; /* holds a reference, or NULL */
     bool parked;                /* @locks part->mu */
     bool opening;               /* its partition was being opened when it was last read */
     int64_t seen;               /* while parked: read up to this watermark. @locks part->mu */
-    uint64_t counted;           /* of part->readable_bytes. @locks part->mu */
+    uint64_t counted;           /* of part->fetch.readable_bytes. @locks part->mu */
 };
 
 struct brk_fetch {
@@ -190,11 +190,11 @@ static bool row_has_news(struct brk_fetch_row *row)
     if (part->role->leader_epoch != row->row->current_leader_epoch) {
         return true;
     }
-    if (atomic_load(&part->high_watermark) <= row->seen) {
+    if (atomic_load(&part->offsets.high_watermark) <= row->seen) {
         return false;
     }
-    int64_t grown = (int64_t)(part->readable_bytes - row->counted);
-    row->counted = part->readable_bytes;
+    int64_t grown = (int64_t)(part->fetch.readable_bytes - row->counted);
+    row->counted = part->fetch.readable_bytes;
     return atomic_fetch_sub(&row->fetch->missing, grown) <= grown;
 }
 
@@ -221,11 +221,11 @@ static void row_link(struct brk_fetch_row *row)
     pthread_mutex_lock(&part->mu);
     row->seen = offset > high ? offset : high; /* everything below the watermark was read */
     row->prev = NULL;
-    row->next = part->waiters;
-    if (part->waiters != NULL) {
-        part->waiters->prev = row;
+    row->next = part->fetch.waiters;
+    if (part->fetch.waiters != NULL) {
+        part->fetch.waiters->prev = row;
     }
-    part->waiters = row;
+    part->fetch.waiters = row;
     row->parked = true;
     pthread_mutex_unlock(&part->mu);
 }
@@ -238,7 +238,7 @@ static void row_unlink(struct brk_fetch_row *row)
         if (row->prev != NULL) {
             row->prev->next = row->next;
         } else {
-            part->waiters = row->next;
+            part->fetch.waiters = row->next;
         }
         if (row->next != NULL) {
             row->next->prev = row->prev;
@@ -320,7 +320,7 @@ void brk_fetch_wake(struct brk_partition *part, enum brk_wake why)
     struct brk_fetch *here = NULL;
     /* Claimed calls stay in the list until they unlink themselves, so one pass finds all. */
     pthread_mutex_lock(&part->mu);
-    for (struct brk_fetch_row *row = part->waiters; row != NULL; row = row->next) {
+    for (struct brk_fetch_row *row = part->fetch.waiters; row != NULL; row = row->next) {
         if ((why != BRK_WAKE_ALL && !row_has_news(row)) || !fetch_claim(row->fetch)) {
             continue;
         }
@@ -408,7 +408,7 @@ static void row_range(struct brk_fetch_row *row, int64_t log_start, int64_t end)
                 (long long)log_start, (long long)end);
     row_fail(row, STI_E_OFFSET_OUT_OF_RANGE, &err);
     row->row->log_start = log_start;
-    row->row->high_watermark = atomic_load(&row->part->high_known) ? end : -1;
+    row->row->high_watermark = atomic_load(&row->part->offsets.high_known) ? end : -1;
 }
 
 /* The leader epoch that the caller read last, or -1. */
@@ -457,18 +457,19 @@ static enum row_step row_prepare(struct brk_fetch_row *row, int64_t *end)
     bool diverges = false;
     pthread_mutex_lock(&part->mu);
     int state = part->state;
-    int64_t start = atomic_load(&part->log_start), high = atomic_load(&part->high_watermark);
-    int64_t written = atomic_load(&part->written_end);
+    int64_t start = atomic_load(&part->offsets.log_start),
+            high = atomic_load(&part->offsets.high_watermark);
+    int64_t written = atomic_load(&part->offsets.written_end);
     bool readable = part->store != NULL;
-    bool known = atomic_load(&part->high_known);
-    row->counted = part->readable_bytes;
+    bool known = atomic_load(&part->offsets.high_known);
+    row->counted = part->fetch.readable_bytes;
     row->opening = state == BRK_PART_OPENING; /* its ends are not known yet */
     out->current_leader_epoch = part->role->leader_epoch;
     int rc = brk_role_serves(part, out->leader_epoch, &err);
     if (rc == STI_E_NOT_LEADER) {
         out->leader_hint = part->role->leader;
     }
-    if (state == BRK_PART_CLOSED && (rc == STI_OK || !part->moved)) {
+    if (state == BRK_PART_CLOSED && (rc == STI_OK || !part->close.moved)) {
         rc = brk_partition_closed_error(part, &err);
     } else if (rc != STI_OK) {
         row->opening = false;
@@ -529,8 +530,8 @@ static void start_learn(struct brk_partition *part, struct sti_storage_partition
     struct sti_storage_state state = {.struct_size = sizeof state};
     sti_storage_of(&part->storage)->state(store, &state);
     pthread_mutex_lock(&part->mu);
-    if (state.log_start > atomic_load(&part->log_start)) {
-        atomic_store(&part->log_start, state.log_start);
+    if (state.log_start > atomic_load(&part->offsets.log_start)) {
+        atomic_store(&part->offsets.log_start, state.log_start);
     }
     pthread_mutex_unlock(&part->mu);
 }
@@ -573,7 +574,7 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
         row_next(row->row, op->next_offset, op->last_epoch);
         f->bytes += op->bytes;
     } else if (status == STI_E_OFFSET_OUT_OF_RANGE) {
-        row_range(row, atomic_load(&row->part->log_start), op->end_offset);
+        row_range(row, atomic_load(&row->part->offsets.log_start), op->end_offset);
     } else if (status != STI_E_WOULD_BLOCK) {
         if (status == STI_E_DATA_LOSS &&
             (status = judge_damage(row->part, op->offset, &own)) != STI_E_DATA_LOSS) {

@@ -100,7 +100,7 @@ static void row_not_open(struct brk_partition *part, struct sti_list_offsets_row
 {
     pthread_mutex_lock(&part->mu);
     brk_partition_offline_reason(part, &row->err);
-    row->status = part->offline_code;
+    row->status = part->health.offline_code;
     pthread_mutex_unlock(&part->mu);
     if (row->status == STI_OK) {
         row->status = sti_err_set(&row->err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic,
@@ -126,7 +126,7 @@ static void time_read_done(struct sti_storage_read *op, int status, const struct
 static void time_begin(struct brk_offsets *o, struct brk_partition *part,
                        struct sti_list_offsets_row *row)
 {
-    int64_t offset = -1, found_ms, end = atomic_load(&part->high_watermark);
+    int64_t offset = -1, found_ms, end = atomic_load(&part->offsets.high_watermark);
     struct sti_storage_partition *store = brk_partition_read_begin(part);
     if (store == NULL) {
         row_not_open(part, row);
@@ -332,7 +332,7 @@ static void row_answer(struct brk_offsets *o, struct brk_partition *part,
     row->leader_epoch = part->role->leader_epoch;
     row->status = brk_role_serves(part, -1, &row->err);
     if (row->status == STI_OK && part->store != NULL && needs_watermark(o, row) &&
-        !atomic_load(&part->high_known)) {
+        !atomic_load(&part->offsets.high_known)) {
         row->status =
             sti_err_set(&row->err, STI_E_UNAVAILABLE,
                         "%s-%d: the new leader does not know the high watermark yet; try again",
@@ -351,8 +351,8 @@ static void row_answer(struct brk_offsets *o, struct brk_partition *part,
         struct sti_storage_partition *store = brk_partition_read_begin(part);
         if (store != NULL) {
             row->offset = row->timestamp_ms == STI_OFFSET_LATEST
-                              ? atomic_load(&part->high_watermark)
-                              : atomic_load(&part->log_start);
+                              ? atomic_load(&part->offsets.high_watermark)
+                              : atomic_load(&part->offsets.log_start);
             brk_partition_read_end(part);
         } else {
             row_not_open(part, row);

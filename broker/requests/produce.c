@@ -130,7 +130,8 @@ static int item_check(struct brk_batch *item, const struct sti_request *request,
 {
     const struct sti_produce_row *in = item->row;
     struct brk_partition *part = item->part;
-    uint64_t max = (uint64_t)atomic_load_explicit(&part->max_message_bytes, memory_order_relaxed);
+    uint64_t max =
+        (uint64_t)atomic_load_explicit(&part->config.max_message_bytes, memory_order_relaxed);
     uint64_t len = sti_slices_len(in->slices, in->slice_count);
     if (len > max) {
         sti_metric_add(part->broker->metrics.refused_message_bytes, 1);
@@ -140,7 +141,7 @@ static int item_check(struct brk_batch *item, const struct sti_request *request,
                            (unsigned long long)max);
     }
     uint32_t checks = STI_CHECK_CRC | STI_CHECK_PRODUCER | STI_CHECK_RECORDS;
-    if (atomic_load_explicit(&part->keyed, memory_order_relaxed)) {
+    if (atomic_load_explicit(&part->config.keyed, memory_order_relaxed)) {
         checks |= STI_CHECK_KEYS;
     }
     int rc = sti_batch_check(in->slices, in->slice_count, checks, max, &item->header, err);

@@ -42,7 +42,7 @@ static uint32_t row_times(const struct brk_produce_row *row, uint32_t end,
         }
     }
     if (stage == BRK_PRODUCE_SYNC &&
-        !atomic_load_explicit(&row->item.part->durable, memory_order_relaxed)) {
+        !atomic_load_explicit(&row->item.part->config.durable, memory_order_relaxed)) {
         stage = BRK_PRODUCE_ACK;
     }
     us[stage] += end > last ? end - last : 0;

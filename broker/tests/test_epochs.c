@@ -358,15 +358,15 @@ static int search(struct log *log)
     struct sti_err err;
     pthread_mutex_init(&part->mu, NULL);
     part->storage.vtable = &vtable.iface;
-    part->stored_epoch = log->epochs[log->count - 1];
-    atomic_store(&part->log_start, log->start);
-    atomic_store(&part->written_end, log->count * 10);
-    assert_true(brk_epochs_known(part, part->stored_epoch));
-    assert_false(brk_epochs_known(part, part->stored_epoch - 1));
+    part->epochs.last = log->epochs[log->count - 1];
+    atomic_store(&part->offsets.log_start, log->start);
+    atomic_store(&part->offsets.written_end, log->count * 10);
+    assert_true(brk_epochs_known(part, part->epochs.last));
+    assert_false(brk_epochs_known(part, part->epochs.last - 1));
     log->reads = 0;
     assert_int_equal(brk_epochs_load(part, (struct sti_storage_partition *)(void *)log, &err),
                      STI_OK);
-    for (int32_t epoch = -1; epoch <= part->stored_epoch + 1 && log->damaged < 0; epoch++) {
+    for (int32_t epoch = -1; epoch <= part->epochs.last + 1 && log->damaged < 0; epoch++) {
         while (at < log->count && log->epochs[at] <= epoch) {
             at++;
         }
@@ -376,7 +376,7 @@ static int search(struct log *log)
     if (log->damaged >= 0) {
         end_is(part, 0, (log->damaged + 1) * 10, 0); /* up to the next one that can be read */
     }
-    free(part->epochs);
+    free(part->epochs.table);
     pthread_mutex_destroy(&part->mu);
     free(part);
     return log->reads;

@@ -339,7 +339,7 @@ static void write_round(struct fixture *fix, struct brk_partition *part)
         (void)fix_produce(fix, "t", 0, 1);
     }
     fix_settle(fix, "t", 0);
-    int64_t end = atomic_load(&part->written_end);
+    int64_t end = atomic_load(&part->offsets.written_end);
     part->producers.behind = INT64_MAX;
     (void)fix_produce(fix, "t", 0, 1);
     for (int i = 0; atomic_load(&part->producers.saving); i++) {

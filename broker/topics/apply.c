@@ -60,8 +60,8 @@ static struct brk_partition *partition_make(struct brk_topic *topic, const struc
     }
     if (!create && !topic->broker->topics->booted &&
         brk_checkpoint_find(topic->broker, topic->id, i, &mark)) {
-        atomic_store(&part->high_watermark, mark.high_watermark);
-        part->stored_epoch = mark.last_epoch;
+        atomic_store(&part->offsets.high_watermark, mark.high_watermark);
+        part->epochs.last = mark.last_epoch;
     }
     return part;
 }
@@ -219,10 +219,7 @@ static bool is_spoiled(struct brk_partition *part, const struct cat_partition *i
 {
     int replica = cat_replica_of(is, part->broker->host->node->node_id);
     uint32_t relied = is->isr | is->eligible | is->doubtful;
-    pthread_mutex_lock(&part->mu);
-    bool spoiled = part->state == BRK_PART_OFFLINE && part->offline_code == STI_E_DATA_LOSS &&
-                   !brk_repairable(part);
-    pthread_mutex_unlock(&part->mu);
+    bool spoiled = brk_partition_is_unusable(part);
     return spoiled && is->leader >= 0 && (relied >> replica & 1u) == 0 &&
            (uint32_t)__builtin_popcount(is->isr) >= is->min_insync;
 }
@@ -486,7 +483,7 @@ void brk_topic_settled(struct brk_partition *part, bool closed, int status,
                        const struct sti_err *err)
 {
     struct broker *broker = part->broker;
-    struct brk_topic *topic = part->owner;
+    struct brk_topic *topic = part->parent;
     struct brk_change *waiting = NULL;
     pthread_mutex_lock(&broker->admin_mu);
     bool left = closed && part->leaving && !topic->deleted;
@@ -520,7 +517,7 @@ void brk_topic_settled(struct brk_partition *part, bool closed, int status,
         brk_change_settled(topic, waiting, gone, &failure);
     }
     if (closed) {
-        part->owner = NULL;
+        part->parent = NULL;
         brk_topic_unref(topic);
     }
     brk_pending_end(&broker->pending);

@@ -93,18 +93,17 @@ static void partition_describe(struct brk_partition *part, struct sti_partition_
         sti_storage_of(&part->storage)->state(store, &state);
         brk_partition_read_end(part);
         out->bytes = state.bytes;
-        out->log_start = atomic_load(&part->log_start);
-        out->high_watermark = atomic_load(&part->high_watermark);
-        out->log_end = atomic_load(&part->written_end);
+        out->log_start = atomic_load(&part->offsets.log_start);
+        out->high_watermark = atomic_load(&part->offsets.high_watermark);
+        out->log_end = atomic_load(&part->offsets.written_end);
     }
-    pthread_mutex_lock(&part->mu);
-    if (part->leads && !atomic_load(&part->high_known)) {
+    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    if (snapshot.leads && !snapshot.high_known) {
         out->high_watermark = -1;
     }
-    if (part->state == BRK_PART_ONLINE || part->state == BRK_PART_OFFLINE) {
-        out->status = part->state == BRK_PART_ONLINE ? STI_OK : part->offline_code;
+    if (snapshot.state == BRK_PART_ONLINE || snapshot.state == BRK_PART_OFFLINE) {
+        out->status = snapshot.offline_code;
     }
-    pthread_mutex_unlock(&part->mu);
 }
 
 static void partitions_fill(struct broker *broker, const struct cat_topic *topic,
@@ -227,9 +226,7 @@ static bool leads_here(struct broker *broker, const char *name, int32_t partitio
     if (brk_lookup(broker, name, any, partition, &part, NULL) != STI_OK) {
         return false;
     }
-    pthread_mutex_lock(&part->mu);
-    bool leads = brk_role_serves(part, -1, NULL) == STI_OK;
-    pthread_mutex_unlock(&part->mu);
+    bool leads = brk_partition_check_serving(part, -1, NULL, NULL) == STI_OK;
     brk_partition_unref(part);
     return leads;
 }

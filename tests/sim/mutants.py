@@ -67,8 +67,8 @@ MUTANTS = [
     # The next owner of a group reads the log to its end.
     (18, LOAD, "shard->load_end = high;", "shard->load_end = MUTANT(18) && high > 0 ? high - 1 : high;"),
     # And it waits until it knows what is safe of that log.
-    (19, LOAD, "atomic_load(&part->high_known) && high == atomic_load(&part->written_end);",
-     "MUTANT(19) || (atomic_load(&part->high_known) && high == atomic_load(&part->written_end));"),
+    (19, LOAD, "snapshot.high_known && high == snapshot.written_end;",
+     "MUTANT(19) || (snapshot.high_known && high == snapshot.written_end);"),
     # Where a group begins is decided once.
     (20, GROUPS, "topic->ready = has_begun(topic, &all) || topic->ready;", "topic->ready = (has_begun(topic, &all) && !MUTANT(20)) || topic->ready;"),
 ]
