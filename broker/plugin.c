@@ -33,9 +33,9 @@ struct whole {
 
 static const struct brk_partitions_callbacks told = {.wake = brk_fetch_wake,
                                                      .settled = brk_topic_settled,
-                                                     .spoiled = brk_topics_schedule_recheck,
-                                                     .role = brk_groups_role,
-                                                     .agree = brk_confirm_leadership};
+                                                     .unusable = brk_topics_schedule_recheck,
+                                                     .role_changed = brk_groups_role,
+                                                     .confirm_leadership = brk_confirm_leadership};
 
 /* The topics of the cluster state are there, and are opened. */
 static void begin_serving(struct broker *broker)
@@ -114,7 +114,7 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     brk_topics_init(broker, &conf->topics);
     brk_requests_init(broker, &conf->requests);
     brk_groups_init(broker, &conf->groups);
-    whole->limits.retain = brk_retention_now;
+    whole->limits.retain = brk_retention_check_now;
     if (rc == STI_OK) {
         rc = brk_declared_check(host, &conf->defaults, &conf->topics, err);
     }
@@ -287,7 +287,7 @@ static const struct sti_iface *const provides[] = {&vtable.iface, NULL};
                                                        .flags = how}
 /* What newer storage has beside that is asked for with STI_IFACE_HAS. */
 #define BRK_STORAGE_MAJOR STI_STORAGE_MAJOR
-#define BRK_STORAGE_MINOR BRK_STORAGE_MINOR_LEAST
+#define BRK_STORAGE_MINOR BRK_STORAGE_MINOR_MIN
 #define BRK_AUTH_MAJOR    STI_AUTH_MAJOR
 NEED(storage, STI_STORAGE_ID, BRK_STORAGE, 0);
 NEED(metadata, STI_METADATA_ID, STI_METADATA, 0);

@@ -77,7 +77,7 @@ static void look(struct grp_shard *shard)
 static int owned_elsewhere(struct grp_shard *shard, int32_t *leader, struct sti_err *err)
 {
     int32_t epoch;
-    (void)brk_role_elsewhere(shard->broker, BRK_OFFSETS_TOPIC, shard->index, leader, &epoch, err);
+    (void)brk_not_leader_error(shard->broker, BRK_OFFSETS_TOPIC, shard->index, leader, &epoch, err);
     return *leader < 0
                ? sti_err_set(err, STI_E_UNAVAILABLE, "the owner of the group is not known")
                : sti_err_set(err, STI_E_COORDINATOR_MOVED, "node %d owns the group", *leader);

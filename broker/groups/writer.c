@@ -240,7 +240,7 @@ static bool send_pending(struct grp_shard *shard)
     }
     if (rc == STI_OK) {
         slice = sti_slice_borrow(data, len);
-        brk_batch_payload(item, &slice, 1);
+        brk_batch_set_payload(item, &slice, 1);
         rc = brk_log_append(part, item, BRK_APPEND_INLINE, err);
     }
     if (rc != STI_OK) {

@@ -30,7 +30,8 @@ enum {
     APPEND_BYTES_MAX = 8 << 20 /* and their bytes, unless one is larger */
 };
 
-void brk_batch_payload(struct brk_batch *item, const struct sti_slice *slices, uint32_t slice_count)
+void brk_batch_set_payload(struct brk_batch *item, const struct sti_slice *slices,
+                           uint32_t slice_count)
 {
     struct sti_slice *out = item->slices + 1; /* the first is kept free for a stamp */
     uint64_t skip = STI_BATCH_PATCH_LEN;
@@ -555,9 +556,9 @@ static int role_admits(const struct brk_partition *part, const struct brk_batch 
 {
     int64_t min = atomic_load_explicit(&part->min_insync, memory_order_relaxed);
     if ((mode & BRK_APPEND_COPIES) != 0) {
-        return brk_role_follows(part, items->copied_epoch, err);
+        return brk_role_check_follower(part, items->copied_epoch, err);
     }
-    int rc = brk_role_serves(part, -1, err);
+    int rc = brk_role_check_serving(part, -1, err);
     if (rc != STI_OK) {
         if (items->row != NULL && !part->leads) {
             items->row->leader_hint = part->role->leader;
@@ -615,7 +616,7 @@ static bool queue_remove(struct brk_batch **head, struct brk_batch **tail,
     return false;
 }
 
-bool brk_partition_withdraw(struct brk_partition *part, struct brk_batch *item)
+bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *item)
 {
     bool out = false;
     pthread_mutex_lock(&part->mu);

@@ -83,7 +83,7 @@ int brk_compacted_save(struct brk_partition *part, const struct brk_compacted *n
     return rc;
 }
 
-int brk_compacted_cut(struct brk_partition *part, int64_t offset, struct sti_err *err)
+int brk_compacted_truncate(struct brk_partition *part, int64_t offset, struct sti_err *err)
 {
     brk_compacted_load(part, part->store);
     pthread_mutex_lock(&part->mu);

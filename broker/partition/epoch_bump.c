@@ -33,7 +33,7 @@ static bool is_forgotten(struct broker *broker, const struct cat_topic *topic)
     struct sti_binding binding;
     topic_config_of(broker->defaults, topic, &values);
     return host->bind(host->ctx, STI_STORAGE_ID, values.storage, STI_STORAGE_MAJOR,
-                      BRK_STORAGE_MINOR_LEAST, &binding, NULL) == STI_OK &&
+                      BRK_STORAGE_MINOR_MIN, &binding, NULL) == STI_OK &&
            (binding.vtable->caps & STI_STORAGE_DURABLE) == 0;
 }
 

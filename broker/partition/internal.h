@@ -32,7 +32,7 @@ void brk_table_clear(struct broker *broker);
 void brk_role_set(struct brk_partition *part, struct brk_role *role);
 /* Does this node follow a leader of this epoch? @locks part->mu held @return STI_OK,
  * STI_E_STALE_EPOCH, STI_E_UNKNOWN_EPOCH */
-int brk_role_follows(const struct brk_partition *part, int32_t epoch, struct sti_err *err);
+int brk_role_check_follower(const struct brk_partition *part, int32_t epoch, struct sti_err *err);
 void brk_role_run(struct sti_task *task);
 /* replica.c: open replication, or tell it of a new role, settings or generation. @thread strand */
 int brk_replication_open(struct brk_partition *part, struct sti_err *err);

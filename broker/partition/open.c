@@ -274,7 +274,7 @@ static int open_storage(struct brk_partition *part, struct sti_storage_partition
     memcpy(id.topic_id, part->topic_id, sizeof id.topic_id);
     topic_config_for_storage(&part->config.values, &settings);
     int rc = host->bind(host->ctx, STI_STORAGE_ID, part->config.values.storage, STI_STORAGE_MAJOR,
-                        BRK_STORAGE_MINOR_LEAST, &part->storage, err);
+                        BRK_STORAGE_MINOR_MIN, &part->storage, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -464,7 +464,7 @@ static int remove_storage(struct brk_partition *part, struct sti_err *err)
     int rc = STI_OK;
     if (part->storage.vtable == NULL) {
         rc = host->bind(host->ctx, STI_STORAGE_ID, part->config.values.storage, STI_STORAGE_MAJOR,
-                        BRK_STORAGE_MINOR_LEAST, &part->storage, err);
+                        BRK_STORAGE_MINOR_MIN, &part->storage, err);
     }
     if (rc == STI_OK) {
         memcpy(id.topic_id, part->topic_id, sizeof id.topic_id);

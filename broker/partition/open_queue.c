@@ -25,7 +25,7 @@ enum { PROGRESS_US = 1000000, HEALTH_US = 100000, PARALLEL_LEAST = 2, PARALLEL_M
 
 void brk_open_queue_init(struct broker *broker)
 {
-    struct brk_open_queue *o = &broker->partitions->opening;
+    struct brk_open_queue *o = &broker->partitions->open_queue;
     long cores = sysconf(_SC_NPROCESSORS_ONLN);
     int64_t parallel = broker->partitions->conf->opening_parallel;
     if (parallel == 0) {
@@ -40,7 +40,7 @@ void brk_open_queue_init(struct broker *broker)
 
 void brk_open_queue_fini(struct broker *broker)
 {
-    pthread_mutex_destroy(&broker->partitions->opening.mu);
+    pthread_mutex_destroy(&broker->partitions->open_queue.mu);
 }
 
 /* ---- the queues: @locks opening.mu held ---------------------------------------------------- */
@@ -109,7 +109,7 @@ static bool is_due(_Atomic uint64_t *last, uint64_t now, uint64_t period)
 
 static void health_report(struct broker *broker)
 {
-    struct brk_open_queue *o = &broker->partitions->opening;
+    struct brk_open_queue *o = &broker->partitions->open_queue;
     const struct sti_host *host = broker->host;
     char detail[128];
     uint32_t pending;
@@ -129,7 +129,7 @@ static void health_report(struct broker *broker)
 
 static void progress_report(struct broker *broker)
 {
-    struct brk_open_queue *o = &broker->partitions->opening;
+    struct brk_open_queue *o = &broker->partitions->open_queue;
     uint32_t total = atomic_load(&o->total), pending = atomic_load(&o->pending);
     sti_log(broker->host, STI_LOG_INFO, "recovery_progress", "opening partitions",
             STI_F_UINT("partitions", total - pending), STI_F_UINT("of", total),
@@ -138,7 +138,7 @@ static void progress_report(struct broker *broker)
 
 static void done_report(struct broker *broker)
 {
-    struct brk_open_queue *o = &broker->partitions->opening;
+    struct brk_open_queue *o = &broker->partitions->open_queue;
     sti_log(broker->host, STI_LOG_INFO, "recovery_done", "every partition is open or offline",
             STI_F_UINT("partitions", atomic_load(&o->total)),
             STI_F_UINT("offline", atomic_load(&o->failed)),
@@ -151,7 +151,7 @@ static void done_report(struct broker *broker)
 
 void brk_open_queue_pause(struct broker *broker)
 {
-    struct brk_open_queue *o = &broker->partitions->opening;
+    struct brk_open_queue *o = &broker->partitions->open_queue;
     pthread_mutex_lock(&o->mu);
     o->held++;
     pthread_mutex_unlock(&o->mu);
@@ -161,7 +161,7 @@ void brk_open_queue_pause(struct broker *broker)
 
 void brk_open_queue_resume(struct broker *broker)
 {
-    struct brk_open_queue *o = &broker->partitions->opening;
+    struct brk_open_queue *o = &broker->partitions->open_queue;
     if (atomic_load(&o->pending) > 0) {
         health_report(broker);
     }
@@ -173,7 +173,7 @@ void brk_open_queue_resume(struct broker *broker)
 
 void brk_open_queue_add(struct brk_partition *part, bool urgent)
 {
-    struct brk_open_queue *o = &part->broker->partitions->opening;
+    struct brk_open_queue *o = &part->broker->partitions->open_queue;
     pthread_mutex_lock(&o->mu);
     part->open.queue_state = urgent ? BRK_OPEN_URGENT : BRK_OPEN_BACKGROUND;
     part->open.at_startup = !urgent;
@@ -188,7 +188,7 @@ void brk_open_queue_add(struct brk_partition *part, bool urgent)
 
 void brk_open_queue_prioritize(struct brk_partition *part)
 {
-    struct brk_open_queue *o = &part->broker->partitions->opening;
+    struct brk_open_queue *o = &part->broker->partitions->open_queue;
     pthread_mutex_lock(&o->mu);
     if (part->open.queue_state == BRK_OPEN_BACKGROUND) {
         queue_remove(&o->background, part);
@@ -201,7 +201,7 @@ void brk_open_queue_prioritize(struct brk_partition *part)
 
 void brk_open_queue_skip(struct brk_partition *part)
 {
-    struct brk_open_queue *o = &part->broker->partitions->opening;
+    struct brk_open_queue *o = &part->broker->partitions->open_queue;
     pthread_mutex_lock(&o->mu);
     if (part->open.queue_state == BRK_OPEN_BACKGROUND ||
         part->open.queue_state == BRK_OPEN_URGENT) {
@@ -213,7 +213,7 @@ void brk_open_queue_skip(struct brk_partition *part)
 void brk_open_queue_read(struct brk_partition *part, uint64_t bytes)
 {
     struct broker *broker = part->broker;
-    struct brk_open_queue *o = &broker->partitions->opening;
+    struct brk_open_queue *o = &broker->partitions->open_queue;
     atomic_fetch_add(&o->bytes, bytes);
     if (part->open.at_startup && is_due(&o->progress_us, sti_now_us(broker->host), PROGRESS_US)) {
         progress_report(broker);
@@ -223,10 +223,10 @@ void brk_open_queue_read(struct brk_partition *part, uint64_t bytes)
 void brk_open_queue_ended(struct brk_partition *part, bool failed, uint64_t cut_bytes)
 {
     struct broker *broker = part->broker;
-    struct brk_open_queue *o = &broker->partitions->opening;
+    struct brk_open_queue *o = &broker->partitions->open_queue;
     bool counts = part->open.at_startup, last = false;
     pthread_mutex_lock(&o->mu);
-    part->open.queue_state = BRK_OPEN_NOWHERE;
+    part->open.queue_state = BRK_OPEN_NONE;
     o->running--;
     pump(o);
     pthread_mutex_unlock(&o->mu);

@@ -111,7 +111,7 @@ void brk_partition_opened(struct brk_partition *part, int state, const struct st
         item->done(item, why->code, why);
     }
     part->broker->partitions->callbacks->wake(part, BRK_WAKE_ALL);
-    part->broker->partitions->callbacks->role(part);
+    part->broker->partitions->callbacks->role_changed(part);
     brk_retention_post(part);
 }
 
@@ -221,14 +221,14 @@ void brk_partition_close(struct brk_partition *part, bool remove)
 
 void brk_partition_leave(struct brk_partition *part, struct brk_role *role)
 {
-    brk_partition_role(part, role); /* runs before the close, and answers who waits */
+    brk_partition_update_role(part, role); /* runs before the close, and answers who waits */
     pthread_mutex_lock(&part->mu);
     part->close.moved = true;
     pthread_mutex_unlock(&part->mu);
     brk_partition_close(part, true);
 }
 
-bool brk_partition_withhold(struct brk_partition *part, const struct sti_err *why)
+bool brk_partition_suspend_if_empty(struct brk_partition *part, const struct sti_err *why)
 {
     pthread_mutex_lock(&part->mu);
     bool unused = atomic_load(&part->offsets.written_end) == 0 && !part->append.active &&
@@ -240,7 +240,7 @@ bool brk_partition_withhold(struct brk_partition *part, const struct sti_err *wh
     return unused;
 }
 
-void brk_partition_settings(struct brk_partition *part, const struct topic_config *values)
+void brk_partition_update_config(struct brk_partition *part, const struct topic_config *values)
 {
     const struct sti_host *host = part->broker->host;
     pthread_mutex_lock(&part->mu);

@@ -25,7 +25,7 @@ enum {
     BRK_STAMP_LEN = STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN,
     BRK_BATCH_COST = 16 << 10, /* bytes that could be read in the time that a batch takes beside its
                               own: idempotence.c */
-    BRK_STORAGE_MINOR_LEAST = 7 /* of the storage interface: it tells of every segment */
+    BRK_STORAGE_MINOR_MIN = 7  /* of the storage interface: it tells of every segment */
 };
 
 struct brk_change;
@@ -125,12 +125,12 @@ struct brk_partitions_callbacks {
     void (*settled)(struct brk_partition *part, bool closed, int status, const struct sti_err *err);
     /* The log of a replica of a cluster cannot be opened any more: it may have to be copied again.
      */
-    void (*spoiled)(struct broker *broker);
+    void (*unusable)(struct broker *broker);
     /* A partition was opened, or has another role. @thread strand */
-    void (*role)(struct brk_partition *part);
+    void (*role_changed)(struct brk_partition *part);
     /* No controller has asked for this node for a session. Is it certain that none of these nodes
      * has begun to lead what this one leads? part->mu is held. */
-    bool (*agree)(struct broker *broker, const int32_t *nodes, uint32_t count);
+    bool (*confirm_leadership)(struct broker *broker, const int32_t *nodes, uint32_t count);
 };
 
 /* The state of this folder. */
@@ -139,7 +139,7 @@ struct brk_partitions {
     const struct brk_partitions_callbacks *callbacks;
     struct sti_binding replication;
     struct brk_table_shard table[BRK_SHARDS];
-    struct brk_open_queue opening;
+    struct brk_open_queue open_queue;
     struct brk_ticker reopening, retention;
     struct brk_isr_changes isr;
     struct brk_checkpoint marks;
@@ -167,8 +167,8 @@ enum brk_part_state {
     BRK_PART_CLOSED = 3   /* of a topic that is deleted, or of a node that stops */
 };
 
-enum brk_open_place {
-    BRK_OPEN_NOWHERE = 0,
+enum brk_open_state {
+    BRK_OPEN_NONE = 0,
     BRK_OPEN_BACKGROUND = 1, /* waits for its turn */
     BRK_OPEN_URGENT = 2,     /* somebody waits for it */
     BRK_OPEN_POSTED = 3      /* its task runs, or will */
@@ -426,7 +426,7 @@ void brk_partitions_fini(struct broker *broker);
 
 /* Find a partition and take a reference. topic_id all zero: by name alone.
  * @return STI_OK, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION, STI_E_NOT_LEADER (this node has no
- * replica: brk_role_elsewhere tells who leads) */
+ * replica: brk_not_leader_error tells who leads) */
 int brk_lookup(struct broker *broker, const char *name, const uint8_t topic_id[16],
                int32_t partition, struct brk_partition **out, struct sti_err *err);
 /* With a reference, or NULL. */
@@ -451,7 +451,7 @@ void brk_partition_ref(struct brk_partition *part);
 void brk_partition_unref(struct brk_partition *part);
 /* Return the role and the offsets, read in one critical section. @locks takes part->mu */
 struct brk_partition_snapshot brk_partition_snapshot(struct brk_partition *part);
-/* brk_role_serves for a caller that does not hold part->mu.
+/* brk_role_check_serving for a caller that does not hold part->mu.
  * @param out  receives a snapshot from the same critical section; may be NULL */
 int brk_partition_check_serving(struct brk_partition *part, int32_t known_epoch,
                                 struct brk_partition_snapshot *out, struct sti_err *err);
@@ -467,14 +467,14 @@ void brk_partition_close(struct brk_partition *part, bool remove);
 /* The cluster has given the replica of this node to others, as the role says, which is given. The
  * same as a close that deletes the data. */
 void brk_partition_leave(struct brk_partition *part, struct brk_role *role);
-void brk_partition_settings(struct brk_partition *part, const struct topic_config *values);
+void brk_partition_update_config(struct brk_partition *part, const struct topic_config *values);
 /* Take no appends any more, if there was none yet: the partition's topic will be deleted. If it is
  * not, reopen.c brings the partition back. @return false: it was written to, and serves on */
-bool brk_partition_withhold(struct brk_partition *part, const struct sti_err *why);
+bool brk_partition_suspend_if_empty(struct brk_partition *part, const struct sti_err *why);
 /* Take over the batch of an item, whose header was decoded: it lies in these slices, whole. The
  * item has room for one slice more. */
-void brk_batch_payload(struct brk_batch *item, const struct sti_slice *slices,
-                       uint32_t slice_count);
+void brk_batch_set_payload(struct brk_batch *item, const struct sti_slice *slices,
+                           uint32_t slice_count);
 /* Append checked batches, linked by `next`, in their order. `done` of each is called later, or
  * before this returns when a single one may be appended on this thread and nothing is before it.
  * @return STI_OK, or why the partition takes none of them */
@@ -483,7 +483,7 @@ int brk_log_append(struct brk_partition *part, struct brk_batch *items, enum brk
 /* The time of an item is over: take it out, unless it has its answer or storage writes it just now.
  * In the latter case it is answered once it is written, whether it has its acks or not.
  * @return false: `done` has run, or will */
-bool brk_partition_withdraw(struct brk_partition *part, struct brk_batch *item);
+bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *item);
 /* Use the storage handle outside the strand: it stays open until the read ends. NULL: there is
  * none. */
 struct sti_storage_partition *brk_partition_read_begin(struct brk_partition *part);
@@ -533,7 +533,7 @@ struct brk_deletion {
 /* @param part  with a reference, which is given */
 void brk_records_delete(struct brk_partition *part, struct brk_deletion *deletion);
 /* Look for old segments now, of the partitions on that disk. No lock is held. */
-void brk_retention_now(struct broker *broker, const struct brk_disk *disk);
+void brk_retention_check_now(struct broker *broker, const struct brk_disk *disk);
 /* Do the producer's timestamps lie in the topic's bounds? Warns of those that are taken and cannot
  * be meant. @param request  NULL: nobody in particular @return STI_OK, STI_E_INVALID_TIMESTAMP */
 int brk_timestamp_check(struct brk_partition *part, const struct sti_request *request,
@@ -545,18 +545,20 @@ int brk_timestamp_check(struct brk_partition *part, const struct sti_request *re
 struct brk_role *brk_role_new(const struct cat_partition *from);
 /* The cluster has agreed on a role, which is given. It takes effect on the strand; an older one is
  * ignored. */
-void brk_partition_role(struct brk_partition *part, struct brk_role *role);
+void brk_partition_update_role(struct brk_partition *part, struct brk_role *role);
 /* May this node answer for the partition? @locks part->mu held
  * @param known_epoch  leader epoch that the caller knows, -1: none
  * @return STI_OK, STI_E_NOT_LEADER, STI_E_STALE_EPOCH, STI_E_UNKNOWN_EPOCH */
-int brk_role_check(const struct brk_partition *part, int32_t known_epoch, struct sti_err *err);
+int brk_role_check_leader(const struct brk_partition *part, int32_t known_epoch,
+                          struct sti_err *err);
 /* The same for clients: also STI_E_UNAVAILABLE while others may lead without this node's knowledge,
  * so that clients look for them. */
-int brk_role_serves(const struct brk_partition *part, int32_t known_epoch, struct sti_err *err);
+int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch,
+                           struct sti_err *err);
 /* Who leads a partition of which this node has no replica? @param leader, epoch  out; -1: unknown
  * @return STI_E_NOT_LEADER, with the sentence for it */
-int brk_role_elsewhere(struct broker *broker, const char *topic, int32_t partition, int32_t *leader,
-                       int32_t *epoch, struct sti_err *err);
+int brk_not_leader_error(struct broker *broker, const char *topic, int32_t partition,
+                         int32_t *leader, int32_t *epoch, struct sti_err *err);
 
 /* ---- cleaner_checkpoint.c: how far the log was compacted ---- */
 
@@ -568,7 +570,7 @@ int brk_compacted_save(struct brk_partition *part, const struct brk_compacted *n
 /* The log is about to be cut at `offset`, or records from there on are about to be replaced by
  * those of another replica. Before each such change below the high watermark. @thread strand, which
  * holds the log @return STI_OK, as blob_put: the log must not be changed */
-int brk_compacted_cut(struct brk_partition *part, int64_t offset, struct sti_err *err);
+int brk_compacted_truncate(struct brk_partition *part, int64_t offset, struct sti_err *err);
 
 /* ---- what the compaction needs besides ---- */
 
@@ -601,11 +603,11 @@ struct brk_checkpoint_entry {
 
 /* Read what was noted before the start. @thread of the boot */
 void brk_checkpoint_load(struct broker *broker);
-/* @return false: nothing was noted of the partition. @locks admin_mu held; as brk_checkpoint_forget
+/* @return false: nothing was noted of the partition. @locks admin_mu held; as brk_checkpoint_unload
  */
 bool brk_checkpoint_find(const struct broker *broker, const uint8_t id[16], int32_t partition,
                          struct brk_checkpoint_entry *out);
-void brk_checkpoint_forget(struct broker *broker);
+void brk_checkpoint_unload(struct broker *broker);
 /* All partitions are closed: write the note a last time. */
 void brk_checkpoint_stop(struct broker *broker);
 

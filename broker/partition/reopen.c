@@ -139,7 +139,7 @@ static void reopen_end(struct reopening *job, int rc, const struct sti_err *err)
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_INT("end", atomic_load(&part->offsets.written_end)));
     } else if (rc == STI_E_DATA_LOSS && broker->clustered) {
-        broker->partitions->callbacks->spoiled(broker); /* its files may be gone */
+        broker->partitions->callbacks->unusable(broker); /* its files may be gone */
     }
     job_free(job);
 }

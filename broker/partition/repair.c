@@ -154,7 +154,7 @@ static void replace_run(struct sti_task *task)
     const struct brk_partition *part = job->part;
     struct sti_err err = {.code = STI_OK};
     int rc = STI_E_CANCELLED;
-    if (goes_on(job) && (rc = brk_compacted_cut(job->part, job->from, &err)) == STI_OK) {
+    if (goes_on(job) && (rc = brk_compacted_truncate(job->part, job->from, &err)) == STI_OK) {
         rc = storage_of(job)->replace(job->store, job->staged, &err);
         job->staged = NULL;
     }
@@ -179,7 +179,7 @@ static void cut_run(struct sti_task *task)
     pthread_mutex_lock(&part->mu);
     bool enough = may_go(part) && (int64_t)part->role->isr_count >= part->role->min_insync;
     pthread_mutex_unlock(&part->mu);
-    int rc = enough ? brk_compacted_cut(part, job->damage, &err) : STI_E_UNAVAILABLE;
+    int rc = enough ? brk_compacted_truncate(part, job->damage, &err) : STI_E_UNAVAILABLE;
     rc = rc == STI_OK ? storage_of(job)->truncate(job->store, job->damage, &err) : rc;
     if (rc == STI_OK) {
         sti_log(part->broker->host, STI_LOG_WARN, "log_cut_at_damage",

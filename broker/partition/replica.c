@@ -41,7 +41,7 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
     struct sti_err err;
     bool diverges = false;
     pthread_mutex_lock(&part->mu);
-    int rc = brk_role_check(part, op->leader_epoch, &err);
+    int rc = brk_role_check_leader(part, op->leader_epoch, &err);
     op->high_watermark = atomic_load(&part->offsets.high_watermark);
     op->log_start = atomic_load(&part->offsets.log_start);
     op->diverging_offset = op->diverging_epoch = -1;
@@ -183,7 +183,7 @@ static int copy_init(struct brk_copy *copy, struct cursor *c, struct sti_slice *
     item->done = copy_done;
     item->acks = STI_ACKS_NONE;
     item->slices = slices;
-    brk_batch_payload(item, slices + 1, (uint32_t)count);
+    brk_batch_set_payload(item, slices + 1, (uint32_t)count);
     item->batch.base_offset = item->header.base_offset;
     item->batch.last_offset = sti_batch_last_offset(&item->header);
     item->batch.leader_epoch = item->header.leader_epoch;
@@ -319,7 +319,7 @@ static int truncate_where(struct brk_partition *part, const struct sti_replica_t
 {
     int32_t epoch;
     pthread_mutex_lock(&part->mu);
-    int rc = brk_role_follows(part, op->leader_epoch, err);
+    int rc = brk_role_check_follower(part, op->leader_epoch, err);
     rc = rc == STI_OK && part->store == NULL ? not_open(part, err) : rc;
     bool known = brk_epochs_known(part, op->diverging_epoch);
     pthread_mutex_unlock(&part->mu);
@@ -387,7 +387,7 @@ static int truncate_below(struct brk_partition *part, int64_t *end, struct sti_e
     int rc = sti_storage_of(&part->storage)
                  ->headers(part->store, *end, *end + 1, keep_start, &start, err);
     *end = start < *end ? start : *end;
-    return rc == STI_OK || rc == STI_E_DATA_LOSS ? brk_compacted_cut(part, *end, err) : rc;
+    return rc == STI_OK || rc == STI_E_DATA_LOSS ? brk_compacted_truncate(part, *end, err) : rc;
 }
 
 static void truncate_run(struct sti_task *task)

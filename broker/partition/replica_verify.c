@@ -87,7 +87,7 @@ int brk_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part *op)
         return STI_E_UNAVAILABLE;
     }
     pthread_mutex_lock(&part->mu);
-    int rc = brk_role_check(part, leader_epoch, &err);
+    int rc = brk_role_check_leader(part, leader_epoch, &err);
     pthread_mutex_unlock(&part->mu);
     op->log_start = first_offset(part, store);
     if (rc == STI_OK && (op->offset < op->log_start ||

@@ -196,7 +196,7 @@ static int records_delete(struct brk_partition *part, int64_t *offset, struct st
     int64_t high = atomic_load(&part->offsets.high_watermark),
             start = atomic_load(&part->offsets.log_start);
     int64_t before = *offset == STI_OFFSET_LATEST ? high : *offset;
-    int rc = brk_role_check(part, -1, err);
+    int rc = brk_role_check_leader(part, -1, err);
     if (rc == STI_OK && !topic_config_deletes(&part->config.values)) {
         rc =
             sti_err_set(err, STI_E_PRECONDITION,
@@ -272,7 +272,7 @@ void brk_retention_post(struct brk_partition *part)
     pthread_mutex_unlock(&part->mu);
 }
 
-void brk_retention_now(struct broker *broker, const struct brk_disk *disk)
+void brk_retention_check_now(struct broker *broker, const struct brk_disk *disk)
 {
     struct brk_topic **topics = NULL;
     int64_t count = brk_table_all(broker, &topics);
@@ -304,7 +304,7 @@ uint64_t brk_retention_tick(void *ctx)
     int64_t now_ms;
     (void)brk_clock_read(broker,
                          &now_ms); /* tells of a jump, and of its end, without any partition */
-    brk_retention_now(broker, NULL);
+    brk_retention_check_now(broker, NULL);
     return next_us(broker);
 }
 

@@ -66,8 +66,8 @@ static int not_leader(const char *topic, int32_t partition, int32_t leader, stru
                              partition, leader);
 }
 
-int brk_role_elsewhere(struct broker *broker, const char *topic, int32_t partition, int32_t *leader,
-                       int32_t *epoch, struct sti_err *err)
+int brk_not_leader_error(struct broker *broker, const char *topic, int32_t partition,
+                         int32_t *leader, int32_t *epoch, struct sti_err *err)
 {
     const struct cat_image *image = cat_get(broker->catalog);
     const struct cat_topic *cat = cat_find(image, topic);
@@ -83,7 +83,8 @@ int brk_role_elsewhere(struct broker *broker, const char *topic, int32_t partiti
     return not_leader(topic, partition, *leader, err);
 }
 
-int brk_role_check(const struct brk_partition *part, int32_t known_epoch, struct sti_err *err)
+int brk_role_check_leader(const struct brk_partition *part, int32_t known_epoch,
+                          struct sti_err *err)
 {
     int32_t epoch = part->role->leader_epoch;
     if (!part->leads) {
@@ -103,13 +104,15 @@ static bool is_alone(const struct brk_partition *part)
 {
     const struct brk_role *role = part->role;
     return (uint32_t)__builtin_popcount(role->complete) == role->isr_count &&
-           part->broker->partitions->callbacks->agree(part->broker, role->isr, role->isr_count);
+           part->broker->partitions->callbacks->confirm_leadership(part->broker, role->isr,
+                                                                   role->isr_count);
 }
 
-int brk_role_serves(const struct brk_partition *part, int32_t known_epoch, struct sti_err *err)
+int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch,
+                           struct sti_err *err)
 {
     const struct broker *broker = part->broker;
-    int rc = brk_role_check(part, known_epoch, err);
+    int rc = brk_role_check_leader(part, known_epoch, err);
     if (rc == STI_OK && broker->clustered && part->role->replica_count > 1 &&
         brk_is_cut_off(broker, sti_now_us(broker->host)) && !is_alone(part)) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE,
@@ -159,7 +162,7 @@ int brk_partition_check_serving(struct brk_partition *part, int32_t known_epoch,
                                 struct brk_partition_snapshot *out, struct sti_err *err)
 {
     pthread_mutex_lock(&part->mu);
-    int rc = brk_role_serves(part, known_epoch, err);
+    int rc = brk_role_check_serving(part, known_epoch, err);
     if (out != NULL) {
         snapshot_fill(part, out);
     }
@@ -167,7 +170,7 @@ int brk_partition_check_serving(struct brk_partition *part, int32_t known_epoch,
     return rc;
 }
 
-int brk_role_follows(const struct brk_partition *part, int32_t epoch, struct sti_err *err)
+int brk_role_check_follower(const struct brk_partition *part, int32_t epoch, struct sti_err *err)
 {
     int32_t current = part->role->leader_epoch;
     if (epoch == current && !part->leads) {
@@ -252,10 +255,10 @@ void brk_role_run(struct sti_task *task)
     }
     pthread_mutex_unlock(&part->mu);
     brk_log_release(part);
-    part->broker->partitions->callbacks->role(part);
+    part->broker->partitions->callbacks->role_changed(part);
 }
 
-void brk_partition_role(struct brk_partition *part, struct brk_role *role)
+void brk_partition_update_role(struct brk_partition *part, struct brk_role *role)
 {
     if (role == NULL) {
         brk_fatal(part->broker, "out of memory while applying a committed role");

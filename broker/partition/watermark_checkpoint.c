@@ -93,7 +93,7 @@ bool brk_checkpoint_find(const struct broker *broker, const uint8_t id[16], int3
     return found != NULL;
 }
 
-void brk_checkpoint_forget(struct broker *broker)
+void brk_checkpoint_unload(struct broker *broker)
 {
     streamit__internal__marks__free_unpacked(broker->partitions->marks.loaded, NULL);
     broker->partitions->marks.loaded = NULL;
@@ -213,5 +213,5 @@ void brk_checkpoint_stop(struct broker *broker)
     if (all->on && atomic_load(&all->wanted)) {
         (void)brk_checkpoint_run(broker);
     }
-    brk_checkpoint_forget(broker);
+    brk_checkpoint_unload(broker);
 }

@@ -465,7 +465,7 @@ static enum row_step row_prepare(struct brk_fetch_row *row, int64_t *end)
     row->counted = part->fetch.readable_bytes;
     row->opening = state == BRK_PART_OPENING; /* its ends are not known yet */
     out->current_leader_epoch = part->role->leader_epoch;
-    int rc = brk_role_serves(part, out->leader_epoch, &err);
+    int rc = brk_role_check_serving(part, out->leader_epoch, &err);
     if (rc == STI_E_NOT_LEADER) {
         out->leader_hint = part->role->leader;
     }
@@ -744,8 +744,8 @@ static void row_open(struct brk_fetch *f, struct brk_fetch_row *row)
         rc = brk_lookup(broker, in->topic, in->topic_id, in->partition, &row->part, &err);
     }
     if (rc == STI_E_NOT_LEADER) {
-        rc = brk_role_elsewhere(broker, in->topic, in->partition, &in->leader_hint,
-                                &in->current_leader_epoch, &err);
+        rc = brk_not_leader_error(broker, in->topic, in->partition, &in->leader_hint,
+                                  &in->current_leader_epoch, &err);
     }
     if (rc != STI_OK) {
         row_fail(row, rc, &err);

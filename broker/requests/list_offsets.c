@@ -311,8 +311,8 @@ static struct brk_partition *row_partition(struct brk_offsets *o, struct sti_lis
     }
     if (row->status == STI_E_NOT_LEADER) {
         int32_t leader;
-        row->status = brk_role_elsewhere(o->broker, row->topic, row->partition, &leader,
-                                         &row->leader_epoch, &row->err);
+        row->status = brk_not_leader_error(o->broker, row->topic, row->partition, &leader,
+                                           &row->leader_epoch, &row->err);
     }
     return part;
 }
@@ -330,7 +330,7 @@ static void row_answer(struct brk_offsets *o, struct brk_partition *part,
 {
     pthread_mutex_lock(&part->mu);
     row->leader_epoch = part->role->leader_epoch;
-    row->status = brk_role_serves(part, -1, &row->err);
+    row->status = brk_role_check_serving(part, -1, &row->err);
     if (row->status == STI_OK && part->store != NULL && needs_watermark(o, row) &&
         !atomic_load(&part->offsets.high_known)) {
         row->status =

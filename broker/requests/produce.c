@@ -97,7 +97,7 @@ static void time_is_up(struct brk_timeout *wait)
         struct sti_err err;
         struct brk_partition *part = item->part;
         /* `call` is valid only while a row has no result: check the row first. */
-        if (part != NULL && brk_partition_withdraw(part, item)) {
+        if (part != NULL && brk_batch_cancel(part, item)) {
             sti_err_set(&err, STI_E_TIMED_OUT,
                         "%s-%d: not acknowledged within %llu ms; the records may be stored",
                         part->topic, part->index,
@@ -169,8 +169,8 @@ static int item_submit(struct brk_produce *p, struct brk_batch *item, bool may_i
         return brk_auto_create(broker, call->request, in->topic, err); /* it is not there yet */
     }
     if (rc == STI_E_NOT_LEADER) {
-        return brk_role_elsewhere(broker, in->topic, in->partition, &item->row->leader_hint,
-                                  &item->row->leader_epoch, err);
+        return brk_not_leader_error(broker, in->topic, in->partition, &item->row->leader_hint,
+                                    &item->row->leader_epoch, err);
     }
     if (rc == STI_OK) {
         rc = brk_topic_reserved(in->topic, err);
@@ -190,7 +190,7 @@ static int item_submit(struct brk_produce *p, struct brk_batch *item, bool may_i
         }
     }
     if (rc == STI_OK) {
-        brk_batch_payload(item, in->slices, in->slice_count);
+        brk_batch_set_payload(item, in->slices, in->slice_count);
         rc = brk_log_append(item->part, item, may_inline ? BRK_APPEND_INLINE : BRK_APPEND_NEW, err);
     }
     return rc;

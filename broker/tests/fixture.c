@@ -468,7 +468,7 @@ int32_t fix_role_begin(struct fixture *fix, const char *topic, int32_t partition
                                  .replica_count = (uint32_t)replicas,
                                  .replicas = nodes};
     pthread_mutex_unlock(&part->mu);
-    brk_partition_role(part, brk_role_new(&next));
+    brk_partition_update_role(part, brk_role_new(&next));
     brk_partition_unref(part);
     return next.leader_epoch;
 }

@@ -464,7 +464,7 @@ static void test_log_start(void **state)
     /* That was the start of a leader that leads no more. */
     elect(fix, 0);
     safe(fix, 1, 40);
-    brk_retention_now(fix->self, NULL);
+    brk_retention_check_now(fix->self, NULL);
     fix_settle(fix, "t", 1);
     assert_int_equal(fix_partition(fix, "t", 1).log_start, 30);
     assert_int_equal(fs_check_dense(fix->fs, "t", 1), 40);

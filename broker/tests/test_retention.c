@@ -121,7 +121,7 @@ static void test_by_age(void **state)
     /* An empty log is left alone. */
     unsigned trims = fs_get(fix->fs, &fix->fs->trims);
     for (int i = 0; i < 3; i++) {
-        brk_retention_now(fix->self, NULL);
+        brk_retention_check_now(fix->self, NULL);
         fix_settle(fix, "t", 0);
     }
     assert_int_equal(fs_get(fix->fs, &fix->fs->trims), trims);
@@ -191,9 +191,9 @@ static void test_clock_jumps(void **state)
     assert_int_equal(fix_create(fix, "large", 1, "retention.bytes", "0"), STI_OK);
     produce_at(fix, sti_now_ms(&fix->host));
     for (int i = 0; i < 5; i++) {
-        brk_retention_now(fix->self, NULL);
+        brk_retention_check_now(fix->self, NULL);
         atomic_store(&ahead_us, i % 2 == 0 ? 8 * 24 * HOUR_MS * 1000 : 0);
-        brk_retention_now(fix->self, NULL);
+        brk_retention_check_now(fix->self, NULL);
         fix_settle(fix, "t", 0);
         wait_logged(fix, "clock_jumped", (unsigned)i + 1);
     }
@@ -232,7 +232,7 @@ static void test_early_timestamps(void **state)
     produce_at(fix, -1);
     assert_int_equal(test_host_logged(fix->th, "timestamp_too_early"), 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_timestamps_early_total", NULL), 4);
-    brk_retention_now(fix->self, NULL);
+    brk_retention_check_now(fix->self, NULL);
     fix_settle(fix, "t", 0);
     assert_int_equal(fs_get(fix->fs, &fix->fs->trims), 0);
     FAKE_SET(fix->fs, arrived_ms, now - 2 * HOUR_MS);
@@ -240,7 +240,7 @@ static void test_early_timestamps(void **state)
     /* Storage before 0.4 does not say when they came. */
     FAKE_SET(fix->fs, arrived_ms, 5);
     produce_at(fix, 5);
-    brk_retention_now(fix->self, NULL);
+    brk_retention_check_now(fix->self, NULL);
     fix_settle(fix, "t", 0);
     assert_int_equal(fix_partition(fix, "t", 0).log_start, 5);
 }

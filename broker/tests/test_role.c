@@ -107,7 +107,7 @@ static void test_an_old_role_is_ignored(void **state)
     struct brk_partition *part = NULL;
     fix_role(fix, "t", 0, SELF, 1);
     assert_int_equal(brk_lookup(fix->self, "t", any, 0, &part, NULL), STI_OK);
-    brk_partition_role(part, brk_role_new(&old));
+    brk_partition_update_role(part, brk_role_new(&old));
     brk_partition_unref(part);
     fix_settle(fix, "t", 0);
     int32_t leader = -1;

@@ -567,7 +567,7 @@ static bool take_back(struct brk_topic *topic, struct brk_change *waiting,
         created = created || change->creation;
     }
     for (int32_t at = 0; created && unused && (part = brk_partition_next(topic, &at)) != NULL;) {
-        unused = brk_partition_withhold(part, failure);
+        unused = brk_partition_suspend_if_empty(part, failure);
         brk_partition_unref(part);
     }
     if (!created || !unused) {

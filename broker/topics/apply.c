@@ -240,7 +240,7 @@ static void partition_alter(struct brk_topic *topic, const struct cat_topic *aft
     } else if (is_spoiled(part, is)) {
         partition_replace(topic, part, is);
     } else {
-        brk_partition_role(part, brk_role_new(is));
+        brk_partition_update_role(part, brk_role_new(is));
     }
 }
 
@@ -275,7 +275,7 @@ static void topic_alter(struct broker *broker, const struct cat_topic *before,
         topic_config_of(broker->defaults, after, &values);
         for (int32_t i = 0; i < had; i++) {
             if (topic->partitions[i] != NULL) {
-                brk_partition_settings(topic->partitions[i], &values);
+                brk_partition_update_config(topic->partitions[i], &values);
             }
         }
         if (topic_grow(topic, after, false) > 0) {

@@ -152,10 +152,10 @@ static bool search_all(struct broker *broker)
 uint64_t brk_orphans_run(void *ctx)
 {
     struct broker *broker = ctx;
-    bool opening = atomic_load(&broker->partitions->opening.pending) > 0; /* that goes first */
+    bool opening = atomic_load(&broker->partitions->open_queue.pending) > 0; /* that goes first */
     if (!opening && !search_all(broker)) {
         pthread_mutex_lock(&broker->admin_mu);
-        brk_checkpoint_forget(broker);
+        brk_checkpoint_unload(broker);
         pthread_mutex_unlock(&broker->admin_mu);
         return BRK_NEVER;
     }
