@@ -55,7 +55,10 @@ FOLDER_ORDER = {
 FILE_ORDER = {
     # "broker/catalog"
 
-    # "broker/partition"
+    "broker/partition": ["state", "table", "epochs", "cleaner_checkpoint", "watermark_checkpoint", "timestamp",
+                         "producer_state", "idempotence", "open_queue", "acks", "replica_failure", "append", "role",
+                         "retention", "isr", "replica_verify", "replica", "repair", "epoch_bump", "open", "reopen",
+                         "partition", "manager"],
 
     # "broker/cluster"
 

@@ -337,16 +337,6 @@ static void append_failed(struct brk_partition *part, struct brk_batch *items, i
     }
 }
 
-void brk_append_post(struct brk_partition *part)
-{
-    const struct sti_host *host = part->broker->host;
-    if (part->append.head != NULL && !part->append.posted && !part->append.active &&
-        part->append.holds == 0) {
-        part->append.posted = true;
-        host->strand_post(host->ctx, &part->strand, &part->append.task);
-    }
-}
-
 /* End an append. `appending` becomes false last: until then no other append and no task that holds
  * the log begins. @return whether fetches wait for the new records */
 static bool append_ended(struct brk_partition *part)
@@ -363,43 +353,6 @@ static bool append_ended(struct brk_partition *part)
     brk_append_post(part);
     pthread_mutex_unlock(&part->mu);
     return wake;
-}
-
-void brk_log_hold(struct brk_partition *part, struct sti_task *task)
-{
-    const struct sti_host *host = part->broker->host;
-    struct sti_task **at = &part->append.held;
-    part->append.holds++;
-    if (!part->append.active) {
-        host->strand_post(host->ctx, &part->strand, task);
-        return;
-    }
-    while (*at != NULL) {
-        at = &(*at)->next;
-    }
-    task->next = NULL;
-    *at = task;
-}
-
-bool brk_log_try_hold(struct brk_partition *part, struct sti_task *task)
-{
-    pthread_mutex_lock(&part->mu);
-    bool open = !part->close.requested;
-    if (open) {
-        brk_log_hold(part, task);
-    }
-    pthread_mutex_unlock(&part->mu);
-    return open;
-}
-
-void brk_log_release(struct brk_partition *part)
-{
-    pthread_mutex_lock(&part->mu);
-    part->append.holds--;
-    if (part->state == BRK_PART_ONLINE) {
-        brk_append_post(part);
-    }
-    pthread_mutex_unlock(&part->mu);
 }
 
 /* The items that were taken have been appended, or have left.
@@ -537,7 +490,7 @@ static bool queue_add(struct brk_partition *part, struct brk_batch *items,
         part->append.tail = item;
     }
     if (part->state != BRK_PART_ONLINE) {
-        brk_open_queue_prioritize(part); /* brk_partition_opened goes on */
+        brk_open_queue_prioritize(part); /* open_finish goes on */
         return false;
     }
     bool enter = (mode & BRK_APPEND_INLINE) != 0 && may_enter(part, items);
@@ -633,29 +586,4 @@ bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *item)
     }
     pthread_mutex_unlock(&part->mu);
     return out;
-}
-
-void brk_batches_fail(struct brk_partition *part, struct brk_batch *items, int status,
-                      const char *why)
-{
-    struct sti_err err;
-    sti_err_set(&err, status, "%s-%d %s", part->topic, part->index, why);
-    while (items != NULL) {
-        struct brk_batch *item = items;
-        items = item->next;
-        item->done(item, status, &err);
-    }
-}
-
-struct brk_batch *brk_batches_take(struct brk_batch **head, struct brk_batch **tail,
-                                   uint32_t *count)
-{
-    struct brk_batch *first = *head;
-    *count = 0;
-    for (struct brk_batch *item = first; item != NULL; item = item->next) {
-        item->state = BRK_BATCH_DONE;
-        (*count)++;
-    }
-    *head = *tail = NULL;
-    return first;
 }

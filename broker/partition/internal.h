@@ -26,6 +26,17 @@ struct brk_copies {
     struct brk_copy rows[]; /* and their slices */
 };
 
+/* One partition on its way back. */
+struct brk_reopen {
+    struct sti_task task;
+    struct brk_partition *part; /* a reference */
+    struct brk_proposal raise;
+};
+
+/* Open storage and replication of a partition that reopen.c has closed. Frees the job.
+ * @thread strand */
+void brk_open_again(struct brk_reopen *job);
+void brk_reopen_free(struct brk_reopen *job);
 /* Let go of all topics. */
 void brk_table_clear(struct broker *broker);
 /* The role is `role` now, which is given. @locks part->mu held */
@@ -37,6 +48,7 @@ void brk_role_run(struct sti_task *task);
 /* replica.c: open replication, or tell it of a new role, settings or generation. @thread strand */
 int brk_replication_open(struct brk_partition *part, struct sti_err *err);
 void brk_replication_notify(struct brk_partition *part);
+struct sti_replication_role brk_replication_role(struct brk_partition *part);
 /* Find the batches in slices, which are borrowed, and check them. *out is malloc'ed.
  * @return STI_OK, STI_E_CORRUPT_BATCH, STI_E_NO_MEMORY */
 int brk_copies_new(const struct sti_slice *from, uint32_t from_count, struct brk_copies **out);
@@ -77,12 +89,6 @@ void brk_batches_fail(struct brk_partition *part, struct brk_batch *items, int s
 void brk_acks_add(struct brk_partition *part, struct brk_batch *items);
 /* Answer every written item whose acks are reached. No lock is held. */
 void brk_acks_resolve(struct brk_partition *part);
-/* Take the storage handle away from readers. @return false: reads are under way, and the last one
- * posts close_task again. @thread strand, close_task */
-bool brk_partition_reads_end(struct brk_partition *part);
-/* The partition was opened, or cannot be: rows that waited for it are appended, or fail with `why`.
- * @thread strand; after a raised epoch (reopen.c) that of the metadata plugin */
-void brk_partition_opened(struct brk_partition *part, int state, const struct sti_err *why);
 /* open_queue.c: which partition is opened when. No lock but opening.mu is taken, which is a leaf.
  */
 void brk_open_queue_init(struct broker *broker);
@@ -98,9 +104,6 @@ void brk_open_queue_ended(struct brk_partition *part, bool failed, uint64_t cut_
 /* open.c: the coming and going of partitions, on their strands. They return true when the task's
  * last reference was dropped. */
 void brk_open_run(struct sti_task *task);
-/* Open storage and replication of a partition in the state OPENING, and say how that went. The
- * caller goes on with brk_partition_opened. @thread strand */
-int brk_open_storage(struct brk_partition *part, struct sti_err *err);
 void brk_close_run(struct sti_task *task);
 void brk_settings_run(struct sti_task *task);
 /* The state changed; counts offline ones. @locks part->mu held */
@@ -119,9 +122,6 @@ void brk_partition_fail_acks(struct brk_partition *part, int status, const char 
 uint64_t brk_reopen_run(void *ctx);
 /* A partition went offline: look after it. Any thread, under any lock of the broker. */
 void brk_reopen_ask(struct broker *broker);
-/* Raise the leader epoch of a partition that is being opened above `lost_epoch`, and then call
- * brk_partition_opened. @return STI_OK; STI_E_NO_MEMORY: nothing follows @thread strand */
-int brk_reopen_raise(struct brk_partition *part, struct sti_err *err);
 /* An attempt to bring a partition back has ended: the next one has to wait, longer after each
  * failure. @locks part->mu held */
 void brk_reopen_pause(struct brk_partition *part, bool failed);

@@ -18,7 +18,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "broker/catalog/image.h"
+#include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
 
 /* An offline partition, and why it is offline. /ready shows the first one. */
@@ -88,40 +88,6 @@ void brk_offline_report(struct broker *broker)
     } while (offline != atomic_load(&broker->partitions->offline));
 }
 
-int brk_partition_closed_error(const struct brk_partition *part, struct sti_err *err)
-{
-    return part->close.moved
-               ? sti_err_set(err, part->leads ? STI_E_NOT_LEADER : STI_E_UNAVAILABLE,
-                             "%s-%d was moved to other nodes", part->topic, part->index)
-           : part->close.remove
-               ? sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %s is being deleted", part->topic)
-               : sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is closed: this node is stopping",
-                             part->topic, part->index);
-}
-
-void brk_partition_set_offline_reason(struct brk_partition *part, const struct sti_err *why)
-{
-    part->health.offline_code = why->code;
-    if (part->health.offline_reason == NULL && why->code != STI_OK) {
-        part->health.offline_reason =
-            malloc(sizeof *part->health.offline_reason); /* without memory the code has to do */
-    }
-    if (part->health.offline_reason != NULL) {
-        *part->health.offline_reason = *why;
-    }
-}
-
-void brk_partition_offline_reason(const struct brk_partition *part, struct sti_err *out)
-{
-    sti_err_clear(out);
-    if (part->health.offline_reason != NULL) {
-        *out = *part->health.offline_reason;
-    } else if (part->health.offline_code != STI_OK) {
-        sti_err_set(out, part->health.offline_code, "%s-%d is offline: %s", part->topic,
-                    part->index, sti_status_text(part->health.offline_code));
-    }
-}
-
 void brk_partition_set_state(struct brk_partition *part, int state, const struct sti_err *why)
 {
     bool was = part->state == BRK_PART_OFFLINE, is = state == BRK_PART_OFFLINE;
@@ -180,7 +146,7 @@ static void on_failed(void *ctx, const struct sti_err *err)
     if (part->state == BRK_PART_ONLINE) {
         brk_partition_set_state(part, BRK_PART_OFFLINE, &why);
     } else if (part->state == BRK_PART_OPENING && !part->health.damaged) {
-        brk_partition_set_offline_reason(part, &why); /* brk_partition_opened goes by it */
+        brk_partition_set_offline_reason(part, &why); /* open_finish goes by it */
     }
     pthread_mutex_unlock(&part->mu);
     sti_log(part->broker->host, STI_LOG_ERROR, "partition_poisoned", why.msg,
@@ -205,7 +171,7 @@ static void on_damaged(void *ctx, const struct sti_err *err)
     if (first && part->state == BRK_PART_ONLINE) {
         brk_partition_set_state(part, BRK_PART_OFFLINE, &why);
     } else if (first && part->state == BRK_PART_OPENING) {
-        brk_partition_set_offline_reason(part, &why); /* brk_partition_opened goes by it */
+        brk_partition_set_offline_reason(part, &why); /* open_finish goes by it */
     }
     pthread_mutex_unlock(&part->mu);
     sti_log(part->broker->host, STI_LOG_ERROR, "partition_offline", why.msg,
@@ -405,16 +371,139 @@ static int open_all(struct brk_partition *part, struct sti_storage_state *state,
     return rc;
 }
 
-int brk_open_storage(struct brk_partition *part, struct sti_err *err)
+static void open_finish(struct brk_partition *part, int state, const struct sti_err *why)
 {
+    struct brk_batch *failed = NULL;
+    uint32_t count;
+    bool poisoned = false;
+    pthread_mutex_lock(&part->mu);
+    if (part->state == BRK_PART_OPENING) {
+        struct sti_err found;
+        brk_partition_offline_reason(part, &found);
+        brk_partition_set_state(part, state, why);
+        if (state != BRK_PART_ONLINE) {
+            failed = brk_batches_take(&part->append.head, &part->append.tail, &count);
+        }
+        brk_append_post(part);
+        poisoned = part->health.poisoned;
+        if (state == BRK_PART_ONLINE && (part->health.damaged || poisoned)) {
+            /* Found between the two; the queue gets it. */
+            brk_partition_set_state(part, BRK_PART_OFFLINE, &found);
+        }
+        if (part->health.records_lost) {
+            brk_fault_post(part);
+        }
+    }
+    pthread_mutex_unlock(&part->mu);
+    if (poisoned) {
+        brk_reopen_ask(part->broker);
+    }
+    while (failed != NULL) {
+        struct brk_batch *item = failed;
+        failed = item->next;
+        item->done(item, why->code, why);
+    }
+    part->broker->partitions->callbacks->wake(part, BRK_WAKE_ALL);
+    part->broker->partitions->callbacks->role_changed(part);
+    brk_retention_post(part);
+}
+
+void brk_reopen_free(struct brk_reopen *job)
+{
+    struct brk_partition *part = job->part;
+    free(job);
+    pthread_mutex_lock(&part->mu);
+    part->health.reopen_posted = false;
+    pthread_mutex_unlock(&part->mu);
+    brk_partition_unref(part);
+}
+
+/* It was opened, or not: what waits for it goes on. The job ends. */
+static void reopen_end(struct brk_reopen *job, int rc, const struct sti_err *err)
+{
+    struct brk_partition *part = job->part;
+    struct broker *broker = part->broker;
+    pthread_mutex_lock(&part->mu);
+    part->health.unsaved = rc == STI_OK ? part->health.poisoned : part->health.unsaved;
+    brk_reopen_pause(part, rc != STI_OK);
+    pthread_mutex_unlock(&part->mu);
+    open_finish(part, rc == STI_OK ? BRK_PART_ONLINE : BRK_PART_OFFLINE, err);
+    brk_offline_report(broker);
+    if (rc == STI_OK) {
+        sti_metric_add(broker->metrics.reopened, 1);
+        sti_log(broker->host, STI_LOG_INFO, "partition_reopened", "the partition is online again",
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+                STI_F_INT("end", atomic_load(&part->offsets.written_end)));
+    } else if (rc == STI_E_DATA_LOSS && broker->clustered) {
+        broker->partitions->callbacks->unusable(broker); /* its files may be gone */
+    }
+    brk_reopen_free(job);
+}
+
+/* @thread of the metadata plugin */
+static void raise_done(struct brk_proposal *raise, int status, const struct sti_err *err)
+{
+    struct brk_reopen *job = STI_CONTAINER_OF(raise, struct brk_reopen, raise);
+    struct sti_err why = *err;
+    if (status == STI_OK) {
+        pthread_mutex_lock(&job->part->mu);
+        job->part->health.records_lost = false; /* the cluster knows */
+        pthread_mutex_unlock(&job->part->mu);
+    } else {
+        (void)sti_err_wrap(&why, status, "%s-%d: its leader epoch could not be raised",
+                           job->part->topic, job->part->index);
+    }
+    reopen_end(job, status, &why);
+}
+
+/* Records are lost that could be read, or that replicas may have: new ones need another epoch. In a
+ * cluster another replica may lead it. */
+static void raise_begin(struct brk_reopen *job)
+{
+    struct brk_partition *part = job->part;
+    int32_t by = part->epochs.lost - part->role->leader_epoch + 1;
+    size_t len = 0;
+    uint8_t *command = part->broker->clustered
+                           ? brk_fault_encode(part, part->role->partition_epoch, true, &len)
+                           : cat_encode_recovered(part->topic_id, by, &len);
+    job->raise.done = raise_done;
+    brk_propose(part->broker, &job->raise, STI_PROPOSAL_FREES_SPACE, command, len);
+}
+
+static int open_bump_epoch(struct brk_partition *part, struct sti_err *err)
+{
+    struct brk_reopen *job = calloc(1, sizeof *job);
+    if (job == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "%s-%d: out of memory", part->topic, part->index);
+    }
+    job->part = part;
+    brk_partition_ref(part);
+    pthread_mutex_lock(&part->mu);
+    part->health.reopen_posted = true;
+    pthread_mutex_unlock(&part->mu);
+    brk_reopen_ask(part->broker); /* in case the command fails */
+    raise_begin(job);
+    return STI_OK;
+}
+
+void brk_open_again(struct brk_reopen *job)
+{
+    struct brk_partition *part = job->part;
     struct sti_storage_state state = {.struct_size = sizeof state};
-    sti_err_clear(err);
-    int rc = open_all(part, &state, err);
+    struct sti_err err;
+    sti_err_clear(&err);
+    int rc = open_all(part, &state, &err);
     if (rc == STI_OK) {
         (void)epoch_compare(part, false);
     }
-    open_report(part, rc, &state, err);
-    return rc;
+    open_report(part, rc, &state, &err);
+    bool lost = part->broker->clustered ? part->health.records_lost && part->leads
+                                        : part->epochs.lost >= part->role->leader_epoch;
+    if (rc == STI_OK && lost) {
+        raise_begin(job);
+    } else {
+        reopen_end(job, rc, &err);
+    }
 }
 
 void brk_open_run(struct sti_task *task)
@@ -432,10 +521,10 @@ void brk_open_run(struct sti_task *task)
         rc = open_all(part, &state, &err);
     }
     bool raising = rc == STI_OK && epoch_compare(part, broker->partitions->raising.all);
-    rc = raising ? brk_reopen_raise(part, &err) : rc;
+    rc = raising ? open_bump_epoch(part, &err) : rc;
     open_report(part, rc, &state, &err);
     if (!raising || rc != STI_OK) {
-        brk_partition_opened(part, rc == STI_OK ? BRK_PART_ONLINE : BRK_PART_OFFLINE, &err);
+        open_finish(part, rc == STI_OK ? BRK_PART_ONLINE : BRK_PART_OFFLINE, &err);
     }
     if (rc != STI_OK && rc != STI_E_CANCELLED) {
         brk_reopen_ask(broker);
@@ -446,6 +535,37 @@ void brk_open_run(struct sti_task *task)
 }
 
 /* ---- closing ------------------------------------------------------------------------------- */
+
+static bool stop_reads(struct brk_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    part->close.store = part->store != NULL ? part->store : part->close.store;
+    part->store = NULL;
+    part->close.waits_for_reads = part->reads > 0;
+    bool ended = !part->close.waits_for_reads;
+    pthread_mutex_unlock(&part->mu);
+    return ended;
+}
+
+void brk_partition_fail_all(struct brk_partition *part, bool closed)
+{
+    uint32_t count;
+    pthread_mutex_lock(&part->mu);
+    struct brk_batch *queued = brk_batches_take(&part->append.head, &part->append.tail, &count);
+    bool moved = part->close.moved, remove = part->close.remove && !moved;
+    pthread_mutex_unlock(&part->mu);
+    if (closed || remove) { /* with a move the new role has answered them */
+        brk_partition_fail_acks(part, remove ? STI_E_UNKNOWN_TOPIC : STI_E_TIMED_OUT,
+                                remove ? "is being deleted"
+                                       : "was closed before the acknowledgement, since this node "
+                                         "is stopping; the records may be stored");
+    }
+    brk_batches_fail(part, queued, remove ? STI_E_UNKNOWN_TOPIC : STI_E_UNAVAILABLE,
+                     remove  ? "is being deleted"
+                     : moved ? "was moved to other nodes"
+                             : "is closed: this node is stopping");
+    part->broker->partitions->callbacks->wake(part, BRK_WAKE_ALL);
+}
 
 static void close_report(struct brk_partition *part, int rc, const struct sti_err *err)
 {
@@ -480,7 +600,7 @@ void brk_close_run(struct sti_task *task)
     struct sti_err err;
     int rc = STI_OK;
     sti_err_clear(&err);
-    if (!brk_partition_reads_end(part)) {
+    if (!stop_reads(part)) {
         return; /* the last read posts this task again */
     }
     brk_producers_close(part);

@@ -7,64 +7,6 @@
 
 #include "broker/partition/internal.h"
 
-/* ---- references ---------------------------------------------------------------------------- */
-
-void brk_partition_ref(struct brk_partition *part)
-{
-    atomic_fetch_add_explicit(&part->refs, 1, memory_order_relaxed);
-}
-
-void brk_partition_unref(struct brk_partition *part)
-{
-    if (atomic_fetch_sub_explicit(&part->refs, 1, memory_order_acq_rel) == 1) {
-        free(part->role);
-        free(part->next_role);
-        pthread_mutex_destroy(&part->mu);
-        free(part->topic);
-        free(part->epochs.table);
-        free(part->health.offline_reason);
-        free(part->config.next);
-        free(part);
-    }
-}
-
-/* ---- reading beside the strand ------------------------------------------------------------- */
-
-struct sti_storage_partition *brk_partition_read_begin(struct brk_partition *part)
-{
-    pthread_mutex_lock(&part->mu);
-    struct sti_storage_partition *store = part->store;
-    if (store != NULL) {
-        part->reads++;
-    }
-    pthread_mutex_unlock(&part->mu);
-    return store;
-}
-
-void brk_partition_read_end(struct brk_partition *part)
-{
-    pthread_mutex_lock(&part->mu);
-    if (--part->reads == 0 && part->close.waits_for_reads) {
-        const struct sti_host *host = part->broker->host;
-        part->close.waits_for_reads = false;
-        host->strand_post(host->ctx, &part->strand, &part->close.task);
-    }
-    pthread_mutex_unlock(&part->mu);
-}
-
-bool brk_partition_reads_end(struct brk_partition *part)
-{
-    pthread_mutex_lock(&part->mu);
-    part->close.store = part->store != NULL ? part->store : part->close.store;
-    part->store = NULL;
-    part->close.waits_for_reads = part->reads > 0;
-    bool ended = !part->close.waits_for_reads;
-    pthread_mutex_unlock(&part->mu);
-    return ended;
-}
-
-/* ---- opening and closing -------------------------------------------------------------------- */
-
 void brk_partition_drain(struct brk_partition *part)
 {
     struct brk_batch *items = NULL;
@@ -78,69 +20,10 @@ void brk_partition_drain(struct brk_partition *part)
     part->broker->partitions->callbacks->wake(part, BRK_WAKE_ALL);
 }
 
-void brk_partition_opened(struct brk_partition *part, int state, const struct sti_err *why)
-{
-    struct brk_batch *failed = NULL;
-    uint32_t count;
-    bool poisoned = false;
-    pthread_mutex_lock(&part->mu);
-    if (part->state == BRK_PART_OPENING) {
-        struct sti_err found;
-        brk_partition_offline_reason(part, &found);
-        brk_partition_set_state(part, state, why);
-        if (state != BRK_PART_ONLINE) {
-            failed = brk_batches_take(&part->append.head, &part->append.tail, &count);
-        }
-        brk_append_post(part);
-        poisoned = part->health.poisoned;
-        if (state == BRK_PART_ONLINE && (part->health.damaged || poisoned)) {
-            /* Found between the two; the queue gets it. */
-            brk_partition_set_state(part, BRK_PART_OFFLINE, &found);
-        }
-        if (part->health.records_lost) {
-            brk_fault_post(part);
-        }
-    }
-    pthread_mutex_unlock(&part->mu);
-    if (poisoned) {
-        brk_reopen_ask(part->broker);
-    }
-    while (failed != NULL) {
-        struct brk_batch *item = failed;
-        failed = item->next;
-        item->done(item, why->code, why);
-    }
-    part->broker->partitions->callbacks->wake(part, BRK_WAKE_ALL);
-    part->broker->partitions->callbacks->role_changed(part);
-    brk_retention_post(part);
-}
-
-void brk_partition_fail_all(struct brk_partition *part, bool closed)
-{
-    uint32_t count;
-    pthread_mutex_lock(&part->mu);
-    struct brk_batch *queued = brk_batches_take(&part->append.head, &part->append.tail, &count);
-    bool moved = part->close.moved, remove = part->close.remove && !moved;
-    pthread_mutex_unlock(&part->mu);
-    if (closed || remove) { /* with a move the new role has answered them */
-        brk_partition_fail_acks(part, remove ? STI_E_UNKNOWN_TOPIC : STI_E_TIMED_OUT,
-                                remove ? "is being deleted"
-                                       : "was closed before the acknowledgement, since this node "
-                                         "is stopping; the records may be stored");
-    }
-    brk_batches_fail(part, queued, remove ? STI_E_UNKNOWN_TOPIC : STI_E_UNAVAILABLE,
-                     remove  ? "is being deleted"
-                     : moved ? "was moved to other nodes"
-                             : "is closed: this node is stopping");
-    part->broker->partitions->callbacks->wake(part, BRK_WAKE_ALL);
-}
-
 static void fail_run(struct sti_task *task)
 {
     brk_partition_fail_all(STI_CONTAINER_OF(task, struct brk_partition, close.fail_task), false);
 }
-
-/* ---- making and posting -------------------------------------------------------------------- */
 
 /* What any thread looks at. */
 static void values_publish(struct brk_partition *part, const struct topic_config *values)

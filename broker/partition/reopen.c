@@ -14,17 +14,7 @@
  */
 #include <stdlib.h>
 
-#include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
-
-enum { TRIES_MAX = 20 }; /* doublings */
-
-/* One partition on its way back. */
-struct reopening {
-    struct sti_task task;
-    struct brk_partition *part; /* a reference */
-    struct brk_proposal raise;
-};
 
 /* Is it one that reading again may bring back? @locks part->mu held */
 static bool may_return(const struct brk_partition *part)
@@ -48,19 +38,6 @@ static bool may_return(const struct brk_partition *part)
         return true;
     default:
         return false;
-    }
-}
-
-/* When to look the next time. */
-static uint64_t next_us(const struct broker *broker)
-{
-    return sti_now_us(broker->host) + (uint64_t)broker->partitions->conf->reopen_min_ms * 1000u;
-}
-
-void brk_reopen_ask(struct broker *broker)
-{
-    if (broker->partitions->conf->reopen_min_ms > 0) {
-        brk_ticker_schedule(&broker->partitions->reopening, next_us(broker));
     }
 }
 
@@ -101,113 +78,14 @@ static void let_go(struct brk_partition *part)
     }
 }
 
-static void job_free(struct reopening *job)
-{
-    struct brk_partition *part = job->part;
-    free(job);
-    pthread_mutex_lock(&part->mu);
-    part->health.reopen_posted = false;
-    pthread_mutex_unlock(&part->mu);
-    brk_partition_unref(part);
-}
-
-void brk_reopen_pause(struct brk_partition *part, bool failed)
-{
-    const struct brk_partitions_conf *conf = part->broker->partitions->conf;
-    uint32_t tries = part->health.retries < TRIES_MAX ? part->health.retries + 1u : TRIES_MAX;
-    uint64_t pause_ms = (uint64_t)conf->reopen_min_ms << tries;
-    uint64_t most_ms = (uint64_t)conf->reopen_max_ms;
-    part->health.retries = failed ? (uint8_t)tries : 0;
-    part->health.retry_us =
-        sti_now_us(part->broker->host) + (pause_ms < most_ms ? pause_ms : most_ms) * 1000u;
-}
-
-/* It was opened, or not: what waits for it goes on. The job ends. */
-static void reopen_end(struct reopening *job, int rc, const struct sti_err *err)
-{
-    struct brk_partition *part = job->part;
-    struct broker *broker = part->broker;
-    pthread_mutex_lock(&part->mu);
-    part->health.unsaved = rc == STI_OK ? part->health.poisoned : part->health.unsaved;
-    brk_reopen_pause(part, rc != STI_OK);
-    pthread_mutex_unlock(&part->mu);
-    brk_partition_opened(part, rc == STI_OK ? BRK_PART_ONLINE : BRK_PART_OFFLINE, err);
-    brk_offline_report(broker);
-    if (rc == STI_OK) {
-        sti_metric_add(broker->metrics.reopened, 1);
-        sti_log(broker->host, STI_LOG_INFO, "partition_reopened", "the partition is online again",
-                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
-                STI_F_INT("end", atomic_load(&part->offsets.written_end)));
-    } else if (rc == STI_E_DATA_LOSS && broker->clustered) {
-        broker->partitions->callbacks->unusable(broker); /* its files may be gone */
-    }
-    job_free(job);
-}
-
-/* @thread of the metadata plugin */
-static void raise_done(struct brk_proposal *raise, int status, const struct sti_err *err)
-{
-    struct reopening *job = STI_CONTAINER_OF(raise, struct reopening, raise);
-    struct sti_err why = *err;
-    if (status == STI_OK) {
-        pthread_mutex_lock(&job->part->mu);
-        job->part->health.records_lost = false; /* the cluster knows */
-        pthread_mutex_unlock(&job->part->mu);
-    } else {
-        (void)sti_err_wrap(&why, status, "%s-%d: its leader epoch could not be raised",
-                           job->part->topic, job->part->index);
-    }
-    reopen_end(job, status, &why);
-}
-
-/* Records are lost that could be read, or that replicas may have: new ones need another epoch. In a
- * cluster another replica may lead it. */
-static void raise_begin(struct reopening *job)
-{
-    struct brk_partition *part = job->part;
-    int32_t by = part->epochs.lost - part->role->leader_epoch + 1;
-    size_t len = 0;
-    uint8_t *command = part->broker->clustered
-                           ? brk_fault_encode(part, part->role->partition_epoch, true, &len)
-                           : cat_encode_recovered(part->topic_id, by, &len);
-    job->raise.done = raise_done;
-    brk_propose(part->broker, &job->raise, STI_PROPOSAL_FREES_SPACE, command, len);
-}
-
-int brk_reopen_raise(struct brk_partition *part, struct sti_err *err)
-{
-    struct reopening *job = calloc(1, sizeof *job);
-    if (job == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "%s-%d: out of memory", part->topic, part->index);
-    }
-    job->part = part;
-    brk_partition_ref(part);
-    pthread_mutex_lock(&part->mu);
-    part->health.reopen_posted = true;
-    pthread_mutex_unlock(&part->mu);
-    brk_reopen_ask(part->broker); /* in case the command fails */
-    raise_begin(job);
-    return STI_OK;
-}
-
 static void reopen_run(struct sti_task *task)
 {
-    struct reopening *job = STI_CONTAINER_OF(task, struct reopening, task);
-    struct brk_partition *part = job->part;
-    struct broker *broker = part->broker;
-    if (!begin(part)) {
-        job_free(job);
-        return;
-    }
-    struct sti_err err;
-    let_go(part);
-    int rc = brk_open_storage(part, &err);
-    bool lost = broker->clustered ? part->health.records_lost && part->leads
-                                  : part->epochs.lost >= part->role->leader_epoch;
-    if (rc == STI_OK && lost) {
-        raise_begin(job);
+    struct brk_reopen *job = STI_CONTAINER_OF(task, struct brk_reopen, task);
+    if (begin(job->part)) {
+        let_go(job->part);
+        brk_open_again(job);
     } else {
-        reopen_end(job, rc, &err);
+        brk_reopen_free(job);
     }
 }
 
@@ -221,7 +99,7 @@ static bool partition_post(struct brk_partition *part, bool raised)
     bool useful = raised || part->store == NULL;
     bool due = wanted && useful && !part->health.reopen_posted &&
                sti_now_us(host) >= part->health.retry_us;
-    struct reopening *job = due ? calloc(1, sizeof *job) : NULL;
+    struct brk_reopen *job = due ? calloc(1, sizeof *job) : NULL;
     if (job != NULL) {
         job->task.run = reopen_run;
         job->part = part;
@@ -265,7 +143,8 @@ static bool post_all(struct broker *broker)
 uint64_t brk_reopen_run(void *ctx)
 {
     struct broker *broker = ctx;
-    return post_all(broker) ? next_us(broker) : BRK_NEVER;
+    uint64_t delay_us = (uint64_t)broker->partitions->conf->reopen_min_ms * 1000u;
+    return post_all(broker) ? sti_now_us(broker->host) + delay_us : BRK_NEVER;
 }
 
 void brk_reopen_stop(struct broker *broker)

@@ -528,37 +528,10 @@ static const struct sti_replication_ops ops = {
     .digest = brk_digest,
 };
 
-/* What replication is told now. `role` stays while the strand is busy with the caller. */
-static struct sti_replication_role role_now(struct brk_partition *part)
-{
-    const struct brk_role *role = part->role;
-    pthread_mutex_lock(&part->mu);
-    bool idle = !part->leads && part->state == BRK_PART_OFFLINE; /* replica_failure.c says why */
-    struct sti_replication_role out = {.struct_size = sizeof out,
-                                       .generation = part->offsets.generation,
-                                       .node = part->broker->host->node->node_id,
-                                       .leader = idle ? -1 : role->leader,
-                                       .leader_epoch = role->leader_epoch,
-                                       .partition_epoch = role->partition_epoch,
-                                       .replicas = role->replicas,
-                                       .isr = role->isr,
-                                       .replica_count = role->replica_count,
-                                       .isr_count = role->isr_count,
-                                       .min_insync = part->role->min_insync,
-                                       .last_epoch = part->epochs.last,
-                                       .log_start = atomic_load(&part->offsets.log_start),
-                                       .written_end = atomic_load(&part->offsets.written_end),
-                                       .synced_end = atomic_load(&part->offsets.synced_end),
-                                       .high_watermark = atomic_load(&part->offsets.high_watermark),
-                                       .durable_ends = atomic_load(&part->config.durable)};
-    pthread_mutex_unlock(&part->mu);
-    return out;
-}
-
 int brk_replication_open(struct brk_partition *part, struct sti_err *err)
 {
     struct broker *broker = part->broker;
-    struct sti_replication_role role = role_now(part);
+    struct sti_replication_role role = brk_replication_role(part);
     struct sti_replication_open args = {.struct_size = sizeof args,
                                         .partition = part->index,
                                         .topic = part->topic,
@@ -576,13 +549,4 @@ int brk_replication_open(struct brk_partition *part, struct sti_err *err)
         brk_replication_notify(part); /* what was synced meanwhile */
     }
     return rc;
-}
-
-void brk_replication_notify(struct brk_partition *part)
-{
-    if (part->repl != NULL) {
-        struct sti_replication_role role = role_now(part);
-        sti_replication_of(&part->broker->partitions->replication)->role(part->repl, &role);
-        brk_acks_resolve(part);
-    }
 }

@@ -16,9 +16,7 @@
  * that nothing that replication has found out in an older one moves the high watermark.
  */
 #include <stdlib.h>
-#include <string.h>
 
-#include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
 
 struct brk_role *brk_role_new(const struct cat_partition *from)
@@ -58,129 +56,6 @@ void brk_role_set(struct brk_partition *part, struct brk_role *role)
     }
 }
 
-static int not_leader(const char *topic, int32_t partition, int32_t leader, struct sti_err *err)
-{
-    return leader < 0
-               ? sti_err_set(err, STI_E_NOT_LEADER, "%s-%d has no leader now", topic, partition)
-               : sti_err_set(err, STI_E_NOT_LEADER, "%s-%d: node %d leads it, not this one", topic,
-                             partition, leader);
-}
-
-int brk_not_leader_error(struct broker *broker, const char *topic, int32_t partition,
-                         int32_t *leader, int32_t *epoch, struct sti_err *err)
-{
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *cat = cat_find(image, topic);
-    *leader = *epoch = -1;
-    if (cat != NULL && partition < cat->partition_count) {
-        *leader = cat->partitions[partition].leader;
-        *epoch = cat->partitions[partition].leader_epoch;
-    }
-    cat_unref(image);
-    if (*leader == broker->host->node->node_id) {
-        *leader = -1; /* the table and the cluster state are not one moment */
-    }
-    return not_leader(topic, partition, *leader, err);
-}
-
-int brk_role_check_leader(const struct brk_partition *part, int32_t known_epoch,
-                          struct sti_err *err)
-{
-    int32_t epoch = part->role->leader_epoch;
-    if (!part->leads) {
-        return not_leader(part->topic, part->index, part->role->leader, err);
-    }
-    if (known_epoch < 0 || known_epoch == epoch) {
-        return STI_OK;
-    }
-    return sti_err_set(err, known_epoch < epoch ? STI_E_STALE_EPOCH : STI_E_UNKNOWN_EPOCH,
-                       "%s-%d: the request has leader epoch %d, the current one is %d", part->topic,
-                       part->index, known_epoch, epoch);
-}
-
-/* Without contact to the controller a leader goes on as long as nobody else can lead: the other
- * in-sync replicas know of no other leader, and no replica is eligible. */
-static bool is_alone(const struct brk_partition *part)
-{
-    const struct brk_role *role = part->role;
-    return (uint32_t)__builtin_popcount(role->complete) == role->isr_count &&
-           part->broker->partitions->callbacks->confirm_leadership(part->broker, role->isr,
-                                                                   role->isr_count);
-}
-
-int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch,
-                           struct sti_err *err)
-{
-    const struct broker *broker = part->broker;
-    int rc = brk_role_check_leader(part, known_epoch, err);
-    if (rc == STI_OK && broker->clustered && part->role->replica_count > 1 &&
-        brk_is_cut_off(broker, sti_now_us(broker->host)) && !is_alone(part)) {
-        rc = sti_err_set(err, STI_E_UNAVAILABLE,
-                         "%s-%d: this node has lost contact to the cluster, and another one may be "
-                         "the leader now",
-                         part->topic, part->index);
-    }
-    return rc;
-}
-
-static void snapshot_fill(const struct brk_partition *part, struct brk_partition_snapshot *out)
-{
-    const struct brk_role *role = part->role;
-    *out = (struct brk_partition_snapshot){
-        .state = part->state,
-        .offline_code = part->state == BRK_PART_OFFLINE ? part->health.offline_code : STI_OK,
-        .readable = part->store != NULL,
-        .poisoned = part->health.poisoned,
-        .closing = part->close.requested,
-        .leads = part->leads,
-        .high_known = atomic_load(&part->offsets.high_known),
-        .leader = role->leader,
-        .leader_epoch = role->leader_epoch,
-        .partition_epoch = role->partition_epoch,
-        .min_insync = role->min_insync,
-        .last_epoch = part->epochs.last,
-        .isr_count = role->isr_count,
-        .isr_count_min = part->isr_count_min,
-        .replica_count = role->replica_count,
-        .log_start = atomic_load(&part->offsets.log_start),
-        .high_watermark = atomic_load(&part->offsets.high_watermark),
-        .written_end = atomic_load(&part->offsets.written_end),
-        .compacted = part->compaction.progress};
-    memcpy(out->replicas, role->replicas, role->replica_count * sizeof role->replicas[0]);
-}
-
-struct brk_partition_snapshot brk_partition_snapshot(struct brk_partition *part)
-{
-    struct brk_partition_snapshot snapshot;
-    pthread_mutex_lock(&part->mu);
-    snapshot_fill(part, &snapshot);
-    pthread_mutex_unlock(&part->mu);
-    return snapshot;
-}
-
-int brk_partition_check_serving(struct brk_partition *part, int32_t known_epoch,
-                                struct brk_partition_snapshot *out, struct sti_err *err)
-{
-    pthread_mutex_lock(&part->mu);
-    int rc = brk_role_check_serving(part, known_epoch, err);
-    if (out != NULL) {
-        snapshot_fill(part, out);
-    }
-    pthread_mutex_unlock(&part->mu);
-    return rc;
-}
-
-int brk_role_check_follower(const struct brk_partition *part, int32_t epoch, struct sti_err *err)
-{
-    int32_t current = part->role->leader_epoch;
-    if (epoch == current && !part->leads) {
-        return STI_OK;
-    }
-    return sti_err_set(err, epoch <= current ? STI_E_STALE_EPOCH : STI_E_UNKNOWN_EPOCH,
-                       "%s-%d does not follow a leader of epoch %d: the current epoch is %d",
-                       part->topic, part->index, epoch, current);
-}
-
 /* ---- a change ------------------------------------------------------------------------------ */
 
 /* Answer requests that a leader took which leads no more. No lock is held. */
@@ -207,7 +82,7 @@ static void leader_ends(struct brk_partition *part, bool led, struct brk_batch *
     const struct brk_role *role = part->role;
     struct sti_err err;
     if (led) {
-        (void)not_leader(part->topic, part->index, role->leader, &err);
+        (void)brk_role_check_leader(part, -1, &err);
     } else {
         sti_err_set(&err, STI_E_STALE_EPOCH, "%s-%d: a new leader epoch has begun", part->topic,
                     part->index);

@@ -18,8 +18,6 @@
 #include "broker/partition/internal.h"
 #include "streamit/internal/cluster.pb-c.h"
 
-enum { WRITE_MS = 5000 };
-
 static const char note_name[] = "watermarks";
 
 /* ---- after a start ------------------------------------------------------------------------- */
@@ -195,15 +193,6 @@ uint64_t brk_checkpoint_run(void *ctx)
     }
     all->failed = rc != STI_OK;
     return BRK_NEVER;
-}
-
-void brk_checkpoint_schedule(struct broker *broker)
-{
-    struct brk_checkpoint *all = &broker->partitions->marks;
-    if (!atomic_load_explicit(&all->wanted, memory_order_relaxed) &&
-        !atomic_exchange(&all->wanted, true)) {
-        brk_ticker_schedule(&all->ticker, sti_now_us(broker->host) + WRITE_MS * UINT64_C(1000));
-    }
 }
 
 void brk_checkpoint_stop(struct broker *broker)

@@ -1,0 +1,323 @@
+/* state.c -- the basic operations on a partition, which all other files of this folder use.
+ *
+ * Nothing here calls storage or replication. Work for later files is only posted or scheduled.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/catalog/catalog.h"
+#include "broker/partition/internal.h"
+
+enum {
+    RETRIES_MAX = 20,          /* the retry delay doubles at most this often */
+    CHECKPOINT_DELAY_MS = 5000 /* from a change to the next watermark checkpoint */
+};
+
+/* ---- references and reads -------------------------------------------------------------------- */
+
+void brk_partition_ref(struct brk_partition *part)
+{
+    atomic_fetch_add_explicit(&part->refs, 1, memory_order_relaxed);
+}
+
+void brk_partition_unref(struct brk_partition *part)
+{
+    if (atomic_fetch_sub_explicit(&part->refs, 1, memory_order_acq_rel) == 1) {
+        free(part->role);
+        free(part->next_role);
+        pthread_mutex_destroy(&part->mu);
+        free(part->topic);
+        free(part->epochs.table);
+        free(part->health.offline_reason);
+        free(part->config.next);
+        free(part);
+    }
+}
+
+struct sti_storage_partition *brk_partition_read_begin(struct brk_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    struct sti_storage_partition *store = part->store;
+    if (store != NULL) {
+        part->reads++;
+    }
+    pthread_mutex_unlock(&part->mu);
+    return store;
+}
+
+void brk_partition_read_end(struct brk_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    if (--part->reads == 0 && part->close.waits_for_reads) {
+        const struct sti_host *host = part->broker->host;
+        part->close.waits_for_reads = false;
+        host->strand_post(host->ctx, &part->strand, &part->close.task);
+    }
+    pthread_mutex_unlock(&part->mu);
+}
+
+/* ---- errors ---------------------------------------------------------------------------------- */
+
+int brk_partition_closed_error(const struct brk_partition *part, struct sti_err *err)
+{
+    return part->close.moved
+               ? sti_err_set(err, part->leads ? STI_E_NOT_LEADER : STI_E_UNAVAILABLE,
+                             "%s-%d was moved to other nodes", part->topic, part->index)
+           : part->close.remove
+               ? sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %s is being deleted", part->topic)
+               : sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is closed: this node is stopping",
+                             part->topic, part->index);
+}
+
+void brk_partition_set_offline_reason(struct brk_partition *part, const struct sti_err *why)
+{
+    part->health.offline_code = why->code;
+    if (part->health.offline_reason == NULL && why->code != STI_OK) {
+        part->health.offline_reason =
+            malloc(sizeof *part->health.offline_reason); /* without memory the code has to do */
+    }
+    if (part->health.offline_reason != NULL) {
+        *part->health.offline_reason = *why;
+    }
+}
+
+void brk_partition_offline_reason(const struct brk_partition *part, struct sti_err *out)
+{
+    sti_err_clear(out);
+    if (part->health.offline_reason != NULL) {
+        *out = *part->health.offline_reason;
+    } else if (part->health.offline_code != STI_OK) {
+        sti_err_set(out, part->health.offline_code, "%s-%d is offline: %s", part->topic,
+                    part->index, sti_status_text(part->health.offline_code));
+    }
+}
+
+/* ---- role checks and snapshots --------------------------------------------------------------- */
+
+static int not_leader(const char *topic, int32_t partition, int32_t leader, struct sti_err *err)
+{
+    return leader < 0
+               ? sti_err_set(err, STI_E_NOT_LEADER, "%s-%d has no leader now", topic, partition)
+               : sti_err_set(err, STI_E_NOT_LEADER, "%s-%d: node %d leads it, not this one", topic,
+                             partition, leader);
+}
+
+int brk_not_leader_error(struct broker *broker, const char *topic, int32_t partition,
+                         int32_t *leader, int32_t *epoch, struct sti_err *err)
+{
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_topic *cat = cat_find(image, topic);
+    *leader = *epoch = -1;
+    if (cat != NULL && partition < cat->partition_count) {
+        *leader = cat->partitions[partition].leader;
+        *epoch = cat->partitions[partition].leader_epoch;
+    }
+    cat_unref(image);
+    if (*leader == broker->host->node->node_id) {
+        *leader = -1; /* the table and the cluster state are not one moment */
+    }
+    return not_leader(topic, partition, *leader, err);
+}
+
+int brk_role_check_leader(const struct brk_partition *part, int32_t known_epoch,
+                          struct sti_err *err)
+{
+    int32_t epoch = part->role->leader_epoch;
+    if (!part->leads) {
+        return not_leader(part->topic, part->index, part->role->leader, err);
+    }
+    if (known_epoch < 0 || known_epoch == epoch) {
+        return STI_OK;
+    }
+    return sti_err_set(err, known_epoch < epoch ? STI_E_STALE_EPOCH : STI_E_UNKNOWN_EPOCH,
+                       "%s-%d: the request has leader epoch %d, the current one is %d", part->topic,
+                       part->index, known_epoch, epoch);
+}
+
+/* Without contact to the controller a leader goes on as long as nobody else can lead: the other
+ * in-sync replicas know of no other leader, and no replica is eligible. */
+static bool is_alone(const struct brk_partition *part)
+{
+    const struct brk_role *role = part->role;
+    return (uint32_t)__builtin_popcount(role->complete) == role->isr_count &&
+           part->broker->partitions->callbacks->confirm_leadership(part->broker, role->isr,
+                                                                   role->isr_count);
+}
+
+int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch,
+                           struct sti_err *err)
+{
+    const struct broker *broker = part->broker;
+    int rc = brk_role_check_leader(part, known_epoch, err);
+    if (rc == STI_OK && broker->clustered && part->role->replica_count > 1 &&
+        brk_is_cut_off(broker, sti_now_us(broker->host)) && !is_alone(part)) {
+        rc = sti_err_set(err, STI_E_UNAVAILABLE,
+                         "%s-%d: this node has lost contact to the cluster, and another one may be "
+                         "the leader now",
+                         part->topic, part->index);
+    }
+    return rc;
+}
+
+int brk_role_check_follower(const struct brk_partition *part, int32_t epoch, struct sti_err *err)
+{
+    int32_t current = part->role->leader_epoch;
+    if (epoch == current && !part->leads) {
+        return STI_OK;
+    }
+    return sti_err_set(err, epoch <= current ? STI_E_STALE_EPOCH : STI_E_UNKNOWN_EPOCH,
+                       "%s-%d does not follow a leader of epoch %d: the current epoch is %d",
+                       part->topic, part->index, epoch, current);
+}
+
+static void snapshot_fill(const struct brk_partition *part, struct brk_partition_snapshot *out)
+{
+    const struct brk_role *role = part->role;
+    *out = (struct brk_partition_snapshot){
+        .state = part->state,
+        .offline_code = part->state == BRK_PART_OFFLINE ? part->health.offline_code : STI_OK,
+        .readable = part->store != NULL,
+        .poisoned = part->health.poisoned,
+        .closing = part->close.requested,
+        .leads = part->leads,
+        .high_known = atomic_load(&part->offsets.high_known),
+        .leader = role->leader,
+        .leader_epoch = role->leader_epoch,
+        .partition_epoch = role->partition_epoch,
+        .min_insync = role->min_insync,
+        .last_epoch = part->epochs.last,
+        .isr_count = role->isr_count,
+        .isr_count_min = part->isr_count_min,
+        .replica_count = role->replica_count,
+        .log_start = atomic_load(&part->offsets.log_start),
+        .high_watermark = atomic_load(&part->offsets.high_watermark),
+        .written_end = atomic_load(&part->offsets.written_end),
+        .compacted = part->compaction.progress};
+    memcpy(out->replicas, role->replicas, role->replica_count * sizeof role->replicas[0]);
+}
+
+struct brk_partition_snapshot brk_partition_snapshot(struct brk_partition *part)
+{
+    struct brk_partition_snapshot snapshot;
+    pthread_mutex_lock(&part->mu);
+    snapshot_fill(part, &snapshot);
+    pthread_mutex_unlock(&part->mu);
+    return snapshot;
+}
+
+int brk_partition_check_serving(struct brk_partition *part, int32_t known_epoch,
+                                struct brk_partition_snapshot *out, struct sti_err *err)
+{
+    pthread_mutex_lock(&part->mu);
+    int rc = brk_role_check_serving(part, known_epoch, err);
+    if (out != NULL) {
+        snapshot_fill(part, out);
+    }
+    pthread_mutex_unlock(&part->mu);
+    return rc;
+}
+
+/* ---- the append queue ------------------------------------------------------------------------ */
+
+void brk_append_post(struct brk_partition *part)
+{
+    const struct sti_host *host = part->broker->host;
+    if (part->append.head != NULL && !part->append.posted && !part->append.active &&
+        part->append.holds == 0) {
+        part->append.posted = true;
+        host->strand_post(host->ctx, &part->strand, &part->append.task);
+    }
+}
+
+void brk_log_hold(struct brk_partition *part, struct sti_task *task)
+{
+    const struct sti_host *host = part->broker->host;
+    struct sti_task **at = &part->append.held;
+    part->append.holds++;
+    if (!part->append.active) {
+        host->strand_post(host->ctx, &part->strand, task);
+        return;
+    }
+    while (*at != NULL) {
+        at = &(*at)->next;
+    }
+    task->next = NULL;
+    *at = task;
+}
+
+bool brk_log_try_hold(struct brk_partition *part, struct sti_task *task)
+{
+    pthread_mutex_lock(&part->mu);
+    bool open = !part->close.requested;
+    if (open) {
+        brk_log_hold(part, task);
+    }
+    pthread_mutex_unlock(&part->mu);
+    return open;
+}
+
+void brk_log_release(struct brk_partition *part)
+{
+    pthread_mutex_lock(&part->mu);
+    part->append.holds--;
+    if (part->state == BRK_PART_ONLINE) {
+        brk_append_post(part);
+    }
+    pthread_mutex_unlock(&part->mu);
+}
+
+struct brk_batch *brk_batches_take(struct brk_batch **head, struct brk_batch **tail,
+                                   uint32_t *count)
+{
+    struct brk_batch *first = *head;
+    *count = 0;
+    for (struct brk_batch *item = first; item != NULL; item = item->next) {
+        item->state = BRK_BATCH_DONE;
+        (*count)++;
+    }
+    *head = *tail = NULL;
+    return first;
+}
+
+void brk_batches_fail(struct brk_partition *part, struct brk_batch *items, int status,
+                      const char *why)
+{
+    struct sti_err err;
+    sti_err_set(&err, status, "%s-%d %s", part->topic, part->index, why);
+    while (items != NULL) {
+        struct brk_batch *item = items;
+        items = item->next;
+        item->done(item, status, &err);
+    }
+}
+
+/* ---- background work ------------------------------------------------------------------------- */
+
+void brk_reopen_ask(struct broker *broker)
+{
+    uint64_t delay_us = (uint64_t)broker->partitions->conf->reopen_min_ms * 1000u;
+    if (delay_us > 0) {
+        brk_ticker_schedule(&broker->partitions->reopening, sti_now_us(broker->host) + delay_us);
+    }
+}
+
+void brk_reopen_pause(struct brk_partition *part, bool failed)
+{
+    const struct brk_partitions_conf *conf = part->broker->partitions->conf;
+    uint32_t tries = part->health.retries < RETRIES_MAX ? part->health.retries + 1u : RETRIES_MAX;
+    uint64_t pause_ms = (uint64_t)conf->reopen_min_ms << tries;
+    uint64_t most_ms = (uint64_t)conf->reopen_max_ms;
+    part->health.retries = failed ? (uint8_t)tries : 0;
+    part->health.retry_us =
+        sti_now_us(part->broker->host) + (pause_ms < most_ms ? pause_ms : most_ms) * 1000u;
+}
+
+void brk_checkpoint_schedule(struct broker *broker)
+{
+    struct brk_checkpoint *all = &broker->partitions->marks;
+    if (!atomic_load_explicit(&all->wanted, memory_order_relaxed) &&
+        !atomic_exchange(&all->wanted, true)) {
+        brk_ticker_schedule(&all->ticker,
+                            sti_now_us(broker->host) + CHECKPOINT_DELAY_MS * UINT64_C(1000));
+    }
+}
