@@ -1,10 +1,16 @@
 # libstreamit, the C client library.
-add_library(streamit_client SHARED client.c tls.c login.c timer.c call.c request.c wire.c topic.c partitioner.c producer.c
+add_library(client_objects OBJECT client.c tls.c login.c timer.c call.c request.c wire.c topic.c partitioner.c producer.c
   producer_retry.c producer_stream.c consumer.c consumer_stream.c assignment.c member.c commit.c
   admin.c admin_cluster.c admin_groups.c admin_access.c)
+target_include_directories(client_objects PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}" "${CMAKE_CURRENT_SOURCE_DIR}/include")
+target_link_libraries(client_objects PUBLIC streamit_flags lib_base streamit_proto streamit_grpc streamit_batch PkgConfig::CRYPTO)
+# The same objects as an archive, for tests that call private functions.
+add_library(client_code STATIC EXCLUDE_FROM_ALL)
+target_link_libraries(client_code PUBLIC client_objects)
+
+add_library(streamit_client SHARED)
 target_include_directories(streamit_client PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}/include")
-target_link_libraries(streamit_client PRIVATE streamit_flags lib_base streamit_proto streamit_grpc PkgConfig::CRYPTO
-  PUBLIC streamit_sdk streamit_batch)
+target_link_libraries(streamit_client PRIVATE client_objects PUBLIC streamit_sdk streamit_batch)
 set_target_properties(streamit_client PROPERTIES OUTPUT_NAME streamit VERSION 1.0.0 SOVERSION 1
   INSTALL_RPATH "$ORIGIN")
 install(TARGETS streamit_client LIBRARY DESTINATION "${CMAKE_INSTALL_LIBDIR}")
@@ -12,14 +18,8 @@ install(DIRECTORY include/streamit DESTINATION "${CMAKE_INSTALL_INCLUDEDIR}")
 configure_file(streamit.pc.in streamit.pc @ONLY)
 install(FILES "${CMAKE_CURRENT_BINARY_DIR}/streamit.pc" DESTINATION "${CMAKE_INSTALL_LIBDIR}/pkgconfig")
 
-streamit_unit_test(test_client_wire tests/test_wire.c wire.c call.c request.c client.c timer.c topic.c partitioner.c
-  admin.c tls.c login.c
-  LINK PkgConfig::CRYPTO streamit_proto streamit_grpc streamit_batch)
-target_include_directories(test_client_wire PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}"
-  "${CMAKE_CURRENT_SOURCE_DIR}/include")
-
-streamit_unit_test(test_client_assignment tests/test_assignment.c assignment.c)
-target_include_directories(test_client_assignment PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}")
+streamit_unit_test(test_client_wire tests/test_wire.c LINK client_code)
+streamit_unit_test(test_client_assignment tests/test_assignment.c LINK client_code)
 
 # The library on a string, for tests that drive it from outside: tests/integration/test_client.py.
 add_executable(client_driver tests/client_driver.c)

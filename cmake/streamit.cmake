@@ -101,11 +101,25 @@ else()
   target_compile_definitions(streamit_flags INTERFACE STREAMIT_FAULTS=0)
 endif()
 
-# streamit_plugin(NAME SOURCES... [LINK libraries...]): build/lib/streamit/NAME.so, which exports one symbol.
+# streamit_plugin(NAME plugin.c SOURCES... [LINK libraries...]): build/lib/streamit/NAME.so, which exports one symbol.
+#
+# Tests share its objects through two more targets. NAME_code has all sources except plugin.c. NAME_linked adds plugin.c with the
+# descriptor renamed to sti_plugin_NAME, for a program that contains several plugins.
 function(streamit_plugin name)
   cmake_parse_arguments(ARG "" "" "LINK" ${ARGN})
-  add_library(${name} MODULE ${ARG_UNPARSED_ARGUMENTS})
-  target_link_libraries(${name} PRIVATE streamit_flags ${ARG_LINK} lib_base)
+  list(REMOVE_ITEM ARG_UNPARSED_ARGUMENTS plugin.c)
+  set(code streamit_flags ${ARG_LINK} lib_base)
+  if(ARG_UNPARSED_ARGUMENTS)
+    add_library(${name}_code STATIC ${ARG_UNPARSED_ARGUMENTS})
+    target_link_libraries(${name}_code PUBLIC ${code})
+    set(code ${name}_code)
+  endif()
+  add_library(${name}_linked STATIC EXCLUDE_FROM_ALL plugin.c)
+  target_link_libraries(${name}_linked PUBLIC ${code})
+  target_compile_definitions(${name}_linked PRIVATE sti_plugin=sti_plugin_${name})
+
+  add_library(${name} MODULE plugin.c)
+  target_link_libraries(${name} PRIVATE ${code})
   set_target_properties(${name} PROPERTIES PREFIX "" LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_PLUGIN_DIR}"
     INSTALL_RPATH "$ORIGIN/..")
   if(NOT STREAMIT_SANITIZED)

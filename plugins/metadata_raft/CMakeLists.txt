@@ -5,18 +5,11 @@ if(RAFT_VERSION VERSION_LESS 0.22.1)
     "bookworm-backports (tools/install-deps.sh does)")
 endif()
 
-set(metadata_raft_core bytes.c engine.c bootstrap.c io.c journal.c links.c fsm.c members.c message.c proposals.c recover.c voters.c)
-streamit_plugin(metadata_raft plugin.c ${metadata_raft_core} LINK lib_metadata_log PkgConfig::RAFT Threads::Threads)
+streamit_plugin(metadata_raft plugin.c bytes.c engine.c bootstrap.c io.c journal.c links.c fsm.c members.c message.c proposals.c recover.c voters.c
+  LINK lib_metadata_log PkgConfig::RAFT Threads::Threads)
 
-# Several instances in one process, each plugin with a descriptor of its own name.
-add_library(metadata_raft_tested STATIC EXCLUDE_FROM_ALL plugin.c ${metadata_raft_core})
-target_compile_definitions(metadata_raft_tested PRIVATE sti_plugin=sti_plugin_metadata_raft)
-target_link_libraries(metadata_raft_tested PRIVATE streamit_flags PUBLIC streamit_sdk lib_metadata_log PkgConfig::RAFT)
-set(network "${PROJECT_SOURCE_DIR}/plugins/peer_sim")
-add_library(metadata_raft_network STATIC EXCLUDE_FROM_ALL "${network}/plugin.c" "${network}/network.c" "${network}/link.c")
-target_compile_definitions(metadata_raft_network PRIVATE sti_plugin=sti_plugin_peer_sim)
-target_link_libraries(metadata_raft_network PRIVATE streamit_flags PUBLIC streamit_sdk lib_peer)
+# Several instances in one process.
 streamit_unit_test(test_metadata_raft_cluster tests/test_cluster.c tests/cluster.c
-  LINK metadata_raft_tested metadata_raft_network streamit_test_host streamit_virtual_host)
+  LINK metadata_raft_linked peer_sim_linked streamit_test_host streamit_virtual_host)
 streamit_unit_test(test_metadata_raft_journal tests/test_journal.c
-  LINK metadata_raft_tested metadata_faults lib_metadata_log streamit_test_host)
+  LINK metadata_raft_linked metadata_faults lib_metadata_log streamit_test_host)

@@ -1,11 +1,11 @@
-set(metrics_prom_core server.c console_http.c connections.c tls_proxy.c pages.c exposition.c process.c text.c)
 set(console_dir "${PROJECT_SOURCE_DIR}/lib/console")
 set_source_files_properties(pages.c PROPERTIES COMPILE_DEFINITIONS "MPR_CONSOLE_DIR=\"${console_dir}\""
   OBJECT_DEPENDS "${console_dir}/console.html;${console_dir}/console.css;${console_dir}/console.js")
-streamit_plugin(metrics_prom plugin.c ${metrics_prom_core} LINK PkgConfig::MICROHTTPD lib_console lib_tls m)
+streamit_plugin(metrics_prom plugin.c server.c console_http.c connections.c tls_proxy.c pages.c exposition.c process.c text.c
+  LINK PkgConfig::MICROHTTPD lib_console lib_tls m)
 
 foreach(name pages server console)
   streamit_unit_test(test_metrics_prom_${name} tests/test_${name}.c tests/fake_host.c tests/promtext.c
-    ${metrics_prom_core} LINK streamit_test_host PkgConfig::MICROHTTPD lib_console lib_tls m)
+    LINK metrics_prom_code streamit_test_host)
   target_include_directories(test_metrics_prom_${name} PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}")
 endforeach()

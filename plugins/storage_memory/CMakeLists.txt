@@ -1,8 +1,7 @@
-set(storage_memory_sources plugin.c partition.c chunk.c log.c)
-streamit_plugin(storage_memory ${storage_memory_sources} LINK streamit_batch streamit_engine)
+streamit_plugin(storage_memory plugin.c partition.c chunk.c log.c LINK streamit_batch streamit_engine)
 
-add_library(storage_memory_tested STATIC EXCLUDE_FROM_ALL ${storage_memory_sources})
-target_link_libraries(storage_memory_tested PUBLIC streamit_flags lib_base streamit_batch streamit_engine)
+add_library(storage_memory_tested STATIC EXCLUDE_FROM_ALL plugin.c)
+target_link_libraries(storage_memory_tested PUBLIC storage_memory_code)
 target_include_directories(storage_memory_tested PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")
 
 # The rules of the interface are proved by conformance; here is what only this engine promises.

@@ -1,8 +1,5 @@
 # Each fuzzer twice: in an ordinary build it runs the kept corpus as a test; with -DSTREAMIT_FUZZ=ON (clang) it is a
 # libFuzzer program. `ninja fuzzers` builds them all; tests/fuzz/run.sh runs them.
-file(GLOB metadata_local_sources "${PROJECT_SOURCE_DIR}/plugins/metadata_local/*.c"
-  "${PROJECT_SOURCE_DIR}/lib/metadata_log/*.c")
-
 add_custom_target(fuzzers)
 
 # WORLD: it runs a plugin, in a world of its own (world.c).
@@ -35,18 +32,14 @@ streamit_fuzzer(files SOURCES "${PROJECT_SOURCE_DIR}/broker/partition/producer_s
 streamit_fuzzer(groups SOURCES "${PROJECT_SOURCE_DIR}/broker/groups/group.c" "${PROJECT_SOURCE_DIR}/broker/groups/records.c"
   LINK streamit_batch INCLUDE "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(storage WORLD LINK storage_mmap_tested streamit_batch)
-streamit_fuzzer(metadata WORLD SOURCES ${metadata_local_sources} LINK streamit_batch streamit_engine
+streamit_fuzzer(metadata WORLD SOURCES "${PROJECT_SOURCE_DIR}/plugins/metadata_local/plugin.c" LINK metadata_local_code
   INCLUDE "${PROJECT_SOURCE_DIR}/plugins/metadata_local")
-file(GLOB auth_sources "${PROJECT_SOURCE_DIR}/plugins/auth_acl/*.c" "${PROJECT_SOURCE_DIR}/broker/catalog/*.c")
-streamit_fuzzer(auth WORLD SOURCES ${auth_sources} LINK streamit_engine streamit_proto_internal lib_base PkgConfig::NETTLE
+file(GLOB auth_sources "${PROJECT_SOURCE_DIR}/plugins/auth_acl/plugin.c" "${PROJECT_SOURCE_DIR}/broker/catalog/*.c")
+streamit_fuzzer(auth WORLD SOURCES ${auth_sources} LINK auth_acl_code streamit_proto_internal
   INCLUDE "${PROJECT_SOURCE_DIR}/plugins/auth_acl" "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(config LINK streamit_kernel)
 streamit_fuzzer(wire LINK grpc_services)
 streamit_fuzzer(http2 LINK lib_http2 PkgConfig::NGHTTP2 INCLUDE "${PROJECT_SOURCE_DIR}/lib/http2")
 target_link_options(fuzz_http2 PRIVATE -Wl,--wrap=connect)
-set(client "${PROJECT_SOURCE_DIR}/client")
-streamit_fuzzer(answer SOURCES "${client}/call.c" "${client}/request.c" "${client}/timer.c" "${client}/client.c" "${client}/wire.c" "${client}/topic.c"
-  "${client}/partitioner.c" "${client}/admin.c" "${client}/tls.c" "${client}/login.c"
-  LINK PkgConfig::CRYPTO streamit_proto streamit_grpc streamit_batch
-  INCLUDE "${client}" "${client}/include")
+streamit_fuzzer(answer LINK client_code)
 target_link_options(fuzz_answer PRIVATE -Wl,--wrap=cl_ask_run -Wl,--wrap=cl_topic_get)

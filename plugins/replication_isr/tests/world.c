@@ -9,10 +9,10 @@
 
 #include <cmocka.h>
 
-extern const struct sti_plugin sti_plugin, peer_sim_plugin;
+extern const struct sti_plugin sti_plugin, sti_plugin_peer_sim;
 
 #define REPLICATION ((const struct sti_replication *)(const void *)sti_plugin.provides[0])
-#define NETWORK     ((const struct sti_peer_sim *)(const void *)peer_sim_plugin.provides[1])
+#define NETWORK     ((const struct sti_peer_sim *)(const void *)sti_plugin_peer_sim.provides[1])
 
 static const uint64_t magic = UINT64_C(0x1c0ffee12345678f);
 
@@ -744,11 +744,12 @@ void world_start(struct world *w, int node)
     p->host = virtual_node_host(p->virtual, "broker");
     const struct sti_host *peer_host = virtual_node_host(p->virtual, "peer");
     const struct sti_host *isr_host = virtual_node_host(p->virtual, "replication_isr");
-    p->peer_conf = conf_new(&peer_sim_plugin, peer_options);
+    p->peer_conf = conf_new(&sti_plugin_peer_sim, peer_options);
     p->isr_conf = conf_new(&sti_plugin, w->conf.options);
-    assert_int_equal(peer_sim_plugin.life->create(peer_host, p->peer_conf, &p->peer, NULL), STI_OK);
-    assert_int_equal(peer_sim_plugin.life->start(p->peer, NULL), STI_OK);
-    virtual_node_provide(p->virtual, "peer", peer_sim_plugin.provides[0], p->peer);
+    assert_int_equal(sti_plugin_peer_sim.life->create(peer_host, p->peer_conf, &p->peer, NULL),
+                     STI_OK);
+    assert_int_equal(sti_plugin_peer_sim.life->start(p->peer, NULL), STI_OK);
+    virtual_node_provide(p->virtual, "peer", sti_plugin_peer_sim.provides[0], p->peer);
     assert_int_equal(sti_plugin.life->create(isr_host, p->isr_conf, &p->isr, NULL), STI_OK);
     assert_int_equal(sti_plugin.life->start(p->isr, NULL), STI_OK);
     p->replicas = allocate((size_t)w->conf.partitions * sizeof(struct replica));
@@ -836,15 +837,15 @@ void world_free(struct world *w)
         if (p != NULL) {
             assert_int_equal(sti_plugin.life->stop(p->isr, 1000, NULL), STI_OK);
             sti_plugin.life->destroy(p->isr);
-            assert_int_equal(peer_sim_plugin.life->drain(p->peer, 1000, NULL), STI_OK);
+            assert_int_equal(sti_plugin_peer_sim.life->drain(p->peer, 1000, NULL), STI_OK);
         }
     }
     world_run(w, 10 * SECOND);
     for (int i = 0; i < w->conf.nodes; i++) {
         struct process *p = w->processes[i];
         if (p != NULL) {
-            assert_int_equal(peer_sim_plugin.life->stop(p->peer, 1000, NULL), STI_OK);
-            peer_sim_plugin.life->destroy(p->peer);
+            assert_int_equal(sti_plugin_peer_sim.life->stop(p->peer, 1000, NULL), STI_OK);
+            sti_plugin_peer_sim.life->destroy(p->peer);
             free(p->peer_conf);
             free(p->isr_conf);
             free(p->replicas);
