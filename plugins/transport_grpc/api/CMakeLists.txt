@@ -9,7 +9,7 @@ add_custom_command(OUTPUT "${descriptor_set}"
   DEPENDS ${proto_paths} VERBATIM)
 add_custom_target(grpc_services_descriptors DEPENDS "${descriptor_set}")
 
-add_library(grpc_services STATIC access.c arena.c batches.c calls.c clients.c cluster.c context.c descriptors.c fetch.c fetch_encode.c fetch_stream.c groups.c
+add_library(grpc_services STATIC access.c batches.c calls.c clients.c cluster.c context.c descriptors.c fetch.c fetch_encode.c fetch_stream.c groups.c
   health.c init_producer.c connection_order.c leader.c metrics.c stream_order.c park.c produce.c produce_decode.c produce_stream.c records.c reflection.c rpc.c services.c
   status_map.c topics.c wire.c)
 set_source_files_properties(descriptors.c PROPERTIES OBJECT_DEPENDS "${descriptor_set}"
@@ -17,6 +17,6 @@ set_source_files_properties(descriptors.c PROPERTIES OBJECT_DEPENDS "${descripto
 add_dependencies(grpc_services grpc_services_descriptors)
 target_include_directories(grpc_services PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")
 target_link_libraries(grpc_services PRIVATE streamit_flags
-  PUBLIC lib_base streamit_sdk streamit_batch streamit_engine streamit_proto streamit_proto_grpc Threads::Threads)
+  PUBLIC lib_base lib_net streamit_sdk streamit_batch streamit_engine streamit_proto streamit_proto_grpc Threads::Threads)
 
 add_subdirectory(tests)

@@ -3,7 +3,7 @@
 #ifndef STREAMIT_TRANSPORT_GRPC_API_PRODUCE_DECODE_H
 #define STREAMIT_TRANSPORT_GRPC_API_PRODUCE_DECODE_H
 
-#include "arena.h"
+#include "lib/net/arena.h"
 #include "streamit/broker.h"
 #include "wire.h"
 

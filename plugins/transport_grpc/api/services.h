@@ -20,8 +20,8 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
-#include "arena.h"
 #include "lib/http2/http2.h"
+#include "lib/net/arena.h"
 #include "lib/tls/tls.h"
 #include "streamit/auth.h"
 #include "streamit/request.h"

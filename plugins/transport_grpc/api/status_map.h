@@ -5,7 +5,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "arena.h"
+#include "lib/net/arena.h"
 #include "streamit/status.h"
 #include "streamit/v1/streamit.pb-c.h"
 

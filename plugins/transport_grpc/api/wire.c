@@ -297,3 +297,19 @@ int gsv_wire_check(const ProtobufCMessageDescriptor *type, const uint8_t *data, 
     }
     return STI_OK;
 }
+
+static void *pb_alloc(void *arg, size_t size)
+{
+    return gsv_arena_take(arg, size);
+}
+
+static void pb_free(void *arg, void *pointer)
+{
+    (void)arg;
+    (void)pointer;
+}
+
+ProtobufCAllocator gsv_arena_allocator(struct gsv_arena *arena)
+{
+    return (ProtobufCAllocator){.alloc = pb_alloc, .free = pb_free, .allocator_data = arena};
+}

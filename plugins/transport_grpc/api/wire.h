@@ -19,6 +19,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "lib/net/arena.h"
 #include "streamit/slice.h"
 #include "streamit/status.h"
 
@@ -69,5 +70,8 @@ void gsv_text_repair(uint8_t *data, size_t len);
  * @return STI_OK, STI_E_INVALID_ARGUMENT with the message's name and the reason */
 int gsv_wire_check(const ProtobufCMessageDescriptor *type, const uint8_t *data, size_t len,
                    size_t fields_max, struct sti_err *err);
+
+/* An allocator for protobuf-c that allocates from `arena` and never frees. */
+ProtobufCAllocator gsv_arena_allocator(struct gsv_arena *arena);
 
 #endif /* STREAMIT_TRANSPORT_GRPC_API_WIRE_H */

@@ -8,7 +8,7 @@
 #include <cmocka.h>
 #include <string.h>
 
-#include "arena.h"
+#include "lib/net/arena.h"
 #include "streamit/v1/streamit.pb-c.h"
 #include "wire.h"
 

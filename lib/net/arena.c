@@ -1,4 +1,4 @@
-/* arena.c -- see arena.h. */
+/* arena.c -- allocates from a chain of blocks, and frees all of them at once. */
 #include "arena.h"
 
 #include <stdint.h>
@@ -69,20 +69,4 @@ void gsv_arena_fini(struct gsv_arena *arena)
         free(block);
     }
     arena->used = 0;
-}
-
-static void *pb_alloc(void *arg, size_t size)
-{
-    return gsv_arena_take(arg, size);
-}
-
-static void pb_free(void *arg, void *pointer)
-{
-    (void)arg;
-    (void)pointer;
-}
-
-ProtobufCAllocator gsv_arena_allocator(struct gsv_arena *arena)
-{
-    return (ProtobufCAllocator){.alloc = pb_alloc, .free = pb_free, .allocator_data = arena};
 }

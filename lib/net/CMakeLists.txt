@@ -1,0 +1,1 @@
+streamit_library(net arena.c LINK lib_base)
