@@ -7,20 +7,20 @@
 
 enum { FIRST_BYTES = 1000, BLOCK_BYTES = 4000 }; /* an idle stream needs little */
 
-struct gsv_arena_block {
-    struct gsv_arena_block *next;
+struct net_arena_block {
+    struct net_arena_block *next;
     size_t capacity;
     max_align_t bytes[];
 };
 
-void *gsv_arena_take(struct gsv_arena *arena, size_t len)
+void *net_arena_alloc_raw(struct net_arena *arena, size_t len)
 {
     const size_t align = _Alignof(max_align_t);
     if (len > SIZE_MAX / 2) {
         return NULL;
     }
     len = (len + align - 1) / align * align;
-    struct gsv_arena_block *block = arena->blocks;
+    struct net_arena_block *block = arena->blocks;
     if (block == NULL || block->capacity - arena->used < len) {
         size_t least = block == NULL ? FIRST_BYTES : BLOCK_BYTES;
         size_t capacity = len > least ? len : least;
@@ -38,22 +38,22 @@ void *gsv_arena_take(struct gsv_arena *arena, size_t len)
     return out;
 }
 
-void *gsv_arena_alloc(struct gsv_arena *arena, size_t count, size_t size)
+void *net_arena_alloc(struct net_arena *arena, size_t count, size_t size)
 {
     size_t len;
     if (__builtin_mul_overflow(count, size, &len)) {
         return NULL;
     }
-    void *out = gsv_arena_take(arena, len);
+    void *out = net_arena_alloc_raw(arena, len);
     if (out != NULL) {
         memset(out, 0, len);
     }
     return out;
 }
 
-char *gsv_arena_strndup(struct gsv_arena *arena, const char *text, size_t len)
+char *net_arena_strndup(struct net_arena *arena, const char *text, size_t len)
 {
-    char *out = gsv_arena_take(arena, len + 1);
+    char *out = net_arena_alloc_raw(arena, len + 1);
     if (out != NULL) {
         memcpy(out, text, len);
         out[len] = '\0';
@@ -61,10 +61,10 @@ char *gsv_arena_strndup(struct gsv_arena *arena, const char *text, size_t len)
     return out;
 }
 
-void gsv_arena_fini(struct gsv_arena *arena)
+void net_arena_fini(struct net_arena *arena)
 {
     while (arena->blocks != NULL) {
-        struct gsv_arena_block *block = arena->blocks;
+        struct net_arena_block *block = arena->blocks;
         arena->blocks = block->next;
         free(block);
     }

@@ -8,26 +8,26 @@
 
 #include <stddef.h>
 
-struct gsv_arena_block;
+struct net_arena_block;
 
 /* An arena that is all zero is empty. */
-struct gsv_arena {
-    struct gsv_arena_block *blocks; /* newest first */
+struct net_arena {
+    struct net_arena_block *blocks; /* newest first */
     size_t used;                    /* bytes used of the newest block */
 };
 
 /* Allocate a zeroed array, aligned for any type.
  * @return NULL if memory has run out or count * size overflows */
-void *gsv_arena_alloc(struct gsv_arena *arena, size_t count, size_t size);
+void *net_arena_alloc(struct net_arena *arena, size_t count, size_t size);
 
 /* Allocate `len` bytes that are not zeroed, aligned for any type.
  * @return NULL if memory has run out */
-void *gsv_arena_take(struct gsv_arena *arena, size_t len);
+void *net_arena_alloc_raw(struct net_arena *arena, size_t len);
 
 /* Copy `len` bytes and append a zero. @return NULL if memory has run out */
-char *gsv_arena_strndup(struct gsv_arena *arena, const char *text, size_t len);
+char *net_arena_strndup(struct net_arena *arena, const char *text, size_t len);
 
 /* Free all allocations. The arena is then empty and can be used again. */
-void gsv_arena_fini(struct gsv_arena *arena);
+void net_arena_fini(struct net_arena *arena);
 
 #endif /* STREAMIT_LIB_NET_ARENA_H */

@@ -46,7 +46,7 @@ static uint8_t *pack(const ProtobufCMessage *message, size_t *len)
     return bytes;
 }
 
-static ProtobufCMessage *unpack(struct gsv_arena *arena, const ProtobufCMessageDescriptor *type,
+static ProtobufCMessage *unpack(struct net_arena *arena, const ProtobufCMessageDescriptor *type,
                                 const uint8_t *data, size_t len)
 {
     struct sti_err err;
@@ -59,7 +59,7 @@ static ProtobufCMessage *unpack(struct gsv_arena *arena, const ProtobufCMessageD
 
 static void message(const ProtobufCMessageDescriptor *type, const uint8_t *data, size_t len)
 {
-    struct gsv_arena arena = {0};
+    struct net_arena arena = {0};
     ProtobufCMessage *first = unpack(&arena, type, data, len);
     if (first != NULL) {
         size_t once_len, twice_len;
@@ -71,7 +71,7 @@ static void message(const ProtobufCMessageDescriptor *type, const uint8_t *data,
         free(once);
         free(twice);
     }
-    gsv_arena_fini(&arena);
+    net_arena_fini(&arena);
 }
 
 /* ---- produce ------------------------------------------------------------------------------- */
@@ -112,7 +112,7 @@ static void same_rows(const struct gsv_produce *a, const struct gsv_produce *b)
 static void as_protobuf(enum gsv_produce_kind kind, const struct gsv_produce *produce,
                         const uint8_t *data, size_t len)
 {
-    struct gsv_arena arena = {0};
+    struct net_arena arena = {0};
     ProtobufCMessage *whole =
         unpack(&arena,
                kind == GSV_PRODUCE_UNARY ? &streamit__v1__produce_request__descriptor
@@ -135,10 +135,10 @@ static void as_protobuf(enum gsv_produce_kind kind, const struct gsv_produce *pr
             FUZZ_EXPECT(partitions[i]->n_records == row->record_count);
         }
     }
-    gsv_arena_fini(&arena);
+    net_arena_fini(&arena);
 }
 
-static void records(struct gsv_arena *arena, struct gsv_produce *produce)
+static void records(struct net_arena *arena, struct gsv_produce *produce)
 {
     struct gsv_batches batches;
     struct sti_err err;
@@ -164,7 +164,7 @@ static void records(struct gsv_arena *arena, struct gsv_produce *produce)
 
 static void produce(enum gsv_produce_kind kind, const uint8_t *data, size_t len, size_t pieces)
 {
-    struct gsv_arena arena = {0};
+    struct net_arena arena = {0};
     struct sti_slice whole = sti_slice_borrow(data, len), spans[SPANS_MAX];
     struct gsv_produce *a = NULL, *b = NULL;
     struct sti_err err;
@@ -183,7 +183,7 @@ static void produce(enum gsv_produce_kind kind, const uint8_t *data, size_t len,
     for (size_t i = 0; i < count; i++) {
         free((void *)(uintptr_t)spans[i].data);
     }
-    gsv_arena_fini(&arena);
+    net_arena_fini(&arena);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)

@@ -38,7 +38,7 @@ void gsv_login_handle(struct gsv_rpc *rpc)
         gsv_rpc_unref(rpc);
         return;
     }
-    struct sti_login *call = gsv_arena_alloc(&rpc->arena, 1, sizeof *call);
+    struct sti_login *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
     int rc = STI_E_NO_MEMORY;
     rpc->credentials.mechanism = "plain";
     rpc->credentials.identity = request->user;
@@ -71,17 +71,17 @@ struct access {
 /* NULL: no memory. */
 static void *row_new(struct access *access, size_t size)
 {
-    struct gsv_arena *arena = &access->rpc->arena;
+    struct net_arena *arena = &access->rpc->arena;
     void **rows = access->rows;
     if (access->count == access->room &&
-        (rows = (void **)gsv_arena_alloc(arena, access->room * 2 + 16, sizeof *rows)) != NULL) {
+        (rows = (void **)net_arena_alloc(arena, access->room * 2 + 16, sizeof *rows)) != NULL) {
         for (size_t i = 0; i < access->count; i++) {
             rows[i] = access->rows[i];
         }
         access->rows = rows;
         access->room = access->room * 2 + 16;
     }
-    void *row = rows == NULL ? NULL : gsv_arena_alloc(arena, 1, size);
+    void *row = rows == NULL ? NULL : net_arena_alloc(arena, 1, size);
     if (row != NULL) {
         rows[access->count++] = row;
     }
@@ -91,7 +91,7 @@ static void *row_new(struct access *access, size_t size)
 
 static char *keep(struct access *access, const char *text)
 {
-    char *copy = gsv_arena_strndup(&access->rpc->arena, text, strlen(text));
+    char *copy = net_arena_strndup(&access->rpc->arena, text, strlen(text));
     access->no_memory |= copy == NULL;
     return copy;
 }
@@ -139,12 +139,12 @@ static void on_done(struct sti_access *call)
 }
 
 /* @return false: no memory */
-static bool acls_read(struct gsv_arena *arena, const Streamit__V1__AclsRequest *request,
+static bool acls_read(struct net_arena *arena, const Streamit__V1__AclsRequest *request,
                       struct sti_access_command *command)
 {
-    struct sti_acl *acls = gsv_arena_alloc(arena, request->n_acls + 1, sizeof *acls);
+    struct sti_acl *acls = net_arena_alloc(arena, request->n_acls + 1, sizeof *acls);
     const struct sti_acl **rows =
-        (const struct sti_acl **)gsv_arena_alloc(arena, request->n_acls + 1, sizeof(void *));
+        (const struct sti_acl **)net_arena_alloc(arena, request->n_acls + 1, sizeof(void *));
     for (size_t i = 0; acls != NULL && rows != NULL && i < request->n_acls; i++) {
         const Streamit__V1__Acl *from = request->acls[i];
         acls[i] = (struct sti_acl){.struct_size = sizeof acls[i],
@@ -198,7 +198,7 @@ void gsv_access_handle(struct gsv_rpc *rpc)
         gsv_rpc_unref(rpc);
         return;
     }
-    struct access *access = gsv_arena_alloc(&rpc->arena, 1, sizeof *access);
+    struct access *access = net_arena_alloc(&rpc->arena, 1, sizeof *access);
     int rc = STI_E_NO_MEMORY;
     if (access != NULL) {
         access->rpc = rpc;

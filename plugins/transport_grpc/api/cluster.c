@@ -53,7 +53,7 @@ static void node_fill(const struct gsv_rpc *rpc, const struct sti_cluster_node *
 }
 
 struct condition_list {
-    struct gsv_arena *arena;
+    struct net_arena *arena;
     Streamit__V1__NodeCondition **rows;
     size_t count, room;
 };
@@ -66,7 +66,7 @@ static void on_condition(void *arg, const char *instance, const char *name, int 
     (void)instance;
     if (list->count == list->room) {
         size_t room = list->room * 2 + 8;
-        void *rows = gsv_arena_alloc(list->arena, room, sizeof(void *));
+        void *rows = net_arena_alloc(list->arena, room, sizeof(void *));
         if (rows == NULL) {
             return;
         }
@@ -76,9 +76,9 @@ static void on_condition(void *arg, const char *instance, const char *name, int 
         list->rows = rows;
         list->room = room;
     }
-    Streamit__V1__NodeCondition *row = gsv_arena_alloc(list->arena, 1, sizeof *row);
-    char *own_name = gsv_arena_strndup(list->arena, name, strlen(name));
-    char *own_detail = gsv_arena_strndup(list->arena, detail, strlen(detail));
+    Streamit__V1__NodeCondition *row = net_arena_alloc(list->arena, 1, sizeof *row);
+    char *own_name = net_arena_strndup(list->arena, name, strlen(name));
+    char *own_detail = net_arena_strndup(list->arena, detail, strlen(detail));
     if (row != NULL && own_name != NULL && own_detail != NULL) {
         streamit__v1__node_condition__init(row);
         row->name = own_name;
@@ -106,8 +106,8 @@ static void on_described(void *arg, const struct sti_cluster_info *info)
     struct gsv_rpc *rpc = arg;
     Streamit__V1__DescribeClusterResponse response = STREAMIT__V1__DESCRIBE_CLUSTER_RESPONSE__INIT;
     Streamit__V1__PartitionCounts counts = STREAMIT__V1__PARTITION_COUNTS__INIT;
-    struct node_row *rows = gsv_arena_alloc(&rpc->arena, info->node_count, sizeof *rows);
-    response.nodes = (Streamit__V1__NodeDescription **)gsv_arena_alloc(
+    struct node_row *rows = net_arena_alloc(&rpc->arena, info->node_count, sizeof *rows);
+    response.nodes = (Streamit__V1__NodeDescription **)net_arena_alloc(
         &rpc->arena, info->node_count, sizeof(void *));
     if (rows == NULL || response.nodes == NULL) {
         gsv_rpc_no_memory(rpc);
@@ -198,7 +198,7 @@ void gsv_change_cluster_handle(struct gsv_rpc *rpc)
         return;
     }
     sti_err_clear(&err);
-    struct sti_cluster_change *change = gsv_arena_alloc(&rpc->arena, 1, sizeof *change);
+    struct sti_cluster_change *change = net_arena_alloc(&rpc->arena, 1, sizeof *change);
     int rc = STI_E_NO_MEMORY;
     if (!STI_IFACE_HAS(broker, change_cluster)) {
         rc = unsupported(&err);

@@ -80,7 +80,7 @@ static const struct h2_header *header_of(const struct h2_request *from, const ch
 /* @return "" without memory */
 static const char *keep(struct gsv_rpc *rpc, const char *text, bool *complete)
 {
-    const char *copy = gsv_arena_strndup(&rpc->arena, text, strlen(text));
+    const char *copy = net_arena_strndup(&rpc->arena, text, strlen(text));
     *complete = *complete && copy != NULL;
     return copy == NULL ? "" : copy;
 }
@@ -103,7 +103,7 @@ static void credentials_fill(struct gsv_rpc *rpc, const struct h2_request *from,
         strncasecmp(header->value, scheme, scheme_len) == 0) {
         out->mechanism = "bearer";
         out->secret_len = (uint32_t)(header->value_len - scheme_len);
-        out->secret = gsv_arena_strndup(&rpc->arena, (const char *)header->value + scheme_len,
+        out->secret = net_arena_strndup(&rpc->arena, (const char *)header->value + scheme_len,
                                         out->secret_len);
         *complete = *complete && out->secret != NULL;
     } else if (header == NULL && from->certificate_name != NULL) {

@@ -77,10 +77,10 @@ static struct gsv_fetch *fetch_make(struct gsv_rpc *rpc, const Streamit__V1__Fet
                                     uint32_t max_bytes, struct sti_err *err)
 {
     size_t count = request->n_partitions;
-    struct gsv_fetch *fetch = gsv_arena_alloc(&rpc->arena, 1, sizeof *fetch);
-    struct sti_fetch_row *rows = gsv_arena_alloc(&rpc->arena, count, sizeof *rows);
+    struct gsv_fetch *fetch = net_arena_alloc(&rpc->arena, 1, sizeof *fetch);
+    struct sti_fetch_row *rows = net_arena_alloc(&rpc->arena, count, sizeof *rows);
     struct sti_fetch_row **pointers =
-        (struct sti_fetch_row **)gsv_arena_alloc(&rpc->arena, count, sizeof(void *));
+        (struct sti_fetch_row **)net_arena_alloc(&rpc->arena, count, sizeof(void *));
     if (fetch == NULL || rows == NULL || pointers == NULL) {
         (void)sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request of %zu partitions", count);
         return NULL;
@@ -252,7 +252,7 @@ static void row_end(const struct gsv_fetch *fetch, struct sti_fetch_row *row,
     }
 }
 
-static int error_fill(struct gsv_rpc *rpc, struct gsv_arena *arena, struct sti_fetch_row *row,
+static int error_fill(struct gsv_rpc *rpc, struct net_arena *arena, struct sti_fetch_row *row,
                       Streamit__V1__FetchResult *result, struct sti_err *err)
 {
     row_release(row);
@@ -271,7 +271,7 @@ static int error_fill(struct gsv_rpc *rpc, struct gsv_arena *arena, struct sti_f
     return STI_OK;
 }
 
-int gsv_fetch_out(struct gsv_fetch *fetch, struct gsv_arena *arena, struct sti_fetch_row *row,
+int gsv_fetch_out(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_fetch_row *row,
                   uint64_t *left, bool first, struct gsv_fetch_out *out, struct sti_err *err)
 {
     struct gsv_rpc *rpc = fetch->rpc;
@@ -336,7 +336,7 @@ static int answer(struct gsv_rpc *rpc, struct gsv_fetch *fetch, struct sti_err *
     uint64_t left = call->max_bytes;
     uint32_t count = 0;
     bool first = true;
-    struct gsv_fetch_out *outs = gsv_arena_alloc(&rpc->arena, call->row_count, sizeof *outs);
+    struct gsv_fetch_out *outs = net_arena_alloc(&rpc->arena, call->row_count, sizeof *outs);
     if (outs == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
     }

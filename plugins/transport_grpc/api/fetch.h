@@ -50,14 +50,14 @@ int gsv_fetch_take(struct gsv_fetch *fetch, struct sti_err *err);
  * released. @param left  bytes that the message may still take; lowered
  * @param first  no record is in the message yet: one comes even if it is larger
  * @return STI_OK, STI_E_NO_MEMORY */
-int gsv_fetch_out(struct gsv_fetch *fetch, struct gsv_arena *arena, struct sti_fetch_row *row,
+int gsv_fetch_out(struct gsv_fetch *fetch, struct net_arena *arena, struct sti_fetch_row *row,
                   uint64_t *left, bool first, struct gsv_fetch_out *out, struct sti_err *err);
 /* Let go of what gsv_fetch_encode has not taken. */
 void gsv_fetch_out_free(struct gsv_fetch_out *outs, size_t count);
 
 /* Pack rows into one message, as slices in the arena. Takes over the references of the rows' slices
  * and decoded records. NULL when memory ran out; all of them then stay with the caller. */
-struct sti_slice *gsv_fetch_encode(struct gsv_arena *arena, struct gsv_fetch_out *outs,
+struct sti_slice *gsv_fetch_encode(struct net_arena *arena, struct gsv_fetch_out *outs,
                                    size_t count, size_t *slice_count);
 
 #endif /* STREAMIT_TRANSPORT_GRPC_API_FETCH_H */

@@ -63,7 +63,7 @@ static size_t payloads_take(struct gsv_fetch_out *out, struct sti_slice *slices)
     return n;
 }
 
-struct sti_slice *gsv_fetch_encode(struct gsv_arena *arena, struct gsv_fetch_out *outs,
+struct sti_slice *gsv_fetch_encode(struct net_arena *arena, struct gsv_fetch_out *outs,
                                    size_t count, size_t *slice_count)
 {
     uint64_t header_len = 0;
@@ -73,8 +73,8 @@ struct sti_slice *gsv_fetch_encode(struct gsv_arena *arena, struct gsv_fetch_out
         header_len += 1 + gsv_varint_len(body + payload_len(&outs[r])) + body;
         slices_max += 2u + outs[r].row->slice_count;
     }
-    struct sti_slice *slices = gsv_arena_alloc(arena, slices_max, sizeof *slices);
-    uint8_t *bytes = gsv_arena_take(arena, (size_t)header_len);
+    struct sti_slice *slices = net_arena_alloc(arena, slices_max, sizeof *slices);
+    uint8_t *bytes = net_arena_alloc_raw(arena, (size_t)header_len);
     size_t pos = 0, begin = 0, n = 0;
     if (slices == NULL || bytes == NULL) {
         return NULL;

@@ -143,15 +143,15 @@ static int send(struct gsv_fetch *fetch, struct sti_slice *slices, size_t count)
 static int answer(struct gsv_fetch *fetch, bool *sent, struct sti_err *err)
 {
     struct sti_fetch *call = &fetch->call;
-    struct gsv_arena arena = {.blocks = NULL};
+    struct net_arena arena = {.blocks = NULL};
     uint64_t left = call->max_bytes;
     bool first = true, progress = false;
     size_t count = 0, slice_count = 0;
-    struct gsv_fetch_out *outs = gsv_arena_alloc(&arena, call->row_count, sizeof *outs);
-    struct gsv_fetch_out *news = gsv_arena_alloc(&arena, call->row_count, sizeof *news);
+    struct gsv_fetch_out *outs = net_arena_alloc(&arena, call->row_count, sizeof *outs);
+    struct gsv_fetch_out *news = net_arena_alloc(&arena, call->row_count, sizeof *news);
     int rc = STI_OK;
     if (outs == NULL || news == NULL) {
-        gsv_arena_fini(&arena);
+        net_arena_fini(&arena);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
     }
     if (gsv_fetch_take(fetch, err) !=
@@ -190,7 +190,7 @@ static int answer(struct gsv_fetch *fetch, bool *sent, struct sti_err *err)
     if (rc == STI_OK && *sent) { /* the next round may begin at once */
         rc = send(fetch, slices, slice_count);
     }
-    gsv_arena_fini(&arena);
+    net_arena_fini(&arena);
     return rc;
 }
 

@@ -64,9 +64,9 @@ static struct sti_group_row **rows_in(struct gsv_rpc *rpc, size_t count,
                                       Streamit__V1__GroupPartition *const *from,
                                       struct sti_err *err)
 {
-    struct sti_group_row *rows = gsv_arena_alloc(&rpc->arena, count + 1, sizeof *rows);
+    struct sti_group_row *rows = net_arena_alloc(&rpc->arena, count + 1, sizeof *rows);
     struct sti_group_row **pointers =
-        (struct sti_group_row **)gsv_arena_alloc(&rpc->arena, count + 1, sizeof(void *));
+        (struct sti_group_row **)net_arena_alloc(&rpc->arena, count + 1, sizeof(void *));
     if (rows == NULL || pointers == NULL) {
         (void)sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request of %zu partitions", count);
         return NULL;
@@ -116,9 +116,9 @@ static bool row_out(struct gsv_rpc *rpc, const struct sti_group_row *row,
 static Streamit__V1__GroupPartition **rows_out(struct gsv_rpc *rpc, uint32_t count,
                                                const struct sti_group_row *const *rows)
 {
-    Streamit__V1__GroupPartition *out = gsv_arena_alloc(&rpc->arena, count + 1u, sizeof *out);
+    Streamit__V1__GroupPartition *out = net_arena_alloc(&rpc->arena, count + 1u, sizeof *out);
     Streamit__V1__GroupPartition **pointers =
-        (Streamit__V1__GroupPartition **)gsv_arena_alloc(&rpc->arena, count + 1u, sizeof(void *));
+        (Streamit__V1__GroupPartition **)net_arena_alloc(&rpc->arena, count + 1u, sizeof(void *));
     bool complete = out != NULL && pointers != NULL;
     for (uint32_t i = 0; complete && i < count; i++) {
         complete = row_out(rpc, rows[i], &out[i]);
@@ -348,7 +348,7 @@ static struct waiting_member *member_new(struct gsv_rpc *rpc,
                                          struct sti_err *err)
 {
     struct sti_group_row **owned = rows_in(rpc, request->n_owned, request->owned, err);
-    struct waiting_member *member = gsv_arena_alloc(&rpc->arena, 1, sizeof *member);
+    struct waiting_member *member = net_arena_alloc(&rpc->arena, 1, sizeof *member);
     if (owned == NULL || member == NULL) {
         return NULL;
     }
@@ -431,8 +431,8 @@ static void reply_list(struct gsv_rpc *rpc, const struct sti_group_call *call)
 {
     Streamit__V1__ListGroupsResponse response = STREAMIT__V1__LIST_GROUPS_RESPONSE__INIT;
     Streamit__V1__GroupSummary *groups =
-        gsv_arena_alloc(&rpc->arena, call->group_count + 1u, sizeof *groups);
-    response.groups = (Streamit__V1__GroupSummary **)gsv_arena_alloc(
+        net_arena_alloc(&rpc->arena, call->group_count + 1u, sizeof *groups);
+    response.groups = (Streamit__V1__GroupSummary **)net_arena_alloc(
         &rpc->arena, call->group_count + 1u, sizeof(void *));
     if (groups == NULL || response.groups == NULL) {
         gsv_rpc_no_memory(rpc);
@@ -468,8 +468,8 @@ static bool members_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
                         Streamit__V1__DescribeGroupResponse *response)
 {
     Streamit__V1__MemberDescription *members =
-        gsv_arena_alloc(&rpc->arena, from->member_count + 1u, sizeof *members);
-    response->members = (Streamit__V1__MemberDescription **)gsv_arena_alloc(
+        net_arena_alloc(&rpc->arena, from->member_count + 1u, sizeof *members);
+    response->members = (Streamit__V1__MemberDescription **)net_arena_alloc(
         &rpc->arena, from->member_count + 1u, sizeof(void *));
     if (members == NULL || response->members == NULL) {
         return false;
@@ -491,8 +491,8 @@ static bool offsets_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
 {
     Streamit__V1__GroupPartition **committed = rows_out(rpc, from->row_count, from->rows);
     Streamit__V1__GroupOffset *offsets =
-        gsv_arena_alloc(&rpc->arena, from->row_count + 1u, sizeof *offsets);
-    response->partitions = (Streamit__V1__GroupOffset **)gsv_arena_alloc(
+        net_arena_alloc(&rpc->arena, from->row_count + 1u, sizeof *offsets);
+    response->partitions = (Streamit__V1__GroupOffset **)net_arena_alloc(
         &rpc->arena, from->row_count + 1u, sizeof(void *));
     if (committed == NULL || offsets == NULL || response->partitions == NULL) {
         return false;
@@ -552,7 +552,7 @@ static void call_begin(struct gsv_rpc *rpc, const struct sti_group_call *given, 
     const struct sti_broker *broker = gsv_broker(rpc->gsv);
     struct sti_err err;
     (void)sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a request");
-    struct sti_group_call *call = gsv_arena_alloc(&rpc->arena, 1, sizeof *call);
+    struct sti_group_call *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
     struct sti_group_row **rows = call == NULL ? NULL : rows_in(rpc, count, partitions, &err);
     int rc = err.code;
     if (!STI_IFACE_HAS(broker, group_call)) {

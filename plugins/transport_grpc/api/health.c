@@ -179,7 +179,7 @@ void gsv_health_watch_handle(struct gsv_rpc *rpc)
     struct gsv_watch_list *list = rpc->gsv->watches;
     Grpc__Health__V1__HealthCheckRequest *request =
         gsv_rpc_unpack(rpc, &grpc__health__v1__health_check_request__descriptor);
-    struct watch *watch = request == NULL ? NULL : gsv_arena_alloc(&rpc->arena, 1, sizeof *watch);
+    struct watch *watch = request == NULL ? NULL : net_arena_alloc(&rpc->arena, 1, sizeof *watch);
     if (request != NULL && watch == NULL) {
         gsv_rpc_no_memory(rpc);
     }

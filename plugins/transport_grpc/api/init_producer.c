@@ -27,7 +27,7 @@ void gsv_init_producer_handle(struct gsv_rpc *rpc)
         return;
     }
     sti_err_clear(&err);
-    struct sti_init_producer *call = gsv_arena_alloc(&rpc->arena, 1, sizeof *call);
+    struct sti_init_producer *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
     int rc = STI_E_NO_MEMORY;
     if (broker->init_producer == NULL) {
         rc = sti_err_set(&err, STI_E_UNSUPPORTED, "this node does not support producer ids");

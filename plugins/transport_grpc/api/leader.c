@@ -71,13 +71,13 @@ bool gsv_node_address(const struct gsv_rpc *rpc, int32_t node_id, char host[GSV_
     return true;
 }
 
-char *gsv_leader_hint(const struct gsv_rpc *rpc, struct gsv_arena *arena, int32_t node_id)
+char *gsv_leader_hint(const struct gsv_rpc *rpc, struct net_arena *arena, int32_t node_id)
 {
     char host[GSV_HOST_SIZE];
     int32_t port;
     char *out = NULL;
     if (node_id >= 0 && gsv_node_address(rpc, node_id, host, &port)) {
-        out = gsv_arena_alloc(arena, 1, sizeof host + 16);
+        out = net_arena_alloc(arena, 1, sizeof host + 16);
     }
     if (out != NULL) {
         address_format(out, sizeof host + 16, host, port);

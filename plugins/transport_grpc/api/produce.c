@@ -22,7 +22,7 @@ struct unary {
 
 /* ---- shared with produce_stream.c ---- */
 
-int gsv_produce_read(struct gsv *gsv, struct gsv_arena *arena, enum gsv_produce_kind kind,
+int gsv_produce_read(struct gsv *gsv, struct net_arena *arena, enum gsv_produce_kind kind,
                      struct gsv_payload *payload, struct gsv_produce **out, struct sti_err *err)
 {
     const struct sti_slice *spans = gsv_payload_slices(payload);
@@ -83,7 +83,7 @@ void gsv_inflate_done(struct gsv *gsv)
     }
 }
 
-int gsv_produce_encode(struct gsv *gsv, struct gsv_arena *arena, struct gsv_produce *produce,
+int gsv_produce_encode(struct gsv *gsv, struct net_arena *arena, struct gsv_produce *produce,
                        struct gsv_batches *batches, struct sti_err *err)
 {
     uint64_t copied = 0;
@@ -96,7 +96,7 @@ int gsv_produce_encode(struct gsv *gsv, struct gsv_arena *arena, struct gsv_prod
     return rc;
 }
 
-static bool result_fill(struct gsv_rpc *rpc, struct gsv_arena *arena,
+static bool result_fill(struct gsv_rpc *rpc, struct net_arena *arena,
                         const struct sti_produce_row *row, Streamit__V1__ProduceResult *out)
 {
     streamit__v1__produce_result__init(out);
@@ -126,12 +126,12 @@ static bool result_fill(struct gsv_rpc *rpc, struct gsv_arena *arena,
     return true;
 }
 
-Streamit__V1__ProduceResult **gsv_produce_results(struct gsv_rpc *rpc, struct gsv_arena *arena,
+Streamit__V1__ProduceResult **gsv_produce_results(struct gsv_rpc *rpc, struct net_arena *arena,
                                                   const struct sti_produce *call)
 {
-    Streamit__V1__ProduceResult *results = gsv_arena_alloc(arena, call->row_count, sizeof *results);
+    Streamit__V1__ProduceResult *results = net_arena_alloc(arena, call->row_count, sizeof *results);
     Streamit__V1__ProduceResult **pointers =
-        (Streamit__V1__ProduceResult **)gsv_arena_alloc(arena, call->row_count, sizeof(void *));
+        (Streamit__V1__ProduceResult **)net_arena_alloc(arena, call->row_count, sizeof(void *));
     if (results == NULL || pointers == NULL) {
         return NULL;
     }
@@ -205,7 +205,7 @@ static void on_task(struct sti_task *task)
 void gsv_produce_handle(struct gsv_rpc *rpc)
 {
     struct gsv *gsv = rpc->gsv;
-    struct unary *unary = gsv_arena_alloc(&rpc->arena, 1, sizeof *unary);
+    struct unary *unary = net_arena_alloc(&rpc->arena, 1, sizeof *unary);
     struct sti_err err;
     sti_err_clear(&err);
     if (unary == NULL) {

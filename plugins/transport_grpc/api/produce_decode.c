@@ -232,15 +232,15 @@ static int read_scalar(const struct layout *layout, struct gsv_reader *reader, u
     }
 }
 
-static struct gsv_produce *produce_new(struct gsv_arena *arena, size_t row_count)
+static struct gsv_produce *produce_new(struct net_arena *arena, size_t row_count)
 {
-    struct gsv_produce *produce = gsv_arena_alloc(arena, 1, sizeof *produce);
+    struct gsv_produce *produce = net_arena_alloc(arena, 1, sizeof *produce);
     if (produce == NULL) {
         return NULL;
     }
-    produce->rows = gsv_arena_alloc(arena, row_count, sizeof *produce->rows);
+    produce->rows = net_arena_alloc(arena, row_count, sizeof *produce->rows);
     produce->row_pointers =
-        (struct sti_produce_row **)gsv_arena_alloc(arena, row_count, sizeof(void *));
+        (struct sti_produce_row **)net_arena_alloc(arena, row_count, sizeof(void *));
     if (produce->rows == NULL || produce->row_pointers == NULL) {
         return NULL;
     }
@@ -288,7 +288,7 @@ static int read_request(const struct layout *layout, struct gsv_reader *reader, 
     return rc;
 }
 
-int gsv_produce_decode(struct gsv_arena *arena, enum gsv_produce_kind kind,
+int gsv_produce_decode(struct net_arena *arena, enum gsv_produce_kind kind,
                        const struct sti_slice *spans, size_t count, size_t rows_max,
                        struct gsv_produce **out, struct sti_err *err)
 {
@@ -311,7 +311,7 @@ int gsv_produce_decode(struct gsv_arena *arena, enum gsv_produce_kind kind,
                            row_count, rows_max);
     }
     struct gsv_produce *produce = produce_new(arena, row_count);
-    struct sti_slice *slices = gsv_arena_alloc(arena, count + row_count, sizeof *slices);
+    struct sti_slice *slices = net_arena_alloc(arena, count + row_count, sizeof *slices);
     if (produce == NULL || slices == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request of %zu partitions",
                            row_count);

@@ -31,7 +31,7 @@ enum { QUEUED_MAX = 2, RESPONSE_BYTES_MAX = 1 << 20 };
 struct item {
     struct stream *stream;
     struct item *next, *prev; /* of the list that it is on */
-    struct gsv_arena arena;
+    struct net_arena arena;
     struct gsv_payload payload; /* until answered */
     struct gsv_produce *produce;
     struct gsv_batches batches;
@@ -99,8 +99,8 @@ static struct item *list_pop(struct item_list *list)
 static struct item *item_new(struct stream *stream)
 {
     struct gsv_rpc *rpc = stream->rpc;
-    struct gsv_arena arena = {.blocks = NULL};
-    struct item *item = gsv_arena_alloc(&arena, 1, sizeof *item);
+    struct net_arena arena = {.blocks = NULL};
+    struct item *item = net_arena_alloc(&arena, 1, sizeof *item);
     if (item == NULL) {
         gsv_payload_release(&rpc->payload);
         return NULL;
@@ -125,8 +125,8 @@ static void item_release(struct item *item)
 static void item_free(struct item *item)
 {
     item_release(item);
-    struct gsv_arena arena = item->arena;
-    gsv_arena_fini(&arena);
+    struct net_arena arena = item->arena;
+    net_arena_fini(&arena);
 }
 
 /* ---- the end ---- */
@@ -239,13 +239,13 @@ void gsv_produce_stream_received(struct gsv_rpc *rpc)
 
 /* Results of the answered items, as many as fit in one message; at least one.
  * @return false: no memory */
-static bool pack_answers(struct stream *stream, struct gsv_arena *arena, uint64_t through,
+static bool pack_answers(struct stream *stream, struct net_arena *arena, uint64_t through,
                          size_t *count, struct sti_slice *out)
 {
     Streamit__V1__ProduceStreamResponse response = STREAMIT__V1__PRODUCE_STREAM_RESPONSE__INIT;
-    Streamit__V1__ProduceStreamResult *results = gsv_arena_alloc(arena, *count, sizeof *results);
+    Streamit__V1__ProduceStreamResult *results = net_arena_alloc(arena, *count, sizeof *results);
     response.results =
-        (Streamit__V1__ProduceStreamResult **)gsv_arena_alloc(arena, *count, sizeof(void *));
+        (Streamit__V1__ProduceStreamResult **)net_arena_alloc(arena, *count, sizeof(void *));
     if (results == NULL || response.results == NULL) {
         return false;
     }
@@ -276,7 +276,7 @@ static bool pack_answers(struct stream *stream, struct gsv_arena *arena, uint64_
 static void write_start(struct stream *stream)
 {
     struct gsv_rpc *rpc = stream->rpc;
-    struct gsv_arena arena = {.blocks = NULL};
+    struct net_arena arena = {.blocks = NULL};
     struct sti_slice message;
     if (stream->writing || rpc->flush_listed || stream->answered.head == NULL) {
         return;
@@ -291,13 +291,13 @@ static void write_start(struct stream *stream)
     if (!pack_answers(stream, &arena, through, &count, &message) ||
         gsv_rpc_send(rpc, &message, 1) != STI_OK) {
         /* The client must not take for answered what it does not hear of. */
-        gsv_arena_fini(&arena);
+        net_arena_fini(&arena);
         drop_all(stream, &stream->answered, &stream->answered_count);
         stream->ended = false; /* UNAUTHENTICATED would say that they had no effect */
         end_locked(stream, STI_E_NO_MEMORY, NULL);
         return;
     }
-    gsv_arena_fini(&arena);
+    net_arena_fini(&arena);
     uint64_t now_us = sti_now_us(rpc->gsv->host);
     for (size_t i = 0; i < count; i++) {
         struct item *item = list_pop(&stream->answered);
@@ -593,7 +593,7 @@ void gsv_produce_stream_drain(struct gsv_rpc *rpc)
 
 void gsv_produce_stream_handle(struct gsv_rpc *rpc)
 {
-    struct stream *stream = gsv_arena_alloc(&rpc->arena, 1, sizeof *stream);
+    struct stream *stream = net_arena_alloc(&rpc->arena, 1, sizeof *stream);
     if (stream == NULL) {
         gsv_rpc_no_memory(rpc);
         gsv_rpc_unref(rpc);

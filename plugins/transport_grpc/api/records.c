@@ -225,7 +225,7 @@ static int encode_row(struct encoder *enc, struct gsv_produce_row *row, struct s
     return rc;
 }
 
-int gsv_records_encode(struct gsv_arena *arena, struct gsv_produce *produce, uint64_t bytes_max,
+int gsv_records_encode(struct net_arena *arena, struct gsv_produce *produce, uint64_t bytes_max,
                        int64_t now_ms, struct gsv_batches *batches, uint64_t *copied,
                        struct sti_err *err)
 {
@@ -233,8 +233,8 @@ int gsv_records_encode(struct gsv_arena *arena, struct gsv_produce *produce, uin
     uint32_t rows = produce->call.row_count;
     int rc = STI_OK;
     *batches = (struct gsv_batches){
-        .builders = (struct sti_batch_builder **)gsv_arena_alloc(arena, rows, sizeof(void *))};
-    struct sti_slice *slices = gsv_arena_alloc(arena, rows, sizeof *slices);
+        .builders = (struct sti_batch_builder **)net_arena_alloc(arena, rows, sizeof(void *))};
+    struct sti_slice *slices = net_arena_alloc(arena, rows, sizeof *slices);
     *copied = 0;
     if (batches->builders == NULL || slices == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the records of %u partitions",

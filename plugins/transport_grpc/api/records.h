@@ -18,7 +18,7 @@ struct gsv_batches {
  * @return STI_OK; STI_E_INVALID_ARGUMENT (malformed, with the field's name);
  * STI_E_MESSAGE_TOO_LARGE (more than bytes_max); STI_E_NO_MEMORY, STI_E_INTERNAL. Free `batches` in
  * any case. */
-int gsv_records_encode(struct gsv_arena *arena, struct gsv_produce *produce, uint64_t bytes_max,
+int gsv_records_encode(struct net_arena *arena, struct gsv_produce *produce, uint64_t bytes_max,
                        int64_t now_ms, struct gsv_batches *batches, uint64_t *copied,
                        struct sti_err *err);
 void gsv_batches_free(struct gsv_batches *batches);

@@ -18,7 +18,7 @@ enum { SERVICES_MAX = 16 };
 /* A response and what it points to. */
 struct answer {
     struct gsv_rpc *rpc;
-    struct gsv_arena arena;
+    struct net_arena arena;
     response_type response;
     Grpc__Reflection__V1__ErrorResponse error;
     Grpc__Reflection__V1__FileDescriptorResponse files;
@@ -64,7 +64,7 @@ static void respond_file(struct answer *answer, bool found, const struct sti_sli
 }
 
 struct service_list {
-    struct gsv_arena *arena;
+    struct net_arena *arena;
     size_t count;
     Grpc__Reflection__V1__ServiceResponse rows[SERVICES_MAX];
     Grpc__Reflection__V1__ServiceResponse *pointers[SERVICES_MAX];
@@ -73,7 +73,7 @@ struct service_list {
 static void service_add(void *arg, const char *name)
 {
     struct service_list *list = arg;
-    char *copy = gsv_arena_strndup(list->arena, name, strlen(name));
+    char *copy = net_arena_strndup(list->arena, name, strlen(name));
     if (copy == NULL || list->count == SERVICES_MAX) {
         return;
     }
@@ -85,7 +85,7 @@ static void service_add(void *arg, const char *name)
 
 static void respond_services(struct answer *answer)
 {
-    struct service_list *list = gsv_arena_alloc(&answer->arena, 1, sizeof *list);
+    struct service_list *list = net_arena_alloc(&answer->arena, 1, sizeof *list);
     if (list == NULL) {
         respond_error(answer, GSV_GRPC_RESOURCE_EXHAUSTED, "no memory for the list");
         return;
@@ -146,7 +146,7 @@ void gsv_reflection_received(struct gsv_rpc *rpc)
     } else {
         respond(&answer, request);
     }
-    gsv_arena_fini(&answer.arena);
+    net_arena_fini(&answer.arena);
 }
 
 void gsv_reflection_sent(struct gsv_rpc *rpc)

@@ -26,7 +26,7 @@ void gsv_rpc_unref(struct gsv_rpc *rpc)
     struct gsv *gsv = rpc->gsv;
     const struct gsv_method *method = rpc->method;
     gsv_payload_release(&rpc->payload);
-    gsv_arena_fini(&rpc->arena);
+    net_arena_fini(&rpc->arena);
     pthread_mutex_destroy(&rpc->mu);
     gsv->wire->free(rpc);
     gsv_active_drop(gsv, method);
@@ -49,7 +49,7 @@ struct ending {
     struct h2_status status;
     struct h2_header trailers[2];
     char text[TEXT_MAX];
-    struct gsv_arena arena;
+    struct net_arena arena;
 };
 
 /* Free `arena` when the transport has copied it. */
@@ -58,7 +58,7 @@ static void ending_init(struct ending *e, struct gsv_rpc *rpc, int code, const s
     const char *trace_id = rpc->request.trace_id;
     size_t n = 0;
     e->text[0] = '\0';
-    e->arena = (struct gsv_arena){.blocks = NULL};
+    e->arena = (struct net_arena){.blocks = NULL};
     e->trailers[n++] = (struct h2_header){"x-trace-id", trace_id, strlen(trace_id)};
     if (code != STI_OK) {
         struct sti_slice packed;
@@ -85,7 +85,7 @@ void gsv_rpc_cut(struct gsv_rpc *rpc, int code, const struct sti_err *err)
     struct ending ending;
     ending_init(&ending, rpc, code, err);
     rpc->gsv->wire->cut(rpc, &ending.status);
-    gsv_arena_fini(&ending.arena);
+    net_arena_fini(&ending.arena);
 }
 
 static void finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count, int code,
@@ -103,7 +103,7 @@ static void finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count, 
         }
         gsv_rpc_cut(rpc, STI_E_NO_MEMORY, NULL);
     }
-    gsv_arena_fini(&ending.arena);
+    net_arena_fini(&ending.arena);
     pthread_mutex_unlock(&rpc->mu);
 }
 
@@ -179,10 +179,10 @@ int gsv_rpc_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
     return STI_OK;
 }
 
-bool gsv_pack(struct gsv_arena *arena, const ProtobufCMessage *message, struct sti_slice *out)
+bool gsv_pack(struct net_arena *arena, const ProtobufCMessage *message, struct sti_slice *out)
 {
     size_t len = protobuf_c_message_get_packed_size(message);
-    uint8_t *bytes = gsv_arena_take(arena, len);
+    uint8_t *bytes = net_arena_alloc_raw(arena, len);
     if (bytes == NULL) {
         return false;
     }
@@ -192,7 +192,7 @@ bool gsv_pack(struct gsv_arena *arena, const ProtobufCMessage *message, struct s
 
 /* ---- requests ---- */
 
-static void *unpack(struct gsv_arena *arena, const struct gsv_payload *payload,
+static void *unpack(struct net_arena *arena, const struct gsv_payload *payload,
                     const ProtobufCMessageDescriptor *type, bool public, struct sti_err *err)
 {
     const struct sti_slice *spans = gsv_payload_slices(payload);
@@ -210,7 +210,7 @@ static void *unpack(struct gsv_arena *arena, const struct gsv_payload *payload,
     }
     const uint8_t *data = spans[0].data;
     if (count != 1) {
-        uint8_t *copy = gsv_arena_take(arena, (size_t)len);
+        uint8_t *copy = net_arena_alloc_raw(arena, (size_t)len);
         struct gsv_reader reader;
         gsv_reader_init(&reader, spans, count);
         if (copy == NULL || !gsv_read_bytes(&reader, len, len, copy)) {
@@ -231,7 +231,7 @@ static void *unpack(struct gsv_arena *arena, const struct gsv_payload *payload,
     return message;
 }
 
-void *gsv_unpack(struct gsv_arena *arena, const struct gsv_payload *payload,
+void *gsv_unpack(struct net_arena *arena, const struct gsv_payload *payload,
                  const ProtobufCMessageDescriptor *type, struct sti_err *err)
 {
     return unpack(arena, payload, type, false, err);

@@ -151,10 +151,10 @@ void gsv_stream_end(struct gsv_rpc *rpc, int code, const struct sti_err *err);
 /* Send a message of a stream. Takes over the references of the slices. @return as wire->send */
 int gsv_rpc_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count);
 /* One message as one slice in the arena. @return false: no memory */
-bool gsv_pack(struct gsv_arena *arena, const ProtobufCMessage *message, struct sti_slice *out);
+bool gsv_pack(struct net_arena *arena, const ProtobufCMessage *message, struct sti_slice *out);
 /* A payload as a message, both in memory of the arena or of the payload.
  * @return NULL: it is not valid, see err */
-void *gsv_unpack(struct gsv_arena *arena, const struct gsv_payload *payload,
+void *gsv_unpack(struct net_arena *arena, const struct gsv_payload *payload,
                  const ProtobufCMessageDescriptor *type, struct sti_err *err);
 /* The request of a call; answers it itself when it is not valid. */
 void *gsv_rpc_unpack(struct gsv_rpc *rpc, const ProtobufCMessageDescriptor *type);
@@ -279,7 +279,7 @@ void gsv_health_watch_closed(struct gsv_rpc *rpc);
 bool gsv_node_address(const struct gsv_rpc *rpc, int32_t node_id, char host[GSV_HOST_SIZE],
                       int32_t *port);
 /* The same as "host:port", in `arena`; NULL: it is not known. */
-char *gsv_leader_hint(const struct gsv_rpc *rpc, struct gsv_arena *arena, int32_t node_id);
+char *gsv_leader_hint(const struct gsv_rpc *rpc, struct net_arena *arena, int32_t node_id);
 /* What is advertised when the listener has this host. */
 void gsv_advertised_init(struct gsv *gsv);
 

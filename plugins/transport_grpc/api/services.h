@@ -118,7 +118,7 @@ struct gsv_rpc {
     uint32_t retry_after_ms; /* of the call's own error: the broker sets it through `request` */
     const char *leader_hint; /* of the call's own error: "host:port", in the arena, or NULL */
     uint64_t answered_us;    /* when its answer was given to the transport; 0: not yet */
-    struct gsv_arena arena;
+    struct net_arena arena;
     struct gsv_payload payload;
     void *state; /* the handler's, in the arena */
 

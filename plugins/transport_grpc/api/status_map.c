@@ -73,9 +73,9 @@ static int same_code(int code, const struct sti_err *err)
     return err != NULL && err->msg[0] != '\0' && err->code == code;
 }
 
-Streamit__V1__Error *gsv_error_new(struct gsv_arena *arena, int code, const struct sti_err *err)
+Streamit__V1__Error *gsv_error_new(struct net_arena *arena, int code, const struct sti_err *err)
 {
-    Streamit__V1__Error *out = gsv_arena_alloc(arena, 1, sizeof *out);
+    Streamit__V1__Error *out = net_arena_alloc(arena, 1, sizeof *out);
     if (out == NULL) {
         return NULL;
     }
@@ -84,7 +84,7 @@ Streamit__V1__Error *gsv_error_new(struct gsv_arena *arena, int code, const stru
     const char *text = same ? err->msg : sti_status_text(code);
     uint32_t traits = same ? err->traits : sti_status_traits(code);
     out->code = (Streamit__V1__ErrorCode)(code < 0 ? -code : code);
-    out->message = gsv_arena_strndup(arena, text, strlen(text));
+    out->message = net_arena_strndup(arena, text, strlen(text));
     if (out->message == NULL) {
         return NULL;
     }

@@ -40,7 +40,7 @@ enum gsv_grpc_code gsv_grpc_status(int code);
 
 /* An Error for `code`, in the arena; its message is that of `err` when it speaks of the same code,
  * else the code's text. Traits come from `err` in that case too. NULL when memory ran out. */
-Streamit__V1__Error *gsv_error_new(struct gsv_arena *arena, int code, const struct sti_err *err);
+Streamit__V1__Error *gsv_error_new(struct net_arena *arena, int code, const struct sti_err *err);
 
 /* When to try again. With THROTTLED and UNAVAILABLE an Error says it in any case: 0 leaves what it
  * has from the beginning. NULL is ignored. */

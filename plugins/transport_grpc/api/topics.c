@@ -12,8 +12,8 @@ static void on_offsets(struct sti_list_offsets *call)
     struct gsv_rpc *rpc = call->user;
     Streamit__V1__ListOffsetsResponse response = STREAMIT__V1__LIST_OFFSETS_RESPONSE__INIT;
     Streamit__V1__ListOffsetsResult *results =
-        gsv_arena_alloc(&rpc->arena, call->row_count, sizeof *results);
-    response.partitions = (Streamit__V1__ListOffsetsResult **)gsv_arena_alloc(
+        net_arena_alloc(&rpc->arena, call->row_count, sizeof *results);
+    response.partitions = (Streamit__V1__ListOffsetsResult **)net_arena_alloc(
         &rpc->arena, call->row_count, sizeof(void *));
     bool complete = results != NULL && response.partitions != NULL;
     for (uint32_t i = 0; complete && i < call->row_count; i++) {
@@ -53,10 +53,10 @@ static int offsets_new(struct gsv_rpc *rpc, size_t count, struct sti_list_offset
                            "%s: %zu partitions, at most %lld in one call", rpc->method->label,
                            count, (long long)rpc->gsv->conf->partitions_per_call_max);
     }
-    struct sti_list_offsets *call = gsv_arena_alloc(&rpc->arena, 1, sizeof *call);
-    struct sti_list_offsets_row *rows = gsv_arena_alloc(&rpc->arena, count, sizeof *rows);
+    struct sti_list_offsets *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
+    struct sti_list_offsets_row *rows = net_arena_alloc(&rpc->arena, count, sizeof *rows);
     struct sti_list_offsets_row **pointers =
-        (struct sti_list_offsets_row **)gsv_arena_alloc(&rpc->arena, count, sizeof(void *));
+        (struct sti_list_offsets_row **)net_arena_alloc(&rpc->arena, count, sizeof(void *));
     if (call == NULL || rows == NULL || pointers == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request of %zu partitions",
                            count);
@@ -160,7 +160,7 @@ static struct sti_topic_change *change_new(struct gsv_rpc *rpc, const char *name
                                            uint32_t timeout_ms, bool validate_only,
                                            void (*done)(struct sti_topic_change *call))
 {
-    struct sti_topic_change *change = gsv_arena_alloc(&rpc->arena, 1, sizeof *change);
+    struct sti_topic_change *change = net_arena_alloc(&rpc->arena, 1, sizeof *change);
     if (change != NULL) {
         *change = (struct sti_topic_change){.struct_size = sizeof *change,
                                             .partitions = -1,
@@ -178,9 +178,9 @@ static struct sti_topic_change *change_new(struct gsv_rpc *rpc, const char *name
 static bool config_fill(struct gsv_rpc *rpc, struct sti_topic_change *change, size_t count,
                         Streamit__V1__ConfigEntry *const *entries)
 {
-    struct sti_config_entry *config = gsv_arena_alloc(&rpc->arena, count, sizeof *config);
+    struct sti_config_entry *config = net_arena_alloc(&rpc->arena, count, sizeof *config);
     const struct sti_config_entry **pointers =
-        (const struct sti_config_entry **)gsv_arena_alloc(&rpc->arena, count, sizeof(void *));
+        (const struct sti_config_entry **)net_arena_alloc(&rpc->arena, count, sizeof(void *));
     if (config == NULL || pointers == NULL) {
         return false;
     }
@@ -326,7 +326,7 @@ struct gather {
 
 static char *keep(struct gather *g, const char *text)
 {
-    char *out = gsv_arena_strndup(&g->rpc->arena, text == NULL ? "" : text,
+    char *out = net_arena_strndup(&g->rpc->arena, text == NULL ? "" : text,
                                   text == NULL ? 0 : strlen(text));
     g->failed = g->failed || out == NULL;
     return out;
@@ -334,7 +334,7 @@ static char *keep(struct gather *g, const char *text)
 
 static void *room(struct gather *g, size_t count, size_t size)
 {
-    void *out = gsv_arena_alloc(&g->rpc->arena, count, size);
+    void *out = net_arena_alloc(&g->rpc->arena, count, size);
     g->failed = g->failed || out == NULL;
     return out;
 }
@@ -557,7 +557,7 @@ void gsv_describe_topic_handle(struct gsv_rpc *rpc)
         gsv_rpc_unref(rpc);
         return;
     }
-    struct sti_await *await = gsv_arena_alloc(&rpc->arena, 1, sizeof *await);
+    struct sti_await *await = net_arena_alloc(&rpc->arena, 1, sizeof *await);
     if (await == NULL) {
         gsv_rpc_no_memory(rpc);
         gsv_rpc_unref(rpc);

@@ -300,7 +300,7 @@ int gsv_wire_check(const ProtobufCMessageDescriptor *type, const uint8_t *data, 
 
 static void *pb_alloc(void *arg, size_t size)
 {
-    return gsv_arena_take(arg, size);
+    return net_arena_alloc_raw(arg, size);
 }
 
 static void pb_free(void *arg, void *pointer)
@@ -309,7 +309,7 @@ static void pb_free(void *arg, void *pointer)
     (void)pointer;
 }
 
-ProtobufCAllocator gsv_arena_allocator(struct gsv_arena *arena)
+ProtobufCAllocator gsv_arena_allocator(struct net_arena *arena)
 {
     return (ProtobufCAllocator){.alloc = pb_alloc, .free = pb_free, .allocator_data = arena};
 }

@@ -72,6 +72,6 @@ int gsv_wire_check(const ProtobufCMessageDescriptor *type, const uint8_t *data, 
                    size_t fields_max, struct sti_err *err);
 
 /* An allocator for protobuf-c that allocates from `arena` and never frees. */
-ProtobufCAllocator gsv_arena_allocator(struct gsv_arena *arena);
+ProtobufCAllocator gsv_arena_allocator(struct net_arena *arena);
 
 #endif /* STREAMIT_TRANSPORT_GRPC_API_WIRE_H */

@@ -50,7 +50,7 @@ static void check_layout(const unsigned counts[ROWS], size_t size, bool owned)
     Streamit__V1__FetchResult *full_pointers[ROWS];
     Streamit__V1__FetchResponse response = STREAMIT__V1__FETCH_RESPONSE__INIT;
     struct sti_fetch call = {.row_count = ROWS, .rows = row_pointers};
-    struct gsv_arena arena = {.blocks = NULL};
+    struct net_arena arena = {.blocks = NULL};
     for (unsigned r = 0; r < ROWS; r++) {
         memset(&rows[r], 0, sizeof rows[r]);
         row_pointers[r] = &rows[r];
@@ -84,7 +84,7 @@ static void check_layout(const unsigned counts[ROWS], size_t size, bool owned)
         at += slices[i].len;
         sti_slice_release(&slices[i]);
     }
-    gsv_arena_fini(&arena);
+    net_arena_fini(&arena);
     assert_int_equal(refs, 0);
     sti_fetch_release(&call); /* nothing is left to release */
     assert_int_equal(refs, 0);
@@ -114,7 +114,7 @@ static void test_in_place(void **state)
     struct sti_fetch_row row;
     struct gsv_fetch_out out = {
         .row = &row, .result = STREAMIT__V1__FETCH_RESULT__INIT, .records = {.fd = -1}};
-    struct gsv_arena arena = {.blocks = NULL};
+    struct net_arena arena = {.blocks = NULL};
     size_t count;
     (void)state;
     memset(&row, 0, sizeof row);
@@ -123,7 +123,7 @@ static void test_in_place(void **state)
     assert_int_equal(count, 2);
     assert_ptr_equal(slices[1].data, memory + 100);
     sti_slice_release(&slices[1]);
-    gsv_arena_fini(&arena);
+    net_arena_fini(&arena);
     assert_int_equal(refs, 0);
 }
 

@@ -72,7 +72,7 @@ static void assert_sample(const struct gsv_produce *produce)
     assert_int_equal(call->rows[1]->leader_hint, -1);
 }
 
-static int decode(struct gsv_arena *arena, const struct sti_slice *spans, size_t count,
+static int decode(struct net_arena *arena, const struct sti_slice *spans, size_t count,
                   struct gsv_produce **out)
 {
     struct sti_err err;
@@ -87,10 +87,10 @@ static int decode(struct gsv_arena *arena, const struct sti_slice *spans, size_t
 static int decode_bytes(const void *bytes, size_t len)
 {
     struct sti_slice span = sti_slice_borrow(bytes, len);
-    struct gsv_arena arena = {.blocks = NULL};
+    struct net_arena arena = {.blocks = NULL};
     struct gsv_produce *produce;
     int rc = decode(&arena, &span, 1, &produce);
-    gsv_arena_fini(&arena);
+    net_arena_fini(&arena);
     return rc;
 }
 
@@ -104,11 +104,11 @@ static void test_every_split(void **state)
         struct sti_slice spans[4] = {
             sti_slice_borrow(bytes, first), sti_slice_borrow(bytes + first, second - first),
             sti_slice_borrow(bytes, 0), sti_slice_borrow(bytes + second, len - second)};
-        struct gsv_arena arena = {.blocks = NULL};
+        struct net_arena arena = {.blocks = NULL};
         struct gsv_produce *produce;
         assert_int_equal(decode(&arena, spans, 4, &produce), STI_OK);
         assert_sample(produce);
-        gsv_arena_fini(&arena);
+        net_arena_fini(&arena);
     }
 }
 
@@ -117,7 +117,7 @@ static void test_one_byte_spans(void **state)
     uint8_t bytes[BYTES_MAX];
     struct sti_slice spans[BYTES_MAX];
     size_t len = sample(bytes);
-    struct gsv_arena arena = {.blocks = NULL};
+    struct net_arena arena = {.blocks = NULL};
     struct gsv_produce *produce;
     (void)state;
     for (size_t i = 0; i < len; i++) {
@@ -125,7 +125,7 @@ static void test_one_byte_spans(void **state)
     }
     assert_int_equal(decode(&arena, spans, len, &produce), STI_OK);
     assert_sample(produce);
-    gsv_arena_fini(&arena);
+    net_arena_fini(&arena);
 }
 
 /* The batch is not copied. */
@@ -134,14 +134,14 @@ static void test_in_place(void **state)
     uint8_t bytes[BYTES_MAX];
     size_t len = sample(bytes);
     struct sti_slice span = sti_slice_borrow(bytes, len);
-    struct gsv_arena arena = {.blocks = NULL};
+    struct net_arena arena = {.blocks = NULL};
     struct gsv_produce *produce;
     (void)state;
     assert_int_equal(decode(&arena, &span, 1, &produce), STI_OK);
     assert_int_equal(produce->call.rows[0]->slice_count, 1);
     assert_true(produce->call.rows[0]->slices[0].data > bytes);
     assert_true(produce->call.rows[0]->slices[0].data < bytes + len);
-    gsv_arena_fini(&arena);
+    net_arena_fini(&arena);
 }
 
 static void test_every_cut(void **state)
@@ -217,14 +217,14 @@ static void test_unknown_and_repeated(void **state)
         0x7a, 0x03, 'c',  'd',  'e', 0x0a, 0x01, 'u'    /* batch "cde", topic u */
     };
     struct sti_slice span = sti_slice_borrow(bytes, sizeof bytes);
-    struct gsv_arena arena = {.blocks = NULL};
+    struct net_arena arena = {.blocks = NULL};
     struct gsv_produce *produce;
     (void)state;
     assert_int_equal(decode(&arena, &span, 1, &produce), STI_OK);
     assert_int_equal(produce->call.acks, STI_ACKS_LEADER);
     assert_string_equal(produce->call.rows[0]->topic, "u");
     assert_batch(produce->call.rows[0], (const uint8_t *)"cde", 3);
-    gsv_arena_fini(&arena);
+    net_arena_fini(&arena);
 }
 
 /* Whatever happens to the bytes: an answer, in bounds. What both accept they read alike. */
@@ -236,7 +236,7 @@ static void test_mutations(void **state)
     unsigned compared = 0;
     (void)state;
     for (int round = 0; round < 20000; round++) {
-        struct gsv_arena arena = {.blocks = NULL};
+        struct net_arena arena = {.blocks = NULL};
         struct gsv_produce *produce;
         memcpy(mutated, bytes, len);
         for (int i = 0; i < 3; i++) {
@@ -262,7 +262,7 @@ static void test_mutations(void **state)
         if (other != NULL) {
             streamit__v1__produce_request__free_unpacked(other, NULL);
         }
-        gsv_arena_fini(&arena);
+        net_arena_fini(&arena);
     }
     assert_true(compared > 1000);
 }

@@ -94,7 +94,7 @@ static size_t encode(int codec, size_t piece, int64_t base, uint8_t *out)
 {
     static uint8_t bytes[BYTES_MAX];
     static struct sti_slice spans[BYTES_MAX];
-    struct gsv_arena arena = {.blocks = NULL};
+    struct net_arena arena = {.blocks = NULL};
     struct gsv_batches batches;
     struct gsv_produce *produce;
     struct sti_err err;
@@ -121,7 +121,7 @@ static size_t encode(int codec, size_t piece, int64_t base, uint8_t *out)
     memcpy(out, row->slices[0].data, batch_len);
     sti_batch_patch(out, base, batch_len, 5);
     gsv_batches_free(&batches);
-    gsv_arena_fini(&arena);
+    net_arena_fini(&arena);
     return batch_len;
 }
 

@@ -50,7 +50,7 @@ static void test_errors(void **state)
 {
     (void)state;
     for (size_t i = 0; i < ROW_COUNT; i++) {
-        struct gsv_arena arena = {.blocks = NULL};
+        struct net_arena arena = {.blocks = NULL};
         Streamit__V1__Error *error = gsv_error_new(&arena, rows[i].code, NULL);
         char text[128];
         assert_non_null(error);
@@ -62,13 +62,13 @@ static void test_errors(void **state)
         gsv_error_text(text, sizeof text, rows[i].code, NULL);
         assert_int_equal(strncmp(text, rows[i].name, strlen(rows[i].name)), 0);
         assert_int_equal(text[strlen(rows[i].name)], ':');
-        gsv_arena_fini(&arena);
+        net_arena_fini(&arena);
     }
 }
 
 static void test_own_sentence(void **state)
 {
-    struct gsv_arena arena = {.blocks = NULL};
+    struct net_arena arena = {.blocks = NULL};
     struct sti_err err;
     char text[64];
     (void)state;
@@ -90,7 +90,7 @@ static void test_own_sentence(void **state)
     assert_string_equal(error->message, sti_status_text(STI_E_IO));
     gsv_error_text(text, 8, STI_E_UNAVAILABLE, &err);
     assert_string_equal(text, "UNAVAIL");
-    gsv_arena_fini(&arena);
+    net_arena_fini(&arena);
 }
 
 static void count_service(void *arg, const char *name)

@@ -161,11 +161,11 @@ static void test_check_mutations(void **state)
             refused++;
             continue;
         }
-        struct gsv_arena arena = {.blocks = NULL};
+        struct net_arena arena = {.blocks = NULL};
         ProtobufCAllocator allocator = gsv_arena_allocator(&arena);
         accepted += protobuf_c_message_unpack(&streamit__v1__create_topic_request__descriptor,
                                               &allocator, cut, mutated) != NULL;
-        gsv_arena_fini(&arena);
+        net_arena_fini(&arena);
     }
     assert_true(accepted > 1000);
     assert_true(refused > 1000);
@@ -173,10 +173,10 @@ static void test_check_mutations(void **state)
 
 static void test_arena(void **state)
 {
-    struct gsv_arena arena = {.blocks = NULL};
+    struct net_arena arena = {.blocks = NULL};
     (void)state;
     for (size_t i = 1; i < 300; i++) {
-        uint8_t *bytes = gsv_arena_alloc(&arena, i, 7);
+        uint8_t *bytes = net_arena_alloc(&arena, i, 7);
         assert_non_null(bytes);
         assert_int_equal((uintptr_t)bytes % _Alignof(max_align_t), 0);
         for (size_t b = 0; b < i * 7; b++) {
@@ -184,10 +184,10 @@ static void test_arena(void **state)
         }
         memset(bytes, 0xff, i * 7);
     }
-    assert_null(gsv_arena_alloc(&arena, SIZE_MAX, 2));
-    assert_null(gsv_arena_alloc(&arena, SIZE_MAX - 8, 1));
-    assert_string_equal(gsv_arena_strndup(&arena, "abcdef", 3), "abc");
-    gsv_arena_fini(&arena);
+    assert_null(net_arena_alloc(&arena, SIZE_MAX, 2));
+    assert_null(net_arena_alloc(&arena, SIZE_MAX - 8, 1));
+    assert_string_equal(net_arena_strndup(&arena, "abcdef", 3), "abc");
+    net_arena_fini(&arena);
     assert_null(arena.blocks);
 }
 
