@@ -1,1 +1,1 @@
-streamit_library(net arena.c LINK lib_base)
+streamit_library(net arena.c shares.c LINK lib_base)

@@ -201,7 +201,7 @@ void gsv_received(struct gsv_rpc *rpc, const struct sti_slice *slices, size_t co
     const struct gsv_method *method = rpc->method;
     struct sti_err err;
     sti_metric_add(gsv_metrics_of(rpc)->received_bytes, sti_slices_len(slices, count));
-    atomic_store_explicit(&rpc->moved, true, memory_order_relaxed);
+    net_share_touch(&rpc->share);
     if (!payload_take(&rpc->payload, slices, count)) {
         gsv_rpc_cut(rpc, STI_E_NO_MEMORY, NULL);
     } else if (method->received != NULL) {
@@ -210,7 +210,7 @@ void gsv_received(struct gsv_rpc *rpc, const struct sti_slice *slices, size_t co
         gsv_rpc_finish(rpc, err.code, &err);
     } else {
         rpc->handled = true;
-        atomic_store_explicit(&rpc->changing, method->changes, memory_order_relaxed);
+        net_share_pin(&rpc->share, method->changes);
         gsv_rpc_ref(rpc);
         if (method->handle != gsv_produce_handle || gsv_lane_enter(rpc)) {
             method->handle(rpc);
@@ -220,7 +220,7 @@ void gsv_received(struct gsv_rpc *rpc, const struct sti_slice *slices, size_t co
 
 void gsv_sent(struct gsv_rpc *rpc)
 {
-    atomic_store_explicit(&rpc->moved, true, memory_order_relaxed);
+    net_share_touch(&rpc->share);
     gsv_client_give(rpc, 0);
     rpc->method->sent(rpc);
 }

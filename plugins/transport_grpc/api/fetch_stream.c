@@ -126,7 +126,7 @@ static size_t sift(const struct gsv_fetch *fetch, struct gsv_fetch_out *outs,
     return n;
 }
 
-static int send(struct gsv_fetch *fetch, struct sti_slice *slices, size_t count)
+static int send_response(struct gsv_fetch *fetch, struct sti_slice *slices, size_t count)
 {
     struct gsv_rpc *rpc = fetch->rpc;
     pthread_mutex_lock(&rpc->mu);
@@ -188,7 +188,7 @@ static int answer(struct gsv_fetch *fetch, bool *sent, struct sti_err *err)
     /* What was taken and is not sent comes back in any case. */
     gsv_client_give(fetch->rpc, slices == NULL ? 0 : sti_slices_len(slices, slice_count));
     if (rc == STI_OK && *sent) { /* the next round may begin at once */
-        rc = send(fetch, slices, slice_count);
+        rc = send_response(fetch, slices, slice_count);
     }
     net_arena_fini(&arena);
     return rc;

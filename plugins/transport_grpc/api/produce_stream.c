@@ -72,7 +72,7 @@ static void run_from(struct stream *stream, enum place place);
 
 /* ---- items ---- */
 
-static void list_push(struct item_list *list, struct item *item)
+static void item_list_push(struct item_list *list, struct item *item)
 {
     item->next = NULL;
     item->prev = list->tail;
@@ -80,17 +80,17 @@ static void list_push(struct item_list *list, struct item *item)
     list->tail = item;
 }
 
-static void list_remove(struct item_list *list, struct item *item)
+static void item_list_remove(struct item_list *list, struct item *item)
 {
     *(item->prev == NULL ? &list->head : &item->prev->next) = item->next;
     *(item->next == NULL ? &list->tail : &item->next->prev) = item->prev;
 }
 
-static struct item *list_pop(struct item_list *list)
+static struct item *item_list_pop(struct item_list *list)
 {
     struct item *item = list->head;
     if (item != NULL) {
-        list_remove(list, item);
+        item_list_remove(list, item);
     }
     return item;
 }
@@ -142,7 +142,7 @@ static void forget(struct stream *stream, uint32_t count)
 static void drop_all(struct stream *stream, struct item_list *list, uint32_t *count)
 {
     struct item *item;
-    while ((item = list_pop(list)) != NULL) {
+    while ((item = item_list_pop(list)) != NULL) {
         item_free(item);
     }
     forget(stream, *count);
@@ -219,7 +219,7 @@ void gsv_produce_stream_received(struct gsv_rpc *rpc)
     if (item == NULL) {
         end_locked(stream, STI_E_NO_MEMORY, NULL);
     } else {
-        list_push(&stream->queued, item);
+        item_list_push(&stream->queued, item);
         stream->queued_count++;
         stream->count++;
         sti_metric_add(rpc->gsv->stream_requests, 1);
@@ -300,7 +300,7 @@ static void write_start(struct stream *stream)
     net_arena_fini(&arena);
     uint64_t now_us = sti_now_us(rpc->gsv->host);
     for (size_t i = 0; i < count; i++) {
-        struct item *item = list_pop(&stream->answered);
+        struct item *item = item_list_pop(&stream->answered);
         sti_histogram_record(gsv_metrics_of(rpc)->latency_us, now_us - item->request.received_us);
         item_free(item);
     }
@@ -347,8 +347,8 @@ static void on_produced(struct sti_produce *call)
     gsv_rpc_ref(rpc); /* another thread may settle the stream as soon as the lock is free */
     pthread_mutex_lock(&rpc->mu);
     gsv_orders_drop(item->produce);
-    list_remove(&stream->open, item);
-    list_push(&stream->answered, item);
+    item_list_remove(&stream->open, item);
+    item_list_push(&stream->answered, item);
     stream->answered_count++;
     if (stream->writing || rpc->flush_listed || !flush_later(rpc)) {
         write_start(stream);
@@ -414,7 +414,7 @@ static int decode(struct stream *stream, struct item *item, struct sti_err *err)
     if (rc == STI_OK) {
         stream->last_id = item->produce->id;
         stream->last_answered = item->produce->answered;
-        list_push(&stream->open, item);
+        item_list_push(&stream->open, item);
         item->opened = true;
     }
     pthread_mutex_unlock(&rpc->mu);
@@ -430,7 +430,7 @@ static void refuse(struct stream *stream, struct item *item, int rc, const struc
     end_locked(stream, rc, err);
     if (item->opened) {
         gsv_orders_drop(item->produce);
-        list_remove(&stream->open, item);
+        item_list_remove(&stream->open, item);
     }
     item_free(item);
     forget(stream, 1);
@@ -554,7 +554,7 @@ static void run_from(struct stream *stream, enum place place)
         if (rpc->closed) {
             drop_all(stream, &stream->queued, &stream->queued_count);
         }
-        item = list_pop(&stream->queued);
+        item = item_list_pop(&stream->queued);
         if (item == NULL) {
             break;
         }

@@ -94,7 +94,7 @@ static void finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count, 
     struct ending ending;
     pthread_mutex_lock(&rpc->mu);
     rpc->finished = true;
-    atomic_store_explicit(&rpc->changing, false, memory_order_relaxed);
+    net_share_pin(&rpc->share, false);
     gsv_metrics_count(rpc, code, sti_slices_len(slices, count));
     ending_init(&ending, rpc, code, err);
     if (rpc->gsv->wire->finish(rpc, slices, count, &ending.status) != STI_OK) {
@@ -126,7 +126,7 @@ void gsv_rpc_answer(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
 int gsv_rpc_take(struct gsv_rpc *rpc, const ProtobufCMessage *message, struct sti_err *err)
 {
     size_t len = protobuf_c_message_get_packed_size(message);
-    return len <= SMALL_REPLY_BYTES || rpc->client == NULL
+    return len <= SMALL_REPLY_BYTES || rpc->share.client == NULL
                ? STI_OK
                : gsv_client_take(rpc, 2 * (uint64_t)len, true, err);
 }

@@ -14,12 +14,11 @@
 #include "streamit/broker.h"
 #include "streamit/engine.h"
 
-#define GSV_SHARDS         16u
-#define GSV_CODES          45u /* STI_STATUS_LIST and OK */
-#define GSV_CLIENT_ID_MAX  255u
-#define GSV_CLIENT_BUCKETS 64u
-#define GSV_HOST_SIZE      256u /* of the host of an address, with its end */
-#define GSV_TRACE_ID_MAX   127u
+#define GSV_SHARDS        16u
+#define GSV_CODES         45u /* STI_STATUS_LIST and OK */
+#define GSV_CLIENT_ID_MAX 255u
+#define GSV_HOST_SIZE     256u /* of the host of an address, with its end */
+#define GSV_TRACE_ID_MAX  127u
 
 /* Records of more bytes than this are encoded and decoded by the executor, not by a thread of the
  * transport; compressed ones are decoded there in any case. */
@@ -80,12 +79,6 @@ struct gsv_shard {
     uint32_t member_count;
 };
 
-/* Some clients: see clients.c. */
-struct gsv_client_shard {
-    pthread_mutex_t mu;
-    struct gsv_client *buckets[GSV_CLIENT_BUCKETS];
-};
-
 /* Tasks that take turns: produce.h. */
 struct gsv_inflating {
     pthread_mutex_t mu;
@@ -120,7 +113,7 @@ struct gsv {
     struct sti_work *sweeping; /* counts that timer */
 
     struct gsv_shard shards[GSV_SHARDS];
-    struct gsv_client_shard clients[GSV_SHARDS];
+    struct net_shares shares;
     struct gsv_watch_list *watches;
 
     char labels[GSV_LABELS_MAX]; /* of metrics: the listener */
@@ -193,8 +186,6 @@ int gsv_client_wait(struct gsv_rpc *rpc, struct sti_err *err);
 int gsv_client_take(struct gsv_rpc *rpc, uint64_t bytes, bool made, struct sti_err *err);
 /* Only `left` of them still count. */
 void gsv_client_give(struct gsv_rpc *rpc, uint64_t left);
-void gsv_clients_init(struct gsv *gsv);
-void gsv_clients_fini(struct gsv *gsv);
 
 /* ---- connection_order.c: the order of the produce calls of one connection ---- */
 /* @return false: a call before it makes it wait, and it is handled later */

@@ -32,7 +32,7 @@ int gsv_new(const struct sti_host *host, const struct gsv_conf *conf, const stru
         free(gsv);
         return rc;
     }
-    gsv_clients_init(gsv);
+    net_shares_init(&gsv->shares);
     pthread_mutex_init(&gsv->wait_mu, NULL);
     pthread_mutex_init(&gsv->inflating.mu, NULL);
     pthread_cond_init(&gsv->wait_cond, NULL);
@@ -53,7 +53,7 @@ void gsv_free(struct gsv *gsv)
     pthread_mutex_destroy(&gsv->wait_mu);
     gsv_watches_free(gsv);
     gsv_members_free(gsv);
-    gsv_clients_fini(gsv);
+    net_shares_fini(&gsv->shares);
     sti_work_free(gsv->sweeping);
     free(gsv);
 }

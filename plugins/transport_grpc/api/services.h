@@ -22,6 +22,7 @@
 
 #include "lib/http2/http2.h"
 #include "lib/net/arena.h"
+#include "lib/net/shares.h"
 #include "lib/tls/tls.h"
 #include "streamit/auth.h"
 #include "streamit/request.h"
@@ -135,13 +136,8 @@ struct gsv_rpc {
     bool lane_holds;
     bool lane_suspended; /* the thread of the handler */
 
-    struct gsv_client *client; /* see clients.c */
-    struct gsv_rpc *client_prev, *client_next;
-    atomic_bool moved;    /* it has made progress */
-    atomic_bool changing; /* the broker may be changing something for it: not to be ended */
-    bool waits;           /* it counts as a fetch that waits */
-    bool made;            /* `unread` is also taken of the transport's memory */
-    uint64_t unread;      /* bytes of its answer; under mu */
+    struct net_share share; /* see clients.c; guarded by mu */
+    bool made;              /* the unread bytes are also charged to the transport's memory budget */
 };
 
 /* ---- what the transport tells ---------------------------------------------------------------- */

@@ -1,0 +1,172 @@
+/* shares.c -- a hash table of clients, with the requests and the unread bytes of each.
+ *
+ * The request to displace is found with the second-chance algorithm. A client's requests are listed
+ * in the order in which they began. Progress only sets a flag; the search clears the flag and moves
+ * the request to the end of the list.
+ *
+ * The entry of a client without requests is reused for the next new client of the same bucket.
+ */
+#include "shares.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "lib/base/hash.h"
+#include "streamit/auth.h"
+
+struct net_client {
+    struct net_shares_shard *shard; /* constant; its lock guards the other fields */
+    struct net_client *next;        /* in its bucket */
+    uint64_t key;
+    struct list requests;
+    uint32_t request_count, waiting_count;
+    uint64_t unread_bytes;
+};
+
+void net_shares_init(struct net_shares *shares)
+{
+    for (unsigned i = 0; i < NET_SHARES_SHARDS; i++) {
+        pthread_mutex_init(&shares->shards[i].mu, NULL);
+    }
+}
+
+void net_shares_fini(struct net_shares *shares)
+{
+    for (unsigned i = 0; i < NET_SHARES_SHARDS; i++) {
+        struct net_shares_shard *shard = &shares->shards[i];
+        for (unsigned b = 0; b < NET_SHARES_BUCKETS; b++) {
+            while (shard->buckets[b] != NULL) {
+                struct net_client *client = shard->buckets[b];
+                shard->buckets[b] = client->next;
+                free(client);
+            }
+        }
+        pthread_mutex_destroy(&shard->mu);
+    }
+}
+
+uint64_t net_share_key(const char *principal, uint64_t address_hash)
+{
+    bool anonymous = principal[0] == '\0' || strcmp(principal, STI_PRINCIPAL_ANONYMOUS) == 0;
+    return anonymous ? address_hash : hash64_text(HASH64_INIT, principal);
+}
+
+/* Find or add a client. @return NULL if memory has run out
+ * @locks shard->mu held */
+static struct net_client *client_get(struct net_shares_shard *shard, uint64_t key)
+{
+    struct net_client **bucket = &shard->buckets[key % NET_SHARES_BUCKETS], *unused = NULL;
+    STI_ASSERT_LOCKED(&shard->mu);
+    for (struct net_client *client = *bucket; client != NULL; client = client->next) {
+        if (client->request_count == 0) {
+            unused = client;
+        } else if (client->key == key) {
+            return client;
+        }
+    }
+    if (unused == NULL) {
+        unused = calloc(1, sizeof *unused);
+        if (unused == NULL) {
+            return NULL;
+        }
+        unused->shard = shard;
+        unused->next = *bucket;
+        *bucket = unused;
+    }
+    unused->key = key;
+    return unused;
+}
+
+/* The request that has made no progress for the longest time, or NULL if all are busy or pinned.
+ * @locks client->shard->mu held */
+static struct net_share *find_idle_request(struct net_client *client)
+{
+    STI_ASSERT_LOCKED(&client->shard->mu);
+    for (uint32_t i = 0; i < 2 * client->request_count; i++) {
+        struct net_share *share =
+            STI_CONTAINER_OF(list_first(&client->requests), struct net_share, node);
+        bool progressed = atomic_exchange_explicit(&share->progressed, false, memory_order_relaxed);
+        if (!progressed && !atomic_load_explicit(&share->pinned, memory_order_relaxed)) {
+            return share;
+        }
+        list_remove(&share->node);
+        list_push_back(&client->requests, &share->node);
+    }
+    return NULL;
+}
+
+int net_share_enter(struct net_shares *shares, struct net_share *share, uint64_t key,
+                    uint64_t requests_max, void (*ref)(struct net_share *displaced),
+                    struct net_share **displaced)
+{
+    struct net_shares_shard *shard = &shares->shards[(key >> 32) % NET_SHARES_SHARDS];
+    int rc = STI_OK;
+    *displaced = NULL;
+    pthread_mutex_lock(&shard->mu);
+    struct net_client *client = client_get(shard, key);
+    if (client == NULL) {
+        rc = STI_E_NO_MEMORY;
+    } else if (requests_max > 0 && client->request_count >= requests_max) {
+        *displaced = find_idle_request(client);
+        rc = *displaced != NULL ? STI_OK : STI_E_THROTTLED;
+    }
+    if (*displaced != NULL) {
+        ref(*displaced);
+        net_share_touch(*displaced); /* it stays listed, but the next search skips it */
+    }
+    if (rc == STI_OK) {
+        share->client = client;
+        client->request_count++;
+        list_push_back(&client->requests, &share->node);
+    }
+    pthread_mutex_unlock(&shard->mu);
+    return rc;
+}
+
+void net_share_leave(struct net_share *share)
+{
+    struct net_client *client = share->client;
+    (void)net_share_release(share, 0);
+    pthread_mutex_lock(&client->shard->mu);
+    list_remove(&share->node);
+    client->request_count--;
+    client->waiting_count -= share->waiting ? 1 : 0;
+    pthread_mutex_unlock(&client->shard->mu);
+}
+
+bool net_share_wait(struct net_share *share, uint64_t waiting_max)
+{
+    struct net_client *client = share->client;
+    pthread_mutex_lock(&client->shard->mu);
+    bool fits = waiting_max == 0 || client->waiting_count < waiting_max;
+    share->waiting = fits;
+    client->waiting_count += fits ? 1 : 0;
+    pthread_mutex_unlock(&client->shard->mu);
+    return fits;
+}
+
+bool net_share_charge(struct net_share *share, uint64_t bytes, uint64_t unread_bytes_max)
+{
+    struct net_client *client = share->client;
+    pthread_mutex_lock(&client->shard->mu);
+    bool fits = unread_bytes_max == 0 || client->unread_bytes == 0 ||
+                client->unread_bytes + bytes <= unread_bytes_max;
+    share->unread_bytes = fits ? bytes : 0;
+    client->unread_bytes += share->unread_bytes;
+    pthread_mutex_unlock(&client->shard->mu);
+    return fits;
+}
+
+uint64_t net_share_release(struct net_share *share, uint64_t keep)
+{
+    if (share->unread_bytes <= keep) {
+        return 0;
+    }
+    struct net_client *client = share->client;
+    uint64_t bytes = share->unread_bytes - keep;
+    share->unread_bytes = keep;
+    pthread_mutex_lock(&client->shard->mu);
+    client->unread_bytes -= bytes;
+    pthread_mutex_unlock(&client->shard->mu);
+    return bytes;
+}

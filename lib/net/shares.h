@@ -1,0 +1,93 @@
+/* shares.h -- counts what each client has in progress, so that no client can starve the others.
+ *
+ * A client is a principal, or a network address if the request is not authenticated. Three things
+ * are counted for each client: its requests in flight, the requests among them that wait for data,
+ * and the bytes of responses that it has not read yet. The caller passes the limits, where 0 means
+ * unlimited, and decides how to refuse or delay a request.
+ *
+ * This module does not depend on the event loops. Every function may be called on any thread, but
+ * the caller must serialize the calls for one struct net_share. Each function takes one leaf lock.
+ */
+#ifndef STREAMIT_LIB_NET_SHARES_H
+#define STREAMIT_LIB_NET_SHARES_H
+
+#include <pthread.h>
+#include <stdatomic.h>
+#include <stdbool.h>
+#include <stdint.h>
+
+#include "lib/base/list.h"
+
+enum { NET_SHARES_SHARDS = 16, NET_SHARES_BUCKETS = 64 };
+
+struct net_client;
+
+/* The clients of one listener. All fields are private. */
+struct net_shares {
+    struct net_shares_shard {
+        pthread_mutex_t mu;
+        struct net_client *buckets[NET_SHARES_BUCKETS];
+    } shards[NET_SHARES_SHARDS];
+};
+
+/* The part that one request has in its client's share. It is a member of the request, and starts as
+ * all zero. The caller may read the fields. */
+struct net_share {
+    struct net_client *client; /* NULL until net_share_enter has succeeded */
+    struct list_node node;     /* in the client's requests */
+    atomic_bool progressed;    /* see net_share_touch */
+    atomic_bool pinned;        /* see net_share_pin */
+    bool waiting;              /* see net_share_wait */
+    uint64_t unread_bytes;     /* see net_share_charge */
+};
+
+/* Initialize a table whose memory is all zero. */
+void net_shares_init(struct net_shares *shares);
+
+/* Free the memory of the table. Every request must have left it. */
+void net_shares_fini(struct net_shares *shares);
+
+/* The key of a client: a hash of `principal`, or `address_hash` if the principal is empty or
+ * anonymous. */
+uint64_t net_share_key(const char *principal, uint64_t address_hash);
+
+/* Count a new request of the client `key`. If the client already has `requests_max` requests, the
+ * new one displaces the request that has made no progress for the longest time.
+ * @param ref        called with the displaced request, under the lock, to take a reference to it
+ * @param displaced  out: the request that the caller must now cancel, or NULL
+ * @return STI_OK; STI_E_THROTTLED if the client is at its limit and no request can be displaced;
+ * STI_E_NO_MEMORY */
+int net_share_enter(struct net_shares *shares, struct net_share *share, uint64_t key,
+                    uint64_t requests_max, void (*ref)(struct net_share *displaced),
+                    struct net_share **displaced);
+
+/* Remove a request that has entered, with all that it was charged for. Afterwards only
+ * net_share_touch, net_share_pin and net_share_release may be called; they have no effect. */
+void net_share_leave(struct net_share *share);
+
+/* Count the request as one that waits for data, until it leaves. Call this at most once.
+ * @return false if the client already has `waiting_max` such requests */
+bool net_share_wait(struct net_share *share, uint64_t waiting_max);
+
+/* Charge the client for a response of `bytes`. A request has one response at a time. A client
+ * without unread responses is granted any size.
+ * @return false if the client would have more than `unread_bytes_max` */
+bool net_share_charge(struct net_share *share, uint64_t bytes, uint64_t unread_bytes_max);
+
+/* Reduce the charge of a request to at most `keep` bytes. @return the number of bytes released */
+uint64_t net_share_release(struct net_share *share, uint64_t keep);
+
+/* Record that the request has received or sent a message. Needs no serialization. */
+static inline void net_share_touch(struct net_share *share)
+{
+    atomic_store_explicit(&share->progressed, true, memory_order_relaxed);
+}
+
+/* A pinned request is never displaced. Pin a request while the broker may change something for it.
+ * Needs no serialization. */
+static inline void net_share_pin(struct net_share *share, bool pinned)
+{
+    atomic_store_explicit(&share->pinned, pinned, memory_order_relaxed);
+}
+
+#endif /* STREAMIT_LIB_NET_SHARES_H */
