@@ -265,8 +265,6 @@ int brk_ping_serve(struct broker *broker, struct sti_err *err);
 void brk_ping_withdraw(struct broker *broker);
 /* The wall clock of this node is so far ahead of the median of all. */
 void brk_clock_compare(struct broker *broker, int64_t ahead_ms);
-/* The bytes of a message in one piece, malloc'ed; NULL: no memory. */
-uint8_t *brk_slices_join(const struct sti_slice *slices, uint32_t count, size_t *len);
 
 /* ---- producer_ids.c ---- */
 

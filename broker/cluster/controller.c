@@ -25,6 +25,7 @@
 #include <string.h>
 
 #include "broker/cluster/cluster.h"
+#include "lib/base/cursor.h"
 #include "streamit/internal/control.pb-c.h"
 
 enum { PINGS_PER_SESSION = 8, AGAIN_US = 20000 /* after a command that has failed */ };
@@ -90,7 +91,7 @@ static void on_state(void *ctx, struct sti_peer_connection *connection,
 static Streamit__Internal__PingAnswer *answer_read(const struct sti_peer_call *call)
 {
     size_t len;
-    uint8_t *data = brk_slices_join(call->response, call->response_count, &len);
+    uint8_t *data = slices_join(call->response, call->response_count, &len);
     Streamit__Internal__PingAnswer *answer =
         data == NULL ? NULL : streamit__internal__ping_answer__unpack(NULL, len, data);
     free(data);

@@ -6,20 +6,10 @@
 #include <string.h>
 
 #include "broker/cluster/cluster.h"
+#include "lib/base/cursor.h"
 #include "streamit/internal/control.pb-c.h"
 
 enum { CLOCK_MS = 60000 };
-
-uint8_t *brk_slices_join(const struct sti_slice *slices, uint32_t count, size_t *len)
-{
-    uint8_t *data = malloc((size_t)sti_slices_len(slices, count) + 1);
-    *len = 0;
-    for (uint32_t i = 0; data != NULL && i < count; i++) {
-        memcpy(data + *len, slices[i].data, (size_t)slices[i].len);
-        *len += (size_t)slices[i].len;
-    }
-    return data;
-}
 
 void brk_peer_reply(struct broker *broker, struct sti_peer_incoming *incoming,
                     const struct ProtobufCMessage *message)
@@ -60,7 +50,7 @@ static void ping(struct broker *broker, struct sti_peer_incoming *incoming)
     uint64_t term;
     int32_t leader;
     size_t len;
-    uint8_t *data = brk_slices_join(incoming->request, incoming->request_count, &len);
+    uint8_t *data = slices_join(incoming->request, incoming->request_count, &len);
     Streamit__Internal__Ping *request =
         data == NULL ? NULL : streamit__internal__ping__unpack(NULL, len, data);
     (void)sti_metadata_of(&broker->metadata)->is_leader(broker->metadata.self, &term, &leader);
@@ -88,7 +78,7 @@ static void ends(struct broker *broker, const struct sti_peer *peer,
 {
     Streamit__Internal__EndsAnswer m = STREAMIT__INTERNAL__ENDS_ANSWER__INIT;
     size_t len;
-    uint8_t *data = brk_slices_join(incoming->request, incoming->request_count, &len);
+    uint8_t *data = slices_join(incoming->request, incoming->request_count, &len);
     Streamit__Internal__EndsRequest *request =
         data == NULL ? NULL : streamit__internal__ends_request__unpack(NULL, len, data);
     m.rows = request == NULL ? NULL : cat_rows(request->n_rows, sizeof **m.rows);

@@ -18,6 +18,7 @@
 #include <stdlib.h>
 
 #include "broker/cluster/cluster.h"
+#include "lib/base/cursor.h"
 #include "streamit/internal/control.pb-c.h"
 
 enum { ROWS_MAX = 1000, AGAIN_US = 200000, ANSWER_MS = 2000 };
@@ -145,7 +146,7 @@ static void answered(struct sti_peer_call *call, int status, const struct sti_er
     size_t len;
     (void)err;
     if (status == STI_OK) {
-        uint8_t *data = brk_slices_join(call->response, call->response_count, &len);
+        uint8_t *data = slices_join(call->response, call->response_count, &len);
         m = data == NULL ? NULL : streamit__internal__ends_answer__unpack(NULL, len, data);
         free(data);
     }

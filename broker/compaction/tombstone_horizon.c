@@ -13,6 +13,7 @@
 
 #include "broker/cluster/cluster.h"
 #include "broker/compaction/compaction.h"
+#include "lib/base/cursor.h"
 #include "streamit/internal/control.pb-c.h"
 
 enum { ANSWER_MS = 5000 };
@@ -40,7 +41,7 @@ static void answered(struct sti_peer_call *call, int status, const struct sti_er
     size_t len;
     (void)err;
     if (status == STI_OK) {
-        uint8_t *data = brk_slices_join(call->response, call->response_count, &len);
+        uint8_t *data = slices_join(call->response, call->response_count, &len);
         m = data == NULL ? NULL : streamit__internal__ends_answer__unpack(NULL, len, data);
         free(data);
     }

@@ -6,6 +6,7 @@
  */
 #include "broker/cluster/cluster.h"
 #include "broker/groups/shard.h"
+#include "lib/base/cursor.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -104,7 +105,7 @@ static int slices_take(struct grp_shard *shard, struct sti_err *err)
 {
     size_t len, at = 0;
     int rc = STI_OK;
-    uint8_t *data = brk_slices_join(shard->slices, shard->read.slice_count, &len);
+    uint8_t *data = slices_join(shard->slices, shard->read.slice_count, &len);
     if (data == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }

@@ -11,6 +11,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/cursor.h"
 #include "streamit/internal/control.pb-c.h"
 
 enum { ANSWER_MS = 2000 };
@@ -199,7 +200,7 @@ static void asked_done(struct here *here)
 void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incoming *incoming)
 {
     size_t len;
-    uint8_t *data = brk_slices_join(incoming->request, incoming->request_count, &len);
+    uint8_t *data = slices_join(incoming->request, incoming->request_count, &len);
     Streamit__Internal__PositionsRequest *request =
         data == NULL ? NULL : streamit__internal__positions_request__unpack(NULL, len, data);
     size_t count = request == NULL ? 0 : request->n_rows;
@@ -279,7 +280,7 @@ static void question_done(struct sti_peer_call *call, int status, const struct s
     size_t len;
     (void)err;
     uint8_t *data =
-        status != STI_OK ? NULL : brk_slices_join(call->response, call->response_count, &len);
+        status != STI_OK ? NULL : slices_join(call->response, call->response_count, &len);
     Streamit__Internal__PositionsAnswer *answer =
         data == NULL ? NULL : streamit__internal__positions_answer__unpack(NULL, len, data);
     for (uint32_t i = 0; answer != NULL && answer->n_rows == q->count && i < q->count; i++) {
