@@ -51,7 +51,7 @@ static void begin_serving(struct broker *broker)
 
 static void on_joined(struct broker *broker)
 {
-    brk_boot(broker);
+    brk_topics_open_all(broker);
     begin_serving(broker);
     brk_declared_start_background(broker);
 }
@@ -184,7 +184,7 @@ static int broker_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     brk_topic_metrics_stop(broker);
     atomic_store(&broker->state, BRK_STOPPED);
     brk_groups_stop(broker);
-    bool all = brk_close_all(broker, deadline_ms);
+    bool all = brk_topics_close_all(broker, deadline_ms);
     all = brk_groups_stopped(broker, deadline_ms) && all;
     brk_timeouts_stop(&broker->timeouts);
     sti_metadata_of(&broker->metadata)->close(broker->metadata.self);
@@ -231,7 +231,7 @@ static int broker_start(void *self, struct sti_err *err)
         return STI_OK; /* on_joined goes on */
     }
     brk_epoch_bump_start(broker);
-    brk_boot(broker);
+    brk_topics_open_all(broker);
     rc = brk_declared_start(broker, err);
     if (rc != STI_OK) {
         struct sti_err stop;

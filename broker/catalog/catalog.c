@@ -47,7 +47,7 @@ static struct cat_partition *draft_partitions(struct cat_topic *draft, int32_t m
     for (size_t i = 0; i < (size_t)more; i++, replicas += per) {
         all[had + i] = (struct cat_partition){.leader = replicas[0],
                                               .loss_epoch = -1,
-                                              .isr = cat_first((uint32_t)per),
+                                              .isr = cat_replica_mask((uint32_t)per),
                                               .replica_count = (uint32_t)per,
                                               .added = index,
                                               .replicas = replicas};
@@ -247,7 +247,7 @@ static void draft_settle(const struct cat_image *image, const struct cat_topic *
         const struct cat_rules rules = cat_rules_of(draft, &all[i]);
         all[i].min_insync = rules.min_insync;
         if (rules.commit && i < topic->partition_count && !cat_rules_of(topic, &all[i]).commit) {
-            all[i].unsynced = cat_first(all[i].replica_count);
+            all[i].unsynced = cat_replica_mask(all[i].replica_count);
         }
         if (image->nodes != NULL) {
             cat_elect(image, &all[i], -1);
@@ -516,7 +516,7 @@ static int topic_write(const struct cat_topic *topic, const struct sti_metadata_
     m.n_settings = topic->setting_count;
     m.settings = cat_setting_rows(topic->settings, m.n_settings);
     m.n_partitions = (size_t)topic->partition_count;
-    m.partitions = cat_rows(m.n_partitions, sizeof **m.partitions);
+    m.partitions = cat_alloc_rows(m.n_partitions, sizeof **m.partitions);
     bool ok = m.settings != NULL && m.partitions != NULL;
     for (size_t i = 0; ok && i < m.n_partitions; i++) {
         const struct cat_partition *from = &topic->partitions[i];
@@ -525,7 +525,7 @@ static int topic_write(const struct cat_topic *topic, const struct sti_metadata_
         m.partitions[i]->leader_epoch = from->leader_epoch;
         m.partitions[i]->epoch = from->epoch;
         m.partitions[i]->added = from->added;
-        m.partitions[i]->out_of_sync = cat_first(from->replica_count) & ~from->isr;
+        m.partitions[i]->out_of_sync = cat_replica_mask(from->replica_count) & ~from->isr;
         m.partitions[i]->eligible = from->eligible;
         m.partitions[i]->doubtful = from->doubtful;
         m.partitions[i]->target = from->target;
@@ -613,7 +613,7 @@ static int topic_restore(struct cat_image *image, const Streamit__Internal__Topi
     struct cat_setting *settings = draft_settings(&draft, m->settings, m->n_settings);
     for (size_t i = 0; partitions != NULL && i < m->n_partitions; i++) {
         const Streamit__Internal__Partition *p = m->partitions[i];
-        uint32_t all = cat_first((uint32_t)p->n_replicas);
+        uint32_t all = cat_replica_mask((uint32_t)p->n_replicas);
         partitions[i] = (struct cat_partition){.leader = p->leader,
                                                .leader_epoch = p->leader_epoch,
                                                .epoch = p->epoch,

@@ -68,10 +68,11 @@ uint8_t *cat_encode_alter(const struct cat_alter *alter, size_t *len);
 uint8_t *cat_encode_delete(const uint8_t id[16], size_t *len);
 /* The leader epochs of the partitions of these topics that `leader` leads grow by one; without ids
  * those of all topics. */
-uint8_t *cat_encode_raise(const uint8_t *const *ids, uint32_t count, int32_t leader, size_t *len);
+uint8_t *cat_encode_epoch_bump(const uint8_t *const *ids, uint32_t count, int32_t leader,
+                               size_t *len);
 /* Raise leader epochs by `by`, past those that lost nodes used or that were used after a
  * backup of the metadata. @param id  of a topic; NULL: all */
-uint8_t *cat_encode_recovered(const uint8_t *id, int32_t by, size_t *len);
+uint8_t *cat_encode_recovery_bump(const uint8_t *id, int32_t by, size_t *len);
 /* Take `count` producer ids from `first` on. Those below are not given any more. Refused with
  * STI_E_PRECONDITION if `first` was given or passed over. */
 uint8_t *cat_encode_producer_ids(int64_t first, int32_t count, size_t *len);
@@ -168,8 +169,8 @@ uint32_t cat_min_insync(const struct cat_topic *topic, uint32_t replicas);
 bool cat_allows_unclean(const struct cat_topic *topic);
 /* Could this number of replicas be placed if all nodes were up? @param expected  nodes that the
  * configuration names; some may not have joined yet @return STI_OK, STI_E_INVALID_ARGUMENT */
-int cat_place_possible(const struct cat_image *image, uint32_t expected, int32_t replication,
-                       struct sti_err *err);
+int cat_check_replication(const struct cat_image *image, uint32_t expected, int32_t replication,
+                          struct sti_err *err);
 /* Choose nodes for new partitions.
  * @param self  the only node, where none has registered
  * @param out   partitions x replication node ids
@@ -179,7 +180,7 @@ int cat_place(const struct cat_image *image, int32_t self, int32_t partitions, i
 
 /* `count` messages of `size` bytes, all zero, behind as many pointers to them, in one block, as
  * protobuf-c wants its rows. The caller frees it. NULL: no memory */
-void *cat_rows(size_t count, size_t size);
+void *cat_alloc_rows(size_t count, size_t size);
 
 /* What an operator wants of partitions that are there. */
 struct cat_selection {
@@ -188,9 +189,9 @@ struct cat_selection {
     int32_t replication;     /* replicas of each partition; 0: as now */
     const int32_t *replicas; /* exactly these nodes, or NULL */
     uint32_t replica_count;
-    int32_t without; /* a node that goes; -1: none */
-    bool balance;    /* every node gets as many replicas as others */
-    bool cancel;     /* what moves goes back */
+    int32_t excluded_node; /* a node that goes; -1: none */
+    bool balance;          /* every node gets as many replicas as others */
+    bool cancel;           /* what moves goes back */
 };
 
 /* Moves that fulfil it: as few as possible. One malloc'ed block, `count` rows; NULL: none. */

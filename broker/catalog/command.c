@@ -18,7 +18,7 @@ static ProtobufCBinaryData id_bytes(const uint8_t id[16])
     return (ProtobufCBinaryData){.len = 16, .data = (uint8_t *)(uintptr_t)id};
 }
 
-void *cat_rows(size_t count, size_t size)
+void *cat_alloc_rows(size_t count, size_t size)
 {
     char *block = calloc(count + 1, sizeof(void *) + size);
     void **rows = (void **)(void *)block;
@@ -31,7 +31,7 @@ void *cat_rows(size_t count, size_t size)
 Streamit__Internal__Setting **cat_setting_rows(const struct cat_setting *settings, size_t count)
 {
     static char empty[] = "";
-    Streamit__Internal__Setting **rows = cat_rows(count, sizeof **rows);
+    Streamit__Internal__Setting **rows = cat_alloc_rows(count, sizeof **rows);
     for (size_t i = 0; rows != NULL && i < count; i++) {
         streamit__internal__setting__init(rows[i]);
         rows[i]->key = (char *)(uintptr_t)settings[i].key;
@@ -106,7 +106,8 @@ uint8_t *cat_encode_delete(const uint8_t id[16], size_t *len)
     return pack(&command, len);
 }
 
-uint8_t *cat_encode_raise(const uint8_t *const *ids, uint32_t count, int32_t leader, size_t *len)
+uint8_t *cat_encode_epoch_bump(const uint8_t *const *ids, uint32_t count, int32_t leader,
+                               size_t *len)
 {
     Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
     Streamit__Internal__RaiseEpochs raise = STREAMIT__INTERNAL__RAISE_EPOCHS__INIT;
@@ -128,7 +129,7 @@ uint8_t *cat_encode_raise(const uint8_t *const *ids, uint32_t count, int32_t lea
     return data;
 }
 
-uint8_t *cat_encode_recovered(const uint8_t *id, int32_t by, size_t *len)
+uint8_t *cat_encode_recovery_bump(const uint8_t *id, int32_t by, size_t *len)
 {
     Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
     Streamit__Internal__RaiseEpochs raise = STREAMIT__INTERNAL__RAISE_EPOCHS__INIT;
@@ -148,7 +149,7 @@ uint8_t *cat_encode_isr(const struct cat_isr *rows, uint32_t count, size_t *len)
     Streamit__Internal__ChangeIsr change = STREAMIT__INTERNAL__CHANGE_ISR__INIT;
     uint8_t *data = NULL;
     change.n_rows = count;
-    change.rows = cat_rows(count, sizeof **change.rows);
+    change.rows = cat_alloc_rows(count, sizeof **change.rows);
     for (uint32_t i = 0; change.rows != NULL && i < count; i++) {
         Streamit__Internal__IsrRow *row = change.rows[i];
         streamit__internal__isr_row__init(row);
@@ -239,7 +240,7 @@ uint8_t *cat_encode_elect(const struct cat_elect *rows, uint32_t count, uint64_t
     Streamit__Internal__Elect elect = STREAMIT__INTERNAL__ELECT__INIT;
     uint8_t *data = NULL;
     elect.n_rows = count;
-    elect.rows = cat_rows(count, sizeof **elect.rows);
+    elect.rows = cat_alloc_rows(count, sizeof **elect.rows);
     for (uint32_t i = 0; elect.rows != NULL && i < count; i++) {
         streamit__internal__elect_row__init(elect.rows[i]);
         elect.rows[i]->topic_id = id_bytes(rows[i].id);
@@ -265,7 +266,7 @@ uint8_t *cat_encode_reassign(const struct cat_move *rows, uint32_t count, size_t
     Streamit__Internal__Reassign move = STREAMIT__INTERNAL__REASSIGN__INIT;
     uint8_t *data = NULL;
     move.n_rows = count;
-    move.rows = cat_rows(count, sizeof **move.rows);
+    move.rows = cat_alloc_rows(count, sizeof **move.rows);
     for (uint32_t i = 0; move.rows != NULL && i < count; i++) {
         streamit__internal__reassign_row__init(move.rows[i]);
         move.rows[i]->topic_id = id_bytes(rows[i].id);

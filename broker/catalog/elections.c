@@ -70,7 +70,7 @@ static int first_up(const struct cat_image *image, const struct cat_partition *p
         if (node == NULL || node->fenced) {
             continue;
         }
-        if (!cat_node_yields(node) && node->id != avoid) {
+        if (!cat_node_avoids_leading(node) && node->id != avoid) {
             return i;
         }
         found = found < 0 ? i : found;
@@ -93,7 +93,7 @@ void cat_lead(struct cat_partition *p, int replica, bool loss)
 
 void cat_elect(const struct cat_image *image, struct cat_partition *p, int32_t avoid)
 {
-    int led = cat_replica_of(p, p->leader);
+    int led = cat_replica_index(p, p->leader);
     bool leads = led >= 0 && (p->isr & bit(led)) != 0 && cat_node_is_up(image, p->leader);
     bool loss = false;
     if (leads && p->leader != avoid) {
@@ -151,7 +151,7 @@ void cat_leave(const struct cat_image *image, struct cat_partition *p,
 void cat_settle(const struct cat_image *image, const struct cat_topic *topic,
                 struct cat_partition *p)
 {
-    uint32_t wanted = cat_first(p->target);
+    uint32_t wanted = cat_replica_mask(p->target);
     if (p->target > 0 && (p->isr & wanted) == wanted) {
         p->replica_count = p->target;
         p->isr = wanted;
@@ -217,7 +217,7 @@ static bool isr_change(void *ctx, const struct cat_image *image, struct cat_topi
         p->eligible |= leaving;
     }
     for (size_t i = 0; i < change->row->n_lost; i++) {
-        int replica = cat_replica_of(p, change->row->lost[i]);
+        int replica = cat_replica_index(p, change->row->lost[i]);
         p->eligible &= replica >= 0 ? ~bit(replica) : UINT32_MAX; /* also if it left earlier */
     }
     const struct cat_node *leader = cat_node(image, p->leader);
@@ -239,7 +239,7 @@ static int isr_check(const struct cat_image *image, const struct cat_topic *topi
     }
     for (size_t i = 0; i < row->n_isr && row->n_incarnations > 0; i++) {
         const struct cat_node *node = cat_node(image, row->isr[i]);
-        int replica = cat_replica_of(now, row->isr[i]);
+        int replica = cat_replica_index(now, row->isr[i]);
         bool stays = replica >= 0 && (now->isr & bit(replica)) != 0;
         bool same =
             node != NULL && i < row->n_incarnations && row->incarnations[i] == node->incarnation;
@@ -288,7 +288,7 @@ static bool report_change(void *ctx, const struct cat_image *image, struct cat_t
 {
     const Streamit__Internal__ReportReplica *c = ctx;
     const struct cat_rules rules = cat_rules_of(topic, p);
-    cat_leave(image, p, &rules, cat_replica_of(p, c->node_id), c->state);
+    cat_leave(image, p, &rules, cat_replica_index(p, c->node_id), c->state);
     cat_elect(image, p, -1);
     cat_settle(image, topic, p);
     return false;
@@ -303,7 +303,7 @@ int cat_apply_report(const struct cat_image *image, struct cat_image *next,
     if (rc != STI_OK) {
         return rc;
     }
-    if (cat_replica_of(&topic->partitions[c->partition], c->node_id) < 0 || node == NULL ||
+    if (cat_replica_index(&topic->partitions[c->partition], c->node_id) < 0 || node == NULL ||
         node->incarnation != c->incarnation) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "%s-%d: node %d has no replica, or has been restarted", topic->name,
@@ -318,7 +318,8 @@ static bool elect_change(void *ctx, const struct cat_image *image, struct cat_to
                          struct cat_partition *p)
 {
     const Streamit__Internal__ElectRow *row = ctx;
-    int replica = row->leader < 0 ? first_up(image, p, p->isr, -1) : cat_replica_of(p, row->leader);
+    int replica =
+        row->leader < 0 ? first_up(image, p, p->isr, -1) : cat_replica_index(p, row->leader);
     if (replica < 0 &&
         row->accept_loss) { /* only in logs of builds that did not compare replicas */
         replica = first_up(image, p, p->doubtful, -1);
@@ -348,7 +349,7 @@ int cat_apply_elect(const struct cat_image *image, struct cat_image *next,
         int rc = find_partition(next, &row->topic_id, row->partition, row->partition_epoch, &topic,
                                 &why);
         if (rc == STI_OK && row->leader >= 0 &&
-            (cat_replica_of(&topic->partitions[row->partition], row->leader) < 0 ||
+            (cat_replica_index(&topic->partitions[row->partition], row->leader) < 0 ||
              !cat_node_is_up(image, row->leader))) {
             rc =
                 sti_err_set(&why, STI_E_PRECONDITION, "%s-%d: node %d has no replica, or is not up",
@@ -376,7 +377,7 @@ static uint32_t set_map(const struct cat_partition *from, uint32_t set,
 {
     uint32_t out = 0;
     for (int i = 0; i < (int)from->replica_count; i++) {
-        int at = (set & bit(i)) != 0 ? cat_replica_of(to, from->replicas[i]) : -1;
+        int at = (set & bit(i)) != 0 ? cat_replica_index(to, from->replicas[i]) : -1;
         out |= at >= 0 ? bit(at) : 0;
     }
     return out;
@@ -400,7 +401,7 @@ static bool move_change(void *ctx, const struct cat_image *image, struct cat_top
     for (uint32_t i = 0; i < was.replica_count; i++) {
         /* What an earlier move has added, and is not in sync, goes at once. */
         bool needed = ((~was.joining | was.isr | was.eligible | was.doubtful) >> i & 1u) != 0;
-        if (needed && cat_replica_of(p, was.replicas[i]) < 0) {
+        if (needed && cat_replica_index(p, was.replicas[i]) < 0) {
             move->replicas[p->replica_count++] = was.replicas[i];
         }
     }
@@ -408,7 +409,7 @@ static bool move_change(void *ctx, const struct cat_image *image, struct cat_top
     p->eligible = set_map(&was, was.eligible, p);
     p->doubtful = set_map(&was, was.doubtful, p);
     p->unsynced = set_map(&was, was.unsynced, p);
-    uint32_t all = cat_first(p->replica_count), had = cat_first(was.replica_count);
+    uint32_t all = cat_replica_mask(p->replica_count), had = cat_replica_mask(was.replica_count);
     p->joining = all & ~set_map(&was, had & ~was.joining, p);
     if (p->leader >= 0 && (all & ~set_map(&was, had, p)) != 0 && p->leader_epoch < INT32_MAX) {
         /* A new replica may have been one before, and has deleted its copy since. The leader must

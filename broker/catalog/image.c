@@ -112,7 +112,7 @@ bool cat_node_is_up(const struct cat_image *image, int32_t id)
     return node != NULL && !node->fenced;
 }
 
-int cat_replica_of(const struct cat_partition *partition, int32_t node)
+int cat_replica_index(const struct cat_partition *partition, int32_t node)
 {
     for (uint32_t i = 0; i < partition->replica_count; i++) {
         if (partition->replicas[i] == node) {

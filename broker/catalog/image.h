@@ -91,7 +91,7 @@ struct cat_node {
 };
 
 /* Does it lead only what no other replica can? */
-static inline bool cat_node_yields(const struct cat_node *node)
+static inline bool cat_node_avoids_leading(const struct cat_node *node)
 {
     return node->draining || node->refuses;
 }
@@ -187,7 +187,7 @@ const struct cat_node *cat_node(const struct cat_image *image, int32_t id);
 /* Is the node registered and not fenced? */
 bool cat_node_is_up(const struct cat_image *image, int32_t id);
 /* The place of a node among the replicas of a partition, -1: it has none. */
-int cat_replica_of(const struct cat_partition *partition, int32_t node);
+int cat_replica_index(const struct cat_partition *partition, int32_t node);
 
 struct cat_cursor {
     uint32_t page, slot;
@@ -203,14 +203,14 @@ void cat_diff(const struct cat_image *before, const struct cat_image *after,
               void *ctx);
 
 /* The set of the first `count` replicas. */
-static inline uint32_t cat_first(uint32_t count)
+static inline uint32_t cat_replica_mask(uint32_t count)
 {
     return (uint32_t)((UINT64_C(1) << count) - 1u);
 }
 /* Has a partition a replica that is not in sync? Those that are being added do not count. */
 static inline bool cat_under_replicated(const struct cat_partition *p)
 {
-    return (cat_first(p->replica_count) & ~p->joining & ~p->isr) != 0;
+    return (cat_replica_mask(p->replica_count) & ~p->joining & ~p->isr) != 0;
 }
 /* In-sync replicas as bits: see struct cat_partition.
  * @return 0: the leader is not among them, or one is no replica or there twice */

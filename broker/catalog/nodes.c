@@ -60,7 +60,7 @@ int cat_node_restore(struct cat_image *image, const Streamit__Internal__Node *m)
 Streamit__Internal__Listener **cat_node_message(const struct cat_node *node,
                                                 Streamit__Internal__Node *m)
 {
-    Streamit__Internal__Listener **rows = cat_rows(node->listener_count, sizeof **rows);
+    Streamit__Internal__Listener **rows = cat_alloc_rows(node->listener_count, sizeof **rows);
     streamit__internal__node__init(m);
     m->node_id = node->id;
     m->disk_id = (ProtobufCBinaryData){.len = 16, .data = (uint8_t *)(uintptr_t)node->disk_id};
@@ -119,7 +119,7 @@ static bool start_change(void *ctx, const struct cat_image *image, struct cat_to
     const struct start *start = ctx;
     const struct cat_rules rules = cat_rules_of(topic, p);
     int32_t node = start->c->node->node_id;
-    int replica = cat_replica_of(p, node);
+    int replica = cat_replica_index(p, node);
     if (replica >= 0) {
         cat_leave(image, p, &rules, replica, start_state(start, topic, p, replica));
         p->leader = p->leader == node ? -1 : p->leader; /* a new process begins a new epoch */
@@ -149,7 +149,7 @@ static bool has_newer(const struct cat_image *image, int32_t node, uint64_t seen
     while (!newer && (topic = cat_next(image, &at)) != NULL) {
         for (int32_t i = 0; !newer && i < topic->partition_count; i++) {
             newer = topic->partitions[i].added > seen &&
-                    cat_replica_of(&topic->partitions[i], node) >= 0;
+                    cat_replica_index(&topic->partitions[i], node) >= 0;
         }
     }
     return newer;
@@ -225,7 +225,7 @@ static bool node_change(void *ctx, const struct cat_image *image, struct cat_top
 {
     const Streamit__Internal__ChangeNode *c = ctx;
     const struct cat_rules rules = cat_rules_of(topic, p);
-    int replica = cat_replica_of(p, c->node_id);
+    int replica = cat_replica_index(p, c->node_id);
     if (replica < 0) {
         return false;
     }
@@ -247,7 +247,7 @@ static uint32_t replicas_on(const struct cat_image *image, int32_t node)
     uint32_t count = 0;
     while ((topic = cat_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
-            count += cat_replica_of(&topic->partitions[i], node) >= 0 ? 1u : 0u;
+            count += cat_replica_index(&topic->partitions[i], node) >= 0 ? 1u : 0u;
         }
     }
     return count;

@@ -91,7 +91,7 @@ static uint64_t cost(const struct candidate *all, size_t count, const struct can
 {
     uint64_t load = leads ? (uint64_t)c->leads << 24 | (c->replicas & 0xffffffu)
                           : (uint64_t)c->replicas << 24 | (c->leads & 0xffffffu);
-    return (uint64_t)(leads && cat_node_yields(c->node)) << 63 |
+    return (uint64_t)(leads && cat_node_avoids_leading(c->node)) << 63 |
            (uint64_t)rack_is_used(all, count, c->node->rack) << 62 | (load & (UINT64_MAX >> 2));
 }
 
@@ -109,8 +109,8 @@ static struct candidate *choose(struct candidate *all, size_t count, bool leads)
     return best;
 }
 
-int cat_place_possible(const struct cat_image *image, uint32_t expected, int32_t replication,
-                       struct sti_err *err)
+int cat_check_replication(const struct cat_image *image, uint32_t expected, int32_t replication,
+                          struct sti_err *err)
 {
     uint32_t nodes = 0;
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
@@ -194,7 +194,7 @@ static uint32_t spare(struct candidate *all, size_t count, const struct planned 
     uint32_t best = p->count - 1;
     uint64_t best_cost = 0;
     for (uint32_t i = 0; i < p->count; i++) {
-        int replica = cat_replica_of(p->now, p->replicas[i]);
+        int replica = cat_replica_index(p->now, p->replicas[i]);
         const struct candidate *c = candidate_of(all, count, p->replicas[i]);
         bool in_sync = replica >= 0 && (p->now->isr >> replica & 1u) != 0;
         uint64_t own = (uint64_t)!in_sync << 40 | (c == NULL ? UINT32_MAX : c->replicas);
@@ -315,7 +315,7 @@ static bool plan_one(const struct cat_image *image, const struct cat_selection *
         }
     } else {
         int32_t wanted = wish->replication > 0 ? wish->replication : (int32_t)p->count;
-        ok = fill(image, all, count, p, wanted, wish->without);
+        ok = fill(image, all, count, p, wanted, wish->excluded_node);
     }
     count_list(all, count, p->replicas, p->count, 1);
     return ok;
@@ -386,7 +386,7 @@ int cat_plan(const struct cat_image *image, const struct cat_selection *wish, st
     if (rc != STI_OK) {
         return rc;
     }
-    struct candidate *all = candidates(image, wish->without, &count);
+    struct candidate *all = candidates(image, wish->excluded_node, &count);
     struct planned *list = calloc(image->partition_count + 1u, sizeof *list);
     if (all == NULL || list == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");

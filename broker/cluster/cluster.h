@@ -225,7 +225,7 @@ struct brk_choice {
 void brk_choose(struct broker *broker, struct brk_choice *choice);
 
 /* What this node has of a replica. */
-struct brk_end {
+struct brk_replica_end {
     bool known;    /* it is online */
     bool failed;   /* it is offline for long: it is damaged, or its disk fails or is full */
     bool damaged;  /* it is offline, since its log is damaged or missing */
@@ -234,7 +234,8 @@ struct brk_end {
     int64_t compacted_end;
     int32_t partition_epoch; /* of its role */
 };
-struct brk_end brk_end_of(struct broker *broker, const uint8_t topic_id[16], int32_t partition);
+struct brk_replica_end brk_replica_end_get(struct broker *broker, const uint8_t topic_id[16],
+                                           int32_t partition);
 
 /* ---- maintenance.c: what operators change ---- */
 

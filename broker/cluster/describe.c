@@ -64,7 +64,7 @@ static struct counts count_partitions(const struct cat_image *image, struct sti_
             counts.moving += p->target > 0;
             for (uint32_t n = 0; nodes != NULL && n < node_count; n++) {
                 nodes[n].leads += p->leader == nodes[n].node_id;
-                nodes[n].replicas += cat_replica_of(p, nodes[n].node_id) >= 0;
+                nodes[n].replicas += cat_replica_index(p, nodes[n].node_id) >= 0;
             }
         }
     }

@@ -39,7 +39,8 @@ static bool is_electable(const struct cat_image *image, const struct cat_partiti
                          bool accept_loss)
 {
     const struct cat_node *first = cat_node(image, p->replicas[0]);
-    bool can = first != NULL && !first->fenced && !cat_node_yields(first) && (p->isr & 1u) != 0;
+    bool can =
+        first != NULL && !first->fenced && !cat_node_avoids_leading(first) && (p->isr & 1u) != 0;
     return p->leader < 0 ? accept_loss && brk_replicas_up(image, p) != 0
                          : can && p->leader != p->replicas[0];
 }
@@ -128,7 +129,7 @@ static int change_node(struct change *change, uint8_t **command, size_t *len, st
                                                    [STI_CLUSTER_REMOVE] = CAT_REMOVE};
     struct sti_cluster_change *call = change->call;
     const struct cat_image *image = change->image;
-    const struct cat_selection wish = {.partition = -1, .without = call->node_id};
+    const struct cat_selection wish = {.partition = -1, .excluded_node = call->node_id};
     struct cat_cursor at = {0};
     const struct cat_topic *topic;
     if (cat_node(image, call->node_id) == NULL) {
@@ -162,7 +163,7 @@ static int change_partitions(struct change *change, struct sti_err *err)
                                        .replication = call->replication,
                                        .replicas = call->replicas,
                                        .replica_count = call->replica_count,
-                                       .without = -1,
+                                       .excluded_node = -1,
                                        .balance =
                                            call->operation == STI_CLUSTER_MOVE && free_choice,
                                        .cancel = call->operation == STI_CLUSTER_CANCEL};
@@ -322,7 +323,7 @@ static void take_out(struct broker *broker, const struct cat_node *node, uint64_
 static void empty_node(struct broker *broker, const struct cat_image *image,
                        const struct cat_node *node, uint64_t term)
 {
-    const struct cat_selection wish = {.partition = -1, .without = node->id};
+    const struct cat_selection wish = {.partition = -1, .excluded_node = node->id};
     struct cat_plan plan;
     struct cat_cursor at = {0};
     const struct cat_topic *topic;
@@ -331,7 +332,7 @@ static void empty_node(struct broker *broker, const struct cat_image *image,
     size_t len = 0;
     while ((topic = cat_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
-            here += cat_replica_of(&topic->partitions[i], node->id) >= 0;
+            here += cat_replica_index(&topic->partitions[i], node->id) >= 0;
             moving += topic->partitions[i].target > 0;
         }
     }

@@ -81,7 +81,7 @@ static void ends(struct broker *broker, const struct sti_peer *peer,
     uint8_t *data = slices_join(incoming->request, incoming->request_count, &len);
     Streamit__Internal__EndsRequest *request =
         data == NULL ? NULL : streamit__internal__ends_request__unpack(NULL, len, data);
-    m.rows = request == NULL ? NULL : cat_rows(request->n_rows, sizeof **m.rows);
+    m.rows = request == NULL ? NULL : cat_alloc_rows(request->n_rows, sizeof **m.rows);
     free(data);
     if (m.rows == NULL) {
         peer->respond(incoming, STI_E_INVALID_ARGUMENT, NULL, NULL, 0);
@@ -89,9 +89,9 @@ static void ends(struct broker *broker, const struct sti_peer *peer,
         m.n_rows = request->n_rows;
         for (size_t i = 0; i < m.n_rows; i++) {
             const Streamit__Internal__ReplicaOf *row = request->rows[i];
-            struct brk_end end = {.known = false};
+            struct brk_replica_end end = {.known = false};
             if (row->topic_id.len == 16) {
-                end = brk_end_of(broker, row->topic_id.data, row->partition);
+                end = brk_replica_end_get(broker, row->topic_id.data, row->partition);
             }
             streamit__internal__replica_end__init(m.rows[i]);
             m.rows[i]->known = end.known;

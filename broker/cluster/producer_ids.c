@@ -130,9 +130,9 @@ int brk_init_producer(void *self, struct sti_init_producer *call, struct sti_err
     struct brk_producer_ids *ids = &broker->cluster->producer_ids;
     int rc = brk_request_enter(broker, call->request, sti_now_us(broker->host),
                                &call->retry_after_ms, err);
-    rc = rc == STI_OK
-             ? brk_audit_open(broker, call->request, "init producer", STI_RESOURCE_CLUSTER, err)
-             : rc;
+    rc = rc == STI_OK ? brk_audit_unrestricted(broker, call->request, "init producer",
+                                               STI_RESOURCE_CLUSTER, err)
+                      : rc;
     if (rc != STI_OK) {
         return rc;
     }

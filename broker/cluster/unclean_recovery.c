@@ -29,7 +29,7 @@ struct doubt {
     const struct cat_topic *topic;
     uint32_t awaited; /* replicas that have to answer and have not, a bit for each */
     bool unclean;     /* decided by the setting of the topic */
-    struct brk_end best;
+    struct brk_replica_end best;
 };
 
 struct round;
@@ -50,9 +50,10 @@ struct round {
     struct doubt doubts[];
 };
 
-struct brk_end brk_end_of(struct broker *broker, const uint8_t topic_id[16], int32_t partition)
+struct brk_replica_end brk_replica_end_get(struct broker *broker, const uint8_t topic_id[16],
+                                           int32_t partition)
 {
-    struct brk_end end = {.known = false, .epoch = -1};
+    struct brk_replica_end end = {.known = false, .epoch = -1};
     struct brk_partition *part = NULL;
     const struct cat_image *image = cat_get(broker->catalog);
     const struct cat_topic *topic = cat_find_id(image, topic_id);
@@ -108,7 +109,7 @@ static void question_end(struct round *round)
 }
 
 /* Above 0: the first log is the better one. 0: they are equally good. */
-static int end_compare(const struct brk_end *a, const struct brk_end *b)
+static int end_compare(const struct brk_replica_end *a, const struct brk_replica_end *b)
 {
     if (a->epoch != b->epoch) {
         return a->epoch > b->epoch ? 1 : -1;
@@ -120,10 +121,11 @@ static int end_compare(const struct brk_end *a, const struct brk_end *b)
 }
 
 /* The answer of a node for one partition. Among equal logs the order of the replicas decides. */
-static void take(struct round *round, struct doubt *doubt, int32_t node, const struct brk_end *end)
+static void take(struct round *round, struct doubt *doubt, int32_t node,
+                 const struct brk_replica_end *end)
 {
     const struct cat_partition *p = &doubt->topic->partitions[doubt->elect->partition];
-    int replica = cat_replica_of(p, node);
+    int replica = cat_replica_index(p, node);
     bool candidate = end->known || (end->damaged && round->choice->forced);
     if (replica < 0 || !(candidate || (end->failed && doubt->unclean))) {
         return;
@@ -131,7 +133,7 @@ static void take(struct round *round, struct doubt *doubt, int32_t node, const s
     pthread_mutex_lock(&round->mu);
     doubt->awaited &= ~(1u << replica);
     int order = !candidate ? -1 : doubt->elect->leader < 0 ? 1 : end_compare(end, &doubt->best);
-    if (order > 0 || (order == 0 && replica < cat_replica_of(p, doubt->elect->leader))) {
+    if (order > 0 || (order == 0 && replica < cat_replica_index(p, doubt->elect->leader))) {
         doubt->elect->leader = node;
         doubt->best = *end;
     }
@@ -151,11 +153,11 @@ static void answered(struct sti_peer_call *call, int status, const struct sti_er
         free(data);
     }
     for (size_t i = 0; m != NULL && i < m->n_rows && i < round->count; i++) {
-        const struct brk_end end = {.known = m->rows[i]->known,
-                                    .failed = m->rows[i]->failed,
-                                    .damaged = m->rows[i]->damaged,
-                                    .epoch = m->rows[i]->epoch,
-                                    .end = m->rows[i]->end};
+        const struct brk_replica_end end = {.known = m->rows[i]->known,
+                                            .failed = m->rows[i]->failed,
+                                            .damaged = m->rows[i]->damaged,
+                                            .epoch = m->rows[i]->epoch,
+                                            .end = m->rows[i]->end};
         take(round, &round->doubts[i], question->node, &end);
     }
     streamit__internal__ends_answer__free_unpacked(m, NULL);
@@ -169,7 +171,7 @@ static uint8_t *question_pack(const struct round *round, size_t *len)
 {
     Streamit__Internal__EndsRequest m = STREAMIT__INTERNAL__ENDS_REQUEST__INIT;
     m.n_rows = round->count;
-    m.rows = cat_rows(round->count, sizeof **m.rows);
+    m.rows = cat_alloc_rows(round->count, sizeof **m.rows);
     for (uint32_t i = 0; m.rows != NULL && i < round->count; i++) {
         streamit__internal__replica_of__init(m.rows[i]);
         m.rows[i]->topic_id = (ProtobufCBinaryData){
@@ -193,7 +195,8 @@ static void ask(struct round *round, int32_t node, const struct sti_slice *reque
     if (node == broker->host->node->node_id) {
         for (uint32_t i = 0; i < round->count; i++) {
             struct doubt *doubt = &round->doubts[i];
-            struct brk_end end = brk_end_of(broker, doubt->topic->id, doubt->elect->partition);
+            struct brk_replica_end end =
+                brk_replica_end_get(broker, doubt->topic->id, doubt->elect->partition);
             take(round, doubt, node, &end);
         }
         return;

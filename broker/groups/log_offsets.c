@@ -154,7 +154,7 @@ static void here_start(struct here *here)
     }
     here->list = (struct sti_list_offsets){.struct_size = sizeof here->list,
                                            .row_count = searches,
-                                           .request = &brk_own_request,
+                                           .request = &brk_internal_request,
                                            .rows = here->search_rows,
                                            .done = here_searched,
                                            .user = here};
@@ -177,7 +177,7 @@ static void asked_done(struct here *here)
     struct asked *asked = here->user;
     struct broker *broker = here->broker;
     Streamit__Internal__PositionsAnswer m = STREAMIT__INTERNAL__POSITIONS_ANSWER__INIT;
-    m.rows = cat_rows(here->count, sizeof **m.rows);
+    m.rows = cat_alloc_rows(here->count, sizeof **m.rows);
     m.n_rows = m.rows == NULL ? 0 : here->count; /* without memory it is a wrong answer */
     for (uint32_t i = 0; i < m.n_rows; i++) {
         const struct grp_position *row = here->rows[i];
@@ -302,7 +302,7 @@ static void question_done(struct sti_peer_call *call, int status, const struct s
 static bool question_send(struct question *q, int32_t node)
 {
     Streamit__Internal__PositionsRequest m = STREAMIT__INTERNAL__POSITIONS_REQUEST__INIT;
-    m.rows = cat_rows(q->count, sizeof **m.rows);
+    m.rows = cat_alloc_rows(q->count, sizeof **m.rows);
     m.n_rows = q->count;
     for (uint32_t i = 0; m.rows != NULL && i < q->count; i++) {
         streamit__internal__position_of__init(m.rows[i]);

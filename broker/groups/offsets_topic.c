@@ -115,7 +115,7 @@ static uint8_t *keep_command(const struct cat_image *image, const struct cat_top
                              size_t *len)
 {
     const struct cat_selection wish = {
-        .topic = topic->name, .partition = -1, .replication = REPLICAS, .without = -1};
+        .topic = topic->name, .partition = -1, .replication = REPLICAS, .excluded_node = -1};
     struct cat_plan plan;
     struct sti_err err;
     bool moving = false, synced = false;

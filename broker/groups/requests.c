@@ -618,7 +618,7 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
         return sti_err_set(err, STI_E_UNSUPPORTED, "unknown group operation %d", call->operation);
     }
     if (call->operation == STI_GROUP_LIST) {
-        return brk_audit_open(broker, call->request, "list", STI_RESOURCE_GROUP, err);
+        return brk_audit_unrestricted(broker, call->request, "list", STI_RESOURCE_GROUP, err);
     }
     int rc = name_check(call->group, err);
     if (rc == STI_OK) {

@@ -82,7 +82,7 @@ void brk_budget_leave(struct brk_budget *room, const struct sti_request *request
 
 void brk_admission_leave(struct broker *broker, const struct sti_request *request, uint64_t bytes)
 {
-    brk_budget_leave(&broker->limits->produce_room, request, bytes);
+    brk_budget_leave(&broker->limits->produce_budget, request, bytes);
     if (!atomic_load(&broker->limits->admit_waiting)) {
         return;
     }
@@ -100,7 +100,7 @@ void brk_admission_leave(struct broker *broker, const struct sti_request *reques
 
 static bool admit_waits(struct broker *broker, const struct sti_admit *admit)
 {
-    struct brk_budget *room = &broker->limits->produce_room;
+    struct brk_budget *room = &broker->limits->produce_budget;
     uint64_t percent = (uint64_t)broker->limits->conf->inflight_share_percent;
     uint64_t now = atomic_load(&room->used);
     uint64_t own = admit->request == NULL ? 0 : share_of(room, admit->request);

@@ -13,7 +13,7 @@
         .struct_size = sizeof(struct sti_request), .principal = (who), .client_id = "",            \
         .peer = "", .listener = "", .trace_id = ""                                                 \
     }
-const struct sti_request brk_own_request = REQUEST_OF("");
+const struct sti_request brk_internal_request = REQUEST_OF("");
 static const struct sti_request nobody = REQUEST_OF(STI_PRINCIPAL_ANONYMOUS);
 
 int brk_audit(struct broker *broker, struct sti_audit event, struct sti_err *err)
@@ -107,7 +107,7 @@ static const struct sti_request *checked(const struct broker *broker,
                                          const struct sti_request *request)
 {
     bool open = !broker->limits->has_auth && brk_check_auth_plugin(broker, NULL) == STI_OK;
-    return open || request == &brk_own_request ? NULL : request == NULL ? &nobody : request;
+    return open || request == &brk_internal_request ? NULL : request == NULL ? &nobody : request;
 }
 
 static bool decide(struct broker *broker, const struct sti_request *request, int operation,
@@ -146,8 +146,8 @@ bool brk_is_secured(struct broker *broker)
            !brk_is_authorized(broker, NULL, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "");
 }
 
-int brk_audit_open(struct broker *broker, const struct sti_request *request, const char *action,
-                   int resource, struct sti_err *err)
+int brk_audit_unrestricted(struct broker *broker, const struct sti_request *request,
+                           const char *action, int resource, struct sti_err *err)
 {
     request = checked(broker, request);
     return request == NULL ? STI_OK

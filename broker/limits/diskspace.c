@@ -52,7 +52,7 @@ void brk_disk_limits(const struct brk_disk_options *options, uint64_t total_byte
                                     .refuse_until = refuse + step};
 }
 
-int brk_disk_step(int level, uint64_t free_bytes, const struct brk_disk_limits *limits)
+int brk_disk_next_level(int level, uint64_t free_bytes, const struct brk_disk_limits *limits)
 {
     if (free_bytes < limits->refuse_below ||
         (level == BRK_DISK_READ_ONLY && free_bytes < limits->refuse_until)) {
@@ -109,8 +109,8 @@ static bool level_update(struct brk_disk *disk, const struct sti_storage_space *
     struct brk_disk_limits limits;
     int was = atomic_load(&disk->level);
     brk_disk_limits(&disk->broker->limits->conf->disk, space->total_bytes, &limits);
-    int level =
-        disk->enforced ? brk_disk_step(was, space->free_bytes, &limits) : (int)BRK_DISK_NORMAL;
+    int level = disk->enforced ? brk_disk_next_level(was, space->free_bytes, &limits)
+                               : (int)BRK_DISK_NORMAL;
     uint64_t next = level == BRK_DISK_NORMAL ? limits.throttle_below : limits.refuse_below;
     uint64_t way = space->free_bytes > next ? (space->free_bytes - next) / CHECK_SHARE : 0;
     atomic_store(&disk->total_bytes, space->total_bytes);
@@ -362,7 +362,7 @@ bool brk_disk_may_inline(const struct brk_disk *disk, uint64_t bytes)
            !(disk->enforced && check_due(disk, bytes));
 }
 
-void brk_disk_inlined(struct brk_disk *disk, uint64_t took_us)
+void brk_disk_inline_done(struct brk_disk *disk, uint64_t took_us)
 {
     _Atomic uint64_t *until = &disk->slow_until_us;
     uint64_t was = atomic_load_explicit(until, memory_order_relaxed);
@@ -375,7 +375,7 @@ void brk_disk_inlined(struct brk_disk *disk, uint64_t took_us)
     }
 }
 
-int brk_disk_append(struct brk_disk *disk, uint64_t bytes, struct sti_err *err)
+int brk_disk_check_append(struct brk_disk *disk, uint64_t bytes, struct sti_err *err)
 {
     if (disk == NULL || !disk->enforced) {
         return STI_OK;
@@ -404,7 +404,7 @@ static void refused_by_storage(const struct brk_disk *disk, uint64_t bytes, stru
                 bytes, free_now(disk), cause);
 }
 
-bool brk_disk_appended(struct brk_disk *disk, uint64_t bytes, int status, struct sti_err *err)
+bool brk_disk_append_done(struct brk_disk *disk, uint64_t bytes, int status, struct sti_err *err)
 {
     if (disk == NULL || !disk->enforced) {
         return false;
@@ -421,8 +421,8 @@ bool brk_disk_appended(struct brk_disk *disk, uint64_t bytes, int status, struct
     return true;
 }
 
-int brk_disk_create(struct broker *broker, const char *storage, const char *topic,
-                    struct sti_err *err)
+int brk_disk_check_create(struct broker *broker, const char *storage, const char *topic,
+                          struct sti_err *err)
 {
     struct brk_disk *disk = brk_disk_find(broker, storage);
     if (disk == NULL || atomic_load(&disk->level) != BRK_DISK_READ_ONLY) {

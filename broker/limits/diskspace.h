@@ -67,7 +67,7 @@ struct brk_disk {
 void brk_disk_limits(const struct brk_disk_options *options, uint64_t total_bytes,
                      struct brk_disk_limits *out);
 /* The next level after `level`, for this number of free bytes. */
-int brk_disk_step(int level, uint64_t free_bytes, const struct brk_disk_limits *limits);
+int brk_disk_next_level(int level, uint64_t free_bytes, const struct brk_disk_limits *limits);
 
 void brk_disk_init(struct broker *broker);
 /* Find the storage instances and measure them. Before the first partition is opened.
@@ -89,18 +89,18 @@ int brk_disk_admit(struct brk_disk *disk, uint64_t bytes, uint32_t *retry_after_
                    struct sti_err *err);
 /* May `bytes` be passed to storage? Checks the disk if much was appended since the last check.
  * @return STI_OK, STI_E_DISK_FULL. @thread strand */
-int brk_disk_append(struct brk_disk *disk, uint64_t bytes, struct sti_err *err);
+int brk_disk_check_append(struct brk_disk *disk, uint64_t bytes, struct sti_err *err);
 /* An append of `bytes` has ended with `status`. Checks the disk if it was full.
  * @return true: *err was replaced by a message that names the needed and the free bytes
  * @thread any executor thread */
-bool brk_disk_appended(struct brk_disk *disk, uint64_t bytes, int status, struct sti_err *err);
+bool brk_disk_append_done(struct brk_disk *disk, uint64_t bytes, int status, struct sti_err *err);
 /* May an append of `bytes` run on the caller's thread? Not while the disk is slow, or if it must be
  * checked. Any thread. */
 bool brk_disk_may_inline(const struct brk_disk *disk, uint64_t bytes);
 /* Report the duration of an inline append. */
-void brk_disk_inlined(struct brk_disk *disk, uint64_t took_us);
+void brk_disk_inline_done(struct brk_disk *disk, uint64_t took_us);
 /* May partitions be created on that storage? @return STI_OK, STI_E_DISK_FULL */
-int brk_disk_create(struct broker *broker, const char *storage, const char *topic,
-                    struct sti_err *err);
+int brk_disk_check_create(struct broker *broker, const char *storage, const char *topic,
+                          struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_LIMITS_DISKSPACE_H */

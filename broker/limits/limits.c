@@ -5,7 +5,7 @@ static void rooms_register(struct broker *broker)
 {
     static const char produce[] = "Produce requests refused by a limit on requests in flight";
     static const char fetch[] = "Fetch requests refused by a limit on requests in flight";
-    struct brk_budget *in = &broker->limits->produce_room, *out = &broker->limits->fetch_room;
+    struct brk_budget *in = &broker->limits->produce_budget, *out = &broker->limits->fetch_budget;
     in->gauge = brk_metric(broker, STI_METRIC_GAUGE, "streamit_produce_inflight_bytes", NULL,
                            "Bytes of produce requests in flight, plus 1 KiB per partition");
     in->refused[BRK_BUDGET_FULL] =
@@ -48,8 +48,8 @@ int brk_limits_init(struct broker *broker, const struct brk_limits_conf *conf, s
     struct brk_limits *limits = broker->limits;
     limits->conf = conf;
     limits->secured_node = -1;
-    limits->produce_room.limit = (uint64_t)conf->inflight_bytes_max;
-    limits->fetch_room.limit = (uint64_t)conf->fetch_partitions_max;
+    limits->produce_budget.limit = (uint64_t)conf->inflight_bytes_max;
+    limits->fetch_budget.limit = (uint64_t)conf->fetch_partitions_max;
     pthread_mutex_init(&limits->admit_mu, NULL);
     quota_init(&limits->quota, broker->host);
     brk_disk_init(broker);

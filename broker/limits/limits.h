@@ -39,8 +39,8 @@ struct brk_limits {
     bool has_auth;
     _Atomic int32_t secured_node; /* see brk_set_secured_node; -1: none */
     struct quota quota;
-    struct brk_budget produce_room; /* bytes */
-    struct brk_budget fetch_room;   /* partitions */
+    struct brk_budget produce_budget; /* bytes */
+    struct brk_budget fetch_budget;   /* partitions */
     pthread_mutex_t admit_mu;
     struct sti_admit *admit_head, *admit_tail; /* @locks admit_mu */
     _Atomic bool admit_waiting;                /* the list may have entries */
@@ -69,7 +69,8 @@ int brk_admit(void *self, struct sti_admit *admit);
 
 /* ---- authorize.c ---- */
 
-extern const struct sti_request brk_own_request; /* of the node itself, which may do everything */
+extern const struct sti_request
+    brk_internal_request; /* of the node itself, which may do everything */
 
 /* May this request do `operation` with the resource? The result goes to the audit log.
  * @param name    with STI_RESOURCE_CLUSTER: what is changed, for the audit log only
@@ -93,8 +94,8 @@ void brk_set_secured_node(struct broker *broker, int32_t secured_node);
 int brk_check_auth_plugin(const struct broker *broker, struct sti_err *err);
 /* Audit a request that needs no right, such as a list.
  * @return STI_OK, STI_E_THROTTLED, or as brk_check_auth_plugin */
-int brk_audit_open(struct broker *broker, const struct sti_request *request, const char *action,
-                   int resource, struct sti_err *err);
+int brk_audit_unrestricted(struct broker *broker, const struct sti_request *request,
+                           const char *action, int resource, struct sti_err *err);
 /* Audit a change that was committed. */
 void brk_audit_done(struct broker *broker, const struct sti_request *request, int operation,
                     int resource, const char *name);
@@ -109,7 +110,7 @@ int brk_authorize_resource(void *self, const struct sti_request *request, int op
 /* ---- request_context.c ---- */
 
 /* STI_OK, or STI_E_UNAVAILABLE while starting, draining or stopped. */
-int brk_serving(struct broker *broker, struct sti_err *err);
+int brk_check_serving(struct broker *broker, struct sti_err *err);
 /* The checks that every request starts with. After a failure the whole request is refused, and
  * request->retry_after_ms is set. A request with rows may report THROTTLED in its rows instead.
  * @param request  may be NULL: a request of the node itself

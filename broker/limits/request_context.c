@@ -11,7 +11,7 @@
 
 #include "broker/limits/limits.h"
 
-int brk_serving(struct broker *broker, struct sti_err *err)
+int brk_check_serving(struct broker *broker, struct sti_err *err)
 {
     int state = atomic_load_explicit(&broker->state, memory_order_relaxed);
     if (state == BRK_SERVING) {
@@ -43,7 +43,7 @@ int brk_request_enter(struct broker *broker, const struct sti_request *request, 
 {
     struct quota_refusal refusal;
     *retry_after_ms = 0;
-    int rc = brk_serving(broker, err);
+    int rc = brk_check_serving(broker, err);
     if (rc != STI_OK) {
         *retry_after_ms = BRK_RETRY_AFTER_MS;
         brk_retry_after(request, BRK_RETRY_AFTER_MS);
@@ -55,7 +55,7 @@ int brk_request_enter(struct broker *broker, const struct sti_request *request, 
             err, STI_E_TIMED_OUT,
             "the deadline had passed before the request was started; it had no effect");
     }
-    if (request != &brk_own_request && quota_active(&broker->limits->quota, QUOTA_REQUESTS) &&
+    if (request != &brk_internal_request && quota_active(&broker->limits->quota, QUOTA_REQUESTS) &&
         !quota_take(&broker->limits->quota, request, QUOTA_REQUESTS, 1, now_us, &refusal)) {
         *retry_after_ms = refusal.retry_after_ms;
         brk_retry_after(request, refusal.retry_after_ms);

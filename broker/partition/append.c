@@ -233,7 +233,8 @@ static void append_start(struct brk_partition *part)
         append_over(part, false);
         return;
     }
-    if (rc == STI_OK && (rc = brk_disk_append(part->disk, part->append.bytes, &err)) != STI_OK) {
+    if (rc == STI_OK &&
+        (rc = brk_disk_check_append(part->disk, part->append.bytes, &err)) != STI_OK) {
         (void)sti_err_wrap(&err, rc, "%.80s-%d", part->topic, part->index);
     }
     if (rc == STI_OK) {
@@ -381,12 +382,12 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
     sti_metric_add(m->appends, 1);
     if ((op->flags & STI_APPEND_NO_WAIT) != 0) {
         sti_metric_add(m->appends_inline, 1);
-        brk_disk_inlined(part->disk, took_us);
+        brk_disk_inline_done(part->disk, took_us);
     }
     struct sti_err why;
     sti_err_clear(&why);
     why = err == NULL ? why : *err;
-    if (brk_disk_appended(part->disk, part->append.bytes, status, &why)) {
+    if (brk_disk_append_done(part->disk, part->append.bytes, status, &why)) {
         (void)sti_err_wrap(&why, status, "%.80s-%d", part->topic, part->index);
     }
     if (status == STI_OK) {
@@ -460,7 +461,7 @@ void brk_inline_run(struct sti_task *task)
         return;
     }
     part->append.op.flags = STI_APPEND_NO_WAIT;
-    int rc = brk_disk_append(part->disk, part->append.bytes, &err);
+    int rc = brk_disk_check_append(part->disk, part->append.bytes, &err);
     if (rc == STI_OK) {
         rc = vt->append(part->store, &part->append.op);
     }

@@ -96,7 +96,7 @@ static uint8_t *start_command(struct broker *broker, uint32_t *topics, size_t *l
     bool all = ids == NULL || count > IDS_MAX;
     *topics = all ? image->topic_count : count;
     if (*topics > 0) {
-        command = cat_encode_raise(ids, all ? 0 : count, broker->host->node->node_id, len);
+        command = cat_encode_epoch_bump(ids, all ? 0 : count, broker->host->node->node_id, len);
     }
     cat_unref(image);
     free(ids);

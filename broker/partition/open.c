@@ -465,7 +465,7 @@ static void raise_begin(struct brk_reopen *job)
     size_t len = 0;
     uint8_t *command = part->broker->clustered
                            ? brk_fault_encode(part, part->role->partition_epoch, true, &len)
-                           : cat_encode_recovered(part->topic_id, by, &len);
+                           : cat_encode_recovery_bump(part->topic_id, by, &len);
     job->raise.done = raise_done;
     brk_propose(part->broker, &job->raise, STI_PROPOSAL_FREES_SPACE, command, len);
 }

@@ -84,7 +84,7 @@ static void topic_go_on(struct brk_await *await)
 int brk_await_topic(void *self, struct sti_await *call, struct sti_err *err)
 {
     struct broker *broker = self;
-    int rc = brk_serving(broker, err);
+    int rc = brk_check_serving(broker, err);
     if (rc != STI_OK) {
         return rc;
     }

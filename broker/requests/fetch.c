@@ -111,7 +111,7 @@ static void fetch_answer(struct brk_fetch *f)
     if (f->timer_armed && brk_timeout_cancel(&broker->timeouts, &f->wait)) {
         fetch_unref(f);
     }
-    brk_budget_leave(&broker->limits->fetch_room, f->call->request, f->row_count);
+    brk_budget_leave(&broker->limits->fetch_budget, f->call->request, f->row_count);
     uint64_t now = sti_now_us(host);
     if (f->bytes > 0 && quota_active(&broker->limits->quota, QUOTA_FETCH_BYTES)) {
         quota_charge(&broker->limits->quota, f->call->request, QUOTA_FETCH_BYTES, f->bytes, now);
@@ -805,7 +805,7 @@ static int fetch_room_enter(struct broker *broker, const struct sti_fetch *call,
                             uint32_t *retry_after_ms, struct sti_err *err)
 {
     enum brk_budget_verdict verdict =
-        brk_budget_enter(broker, &broker->limits->fetch_room, call->request, call->row_count);
+        brk_budget_enter(broker, &broker->limits->fetch_budget, call->request, call->row_count);
     *retry_after_ms = verdict == BRK_BUDGET_TAKEN ? 0 : BRK_RETRY_AFTER_MS;
     return verdict == BRK_BUDGET_TAKEN ? STI_OK
            : verdict == BRK_BUDGET_FULL
@@ -880,7 +880,7 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     }
     struct brk_fetch *f = fetch_new(broker, call, now);
     if (f == NULL) {
-        brk_budget_leave(&broker->limits->fetch_room, call->request, call->row_count);
+        brk_budget_leave(&broker->limits->fetch_budget, call->request, call->row_count);
         return sti_err_set(err, STI_E_NO_MEMORY, "fetch: out of memory");
     }
     sti_metric_add(broker->metrics.fetch_requests, 1);
@@ -891,7 +891,7 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     }
     rc = call->row_count > 1 ? rows_differ(f, err) : STI_OK;
     if (rc != STI_OK) {
-        brk_budget_leave(&broker->limits->fetch_room, call->request, call->row_count);
+        brk_budget_leave(&broker->limits->fetch_budget, call->request, call->row_count);
         fetch_unref(f);
         return rc;
     }

@@ -303,7 +303,7 @@ static struct brk_partition *row_partition(struct brk_offsets *o, struct sti_lis
         o->asked = o->next + 1;
     }
     if (row->status == STI_OK && o->deletes) {
-        row->status = brk_topic_reserved(row->topic, &row->err);
+        row->status = brk_topic_check_not_reserved(row->topic, &row->err);
     }
     if (row->status == STI_OK) {
         row->status =

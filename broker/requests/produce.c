@@ -173,7 +173,7 @@ static int item_submit(struct brk_produce *p, struct brk_batch *item, bool may_i
                                     &item->row->leader_epoch, err);
     }
     if (rc == STI_OK) {
-        rc = brk_topic_reserved(in->topic, err);
+        rc = brk_topic_check_not_reserved(in->topic, err);
     }
     if (rc == STI_OK) {
         rc = item_check(item, call->request, err);
@@ -256,7 +256,7 @@ static bool produce_admit(struct broker *broker, struct brk_produce *p, struct s
     const struct sti_request *request = p->call->request;
     struct quota_refusal refusal;
     enum brk_budget_verdict room =
-        brk_budget_enter(broker, &broker->limits->produce_room, request, p->cost);
+        brk_budget_enter(broker, &broker->limits->produce_budget, request, p->cost);
     const char *why = room == BRK_BUDGET_FULL ? "too many bytes of produce requests in flight: the "
                                                 "node has reached inflight_bytes_max"
                       : room == BRK_BUDGET_SHARE

@@ -134,26 +134,26 @@ static void test_raise(void **state)
     assert_int_equal(create(m, "a", id_a, 2, &err), STI_OK);
     assert_int_equal(create(m, "b", id_b, 1, &err), STI_OK);
     int32_t leader = cat_find(m->image, "a")->partitions[0].leader;
-    uint8_t *bytes = cat_encode_raise(ids, 3, leader, &len);
+    uint8_t *bytes = cat_encode_epoch_bump(ids, 3, leader, &len);
     assert_int_equal(apply(m, bytes, len, &err), STI_OK);
     assert_int_equal(cat_find(m->image, "a")->partitions[0].leader_epoch, 1);
     assert_int_equal(cat_find(m->image, "a")->partitions[1].leader_epoch, 1);
     assert_int_equal(cat_find(m->image, "a")->partitions[1].epoch, 1);
     assert_int_equal(cat_find(m->image, "b")->partitions[0].leader_epoch, 1);
     assert_int_equal(m->altered, 2);
-    bytes = cat_encode_raise(ids, 1, leader + 1, &len); /* another node's are not touched */
+    bytes = cat_encode_epoch_bump(ids, 1, leader + 1, &len); /* another node's are not touched */
     assert_int_equal(apply(m, bytes, len, &err), STI_OK);
     assert_int_equal(cat_find(m->image, "a")->partitions[0].leader_epoch, 1);
-    bytes = cat_encode_raise(ids, 1, leader, &len);
+    bytes = cat_encode_epoch_bump(ids, 1, leader, &len);
     assert_int_equal(apply(m, bytes, len, &err), STI_OK);
     assert_int_equal(cat_find(m->image, "b")->partitions[0].leader_epoch, 1);
-    bytes = cat_encode_raise(NULL, 0, leader, &len); /* all */
+    bytes = cat_encode_epoch_bump(NULL, 0, leader, &len); /* all */
     assert_int_equal(apply(m, bytes, len, &err), STI_OK);
     assert_int_equal(cat_find(m->image, "a")->partitions[1].leader_epoch, 3);
     assert_int_equal(cat_find(m->image, "b")->partitions[0].leader_epoch, 2);
     assert_int_equal(m->altered, 2);
-    assert_int_equal(cat_find(m->image, "a")->altered, 1);          /* settings stay as they were */
-    bytes = cat_encode_recovered(NULL, CAT_RECOVERED_EPOCHS, &len); /* of all leaders */
+    assert_int_equal(cat_find(m->image, "a")->altered, 1); /* settings stay as they were */
+    bytes = cat_encode_recovery_bump(NULL, CAT_RECOVERED_EPOCHS, &len); /* of all leaders */
     assert_int_equal(apply(m, bytes, len, &err), STI_OK);
     assert_int_equal(cat_find(m->image, "a")->partitions[1].leader_epoch, 3 + CAT_RECOVERED_EPOCHS);
     assert_int_equal(cat_find(m->image, "b")->partitions[0].leader_epoch, 2 + CAT_RECOVERED_EPOCHS);

@@ -480,7 +480,8 @@ static struct fixture *leaderless_new(void)
     assert_int_equal(first_partition(fix).leader, -1);
     wait_dialed(fix, OTHER);
     fp_state(fix->fp, OTHER, STI_PEER_UP, 7);
-    for (int i = 0; i < FIX_PATIENCE_S * 1000 && !brk_end_of(fix->self, t.call.topic_id, 0).known;
+    for (int i = 0;
+         i < FIX_PATIENCE_S * 1000 && !brk_replica_end_get(fix->self, t.call.topic_id, 0).known;
          i++) {
         nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
     }
@@ -488,7 +489,7 @@ static struct fixture *leaderless_new(void)
 }
 
 /* The same answer for each partition of the next question. */
-static void other_reports(struct fixture *fix, struct brk_end log)
+static void other_reports(struct fixture *fix, struct brk_replica_end log)
 {
     enum { ROWS = 1000 };
     Streamit__Internal__EndsAnswer m = STREAMIT__INTERNAL__ENDS_ANSWER__INIT;
@@ -513,9 +514,9 @@ static struct cat_partition elect_a_doubtful_one(bool other_is_longer)
 {
     struct fixture *fix = leaderless_new();
     lead(fix, true, 5);
-    other_reports(fix, (struct brk_end){.known = true,
-                                        .epoch = other_is_longer ? 0 : -1,
-                                        .end = other_is_longer ? 4 : 0});
+    other_reports(fix, (struct brk_replica_end){.known = true,
+                                                .epoch = other_is_longer ? 0 : -1,
+                                                .end = other_is_longer ? 4 : 0});
     wait_image(fix, has_leader);
     struct cat_partition p = first_partition(fix);
     fix_free(fix);
@@ -534,7 +535,7 @@ static void test_the_longest_log_leads(void **state)
 static void test_an_unclean_election_passes_over_a_failed_replica(void **state)
 {
     static const struct {
-        struct brk_end other;
+        struct brk_replica_end other;
         int32_t leader;
     } cases[] = {
         {{.known = true, .epoch = -1}, SELF},
@@ -547,7 +548,7 @@ static void test_an_unclean_election_passes_over_a_failed_replica(void **state)
         struct fixture *fix = leaderless_new();
         assert_int_equal(fix_alter(fix, "t", -1, "unclean.leader.election.enable", "true"), STI_OK);
         lead(fix, true, 5);
-        other_reports(fix, (struct brk_end){.known = false}); /* it is still being opened */
+        other_reports(fix, (struct brk_replica_end){.known = false}); /* it is still being opened */
         other_reports(fix, cases[i].other);
         wait_image(fix, has_leader);
         assert_int_equal(first_partition(fix).leader, cases[i].leader);
@@ -570,8 +571,8 @@ static void test_partitions_that_cannot_be_decided_block_no_others(void **state)
     assert_int_equal(other_registers(fix, OTHER, 8, 9), STI_OK);
     fp_state(fix->fp, OTHER, STI_PEER_UP, 8);
     lead(fix, true, 5);
-    other_reports(fix, (struct brk_end){.failed = true});
-    other_reports(fix, (struct brk_end){.known = true});
+    other_reports(fix, (struct brk_replica_end){.failed = true});
+    other_reports(fix, (struct brk_replica_end){.known = true});
     wait_image(fix, one_was_elected);
     fix_free(fix);
 }
@@ -694,7 +695,7 @@ static int change(struct fixture *fix, struct sti_cluster_change wanted, int32_t
 static void test_an_operator_accepts_a_loss(void **state)
 {
     static const struct {
-        struct brk_end other;
+        struct brk_replica_end other;
         int32_t leader;
     } cases[] = {
         {{.known = true, .epoch = -1}, SELF},

@@ -154,7 +154,7 @@ static void test_flood_leaves_room(void **state)
     struct sti_request floods[FLOODS] = {from(11), from(12), from(13)}, other = from(77);
     int held = 0, each[FLOODS] = {0};
     FAKE_SET(fix->fs, hold_appends, true);
-    ((struct broker *)fix->self)->limits->produce_room.limit =
+    ((struct broker *)fix->self)->limits->produce_budget.limit =
         (uint64_t)ROOM * (LEN + 72 + STI_PRODUCE_ROW_COST);
     for (int f = 0; f < FLOODS; f++) {
         for (;;) { /* as much as the node takes of it */
@@ -199,7 +199,7 @@ static void test_flood_leaves_room(void **state)
     struct broker *broker = fix->self;
     for (int row = 0; row < BRK_SHARE_ROWS; row++) {
         for (int i = 0; i < BRK_SHARE_COUNTERS; i++) {
-            assert_int_equal(atomic_load(&broker->limits->produce_room.share[row][i]), 0);
+            assert_int_equal(atomic_load(&broker->limits->produce_budget.share[row][i]), 0);
         }
     }
 }
@@ -212,7 +212,7 @@ static void test_waiting_fetches_are_bounded(void **state)
     static struct fetch_call calls[ROOM + 1], refused, polite;
     struct sti_request flood = from(5), other = from(6);
     struct broker *broker = fix->self;
-    broker->limits->fetch_room.limit = ROOM;
+    broker->limits->fetch_budget.limit = ROOM;
     assert_int_equal(fix_alter(fix, "t", FIX_ROWS, NULL, NULL), STI_OK);
     int held = 0;
     for (;; held++) {
@@ -269,7 +269,7 @@ static void test_share_can_be_off(void **state)
     struct produce_call a, b;
     struct sti_request r = from(1);
     FAKE_SET(fix->fs, hold_appends, true);
-    ((struct broker *)fix->self)->limits->produce_room.limit = 6000;
+    ((struct broker *)fix->self)->limits->produce_budget.limit = 6000;
     fix->conf.limits.inflight_share_percent = 0;
     assert_int_equal(one(fix, &a, &r, 1300), STI_OK);
     assert_int_equal(one(fix, &b, &r, 1300), STI_OK);

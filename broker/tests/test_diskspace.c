@@ -146,7 +146,7 @@ static void test_limits_scale(void **state)
     assert_int_equal(limits.refuse_until, 4500);
     const struct brk_disk_options off = {.throttle_bytes = INT64_MAX, .refuse_bytes = INT64_MAX};
     brk_disk_limits(&off, 1000000, &limits);
-    assert_int_equal(brk_disk_step(BRK_DISK_NORMAL, 0, &limits), BRK_DISK_NORMAL);
+    assert_int_equal(brk_disk_next_level(BRK_DISK_NORMAL, 0, &limits), BRK_DISK_NORMAL);
 }
 
 static void test_steps_do_not_flap(void **state)
@@ -164,7 +164,7 @@ static void test_steps_do_not_flap(void **state)
     fix_conf_defaults(&conf);
     brk_disk_limits(&conf.limits.disk, TOTAL, &limits);
     for (size_t i = 0; i < sizeof walk / sizeof *walk; i++) {
-        level = brk_disk_step(level, walk[i].free, &limits);
+        level = brk_disk_next_level(level, walk[i].free, &limits);
         assert_int_equal(level, walk[i].level);
     }
 }

@@ -66,7 +66,7 @@ static const struct cat_partition *part(const struct world *w)
 
 static bool is_in(const struct cat_partition *p, uint32_t set, int32_t node)
 {
-    int replica = cat_replica_of(p, node);
+    int replica = cat_replica_index(p, node);
     return replica >= 0 && (set >> replica & 1u) != 0;
 }
 
@@ -260,7 +260,7 @@ static void replicate(struct world *w, int32_t id)
         leader->log[leader->len++] = (struct record){.epoch = p->leader_epoch, .id = ++w->records};
         break;
     case 1:
-        if (n->alive && id != p->leader && cat_replica_of(p, id) >= 0) {
+        if (n->alive && id != p->leader && cat_replica_index(p, id) >= 0) {
             copy(w, n, leader);
         }
         break;
@@ -268,7 +268,7 @@ static void replicate(struct world *w, int32_t id)
         acknowledge(w, p, leader);
         break;
     default:
-        if (n->alive && cat_replica_of(p, id) >= 0 && pick(w, 2) == 0) {
+        if (n->alive && cat_replica_index(p, id) >= 0 && pick(w, 2) == 0) {
             change_isr(w, p, id);
         }
     }
@@ -367,7 +367,7 @@ static void move(struct world *w)
 static void delete_copies(struct world *w)
 {
     for (int32_t i = 1; i < NODES; i++) {
-        if (cat_replica_of(part(w), i) < 0) {
+        if (cat_replica_index(part(w), i) < 0) {
             w->nodes[i].len = w->nodes[i].synced = 0;
         }
     }
@@ -490,7 +490,7 @@ static void happen(struct world *w, int32_t id)
         restore(w);
         break;
     case 10:
-        if (n->alive && !row->fenced && cat_replica_of(part(w), id) >= 0) {
+        if (n->alive && !row->fenced && cat_replica_index(part(w), id) >= 0) {
             report(w, id);
         }
         break;

@@ -160,8 +160,8 @@ static void test_new_partitions(void **state)
     create(w, "u", 2, 2);
     assert_even(w, 1, 4);
     assert_int_equal(cat_place(w->catalog.image, 1, 1, 5, replicas, &err), STI_E_UNAVAILABLE);
-    assert_int_equal(cat_place_possible(w->catalog.image, 1, 5, &err), STI_E_INVALID_ARGUMENT);
-    assert_int_equal(cat_place_possible(w->catalog.image, 5, 5, &err), STI_OK);
+    assert_int_equal(cat_check_replication(w->catalog.image, 1, 5, &err), STI_E_INVALID_ARGUMENT);
+    assert_int_equal(cat_check_replication(w->catalog.image, 5, 5, &err), STI_OK);
     change(w, 4, CAT_FENCE);
     assert_int_equal(cat_place(w->catalog.image, 1, 1, 4, replicas, &err), STI_E_UNAVAILABLE);
 }
@@ -170,7 +170,7 @@ static void test_new_partitions(void **state)
 static void test_balance(void **state)
 {
     struct world *w = begin(state);
-    const struct cat_selection wish = {.partition = -1, .without = -1, .balance = true};
+    const struct cat_selection wish = {.partition = -1, .excluded_node = -1, .balance = true};
     create(w, "t", 1, 3);
     create(w, "u", 2, 1);
     assert_int_equal(carry_out(w, &wish), 0);
@@ -185,7 +185,7 @@ static void test_balance(void **state)
 static void test_fill_a_fourth_node(void **state)
 {
     struct world *w = *state;
-    const struct cat_selection wish = {.partition = -1, .without = -1, .balance = true};
+    const struct cat_selection wish = {.partition = -1, .excluded_node = -1, .balance = true};
     for (int32_t i = 1; i <= 3; i++) {
         join(w, i, "", false);
     }
@@ -199,14 +199,14 @@ static void test_fill_a_fourth_node(void **state)
 static void test_a_node_goes(void **state)
 {
     struct world *w = begin(state);
-    const struct cat_selection wish = {.partition = -1, .without = 4};
+    const struct cat_selection wish = {.partition = -1, .excluded_node = 4};
     struct cat_plan plan;
     struct sti_err err;
     create(w, "t", 1, 3);
     assert_int_equal(carry_out(w, &wish), PARTITIONS * 3 / 4);
     change(w, 4, CAT_REMOVE);
     assert_null(cat_node(w->catalog.image, 4));
-    const struct cat_selection next = {.partition = -1, .without = 3};
+    const struct cat_selection next = {.partition = -1, .excluded_node = 3};
     assert_int_equal(cat_plan(w->catalog.image, &next, &plan, &err), STI_E_PRECONDITION);
     assert_null(plan.rows);
 }
@@ -214,7 +214,8 @@ static void test_a_node_goes(void **state)
 static void test_more_replicas_and_back(void **state)
 {
     struct world *w = begin(state);
-    struct cat_selection wish = {.topic = "t", .partition = -1, .without = -1, .replication = 3};
+    struct cat_selection wish = {
+        .topic = "t", .partition = -1, .excluded_node = -1, .replication = 3};
     struct cat_plan plan;
     struct sti_err err;
     create(w, "t", 1, 1);
@@ -228,8 +229,8 @@ static void test_more_replicas_and_back(void **state)
     /* A move that has not ended is undone. */
     const struct cat_partition was = cat_find(w->catalog.image, "t")->partitions[0];
     int32_t had = was.replicas[0], other = had % 4 + 1;
-    wish =
-        (struct cat_selection){.topic = "t", .replicas = &other, .replica_count = 1, .without = -1};
+    wish = (struct cat_selection){
+        .topic = "t", .replicas = &other, .replica_count = 1, .excluded_node = -1};
     assert_int_equal(cat_plan(w->catalog.image, &wish, &plan, &err), STI_OK);
     assert_int_equal(plan.count, 1);
     size_t len;
@@ -237,7 +238,7 @@ static void test_more_replicas_and_back(void **state)
     free(plan.rows);
     assert_int_equal(apply(w, command, len), STI_OK);
     assert_int_equal(cat_find(w->catalog.image, "t")->partitions[0].replica_count, 2);
-    wish = (struct cat_selection){.partition = -1, .without = -1, .cancel = true};
+    wish = (struct cat_selection){.partition = -1, .excluded_node = -1, .cancel = true};
     assert_int_equal(carry_out(w, &wish), 1);
     assert_int_equal(cat_find(w->catalog.image, "t")->partitions[0].replica_count, 1);
     assert_int_equal(cat_find(w->catalog.image, "t")->partitions[0].replicas[0], had);

@@ -332,7 +332,7 @@ int brk_topic_storage_check(const struct sti_host *host, const struct topic_conf
     return STI_OK;
 }
 
-int brk_topic_reserved(const char *name, struct sti_err *err)
+int brk_topic_check_not_reserved(const char *name, struct sti_err *err)
 {
     for (size_t i = 0; name[0] == '_' && reserved_names[i] != NULL; i++) {
         if (strcmp(name, reserved_names[i]) == 0) {
@@ -446,7 +446,7 @@ static int counts_check(struct broker *broker, const struct cat_image *image,
                            "keeps 1 replica",
                            call->name, call->replication, broker->partitions->replication.name);
     }
-    return cat_place_possible(image, broker->host->node->cluster_count, call->replication, err);
+    return cat_check_replication(image, broker->host->node->cluster_count, call->replication, err);
 }
 
 /* ---- the calls ----------------------------------------------------------------------------- */
@@ -653,7 +653,7 @@ static int create_check(struct broker *broker, struct sti_topic_change *call, in
         rc = brk_topic_storage_check(broker->host, &values, err);
     }
     if (rc == STI_OK) {
-        rc = brk_disk_create(broker, values.storage, call->name, err);
+        rc = brk_disk_check_create(broker, values.storage, call->name, err);
     }
     if (rc == STI_OK) {
         pthread_mutex_lock(&broker->admin_mu);
@@ -729,7 +729,7 @@ static int create_run(struct broker *broker, struct sti_topic_change *call, stru
     int32_t more = 0;
     bool internal = (call->flags & BRK_TOPIC_INTERNAL) != 0;
     const struct cat_image *image = cat_get(broker->catalog);
-    int rc = internal ? STI_OK : brk_topic_reserved(call->name, err);
+    int rc = internal ? STI_OK : brk_topic_check_not_reserved(call->name, err);
     if (rc == STI_OK) {
         rc = counts_check(broker, image, call, err);
     }
@@ -757,7 +757,7 @@ int brk_create_topic(void *self, struct sti_topic_change *call, struct sti_err *
 {
     struct broker *broker = self;
     struct sti_err why;
-    int rc = brk_serving(broker, err);
+    int rc = brk_check_serving(broker, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -827,7 +827,7 @@ static int alter_fits(struct broker *broker, const struct sti_topic_change *call
         rc = brk_topic_storage_check(broker->host, &values, err);
     }
     if (rc == STI_OK && call->partitions > cat->partition_count) {
-        rc = brk_disk_create(broker, values.storage, call->name, err);
+        rc = brk_disk_check_create(broker, values.storage, call->name, err);
     }
     free(merged);
     return rc;
@@ -924,14 +924,14 @@ int brk_alter_topic(void *self, struct sti_topic_change *call, struct sti_err *e
     struct sti_err why;
     uint8_t id[16] = {0};
     int32_t more = 0, replication = 1;
-    int rc = brk_serving(broker, err);
+    int rc = brk_check_serving(broker, err);
     if (rc != STI_OK) {
         return rc;
     }
     sti_err_clear(&why);
     rc = call_begin(broker, call, STI_OP_ALTER, &why);
     if (rc == STI_OK) {
-        rc = brk_topic_reserved(call->name, &why);
+        rc = brk_topic_check_not_reserved(call->name, &why);
     }
     if (rc == STI_OK) {
         rc = brk_topic_settings_check(call, true, &why);
@@ -956,14 +956,14 @@ int brk_delete_topic(void *self, struct sti_topic_change *call, struct sti_err *
     struct broker *broker = self;
     struct sti_err why;
     uint8_t id[16];
-    int rc = brk_serving(broker, err);
+    int rc = brk_check_serving(broker, err);
     if (rc != STI_OK) {
         return rc;
     }
     sti_err_clear(&why);
     rc = call_begin(broker, call, STI_OP_DELETE, &why);
     if (rc == STI_OK) {
-        rc = brk_topic_reserved(call->name, &why);
+        rc = brk_topic_check_not_reserved(call->name, &why);
     }
     if (rc == STI_OK) {
         pthread_mutex_lock(&broker->admin_mu);

@@ -110,7 +110,7 @@ static uint8_t *note_make(struct broker *broker, size_t *len)
         most += (size_t)t->partition_count + 1;
     }
     done.index = broker->topics->index;
-    done.undone = cat_rows(most, sizeof **done.undone);
+    done.undone = cat_alloc_rows(most, sizeof **done.undone);
     for (struct brk_topic *t = broker->topics->undone; done.undone != NULL && t != NULL;
          t = t->undone_next) {
         for (int32_t i = -1; i < t->partition_count; i++) {

@@ -21,7 +21,7 @@
 /* Has this node a replica? */
 static bool is_here(const struct broker *broker, const struct cat_partition *from)
 {
-    return cat_replica_of(from, broker->host->node->node_id) >= 0;
+    return cat_replica_index(from, broker->host->node->node_id) >= 0;
 }
 
 static struct brk_topic *topic_make(struct broker *broker, const struct cat_topic *from)
@@ -42,7 +42,7 @@ static struct brk_topic *topic_make(struct broker *broker, const struct cat_topi
 static bool may_create(const struct broker *broker, const struct cat_topic *topic, int32_t i)
 {
     const struct cat_partition *p = &topic->partitions[i];
-    int replica = cat_replica_of(p, broker->host->node->node_id);
+    int replica = cat_replica_index(p, broker->host->node->node_id);
     uint32_t relied = p->isr | p->eligible | p->doubtful;
     return !brk_is_done(broker, p->added, topic->id, i) ||
            (replica >= 0 && (relied >> replica & 1u) == 0);
@@ -217,7 +217,7 @@ void brk_moved_purge(struct broker *broker, const struct sti_partition_id *id)
  * relies on it. */
 static bool is_spoiled(struct brk_partition *part, const struct cat_partition *is)
 {
-    int replica = cat_replica_of(is, part->broker->host->node->node_id);
+    int replica = cat_replica_index(is, part->broker->host->node->node_id);
     uint32_t relied = is->isr | is->eligible | is->doubtful;
     bool spoiled = brk_partition_is_unusable(part);
     return spoiled && is->leader >= 0 && (relied >> replica & 1u) == 0 &&
@@ -415,7 +415,7 @@ static int fsm_recovered(void *ctx, uint64_t index, struct sti_err *err)
 {
     size_t len;
     int verdict;
-    uint8_t *command = cat_encode_recovered(NULL, CAT_RECOVERED_EPOCHS, &len);
+    uint8_t *command = cat_encode_recovery_bump(NULL, CAT_RECOVERED_EPOCHS, &len);
     int rc = command == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a command")
                              : fsm_apply(ctx, index, command, len, &verdict, err);
     free(command);
@@ -525,7 +525,7 @@ void brk_topic_settled(struct brk_partition *part, bool closed, int status,
 
 /* ---- all topics at once -------------------------------------------------------------------- */
 
-void brk_boot(struct broker *broker)
+void brk_topics_open_all(struct broker *broker)
 {
     struct cat_cursor at = {0};
     const struct cat_topic *topic;
@@ -574,7 +574,7 @@ void brk_topics_drain(struct broker *broker)
     drain_partitions(broker);
 }
 
-bool brk_close_all(struct broker *broker, uint32_t deadline_ms)
+bool brk_topics_close_all(struct broker *broker, uint32_t deadline_ms)
 {
     struct brk_topic **topics = NULL;
     pthread_mutex_lock(&broker->admin_mu);

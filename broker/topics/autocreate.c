@@ -102,7 +102,7 @@ int brk_auto_create(struct broker *broker, const struct sti_request *request, co
                     struct sti_err *err)
 {
     int rc;
-    if (!broker->topics->conf->auto_create_topics || brk_serving(broker, NULL) != STI_OK) {
+    if (!broker->topics->conf->auto_create_topics || brk_check_serving(broker, NULL) != STI_OK) {
         return STI_E_UNKNOWN_TOPIC;
     }
     rc = brk_topic_name_check(name, err);

@@ -48,8 +48,9 @@ static bool is_known(struct broker *broker, const struct sti_partition_id *id)
     const struct cat_topic *cat = cat_find(image, id->topic);
     bool known = cat != NULL && id->partition < cat->partition_count &&
                  (brk_id_is_zero(id->topic_id) || memcmp(cat->id, id->topic_id, 16) == 0);
-    bool moved = known && !brk_id_is_zero(id->topic_id) &&
-                 cat_replica_of(&cat->partitions[id->partition], broker->host->node->node_id) < 0;
+    bool moved =
+        known && !brk_id_is_zero(id->topic_id) &&
+        cat_replica_index(&cat->partitions[id->partition], broker->host->node->node_id) < 0;
     cat_unref(image);
     if (moved) {
         brk_moved_purge(broker, id);

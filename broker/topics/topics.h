@@ -71,7 +71,7 @@ void brk_topics_schedule_recheck(struct broker *broker);
  */
 int brk_applied_index_load(struct broker *broker, struct sti_err *err);
 /* Act on the cluster state. Partitions are opened from then on. */
-void brk_boot(struct broker *broker);
+void brk_topics_open_all(struct broker *broker);
 /* Look for topics that the metadata has lost: orphans.c */
 void brk_orphans_start(struct broker *broker);
 /* The work that repeats ends, and what waits for partitions to be opened is answered. */
@@ -80,11 +80,11 @@ void brk_topics_drain(struct broker *broker);
 void brk_topic_metrics_start(struct broker *broker);
 void brk_topic_metrics_stop(struct broker *broker);
 /* Close everything, and wait until the deadline. @return false: something still runs */
-bool brk_close_all(struct broker *broker, uint32_t deadline_ms);
+bool brk_topics_close_all(struct broker *broker, uint32_t deadline_ms);
 
 /* Is the name free for topics of clients? Those of the node itself are changed by nobody else.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
-int brk_topic_reserved(const char *name, struct sti_err *err);
+int brk_topic_check_not_reserved(const char *name, struct sti_err *err);
 
 /* declared.c: the topics that the configuration declares. Checked by themselves (create), then made
  * where they are missing (start). @return STI_OK, STI_E_CONFIG: the message begins with the place

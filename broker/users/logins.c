@@ -149,7 +149,7 @@ int brk_login(void *self, struct sti_login *call, struct sti_err *err)
                            broker->limits->auth.name);
     }
     pthread_mutex_lock(&logins->mu);
-    int rc = brk_serving(broker, err); /* under the lock: a stop finds all that were queued */
+    int rc = brk_check_serving(broker, err); /* under the lock: a stop finds all that were queued */
     struct sti_login *refused = rc == STI_OK ? enqueue(broker, call, now_us) : NULL;
     pthread_mutex_unlock(&logins->mu);
     brk_ticker_schedule(&logins->ticker, now_us);
@@ -181,6 +181,6 @@ void brk_logins_stop(struct broker *broker)
     pthread_mutex_unlock(&logins->mu);
     for (struct sti_login *call = next; call != NULL; call = next) {
         next = call->state[0];
-        answer(broker, call, brk_serving(broker, &call->err));
+        answer(broker, call, brk_check_serving(broker, &call->err));
     }
 }
