@@ -169,7 +169,7 @@ void brk_high_watermark(void *ctx, uint32_t generation, int64_t offset, int32_t 
         part->acks.replicas_synced = synced;
     }
     bool waiting = part->acks.head != NULL;
-    bool fetches = moved && part->fetch.waiters != NULL;
+    bool fetches = moved && !list_is_empty(&part->fetch.waiters);
     if (fetches && part->append.is_inline) {
         part->append.wake_pending = true; /* once the append is over: append_ended */
         fetches = false;

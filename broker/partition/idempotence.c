@@ -141,9 +141,7 @@ static void read_snapshot(struct reading *r, int file, int64_t *end)
         batch_at(part, part->store, to.offset - 1, &last, NULL) == STI_OK &&
         sti_batch_last_offset(&last) == to.offset - 1 && last.leader_epoch == to.leader_epoch &&
         last.crc == to.crc) {
-        struct producers older = *r->producers;
-        *r->producers = found;
-        found = older;
+        producers_move(r->producers, &found);
         *end = part->producers.saved_end = to.offset;
         part->producers.file = (uint8_t)file;
     }

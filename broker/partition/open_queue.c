@@ -45,42 +45,10 @@ void brk_open_queue_fini(struct broker *broker)
 
 /* ---- the queues: @locks opening.mu held ---------------------------------------------------- */
 
-static struct brk_open_list *list_of(struct brk_open_queue *o, const struct brk_partition *part)
-{
-    return part->open.queue_state == BRK_OPEN_URGENT ? &o->urgent : &o->background;
-}
-
-static void queue_append(struct brk_open_list *list, struct brk_partition *part)
-{
-    part->open.next = NULL;
-    part->open.prev = list->tail;
-    if (list->tail != NULL) {
-        list->tail->open.next = part;
-    } else {
-        list->head = part;
-    }
-    list->tail = part;
-}
-
-static void queue_remove(struct brk_open_list *list, struct brk_partition *part)
-{
-    if (part->open.prev != NULL) {
-        part->open.prev->open.next = part->open.next;
-    } else {
-        list->head = part->open.next;
-    }
-    if (part->open.next != NULL) {
-        part->open.next->open.prev = part->open.prev;
-    } else {
-        list->tail = part->open.prev;
-    }
-    part->open.next = part->open.prev = NULL;
-}
-
 static void place_and_post(struct brk_open_queue *o, struct brk_partition *part)
 {
     const struct sti_host *host = part->broker->host;
-    queue_remove(list_of(o, part), part);
+    list_remove(&part->open.node);
     part->open.queue_state = BRK_OPEN_POSTED;
     o->running++;
     host->strand_post(host->ctx, &part->strand, &part->open.task);
@@ -90,11 +58,11 @@ static void place_and_post(struct brk_open_queue *o, struct brk_partition *part)
 static void pump(struct brk_open_queue *o)
 {
     uint32_t background = o->parallel > 1 ? o->parallel - 1 : 1;
-    while (o->held == 0 && o->running < o->parallel && o->urgent.head != NULL) {
-        place_and_post(o, o->urgent.head);
+    while (o->held == 0 && o->running < o->parallel && !list_is_empty(&o->urgent)) {
+        place_and_post(o, LIST_OBJECT(list_first(&o->urgent), struct brk_partition, open.node));
     }
-    while (o->held == 0 && o->running < background && o->background.head != NULL) {
-        place_and_post(o, o->background.head);
+    while (o->held == 0 && o->running < background && !list_is_empty(&o->background)) {
+        place_and_post(o, LIST_OBJECT(list_first(&o->background), struct brk_partition, open.node));
     }
 }
 
@@ -181,7 +149,7 @@ void brk_open_queue_add(struct brk_partition *part, bool urgent)
         atomic_fetch_add(&o->total, 1);
         atomic_fetch_add(&o->pending, 1);
     }
-    queue_append(list_of(o, part), part);
+    list_push_back(urgent ? &o->urgent : &o->background, &part->open.node);
     pump(o);
     pthread_mutex_unlock(&o->mu);
 }
@@ -191,9 +159,9 @@ void brk_open_queue_prioritize(struct brk_partition *part)
     struct brk_open_queue *o = &part->broker->partitions->open_queue;
     pthread_mutex_lock(&o->mu);
     if (part->open.queue_state == BRK_OPEN_BACKGROUND) {
-        queue_remove(&o->background, part);
+        list_remove(&part->open.node);
         part->open.queue_state = BRK_OPEN_URGENT;
-        queue_append(&o->urgent, part);
+        list_push_back(&o->urgent, &part->open.node);
         pump(o);
     }
     pthread_mutex_unlock(&o->mu);

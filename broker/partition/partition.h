@@ -29,7 +29,6 @@ enum {
 };
 
 struct brk_change;
-struct brk_fetch_row;
 struct brk_partition;
 struct brk_topic;
 
@@ -85,16 +84,12 @@ struct brk_table_shard {
 };
 
 /* Partitions that wait to be opened: open_queue.c. */
-struct brk_open_list {
-    struct brk_partition *head, *tail;
-};
-
 struct brk_open_queue {
     pthread_mutex_t mu;
-    struct brk_open_list urgent, background; /* @locks mu */
-    uint32_t running;                        /* posted, not ended. @locks mu */
-    uint32_t parallel;                       /* of those at the most */
-    uint32_t held; /* holds: while there is one, nothing is posted. @locks mu */
+    struct list urgent, background; /* @locks mu */
+    uint32_t running;               /* posted, not ended. @locks mu */
+    uint32_t parallel;              /* of those at the most */
+    uint32_t held;                  /* holds: while there is one, nothing is posted. @locks mu */
     uint64_t started_us;
     _Atomic uint32_t total, pending, failed; /* of those that a start had to open */
     _Atomic uint64_t bytes, cut_bytes;       /* read and cut by recovery */
@@ -311,10 +306,10 @@ struct brk_partition {
     } acks;
 
     struct {
-        struct brk_fetch_row *waiters; /* parked fetches: requests/fetch.c */
-        uint64_t readable_bytes;       /* the part of counts.bytes below the high watermark */
-        int64_t mark;                  /* an earlier log end offset */
-        uint64_t mark_bytes;           /* the part of counts.bytes below `mark` */
+        struct list waiters;     /* parked fetches: requests/fetch.c */
+        uint64_t readable_bytes; /* the part of counts.bytes below the high watermark */
+        int64_t mark;            /* an earlier log end offset */
+        uint64_t mark_bytes;     /* the part of counts.bytes below `mark` */
     } fetch;
 
     struct {                      /* epochs.c */
@@ -362,7 +357,7 @@ struct brk_partition {
     } health;
 
     struct { /* open_queue.c. @locks open_queue.mu */
-        struct brk_partition *next, *prev;
+        struct list_node node;
         struct sti_task task;
         int queue_state; /* enum brk_open_state */
         bool at_startup; /* the partition counts in the progress reports of the startup */

@@ -8,10 +8,15 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
+
+#include "lib/base/buffer.h"
+#include "lib/base/cursor.h"
+#include "lib/base/encoding.h"
 
 struct producer {
     struct producer *next; /* in its bucket */
-    struct producer *older, *newer;
+    struct list_node age;  /* in by_age */
     int64_t id;
     uint32_t used_s;
     int16_t epoch;
@@ -48,36 +53,27 @@ static struct producer *find(const struct producers *producers, int64_t id)
     return p;
 }
 
+static struct producer *oldest(const struct producers *producers)
+{
+    return LIST_OBJECT(list_first(&producers->by_age), struct producer, age);
+}
+
 static bool grow(struct producers *producers)
 {
-    struct producers wider = *producers;
-    wider.bucket_count = producers->bucket_count == 0 ? BUCKETS_MIN : producers->bucket_count * 2;
-    wider.buckets = (struct producer **)calloc(wider.bucket_count, sizeof(struct producer *));
-    if (wider.buckets == NULL) {
+    uint32_t count = MAX(BUCKETS_MIN, producers->bucket_count * 2);
+    struct producer **buckets = (struct producer **)calloc(count, sizeof(struct producer *));
+    if (buckets == NULL) {
         return false;
     }
-    for (struct producer *p = producers->oldest; p != NULL; p = p->newer) {
-        struct producer **bucket = bucket_of(&wider, p->id);
+    free((void *)producers->buckets);
+    producers->buckets = buckets;
+    producers->bucket_count = count;
+    LIST_FOR_EACH (p, &producers->by_age, struct producer, age) {
+        struct producer **bucket = bucket_of(producers, p->id);
         p->next = *bucket;
         *bucket = p;
     }
-    free((void *)producers->buckets);
-    *producers = wider;
     return true;
-}
-
-static void unlink_aged(struct producers *producers, struct producer *p)
-{
-    *(p->older != NULL ? &p->older->newer : &producers->oldest) = p->newer;
-    *(p->newer != NULL ? &p->newer->older : &producers->newest) = p->older;
-}
-
-static void link_newest(struct producers *producers, struct producer *p)
-{
-    p->older = producers->newest;
-    p->newer = NULL;
-    *(p->older != NULL ? &p->older->newer : &producers->oldest) = p;
-    producers->newest = p;
 }
 
 static struct producer *add(struct producers *producers, int64_t id)
@@ -91,7 +87,7 @@ static struct producer *add(struct producers *producers, int64_t id)
         p->id = id;
         p->next = *bucket;
         *bucket = p;
-        link_newest(producers, p);
+        list_push_back(&producers->by_age, &p->age);
         producers->count++;
     }
     return p;
@@ -136,12 +132,12 @@ static void gone_add(struct producers *producers, const struct producer_gone *go
 
 static void forget_oldest(struct producers *producers, uint32_t max, uint32_t now_s)
 {
-    struct producer *p = producers->oldest, **at = bucket_of(producers, p->id);
+    struct producer *p = oldest(producers), **at = bucket_of(producers, p->id);
     while (*at != p) {
         at = &(*at)->next;
     }
     *at = p->next;
-    unlink_aged(producers, p);
+    list_remove(&p->age);
     producers->count--;
     gone_add(producers, &(struct producer_gone){.id = p->id, .since_s = now_s, .epoch = p->epoch},
              max);
@@ -159,7 +155,7 @@ void producers_expire(struct producers *producers, const struct producers_limits
     if (gone > 0) {
         gone_drop(producers, 0, gone);
     }
-    while (producers->oldest != NULL && now_s - producers->oldest->used_s > limits->idle_max_s) {
+    while (producers->count > 0 && now_s - oldest(producers)->used_s > limits->idle_max_s) {
         forget_oldest(producers, limits->max, now_s);
     }
     if (producers->count == 0 && producers->gone_count == 0) {
@@ -167,11 +163,18 @@ void producers_expire(struct producers *producers, const struct producers_limits
     }
 }
 
+void producers_move(struct producers *to, struct producers *from)
+{
+    producers_clear(to);
+    *to = *from;
+    to->by_age = (struct list){0};
+    list_move_all(&to->by_age, &from->by_age);
+    *from = (struct producers){0};
+}
+
 void producers_clear(struct producers *producers)
 {
-    while (producers->oldest != NULL) {
-        struct producer *p = producers->oldest;
-        producers->oldest = p->newer;
+    LIST_FOR_EACH_SAFE (p, &producers->by_age, struct producer, age) {
         free(p);
     }
     free((void *)producers->buckets);
@@ -258,13 +261,13 @@ int producers_note(struct producers *producers, const struct producers_limits *l
             gone_drop(producers, gone, 1);
         }
         /* Several, if the limit was lowered. */
-        while (producers->oldest != NULL && producers->count > limits->max) {
-            producers->evicted += now_s - producers->oldest->used_s <= limits->idle_max_s;
+        while (producers->count > limits->max) {
+            producers->evicted += now_s - oldest(producers)->used_s <= limits->idle_max_s;
             forget_oldest(producers, limits->max, now_s);
         }
-    } else if (p != producers->newest) {
-        unlink_aged(producers, p);
-        link_newest(producers, p);
+    } else if (&p->age != list_last(&producers->by_age)) {
+        list_remove(&p->age);
+        list_push_back(&producers->by_age, &p->age);
     }
     if (p->epoch != header->producer_epoch || p->next_sequence != header->base_sequence) {
         p->batches = 0; /* a new epoch, or the batches between are not in the log any more */
@@ -286,37 +289,20 @@ int producers_note(struct producers *producers, const struct producers_limits *l
  * rows as if they were batches of the log. */
 enum { SNAP_VERSION = 1, SNAP_HEAD = 10, SNAP_CRC_FROM = 6, SNAP_ROW = 46, SNAP_TAIL = 16 };
 
-static void put(uint8_t **at, int64_t value, uint32_t len)
-{
-    for (uint32_t i = len; i-- > 0;) {
-        *(*at)++ = (uint8_t)((uint64_t)value >> (8 * i));
-    }
-}
-
-/* Of `len` bytes, with its sign. */
-static int64_t get(const uint8_t **at, uint32_t len)
-{
-    uint64_t value = 0;
-    for (uint32_t i = 0; i < len; i++) {
-        value = value << 8 | *(*at)++;
-    }
-    return (int64_t)(value << (64 - 8 * len)) >> (64 - 8 * len);
-}
-
-static void put_row(uint8_t **at, int64_t id, int32_t epoch, int32_t last_sequence,
+static void put_row(struct buffer *buf, int64_t id, int32_t epoch, int32_t last_sequence,
                     int64_t last_offset, int32_t offset_delta)
 {
-    put(at, id, 8);
-    put(at, epoch, 2);
-    put(at, last_sequence, 4);
-    put(at, last_offset, 8);
-    put(at, offset_delta, 4);
-    put(at, -1, 8);
-    put(at, -1, 4);
-    put(at, -1, 8);
+    buffer_put64(buf, (uint64_t)id);
+    buffer_put16(buf, (uint16_t)epoch);
+    buffer_put32(buf, (uint32_t)last_sequence);
+    buffer_put64(buf, (uint64_t)last_offset);
+    buffer_put32(buf, (uint32_t)offset_delta);
+    buffer_put64(buf, UINT64_MAX);
+    buffer_put32(buf, UINT32_MAX);
+    buffer_put64(buf, UINT64_MAX);
 }
 
-static void put_batches(uint8_t **at, const struct producer *p)
+static void put_batches(struct buffer *buf, const struct producer *p)
 {
     int32_t next = p->next_sequence;
     for (uint32_t i = 0; i < p->batches; i++) {
@@ -327,7 +313,8 @@ static void put_batches(uint8_t **at, const struct producer *p)
         uint32_t from = (p->last + PRODUCERS_BATCHES - i) % PRODUCERS_BATCHES;
         int32_t delta = p->records[from] - 1;
         next = producers_sequence(next, p->records[from]);
-        put_row(at, p->id, p->epoch, producers_sequence(next, -1), p->offsets[from] + delta, delta);
+        put_row(buf, p->id, p->epoch, producers_sequence(next, -1), p->offsets[from] + delta,
+                delta);
     }
 }
 
@@ -335,39 +322,39 @@ uint8_t *producers_save(const struct producers *producers, const struct producer
                         size_t *len)
 {
     uint32_t rows = producers->gone_count;
-    for (const struct producer *p = producers->oldest; p != NULL; p = p->newer) {
+    LIST_FOR_EACH (p, &producers->by_age, struct producer, age) {
         rows += p->batches;
     }
-    *len = SNAP_HEAD + (size_t)rows * SNAP_ROW + SNAP_TAIL;
-    uint8_t *data = malloc(*len), *at = data;
-    if (data == NULL) {
+    struct buffer buf = {0};
+    buffer_put16(&buf, SNAP_VERSION);
+    buffer_put32(&buf, 0);
+    buffer_put32(&buf, rows);
+    for (uint32_t i = 0; i < producers->gone_count; i++) {
+        put_row(&buf, producers->gone[i].id, producers->gone[i].epoch, -1, -1, 0);
+    }
+    LIST_FOR_EACH (p, &producers->by_age, struct producer, age) {
+        put_batches(&buf, p);
+    }
+    buffer_put64(&buf, (uint64_t)end->offset);
+    buffer_put32(&buf, (uint32_t)end->leader_epoch);
+    buffer_put32(&buf, end->crc);
+    if (buf.failed) {
+        free(buf.data);
         return NULL;
     }
-    put(&at, SNAP_VERSION, 2);
-    put(&at, 0, 4);
-    put(&at, rows, 4);
-    for (uint32_t i = 0; i < producers->gone_count; i++) {
-        put_row(&at, producers->gone[i].id, producers->gone[i].epoch, -1, -1, 0);
-    }
-    for (const struct producer *p = producers->oldest; p != NULL; p = p->newer) {
-        put_batches(&at, p);
-    }
-    put(&at, end->offset, 8);
-    put(&at, end->leader_epoch, 4);
-    put(&at, end->crc, 4);
-    at = data + 2;
-    put(&at, sti_crc32c(0, data + SNAP_CRC_FROM, *len - SNAP_CRC_FROM), 4);
-    return data;
+    store_be32(buf.data + 2, sti_crc32c(0, buf.data + SNAP_CRC_FROM, buf.len - SNAP_CRC_FROM));
+    *len = buf.len;
+    return buf.data;
 }
 
 static int load_row(struct producers *producers, const struct producers_limits *limits,
-                    const uint8_t *at, uint32_t now_s)
+                    struct cursor cur, uint32_t now_s)
 {
-    struct sti_batch_header header = {.producer_id = get(&at, 8),
-                                      .producer_epoch = (int32_t)get(&at, 2)};
-    int32_t last_sequence = (int32_t)get(&at, 4);
-    int64_t last_offset = get(&at, 8);
-    header.last_offset_delta = (int32_t)get(&at, 4);
+    struct sti_batch_header header = {.producer_id = (int64_t)cursor_get64(&cur)};
+    header.producer_epoch = (int16_t)cursor_get16(&cur);
+    int32_t last_sequence = (int32_t)cursor_get32(&cur);
+    int64_t last_offset = (int64_t)cursor_get64(&cur);
+    header.last_offset_delta = (int32_t)cursor_get32(&cur);
     if (last_offset < 0) {
         gone_add(producers,
                  &(struct producer_gone){.id = header.producer_id,
@@ -388,22 +375,22 @@ static int load_row(struct producers *producers, const struct producers_limits *
 int producers_load(struct producers *producers, const struct producers_limits *limits,
                    const uint8_t *data, size_t len, uint32_t now_s, struct producers_end *end)
 {
-    const uint8_t *at = data;
-    if (len < SNAP_HEAD + SNAP_TAIL || get(&at, 2) != SNAP_VERSION ||
-        (uint32_t)get(&at, 4) != sti_crc32c(0, data + SNAP_CRC_FROM, len - SNAP_CRC_FROM) ||
-        (uint64_t)get(&at, 4) * SNAP_ROW != len - SNAP_HEAD - SNAP_TAIL) {
+    struct cursor cur = cursor_of_bytes(data, len);
+    if (len < SNAP_HEAD + SNAP_TAIL || cursor_get16(&cur) != SNAP_VERSION ||
+        cursor_get32(&cur) != sti_crc32c(0, data + SNAP_CRC_FROM, len - SNAP_CRC_FROM) ||
+        (uint64_t)cursor_get32(&cur) * SNAP_ROW != len - SNAP_HEAD - SNAP_TAIL) {
         return STI_E_DATA_LOSS;
     }
     int rc = STI_OK;
-    for (; rc == STI_OK && at < data + len - SNAP_TAIL; at += SNAP_ROW) {
-        rc = load_row(producers, limits, at, now_s);
+    while (rc == STI_OK && cur.left > SNAP_TAIL) {
+        rc = load_row(producers, limits, cursor_split(&cur, SNAP_ROW), now_s);
     }
     if (rc != STI_OK) {
         producers_clear(producers);
         return rc;
     }
-    end->offset = get(&at, 8);
-    end->leader_epoch = (int32_t)get(&at, 4);
-    end->crc = (uint32_t)get(&at, 4);
+    end->offset = (int64_t)cursor_get64(&cur);
+    end->leader_epoch = (int32_t)cursor_get32(&cur);
+    end->crc = cursor_get32(&cur);
     return STI_OK;
 }

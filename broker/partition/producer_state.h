@@ -21,6 +21,7 @@
 #ifndef STREAMIT_BROKER_PARTITION_PRODUCER_STATE_H
 #define STREAMIT_BROKER_PARTITION_PRODUCER_STATE_H
 
+#include "lib/base/list.h"
 #include "streamit/record_batch.h"
 
 enum { PRODUCERS_BATCHES = 5 }; /* remembered of each; clients have at most as many in flight */
@@ -28,10 +29,10 @@ enum { PRODUCERS_BATCHES = 5 }; /* remembered of each; clients have at most as m
 struct producer;
 struct producer_gone;
 
-/* All zero: no producers. */
+/* All zero is the empty state. Do not copy the struct: use producers_move. */
 struct producers {
-    struct producer **buckets; /* by id; a power of two of them, or NULL */
-    struct producer *oldest, *newest;
+    struct producer **buckets;  /* by id; a power of two of them, or NULL */
+    struct list by_age;         /* ordered by their last batches, the oldest first */
     struct producer_gone *gone; /* forgotten ones, the oldest first */
     uint32_t bucket_count, count;
     uint32_t gone_count, gone_room;
@@ -78,6 +79,8 @@ int producers_note(struct producers *producers, const struct producers_limits *l
 /* Forget producers that were idle for too long, and what was kept of forgotten ones for as long. */
 void producers_expire(struct producers *producers, const struct producers_limits *limits,
                       uint32_t now_s);
+/* Replace the state in `to` by the state in `from`, which becomes empty. */
+void producers_move(struct producers *to, struct producers *from);
 /* Forget everything, and free the memory. */
 void producers_clear(struct producers *producers);
 

@@ -14,6 +14,7 @@
 
 #include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
+#include "lib/base/cursor.h"
 
 /* Copies may be so much longer than produce calls and still be appended on the thread of their
  * connection: several calls come in one message, and to receive it took that thread as long. */
@@ -95,48 +96,13 @@ static int replica_read(void *ctx, struct sti_replica_read *op)
 
 /* ---- append -------------------------------------------------------------------------------- */
 
-/* A position in scattered bytes. */
-struct cursor {
-    const struct sti_slice *slices;
-    uint32_t left; /* slices */
-    uint64_t at;   /* in the first */
-};
-
-/* Take the next bytes. @param out  their slices, or NULL @return how many slices, -1: the bytes end
- * before */
-static int cursor_take(struct cursor *c, uint64_t len, struct sti_slice *out)
-{
-    int count = 0;
-    while (len > 0 && c->left > 0) {
-        uint64_t there = c->slices->len - c->at, part = there < len ? there : len;
-        if (out != NULL && part > 0) {
-            out[count] = sti_slice_borrow(c->slices->data + c->at, part);
-        }
-        count += part > 0 ? 1 : 0;
-        len -= part;
-        c->at += part;
-        if (part == there) {
-            c->slices++;
-            c->left--;
-            c->at = 0;
-        }
-    }
-    return len == 0 ? count : -1;
-}
-
 /* The length of the batch at a position, 0: there is none. */
 static uint64_t batch_len(struct cursor c)
 {
-    struct sti_slice slices[STI_BATCH_HEADER_LEN];
     uint8_t head[STI_BATCH_HEADER_LEN];
     struct sti_batch_header header;
-    size_t at = 0;
-    int count = cursor_take(&c, sizeof head, slices);
-    for (int i = 0; i < count; i++) {
-        memcpy(head + at, slices[i].data, slices[i].len);
-        at += slices[i].len;
-    }
-    return count > 0 && sti_batch_header_decode(head, at, &header, NULL) == STI_OK
+    return cursor_copy(&c, head, sizeof head) &&
+                   sti_batch_header_decode(head, sizeof head, &header, NULL) == STI_OK
                ? header.total_len
                : 0;
 }
@@ -176,10 +142,10 @@ static int copy_init(struct brk_copy *copy, struct cursor *c, struct sti_slice *
     struct sti_slice *slices = *room;
     struct brk_batch *item = &copy->item;
     uint64_t len = batch_len(*c);
-    int count = cursor_take(c, len, slices + 1);
+    size_t count = cursor_get_slices(c, len, false, slices + 1, SIZE_MAX);
     struct sti_err err;
     *room += count + 1;
-    int rc = sti_batch_check(slices + 1, (size_t)count, STI_CHECK_CRC, len, &item->header, &err);
+    int rc = sti_batch_check(slices + 1, count, STI_CHECK_CRC, len, &item->header, &err);
     item->done = copy_done;
     item->acks = STI_ACKS_NONE;
     item->slices = slices;
@@ -193,20 +159,20 @@ static int copy_init(struct brk_copy *copy, struct cursor *c, struct sti_slice *
 /* Count batches, and the slices that they take. @return false: there is something else */
 static bool copies_count(struct cursor c, uint32_t *count, size_t *slices)
 {
-    uint64_t len, left = sti_slices_len(c.slices, c.left);
+    uint64_t len;
     *count = 0;
     *slices = 0;
-    while (left > 0 && (len = batch_len(c)) > 0 && len <= left) {
-        *slices += (size_t)cursor_take(&c, len, NULL) + 1; /* the first is kept free */
+    while (c.left > 0 && (len = batch_len(c)) > 0 && len <= c.left) {
+        *slices += cursor_count_slices(&c, len) + 1; /* the first is kept free */
+        (void)cursor_copy(&c, NULL, len);
         (*count)++;
-        left -= len;
     }
-    return left == 0 && *count > 0;
+    return c.left == 0 && *count > 0;
 }
 
 int brk_copies_new(const struct sti_slice *from, uint32_t from_count, struct brk_copies **out)
 {
-    struct cursor c = {.slices = from, .left = from_count};
+    struct cursor c = cursor_of_slices(from, from_count);
     uint32_t count;
     size_t slice_count;
     *out = NULL;

@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "broker/partition/internal.h"
+#include "lib/base/hash.h"
 
 void brk_table_clear(struct broker *broker)
 {
@@ -25,11 +26,7 @@ void brk_table_clear(struct broker *broker)
 
 struct brk_table_shard *brk_shard_of(struct broker *broker, const char *name)
 {
-    uint32_t hash = 2166136261u; /* FNV-1a */
-    for (; *name != '\0'; name++) {
-        hash = (hash ^ (uint8_t)*name) * 16777619u;
-    }
-    return &broker->partitions->table[hash % BRK_SHARDS];
+    return &broker->partitions->table[hash32_text(HASH32_INIT, name) % BRK_SHARDS];
 }
 
 /* @locks shard lock held */

@@ -22,13 +22,11 @@
 #include <string.h>
 
 #include "broker/partition/internal.h"
+#include "lib/base/hash.h"
 
-static uint64_t hash_more(uint64_t hash, const char *text, size_t len)
+static uint64_t hash_field(uint64_t hash, const char *text, size_t len)
 {
-    for (size_t i = 0; i < len; i++) {
-        hash = (hash ^ (uint8_t)text[i]) * UINT64_C(1099511628211);
-    }
-    return (hash ^ 0xffu) * UINT64_C(1099511628211);
+    return hash64_step(hash64_bytes(hash, text, len), 0xffu);
 }
 
 /* Warn once for each client and topic. Two that share a slot are warned of again and again; the log
@@ -41,10 +39,10 @@ static void early_tell(struct brk_partition *part, const struct sti_request *req
     const char *client_id = request == NULL ? "" : request->client_id;
     const char *peer = request == NULL ? "" : request->peer;
     const char *port = strrchr(peer, ':'); /* another one for each connection */
-    uint64_t hash = hash_more(UINT64_C(14695981039346656037), part->topic, strlen(part->topic));
-    hash = hash_more(hash, principal, strlen(principal));
-    hash = hash_more(hash, client_id, strlen(client_id));
-    hash = hash_more(hash, peer, port == NULL ? strlen(peer) : (size_t)(port - peer));
+    uint64_t hash = hash_field(HASH64_INIT, part->topic, strlen(part->topic));
+    hash = hash_field(hash, principal, strlen(principal));
+    hash = hash_field(hash, client_id, strlen(client_id));
+    hash = hash_field(hash, peer, port == NULL ? strlen(peer) : (size_t)(port - peer));
     sti_metric_add(broker->metrics.early_timestamps, 1);
     if (atomic_exchange(&broker->partitions->early_told[hash % BRK_EARLY_TOLD], hash) != hash) {
         sti_log(broker->host, STI_LOG_WARN, "timestamp_too_early",

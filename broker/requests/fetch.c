@@ -40,11 +40,10 @@ enum fetch_state { FETCH_RUNNING = 0, FETCH_PARKED = 1 };
 enum { HERE_ROWS = 16 }; /* of a fetch that may continue on the thread of an append */
 
 struct brk_fetch_row {
-    struct brk_fetch_row *next, *prev; /* in part->fetch.waiters: @locks part->mu */
+    struct list_node node; /* in part->fetch.waiters while the fetch is parked. @locks part->mu */
     struct brk_fetch *fetch;
     struct sti_fetch_row *row;
     struct brk_partition *part; /* holds a reference, or NULL */
-    bool parked;                /* @locks part->mu */
     bool opening;               /* its partition was being opened when it was last read */
     int64_t seen;               /* while parked: read up to this watermark. @locks part->mu */
     uint64_t counted;           /* of part->fetch.readable_bytes. @locks part->mu */
@@ -181,7 +180,7 @@ static void parked_set(struct brk_fetch *f, struct brk_fetch *parked)
 static bool row_has_news(struct brk_fetch_row *row)
 {
     const struct brk_partition *part = row->part;
-    if (!row->parked) {
+    if (!list_is_linked(&row->node)) {
         return false; /* already woken */
     }
     if (row->opening || part->state == BRK_PART_CLOSED) {
@@ -220,13 +219,7 @@ static void row_link(struct brk_fetch_row *row)
     int64_t offset = row->row->offset, high = row->row->high_watermark;
     pthread_mutex_lock(&part->mu);
     row->seen = offset > high ? offset : high; /* everything below the watermark was read */
-    row->prev = NULL;
-    row->next = part->fetch.waiters;
-    if (part->fetch.waiters != NULL) {
-        part->fetch.waiters->prev = row;
-    }
-    part->fetch.waiters = row;
-    row->parked = true;
+    list_push_front(&part->fetch.waiters, &row->node);
     pthread_mutex_unlock(&part->mu);
 }
 
@@ -234,17 +227,7 @@ static void row_unlink(struct brk_fetch_row *row)
 {
     struct brk_partition *part = row->part;
     pthread_mutex_lock(&part->mu);
-    if (row->parked) {
-        if (row->prev != NULL) {
-            row->prev->next = row->next;
-        } else {
-            part->fetch.waiters = row->next;
-        }
-        if (row->next != NULL) {
-            row->next->prev = row->prev;
-        }
-        row->parked = false;
-    }
+    list_remove(&row->node);
     pthread_mutex_unlock(&part->mu);
 }
 
@@ -320,7 +303,7 @@ void brk_fetch_wake(struct brk_partition *part, enum brk_wake why)
     struct brk_fetch *here = NULL;
     /* Claimed calls stay in the list until they unlink themselves, so one pass finds all. */
     pthread_mutex_lock(&part->mu);
-    for (struct brk_fetch_row *row = part->fetch.waiters; row != NULL; row = row->next) {
+    LIST_FOR_EACH (row, &part->fetch.waiters, struct brk_fetch_row, node) {
         if ((why != BRK_WAKE_ALL && !row_has_news(row)) || !fetch_claim(row->fetch)) {
             continue;
         }
