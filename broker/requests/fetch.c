@@ -70,6 +70,19 @@ struct brk_fetch {
     struct brk_fetch_row rows[];
 };
 
+/* The broker's part of a struct sti_fetch. It lets a cancellation find the fetch. */
+struct __attribute__((may_alias)) fetch_call_state {
+    struct brk_fetch *parked; /* the fetch while it is parked, else NULL. @locks parked_mu */
+    _Atomic bool cancelled;
+};
+_Static_assert(sizeof(struct fetch_call_state) <= sizeof(((struct sti_fetch *)NULL)->state),
+               "fetch_call_state must fit into sti_fetch.state");
+
+static struct fetch_call_state *call_state(struct sti_fetch *call)
+{
+    return (struct fetch_call_state *)(void *)call->state;
+}
+
 static void read_rows(struct brk_fetch *f);
 static void fetch_again(struct brk_fetch *f);
 
@@ -142,7 +155,7 @@ static void row_fail(struct brk_fetch_row *row, int status, const struct sti_err
 
 static bool fetch_cancelled(const struct brk_fetch *f)
 {
-    return __atomic_load_n(&f->call->state[1], __ATOMIC_ACQUIRE) != NULL;
+    return atomic_load_explicit(&call_state(f->call)->cancelled, memory_order_acquire);
 }
 
 static void fetch_fail_cancelled(struct brk_fetch *f)
@@ -160,7 +173,7 @@ static void fetch_fail_cancelled(struct brk_fetch *f)
 
 /* ---- parking ------------------------------------------------------------------------------- */
 
-/* The lock of state[0] of a call: its fetch, while it is parked. */
+/* Return the lock that protects `parked` in the state of a call. */
 static pthread_mutex_t *parked_mu(struct broker *broker, const struct sti_fetch *call)
 {
     return &broker->requests->parked_mu[((uintptr_t)call >> 6) % BRK_SHARDS];
@@ -170,7 +183,7 @@ static void parked_set(struct brk_fetch *f, struct brk_fetch *parked)
 {
     pthread_mutex_t *mu = parked_mu(f->broker, f->call);
     pthread_mutex_lock(mu);
-    f->call->state[0] = parked;
+    call_state(f->call)->parked = parked;
     pthread_mutex_unlock(mu);
 }
 
@@ -323,9 +336,9 @@ void brk_fetch_wake(struct brk_partition *part, enum brk_wake why)
 void brk_fetch_cancel(void *self, struct sti_fetch *call)
 {
     pthread_mutex_t *mu = parked_mu(self, call);
-    __atomic_store_n(&call->state[1], call, __ATOMIC_RELEASE);
+    atomic_store_explicit(&call_state(call)->cancelled, true, memory_order_release);
     pthread_mutex_lock(mu);
-    struct brk_fetch *f = call->state[0];
+    struct brk_fetch *f = call_state(call)->parked;
     if (f != NULL) {
         atomic_store(&f->cancelled, true);
     }
