@@ -76,10 +76,11 @@ static void item_stamp_synced(const struct brk_partition *part, struct brk_batch
 
 void brk_acks_add(struct brk_partition *part, struct brk_batch *items)
 {
-    *(part->acks.tail != NULL ? &part->acks.tail->next : &part->acks.head) = items;
+    *(part->acks.queue.tail != NULL ? &part->acks.queue.tail->next : &part->acks.queue.head) =
+        items;
     for (struct brk_batch *item = items; item != NULL; item = item->next) {
         item->state = BRK_BATCH_WAITING;
-        part->acks.tail = item;
+        part->acks.queue.tail = item;
         if (item->row != NULL) { /* also if its acks never come: it is in the log */
             item->row->base_offset = item->batch.base_offset;
         }
@@ -91,8 +92,8 @@ void brk_acks_resolve(struct brk_partition *part)
     struct brk_batch *ready = NULL, **ready_tail = &ready;
     uint64_t now = 0; /* read once, when the first item needs it */
     pthread_mutex_lock(&part->mu);
-    struct brk_batch **at = &part->acks.head;
-    part->acks.tail = NULL;
+    struct brk_batch **at = &part->acks.queue.head;
+    part->acks.queue.tail = NULL;
     while (*at != NULL) {
         struct brk_batch *item = *at;
         item_stamp_synced(part, item, &now);
@@ -107,7 +108,7 @@ void brk_acks_resolve(struct brk_partition *part)
             *ready_tail = item;
             ready_tail = &item->next;
         } else {
-            part->acks.tail = item;
+            part->acks.queue.tail = item;
             at = &item->next;
         }
     }
@@ -168,7 +169,7 @@ void brk_high_watermark(void *ctx, uint32_t generation, int64_t offset, int32_t 
         part->acks.replicas = replicas;
         part->acks.replicas_synced = synced;
     }
-    bool waiting = part->acks.head != NULL;
+    bool waiting = part->acks.queue.head != NULL;
     bool fetches = moved && !list_is_empty(&part->fetch.waiters);
     if (fetches && part->append.is_inline) {
         part->append.wake_pending = true; /* once the append is over: append_ended */
@@ -182,25 +183,23 @@ void brk_high_watermark(void *ctx, uint32_t generation, int64_t offset, int32_t 
         brk_acks_resolve(part);
     }
     if (fetches) {
-        part->broker->partitions->callbacks->wake(part, BRK_WAKE_RECORDS);
+        brk_wake_fetches(part, BRK_WAKE_RECORDS);
     }
 }
 
 void brk_partition_progress(struct brk_partition *part, uint32_t generation, int64_t written_end,
                             int64_t synced_end)
 {
-    sti_replication_of(&part->broker->partitions->replication)
-        ->progress(part->repl, generation, written_end, synced_end);
+    brk_replication(part->broker)->progress(part->repl, generation, written_end, synced_end);
     brk_acks_resolve(part);
 }
 
 void brk_partition_fail_acks(struct brk_partition *part, int status, const char *why)
 {
-    uint32_t count;
     pthread_mutex_lock(&part->mu);
-    struct brk_batch *items = brk_batches_take(&part->acks.head, &part->acks.tail, &count);
+    struct brk_batch *items = brk_batches_take(&part->acks.queue);
     pthread_mutex_unlock(&part->mu);
-    sti_metric_sub(part->broker->metrics.acks_waiting, count);
+    sti_metric_sub(part->broker->metrics.acks_waiting, brk_batches_count(items));
     brk_batches_fail(part, items, status, why);
 }
 
@@ -242,7 +241,7 @@ void brk_replication_notify(struct brk_partition *part)
 {
     if (part->repl != NULL) {
         struct sti_replication_role role = brk_replication_role(part);
-        sti_replication_of(&part->broker->partitions->replication)->role(part->repl, &role);
+        brk_replication(part->broker)->role(part->repl, &role);
         brk_acks_resolve(part);
     }
 }

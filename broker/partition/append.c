@@ -59,7 +59,7 @@ void brk_batch_set_payload(struct brk_batch *item, const struct sti_slice *slice
 /* Take from the queue what one append may hold. @locks part->mu held */
 static struct brk_batch *queue_take(struct brk_partition *part, uint32_t *count)
 {
-    struct brk_batch *first = part->append.head, *last = NULL;
+    struct brk_batch *first = part->append.queue.head, *last = NULL;
     uint64_t bytes = 0;
     *count = 0;
     for (struct brk_batch *item = first; item != NULL; item = item->next) {
@@ -73,9 +73,9 @@ static struct brk_batch *queue_take(struct brk_partition *part, uint32_t *count)
         (*count)++;
     }
     if (last != NULL) {
-        part->append.head = last->next;
-        if (part->append.head == NULL) {
-            part->append.tail = NULL;
+        part->append.queue.head = last->next;
+        if (part->append.queue.head == NULL) {
+            part->append.queue.tail = NULL;
         }
         last->next = NULL;
     }
@@ -146,10 +146,7 @@ static int item_place(struct brk_partition *part, struct brk_batch *item, int64_
 /* Items whose batches the log has already wait for their acks. No lock is held. */
 static void repeats_wait(struct brk_partition *part, struct brk_batch *items)
 {
-    uint32_t count = 0;
-    for (const struct brk_batch *item = items; item != NULL; item = item->next) {
-        count++;
-    }
+    uint32_t count = brk_batches_count(items);
     pthread_mutex_lock(&part->mu);
     brk_acks_add(part, items);
     bool poisoned = part->health.poisoned;
@@ -331,25 +328,20 @@ static void append_failed(struct brk_partition *part, struct brk_batch *items, i
         item->state = BRK_BATCH_DONE;
     }
     pthread_mutex_unlock(&part->mu);
-    while (items != NULL) {
-        struct brk_batch *item = items;
-        items = item->next;
-        item->done(item, status, err);
-    }
+    brk_batches_complete(items, status, err);
 }
 
 /* End an append. `appending` becomes false last: until then no other append and no task that holds
  * the log begins. @return whether fetches wait for the new records */
 static bool append_ended(struct brk_partition *part)
 {
-    const struct sti_host *host = part->broker->host;
     pthread_mutex_lock(&part->mu);
     bool wake = part->append.wake_pending;
     part->append.active = part->append.is_inline = part->append.wake_pending = false;
     while (part->append.held != NULL) {
         struct sti_task *task = part->append.held;
         part->append.held = task->next;
-        host->strand_post(host->ctx, &part->strand, task);
+        brk_strand_post(part, task);
     }
     brk_append_post(part);
     pthread_mutex_unlock(&part->mu);
@@ -367,7 +359,7 @@ static void append_over(struct brk_partition *part, bool appended)
         brk_acks_resolve(part);
     }
     if (append_ended(part)) {
-        part->broker->partitions->callbacks->wake(part, BRK_WAKE_INLINE);
+        brk_wake_fetches(part, BRK_WAKE_INLINE);
     }
 }
 
@@ -429,16 +421,15 @@ void brk_append_run(struct sti_task *task)
 /* Leave the items that were taken to the strand. The append stays under way. */
 static void append_defer(struct brk_partition *part)
 {
-    const struct sti_host *host = part->broker->host;
     pthread_mutex_lock(&part->mu);
     bool wake =
         part->append.wake_pending; /* by another thread meanwhile: not to wait for this append */
     part->append.is_inline = part->append.wake_pending = false;
     part->append.deferred = part->append.posted = true;
-    host->strand_post(host->ctx, &part->strand, &part->append.task);
+    brk_strand_post(part, &part->append.task);
     pthread_mutex_unlock(&part->mu);
     if (wake) {
-        part->broker->partitions->callbacks->wake(part, BRK_WAKE_RECORDS);
+        brk_wake_fetches(part, BRK_WAKE_RECORDS);
     }
 }
 
@@ -474,7 +465,7 @@ void brk_inline_run(struct sti_task *task)
 /* May the queue, which begins with these items, be appended on this thread? @locks part->mu held */
 static bool may_enter(const struct brk_partition *part, const struct brk_batch *items)
 {
-    return part->append.head == items && !part->append.posted && !part->append.active &&
+    return part->append.queue.head == items && !part->append.posted && !part->append.active &&
            part->append.holds == 0 &&
            !atomic_load_explicit(&part->config.durable, memory_order_relaxed);
 }
@@ -484,11 +475,12 @@ static bool may_enter(const struct brk_partition *part, const struct brk_batch *
 static bool queue_add(struct brk_partition *part, struct brk_batch *items,
                       enum brk_append_mode mode)
 {
-    *(part->append.tail != NULL ? &part->append.tail->next : &part->append.head) = items;
+    *(part->append.queue.tail != NULL ? &part->append.queue.tail->next : &part->append.queue.head) =
+        items;
     for (struct brk_batch *item = items; item != NULL; item = item->next) {
         item->state = BRK_BATCH_QUEUED;
         item->copied = (mode & BRK_APPEND_COPIES) != 0;
-        part->append.tail = item;
+        part->append.queue.tail = item;
     }
     if (part->state != BRK_PART_ONLINE) {
         brk_open_queue_prioritize(part); /* open_finish goes on */
@@ -554,15 +546,14 @@ int brk_log_append(struct brk_partition *part, struct brk_batch *items, enum brk
 }
 
 /* Unlink an item from a list. @locks part->mu held */
-static bool queue_remove(struct brk_batch **head, struct brk_batch **tail,
-                         const struct brk_batch *item)
+static bool queue_remove(struct brk_batch_queue *queue, const struct brk_batch *item)
 {
     struct brk_batch *before = NULL;
-    for (struct brk_batch **at = head; *at != NULL; before = *at, at = &(*at)->next) {
+    for (struct brk_batch **at = &queue->head; *at != NULL; before = *at, at = &(*at)->next) {
         if (*at == item) {
             *at = item->next;
-            if (*tail == item) {
-                *tail = before;
+            if (queue->tail == item) {
+                queue->tail = before;
             }
             return true;
         }
@@ -577,9 +568,9 @@ bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *item)
     if (item->state == BRK_BATCH_APPENDING) {
         item->late = true;
     } else if (item->state == BRK_BATCH_QUEUED) {
-        out = queue_remove(&part->append.head, &part->append.tail, item);
+        out = queue_remove(&part->append.queue, item);
     } else if (item->state == BRK_BATCH_WAITING) {
-        out = queue_remove(&part->acks.head, &part->acks.tail, item);
+        out = queue_remove(&part->acks.queue, item);
         sti_metric_sub(part->broker->metrics.acks_waiting, out ? 1 : 0);
     }
     if (out) {

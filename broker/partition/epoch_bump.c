@@ -55,18 +55,19 @@ const uint8_t **brk_volatile_topics(struct broker *broker, const struct cat_imag
 static void start_done(struct brk_proposal *raise, int status, const struct sti_err *err)
 {
     struct broker *broker = raise->broker;
-    pthread_mutex_lock(&broker->partitions->raising.mu);
-    bool first = !broker->partitions->raising.tried;
-    uint32_t topics = broker->partitions->raising.topics;
-    bool told = strcmp(broker->partitions->raising.err.msg, err->msg) == 0; /* by the last try */
-    broker->partitions->raising.tried = true;
-    broker->partitions->raising.running = false;
-    broker->partitions->raising.err = *err;
-    pthread_mutex_unlock(&broker->partitions->raising.mu);
+    struct brk_epoch_bump *bump = &broker->partitions->epoch_bump;
+    pthread_mutex_lock(&bump->mu);
+    bool first = !bump->tried;
+    uint32_t topics = bump->topics;
+    bool told = strcmp(bump->err.msg, err->msg) == 0; /* by the last try */
+    bump->tried = true;
+    bump->running = false;
+    bump->err = *err;
+    pthread_mutex_unlock(&bump->mu);
     if (status == STI_OK) {
         sti_log(
             broker->host, STI_LOG_INFO, "epochs_raised",
-            broker->partitions->raising.all
+            bump->all
                 ? "the node was killed, the machine restarted or the data folder copied: leader "
                   "epochs were raised, so that consumers notice if records were lost"
                 : "topics on storage that is not durable are empty: their leader epochs were "
@@ -91,7 +92,7 @@ static uint8_t *start_command(struct broker *broker, uint32_t *topics, size_t *l
     uint8_t *command = NULL;
     const struct cat_image *image = cat_get(broker->catalog);
     const uint8_t **ids =
-        broker->partitions->raising.all ? NULL : brk_volatile_topics(broker, image, &count);
+        broker->partitions->epoch_bump.all ? NULL : brk_volatile_topics(broker, image, &count);
     /* Without memory for a list, or with one that is too long for a command, all are raised. */
     bool all = ids == NULL || count > IDS_MAX;
     *topics = all ? image->topic_count : count;
@@ -109,24 +110,24 @@ static bool start_propose(struct broker *broker)
     uint32_t topics;
     size_t len = 0;
     uint8_t *command = start_command(broker, &topics, &len);
-    pthread_mutex_lock(&broker->partitions->raising.mu);
-    broker->partitions->raising.topics = topics;
-    broker->partitions->raising.running = topics > 0;
+    struct brk_epoch_bump *bump = &broker->partitions->epoch_bump;
+    pthread_mutex_lock(&bump->mu);
+    bump->topics = topics;
+    bump->running = topics > 0;
     if (topics == 0) {
-        sti_err_clear(&broker->partitions->raising.err);
+        sti_err_clear(&bump->err);
     }
-    pthread_mutex_unlock(&broker->partitions->raising.mu);
+    pthread_mutex_unlock(&bump->mu);
     if (topics > 0) {
-        broker->partitions->raising.raise.done = start_done;
-        brk_propose(broker, &broker->partitions->raising.raise, STI_PROPOSAL_FREES_SPACE, command,
-                    len);
+        bump->raise.done = start_done;
+        brk_propose(broker, &bump->raise, STI_PROPOSAL_FREES_SPACE, command, len);
     }
     return topics > 0;
 }
 
 void brk_epoch_bump_start(struct broker *broker)
 {
-    broker->partitions->raising.all = broker->host->node->last_end != STI_END_ORDERLY;
+    broker->partitions->epoch_bump.all = broker->host->node->last_end != STI_END_ORDERLY;
     brk_open_queue_pause(broker);
     if (!start_propose(broker)) {
         brk_open_queue_resume(broker);
@@ -135,10 +136,10 @@ void brk_epoch_bump_start(struct broker *broker)
 
 bool brk_epoch_bump_retry(struct broker *broker)
 {
-    pthread_mutex_lock(&broker->partitions->raising.mu);
-    bool failed = broker->partitions->raising.err.code != STI_OK,
-         running = broker->partitions->raising.running;
-    pthread_mutex_unlock(&broker->partitions->raising.mu);
+    struct brk_epoch_bump *bump = &broker->partitions->epoch_bump;
+    pthread_mutex_lock(&bump->mu);
+    bool failed = bump->err.code != STI_OK, running = bump->running;
+    pthread_mutex_unlock(&bump->mu);
     if (failed && !running) {
         (void)start_propose(broker);
     }
@@ -147,13 +148,12 @@ bool brk_epoch_bump_retry(struct broker *broker)
 
 int brk_epoch_bump_check(struct broker *broker, bool durable, struct sti_err *err)
 {
-    pthread_mutex_lock(&broker->partitions->raising.mu);
-    int rc =
-        broker->partitions->raising.all || !durable ? broker->partitions->raising.err.code : STI_OK;
+    struct brk_epoch_bump *bump = &broker->partitions->epoch_bump;
+    pthread_mutex_lock(&bump->mu);
+    int rc = bump->all || !durable ? bump->err.code : STI_OK;
     if (rc != STI_OK) {
-        sti_err_set(err, rc, "the leader epochs could not be raised: %.180s",
-                    broker->partitions->raising.err.msg);
+        sti_err_set(err, rc, "the leader epochs could not be raised: %.180s", bump->err.msg);
     }
-    pthread_mutex_unlock(&broker->partitions->raising.mu);
+    pthread_mutex_unlock(&bump->mu);
     return rc;
 }

@@ -33,6 +33,26 @@ struct brk_reopen {
     struct brk_proposal raise;
 };
 
+static inline void brk_strand_post(struct brk_partition *part, struct sti_task *task)
+{
+    const struct sti_host *host = part->broker->host;
+    host->strand_post(host->ctx, &part->strand, task);
+}
+
+static inline void brk_wake_fetches(struct brk_partition *part, enum brk_wake why)
+{
+    part->broker->partitions->callbacks->wake(part, why);
+}
+
+static inline const struct sti_replication *brk_replication(const struct broker *broker)
+{
+    return sti_replication_of(&broker->partitions->replication);
+}
+
+/* Call `visit` for every local partition, in the order of topic names. It runs with the table shard
+ * locked for reading, so it must not block. */
+void brk_table_visit(struct broker *broker, void (*visit)(struct brk_partition *part, void *arg),
+                     void *arg);
 /* Open storage and replication of a partition that reopen.c has closed. Frees the job.
  * @thread strand */
 void brk_open_again(struct brk_reopen *job);
@@ -80,9 +100,10 @@ void brk_append_post(struct brk_partition *part);
 void brk_append_run(struct sti_task *task);
 void brk_inline_run(struct sti_task *task);
 /* Empty a list of items. @return their first @locks part->mu held */
-struct brk_batch *brk_batches_take(struct brk_batch **head, struct brk_batch **tail,
-                                   uint32_t *count);
+struct brk_batch *brk_batches_take(struct brk_batch_queue *queue);
 /* Answer items that were taken off their list. No lock is held. */
+void brk_batches_complete(struct brk_batch *items, int status, const struct sti_err *err);
+uint32_t brk_batches_count(const struct brk_batch *items);
 void brk_batches_fail(struct brk_partition *part, struct brk_batch *items, int status,
                       const char *why);
 /* acks.c: items that are in the log wait for their acks. @locks part->mu held */

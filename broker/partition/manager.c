@@ -11,7 +11,7 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
         pthread_rwlock_init(&parts->table[i].lock, NULL);
     }
     pthread_mutex_init(&parts->offline_mu, NULL);
-    pthread_mutex_init(&parts->raising.mu, NULL);
+    pthread_mutex_init(&parts->epoch_bump.mu, NULL);
     brk_isr_init(&parts->isr);
     brk_open_queue_init(broker);
     brk_clock_init(broker);
@@ -33,7 +33,7 @@ void brk_partitions_fini(struct broker *broker)
     brk_open_queue_fini(broker);
     pthread_mutex_destroy(&parts->clock.mu);
     pthread_mutex_destroy(&parts->isr.mu);
-    pthread_mutex_destroy(&parts->raising.mu);
+    pthread_mutex_destroy(&parts->epoch_bump.mu);
     pthread_mutex_destroy(&parts->offline_mu);
     for (int i = 0; i < BRK_SHARDS; i++) {
         pthread_rwlock_destroy(&parts->table[i].lock);

@@ -374,7 +374,6 @@ static int open_all(struct brk_partition *part, struct sti_storage_state *state,
 static void open_finish(struct brk_partition *part, int state, const struct sti_err *why)
 {
     struct brk_batch *failed = NULL;
-    uint32_t count;
     bool poisoned = false;
     pthread_mutex_lock(&part->mu);
     if (part->state == BRK_PART_OPENING) {
@@ -382,7 +381,7 @@ static void open_finish(struct brk_partition *part, int state, const struct sti_
         brk_partition_offline_reason(part, &found);
         brk_partition_set_state(part, state, why);
         if (state != BRK_PART_ONLINE) {
-            failed = brk_batches_take(&part->append.head, &part->append.tail, &count);
+            failed = brk_batches_take(&part->append.queue);
         }
         brk_append_post(part);
         poisoned = part->health.poisoned;
@@ -398,12 +397,8 @@ static void open_finish(struct brk_partition *part, int state, const struct sti_
     if (poisoned) {
         brk_reopen_ask(part->broker);
     }
-    while (failed != NULL) {
-        struct brk_batch *item = failed;
-        failed = item->next;
-        item->done(item, why->code, why);
-    }
-    part->broker->partitions->callbacks->wake(part, BRK_WAKE_ALL);
+    brk_batches_complete(failed, why->code, why);
+    brk_wake_fetches(part, BRK_WAKE_ALL);
     part->broker->partitions->callbacks->role_changed(part);
     brk_retention_post(part);
 }
@@ -520,7 +515,7 @@ void brk_open_run(struct sti_task *task)
     } else {
         rc = open_all(part, &state, &err);
     }
-    bool raising = rc == STI_OK && epoch_compare(part, broker->partitions->raising.all);
+    bool raising = rc == STI_OK && epoch_compare(part, broker->partitions->epoch_bump.all);
     rc = raising ? open_bump_epoch(part, &err) : rc;
     open_report(part, rc, &state, &err);
     if (!raising || rc != STI_OK) {
@@ -549,9 +544,8 @@ static bool stop_reads(struct brk_partition *part)
 
 void brk_partition_fail_all(struct brk_partition *part, bool closed)
 {
-    uint32_t count;
     pthread_mutex_lock(&part->mu);
-    struct brk_batch *queued = brk_batches_take(&part->append.head, &part->append.tail, &count);
+    struct brk_batch *queued = brk_batches_take(&part->append.queue);
     bool moved = part->close.moved, remove = part->close.remove && !moved;
     pthread_mutex_unlock(&part->mu);
     if (closed || remove) { /* with a move the new role has answered them */
@@ -564,7 +558,7 @@ void brk_partition_fail_all(struct brk_partition *part, bool closed)
                      remove  ? "is being deleted"
                      : moved ? "was moved to other nodes"
                              : "is closed: this node is stopping");
-    part->broker->partitions->callbacks->wake(part, BRK_WAKE_ALL);
+    brk_wake_fetches(part, BRK_WAKE_ALL);
 }
 
 static void close_report(struct brk_partition *part, int rc, const struct sti_err *err)
@@ -623,7 +617,7 @@ void brk_close_run(struct sti_task *task)
     }
     pthread_mutex_unlock(&part->mu);
     if (repl != NULL) {
-        sti_replication_of(&part->broker->partitions->replication)->close(repl);
+        brk_replication(part->broker)->close(repl);
     }
     brk_partition_fail_all(part, true); /* what the last append left waiting */
     if (part->close.remove) {

@@ -47,11 +47,10 @@ void brk_open_queue_fini(struct broker *broker)
 
 static void place_and_post(struct brk_open_queue *o, struct brk_partition *part)
 {
-    const struct sti_host *host = part->broker->host;
     list_remove(&part->open.node);
     part->open.queue_state = BRK_OPEN_POSTED;
     o->running++;
-    host->strand_post(host->ctx, &part->strand, &part->open.task);
+    brk_strand_post(part, &part->open.task);
 }
 
 /* Post what has a place. */

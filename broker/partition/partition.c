@@ -10,14 +10,13 @@
 void brk_partition_drain(struct brk_partition *part)
 {
     struct brk_batch *items = NULL;
-    uint32_t count;
     pthread_mutex_lock(&part->mu);
     if (part->state == BRK_PART_OPENING) {
-        items = brk_batches_take(&part->append.head, &part->append.tail, &count);
+        items = brk_batches_take(&part->append.queue);
     }
     pthread_mutex_unlock(&part->mu);
     brk_batches_fail(part, items, STI_E_UNAVAILABLE, "was not opened yet: this node is stopping");
-    part->broker->partitions->callbacks->wake(part, BRK_WAKE_ALL);
+    brk_wake_fetches(part, BRK_WAKE_ALL);
 }
 
 static void fail_run(struct sti_task *task)
@@ -88,7 +87,6 @@ void brk_partition_open(struct brk_partition *part, bool urgent)
 
 void brk_partition_close(struct brk_partition *part, bool remove)
 {
-    const struct sti_host *host = part->broker->host;
     pthread_mutex_lock(&part->mu);
     part->close.requested = true;
     part->close.remove = remove;
@@ -96,7 +94,7 @@ void brk_partition_close(struct brk_partition *part, bool remove)
     brk_open_queue_skip(part);
     if (!part->close.moved) {
         /* Those who wait are answered on the strand: the caller holds admin_mu. */
-        host->strand_post(host->ctx, &part->strand, &part->close.fail_task);
+        brk_strand_post(part, &part->close.fail_task);
     }
     brk_log_hold(part, &part->close.task); /* never released */
     pthread_mutex_unlock(&part->mu);
@@ -115,7 +113,7 @@ bool brk_partition_suspend_if_empty(struct brk_partition *part, const struct sti
 {
     pthread_mutex_lock(&part->mu);
     bool unused = atomic_load(&part->offsets.written_end) == 0 && !part->append.active &&
-                  part->append.head == NULL;
+                  part->append.queue.head == NULL;
     if (unused && part->state == BRK_PART_ONLINE) {
         brk_partition_set_state(part, BRK_PART_OFFLINE, why);
     }
@@ -125,7 +123,6 @@ bool brk_partition_suspend_if_empty(struct brk_partition *part, const struct sti
 
 void brk_partition_update_config(struct brk_partition *part, const struct topic_config *values)
 {
-    const struct sti_host *host = part->broker->host;
     pthread_mutex_lock(&part->mu);
     if (part->config.next == NULL) {
         part->config.next = malloc(sizeof *part->config.next);
@@ -143,7 +140,7 @@ void brk_partition_update_config(struct brk_partition *part, const struct topic_
     }
     if (!part->config.posted && !part->close.requested) {
         part->config.posted = true;
-        host->strand_post(host->ctx, &part->strand, &part->config.task);
+        brk_strand_post(part, &part->config.task);
     }
     pthread_mutex_unlock(&part->mu);
 }

@@ -128,6 +128,15 @@ struct brk_partitions_callbacks {
     bool (*confirm_leadership)(struct broker *broker, const int32_t *nodes, uint32_t count);
 };
 
+struct brk_epoch_bump {
+    struct brk_proposal raise;
+    bool all;           /* epochs of all topics, not only of those on storage that is not durable */
+    pthread_mutex_t mu; /* a leaf, for all below */
+    bool running, tried;
+    uint32_t topics;
+    struct sti_err err; /* why the epochs were not raised, or STI_OK */
+};
+
 /* The state of this folder. */
 struct brk_partitions {
     const struct brk_partitions_conf *conf;
@@ -143,15 +152,8 @@ struct brk_partitions {
     _Atomic uint32_t offline;
     pthread_mutex_t offline_mu;
     struct brk_offline *offline_list; /* @locks offline_mu: why; the first one failed first */
-    struct {
-        struct brk_proposal raise;
-        bool all; /* epochs of all topics, not only of those on storage that is not durable */
-        pthread_mutex_t mu; /* a leaf, for all below */
-        bool running, tried;
-        uint32_t topics;
-        struct sti_err err; /* why the epochs were not raised, or STI_OK */
-    } raising;              /* of a start: epoch_bump.c */
-    _Atomic bool unsaved;   /* a partition was closed whose last records may be lost */
+    struct brk_epoch_bump epoch_bump;
+    _Atomic bool unsaved; /* a partition was closed whose last records may be lost */
     _Atomic uint64_t early_told[BRK_EARLY_TOLD];
 };
 
@@ -205,6 +207,10 @@ struct brk_batch {
     struct sti_append_batch batch;
     struct sti_slice *slices; /* of the batch; the first is free, the payload begins behind it */
     struct brk_stamps at;     /* of its owner: the caller, then the strand, then who resolves it */
+};
+
+struct brk_batch_queue {
+    struct brk_batch *head, *tail;
 };
 
 /* Who leads a partition and who copies it, as the cluster has agreed: role.c. Never changed. */
@@ -279,8 +285,8 @@ struct brk_partition {
         _Atomic bool high_known;
     } offsets;
 
-    struct {                           /* append.c */
-        struct brk_batch *head, *tail; /* the queue of batches that wait for the strand */
+    struct {                          /* append.c */
+        struct brk_batch_queue queue; /* batches that wait for the strand */
         struct sti_task task, inline_task;
         struct sti_task *held; /* tasks that wait for the end of the active append */
         uint32_t holds;        /* brk_log_hold: no append starts while this is above 0 */
@@ -301,7 +307,7 @@ struct brk_partition {
     } append;
 
     struct {                               /* acks.c */
-        struct brk_batch *head, *tail;     /* written batches that wait for acknowledgement */
+        struct brk_batch_queue queue;      /* written batches that wait for acknowledgement */
         int32_t replicas, replicas_synced; /* copies of the records below the high watermark */
     } acks;
 

@@ -74,7 +74,7 @@ static void let_go(struct brk_partition *part)
     atomic_store(&part->offsets.synced_end, 0);
     pthread_mutex_unlock(&part->mu);
     if (repl != NULL) {
-        sti_replication_of(&part->broker->partitions->replication)->close(repl);
+        brk_replication(part->broker)->close(repl);
     }
 }
 
@@ -89,16 +89,20 @@ static void reopen_run(struct sti_task *task)
     }
 }
 
-/* @return whether the partition is still to be looked at by a later round */
-static bool partition_post(struct brk_partition *part, bool raised)
+struct round {
+    bool epochs_bumped;
+    bool again;
+};
+
+static void check_partition(struct brk_partition *part, void *arg)
 {
-    const struct sti_host *host = part->broker->host;
+    struct round *round = arg;
     pthread_mutex_lock(&part->mu);
     bool wanted = may_return(part);
     /* One that is open lacks only its new epoch, if that is what all wait for. */
-    bool useful = raised || part->store == NULL;
+    bool useful = round->epochs_bumped || part->store == NULL;
     bool due = wanted && useful && !part->health.reopen_posted &&
-               sti_now_us(host) >= part->health.retry_us;
+               sti_now_us(part->broker->host) >= part->health.retry_us;
     struct brk_reopen *job = due ? calloc(1, sizeof *job) : NULL;
     if (job != NULL) {
         job->task.run = reopen_run;
@@ -106,45 +110,24 @@ static bool partition_post(struct brk_partition *part, bool raised)
         part->health.reopen_posted = true;
         brk_partition_ref(part);
         /* Under the lock: a close that follows is posted behind this task. */
-        host->strand_post(host->ctx, &part->strand, &job->task);
+        brk_strand_post(part, &job->task);
     }
     bool tell = part->broker->clustered && brk_fault_wanted(part);
     if (tell) {
         brk_fault_post(part);
     }
     bool repair = brk_repair_post(part);
-    bool later = wanted || part->health.reopen_posted || tell || repair;
+    round->again = round->again || wanted || part->health.reopen_posted || tell || repair;
     pthread_mutex_unlock(&part->mu);
-    return later;
-}
-
-/* ---- all of them ----------------------------------------------------------------------------- */
-
-static bool post_all(struct broker *broker)
-{
-    struct brk_topic **topics = NULL;
-    bool raised = !brk_epoch_bump_retry(broker);
-    int64_t count = brk_table_all(broker, &topics);
-    bool later = false;
-    for (int64_t i = 0; i < count; i++) {
-        struct brk_table_shard *shard = brk_shard_of(broker, topics[i]->name);
-        pthread_rwlock_rdlock(&shard->lock);
-        for (int32_t p = 0; p < topics[i]->partition_count; p++) {
-            struct brk_partition *part = topics[i]->partitions[p];
-            later = (part != NULL && partition_post(part, raised)) || later;
-        }
-        pthread_rwlock_unlock(&shard->lock);
-        brk_topic_unref(topics[i]);
-    }
-    free(topics);
-    return later;
 }
 
 uint64_t brk_reopen_run(void *ctx)
 {
     struct broker *broker = ctx;
+    struct round round = {.epochs_bumped = !brk_epoch_bump_retry(broker)};
+    brk_table_visit(broker, check_partition, &round);
     uint64_t delay_us = (uint64_t)broker->partitions->conf->reopen_min_ms * 1000u;
-    return post_all(broker) ? sti_now_us(broker->host) + delay_us : BRK_NEVER;
+    return round.again ? sti_now_us(broker->host) + delay_us : BRK_NEVER;
 }
 
 void brk_reopen_stop(struct broker *broker)

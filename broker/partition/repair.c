@@ -317,8 +317,8 @@ static void ask_next(struct repair *job)
                                          .max_bytes = PART_BYTES,
                                          .done = part_done,
                                          .user = job};
-    if (!on || sti_replication_of(&part->broker->partitions->replication)
-                       ->fetch_part(part->repl, leader, epoch, &job->ask) != STI_OK) {
+    if (!on ||
+        brk_replication(part->broker)->fetch_part(part->repl, leader, epoch, &job->ask) != STI_OK) {
         repair_end(job, false);
     }
 }

@@ -260,23 +260,18 @@ struct cut {
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE */
 static int cut_post(const struct cut *cut)
 {
-    struct brk_partition *part = cut->part;
     struct cut *job = malloc(sizeof *job);
     if (job == NULL) {
         return STI_E_NO_MEMORY;
     }
     *job = *cut;
-    pthread_mutex_lock(&part->mu);
-    bool open = !part->close.requested;
-    if (open) {
-        brk_partition_ref(part);
-        brk_log_hold(part, &job->task);
+    brk_partition_ref(cut->part);
+    if (brk_log_try_hold(cut->part, &job->task)) {
+        return STI_OK;
     }
-    pthread_mutex_unlock(&part->mu);
-    if (!open) {
-        free(job);
-    }
-    return open ? STI_OK : STI_E_UNAVAILABLE;
+    brk_partition_unref(cut->part);
+    free(job);
+    return STI_E_UNAVAILABLE;
 }
 
 /* Where is the log to be cut? @thread strand, which holds the log */
@@ -506,8 +501,7 @@ int brk_replication_open(struct brk_partition *part, struct sti_err *err)
                                         .role = &role};
     struct sti_replication_partition *repl = NULL;
     memcpy(args.topic_id, part->topic_id, sizeof args.topic_id);
-    int rc = sti_replication_of(&broker->partitions->replication)
-                 ->open(broker->partitions->replication.self, &args, &repl, err);
+    int rc = brk_replication(broker)->open(broker->partitions->replication.self, &args, &repl, err);
     pthread_mutex_lock(&part->mu);
     part->repl = repl;
     pthread_mutex_unlock(&part->mu);

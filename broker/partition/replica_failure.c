@@ -116,7 +116,6 @@ bool brk_fault_wanted(const struct brk_partition *part)
 
 void brk_fault_post(struct brk_partition *part)
 {
-    const struct sti_host *host = part->broker->host;
     if (part->health.report_posted || part->close.requested || !part->broker->clustered) {
         return;
     }
@@ -129,7 +128,7 @@ void brk_fault_post(struct brk_partition *part)
     report->task.run = report_run;
     report->part = part;
     brk_partition_ref(part);
-    host->strand_post(host->ctx, &part->strand, &report->task);
+    brk_strand_post(part, &report->task);
 }
 
 void brk_replica_report_disk_full(struct brk_partition *part)

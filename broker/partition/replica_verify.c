@@ -219,8 +219,7 @@ static int piece_begin(struct broker *broker, struct brk_verify *c)
                                            .done = piece_done,
                                            .user = part};
         brk_partition_ref(part);
-        rc = sti_replication_of(&broker->partitions->replication)
-                 ->fetch_part(part->repl, leader, epoch, &c->ask);
+        rc = brk_replication(broker)->fetch_part(part->repl, leader, epoch, &c->ask);
         if (rc == STI_OK) {
             sti_metric_add(broker->metrics.compared_bytes, digest.bytes);
             return rc;
@@ -256,8 +255,7 @@ uint64_t brk_verify_run(void *ctx)
 void brk_verify_start(struct broker *broker)
 {
     uint64_t pause_us = (uint64_t)broker->partitions->conf->compare_interval_ms * 1000u;
-    if (pause_us > 0 && broker->clustered &&
-        STI_IFACE_HAS(sti_replication_of(&broker->partitions->replication), fetch_part)) {
+    if (pause_us > 0 && broker->clustered && STI_IFACE_HAS(brk_replication(broker), fetch_part)) {
         brk_ticker_schedule(&broker->partitions->compare.ticker,
                             sti_now_us(broker->host) + (pause_us < BEGIN_US ? pause_us : BEGIN_US));
     }

@@ -234,14 +234,13 @@ static void deletion_run(struct sti_task *task)
 
 void brk_records_delete(struct brk_partition *part, struct brk_deletion *deletion)
 {
-    const struct sti_host *host = part->broker->host;
     struct sti_err err;
     deletion->part = part;
     deletion->task.run = deletion_run;
     pthread_mutex_lock(&part->mu);
     bool post = part->store != NULL && !part->health.poisoned && !part->close.requested;
     if (post) { /* under the lock: a close that follows is posted behind this task */
-        host->strand_post(host->ctx, &part->strand, &deletion->task);
+        brk_strand_post(part, &deletion->task);
     } else {
         brk_partition_offline_reason(part, &err);
     }
@@ -259,36 +258,27 @@ void brk_records_delete(struct brk_partition *part, struct brk_deletion *deletio
 
 void brk_retention_post(struct brk_partition *part)
 {
-    const struct sti_host *host = part->broker->host;
     pthread_mutex_lock(&part->mu);
     /* Also while it takes no appends because of damage: expired records go even so. */
-    bool post = part->store != NULL && !part->retention.posted && !part->close.requested;
-    part->retention.posted = part->retention.posted || post;
-    if (post) {
+    if (part->store != NULL && !part->retention.posted && !part->close.requested) {
+        part->retention.posted = true;
         /* Under the lock: a close that follows is posted behind this task. */
         brk_partition_ref(part);
-        host->strand_post(host->ctx, &part->strand, &part->retention.task);
+        brk_strand_post(part, &part->retention.task);
     }
     pthread_mutex_unlock(&part->mu);
 }
 
+static void post_if_on_disk(struct brk_partition *part, void *disk)
+{
+    if (disk == NULL || part->disk == disk) {
+        brk_retention_post(part);
+    }
+}
+
 void brk_retention_check_now(struct broker *broker, const struct brk_disk *disk)
 {
-    struct brk_topic **topics = NULL;
-    int64_t count = brk_table_all(broker, &topics);
-    for (int64_t i = 0; i < count; i++) {
-        struct brk_table_shard *shard = brk_shard_of(broker, topics[i]->name);
-        pthread_rwlock_rdlock(&shard->lock);
-        for (int32_t p = 0; p < topics[i]->partition_count; p++) {
-            struct brk_partition *part = topics[i]->partitions[p];
-            if (part != NULL && (disk == NULL || part->disk == disk)) {
-                brk_retention_post(part);
-            }
-        }
-        pthread_rwlock_unlock(&shard->lock);
-        brk_topic_unref(topics[i]);
-    }
-    free(topics);
+    brk_table_visit(broker, post_if_on_disk, (void *)(uintptr_t)disk);
 }
 
 /* When to look the next time. */

@@ -91,14 +91,13 @@ static void leader_ends(struct brk_partition *part, bool led, struct brk_batch *
     (void)sti_err_wrap(&err, STI_E_NOT_LEADER, "not acknowledged, the records may be stored");
     err.traits |= STI_TRAIT_INDEFINITE;
     items_move(written, role, &err);
-    part->broker->partitions->callbacks->wake(part, BRK_WAKE_ALL);
+    brk_wake_fetches(part, BRK_WAKE_ALL);
 }
 
 void brk_role_run(struct sti_task *task)
 {
     struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, role_task);
     struct brk_batch *queued = NULL, *written = NULL;
-    uint32_t queued_count, written_count = 0;
     pthread_mutex_lock(&part->mu);
     struct brk_role *old = part->role;
     bool led = part->leads;
@@ -113,13 +112,13 @@ void brk_role_run(struct sti_task *task)
         atomic_store(&part->offsets.high_known, false);
     }
     if (lost) {
-        queued = brk_batches_take(&part->append.head, &part->append.tail, &queued_count);
-        written = brk_batches_take(&part->acks.head, &part->acks.tail, &written_count);
+        queued = brk_batches_take(&part->append.queue);
+        written = brk_batches_take(&part->acks.queue);
     }
     pthread_mutex_unlock(&part->mu);
     free(old);
     brk_checkpoint_schedule(part->broker);
-    sti_metric_sub(part->broker->metrics.acks_waiting, written_count);
+    sti_metric_sub(part->broker->metrics.acks_waiting, brk_batches_count(written));
     brk_replication_notify(part);
     if (lost) {
         leader_ends(part, led, queued, written);

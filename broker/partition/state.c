@@ -49,9 +49,8 @@ void brk_partition_read_end(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     if (--part->reads == 0 && part->close.waits_for_reads) {
-        const struct sti_host *host = part->broker->host;
         part->close.waits_for_reads = false;
-        host->strand_post(host->ctx, &part->strand, &part->close.task);
+        brk_strand_post(part, &part->close.task);
     }
     pthread_mutex_unlock(&part->mu);
 }
@@ -221,21 +220,19 @@ int brk_partition_check_serving(struct brk_partition *part, int32_t known_epoch,
 
 void brk_append_post(struct brk_partition *part)
 {
-    const struct sti_host *host = part->broker->host;
-    if (part->append.head != NULL && !part->append.posted && !part->append.active &&
+    if (part->append.queue.head != NULL && !part->append.posted && !part->append.active &&
         part->append.holds == 0) {
         part->append.posted = true;
-        host->strand_post(host->ctx, &part->strand, &part->append.task);
+        brk_strand_post(part, &part->append.task);
     }
 }
 
 void brk_log_hold(struct brk_partition *part, struct sti_task *task)
 {
-    const struct sti_host *host = part->broker->host;
     struct sti_task **at = &part->append.held;
     part->append.holds++;
     if (!part->append.active) {
-        host->strand_post(host->ctx, &part->strand, task);
+        brk_strand_post(part, task);
         return;
     }
     while (*at != NULL) {
@@ -266,17 +263,32 @@ void brk_log_release(struct brk_partition *part)
     pthread_mutex_unlock(&part->mu);
 }
 
-struct brk_batch *brk_batches_take(struct brk_batch **head, struct brk_batch **tail,
-                                   uint32_t *count)
+struct brk_batch *brk_batches_take(struct brk_batch_queue *queue)
 {
-    struct brk_batch *first = *head;
-    *count = 0;
+    struct brk_batch *first = queue->head;
     for (struct brk_batch *item = first; item != NULL; item = item->next) {
         item->state = BRK_BATCH_DONE;
-        (*count)++;
     }
-    *head = *tail = NULL;
+    queue->head = queue->tail = NULL;
     return first;
+}
+
+uint32_t brk_batches_count(const struct brk_batch *items)
+{
+    uint32_t count = 0;
+    for (; items != NULL; items = items->next) {
+        count++;
+    }
+    return count;
+}
+
+void brk_batches_complete(struct brk_batch *items, int status, const struct sti_err *err)
+{
+    while (items != NULL) {
+        struct brk_batch *item = items;
+        items = item->next;
+        item->done(item, status, err);
+    }
 }
 
 void brk_batches_fail(struct brk_partition *part, struct brk_batch *items, int status,
@@ -284,11 +296,7 @@ void brk_batches_fail(struct brk_partition *part, struct brk_batch *items, int s
 {
     struct sti_err err;
     sti_err_set(&err, status, "%s-%d %s", part->topic, part->index, why);
-    while (items != NULL) {
-        struct brk_batch *item = items;
-        items = item->next;
-        item->done(item, status, &err);
-    }
+    brk_batches_complete(items, status, &err);
 }
 
 /* ---- background work ------------------------------------------------------------------------- */

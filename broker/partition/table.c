@@ -186,3 +186,22 @@ int64_t brk_table_all(struct broker *broker, struct brk_topic ***out)
     *out = all;
     return (int64_t)count;
 }
+
+void brk_table_visit(struct broker *broker, void (*visit)(struct brk_partition *part, void *arg),
+                     void *arg)
+{
+    struct brk_topic **topics = NULL;
+    int64_t count = brk_table_all(broker, &topics);
+    for (int64_t i = 0; i < count; i++) {
+        struct brk_table_shard *shard = brk_shard_of(broker, topics[i]->name);
+        pthread_rwlock_rdlock(&shard->lock);
+        for (int32_t p = 0; p < topics[i]->partition_count; p++) {
+            if (topics[i]->partitions[p] != NULL) {
+                visit(topics[i]->partitions[p], arg);
+            }
+        }
+        pthread_rwlock_unlock(&shard->lock);
+        brk_topic_unref(topics[i]);
+    }
+    free(topics);
+}

@@ -108,16 +108,18 @@ struct mark {
 struct marks {
     struct mark *all;
     size_t count, room;
+    bool failed;
 };
 
-/* @return false: no memory */
-static bool mark_add(struct marks *marks, struct brk_partition *part)
+static void mark_add(struct brk_partition *part, void *arg)
 {
+    struct marks *marks = arg;
     if (marks->count == marks->room) {
         size_t room = marks->room * 2 + 64;
         struct mark *grown = realloc(marks->all, room * sizeof *grown);
         if (grown == NULL) {
-            return false;
+            marks->failed = true;
+            return;
         }
         marks->all = grown;
         marks->room = room;
@@ -131,24 +133,6 @@ static bool mark_add(struct marks *marks, struct brk_partition *part)
     mark->row.partition_epoch = part->role->partition_epoch;
     mark->row.last_epoch = part->epochs.last;
     pthread_mutex_unlock(&part->mu);
-    return true;
-}
-
-static bool marks_collect(struct broker *broker, struct marks *marks)
-{
-    struct brk_topic **topics = NULL;
-    struct brk_partition *part;
-    int64_t count = brk_table_all(broker, &topics);
-    bool ok = true;
-    for (int64_t i = 0; i < count; i++) {
-        for (int32_t at = 0; ok && (part = brk_partition_next(topics[i], &at)) != NULL;) {
-            ok = mark_add(marks, part);
-            brk_partition_unref(part);
-        }
-        brk_topic_unref(topics[i]);
-    }
-    free(topics);
-    return ok;
 }
 
 static int note_write(struct broker *broker, struct sti_err *err)
@@ -157,8 +141,8 @@ static int note_write(struct broker *broker, struct sti_err *err)
     struct marks marks = {.all = NULL};
     uint8_t *data = NULL;
     size_t len = 0;
-    bool ok = marks_collect(broker, &marks);
-    note.rows = ok ? calloc(marks.count + 1, sizeof(void *)) : NULL;
+    brk_table_visit(broker, mark_add, &marks);
+    note.rows = marks.failed ? NULL : calloc(marks.count + 1, sizeof(void *));
     for (; note.rows != NULL && note.n_rows < marks.count; note.n_rows++) {
         struct mark *mark = &marks.all[note.n_rows];
         mark->row.topic_id = (ProtobufCBinaryData){.len = sizeof mark->id, .data = mark->id};
