@@ -69,14 +69,16 @@ struct pee_bytes {
 
 /* Wait until it holds; fails the case with the sentence when it does not in time. */
 #define PEE_UNTIL(cfm, cond, ...)                                                                  \
-    for (unsigned pee_turn_ = 0; !(cond); pee_turn_++) {                                           \
-        pee_pause(pee_turn_);                                                                      \
-        if (pee_turn_ > (cfm)->answer_s * 1000u) {                                                 \
+    for (uint64_t pee_turn_ = 0, pee_since_ = pee_now_ms(); !(cond); pee_turn_++) {                \
+        if (pee_now_ms() - pee_since_ > (cfm)->answer_s * 1000ull) {                               \
             CFM_FAIL(__VA_ARGS__);                                                                 \
         }                                                                                          \
+        pee_pause((unsigned)pee_turn_);                                                            \
     }
 /* A millisecond, or less in the first turns. */
 void pee_pause(unsigned turn);
+/* Returns the time of the monotonic clock. */
+uint64_t pee_now_ms(void);
 
 const struct sti_peer *pee_vt(const struct cfm_node *node);
 const char *pee_address(const struct cfm_node *node);

@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <time.h>
 #include <unistd.h>
 
 enum { QUICK_TURNS = 50, SLOW_US = 100000 };
@@ -11,6 +12,13 @@ enum { QUICK_TURNS = 50, SLOW_US = 100000 };
 void pee_pause(unsigned turn)
 {
     (void)usleep(turn < QUICK_TURNS ? 100 : 1000);
+}
+
+uint64_t pee_now_ms(void)
+{
+    struct timespec now;
+    (void)clock_gettime(CLOCK_MONOTONIC, &now);
+    return (uint64_t)now.tv_sec * 1000u + (uint64_t)now.tv_nsec / 1000000u;
 }
 
 /* ---- nodes ---------------------------------------------------------------------------------- */
