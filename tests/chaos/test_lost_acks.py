@@ -137,8 +137,11 @@ class LostAcknowledgements(harness.TestCase):
         driver.lines.clear()
 
     def test_each_record_is_stored_once_in_order(self):
-        for number in range(ROUNDS):
+        # On a busy machine the answers arrive in fewer pieces, so more rounds are needed to lose as many.
+        for number in range(10 * ROUNDS):
             self.one_round(f"t{number}")
+            if number + 1 >= ROUNDS and self.proxy.swallowed > 5 * ROUNDS:
+                break
         self.assertGreater(self.proxy.swallowed, 5 * ROUNDS)
 
 
