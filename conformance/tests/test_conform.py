@@ -18,6 +18,7 @@ TOOL = os.path.join(BUILD, "bin", "streamit-conform")
 PLUGINS = os.path.join(BUILD, "lib", "streamit")
 MMAP = os.path.join(PLUGINS, "storage_mmap.so")
 MEMORY = os.path.join(PLUGINS, "storage_memory.so")
+SEED = ["--seed", os.environ["STREAMIT_SEED"]] if "STREAMIT_SEED" in os.environ else []
 
 
 class Case(unittest.TestCase):
@@ -26,7 +27,7 @@ class Case(unittest.TestCase):
         self.addCleanup(shutil.rmtree, self.dir, True)
 
     def conform(self, *args):
-        done = subprocess.run([TOOL, *args, "--dir", self.dir], capture_output=True, text=True, timeout=250,
+        done = subprocess.run([TOOL, *SEED, *args, "--dir", self.dir], capture_output=True, text=True, timeout=250,
                               check=False)
         if done.returncode != 1:
             self.assertEqual(glob.glob(self.dir + "/streamit-conform-*"), [], "no folder is left behind")

@@ -41,6 +41,7 @@ class Author(harness.TestCase):
 
     def new(self, interface, name, *more):
         self.assertIn("make test", self.streamit("plugin", "new", "--interface", interface, "--name", name, *more))
+        self.run_in(name, "sed", "-i", f"/^streamit-conform/s/$/ --seed {harness.seed()}/", "test.sh")
 
     def test_everything_that_the_guide_names(self):
         for name in ("plugins.md", "CONFIGURATION.md", "METRICS.md", "ABI_HISTORY.md", "streamit.1", "streamitd.8",

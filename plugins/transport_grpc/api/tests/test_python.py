@@ -88,7 +88,7 @@ class Records(Server):
         self.api.CreateTopic(pb.CreateTopicRequest(name="t", partitions=2), timeout=10)
         batches = [os.urandom(n) for n in (1, 100, 16384, 1 << 20, 3 << 20)]
         for i, batch in enumerate(batches):
-            result = self.produce("t", batch, random.choice([0, 1, 2]))
+            result = self.produce("t", batch, i % 3)
             self.assertFalse(result.HasField("error"))
             self.assertEqual(result.base_offset, i)
         for i, batch in enumerate(batches):
