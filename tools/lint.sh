@@ -95,7 +95,7 @@ self_contained()
     bad=0
     for header in sdk/include/streamit/*.h; do
         for compiler in "gcc -std=gnu11 -xc" "g++ -std=c++17 -xc++" "clang -std=c11 -xc" "clang++ -std=c++17 -xc++"; do
-            echo "#include \"streamit/${header##*/}\"" |
+            printf '#include "streamit/%s"\nextern int not_empty;\n' "${header##*/}" |
                 $compiler -Wall -Wextra -Wshadow -Wconversion -pedantic -Werror -Isdk/include -fsyntax-only - || bad=1
         done
     done
