@@ -1,5 +1,6 @@
-/* plugin.c -- coordinator_range: descriptor and lifecycle. The work is in assign.c. */
+/* plugin.c -- coordinator_range: the plugin descriptor. The work is in assign.c. */
 #include "assign.h"
+#include "lib/base/stateless.h"
 
 static const struct sti_assignment range_assignment = {
     .iface = {.struct_size = sizeof(struct sti_assignment),
@@ -9,45 +10,7 @@ static const struct sti_assignment range_assignment = {
               .caps = STI_ASSIGNMENT_COPARTITIONED},
     .assign = crg_assign};
 
-/* An instance has no state. */
-static int range_create(const struct sti_host *host, const void *conf, void **self,
-                        struct sti_err *err)
-{
-    static const char no_state;
-    (void)host;
-    (void)conf;
-    (void)err;
-    *self = (void *)(uintptr_t)&no_state;
-    return STI_OK;
-}
-
-static int range_start(void *self, struct sti_err *err)
-{
-    (void)self;
-    (void)err;
-    return STI_OK;
-}
-
-static int range_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
-{
-    (void)self;
-    (void)deadline_ms;
-    (void)err;
-    return STI_OK;
-}
-
-static void range_destroy(void *self)
-{
-    (void)self;
-}
-
 static const struct sti_iface *const range_provides[] = {&range_assignment.iface, NULL};
-
-static const struct sti_lifecycle range_life = {.struct_size = sizeof(struct sti_lifecycle),
-                                                .create = range_create,
-                                                .start = range_start,
-                                                .stop = range_stop,
-                                                .destroy = range_destroy};
 
 STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
@@ -60,4 +23,4 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .summary = "Consumer groups: range assignment. Each member gets a range of the partitions of "
                "each topic.",
     .provides = range_provides,
-    .life = &range_life};
+    .life = &stateless_lifecycle};

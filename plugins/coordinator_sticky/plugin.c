@@ -1,5 +1,6 @@
-/* plugin.c -- coordinator_sticky: descriptor and lifecycle. The work is in assign.c. */
+/* plugin.c -- coordinator_sticky: the plugin descriptor. The work is in assign.c. */
 #include "assign.h"
+#include "lib/base/stateless.h"
 
 static const struct sti_assignment sticky_assignment = {
     .iface = {.struct_size = sizeof(struct sti_assignment),
@@ -9,45 +10,7 @@ static const struct sti_assignment sticky_assignment = {
               .caps = STI_ASSIGNMENT_BALANCED | STI_ASSIGNMENT_STICKY},
     .assign = cst_assign};
 
-/* An instance has no state. */
-static int sticky_create(const struct sti_host *host, const void *conf, void **self,
-                         struct sti_err *err)
-{
-    static const char no_state;
-    (void)host;
-    (void)conf;
-    (void)err;
-    *self = (void *)(uintptr_t)&no_state;
-    return STI_OK;
-}
-
-static int sticky_start(void *self, struct sti_err *err)
-{
-    (void)self;
-    (void)err;
-    return STI_OK;
-}
-
-static int sticky_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
-{
-    (void)self;
-    (void)deadline_ms;
-    (void)err;
-    return STI_OK;
-}
-
-static void sticky_destroy(void *self)
-{
-    (void)self;
-}
-
 static const struct sti_iface *const sticky_provides[] = {&sticky_assignment.iface, NULL};
-
-static const struct sti_lifecycle sticky_life = {.struct_size = sizeof(struct sti_lifecycle),
-                                                 .create = sticky_create,
-                                                 .start = sticky_start,
-                                                 .stop = sticky_stop,
-                                                 .destroy = sticky_destroy};
 
 STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
@@ -60,4 +23,4 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .summary = "Consumer groups: sticky assignment. Members get equal numbers of partitions, and "
                "few partitions move.",
     .provides = sticky_provides,
-    .life = &sticky_life};
+    .life = &stateless_lifecycle};
