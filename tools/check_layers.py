@@ -63,6 +63,8 @@ FILE_ORDER = {
     # "broker/cluster"
 
     # "broker/groups"
+    "broker/groups": ["group", "records", "state", "reply", "offsets_topic",
+                      "shard load writer log_offsets offset_reset lag", "describe", "requests", "groups"],
 }
 
 # The host that the tests of every folder may use.

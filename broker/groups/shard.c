@@ -74,34 +74,6 @@ static void look(struct grp_shard *shard)
     }
 }
 
-static int owned_elsewhere(struct grp_shard *shard, int32_t *leader, struct sti_err *err)
-{
-    int32_t epoch;
-    (void)brk_not_leader_error(shard->broker, BRK_OFFSETS_TOPIC, shard->index, leader, &epoch, err);
-    return *leader < 0
-               ? sti_err_set(err, STI_E_UNAVAILABLE, "the owner of the group is not known")
-               : sti_err_set(err, STI_E_COORDINATOR_MOVED, "node %d owns the group", *leader);
-}
-
-int grp_shard_serves(struct grp_shard *shard, int32_t *leader, struct sti_err *err)
-{
-    *leader = -1;
-    if (shard->draining) {
-        return sti_err_set(err, STI_E_UNAVAILABLE, "the node is stopping");
-    }
-    if (shard->state == GRP_LOADING) {
-        return sti_err_set(err, STI_E_UNAVAILABLE, "the group is being loaded; try again");
-    }
-    if (shard->state == GRP_AWAY) {
-        return owned_elsewhere(shard, leader, err);
-    }
-    int rc = brk_partition_check_serving(shard->part, shard->leader_epoch, NULL, err);
-    if (rc == STI_OK || rc == STI_E_UNAVAILABLE) {
-        return rc;
-    }
-    return owned_elsewhere(shard, leader, err);
-}
-
 void grp_shard_loaded(struct grp_shard *shard, int status, const struct sti_err *err)
 {
     uint64_t now = sti_now_us(shard->broker->host);
@@ -418,19 +390,6 @@ static void timer_run(struct sti_task *task)
     grp_shard_check_end(shard);
 }
 
-void grp_shard_want(struct grp_shard *shard, uint64_t due_us)
-{
-    const struct sti_host *host = shard->broker->host;
-    if (shard->ending || shard->timer_us <= due_us) {
-        return;
-    }
-    if (shard->timer_us != GRP_NEVER && !host->timer_cancel(host->ctx, &shard->timer)) {
-        return; /* it runs soon, and looks at everything */
-    }
-    shard->timer_us = due_us;
-    host->timer_arm(host->ctx, &shard->timer, due_us);
-}
-
 /* Calls that nobody waits for any more. The member may come back. */
 void grp_shard_sweep(struct grp_shard *shard)
 {
@@ -494,17 +453,6 @@ static void end_run(struct sti_task *task)
     }
     shard->ending = true;
     grp_shard_check_end(shard);
-}
-
-void grp_shard_check_end(struct grp_shard *shard)
-{
-    struct broker *broker = shard->broker;
-    if (!shard->ending || shard->writing || shard->load_part != NULL || shard->asks > 0 ||
-        shard->timer_us != GRP_NEVER || atomic_load(&shard->look_posted)) {
-        return;
-    }
-    broker->host->strand_fini(broker->host->ctx, &shard->strand);
-    brk_pending_end(&broker->groups->pending);
 }
 
 /* @locks mu held */

@@ -77,6 +77,32 @@ struct grp_shard {
     struct sti_err write_err;
 };
 
+/* ---- state.c ---- */
+
+/* Run the timer's task then or earlier. */
+void grp_shard_want(struct grp_shard *shard, uint64_t due_us);
+/* May the shard answer? @param leader  out: with COORDINATOR_MOVED, or -1
+ * @return STI_OK, STI_E_COORDINATOR_MOVED, STI_E_UNAVAILABLE */
+int grp_shard_serves(struct grp_shard *shard, int32_t *leader, struct sti_err *err);
+/* The last piece of work that a stop waits for may have ended. */
+void grp_shard_check_end(struct grp_shard *shard);
+/* Something of the group may have to be decided or stored. */
+void grp_work(struct grp_shard *shard, struct grp_group *group);
+
+/* ---- reply.c ---- */
+
+/* Does nobody wait for the answer any more? */
+bool grp_is_cancelled(const struct sti_group_poll *call);
+/* Answer the members that have to know something newer, as far as it is stored. */
+void grp_tell(struct grp_shard *shard, struct grp_group *group);
+/* Answer the call of a member that waits. */
+void grp_poll_end(struct grp_shard *shard, struct grp_member *member, int status,
+                  const struct sti_err *err);
+void grp_poll_complete(struct broker *broker, struct sti_group_poll *call, int status,
+                       const struct sti_err *err);
+void grp_call_end(struct broker *broker, struct sti_group_call *call, int status, int32_t leader,
+                  const struct sti_err *err);
+
 /* ---- shard.c ---- */
 
 /* The shard of a partition, made if need be. NULL: the node stops, or no memory.
@@ -90,15 +116,8 @@ void grp_shard_sweep(struct grp_shard *shard);
 /* A member leaves. @param why  it is removed for that; NULL: it has said so */
 void grp_member_goes(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
                      const char *why);
-/* Run the timer's task then or earlier. */
-void grp_shard_want(struct grp_shard *shard, uint64_t due_us);
-/* May the shard answer? @param leader  out: with COORDINATOR_MOVED, or -1
- * @return STI_OK, STI_E_COORDINATOR_MOVED, STI_E_UNAVAILABLE */
-int grp_shard_serves(struct grp_shard *shard, int32_t *leader, struct sti_err *err);
 /* The log was read to its end: serve, or give up with a reason. */
 void grp_shard_loaded(struct grp_shard *shard, int status, const struct sti_err *err);
-/* The last piece of work that a stop waits for may have ended. */
-void grp_shard_check_end(struct grp_shard *shard);
 /* Bring the topics of a group up to the cluster state, and decide who reads what. */
 void grp_refresh(struct grp_shard *shard, struct grp_group *group);
 
@@ -109,8 +128,6 @@ void grp_load_run(struct sti_task *task);
 
 /* ---- writer.c ---- */
 
-/* Something of the group may have to be decided or stored. */
-void grp_work(struct grp_shard *shard, struct grp_group *group);
 /* Store the rows of a call whose status is STI_OK; `done` of the call runs then. */
 void grp_commit(struct grp_shard *shard, struct sti_group_call *call);
 /* A call of the node's own: a row for each partition of the topic, without offsets, which deletes
@@ -214,17 +231,5 @@ void grp_list(struct broker *broker, struct sti_group_call *call);
 uint64_t grp_keep_topic(void *ctx);
 /* Create the offsets topic, unless that is under way. */
 void grp_create_topic(struct broker *broker);
-
-/* ---- requests.c ---- */
-
-/* Does nobody wait for the answer any more? */
-bool grp_is_cancelled(const struct sti_group_poll *call);
-/* Answer the members that have to know something newer, as far as it is stored. */
-void grp_tell(struct grp_shard *shard, struct grp_group *group);
-/* Answer the call of a member that waits. */
-void grp_poll_end(struct grp_shard *shard, struct grp_member *member, int status,
-                  const struct sti_err *err);
-void grp_call_end(struct broker *broker, struct sti_group_call *call, int status, int32_t leader,
-                  const struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_GROUPS_SHARD_H */

@@ -10,15 +10,6 @@
 
 enum { BATCH_BYTES = 1 << 20 /* of a batch, unless a single call or group needs more */ };
 
-void grp_work(struct grp_shard *shard, struct grp_group *group)
-{
-    if (!group->working) {
-        group->working = true;
-        group->work_next = shard->work;
-        shard->work = group;
-    }
-}
-
 /* The partition of a row, if the group still has the topic that the row means. */
 static struct grp_partition *row_partition(const struct grp_group *group,
                                            const struct sti_group_row *row)

@@ -1,0 +1,114 @@
+/* reply.c -- completes the polls and the other group calls of clients. */
+#include "broker/groups/shard.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+bool grp_is_cancelled(const struct sti_group_poll *call)
+{
+    return __atomic_load_n(&call->state[3], __ATOMIC_ACQUIRE) != NULL;
+}
+
+/* From here on it cannot be cancelled. */
+void grp_poll_complete(struct broker *broker, struct sti_group_poll *call, int status,
+                       const struct sti_err *err)
+{
+    pthread_mutex_lock(&broker->groups->mu);
+    call->state[2] = NULL;
+    pthread_mutex_unlock(&broker->groups->mu);
+    call->status = status;
+    if (status != STI_OK) {
+        call->err = *err;
+        call->retry_after_ms = status == STI_E_UNAVAILABLE ? BRK_RETRY_AFTER_MS : 0;
+    }
+    call->done(call);
+}
+
+void grp_poll_end(struct grp_shard *shard, struct grp_member *member, int status,
+                  const struct sti_err *err)
+{
+    struct sti_group_poll *call = member->poll;
+    member->poll = NULL;
+    call->unchanged = status == STI_OK;
+    call->epoch = call->member_epoch;
+    call->member = member->id;
+    grp_poll_complete(shard->broker, call, status, err);
+}
+
+/* Say everything that the member may read. */
+static void poll_assigned(struct grp_shard *shard, const struct grp_group *group,
+                          struct grp_member *member)
+{
+    struct sti_group_poll *call = member->poll;
+    struct sti_err err;
+    uint32_t count = 0;
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        for (int32_t i = 0; i < group->topics[t]->count; i++) {
+            const struct grp_partition *p = &group->topics[t]->partitions[i];
+            count += p->owner == member && p->taken == 0;
+        }
+    }
+    struct sti_group_row *rows = calloc(count + 1u, sizeof *rows + sizeof(struct sti_group_row *));
+    if (rows == NULL) {
+        sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
+        grp_poll_end(shard, member, STI_E_UNAVAILABLE, &err);
+        return;
+    }
+    const struct sti_group_row **pointers =
+        (const struct sti_group_row **)(void *)(rows + count + 1);
+    count = 0;
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        const struct grp_topic *topic = group->topics[t];
+        /* The caller may have taken the place of a member with other rights. */
+        bool may = brk_is_authorized(shard->broker, call->request, STI_OP_READ, STI_RESOURCE_TOPIC,
+                                     topic->name);
+        for (int32_t i = 0; may && i < topic->count; i++) {
+            const struct grp_partition *p = &topic->partitions[i];
+            if (p->owner == member && p->taken == 0) {
+                rows[count] = (struct sti_group_row){.struct_size = sizeof rows[count],
+                                                     .partition = i,
+                                                     .topic = topic->name,
+                                                     .offset = p->offset < 0 ? 0 : p->offset,
+                                                     .last_epoch = p->last_epoch,
+                                                     .metadata = p->metadata,
+                                                     .end = -1,
+                                                     .lag_ms = -1};
+                memcpy(rows[count].topic_id, topic->id, sizeof topic->id);
+                pointers[count] = &rows[count];
+                count++;
+            }
+        }
+    }
+    member->poll = NULL;
+    member->told = member->epoch;
+    call->epoch = member->epoch;
+    call->member = member->id;
+    call->assigned = pointers;
+    call->assigned_count = count;
+    grp_poll_complete(shard->broker, call, STI_OK, NULL);
+    free(rows);
+}
+
+void grp_tell(struct grp_shard *shard, struct grp_group *group)
+{
+    for (uint32_t i = 0; i < group->member_count; i++) {
+        struct grp_member *member = group->members[i];
+        if (member->poll != NULL && member->epoch != member->poll->member_epoch &&
+            member->epoch <= group->stored) {
+            poll_assigned(shard, group, member);
+        }
+    }
+}
+
+void grp_call_end(struct broker *broker, struct sti_group_call *call, int status, int32_t leader,
+                  const struct sti_err *err)
+{
+    (void)broker;
+    call->status = status;
+    call->leader_hint = leader;
+    if (status != STI_OK) {
+        call->err = *err;
+        call->retry_after_ms = status == STI_E_UNAVAILABLE ? BRK_RETRY_AFTER_MS : 0;
+    }
+    call->done(call);
+}
