@@ -194,7 +194,7 @@ static void reset_found(struct grp_offset_query *ask)
         (void)grp_topic_put(group, ask->rows[i].topic, ask->rows[i].topic_id,
                             ask->rows[i].partition + 1);
     }
-    stored->state[2] = shard; /* a client waits */
+    grp_call_state(stored)->shard = shard; /* a client waits */
     grp_commit(shard, stored);
 }
 

@@ -4,17 +4,12 @@
 #include <stdlib.h>
 #include <string.h>
 
-bool grp_is_cancelled(const struct sti_group_poll *call)
-{
-    return __atomic_load_n(&call->state[3], __ATOMIC_ACQUIRE) != NULL;
-}
-
 /* From here on it cannot be cancelled. */
 void grp_poll_complete(struct broker *broker, struct sti_group_poll *call, int status,
                        const struct sti_err *err)
 {
     pthread_mutex_lock(&broker->groups->mu);
-    call->state[2] = NULL;
+    grp_poll_state(call)->shard = NULL;
     pthread_mutex_unlock(&broker->groups->mu);
     call->status = status;
     if (status != STI_OK) {

@@ -3,9 +3,6 @@
  *
  *     any thread   checks and rights, then to the shard that owns the group (call_send)
  *     strand       everything else; `done` runs there
- *
- * A call needs no memory of the broker: its state holds the task (state[0..1]), the shard of a poll
- * while it may be cancelled (state[2]), and whether it was (state[3]).
  */
 #include "broker/groups/shard.h"
 
@@ -35,8 +32,8 @@ static int32_t partition_of(const char *group, int32_t count)
 
 /* Post a task to the shard that owns the group. With `now` it may run on this thread.
  * @return STI_OK: it runs, or has run; STI_E_COORDINATOR_MOVED, STI_E_UNAVAILABLE */
-static int call_send(struct broker *broker, const char *group, struct sti_task *task, void **where,
-                     int32_t *leader, struct sti_err *err)
+static int call_send(struct broker *broker, const char *group, struct sti_task *task,
+                     struct grp_shard **where, int32_t *leader, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
     const struct cat_image *image = cat_get(broker->catalog);
@@ -123,7 +120,7 @@ static void poll_wait(struct grp_shard *shard, struct grp_group *group, struct g
     member->poll_due_us = due;
     grp_shard_want(shard, member->poll_due_us);
     grp_work(shard, group);
-    if (grp_is_cancelled(call)) {
+    if (atomic_load(&grp_poll_state(call)->cancelled)) {
         grp_shard_sweep(shard);
     }
 }
@@ -185,7 +182,7 @@ static int room_check(const struct grp_group *group, const struct sti_group_poll
 static void poll_run(struct sti_task *task)
 {
     struct sti_group_poll *call = STI_CONTAINER_OF(task, struct sti_group_poll, state);
-    struct grp_shard *shard = call->state[2];
+    struct grp_shard *shard = grp_poll_state(call)->shard;
     const struct brk_groups_conf *conf = shard->broker->groups->conf;
     uint64_t now = sti_now_us(shard->broker->host);
     const struct grp_times times = {
@@ -276,7 +273,7 @@ int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
 {
     struct broker *broker = self;
     struct sti_err why;
-    struct sti_task *task = (struct sti_task *)(void *)call->state;
+    struct grp_poll_state *state = grp_poll_state(call);
     sti_err_clear(&why);
     call->status = STI_OK;
     call->epoch = 0;
@@ -286,7 +283,7 @@ int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
     call->unchanged = false;
     call->leader_hint = -1;
     call->retry_after_ms = 0;
-    call->state[2] = call->state[3] = NULL;
+    *state = (struct grp_poll_state){.task.run = poll_run};
     sti_err_clear(&call->err);
     int rc = brk_request_enter(broker, call->request, sti_now_us(broker->host),
                                &call->retry_after_ms, &why);
@@ -294,9 +291,8 @@ int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
         return sti_err_set(err, rc, "%s", why.msg);
     }
     rc = rc == STI_OK ? poll_check(broker, call, &why) : rc;
-    task->run = poll_run;
     if (rc == STI_OK) {
-        rc = call_send(broker, call->group, task, &call->state[2], &call->leader_hint, &why);
+        rc = call_send(broker, call->group, &state->task, &state->shard, &call->leader_hint, &why);
     }
     if (rc != STI_OK) {
         grp_poll_complete(broker, call, rc, &why);
@@ -308,8 +304,8 @@ void brk_group_poll_cancel(void *self, struct sti_group_poll *call)
 {
     struct broker *broker = self;
     pthread_mutex_lock(&broker->groups->mu);
-    struct grp_shard *shard = call->state[2];
-    __atomic_store_n(&call->state[3], call, __ATOMIC_RELEASE);
+    struct grp_shard *shard = grp_poll_state(call)->shard;
+    atomic_store(&grp_poll_state(call)->cancelled, true);
     if (shard != NULL && !broker->groups->stopping) {
         grp_shard_look(shard);
     }
@@ -468,7 +464,7 @@ static int delete_begin(struct grp_shard *shard, struct sti_group_call *call, st
 static void call_run(struct sti_task *task)
 {
     struct sti_group_call *call = STI_CONTAINER_OF(task, struct sti_group_call, state);
-    struct grp_shard *shard = call->state[2];
+    struct grp_shard *shard = grp_call_state(call)->shard;
     struct sti_err err;
     int32_t leader;
     int rc = grp_shard_serves(shard, &leader, &err);
@@ -543,7 +539,7 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
 int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
 {
     struct broker *broker = self;
-    struct sti_task *task = (struct sti_task *)(void *)call->state;
+    struct grp_call_state *state = grp_call_state(call);
     struct sti_err why;
     int32_t leader = -1;
     sti_err_clear(&why);
@@ -557,13 +553,13 @@ int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
         return sti_err_set(err, rc, "%s", why.msg);
     }
     rc = rc == STI_OK ? call_check(broker, call, &why) : rc;
-    task->run = call_run;
+    state->task.run = call_run;
     if (rc == STI_OK && call->operation == STI_GROUP_LIST) {
         grp_list(broker, call);
         return STI_OK;
     }
     if (rc == STI_OK) {
-        rc = call_send(broker, call->group, task, &call->state[2], &leader, &why);
+        rc = call_send(broker, call->group, &state->task, &state->shard, &leader, &why);
     }
     if (rc != STI_OK) {
         grp_call_end(broker, call, rc, leader, &why);

@@ -400,7 +400,8 @@ void grp_shard_sweep(struct grp_shard *shard)
         for (struct grp_group *group = shard->groups.slots[i]; group != NULL; group = group->next) {
             for (uint32_t k = 0; k < group->member_count; k++) {
                 struct grp_member *member = group->members[k];
-                if (member->poll == NULL || !grp_is_cancelled(member->poll)) {
+                if (member->poll == NULL ||
+                    !atomic_load(&grp_poll_state(member->poll)->cancelled)) {
                     continue;
                 }
                 if (member->instance_id[0] == '\0') {

@@ -29,6 +29,35 @@ enum {
 
 enum grp_shard_state { GRP_AWAY = 0, GRP_LOADING = 1, GRP_SERVING = 2 };
 
+/* What the broker keeps in the `state` of a poll, so that a poll needs no allocation. */
+struct grp_poll_state {
+    struct sti_task task;
+    struct grp_shard *shard; /* NULL once the poll is answered. @locks groups->mu */
+    _Atomic bool cancelled;
+};
+
+/* What the broker keeps in the `state` of any other group call. */
+struct grp_call_state {
+    struct sti_task task;
+    struct grp_shard *shard;     /* NULL for an internal call that no client waits for */
+    struct sti_group_call *next; /* in shard->commits or shard->sent */
+};
+
+_Static_assert(sizeof(struct grp_poll_state) <= sizeof((struct sti_group_poll){0}.state),
+               "the state fits into the poll");
+_Static_assert(sizeof(struct grp_call_state) <= sizeof((struct sti_group_call){0}.state),
+               "the state fits into the call");
+
+static inline struct grp_poll_state *grp_poll_state(struct sti_group_poll *call)
+{
+    return (struct grp_poll_state *)(void *)call->state;
+}
+
+static inline struct grp_call_state *grp_call_state(struct sti_group_call *call)
+{
+    return (struct grp_call_state *)(void *)call->state;
+}
+
 struct grp_lags;
 
 struct grp_shard {
@@ -62,7 +91,7 @@ struct grp_shard {
     int read_status;
     struct sti_err read_err;
     /* writer.c */
-    struct sti_group_call *commits, **commits_end; /* linked by state[0]; those that wait */
+    struct sti_group_call *commits, **commits_end; /* those that wait */
     struct sti_group_call *sent;                   /* those under way */
     struct grp_group *work;                        /* groups that have to be looked at */
     struct grp_group *sent_groups;                 /* whose state is under way */
@@ -91,8 +120,6 @@ void grp_work(struct grp_shard *shard, struct grp_group *group);
 
 /* ---- reply.c ---- */
 
-/* Does nobody wait for the answer any more? */
-bool grp_is_cancelled(const struct sti_group_poll *call);
 /* Answer the members that have to know something newer, as far as it is stored. */
 void grp_tell(struct grp_shard *shard, struct grp_group *group);
 /* Answer the call of a member that waits. */

@@ -19,6 +19,14 @@ static struct grp_partition *row_partition(const struct grp_group *group,
     return same && row->partition < topic->count ? &topic->partitions[row->partition] : NULL;
 }
 
+/* Append a call to a queue. `*end` points to the last link of the queue. */
+static void enqueue(struct sti_group_call ***end, struct sti_group_call *call)
+{
+    grp_call_state(call)->next = NULL;
+    **end = call;
+    *end = &grp_call_state(call)->next;
+}
+
 void grp_commit(struct grp_shard *shard, struct sti_group_call *call)
 {
     const struct grp_group *group = grp_find(&shard->groups, call->group);
@@ -29,9 +37,7 @@ void grp_commit(struct grp_shard *shard, struct sti_group_call *call)
             p->writes++;
         }
     }
-    call->state[0] = NULL;
-    *shard->commits_end = call;
-    shard->commits_end = (struct sti_group_call **)&call->state[0];
+    enqueue(&shard->commits_end, call);
     /* It may be of the first group, and of one without members. */
     grp_shard_want(shard, sti_now_us(shard->broker->host) + GRP_TICK_US);
 }
@@ -43,7 +49,7 @@ void grp_journal_fail(struct grp_shard *shard, int status, int32_t leader,
     shard->commits = NULL;
     shard->commits_end = &shard->commits;
     for (; call != NULL; call = next) {
-        next = call->state[0];
+        next = grp_call_state(call)->next;
         grp_call_end(shard->broker, call, status, leader, err);
     }
 }
@@ -177,11 +183,9 @@ static int fill_commits(struct grp_shard *shard, int64_t now_ms, struct sti_err 
     while (shard->commits != NULL && rc == STI_OK &&
            sti_batch_builder_len(shard->builder) <= BATCH_BYTES) {
         struct sti_group_call *call = shard->commits;
-        shard->commits = call->state[0];
+        shard->commits = grp_call_state(call)->next;
         shard->commits_end = shard->commits == NULL ? &shard->commits : shard->commits_end;
-        call->state[0] = NULL;
-        *end = call;
-        end = (struct sti_group_call **)&call->state[0];
+        enqueue(&end, call);
         if (call->operation == STI_GROUP_DELETE) {
             rc = grp_write_gone(shard->builder, call->group, now_ms, err);
         }
@@ -298,7 +302,7 @@ static const char *keep(char **room, const char *text)
 }
 
 /* A copy of a call that is under way, to wait for the outcome in its place. NULL: no memory */
-static struct sti_group_call *call_copy(const struct sti_group_call *call)
+static struct sti_group_call *call_copy(struct sti_group_call *call)
 {
     static const uint8_t any[16];
     size_t text = 0;
@@ -322,7 +326,7 @@ static struct sti_group_call *call_copy(const struct sti_group_call *call)
     }
     if (copy != NULL) {
         copy->operation = call->operation;
-        copy->state[0] = call->state[0];
+        grp_call_state(copy)->next = grp_call_state(call)->next;
     }
     return copy;
 }
@@ -348,19 +352,18 @@ static bool is_stuck(const struct grp_shard *shard, struct sti_err *err)
 
 /* Is a call behind the batch under way refused? What the node writes by itself waits. But the
  * offsets of a group stay if its deletion, which comes behind them, is refused. */
-static bool is_refused(const struct grp_shard *shard, const struct sti_group_call *call)
+static bool is_refused(const struct grp_shard *shard, struct sti_group_call *call)
 {
     const struct grp_group *group = grp_find(&shard->groups, call->group);
-    return call->state[2] != NULL || (group != NULL && group->going);
+    return grp_call_state(call)->shard != NULL || (group != NULL && group->going);
 }
 
 /* Answer the clients that wait for the batch under way, and those behind it. */
 static void answer_stuck(struct grp_shard *shard, const struct sti_err *err)
 {
-    for (struct sti_group_call **at = &shard->sent; *at != NULL;
-         at = (struct sti_group_call **)&(*at)->state[0]) {
+    for (struct sti_group_call **at = &shard->sent; *at != NULL; at = &grp_call_state(*at)->next) {
         struct sti_group_call *call = *at;
-        struct sti_group_call *copy = call->state[2] == NULL ? NULL : call_copy(call);
+        struct sti_group_call *copy = grp_call_state(call)->shard == NULL ? NULL : call_copy(call);
         if (copy != NULL) {
             *at = copy;
             grp_call_end(shard->broker, call, err->code, -1, err);
@@ -370,14 +373,12 @@ static void answer_stuck(struct grp_shard *shard, const struct sti_err *err)
     shard->commits = NULL;
     shard->commits_end = &shard->commits;
     for (; call != NULL; call = next) {
-        next = call->state[0];
-        call->state[0] = NULL;
+        next = grp_call_state(call)->next;
         if (is_refused(shard, call)) {
             apply(shard, call, false);
             grp_call_end(shard->broker, call, err->code, -1, err);
         } else {
-            *shard->commits_end = call;
-            shard->commits_end = (struct sti_group_call **)&call->state[0];
+            enqueue(&shard->commits_end, call);
         }
     }
 }
@@ -411,7 +412,7 @@ static void wrote(struct grp_shard *shard)
         }
     }
     for (; call != NULL; call = next) {
-        next = call->state[0];
+        next = grp_call_state(call)->next;
         if (current) {
             apply(shard, call, stored);
         }

@@ -5,8 +5,6 @@
  * counted by address and by connection, until they succeed or are old. The login with the fewest is
  * next, and the one with the most is refused when the queue is full. So a client that guesses
  * delays only its own address. They are not counted by user: anybody could lock a user out.
- *
- * A call needs no memory of the broker: state[0] links the queue, state[1..2] are its counters.
  */
 #include <string.h>
 
@@ -19,6 +17,19 @@ enum {
     HALF_LIFE_US = 10000000,
     OPEN_TOKEN_MS = 3600000
 };
+
+/* What the broker keeps in the `state` of a login, so that a login needs no allocation. */
+struct login_state {
+    struct sti_login *next;   /* in the queue */
+    uint32_t *attempts[KEYS]; /* the counters of its address and of its connection */
+};
+
+static struct login_state *state_of(struct sti_login *call)
+{
+    _Static_assert(sizeof(struct login_state) <= sizeof call->state,
+                   "the state fits into the call");
+    return (struct login_state *)(void *)call->state;
+}
 
 static uint32_t *counter_of(struct brk_logins *logins, const char *text, size_t len)
 {
@@ -35,10 +46,10 @@ static struct sti_login *take(struct brk_logins *logins, bool worst)
 {
     struct sti_login *found = NULL, *before_found = NULL, *before = NULL;
     uint64_t found_sum = 0;
-    for (struct sti_login *call = logins->waiting; call != NULL; call = call->state[0]) {
+    for (struct sti_login *call = logins->waiting; call != NULL; call = state_of(call)->next) {
         uint64_t sum = 0;
-        for (int i = 1; i <= KEYS; i++) {
-            sum += *(uint32_t *)call->state[i];
+        for (int i = 0; i < KEYS; i++) {
+            sum += *state_of(call)->attempts[i];
         }
         if (found == NULL || (sum > found_sum) == worst) {
             found = call;
@@ -48,9 +59,9 @@ static struct sti_login *take(struct brk_logins *logins, bool worst)
         before = call;
     }
     if (before_found != NULL) {
-        before_found->state[0] = found->state[0];
+        state_of(before_found)->next = state_of(found)->next;
     } else if (found != NULL) {
-        logins->waiting = found->state[0];
+        logins->waiting = state_of(found)->next;
     }
     logins->count -= found != NULL;
     return found;
@@ -97,8 +108,8 @@ uint64_t brk_logins_run(void *ctx)
                                                    &call->token, &call->err);
     uint64_t now_us = sti_now_us(broker->host), pause_us = (now_us - began_us) * PAUSE_FACTOR;
     pthread_mutex_lock(&logins->mu);
-    for (int i = 1; rc == STI_OK && i <= KEYS; i++) {
-        uint32_t *attempts = call->state[i];
+    for (int i = 0; rc == STI_OK && i < KEYS; i++) {
+        uint32_t *attempts = state_of(call)->attempts[i];
         *attempts -= *attempts > 0;
     }
     if (rc == STI_E_UNAUTHENTICATED) {
@@ -119,11 +130,12 @@ static struct sti_login *enqueue(struct broker *broker, struct sti_login *call, 
         logins->attempts[i] = halves < 32 ? logins->attempts[i] >> halves : 0;
     }
     logins->halved_us += halves * HALF_LIFE_US;
-    call->state[0] = logins->waiting;
-    call->state[1] = counter_of(logins, peer, port == NULL ? 0 : (size_t)(port - peer));
-    call->state[2] = counter_of(logins, peer, strlen(peer));
-    for (int i = 1; i <= KEYS; i++) {
-        ++*(uint32_t *)call->state[i];
+    state_of(call)->next = logins->waiting;
+    state_of(call)->attempts[0] =
+        counter_of(logins, peer, port == NULL ? 0 : (size_t)(port - peer));
+    state_of(call)->attempts[1] = counter_of(logins, peer, strlen(peer));
+    for (int i = 0; i < KEYS; i++) {
+        ++*state_of(call)->attempts[i];
     }
     logins->waiting = call;
     return ++logins->count > broker->limits->conf->logins_waiting_max ? take(logins, true) : NULL;
@@ -180,7 +192,7 @@ void brk_logins_stop(struct broker *broker)
     logins->waiting = NULL;
     pthread_mutex_unlock(&logins->mu);
     for (struct sti_login *call = next; call != NULL; call = next) {
-        next = call->state[0];
+        next = state_of(call)->next;
         answer(broker, call, brk_check_serving(broker, &call->err));
     }
 }

@@ -16,6 +16,18 @@
 
 enum { RETRY_US = 1000000 };
 
+/* What the broker keeps in the `state` of a call. */
+struct access_state {
+    struct sti_access *next; /* in the queue */
+};
+
+static struct access_state *state_of(struct sti_access *call)
+{
+    _Static_assert(sizeof(struct access_state) <= sizeof call->state,
+                   "the state fits into the call");
+    return (struct access_state *)(void *)call->state;
+}
+
 /* What the plugin reports of a command. */
 struct change {
     struct sti_auth_change out; /* first */
@@ -107,14 +119,14 @@ static int enqueue(struct broker *broker, struct sti_access *call, uint64_t dela
                    struct sti_err *err)
 {
     struct brk_users *access = broker->users;
-    call->state[0] = NULL;
+    state_of(call)->next = NULL;
     pthread_mutex_lock(&access->mu);
     bool stopped = access->stopped;
     if (!stopped) {
         if (access->head == NULL) {
             access->head = call;
         } else {
-            access->tail->state[0] = call;
+            state_of(access->tail)->next = call;
         }
         access->tail = call;
     }
@@ -192,7 +204,7 @@ static uint64_t queue_run(void *ctx)
     pthread_mutex_lock(&access->mu);
     struct sti_access *call = access->current == NULL ? access->head : NULL;
     if (call != NULL) {
-        access->head = call->state[0];
+        access->head = state_of(call)->next;
         access->current = call;
     }
     pthread_mutex_unlock(&access->mu);
@@ -295,7 +307,7 @@ void brk_users_stop(struct broker *broker)
     access->stopped = true;
     pthread_mutex_unlock(&access->mu);
     for (struct sti_access *call = next; call != NULL; call = next) {
-        next = call->state[0];
+        next = state_of(call)->next;
         call->status = stopping(&call->err);
         call->done(call);
     }

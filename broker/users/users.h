@@ -12,7 +12,7 @@ enum { BRK_LOGIN_COUNTERS = 4096 };
 struct brk_logins {
     struct brk_ticker ticker;
     pthread_mutex_t mu;        /* a leaf, for all below */
-    struct sti_login *waiting; /* linked by state[0], the newest first */
+    struct sti_login *waiting; /* the newest first */
     int64_t count;
     uint64_t resume_us;                    /* no password is checked before */
     uint64_t halved_us;                    /* `attempts`, for the last time */
@@ -29,7 +29,7 @@ struct brk_users {
     struct sti_access bootstrap;
     pthread_mutex_t mu;             /* a leaf, for all below */
     struct sti_access *current;     /* it is with the plugin, or being committed */
-    struct sti_access *head, *tail; /* calls that wait, linked by state[0] */
+    struct sti_access *head, *tail; /* calls that wait */
     bool stopped;
 };
 
