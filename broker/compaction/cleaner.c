@@ -313,7 +313,7 @@ static void append(struct run *run, void (*step)(struct run *run))
 {
     run->step = step;
     run->output.append.done = append_done;
-    run->written_bytes += run->output.len;
+    run->written_bytes += run->output.bytes.len;
     int rc =
         output_append(&run->output) ? run->vt->append(run->staged, &run->output.append) : STI_E_END;
     if (rc != STI_OK) {

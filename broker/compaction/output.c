@@ -15,29 +15,20 @@ void output_begin(struct output *out, int64_t offset)
 {
     out->next = out->gap_end = offset;
     out->count = 0;
-    out->len = 0;
+    out->bytes.len = 0;
 }
 
 void output_fini(struct output *out)
 {
-    free(out->data);
+    free(out->bytes.data);
     free(out->rows);
     free((void *)out->batches);
-    *out = (struct output){.data = NULL};
+    *out = (struct output){.rows = NULL};
 }
 
 /* Make room for another batch. */
-static int reserve(struct output *out, size_t len)
+static int reserve(struct output *out)
 {
-    if (out->len + len > out->data_room) {
-        size_t room = (out->len + len) * 2;
-        uint8_t *data = realloc(out->data, room);
-        if (data == NULL) {
-            return STI_E_NO_MEMORY;
-        }
-        out->data = data;
-        out->data_room = room;
-    }
     if (out->count == out->row_room) {
         uint32_t room = out->row_room == 0 ? ROWS_MIN : out->row_room * 2;
         struct output_row *rows = realloc(out->rows, room * sizeof *rows);
@@ -56,11 +47,10 @@ static int reserve(struct output *out, size_t len)
 static int put(struct output *out, const uint8_t *data, const struct sti_batch_header *header)
 {
     size_t len = (size_t)header->total_len;
-    if (reserve(out, len) != STI_OK) {
+    buffer_put(&out->bytes, data, len);
+    if (out->bytes.failed || reserve(out) != STI_OK) {
         return STI_E_NO_MEMORY;
     }
-    memcpy(out->data + out->len, data, len);
-    out->len += len;
     struct sti_append_batch *batch = &out->rows[out->count++].batch;
     *batch = (struct sti_append_batch){.struct_size = sizeof *batch,
                                        .slice_count = 1,
@@ -110,7 +100,7 @@ int output_add(struct output *out, const uint8_t *data, size_t len)
 
 bool output_append(struct output *out)
 {
-    const uint8_t *at = out->data;
+    const uint8_t *at = out->bytes.data;
     for (uint32_t i = 0; i < out->count; i++) {
         struct output_row *row = &out->rows[i];
         row->slice =
@@ -124,6 +114,6 @@ bool output_append(struct output *out)
                                               .batches = out->batches,
                                               .done = out->append.done};
     out->count = 0;
-    out->len = 0;
+    out->bytes.len = 0;
     return out->append.batch_count > 0;
 }

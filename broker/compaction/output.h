@@ -8,17 +8,17 @@
 #ifndef STREAMIT_BROKER_COMPACTION_OUTPUT_H
 #define STREAMIT_BROKER_COMPACTION_OUTPUT_H
 
+#include "lib/base/buffer.h"
 #include "streamit/storage.h"
 
 struct output_row;
 
 struct output {
     struct sti_storage_append append;
-    int64_t next;      /* the offset after the last batch, */
-    int64_t gap_end;   /* and after the gap behind it, which is not written yet */
-    int32_t gap_epoch; /* if there is one */
-    uint8_t *data;     /* the batches, one behind the other */
-    size_t len, data_room;
+    int64_t next;            /* the offset after the last batch, */
+    int64_t gap_end;         /* and after the gap behind it, which is not written yet */
+    int32_t gap_epoch;       /* if there is one */
+    struct buffer bytes;     /* the batches, one behind the other */
     struct output_row *rows; /* one for each */
     struct sti_append_batch **batches;
     uint32_t count, row_room;

@@ -4,22 +4,15 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/hash.h"
+
 /* ---- the table ----------------------------------------------------------------------------- */
 
 enum { SLOTS_FIRST = 64 };
 
-static uint32_t name_hash(const char *name)
-{
-    uint32_t hash = 2166136261u; /* FNV-1a */
-    for (; *name != '\0'; name++) {
-        hash = (hash ^ (uint8_t)*name) * 16777619u;
-    }
-    return hash;
-}
-
 static struct grp_group **slot_of(const struct grp_table *table, const char *name)
 {
-    return &table->slots[name_hash(name) & (table->size - 1)];
+    return &table->slots[hash32_text(HASH32_INIT, name) & (table->size - 1)];
 }
 
 struct grp_group *grp_find(const struct grp_table *table, const char *name)

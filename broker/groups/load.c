@@ -4,12 +4,13 @@
  * Everything in the log was written by earlier owners. A new leader waits until its high watermark
  * has reached the end of the log: what is below it can never be lost.
  */
-#include "broker/cluster/cluster.h"
 #include "broker/groups/shard.h"
 #include "lib/base/cursor.h"
 
 #include <stdlib.h>
 #include <string.h>
+
+#include "lib/base/cursor.h"
 
 enum { READ_BYTES = 1 << 20, WAIT_US = 5000 };
 

@@ -4,6 +4,10 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/buffer.h"
+#include "lib/base/cursor.h"
+#include "lib/base/encoding.h"
+
 #define PROTOCOL "streamit"
 
 enum {
@@ -17,78 +21,30 @@ enum {
 
 /* ---- writing ------------------------------------------------------------------------------- */
 
-struct out {
-    uint8_t *data;
-    size_t len, capacity;
-    bool failed;
-};
-
-static uint8_t *out_room(struct out *out, size_t len)
-{
-    if (out->len + len > out->capacity && !out->failed) {
-        size_t capacity = (out->len + len) * 2 + 256;
-        uint8_t *data = realloc(out->data, capacity);
-        out->failed = data == NULL;
-        out->data = data == NULL ? out->data : data;
-        out->capacity = data == NULL ? out->capacity : capacity;
-    }
-    if (out->failed) {
-        return NULL;
-    }
-    out->len += len;
-    return out->data + out->len - len;
-}
-
-static void put_bytes(struct out *out, const void *bytes, size_t len)
-{
-    uint8_t *at = out_room(out, len);
-    if (at != NULL && len > 0) {
-        memcpy(at, bytes, len);
-    }
-}
-
-static void put_int(struct out *out, int64_t value, unsigned bytes)
-{
-    uint8_t *at = out_room(out, bytes);
-    for (unsigned i = 0; at != NULL && i < bytes; i++) {
-        at[i] = (uint8_t)((uint64_t)value >> (8 * (bytes - 1 - i)));
-    }
-}
-
-static void put_varint(struct out *out, uint32_t value)
-{
-    for (; value >= 0x80; value >>= 7) {
-        put_int(out, (int64_t)((value & 0x7f) | 0x80), 1);
-    }
-    put_int(out, (int64_t)value, 1);
-}
-
 /* NULL: a null string. */
-static void put_text(struct out *out, const char *text)
+static void put_text(struct buffer *out, const char *text)
 {
-    put_int(out, text == NULL ? -1 : (int64_t)strlen(text), 2);
-    put_bytes(out, text, text == NULL ? 0 : strlen(text));
+    size_t len = text == NULL ? 0 : strlen(text);
+    buffer_put16(out, text == NULL ? UINT16_MAX : (uint16_t)len);
+    buffer_put(out, text, len);
 }
 
 /* Leave room for a length of 32 bits. @return where */
-static size_t block_begin(struct out *out)
+static size_t block_begin(struct buffer *out)
 {
-    put_int(out, 0, 4);
+    buffer_put32(out, 0);
     return out->len;
 }
 
-static void block_end(struct out *out, size_t from)
+static void block_end(struct buffer *out, size_t from)
 {
-    size_t len = out->len - from;
     if (!out->failed) {
-        out->len = from - 4;
-        put_int(out, (int64_t)len, 4);
-        out->len += len;
+        store_be32(out->data + from - 4, (uint32_t)(out->len - from));
     }
 }
 
-static int out_append(struct sti_batch_builder *builder, struct out *key, struct out *value,
-                      int64_t now_ms, struct sti_err *err)
+static int append_record(struct sti_batch_builder *builder, struct buffer *key,
+                         struct buffer *value, int64_t now_ms, struct sti_err *err)
 {
     int rc = key->failed || value->failed
                  ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
@@ -103,41 +59,41 @@ int grp_write_offset(struct sti_batch_builder *builder, const char *group,
                      const struct sti_group_row *row, int64_t now_ms, struct sti_err *err)
 {
     const char *metadata = row->metadata == NULL ? "" : row->metadata;
-    struct out key = {.len = 0}, value = {.len = 0};
-    put_int(&key, KEY_OFFSET, 2);
+    struct buffer key = {.len = 0}, value = {.len = 0};
+    buffer_put16(&key, KEY_OFFSET);
     put_text(&key, group);
     put_text(&key, row->topic);
-    put_int(&key, row->partition, 4);
+    buffer_put32(&key, (uint32_t)row->partition);
     if (row->offset >= 0) {
-        put_int(&value, OFFSET_VERSION, 2);
-        put_int(&value, row->offset, 8);
-        put_int(&value, row->last_epoch, 4);
-        put_varint(&value, (uint32_t)strlen(metadata) + 1u);
-        put_bytes(&value, metadata, strlen(metadata));
-        put_int(&value, now_ms, 8);
-        put_varint(&value, 1);
-        put_varint(&value, 0);
-        put_varint(&value, sizeof row->topic_id);
-        put_bytes(&value, row->topic_id, sizeof row->topic_id);
+        buffer_put16(&value, OFFSET_VERSION);
+        buffer_put64(&value, (uint64_t)row->offset);
+        buffer_put32(&value, (uint32_t)row->last_epoch);
+        buffer_put_uvarint(&value, strlen(metadata) + 1);
+        buffer_put(&value, metadata, strlen(metadata));
+        buffer_put64(&value, (uint64_t)now_ms);
+        buffer_put_uvarint(&value, 1);
+        buffer_put_uvarint(&value, 0);
+        buffer_put_uvarint(&value, sizeof row->topic_id);
+        buffer_put(&value, row->topic_id, sizeof row->topic_id);
     }
-    return out_append(builder, &key, &value, now_ms, err);
+    return append_record(builder, &key, &value, now_ms, err);
 }
 
-static void put_subscription(struct out *out, const struct grp_subscription *subscription)
+static void put_subscription(struct buffer *out, const struct grp_subscription *subscription)
 {
     size_t from = block_begin(out);
-    put_int(out, 0, 2);
-    put_int(out, subscription->topic_count, 4);
+    buffer_put16(out, 0);
+    buffer_put32(out, subscription->topic_count);
     for (uint32_t i = 0; i < subscription->topic_count; i++) {
         put_text(out, subscription->topics[i]);
     }
-    put_int(out, 8, 4);
-    put_int(out, (int64_t)subscription->since, 8);
+    buffer_put32(out, 8);
+    buffer_put64(out, subscription->since);
     block_end(out, from);
 }
 
 /* The partitions of a topic that a member reads: their numbers, or what is known of them. */
-static int32_t put_partitions(struct out *out, const struct grp_topic *topic,
+static int32_t put_partitions(struct buffer *out, const struct grp_topic *topic,
                               const struct grp_member *member, bool numbers)
 {
     int32_t count = 0;
@@ -148,39 +104,39 @@ static int32_t put_partitions(struct out *out, const struct grp_topic *topic,
         }
         count++;
         if (out != NULL && numbers) {
-            put_int(out, i, 4);
+            buffer_put32(out, (uint32_t)i);
         } else if (out != NULL) {
-            put_int(out, p->since, 4);
-            put_int(out, p->taken, 4);
+            buffer_put32(out, (uint32_t)p->since);
+            buffer_put32(out, (uint32_t)p->taken);
         }
     }
     return count;
 }
 
-static void put_assignment(struct out *out, const struct grp_group *group,
+static void put_assignment(struct buffer *out, const struct grp_group *group,
                            const struct grp_member *member)
 {
     size_t from = block_begin(out);
     int32_t topics = 0;
-    put_int(out, 0, 2);
+    buffer_put16(out, 0);
     for (uint32_t t = 0; t < group->topic_count; t++) {
         topics += put_partitions(NULL, group->topics[t], member, true) > 0;
     }
-    put_int(out, topics, 4);
+    buffer_put32(out, (uint32_t)topics);
     for (uint32_t t = 0; t < group->topic_count; t++) {
         int32_t count = put_partitions(NULL, group->topics[t], member, true);
         if (count > 0) {
             put_text(out, group->topics[t]->name);
-            put_int(out, count, 4);
+            buffer_put32(out, (uint32_t)count);
             (void)put_partitions(out, group->topics[t], member, true);
         }
     }
     size_t data = block_begin(out);
-    put_int(out, DATA_VERSION, 2);
-    put_int(out, member->epoch, 4);
+    buffer_put16(out, DATA_VERSION);
+    buffer_put32(out, (uint32_t)member->epoch);
     for (uint32_t t = 0; t < group->topic_count; t++) {
         if (put_partitions(NULL, group->topics[t], member, true) > 0) {
-            put_bytes(out, group->topics[t]->id, sizeof group->topics[t]->id);
+            buffer_put(out, group->topics[t]->id, sizeof group->topics[t]->id);
             (void)put_partitions(out, group->topics[t], member, false);
         }
     }
@@ -191,33 +147,33 @@ static void put_assignment(struct out *out, const struct grp_group *group,
 int grp_write_gone(struct sti_batch_builder *builder, const char *group, int64_t now_ms,
                    struct sti_err *err)
 {
-    struct out key = {.len = 0}, value = {.len = 0};
-    put_int(&key, KEY_GROUP, 2);
+    struct buffer key = {.len = 0}, value = {.len = 0};
+    buffer_put16(&key, KEY_GROUP);
     put_text(&key, group);
-    return out_append(builder, &key, &value, now_ms, err);
+    return append_record(builder, &key, &value, now_ms, err);
 }
 
 int grp_write_group(struct sti_batch_builder *builder, const struct grp_group *group,
                     int64_t now_ms, struct sti_err *err)
 {
-    struct out key = {.len = 0}, value = {.len = 0};
-    put_int(&key, KEY_GROUP, 2);
+    struct buffer key = {.len = 0}, value = {.len = 0};
+    buffer_put16(&key, KEY_GROUP);
     put_text(&key, group->name);
-    put_int(&value, GROUP_VERSION, 2);
+    buffer_put16(&value, GROUP_VERSION);
     put_text(&value, PROTOCOL);
-    put_int(&value, group->epoch, 4);
+    buffer_put32(&value, (uint32_t)group->epoch);
     put_text(&value, NULL);
     put_text(&value, NULL);
-    put_int(&value, group->active_ms, 8);
-    put_int(&value, group->member_count, 4);
+    buffer_put64(&value, (uint64_t)group->active_ms);
+    buffer_put32(&value, group->member_count);
     for (uint32_t i = 0; i < group->member_count; i++) {
         const struct grp_member *member = group->members[i];
         put_text(&value, member->id);
         put_text(&value, member->instance_id[0] == '\0' ? NULL : member->instance_id);
         put_text(&value, member->client_id);
         put_text(&value, member->host);
-        put_int(&value, member->rebalance_ms, 4);
-        put_int(&value, member->session_ms, 4);
+        buffer_put32(&value, member->rebalance_ms);
+        buffer_put32(&value, member->session_ms);
         put_subscription(&value, member->subscription);
         put_assignment(&value, group, member);
     }
@@ -225,81 +181,51 @@ int grp_write_group(struct sti_batch_builder *builder, const struct grp_group *g
     for (const struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
         past += s->members == 0;
     }
-    put_int(&value, past, 4);
+    buffer_put32(&value, past);
     for (const struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
         if (s->members == 0) {
             put_subscription(&value, s);
         }
     }
-    return out_append(builder, &key, &value, now_ms, err);
+    return append_record(builder, &key, &value, now_ms, err);
 }
 
 /* ---- reading ------------------------------------------------------------------------------- */
 
-struct in {
-    const uint8_t *at, *end;
-    bool bad; /* it ended early, or a length was wrong: everything reads as 0 from then on */
-};
-
-static const uint8_t *take(struct in *in, size_t len)
+/* Read an unsigned varint that must fit into 32 bits. */
+static uint32_t get_varint(struct cursor *in)
 {
-    const uint8_t *at = in->at;
-    if (in->bad || (size_t)(in->end - in->at) < len) {
-        in->bad = true;
-        return NULL;
+    uint64_t value = cursor_get_uvarint(in);
+    if (value > UINT32_MAX) {
+        in->failed = true;
+        return 0;
     }
-    in->at += len;
-    return at;
-}
-
-static int64_t take_int(struct in *in, unsigned bytes)
-{
-    const uint8_t *at = take(in, bytes);
-    uint64_t value = 0;
-    for (unsigned i = 0; at != NULL && i < bytes; i++) {
-        value = value << 8 | at[i];
-    }
-    return bytes == 2 ? (int16_t)value : bytes == 4 ? (int32_t)value : (int64_t)value;
-}
-
-static uint32_t take_varint(struct in *in)
-{
-    uint32_t value = 0;
-    for (unsigned shift = 0; shift < 32; shift += 7) {
-        const uint8_t *at = take(in, 1);
-        value |= at == NULL ? 0 : (uint32_t)(*at & 0x7f) << shift;
-        if (at == NULL || (*at & 0x80) == 0) {
-            return value;
-        }
-    }
-    in->bad = true;
-    return 0;
+    return (uint32_t)value;
 }
 
 /* Copy a string of `len` bytes. A negative length is a null string, and reads as "". */
-static void take_text(struct in *in, int64_t len, char *text, size_t room)
+static void get_text(struct cursor *in, int64_t len, char *text, size_t room)
 {
-    const uint8_t *at = len <= 0 ? NULL : take(in, (size_t)len);
+    const uint8_t *at = len <= 0 ? NULL : cursor_get_bytes(in, (size_t)len);
     text[0] = '\0';
     if (at != NULL && ((size_t)len >= room || memchr(at, 0, (size_t)len) != NULL)) {
-        in->bad = true;
+        in->failed = true;
     } else if (at != NULL) {
         memcpy(text, at, (size_t)len);
         text[len] = '\0';
     }
 }
 
-static void take_name(struct in *in, char name[GRP_NAME_MAX + 1])
+static void get_name(struct cursor *in, char name[GRP_NAME_MAX + 1])
 {
-    take_text(in, take_int(in, 2), name, GRP_NAME_MAX + 1);
+    get_text(in, (int16_t)cursor_get16(in), name, GRP_NAME_MAX + 1);
 }
 
 /* The bytes behind a length of 32 bits. */
-static struct in take_block(struct in *in)
+static struct cursor get_block(struct cursor *in)
 {
-    int64_t len = take_int(in, 4);
-    const uint8_t *at = take(in, len < 0 ? 0 : (size_t)len);
-    return (struct in){.at = at, .end = at == NULL ? NULL : in->at, .bad = at == NULL};
+    int32_t len = (int32_t)cursor_get32(in);
+    return cursor_split(in, len < 0 ? 0 : (uint64_t)len);
 }
 
 static int malformed(struct sti_err *err, const char *what)
@@ -330,31 +256,33 @@ static struct grp_topic *topic_of(struct grp_group *group, const char *name, con
     return grp_topic_put(group, name, id, count);
 }
 
-static int read_offset(struct grp_table *table, const char *name, struct in *key, struct in *value,
-                       struct sti_err *err)
+static int read_offset(struct grp_table *table, const char *name, struct cursor *key,
+                       struct cursor *value, struct sti_err *err)
 {
     char topic_name[GRP_NAME_MAX + 1], metadata[INT16_MAX + 1];
     uint8_t id[16] = {0};
-    take_name(key, topic_name);
-    int32_t i = (int32_t)take_int(key, 4);
+    get_name(key, topic_name);
+    int32_t i = (int32_t)cursor_get32(key);
     bool gone = value->at == NULL;
-    int64_t version = gone ? 0 : take_int(value, 2);
+    int64_t version = gone ? 0 : (int16_t)cursor_get16(value);
     if (version > OFFSET_VERSION) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "an offset of version %lld", (long long)version);
     }
-    int64_t offset = gone ? -1 : take_int(value, 8);
-    int32_t last_epoch = version >= 3 ? (int32_t)take_int(value, 4) : -1;
-    int64_t len = gone ? 0 : version >= 4 ? (int64_t)take_varint(value) - 1 : take_int(value, 2);
-    take_text(value, len, metadata, sizeof metadata);
-    int64_t commit_ms = gone ? 0 : take_int(value, 8);
-    for (uint32_t tags = version >= 4 ? take_varint(value) : 0; tags > 0 && !value->bad; tags--) {
-        uint32_t tag = take_varint(value), size = take_varint(value);
-        const uint8_t *at = take(value, size);
+    int64_t offset = gone ? -1 : (int64_t)cursor_get64(value);
+    int32_t last_epoch = version >= 3 ? (int32_t)cursor_get32(value) : -1;
+    int64_t len = gone           ? 0
+                  : version >= 4 ? (int64_t)get_varint(value) - 1
+                                 : (int16_t)cursor_get16(value);
+    get_text(value, len, metadata, sizeof metadata);
+    int64_t commit_ms = gone ? 0 : (int64_t)cursor_get64(value);
+    for (uint32_t tags = version >= 4 ? get_varint(value) : 0; tags > 0 && !value->failed; tags--) {
+        uint32_t tag = get_varint(value), size = get_varint(value);
+        const uint8_t *at = cursor_get_bytes(value, size);
         if (at != NULL && tag == 0 && size == sizeof id) {
             memcpy(id, at, sizeof id);
         }
     }
-    if (key->bad || (value->bad && !gone) || !is_partition(table, i) || offset < -1) {
+    if (key->failed || (value->failed && !gone) || !is_partition(table, i) || offset < -1) {
         return malformed(err, "an offset");
     }
     struct grp_group *group = gone ? grp_find(table, name) : grp_get(table, name);
@@ -374,30 +302,31 @@ static int read_offset(struct grp_table *table, const char *name, struct in *key
 
 /* What a member reads: `data` says more of each partition that `in` names. */
 static int read_assignment(const struct grp_table *table, struct grp_group *group,
-                           struct grp_member *member, struct in in, struct sti_err *err)
+                           struct grp_member *member, struct cursor in, struct sti_err *err)
 {
     char name[GRP_NAME_MAX + 1];
-    (void)take_int(&in, 2);
-    struct in topics = in;
-    int64_t count = take_int(&in, 4);
-    for (int64_t t = 0; t < count && !in.bad; t++) { /* the data lies behind them */
-        take_name(&in, name);
-        int64_t partitions = take_int(&in, 4);
-        (void)take(&in, partitions < 0 ? SIZE_MAX : (size_t)partitions * 4);
+    (void)cursor_get16(&in);
+    struct cursor topics = in;
+    int64_t count = (int32_t)cursor_get32(&in);
+    for (int64_t t = 0; t < count && !in.failed; t++) { /* the data lies behind them */
+        get_name(&in, name);
+        int64_t partitions = (int32_t)cursor_get32(&in);
+        (void)cursor_get_bytes(&in, partitions < 0 ? SIZE_MAX : (size_t)partitions * 4);
     }
-    struct in data = take_block(&in);
-    if (take_int(&data, 2) != DATA_VERSION) {
+    struct cursor data = get_block(&in);
+    if ((int16_t)cursor_get16(&data) != DATA_VERSION) {
         return malformed(err, "an assignment");
     }
-    member->epoch = member->told = (int32_t)take_int(&data, 4);
-    count = take_int(&topics, 4);
-    for (int64_t t = 0; t < count && !data.bad; t++) {
-        take_name(&topics, name);
-        const uint8_t *id = take(&data, 16);
-        for (int64_t left = take_int(&topics, 4); left > 0 && !topics.bad && id != NULL; left--) {
-            int32_t i = (int32_t)take_int(&topics, 4);
-            int32_t since = (int32_t)take_int(&data, 4), taken = (int32_t)take_int(&data, 4);
-            if (!is_partition(table, i) || data.bad) {
+    member->epoch = member->told = (int32_t)cursor_get32(&data);
+    count = (int32_t)cursor_get32(&topics);
+    for (int64_t t = 0; t < count && !data.failed; t++) {
+        get_name(&topics, name);
+        const uint8_t *id = cursor_get_bytes(&data, 16);
+        for (int64_t left = (int32_t)cursor_get32(&topics);
+             left > 0 && !topics.failed && id != NULL; left--) {
+            int32_t i = (int32_t)cursor_get32(&topics);
+            int32_t since = (int32_t)cursor_get32(&data), taken = (int32_t)cursor_get32(&data);
+            if (!is_partition(table, i) || data.failed) {
                 return malformed(err, "an assignment");
             }
             struct grp_topic *topic = topic_of(group, name, id, i + 1);
@@ -415,53 +344,54 @@ static int read_assignment(const struct grp_table *table, struct grp_group *grou
             member->taken += taken != 0;
         }
     }
-    return topics.bad || data.bad ? malformed(err, "an assignment") : STI_OK;
+    return topics.failed || data.failed ? malformed(err, "an assignment") : STI_OK;
 }
 
 /* @param member  NULL: a past one */
-static int read_subscription(struct grp_group *group, struct grp_member *member, struct in in,
+static int read_subscription(struct grp_group *group, struct grp_member *member, struct cursor in,
                              struct sti_err *err)
 {
     char name[GRP_NAME_MAX + 1];
-    (void)take_int(&in, 2);
-    int64_t count = take_int(&in, 4);
-    if (in.bad || count < 0 || count > in.end - in.at) {
+    (void)cursor_get16(&in);
+    int64_t count = (int32_t)cursor_get32(&in);
+    if (in.failed || count < 0 || (uint64_t)count > in.left) {
         return malformed(err, "a subscription");
     }
     char **topics = calloc((size_t)count + 1, sizeof(*topics));
     bool ok = topics != NULL;
     for (int64_t i = 0; ok && i < count; i++) {
-        take_name(&in, name);
+        get_name(&in, name);
         ok = (topics[i] = strdup(name)) != NULL;
     }
-    struct in data = take_block(&in);
+    struct cursor data = get_block(&in);
     struct grp_subscription *subscription =
-        ok && !in.bad ? grp_subscribe(group, member, (const char *const *)topics, (uint32_t)count)
-                      : NULL;
+        ok && !in.failed
+            ? grp_subscribe(group, member, (const char *const *)topics, (uint32_t)count)
+            : NULL;
     if (subscription != NULL && subscription->since == 0) {
-        subscription->since = (uint64_t)take_int(&data, 8);
+        subscription->since = cursor_get64(&data);
     }
     for (int64_t i = 0; topics != NULL && i < count; i++) {
         free(topics[i]);
     }
     free(topics);
-    return in.bad                 ? malformed(err, "a subscription")
+    return in.failed              ? malformed(err, "a subscription")
            : subscription == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
                                   : STI_OK;
 }
 
-static int read_member(const struct grp_table *table, struct grp_group *group, struct in *in,
+static int read_member(const struct grp_table *table, struct grp_group *group, struct cursor *in,
                        struct sti_err *err)
 {
     char id[GRP_NAME_MAX + 1], instance_id[GRP_NAME_MAX + 1], client_id[GRP_NAME_MAX + 1],
         host[GRP_NAME_MAX + 1];
-    take_name(in, id);
-    take_name(in, instance_id);
-    take_name(in, client_id);
-    take_name(in, host);
-    int64_t rebalance_ms = take_int(in, 4), session_ms = take_int(in, 4);
-    struct in subscription = take_block(in), assignment = take_block(in);
-    if (in->bad || id[0] == '\0' || rebalance_ms < 0 || session_ms < 0 ||
+    get_name(in, id);
+    get_name(in, instance_id);
+    get_name(in, client_id);
+    get_name(in, host);
+    int64_t rebalance_ms = (int32_t)cursor_get32(in), session_ms = (int32_t)cursor_get32(in);
+    struct cursor subscription = get_block(in), assignment = get_block(in);
+    if (in->failed || id[0] == '\0' || rebalance_ms < 0 || session_ms < 0 ||
         grp_member(group, id) != NULL) {
         return malformed(err, "a member");
     }
@@ -475,7 +405,7 @@ static int read_member(const struct grp_table *table, struct grp_group *group, s
     return rc == STI_OK ? read_assignment(table, group, member, assignment, err) : rc;
 }
 
-static int read_group(struct grp_table *table, const char *name, struct in *value,
+static int read_group(struct grp_table *table, const char *name, struct cursor *value,
                       struct sti_err *err)
 {
     char protocol[GRP_NAME_MAX + 1], ignored[GRP_NAME_MAX + 1];
@@ -486,16 +416,16 @@ static int read_group(struct grp_table *table, const char *name, struct in *valu
         }
         return STI_OK;
     }
-    int64_t version = take_int(value, 2);
-    take_name(value, protocol);
+    int64_t version = (int16_t)cursor_get16(value);
+    get_name(value, protocol);
     if (version != GROUP_VERSION || strcmp(protocol, PROTOCOL) != 0) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "a group of protocol \"%.40s\", version %lld",
                            protocol, (long long)version);
     }
-    int32_t epoch = (int32_t)take_int(value, 4);
-    take_name(value, ignored);
-    take_name(value, ignored);
-    int64_t active_ms = take_int(value, 8), count = take_int(value, 4);
+    int32_t epoch = (int32_t)cursor_get32(value);
+    get_name(value, ignored);
+    get_name(value, ignored);
+    int64_t active_ms = (int64_t)cursor_get64(value), count = (int32_t)cursor_get32(value);
     group = group != NULL ? group : grp_get(table, name);
     if (group == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
@@ -507,12 +437,13 @@ static int read_group(struct grp_table *table, const char *name, struct in *valu
         s->since = 0; /* the record has all that count */
     }
     grp_subscriptions_trim(group);
-    int rc = value->bad || epoch < 0 || count < 0 ? malformed(err, "a group") : STI_OK;
+    int rc = value->failed || epoch < 0 || count < 0 ? malformed(err, "a group") : STI_OK;
     for (int64_t i = 0; rc == STI_OK && i < count; i++) {
         rc = read_member(table, group, value, err);
     }
-    for (int64_t left = rc == STI_OK ? take_int(value, 4) : 0; rc == STI_OK && left > 0; left--) {
-        rc = read_subscription(group, NULL, take_block(value), err);
+    for (int64_t left = rc == STI_OK ? (int32_t)cursor_get32(value) : 0; rc == STI_OK && left > 0;
+         left--) {
+        rc = read_subscription(group, NULL, get_block(value), err);
     }
     grp_subscriptions_trim(group);
     while (rc != STI_OK && group->member_count > 0) { /* they join again */
@@ -523,26 +454,21 @@ static int read_group(struct grp_table *table, const char *name, struct in *valu
     return rc;
 }
 
-static struct in in_of(const uint8_t *data, uint32_t len)
-{
-    return (struct in){.at = data, .end = data == NULL ? NULL : data + len};
-}
-
 int grp_read_record(struct grp_table *table, const struct sti_record *record, struct sti_err *err)
 {
     char name[GRP_NAME_MAX + 1];
-    struct in key = in_of(record->key, record->key_len);
-    struct in value = in_of(record->value, record->value_len);
+    struct cursor key = cursor_of_bytes(record->key, record->key_len);
+    struct cursor value = cursor_of_bytes(record->value, record->value_len);
     if (record->key == NULL) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "a record without a key");
     }
-    int64_t version = take_int(&key, 2);
-    take_name(&key, name);
+    int64_t version = (int16_t)cursor_get16(&key);
+    get_name(&key, name);
     if (version < 0 || version > KEY_GROUP) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "a record with a key of version %lld",
                            (long long)version);
     }
-    if (key.bad || name[0] == '\0') {
+    if (key.failed || name[0] == '\0') {
         return malformed(err, "its key");
     }
     return version == KEY_GROUP ? read_group(table, name, &value, err)

@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "broker/users/users.h"
+#include "lib/base/hash.h"
 
 enum {
     KEYS = 2,
@@ -33,11 +34,7 @@ static struct login_state *state_of(struct sti_login *call)
 
 static uint32_t *counter_of(struct brk_logins *logins, const char *text, size_t len)
 {
-    uint32_t hash = 2166136261u; /* FNV-1a */
-    for (size_t i = 0; i < len; i++) {
-        hash = (hash ^ (uint8_t)text[i]) * 16777619u;
-    }
-    return &logins->attempts[hash % BRK_LOGIN_COUNTERS];
+    return &logins->attempts[hash32_bytes(HASH32_INIT, text, len) % BRK_LOGIN_COUNTERS];
 }
 
 /* Take the login with the fewest attempts and of those the oldest, or the opposite.

@@ -4,6 +4,7 @@
  * prefixes whose length any rule has. So it takes the same time with 10 rules as with 10,000.
  */
 #include "auth_acl.h"
+#include "lib/base/hash.h"
 
 #define BIT(operation) (1u << STI_OP_##operation)
 
@@ -98,23 +99,10 @@ void acl_rule_entry(const struct sti_acl *rule, char entry[ACL_ENTRY_SIZE])
 
 /* ---- the table ----------------------------------------------------------------------------- */
 
-/* FNV-1a, continued. */
-static uint32_t hash_more(uint32_t hash, const char *text, size_t len)
-{
-    for (size_t i = 0; i < len; i++) {
-        hash = (hash ^ (uint8_t)text[i]) * 16777619u;
-    }
-    return hash;
-}
-
-static uint32_t hash_of(const char *principal)
-{
-    return hash_more(2166136261u, principal, strlen(principal));
-}
-
 static const struct acl_rule **bucket_of(const struct acl_state *state, const struct sti_acl *rule)
 {
-    uint32_t hash = hash_more(hash_of(rule->principal), rule->name, strcspn(rule->name, "*"));
+    uint32_t hash = hash32_bytes(hash32_text(HASH32_INIT, rule->principal), rule->name,
+                                 strcspn(rule->name, "*"));
     return &state->buckets[hash & state->bucket_mask];
 }
 
@@ -191,7 +179,7 @@ static void collect(const struct acl_state *state, const char *principal, int re
 {
     bool many = resource == STI_RESOURCE_TOPIC_PREFIX, internal = is_internal(resource, name);
     size_t name_len = strnlen(name, ACL_NAME_MAX + 1);
-    uint32_t hash = hash_of(principal);
+    uint32_t hash = hash32_text(HASH32_INIT, principal);
     resource = many ? STI_RESOURCE_TOPIC : resource;
     for (size_t len = 0; len <= name_len && len <= ACL_NAME_MAX; len++) {
         bool whole = len == name_len && !many;
@@ -203,7 +191,7 @@ static void collect(const struct acl_state *state, const char *principal, int re
                 count(rule, verdict);
             }
         }
-        hash = hash_more(hash, name + len, 1);
+        hash = hash32_bytes(hash, name + len, 1);
     }
     for (const struct acl_rule *rule = state->denies; many && rule != NULL;
          rule = rule->next_deny) {
