@@ -20,6 +20,7 @@
  */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "broker/compaction/compaction.h"
 
@@ -155,7 +156,9 @@ static int each_batch(struct run *run, int (*visit)(struct run *run, const uint8
         if (rc != STI_OK) {
             (void)sti_err_wrap(&run->err, rc, "the batch behind offset %lld", (long long)run->at);
         }
-        rc = rc == STI_OK ? visit(run, data, &header) : rc;
+        if (rc == STI_OK) {
+            rc = visit(run, data, &header);
+        }
         pos += header.total_len;
     }
     sti_slice_release(&run->slice);
@@ -249,7 +252,7 @@ static void hold(struct run *run, int (*held)(struct run *run), void (*step)(str
 /* Everything below the end was compacted. */
 static int note_end(struct run *run)
 {
-    run->before.end = run->sieve.end > run->before.end ? run->sieve.end : run->before.end;
+    run->before.end = MAX(run->before.end, run->sieve.end);
     run->before.horizon_ms = run->sieve.horizon_ms;
     return brk_compacted_save(run->part, &run->before, &run->err);
 }
@@ -442,7 +445,9 @@ static int learn_producer(struct run *run, const struct sti_batch_header *header
 static int learn_batch(struct run *run, const uint8_t *data, const struct sti_batch_header *header)
 {
     int rc = learn_producer(run, header);
-    rc = rc == STI_OK ? sieve_learn(&run->sieve, data, (size_t)header->total_len, &run->err) : rc;
+    if (rc == STI_OK) {
+        rc = sieve_learn(&run->sieve, data, (size_t)header->total_len, &run->err);
+    }
     if (rc == STI_E_RESOURCE_EXHAUSTED) {
         if (header->base_offset <= run->segment) {
             return sti_err_set(&run->err, rc,
@@ -491,7 +496,7 @@ static void learn_producers(struct run *run)
     } else if (rc != STI_OK) {
         stepped(run, rc, NULL);
     } else {
-        run->at = run->at < run->before.end ? run->before.end : run->at;
+        run->at = MAX(run->at, run->before.end);
         run->segment = run->at; /* what is new begins here */
         read_on(run, run->sieve.end, learn_keys);
     }
@@ -531,13 +536,11 @@ bool brk_compact_begin(const struct brk_compact_plan *plan)
     run->started_us = sti_now_us(broker->host);
     run->sieve.end = plan->end;
     run->sieve.now_ms = plan->now_ms;
-    run->sieve.delete_retention_ms = plan->delete_retention_ms < INT64_MAX - plan->now_ms
-                                         ? plan->delete_retention_ms
-                                         : INT64_MAX - plan->now_ms;
+    run->sieve.delete_retention_ms = MIN(plan->delete_retention_ms, INT64_MAX - plan->now_ms);
     run->agreed.done = on_agreed;
     run->at = atomic_load(&part->offsets.log_start);
     run->before = brk_partition_snapshot(part).compacted;
-    int64_t first = run->at > run->before.end ? run->at : run->before.end;
+    int64_t first = MAX(run->at, run->before.end);
     /* The first batch may begin before the log does. */
     if (!keys_init(&run->sieve.keys, (size_t)(conf->memory_bytes / conf->parallel),
                    first > INT32_MAX ? first - INT32_MAX : 0, secret)) {

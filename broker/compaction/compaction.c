@@ -14,6 +14,7 @@
 #include "broker/compaction/compaction.h"
 
 #include <stdlib.h>
+#include <sys/param.h>
 
 #include "broker/catalog/catalog.h"
 
@@ -36,10 +37,10 @@ static void measure(struct brk_partition *part, struct sti_storage_partition *st
     int64_t start = atomic_load(&part->offsets.log_start);
     uint64_t bytes;
     vt->state(store, &state);
-    int64_t limit = high < state.synced_end ? high : state.synced_end;
+    int64_t limit = MIN(high, state.synced_end);
     brk_compacted_load(part, store);
     *out = (struct found){.end = start, .compacted = brk_partition_snapshot(part).compacted};
-    out->new_start = out->compacted.end > start ? out->compacted.end : start;
+    out->new_start = MAX(out->compacted.end, start);
     while (vt->segment(store, out->end, &end, &bytes, &newest_ms) == STI_OK && end <= limit) {
         bool fresh = end > out->compacted.end;
         if (fresh && values->min_compaction_lag_ms > 0 &&

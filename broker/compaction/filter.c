@@ -2,6 +2,7 @@
 #include "broker/compaction/filter.h"
 
 #include <string.h>
+#include <sys/param.h>
 
 enum { AGAIN_MS = 10000 };
 
@@ -115,13 +116,13 @@ int sieve_pass(struct sieve *sieve, const struct sti_batch_header *header, const
         rc = SIEVE_GONE;
     } else {
         rc = out == NULL ? STI_OK : rewrite(sieve, header, data, tombstones > 0, out, out_len, err);
-        rc = rc == STI_OK ? SIEVE_LESS : rc;
+        if (rc == STI_OK) {
+            rc = SIEVE_LESS;
+        }
     }
     int64_t horizon_ms = horizon_of(sieve, header);
     if (horizon_ms <= sieve->now_ms) { /* another replica is behind: it will take a while */
-        horizon_ms =
-            sieve->now_ms +
-            (sieve->delete_retention_ms > AGAIN_MS ? sieve->delete_retention_ms : AGAIN_MS);
+        horizon_ms = sieve->now_ms + MAX(sieve->delete_retention_ms, AGAIN_MS);
     }
     if (tombstones > 0 && (sieve->horizon_ms == 0 || horizon_ms < sieve->horizon_ms)) {
         sieve->horizon_ms = horizon_ms;

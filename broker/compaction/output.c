@@ -32,9 +32,11 @@ static int reserve(struct output *out)
     if (out->count == out->row_room) {
         uint32_t room = out->row_room == 0 ? ROWS_MIN : out->row_room * 2;
         struct output_row *rows = realloc(out->rows, room * sizeof *rows);
-        out->rows = rows == NULL ? out->rows : rows;
-        struct sti_append_batch **batches =
-            rows == NULL ? NULL : realloc((void *)out->batches, room * sizeof(*batches));
+        if (rows == NULL) {
+            return STI_E_NO_MEMORY;
+        }
+        out->rows = rows;
+        struct sti_append_batch **batches = realloc((void *)out->batches, room * sizeof(*batches));
         if (batches == NULL) {
             return STI_E_NO_MEMORY;
         }
@@ -94,7 +96,9 @@ int output_add(struct output *out, const uint8_t *data, size_t len)
     if (rc == STI_OK && header.base_offset > out->gap_end) { /* the log begins within a segment */
         rc = output_skip(out, header.base_offset, header.leader_epoch);
     }
-    rc = rc == STI_OK ? output_close(out) : rc;
+    if (rc == STI_OK) {
+        rc = output_close(out);
+    }
     return rc == STI_OK ? put(out, data, &header) : rc;
 }
 

@@ -12,23 +12,12 @@
 
 static int32_t state_of(const struct grp_group *group)
 {
-    return group->member_count == 0                     ? STI_GROUP_EMPTY
-           : group->moving > 0 || group->stale != false ? STI_GROUP_REBALANCING
-                                                        : STI_GROUP_STABLE;
+    return group->member_count == 0            ? STI_GROUP_EMPTY
+           : group->moving > 0 || group->stale ? STI_GROUP_REBALANCING
+                                               : STI_GROUP_STABLE;
 }
 
 /* ---- one group ----------------------------------------------------------------------------- */
-
-/* @return the partition that a row is about, if it is still there */
-static const struct grp_partition *partition_of(const struct grp_group *group,
-                                                const struct grp_position *row)
-{
-    const struct grp_topic *topic = grp_topic(group, row->topic);
-    return topic != NULL && row->partition < topic->count &&
-                   memcmp(topic->id, row->topic_id, sizeof topic->id) == 0
-               ? &topic->partitions[row->partition]
-               : NULL;
-}
 
 static uint32_t rows_fill(const struct grp_offset_query *ask, const struct grp_group *group,
                           struct sti_group_row *rows, const struct sti_group_row **pointers)
@@ -37,7 +26,8 @@ static uint32_t rows_fill(const struct grp_offset_query *ask, const struct grp_g
     uint32_t count = 0;
     for (uint32_t i = 0; i < ask->count; i++) {
         const struct grp_position *from = &ask->rows[i];
-        const struct grp_partition *p = partition_of(group, from);
+        const struct grp_partition *p =
+            grp_find_partition(group, from->topic, from->topic_id, from->partition);
         if (p == NULL) {
             continue;
         }
@@ -102,9 +92,9 @@ static void described(struct grp_offset_query *ask)
         const struct sti_group_info *const groups[] = {&info};
         call->groups = groups;
         call->group_count = 1;
-        grp_call_end(shard->broker, call, STI_OK, -1, NULL);
+        grp_call_end(call, STI_OK, -1, NULL);
     } else {
-        grp_call_end(shard->broker, call, rc, leader, &err);
+        grp_call_end(call, rc, leader, &err);
     }
     free(rows);
     free(infos);
@@ -123,7 +113,7 @@ void grp_describe(struct grp_shard *shard, struct sti_group_call *call)
     struct grp_offset_query *ask = grp_offset_query_new(shard, rows, text, described);
     if (ask == NULL) {
         sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
-        grp_call_end(shard->broker, call, STI_E_UNAVAILABLE, -1, &err);
+        grp_call_end(call, STI_E_UNAVAILABLE, -1, &err);
         return;
     }
     for (uint32_t t = 0; group != NULL && t < group->topic_count; t++) {
@@ -207,7 +197,7 @@ static void list_end(struct listing *list)
     call->groups = pointers;
     call->group_count = list->status == STI_OK ? list->count : 0;
     int32_t next = list->status == STI_OK ? next_owner(list->broker) : -1;
-    grp_call_end(list->broker, call, list->status, next, &list->err);
+    grp_call_end(call, list->status, next, &list->err);
     for (uint32_t i = 0; i < list->count; i++) {
         free((void *)(uintptr_t)list->groups[i].name);
     }
@@ -274,9 +264,9 @@ static void list_run(struct sti_task *task)
         list->status = sti_err_set(&list->err, STI_E_UNAVAILABLE,
                                    "some groups are still being loaded; try again");
     }
-    for (uint32_t i = 0; shard->state == GRP_SERVING && i < shard->groups.size; i++) {
-        for (const struct grp_group *g = shard->groups.slots[i]; g != NULL; g = g->next) {
-            list_add(list, g);
+    if (shard->state == GRP_SERVING) {
+        GRP_FOR_EACH (group, &shard->groups) {
+            list_add(list, group);
         }
     }
     listing_next(list);
@@ -288,7 +278,7 @@ void grp_list(struct broker *broker, struct sti_group_call *call)
     struct listing *list = calloc(1, sizeof *list);
     if (list == NULL) {
         sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
-        grp_call_end(broker, call, STI_E_UNAVAILABLE, -1, &err);
+        grp_call_end(call, STI_E_UNAVAILABLE, -1, &err);
         return;
     }
     list->task.run = list_run;

@@ -68,18 +68,6 @@ struct grp_group *grp_get(struct grp_table *table, const char *name)
     return group;
 }
 
-/* A copy of what a client says, cut at GRP_NAME_MAX; NULL: no memory. */
-static char *text_copy(const char *text)
-{
-    size_t len = strnlen(text, GRP_NAME_MAX);
-    char *copy = malloc(len + 1);
-    if (copy != NULL) {
-        memcpy(copy, text, len);
-        copy[len] = '\0';
-    }
-    return copy;
-}
-
 static void member_free(struct grp_member *member)
 {
     free(member->id);
@@ -274,18 +262,20 @@ struct grp_member *grp_instance(const struct grp_group *group, const char *insta
 struct grp_member *grp_add(struct grp_group *group, const char *id, const char *instance_id,
                            const char *client_id, const char *host)
 {
-    struct grp_member *member = calloc(1, sizeof *member);
     struct grp_member **members =
         realloc(group->members, (group->member_count + 1u) * sizeof(*members));
-    group->members = members == NULL ? group->members : members;
-    if (member == NULL || members == NULL) {
-        free(member);
+    if (members == NULL) {
         return NULL;
     }
-    member->id = text_copy(id);
-    member->instance_id = text_copy(instance_id);
-    member->client_id = text_copy(client_id);
-    member->host = text_copy(host);
+    group->members = members;
+    struct grp_member *member = calloc(1, sizeof *member);
+    if (member == NULL) {
+        return NULL;
+    }
+    member->id = strndup(id, GRP_NAME_MAX);
+    member->instance_id = strndup(instance_id, GRP_NAME_MAX);
+    member->client_id = strndup(client_id, GRP_NAME_MAX);
+    member->host = strndup(host, GRP_NAME_MAX);
     if (member->id == NULL || member->instance_id == NULL || member->client_id == NULL ||
         member->host == NULL) {
         member_free(member);
@@ -339,8 +329,8 @@ static int take_over(struct grp_group *group, struct grp_member *member,
                      const struct sti_group_poll *call, const char *new_id, struct sti_err *err)
 {
     char *id = strdup(new_id);
-    char *client_id = text_copy(call->request == NULL ? "" : call->request->client_id);
-    char *host = text_copy(call->request == NULL ? "" : call->request->peer);
+    char *client_id = strndup(call->request == NULL ? "" : call->request->client_id, GRP_NAME_MAX);
+    char *host = strndup(call->request == NULL ? "" : call->request->peer, GRP_NAME_MAX);
     if (id == NULL || client_id == NULL || host == NULL) {
         free(id);
         free(client_id);
@@ -436,7 +426,9 @@ void grp_remove(struct grp_group *group, struct grp_member *member)
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
             struct grp_partition *p = &group->topics[t]->partitions[i];
-            p->next = p->next == member ? NULL : p->next;
+            if (p->next == member) {
+                p->next = NULL;
+            }
             if (p->owner == member) {
                 release(p);
             }
@@ -453,26 +445,41 @@ void grp_remove(struct grp_group *group, struct grp_member *member)
 
 /* ---- topics -------------------------------------------------------------------------------- */
 
-/* The place of a topic, or where it would be. */
-static uint32_t topic_at(const struct grp_group *group, const char *name, bool *found)
+/* The index of a topic in an array that is sorted by name, or the index at which to insert it. */
+static uint32_t topic_index(struct grp_topic *const *topics, uint32_t count, const char *name,
+                            bool *found)
 {
-    uint32_t low = 0, high = group->topic_count;
-    *found = false;
-    while (low < high && !*found) {
+    uint32_t low = 0, high = count;
+    while (low < high) {
         uint32_t middle = low + (high - low) / 2;
-        int order = strcmp(name, group->topics[middle]->name);
-        *found = order == 0;
-        low = order > 0 ? middle + 1 : order == 0 ? middle : low;
-        high = order < 0 ? middle : high;
+        int order = strcmp(name, topics[middle]->name);
+        if (order == 0) {
+            *found = true;
+            return middle;
+        }
+        if (order > 0) {
+            low = middle + 1;
+        } else {
+            high = middle;
+        }
     }
+    *found = false;
     return low;
 }
 
 struct grp_topic *grp_topic(const struct grp_group *group, const char *name)
 {
     bool found;
-    uint32_t at = topic_at(group, name, &found);
+    uint32_t at = topic_index(group->topics, group->topic_count, name, &found);
     return found ? group->topics[at] : NULL;
+}
+
+struct grp_partition *grp_find_partition(const struct grp_group *group, const char *topic,
+                                         const uint8_t topic_id[16], int32_t index)
+{
+    const struct grp_topic *found = group == NULL ? NULL : grp_topic(group, topic);
+    bool same = found != NULL && memcmp(found->id, topic_id, sizeof found->id) == 0;
+    return same && index < found->count ? &found->partitions[index] : NULL;
 }
 
 static bool topic_grow(struct grp_topic *topic, int32_t count)
@@ -494,15 +501,18 @@ struct grp_topic *grp_topic_put(struct grp_group *group, const char *name, const
                                 int32_t count)
 {
     bool found;
-    uint32_t at = topic_at(group, name, &found);
+    uint32_t at = topic_index(group->topics, group->topic_count, name, &found);
     struct grp_topic *topic = found ? group->topics[at] : NULL;
     if (topic != NULL) {
         group->stale = group->stale || (topic->wanted && topic->count < count);
         return topic_grow(topic, count) ? topic : NULL;
     }
     struct grp_topic **topics = realloc(group->topics, (group->topic_count + 1u) * sizeof(*topics));
-    group->topics = topics == NULL ? group->topics : topics;
-    topic = topics == NULL ? NULL : calloc(1, sizeof *topic);
+    if (topics == NULL) {
+        return NULL;
+    }
+    group->topics = topics;
+    topic = calloc(1, sizeof *topic);
     if (topic == NULL || (topic->name = strdup(name)) == NULL || !topic_grow(topic, count)) {
         free(topic == NULL ? NULL : topic->name);
         free(topic);
@@ -515,29 +525,19 @@ struct grp_topic *grp_topic_put(struct grp_group *group, const char *name, const
     return topic;
 }
 
-/* Where a topic is among those that a subscription means, or would be. */
-static uint32_t meaning_at(const struct grp_subscription *s, const struct grp_topic *topic)
-{
-    uint32_t low = 0, high = s->means_count;
-    while (low < high) {
-        uint32_t middle = low + (high - low) / 2;
-        bool before = strcmp(s->means[middle]->name, topic->name) < 0;
-        low = before ? middle + 1 : low;
-        high = before ? high : middle;
-    }
-    return low;
-}
-
 bool grp_is_meant(const struct grp_subscription *subscription, const struct grp_topic *topic)
 {
-    uint32_t at = meaning_at(subscription, topic);
-    return at < subscription->means_count && subscription->means[at] == topic;
+    bool found;
+    (void)topic_index(subscription->means, subscription->means_count, topic->name, &found);
+    return found;
 }
 
 bool grp_mean(struct grp_subscription *subscription, struct grp_topic *topic)
 {
-    uint32_t at = meaning_at(subscription, topic), count = subscription->means_count;
-    if (at < count && subscription->means[at] == topic) {
+    bool found;
+    uint32_t count = subscription->means_count;
+    uint32_t at = topic_index(subscription->means, count, topic->name, &found);
+    if (found) {
         return true;
     }
     if (count == subscription->means_capacity) {
@@ -571,7 +571,7 @@ bool grp_expected(const struct grp_group *group, const char *topic, uint64_t add
 void grp_topic_drop(struct grp_group *group, struct grp_topic *topic)
 {
     bool found;
-    uint32_t at = topic_at(group, topic->name, &found);
+    uint32_t at = topic_index(group->topics, group->topic_count, topic->name, &found);
     group->epoch++;
     group->stale = true;
     for (int32_t i = 0; i < topic->count; i++) {
@@ -582,8 +582,8 @@ void grp_topic_drop(struct grp_group *group, struct grp_topic *topic)
         }
     }
     for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        uint32_t k = meaning_at(s, topic);
-        if (k < s->means_count && s->means[k] == topic) {
+        uint32_t k = topic_index(s->means, s->means_count, topic->name, &found);
+        if (found) {
             s->means_count--;
             memmove(&s->means[k], &s->means[k + 1], (s->means_count - k) * sizeof(*s->means));
         }

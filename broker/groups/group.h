@@ -119,6 +119,12 @@ struct grp_table {
     int32_t partitions_max; /* of a topic in a record; 0: more than any has */
 };
 
+/* Visit all groups of a table, as `struct grp_group *var`. The body must not add or delete groups,
+ * and must not use `break`. */
+#define GRP_FOR_EACH(var, table)                                                                   \
+    for (uint32_t var##_slot = 0; var##_slot < (table)->size; var##_slot++)                        \
+        for (struct grp_group *var = (table)->slots[var##_slot]; var != NULL; var = var->next)
+
 struct grp_times {
     uint64_t now_us;
     uint32_t session_ms, rebalance_ms;
@@ -158,6 +164,10 @@ void grp_subscriptions_trim(struct grp_group *group);
 void grp_remove(struct grp_group *group, struct grp_member *member);
 
 struct grp_topic *grp_topic(const struct grp_group *group, const char *name);
+/* Find a partition of a group, which may be NULL.
+ * @return NULL if there is no such partition, or if the topic has another id */
+struct grp_partition *grp_find_partition(const struct grp_group *group, const char *topic,
+                                         const uint8_t topic_id[16], int32_t index);
 /* A topic exists, with `count` partitions: a smaller `count` than before is ignored.
  * @return NULL: no memory */
 struct grp_topic *grp_topic_put(struct grp_group *group, const char *name, const uint8_t id[16],

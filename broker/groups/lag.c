@@ -11,6 +11,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 enum { ASK_US = 5000000, LABELS_MAX = 1200 };
 
@@ -72,8 +73,8 @@ static void add(struct grp_lags *lags, const struct grp_position *from, int64_t 
     int64_t records = grp_lag_records(from), ms = grp_lag_ms(from, now_ms);
     *known = *known && records >= 0 && ms >= 0;
     row->records += records;
-    row->records_max = records > row->records_max ? records : row->records_max;
-    row->ms = ms > row->ms ? ms : row->ms;
+    row->records_max = MAX(row->records_max, records);
+    row->ms = MAX(row->ms, ms);
 }
 
 static void lag_found(struct grp_offset_query *ask)
@@ -105,10 +106,8 @@ static void lag_found(struct grp_offset_query *ask)
             at += group_len + topic_len;
         }
         lags->groups = shard->groups.count;
-        for (uint32_t i = 0; i < shard->groups.size; i++) {
-            for (const struct grp_group *g = shard->groups.slots[i]; g != NULL; g = g->next) {
-                lags->members += g->member_count;
-            }
+        GRP_FOR_EACH (g, &shard->groups) {
+            lags->members += g->member_count;
         }
         grp_lags_set(shard, lags);
     }
@@ -119,29 +118,26 @@ static void lag_found(struct grp_offset_query *ask)
 static size_t gather(const struct grp_shard *shard, struct grp_offset_query *ask, size_t *text)
 {
     size_t rows = 0;
-    for (uint32_t s = 0; s < shard->groups.size; s++) {
-        for (const struct grp_group *g = shard->groups.slots[s]; g != NULL; g = g->next) {
-            const char *group = ask == NULL ? NULL : grp_offset_query_text(ask, g->name);
-            *text += strlen(g->name) + 1;
-            for (uint32_t t = 0; t < g->topic_count; t++) {
-                const struct grp_topic *topic = g->topics[t];
-                const char *name = ask == NULL ? NULL : grp_offset_query_text(ask, topic->name);
-                *text += strlen(topic->name) + 1;
-                for (int32_t i = 0; i < topic->count; i++) {
-                    if (topic->partitions[i].offset < 0) {
-                        continue;
-                    }
-                    rows++;
-                    if (ask != NULL) {
-                        struct grp_position *row = &ask->rows[ask->count++];
-                        *row =
-                            (struct grp_position){.group = group,
-                                                  .topic = name,
-                                                  .partition = i,
-                                                  .with_time = true,
-                                                  .from = {.offset = topic->partitions[i].offset}};
-                        memcpy(row->topic_id, topic->id, sizeof row->topic_id);
-                    }
+    GRP_FOR_EACH (g, &shard->groups) {
+        const char *group = ask == NULL ? NULL : grp_offset_query_text(ask, g->name);
+        *text += strlen(g->name) + 1;
+        for (uint32_t t = 0; t < g->topic_count; t++) {
+            const struct grp_topic *topic = g->topics[t];
+            const char *name = ask == NULL ? NULL : grp_offset_query_text(ask, topic->name);
+            *text += strlen(topic->name) + 1;
+            for (int32_t i = 0; i < topic->count; i++) {
+                if (topic->partitions[i].offset < 0) {
+                    continue;
+                }
+                rows++;
+                if (ask != NULL) {
+                    struct grp_position *row = &ask->rows[ask->count++];
+                    *row = (struct grp_position){.group = group,
+                                                 .topic = name,
+                                                 .partition = i,
+                                                 .with_time = true,
+                                                 .from = {.offset = topic->partitions[i].offset}};
+                    memcpy(row->topic_id, topic->id, sizeof row->topic_id);
                 }
             }
         }
@@ -220,7 +216,7 @@ static void tell(const struct brk_groups *groups, size_t field, bool sum, double
                 (void)label(at, "topic", lags->rows[k].topic);
                 visitor->value(arg, STI_METRIC_GAUGE, name, labels, help, (double)value * scale);
             } else {
-                rest = sum ? rest + value : value > rest ? value : rest;
+                rest = sum ? rest + value : MAX(rest, value);
                 others = true;
             }
         }

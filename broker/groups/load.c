@@ -9,6 +9,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "lib/base/cursor.h"
 
@@ -31,7 +32,7 @@ static void load_next(struct grp_shard *shard)
 {
     struct sti_err err;
     int64_t start = atomic_load(&shard->part->offsets.log_start);
-    shard->load_at = shard->load_at > start ? shard->load_at : start;
+    shard->load_at = MAX(shard->load_at, start);
     if (shard->load_at >= shard->load_end) {
         grp_shard_loaded(shard, STI_OK, NULL);
         return;

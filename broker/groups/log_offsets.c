@@ -10,6 +10,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "lib/base/cursor.h"
 #include "streamit/internal/control.pb-c.h"
@@ -79,8 +80,8 @@ static void row_answer(struct broker *broker, struct grp_position *row,
                   : to_end              ? row->end
                   : found != NULL       ? found->offset
                                         : row->start;
-    row->offset = row->offset < row->start ? row->start : row->offset;
-    row->offset = row->offset > row->end ? row->end : row->offset;
+    row->offset = MAX(row->offset, row->start);
+    row->offset = MIN(row->offset, row->end);
     if (row->status == STI_OK && row->with_time && row->offset < row->end &&
         header_at(part, row->offset, &header)) {
         row->time_ms = (header.attributes & STI_BATCH_LOG_APPEND_TIME) != 0 ? header.max_timestamp

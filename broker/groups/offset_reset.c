@@ -135,7 +135,7 @@ static void reset_end(struct grp_offset_query *ask, const struct sti_group_call 
         call->groups = infos;
         call->group_count = 1;
     }
-    grp_call_end(ask->shard->broker, call, status, leader, err);
+    grp_call_end(call, status, leader, err);
     free(ask);
 }
 
@@ -247,7 +247,7 @@ void grp_reset(struct grp_shard *shard, struct sti_group_call *call)
     }
     cat_unref(image);
     if (ask == NULL) {
-        grp_call_end(shard->broker, call, rc, -1, &err);
+        grp_call_end(call, rc, -1, &err);
     } else {
         ask->user = call;
         grp_offset_query_send(ask);

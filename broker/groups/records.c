@@ -3,6 +3,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "lib/base/buffer.h"
 #include "lib/base/cursor.h"
@@ -296,7 +297,7 @@ static int read_offset(struct grp_table *table, const char *name, struct cursor 
     grp_note(group, p, metadata);
     p->offset = offset;
     p->last_epoch = last_epoch;
-    group->active_ms = commit_ms > group->active_ms ? commit_ms : group->active_ms;
+    group->active_ms = MAX(group->active_ms, commit_ms);
     return STI_OK;
 }
 
@@ -426,7 +427,7 @@ static int read_group(struct grp_table *table, const char *name, struct cursor *
     get_name(value, ignored);
     get_name(value, ignored);
     int64_t active_ms = (int64_t)cursor_get64(value), count = (int32_t)cursor_get32(value);
-    group = group != NULL ? group : grp_get(table, name);
+    group = grp_get(table, name);
     if (group == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
@@ -449,8 +450,11 @@ static int read_group(struct grp_table *table, const char *name, struct cursor *
     while (rc != STI_OK && group->member_count > 0) { /* they join again */
         grp_remove(group, group->members[0]);
     }
-    group->epoch = group->stored = epoch > group->epoch || rc == STI_OK ? epoch : group->epoch;
-    group->active_ms = active_ms > group->active_ms ? active_ms : group->active_ms;
+    if (rc == STI_OK || epoch > group->epoch) {
+        group->epoch = epoch;
+    }
+    group->stored = group->epoch;
+    group->active_ms = MAX(group->active_ms, active_ms);
     return rc;
 }
 

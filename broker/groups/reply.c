@@ -95,10 +95,9 @@ void grp_tell(struct grp_shard *shard, struct grp_group *group)
     }
 }
 
-void grp_call_end(struct broker *broker, struct sti_group_call *call, int status, int32_t leader,
+void grp_call_end(struct sti_group_call *call, int status, int32_t leader,
                   const struct sti_err *err)
 {
-    (void)broker;
     call->status = status;
     call->leader_hint = leader;
     if (status != STI_OK) {

@@ -8,6 +8,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 enum {
     FINISHING_MS = 100,     /* answer early while a member still finishes what it has to give up */
@@ -94,7 +95,7 @@ static int name_check(const char *group, struct sti_err *err)
 static uint32_t timeout_of(uint32_t wanted, int64_t normal, int64_t min, int64_t max)
 {
     int64_t timeout = wanted == 0 ? normal : wanted;
-    return (uint32_t)(timeout < min ? min : timeout > max ? max : timeout);
+    return (uint32_t)(timeout < min ? min : MIN(timeout, max));
 }
 
 /* The member is known, and waits for news. A call of it, or of its predecessor, that still waits is
@@ -111,7 +112,9 @@ static void poll_wait(struct grp_shard *shard, struct grp_group *group, struct g
         grp_poll_end(shard, member, STI_E_FENCED, &err);
     }
     uint32_t wait_ms = member->session_ms / 3;
-    wait_ms = member->taken > 0 && wait_ms > FINISHING_MS ? FINISHING_MS : wait_ms;
+    if (member->taken > 0 && wait_ms > FINISHING_MS) {
+        wait_ms = FINISHING_MS;
+    }
     uint64_t due = now + wait_ms * UINT64_C(1000), deadline = brk_deadline_us(call->request);
     if (due > deadline) { /* the answer needs some time, too */
         due = deadline > now ? deadline - (deadline - now) / 8 : now;
@@ -145,7 +148,9 @@ static int group_get(struct grp_shard *shard, const char *name, struct grp_group
                            "group %.80s would exceed broker.groups_per_partition_max = %lld", name,
                            (long long)max);
     }
-    *group = *group != NULL ? *group : grp_get(&shard->groups, name);
+    if (*group == NULL) {
+        *group = grp_get(&shard->groups, name);
+    }
     return *group != NULL ? STI_OK : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
 }
 
@@ -290,7 +295,9 @@ int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
     if (rc == STI_E_UNAVAILABLE) {
         return sti_err_set(err, rc, "%s", why.msg);
     }
-    rc = rc == STI_OK ? poll_check(broker, call, &why) : rc;
+    if (rc == STI_OK) {
+        rc = poll_check(broker, call, &why);
+    }
     if (rc == STI_OK) {
         rc = call_send(broker, call->group, &state->task, &state->shard, &call->leader_hint, &why);
     }
@@ -489,7 +496,7 @@ static void call_run(struct sti_task *task)
         ends = true;
     }
     if (ends || rc != STI_OK) {
-        grp_call_end(shard->broker, call, rc, leader, &err);
+        grp_call_end(call, rc, leader, &err);
     }
     grp_journal(shard);
 }
@@ -552,7 +559,9 @@ int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
     if (rc == STI_E_UNAVAILABLE) {
         return sti_err_set(err, rc, "%s", why.msg);
     }
-    rc = rc == STI_OK ? call_check(broker, call, &why) : rc;
+    if (rc == STI_OK) {
+        rc = call_check(broker, call, &why);
+    }
     state->task.run = call_run;
     if (rc == STI_OK && call->operation == STI_GROUP_LIST) {
         grp_list(broker, call);
@@ -562,7 +571,7 @@ int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
         rc = call_send(broker, call->group, &state->task, &state->shard, &leader, &why);
     }
     if (rc != STI_OK) {
-        grp_call_end(broker, call, rc, leader, &why);
+        grp_call_end(call, rc, leader, &why);
     }
     return STI_OK;
 }

@@ -11,11 +11,9 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
-enum {
-    LATE_US = 500000, /* a timer that fires so late proves a pause */
-    LOOK_US = 5000    /* while the log cannot be read yet */
-};
+enum { LATE_US = 500000 /* a timer that fires so late proves a pause */ };
 
 /* ---- roles --------------------------------------------------------------------------------- */
 
@@ -27,13 +25,11 @@ static void unload(struct grp_shard *shard)
     shard->state = GRP_AWAY;
     shard->generation++;
     int rc = grp_shard_serves(shard, &leader, &err);
-    for (uint32_t i = 0; i < shard->groups.size; i++) {
-        for (struct grp_group *group = shard->groups.slots[i]; group != NULL; group = group->next) {
-            for (uint32_t k = 0; k < group->member_count; k++) {
-                if (group->members[k]->poll != NULL) {
-                    group->members[k]->poll->leader_hint = leader;
-                    grp_poll_end(shard, group->members[k], rc, &err);
-                }
+    GRP_FOR_EACH (group, &shard->groups) {
+        for (uint32_t k = 0; k < group->member_count; k++) {
+            if (group->members[k]->poll != NULL) {
+                group->members[k]->poll->leader_hint = leader;
+                grp_poll_end(shard, group->members[k], rc, &err);
             }
         }
     }
@@ -86,14 +82,12 @@ void grp_shard_loaded(struct grp_shard *shard, int status, const struct sti_err 
     }
     shard->state = GRP_SERVING;
     shard->image_index = 0; /* the tick looks at all topics */
-    for (uint32_t i = 0; i < shard->groups.size; i++) {
-        for (struct grp_group *group = shard->groups.slots[i]; group != NULL; group = group->next) {
-            for (uint32_t k = 0; k < group->member_count; k++) {
-                struct grp_member *member = group->members[k];
-                member->due_us = now + member->session_ms * UINT64_C(1000);
-                if (member->taken > 0) {
-                    member->release_us = member->due_us + member->rebalance_ms * UINT64_C(1000);
-                }
+    GRP_FOR_EACH (group, &shard->groups) {
+        for (uint32_t k = 0; k < group->member_count; k++) {
+            struct grp_member *member = group->members[k];
+            member->due_us = now + member->session_ms * UINT64_C(1000);
+            if (member->taken > 0) {
+                member->release_us = member->due_us + member->rebalance_ms * UINT64_C(1000);
             }
         }
     }
@@ -122,7 +116,7 @@ static uint64_t last_added(struct grp_shard *shard, const struct cat_image *imag
     struct cat_cursor at = {0};
     for (const struct cat_topic *cat = NULL;
          shard->topics_index != image->index && (cat = cat_next(image, &at)) != NULL;) {
-        shard->topics_added = added(cat) > shard->topics_added ? added(cat) : shard->topics_added;
+        shard->topics_added = MAX(shard->topics_added, added(cat));
     }
     shard->topics_index = image->index;
     return shard->topics_added;
@@ -151,8 +145,12 @@ static void look_for_topics(struct grp_shard *shard, struct grp_group *group,
             }
         }
     }
-    s->looked = done ? image->index : s->looked;
-    s->since = s->since == 0 ? image->index : s->since;
+    if (done) {
+        s->looked = image->index;
+    }
+    if (s->since == 0) {
+        s->since = image->index;
+    }
 }
 
 /* A topic that has any offset, or is read, has begun. @param all  out: each partition has one */
@@ -255,11 +253,6 @@ void grp_member_goes(struct grp_shard *shard, struct grp_group *group, struct gr
     grp_work(shard, group);
 }
 
-static uint64_t earlier(uint64_t a, uint64_t b)
-{
-    return a < b ? a : b;
-}
-
 /* Members whose time is over go; calls that have waited for long enough are answered.
  * @param grace  members could not reach this node: all sessions begin again
  * @param away  this node may not own the group any more: why it answers nothing; or NULL
@@ -272,10 +265,10 @@ static uint64_t watch(struct grp_shard *shard, struct grp_group *group, uint64_t
         struct grp_member *member = group->members[i];
         if (grace) {
             uint64_t session = now + member->session_ms * UINT64_C(1000);
-            member->due_us = member->due_us > session ? member->due_us : session;
-            member->release_us = member->release_us == GRP_NEVER
-                                     ? GRP_NEVER
-                                     : session + member->rebalance_ms * UINT64_C(1000);
+            member->due_us = MAX(member->due_us, session);
+            if (member->release_us != GRP_NEVER) {
+                member->release_us = session + member->rebalance_ms * UINT64_C(1000);
+            }
         }
         if (member->due_us <= now || member->release_us <= now) {
             grp_member_goes(
@@ -289,15 +282,13 @@ static uint64_t watch(struct grp_shard *shard, struct grp_group *group, uint64_t
         if (member->poll != NULL && member->poll_due_us <= now) {
             grp_poll_end(shard, member, away == NULL ? STI_OK : away->code, away);
         }
-        due = earlier(due, earlier(member->due_us, member->release_us));
-        due = member->poll == NULL ? due : earlier(due, member->poll_due_us);
+        due = MIN(due, member->due_us);
+        due = MIN(due, member->release_us);
+        if (member->poll != NULL) {
+            due = MIN(due, member->poll_due_us);
+        }
     }
     return due;
-}
-
-static void expired(struct sti_group_call *call)
-{
-    free(call);
 }
 
 /* Does the group hold anything that has to be kept? */
@@ -333,7 +324,7 @@ static void expire(struct grp_shard *shard)
             if (group->active_ms >= since_ms || atomic_load(&broker->clock_differs)) {
                 continue;
             }
-            struct sti_group_call *call = grp_own_call(group->name, "", any, 0, 0, expired);
+            struct sti_group_call *call = grp_own_call(group->name, "", any, 0, 0, NULL);
             if (call != NULL) {
                 sti_log(broker->host, STI_LOG_INFO, "group_expired",
                         "the group was not used for offsets_retention_ms: its offsets are deleted",
@@ -356,13 +347,12 @@ static void tick(struct grp_shard *shard)
     bool news = image->index != shard->image_index;
     shard->image_index = image->index;
     cat_unref(image);
-    for (uint32_t i = 0; i < shard->groups.size; i++) {
-        for (struct grp_group *group = shard->groups.slots[i]; group != NULL; group = group->next) {
-            due = earlier(due, watch(shard, group, now, grace, away));
-            if (news || group->stale || group->moving > 0) {
-                grp_refresh(shard, group);
-                grp_work(shard, group);
-            }
+    GRP_FOR_EACH (group, &shard->groups) {
+        uint64_t group_due = watch(shard, group, now, grace, away);
+        due = MIN(due, group_due);
+        if (news || group->stale || group->moving > 0) {
+            grp_refresh(shard, group);
+            grp_work(shard, group);
         }
     }
     expire(shard);
@@ -396,19 +386,16 @@ void grp_shard_sweep(struct grp_shard *shard)
     struct sti_err err;
     uint64_t soon = sti_now_us(shard->broker->host) + GRP_RETURN_US;
     sti_err_set(&err, STI_E_CANCELLED, "the call was cancelled");
-    for (uint32_t i = 0; i < shard->groups.size; i++) {
-        for (struct grp_group *group = shard->groups.slots[i]; group != NULL; group = group->next) {
-            for (uint32_t k = 0; k < group->member_count; k++) {
-                struct grp_member *member = group->members[k];
-                if (member->poll == NULL ||
-                    !atomic_load(&grp_poll_state(member->poll)->cancelled)) {
-                    continue;
-                }
-                if (member->instance_id[0] == '\0') {
-                    member->due_us = earlier(member->due_us, soon);
-                }
-                grp_poll_end(shard, member, STI_E_CANCELLED, &err);
+    GRP_FOR_EACH (group, &shard->groups) {
+        for (uint32_t k = 0; k < group->member_count; k++) {
+            struct grp_member *member = group->members[k];
+            if (member->poll == NULL || !atomic_load(&grp_poll_state(member->poll)->cancelled)) {
+                continue;
             }
+            if (member->instance_id[0] == '\0') {
+                member->due_us = MIN(member->due_us, soon);
+            }
+            grp_poll_end(shard, member, STI_E_CANCELLED, &err);
         }
     }
     grp_shard_want(shard, soon);

@@ -127,7 +127,7 @@ void grp_poll_end(struct grp_shard *shard, struct grp_member *member, int status
                   const struct sti_err *err);
 void grp_poll_complete(struct broker *broker, struct sti_group_poll *call, int status,
                        const struct sti_err *err);
-void grp_call_end(struct broker *broker, struct sti_group_call *call, int status, int32_t leader,
+void grp_call_end(struct sti_group_call *call, int status, int32_t leader,
                   const struct sti_err *err);
 
 /* ---- shard.c ---- */
@@ -158,7 +158,7 @@ void grp_load_run(struct sti_task *task);
 /* Store the rows of a call whose status is STI_OK; `done` of the call runs then. */
 void grp_commit(struct grp_shard *shard, struct sti_group_call *call);
 /* A call of the node's own: a row for each partition of the topic, without offsets, which deletes
- * what is stored. `done` frees it. NULL: no memory
+ * what is stored. `done` frees it; without `done` it is freed when it completes. NULL: no memory
  * @param text_len  size of `user` in bytes */
 struct sti_group_call *grp_own_call(const char *group, const char *topic, const uint8_t id[16],
                                     int32_t count, size_t text_len,

@@ -10,13 +10,13 @@
 
 enum { BATCH_BYTES = 1 << 20 /* of a batch, unless a single call or group needs more */ };
 
-/* The partition of a row, if the group still has the topic that the row means. */
+/* The partition of a row. NULL if the row has failed, or if its topic was deleted. */
 static struct grp_partition *row_partition(const struct grp_group *group,
                                            const struct sti_group_row *row)
 {
-    struct grp_topic *topic = group == NULL ? NULL : grp_topic(group, row->topic);
-    bool same = topic != NULL && memcmp(topic->id, row->topic_id, sizeof topic->id) == 0;
-    return same && row->partition < topic->count ? &topic->partitions[row->partition] : NULL;
+    return row->status == STI_OK
+               ? grp_find_partition(group, row->topic, row->topic_id, row->partition)
+               : NULL;
 }
 
 /* Append a call to a queue. `*end` points to the last link of the queue. */
@@ -31,8 +31,7 @@ void grp_commit(struct grp_shard *shard, struct sti_group_call *call)
 {
     const struct grp_group *group = grp_find(&shard->groups, call->group);
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct grp_partition *p =
-            call->rows[i]->status == STI_OK ? row_partition(group, call->rows[i]) : NULL;
+        struct grp_partition *p = row_partition(group, call->rows[i]);
         if (p != NULL) {
             p->writes++;
         }
@@ -50,8 +49,13 @@ void grp_journal_fail(struct grp_shard *shard, int status, int32_t leader,
     shard->commits_end = &shard->commits;
     for (; call != NULL; call = next) {
         next = grp_call_state(call)->next;
-        grp_call_end(shard->broker, call, status, leader, err);
+        grp_call_end(call, status, leader, err);
     }
+}
+
+static void free_call(struct sti_group_call *call)
+{
+    free(call);
 }
 
 struct sti_group_call *grp_own_call(const char *group, const char *topic, const uint8_t id[16],
@@ -76,7 +80,7 @@ struct sti_group_call *grp_own_call(const char *group, const char *topic, const 
                                         .member_id = "",
                                         .rows = pointers,
                                         .row_count = (uint32_t)count,
-                                        .done = done,
+                                        .done = done == NULL ? free_call : done,
                                         .user = text + group_len + topic_len};
     memcpy(text + group_len, topic, topic_len);
     for (size_t i = 0; i < rows; i++) {
@@ -91,18 +95,13 @@ struct sti_group_call *grp_own_call(const char *group, const char *topic, const 
     return &own->call;
 }
 
-static void forgotten(struct sti_group_call *call)
-{
-    free(call);
-}
-
 /* Delete the offsets of a topic in the log, also those that are still on their way there. Nothing
  * is lost without memory: they are found again. */
 static void forget_offsets(struct grp_shard *shard, const struct grp_group *group,
                            const struct grp_topic *topic)
 {
     struct sti_group_call *call =
-        grp_own_call(group->name, topic->name, topic->id, topic->count, 0, forgotten);
+        grp_own_call(group->name, topic->name, topic->id, topic->count, 0, NULL);
     for (int32_t i = 0; call != NULL && i < topic->count; i++) {
         const struct grp_partition *p = &topic->partitions[i];
         call->rows[i]->status = p->offset >= 0 || p->writes > 0 ? STI_OK : STI_E_NOT_FOUND;
@@ -184,7 +183,9 @@ static int fill_commits(struct grp_shard *shard, int64_t now_ms, struct sti_err 
            sti_batch_builder_len(shard->builder) <= BATCH_BYTES) {
         struct sti_group_call *call = shard->commits;
         shard->commits = grp_call_state(call)->next;
-        shard->commits_end = shard->commits == NULL ? &shard->commits : shard->commits_end;
+        if (shard->commits == NULL) {
+            shard->commits_end = &shard->commits;
+        }
         enqueue(&end, call);
         if (call->operation == STI_GROUP_DELETE) {
             rc = grp_write_gone(shard->builder, call->group, now_ms, err);
@@ -273,7 +274,7 @@ static void apply(struct grp_shard *shard, const struct sti_group_call *call, bo
     }
     for (uint32_t i = 0; i < call->row_count; i++) {
         const struct sti_group_row *row = call->rows[i];
-        struct grp_partition *p = row->status == STI_OK ? row_partition(group, row) : NULL;
+        struct grp_partition *p = row_partition(group, row);
         if (p == NULL) {
             continue;
         }
@@ -311,7 +312,7 @@ static struct sti_group_call *call_copy(struct sti_group_call *call)
         text += strlen(call->rows[i]->topic) + 1 + (metadata == NULL ? 0 : strlen(metadata) + 1);
     }
     struct sti_group_call *copy =
-        grp_own_call(call->group, "", any, (int32_t)call->row_count, text, forgotten);
+        grp_own_call(call->group, "", any, (int32_t)call->row_count, text, NULL);
     char *room = copy == NULL ? NULL : copy->user;
     for (uint32_t i = 0; copy != NULL && i < call->row_count; i++) {
         const struct sti_group_row *from = call->rows[i];
@@ -366,7 +367,7 @@ static void answer_stuck(struct grp_shard *shard, const struct sti_err *err)
         struct sti_group_call *copy = grp_call_state(call)->shard == NULL ? NULL : call_copy(call);
         if (copy != NULL) {
             *at = copy;
-            grp_call_end(shard->broker, call, err->code, -1, err);
+            grp_call_end(call, err->code, -1, err);
         }
     }
     struct sti_group_call *call = shard->commits, *next;
@@ -376,7 +377,7 @@ static void answer_stuck(struct grp_shard *shard, const struct sti_err *err)
         next = grp_call_state(call)->next;
         if (is_refused(shard, call)) {
             apply(shard, call, false);
-            grp_call_end(shard->broker, call, err->code, -1, err);
+            grp_call_end(call, err->code, -1, err);
         } else {
             enqueue(&shard->commits_end, call);
         }
@@ -416,11 +417,13 @@ static void wrote(struct grp_shard *shard)
         if (current) {
             apply(shard, call, stored);
         }
-        grp_call_end(shard->broker, call, rc, leader, &err);
+        grp_call_end(call, rc, leader, &err);
     }
     for (; groups != NULL; groups = next_group) { /* none after an unload */
         next_group = groups->sent_next;
-        groups->stored = stored ? groups->sent : groups->stored;
+        if (stored) {
+            groups->stored = groups->sent;
+        }
         if (stored) {
             grp_tell(shard, groups);
         }

@@ -7,6 +7,7 @@
  * delays only its own address. They are not counted by user: anybody could lock a user out.
  */
 #include <string.h>
+#include <sys/param.h>
 
 #include "broker/users/users.h"
 #include "lib/base/hash.h"
@@ -110,7 +111,7 @@ uint64_t brk_logins_run(void *ctx)
         *attempts -= *attempts > 0;
     }
     if (rc == STI_E_UNAUTHENTICATED) {
-        logins->resume_us = now_us + (pause_us < PAUSE_MAX_US ? pause_us : PAUSE_MAX_US);
+        logins->resume_us = now_us + MIN(pause_us, PAUSE_MAX_US);
     }
     pthread_mutex_unlock(&logins->mu);
     answer(broker, call, rc);

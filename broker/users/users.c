@@ -38,7 +38,9 @@ struct change {
 static void strings_add(struct change *change, struct cat_strings *list, const char *text)
 {
     char **items = realloc((void *)list->items, (list->count + 1) * sizeof *items);
-    list->items = items == NULL ? list->items : items;
+    if (items != NULL) {
+        list->items = items;
+    }
     if (items != NULL && (items[list->count] = strdup(text)) != NULL) {
         list->count++;
     } else {
@@ -148,7 +150,9 @@ static void current_end(struct broker *broker, bool again)
         brk_ticker_schedule(&access->ticker, sti_now_us(broker->host));
     }
     if (!again || enqueue(broker, call, 0, &call->err) != STI_OK) {
-        call->status = again ? STI_E_UNAVAILABLE : call->status;
+        if (again) {
+            call->status = STI_E_UNAVAILABLE;
+        }
         call->done(call);
     }
 }
@@ -232,7 +236,9 @@ int brk_access(void *self, struct sti_access *call, struct sti_err *err)
     }
     int rc =
         brk_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
-    rc = rc == STI_OK ? account(broker, call, false, err) : rc;
+    if (rc == STI_OK) {
+        rc = account(broker, call, false, err);
+    }
     return rc == STI_OK ? enqueue(broker, call, 0, err) : rc;
 }
 

@@ -37,8 +37,12 @@ static int user_create(const struct job *job, struct sti_err *err)
         return sti_err_set(err, STI_E_ALREADY_EXISTS, "user %s already exists", command->user);
     }
     int rc = acl_user_check(command->user, err);
-    rc = rc == STI_OK ? acl_password_check(command->password, err) : rc;
-    rc = rc == STI_OK ? room_check(job, !exists, err) : rc;
+    if (rc == STI_OK) {
+        rc = acl_password_check(command->password, err);
+    }
+    if (rc == STI_OK) {
+        rc = room_check(job, !exists, err);
+    }
     if (rc != STI_OK) {
         return rc;
     }

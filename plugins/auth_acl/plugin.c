@@ -37,7 +37,9 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
         pthread_mutex_init(&acl->shards[i].mu, NULL);
     }
     int rc = acl_load(acl, 0, NULL, 0, err);
-    rc = rc == STI_OK ? acl_superuser_check(acl, conf, err) : rc;
+    if (rc == STI_OK) {
+        rc = acl_superuser_check(acl, conf, err);
+    }
     if (rc != STI_OK) {
         destroy(acl);
         return rc;

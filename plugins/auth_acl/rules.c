@@ -180,7 +180,9 @@ static void collect(const struct acl_state *state, const char *principal, int re
     bool many = resource == STI_RESOURCE_TOPIC_PREFIX, internal = is_internal(resource, name);
     size_t name_len = strnlen(name, ACL_NAME_MAX + 1);
     uint32_t hash = hash32_text(HASH32_INIT, principal);
-    resource = many ? STI_RESOURCE_TOPIC : resource;
+    if (many) {
+        resource = STI_RESOURCE_TOPIC;
+    }
     for (size_t len = 0; len <= name_len && len <= ACL_NAME_MAX; len++) {
         bool whole = len == name_len && !many;
         const struct acl_rule *rule =

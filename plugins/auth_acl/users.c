@@ -240,7 +240,9 @@ int acl_authenticate(void *self, const struct sti_credentials *from, char *princ
         char name[ACL_USER_MAX + 1];
         name[0] = '\0';
         int rc = plaintext_check(conf, from, err);
-        rc = rc == STI_OK ? token_check(acl, from, name, err) : rc;
+        if (rc == STI_OK) {
+            rc = token_check(acl, from, name, err);
+        }
         return rc == STI_OK ? principal_set(principal, principal_max, ACL_USER, name, err) : rc;
     }
     if (strcmp(from->mechanism, "x509") == 0) {

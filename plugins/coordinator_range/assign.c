@@ -8,6 +8,7 @@
 #include "assign.h"
 
 #include <stdlib.h>
+#include <sys/param.h>
 
 static int compare(const void *a, const void *b, void *input)
 {
@@ -22,7 +23,7 @@ static void give_range(const struct sti_assignment_topic *topic, uint32_t subscr
 {
     uint32_t each = topic->partition_count / subscribers;
     uint32_t more = topic->partition_count % subscribers;
-    uint32_t begin = before * each + (before < more ? before : more);
+    uint32_t begin = before * each + MIN(before, more);
     uint32_t end = begin + each + (before < more ? 1 : 0);
     for (uint32_t p = begin; p < end; p++) {
         owners[topic->first + p] = member;

@@ -18,6 +18,7 @@
 
 #include <stdbool.h>
 #include <stdlib.h>
+#include <sys/param.h>
 
 #define NOBODY  STI_ASSIGNMENT_NOBODY
 #define SETTLED UINT32_MAX
@@ -104,7 +105,7 @@ static void deal(struct work *w)
     while (count > 0) {
         uint32_t least = UINT32_MAX, left = 0;
         for (uint32_t i = 0; i < count; i++) {
-            least = w->load[waiting[i]] < least ? w->load[waiting[i]] : least;
+            least = MIN(least, w->load[waiting[i]]);
         }
         for (uint32_t i = 0; i < count; i++) {
             uint32_t m = waiting[i];
@@ -139,7 +140,9 @@ static uint32_t find_givers(struct work *w, uint32_t m, uint32_t *count, uint32_
             w->hands_to[giver] = m;
             w->hands_number[giver] = p;
             w->found[(*count)++] = giver;
-            best = w->load[giver] > w->load[best] ? giver : best;
+            if (w->load[giver] > w->load[best]) {
+                best = giver;
+            }
             if (w->load[best] == most) {
                 w->partition_at[t] = p + 1 - topic->first;
                 w->topic_at[m] = at;
@@ -194,8 +197,10 @@ static void balance(struct work *w)
         for (uint32_t i = 0; i < w->in->member_count; i++) {
             uint32_t m = w->order[i];
             if (w->member_seen[m] != SETTLED) {
-                taker = taker == NOBODY || w->load[m] < w->load[taker] ? m : taker;
-                most = w->load[m] > most ? w->load[m] : most;
+                if (taker == NOBODY || w->load[m] < w->load[taker]) {
+                    taker = m;
+                }
+                most = MAX(most, w->load[m]);
             }
         }
         if (taker == NOBODY || most < w->load[taker] + 2) {
