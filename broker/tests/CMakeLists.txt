@@ -7,6 +7,7 @@ target_include_directories(broker_fixture PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")
 foreach(area group groups cluster elections histories placement auth quota context settings catalog ids admin made timestamp boot role moves faults repair replica epochs opening produce sequences order inline acks timeouts fetch seek retention reopen diskspace deletion metrics threads)
   streamit_unit_test(test_broker_${area} test_${area}.c LINK broker_fixture)
 endforeach()
+target_link_libraries(test_broker_groups PRIVATE streamit_virtual_host)
 
 streamit_unit_test(test_broker_producers test_producers.c LINK streamit_broker)
 foreach(engine memory mmap)

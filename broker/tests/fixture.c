@@ -31,20 +31,27 @@ void fix_conf_defaults(struct brk_conf *conf)
     }
 }
 
-struct fixture *fix_new(void)
+struct fixture *fix_new_on(const struct sti_host *host)
 {
     struct fixture *fix = calloc(1, sizeof *fix);
     assert_non_null(fix);
-    fix->th = test_host_new("/nonexistent", 4);
     fix->fs = fs_new();
     fix->fm = fm_new();
     fix->fr = fr_new();
     fix->fp = fp_new();
     fix_conf_defaults(&fix->conf);
-    fix->host = *test_host_for(fix->th, "broker");
+    fix->host = *host;
     fix->node = *fix->host.node;
     fix->host.node = &fix->node;
     fix->vt = (const struct sti_broker *)(const void *)sti_broker_plugin.provides[0];
+    return fix;
+}
+
+struct fixture *fix_new(void)
+{
+    struct test_host *th = test_host_new("/nonexistent", 4);
+    struct fixture *fix = fix_new_on(test_host_for(th, "broker"));
+    fix->th = th;
     return fix;
 }
 
@@ -52,7 +59,7 @@ void fix_start(struct fixture *fix)
 {
     struct sti_err err;
     sti_err_clear(&err);
-    if (!fix->provided) {
+    if (fix->th != NULL && !fix->provided) {
         test_host_provide(fix->th, "storage_mmap", &fix->fs->vtable.iface, fix->fs);
         test_host_provide(fix->th, "metadata", &fix->fm->vtable.iface, fix->fm);
         test_host_provide(fix->th, "replication", &fix->fr->vtable.iface, fix->fr);
@@ -116,7 +123,9 @@ void fix_free(struct fixture *fix)
     if (fix->started) {
         fix_stop(fix);
     }
-    test_host_free(fix->th);
+    if (fix->th != NULL) {
+        test_host_free(fix->th);
+    }
     assert_int_equal(fix->fs->violations, 0);
     assert_int_equal(fix->fs->opens, fix->fs->closes);
     assert_int_equal(fix->fr->opens, fix->fr->closes);
@@ -425,10 +434,22 @@ static struct brk_partition *partition_get(struct fixture *fix, const char *topi
     return part;
 }
 
+struct barrier {
+    struct sti_task task;
+    struct flag done;
+};
+
+static void barrier_run(struct sti_task *task)
+{
+    flag_raise(&STI_CONTAINER_OF(task, struct barrier, task)->done);
+}
+
 void fix_settle(struct fixture *fix, const char *topic, int32_t partition)
 {
     struct brk_partition *part = partition_get(fix, topic, partition);
-    test_host_settle(fix->th, &part->strand);
+    struct barrier barrier = {.task.run = barrier_run};
+    fix->host.strand_post(fix->host.ctx, &part->strand, &barrier.task);
+    flag_wait(&barrier.done, 1);
     brk_partition_unref(part);
 }
 

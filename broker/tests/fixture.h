@@ -42,6 +42,9 @@ int fix_setup(void **state);
 int fix_teardown(void **state);
 /* The same without starting the broker, so that knobs can be turned first. */
 struct fixture *fix_new(void);
+/* Like fix_new, on a host of the caller, who must also register the fakes with that host. `th` is
+ * NULL, so fix_wait_metric and fix_wait_parked are not available. */
+struct fixture *fix_new_on(const struct sti_host *host);
 void fix_start(struct fixture *fix);
 /* Stop and destroy the broker; storage and metadata stay as they are. */
 /* A node of a cluster has registered, and its partitions are open. */

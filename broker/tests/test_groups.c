@@ -1,20 +1,57 @@
-/* test_groups.c -- consumer groups on a node: members, offsets, and what a restart keeps. */
+/* test_groups.c -- consumer groups on one node: members, offsets, and what survives a restart.
+ *
+ * The broker runs on a virtual host. Its tasks run while the test waits for an answer or calls
+ * virtual_host_run, and timeouts take no real time.
+ */
 #include <malloc.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 
 #include "broker/groups/groups.h"
 #include "fixture.h"
+#include "virtual_host.h"
+
+enum {
+    RETRY_US = 2000,  /* the pause before each call */
+    TICK_US = 1200000 /* longer than the period of a shard's timer */
+};
+
+static struct virtual_host *vh;
+static unsigned expired_groups;
+
+static void on_log(void *arg, int32_t node_id, const char *event)
+{
+    (void)arg;
+    (void)node_id;
+    expired_groups += strcmp(event, "group_expired") == 0;
+}
 
 static int setup(void **state)
 {
-    struct fixture *fix = fix_new();
-    test_host_provide(fix->th, "assignment", &fake_assignment.iface, NULL);
+    const struct sti_node facts = {.node_id = 1,
+                                   .last_end = STI_END_ORDERLY,
+                                   .data_dir = "/nonexistent",
+                                   .disk_id = "00000000000000000000000000000001"};
+    vh = virtual_host_new(1);
+    virtual_host_watch(vh, on_log, NULL);
+    expired_groups = 0;
+    struct virtual_node *node = virtual_node_new(vh, &facts, "00000000000000000000000000000001");
+    struct fixture *fix = fix_new_on(virtual_node_host(node, "broker"));
+    virtual_node_provide(node, "storage_mmap", &fix->fs->vtable.iface, fix->fs);
+    virtual_node_provide(node, "metadata", &fix->fm->vtable.iface, fix->fm);
+    virtual_node_provide(node, "replication", &fix->fr->vtable.iface, fix->fr);
+    virtual_node_provide(node, "assignment", &fake_assignment.iface, NULL);
     fix->fs->auto_sync = true;
     fix->conf.groups.partitions = 2;
     fix_start(fix);
     *state = fix;
+    return 0;
+}
+
+static int teardown(void **state)
+{
+    fix_free(*state);
+    virtual_host_free(vh);
     return 0;
 }
 
@@ -83,9 +120,8 @@ static void reader_send(struct fixture *fix, struct reader *r)
 /* Poll until there is an answer that is not "try again". @return its status */
 static int reader_poll(struct fixture *fix, struct reader *r)
 {
-    const struct timespec moment = {.tv_nsec = 2000000};
     do {
-        nanosleep(&moment, NULL);
+        virtual_host_run(vh, RETRY_US);
         reader_send(fix, r);
         flag_wait(&r->done, r->polls);
     } while (r->call.status == STI_E_UNAVAILABLE);
@@ -156,11 +192,10 @@ static void offsets_add(struct offsets *o, const char *topic, int32_t partition,
 
 static int offsets_run(struct fixture *fix, struct offsets *o)
 {
-    const struct timespec moment = {.tv_nsec = 2000000};
     struct sti_err err;
     unsigned calls = 0;
     do {
-        nanosleep(&moment, NULL);
+        virtual_host_run(vh, RETRY_US);
         memset(o->call.state, 0, sizeof o->call.state);
         assert_int_equal(fix->vt->group_call(fix->self, &o->call, &err), STI_OK);
         flag_wait(&o->done, ++calls);
@@ -392,9 +427,8 @@ static void a_group_follows_its_topics(void **state)
     assert_int_equal(fix_alter(fix, "t", 3, NULL, NULL), STI_OK);
     reader_await(fix, &r, 3);
     assert_int_equal(r.rows[0].offset, 10);
-    assert_int_equal(r.rows[2].offset, 0); /* read from the beginning: nothing is skipped */
-    while (committed(fix, 2) != 0) {       /* and it shows how far the group is behind */
-    }
+    assert_int_equal(r.rows[2].offset, 0);  /* read from the beginning: nothing is skipped */
+    assert_int_equal(committed(fix, 2), 0); /* the start is stored, so the lag is known */
     assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
     fix_produce(fix, "u", 0, 5);
     reader_await(fix, &r, 4);
@@ -505,17 +539,14 @@ static void offsets_expire_when_nobody_has_used_them(void **state)
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
     fix->conf.groups.retention_ms = 1;
-    const struct timespec moment = {.tv_nsec = 10000000};
-    while (committed(fix, 0) != -1) {
-        nanosleep(&moment, NULL);
-    }
-    assert_int_equal(test_host_logged(fix->th, "group_expired"), 1);
+    virtual_host_run(vh, 2 * TICK_US); /* the first tick only refreshes the new group */
+    assert_int_equal(committed(fix, 0), -1);
+    assert_int_equal(expired_groups, 1);
 }
 
 static void offsets_do_not_expire_while_they_are_stored(void **state)
 {
     struct fixture *fix = *state;
-    const struct timespec looked_at = {.tv_sec = 1, .tv_nsec = 200000000};
     struct offsets o;
     struct sti_err err;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
@@ -527,27 +558,26 @@ static void offsets_do_not_expire_while_they_are_stored(void **state)
     offsets_add(&o, "t", -1, 0);
     o.call.start = (struct sti_group_start){.offset = 6};
     assert_int_equal(fix->vt->group_call(fix->self, &o.call, &err), STI_OK);
-    nanosleep(&looked_at, NULL);
+    virtual_host_run(vh, TICK_US);
     FAKE_SET(fix->fs, hold_appends, false);
     fs_release_appends(fix->fs);
     flag_wait(&o.done, 1);
     assert_int_equal(o.call.status, STI_OK);
     assert_int_equal(committed(fix, 0), 6);
-    assert_int_equal(test_host_logged(fix->th, "group_expired"), 0);
+    assert_int_equal(expired_groups, 0);
 }
 
 /* A group without members is looked after, too, if it is the first one after a while. */
 static void offsets_of_a_deleted_topic_go(void **state)
 {
     struct fixture *fix = *state;
-    const struct timespec looked_at = {.tv_sec = 1, .tv_nsec = 200000000};
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(committed(fix, 0), -1);
-    nanosleep(&looked_at, NULL);
+    virtual_host_run(vh, TICK_US);
     assert_int_equal(commit(fix, NULL, 0, 5), STI_OK);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
-    nanosleep(&looked_at, NULL);
+    virtual_host_run(vh, TICK_US);
     assert_int_equal(committed(fix, 0), -1);
     assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
 }
@@ -565,14 +595,14 @@ struct one {
     const struct sti_group_row *owned[MANY_PARTITIONS];
     struct sti_group_row rows[MANY_PARTITIONS];
     char id[40];
-    _Atomic uint32_t count;
+    uint32_t count;
 };
 
 struct many {
     struct fixture *fix;
     struct one all[MANY];
-    _Atomic bool over;
-    _Atomic uint32_t ended, answers;
+    bool over;
+    uint32_t ended, answers;
 };
 
 static void one_send(struct one *o)
@@ -587,7 +617,7 @@ static void one_send(struct one *o)
 static void one_polled(struct sti_group_poll *call)
 {
     struct one *o = call->user;
-    atomic_fetch_add(&o->many->answers, 1);
+    o->many->answers++;
     if (call->status == STI_OK && !call->unchanged) {
         for (uint32_t i = 0; i < call->assigned_count; i++) {
             o->rows[i] = *call->assigned[i];
@@ -595,14 +625,14 @@ static void one_polled(struct sti_group_poll *call)
             o->owned[i] = &o->rows[i];
         }
         call->owned_count = call->assigned_count;
-        atomic_store(&o->count, call->assigned_count);
+        o->count = call->assigned_count;
     }
     if (call->status == STI_OK) {
         snprintf(o->id, sizeof o->id, "%s", call->member);
         call->member_epoch = call->epoch;
     }
-    if (atomic_load(&o->many->over)) {
-        atomic_fetch_add(&o->many->ended, 1);
+    if (o->many->over) {
+        o->many->ended++;
     } else {
         one_send(o);
     }
@@ -619,13 +649,11 @@ static void a_hundred_members_settle(void **state)
 {
     struct fixture *fix = *state;
     struct many *many = calloc(1, sizeof *many);
-    const struct timespec moment = {.tv_nsec = 200000};
     assert_non_null(many);
     many->fix = fix;
     assert_int_equal(fix_create(fix, "t", MANY_PARTITIONS, NULL, NULL), STI_OK);
     assert_int_equal(commit(fix, NULL, 0, 1), STI_OK); /* the offsets topic is there */
     int64_t memory = memory_used(fix);
-    uint64_t begin = sti_now_us(&fix->host);
     for (int i = 0; i < MANY; i++) {
         struct one *o = &many->all[i];
         o->many = many;
@@ -642,21 +670,20 @@ static void a_hundred_members_settle(void **state)
         one_send(o);
     }
     for (int settled = 0; settled < MANY;) {
-        nanosleep(&moment, NULL);
+        virtual_host_run(vh, RETRY_US);
         settled = 0;
         for (int i = 0; i < MANY; i++) {
-            settled += atomic_load(&many->all[i].count) == MANY_PARTITIONS / MANY;
+            settled += many->all[i].count == MANY_PARTITIONS / MANY;
         }
     }
-    print_message("%d members have %d partitions after %llu ms and %u answers\n", MANY,
-                  MANY_PARTITIONS, (unsigned long long)(sti_now_us(&fix->host) - begin) / 1000,
-                  atomic_load(&many->answers));
+    print_message("%d members have %d partitions after %u answers\n", MANY, MANY_PARTITIONS,
+                  many->answers);
     memory = (memory_used(fix) - memory) / MANY;
     print_message("%lld bytes for each of them, without its connection\n", (long long)memory);
     assert_true(memory <= MEMORY_MAX);
-    atomic_store(&many->over, true);
+    many->over = true;
     fix_stop(fix); /* answers the others */
-    assert_int_equal(atomic_load(&many->ended), MANY);
+    assert_int_equal(many->ended, MANY);
     free(many);
 }
 
@@ -674,11 +701,10 @@ static void a_stop_does_not_wait_for_the_offsets_topic(void **state)
     fix_stop(fix);
 }
 
-#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, fix_teardown)
+#define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
 {
-    (void)mallopt(M_ARENA_MAX, 1); /* mallinfo2 sees one arena */
     const struct CMUnitTest tests[] = {
         TEST(one_member_reads_everything_and_a_restart_keeps_its_offsets),
         TEST(a_second_member_gets_its_share_when_the_first_has_let_go),
