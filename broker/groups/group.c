@@ -3,6 +3,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "lib/base/hash.h"
 
@@ -66,6 +67,12 @@ struct grp_group *grp_get(struct grp_table *table, const char *name)
     *slot = group;
     table->count++;
     return group;
+}
+
+/* Copy a string of a client, cut to GRP_NAME_MAX bytes. @return NULL if memory has run out */
+static char *text_copy(const char *text)
+{
+    return strndup(text, MIN(strlen(text), GRP_NAME_MAX));
 }
 
 static void member_free(struct grp_member *member)
@@ -272,10 +279,10 @@ struct grp_member *grp_add(struct grp_group *group, const char *id, const char *
     if (member == NULL) {
         return NULL;
     }
-    member->id = strndup(id, GRP_NAME_MAX);
-    member->instance_id = strndup(instance_id, GRP_NAME_MAX);
-    member->client_id = strndup(client_id, GRP_NAME_MAX);
-    member->host = strndup(host, GRP_NAME_MAX);
+    member->id = text_copy(id);
+    member->instance_id = text_copy(instance_id);
+    member->client_id = text_copy(client_id);
+    member->host = text_copy(host);
     if (member->id == NULL || member->instance_id == NULL || member->client_id == NULL ||
         member->host == NULL) {
         member_free(member);
@@ -329,8 +336,8 @@ static int take_over(struct grp_group *group, struct grp_member *member,
                      const struct sti_group_poll *call, const char *new_id, struct sti_err *err)
 {
     char *id = strdup(new_id);
-    char *client_id = strndup(call->request == NULL ? "" : call->request->client_id, GRP_NAME_MAX);
-    char *host = strndup(call->request == NULL ? "" : call->request->peer, GRP_NAME_MAX);
+    char *client_id = text_copy(call->request == NULL ? "" : call->request->client_id);
+    char *host = text_copy(call->request == NULL ? "" : call->request->peer);
     if (id == NULL || client_id == NULL || host == NULL) {
         free(id);
         free(client_id);
