@@ -294,7 +294,7 @@ class Http(Port, Case):
     def test_a_slow_reader_gets_everything(self):
         wire = self.ask_much(self.start("plugins.metrics_prom.timeout_ms=60000"))
         time.sleep(0.5)
-        script = harness.read(os.path.join(harness.ROOT, "plugins", "metrics_prom", "console", "console.js"))
+        script = harness.read(os.path.join(harness.ROOT, "lib", "console", "console.js"))
         with wire.socket.makefile("rb") as stream:
             self.assertEqual(stream.read().count(script), 600)
 
