@@ -2,25 +2,15 @@
 #include "file.h"
 
 #include <errno.h>
+#include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
+#include "streamit/engine.h"
+
 enum { SHOWN_MAX = 140 };
-
-void mdc_put32(uint8_t *out, uint32_t value)
-{
-    for (int i = 3; i >= 0; i--) {
-        out[i] = (uint8_t)(value & 0xffu);
-        value >>= 8;
-    }
-}
-
-uint32_t mdc_get32(const uint8_t *data)
-{
-    return (uint32_t)data[0] << 24 | (uint32_t)data[1] << 16 | (uint32_t)data[2] << 8 | data[3];
-}
 
 int mdc_write_all(int fd, const void *data, size_t len, uint64_t pos)
 {
@@ -64,6 +54,18 @@ const char *mdc_shown(const char *path)
 {
     size_t len = strlen(path);
     return len > SHOWN_MAX ? path + (len - SHOWN_MAX) : path;
+}
+
+int mdc_io_error(const char *path, struct sti_err *err, const char *what, int error)
+{
+    return sti_err_set(err, sti_errno_status(error), "%s: %s: %s", mdc_shown(path), what,
+                       strerror(error));
+}
+
+int mdc_corruption(const char *path, struct sti_err *err, uint64_t pos, const char *what)
+{
+    return sti_err_set(err, STI_E_DATA_LOSS, "%s: position %" PRIu64 ": %s", mdc_shown(path), pos,
+                       what);
 }
 
 char *mdc_join(const char *a, const char *b)

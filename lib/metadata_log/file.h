@@ -9,8 +9,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-void mdc_put32(uint8_t *out, uint32_t value);
-uint32_t mdc_get32(const uint8_t *data);
+#include "streamit/status.h"
 
 /* Write all `len` bytes at `pos`. On failure some of them may have been written.
  * @return 0 or an errno value; a device that takes nothing is ENOSPC */
@@ -21,6 +20,13 @@ int mdc_read_upto(int fd, void *data, size_t len, uint64_t pos, size_t *got);
 
 /* The end of a path that is too long for an error message; the path itself when it is not. */
 const char *mdc_shown(const char *path);
+
+/* Set `err` to "<path>: <what>: <text of the errno value `error`>".
+ * @return sti_errno_status(error) */
+int mdc_io_error(const char *path, struct sti_err *err, const char *what, int error);
+/* Set `err` to "<path>: position <pos>: <what>".
+ * @return STI_E_DATA_LOSS */
+int mdc_corruption(const char *path, struct sti_err *err, uint64_t pos, const char *what);
 
 /* "<a>/<b>" on the heap; the caller frees. NULL: no memory. */
 char *mdc_join(const char *a, const char *b);

@@ -20,22 +20,16 @@ enum { INDEX_DIGITS = 20 };
 static const char log_prefix[] = "log-";
 static const char snapshot_prefix[] = "snapshot-";
 
-static int folder_error(const char *path, struct sti_err *err, const char *what, int error)
-{
-    return sti_err_set(err, sti_errno_status(error), "%s: %s: %s", mdc_shown(path), what,
-                       strerror(error));
-}
-
 int mdc_folder_open(const char *path, int *dir_fd, struct sti_err *err)
 {
     bool made = mkdir(path, 0750) == 0;
     *dir_fd = -1;
     if (!made && errno != EEXIST) {
-        return folder_error(path, err, "creating the folder", errno);
+        return mdc_io_error(path, err, "creating the folder", errno);
     }
     int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0) {
-        return folder_error(path, err, "opening the folder", errno);
+        return mdc_io_error(path, err, "opening the folder", errno);
     }
     if (made) {
         STI_CRASH_POINT("metadata.open.after_mkdir");
@@ -65,7 +59,7 @@ int mdc_folder_sync_name(const char *path, struct sti_err *err)
         (void)close(fd);
     }
     free(above);
-    return error == 0 ? STI_OK : folder_error(path, err, "syncing the folder above it", error);
+    return error == 0 ? STI_OK : mdc_io_error(path, err, "syncing the folder above it", error);
 }
 
 /* Is `name` the prefix, 20 digits and nothing more (or ".tmp": *tmp)? */
@@ -135,7 +129,7 @@ int mdc_folder_list(int dir_fd, const char *path, struct mdc_listing *out, struc
         if (fd >= 0) {
             (void)close(fd);
         }
-        return folder_error(path, err, "listing it", error);
+        return mdc_io_error(path, err, "listing it", error);
     }
     int rc = STI_OK;
     for (;;) {
@@ -144,7 +138,7 @@ int mdc_folder_list(int dir_fd, const char *path, struct mdc_listing *out, struc
         errno = 0;
         const struct dirent *entry = readdir(dir);
         if (entry == NULL) {
-            rc = errno != 0 ? folder_error(path, err, "listing it", errno) : STI_OK;
+            rc = errno != 0 ? mdc_io_error(path, err, "listing it", errno) : STI_OK;
             break;
         }
         is_log = name_index(entry->d_name, log_prefix, &index, &tmp);

@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "file.h"
+#include "lib/base/encoding.h"
 #include "streamit/engine.h"
 #include "streamit/fault.h"
 
@@ -27,19 +28,6 @@ void mdc_log_name(char name[32], uint64_t base)
 static uint64_t round_up(uint64_t pos)
 {
     return (pos + MDC_SECTOR - 1) / MDC_SECTOR * MDC_SECTOR;
-}
-
-static int log_error(const struct mdc_log *log, struct sti_err *err, const char *what, int error)
-{
-    return sti_err_set(err, sti_errno_status(error), "%s: %s: %s", mdc_shown(log->path), what,
-                       strerror(error));
-}
-
-static int log_damage(const struct mdc_log *log, struct sti_err *err, uint64_t pos,
-                      const char *what)
-{
-    return sti_err_set(err, STI_E_DATA_LOSS, "%s: position %" PRIu64 ": %s", mdc_shown(log->path),
-                       pos, what);
 }
 
 /* Make the scratch buffer at least `len` bytes. */
@@ -158,7 +146,7 @@ int mdc_log_create(struct mdc_log *log, int dir_fd, const char *dir_path, uint64
         log->ready = true;
         return STI_OK;
     }
-    rc = log_error(log, err, what, error);
+    rc = mdc_io_error(log->path, err, what, error);
     if (!*uncertain) {
         (void)unlinkat(dir_fd, tmp, 0);
     }
@@ -172,7 +160,7 @@ static int log_check_header(const struct mdc_log *log, struct sti_err *err)
     size_t got;
     int error = mdc_read_upto(log->fd, header, sizeof header, 0, &got);
     if (error != 0) {
-        return log_error(log, err, "reading its header", error);
+        return mdc_io_error(log->path, err, "reading its header", error);
     }
     struct sti_err why;
     uint64_t base;
@@ -182,10 +170,11 @@ static int log_check_header(const struct mdc_log *log, struct sti_err *err)
         return sti_err_set(err, rc, "%s: %s", mdc_shown(log->path), why.msg);
     }
     if (rc != STI_OK) {
-        return log_damage(log, err, pos, why.msg);
+        return mdc_corruption(log->path, err, pos, why.msg);
     }
-    return base == log->base ? STI_OK
-                             : log_damage(log, err, 16, "the header belongs to another file");
+    return base == log->base
+               ? STI_OK
+               : mdc_corruption(log->path, err, 16, "the header belongs to another file");
 }
 
 int mdc_log_open(struct mdc_log *log, int dir_fd, const char *dir_path, uint64_t base,
@@ -199,7 +188,7 @@ int mdc_log_open(struct mdc_log *log, int dir_fd, const char *dir_path, uint64_t
     mdc_log_name(name, base);
     log->fd = openat(dir_fd, name, O_RDWR | O_CLOEXEC);
     if (log->fd < 0) {
-        rc = log_error(log, err, "opening it", errno);
+        rc = mdc_io_error(log->path, err, "opening it", errno);
     } else {
         rc = log_check_header(log, err);
     }
@@ -232,7 +221,7 @@ static int frame_read(struct mdc_log *log, uint64_t pos, struct sti_command_fram
     }
     int error = mdc_read_upto(log->fd, log->frame, MDC_SECTOR, pos, &got);
     if (error != 0) {
-        return log_error(log, err, "reading a frame", error);
+        return mdc_io_error(log->path, err, "reading a frame", error);
     }
     *state = sti_command_frame_head(log->frame, got, header);
     if (*state != STI_FRAME_SOUND) {
@@ -244,7 +233,7 @@ static int frame_read(struct mdc_log *log, uint64_t pos, struct sti_command_fram
     }
     error = mdc_read_upto(log->fd, log->frame, header->len, pos, &got);
     if (error != 0) {
-        return log_error(log, err, "reading a frame", error);
+        return mdc_io_error(log->path, err, "reading a frame", error);
     }
     *state = sti_command_frame_judge(log->frame, got, header);
     return STI_OK;
@@ -268,7 +257,7 @@ static int scan_behind(struct mdc_log *log, uint64_t pos, uint64_t size, bool *d
         size_t got;
         int error = mdc_read_upto(log->fd, block, SCAN_BLOCK, at, &got);
         if (error != 0) {
-            rc = log_error(log, err, "scanning it", error);
+            rc = mdc_io_error(log->path, err, "scanning it", error);
             break;
         }
         *data_found = *data_found || !all_zero(block, got);
@@ -291,7 +280,7 @@ static int judge_end(struct mdc_log *log, int state, struct sti_err *err)
     struct stat st;
     bool data_found, frame_found;
     if (fstat(log->fd, &st) != 0) {
-        return log_error(log, err, "asking its size", errno);
+        return mdc_io_error(log->path, err, "asking its size", errno);
     }
     uint64_t size = (uint64_t)st.st_size;
     int rc = scan_behind(log, log->pos, size, &data_found, &frame_found, err);
@@ -299,10 +288,11 @@ static int judge_end(struct mdc_log *log, int state, struct sti_err *err)
         return rc;
     }
     if (frame_found) {
-        return log_damage(log, err, log->pos, "a corrupted frame is followed by intact ones");
+        return mdc_corruption(log->path, err, log->pos,
+                              "a corrupted frame is followed by intact ones");
     }
     if (state == STI_FRAME_BAD) {
-        return log_damage(log, err, log->pos, "the frame's checksum is wrong");
+        return mdc_corruption(log->path, err, log->pos, "the frame's checksum is wrong");
     }
     log->cut_bytes = data_found ? size - log->pos : 0;
     return STI_OK;
@@ -323,8 +313,9 @@ static int frame_visit(struct mdc_log *log, const struct sti_command_frame *head
             return rc;
         }
     }
-    return rc == STI_E_END ? STI_OK
-                           : log_damage(log, err, log->pos, "its commands do not fill the frame");
+    return rc == STI_E_END
+               ? STI_OK
+               : mdc_corruption(log->path, err, log->pos, "its commands do not fill the frame");
 }
 
 int mdc_log_replay(struct mdc_log *log, uint64_t after, mdc_visit_fn *visit, void *arg,
@@ -341,7 +332,7 @@ int mdc_log_replay(struct mdc_log *log, uint64_t after, mdc_visit_fn *visit, voi
             return judge_end(log, state, err);
         }
         if (header.first != log->end_index + 1) {
-            return log_damage(log, err, log->pos, "the frame's index does not follow");
+            return mdc_corruption(log->path, err, log->pos, "the frame's index does not follow");
         }
         rc = frame_visit(log, &header, after, visit, arg, err);
         if (rc != STI_OK) {
@@ -366,12 +357,12 @@ int mdc_log_finish_tail(struct mdc_log *log, struct sti_err *err)
 {
     struct stat st;
     if (fstat(log->fd, &st) != 0) {
-        return log_error(log, err, "asking its size", errno);
+        return mdc_io_error(log->path, err, "asking its size", errno);
     }
     STI_CRASH_POINT("metadata.tail.before_cut");
     /* Also where nothing but zeros follows: what lies behind the end is then freshly allocated. */
     if ((uint64_t)st.st_size > log->pos && ftruncate(log->fd, (off_t)log->pos) != 0) {
-        return log_error(log, err, "cutting its tail", errno);
+        return mdc_io_error(log->path, err, "cutting its tail", errno);
     }
     STI_CRASH_POINT("metadata.tail.after_cut");
     log->reserved_pos = reserve_found(log);
@@ -387,12 +378,12 @@ int mdc_log_finish_tail(struct mdc_log *log, struct sti_err *err)
                         ? mdc_write_all(log->fd, log->frame, header.len, log->last_pos)
                         : EIO;
         if (error != 0) {
-            return log_error(log, err, "writing its last frame again", error);
+            return mdc_io_error(log->path, err, "writing its last frame again", error);
         }
     }
     STI_CRASH_POINT("metadata.tail.before_sync");
     if (fdatasync(log->fd) != 0) {
-        return log_error(log, err, "syncing it", errno);
+        return mdc_io_error(log->path, err, "syncing it", errno);
     }
     log->ready = true;
     return STI_OK;
@@ -406,7 +397,7 @@ static size_t frame_build(struct mdc_log *log, const struct mdc_command *command
     size_t padded = (size_t)round_up(len);
     uint8_t *at = frame + MDC_FRAME_HEADER_LEN;
     for (size_t i = 0; i < count; i++) {
-        mdc_put32(at, (uint32_t)commands[i].len);
+        store_be32(at, (uint32_t)commands[i].len);
         memcpy(at + MDC_COMMAND_OVERHEAD, commands[i].data, commands[i].len);
         at += MDC_COMMAND_OVERHEAD + commands[i].len;
     }
@@ -448,14 +439,14 @@ int mdc_log_append(struct mdc_log *log, const struct mdc_command *commands, size
     mdc_log_reserve(log);
     int error = log_room(log, padded);
     if (error != 0) {
-        return log_error(log, err, "appending to it", error); /* nothing was written */
+        return mdc_io_error(log->path, err, "appending to it", error); /* nothing was written */
     }
     error = STI_FAULT("metadata.append.before_write");
     if (error == 0) {
         error = append_frame(log, padded);
     }
     if (error != 0) {
-        rc = log_error(log, err, "appending to it", error);
+        rc = mdc_io_error(log->path, err, "appending to it", error);
         STI_CRASH_POINT("metadata.append.before_undo");
         /* Take the partial frame back, so that what is refused cannot come up after a restart. */
         if (ftruncate(log->fd, (off_t)log->pos) != 0 || fdatasync(log->fd) != 0) {

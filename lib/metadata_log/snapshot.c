@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -31,17 +32,11 @@ void mdc_snapshot_name(char name[32], uint64_t index)
     (void)snprintf(name, 32, "snapshot-%020" PRIu64, index);
 }
 
-static int snapshot_error(const char *path, struct sti_err *err, const char *what, int error)
-{
-    return sti_err_set(err, sti_errno_status(error), "%s: %s: %s", mdc_shown(path), what,
-                       strerror(error));
-}
-
 static int writer_flush(struct writer *w, struct sti_err *err)
 {
     int error = mdc_write_all(w->fd, w->buffer, w->buffered, w->pos);
     if (error != 0) {
-        return snapshot_error(w->path, err, "writing it", error);
+        return mdc_io_error(w->path, err, "writing it", error);
     }
     w->pos += w->buffered;
     w->buffered = 0;
@@ -54,8 +49,7 @@ static int writer_write(void *ctx, const void *data, size_t len, struct sti_err 
     const uint8_t *bytes = data;
     w->crc = sti_crc32c(w->crc, data, len);
     while (len > 0) {
-        size_t part = BUFFER_LEN - w->buffered;
-        part = part < len ? part : len;
+        size_t part = MIN(BUFFER_LEN - w->buffered, len);
         memcpy(w->buffer + w->buffered, bytes, part);
         w->buffered += part;
         bytes += part;
@@ -93,7 +87,7 @@ static int snapshot_fill(struct writer *w, uint64_t index, mdc_fill_fn *fill, vo
         fdatasync(w->fd) != 0) {
         error = errno;
     }
-    return error == 0 ? STI_OK : snapshot_error(w->path, err, "closing it", error);
+    return error == 0 ? STI_OK : mdc_io_error(w->path, err, "closing it", error);
 }
 
 static int file_write(int dir_fd, const char *dir_path, const char *name, uint64_t index,
@@ -112,20 +106,20 @@ static int file_write(int dir_fd, const char *dir_path, const char *name, uint64
     }
     w.fd = openat(dir_fd, tmp, O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC, 0640);
     if (w.fd < 0) {
-        rc = snapshot_error(path, err, "creating it", errno);
+        rc = mdc_io_error(path, err, "creating it", errno);
         goto free_writer;
     }
     rc = snapshot_fill(&w, index, fill, fill_ctx, err);
     (void)close(w.fd);
     STI_CRASH_POINT("metadata.snapshot.before_rename");
     if (rc == STI_OK && renameat(dir_fd, tmp, dir_fd, name) != 0) {
-        rc = snapshot_error(path, err, "renaming it", errno);
+        rc = mdc_io_error(path, err, "renaming it", errno);
     }
     STI_CRASH_POINT("metadata.snapshot.after_rename");
     if (rc != STI_OK) {
         (void)unlinkat(dir_fd, tmp, 0);
     } else if (fsync(dir_fd) != 0) {
-        rc = snapshot_error(path, err, "syncing its folder", errno);
+        rc = mdc_io_error(path, err, "syncing its folder", errno);
     } else {
         *len = w.pos;
     }
@@ -133,12 +127,6 @@ free_writer:
     free(w.buffer);
     free(path);
     return rc;
-}
-
-static int snapshot_damage(const char *path, struct sti_err *err, uint64_t pos, const char *what)
-{
-    return sti_err_set(err, STI_E_DATA_LOSS, "%s: position %" PRIu64 ": %s", mdc_shown(path), pos,
-                       what);
 }
 
 static int snapshot_check(const char *path, const uint8_t *file, uint64_t len, uint64_t index,
@@ -152,18 +140,18 @@ static int snapshot_check(const char *path, const uint8_t *file, uint64_t len, u
         return sti_err_set(err, rc, "%s: %s", mdc_shown(path), why.msg);
     }
     if (rc != STI_OK) {
-        return snapshot_damage(path, err, pos, why.msg);
+        return mdc_corruption(path, err, pos, why.msg);
     }
     if (header.index != index) {
-        return snapshot_damage(path, err, 16, "the header belongs to another file");
+        return mdc_corruption(path, err, 16, "the header belongs to another file");
     }
     if (header.payload_len != len - MDC_SNAPSHOT_HEADER_LEN) {
-        return snapshot_damage(path, err, len, "the file has another length than its header says");
+        return mdc_corruption(path, err, len, "the file has another length than its header says");
     }
     if (header.payload_crc !=
         sti_crc32c(0, file + MDC_SNAPSHOT_HEADER_LEN, (size_t)(len - MDC_SNAPSHOT_HEADER_LEN))) {
-        return snapshot_damage(path, err, MDC_SNAPSHOT_HEADER_LEN,
-                               "the payload's checksum is wrong");
+        return mdc_corruption(path, err, MDC_SNAPSHOT_HEADER_LEN,
+                              "the payload's checksum is wrong");
     }
     return STI_OK;
 }
@@ -183,7 +171,7 @@ static int file_read(int dir_fd, const char *dir_path, const char *name, uint64_
     }
     int fd = openat(dir_fd, name, O_RDONLY | O_CLOEXEC);
     if (fd < 0 || fstat(fd, &st) != 0) {
-        rc = snapshot_error(path, err, "opening it", errno);
+        rc = mdc_io_error(path, err, "opening it", errno);
         goto close_fd;
     }
     bytes = malloc((size_t)st.st_size + 1);
@@ -193,7 +181,7 @@ static int file_read(int dir_fd, const char *dir_path, const char *name, uint64_
         goto close_fd;
     }
     int error = mdc_read_upto(fd, bytes, (size_t)st.st_size, 0, &got);
-    rc = error != 0 ? snapshot_error(path, err, "reading it", error)
+    rc = error != 0 ? mdc_io_error(path, err, "reading it", error)
                     : snapshot_check(path, bytes, got, index, err);
 close_fd:
     if (fd >= 0) {

@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "../file.h"
+#include "lib/base/encoding.h"
 
 static int model_apply(void *ctx, uint64_t index, const void *command, size_t len, int *verdict,
                        struct sti_err *err)
@@ -20,7 +21,7 @@ static int model_apply(void *ctx, uint64_t index, const void *command, size_t le
         model->gap = true;
         return STI_E_INTERNAL;
     }
-    model->values[index - 1] = len >= 4 ? mdc_get32(command) : 0;
+    model->values[index - 1] = len >= 4 ? load_be32(command) : 0;
     model->count = index;
     if (model->verdict != STI_OK) {
         (void)sti_err_set(err, model->verdict, "the verdict");
@@ -34,7 +35,7 @@ static int model_snapshot(void *ctx, const struct sti_metadata_sink *sink, struc
     model->snapshots++;
     for (uint64_t i = 0; i < model->count; i++) {
         uint8_t bytes[4];
-        mdc_put32(bytes, model->values[i]);
+        store_be32(bytes, model->values[i]);
         int rc = sink->write(sink->ctx, bytes, sizeof bytes, err);
         if (rc != STI_OK) {
             return rc;
@@ -51,7 +52,7 @@ static int model_restore(void *ctx, uint64_t index, const void *data, size_t len
         return sti_err_set(err, STI_E_DATA_LOSS, "a snapshot of another length");
     }
     for (uint64_t i = 0; i < index; i++) {
-        model->values[i] = mdc_get32((const uint8_t *)data + 4 * i);
+        model->values[i] = load_be32((const uint8_t *)data + 4 * i);
     }
     model->count = index;
     model->restores++;

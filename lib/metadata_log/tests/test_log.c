@@ -15,6 +15,7 @@
 #include "../file.h"
 #include "../log.h"
 #include "faults.h"
+#include "lib/base/encoding.h"
 #include "model.h"
 #include "streamit/record_batch.h"
 #include "test_host.h"
@@ -58,7 +59,7 @@ static int append(struct mdc_log *log, size_t count, size_t len, bool *uncertain
     for (size_t i = 0; i < count; i++) {
         commands[i] = (struct mdc_command){.data = bytes + i * len, .len = len};
         if (len >= 4) {
-            mdc_put32(bytes + i * len, (uint32_t)(log->end_index + 1 + i));
+            store_be32(bytes + i * len, (uint32_t)(log->end_index + 1 + i));
         }
     }
     struct sti_err err;
@@ -235,8 +236,8 @@ static void test_version_from_the_future(void **state)
     size_t len;
     make_log(f, 10);
     uint8_t *bytes = model_load(f->dir, log_0, &len);
-    mdc_put32(bytes + 8, 2);
-    mdc_put32(bytes + 60, sti_crc32c(0, bytes, 60));
+    store_be32(bytes + 8, 2);
+    store_be32(bytes + 60, sti_crc32c(0, bytes, 60));
     model_store(f->dir, log_0, bytes, len);
     free(bytes);
     assert_int_equal(replay(f, &log, &model, &err), STI_E_UNSUPPORTED);

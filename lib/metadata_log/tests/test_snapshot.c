@@ -14,6 +14,7 @@
 #include "../file.h"
 #include "../snapshot.h"
 #include "faults.h"
+#include "lib/base/encoding.h"
 #include "model.h"
 #include "streamit/record_batch.h"
 #include "test_host.h"
@@ -82,7 +83,7 @@ static void test_round_trip(void **state)
     assert_int_equal(mdc_snapshot_read(fx.dir_fd, fx.dir, COMMANDS, &file, &read_len, &err),
                      STI_OK);
     assert_int_equal(read_len, len);
-    assert_int_equal(mdc_get32(file + MDC_SNAPSHOT_HEADER_LEN + 4), 3);
+    assert_int_equal(load_be32(file + MDC_SNAPSHOT_HEADER_LEN + 4), 3);
     free(file);
     assert_int_equal(model_files(fx.dir, "snapshot-"), 1);
 }
@@ -169,8 +170,8 @@ static void test_version_from_the_future(void **state)
     size_t len;
     assert_int_equal(take(&err), STI_OK);
     uint8_t *bytes = model_load(fx.dir, fx.name, &len);
-    mdc_put32(bytes + 8, 7);
-    mdc_put32(bytes + 60, sti_crc32c(0, bytes, 60));
+    store_be32(bytes + 8, 7);
+    store_be32(bytes + 60, sti_crc32c(0, bytes, 60));
     model_store(fx.dir, fx.name, bytes, len);
     free(bytes);
     assert_int_equal(check(&err), STI_E_UNSUPPORTED);

@@ -17,6 +17,7 @@
 #include <unistd.h>
 
 #include "../engine.h"
+#include "lib/base/encoding.h"
 #include "lib/metadata_log/file.h"
 #include "lib/metadata_log/log.h"
 #include "lib/metadata_log/tests/faults.h"
@@ -124,7 +125,7 @@ static int propose_with(struct call *call, uint32_t value, uint32_t flags)
 {
     memset(call, 0, sizeof *call);
     sem_init(&call->answered, 0, 0);
-    mdc_put32(call->bytes, value);
+    store_be32(call->bytes, value);
     call->proposal = (struct sti_proposal){.struct_size = sizeof(struct sti_proposal),
                                            .flags = flags,
                                            .command = call->bytes,

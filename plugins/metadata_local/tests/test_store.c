@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "../store.h"
+#include "lib/base/encoding.h"
 #include "lib/metadata_log/file.h"
 #include "lib/metadata_log/snapshot.h"
 #include "lib/metadata_log/tests/faults.h"
@@ -69,7 +70,7 @@ static int put(bool *uncertain)
 {
     uint8_t bytes[40] = {0};
     struct mdc_command command = {.data = bytes, .len = sizeof bytes};
-    mdc_put32(bytes, (uint32_t)fx.store.log.end_index + 1);
+    store_be32(bytes, (uint32_t)fx.store.log.end_index + 1);
     int rc = mdc_log_append(&fx.store.log, &command, 1, uncertain, &fx.err);
     if (rc == STI_OK) {
         int verdict;
