@@ -7,6 +7,7 @@
 
 #include "lib/metadata_log/snapshot.h"
 #include "store.h"
+#include "streamit/engine.h"
 #include "streamit/fault.h"
 
 /* The only voter is the leader of the only term that there is. */
@@ -113,8 +114,9 @@ int mdl_engine_new(struct mdl_engine **out, const struct sti_host *host,
     return STI_OK;
 }
 
-void mdl_engine_free(struct mdl_engine *engine)
+void mdl_engine_free(void *self)
 {
+    struct mdl_engine *engine = self;
     (void)pthread_cond_destroy(&engine->idle);
     (void)pthread_mutex_destroy(&engine->mu);
     free(engine->ring);
@@ -215,9 +217,10 @@ static void report_recovery(struct mdl_engine *engine)
             STI_F_UINT("index", engine->store.log.end_index));
 }
 
-int mdl_engine_open(struct mdl_engine *engine, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
+int mdl_engine_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
                     struct sti_err *err)
 {
+    struct mdl_engine *engine = self;
     const struct sti_host *host = engine->host;
     pthread_mutex_lock(&engine->mu);
     bool again = engine->state != ENGINE_NEW;
@@ -256,9 +259,9 @@ int mdl_engine_open(struct mdl_engine *engine, const struct sti_metadata_fsm *fs
     return STI_OK;
 }
 
-int mdl_engine_propose(struct mdl_engine *engine, struct sti_proposal *proposal,
-                       struct sti_err *err)
+int mdl_engine_propose(void *self, struct sti_proposal *proposal, struct sti_err *err)
 {
+    struct mdl_engine *engine = self;
     const struct sti_host *host = engine->host;
     bool post = false;
     int rc = STI_OK;
@@ -438,8 +441,7 @@ static int engine_begin(struct mdl_engine *engine, struct sti_err *err)
 
 static void commit_run(struct sti_task *task)
 {
-    struct mdl_engine *engine =
-        (struct mdl_engine *)(void *)((char *)task - offsetof(struct mdl_engine, commit_task));
+    struct mdl_engine *engine = STI_CONTAINER_OF(task, struct mdl_engine, commit_task);
     const struct sti_host *host = engine->host;
     struct sti_err err;
     sti_err_clear(&err);
@@ -473,8 +475,9 @@ static void commit_run(struct sti_task *task)
     }
 }
 
-bool mdl_engine_is_leader(struct mdl_engine *engine, uint64_t *term, int32_t *leader_id)
+bool mdl_engine_is_leader(void *self, uint64_t *term, int32_t *leader_id)
 {
+    struct mdl_engine *engine = self;
     pthread_mutex_lock(&engine->mu);
     bool open = engine->state == ENGINE_OPEN || engine->state == ENGINE_BROKEN;
     pthread_mutex_unlock(&engine->mu);
@@ -488,22 +491,22 @@ bool mdl_engine_is_leader(struct mdl_engine *engine, uint64_t *term, int32_t *le
 }
 
 /* Notes are files of their own, which the strand never touches. */
-int mdl_engine_note_put(struct mdl_engine *engine, const char *name, const void *data, size_t len,
+int mdl_engine_note_put(void *self, const char *name, const void *data, size_t len,
                         struct sti_err *err)
 {
+    struct mdl_engine *engine = self;
     return mdc_note_write(engine->store.dir_fd, engine->store.path, name, data, len, err);
 }
 
-int mdl_engine_note_get(struct mdl_engine *engine, const char *name, void **data, size_t *len,
-                        struct sti_err *err)
+int mdl_engine_note_get(void *self, const char *name, void **data, size_t *len, struct sti_err *err)
 {
+    struct mdl_engine *engine = self;
     return mdc_note_read(engine->store.dir_fd, engine->store.path, name, data, len, err);
 }
 
 static void last_run(struct sti_task *task)
 {
-    struct mdl_engine *engine =
-        (struct mdl_engine *)(void *)((char *)task - offsetof(struct mdl_engine, last_task));
+    struct mdl_engine *engine = STI_CONTAINER_OF(task, struct mdl_engine, last_task);
     engine->host->strand_fini(engine->host->ctx, &engine->strand);
     pthread_mutex_lock(&engine->mu);
     engine->strand_gone = true;
@@ -511,8 +514,9 @@ static void last_run(struct sti_task *task)
     pthread_mutex_unlock(&engine->mu);
 }
 
-void mdl_engine_close(struct mdl_engine *engine)
+void mdl_engine_close(void *self)
 {
+    struct mdl_engine *engine = self;
     const struct sti_host *host = engine->host;
     pthread_mutex_lock(&engine->mu);
     bool was_open = engine->state == ENGINE_OPEN || engine->state == ENGINE_BROKEN;

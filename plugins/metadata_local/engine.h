@@ -35,20 +35,19 @@ struct mdl_conf {
 int mdl_engine_new(struct mdl_engine **out, const struct sti_host *host,
                    const struct mdl_conf *conf, struct sti_err *err);
 /* Closed engines only. */
-void mdl_engine_free(struct mdl_engine *engine);
+void mdl_engine_free(void *self);
 
 /* As the slots of struct sti_metadata. open: STI_E_PRECONDITION when it was opened before.
  * propose: STI_E_THROTTLED when proposals_max of them wait; STI_E_INVALID_ARGUMENT for an empty
  * command. close must not be called on an executor thread: it waits for the strand. */
-int mdl_engine_open(struct mdl_engine *engine, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
+int mdl_engine_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
                     struct sti_err *err);
-int mdl_engine_propose(struct mdl_engine *engine, struct sti_proposal *proposal,
-                       struct sti_err *err);
-bool mdl_engine_is_leader(struct mdl_engine *engine, uint64_t *term, int32_t *leader_id);
-int mdl_engine_note_put(struct mdl_engine *engine, const char *name, const void *data, size_t len,
+int mdl_engine_propose(void *self, struct sti_proposal *proposal, struct sti_err *err);
+bool mdl_engine_is_leader(void *self, uint64_t *term, int32_t *leader_id);
+int mdl_engine_note_put(void *self, const char *name, const void *data, size_t len,
                         struct sti_err *err);
-int mdl_engine_note_get(struct mdl_engine *engine, const char *name, void **data, size_t *len,
+int mdl_engine_note_get(void *self, const char *name, void **data, size_t *len,
                         struct sti_err *err);
-void mdl_engine_close(struct mdl_engine *engine);
+void mdl_engine_close(void *self);
 
 #endif /* MDL_ENGINE_H */

@@ -4,50 +4,17 @@
 #include "engine.h"
 #include "lib/base/option_row.h"
 
-static int local_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
-                      struct sti_err *err)
-{
-    return mdl_engine_open(self, fsm, fsm_ctx, err);
-}
-
-static int local_propose(void *self, struct sti_proposal *proposal, struct sti_err *err)
-{
-    return mdl_engine_propose(self, proposal, err);
-}
-
-static bool local_is_leader(void *self, uint64_t *term, int32_t *leader_id)
-{
-    return mdl_engine_is_leader(self, term, leader_id);
-}
-
-static void local_close(void *self)
-{
-    mdl_engine_close(self);
-}
-
-static int local_note_put(void *self, const char *name, const void *data, size_t len,
-                          struct sti_err *err)
-{
-    return mdl_engine_note_put(self, name, data, len, err);
-}
-
-static int local_note_get(void *self, const char *name, void **data, size_t *len,
-                          struct sti_err *err)
-{
-    return mdl_engine_note_get(self, name, data, len, err);
-}
-
 static const struct sti_metadata local_metadata = {
     .iface = {.struct_size = sizeof(struct sti_metadata),
               .major = STI_METADATA_MAJOR,
               .minor = STI_METADATA_MINOR,
               .id = STI_METADATA_ID},
-    .open = local_open,
-    .propose = local_propose,
-    .is_leader = local_is_leader,
-    .close = local_close,
-    .note_put = local_note_put,
-    .note_get = local_note_get};
+    .open = mdl_engine_open,
+    .propose = mdl_engine_propose,
+    .is_leader = mdl_engine_is_leader,
+    .close = mdl_engine_close,
+    .note_put = mdl_engine_note_put,
+    .note_get = mdl_engine_note_get};
 
 static int local_create(const struct sti_host *host, const void *conf, void **self,
                         struct sti_err *err)
@@ -74,11 +41,6 @@ static int local_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     return STI_OK;
 }
 
-static void local_destroy(void *self)
-{
-    mdl_engine_free(self);
-}
-
 #define CONF struct mdl_conf
 static const struct sti_option *const local_options[] = {
     OPTION_INT(CONF, "snapshot_log_bytes", snapshot_log_bytes, "1M", 4096, INT64_C(1) << 32,
@@ -101,7 +63,7 @@ static const struct sti_lifecycle local_life = {.struct_size = sizeof(struct sti
                                                 .create = local_create,
                                                 .start = local_start,
                                                 .stop = local_stop,
-                                                .destroy = local_destroy};
+                                                .destroy = mdl_engine_free};
 
 STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
