@@ -38,7 +38,7 @@ uint64_t mra_new_raft_id(const struct sti_host *host)
 static int begin(struct mra *mra, const char *cluster_id, bool founds, struct sti_err *err)
 {
     const struct sti_host *host = mra->host;
-    struct mra_records records = {0};
+    struct mra_records records = {.bytes = MRA_BUFFER};
     uint64_t raft_id = mra_new_raft_id(host);
     bool uncertain;
     if (founds) {
@@ -50,7 +50,7 @@ static int begin(struct mra *mra, const char *cluster_id, bool founds, struct st
     if (rc == STI_OK) {
         rc = host->cluster_join(host->ctx, cluster_id, err);
     }
-    mra_out_fini(&records.bytes);
+    mra_buffer_fini(&records.bytes);
     return rc;
 }
 
@@ -61,8 +61,7 @@ int mra_form_alone(struct mra *mra, const char *cluster_id, struct sti_err *err)
 
 static void begun(struct mra *mra, struct mra_event *event)
 {
-    struct beginning *beginning =
-        (struct beginning *)(void *)((char *)event - offsetof(struct beginning, event));
+    struct beginning *beginning = STI_CONTAINER_OF(event, struct beginning, event);
     const struct sti_host *host = mra->host;
     if (beginning->status == STI_OK && !mra->closing) {
         beginning->status = mra_run(mra, &beginning->err);
@@ -195,23 +194,23 @@ static void keep_member(struct mra *mra, uint64_t now_us)
         return;
     }
     mra->join_us = now_us + JOIN_AGAIN_US;
-    struct mra_out out = {0};
+    struct buffer out = MRA_BUFFER;
     mra_card_put(&out, &mra->self);
     if ((member != NULL && !alone) || mra_leads(mra)) {
         mra_propose_own(mra, MRA_JOIN, out.data, out.len);
-        mra_out_fini(&out);
+        mra_buffer_fini(&out);
         return;
     }
     for (struct mra_link *link = mra->links; link != NULL; link = link->next) {
         if (link->state == STI_PEER_UP && link->greeted && link->card.raft_id != 0 &&
             link->card.raft_id != mra->self.raft_id) {
-            struct mra_out copy = {0};
-            mra_put(&copy, out.data, out.len);
+            struct buffer copy = MRA_BUFFER;
+            buffer_put(&copy, out.data, out.len);
             (void)mra_call(mra, link, "join", &copy, mra_alloc(sizeof(struct mra_call)),
                            asked_to_join);
         }
     }
-    mra_out_fini(&out);
+    mra_buffer_fini(&out);
     /* Whoever was asked may be no member itself yet. */
     mra->join_us = now_us + (now_us < mra->soon_us ? MRA_SOON_US : JOIN_AGAIN_US);
     mra->step_us = mra->join_us < mra->step_us ? mra->join_us : mra->step_us;

@@ -71,13 +71,13 @@ static void committed(struct raft_apply *req, int status, void *result)
     raft_free(appended);
 }
 
-int mra_append(struct mra *mra, struct mra_out *entry)
+int mra_append(struct mra *mra, struct buffer *entry)
 {
     struct appended *appended = mra_alloc(sizeof *appended);
     struct raft_buffer buf = {.base = entry->data, .len = entry->len};
     appended->mra = mra;
     appended->begun_us = sti_now_us(mra->host);
-    *entry = (struct mra_out){0};
+    *entry = MRA_BUFFER;
     int rv = raft_apply(&mra->raft, &appended->req, &buf, 1, committed);
     if (rv != 0) {
         raft_free(buf.base);
@@ -91,11 +91,11 @@ int mra_append(struct mra *mra, struct mra_out *entry)
  * what they sent to the old one is decided. */
 static void propose_lead(struct mra *mra, uint64_t term)
 {
-    struct mra_out entry = {0}, id = {0};
-    mra_put64(&id, mra->self.raft_id);
+    struct buffer entry = MRA_BUFFER, id = MRA_BUFFER;
+    buffer_put64(&id, mra->self.raft_id);
     mra_entry_put(&entry, term, 0, 1);
     mra_item_put(&entry, MRA_LEAD, 0, id.data, id.len);
-    mra_out_fini(&id);
+    mra_buffer_fini(&id);
     if (mra_append(mra, &entry) == STI_OK) {
         mra->lead_term = term;
     }
@@ -178,7 +178,7 @@ static void arm(struct mra *mra)
 
 static void on_timer(struct sti_task *task)
 {
-    struct mra *mra = (struct mra *)(void *)((char *)task - offsetof(struct mra, timer.task));
+    struct mra *mra = STI_CONTAINER_OF(task, struct mra, timer.task);
     uint64_t now_us = sti_now_us(mra->host);
     mra->armed = false;
     if (!mra->closing) {
@@ -443,12 +443,12 @@ void mra_resign(struct mra *mra)
 static void remove_run(struct mra *mra, struct mra_event *event)
 {
     struct request *request = (struct request *)(void *)event;
-    struct mra_out out = {0};
-    mra_put64(&out, request->raft_id);
+    struct buffer out = MRA_BUFFER;
+    buffer_put64(&out, request->raft_id);
     if (!mra->closing) {
         mra_propose_own(mra, MRA_LEAVE, out.data, out.len);
     }
-    mra_out_fini(&out);
+    mra_buffer_fini(&out);
     free(request);
 }
 
@@ -497,7 +497,7 @@ int mra_remove(struct mra *mra, int32_t node_id, struct sti_err *err)
 
 static void raft_closed(struct raft *raft)
 {
-    struct mra *mra = (struct mra *)(void *)((char *)raft - offsetof(struct mra, raft));
+    struct mra *mra = STI_CONTAINER_OF(raft, struct mra, raft);
     mra->running = false;
     pthread_mutex_lock(&mra->mu);
     mra->ended = true;
@@ -524,7 +524,7 @@ static void close_run(struct mra *mra, struct mra_event *event)
 
 static void last_run(struct sti_task *task)
 {
-    struct mra *mra = (struct mra *)(void *)((char *)task - offsetof(struct mra, last_task));
+    struct mra *mra = STI_CONTAINER_OF(task, struct mra, last_task);
     mra->host->strand_fini(mra->host->ctx, &mra->disk);
     mra_leave(mra);
 }
@@ -629,6 +629,7 @@ int mra_new(struct mra **out, const struct sti_host *host, const struct mra_conf
     mra->host = host;
     mra->conf = conf;
     mra->leader = -1;
+    mra->parts = MRA_BUFFER;
     mra->journal = (struct mra_journal){.dir_fd = -1, .log = {.fd = -1}};
     mra->timer.task.run = on_timer;
     mra->last_task.run = last_run;
@@ -643,7 +644,7 @@ void mra_free(struct mra *mra)
 {
     mra_members_fini(&mra->members);
     mra_members_fini(&mra->view);
-    mra_out_fini(&mra->parts);
+    mra_buffer_fini(&mra->parts);
     (void)pthread_cond_destroy(&mra->changed);
     (void)pthread_mutex_destroy(&mra->mu);
     free(mra);

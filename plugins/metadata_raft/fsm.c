@@ -69,30 +69,30 @@ static void tell_recovered(struct mra *mra)
     }
 }
 
-static void apply_own(struct mra *mra, enum mra_item_kind kind, struct mra_in *in, uint64_t term)
+static void apply_own(struct mra *mra, enum mra_item_kind kind, struct cursor *in, uint64_t term)
 {
     struct mra_card card;
     struct mra_member *member;
     switch (kind) {
     case MRA_LEAD:
-        if (mra_get64(in) == mra->self.raft_id) {
+        if (cursor_get64(in) == mra->self.raft_id) {
             mra->ready_term = term;
         }
         return;
     case MRA_JOIN:
         mra_card_get(in, &card);
-        if (!in->bad) {
+        if (!in->failed) {
             mra_members_join(&mra->members, &card);
         }
         break;
     case MRA_LEAVE:
-        member = mra_member_of(&mra->members, mra_get64(in));
+        member = mra_member_of(&mra->members, cursor_get64(in));
         if (member != NULL) {
             member->leaving = true;
         }
         break;
     case MRA_FORGET:
-        mra_members_forget(&mra->members, mra_get64(in));
+        mra_members_forget(&mra->members, cursor_get64(in));
         break;
     case MRA_ALONE:
         mra_card_get(in, &card);
@@ -110,12 +110,12 @@ static void apply_own(struct mra *mra, enum mra_item_kind kind, struct mra_in *i
     mra_publish(mra);
 }
 
-static void apply_item(struct mra *mra, struct mra_in *in, uint64_t term, uint64_t session)
+static void apply_item(struct mra *mra, struct cursor *in, uint64_t term, uint64_t session)
 {
-    enum mra_item_kind kind = (enum mra_item_kind)mra_get8(in);
-    uint64_t number = mra_get64(in);
-    size_t len = mra_get32(in);
-    const uint8_t *data = mra_get(in, len);
+    enum mra_item_kind kind = (enum mra_item_kind)cursor_get8(in);
+    uint64_t number = cursor_get64(in);
+    size_t len = cursor_get32(in);
+    const uint8_t *data = cursor_get_bytes(in, len);
     struct sti_err err;
     int verdict = STI_OK;
     if (data == NULL) {
@@ -123,7 +123,7 @@ static void apply_item(struct mra *mra, struct mra_in *in, uint64_t term, uint64
     }
     sti_err_clear(&err);
     if (kind != MRA_COMMAND) {
-        struct mra_in own = {.data = data, .left = len};
+        struct cursor own = cursor_of_bytes(data, len);
         apply_own(mra, kind, &own, term);
     } else if (mra->fsm->apply(mra->fsm_ctx, ++mra->index, data, len, &verdict, &err) != STI_OK) {
         die(mra, "the broker could not apply a command of the cluster", &err);
@@ -136,19 +136,19 @@ static void apply_item(struct mra *mra, struct mra_in *in, uint64_t term, uint64
 static int machine_apply(struct raft_fsm *machine, const struct raft_buffer *buf, void **result)
 {
     struct mra *mra = mra_of(machine);
-    struct mra_in in = {.data = buf->base, .left = buf->len};
-    uint8_t version = mra_get8(&in);
-    uint64_t term = mra_get64(&in), session = mra_get64(&in);
-    uint32_t count = mra_get32(&in);
+    struct cursor in = cursor_of_bytes(buf->base, buf->len);
+    uint8_t version = cursor_get8(&in);
+    uint64_t term = cursor_get64(&in), session = cursor_get64(&in);
+    uint32_t count = cursor_get32(&in);
     *result = NULL;
     if (term > mra->applied_term) {
         mra->applied_term = term;
         mra_proposals_term(mra, term);
     }
-    for (uint32_t i = 0; i < count && !in.bad; i++) {
+    for (uint32_t i = 0; i < count && !in.failed; i++) {
         apply_item(mra, &in, term, session);
     }
-    if (in.bad || version != 1) {
+    if (in.failed || version != 1) {
         struct sti_err err;
         (void)sti_err_set(&err, STI_E_DATA_LOSS, "an entry of version %u is malformed", version);
         die(mra, "an entry of the cluster's log cannot be read", &err);
@@ -167,16 +167,16 @@ static int machine_apply(struct raft_fsm *machine, const struct raft_buffer *buf
 static int sink_write(void *ctx, const void *data, size_t len, struct sti_err *err)
 {
     (void)err;
-    mra_put(ctx, data, len);
+    buffer_put(ctx, data, len);
     return STI_OK;
 }
 
-void mra_state_put(struct mra_out *out, uint64_t index, uint64_t term,
+void mra_state_put(struct buffer *out, uint64_t index, uint64_t term,
                    const struct mra_members *members)
 {
-    mra_put8(out, SNAPSHOT_VERSION);
-    mra_put64(out, index);
-    mra_put64(out, term);
+    buffer_put8(out, SNAPSHOT_VERSION);
+    buffer_put64(out, index);
+    buffer_put64(out, term);
     mra_members_put(members, out);
 }
 
@@ -193,7 +193,7 @@ static int machine_snapshot(struct raft_fsm *machine, struct raft_buffer **bufs,
 {
     struct mra *mra = mra_of(machine);
     const struct sti_host *host = mra->host;
-    struct mra_out out = {0};
+    struct buffer out = MRA_BUFFER;
     const struct sti_metadata_sink sink = {.write = sink_write, .ctx = &out};
     struct sti_err err;
     uint64_t now_us = sti_now_us(host);
@@ -212,7 +212,7 @@ static int machine_snapshot(struct raft_fsm *machine, struct raft_buffer **bufs,
         sti_log(host, STI_LOG_WARN, "metadata_snapshot_failed",
                 "no snapshot of the cluster could be stored; the log keeps growing",
                 STI_F_STR("cause", err.msg));
-        mra_out_fini(&out);
+        mra_buffer_fini(&out);
         return RAFT_INVALID;
     }
     raft_set_snapshot_trailing(&mra->raft, trailing(mra));
@@ -228,16 +228,16 @@ static int machine_snapshot(struct raft_fsm *machine, struct raft_buffer **bufs,
 static int machine_restore(struct raft_fsm *machine, struct raft_buffer *buf)
 {
     struct mra *mra = mra_of(machine);
-    struct mra_in in = {.data = buf->base, .left = buf->len};
+    struct cursor in = cursor_of_bytes(buf->base, buf->len);
     struct sti_err err;
     sti_err_clear(&err);
-    uint8_t version = mra_get8(&in);
-    mra->index = mra_get64(&in);
-    mra->applied_term = mra_get64(&in);
+    uint8_t version = cursor_get8(&in);
+    mra->index = cursor_get64(&in);
+    mra->applied_term = cursor_get64(&in);
     mra_members_get(&mra->members, &in);
-    int rc = in.bad || version != SNAPSHOT_VERSION
+    int rc = in.failed || version != SNAPSHOT_VERSION
                  ? sti_err_set(&err, STI_E_UNSUPPORTED, "a snapshot of version %u", version)
-                 : mra->fsm->restore(mra->fsm_ctx, mra->index, in.data, in.left, &err);
+                 : mra->fsm->restore(mra->fsm_ctx, mra->index, in.at, in.left, &err);
     if (rc != STI_OK && !mra->running) {
         mra->failure = err; /* open returns it */
         return RAFT_INVALID;

@@ -60,8 +60,8 @@ struct mra_card {
     char address[MRA_ADDRESS_MAX + 1];
 };
 
-void mra_card_put(struct mra_out *out, const struct mra_card *card);
-void mra_card_get(struct mra_in *in, struct mra_card *card);
+void mra_card_put(struct buffer *out, const struct mra_card *card);
+void mra_card_get(struct cursor *in, struct mra_card *card);
 
 /* A member of the cluster. Part of the replicated state. */
 struct mra_member {
@@ -196,7 +196,7 @@ struct mra {
     struct mra_event io_event, opened_event;
     struct sti_task last_task; /* of the disk strand */
     struct mra_proposals proposals;
-    struct mra_out parts; /* of a message that comes in several calls */
+    struct buffer parts; /* of a message that comes in several calls */
     uint64_t parts_from;
 
     pthread_mutex_t mu;
@@ -227,7 +227,7 @@ int mra_run(struct mra *mra, struct sti_err *err);
 bool mra_leads(struct mra *mra);
 /* Make an entry of the Raft log. Takes the bytes. @return STI_OK, STI_E_NOT_CONTROLLER,
  * STI_E_UNAVAILABLE */
-int mra_append(struct mra *mra, struct mra_out *entry);
+int mra_append(struct mra *mra, struct buffer *entry);
 int mra_new(struct mra **out, const struct sti_host *host, const struct mra_conf *conf,
             struct sti_err *err);
 void mra_free(struct mra *mra);
@@ -241,7 +241,7 @@ int mra_remove(struct mra *mra, int32_t node_id, struct sti_err *err);
 /* ---- fsm.c: entries are applied, snapshots written and read */
 void mra_machine_init(struct mra *mra);
 /* The part of a snapshot that stands before the broker's. */
-void mra_state_put(struct mra_out *out, uint64_t index, uint64_t term,
+void mra_state_put(struct buffer *out, uint64_t index, uint64_t term,
                    const struct mra_members *members);
 /* What others may ask for has changed. */
 void mra_publish(struct mra *mra);
@@ -255,11 +255,11 @@ void mra_links_step(struct mra *mra, uint64_t now_us);
 /* This node has become another: tell the others. */
 void mra_links_greet(struct mra *mra);
 /* Make a call with `out` as its request. @return false: nothing was sent, and the call is freed */
-bool mra_call(struct mra *mra, struct mra_link *link, const char *method, struct mra_out *out,
+bool mra_call(struct mra *mra, struct mra_link *link, const char *method, struct buffer *out,
               struct mra_call *call, void (*run)(struct mra *mra, struct mra_event *event));
 void mra_call_free(struct mra_call *call);
 struct mra_call *mra_call_of(struct mra_event *event);
-void mra_send(void *ctx, raft_id to, const struct mra_out *message);
+void mra_send(void *ctx, raft_id to, const struct buffer *message);
 int mra_serve(struct mra *mra, struct sti_err *err);
 
 /* ---- bootstrap.c */
@@ -279,8 +279,8 @@ struct mra_member *mra_member_of(const struct mra_members *members, uint64_t raf
 bool mra_is_forgotten(const struct mra_members *members, uint64_t raft_id);
 void mra_members_join(struct mra_members *members, const struct mra_card *card);
 void mra_members_forget(struct mra_members *members, uint64_t raft_id);
-void mra_members_put(const struct mra_members *members, struct mra_out *out);
-void mra_members_get(struct mra_members *members, struct mra_in *in);
+void mra_members_put(const struct mra_members *members, struct buffer *out);
+void mra_members_get(struct mra_members *members, struct cursor *in);
 void mra_members_copy(struct mra_members *to, const struct mra_members *from);
 void mra_members_fini(struct mra_members *members);
 
@@ -307,11 +307,11 @@ void mra_proposals_step(struct mra *mra, uint64_t now_us);
 /* Answer all that is left. */
 void mra_proposals_end(struct mra *mra);
 /* Entries from another node. @return what to answer */
-int mra_proposals_take(struct mra *mra, struct mra_in *in);
+int mra_proposals_take(struct mra *mra, struct cursor *in);
 
 /* The head of an entry, which items follow. */
-void mra_entry_put(struct mra_out *out, uint64_t term, uint64_t session, uint32_t count);
-void mra_item_put(struct mra_out *out, enum mra_item_kind kind, uint64_t number, const void *data,
+void mra_entry_put(struct buffer *out, uint64_t term, uint64_t session, uint32_t count);
+void mra_item_put(struct buffer *out, enum mra_item_kind kind, uint64_t number, const void *data,
                   size_t len);
 
 #endif /* STREAMIT_METADATA_RAFT_INTERNAL_H */

@@ -36,7 +36,7 @@ struct mra_held {
     struct mra_held *next;
     raft_id to;
     uint64_t vote;
-    struct mra_out message;
+    struct buffer message;
 };
 
 static struct mra_io *io_of(const struct raft_io *base)
@@ -60,6 +60,7 @@ static struct mra_op *op_add(struct mra_io *io, enum op_kind kind)
 {
     struct mra_op *op = mra_alloc(sizeof *op);
     op->kind = kind;
+    op->records.bytes = MRA_BUFFER;
     *(io->waiting == NULL ? &io->waiting : &io->last->next) = op;
     io->last = op;
     return op;
@@ -75,10 +76,7 @@ static void op_request(struct mra_op *op, void *req, void (*callback)(void))
 {
     if (op->request_count == op->request_capacity) {
         op->request_capacity = 2 * op->request_capacity + 4;
-        op->requests = raft_realloc(op->requests, op->request_capacity * sizeof *op->requests);
-        if (op->requests == NULL) {
-            abort();
-        }
+        op->requests = mra_realloc(op->requests, op->request_capacity * sizeof *op->requests);
     }
     op->requests[op->request_count++] = (struct request){.req = req, .callback = callback};
 }
@@ -98,28 +96,28 @@ static void vote_write(struct mra_io *io)
 static int snapshot_fill(void *ctx, const struct sti_metadata_sink *sink, struct sti_err *err)
 {
     const struct raft_snapshot *s = ctx;
-    struct mra_out head = {0};
+    struct buffer head = MRA_BUFFER;
     struct raft_buffer conf;
     if (raft_configuration_encode(&s->configuration, &conf) != 0) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a snapshot");
     }
-    mra_put64(&head, s->term);
-    mra_put64(&head, s->configuration_index);
-    mra_put32(&head, (uint32_t)conf.len);
-    mra_put(&head, conf.base, conf.len);
+    buffer_put64(&head, s->term);
+    buffer_put64(&head, s->configuration_index);
+    buffer_put32(&head, (uint32_t)conf.len);
+    buffer_put(&head, conf.base, conf.len);
     int rc = sink->write(sink->ctx, head.data, head.len, err);
     for (unsigned i = 0; rc == STI_OK && i < s->n_bufs; i++) {
         rc = sink->write(sink->ctx, s->bufs[i].base, s->bufs[i].len, err);
     }
     raft_free(conf.base);
-    mra_out_fini(&head);
+    mra_buffer_fini(&head);
     return rc;
 }
 
 /* On the disk strand. */
 static void op_run(struct sti_task *task)
 {
-    struct mra_io *io = (struct mra_io *)(void *)((char *)task - offsetof(struct mra_io, task));
+    struct mra_io *io = STI_CONTAINER_OF(task, struct mra_io, task);
     struct mra_op *op = io->current;
     const struct raft_snapshot *s = op->snapshot;
     bool uncertain = false;
@@ -150,8 +148,7 @@ static void op_run(struct sti_task *task)
 
 static void op_retry(struct sti_task *task)
 {
-    struct mra_io *io =
-        (struct mra_io *)(void *)((char *)task - offsetof(struct mra_io, retry.task));
+    struct mra_io *io = STI_CONTAINER_OF(task, struct mra_io, retry.task);
     op_run(&io->task);
 }
 
@@ -169,22 +166,23 @@ void mra_io_start(struct mra_io *io)
  * @return NULL: it is malformed */
 static struct raft_snapshot *snapshot_parse(const uint8_t *file, uint64_t len, uint64_t index)
 {
-    struct mra_in in = {.data = file + MDC_SNAPSHOT_HEADER_LEN,
-                        .left = (size_t)len - MDC_SNAPSHOT_HEADER_LEN};
+    struct cursor in =
+        cursor_of_bytes(file + MDC_SNAPSHOT_HEADER_LEN, (size_t)len - MDC_SNAPSHOT_HEADER_LEN);
     struct raft_snapshot *s = mra_alloc(sizeof *s);
     s->index = index;
-    s->term = mra_get64(&in);
-    s->configuration_index = mra_get64(&in);
-    size_t conf_len = mra_get32(&in);
-    struct raft_buffer conf = {.base = (void *)(uintptr_t)mra_get(&in, conf_len), .len = conf_len};
-    if (in.bad || raft_configuration_decode(&conf, &s->configuration) != 0) {
+    s->term = cursor_get64(&in);
+    s->configuration_index = cursor_get64(&in);
+    size_t conf_len = cursor_get32(&in);
+    struct raft_buffer conf = {.base = (void *)(uintptr_t)cursor_get_bytes(&in, conf_len),
+                               .len = conf_len};
+    if (in.failed || raft_configuration_decode(&conf, &s->configuration) != 0) {
         raft_free(s);
         return NULL;
     }
     s->n_bufs = 1;
     s->bufs = mra_alloc(sizeof *s->bufs);
     s->bufs[0] = (struct raft_buffer){.base = mra_alloc(in.left), .len = in.left};
-    memcpy(s->bufs[0].base, in.data, in.left);
+    memcpy(s->bufs[0].base, in.at, in.left);
     return s;
 }
 
@@ -207,7 +205,7 @@ static void op_finish(struct mra_io *io, struct mra_op *op, int status)
         ((raft_io_snapshot_get_cb)op->requests[0].callback)(op->requests[0].req, s, 0);
     }
     raft_free(op->requests);
-    mra_out_fini(&op->records.bytes);
+    mra_buffer_fini(&op->records.bytes);
     free(op->file);
     raft_free(op);
 }
@@ -235,7 +233,7 @@ static void release_held(struct mra_io *io)
             io->held_end = &io->held;
         }
         io->send(io->ctx, held->to, &held->message);
-        mra_out_fini(&held->message);
+        mra_buffer_fini(&held->message);
         raft_free(held);
     }
 }
@@ -417,11 +415,11 @@ static int io_send(struct raft_io *base, struct raft_io_send *req,
     struct mra_io *io = io_of(base);
     vote_write(io);
     if (message->server_id != io->id) { /* else the answer to mra_io_tick */
-        struct mra_out out = {0};
+        struct buffer out = MRA_BUFFER;
         mra_message_put(io, message, &out);
         if (io->votes_kept >= io->votes_queued) {
             io->send(io->ctx, message->server_id, &out);
-            mra_out_fini(&out);
+            mra_buffer_fini(&out);
         } else {
             struct mra_held *held = mra_alloc(sizeof *held);
             *held = (struct mra_held){
@@ -574,8 +572,7 @@ void mra_io_fire(struct raft *raft)
     void **queue = raft->legacy.requests;
     while (queue[0] != (void *)queue) {
         void **at = queue[0], **next = at[0], **prev = at[1];
-        struct raft_apply *req =
-            (struct raft_apply *)(void *)((char *)at - offsetof(struct raft_apply, queue));
+        struct raft_apply *req = STI_CONTAINER_OF(at, struct raft_apply, queue);
         prev[0] = next;
         next[1] = prev;
         if (req->type == RAFT_COMMAND) {

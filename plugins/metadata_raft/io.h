@@ -22,6 +22,7 @@
 #include <raft.h>
 
 #include "journal.h"
+#include "streamit/engine.h"
 
 #if !defined(RAFT_VERSION_NUMBER) || RAFT_VERSION_NUMBER < 2201
 #error "C-Raft before 0.22.1 loses data in clusters: install libraft-dev from bookworm-backports"
@@ -37,7 +38,7 @@ struct mra_io {
     struct sti_strand *disk;
     struct mra_found *found; /* until raft_start has returned */
     /* Send a message to a member, or drop it. */
-    void (*send)(void *ctx, raft_id to, const struct mra_out *message);
+    void (*send)(void *ctx, raft_id to, const struct buffer *message);
     /* An operation has ended: call mra_io_done as an urgent task. Any thread. */
     void (*done)(void *ctx);
     void *ctx;
@@ -84,6 +85,6 @@ void mra_io_start(struct mra_io *io);
 void mra_io_done(struct mra_io *io);
 
 /* message.c */
-void mra_message_put(struct mra_io *io, const struct raft_message *message, struct mra_out *out);
+void mra_message_put(struct mra_io *io, const struct raft_message *message, struct buffer *out);
 
 #endif /* MRA_IO_H */

@@ -5,8 +5,10 @@
 #include <raft.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
+#include "lib/base/encoding.h"
 #include "lib/metadata_log/file.h"
 #include "lib/metadata_log/folder.h"
 #include "streamit/fault.h"
@@ -19,29 +21,29 @@ enum { RECORD_OVERHEAD = 18 }; /* of an entry */
 
 static void record_member(struct mra_records *records, const char *cluster_id, uint64_t raft_id)
 {
-    mra_put32(&records->bytes, 1 + STI_CLUSTER_ID_LEN + 8);
-    mra_put8(&records->bytes, RECORD_MEMBER);
-    mra_put(&records->bytes, cluster_id, STI_CLUSTER_ID_LEN);
-    mra_put64(&records->bytes, raft_id);
+    buffer_put32(&records->bytes, 1 + STI_CLUSTER_ID_LEN + 8);
+    buffer_put8(&records->bytes, RECORD_MEMBER);
+    buffer_put(&records->bytes, cluster_id, STI_CLUSTER_ID_LEN);
+    buffer_put64(&records->bytes, raft_id);
 }
 
 void mra_record_vote(struct mra_records *records, uint64_t term, uint64_t vote)
 {
-    mra_put32(&records->bytes, 1 + 8 + 8);
-    mra_put8(&records->bytes, RECORD_VOTE);
-    mra_put64(&records->bytes, term);
-    mra_put64(&records->bytes, vote);
+    buffer_put32(&records->bytes, 1 + 8 + 8);
+    buffer_put8(&records->bytes, RECORD_VOTE);
+    buffer_put64(&records->bytes, term);
+    buffer_put64(&records->bytes, vote);
 }
 
 void mra_record_entry(struct mra_records *records, uint64_t index, uint64_t term, int type,
                       const void *data, size_t len)
 {
-    mra_put32(&records->bytes, (uint32_t)(RECORD_OVERHEAD + len));
-    mra_put8(&records->bytes, RECORD_ENTRY);
-    mra_put8(&records->bytes, (uint8_t)type);
-    mra_put64(&records->bytes, index);
-    mra_put64(&records->bytes, term);
-    mra_put(&records->bytes, data, len);
+    buffer_put32(&records->bytes, (uint32_t)(RECORD_OVERHEAD + len));
+    buffer_put8(&records->bytes, RECORD_ENTRY);
+    buffer_put8(&records->bytes, (uint8_t)type);
+    buffer_put64(&records->bytes, index);
+    buffer_put64(&records->bytes, term);
+    buffer_put(&records->bytes, data, len);
 }
 
 void mra_record_only_voter(struct mra_records *records, uint64_t index, uint64_t term,
@@ -63,9 +65,9 @@ void mra_record_only_voter(struct mra_records *records, uint64_t index, uint64_t
 
 static void record_reset(struct mra_records *records, uint64_t next)
 {
-    mra_put32(&records->bytes, 1 + 8);
-    mra_put8(&records->bytes, RECORD_RESET);
-    mra_put64(&records->bytes, next);
+    buffer_put32(&records->bytes, 1 + 8);
+    buffer_put8(&records->bytes, RECORD_RESET);
+    buffer_put64(&records->bytes, next);
 }
 
 /* ---- what is found -------------------------------------------------------------------------- */
@@ -73,17 +75,17 @@ static void record_reset(struct mra_records *records, uint64_t next)
 void mra_found_fini(struct mra_found *found)
 {
     raft_free(found->entries);
-    mra_out_fini(&found->bytes);
+    mra_buffer_fini(&found->bytes);
     free(found->snapshot);
-    *found = (struct mra_found){0};
+    *found = (struct mra_found){.bytes = MRA_BUFFER};
 }
 
 /* @return NULL, or what is wrong with the entry */
-static const char *found_entry(struct mra_found *found, struct mra_in *in)
+static const char *found_entry(struct mra_found *found, struct cursor *in)
 {
-    int type = mra_get8(in);
-    uint64_t index = mra_get64(in), term = mra_get64(in);
-    if (in->bad || index == 0 || term == 0) {
+    int type = cursor_get8(in);
+    uint64_t index = cursor_get64(in), term = cursor_get64(in);
+    if (in->failed || index == 0 || term == 0) {
         return "a record of an entry is malformed";
     }
     if (found->count == 0 || index < found->first) {
@@ -105,38 +107,34 @@ static const char *found_entry(struct mra_found *found, struct mra_in *in)
     }
     found->entries[found->count++] =
         (struct mra_kept){.term = term, .at = found->bytes.len, .len = in->left, .type = type};
-    mra_put(&found->bytes, in->data, in->left);
+    buffer_put(&found->bytes, in->at, in->left);
     return NULL;
 }
 
 /* Take a record into account. @return NULL, or what is wrong with it */
 static const char *found_record(struct mra_found *found, const uint8_t *record, size_t len)
 {
-    struct mra_in in = {.data = record, .left = len};
-    const uint8_t *id;
-    switch (mra_get8(&in)) {
+    struct cursor in = cursor_of_bytes(record, len);
+    switch (cursor_get8(&in)) {
     case RECORD_MEMBER:
-        id = mra_get(&in, STI_CLUSTER_ID_LEN);
-        if (id != NULL) {
-            memcpy(found->cluster_id, id, STI_CLUSTER_ID_LEN);
-        }
-        found->raft_id = mra_get64(&in);
+        (void)cursor_copy(&in, found->cluster_id, STI_CLUSTER_ID_LEN);
+        found->raft_id = cursor_get64(&in);
         break;
     case RECORD_VOTE:
-        found->term = mra_get64(&in);
-        found->vote = mra_get64(&in);
+        found->term = cursor_get64(&in);
+        found->vote = cursor_get64(&in);
         break;
     case RECORD_ENTRY:
         return found_entry(found, &in);
     case RECORD_RESET:
-        (void)mra_get64(&in);
+        (void)cursor_get64(&in);
         found->count = 0;
         found->bytes.len = 0;
         break;
     default:
         return "a record of an unknown kind, perhaps of a newer version";
     }
-    return in.bad ? "a record is malformed" : NULL;
+    return in.failed ? "a record is malformed" : NULL;
 }
 
 /* What later files begin with. */
@@ -145,10 +143,10 @@ static void head_note(struct mra_journal *journal, const uint8_t *record, size_t
     if (record[0] == RECORD_MEMBER || record[0] == RECORD_VOTE) {
         (void)found_record(&journal->head, record, len);
     } else if (record[0] == RECORD_ENTRY) {
-        struct mra_in in = {.data = record + 2, .left = len - 2};
+
         struct mra_log_file *file = &journal->files[journal->file_count - 1];
-        uint64_t index = mra_get64(&in);
-        file->last = index > file->last ? index : file->last;
+        uint64_t index = load_be64(record + 2);
+        file->last = MAX(file->last, index);
     }
 }
 
@@ -159,15 +157,16 @@ static int write_all(struct mra_journal *journal, struct mra_records *records, b
 {
     struct mdc_command commands[MDC_GROUP_COUNT_MAX];
     while (records->written < records->bytes.len) {
-        struct mra_in in = {.data = records->bytes.data + records->written,
-                            .left = records->bytes.len - records->written};
+        struct cursor in = cursor_of_bytes(records->bytes.data + records->written,
+                                           records->bytes.len - records->written);
         size_t count = 0, bytes = 0, taken = 0;
         while (in.left > 0 && count < MDC_GROUP_COUNT_MAX) {
-            size_t len = mra_get32(&in);
+            size_t len = cursor_get32(&in);
             if (count > 0 && bytes + len > MDC_GROUP_BYTES_MAX) {
                 break;
             }
-            commands[count++] = (struct mdc_command){.data = mra_get(&in, len), .len = len};
+            commands[count++] =
+                (struct mdc_command){.data = cursor_get_bytes(&in, len), .len = len};
             bytes += len;
             taken += 4 + len;
         }
@@ -189,11 +188,11 @@ int mra_journal_write(struct mra_journal *journal, struct mra_records *records, 
     int rc = STI_OK;
     *uncertain = false;
     if (journal->log.end_index == journal->log.base && journal->head.raft_id != 0) {
-        struct mra_records head = {0};
+        struct mra_records head = {.bytes = MRA_BUFFER};
         record_member(&head, journal->head.cluster_id, journal->head.raft_id);
         mra_record_vote(&head, journal->head.term, journal->head.vote);
         rc = write_all(journal, &head, uncertain, err);
-        mra_out_fini(&head.bytes);
+        mra_buffer_fini(&head.bytes);
     }
     return rc == STI_OK ? write_all(journal, records, uncertain, err) : rc;
 }
@@ -217,17 +216,17 @@ static int files_add(struct mra_journal *journal, uint64_t base, struct sti_err 
 /* No entry counts that was written before. @param next  index of the next one */
 static int reset(struct mra_journal *journal, uint64_t next, bool *uncertain, struct sti_err *err)
 {
-    struct mra_records records = {0};
+    struct mra_records records = {.bytes = MRA_BUFFER};
     record_reset(&records, next);
     int rc = mra_journal_write(journal, &records, uncertain, err);
-    mra_out_fini(&records.bytes);
+    mra_buffer_fini(&records.bytes);
     return rc;
 }
 
 /* Go on in a new file, unless this one is. */
 static int roll(struct mra_journal *journal, bool *uncertain, struct sti_err *err)
 {
-    struct mra_records none = {0};
+    struct mra_records none = {.bytes = MRA_BUFFER};
     struct mdc_log log;
     uint64_t base = journal->log.end_index;
     if (base > journal->log.base) {
@@ -251,7 +250,7 @@ int mra_journal_begin(struct mra_journal *journal, const char *cluster_id, uint6
                       bool goes_on, struct mra_records *records, struct mra_found *found,
                       bool *uncertain, struct sti_err *err)
 {
-    struct mra_records all = {0};
+    struct mra_records all = {.bytes = MRA_BUFFER};
     int rc = STI_OK;
     *uncertain = false;
     if (journal->log.fd < 0) {
@@ -272,13 +271,13 @@ int mra_journal_begin(struct mra_journal *journal, const char *cluster_id, uint6
         record_reset(&all, 1); /* of an attempt that failed half-way */
         mra_found_fini(found);
     }
-    mra_put(&all.bytes, records->bytes.data, records->bytes.len);
+    buffer_put(&all.bytes, records->bytes.data, records->bytes.len);
     rc = mra_journal_write(journal, &all, uncertain, err);
-    for (struct mra_in in = {.data = all.bytes.data, .left = all.bytes.len}; in.left > 0;) {
-        size_t len = mra_get32(&in);
-        (void)found_record(found, mra_get(&in, len), len);
+    for (struct cursor in = cursor_of_bytes(all.bytes.data, all.bytes.len); in.left > 0;) {
+        size_t len = cursor_get32(&in);
+        (void)found_record(found, cursor_get_bytes(&in, len), len);
     }
-    mra_out_fini(&all.bytes);
+    mra_buffer_fini(&all.bytes);
     return rc;
 }
 
@@ -418,14 +417,14 @@ static int match(const struct mra_journal *journal, struct mra_found *found, boo
 static int recover(struct mra_journal *journal, const struct mdc_indexes *logs,
                    struct mra_found *found, struct sti_err *err)
 {
-    struct mra_records none = {0};
+    struct mra_records none = {.bytes = MRA_BUFFER};
     bool dropped = false, uncertain;
     int rc = mra_journal_read_snapshot(journal, &found->snapshot_index, &found->snapshot,
                                        &found->snapshot_len, err);
     if (rc == STI_OK && found->snapshot != NULL) {
-        struct mra_in in = {.data = found->snapshot + MDC_SNAPSHOT_HEADER_LEN,
-                            .left = (size_t)found->snapshot_len - MDC_SNAPSHOT_HEADER_LEN};
-        found->snapshot_term = mra_get64(&in);
+        struct cursor in = cursor_of_bytes(found->snapshot + MDC_SNAPSHOT_HEADER_LEN,
+                                           (size_t)found->snapshot_len - MDC_SNAPSHOT_HEADER_LEN);
+        found->snapshot_term = cursor_get64(&in);
         journal->snapshot_len = found->snapshot_len;
     }
     if (rc == STI_OK) {
@@ -450,7 +449,7 @@ int mra_journal_open(struct mra_journal *journal, const char *data_dir, const ch
                      uint64_t reserve_bytes, struct mra_found *found, struct sti_err *err)
 {
     struct mdc_listing listing = {0};
-    *found = (struct mra_found){0};
+    *found = (struct mra_found){.bytes = MRA_BUFFER};
     *journal = (struct mra_journal){.dir_fd = -1,
                                     .log = {.fd = -1},
                                     .reserve_bytes = reserve_bytes,

@@ -24,14 +24,15 @@
 #ifndef MRA_JOURNAL_H
 #define MRA_JOURNAL_H
 
-#include "bytes.h"
+#include "alloc.h"
+#include "lib/base/cursor.h"
 #include "lib/metadata_log/log.h"
 #include "lib/metadata_log/snapshot.h"
 #include "streamit/plugin.h"
 
 /* Records to write, each behind its length in 4 bytes. */
 struct mra_records {
-    struct mra_out bytes;
+    struct buffer bytes;
     size_t written; /* bytes of them that are durable */
 };
 
@@ -59,7 +60,7 @@ struct mra_found {
     uint64_t first; /* index of entries[0] */
     struct mra_kept *entries;
     size_t count, capacity;
-    struct mra_out bytes;
+    struct buffer bytes;
     uint64_t snapshot_index; /* 0: there is none */
     uint64_t snapshot_term;
     uint8_t *snapshot; /* the payload begins at MDC_SNAPSHOT_HEADER_LEN; free */

@@ -36,7 +36,7 @@ static const struct sti_peer *peer_of(const struct mra *mra)
 
 struct mra_call *mra_call_of(struct mra_event *event)
 {
-    return (struct mra_call *)(void *)((char *)event - offsetof(struct mra_call, event));
+    return STI_CONTAINER_OF(event, struct mra_call, event);
 }
 
 void mra_call_free(struct mra_call *call)
@@ -70,17 +70,14 @@ static void call_done(struct sti_peer_call *given, int status, const struct sti_
         mra_leave(mra);
         return;
     }
-    size_t len = (size_t)sti_slices_len(given->response, given->response_count), at = 0;
     call->status = status;
-    call->answer = len == 0 ? NULL : malloc(len);
-    if (len > 0 && call->answer == NULL) {
+    if (given->response_count > 0) {
+        call->answer = slices_join(given->response, given->response_count, &call->answer_len);
+    }
+    if (call->answer == NULL && call->answer_len > 0) {
         call->status = STI_E_NO_MEMORY;
+        call->answer_len = 0;
     }
-    for (uint32_t i = 0; call->answer != NULL && i < given->response_count; i++) {
-        memcpy(call->answer + at, given->response[i].data, (size_t)given->response[i].len);
-        at += (size_t)given->response[i].len;
-    }
-    call->answer_len = at;
     mra_post(mra, &call->event, call->event.run);
     mra_leave(mra);
 }
@@ -108,12 +105,12 @@ static bool call_slices(struct mra *mra, struct mra_link *link, const char *meth
     return false;
 }
 
-bool mra_call(struct mra *mra, struct mra_link *link, const char *method, struct mra_out *out,
+bool mra_call(struct mra *mra, struct mra_link *link, const char *method, struct buffer *out,
               struct mra_call *call, void (*run)(struct mra *mra, struct mra_event *event))
 {
     struct sti_slice slice = sti_slice_borrow(out->data, out->len);
     bool made = call_slices(mra, link, method, &slice, 1, call, run);
-    mra_out_fini(out);
+    mra_buffer_fini(out);
     return made;
 }
 
@@ -128,22 +125,22 @@ struct mra_link *mra_link_of(struct mra *mra, uint64_t raft_id)
 }
 
 /* C-Raft sends again what is lost. */
-void mra_send(void *ctx, raft_id to, const struct mra_out *message)
+void mra_send(void *ctx, raft_id to, const struct buffer *message)
 {
     struct mra *mra = ctx;
     struct mra_link *link = mra_link_of(mra, to);
     for (size_t at = 0, end = 0; link != NULL && end < message->len; at = end) {
-        struct mra_out head = {0};
+        struct buffer head = MRA_BUFFER;
         end = message->len - at > PART_BYTES ? at + PART_BYTES : message->len;
-        mra_put64(&head, mra->self.raft_id);
-        mra_put64(&head, to);
-        mra_put8(&head,
-                 (uint8_t)((at == 0 ? PART_FIRST : 0) | (end == message->len ? PART_LAST : 0)));
+        buffer_put64(&head, mra->self.raft_id);
+        buffer_put64(&head, to);
+        buffer_put8(&head,
+                    (uint8_t)((at == 0 ? PART_FIRST : 0) | (end == message->len ? PART_LAST : 0)));
         struct sti_slice slices[] = {sti_slice_borrow(head.data, head.len),
                                      sti_slice_borrow(message->data + at, end - at)};
         bool made =
             call_slices(mra, link, "message", slices, 2, mra_alloc(sizeof(struct mra_call)), NULL);
-        mra_out_fini(&head);
+        mra_buffer_fini(&head);
         if (!made) {
             return;
         }
@@ -182,24 +179,24 @@ static bool is_sender(struct mra *mra, int32_t sender, int32_t node_id, uint64_t
 }
 
 /* Read the sender's own card; any other is bad input. */
-static void card_get(struct mra *mra, int32_t sender, struct mra_in *in, struct mra_card *card)
+static void card_get(struct mra *mra, int32_t sender, struct cursor *in, struct mra_card *card)
 {
     mra_card_get(in, card);
-    in->bad = in->bad || !is_sender(mra, sender, card->node_id, card->raft_id);
+    in->failed = in->failed || !is_sender(mra, sender, card->node_id, card->raft_id);
 }
 
-static void on_message(struct mra *mra, int32_t sender, struct mra_in *in)
+static void on_message(struct mra *mra, int32_t sender, struct cursor *in)
 {
-    uint64_t from = mra_get64(in), to = mra_get64(in);
-    uint8_t parts = mra_get8(in);
-    if (in->bad || !mra->running || to != mra->self.raft_id) {
+    uint64_t from = cursor_get64(in), to = cursor_get64(in);
+    uint8_t parts = cursor_get8(in);
+    if (in->failed || !mra->running || to != mra->self.raft_id) {
         return; /* it was meant for the disk that was here before */
     }
     if (!is_sender(mra, sender, sender, from)) {
         return;
     }
     if (parts == (PART_FIRST | PART_LAST)) {
-        mra_io_receive(&mra->io, from, in->data, in->left);
+        mra_io_receive(&mra->io, from, in->at, in->left);
         return;
     }
     if ((parts & PART_FIRST) != 0) {
@@ -209,21 +206,21 @@ static void on_message(struct mra *mra, int32_t sender, struct mra_in *in)
     if (from != mra->parts_from || mra->parts.len + in->left > PARTS_MAX) {
         return;
     }
-    mra_put(&mra->parts, in->data, in->left);
+    buffer_put(&mra->parts, in->at, in->left);
     if ((parts & PART_LAST) != 0) {
         mra_io_receive(&mra->io, from, mra->parts.data, mra->parts.len);
-        mra_out_fini(&mra->parts);
+        mra_buffer_fini(&mra->parts);
         mra->parts_from = 0;
     }
 }
 
 /* Whoever says hello can be reached: a connection to it that waits for its next attempt need not
  * wait any longer. */
-static void on_hello(struct mra *mra, int32_t sender, struct mra_in *in)
+static void on_hello(struct mra *mra, int32_t sender, struct cursor *in)
 {
     struct mra_card card;
     card_get(mra, sender, in, &card);
-    for (struct mra_link *link = mra->links; !in->bad && link != NULL; link = link->next) {
+    for (struct mra_link *link = mra->links; !in->failed && link != NULL; link = link->next) {
         if (link->greeted && link->node_id == sender &&
             strcmp(link->card.disk_id, card.disk_id) == 0) {
             link->card = card;
@@ -236,11 +233,11 @@ static void on_hello(struct mra *mra, int32_t sender, struct mra_in *in)
 }
 
 /* Any member proposes it; the leader adds the node. */
-static int on_join(struct mra *mra, int32_t sender, struct mra_in *in)
+static int on_join(struct mra *mra, int32_t sender, struct cursor *in)
 {
     struct mra_card card;
     card_get(mra, sender, in, &card);
-    if (in->bad || card.raft_id == 0) {
+    if (in->failed || card.raft_id == 0) {
         return STI_E_INVALID_ARGUMENT;
     }
     if (!mra->running || mra_member_of(&mra->members, mra->self.raft_id) == NULL) {
@@ -250,10 +247,10 @@ static int on_join(struct mra *mra, int32_t sender, struct mra_in *in)
         return STI_E_PRECONDITION;
     }
     if (mra_member_of(&mra->members, card.raft_id) == NULL) {
-        struct mra_out out = {0};
+        struct buffer out = MRA_BUFFER;
         mra_card_put(&out, &card);
         mra_propose_own(mra, MRA_JOIN, out.data, out.len);
-        mra_out_fini(&out);
+        mra_buffer_fini(&out);
     }
     return STI_OK;
 }
@@ -261,8 +258,8 @@ static int on_join(struct mra *mra, int32_t sender, struct mra_in *in)
 static void incoming_run(struct mra *mra, struct mra_event *event)
 {
     struct incoming *incoming = (struct incoming *)(void *)event;
-    struct mra_in in = {.data = incoming->bytes, .left = incoming->len};
-    struct mra_out out = {0};
+    struct cursor in = cursor_of_bytes(incoming->bytes, incoming->len);
+    struct buffer out = MRA_BUFFER;
     int status = STI_OK;
     if (mra->closing) {
         status = STI_E_UNAVAILABLE;
@@ -282,7 +279,7 @@ static void incoming_run(struct mra *mra, struct mra_event *event)
         struct sti_slice slice = sti_slice_borrow(out.data, out.len);
         peer_of(mra)->respond(incoming->call, status, NULL, &slice, out.len > 0 ? 1 : 0);
     }
-    mra_out_fini(&out);
+    mra_buffer_fini(&out);
     free(incoming);
 }
 
@@ -290,7 +287,8 @@ static void incoming_run(struct mra *mra, struct mra_event *event)
 static void handle(void *ctx, struct sti_peer_incoming *call)
 {
     struct mra *mra = ctx;
-    size_t len = (size_t)sti_slices_len(call->request, call->request_count), at = 0;
+    struct cursor request = cursor_of_slices(call->request, call->request_count);
+    size_t len = (size_t)request.left;
     struct incoming *incoming = malloc(sizeof *incoming + len);
     if (incoming == NULL) {
         peer_of(mra)->respond(call, STI_E_NO_MEMORY, NULL, NULL, 0);
@@ -299,10 +297,7 @@ static void handle(void *ctx, struct sti_peer_incoming *call)
     incoming->call = call;
     incoming->from_node = call->from_node;
     incoming->len = len;
-    for (uint32_t i = 0; i < call->request_count; i++) {
-        memcpy(incoming->bytes + at, call->request[i].data, (size_t)call->request[i].len);
-        at += (size_t)call->request[i].len;
-    }
+    (void)cursor_copy(&request, incoming->bytes, len);
     if (strcmp(call->method, "message") == 0) {
         incoming->call = NULL;
         peer_of(mra)->respond(call, STI_OK, NULL, NULL, 0);
@@ -324,7 +319,7 @@ static void greeted(struct mra *mra, struct mra_event *event)
 {
     struct mra_call *call = mra_call_of(event);
     struct mra_link *link = call->link;
-    struct mra_in in = {.data = call->answer, .left = call->answer_len};
+    struct cursor in = cursor_of_bytes(call->answer, call->answer_len);
     struct mra_card card;
     uint64_t now_us = sti_now_us(mra->host);
     link->asking = false;
@@ -335,7 +330,7 @@ static void greeted(struct mra *mra, struct mra_event *event)
     }
     if (call->status == STI_OK && link->state == STI_PEER_UP) {
         card_get(mra, link->node_id, &in, &card);
-        if (!in.bad) {
+        if (!in.failed) {
             link->card = card;
             link->greeted = true;
             if (card.raft_id != 0 && mra->self.raft_id != 0) {
@@ -352,7 +347,7 @@ static void greeted(struct mra *mra, struct mra_event *event)
 
 static void greet(struct mra *mra, struct mra_link *link)
 {
-    struct mra_out out = {0};
+    struct buffer out = MRA_BUFFER;
     mra_card_put(&out, &mra->self);
     link->asking = mra_call(mra, link, "hello", &out, mra_alloc(sizeof(struct mra_call)), greeted);
 }
@@ -466,14 +461,13 @@ void mra_link_to(struct mra *mra, const char *address, bool configured)
 static void dropped(struct mra *mra, struct mra_event *event)
 {
     (void)mra;
-    raft_free((char *)event - offsetof(struct mra_link, dropped));
+    raft_free(STI_CONTAINER_OF(event, struct mra_link, dropped));
 }
 
 /* On the executor: it waits. */
 static void drop_run(struct sti_task *task)
 {
-    struct mra_link *link =
-        (struct mra_link *)(void *)((char *)task - offsetof(struct mra_link, drop));
+    struct mra_link *link = STI_CONTAINER_OF(task, struct mra_link, drop);
     struct mra *mra = link->mra;
     peer_of(mra)->hang_up(link->connection);
     mra_post(mra, &link->dropped, dropped);

@@ -5,23 +5,39 @@
 
 #include "internal.h"
 
-void mra_card_put(struct mra_out *out, const struct mra_card *card)
+/* Append a string of at most 255 bytes, after one byte with its length. */
+static void put_text(struct buffer *out, const char *text)
 {
-    mra_put_text(out, card->cluster_id);
-    mra_put64(out, card->raft_id);
-    mra_put32(out, (uint32_t)card->node_id);
-    mra_put_text(out, card->disk_id);
-    mra_put_text(out, card->address);
+    size_t len = strlen(text);
+    buffer_put8(out, (uint8_t)len);
+    buffer_put(out, text, len);
 }
 
-void mra_card_get(struct mra_in *in, struct mra_card *card)
+/* Read such a string into `text`, which is all zero. The cursor fails if it does not fit. */
+static void get_text(struct cursor *in, char *text, size_t size)
+{
+    size_t len = cursor_get8(in);
+    in->failed = in->failed || len >= size;
+    (void)cursor_copy(in, text, len);
+}
+
+void mra_card_put(struct buffer *out, const struct mra_card *card)
+{
+    put_text(out, card->cluster_id);
+    buffer_put64(out, card->raft_id);
+    buffer_put32(out, (uint32_t)card->node_id);
+    put_text(out, card->disk_id);
+    put_text(out, card->address);
+}
+
+void mra_card_get(struct cursor *in, struct mra_card *card)
 {
     *card = (struct mra_card){0};
-    mra_get_text(in, card->cluster_id, sizeof card->cluster_id);
-    card->raft_id = mra_get64(in);
-    card->node_id = (int32_t)mra_get32(in);
-    mra_get_text(in, card->disk_id, sizeof card->disk_id);
-    mra_get_text(in, card->address, sizeof card->address);
+    get_text(in, card->cluster_id, sizeof card->cluster_id);
+    card->raft_id = cursor_get64(in);
+    card->node_id = (int32_t)cursor_get32(in);
+    get_text(in, card->disk_id, sizeof card->disk_id);
+    get_text(in, card->address, sizeof card->address);
 }
 
 struct mra_member *mra_member_of(const struct mra_members *members, uint64_t raft_id)
@@ -48,10 +64,7 @@ static void make_room(struct mra_members *members, size_t count)
 {
     if (count > members->capacity) {
         members->capacity = 2 * count + 4;
-        members->items = raft_realloc(members->items, members->capacity * sizeof *members->items);
-        if (members->items == NULL) {
-            abort();
-        }
+        members->items = mra_realloc(members->items, members->capacity * sizeof *members->items);
     }
 }
 
@@ -80,31 +93,31 @@ void mra_members_forget(struct mra_members *members, uint64_t raft_id)
     members->forgotten[0] = raft_id;
 }
 
-void mra_members_put(const struct mra_members *members, struct mra_out *out)
+void mra_members_put(const struct mra_members *members, struct buffer *out)
 {
-    mra_put32(out, (uint32_t)members->count);
+    buffer_put32(out, (uint32_t)members->count);
     for (size_t i = 0; i < members->count; i++) {
         mra_card_put(out, &members->items[i].card);
-        mra_put8(out, members->items[i].leaving);
+        buffer_put8(out, members->items[i].leaving);
     }
     for (int i = 0; i < MRA_FORGOTTEN_MAX; i++) {
-        mra_put64(out, members->forgotten[i]);
+        buffer_put64(out, members->forgotten[i]);
     }
 }
 
-void mra_members_get(struct mra_members *members, struct mra_in *in)
+void mra_members_get(struct mra_members *members, struct cursor *in)
 {
-    uint32_t count = mra_get32(in);
+    uint32_t count = cursor_get32(in);
     members->count = 0;
-    for (uint32_t i = 0; i < count && !in->bad; i++) {
+    for (uint32_t i = 0; i < count && !in->failed; i++) {
         struct mra_member member = {.role = -1};
         mra_card_get(in, &member.card);
-        member.leaving = mra_get8(in) != 0;
+        member.leaving = cursor_get8(in) != 0;
         make_room(members, members->count + 1);
         members->items[members->count++] = member;
     }
     for (int i = 0; i < MRA_FORGOTTEN_MAX; i++) {
-        members->forgotten[i] = mra_get64(in);
+        members->forgotten[i] = cursor_get64(in);
     }
 }
 

@@ -16,89 +16,89 @@ static struct raft *raft_of(const struct mra_io *io)
 
 /* ---- out ------------------------------------------------------------------------------------ */
 
-static void put_entries(const struct raft_append_entries *a, struct mra_out *out)
+static void put_entries(const struct raft_append_entries *a, struct buffer *out)
 {
-    mra_put32(out, a->n_entries);
+    buffer_put32(out, a->n_entries);
     for (unsigned i = 0; i < a->n_entries; i++) {
         const struct raft_entry *entry = &a->entries[i];
-        mra_put64(out, entry->term);
-        mra_put8(out, (uint8_t)entry->type);
-        mra_put32(out, (uint32_t)entry->buf.len);
-        mra_put(out, entry->buf.base, entry->buf.len);
+        buffer_put64(out, entry->term);
+        buffer_put8(out, (uint8_t)entry->type);
+        buffer_put32(out, (uint32_t)entry->buf.len);
+        buffer_put(out, entry->buf.base, entry->buf.len);
     }
 }
 
 static void put_snapshot(struct mra_io *io, const struct raft_install_snapshot *s,
-                         struct mra_out *out)
+                         struct buffer *out)
 {
     struct raft_buffer conf;
     if (raft_configuration_encode(&s->conf, &conf) != 0) {
         abort(); /* no memory */
     }
-    mra_put64(out, s->last_index);
+    buffer_put64(out, s->last_index);
     /* Guard: a newer snapshot may have been read than the library had asked for. It corrects the
      * index, but not the term; the follower then writes beyond its memory. */
-    mra_put64(out, s->last_index == io->got_index ? io->got_term : s->last_term);
-    mra_put64(out, s->conf_index);
-    mra_put32(out, (uint32_t)conf.len);
-    mra_put(out, conf.base, conf.len);
-    mra_put(out, s->data.base, s->data.len);
+    buffer_put64(out, s->last_index == io->got_index ? io->got_term : s->last_term);
+    buffer_put64(out, s->conf_index);
+    buffer_put32(out, (uint32_t)conf.len);
+    buffer_put(out, conf.base, conf.len);
+    buffer_put(out, s->data.base, s->data.len);
     raft_free(conf.base);
 }
 
-void mra_message_put(struct mra_io *io, const struct raft_message *m, struct mra_out *out)
+void mra_message_put(struct mra_io *io, const struct raft_message *m, struct buffer *out)
 {
-    mra_put8(out, (uint8_t)m->type);
+    buffer_put8(out, (uint8_t)m->type);
     switch (m->type) {
     case RAFT_REQUEST_VOTE:
-        mra_put8(out, m->request_vote.version);
-        mra_put64(out, m->request_vote.term);
-        mra_put64(out, m->request_vote.candidate_id);
-        mra_put64(out, m->request_vote.last_log_index);
-        mra_put64(out, m->request_vote.last_log_term);
-        mra_put8(out, m->request_vote.disrupt_leader);
-        mra_put8(out, m->request_vote.pre_vote);
+        buffer_put8(out, m->request_vote.version);
+        buffer_put64(out, m->request_vote.term);
+        buffer_put64(out, m->request_vote.candidate_id);
+        buffer_put64(out, m->request_vote.last_log_index);
+        buffer_put64(out, m->request_vote.last_log_term);
+        buffer_put8(out, m->request_vote.disrupt_leader);
+        buffer_put8(out, m->request_vote.pre_vote);
         break;
     case RAFT_REQUEST_VOTE_RESULT: {
         const struct raft_request_vote_result *v = &m->request_vote_result;
         /* Guard: a refused pre-vote bears the candidate's own term. If the only node that could
          * lead is behind in terms, it never learns that, and there is no leader for ever. */
         bool hidden = v->pre_vote && !v->vote_granted && v->term < io->term;
-        mra_put8(out, v->version);
-        mra_put64(out, hidden ? io->term : v->term);
-        mra_put8(out, v->vote_granted);
-        mra_put8(out, v->pre_vote);
-        mra_put32(out, v->features);
-        mra_put32(out, v->capacity);
+        buffer_put8(out, v->version);
+        buffer_put64(out, hidden ? io->term : v->term);
+        buffer_put8(out, v->vote_granted);
+        buffer_put8(out, v->pre_vote);
+        buffer_put32(out, v->features);
+        buffer_put32(out, v->capacity);
         break;
     }
     case RAFT_APPEND_ENTRIES:
-        mra_put8(out, m->append_entries.version);
-        mra_put64(out, m->append_entries.term);
-        mra_put64(out, m->append_entries.prev_log_index);
-        mra_put64(out, m->append_entries.prev_log_term);
-        mra_put64(out, m->append_entries.leader_commit);
+        buffer_put8(out, m->append_entries.version);
+        buffer_put64(out, m->append_entries.term);
+        buffer_put64(out, m->append_entries.prev_log_index);
+        buffer_put64(out, m->append_entries.prev_log_term);
+        buffer_put64(out, m->append_entries.leader_commit);
         put_entries(&m->append_entries, out);
         break;
     case RAFT_APPEND_ENTRIES_RESULT:
-        mra_put8(out, m->append_entries_result.version);
-        mra_put64(out, m->append_entries_result.term);
-        mra_put64(out, m->append_entries_result.rejected);
+        buffer_put8(out, m->append_entries_result.version);
+        buffer_put64(out, m->append_entries_result.term);
+        buffer_put64(out, m->append_entries_result.rejected);
         /* In the answer to an old leader the library has not set this field. */
-        mra_put64(out, io->stale ? 0 : m->append_entries_result.last_log_index);
-        mra_put32(out, m->append_entries_result.features);
-        mra_put32(out, m->append_entries_result.capacity);
+        buffer_put64(out, io->stale ? 0 : m->append_entries_result.last_log_index);
+        buffer_put32(out, m->append_entries_result.features);
+        buffer_put32(out, m->append_entries_result.capacity);
         break;
     case RAFT_INSTALL_SNAPSHOT:
-        mra_put8(out, m->install_snapshot.version);
-        mra_put64(out, m->install_snapshot.term);
+        buffer_put8(out, m->install_snapshot.version);
+        buffer_put64(out, m->install_snapshot.term);
         put_snapshot(io, &m->install_snapshot, out);
         break;
     case RAFT_TIMEOUT_NOW:
-        mra_put8(out, m->timeout_now.version);
-        mra_put64(out, m->timeout_now.term);
-        mra_put64(out, m->timeout_now.last_log_index);
-        mra_put64(out, m->timeout_now.last_log_term);
+        buffer_put8(out, m->timeout_now.version);
+        buffer_put64(out, m->timeout_now.term);
+        buffer_put64(out, m->timeout_now.last_log_index);
+        buffer_put64(out, m->timeout_now.last_log_term);
         break;
     }
 }
@@ -165,25 +165,25 @@ static void copy_pieces(struct raft_append_entries *a, const struct piece *piece
  * message. Unless it is the first itself, the follower never takes it as committed, and writes the
  * old members into its snapshots. Two majorities may come of that. So a message is delivered in
  * parts, and each change begins one. */
-static void receive_append(struct mra_io *io, struct raft_message *m, struct mra_in *in)
+static void receive_append(struct mra_io *io, struct raft_message *m, struct cursor *in)
 {
-    struct raft_append_entries all = {.version = mra_get8(in)};
-    all.term = mra_get64(in);
-    all.prev_log_index = mra_get64(in);
-    all.prev_log_term = mra_get64(in);
-    all.leader_commit = mra_get64(in);
-    unsigned count = mra_get32(in), first = 0;
-    if (in->bad || count > in->left / 13) {
+    struct raft_append_entries all = {.version = cursor_get8(in)};
+    all.term = cursor_get64(in);
+    all.prev_log_index = cursor_get64(in);
+    all.prev_log_term = cursor_get64(in);
+    all.leader_commit = cursor_get64(in);
+    unsigned count = cursor_get32(in), first = 0;
+    if (in->failed || count > in->left / 13) {
         return;
     }
     struct piece *pieces = mra_alloc(count * sizeof *pieces);
     for (unsigned i = 0; i < count; i++) {
-        pieces[i].term = mra_get64(in);
-        pieces[i].type = mra_get8(in);
-        pieces[i].len = mra_get32(in);
-        pieces[i].data = mra_get(in, pieces[i].len);
+        pieces[i].term = cursor_get64(in);
+        pieces[i].type = cursor_get8(in);
+        pieces[i].len = cursor_get32(in);
+        pieces[i].data = cursor_get_bytes(in, pieces[i].len);
     }
-    while (!in->bad) {
+    while (!in->failed) {
         struct raft_append_entries *a = &m->append_entries;
         unsigned end = first < count ? first + 1 : count;
         while (end < count && pieces[end].type != RAFT_CHANGE) {
@@ -206,26 +206,26 @@ static void receive_append(struct mra_io *io, struct raft_message *m, struct mra
     raft_free(pieces);
 }
 
-static void receive_snapshot(struct mra_io *io, struct raft_message *m, struct mra_in *in)
+static void receive_snapshot(struct mra_io *io, struct raft_message *m, struct cursor *in)
 {
     struct raft_install_snapshot *s = &m->install_snapshot;
-    *s = (struct raft_install_snapshot){.version = mra_get8(in)};
-    s->term = mra_get64(in);
-    s->last_index = mra_get64(in);
-    s->last_term = mra_get64(in);
-    s->conf_index = mra_get64(in);
-    size_t len = mra_get32(in);
-    const uint8_t *bytes = mra_get(in, len);
+    *s = (struct raft_install_snapshot){.version = cursor_get8(in)};
+    s->term = cursor_get64(in);
+    s->last_index = cursor_get64(in);
+    s->last_term = cursor_get64(in);
+    s->conf_index = cursor_get64(in);
+    size_t len = cursor_get32(in);
+    const uint8_t *bytes = cursor_get_bytes(in, len);
     /* Guard: the library loses a snapshot that comes while it writes its own, through a NULL
      * pointer. The leader sends it again. */
-    if (in->bad || io->putting) {
+    if (in->failed || io->putting) {
         return;
     }
     struct raft_buffer conf = {.base = (void *)(uintptr_t)bytes, .len = len};
     if (raft_configuration_decode(&conf, &s->conf) == 0) {
         s->data.len = in->left;
         s->data.base = mra_alloc(in->left);
-        memcpy(s->data.base, in->data, in->left);
+        memcpy(s->data.base, in->at, in->left);
         deliver(io, m, s->term);
     }
 }
@@ -258,58 +258,58 @@ static void receive_request(struct mra_io *io, struct raft_message *m)
 
 void mra_io_receive(struct mra_io *io, raft_id from, const uint8_t *data, size_t len)
 {
-    struct mra_in in = {.data = data, .left = len};
+    struct cursor in = cursor_of_bytes(data, len);
     char address[24]; /* copied by the library */
     (void)snprintf(address, sizeof address, "%llu", from);
-    struct raft_message m = {.type = (enum raft_message_type)mra_get8(&in),
+    struct raft_message m = {.type = (enum raft_message_type)cursor_get8(&in),
                              .server_id = from,
                              .server_address = address};
     raft_term term;
     switch (m.type) {
     case RAFT_REQUEST_VOTE:
-        m.request_vote.version = mra_get8(&in);
-        m.request_vote.term = mra_get64(&in);
-        m.request_vote.candidate_id = mra_get64(&in);
-        m.request_vote.last_log_index = mra_get64(&in);
-        m.request_vote.last_log_term = mra_get64(&in);
-        m.request_vote.disrupt_leader = mra_get8(&in) != 0;
-        m.request_vote.pre_vote = mra_get8(&in) != 0;
-        if (!in.bad) {
+        m.request_vote.version = cursor_get8(&in);
+        m.request_vote.term = cursor_get64(&in);
+        m.request_vote.candidate_id = cursor_get64(&in);
+        m.request_vote.last_log_index = cursor_get64(&in);
+        m.request_vote.last_log_term = cursor_get64(&in);
+        m.request_vote.disrupt_leader = cursor_get8(&in) != 0;
+        m.request_vote.pre_vote = cursor_get8(&in) != 0;
+        if (!in.failed) {
             receive_request(io, &m);
         }
         return;
     case RAFT_REQUEST_VOTE_RESULT:
-        m.request_vote_result.version = mra_get8(&in);
-        m.request_vote_result.term = term = mra_get64(&in);
-        m.request_vote_result.vote_granted = mra_get8(&in) != 0;
-        m.request_vote_result.pre_vote = mra_get8(&in) != 0;
-        m.request_vote_result.features = (unsigned short)mra_get32(&in);
-        m.request_vote_result.capacity = (unsigned short)mra_get32(&in);
+        m.request_vote_result.version = cursor_get8(&in);
+        m.request_vote_result.term = term = cursor_get64(&in);
+        m.request_vote_result.vote_granted = cursor_get8(&in) != 0;
+        m.request_vote_result.pre_vote = cursor_get8(&in) != 0;
+        m.request_vote_result.features = (unsigned short)cursor_get32(&in);
+        m.request_vote_result.capacity = (unsigned short)cursor_get32(&in);
         break;
     case RAFT_APPEND_ENTRIES:
         receive_append(io, &m, &in);
         return;
     case RAFT_APPEND_ENTRIES_RESULT:
-        m.append_entries_result.version = mra_get8(&in);
-        m.append_entries_result.term = term = mra_get64(&in);
-        m.append_entries_result.rejected = mra_get64(&in);
-        m.append_entries_result.last_log_index = mra_get64(&in);
-        m.append_entries_result.features = (unsigned short)mra_get32(&in);
-        m.append_entries_result.capacity = (unsigned short)mra_get32(&in);
+        m.append_entries_result.version = cursor_get8(&in);
+        m.append_entries_result.term = term = cursor_get64(&in);
+        m.append_entries_result.rejected = cursor_get64(&in);
+        m.append_entries_result.last_log_index = cursor_get64(&in);
+        m.append_entries_result.features = (unsigned short)cursor_get32(&in);
+        m.append_entries_result.capacity = (unsigned short)cursor_get32(&in);
         break;
     case RAFT_INSTALL_SNAPSHOT:
         receive_snapshot(io, &m, &in);
         return;
     case RAFT_TIMEOUT_NOW:
-        m.timeout_now.version = mra_get8(&in);
-        m.timeout_now.term = term = mra_get64(&in);
-        m.timeout_now.last_log_index = mra_get64(&in);
-        m.timeout_now.last_log_term = mra_get64(&in);
+        m.timeout_now.version = cursor_get8(&in);
+        m.timeout_now.term = term = cursor_get64(&in);
+        m.timeout_now.last_log_index = cursor_get64(&in);
+        m.timeout_now.last_log_term = cursor_get64(&in);
         break;
     default:
         return;
     }
-    if (!in.bad) {
+    if (!in.failed) {
         deliver(io, &m, term);
     }
 }

@@ -48,21 +48,21 @@ struct mra_session {
 
 /* ---- entries -------------------------------------------------------------------------------- */
 
-void mra_entry_put(struct mra_out *out, uint64_t term, uint64_t session, uint32_t count)
+void mra_entry_put(struct buffer *out, uint64_t term, uint64_t session, uint32_t count)
 {
-    mra_put8(out, ENTRY_VERSION);
-    mra_put64(out, term);
-    mra_put64(out, session);
-    mra_put32(out, count);
+    buffer_put8(out, ENTRY_VERSION);
+    buffer_put64(out, term);
+    buffer_put64(out, session);
+    buffer_put32(out, count);
 }
 
-void mra_item_put(struct mra_out *out, enum mra_item_kind kind, uint64_t number, const void *data,
+void mra_item_put(struct buffer *out, enum mra_item_kind kind, uint64_t number, const void *data,
                   size_t len)
 {
-    mra_put8(out, (uint8_t)kind);
-    mra_put64(out, number);
-    mra_put32(out, (uint32_t)len);
-    mra_put(out, data, len);
+    buffer_put8(out, (uint8_t)kind);
+    buffer_put64(out, number);
+    buffer_put32(out, (uint32_t)len);
+    buffer_put(out, data, len);
 }
 
 /* ---- lists ---------------------------------------------------------------------------------- */
@@ -220,7 +220,7 @@ static void refuse(struct mra *mra, struct mra_pending *pending, int status, con
 
 /* Take the next group out of `from`, and write it as an entry. Numbers that are there stay. */
 static void group_take(struct mra *mra, struct mra_list *from, uint64_t term,
-                       struct mra_list *group, struct mra_out *entry)
+                       struct mra_list *group, struct buffer *entry)
 {
     struct mra_proposals *p = &mra->proposals;
     size_t bytes = 0;
@@ -244,7 +244,7 @@ static void group_take(struct mra *mra, struct mra_list *from, uint64_t term,
     if (count == 0) {
         return;
     }
-    mra_put8(entry, group->first->frees_space);
+    buffer_put8(entry, group->first->frees_space);
     mra_entry_put(entry, term, p->session, count);
     for (struct mra_pending *pending = group->first; pending != NULL; pending = pending->next) {
         pending->number = pending->lost ? pending->number : ++p->next_number;
@@ -338,7 +338,7 @@ static bool send_group(struct mra *mra, struct mra_list *from, struct mra_link *
                        uint64_t term)
 {
     struct mra_list group;
-    struct mra_out entry = {0};
+    struct buffer entry = MRA_BUFFER;
     group_take(mra, from, term, &group, &entry);
     if (group.first == NULL) {
         return false;
@@ -350,10 +350,10 @@ static bool send_group(struct mra *mra, struct mra_list *from, struct mra_link *
     }
     add_sent(&mra->proposals.sent, &group, !again);
     if (leader == NULL) {
-        struct mra_in in = {.data = entry.data, .left = entry.len};
+        struct cursor in = cursor_of_bytes(entry.data, entry.len);
         int rc = mra_proposals_take(mra, &in);
         decided(mra, first, last, term, again, rc);
-        mra_out_fini(&entry);
+        mra_buffer_fini(&entry);
         return rc == STI_OK || rc == STI_E_DISK_FULL;
     }
     struct mra_call *call = mra_alloc(sizeof *call);
@@ -428,13 +428,13 @@ static struct mra_session *session_of(struct mra *mra, uint64_t session, uint64_
     return found;
 }
 
-int mra_proposals_take(struct mra *mra, struct mra_in *in)
+int mra_proposals_take(struct mra *mra, struct cursor *in)
 {
-    bool frees_space = mra_get8(in) != 0;
-    uint8_t version = mra_get8(in);
-    uint64_t term = mra_get64(in), session = mra_get64(in);
-    uint32_t count = mra_get32(in);
-    if (in->bad || version != ENTRY_VERSION) {
+    bool frees_space = cursor_get8(in) != 0;
+    uint8_t version = cursor_get8(in);
+    uint64_t term = cursor_get64(in), session = cursor_get64(in);
+    uint32_t count = cursor_get32(in);
+    if (in->failed || version != ENTRY_VERSION) {
         return STI_E_UNSUPPORTED;
     }
     if (!mra_leads(mra) || term != raft_current_term(&mra->raft)) {
@@ -444,30 +444,30 @@ int mra_proposals_take(struct mra *mra, struct mra_in *in)
         return STI_E_DISK_FULL;
     }
     struct mra_session *known = session_of(mra, session, term);
-    struct mra_out items = {0}, entry = {0};
+    struct buffer items = MRA_BUFFER, entry = MRA_BUFFER;
     uint32_t taken = 0;
     uint64_t last = known->last;
     for (uint32_t i = 0; i < count; i++) {
-        enum mra_item_kind kind = (enum mra_item_kind)mra_get8(in);
-        uint64_t number = mra_get64(in);
-        size_t len = mra_get32(in);
-        const uint8_t *data = mra_get(in, len);
+        enum mra_item_kind kind = (enum mra_item_kind)cursor_get8(in);
+        uint64_t number = cursor_get64(in);
+        size_t len = cursor_get32(in);
+        const uint8_t *data = cursor_get_bytes(in, len);
         if (data != NULL && number > last) {
             mra_item_put(&items, kind, number, data, len);
             last = number;
             taken++;
         }
     }
-    int rc = in->bad ? STI_E_INVALID_ARGUMENT : STI_OK;
+    int rc = in->failed ? STI_E_INVALID_ARGUMENT : STI_OK;
     if (rc == STI_OK && taken > 0) {
         mra_entry_put(&entry, term, session, taken);
-        mra_put(&entry, items.data, items.len);
+        buffer_put(&entry, items.data, items.len);
         rc = mra_append(mra, &entry);
     }
     if (rc == STI_OK) {
         known->last = last;
     }
-    mra_out_fini(&items);
+    mra_buffer_fini(&items);
     return rc;
 }
 

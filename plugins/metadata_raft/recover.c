@@ -26,13 +26,13 @@ static const char recover_file[] = "recover", standalone[] = "standalone";
 
 /* An entry of the journal that holds items of ours. */
 static void put_items(struct mra_records *records, uint64_t index, uint64_t term,
-                      const struct mra_out *items, uint32_t count)
+                      const struct buffer *items, uint32_t count)
 {
-    struct mra_out entry = {0};
+    struct buffer entry = MRA_BUFFER;
     mra_entry_put(&entry, term, 0, count);
-    mra_put(&entry, items->data, items->len);
+    buffer_put(&entry, items->data, items->len);
     mra_record_entry(records, index, term, RAFT_COMMAND, entry.data, entry.len);
-    mra_out_fini(&entry);
+    mra_buffer_fini(&entry);
 }
 
 /* ---- a lost majority ------------------------------------------------------------------------- */
@@ -63,8 +63,8 @@ static int read_recover(const struct mra *mra, char id[STI_CLUSTER_ID_LEN + 1], 
 static int become_only_voter(struct mra *mra, const char *cluster_id, struct sti_err *err)
 {
     struct mra_found *found = &mra->found;
-    struct mra_records records = {0};
-    struct mra_out item = {0}, card = {0};
+    struct mra_records records = {.bytes = MRA_BUFFER};
+    struct buffer item = MRA_BUFFER, card = MRA_BUFFER;
     uint64_t last = found->count > 0 ? found->first + found->count - 1 : found->snapshot_index;
     uint64_t term = found->term + 1, raft_id = mra_new_raft_id(mra->host);
     bool uncertain;
@@ -78,9 +78,9 @@ static int become_only_voter(struct mra *mra, const char *cluster_id, struct sti
     put_items(&records, last + 2, term, &item, 1);
     int rc = mra_journal_begin(&mra->journal, cluster_id, raft_id, true, &records, found,
                                &uncertain, err);
-    mra_out_fini(&records.bytes);
-    mra_out_fini(&item);
-    mra_out_fini(&card);
+    mra_buffer_fini(&records.bytes);
+    mra_buffer_fini(&item);
+    mra_buffer_fini(&card);
     return rc;
 }
 
@@ -133,18 +133,18 @@ static int fill_snapshot(void *ctx, const struct sti_metadata_sink *sink, struct
 {
     const struct import *im = ctx;
     struct mra_members none = {0};
-    struct mra_out head = {0};
-    struct mra_records conf = {0};
+    struct buffer head = MRA_BUFFER;
+    struct mra_records conf = {.bytes = MRA_BUFFER};
     mra_record_only_voter(&conf, 1, 1, im->raft_id);
     size_t conf_len = conf.bytes.len - MRA_ENTRY_HEAD;
-    mra_put64(&head, 1); /* term */
-    mra_put64(&head, 1); /* index of the configuration */
-    mra_put32(&head, (uint32_t)conf_len);
-    mra_put(&head, conf.bytes.data + MRA_ENTRY_HEAD, conf_len);
+    buffer_put64(&head, 1); /* term */
+    buffer_put64(&head, 1); /* index of the configuration */
+    buffer_put32(&head, (uint32_t)conf_len);
+    buffer_put(&head, conf.bytes.data + MRA_ENTRY_HEAD, conf_len);
     mra_state_put(&head, im->index, 1, &none);
     int rc = sink->write(sink->ctx, head.data, head.len, err);
-    mra_out_fini(&head);
-    mra_out_fini(&conf.bytes);
+    mra_buffer_fini(&head);
+    mra_buffer_fini(&conf.bytes);
     return rc == STI_OK ? sink->write(sink->ctx, im->snapshot, im->snapshot_len, err) : rc;
 }
 
@@ -152,7 +152,7 @@ static int write_entries(struct import *im, struct sti_err *err)
 {
     bool uncertain;
     int rc = mra_journal_write(&im->mra->journal, &im->records, &uncertain, err);
-    mra_out_fini(&im->records.bytes);
+    mra_buffer_fini(&im->records.bytes);
     im->records.written = 0;
     return rc;
 }
@@ -161,10 +161,10 @@ static int import_command(void *arg, uint64_t index, const void *command, size_t
                           struct sti_err *err)
 {
     struct import *im = arg;
-    struct mra_out item = {0};
+    struct buffer item = MRA_BUFFER;
     mra_item_put(&item, MRA_COMMAND, 0, command, len);
     put_items(&im->records, im->next++, 1, &item, 1);
-    mra_out_fini(&item);
+    mra_buffer_fini(&item);
     im->index = index;
     return im->records.bytes.len > MRA_GROUP_BYTES ? write_entries(im, err) : STI_OK;
 }
@@ -209,7 +209,10 @@ static void move_notes(const struct mra *mra, int dir_fd)
 
 static int import(struct mra *mra, int dir_fd, const char *path, struct sti_err *err)
 {
-    struct import im = {.mra = mra, .raft_id = mra_new_raft_id(mra->host), .next = 2};
+    struct import im = {.mra = mra,
+                        .raft_id = mra_new_raft_id(mra->host),
+                        .next = 2,
+                        .records = {.bytes = MRA_BUFFER}};
     struct mra_journal *journal = &mra->journal;
     struct mdc_listing listing;
     char cluster_id[STI_CLUSTER_ID_LEN + 1];
@@ -227,7 +230,7 @@ static int import(struct mra *mra, int dir_fd, const char *path, struct sti_err 
         mra_record_only_voter(&im.records, 1, 1, im.raft_id);
         rc = mra_journal_begin(journal, cluster_id, im.raft_id, false, &im.records, &mra->found,
                                &uncertain, err);
-        mra_out_fini(&im.records.bytes);
+        mra_buffer_fini(&im.records.bytes);
         im.records.written = 0;
     }
     if (rc == STI_OK && file != NULL) {

@@ -70,7 +70,7 @@ static bool may_lose_vote(struct mra *mra, uint64_t raft_id)
 
 static void changed(struct raft_change *req, int status)
 {
-    struct mra *mra = (struct mra *)(void *)((char *)req - offsetof(struct mra, change));
+    struct mra *mra = STI_CONTAINER_OF(req, struct mra, change);
     (void)status; /* the next step looks at what is there */
     mra->changing = false;
     mra->step_us = 0;
@@ -167,10 +167,10 @@ static bool take_out(struct mra *mra)
             continue;
         }
         if (role == -1) {
-            struct mra_out out = {0};
-            mra_put64(&out, id);
+            struct buffer out = MRA_BUFFER;
+            buffer_put64(&out, id);
             mra_propose_own(mra, MRA_FORGET, out.data, out.len);
-            mra_out_fini(&out);
+            mra_buffer_fini(&out);
             return true;
         }
         if (role != RAFT_VOTER || may_lose_vote(mra, id)) {
@@ -193,7 +193,7 @@ void mra_votes_step(struct mra *mra)
 
 static void transferred(struct raft_transfer *req)
 {
-    struct mra *mra = (struct mra *)(void *)((char *)req - offsetof(struct mra, transfer));
+    struct mra *mra = STI_CONTAINER_OF(req, struct mra, transfer);
     mra->transferring = false;
 }
 

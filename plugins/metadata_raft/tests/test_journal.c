@@ -40,11 +40,11 @@ static int open_journal(struct mra_found *found, struct sti_err *err)
 static int fill(void *ctx, const struct sti_metadata_sink *sink, struct sti_err *err)
 {
     const struct story *s = ctx;
-    struct mra_out out = {0};
-    mra_put64(&out, s->snapshot_term);
-    mra_put64(&out, s->snapshot);
+    struct buffer out = MRA_BUFFER;
+    buffer_put64(&out, s->snapshot_term);
+    buffer_put64(&out, s->snapshot);
     int rc = sink->write(sink->ctx, out.data, out.len, err);
-    mra_out_fini(&out);
+    mra_buffer_fini(&out);
     return rc;
 }
 
@@ -58,7 +58,7 @@ static void put_entry(struct mra_records *records, uint64_t index, uint64_t term
 /* Write a vote, and some entries, of which the first may replace others. */
 static int write_some(struct story *s, unsigned step)
 {
-    struct mra_records records = {0};
+    struct mra_records records = {.bytes = MRA_BUFFER};
     struct story next = *s;
     bool uncertain;
     uint64_t from = s->last + 1;
@@ -74,7 +74,7 @@ static int write_some(struct story *s, unsigned step)
         next.last = i;
     }
     int rc = mra_journal_write(&journal, &records, &uncertain, NULL);
-    mra_out_fini(&records.bytes);
+    mra_buffer_fini(&records.bytes);
     if (rc == STI_OK) {
         *s = next;
     }
@@ -104,7 +104,7 @@ static int take_snapshot(struct story *s, bool installed)
  */
 static bool live(struct story *s)
 {
-    struct mra_records records = {0};
+    struct mra_records records = {.bytes = MRA_BUFFER};
     struct mra_found found;
     bool uncertain;
     *s = (struct story){.term = 1, .first = 1, .last = 1, .terms = {0, 1}};
@@ -115,7 +115,7 @@ static bool live(struct story *s)
     mra_record_vote(&records, 1, 0);
     put_entry(&records, 1, 1);
     rc = mra_journal_begin(&journal, cluster_id, 77, false, &records, &found, &uncertain, NULL);
-    mra_out_fini(&records.bytes);
+    mra_buffer_fini(&records.bytes);
     mra_found_fini(&found);
     bool begun = rc == STI_OK;
     for (unsigned step = 1; rc == STI_OK && step < STEPS; step++) {
@@ -241,7 +241,7 @@ static void test_full_disk(void **state)
     struct story s;
     struct mra_found found;
     struct sti_err err;
-    struct mra_records records = {0};
+    struct mra_records records = {.bytes = MRA_BUFFER};
     bool uncertain;
     begin();
     assert_true(live(&s));
@@ -254,7 +254,7 @@ static void test_full_disk(void **state)
     assert_false(uncertain);
     fault_reset();
     assert_int_equal(mra_journal_write(&journal, &records, &uncertain, &err), STI_OK);
-    mra_out_fini(&records.bytes);
+    mra_buffer_fini(&records.bytes);
     mra_journal_close(&journal);
     assert_int_equal(open_journal(&found, &err), STI_OK);
     assert_int_equal(found.first + found.count - 1, s.last + 600);

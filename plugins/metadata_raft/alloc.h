@@ -1,0 +1,45 @@
+/* alloc.h -- memory from C-Raft's allocator, because the library takes ownership of some of it.
+ *
+ * The process aborts when memory runs out: C-Raft can neither undo a step nor skip it.
+ */
+#ifndef STREAMIT_METADATA_RAFT_ALLOC_H
+#define STREAMIT_METADATA_RAFT_ALLOC_H
+
+#include <raft.h>
+#include <stdlib.h>
+
+#include "lib/base/assert.h"
+#include "lib/base/buffer.h"
+
+/* Allocate zeroed memory. Never returns NULL. Free it with raft_free. */
+static inline void *mra_alloc(size_t len)
+{
+    void *memory = raft_calloc(1, len == 0 ? 1 : len);
+    if (memory == NULL) {
+        abort();
+    }
+    return memory;
+}
+
+/* Resize memory like realloc. Never returns NULL. */
+static inline void *mra_realloc(void *memory, size_t len)
+{
+    memory = raft_realloc(memory, len);
+    if (memory == NULL) {
+        abort();
+    }
+    return memory;
+}
+
+/* An empty buffer that never fails. Every buffer of this plugin must start with this value. */
+#define MRA_BUFFER ((struct buffer){.resize = mra_realloc})
+
+/* Free the bytes of a buffer. The buffer is empty afterwards, and can be used again. */
+static inline void mra_buffer_fini(struct buffer *buf)
+{
+    STI_ASSERT(buf->data == NULL || buf->resize != NULL);
+    raft_free(buf->data);
+    *buf = MRA_BUFFER;
+}
+
+#endif /* STREAMIT_METADATA_RAFT_ALLOC_H */
