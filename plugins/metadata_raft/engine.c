@@ -635,7 +635,7 @@ int mra_new(struct mra **out, const struct sti_host *host, const struct mra_conf
     mra->last_task.run = last_run;
     (void)pthread_mutex_init(&mra->mu, NULL);
     (void)pthread_cond_init(&mra->changed, NULL);
-    mra_proposals_init(mra);
+    host->random(host->ctx, &mra->proposals.session, sizeof mra->proposals.session);
     figures_init(mra);
     return STI_OK;
 }

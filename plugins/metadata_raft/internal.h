@@ -19,6 +19,7 @@
 #include <pthread.h>
 
 #include "io.h"
+#include "lib/base/list.h"
 #include "streamit/metadata.h"
 #include "streamit/peer.h"
 
@@ -120,18 +121,13 @@ enum mra_item_kind {
     MRA_ALONE = 6    /* the others are lost: a card, of the only member */
 };
 
-struct mra_pending;
-struct mra_list {
-    struct mra_pending *first, **end;
-};
-
 struct mra_session;
 
 struct mra_proposals {
     uint64_t session;             /* a random number of this start: whose commands these are */
     uint64_t next_number;         /* of the next command that is sent */
-    struct mra_list waiting;      /* in the order in which they shall be sent */
-    struct mra_list sent;         /* in the order of their numbers */
+    struct list waiting;          /* in the order in which they shall be sent */
+    struct list sent;             /* in the order of their numbers */
     uint64_t pause_us;            /* the leader takes none until then */
     struct mra_link *link;        /* that the last call was made over, */
     uint64_t link_term;           /* in this term */
@@ -204,7 +200,7 @@ struct mra {
     enum mra_phase phase;
     bool ended;         /* C-Raft is closed */
     unsigned under_way; /* events and calls */
-    struct mra_list inbox;
+    struct list inbox;
     size_t pending; /* proposals that are not answered */
     bool inbox_posted;
     struct mra_event inbox_event;
@@ -290,7 +286,6 @@ void mra_votes_step(struct mra *mra);
 void mra_transfer(struct mra *mra);
 
 /* ---- proposals.c */
-void mra_proposals_init(struct mra *mra);
 int mra_propose(struct mra *mra, struct sti_proposal *proposal, struct sti_err *err);
 /* A record of the plugin's own. */
 void mra_propose_own(struct mra *mra, enum mra_item_kind kind, const void *data, size_t len);

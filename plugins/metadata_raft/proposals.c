@@ -29,7 +29,7 @@
 enum { ENTRY_VERSION = 1, PAUSE_US = 20000 };
 
 struct mra_pending {
-    struct mra_pending *next;
+    struct list_node node;
     struct sti_proposal *proposal; /* NULL: a record of the plugin's own */
     uint64_t number, term;         /* when it is sent */
     uint64_t due_us;
@@ -65,68 +65,34 @@ void mra_item_put(struct buffer *out, enum mra_item_kind kind, uint64_t number, 
     buffer_put(out, data, len);
 }
 
-/* ---- lists ---------------------------------------------------------------------------------- */
-
-static void list_init(struct mra_list *list)
+static struct mra_pending *pending_of(struct list_node *node)
 {
-    list->first = NULL;
-    list->end = &list->first;
+    return LIST_OBJECT(node, struct mra_pending, node);
 }
 
-static void list_add(struct mra_list *list, struct mra_pending *pending)
+/* Move a proposal from its list to the end of `list`. */
+static void move_to(struct list *list, struct mra_pending *pending)
 {
-    pending->next = NULL;
-    *list->end = pending;
-    list->end = &pending->next;
+    list_remove(&pending->node);
+    list_push_back(list, &pending->node);
 }
 
-static struct mra_pending *list_take(struct mra_list *list, struct mra_pending **at)
+/* Put the proposals of `again` at the front of `waiting`, in their order. */
+static void requeue(struct mra_proposals *p, struct list *again)
 {
-    struct mra_pending *pending = *at;
-    *at = pending->next;
-    if (*at == NULL) {
-        list->end = at;
-    }
-    return pending;
-}
-
-/* Put all of `from` in front of `list`. */
-static void list_return(struct mra_list *list, struct mra_list *from)
-{
-    if (from->first != NULL) {
-        *from->end = list->first;
-        if (list->first == NULL) {
-            list->end = from->end;
-        }
-        list->first = from->first;
-    }
-    list_init(from);
+    list_move_all(again, &p->waiting);
+    list_move_all(&p->waiting, again);
 }
 
 /* ---- callers -------------------------------------------------------------------------------- */
-
-void mra_proposals_init(struct mra *mra)
-{
-    list_init(&mra->inbox);
-    list_init(&mra->proposals.waiting);
-    list_init(&mra->proposals.sent);
-    mra->host->random(mra->host->ctx, &mra->proposals.session, sizeof mra->proposals.session);
-}
 
 static void take_inbox(struct mra *mra, struct mra_event *event)
 {
     (void)event;
     pthread_mutex_lock(&mra->mu);
-    struct mra_list inbox = mra->inbox;
-    if (inbox.first == NULL) {
-        inbox.end = &inbox.first;
-    }
-    list_init(&mra->inbox);
+    list_move_all(&mra->proposals.waiting, &mra->inbox);
     mra->inbox_posted = false;
     pthread_mutex_unlock(&mra->mu);
-    while (inbox.first != NULL) {
-        list_add(&mra->proposals.waiting, list_take(&inbox, &inbox.first));
-    }
 }
 
 int mra_propose(struct mra *mra, struct sti_proposal *proposal, struct sti_err *err)
@@ -161,7 +127,7 @@ int mra_propose(struct mra *mra, struct sti_proposal *proposal, struct sti_err *
                          "%s: too many commands are waiting: %zu (proposals_max = %" PRId64 ")",
                          host->instance, mra->pending, mra->conf->proposals_max);
     } else {
-        list_add(&mra->inbox, pending);
+        list_push_back(&mra->inbox, &pending->node);
         mra->pending++;
         post = !mra->inbox_posted;
         mra->inbox_posted = true;
@@ -192,13 +158,14 @@ void mra_propose_own(struct mra *mra, enum mra_item_kind kind, const void *data,
                                     .len = len,
                                     .data = pending->own};
     memcpy(pending->own, data, len);
-    list_add(&mra->proposals.waiting, pending);
+    list_push_back(&mra->proposals.waiting, &pending->node);
 }
 
 static void answer(struct mra *mra, struct mra_pending *pending, int status,
                    const struct sti_err *err)
 {
     struct sti_proposal *proposal = pending->proposal;
+    list_remove(&pending->node);
     free(pending);
     if (proposal != NULL) {
         pthread_mutex_lock(&mra->mu);
@@ -219,35 +186,35 @@ static void refuse(struct mra *mra, struct mra_pending *pending, int status, con
 /* ---- sending -------------------------------------------------------------------------------- */
 
 /* Take the next group out of `from`, and write it as an entry. Numbers that are there stay. */
-static void group_take(struct mra *mra, struct mra_list *from, uint64_t term,
-                       struct mra_list *group, struct buffer *entry)
+static void group_take(struct mra *mra, struct list *from, uint64_t term, struct list *group,
+                       struct buffer *entry)
 {
     struct mra_proposals *p = &mra->proposals;
     size_t bytes = 0;
     uint32_t count = 0;
-    list_init(group);
-    for (struct mra_pending **at = &from->first; *at != NULL && count < MRA_GROUP_COUNT;) {
-        struct mra_pending *pending = *at;
+    bool frees_space = false;
+    LIST_FOR_EACH_SAFE (pending, from, struct mra_pending, node) {
         if (from == &p->sent && !(pending->lost && pending->term == term)) {
-            at = &pending->next;
             continue;
         }
-        if (count > 0 && (bytes + pending->len > MRA_GROUP_BYTES ||
-                          pending->frees_space != group->first->frees_space)) {
+        if (count > 0 && (count == MRA_GROUP_COUNT || bytes + pending->len > MRA_GROUP_BYTES ||
+                          pending->frees_space != frees_space)) {
             break;
         }
-        (void)list_take(from, at);
-        list_add(group, pending);
+        move_to(group, pending);
+        frees_space = pending->frees_space;
         bytes += pending->len;
         count++;
     }
     if (count == 0) {
         return;
     }
-    buffer_put8(entry, group->first->frees_space);
+    buffer_put8(entry, frees_space);
     mra_entry_put(entry, term, p->session, count);
-    for (struct mra_pending *pending = group->first; pending != NULL; pending = pending->next) {
-        pending->number = pending->lost ? pending->number : ++p->next_number;
+    LIST_FOR_EACH (pending, group, struct mra_pending, node) {
+        if (!pending->lost) {
+            pending->number = ++p->next_number;
+        }
         pending->term = term;
         pending->lost = false;
         mra_item_put(entry, pending->kind, pending->number, pending->data, pending->len);
@@ -255,20 +222,15 @@ static void group_take(struct mra *mra, struct mra_list *from, uint64_t term,
 }
 
 /* Keep `sent` in the order of the numbers. @param fresh  those of the group are the highest */
-static void add_sent(struct mra_list *sent, struct mra_list *group, bool fresh)
+static void add_sent(struct list *sent, struct list *group, bool fresh)
 {
-    struct mra_pending **at = fresh ? sent->end : &sent->first;
-    while (group->first != NULL) {
-        struct mra_pending *pending = list_take(group, &group->first);
-        while (*at != NULL && (*at)->number < pending->number) {
-            at = &(*at)->next;
+    struct list_node *at = fresh && !list_is_empty(sent) ? list_last(sent) : list_sentinel(sent);
+    for (struct list_node *node; (node = list_pop_front(group)) != NULL; at = node) {
+        while (list_next(sent, at) != NULL &&
+               pending_of(list_next(sent, at))->number < pending_of(node)->number) {
+            at = list_next(sent, at);
         }
-        pending->next = *at;
-        *at = pending;
-        if (pending->next == NULL) {
-            sent->end = &pending->next;
-        }
-        at = &pending->next;
+        list_insert_after(at, node);
     }
 }
 
@@ -276,27 +238,21 @@ static void add_sent(struct mra_list *sent, struct mra_list *group, bool fresh)
 static void return_group(struct mra *mra, uint64_t first, uint64_t last, uint64_t term)
 {
     struct mra_proposals *p = &mra->proposals;
-    struct mra_list back;
-    list_init(&back);
-    for (struct mra_pending **at = &p->sent.first; *at != NULL;) {
-        struct mra_pending *pending = *at;
+    struct list again = {0};
+    LIST_FOR_EACH_SAFE (pending, &p->sent, struct mra_pending, node) {
         if (pending->number >= first && pending->number <= last && pending->term == term) {
-            list_add(&back, list_take(&p->sent, at));
-        } else {
-            at = &pending->next;
+            move_to(&again, pending);
         }
     }
-    list_return(&p->waiting, &back);
+    requeue(p, &again);
 }
 
 static void refuse_group(struct mra *mra, uint64_t first, uint64_t last, int status,
                          const char *why)
 {
-    for (struct mra_pending **at = &mra->proposals.sent.first; *at != NULL;) {
-        if ((*at)->number >= first && (*at)->number <= last) {
-            refuse(mra, list_take(&mra->proposals.sent, at), status, why);
-        } else {
-            at = &(*at)->next;
+    LIST_FOR_EACH_SAFE (pending, &mra->proposals.sent, struct mra_pending, node) {
+        if (pending->number >= first && pending->number <= last) {
+            refuse(mra, pending, status, why);
         }
     }
 }
@@ -310,7 +266,7 @@ static void decided(struct mra *mra, uint64_t first, uint64_t last, uint64_t ter
         return;
     }
     if (again || (sti_status_traits(status) & STI_TRAIT_INDEFINITE) != 0) {
-        for (struct mra_pending *p = mra->proposals.sent.first; p != NULL; p = p->next) {
+        LIST_FOR_EACH (p, &mra->proposals.sent, struct mra_pending, node) {
             p->lost = p->lost || (p->number >= first && p->number <= last && p->term == term);
         }
     } else if (status == STI_E_DISK_FULL) {
@@ -334,20 +290,17 @@ static void answered(struct mra *mra, struct mra_event *event)
 }
 
 /* @return false: nothing more can be sent now */
-static bool send_group(struct mra *mra, struct mra_list *from, struct mra_link *leader,
-                       uint64_t term)
+static bool send_group(struct mra *mra, struct list *from, struct mra_link *leader, uint64_t term)
 {
-    struct mra_list group;
+    struct list group = {0};
     struct buffer entry = MRA_BUFFER;
     group_take(mra, from, term, &group, &entry);
-    if (group.first == NULL) {
+    if (list_is_empty(&group)) {
         return false;
     }
     bool again = from == &mra->proposals.sent;
-    uint64_t first = group.first->number, last = first;
-    for (struct mra_pending *p = group.first; p != NULL; p = p->next) {
-        last = p->number;
-    }
+    uint64_t first = pending_of(list_first(&group))->number;
+    uint64_t last = pending_of(list_last(&group))->number;
     add_sent(&mra->proposals.sent, &group, !again);
     if (leader == NULL) {
         struct cursor in = cursor_of_bytes(entry.data, entry.len);
@@ -377,7 +330,7 @@ void mra_proposals_flush(struct mra *mra, uint64_t now_us)
     struct mra_link *link = NULL;
     raft_id leader;
     const char *address;
-    if ((p->waiting.first == NULL && p->sent.first == NULL) || now_us < p->pause_us) {
+    if ((list_is_empty(&p->waiting) && list_is_empty(&p->sent)) || now_us < p->pause_us) {
         return;
     }
     raft_leader(&mra->raft, &leader, &address);
@@ -393,15 +346,15 @@ void mra_proposals_flush(struct mra *mra, uint64_t now_us)
     }
     /* What is lost first: its numbers are lower, and the leader takes no lower ones later. */
     bool more = true;
-    while (more && p->sent.first != NULL) {
+    while (more && !list_is_empty(&p->sent)) {
         more = send_group(mra, &p->sent, link, term);
     }
-    for (const struct mra_pending *left = p->sent.first; left != NULL; left = left->next) {
+    LIST_FOR_EACH (left, &p->sent, struct mra_pending, node) {
         if (left->lost && left->term == term) {
             return;
         }
     }
-    while (p->waiting.first != NULL && send_group(mra, &p->waiting, link, term)) {
+    while (!list_is_empty(&p->waiting) && send_group(mra, &p->waiting, link, term)) {
     }
 }
 
@@ -476,13 +429,11 @@ int mra_proposals_take(struct mra *mra, struct cursor *in)
 void mra_proposals_applied(struct mra *mra, uint64_t number, uint64_t index, int verdict,
                            const struct sti_err *err)
 {
-    struct mra_list *sent = &mra->proposals.sent;
-    struct mra_pending **at = &sent->first;
-    while (*at != NULL && (*at)->number < number) {
-        at = &(*at)->next;
+    struct mra_pending *pending = pending_of(list_first(&mra->proposals.sent));
+    while (pending != NULL && pending->number < number) {
+        pending = pending_of(list_next(&mra->proposals.sent, &pending->node));
     }
-    if (*at != NULL && (*at)->number == number) {
-        struct mra_pending *pending = list_take(sent, at);
+    if (pending != NULL && pending->number == number) {
         if (pending->proposal != NULL) {
             pending->proposal->index = index;
         }
@@ -492,49 +443,38 @@ void mra_proposals_applied(struct mra *mra, uint64_t number, uint64_t index, int
 
 void mra_proposals_term(struct mra *mra, uint64_t term)
 {
-    struct mra_list back;
-    list_init(&back);
-    for (struct mra_pending **at = &mra->proposals.sent.first; *at != NULL;) {
-        if ((*at)->term < term) {
-            struct mra_pending *pending = list_take(&mra->proposals.sent, at);
+    struct list again = {0};
+    LIST_FOR_EACH_SAFE (pending, &mra->proposals.sent, struct mra_pending, node) {
+        if (pending->term < term) {
             pending->lost = false;
-            list_add(&back, pending);
-        } else {
-            at = &(*at)->next;
+            move_to(&again, pending);
         }
     }
-    list_return(&mra->proposals.waiting, &back);
+    requeue(&mra->proposals, &again);
 }
 
 void mra_proposals_restored(struct mra *mra, uint64_t term)
 {
-    for (struct mra_pending **at = &mra->proposals.sent.first; *at != NULL;) {
-        if ((*at)->term <= term) {
-            refuse(mra, list_take(&mra->proposals.sent, at), STI_E_TIMED_OUT,
+    LIST_FOR_EACH_SAFE (pending, &mra->proposals.sent, struct mra_pending, node) {
+        if (pending->term <= term) {
+            refuse(mra, pending, STI_E_TIMED_OUT,
                    "this node was far behind, and cannot tell whether the command was applied");
-        } else {
-            at = &(*at)->next;
         }
     }
 }
 
 void mra_proposals_step(struct mra *mra, uint64_t now_us)
 {
-    struct mra_list *sent = &mra->proposals.sent, *waiting = &mra->proposals.waiting;
-    for (struct mra_pending **at = &sent->first; *at != NULL;) {
-        if ((*at)->due_us <= now_us) {
-            refuse(mra, list_take(sent, at), STI_E_TIMED_OUT,
+    LIST_FOR_EACH_SAFE (pending, &mra->proposals.sent, struct mra_pending, node) {
+        if (pending->due_us <= now_us) {
+            refuse(mra, pending, STI_E_TIMED_OUT,
                    "the command was not applied in time; it may still be applied later");
-        } else {
-            at = &(*at)->next;
         }
     }
-    for (struct mra_pending **at = &waiting->first; *at != NULL;) {
-        if ((*at)->due_us <= now_us) {
-            refuse(mra, list_take(waiting, at), STI_E_NOT_CONTROLLER,
+    LIST_FOR_EACH_SAFE (pending, &mra->proposals.waiting, struct mra_pending, node) {
+        if (pending->due_us <= now_us) {
+            refuse(mra, pending, STI_E_NOT_CONTROLLER,
                    "no node leads the cluster's metadata, or it cannot be reached");
-        } else {
-            at = &(*at)->next;
         }
     }
 }
@@ -543,13 +483,12 @@ void mra_proposals_end(struct mra *mra)
 {
     struct mra_proposals *p = &mra->proposals;
     take_inbox(mra, NULL);
-    while (p->sent.first != NULL) {
-        refuse(mra, list_take(&p->sent, &p->sent.first), STI_E_TIMED_OUT,
+    while (!list_is_empty(&p->sent)) {
+        refuse(mra, pending_of(list_first(&p->sent)), STI_E_TIMED_OUT,
                "the node is stopping; the command may still be applied later");
     }
-    while (p->waiting.first != NULL) {
-        refuse(mra, list_take(&p->waiting, &p->waiting.first), STI_E_UNAVAILABLE,
-               "the node is stopping");
+    while (!list_is_empty(&p->waiting)) {
+        refuse(mra, pending_of(list_first(&p->waiting)), STI_E_UNAVAILABLE, "the node is stopping");
     }
     (void)session_of(mra, 0, UINT64_MAX); /* frees the others */
     raft_free(p->sessions);
