@@ -10,6 +10,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "internal.h"
 
@@ -213,7 +214,7 @@ static void keep_member(struct mra *mra, uint64_t now_us)
     mra_buffer_fini(&out);
     /* Whoever was asked may be no member itself yet. */
     mra->join_us = now_us + (now_us < mra->soon_us ? MRA_SOON_US : JOIN_AGAIN_US);
-    mra->step_us = mra->join_us < mra->step_us ? mra->join_us : mra->step_us;
+    mra->step_us = MIN(mra->step_us, mra->join_us);
 }
 
 void mra_form_step(struct mra *mra, uint64_t now_us)

@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <time.h>
 
 #include "internal.h"
@@ -160,7 +161,7 @@ static void arm(struct mra *mra)
     uint64_t due_us = mra->step_us;
     if (mra->running) {
         uint64_t raft_us = mra_io_due_ms(&mra->io) * 1000u;
-        due_us = raft_us < due_us ? raft_us : due_us;
+        due_us = MIN(due_us, raft_us);
     }
     if (mra->hint_us != 0 && mra->hint_us < due_us) {
         due_us = mra->hint_us;
@@ -334,7 +335,7 @@ static int set_aside(const struct mra *mra, struct sti_err *err)
     return rc;
 }
 
-static int open_journal(struct mra *mra, struct sti_err *err)
+int mra_open_journal(struct mra *mra, struct sti_err *err)
 {
     const struct sti_host *host = mra->host;
     return mra_journal_open(&mra->journal, host->node->data_dir, host->instance,
@@ -353,9 +354,9 @@ static int open_folder(struct mra *mra, struct sti_err *err)
     mra->listed = host->node->cluster_count == 0;
     (void)snprintf(mra->self.disk_id, sizeof mra->self.disk_id, "%s", host->node->disk_id);
     (void)snprintf(mra->self.address, sizeof mra->self.address, "%s", info.address);
-    rc = open_journal(mra, err);
+    rc = mra_open_journal(mra, err);
     if (rc == STI_E_DATA_LOSS && (rc = set_aside(mra, err)) == STI_OK) {
-        rc = open_journal(mra, err);
+        rc = mra_open_journal(mra, err);
     }
     if (rc == STI_OK) {
         rc = mra_recover(mra, err);
@@ -369,9 +370,9 @@ static int open_folder(struct mra *mra, struct sti_err *err)
     return rc;
 }
 
-int mra_open(struct mra *mra, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
-             struct sti_err *err)
+int mra_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx, struct sti_err *err)
 {
+    struct mra *mra = self;
     const struct sti_host *host = mra->host;
     struct sti_err local;
     sti_err_clear(&local);
@@ -423,8 +424,9 @@ static void resign_run(struct mra *mra, struct mra_event *event)
     free(event);
 }
 
-void mra_resign(struct mra *mra)
+void mra_resign(void *self)
 {
+    struct mra *mra = self;
     struct request *request = malloc(sizeof *request);
     pthread_mutex_lock(&mra->mu);
     bool leads = mra->phase == MRA_OPEN && mra->leads;
@@ -452,8 +454,9 @@ static void remove_run(struct mra *mra, struct mra_event *event)
     free(request);
 }
 
-int mra_remove(struct mra *mra, int32_t node_id, struct sti_err *err)
+int mra_remove(void *self, int32_t node_id, struct sti_err *err)
 {
+    struct mra *mra = self;
     struct request *request = malloc(sizeof *request);
     unsigned voters = 0;
     const struct mra_member *found = NULL;
@@ -465,7 +468,9 @@ int mra_remove(struct mra *mra, int32_t node_id, struct sti_err *err)
     for (size_t i = 0; i < mra->view.count; i++) {
         const struct mra_member *member = &mra->view.items[i];
         voters += member->role == RAFT_VOTER && member->card.node_id != node_id;
-        found = member->card.node_id == node_id ? member : found;
+        if (member->card.node_id == node_id) {
+            found = member;
+        }
     }
     if (mra->phase != MRA_OPEN || !mra->leads) {
         rc = sti_err_set(err, STI_E_NOT_CONTROLLER, "this node does not lead the metadata");
@@ -555,14 +560,17 @@ static bool wait_for(struct mra *mra, bool (*reached)(const struct mra *mra))
     return ok;
 }
 
-void mra_close(struct mra *mra)
+void mra_close(void *self)
 {
+    struct mra *mra = self;
     const struct sti_host *host = mra->host;
     const struct sti_peer *peer = sti_peer_of(&mra->peer);
     struct mra_event event;
     pthread_mutex_lock(&mra->mu);
     bool was_open = mra->phase == MRA_OPEN;
-    mra->phase = was_open ? MRA_CLOSING : mra->phase;
+    if (was_open) {
+        mra->phase = MRA_CLOSING;
+    }
     pthread_mutex_unlock(&mra->mu);
     if (!was_open) {
         return;
@@ -640,8 +648,9 @@ int mra_new(struct mra **out, const struct sti_host *host, const struct mra_conf
     return STI_OK;
 }
 
-void mra_free(struct mra *mra)
+void mra_free(void *self)
 {
+    struct mra *mra = self;
     mra_members_fini(&mra->members);
     mra_members_fini(&mra->view);
     mra_buffer_fini(&mra->parts);

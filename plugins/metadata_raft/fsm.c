@@ -6,6 +6,7 @@
  */
 #include <inttypes.h>
 #include <stdlib.h>
+#include <sys/param.h>
 
 #include "internal.h"
 
@@ -186,7 +187,7 @@ static unsigned trailing(const struct mra *mra)
     const struct raft *raft = &mra->raft;
     uint64_t count = raft->last_applied - raft->trail.snapshot.index + 1;
     uint64_t fit = TRAILING_BYTES / (mra->applied_bytes / count + 1);
-    return (unsigned)(fit < TRAILING_MIN ? TRAILING_MIN : fit > TRAILING_MAX ? TRAILING_MAX : fit);
+    return (unsigned)MIN(MAX(fit, TRAILING_MIN), TRAILING_MAX);
 }
 
 static int machine_snapshot(struct raft_fsm *machine, struct raft_buffer **bufs, unsigned *count)

@@ -220,19 +220,21 @@ void mra_leave(struct mra *mra);
 void mra_settle(struct mra *mra);
 /* `found` says who this node is: begin. @return STI_OK, what restore returned, STI_E_DATA_LOSS */
 int mra_run(struct mra *mra, struct sti_err *err);
+/* Open the journal in the folder of the instance, and fill `mra->found`.
+ * @return as mra_journal_open */
+int mra_open_journal(struct mra *mra, struct sti_err *err);
 bool mra_leads(struct mra *mra);
 /* Make an entry of the Raft log. Takes the bytes. @return STI_OK, STI_E_NOT_CONTROLLER,
  * STI_E_UNAVAILABLE */
 int mra_append(struct mra *mra, struct buffer *entry);
 int mra_new(struct mra **out, const struct sti_host *host, const struct mra_conf *conf,
             struct sti_err *err);
-void mra_free(struct mra *mra);
+void mra_free(void *self);
 /* The slots of struct sti_metadata. close waits, at most CLOSE_MS for the disk. */
-int mra_open(struct mra *mra, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
-             struct sti_err *err);
-void mra_close(struct mra *mra);
-void mra_resign(struct mra *mra);
-int mra_remove(struct mra *mra, int32_t node_id, struct sti_err *err);
+int mra_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx, struct sti_err *err);
+void mra_close(void *self);
+void mra_resign(void *self);
+int mra_remove(void *self, int32_t node_id, struct sti_err *err);
 
 /* ---- fsm.c: entries are applied, snapshots written and read */
 void mra_machine_init(struct mra *mra);
@@ -286,7 +288,7 @@ void mra_votes_step(struct mra *mra);
 void mra_transfer(struct mra *mra);
 
 /* ---- proposals.c */
-int mra_propose(struct mra *mra, struct sti_proposal *proposal, struct sti_err *err);
+int mra_propose(void *self, struct sti_proposal *proposal, struct sti_err *err);
 /* A record of the plugin's own. */
 void mra_propose_own(struct mra *mra, enum mra_item_kind kind, const void *data, size_t len);
 /* Send what waits to the leader, or make entries of it here. */

@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "lib/metadata_log/file.h"
 
@@ -551,7 +552,7 @@ raft_time mra_io_due_ms(const struct mra_io *io)
     raft_time due = raft_timeout(raft);
     /* A leader that ticks more often than it sends heartbeats takes its followers for dead. */
     raft_time least = io->last_tick + (raft->state == RAFT_LEADER ? raft->heartbeat_timeout : 1);
-    return due > least ? due : least;
+    return MAX(due, least);
 }
 
 /* What a leader says that hands over. It is ignored unless this node is a voter, follows that

@@ -4,17 +4,6 @@
 #include "internal.h"
 #include "lib/base/option_row.h"
 
-static int raft_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
-                     struct sti_err *err)
-{
-    return mra_open(self, fsm, fsm_ctx, err);
-}
-
-static int raft_propose(void *self, struct sti_proposal *proposal, struct sti_err *err)
-{
-    return mra_propose(self, proposal, err);
-}
-
 static bool raft_is_leader(void *self, uint64_t *term, int32_t *leader_id)
 {
     struct mra *mra = self;
@@ -28,11 +17,6 @@ static bool raft_is_leader(void *self, uint64_t *term, int32_t *leader_id)
     }
     pthread_mutex_unlock(&mra->mu);
     return leads;
-}
-
-static void raft_close_instance(void *self)
-{
-    mra_close(self);
 }
 
 static int raft_members(void *self,
@@ -73,31 +57,21 @@ static int raft_note_get(void *self, const char *name, void **data, size_t *len,
     return mdc_note_read(mra->journal.dir_fd, mra->journal.path, name, data, len, err);
 }
 
-static void raft_resign(void *self)
-{
-    mra_resign(self);
-}
-
-static int raft_remove_node(void *self, int32_t node_id, struct sti_err *err)
-{
-    return mra_remove(self, node_id, err);
-}
-
 static const struct sti_metadata raft_metadata = {
     .iface = {.struct_size = sizeof(struct sti_metadata),
               .major = STI_METADATA_MAJOR,
               .minor = STI_METADATA_MINOR,
               .id = STI_METADATA_ID,
               .caps = STI_METADATA_REPLICATED},
-    .open = raft_open,
-    .propose = raft_propose,
+    .open = mra_open,
+    .propose = mra_propose,
     .is_leader = raft_is_leader,
-    .close = raft_close_instance,
+    .close = mra_close,
     .members = raft_members,
     .note_put = raft_note_put,
     .note_get = raft_note_get,
-    .resign = raft_resign,
-    .remove = raft_remove_node};
+    .resign = mra_resign,
+    .remove = mra_remove};
 
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
@@ -135,11 +109,6 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     return STI_OK;
 }
 
-static void destroy(void *self)
-{
-    mra_free(self);
-}
-
 #define CONF struct mra_conf
 static const struct sti_option *const options[] = {
     OPTION_INT(CONF, "election_timeout_ms", election_timeout_ms, "500", 50, 60000, "ms",
@@ -171,8 +140,11 @@ static const struct sti_requirement need_peer = {.struct_size = sizeof need_peer
                                                  .minor = STI_PEER_MINOR,
                                                  .iface = STI_PEER_ID};
 static const struct sti_requirement *const needs[] = {&need_peer, NULL};
-static const struct sti_lifecycle life = {
-    .struct_size = sizeof life, .create = create, .start = start, .stop = stop, .destroy = destroy};
+static const struct sti_lifecycle life = {.struct_size = sizeof life,
+                                          .create = create,
+                                          .start = start,
+                                          .stop = stop,
+                                          .destroy = mra_free};
 
 extern const struct sti_plugin sti_plugin;
 STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {

@@ -95,8 +95,9 @@ static void take_inbox(struct mra *mra, struct mra_event *event)
     pthread_mutex_unlock(&mra->mu);
 }
 
-int mra_propose(struct mra *mra, struct sti_proposal *proposal, struct sti_err *err)
+int mra_propose(void *self, struct sti_proposal *proposal, struct sti_err *err)
 {
+    struct mra *mra = self;
     const struct sti_host *host = mra->host;
     int rc = STI_OK;
     if (proposal->len == 0 || proposal->command == NULL) {

@@ -266,11 +266,9 @@ static int forget_attempt(struct mra *mra, struct sti_err *err)
 
 static int reopen(struct mra *mra, struct sti_err *err)
 {
-    const struct sti_host *host = mra->host;
     mra_found_fini(&mra->found);
     mra_journal_close(&mra->journal);
-    return mra_journal_open(&mra->journal, host->node->data_dir, host->instance,
-                            (uint64_t)mra->conf->log_reserve_bytes, &mra->found, err);
+    return mra_open_journal(mra, err);
 }
 
 static int init(struct mra *mra, struct sti_err *err)
