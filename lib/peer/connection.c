@@ -372,12 +372,12 @@ void pco_connection_greeted(struct pco_link *link, const struct pco_frame *hello
 }
 
 void pco_connection_answered(struct pco_link *link, const struct pco_frame *frame,
-                             struct pco_cursor *cursor)
+                             struct cursor *cursor)
 {
     struct sti_slice few[PIECES_INLINE], *slices = few;
     struct sti_err err;
     struct sti_peer_connection *c = enter(link);
-    uint32_t pieces = pco_cursor_pieces(cursor, frame->payload_len);
+    uint32_t pieces = (uint32_t)cursor_count_slices(cursor, frame->payload_len);
     if (pieces > PIECES_INLINE) {
         slices = malloc(pieces * sizeof *slices);
     }
@@ -396,7 +396,7 @@ void pco_connection_answered(struct pco_link *link, const struct pco_frame *fram
         cursor->left = 0; /* what follows of this message is lost with the link */
         link->core->ops->close(link);
     } else {
-        pco_cursor_take(cursor, frame->payload_len, slices);
+        (void)cursor_get_slices(cursor, frame->payload_len, true, slices, pieces);
     }
     if (e != NULL) {
         if (slices == NULL) {

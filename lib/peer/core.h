@@ -183,7 +183,7 @@ void pco_hang_up(struct sti_peer_connection *connection);
 /* What a link has for its connection. @thread the link's receiving one */
 void pco_connection_greeted(struct pco_link *link, const struct pco_frame *hello);
 void pco_connection_answered(struct pco_link *link, const struct pco_frame *frame,
-                             struct pco_cursor *cursor);
+                             struct cursor *cursor);
 void pco_connection_closed(struct pco_link *link, const struct sti_err *why);
 
 /* The vtable's slots, and the rows of the options: `conf` is a member of the engine's struct. */

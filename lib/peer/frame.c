@@ -5,109 +5,11 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/encoding.h"
+
 enum { MAGIC = 0x50495453 }; /* "STIP" */
 
-/* ---- numbers -------------------------------------------------------------------------------- */
-
-static void put16(uint8_t *at, uint16_t v)
-{
-    at[0] = (uint8_t)v;
-    at[1] = (uint8_t)(v >> 8);
-}
-
-static void put32(uint8_t *at, uint32_t v)
-{
-    put16(at, (uint16_t)v);
-    put16(at + 2, (uint16_t)(v >> 16));
-}
-
-static void put64(uint8_t *at, uint64_t v)
-{
-    put32(at, (uint32_t)v);
-    put32(at + 4, (uint32_t)(v >> 32));
-}
-
-static uint16_t get16(const uint8_t *at)
-{
-    return (uint16_t)(at[0] | at[1] << 8);
-}
-
-static uint32_t get32(const uint8_t *at)
-{
-    return get16(at) | (uint32_t)get16(at + 2) << 16;
-}
-
-static uint64_t get64(const uint8_t *at)
-{
-    return get32(at) | (uint64_t)get32(at + 4) << 32;
-}
-
 /* ---- reading -------------------------------------------------------------------------------- */
-
-void pco_cursor_init(struct pco_cursor *cursor, const struct sti_slice *slices, uint32_t count)
-{
-    *cursor = (struct pco_cursor){
-        .slices = slices, .count = count, .left = sti_slices_len(slices, count)};
-}
-
-/* What is left of the slice that the cursor is in; moves on from one that is used up. */
-static uint64_t here(struct pco_cursor *cursor)
-{
-    while (cursor->index < cursor->count && cursor->pos == cursor->slices[cursor->index].len) {
-        cursor->index++;
-        cursor->pos = 0;
-    }
-    return cursor->index < cursor->count ? cursor->slices[cursor->index].len - cursor->pos : 0;
-}
-
-bool pco_cursor_copy(struct pco_cursor *cursor, void *out, size_t len)
-{
-    uint8_t *to = out;
-    if (cursor->left < len) {
-        return false;
-    }
-    cursor->left -= len;
-    while (len > 0) {
-        uint64_t n = here(cursor);
-        n = n < len ? n : len;
-        if (to != NULL) {
-            memcpy(to, cursor->slices[cursor->index].data + cursor->pos, (size_t)n);
-            to += n;
-        }
-        cursor->pos += n;
-        len -= (size_t)n;
-    }
-    return true;
-}
-
-uint32_t pco_cursor_pieces(const struct pco_cursor *cursor, uint64_t len)
-{
-    struct pco_cursor at = *cursor;
-    uint32_t pieces = 0;
-    while (len > 0) {
-        uint64_t n = here(&at);
-        n = n < len ? n : len;
-        at.pos += n;
-        len -= n;
-        pieces++;
-    }
-    return pieces;
-}
-
-void pco_cursor_take(struct pco_cursor *cursor, uint64_t len, struct sti_slice *out)
-{
-    cursor->left -= len;
-    while (len > 0) {
-        uint64_t n = here(cursor);
-        n = n < len ? n : len;
-        *out = sti_slice_borrow(cursor->slices[cursor->index].data + cursor->pos, (size_t)n);
-        out->owner = cursor->slices[cursor->index].owner;
-        sti_slice_ref(out);
-        out++;
-        cursor->pos += n;
-        len -= n;
-    }
-}
 
 static bool is_printable(const char *text, size_t len)
 {
@@ -130,20 +32,20 @@ static int bad(struct sti_err *err, const char *what)
     return sti_err_set(err, STI_E_CORRUPT_BATCH, "a malformed frame: %s", what);
 }
 
-static int read_hello(struct pco_cursor *cursor, struct pco_frame *out, struct sti_err *err)
+static int read_hello(struct cursor *cursor, struct pco_frame *out, struct sti_err *err)
 {
     uint8_t at[PCO_HELLO_BYTES];
-    if (!pco_cursor_copy(cursor, at, sizeof at)) {
+    if (!cursor_copy(cursor, at, sizeof at)) {
         return bad(err, "a short hello");
     }
-    if (get32(at) != MAGIC) {
+    if (load_le32(at) != MAGIC) {
         return bad(err, "a hello of another protocol");
     }
-    out->hello.major = get16(at + 4);
-    out->hello.minor = get16(at + 6);
-    out->hello.node_id = (int32_t)get32(at + 8);
-    out->hello.wanted_id = (int32_t)get32(at + 12);
-    out->hello.incarnation = get64(at + 48);
+    out->hello.major = load_le16(at + 4);
+    out->hello.minor = load_le16(at + 6);
+    out->hello.node_id = (int32_t)load_le32(at + 8);
+    out->hello.wanted_id = (int32_t)load_le32(at + 12);
+    out->hello.incarnation = load_le64(at + 48);
     memcpy(out->hello.cluster_id, at + 16, PCO_CLUSTER_ID_MAX);
     out->hello.cluster_id[PCO_CLUSTER_ID_MAX] = '\0';
     size_t len = strlen(out->hello.cluster_id);
@@ -151,15 +53,15 @@ static int read_hello(struct pco_cursor *cursor, struct pco_frame *out, struct s
                                                                 : bad(err, "its cluster id");
 }
 
-static int read_names(struct pco_cursor *cursor, uint8_t service_len, uint8_t method_len,
+static int read_names(struct cursor *cursor, uint8_t service_len, uint8_t method_len,
                       struct pco_frame *out, struct sti_err *err)
 {
     if (service_len == 0 || service_len > STI_PEER_NAME_MAX || method_len == 0 ||
         method_len > STI_PEER_NAME_MAX) {
         return bad(err, "the length of a name");
     }
-    if (!pco_cursor_copy(cursor, out->service, service_len) ||
-        !pco_cursor_copy(cursor, out->method, method_len)) {
+    if (!cursor_copy(cursor, out->service, service_len) ||
+        !cursor_copy(cursor, out->method, method_len)) {
         return bad(err, "it ends in a name");
     }
     out->service[service_len] = '\0';
@@ -170,10 +72,10 @@ static int read_names(struct pco_cursor *cursor, uint8_t service_len, uint8_t me
 }
 
 /* A sentence of the other side goes to logs and errors: what is not text becomes '?'. */
-static int read_text(struct pco_cursor *cursor, uint32_t len, struct pco_frame *out,
+static int read_text(struct cursor *cursor, uint32_t len, struct pco_frame *out,
                      struct sti_err *err)
 {
-    if (len > PCO_TEXT_MAX || !pco_cursor_copy(cursor, out->text, len)) {
+    if (len > PCO_TEXT_MAX || !cursor_copy(cursor, out->text, len)) {
         return bad(err, "the length of its sentence");
     }
     out->text[len] = '\0';
@@ -185,7 +87,7 @@ static int read_text(struct pco_cursor *cursor, uint32_t len, struct pco_frame *
     return STI_OK;
 }
 
-int pco_frame_read(struct pco_cursor *cursor, uint64_t payload_max, struct pco_frame *out,
+int pco_frame_read(struct cursor *cursor, uint64_t payload_max, struct pco_frame *out,
                    struct sti_err *err)
 {
     uint8_t at[PCO_FIXED_BYTES];
@@ -193,21 +95,21 @@ int pco_frame_read(struct pco_cursor *cursor, uint64_t payload_max, struct pco_f
     memset(out, 0, offsetof(struct pco_frame, service));
     out->service[0] = out->method[0] = out->text[0] = '\0';
     out->payload_len = 0;
-    if (!pco_cursor_copy(cursor, at, sizeof at)) {
+    if (!cursor_copy(cursor, at, sizeof at)) {
         return bad(err, "it is too short");
     }
-    uint64_t len = get32(at);
-    uint32_t text_len = get32(at + 20);
+    uint64_t len = load_le32(at);
+    uint32_t text_len = load_le32(at + 20);
     if (len < PCO_FIXED_BYTES || len > all) {
         return bad(err, "its length");
     }
     out->kind = at[4];
-    out->id = get64(at + 8);
+    out->id = load_le64(at + 8);
     bool call = out->kind == PCO_CALL;
     if (at[7] != 0 || (!call && (at[5] != 0 || at[6] != 0)) || (call && text_len != 0)) {
         return bad(err, "a field that should be zero");
     }
-    *(call ? (int32_t *)&out->timeout_ms : &out->status) = (int32_t)get32(at + 16);
+    *(call ? (int32_t *)&out->timeout_ms : &out->status) = (int32_t)load_le32(at + 16);
     int rc = call                      ? read_names(cursor, at[5], at[6], out, err)
              : out->kind == PCO_HELLO  ? read_hello(cursor, out, err)
              : out->kind == PCO_ANSWER ? STI_OK
@@ -244,9 +146,9 @@ static size_t write_head(uint8_t *at, const struct pco_frame *frame)
     size_t len = PCO_FIXED_BYTES;
     memset(at, 0, PCO_FIXED_BYTES + PCO_HELLO_BYTES);
     at[4] = (uint8_t)frame->kind;
-    put64(at + 8, frame->id);
-    put32(at + 16, frame->kind == PCO_CALL ? frame->timeout_ms : (uint32_t)frame->status);
-    put32(at + 20, (uint32_t)text_len);
+    store_le64(at + 8, frame->id);
+    store_le32(at + 16, frame->kind == PCO_CALL ? frame->timeout_ms : (uint32_t)frame->status);
+    store_le32(at + 20, (uint32_t)text_len);
     if (frame->kind == PCO_CALL) {
         at[5] = (uint8_t)strlen(frame->service);
         at[6] = (uint8_t)strlen(frame->method);
@@ -254,13 +156,13 @@ static size_t write_head(uint8_t *at, const struct pco_frame *frame)
         memcpy(at + len + at[5], frame->method, at[6]);
         len += (size_t)at[5] + at[6];
     } else if (frame->kind == PCO_HELLO) {
-        put32(at + len, MAGIC);
-        put16(at + len + 4, frame->hello.major);
-        put16(at + len + 6, frame->hello.minor);
-        put32(at + len + 8, (uint32_t)frame->hello.node_id);
-        put32(at + len + 12, (uint32_t)frame->hello.wanted_id);
+        store_le32(at + len, MAGIC);
+        store_le16(at + len + 4, frame->hello.major);
+        store_le16(at + len + 6, frame->hello.minor);
+        store_le32(at + len + 8, (uint32_t)frame->hello.node_id);
+        store_le32(at + len + 12, (uint32_t)frame->hello.wanted_id);
         memcpy(at + len + 16, frame->hello.cluster_id, strlen(frame->hello.cluster_id));
-        put64(at + len + 48, frame->hello.incarnation);
+        store_le64(at + len + 48, frame->hello.incarnation);
         len += PCO_HELLO_BYTES;
     }
     memcpy(at + len, frame->text, text_len);
@@ -277,7 +179,7 @@ struct pco_message *pco_message_new(const struct pco_frame *frame, const struct 
         copied += payload[i].owner == NULL ? payload[i].len : 0;
         len += payload[i].len;
     }
-    put32(head, (uint32_t)len);
+    store_le32(head, (uint32_t)len);
     size_t slices_len = ((size_t)payload_count + 1) * sizeof(struct sti_slice);
     struct pco_message *m = malloc(sizeof *m + slices_len + head_len + (size_t)copied);
     if (m == NULL) {
@@ -317,7 +219,7 @@ struct pco_message *pco_message_new(const struct pco_frame *frame, const struct 
 void pco_message_number(struct pco_message *message, uint64_t id)
 {
     message->id = id;
-    put64((uint8_t *)(uintptr_t)message->slices[0].data + 8, id);
+    store_le64((uint8_t *)(uintptr_t)message->slices[0].data + 8, id);
 }
 
 void pco_message_free(struct pco_message *message)

@@ -28,6 +28,7 @@
 #ifndef STREAMIT_LIB_PEER_FRAME_H
 #define STREAMIT_LIB_PEER_FRAME_H
 
+#include "lib/base/cursor.h"
 #include "streamit/engine.h"
 #include "streamit/peer.h"
 
@@ -60,27 +61,10 @@ struct pco_frame {
     uint64_t payload_len;
 };
 
-/* Where a reader stands in a message. */
-struct pco_cursor {
-    const struct sti_slice *slices;
-    uint32_t count, index;
-    uint64_t pos;  /* within slices[index] */
-    uint64_t left; /* bytes of the message behind it */
-};
-
-void pco_cursor_init(struct pco_cursor *cursor, const struct sti_slice *slices, uint32_t count);
-/* Copy the next `len` bytes, or skip them if `out` is NULL. @return false: there are fewer,
- * and nothing was taken */
-bool pco_cursor_copy(struct pco_cursor *cursor, void *out, size_t len);
 /* Read the next frame up to its payload. @return STI_OK; STI_E_CORRUPT_BATCH: err says what is
  * wrong. No more than `payload_max` is taken. */
-int pco_frame_read(struct pco_cursor *cursor, uint64_t payload_max, struct pco_frame *out,
+int pco_frame_read(struct cursor *cursor, uint64_t payload_max, struct pco_frame *out,
                    struct sti_err *err);
-/* In how many pieces the next `len` bytes, which are there, lie. */
-uint32_t pco_cursor_pieces(const struct pco_cursor *cursor, uint64_t len);
-/* Pass them, as slices with a reference each where they have an owner. @param out  as many as there
- * are pieces */
-void pco_cursor_take(struct pco_cursor *cursor, uint64_t len, struct sti_slice *out);
 
 /* A frame on its way out. Reference counted, as the owner of all slices that point into it. */
 struct pco_message {

@@ -321,12 +321,11 @@ static void drop_slices(struct sti_slice *slices, uint32_t count)
     }
 }
 
-static bool take_call(struct pco_link *link, const struct pco_frame *frame,
-                      struct pco_cursor *cursor)
+static bool take_call(struct pco_link *link, const struct pco_frame *frame, struct cursor *cursor)
 {
     struct pco *core = link->core;
     struct sti_err err;
-    uint32_t pieces = pco_cursor_pieces(cursor, frame->payload_len);
+    uint32_t pieces = (uint32_t)cursor_count_slices(cursor, frame->payload_len);
     struct incoming *call = malloc(sizeof *call + pieces * sizeof(struct sti_slice));
     if (call == NULL) {
         return false; /* the link breaks, which says that the outcome is unknown */
@@ -343,7 +342,7 @@ static bool take_call(struct pco_link *link, const struct pco_frame *frame,
     call->pub.service = call->service;
     call->pub.method = call->method;
     call->pub.request = call->slices;
-    pco_cursor_take(cursor, frame->payload_len, call->slices);
+    (void)cursor_get_slices(cursor, frame->payload_len, true, call->slices, pieces);
     pco_link_ref(link);
     pthread_mutex_lock(&link->mu);
     link->held++;
@@ -403,11 +402,10 @@ void pco_respond(struct sti_peer_incoming *incoming, int status, const struct st
 
 bool pco_link_received(struct pco_link *link, const struct sti_slice *slices, uint32_t count)
 {
-    struct pco_cursor cursor;
     struct pco_frame frame;
     struct sti_err err;
     bool ok = true;
-    pco_cursor_init(&cursor, slices, count);
+    struct cursor cursor = cursor_of_slices(slices, count);
     while (ok && cursor.left > 0) {
         ok = pco_frame_read(&cursor, (uint64_t)link->core->conf->message_bytes_max, &frame, &err) ==
              STI_OK;

@@ -538,10 +538,10 @@ static enum meaning row_meaning(struct isr_partition *part, const struct isr_fet
 
 /* Take a row. @param records  stands at those of the row, and is moved behind them */
 static void row_take(struct isr_fetch *fetch, uint64_t session, const struct isr_row *row,
-                     struct pco_cursor *records)
+                     struct cursor *records)
 {
     struct isr_partition *part = isr_find(fetch->node->isr, row->topic_id, row->partition);
-    uint32_t pieces = pco_cursor_pieces(records, row->bytes);
+    uint32_t pieces = (uint32_t)cursor_count_slices(records, row->bytes);
     enum meaning meaning = NOTHING;
     struct isr_job *job = NULL;
     uint32_t generation = 0;
@@ -560,7 +560,7 @@ static void row_take(struct isr_fetch *fetch, uint64_t session, const struct isr
         pthread_mutex_unlock(&part->mu);
     }
     if (job == NULL) {
-        (void)pco_cursor_copy(records, NULL, row->bytes);
+        (void)cursor_copy(records, NULL, row->bytes);
         if (meaning == NEWS || (meaning == REFUSED && row->status == STI_E_OFFSET_OUT_OF_RANGE)) {
             tell(part, generation, row);
         }
@@ -574,27 +574,27 @@ static void row_take(struct isr_fetch *fetch, uint64_t session, const struct isr
     job->generation = generation;
     job->row = *row;
     job->slice_count = pieces;
-    pco_cursor_take(records, row->bytes, job->slices);
+    (void)cursor_get_slices(records, row->bytes, true, job->slices, pieces);
     job_begin(job);
 }
 
 /* @return false: it is malformed */
 static bool answer_take(struct isr_fetch *fetch, uint64_t session, const struct sti_peer_call *call)
 {
-    struct pco_cursor rows, records;
+    struct cursor rows, records;
     struct isr_head head;
     struct isr_row row;
-    pco_cursor_init(&rows, call->response, call->response_count);
-    if (!pco_cursor_copy(&rows, &head, sizeof head) || head.version != ISR_WIRE_VERSION ||
+    rows = cursor_of_slices(call->response, call->response_count);
+    if (!cursor_copy(&rows, &head, sizeof head) || head.version != ISR_WIRE_VERSION ||
         head.count > ISR_ROWS_MAX) {
         return false;
     }
     records = rows;
-    if (!pco_cursor_copy(&records, NULL, head.count * sizeof row)) {
+    if (!cursor_copy(&records, NULL, head.count * sizeof row)) {
         return false;
     }
     for (uint32_t i = 0; i < head.count; i++) {
-        (void)pco_cursor_copy(&rows, &row, sizeof row);
+        (void)cursor_copy(&rows, &row, sizeof row);
         if (row.bytes > records.left) {
             return false;
         }

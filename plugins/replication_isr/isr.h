@@ -10,8 +10,9 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
+#include "lib/base/cursor.h"
 #include "lib/base/list.h"
-#include "lib/peer/frame.h"
+#include "streamit/peer.h"
 #include "streamit/replication.h"
 #include "wire.h"
 

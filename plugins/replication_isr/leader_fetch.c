@@ -491,7 +491,6 @@ void isr_serve_handle(void *ctx, struct sti_peer_incoming *incoming)
     struct refusals *refused = NULL;
     struct sti_peer_incoming *left;
     struct isr_serve *serve;
-    struct pco_cursor cursor;
     struct isr_position position;
     struct isr_head head;
     uint64_t session = 0;
@@ -500,8 +499,8 @@ void isr_serve_handle(void *ctx, struct sti_peer_incoming *incoming)
         return;
     }
     int rc = node == NULL ? STI_E_NO_MEMORY : STI_OK;
-    pco_cursor_init(&cursor, incoming->request, incoming->request_count);
-    if (!pco_cursor_copy(&cursor, &head, sizeof head) || head.version != ISR_WIRE_VERSION ||
+    struct cursor cursor = cursor_of_slices(incoming->request, incoming->request_count);
+    if (!cursor_copy(&cursor, &head, sizeof head) || head.version != ISR_WIRE_VERSION ||
         head.lane >= ISR_LANES || head.count > ISR_ROWS_MAX ||
         cursor.left != head.count * sizeof position) {
         rc = STI_E_INVALID_ARGUMENT;
@@ -515,7 +514,7 @@ void isr_serve_handle(void *ctx, struct sti_peer_incoming *incoming)
         refuse(isr, left, STI_E_CANCELLED);
     }
     for (uint32_t i = 0; i < head.count && rc == STI_OK; i++) {
-        (void)pco_cursor_copy(&cursor, &position, sizeof position);
+        (void)cursor_copy(&cursor, &position, sizeof position);
         int status = position_take(serve, session, &position);
         if (status != STI_OK && refused == NULL) {
             refused = malloc(sizeof *refused + (head.count - i) * sizeof(struct isr_row));

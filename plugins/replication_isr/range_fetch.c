@@ -47,21 +47,20 @@ static void pass_on(struct sti_task *task)
 static int answer_take(struct part_call *call)
 {
     struct sti_replica_part *op = call->op;
-    struct pco_cursor cursor;
     struct isr_part_answer head;
-    pco_cursor_init(&cursor, call->call.response, call->call.response_count);
-    if (!pco_cursor_copy(&cursor, &head, sizeof head)) {
+    struct cursor cursor = cursor_of_slices(call->call.response, call->call.response_count);
+    if (!cursor_copy(&cursor, &head, sizeof head)) {
         return STI_E_UNSUPPORTED;
     }
     op->log_start = head.log_start;
     op->digest = head.digest;
-    uint32_t pieces = pco_cursor_pieces(&cursor, cursor.left);
+    uint32_t pieces = (uint32_t)cursor_count_slices(&cursor, cursor.left);
     if (pieces > 0) {
         call->slices = malloc(pieces * sizeof(*call->slices));
         if (call->slices == NULL) {
             return STI_E_NO_MEMORY;
         }
-        pco_cursor_take(&cursor, cursor.left, call->slices);
+        (void)cursor_get_slices(&cursor, cursor.left, true, call->slices, pieces);
     }
     op->slices = call->slices;
     op->slice_count = pieces;
@@ -238,10 +237,9 @@ static void answer_run(struct sti_task *task)
 void isr_part_handle(struct isr *isr, struct sti_peer_incoming *incoming)
 {
     struct part_answer *a = calloc(1, sizeof *a);
-    struct pco_cursor cursor;
     int rc = a == NULL ? STI_E_NO_MEMORY : STI_OK;
-    pco_cursor_init(&cursor, incoming->request, incoming->request_count);
-    if (rc == STI_OK && (!pco_cursor_copy(&cursor, &a->request, sizeof a->request) ||
+    struct cursor cursor = cursor_of_slices(incoming->request, incoming->request_count);
+    if (rc == STI_OK && (!cursor_copy(&cursor, &a->request, sizeof a->request) ||
                          cursor.left != 0 || a->request.version != ISR_WIRE_VERSION ||
                          a->request.offset < 0 || a->request.end_offset <= a->request.offset)) {
         rc = STI_E_INVALID_ARGUMENT;

@@ -79,17 +79,16 @@ static int read_one(const uint8_t *bytes, size_t len, size_t step, struct pco_fr
                     uint64_t *left)
 {
     static struct sti_slice slices[BYTES_MAX];
-    struct pco_cursor cursor;
     struct sti_err err;
     uint8_t *memory;
     uint32_t count = cut(bytes, len, step, slices, &memory);
-    pco_cursor_init(&cursor, slices, count);
+    struct cursor cursor = cursor_of_slices(slices, count);
     int rc = pco_frame_read(&cursor, PAYLOAD_MAX, out, &err);
     if (rc == STI_OK) {
         static struct sti_slice pieces[BYTES_MAX];
         assert_true(out->payload_len <= cursor.left);
-        uint32_t wanted = pco_cursor_pieces(&cursor, out->payload_len);
-        pco_cursor_take(&cursor, out->payload_len, pieces);
+        uint32_t wanted = (uint32_t)cursor_count_slices(&cursor, out->payload_len);
+        (void)cursor_get_slices(&cursor, out->payload_len, true, pieces, wanted);
         assert_int_equal(sti_slices_len(pieces, wanted), out->payload_len);
         uint8_t sum = 0; /* every byte is there */
         for (uint32_t i = 0; i < wanted; i++) {
