@@ -12,6 +12,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "core.h"
 
@@ -20,8 +21,8 @@ enum { PIECES_INLINE = 16, BUCKETS_MIN = 16, BUCKETS_MAX = 4096 };
 enum phase { CONNECTING, UP, WAITING };
 
 struct entry {
-    struct entry *chain;       /* of a bucket */
-    struct entry *prev, *next; /* all, in the order of their numbers */
+    struct entry *chain;   /* of a bucket */
+    struct list_node node; /* all, in the order of their numbers */
     struct sti_peer_call *call;
     uint64_t id, bytes;
     uint64_t begun_us, due_us; /* due: UINT64_MAX without a timeout */
@@ -30,7 +31,7 @@ struct entry {
 
 struct sti_peer_connection {
     struct pco *core;
-    struct sti_peer_connection *next, **at; /* core->mu */
+    struct list_node node; /* core->mu */
     int32_t node_id;
     char *address;
     void (*state)(void *ctx, struct sti_peer_connection *connection,
@@ -51,7 +52,7 @@ struct sti_peer_connection {
     uint64_t next_id, bytes;
     uint32_t count, bucket_count;
     struct entry **buckets;
-    struct entry *first, *last;
+    struct list calls;
     struct pco_message *waiting, **waiting_end;
 };
 
@@ -62,10 +63,7 @@ static void insert(struct sti_peer_connection *c, struct entry *e)
     struct entry **bucket = &c->buckets[e->id % c->bucket_count];
     e->chain = *bucket;
     *bucket = e;
-    e->prev = c->last;
-    e->next = NULL;
-    *(c->last == NULL ? &c->first : &c->last->next) = e;
-    c->last = e;
+    list_push_back(&c->calls, &e->node);
     c->count++;
     c->bytes += e->bytes;
 }
@@ -87,12 +85,10 @@ static void take_out(struct sti_peer_connection *c, struct entry *e, int status)
         at = &(*at)->chain;
     }
     *at = e->chain;
-    *(e->prev == NULL ? &c->first : &e->prev->next) = e->next;
-    *(e->next == NULL ? &c->last : &e->next->prev) = e->prev;
+    list_remove(&e->node);
     c->count--;
     c->bytes -= e->bytes;
     e->status = status;
-    e->chain = NULL;
 }
 
 /* @locks none */
@@ -110,28 +106,23 @@ static void finish(struct sti_peer_connection *c, struct entry *e, const struct 
 }
 
 /* Finish a chain of calls that were taken out, in order. */
-static void finish_all(struct sti_peer_connection *c, struct entry *e, const struct sti_err *err)
+static void finish_all(struct sti_peer_connection *c, struct list *ended, const struct sti_err *err)
 {
-    while (e != NULL) {
-        struct entry *next = e->chain;
+    LIST_FOR_EACH_SAFE (e, ended, struct entry, node) {
+        list_remove(&e->node);
         finish(c, e, err, NULL, 0);
-        e = next;
     }
 }
 
 /* Take all out that are due by then; all: UINT64_MAX. @locks c->mu held. @return a chain */
-static struct entry *take_due(struct sti_peer_connection *c, uint64_t now_us, int status)
+static void take_due(struct sti_peer_connection *c, uint64_t now_us, int status, struct list *ended)
 {
-    struct entry *chain = NULL, **end = &chain, *next;
-    for (struct entry *e = c->first; e != NULL; e = next) {
-        next = e->next;
+    LIST_FOR_EACH_SAFE (e, &c->calls, struct entry, node) {
         if (e->due_us <= now_us) {
             take_out(c, e, status);
-            *end = e;
-            end = &e->chain;
+            list_push_back(ended, &e->node);
         }
     }
-    return chain;
 }
 
 static void drop_waiting(struct sti_peer_connection *c)
@@ -200,8 +191,8 @@ static void want_timer(struct sti_peer_connection *c, uint64_t due_us)
 static uint64_t earliest(const struct sti_peer_connection *c)
 {
     uint64_t due_us = c->phase == UP ? UINT64_MAX : c->attempt_us;
-    for (const struct entry *e = c->first; e != NULL; e = e->next) {
-        due_us = e->due_us < due_us ? e->due_us : due_us;
+    LIST_FOR_EACH (e, &c->calls, struct entry, node) {
+        due_us = MIN(due_us, e->due_us);
     }
     return due_us;
 }
@@ -246,9 +237,7 @@ static void attempt(struct sti_peer_connection *c)
 
 static void on_timer(struct sti_task *task)
 {
-    struct sti_peer_connection *c =
-        (struct sti_peer_connection *)(void *)((char *)task -
-                                               offsetof(struct sti_peer_connection, timer.task));
+    struct sti_peer_connection *c = STI_CONTAINER_OF(task, struct sti_peer_connection, timer.task);
     struct sti_err err;
     struct pco_link *late = NULL;
     bool begin = false;
@@ -256,7 +245,10 @@ static void on_timer(struct sti_task *task)
     pthread_mutex_lock(&c->mu);
     (void)atomic_fetch_add(&c->running, 1);
     c->armed = false;
-    struct entry *expired = c->gone ? NULL : take_due(c, now_us, STI_E_TIMED_OUT);
+    struct list expired = {0};
+    if (!c->gone) {
+        take_due(c, now_us, STI_E_TIMED_OUT, &expired);
+    }
     prune_waiting(c);
     if (!c->gone && c->phase != UP && c->attempt_us <= now_us) {
         begin = c->phase == WAITING;
@@ -272,7 +264,7 @@ static void on_timer(struct sti_task *task)
     pthread_mutex_unlock(&c->mu);
     (void)sti_err_set(&err, STI_E_TIMED_OUT, "node %d at %s did not answer in time",
                       (int)c->node_id, c->address);
-    finish_all(c, expired, &err);
+    finish_all(c, &expired, &err);
     if (late != NULL) {
         c->core->ops->close(late);
         pco_link_unref(late);
@@ -293,9 +285,9 @@ static void tell(struct sti_peer_connection *c, const struct sti_peer_event *eve
 }
 
 /* Send what waited. @locks c->mu held. @return those that the other side would not take */
-static struct entry *send_waiting(struct sti_peer_connection *c, struct pco_link *link)
+static void send_waiting(struct sti_peer_connection *c, struct pco_link *link,
+                         struct list *too_large)
 {
-    struct entry *chain = NULL, **end = &chain;
     while (c->waiting != NULL) {
         struct pco_message *message = c->waiting;
         struct entry *e = lookup(c, message->id);
@@ -307,12 +299,10 @@ static struct entry *send_waiting(struct sti_peer_connection *c, struct pco_link
         pco_message_free(message);
         if (e != NULL) {
             take_out(c, e, STI_E_MESSAGE_TOO_LARGE);
-            *end = e;
-            end = &e->chain;
+            list_push_back(too_large, &e->node);
         }
     }
     c->waiting_end = &c->waiting;
-    return chain;
 }
 
 void pco_connection_greeted(struct pco_link *link, const struct pco_frame *hello)
@@ -320,7 +310,7 @@ void pco_connection_greeted(struct pco_link *link, const struct pco_frame *hello
     struct sti_peer_connection *c = enter(link);
     struct pco *core = link->core;
     struct sti_err err;
-    struct entry *refused = NULL;
+    struct list refused = {0};
     int rc = hello->status;
     if (c == NULL) {
         return;
@@ -345,7 +335,7 @@ void pco_connection_greeted(struct pco_link *link, const struct pco_frame *hello
         c->phase = UP;
         c->attempts = 0;
         c->up_us = sti_now_us(c->core->host);
-        refused = send_waiting(c, link);
+        send_waiting(c, link, &refused);
     } else {
         c->why = err;
     }
@@ -364,7 +354,7 @@ void pco_connection_greeted(struct pco_link *link, const struct pco_frame *hello
         (void)sti_err_set(&err, STI_E_MESSAGE_TOO_LARGE,
                           "%s accepts requests of at most %llu bytes", c->address,
                           (unsigned long long)link->payload_max);
-        finish_all(c, refused, &err);
+        finish_all(c, &refused, &err);
     } else {
         core->ops->close(link);
     }
@@ -423,9 +413,8 @@ void pco_connection_answered(struct pco_link *link, const struct pco_frame *fram
 static uint64_t backoff_us(struct sti_peer_connection *c)
 {
     const struct pco_conf *conf = c->core->conf;
-    uint64_t ms = (uint64_t)conf->reconnect_min_ms << (c->attempts < 20 ? c->attempts : 20);
-    uint64_t max = (uint64_t)conf->reconnect_max_ms;
-    ms = ms < max ? ms : max;
+    uint64_t ms = (uint64_t)conf->reconnect_min_ms << MIN(c->attempts, 20);
+    ms = MIN(ms, (uint64_t)conf->reconnect_max_ms);
     c->attempts++;
     return ms * 500u + c->core->ops->random(c->core->engine) % (ms * 500u + 1u);
 }
@@ -450,7 +439,8 @@ void pco_connection_closed(struct pco_link *link, const struct sti_err *why)
         (void)sti_err_set(&err, STI_E_UNAVAILABLE, "cannot connect to %s: %.200s", c->address,
                           why->msg);
     }
-    struct entry *lost = take_due(c, UINT64_MAX, err.code);
+    struct list lost = {0};
+    take_due(c, UINT64_MAX, err.code, &lost);
     c->phase = WAITING;
     c->attempt_us = UINT64_MAX;
     c->why = err;
@@ -475,7 +465,7 @@ void pco_connection_closed(struct pco_link *link, const struct sti_err *why)
                 .struct_size = sizeof(struct sti_peer_event),
                 .state = !was_up && why->code == STI_E_NOT_FOUND ? STI_PEER_GONE : STI_PEER_DOWN,
                 .err = &err});
-    finish_all(c, lost, &err);
+    finish_all(c, &lost, &err);
     pthread_mutex_lock(&c->mu);
     if (!c->gone) {
         /* Whether the other process has ended is known after the next attempt: no pause before it,
@@ -493,6 +483,15 @@ void pco_connection_closed(struct pco_link *link, const struct sti_err *why)
 }
 
 /* ---- the interface -------------------------------------------------------------------------- */
+
+static void connection_free(struct sti_peer_connection *c)
+{
+    pthread_cond_destroy(&c->idle);
+    pthread_mutex_destroy(&c->mu);
+    free((void *)c->buckets);
+    free(c->address);
+    free(c);
+}
 
 int pco_dial(void *self, const struct sti_peer_dial *args, struct sti_peer_connection **out,
              struct sti_err *err)
@@ -538,20 +537,11 @@ int pco_dial(void *self, const struct sti_peer_dial *args, struct sti_peer_conne
     bool full = core->connection_count >= (uint64_t)core->conf->connections_max;
     if (!full) {
         core->connection_count++;
-        c->next = core->connections;
-        c->at = &core->connections;
-        if (c->next != NULL) {
-            c->next->at = &c->next;
-        }
-        core->connections = c;
+        list_push_front(&core->connections, &c->node);
     }
     pthread_mutex_unlock(&core->mu);
     if (full) {
-        pthread_cond_destroy(&c->idle);
-        pthread_mutex_destroy(&c->mu);
-        free((void *)table);
-        free(address);
-        free(c);
+        connection_free(c);
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "%s: too many connections to other nodes (connections_max = %lld)",
                            core->host->instance, (long long)core->conf->connections_max);
@@ -684,9 +674,9 @@ bool pco_cancel(struct sti_peer_connection *c, const struct sti_peer_call *call)
 {
     struct sti_err err;
     pthread_mutex_lock(&c->mu);
-    struct entry *e = c->first;
+    struct entry *e = LIST_OBJECT(list_first(&c->calls), struct entry, node);
     while (e != NULL && e->call != call) {
-        e = e->next;
+        e = LIST_OBJECT(list_next(&c->calls, &e->node), struct entry, node);
     }
     if (e != NULL) {
         take_out(c, e, STI_E_CANCELLED);
@@ -731,7 +721,8 @@ void pco_hang_up(struct sti_peer_connection *c)
     c->phase = WAITING;
     c->link = NULL;
     drop_waiting(c);
-    struct entry *left = take_due(c, UINT64_MAX, STI_E_CANCELLED);
+    struct list left = {0};
+    take_due(c, UINT64_MAX, STI_E_CANCELLED, &left);
     if (c->armed && core->host->timer_cancel(core->host->ctx, &c->timer)) {
         c->armed = false;
     }
@@ -743,7 +734,7 @@ void pco_hang_up(struct sti_peer_connection *c)
     pthread_mutex_unlock(&c->mu);
     (void)sti_err_set(&err, STI_E_CANCELLED, "the connection to node %d was closed",
                       (int)c->node_id);
-    finish_all(c, left, &err);
+    finish_all(c, &left, &err);
     if (link != NULL) {
         if (was_up) {
             sti_metric_sub(core->figures[PCO_OUT].links, 1);
@@ -757,15 +748,17 @@ void pco_hang_up(struct sti_peer_connection *c)
     }
     pthread_mutex_unlock(&c->mu);
     pthread_mutex_lock(&core->mu);
-    *c->at = c->next;
-    if (c->next != NULL) {
-        c->next->at = c->at;
-    }
+    list_remove(&c->node);
     core->connection_count--;
     pthread_mutex_unlock(&core->mu);
-    pthread_cond_destroy(&c->idle);
-    pthread_mutex_destroy(&c->mu);
-    free((void *)c->buckets);
-    free(c->address);
-    free(c);
+    connection_free(c);
+}
+
+void pco_hang_up_all(struct pco *core)
+{
+    while (!list_is_empty(&core->connections)) {
+        sti_log(core->host, STI_LOG_WARN, "peer_not_hung_up",
+                "a connection to another node is still in use while its plugin stops");
+        pco_hang_up(LIST_OBJECT(list_first(&core->connections), struct sti_peer_connection, node));
+    }
 }

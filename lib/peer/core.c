@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <time.h>
 
 enum { WAIT_SLICE_MS = 20, POLITE_MS = 3000 };
@@ -157,7 +158,9 @@ int pco_serve(void *self, const struct sti_peer_service *service, struct sti_err
     pthread_mutex_lock(&core->mu);
     struct pco_service *free_one = NULL;
     for (unsigned i = 0; i < PCO_SERVICES_MAX && free_one == NULL; i++) {
-        free_one = core->services[i].used ? NULL : &core->services[i];
+        if (!core->services[i].used) {
+            free_one = &core->services[i];
+        }
     }
     if (find(core, service->name) != NULL) {
         rc = sti_err_set(err, STI_E_ALREADY_EXISTS, "%s: the service %s is registered already",
@@ -274,8 +277,8 @@ static void end_links(struct pco *core, void (*end)(struct pco_link *link))
     pthread_mutex_lock(&core->mu);
     struct pco_link **links = calloc(core->link_count + 1, sizeof(struct pco_link *));
     unsigned count = 0;
-    for (struct pco_link *link = core->links; link != NULL && links != NULL; link = link->next) {
-        if (pco_link_try_ref(link)) {
+    LIST_FOR_EACH (link, &core->links, struct pco_link, node) {
+        if (links != NULL && pco_link_try_ref(link)) {
             links[count++] = link;
         }
     }
@@ -291,13 +294,9 @@ int pco_stop(struct pco *core, uint32_t deadline_ms, struct sti_err *err)
 {
     atomic_store(&core->draining, true);
     atomic_store(&core->stopping, true);
-    while (core->connections != NULL) { /* nobody dials any more */
-        sti_log(core->host, STI_LOG_WARN, "peer_not_hung_up",
-                "a connection to another node is still in use while its plugin stops");
-        pco_hang_up(core->connections);
-    }
+    pco_hang_up_all(core);
     end_links(core, core->ops->finish); /* answers that are on their way arrive */
-    if (!wait_for(core, all_ended, deadline_ms / 2 < POLITE_MS ? deadline_ms / 2 : POLITE_MS)) {
+    if (!wait_for(core, all_ended, MIN(deadline_ms / 2, POLITE_MS))) {
         end_links(core, core->ops->close);
     }
     if (!wait_for(core, all_ended, deadline_ms)) {

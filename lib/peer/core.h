@@ -20,6 +20,7 @@
 #include <stdatomic.h>
 
 #include "frame.h"
+#include "lib/base/list.h"
 #include "lib/base/option_row.h"
 
 enum { PCO_STATUS_MAX = 64, PCO_SERVICES_MAX = 32, PCO_MESSAGE_SLACK = 64 << 10 };
@@ -37,15 +38,15 @@ struct pco_link {
     struct pco *core;
     atomic_uint refs;
     bool incoming;
-    int32_t node_id;      /* of the other side, once it has said hello */
-    int32_t certified_id; /* set by the engine: the node that its certificate names; -1: none */
-    char from[64];        /* set by the engine: the address that has dialed, or "" */
-    atomic_bool greeted;  /* hello came, and was taken */
-    bool refused;         /* receiving thread: it was not */
-    uint64_t payload_max; /* that both sides take; set with `greeted` */
-    bool listed;          /* is one of core->links, until it is freed */
-    bool leaving;         /* core->mu: it makes room for another */
-    struct pco_link *next, **at; /* core->mu */
+    int32_t node_id;       /* of the other side, once it has said hello */
+    int32_t certified_id;  /* set by the engine: the node that its certificate names; -1: none */
+    char from[64];         /* set by the engine: the address that has dialed, or "" */
+    atomic_bool greeted;   /* hello came, and was taken */
+    bool refused;          /* receiving thread: it was not */
+    uint64_t payload_max;  /* that both sides take; set with `greeted` */
+    bool listed;           /* is one of core->links, until it is freed */
+    bool leaving;          /* core->mu: it makes room for another */
+    struct list_node node; /* core->mu */
 
     pthread_mutex_t mu;
     struct sti_peer_connection *connection; /* that dialed it; NULL: let go */
@@ -105,9 +106,9 @@ struct pco {
     pthread_mutex_t mu;
     pthread_cond_t changed;
     struct pco_service services[PCO_SERVICES_MAX];
-    struct pco_link *links;
+    struct list links;
     unsigned link_count, incoming_count;
-    struct sti_peer_connection *connections;
+    struct list connections;
     unsigned connection_count;
 
     struct pco_figures figures[2];
@@ -180,6 +181,8 @@ int pco_call(struct sti_peer_connection *connection, struct sti_peer_call *call,
 bool pco_cancel(struct sti_peer_connection *connection, const struct sti_peer_call *call);
 void pco_sever(struct sti_peer_connection *connection);
 void pco_hang_up(struct sti_peer_connection *connection);
+/* Hang up the connections that their users have left open, with a warning. No thread may dial. */
+void pco_hang_up_all(struct pco *core);
 /* What a link has for its connection. @thread the link's receiving one */
 void pco_connection_greeted(struct pco_link *link, const struct pco_frame *hello);
 void pco_connection_answered(struct pco_link *link, const struct pco_frame *frame,

@@ -1,6 +1,7 @@
 /* link.c -- one link: greeting, calls that come in, and their answers. */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "core.h"
 
@@ -18,12 +19,7 @@ struct incoming {
 static void enlist(struct pco_link *link)
 {
     struct pco *core = link->core;
-    link->next = core->links;
-    link->at = &core->links;
-    if (link->next != NULL) {
-        link->next->at = &link->next;
-    }
-    core->links = link;
+    list_push_front(&core->links, &link->node);
     link->listed = true;
     core->link_count++;
 }
@@ -67,10 +63,7 @@ void pco_link_unref(struct pco_link *link)
         return;
     }
     pthread_mutex_lock(&core->mu);
-    *link->at = link->next;
-    if (link->next != NULL) {
-        link->next->at = link->at;
-    }
+    list_remove(&link->node);
     core->incoming_count -= link->incoming ? 1 : 0;
     pthread_mutex_unlock(&core->mu);
     core->ops->free(link);
@@ -86,7 +79,7 @@ void pco_link_unref(struct pco_link *link)
 static struct pco_link *find_silent(struct pco *core)
 {
     struct pco_link *found = NULL;
-    for (struct pco_link *link = core->links; link != NULL; link = link->next) {
+    LIST_FOR_EACH (link, &core->links, struct pco_link, node) {
         if (link->incoming && !link->leaving && !atomic_load(&link->greeted)) {
             found = link;
         }
@@ -292,7 +285,7 @@ static bool greeted(struct pco_link *link, const struct pco_frame *frame)
     struct pco *core = link->core;
     uint64_t own_max = (uint64_t)core->conf->message_bytes_max;
     link->node_id = frame->hello.node_id;
-    link->payload_max = frame->id < own_max ? frame->id : own_max;
+    link->payload_max = MIN(frame->id, own_max);
     if (!link->incoming) {
         link->greeted = true;
         pco_connection_greeted(link, frame);
@@ -300,7 +293,9 @@ static bool greeted(struct pco_link *link, const struct pco_frame *frame)
     }
     sti_err_clear(&err);
     int rc = pco_certificate_check(link, &err);
-    rc = rc == STI_OK ? check_hello(core->host, &frame->hello, &err) : rc;
+    if (rc == STI_OK) {
+        rc = check_hello(core->host, &frame->hello, &err);
+    }
     if (rc == STI_OK && frame->status != STI_OK) {
         return false; /* it refuses what it dialed itself */
     }

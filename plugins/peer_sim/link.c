@@ -8,6 +8,7 @@
  */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "sim.h"
 #include "streamit/engine.h"
@@ -32,11 +33,8 @@ static bool buffer_of(const struct pco_message *message, struct sti_slice *out)
         return false;
     }
     sti_shared_init(&buffer->shared, buffer_last);
-    uint8_t *at = buffer->bytes;
-    for (uint32_t i = 0; i < message->slice_count; i++) {
-        memcpy(at, message->slices[i].data, (size_t)message->slices[i].len);
-        at += message->slices[i].len;
-    }
+    struct cursor bytes = cursor_of_slices(message->slices, message->slice_count);
+    (void)cursor_copy(&bytes, buffer->bytes, message->len);
     *out = sti_slice_borrow(buffer->bytes, (size_t)message->len);
     out->owner = &buffer->shared.owner;
     return true;
@@ -72,7 +70,7 @@ static uint64_t next_due_us(const struct psi_link *link)
     const struct psi_event *first = link->events;
     if (first != NULL && !(first->kind == PSI_MESSAGE && link->paused) &&
         !psi_is_cut(net_of(link), link->to, link->node->address)) {
-        due_us = first->due_us < due_us ? first->due_us : due_us;
+        due_us = MIN(due_us, first->due_us);
     }
     return due_us;
 }
@@ -91,7 +89,7 @@ void psi_link_arm(struct psi_link *link)
     }
     link->armed = true;
     uint64_t now_us = now_of(link);
-    host->timer_arm(host->ctx, &link->timer, due_us > now_us ? due_us : now_us);
+    host->timer_arm(host->ctx, &link->timer, MAX(due_us, now_us));
 }
 
 static void break_link(struct psi_link *link, const char *why)
@@ -125,7 +123,7 @@ static bool post(struct psi_link *link, struct psi_event *event)
     }
     event->next = NULL;
     event->due_us = now_of(link) + psi_delay_us(net_of(link));
-    event->due_us = event->due_us > other->last_due_us ? event->due_us : other->last_due_us;
+    event->due_us = MAX(event->due_us, other->last_due_us);
     other->last_due_us = event->due_us;
     *other->events_end = event;
     other->events_end = &event->next;
@@ -278,8 +276,7 @@ static bool take(struct psi_link *link, struct psi_event **event, const char **b
 
 static void on_timer(struct sti_task *task)
 {
-    struct psi_link *link =
-        (struct psi_link *)(void *)((char *)task - offsetof(struct psi_link, timer.task));
+    struct psi_link *link = STI_CONTAINER_OF(task, struct psi_link, timer.task);
     struct psi_network *net = net_of(link);
     struct psi_event *event;
     const char *broken;
@@ -315,12 +312,7 @@ static struct psi_link *link_new(struct psi_node *node, const char *to)
     link->timer.task.run = on_timer;
     link->events_end = &link->events;
     (void)snprintf(link->to, sizeof link->to, "%s", to);
-    link->next = node->network->links;
-    link->at = &node->network->links;
-    if (link->next != NULL) {
-        link->next->at = &link->next;
-    }
-    node->network->links = link;
+    list_push_front(&node->network->links, &link->in_network);
     node->live++;
     return link;
 }
@@ -445,10 +437,7 @@ static void free_link(struct pco_link *base)
     struct psi_link *link = link_of(base);
     struct psi_network *net = net_of(link);
     pthread_mutex_lock(&net->mu);
-    *link->at = link->next;
-    if (link->next != NULL) {
-        link->next->at = link->at;
-    }
+    list_remove(&link->in_network);
     link->node->live--;
     pthread_cond_broadcast(&net->changed);
     pthread_mutex_unlock(&net->mu);
@@ -467,7 +456,7 @@ static uint32_t random_of(void *engine)
 void psi_links_refuse(struct psi_node *node)
 {
     pthread_mutex_lock(&node->network->mu);
-    for (struct psi_link *link = node->network->links; link != NULL; link = link->next) {
+    LIST_FOR_EACH (link, &node->network->links, struct psi_link, in_network) {
         if (link->node == node && link->base.incoming && !link->accepted) {
             break_link(link, "the node is stopping");
         }

@@ -5,6 +5,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/encoding.h"
+#include "lib/base/hash.h"
+
 static pthread_mutex_t registry_mu = PTHREAD_MUTEX_INITIALIZER;
 static struct psi_network *registry;
 
@@ -32,8 +35,8 @@ struct psi_network *psi_network_join(const struct psi_conf *conf, struct sti_err
                                           .delay_min_us = (uint64_t)conf->delay_min_us,
                                           .delay_max_us = (uint64_t)conf->delay_max_us,
                                           .detect_us = (uint64_t)conf->detect_ms * 1000u};
-        net->trace = (struct sti_peer_sim_trace){.struct_size = sizeof net->trace,
-                                                 .hash = UINT64_C(14695981039346656037)};
+        net->trace =
+            (struct sti_peer_sim_trace){.struct_size = sizeof net->trace, .hash = HASH64_INIT};
         net->next = registry;
         registry = net;
     }
@@ -84,29 +87,13 @@ bool psi_is_cut(const struct psi_network *net, const char *from, const char *to)
     return false;
 }
 
-static void hash_bytes(uint64_t *hash, const void *bytes, size_t len)
-{
-    for (size_t i = 0; i < len; i++) {
-        *hash = (*hash ^ ((const uint8_t *)bytes)[i]) * UINT64_C(1099511628211);
-    }
-}
-
-static void hash_number(uint64_t *hash, uint64_t number)
-{
-    for (unsigned i = 0; i < 8; i++, number >>= 8) {
-        uint8_t byte = (uint8_t)number;
-        hash_bytes(hash, &byte, 1);
-    }
-}
-
 void psi_note(struct psi_network *net, uint64_t now_us, const char *from, const char *to,
               enum psi_kind kind, uint64_t len)
 {
-    hash_number(&net->trace.hash, now_us);
-    hash_number(&net->trace.hash, (uint64_t)kind);
-    hash_number(&net->trace.hash, len);
-    hash_bytes(&net->trace.hash, from, strlen(from) + 1);
-    hash_bytes(&net->trace.hash, to, strlen(to) + 1);
+    const uint64_t numbers[] = {htole64(now_us), htole64((uint64_t)kind), htole64(len)};
+    net->trace.hash = hash64_bytes(net->trace.hash, numbers, sizeof numbers);
+    net->trace.hash = hash64_bytes(net->trace.hash, from, strlen(from) + 1);
+    net->trace.hash = hash64_bytes(net->trace.hash, to, strlen(to) + 1);
     net->trace.events++;
 }
 
@@ -159,7 +146,7 @@ void psi_node_unlist(struct psi_node *node)
 
 static void look_at_links(struct psi_network *net)
 {
-    for (struct psi_link *link = net->links; link != NULL; link = link->next) {
+    LIST_FOR_EACH (link, &net->links, struct psi_link, in_network) {
         (void)psi_link_look(link);
     }
 }
@@ -210,11 +197,15 @@ static struct psi_link *bury(struct psi_link *link, struct psi_event ***freed)
     }
     if (link->taken != NULL) { /* the thread that delivers it will not continue */
         link->taken->next = link->events;
-        link->events_end = link->events == NULL ? &link->taken->next : link->events_end;
+        if (link->events == NULL) {
+            link->events_end = &link->taken->next;
+        }
         link->events = link->taken;
     }
     **freed = link->events;
-    *freed = link->events == NULL ? *freed : link->events_end;
+    if (link->events != NULL) {
+        *freed = link->events_end;
+    }
     link->events = NULL;
     link->other = NULL;
     link->ended = true;
@@ -230,7 +221,7 @@ void psi_die(void *self)
     size_t count = 0;
     pthread_mutex_lock(&net->mu);
     psi_node_unlist(node);
-    for (struct psi_link *link = net->links; link != NULL; link = link->next) {
+    LIST_FOR_EACH (link, &net->links, struct psi_link, in_network) {
         if (link->node == node && !link->ended && count < PSI_LINKS_MAX) {
             others[count] = bury(link, &events_end);
             count += others[count] == NULL ? 0 : 1;

@@ -31,7 +31,7 @@ struct psi_network {
     struct psi_cut cuts[PSI_CUTS_MAX];
     unsigned cut_count;
     struct psi_node *nodes;
-    struct psi_link *links;
+    struct list links;
     struct sti_peer_sim_trace trace;
 };
 
@@ -66,7 +66,7 @@ struct psi_link {
     char to[PSI_ADDRESS_MAX + 1]; /* the address of the other end */
     struct sti_timer timer;
     /* network->mu */
-    struct psi_link *next, **at;
+    struct list_node in_network;
     struct psi_link *other; /* a reference; NULL: none yet, or gone */
     struct psi_event *events, **events_end;
     struct psi_event *taken; /* that is being delivered */
