@@ -64,7 +64,7 @@ static void retry_arm(struct isr_fetch *fetch)
     }
     fetch->retry_armed = true;
     fetch->retried_us = now_us + fetch->retry_us;
-    fetch->retry_us = fetch->retry_us * 2 < RETRY_MAX_US ? fetch->retry_us * 2 : RETRY_MAX_US;
+    fetch->retry_us = MIN(fetch->retry_us * 2, RETRY_MAX_US);
     isr_arm(fetch->node->isr, &fetch->retry_timer, fetch->retried_us);
 }
 
@@ -77,9 +77,9 @@ static void list(struct isr_partition *part, bool later)
     }
     pthread_mutex_lock(&fetch->mu);
     if (!later) {
-        isr_insert(&fetch->changed, &part->link);
-    } else if (!isr_listed(&part->link)) {
-        isr_insert(&fetch->retry, &part->link);
+        isr_move_to(&fetch->changed, &part->link);
+    } else if (!list_is_linked(&part->link)) {
+        isr_move_to(&fetch->retry, &part->link);
         retry_arm(fetch);
     }
     pthread_mutex_unlock(&fetch->mu);
@@ -115,8 +115,8 @@ void isr_follow(struct isr_partition *part, struct isr_fetch *fetch, bool newer)
 {
     if (part->from != NULL) {
         pthread_mutex_lock(&part->from->mu);
-        isr_unlink(&part->link);
-        isr_unlink(&part->member);
+        list_remove(&part->link);
+        list_remove(&part->member);
         pthread_mutex_unlock(&part->from->mu);
     }
     if (newer || fetch == NULL) {
@@ -129,8 +129,8 @@ void isr_follow(struct isr_partition *part, struct isr_fetch *fetch, bool newer)
         return;
     }
     pthread_mutex_lock(&fetch->mu);
-    isr_insert(&fetch->members, &part->member);
-    isr_insert(&fetch->changed, &part->link);
+    isr_move_to(&fetch->members, &part->member);
+    isr_move_to(&fetch->changed, &part->link);
     if (newer) {
         fetch->retry_us = RETRY_MIN_US; /* the leader may have to learn of it first */
     }
@@ -150,8 +150,8 @@ static void session_begin(struct isr_fetch *fetch)
 {
     fetch->session++;
     fetch->ready = true;
-    for (struct isr_link *at = fetch->members.next; at != &fetch->members; at = at->next) {
-        isr_insert(&fetch->changed, &STI_CONTAINER_OF(at, struct isr_partition, member)->link);
+    LIST_FOR_EACH (part, &fetch->members, struct isr_partition, member) {
+        isr_move_to(&fetch->changed, &part->link);
     }
 }
 
@@ -185,9 +185,7 @@ static void retry_run(struct sti_task *task)
     struct isr_fetch *fetch = STI_CONTAINER_OF(task, struct isr_fetch, retry_timer.task);
     pthread_mutex_lock(&fetch->mu);
     fetch->retry_armed = false;
-    while (!isr_list_empty(&fetch->retry)) {
-        isr_insert(&fetch->changed, fetch->retry.next);
-    }
+    list_move_all(&fetch->changed, &fetch->retry);
     if (fetch->connected && fetch->silent && !fetch->pumping) {
         /* A network that was cut may deliver nothing for minutes after it is back. */
         fetch->pumping = true;
@@ -221,15 +219,14 @@ static bool position_fill(struct isr_partition *part, const struct isr_fetch *fe
     part->check = false;
     part->asked = true;
     part->session = session;
-    *out = (struct isr_position){
-        .partition = part->index,
-        .leader_epoch = part->leader_epoch,
-        .last_epoch = part->last_epoch,
-        .ask = ask ? part->ask : 0,
-        .written_end = part->written_end,
-        .synced_end = part->synced_end < part->written_end ? part->synced_end : part->written_end,
-        .flags = check ? ISR_CHECK : 0,
-        .partition_epoch = part->partition_epoch};
+    *out = (struct isr_position){.partition = part->index,
+                                 .leader_epoch = part->leader_epoch,
+                                 .last_epoch = part->last_epoch,
+                                 .ask = ask ? part->ask : 0,
+                                 .written_end = part->written_end,
+                                 .synced_end = MIN(part->synced_end, part->written_end),
+                                 .flags = check ? ISR_CHECK : 0,
+                                 .partition_epoch = part->partition_epoch};
     memcpy(out->topic_id, part->topic_id, sizeof out->topic_id);
     return true;
 }
@@ -243,10 +240,9 @@ static void call_fill(struct isr_fetch *fetch, struct isr_call *call)
                                    .incarnation = fetch->node->isr->host->node->incarnation};
     while (call->head.count < ISR_ROWS_MAX) {
         pthread_mutex_lock(&fetch->mu);
-        struct isr_partition *part = NULL;
-        if (!isr_list_empty(&fetch->changed)) {
-            part = STI_CONTAINER_OF(fetch->changed.next, struct isr_partition, link);
-            isr_unlink(&part->link);
+        struct isr_partition *part =
+            LIST_OBJECT(list_pop_front(&fetch->changed), struct isr_partition, link);
+        if (part != NULL) {
             (void)atomic_fetch_add(&part->refs, 1);
         }
         pthread_mutex_unlock(&fetch->mu);
@@ -305,8 +301,7 @@ uint64_t isr_fetch_pace(struct isr_fetch *fetch, uint64_t bytes)
     uint64_t rate = (uint64_t)(told > 0 ? told : isr->conf->catch_up_bytes_per_second);
     if (rate > 0 && lane_of(fetch) == ISR_CATCH_UP) {
         uint64_t now_us = sti_now_us(fetch->node->isr->host);
-        uint64_t from_us = fetch->due_us > now_us ? fetch->due_us : now_us;
-        fetch->due_us = from_us + bytes * 1000000u / rate;
+        fetch->due_us = MAX(fetch->due_us, now_us) + bytes * 1000000u / rate;
     }
     return fetch->due_us;
 }
@@ -323,14 +318,14 @@ void isr_fetch_unpace(struct isr_fetch *fetch)
 /* Choose the call that may leave now. @locks fetch->mu held */
 static struct isr_call *call_next(struct isr_fetch *fetch)
 {
-    if (!fetch->ready || fetch->taking || isr_list_empty(&fetch->members) ||
+    if (!fetch->ready || fetch->taking || list_is_empty(&fetch->members) ||
         atomic_load(&fetch->node->isr->stopping)) {
         return NULL;
     }
     if (!fetch->records.out) {
         return is_paced(fetch) ? NULL : &fetch->records;
     }
-    return !fetch->state.out && !isr_list_empty(&fetch->changed) ? &fetch->state : NULL;
+    return !fetch->state.out && !list_is_empty(&fetch->changed) ? &fetch->state : NULL;
 }
 
 void isr_fetch_pump(struct isr_fetch *fetch)
@@ -581,15 +576,14 @@ static void row_take(struct isr_fetch *fetch, uint64_t session, const struct isr
 /* @return false: it is malformed */
 static bool answer_take(struct isr_fetch *fetch, uint64_t session, const struct sti_peer_call *call)
 {
-    struct cursor rows, records;
+    struct cursor rows = cursor_of_slices(call->response, call->response_count);
     struct isr_head head;
     struct isr_row row;
-    rows = cursor_of_slices(call->response, call->response_count);
     if (!cursor_copy(&rows, &head, sizeof head) || head.version != ISR_WIRE_VERSION ||
         head.count > ISR_ROWS_MAX) {
         return false;
     }
-    records = rows;
+    struct cursor records = rows;
     if (!cursor_copy(&records, NULL, head.count * sizeof row)) {
         return false;
     }
@@ -640,9 +634,6 @@ void isr_fetch_init(struct isr_fetch *fetch, struct isr_node *node)
 {
     fetch->node = node;
     pthread_mutex_init(&fetch->mu, NULL);
-    isr_list_init(&fetch->members);
-    isr_list_init(&fetch->changed);
-    isr_list_init(&fetch->retry);
     fetch->retry_us = RETRY_MIN_US;
     fetch->pump.run = pump_run;
     fetch->pace_timer.task.run = pace_run;

@@ -9,6 +9,7 @@
 
 #include <pthread.h>
 #include <stdatomic.h>
+#include <sys/param.h>
 
 #include "lib/base/cursor.h"
 #include "lib/base/list.h"
@@ -27,45 +28,11 @@ struct isr_conf {
     int64_t catch_up_bytes_per_second;
 };
 
-/* ---- lists: an element is in one at most, or has no `next` */
-
-struct isr_link {
-    struct isr_link *prev, *next;
-};
-
-static inline void isr_list_init(struct isr_link *list)
+/* Move a node, which may be in any list or in none, to the end of `list`. */
+static inline void isr_move_to(struct list *list, struct list_node *node)
 {
-    list->prev = list->next = list;
-}
-
-static inline bool isr_list_empty(const struct isr_link *list)
-{
-    return list->next == list;
-}
-
-static inline bool isr_listed(const struct isr_link *link)
-{
-    return link->next != NULL;
-}
-
-static inline void isr_unlink(struct isr_link *link)
-{
-    if (link->next != NULL) {
-        link->prev->next = link->next;
-        link->next->prev = link->prev;
-        link->prev = link->next = NULL;
-    }
-}
-
-/* Put an element, which may be in another list, before `at`: at the end of a list when that is the
- * list, at its beginning when it is list->next. */
-static inline void isr_insert(struct isr_link *at, struct isr_link *link)
-{
-    isr_unlink(link);
-    link->next = at;
-    link->prev = at->prev;
-    at->prev->next = link;
-    at->prev = link;
+    list_remove(node);
+    list_push_back(list, node);
 }
 
 /* ---- partitions */
@@ -93,9 +60,9 @@ struct isr_replica {
     uint64_t next_process; /* incarnation that a pending change names, also when it is repeated: the
                               node may have come back with an empty disk */
     int64_t written_end, synced_end;
-    int64_t behind;       /* an end that this log had, and that it has yet to reach; -1: none */
-    struct isr_link link; /* serve->mu: there is something to tell it, */
-    bool urgent;          /* and that at once */
+    int64_t behind;        /* an end that this log had, and that it has yet to reach; -1: none */
+    struct list_node link; /* serve->mu: there is something to tell it, */
+    bool urgent;           /* and that at once */
 };
 
 /* A change of the ISR that was proposed. */
@@ -109,7 +76,7 @@ struct isr_partition {
     atomic_uint calls; /* of ops, under way */
     atomic_bool closed;
     struct isr_partition *chain; /* isr->mu: of the table */
-    struct isr_link watch;       /* isr->mu: looked at with each tick */
+    struct list_node watch;      /* isr->mu: looked at with each tick */
     uint8_t topic_id[16];
     int32_t index;
 
@@ -137,13 +104,13 @@ struct isr_partition {
     struct isr_fetch *from; /* NULL: it follows nobody */
     int32_t last_epoch;
     uint32_t ask;
-    uint64_t session;       /* in which the position was stated */
-    bool check;             /* it has to be checked */
-    bool asked;             /* records from written_end on, and no answer yet */
-    bool busy;              /* its log is being changed: an append or a truncation */
-    bool stopped;           /* its log has acknowledged records that the leader's has not */
-    struct isr_link member; /* from->mu: what follows that node */
-    struct isr_link link;   /* from->mu: changed, or waits for the next try */
+    uint64_t session;        /* in which the position was stated */
+    bool check;              /* it has to be checked */
+    bool asked;              /* records from written_end on, and no answer yet */
+    bool busy;               /* its log is being changed: an append or a truncation */
+    bool stopped;            /* its log has acknowledged records that the leader's has not */
+    struct list_node member; /* from->mu: what follows that node */
+    struct list_node link;   /* from->mu: changed, or waits for the next try */
     char topic[];
 };
 
@@ -189,7 +156,7 @@ struct isr_fetch {
     uint32_t calling; /* threads that make a call of range_fetch.c */
     uint64_t due_us;  /* ISR_CATCH_UP: no fetch before */
     uint64_t session;
-    struct isr_link members, changed, retry;
+    struct list members, changed, retry;
     struct isr_call records, state;
     struct sti_task pump;
     struct sti_timer pace_timer, retry_timer;
@@ -204,7 +171,7 @@ struct isr_serve {
     _Atomic uint64_t session;          /* changes with each that a follower begins, */
     uint64_t number;                   /* which it calls so */
     uint64_t incarnation;              /* of its process */
-    struct isr_link news, watermarks;  /* watermarks: can wait for an answer that leaves anyway */
+    struct list news, watermarks;      /* watermarks: can wait for an answer that leaves anyway */
     struct sti_peer_incoming *waiting; /* a fetch, until answer_us at the latest */
     uint64_t answer_us;
     bool answering, posted, armed;
@@ -249,7 +216,7 @@ struct isr {
     struct isr_partition **table;
     size_t table_size, table_count;
     struct isr_node *_Atomic nodes;
-    struct isr_link watched;
+    struct list watched;
     struct sti_timer tick;
     bool tick_armed;
     struct sti_task connect;
@@ -274,6 +241,8 @@ void isr_close(struct sti_replication_partition *opaque);
 /* With a reference. NULL: there is none. */
 struct isr_partition *isr_find(struct isr *isr, const uint8_t topic_id[16], int32_t index);
 void isr_unref(struct isr_partition *part);
+/* True if `node` is one of the `count` node ids. */
+bool isr_contains(const int32_t *nodes, uint32_t count, int32_t node);
 /* Before and after each call of part->ops. @return false: it is closed, and there must be none */
 bool isr_enter(struct isr_partition *part);
 void isr_leave(struct isr_partition *part);

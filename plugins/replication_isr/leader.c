@@ -63,7 +63,7 @@ static void advance(struct isr_partition *part, struct isr_after *after)
         }
         if (counts || (r->close && known)) {
             int64_t end = end_of(part, r->written_end, r->synced_end);
-            low = end < low ? end : low;
+            low = MIN(low, end);
         }
         members += r->in_isr ? 1 : 0;
     }
@@ -79,7 +79,9 @@ static void advance(struct isr_partition *part, struct isr_after *after)
     if (members < part->isr_count || (!moves && part->told) || unclear) {
         return;
     }
-    part->high_watermark = moves ? low : part->high_watermark;
+    if (moves) {
+        part->high_watermark = low;
+    }
     part->told = true;
     after->watermark = true;
     after->generation = part->generation;
@@ -202,7 +204,7 @@ static void watch(struct isr_partition *part)
     }
     part->watched = true;
     pthread_mutex_lock(&isr->mu);
-    isr_insert(&isr->watched, &part->watch);
+    isr_move_to(&isr->watched, &part->watch);
     if (!isr->tick_armed) {
         isr->tick_armed = true;
         isr_arm(isr, &isr->tick,
@@ -293,12 +295,10 @@ static uint64_t tick_one(struct isr_partition *part, bool late)
     part->watched = false;
     if (part->leads && !atomic_load(&part->closed)) {
         for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
-            r->ticks = late || r->behind < 0  ? 0
-                       : r->ticks < UINT8_MAX ? (uint8_t)(r->ticks + 1)
-                                              : r->ticks;
+            r->ticks = late || r->behind < 0 ? 0 : (uint8_t)MIN(r->ticks + 1, UINT8_MAX);
             r->close = r->close && r->ticks <= 1 && atomic_load(&r->node->up);
             int64_t lacks = r->is_replica ? part->written_end - r->written_end : 0;
-            lag = lacks > lag ? lacks : lag;
+            lag = MAX(lag, lacks);
         }
         part->refused = false;
         if (part->next_count > 0 && part->change == NULL) {
@@ -314,25 +314,20 @@ static uint64_t tick_one(struct isr_partition *part, bool late)
 void isr_tick(struct sti_task *task)
 {
     struct isr *isr = STI_CONTAINER_OF(task, struct isr, tick.task);
-    struct isr_link todo;
+    struct list todo = {0};
     uint64_t lag = 0;
-    isr_list_init(&todo);
     pthread_mutex_lock(&isr->mu);
     uint64_t slack_us = (uint64_t)isr->conf->replica_lag_max_ms * 1000u / ISR_LAG_TICKS;
     bool late = sti_now_us(isr->host) > isr->tick.due_us + slack_us;
     isr->tick_armed = false;
-    if (!isr_list_empty(&isr->watched)) { /* all of them move */
-        isr_insert(&isr->watched, &todo);
-        isr_unlink(&isr->watched);
-        isr_list_init(&isr->watched);
-    }
-    while (!isr_list_empty(&todo)) {
-        struct isr_partition *part = STI_CONTAINER_OF(todo.next, struct isr_partition, watch);
-        isr_unlink(&part->watch);
+    list_move_all(&todo, &isr->watched);
+    while (!list_is_empty(&todo)) {
+        struct isr_partition *part =
+            LIST_OBJECT(list_pop_front(&todo), struct isr_partition, watch);
         (void)atomic_fetch_add(&part->refs, 1);
         pthread_mutex_unlock(&isr->mu);
         uint64_t lacks = tick_one(part, late);
-        lag = lacks > lag ? lacks : lag;
+        lag = MAX(lag, lacks);
         isr_unref(part);
         pthread_mutex_lock(&isr->mu);
     }
@@ -391,13 +386,8 @@ static void take_replicas(struct isr_partition *part, const struct sti_replicati
         }
     }
     for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
-        bool is_replica = false, in_isr = false;
-        for (uint32_t i = 0; i < role->replica_count; i++) {
-            is_replica = is_replica || role->replicas[i] == r->node->id;
-        }
-        for (uint32_t i = 0; i < role->isr_count; i++) {
-            in_isr = in_isr || role->isr[i] == r->node->id;
-        }
+        bool is_replica = isr_contains(role->replicas, role->replica_count, r->node->id);
+        bool in_isr = isr_contains(role->isr, role->isr_count, r->node->id);
         if (!in_isr && (r->in_isr || newer)) {
             r->out_since = role->partition_epoch;
         }
@@ -516,12 +506,8 @@ int isr_lead_position(struct isr_partition *part, struct isr_serve *serve, uint6
         r->knows = position->partition_epoch;
         r->written_end = r->synced_end = 0;
     }
-    if (position->written_end > r->written_end) {
-        r->written_end = position->written_end;
-    }
-    if (position->synced_end > r->synced_end) {
-        r->synced_end = position->synced_end;
-    }
+    r->written_end = MAX(r->written_end, position->written_end);
+    r->synced_end = MAX(r->synced_end, position->synced_end);
     if (position->ask != 0) {
         r->ask = position->ask;
         r->asks = true;

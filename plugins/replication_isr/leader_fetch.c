@@ -51,12 +51,12 @@ void isr_serve_news(struct isr_replica *r, enum isr_news what, struct isr_after 
     }
     pthread_mutex_lock(&serve->mu);
     if (what == ISR_FIRST) {
-        isr_unlink(&r->link);
-        isr_insert(serve->news.next, &r->link);
+        list_remove(&r->link);
+        list_push_front(&serve->news, &r->link);
     } else if (what == ISR_RECORDS && !r->urgent) {
-        isr_insert(&serve->news, &r->link);
-    } else if (!isr_listed(&r->link)) {
-        isr_insert(&serve->watermarks, &r->link);
+        isr_move_to(&serve->news, &r->link);
+    } else if (!list_is_linked(&r->link)) {
+        isr_move_to(&serve->watermarks, &r->link);
     }
     r->urgent = r->urgent || what != ISR_WATERMARK;
     if (r->urgent && serve->waiting != NULL && !serve->answering && !serve->posted) {
@@ -71,7 +71,7 @@ void isr_serve_forget(struct isr_replica *r)
 {
     struct isr_serve *serve = r->serve;
     pthread_mutex_lock(&serve->mu);
-    isr_unlink(&r->link);
+    list_remove(&r->link);
     r->urgent = false;
     pthread_mutex_unlock(&serve->mu);
 }
@@ -79,12 +79,10 @@ void isr_serve_forget(struct isr_replica *r)
 /* The next replica that there is something to tell, its partition with a reference. */
 static struct isr_replica *take(struct isr_serve *serve)
 {
-    struct isr_replica *r = NULL;
     pthread_mutex_lock(&serve->mu);
-    struct isr_link *list = !isr_list_empty(&serve->news) ? &serve->news : &serve->watermarks;
-    if (!isr_list_empty(list)) {
-        r = STI_CONTAINER_OF(list->next, struct isr_replica, link);
-        isr_unlink(&r->link);
+    struct list *list = !list_is_empty(&serve->news) ? &serve->news : &serve->watermarks;
+    struct isr_replica *r = LIST_OBJECT(list_pop_front(list), struct isr_replica, link);
+    if (r != NULL) {
         r->urgent = false;
         (void)atomic_fetch_add(&r->part->refs, 1);
     }
@@ -156,7 +154,7 @@ static void read_init(struct isr_answer *a, const struct isr_replica *r)
         .read = {.struct_size = sizeof a->read.read,
                  .flags = a->here ? STI_READ_MEMORY | STI_READ_NO_WAIT : STI_READ_MEMORY,
                  .offset = r->written_end,
-                 .max_bytes = left < most ? left : most,
+                 .max_bytes = MIN(left, most),
                  .slices = &a->slices[a->slice_count + 1],
                  .slice_max = STI_PEER_SLICE_MAX - 1 - a->slice_count}};
 }
@@ -225,7 +223,7 @@ static bool answer_row(struct isr_answer *a, struct isr_replica *r, struct isr_a
         row->diverging_offset = a->read.diverging_offset;
         row->diverging_epoch = a->read.diverging_epoch;
     }
-    row->log_start = a->read.log_start > row->log_start ? a->read.log_start : row->log_start;
+    row->log_start = MAX(row->log_start, a->read.log_start);
     row->bytes = (uint32_t)bytes;
     a->slice_count += bytes > 0 ? read->slice_count : 0;
     a->bytes += bytes;
@@ -272,7 +270,7 @@ static void answer_send(struct isr_answer *a)
     sti_metric_add(isr->metrics.served_bytes, a->bytes);
     pthread_mutex_lock(&serve->mu);
     serve->answering = false;
-    if (serve->waiting != NULL && !serve->posted && !isr_list_empty(&serve->news)) {
+    if (serve->waiting != NULL && !serve->posted && !list_is_empty(&serve->news)) {
         serve->posted = true;
         isr_post(isr, &serve->task);
     }
@@ -336,7 +334,7 @@ static void answer_begin(struct isr_serve *serve, bool due, bool here)
     struct isr_answer *a = serve->answer; /* the thread that sets `answering` owns it */
     pthread_mutex_lock(&serve->mu);
     bool begins =
-        serve->waiting != NULL && !serve->answering && (due || !isr_list_empty(&serve->news));
+        serve->waiting != NULL && !serve->answering && (due || !list_is_empty(&serve->news));
     if (begins) {
         a->incoming = serve->waiting;
         a->session = atomic_load(&serve->session);
@@ -468,7 +466,7 @@ static void fetch_park(struct isr_serve *serve, uint64_t session,
             serve->armed = true;
             isr_arm(isr, &serve->timer, serve->answer_us);
         }
-        news = !isr_list_empty(&serve->news) && !serve->posted && !serve->answering;
+        news = !list_is_empty(&serve->news) && !serve->posted && !serve->answering;
     }
     pthread_mutex_unlock(&serve->mu);
     if (!current) {
@@ -554,8 +552,6 @@ bool isr_serve_init(struct isr_serve *serve, struct isr_node *node)
     serve->answer->serve = serve;
     serve->node = node;
     pthread_mutex_init(&serve->mu, NULL);
-    isr_list_init(&serve->news);
-    isr_list_init(&serve->watermarks);
     serve->task.run = serve_run;
     serve->timer.task.run = timer_run;
     return true;

@@ -11,14 +11,15 @@
 
 static void node_free(struct isr_node *node)
 {
-    for (int i = 0; i < ISR_LANES && node != NULL; i++) {
+    if (node == NULL) {
+        return;
+    }
+    for (int i = 0; i < ISR_LANES; i++) {
         isr_serve_fini(&node->serve[i]);
         isr_fetch_fini(&node->fetch[i]);
     }
-    if (node != NULL) {
-        free(node->address);
-        free(node);
-    }
+    free(node->address);
+    free(node);
 }
 
 static struct isr_node *node_new(struct isr *isr, int32_t id)
@@ -58,9 +59,7 @@ struct isr_node *isr_node(struct isr *isr, int32_t id)
         made = NULL;
     }
     pthread_mutex_unlock(&isr->mu);
-    if (made != NULL) {
-        node_free(made);
-    }
+    node_free(made);
     return node;
 }
 

@@ -157,7 +157,7 @@ int isr_open(void *self, const struct sti_replication_open *args,
     return STI_OK;
 }
 
-static bool contains(const int32_t *nodes, uint32_t count, int32_t node)
+bool isr_contains(const int32_t *nodes, uint32_t count, int32_t node)
 {
     for (uint32_t i = 0; i < count; i++) {
         if (nodes[i] == node) {
@@ -177,9 +177,9 @@ static void take_ends(struct isr_partition *part, const struct sti_replication_r
     bool early = role->generation == part->early_generation;
     int64_t written = same ? part->written_end : early ? part->early_written : 0;
     int64_t synced = same ? part->synced_end : early ? part->early_synced : 0;
-    part->synced_end = synced > role->synced_end ? synced : role->synced_end;
+    part->synced_end = MAX(synced, role->synced_end);
     if (leads) {
-        part->written_end = written > role->written_end ? written : role->written_end;
+        part->written_end = MAX(written, role->written_end);
     } else if (!same) {
         part->written_end = role->written_end;
         part->last_epoch = role->last_epoch;
@@ -192,8 +192,8 @@ void isr_role(struct sti_replication_partition *opaque, const struct sti_replica
     struct isr_partition *part = of(opaque);
     struct isr_after after = {.change = NULL};
     bool leads = role->leader == role->node;
-    bool follows =
-        !leads && role->leader >= 0 && contains(role->replicas, role->replica_count, role->node);
+    bool follows = !leads && role->leader >= 0 &&
+                   isr_contains(role->replicas, role->replica_count, role->node);
     struct isr_node *leader = follows ? isr_node(part->isr, role->leader) : NULL;
     pthread_mutex_lock(&part->mu);
     bool newer = role->leader_epoch != part->leader_epoch;
@@ -213,7 +213,7 @@ void isr_role(struct sti_replication_partition *opaque, const struct sti_replica
     } else {
         /* Outside the ISR it counts only what is stated after that is known: see may_join. */
         bool out = role->partition_epoch != part->partition_epoch &&
-                   !contains(role->isr, role->isr_count, role->node);
+                   !isr_contains(role->isr, role->isr_count, role->node);
         part->partition_epoch = role->partition_epoch;
         if (moved) {
             isr_follow(part, leader == NULL ? NULL : &leader->fetch[ISR_LIVE], newer);
@@ -235,14 +235,12 @@ void isr_progress(struct sti_replication_partition *opaque, uint32_t generation,
         if ((int32_t)(generation - part->generation) > 0) {
             bool same = generation == part->early_generation;
             part->early_generation = generation;
-            part->early_written =
-                same && part->early_written > written_end ? part->early_written : written_end;
-            part->early_synced =
-                same && part->early_synced > synced_end ? part->early_synced : synced_end;
+            part->early_written = same ? MAX(part->early_written, written_end) : written_end;
+            part->early_synced = same ? MAX(part->early_synced, synced_end) : synced_end;
         }
     } else if (part->leads) {
-        part->written_end = written_end > part->written_end ? written_end : part->written_end;
-        part->synced_end = synced_end > part->synced_end ? synced_end : part->synced_end;
+        part->written_end = MAX(part->written_end, written_end);
+        part->synced_end = MAX(part->synced_end, synced_end);
         isr_lead_progress(part, &after);
     } else if (synced_end > part->synced_end) {
         part->synced_end = synced_end;
@@ -271,7 +269,7 @@ void isr_close(struct sti_replication_partition *opaque)
     }
     *at = part->chain;
     isr->table_count--;
-    isr_unlink(&part->watch);
+    list_remove(&part->watch);
     while (atomic_load(&part->calls) > 0) {
         pthread_cond_wait(&isr->changed, &isr->mu);
     }

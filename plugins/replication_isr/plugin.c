@@ -101,7 +101,6 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     isr->tick.task.run = isr_tick;
     pthread_mutex_init(&isr->mu, NULL);
     pthread_cond_init(&isr->changed, NULL);
-    isr_list_init(&isr->watched);
     metrics_init(isr);
     return STI_OK;
 }
@@ -126,9 +125,8 @@ static int start(void *self, struct sti_err *err)
     }
     uint64_t room =
         info.message_bytes_max > ISR_HEADROOM ? info.message_bytes_max - ISR_HEADROOM : 1;
-    uint64_t wanted = (uint64_t)isr->conf->fetch_bytes;
     isr->answer_bytes_max = room;
-    isr->fetch_bytes = wanted < room ? wanted : room;
+    isr->fetch_bytes = MIN((uint64_t)isr->conf->fetch_bytes, room);
     return isr->peer->serve(peer.self, &service, err);
 }
 

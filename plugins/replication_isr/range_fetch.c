@@ -81,7 +81,7 @@ static void call_done(struct sti_peer_call *peer_call, int status, const struct 
     pthread_mutex_unlock(&fetch->mu);
     uint64_t most_us = sti_now_us(isr->host) + PAUSE_MAX_US;
     call->timer.task.run = pass_on;
-    isr_arm(isr, &call->timer, due_us < most_us ? due_us : most_us);
+    isr_arm(isr, &call->timer, MIN(due_us, most_us));
 }
 
 /* Use the connection. @return false: there is none now; it is made */
@@ -120,7 +120,7 @@ int isr_fetch_part(struct sti_replication_partition *opaque, int32_t leader, int
         return STI_E_NO_MEMORY;
     }
     struct isr_fetch *fetch = call->fetch = &node->fetch[ISR_CATCH_UP];
-    uint64_t room = op->max_bytes < isr->answer_bytes_max ? op->max_bytes : isr->answer_bytes_max;
+    uint64_t room = MIN(op->max_bytes, isr->answer_bytes_max);
     call->op = op;
     call->request = (struct isr_part_request){.partition = part->index,
                                               .leader_epoch = leader_epoch,
@@ -171,14 +171,13 @@ static void answer_send(struct part_answer *a, int status)
     if (status == STI_OK && bytes > isr->answer_bytes_max) {
         status = STI_E_MESSAGE_TOO_LARGE;
     }
-    bytes = status == STI_OK ? bytes : 0;
     a->head.status = status;
     a->slices[0] = sti_slice_borrow(&a->head, sizeof a->head);
     isr->peer->respond(a->incoming, STI_OK, NULL, a->slices, 1 + (status == STI_OK ? count : 0));
     for (uint32_t i = 1; i <= count; i++) {
         sti_slice_release(&a->slices[i]);
     }
-    sti_metric_add(isr->metrics.served_bytes, bytes);
+    sti_metric_add(isr->metrics.served_bytes, status == STI_OK ? bytes : 0);
     isr_unref(a->part);
     free(a);
     isr_task_ended(isr);
