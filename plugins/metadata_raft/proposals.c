@@ -401,7 +401,7 @@ int mra_proposals_take(struct mra *mra, struct cursor *in)
     struct buffer items = MRA_BUFFER, entry = MRA_BUFFER;
     uint32_t taken = 0;
     uint64_t last = known->last;
-    for (uint32_t i = 0; i < count; i++) {
+    for (uint32_t i = 0; i < count && !in->failed; i++) {
         enum mra_item_kind kind = (enum mra_item_kind)cursor_get8(in);
         uint64_t number = cursor_get64(in);
         size_t len = cursor_get32(in);
