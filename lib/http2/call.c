@@ -12,6 +12,7 @@
 #include <string.h>
 
 #include "http2_internal.h"
+#include "lib/tls/tls.h"
 
 enum { TOLD = 256 };
 
@@ -32,7 +33,7 @@ void h2_call_unref(struct h2_call *call)
         free(call->cut);
         free(call->request);
         free(call);
-        h2_conn_unref(conn);
+        net_conn_unref(&conn->base);
     }
 }
 
@@ -48,7 +49,7 @@ void *h2_call_user(const struct h2_call *call)
 
 int32_t h2_call_node(const struct h2_call *call)
 {
-    return call->conn->tls != NULL ? tls_node(call->conn->tls) : -1;
+    return call->conn->base.tls != NULL ? tls_node(call->conn->base.tls) : -1;
 }
 
 void h2_call_set_message_max(struct h2_call *call, uint64_t bytes)
@@ -56,7 +57,21 @@ void h2_call_set_message_max(struct h2_call *call, uint64_t bytes)
     call->message_max = bytes;
 }
 
-static void run_call(struct ask *ask);
+bool h2_take(struct h2_call *call, uint64_t bytes)
+{
+    struct net_conn *base = &call->conn->base;
+    unsigned ignore =
+        (net_budget_used(base, NET_LIMIT_CONN) < STREAM_WINDOW ? NET_LIMIT_CONN : 0u) |
+        (net_budget_used(base, NET_LIMIT_TOTAL) < STREAM_WINDOW ? NET_LIMIT_TOTAL : 0u);
+    return net_budget_take(base, bytes, ignore) == 0;
+}
+
+void h2_give(struct h2_call *call, uint64_t bytes)
+{
+    net_budget_give(&call->conn->base, bytes);
+}
+
+static void run_call(struct net_task *task);
 
 struct h2_call *h2_call_new(struct conn *conn)
 {
@@ -65,18 +80,26 @@ struct h2_call *h2_call_new(struct conn *conn)
         return NULL;
     }
     atomic_init(&call->refs, 1);
-    h2_conn_ref(conn);
+    net_conn_ref(&conn->base);
     call->conn = conn;
-    call->loop = conn->loop;
-    call->ask.run = run_call;
-    call->dialed = conn->dialed;
+    call->task.run = run_call;
+    call->dialed = conn->base.dialed;
     call->deadline_us = UINT64_MAX;
     call->window_in = STREAM_WINDOW;
-    call->message_max = conn->h2->conf->message_bytes_max;
+    call->message_max = conn->h2->conf.message_bytes_max;
     call->ready_end = &call->ready;
     call->out_end = &call->out;
     (void)atomic_fetch_add(&conn->h2->calls, 1);
     return call;
+}
+
+static void message_free(struct message *message)
+{
+    for (uint32_t i = 0; i < message->count; i++) {
+        sti_slice_release(&message->slices[i]);
+    }
+    h2_call_unref(message->call);
+    free(message);
 }
 
 /* Everything is dropped, the user told. */
@@ -97,23 +120,24 @@ static void call_over(struct h2_call *call, const struct h2_status *status)
     }
     h2_call_drop_in(call);
     if (message != NULL && message->left < message->len) {
-        call->out = message->next; /* a part of it is on its way */
-        h2_message_leaves(conn, message);
+        h2_message_leaves(call); /* a part of it is on its way */
     }
     while ((message = call->out) != NULL) {
         call->out = message->next;
-        h2_message_free(message);
+        message_free(message);
     }
     call->out_end = &call->out;
     free(call->trailers); /* the end that the other side has sent, not told */
     call->trailers = NULL;
-    link_del(&call->sending_link);
-    link_del(&call->granting_link);
-    link_del(&call->link);
+    list_remove(&call->sending_link);
+    list_remove(&call->granting_link);
+    list_remove(&call->link);
     (void)atomic_fetch_sub(&conn->h2->calls, 1);
     conn->h2->events->closed(call, status);
-    if (link_first(&conn->calls) == NULL) {
-        h2_conn_idle(conn);
+    if (call->dialed) {
+        h2_conn_end(conn, NGHTTP2_NO_ERROR);
+    } else if (list_is_empty(&conn->calls)) {
+        net_conn_set_idle(&conn->base);
     }
     h2_call_unref(call);
 }
@@ -151,7 +175,7 @@ static void cut(struct h2_call *call, int code, const struct ending *ending)
         if (call->dialed || half || ending == NULL || h2_call_submit_ending(call, ending) != 0) {
             (void)nghttp2_submit_rst_stream(call->conn->session, 0, call->stream, reset_code(code));
         }
-        h2_conn_dirty(call->conn);
+        net_schedule_flush(&call->conn->base);
     }
     over(call, code, ending != NULL ? ending->message : "");
 }
@@ -203,7 +227,7 @@ static void turn_away(struct conn *conn, int32_t stream, const char *http, int c
                                  H2_FIELD("grpc-message", sentence, strlen(sentence))};
     (void)nghttp2_submit_headers(conn->session, NGHTTP2_FLAG_END_STREAM, stream, NULL, fields, 4,
                                  NULL);
-    h2_conn_dirty(conn);
+    net_schedule_flush(&conn->base);
 }
 
 static bool is_grpc(const struct headers *headers)
@@ -217,9 +241,9 @@ static bool is_grpc(const struct headers *headers)
 void h2_call_begin(struct conn *conn, int32_t stream, bool ended)
 {
     struct headers *headers = conn->headers;
-    if (conn->tls == NULL && tls_required(conn->h2->conf->tls)) {
+    if (conn->base.lacks_tls) {
         turn_away(conn, stream, "200", H2_GRPC_UNAUTHENTICATED, "this port requires TLS");
-        h2_conn_retire(conn);
+        net_conn_drain(&conn->base);
         return;
     }
     if (headers->too_many) {
@@ -231,9 +255,9 @@ void h2_call_begin(struct conn *conn, int32_t stream, bool ended)
         turn_away(conn, stream, "415", H2_GRPC_INTERNAL, "this port supports only gRPC");
         return;
     }
-    if (conn->refusal != NULL) {
-        turn_away(conn, stream, "200", H2_GRPC_RESOURCE_EXHAUSTED, conn->refusal);
-        h2_conn_retire(conn);
+    if (conn->base.refusal != NULL) {
+        turn_away(conn, stream, "200", H2_GRPC_RESOURCE_EXHAUSTED, conn->base.refusal);
+        net_conn_drain(&conn->base);
         return;
     }
     struct h2_call *call = h2_call_new(conn);
@@ -249,22 +273,22 @@ void h2_call_begin(struct conn *conn, int32_t stream, bool ended)
     call->in_ended = ended;
     call->window_out = conn->stream_window_out;
     if (timeout_us != UINT64_MAX) {
-        call->deadline_us = conn->loop->now_us + timeout_us;
-        h2_check_at(conn->loop, call->deadline_us);
+        call->deadline_us = h2_now_us(conn) + timeout_us;
+        net_check_at(&conn->base, call->deadline_us);
     }
     (void)nghttp2_session_set_stream_user_data(conn->session, stream, call);
-    h2_conn_busy(conn);
-    link_add(&conn->calls, &call->link);
+    net_conn_set_busy(&conn->base);
+    list_push_back(&conn->calls, &call->link);
     struct h2_request request = {.path = h2_headers_find(headers, ":path"),
                                  .authority = authority != NULL ? authority : "",
-                                 .peer = conn->peer,
-                                 .connection = conn->number,
-                                 .address = conn->address,
+                                 .peer = conn->base.peer,
+                                 .connection = conn->base.id,
+                                 .address = conn->base.address_hash,
                                  .deadline_us = call->deadline_us,
                                  .headers = headers->rows,
-                                 .encrypted = conn->tls != NULL,
+                                 .encrypted = conn->base.tls != NULL,
                                  .certificate_name =
-                                     conn->tls != NULL ? tls_name(conn->tls) : NULL};
+                                     conn->base.tls != NULL ? tls_name(conn->base.tls) : NULL};
     h2_headers_user(headers);
     request.header_count = headers->count;
     conn->h2->events->begin(conn->h2->ctx, call, &request);
@@ -288,7 +312,7 @@ void h2_call_in_ended(struct h2_call *call)
 static void tell_trailers(struct h2_call *call)
 {
     struct headers *headers = call->trailers;
-    struct loop *loop = call->loop;
+    struct loop *loop = call->conn->loop;
     if (headers == NULL || call->ready != NULL) {
         return;
     }
@@ -379,9 +403,8 @@ static void put_slices(struct message *message, uint8_t *text, struct sti_slice 
 {
     struct sti_slice *last = message->slices;
     uint64_t len = sti_slices_len(slices, count);
-    const uint8_t prefix[PREFIX] = {0, (uint8_t)(len >> 24), (uint8_t)(len >> 16),
-                                    (uint8_t)(len >> 8), (uint8_t)len};
-    memcpy(text, prefix, PREFIX);
+    text[0] = 0; /* not compressed */
+    store_be32(text + 1, (uint32_t)len);
     *last = sti_slice_borrow(text, PREFIX);
     text += PREFIX;
     for (size_t i = 0; i < count; i++) {
@@ -427,42 +450,42 @@ static struct message *message_new(struct h2_call *call, struct sti_slice *slice
     return message;
 }
 
-void h2_message_free(struct message *message)
+static void on_message_done(struct net_mark *mark, bool sent)
 {
-    for (uint32_t i = 0; i < message->count; i++) {
-        sti_slice_release(&message->slices[i]);
-    }
-    if (message->call != NULL) {
-        h2_call_unref(message->call);
-    }
-    free(message);
-}
-
-void h2_message_left(struct message *message)
-{
+    struct message *message = STI_CONTAINER_OF(mark, struct message, mark);
     struct h2_call *call = message->call;
-    if (call != NULL && !call->closed) {
-        call->out_us = call->loop->now_us;
+    if (sent && !call->closed) {
+        call->out_us = h2_now_us(call->conn);
         if (!message->last) {
             call->conn->h2->events->sent(call);
         } else if (!call->dialed) {
             over(call, H2_GRPC_OK, "");
         }
     }
-    h2_message_free(message);
+    message_free(message);
 }
 
-static void run_message(struct ask *ask)
+void h2_message_leaves(struct h2_call *call)
 {
-    struct message *message = (struct message *)(void *)ask;
+    struct message *message = call->out;
+    call->out = message->next;
+    if (call->out == NULL) {
+        call->out_end = &call->out;
+    }
+    net_out_mark(&call->conn->base, &message->mark, on_message_done);
+}
+
+static void run_message(struct net_task *task)
+{
+    struct message *message = STI_CONTAINER_OF(task, struct message, task);
     struct h2_call *call = message->call;
     if (call->closed) {
-        h2_message_free(message);
+        message_free(message);
         return;
     }
     if (call->out == NULL) {
-        call->out_us = call->loop->now_us;
-        h2_stall_begins(call->loop);
+        call->out_us = h2_now_us(call->conn);
+        h2_stall_begins(call->conn);
     }
     message->next = NULL;
     *call->out_end = message;
@@ -475,9 +498,9 @@ static int send_message(struct h2_call *call, struct message *message)
     if (message == NULL) {
         return STI_E_NO_MEMORY;
     }
-    message->ask.run = run_message;
-    if (!h2_ask(call->loop, &message->ask)) {
-        h2_message_free(message);
+    message->task.run = run_message;
+    if (!net_post(&call->conn->base, &message->task)) {
+        message_free(message);
     }
     return STI_OK;
 }
@@ -508,9 +531,9 @@ int h2_call_finish(struct h2_call *call, struct sti_slice *slices, size_t count,
 
 /* ---- other requests -------------------------------------------------------------------------- */
 
-static void run_call(struct ask *ask)
+static void run_call(struct net_task *task)
 {
-    struct h2_call *call = STI_CONTAINER_OF(ask, struct h2_call, ask);
+    struct h2_call *call = STI_CONTAINER_OF(task, struct h2_call, task);
     unsigned asked = atomic_exchange(&call->asked, 0);
     if (!call->closed && (asked & ASKED_CUT) != 0) {
         cut(call, call->cut != NULL ? call->cut->code : H2_GRPC_CANCELLED, call->cut);
@@ -531,7 +554,7 @@ static void call_ask(struct h2_call *call, unsigned before)
 {
     if (before == 0) {
         h2_call_ref(call);
-        if (!h2_ask(call->loop, &call->ask)) {
+        if (!net_post(&call->conn->base, &call->task)) {
             h2_call_unref(call);
         }
     }
@@ -555,15 +578,25 @@ void h2_call_cut(struct h2_call *call, const struct h2_status *status)
     }
 }
 
+static void run_later(struct net_task *task)
+{
+    struct h2_call *call = STI_CONTAINER_OF(task, struct h2_call, later_task);
+    void (*fn)(struct h2_call * call) = call->later;
+    call->later = NULL;
+    fn(call);
+    h2_call_unref(call);
+}
+
 bool h2_call_later(struct h2_call *call, void (*fn)(struct h2_call *call))
 {
-    if (h2_here != call->loop) {
+    if (!net_on_loop(&call->conn->base)) {
         return false;
     }
-    call->later = fn;
-    if (!link_in(&call->later_link)) {
+    if (call->later == NULL) {
         h2_call_ref(call);
-        link_add(&call->loop->later, &call->later_link);
+        call->later_task.run = run_later;
+        net_defer(&call->conn->base, &call->later_task);
     }
+    call->later = fn;
     return true;
 }

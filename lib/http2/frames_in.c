@@ -10,7 +10,6 @@
  * is renewed as the user takes messages; a message that is longer gets all the rest as soon as
  * there is memory for it (message_in.c).
  */
-#include <errno.h>
 #include <string.h>
 
 #include "http2_internal.h"
@@ -24,11 +23,6 @@ enum {
     TLS_HANDSHAKE = 22  /* how a client that uses TLS begins */
 };
 
-static uint32_t get32(const uint8_t *p)
-{
-    return (uint32_t)p[0] << 24 | (uint32_t)p[1] << 16 | (uint32_t)p[2] << 8 | p[3];
-}
-
 static int feed(struct conn *conn, const uint8_t *data, size_t len)
 {
     return nghttp2_session_mem_recv(conn->session, data, len) < 0 ? -1 : 0;
@@ -38,10 +32,10 @@ static int feed(struct conn *conn, const uint8_t *data, size_t len)
 
 int64_t h2_grant_due(const struct h2_call *call)
 {
-    int64_t unread = call->ready_bytes < STREAM_WINDOW ? (int64_t)call->ready_bytes : STREAM_WINDOW;
+    int64_t unread = (int64_t)MIN(call->ready_bytes, STREAM_WINDOW);
     int64_t rest = call->in != NULL ? (int64_t)(call->in->len - call->in_have) : 0;
     int64_t more = STREAM_WINDOW - unread + rest - call->window_in;
-    if (call->in_ended || !call->streaming || link_in(&call->waiting_link) ||
+    if (call->in_ended || !call->streaming || net_waiter_is_queued(&call->waiter) ||
         (call->in != NULL ? rest <= call->window_in : more < STREAM_WINDOW / 2)) {
         return 0;
     }
@@ -50,9 +44,9 @@ int64_t h2_grant_due(const struct h2_call *call)
 
 void h2_grant(struct h2_call *call)
 {
-    if (!link_in(&call->granting_link) && h2_grant_due(call) > 0) {
-        link_add(&call->conn->granting, &call->granting_link);
-        h2_conn_dirty(call->conn);
+    if (!list_is_linked(&call->granting_link) && h2_grant_due(call) > 0) {
+        list_push_back(&call->conn->granting, &call->granting_link);
+        net_schedule_flush(&call->conn->base);
     }
 }
 
@@ -65,7 +59,7 @@ static bool is_data(const struct conn *conn)
 
 static void data_begin(struct conn *conn, uint32_t len)
 {
-    int32_t stream = (int32_t)(get32(conn->in.header + 5) & INT32_MAX);
+    int32_t stream = (int32_t)(load_be32(conn->in.header + 5) & INT32_MAX);
     struct h2_call *call = nghttp2_session_get_stream_user_data(conn->session, stream);
     conn->in.pad = 0;
     conn->in.pad_known = (conn->in.header[4] & NGHTTP2_FLAG_PADDED) == 0;
@@ -83,7 +77,7 @@ static void data_begin(struct conn *conn, uint32_t len)
 static int frame_begin(struct conn *conn)
 {
     const uint8_t *h = conn->in.header;
-    uint32_t len = get32(h) >> 8;
+    uint32_t len = load_be32(h) >> 8;
     conn->in.left = len;
     conn->in.call = NULL;
     /* Two things that clients do break the rules of HTTP/2, and nghttp2 would end the connection.
@@ -91,9 +85,9 @@ static int frame_begin(struct conn *conn)
      * for Go says GOAWAY with a stream of its own when it closes; from a client it means nothing.
      */
     conn->in.ignored =
-        !conn->dialed &&
+        !conn->base.dialed &&
         (h[3] == NGHTTP2_GOAWAY ||
-         (h[3] == NGHTTP2_RST_STREAM && (int32_t)(get32(h + 5) & INT32_MAX) > conn->newest));
+         (h[3] == NGHTTP2_RST_STREAM && (int32_t)(load_be32(h + 5) & INT32_MAX) > conn->newest));
     if (conn->in.ignored) {
         return 0;
     }
@@ -127,10 +121,10 @@ static int frame_begin(struct conn *conn)
 static int frame_end(struct conn *conn)
 {
     uint8_t header[FRAME_HEADER] = {0};
-    int32_t stream = (int32_t)(get32(conn->in.header + 5) & INT32_MAX);
+    int32_t stream = (int32_t)(load_be32(conn->in.header + 5) & INT32_MAX);
     conn->in.have = 0;
     if (conn->in.header[3] == NGHTTP2_WINDOW_UPDATE) {
-        h2_window_out(conn, stream, get32(conn->in.update) & INT32_MAX);
+        h2_window_out(conn, stream, load_be32(conn->in.update) & INT32_MAX);
         return 0;
     }
     if (!is_data(conn)) {
@@ -167,14 +161,14 @@ static int payload(struct conn *conn, const uint8_t *data, size_t len)
     }
     size_t want = conn->in.left > conn->in.pad ? conn->in.left - conn->in.pad : 0;
     if (conn->in.call != NULL && want > 0) {
-        h2_call_data(conn->in.call, data, len < want ? len : want);
+        h2_call_data(conn->in.call, data, MIN(len, want));
     }
     return 0;
 }
 
 static int take(struct conn *conn, const uint8_t *data, size_t len)
 {
-    while (len > 0 && !conn->closing) {
+    while (len > 0 && !conn->base.closing) {
         size_t n;
         int rc = 0;
         if (conn->in.preface_left > 0) {
@@ -185,23 +179,21 @@ static int take(struct conn *conn, const uint8_t *data, size_t len)
                 h2_conn_send_away(conn, NGHTTP2_PROTOCOL_ERROR);
                 return 0;
             }
-            n = len < conn->in.preface_left ? len : conn->in.preface_left;
+            n = MIN(len, conn->in.preface_left);
             rc = feed(conn, data, n);
             conn->in.preface_left = (uint8_t)(conn->in.preface_left - n);
         } else if (conn->in.have < FRAME_HEADER) {
-            n = (size_t)FRAME_HEADER - conn->in.have;
-            n = len < n ? len : n;
+            n = MIN(len, (size_t)FRAME_HEADER - conn->in.have);
             memcpy(conn->in.header + conn->in.have, data, n);
             conn->in.have = (uint8_t)(conn->in.have + n);
             if (conn->in.have == FRAME_HEADER) {
                 rc = frame_begin(conn);
-                if (rc == 0 && conn->in.left == 0 && !conn->closing) {
+                if (rc == 0 && conn->in.left == 0 && !conn->base.closing) {
                     rc = frame_end(conn);
                 }
             }
         } else {
-            n = len < conn->in.left ? len : conn->in.left;
-            n = is_data(conn) && !conn->in.pad_known ? 1 : n;
+            n = is_data(conn) && !conn->in.pad_known ? 1 : MIN(len, conn->in.left);
             rc = payload(conn, data, n);
             conn->in.left -= (uint32_t)n;
             if (rc == 0 && conn->in.left == 0) {
@@ -226,7 +218,7 @@ static struct iovec direct_room(const struct conn *conn)
         return (struct iovec){0};
     }
     size_t room = call->in->len - call->in_have, left = conn->in.left - conn->in.pad;
-    room = room < left ? room : left;
+    room = MIN(room, left);
     return (struct iovec){call->in->data + call->in_have, room >= DIRECT_MIN ? room : 0};
 }
 
@@ -236,7 +228,7 @@ static struct iovec direct_room(const struct conn *conn)
 static size_t scratch_size(const struct conn *conn, size_t direct)
 {
     bool begins = conn->in.have == 0;
-    bool large = direct > 0 && get32(conn->in.header) >> 8 >= BULK_MIN;
+    bool large = direct > 0 && load_be32(conn->in.header) >> 8 >= BULK_MIN;
     return conn->in.bulk && (begins || large) ? HEAD : SCRATCH;
 }
 
@@ -247,36 +239,32 @@ static int took_direct(struct conn *conn, size_t len)
     return conn->in.left == 0 ? frame_end(conn) : 0;
 }
 
-int h2_conn_read(struct conn *conn)
+bool h2_conn_read(struct net_conn *base)
 {
+    struct conn *conn = h2_conn_of(base);
     struct loop *loop = conn->loop;
     size_t unsent = nghttp2_session_get_outbound_queue_size(conn->session);
-    if (unsent / 4 > UNSENT_MAX / 4 + conn->h2->conf->calls_per_connection_max) {
+    if (unsent / 4 > UNSENT_MAX / 4 + conn->h2->conf.calls_per_connection_max) {
         h2_conn_send_away(conn,
                           NGHTTP2_ENHANCE_YOUR_CALM); /* it makes us answer, and reads nothing */
     }
-    for (int i = 0; (i < READS || h2_socket_pending(conn)) && !conn->closing; i++) {
+    for (int i = 0; (i < READS || net_read_pending(base)) && !conn->base.closing; i++) {
         struct iovec iov[2] = {direct_room(conn), {loop->scratch, 0}};
         size_t direct = iov[0].iov_len, scratch = scratch_size(conn, direct);
         iov[1].iov_len = scratch;
-        ssize_t got = direct > 0 ? h2_socket_read(conn, iov, 2) : h2_socket_read(conn, iov + 1, 1);
+        ssize_t got = direct > 0 ? net_read(base, iov, 2) : net_read(base, iov + 1, 1);
         if (got <= 0) {
-            bool later = got < 0 && (errno == EAGAIN || errno == EINTR);
-            if (!later) {
-                h2_conn_broken(conn, got == 0 ? "the other side closed it" : strerror(errno));
-            }
-            return later ? 0 : -1;
+            return got == 0;
         }
-        conn->heard_us = loop->now_us;
         conn->pinged_us = 0;
-        size_t filled = (size_t)got < direct ? (size_t)got : direct;
+        size_t filled = MIN((size_t)got, direct);
         if ((filled > 0 && took_direct(conn, filled) != 0) ||
             take(conn, loop->scratch, (size_t)got - filled) != 0) {
-            return -1;
+            return false;
         }
-        if ((size_t)got < direct + scratch && !h2_socket_pending(conn)) {
+        if ((size_t)got < direct + scratch && !net_read_pending(base)) {
             break; /* that was all there is; epoll tells of more */
         }
     }
-    return 0;
+    return true;
 }

@@ -27,12 +27,12 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "lib/net/net.h"
 #include "streamit/plugin.h"
 #include "streamit/slice.h"
 
 struct h2;
 struct h2_call;
-struct tls;
 
 /* Status codes of gRPC that this layer itself ends calls with; users may give any. */
 enum h2_grpc_status {
@@ -102,31 +102,20 @@ struct h2_events {
 
 /* Limits. 0 means none where that is said. */
 struct h2_conf {
-    const char *thread_name;  /* at most 13 characters; a number follows */
-    uint32_t loops;           /* >= 1 */
-    uint32_t connections_max; /* beyond it the longest idle one is closed; 0: no limit */
-    uint32_t connections_per_address_max; /* 0: no limit */
+    struct net_conf net;
     uint32_t calls_per_connection_max;
     uint64_t message_bytes_max;    /* a larger message is refused: RESOURCE_EXHAUSTED */
     uint64_t message_beyond_bytes; /* but up to so much larger, it is the user who refuses it */
-    uint64_t memory_bytes_max;     /* of messages that are held, of all connections; 0: no limit */
-    uint64_t connection_bytes_max; /* of them, of one connection; at least one message is taken */
     uint32_t keepalive_ms;         /* a keepalive ping is sent after this idle time */
     uint32_t keepalive_timeout_ms; /* no answer for this long: the connection is closed */
     uint32_t keepalive_min_interval_ms; /* clients that ping more often are disconnected */
-    uint32_t idle_ms;      /* a connection without a call is closed gracefully; 0: never */
-    uint32_t stall_ms;     /* a begun message, or an answer, that does not move for so long ends its
-                              call; a new connection that makes no call is closed; 0: never */
-    struct tls *tls;       /* for both sides, valid until h2_free; NULL: plain connections only */
-    uint32_t handshake_ms; /* timeout for the TLS handshake of an accepted connection; 0: none */
 };
 
 /* Figures, read at any time on any thread. */
 struct h2_figures {
-    uint64_t connections, calls, held_bytes;
-    uint64_t refused_total, refused_address_total, evicted_total;
+    struct net_stats net;
+    uint64_t calls;
     uint64_t sent_away_total; /* connections closed for what they did: floods, resets, bad frames */
-    uint64_t stalled_total;   /* calls and connections ended because nothing moved */
 };
 
 /* ---- a node ---------------------------------------------------------------------------------- */

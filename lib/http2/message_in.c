@@ -23,67 +23,20 @@ enum { GIVE_WAY_US = 1000000, STEP = 64 << 10, SMALL = 16 << 10 };
 /* It has moved, or has nothing any more that is not handed on. */
 static void moved(struct h2_call *call)
 {
-    link_del(&call->incoming_link);
+    list_remove(&call->incoming_link);
     if (!call->closed && (call->in != NULL || call->ready != NULL)) {
-        call->step_us = call->loop->now_us;
+        call->step_us = h2_now_us(call->conn);
         call->step_at = call->in != NULL ? call->in_have : 0;
-        link_add(&call->loop->incoming, &call->incoming_link);
+        list_push_back(&call->conn->loop->incoming, &call->incoming_link);
     }
 }
 
-/* ---- room for the rest of long messages ------------------------------------------------------ */
-
-static void granted(struct buffer *buffer)
+static void on_funded(struct net_waiter *waiter)
 {
-    buffer->granted = true;
-    (void)atomic_fetch_add(&buffer->conn->granted, 1);
-    (void)atomic_fetch_add(&buffer->conn->h2->granted, 1);
-}
-
-static void wait_for_room(struct h2_call *call)
-{
-    struct loop *loop = call->loop;
-    link_add(&loop->waiting, &call->waiting_link);
-    (void)atomic_fetch_add(&loop->h2->waiting, 1);
-    /* What was given back before anybody could see that we wait is found now. */
-    (void)atomic_fetch_or(&loop->wanted, WANT_LOOK);
-}
-
-static void stop_waiting(struct h2_call *call)
-{
-    link_del(&call->waiting_link);
-    (void)atomic_fetch_sub(&call->loop->h2->waiting, 1);
-}
-
-static enum room take_rest(struct h2_call *call)
-{
-    struct buffer *buffer = call->in;
-    uint64_t rest = buffer->len + sizeof *buffer - buffer->charged;
-    enum room room = h2_room_take(call->conn, rest, atomic_load(&call->conn->granted) == 0,
-                                  atomic_load(&call->conn->h2->granted) == 0);
-    if (room == ROOM) {
-        buffer->charged += rest;
-        granted(buffer);
-        call->in_us = call->loop->now_us;
-        moved(call);
-    }
-    return room;
-}
-
-void h2_waiting_look(struct loop *loop)
-{
-    enum room room = ROOM;
-    struct link *next;
-    for (struct link *at = loop->waiting.next; at != &loop->waiting && room != ROOM_NOT_NODE;
-         at = next) {
-        struct h2_call *call = STI_CONTAINER_OF(at, struct h2_call, waiting_link);
-        next = at->next;
-        room = take_rest(call);
-        if (room == ROOM) {
-            stop_waiting(call);
-            h2_grant(call);
-        }
-    }
+    struct h2_call *call = STI_CONTAINER_OF(waiter, struct h2_call, waiter);
+    call->in_us = h2_now_us(call->conn);
+    moved(call);
+    h2_grant(call);
 }
 
 /* ---- one message ----------------------------------------------------------------------------- */
@@ -97,16 +50,15 @@ static void too_large(struct h2_call *call, size_t len)
 }
 
 /* End a message that stands still, of any connection of the loop or of that one. */
-bool h2_give_way(struct loop *loop, const struct conn *conn, bool waiting_too)
+static bool give_way(struct loop *loop, const struct conn *conn, bool waiting_too)
 {
-    for (struct link *at = loop->incoming.next; at != &loop->incoming; at = at->next) {
-        struct h2_call *call = STI_CONTAINER_OF(at, struct h2_call, incoming_link);
-        if (loop->now_us - call->step_us < GIVE_WAY_US) {
+    LIST_FOR_EACH (call, &loop->incoming, struct h2_call, incoming_link) {
+        if (h2_now_us(call->conn) - call->step_us < GIVE_WAY_US) {
             return false; /* those behind it have moved later */
         }
         if ((conn == NULL || call->conn == conn) &&
-            (waiting_too || !link_in(&call->waiting_link))) {
-            (void)atomic_fetch_add(&loop->h2->stalled, 1);
+            (waiting_too || !net_waiter_is_queued(&call->waiter))) {
+            (void)atomic_fetch_add(&call->conn->h2->stalled, 1);
             h2_call_refuse(call, H2_GRPC_RESOURCE_EXHAUSTED,
                            "its messages make no progress, and other connections need the memory");
             return true;
@@ -115,73 +67,76 @@ bool h2_give_way(struct loop *loop, const struct conn *conn, bool waiting_too)
     return false;
 }
 
-static enum room take_first(struct h2_call *call, uint64_t bytes)
+void h2_reclaim(void *ctx, unsigned loop_index, bool waiting_too)
 {
-    struct conn *conn = call->conn;
-    struct loop *loop = call->loop;
-    bool waiting_too = bytes < STREAM_WINDOW;
-    enum room room;
+    struct h2 *h2 = ctx;
+    (void)give_way(&h2->loops[loop_index], NULL, waiting_too);
+}
+
+/* Charge the first window of a new message, and evict stalled messages if necessary.
+ * @return as net_budget_take */
+static unsigned take_first(struct conn *conn, uint64_t bytes)
+{
+    bool waiting_too = bytes < STREAM_WINDOW, node_full;
+    unsigned exceeded;
     do {
-        bool lone = atomic_load(&conn->held) == 0;
-        room = h2_room_take(conn, bytes, lone,
-                            (lone && bytes <= SMALL) || atomic_load(&conn->h2->held) == 0);
-    } while (room != ROOM && h2_give_way(loop, room == ROOM_NOT_NODE ? NULL : conn, waiting_too));
-    if (room == ROOM_NOT_NODE) { /* for the next one */
-        h2_want(loop->h2, loop, waiting_too ? WANT_GIVE_WAY | WANT_WAITING_TOO : WANT_GIVE_WAY);
+        bool lone = net_budget_used(&conn->base, NET_LIMIT_CONN) == 0;
+        bool always =
+            (lone && bytes <= SMALL) || net_budget_used(&conn->base, NET_LIMIT_TOTAL) == 0;
+        exceeded = net_budget_take(&conn->base, bytes,
+                                   (lone ? NET_LIMIT_CONN : 0u) | (always ? NET_LIMIT_TOTAL : 0u));
+        node_full = (exceeded & NET_LIMIT_TOTAL) != 0;
+    } while (exceeded != 0 && give_way(conn->loop, node_full ? NULL : conn, waiting_too));
+    if (node_full) {
+        net_budget_reclaim(&conn->base, waiting_too); /* for the next message */
     }
-    return room;
+    return exceeded;
 }
 
 /* The prefix is there. @return false: the call is over */
 static bool message_begin(struct h2_call *call)
 {
     const uint8_t *p = call->prefix;
-    size_t len = (size_t)p[1] << 24 | (size_t)p[2] << 16 | (size_t)p[3] << 8 | p[4];
-    size_t first = len < STREAM_WINDOW ? len : STREAM_WINDOW;
+    size_t len = load_be32(p + 1);
     struct conn *conn = call->conn;
     conn->in.bulk = len >= BULK_MIN;
     if (p[0] != 0) {
         h2_call_refuse(call, H2_GRPC_UNIMPLEMENTED, "compressed messages are not supported");
         return false;
     }
-    bool lowered = call->message_max < conn->h2->conf->message_bytes_max;
-    if (len > call->message_max + (lowered ? 0 : conn->h2->conf->message_beyond_bytes)) {
+    bool lowered = call->message_max < conn->h2->conf.message_bytes_max;
+    if (len > call->message_max + (lowered ? 0 : conn->h2->conf.message_beyond_bytes)) {
         too_large(call, len);
         return false;
     }
-    uint64_t charged = first + sizeof(struct buffer);
-    link_del(&call->incoming_link); /* it does not make room for itself */
-    enum room room = take_first(call, charged);
-    if (room != ROOM) {
+    uint64_t charged = MIN(len, STREAM_WINDOW) + sizeof(struct net_buffer);
+    list_remove(&call->incoming_link); /* it does not make room for itself */
+    unsigned exceeded = take_first(conn, charged);
+    if (exceeded != 0) {
         h2_call_refuse(call, H2_GRPC_RESOURCE_EXHAUSTED,
-                       room == ROOM_NOT_NODE
+                       (exceeded & NET_LIMIT_TOTAL) != 0
                            ? "the node has no memory for more messages now; try again"
                            : "too many messages in flight on this connection");
         return false;
     }
-    call->in = h2_buffer_new(conn, len);
+    call->in = net_buffer_new(&conn->base, len, charged);
     if (call->in == NULL) {
-        h2_room_give(conn, charged);
+        net_budget_give(&conn->base, charged);
         h2_call_refuse(call, H2_GRPC_RESOURCE_EXHAUSTED, "out of memory");
         return false;
     }
-    call->in->charged = charged;
     call->in_have = 0;
     moved(call);
-    h2_stall_begins(call->loop);
-    if (first == len) {
-        granted(call->in);
-    } else if (link_first(&call->loop->waiting) != NULL || take_rest(call) != ROOM) {
-        wait_for_room(call);
-    }
+    h2_stall_begins(conn);
+    (void)net_buffer_fund(call->in, &call->waiter, on_funded); /* flow control holds the sender */
     return true;
 }
 
 void h2_call_filled(struct h2_call *call, size_t len)
 {
-    struct buffer *buffer = call->in;
+    struct net_buffer *buffer = call->in;
     call->in_have += len;
-    call->in_us = call->loop->now_us;
+    call->in_us = h2_now_us(call->conn);
     if (call->in_have < buffer->len) {
         if (call->in_have - call->step_at >= STEP) {
             moved(call);
@@ -193,7 +148,7 @@ void h2_call_filled(struct h2_call *call, size_t len)
     buffer->next = NULL;
     *call->ready_end = buffer;
     call->ready_end = &buffer->next;
-    call->ready_bytes += buffer->charged;
+    call->ready_bytes += buffer->charged_bytes;
     moved(call);
     h2_call_deliver(call);
 }
@@ -203,11 +158,10 @@ void h2_call_data(struct h2_call *call, const uint8_t *data, size_t len)
     while (len > 0) {
         size_t n;
         if (call->prefix_have < PREFIX) {
-            n = (size_t)PREFIX - call->prefix_have;
-            n = n < len ? n : len;
+            n = MIN(len, (size_t)PREFIX - call->prefix_have);
             memcpy(call->prefix + call->prefix_have, data, n);
             call->prefix_have = (uint8_t)(call->prefix_have + n);
-            call->in_us = call->loop->now_us;
+            call->in_us = h2_now_us(call->conn);
             if (call->prefix_have == PREFIX) {
                 if (!message_begin(call)) {
                     return;
@@ -217,8 +171,7 @@ void h2_call_data(struct h2_call *call, const uint8_t *data, size_t len)
                 }
             }
         } else {
-            n = call->in->len - call->in_have;
-            n = n < len ? n : len;
+            n = MIN(len, call->in->len - call->in_have);
             memcpy(call->in->data + call->in_have, data, n);
             h2_call_filled(call, n);
         }
@@ -232,14 +185,13 @@ void h2_call_deliver(struct h2_call *call)
 {
     const struct h2_events *events = call->conn->h2->events;
     while (call->reads > 0 && call->ready != NULL) {
-        struct buffer *buffer = call->ready;
-        struct sti_slice message = sti_slice_borrow(buffer->data, buffer->len);
-        message.owner = &buffer->shared.owner;
+        struct net_buffer *buffer = call->ready;
+        struct sti_slice message = net_buffer_slice(buffer);
         call->ready = buffer->next;
         if (call->ready == NULL) {
             call->ready_end = &call->ready;
         }
-        call->ready_bytes -= buffer->charged;
+        call->ready_bytes -= buffer->charged_bytes;
         call->reads--;
         moved(call);
         events->received(call, &message);
@@ -251,18 +203,16 @@ void h2_call_deliver(struct h2_call *call)
 
 void h2_call_drop_in(struct h2_call *call)
 {
-    if (link_in(&call->waiting_link)) {
-        stop_waiting(call);
-    }
-    link_del(&call->incoming_link);
+    net_waiter_cancel(&call->waiter);
+    list_remove(&call->incoming_link);
     if (call->in != NULL) {
-        h2_buffer_free(call->in);
+        net_buffer_free(call->in);
         call->in = NULL;
     }
     while (call->ready != NULL) {
-        struct buffer *buffer = call->ready;
+        struct net_buffer *buffer = call->ready;
         call->ready = buffer->next;
-        h2_buffer_free(buffer);
+        net_buffer_free(buffer);
     }
     call->ready_end = &call->ready;
     call->ready_bytes = 0;

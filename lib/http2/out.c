@@ -4,122 +4,48 @@
  * messages as fit, of at most FRAME_OUT_SHARED bytes while others wait; so a small answer waits for
  * a piece of a large one at most. A frame is only ever begun with all of its bytes at hand: `out`
  * holds its header, copies of small pieces, and where the others are, in memory or in a file.
- *
- * Pieces of files of FILE_MIN bytes or more go by sendfile. Smaller ones, which is all that some
- * clients take in a frame, would cost two system calls each; they go many at a time from memory.
- * With TLS, all pieces of files are read from the file.
- *
- * A message is done when `sent`, the bytes that the operating system has taken of this connection,
- * has reached the place where its last byte was queued.
  */
-#include <errno.h>
-#include <stdlib.h>
-#include <string.h>
-
 #include "http2_internal.h"
 
 enum {
     FRAME_OUT_SHARED = 256 << 10,
     FRAME_OUT_ALONE = 1 << 20,
-    FILE_MIN = 64 << 10,
-    COPY_MAX = 1024,
-    IOV_MANY = 64,
-    QUEUED_MAX = 1 << 20,    /* bytes in `out` */
-    NGHTTP2_MOST = 17 << 10, /* bytes that it hands out at once */
-    PIECES_SPARE = 4,
-    PASSES = 4 /* of one connection, before others have their turn */
+    NGHTTP2_MOST = 17 << 10 /* bytes that it hands out at once */
 };
-
-/* ---- pieces ---------------------------------------------------------------------------------- */
-
-static bool out_new(struct conn *conn)
-{
-    struct loop *loop = conn->loop;
-    struct out *out = loop->spare_out != NULL ? loop->spare_out : malloc(sizeof *out);
-    loop->spare_out = NULL;
-    if (out != NULL) {
-        out->first = out->count = 0;
-        out->bytes_len = 0;
-        conn->out = out;
-        conn->moved_us = loop->now_us;
-    }
-    return out != NULL;
-}
-
-void h2_out_drop(struct conn *conn)
-{
-    if (conn->out != NULL) {
-        free(conn->loop->spare_out);
-        conn->loop->spare_out = conn->out;
-        conn->out = NULL;
-    }
-}
-
-static bool room(const struct conn *conn)
-{
-    const struct out *out = conn->out;
-    return out->first + out->count + PIECES_SPARE < OUT_PIECES &&
-           out->bytes_len + NGHTTP2_MOST <= OUT_BYTES && conn->queued - conn->sent < QUEUED_MAX;
-}
-
-static void piece_add(struct conn *conn, struct out_piece piece)
-{
-    struct out *out = conn->out;
-    struct out_piece *last = &out->pieces[out->first + out->count];
-    conn->queued += piece.len;
-    if (out->count > 0 && piece.data != NULL && last[-1].data != NULL &&
-        last[-1].data + last[-1].len == piece.data) {
-        last[-1].len += piece.len;
-        return;
-    }
-    *last = piece;
-    out->count++;
-}
-
-static void put_bytes(struct conn *conn, const void *data, size_t len)
-{
-    uint8_t *to = conn->out->bytes + conn->out->bytes_len;
-    memcpy(to, data, len);
-    conn->out->bytes_len += len;
-    piece_add(conn, (struct out_piece){.data = to, .len = len, .fd = -1});
-}
 
 /* ---- frames ---------------------------------------------------------------------------------- */
 
-static void put32(uint8_t *to, uint32_t value)
+static bool room(const struct conn *conn)
 {
-    for (int i = 0; i < 4; i++) {
-        to[i] = (uint8_t)(value >> (24 - 8 * i));
-    }
+    return net_out_has_room(&conn->base, NGHTTP2_MOST);
 }
 
 static void frame_header(uint8_t *to, size_t len, uint8_t type, uint8_t flags, int32_t stream)
 {
-    put32(to, (uint32_t)len << 8 | type);
+    store_be32(to, (uint32_t)len << 8 | type);
     to[4] = flags;
-    put32(to + 5, (uint32_t)stream);
+    store_be32(to + 5, (uint32_t)stream);
 }
 
 static void window_update(struct conn *conn, int32_t stream, uint64_t more)
 {
-    uint8_t frame[FRAME_HEADER + 4];
+    uint8_t *frame = net_out_reserve(&conn->base, FRAME_HEADER + 4);
     frame_header(frame, 4, NGHTTP2_WINDOW_UPDATE, 0, stream);
-    put32(frame + FRAME_HEADER, (uint32_t)more);
-    put_bytes(conn, frame, sizeof frame);
+    store_be32(frame + FRAME_HEADER, (uint32_t)more);
 }
 
 /* What we receive: give the other side leave to send more. */
 static void windows_in(struct conn *conn)
 {
-    struct link *at;
+    struct list_node *at;
     if (conn->credit >= CONNECTION_WINDOW / 4) {
         window_update(conn, 0, conn->credit);
         conn->credit = 0;
     }
-    while ((at = link_first(&conn->granting)) != NULL && room(conn)) {
+    while ((at = list_first(&conn->granting)) != NULL && room(conn)) {
         struct h2_call *call = STI_CONTAINER_OF(at, struct h2_call, granting_link);
         int64_t more = h2_grant_due(call);
-        link_del(at);
+        list_remove(at);
         if (more > 0) {
             window_update(conn, call->stream, (uint64_t)more);
             call->window_in += more;
@@ -133,56 +59,22 @@ static int pull(struct conn *conn)
     const uint8_t *data;
     ssize_t len = 0;
     while (room(conn) && (len = nghttp2_session_mem_send(conn->session, &data)) > 0) {
-        put_bytes(conn, data, (size_t)len);
+        net_out_copy(&conn->base, data, (size_t)len);
     }
     if (len < 0) {
-        h2_conn_broken(conn, nghttp2_strerror((int)len));
+        net_conn_set_error(&conn->base, nghttp2_strerror((int)len));
         return -1;
     }
     return len == 0 && room(conn) ? 1 : 0;
-}
-
-/* Bytes of a file that are needed in memory: in a message that nobody waits for. */
-static const uint8_t *read_file(struct conn *conn, const struct sti_slice *slice, uint64_t pos,
-                                size_t len)
-{
-    struct message *copy = malloc(sizeof *copy + len);
-    if (copy == NULL) {
-        return NULL;
-    }
-    *copy = (struct message){0};
-    if (!h2_file_read(slice->fd, slice->file_pos + pos, copy->slices, len)) {
-        free(copy);
-        return NULL;
-    }
-    h2_message_leaves(conn, copy);
-    copy->leaves_at += len; /* the caller queues them now */
-    return (const uint8_t *)copy->slices;
 }
 
 /* Queue at most `most` bytes of the message's current slice. @return how many; -1: failed */
 static int64_t put_slice(struct conn *conn, struct message *message, uint64_t most)
 {
     const struct sti_slice *slice = &message->slices[message->at];
-    uint64_t len = slice->len - message->pos;
-    len = len < most ? len : most;
-    if (slice->fd >= 0 && (len >= FILE_MIN || conn->tls != NULL)) {
-        piece_add(conn, (struct out_piece){.len = len,
-                                           .file_pos = slice->file_pos + message->pos,
-                                           .fd = slice->fd});
-    } else {
-        const uint8_t *data = slice->data != NULL
-                                  ? slice->data + message->pos
-                                  : read_file(conn, slice, message->pos, (size_t)len);
-        if (data == NULL) {
-            h2_conn_broken(conn, "a part of a response could not be read from its file");
-            return -1;
-        }
-        if (len <= COPY_MAX && conn->out->bytes_len + len <= OUT_BYTES) {
-            put_bytes(conn, data, (size_t)len);
-        } else {
-            piece_add(conn, (struct out_piece){.data = data, .len = len, .fd = -1});
-        }
+    uint64_t len = MIN(slice->len - message->pos, most);
+    if (!net_out_slice(&conn->base, slice, message->pos, len)) {
+        return -1;
     }
     message->pos += len;
     message->left -= len;
@@ -193,46 +85,34 @@ static int64_t put_slice(struct conn *conn, struct message *message, uint64_t mo
     return (int64_t)len;
 }
 
-static void message_gone(struct h2_call *call)
-{
-    struct message *message = call->out;
-    call->out = message->next;
-    if (call->out == NULL) {
-        call->out_end = &call->out;
-    }
-    h2_message_leaves(call->conn, message);
-}
-
 /* One DATA frame, of as many messages as fit. */
 static int put_data(struct conn *conn, struct h2_call *call, uint64_t most)
 {
-    struct out *out = conn->out;
     struct message *message = call->out;
-    uint8_t *header = out->bytes + out->bytes_len;
+    uint8_t *header = net_out_reserve(&conn->base, FRAME_HEADER);
     uint8_t flags = 0;
     uint64_t len = 0;
-    put_bytes(conn, (const uint8_t[FRAME_HEADER]){0}, FRAME_HEADER);
     while (message != NULL && message->left > 0 && len < most &&
-           out->first + out->count < OUT_PIECES - 1) {
+           net_out_pieces_left(&conn->base) > 1) {
         int64_t n = put_slice(conn, message, most - len);
         if (n < 0) {
             return -1;
         }
         len += (uint64_t)n;
         if (message->left == 0 && !message->last) {
-            message_gone(call);
+            h2_message_leaves(call);
             message = call->out;
         }
     }
     if (call->dialed && message != NULL && message->last && message->left == 0) {
         flags = NGHTTP2_FLAG_END_STREAM;
         call->last_queued = true;
-        message_gone(call);
+        h2_message_leaves(call);
     }
     frame_header(header, len, NGHTTP2_DATA, flags, call->stream);
     conn->window_out -= (int64_t)len;
     call->window_out -= (int64_t)len;
-    call->out_us = conn->loop->now_us;
+    call->out_us = h2_now_us(conn);
     conn->ping_strikes = 0; /* a client may measure the way while it receives */
     conn->ping_ok_us = 0;
     return 0;
@@ -256,9 +136,9 @@ static bool may_send(const struct h2_call *call)
 
 void h2_call_queue(struct h2_call *call)
 {
-    if (call->streaming && !link_in(&call->sending_link) && may_send(call)) {
-        link_add(&call->conn->sending, &call->sending_link);
-        h2_conn_dirty(call->conn);
+    if (call->streaming && !list_is_linked(&call->sending_link) && may_send(call)) {
+        list_push_back(&call->conn->sending, &call->sending_link);
+        net_schedule_flush(&call->conn->base);
     }
 }
 
@@ -277,15 +157,14 @@ static int send_headers(struct h2_call *call)
 static int turn(struct conn *conn, struct h2_call *call)
 {
     int rc = 1;
-    link_del(&call->sending_link);
+    list_remove(&call->sending_link);
     if (!call->headers_sent && (call->open || has_data(call))) {
         rc = send_headers(call) == 0 ? pull(conn) : -1;
     }
     if (rc == 1 && has_data(call)) {
-        int64_t most = conn->window_out < call->window_out ? conn->window_out : call->window_out;
-        int64_t share = link_first(&conn->sending) != NULL ? FRAME_OUT_SHARED : FRAME_OUT_ALONE;
-        most = most < 0 ? 0 : most < share ? most : share;
-        most = most < conn->frame_out_max ? most : conn->frame_out_max;
+        int64_t window = MAX(MIN(conn->window_out, call->window_out), 0);
+        int64_t share = list_is_empty(&conn->sending) ? FRAME_OUT_ALONE : FRAME_OUT_SHARED;
+        int64_t most = MIN(MIN(window, share), (int64_t)conn->frame_out_max);
         if (most > 0 || call->out->left == 0) {
             rc = put_data(conn, call, (uint64_t)most) == 0 ? 1 : -1;
         }
@@ -293,7 +172,7 @@ static int turn(struct conn *conn, struct h2_call *call)
     if (rc == 1 && call->out != NULL && call->out->left == 0 && !call->dialed) {
         call->last_queued = true;
         rc = h2_call_submit_ending(call, call->out->ending) == 0 ? pull(conn) : -1;
-        message_gone(call);
+        h2_message_leaves(call);
     }
     if (rc >= 0) {
         h2_call_queue(call);
@@ -301,29 +180,32 @@ static int turn(struct conn *conn, struct h2_call *call)
     return rc;
 }
 
-/* @return false: failed */
-static bool fill(struct conn *conn)
+static bool has_output(const struct conn *conn)
 {
-    struct link *at;
-    if (conn->out == NULL) {
-        if (link_first(&conn->sending) == NULL && link_first(&conn->granting) == NULL &&
-            conn->credit < CONNECTION_WINDOW / 4 &&
-            nghttp2_session_want_write(conn->session) == 0) {
-            return true;
+    return !list_is_empty(&conn->sending) || !list_is_empty(&conn->granting) ||
+           conn->credit >= CONNECTION_WINDOW / 4 || nghttp2_session_want_write(conn->session) != 0;
+}
+
+enum net_fill h2_conn_fill(struct net_conn *base)
+{
+    struct conn *conn = h2_conn_of(base);
+    struct list_node *at;
+    if (has_output(conn)) {
+        int rc = pull(conn);
+        if (rc == 1) {
+            windows_in(conn);
         }
-        if (!out_new(conn)) {
-            h2_conn_broken(conn, "out of memory");
-            return false;
+        while (rc == 1 && room(conn) && (at = list_first(&conn->sending)) != NULL) {
+            rc = turn(conn, STI_CONTAINER_OF(at, struct h2_call, sending_link));
+        }
+        if (rc < 0) {
+            return NET_FILL_FAILED;
+        }
+        if (has_output(conn)) {
+            return NET_FILL_MORE;
         }
     }
-    int rc = pull(conn);
-    if (rc == 1) {
-        windows_in(conn);
-    }
-    while (rc == 1 && room(conn) && (at = link_first(&conn->sending)) != NULL) {
-        rc = turn(conn, STI_CONTAINER_OF(at, struct h2_call, sending_link));
-    }
-    return rc >= 0;
+    return nghttp2_session_want_read(conn->session) != 0 ? NET_FILL_DONE : NET_FILL_LAST;
 }
 
 void h2_window_out(struct conn *conn, int32_t stream, uint32_t more)
@@ -338,118 +220,13 @@ void h2_window_out(struct conn *conn, int32_t stream, uint32_t more)
     } else {
         bool closed = conn->window_out <= 0;
         conn->window_out += more;
-        for (struct link *at = conn->calls.next; closed && at != &conn->calls; at = at->next) {
-            h2_call_queue(STI_CONTAINER_OF(at, struct h2_call, link));
+        if (closed) {
+            LIST_FOR_EACH (waiting, &conn->calls, struct h2_call, link) {
+                h2_call_queue(waiting);
+            }
         }
     }
     if (conn->window_out > INT32_MAX || (call != NULL && call->window_out > INT32_MAX)) {
         h2_conn_send_away(conn, NGHTTP2_FLOW_CONTROL_ERROR);
     }
-}
-
-/* ---- to the socket --------------------------------------------------------------------------- */
-
-void h2_message_leaves(struct conn *conn, struct message *message)
-{
-    message->leaves_at = conn->queued;
-    message->next = NULL;
-    *conn->leaving_end = message;
-    conn->leaving_end = &message->next;
-}
-
-static void left(struct conn *conn)
-{
-    struct message *message;
-    while ((message = conn->leaving) != NULL && message->leaves_at <= conn->sent) {
-        conn->leaving = message->next;
-        if (conn->leaving == NULL) {
-            conn->leaving_end = &conn->leaving;
-        }
-        h2_message_left(message);
-    }
-}
-
-static ssize_t send_some(struct conn *conn)
-{
-    const struct out *out = conn->out;
-    const struct out_piece *piece = &out->pieces[out->first], *end = piece + out->count;
-    struct iovec iov[IOV_MANY];
-    size_t n = 0;
-    if (conn->tls != NULL) {
-        return h2_socket_encrypt(conn, piece, out->count);
-    }
-    if (piece->data == NULL) {
-        ssize_t sent = h2_socket_file(conn, piece->fd, piece->file_pos, piece->len);
-        if (sent == 0) {
-            h2_conn_broken(conn, "a file is shorter than the response that was started from it");
-        }
-        return sent;
-    }
-    for (; piece < end && piece->data != NULL && n < IOV_MANY; piece++, n++) {
-        iov[n].iov_base = (void *)(uintptr_t)piece->data;
-        iov[n].iov_len = (size_t)piece->len;
-    }
-    return h2_socket_write(conn, iov, n, piece < end);
-}
-
-/* @return 1: all is gone; 0: the socket takes no more now; -1: broken */
-static int send_all(struct conn *conn)
-{
-    struct out *out = conn->out;
-    while (out->count > 0) {
-        ssize_t sent = send_some(conn);
-        if (sent <= 0) {
-            if (sent < 0 && (errno == EAGAIN || errno == EINTR)) {
-                return 0;
-            }
-            h2_conn_broken(conn, strerror(errno));
-            return -1;
-        }
-        conn->sent += (uint64_t)sent;
-        conn->moved_us = conn->loop->now_us;
-        while (sent > 0) {
-            struct out_piece *piece = &out->pieces[out->first];
-            uint64_t n = piece->len < (uint64_t)sent ? piece->len : (uint64_t)sent;
-            piece->len -= n;
-            piece->file_pos += n;
-            piece->data = piece->data != NULL ? piece->data + n : NULL;
-            sent -= (ssize_t)n;
-            if (piece->len == 0) {
-                out->first++;
-                out->count--;
-            }
-        }
-    }
-    h2_out_drop(conn);
-    return 1;
-}
-
-int h2_conn_flush(struct conn *conn)
-{
-    if (conn->blocked) {
-        return 0;
-    }
-    for (int i = 0; i < PASSES; i++) {
-        if (!fill(conn)) {
-            return -1;
-        }
-        if (conn->out == NULL) {
-            break;
-        }
-        int rc = conn->out->count > 0 ? send_all(conn) : 1;
-        left(conn);
-        if (rc <= 0) {
-            conn->blocked = rc == 0;
-            return rc;
-        }
-        h2_out_drop(conn);
-        if (link_first(&conn->sending) == NULL) {
-            break;
-        }
-    }
-    if (link_first(&conn->sending) != NULL || link_first(&conn->granting) != NULL ||
-        nghttp2_session_want_write(conn->session) != 0) {
-        h2_conn_dirty(conn); /* others have their turn first */
-    }
-    return 0;
 }

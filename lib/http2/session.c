@@ -24,7 +24,7 @@ static int on_begin_headers(nghttp2_session *session, const nghttp2_frame *frame
     struct conn *conn = user;
     struct loop *loop = conn->loop;
     (void)session;
-    conn->newest = frame->hd.stream_id > conn->newest ? frame->hd.stream_id : conn->newest;
+    conn->newest = MAX(conn->newest, frame->hd.stream_id);
     if (conn->headers == NULL) {
         conn->headers = loop->spare_headers;
         loop->spare_headers = NULL;
@@ -64,18 +64,18 @@ void h2_headers_done(struct loop *loop, struct headers *headers)
 /* A client that probes too often while nothing is sent to it costs more than it is worth. */
 static void on_ping(struct conn *conn)
 {
-    uint64_t now_us = conn->loop->now_us;
+    uint64_t now_us = h2_now_us(conn);
     if (now_us < conn->ping_ok_us && ++conn->ping_strikes > PING_STRIKES_MAX) {
         h2_conn_send_away(conn, NGHTTP2_ENHANCE_YOUR_CALM);
     }
-    conn->ping_ok_us = now_us + (uint64_t)conn->h2->conf->keepalive_min_interval_ms * 1000;
+    conn->ping_ok_us = now_us + (uint64_t)conn->h2->conf.keepalive_min_interval_ms * 1000;
 }
 
 /* Count what costs us more than the client. nghttp2 counts the resets that arrive; these are those
  * that the client has made us send, and its SETTINGS. */
 static void count_cost(struct conn *conn, uint64_t cost)
 {
-    uint64_t now_us = conn->loop->now_us;
+    uint64_t now_us = h2_now_us(conn);
     uint64_t forgiven = (now_us - conn->reset_us) * RESETS_PER_S / 1000000;
     conn->resets = (conn->resets > forgiven ? conn->resets - forgiven : 0) + cost;
     conn->reset_us = now_us;
@@ -93,8 +93,10 @@ static void on_settings(struct conn *conn)
     conn->frame_out_max =
         nghttp2_session_get_remote_settings(conn->session, NGHTTP2_SETTINGS_MAX_FRAME_SIZE);
     conn->stream_window_out = window;
-    for (struct link *at = conn->calls.next; more != 0 && at != &conn->calls; at = at->next) {
-        struct h2_call *call = STI_CONTAINER_OF(at, struct h2_call, link);
+    if (more == 0) {
+        return;
+    }
+    LIST_FOR_EACH (call, &conn->calls, struct h2_call, link) {
         call->window_out += more;
         h2_call_queue(call);
     }
@@ -159,7 +161,7 @@ static int on_frame_sent(nghttp2_session *session, const nghttp2_frame *frame, v
         h2_conn_send_away(conn, frame->goaway.error_code);
     }
     if (frame->hd.type == NGHTTP2_HEADERS && (frame->hd.flags & NGHTTP2_FLAG_END_STREAM) != 0 &&
-        !conn->dialed &&
+        !conn->base.dialed &&
         nghttp2_session_get_stream_remote_close(session, frame->hd.stream_id) == 0) {
         (void)nghttp2_submit_rst_stream(session, 0, frame->hd.stream_id, NGHTTP2_NO_ERROR);
     }
@@ -203,10 +205,10 @@ int h2_session_new(struct conn *conn)
         {NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE, HEADER_BYTES_MAX},
         /* Calls take turns (out.c), so priorities of clients are ignored. */
         {NGHTTP2_SETTINGS_NO_RFC7540_PRIORITIES, 1},
-        {conn->dialed ? NGHTTP2_SETTINGS_ENABLE_PUSH : NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS,
-         conn->dialed ? 0 : h2->conf->calls_per_connection_max},
+        {conn->base.dialed ? NGHTTP2_SETTINGS_ENABLE_PUSH : NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS,
+         conn->base.dialed ? 0 : h2->conf.calls_per_connection_max},
     };
-    int rc = conn->dialed
+    int rc = conn->base.dialed
                  ? nghttp2_session_client_new2(&conn->session, h2->callbacks, conn, h2->option)
                  : nghttp2_session_server_new2(&conn->session, h2->callbacks, conn, h2->option);
     if (rc != 0) {

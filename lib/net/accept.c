@@ -1,138 +1,99 @@
-/* accept.c -- new connections: dealt out to the loops in turn, and room made for them.
+/* accept.c -- accepts connections, assigns them to the loops in turn, and limits their number.
  *
- * The first loop accepts. When connections_max is reached, or the process has no descriptor left,
- * the connection that has been idle for longest is closed, those that never made a call first. When
- * all have calls, the address with the most connections loses the one that has been silent for
- * longest, if the newcomer's address has fewer. Else the newcomer is told: its first call is
- * refused, and then it is closed. The listener itself never stops: one descriptor is kept in
- * reserve, to take a connection and close it when nothing else helps, because the listener would
- * stay readable otherwise.
+ * When connections_max is reached, a connection of the same loop is evicted for the new one:
+ * 1. The oldest connection that never sent a request; else the one idle for the longest time.
+ * 2. If all are busy: the longest silent connection of the address with the most connections,
+ *    unless that is the address of the new connection.
+ * If neither exists, or the address has connections_per_address_max connections, the new connection
+ * is opened with `refusal` set, so that the protocol can send an error.
+ *
+ * When the process has no file descriptor left, an idle connection is evicted. If there is none, a
+ * spare descriptor is used to accept the connection and close it, because the listener would
+ * otherwise stay readable.
  */
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 #include <sys/epoll.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "http2_internal.h"
+#include "lib/base/hash.h"
+#include "net_internal.h"
 
-enum { ACCEPTS = 64 /* in one pass */, DEAF_US = 50000 };
+enum { ACCEPTS_PER_PASS = 64, PAUSE_US = 50000 };
 
-bool h2_evict(struct loop *loop)
-{
-    struct link *at = link_first(&loop->fresh);
-    at = at != NULL ? at : link_first(&loop->idle);
-    if (at == NULL) {
-        return false;
-    }
-    struct conn *conn = STI_CONTAINER_OF(at, struct conn, idle_link);
-    (void)atomic_fetch_add(&loop->h2->evicted, 1);
-    sti_log(loop->h2->host, STI_LOG_WARN, "connection_evicted",
-            "closed the connection that was idle for the longest time, to accept a new one: the "
-            "limit on connections, or on open files of the process, is reached",
-            STI_F_STR("peer", conn->peer));
-    h2_conn_end(conn, NGHTTP2_NO_ERROR);
-    h2_conn_settle(conn);
-    return true;
-}
+/* The number of connections from one IP address. Guarded by net->mu. */
+struct net_address {
+    struct net_address *next; /* in its bucket */
+    uint64_t hash;
+    uint32_t count;
+};
 
 /* ---- connections of one address -------------------------------------------------------------- */
 
-/* @return false: it has enough */
-static bool address_enter(struct conn *conn)
+/* Count the connection for its address. @return false if the address is at its limit */
+static bool address_enter(struct net_conn *conn)
 {
-    struct h2 *h2 = conn->h2;
-    uint32_t most = h2->conf->connections_per_address_max;
-    pthread_mutex_lock(&h2->mu);
-    struct address **at = &h2->addresses[conn->address % ADDRESS_BUCKETS];
-    while (*at != NULL && (*at)->hash != conn->address) {
+    struct net *net = conn->net;
+    uint32_t limit = net->conf.connections_per_address_max;
+    pthread_mutex_lock(&net->mu);
+    struct net_address **at = &net->addresses[conn->address_hash % ADDRESS_BUCKETS];
+    while (*at != NULL && (*at)->hash != conn->address_hash) {
         at = &(*at)->next;
     }
     if (*at == NULL && (*at = calloc(1, sizeof **at)) != NULL) {
-        (*at)->hash = conn->address;
+        (*at)->hash = conn->address_hash;
     }
-    if (*at != NULL && (most == 0 || (*at)->count < most)) {
-        conn->from = *at;
-        conn->from->count++;
+    if (*at != NULL && (limit == 0 || (*at)->count < limit)) {
+        conn->address = *at;
+        conn->address->count++;
     }
-    pthread_mutex_unlock(&h2->mu);
-    return conn->from != NULL || most == 0;
+    pthread_mutex_unlock(&net->mu);
+    return conn->address != NULL || limit == 0;
 }
 
-void h2_address_leave(struct conn *conn)
+void net_address_leave(struct net_conn *conn)
 {
-    struct h2 *h2 = conn->h2;
-    struct address *from = conn->from;
-    if (from == NULL) {
+    struct net *net = conn->net;
+    struct net_address *address = conn->address;
+    if (address == NULL) {
         return;
     }
-    conn->from = NULL;
-    pthread_mutex_lock(&h2->mu);
-    if (--from->count == 0) {
-        struct address **at = &h2->addresses[from->hash % ADDRESS_BUCKETS];
-        while (*at != from) {
+    conn->address = NULL;
+    pthread_mutex_lock(&net->mu);
+    if (--address->count == 0) {
+        struct net_address **at = &net->addresses[address->hash % ADDRESS_BUCKETS];
+        while (*at != address) {
             at = &(*at)->next;
         }
-        *at = from->next;
-        free(from);
+        *at = address->next;
+        free(address);
     }
-    pthread_mutex_unlock(&h2->mu);
+    pthread_mutex_unlock(&net->mu);
 }
 
-/* The address with the most connections, if that is more than the newcomer's has with it. The
- * result is only to be compared. */
-static const struct address *crowd(const struct conn *newcomer)
+/* The address with the most connections, or NULL if none has more than the address of `conn`.
+ * Another loop may free the result at any time, so the caller may only compare it. */
+static const struct net_address *busiest_address(const struct net_conn *conn)
 {
-    struct h2 *h2 = newcomer->h2;
-    const struct address *most = newcomer->from;
-    pthread_mutex_lock(&h2->mu);
-    for (unsigned i = 0; most != NULL && i < ADDRESS_BUCKETS; i++) {
-        for (const struct address *at = h2->addresses[i]; at != NULL; at = at->next) {
-            most = at->count > most->count ? at : most;
+    struct net *net = conn->net;
+    const struct net_address *busiest = conn->address;
+    pthread_mutex_lock(&net->mu);
+    for (unsigned i = 0; busiest != NULL && i < ADDRESS_BUCKETS; i++) {
+        for (const struct net_address *at = net->addresses[i]; at != NULL; at = at->next) {
+            if (at->count > busiest->count) {
+                busiest = at;
+            }
         }
     }
-    pthread_mutex_unlock(&h2->mu);
-    return most != newcomer->from ? most : NULL;
+    pthread_mutex_unlock(&net->mu);
+    return busiest != conn->address ? busiest : NULL;
 }
 
-/* All connections have calls: close one of the address that has the most of them. */
-static bool evict_of_crowd(struct loop *loop, const struct conn *newcomer)
-{
-    const struct address *from = crowd(newcomer);
-    struct conn *silent = NULL;
-    for (struct link *at = loop->conns.next; from != NULL && at != &loop->conns; at = at->next) {
-        struct conn *conn = STI_CONTAINER_OF(at, struct conn, link);
-        if (conn->from == from && !conn->closing &&
-            (silent == NULL || conn->heard_us < silent->heard_us)) {
-            silent = conn;
-        }
-    }
-    if (silent == NULL) {
-        return false;
-    }
-    (void)atomic_fetch_add(&loop->h2->evicted, 1);
-    h2_conn_broken(silent, "the node has too many connections, most of them from this address");
-    h2_conn_end(silent, NGHTTP2_ENHANCE_YOUR_CALM);
-    h2_conn_settle(silent);
-    return true;
-}
-
-/* FNV-1a */
-static uint64_t hash(const void *data, size_t len)
-{
-    const uint8_t *at = data;
-    uint64_t sum = 14695981039346656037u;
-    for (size_t i = 0; i < len; i++) {
-        sum = (sum ^ at[i]) * 1099511628211u;
-    }
-    return sum;
-}
-
-static void peer_set(struct conn *conn, const union h2_address *from)
+static void set_peer(struct net_conn *conn, const union net_sockaddr *from)
 {
     const struct in6_addr *v6 = &from->v6.sin6_addr;
     const void *ip = &from->v4.sin_addr;
@@ -148,103 +109,146 @@ static void peer_set(struct conn *conn, const union h2_address *from)
     }
     (void)inet_ntop(family, ip, text, sizeof text);
     (void)snprintf(conn->peer, sizeof conn->peer, len == 16 ? "[%s]:%u" : "%s:%u", text,
-                   (unsigned)ntohs(from->v4.sin_port)); /* at the same place in both */
-    conn->address = hash(ip, len);
+                   (unsigned)ntohs(from->v4.sin_port));
+    conn->address_hash = hash64_bytes(HASH64_INIT, ip, len);
+}
+
+/* ---- eviction -------------------------------------------------------------------------------- */
+
+bool net_evict_idle(struct net_loop *loop)
+{
+    struct list *list = list_is_empty(&loop->unused) ? &loop->idle : &loop->unused;
+    struct net_conn *conn = LIST_OBJECT(list_first(list), struct net_conn, idle_node);
+    if (conn == NULL) {
+        return false;
+    }
+    (void)atomic_fetch_add(&loop->net->evicted, 1);
+    sti_log(loop->net->host, STI_LOG_WARN, "connection_evicted",
+            "closed the connection that was idle for the longest time, to accept a new one: the "
+            "limit on connections, or on open files of the process, is reached",
+            STI_F_STR("peer", conn->peer));
+    net_conn_abort(conn, NET_ABORT_IDLE);
+    return true;
+}
+
+/* Close the longest silent connection of the busiest address. @return false if there is none */
+static bool evict_crowded(const struct net_conn *new_conn)
+{
+    const struct net_address *address = busiest_address(new_conn);
+    struct net_conn *victim = NULL;
+    if (address == NULL) {
+        return false;
+    }
+    LIST_FOR_EACH (conn, &new_conn->loop->conns, struct net_conn, loop_node) {
+        if (conn->address == address && !conn->closing &&
+            (victim == NULL || conn->read_us < victim->read_us)) {
+            victim = conn;
+        }
+    }
+    if (victim == NULL) {
+        return false;
+    }
+    (void)atomic_fetch_add(&victim->net->evicted, 1);
+    net_conn_set_error(victim, "the node has too many connections, most of them from this address");
+    net_conn_abort(victim, NET_ABORT_CROWDED);
+    return true;
 }
 
 /* ---- accept ---------------------------------------------------------------------------------- */
 
-void h2_accepted(struct ask *ask)
+void net_accept_admit(struct net_task *task)
 {
-    struct conn *conn = STI_CONTAINER_OF(ask, struct conn, ask);
-    struct loop *loop = conn->loop;
-    struct h2 *h2 = conn->h2;
-    uint64_t count = atomic_fetch_add(&h2->connections, 1) + 1;
-    link_add(&loop->conns, &conn->link);
+    struct net_conn *conn = STI_CONTAINER_OF(task, struct net_conn, task);
+    struct net_loop *loop = conn->loop;
+    struct net *net = conn->net;
+    uint64_t count = atomic_fetch_add(&net->connections, 1) + 1;
+    list_push_back(&loop->conns, &conn->loop_node);
     if (!address_enter(conn)) {
         conn->refusal = "the node takes no more connections from this address";
-        (void)atomic_fetch_add(&h2->refused_address, 1);
-    } else if (h2->conf->connections_max > 0 && count > h2->conf->connections_max &&
-               !h2_evict(loop) && !evict_of_crowd(loop, conn)) {
+        (void)atomic_fetch_add(&net->refused_address, 1);
+    } else if (net->conf.connections_max > 0 && count > net->conf.connections_max &&
+               !net_evict_idle(loop) && !evict_crowded(conn)) {
         conn->refusal = "the node takes no more connections";
-        h2_want(h2, loop, WANT_EVICT); /* other loops may have idle ones: the next one finds room */
-        (void)atomic_fetch_add(&h2->refused, 1);
+        net_signal(net, loop, SIGNAL_EVICT); /* other loops can make room for the next one */
+        (void)atomic_fetch_add(&net->refused, 1);
     }
     if (conn->refusal != NULL) {
-        sti_log(h2->host, STI_LOG_WARN, "connection_refused",
+        sti_log(net->host, STI_LOG_WARN, "connection_refused",
                 "refused a connection: the limit on connections is reached",
                 STI_F_STR("peer", conn->peer), STI_F_STR("reason", conn->refusal));
     }
     conn->idle_us = loop->now_us;
-    link_add(&loop->fresh, &conn->idle_link);
-    int rc = h2->conf->tls != NULL ? h2_handshake_begin(conn) : h2_conn_open(conn);
-    if (rc != 0 || loop->stop_seen > 0) {
-        h2_conn_close(conn);
+    list_push_back(&loop->unused, &conn->idle_node);
+    if (loop->stop_phase != STOP_NONE) {
+        net_conn_close_now(conn, NULL);
+    } else if (net->conf.tls != NULL) {
+        net_handshake_begin(conn);
+    } else {
+        net_conn_open(conn);
     }
 }
 
-void h2_listener_watch(struct loop *loop, bool on)
+void net_accept_pause(struct net_loop *loop, bool paused)
 {
-    struct epoll_event event = {.events = on ? EPOLLIN : 0, .data.ptr = &loop->h2->listener};
-    (void)epoll_ctl(loop->epoll, EPOLL_CTL_MOD, loop->h2->listener, &event);
-    loop->deaf = !on;
-    h2_check_at(loop, on ? UINT64_MAX : loop->now_us + DEAF_US);
+    struct epoll_event event = {.events = paused ? 0 : EPOLLIN, .data.ptr = &loop->net->listener};
+    (void)epoll_ctl(loop->epoll_fd, EPOLL_CTL_MOD, loop->net->listener, &event);
+    loop->accept_paused = paused;
+    if (paused) {
+        loop->check_us = MIN(loop->check_us, loop->now_us + PAUSE_US);
+    }
 }
 
-/* accept() failed for want of a descriptor. */
-static void make_room(struct loop *loop)
+static void on_descriptors_exhausted(struct net_loop *loop)
 {
-    struct h2 *h2 = loop->h2;
-    if (h2_evict(loop)) {
-        return; /* the listener is still readable: the next pass accepts */
+    struct net *net = loop->net;
+    if (net_evict_idle(loop)) {
+        return; /* the listener is still readable, so the next pass accepts */
     }
-    h2_want(h2, loop, WANT_EVICT);
-    if (h2->spare >= 0) {
-        (void)close(h2->spare);
+    net_signal(net, loop, SIGNAL_EVICT);
+    if (net->spare_fd >= 0) {
+        (void)close(net->spare_fd);
     }
-    int fd = accept4(h2->listener, NULL, NULL, SOCK_CLOEXEC);
+    int fd = accept4(net->listener, NULL, NULL, SOCK_CLOEXEC);
     if (fd >= 0) {
         (void)close(fd);
-    } else { /* others were faster: look again in a moment, rather than all the time */
-        h2_listener_watch(loop, false);
+    } else { /* another thread took the descriptor: pause, so that the loop does not spin */
+        net_accept_pause(loop, true);
     }
-    h2->spare = open("/dev/null", O_RDONLY | O_CLOEXEC);
-    (void)atomic_fetch_add(&h2->refused, 1);
-    sti_log(h2->host, STI_LOG_WARN, "descriptors_exhausted",
+    net->spare_fd = open("/dev/null", O_RDONLY | O_CLOEXEC);
+    (void)atomic_fetch_add(&net->refused, 1);
+    sti_log(net->host, STI_LOG_WARN, "descriptors_exhausted",
             "refused a connection: the process has reached its limit of open files; raise it "
             "(ulimit -n), or lower the limit on connections");
 }
 
-void h2_accept(struct loop *loop)
+void net_accept(struct net_loop *loop)
 {
-    struct h2 *h2 = loop->h2;
-    for (int i = 0; i < ACCEPTS; i++) {
-        union h2_address from = {0};
+    for (int i = 0; i < ACCEPTS_PER_PASS; i++) {
+        union net_sockaddr from = {0};
         socklen_t len = sizeof from;
-        int fd = accept4(h2->listener, &from.any, &len, SOCK_NONBLOCK | SOCK_CLOEXEC);
+        int fd = accept4(loop->net->listener, &from.any, &len, SOCK_NONBLOCK | SOCK_CLOEXEC);
         if (fd < 0 && (errno == EMFILE || errno == ENFILE || errno == ENOBUFS || errno == ENOMEM)) {
-            make_room(loop);
+            on_descriptors_exhausted(loop);
             return;
         }
         if (fd < 0 && (errno == EAGAIN || errno == EWOULDBLOCK)) {
             return;
         }
         if (fd < 0) {
-            continue; /* it has left already */
+            continue; /* the client has already disconnected */
         }
-        struct loop *to = &h2->loops[atomic_fetch_add(&h2->next_loop, 1) % h2->conf->loops];
-        struct conn *conn = h2_conn_new(to, fd);
+        struct net_conn *conn = net_conn_new(loop->net, fd);
         if (conn == NULL) {
             (void)close(fd);
             return;
         }
-        peer_set(conn, &from);
-        conn->ask.run = h2_accepted;
-        if (to == loop) {
-            h2_accepted(&conn->ask);
-        } else if (!h2_ask(to, &conn->ask)) {
+        set_peer(conn, &from);
+        conn->task.run = net_accept_admit;
+        if (conn->loop == loop) {
+            net_accept_admit(&conn->task);
+        } else if (!net_post(conn, &conn->task)) {
             (void)close(fd);
-            h2_conn_unref(conn);
+            net_conn_unref(conn);
         }
     }
 }

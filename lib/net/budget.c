@@ -1,72 +1,135 @@
-/* memory.c -- buffers of messages, and who may have how much.
+/* budget.c -- counts the memory of connections, queues the buffers that do not fit, and pools
+ * large buffers.
  *
- * A buffer is released on any thread, and used again: a fresh megabyte costs 256 page faults, more
- * than its copy. Small ones are malloc's. Large ones come from the system directly, in classes of
- * four sizes to each power of two, and go back to it when a second has passed without a need for
- * them (h2_pool_trim).
+ * A thread that returns memory to the budget wakes the loops if any buffer waits. Each loop then
+ * funds its own waiters in order of arrival. A waiter that is held back only by the limit of its
+ * connection does not block the others.
  *
- * The budget counts the bytes of messages, from the moment when their length is known until the
- * user releases them, and whatever else the user takes with h2_take. What does not fit waits in the
- * loop's list (message_in.c); a thread that gives memory back wakes the loops that have such a
- * list.
+ * Small buffers come from malloc. Large ones are mapped, in four size classes for each power of
+ * two, and are reused: a new megabyte costs 256 page faults, which is more than copying it. A
+ * pooled buffer is unmapped after a second without use.
  */
 #include <stdlib.h>
 #include <sys/mman.h>
 
-#include "http2_internal.h"
+#include "net_internal.h"
 
 enum {
     POOL_NONE = UINT32_MAX,
-    POOL_FROM = 32 << 10,     /* smaller ones are malloc's */
-    POOL_KEPT_MAX = 64 << 20, /* bytes that wait to be used again */
+    POOL_SIZE_MIN = 32 << 10, /* smaller buffers come from malloc */
+    POOL_KEPT_MAX = 64 << 20, /* bytes that the pool keeps for reuse */
     TRIM_US = 1000000,
-    DATA_AT = (sizeof(struct buffer) + 63) / 64 * 64
+    DATA_POS = (sizeof(struct net_buffer) + 63) / 64 * 64
 };
 
 /* ---- the budget ------------------------------------------------------------------------------ */
 
-enum room h2_room_take(struct conn *conn, uint64_t bytes, bool conn_must, bool node_must)
+unsigned net_budget_take(struct net_conn *conn, uint64_t bytes, unsigned ignore)
 {
-    struct h2 *h2 = conn->h2;
-    uint64_t conn_max = h2->conf->connection_bytes_max, node_max = h2->conf->memory_bytes_max;
-    uint64_t of_conn = atomic_fetch_add(&conn->held, bytes) + bytes;
-    uint64_t of_node = atomic_fetch_add(&h2->held, bytes) + bytes;
-    bool conn_full = conn_max > 0 && of_conn > conn_max && !conn_must;
-    bool node_full = node_max > 0 && of_node > node_max && !node_must;
-    if (!conn_full && !node_full) {
-        return ROOM;
+    struct net *net = conn->net;
+    uint64_t conn_max = net->conf.connection_bytes_max, total_max = net->conf.memory_bytes_max;
+    uint64_t conn_bytes = atomic_fetch_add(&conn->held_bytes, bytes) + bytes;
+    uint64_t total_bytes = atomic_fetch_add(&net->held_bytes, bytes) + bytes;
+    unsigned exceeded = (conn_max > 0 && conn_bytes > conn_max ? NET_LIMIT_CONN : 0u) |
+                        (total_max > 0 && total_bytes > total_max ? NET_LIMIT_TOTAL : 0u);
+    exceeded &= ~ignore;
+    if (exceeded != 0) {
+        (void)atomic_fetch_sub(&conn->held_bytes, bytes);
+        (void)atomic_fetch_sub(&net->held_bytes, bytes);
     }
-    (void)atomic_fetch_sub(&conn->held, bytes);
-    (void)atomic_fetch_sub(&h2->held, bytes);
-    return node_full ? ROOM_NOT_NODE : ROOM_NOT_CONNECTION;
+    return exceeded;
 }
 
-void h2_room_give(struct conn *conn, uint64_t bytes)
+void net_budget_give(struct net_conn *conn, uint64_t bytes)
 {
-    (void)atomic_fetch_sub(&conn->held, bytes);
-    (void)atomic_fetch_sub(&conn->h2->held, bytes);
-    if (atomic_load(&conn->h2->waiting) > 0) {
-        h2_want(conn->h2, NULL, WANT_LOOK);
+    STI_ASSERT(atomic_load(&conn->held_bytes) >= bytes);
+    (void)atomic_fetch_sub(&conn->held_bytes, bytes);
+    (void)atomic_fetch_sub(&conn->net->held_bytes, bytes);
+    if (atomic_load(&conn->net->waiters) > 0) {
+        net_signal(conn->net, NULL, SIGNAL_BUDGET);
     }
 }
 
-bool h2_take(struct h2_call *call, uint64_t bytes)
+uint64_t net_budget_used(const struct net_conn *conn, enum net_limit limit)
 {
-    const struct conn *conn = call->conn;
-    return h2_room_take(call->conn, bytes, atomic_load(&conn->held) < STREAM_WINDOW,
-                        atomic_load(&conn->h2->held) < STREAM_WINDOW) == ROOM;
+    return atomic_load(limit == NET_LIMIT_CONN ? &conn->held_bytes : &conn->net->held_bytes);
 }
 
-void h2_give(struct h2_call *call, uint64_t bytes)
+void net_budget_reclaim(struct net_conn *conn, bool urgent)
 {
-    h2_room_give(call->conn, bytes);
+    net_signal(conn->net, conn->loop, urgent ? SIGNAL_RECLAIM | SIGNAL_URGENT : SIGNAL_RECLAIM);
+}
+
+/* ---- funding --------------------------------------------------------------------------------- */
+
+static uint64_t missing_bytes(const struct net_buffer *buffer)
+{
+    return buffer->len + sizeof *buffer - buffer->charged_bytes;
+}
+
+/* Charge the rest of a buffer. @return as net_budget_take */
+static unsigned try_fund(struct net_buffer *buffer)
+{
+    struct net_conn *conn = buffer->conn;
+    uint64_t missing = missing_bytes(buffer);
+    if (missing > 0) {
+        unsigned ignore = (atomic_load(&conn->funded_buffers) == 0 ? NET_LIMIT_CONN : 0u) |
+                          (atomic_load(&conn->net->funded_buffers) == 0 ? NET_LIMIT_TOTAL : 0u);
+        unsigned exceeded = net_budget_take(conn, missing, ignore);
+        if (exceeded != 0) {
+            return exceeded;
+        }
+    }
+    buffer->charged_bytes += missing;
+    buffer->funded = true;
+    (void)atomic_fetch_add(&conn->funded_buffers, 1);
+    (void)atomic_fetch_add(&conn->net->funded_buffers, 1);
+    return 0;
+}
+
+bool net_buffer_fund(struct net_buffer *buffer, struct net_waiter *waiter,
+                     void (*resume)(struct net_waiter *waiter))
+{
+    struct net_loop *loop = buffer->conn->loop;
+    STI_ASSERT(net_on_loop(buffer->conn) && !buffer->funded);
+    if ((missing_bytes(buffer) == 0 || list_is_empty(&loop->waiters)) && try_fund(buffer) == 0) {
+        return true;
+    }
+    waiter->buffer = buffer;
+    waiter->resume = resume;
+    list_push_back(&loop->waiters, &waiter->node);
+    (void)atomic_fetch_add(&loop->net->waiters, 1);
+    /* Try once more: another thread may have returned memory before it saw the waiter. */
+    (void)atomic_fetch_or(&loop->signals, SIGNAL_BUDGET);
+    return false;
+}
+
+void net_waiter_cancel(struct net_waiter *waiter)
+{
+    if (net_waiter_is_queued(waiter)) {
+        list_remove(&waiter->node);
+        (void)atomic_fetch_sub(&waiter->buffer->conn->net->waiters, 1);
+    }
+}
+
+void net_budget_resume(struct net_loop *loop)
+{
+    LIST_FOR_EACH_SAFE (waiter, &loop->waiters, struct net_waiter, node) {
+        unsigned exceeded = try_fund(waiter->buffer);
+        if (exceeded == 0) {
+            net_waiter_cancel(waiter);
+            waiter->resume(waiter);
+        } else if ((exceeded & NET_LIMIT_TOTAL) != 0) {
+            break;
+        }
+    }
 }
 
 /* ---- buffers --------------------------------------------------------------------------------- */
 
 static size_t class_size(uint32_t size_class)
 {
-    return (size_t)(4 + size_class % 4) * (POOL_FROM / 4) << (size_class / 4);
+    return (size_t)(4 + size_class % 4) * (POOL_SIZE_MIN / 4) << (size_class / 4);
 }
 
 static uint32_t class_of(size_t size)
@@ -78,23 +141,22 @@ static uint32_t class_of(size_t size)
     return size_class;
 }
 
-static void buffer_last(struct sti_shared *shared)
+static void on_last_unref(struct sti_shared *shared)
 {
-    h2_buffer_free(STI_CONTAINER_OF(shared, struct buffer, shared));
+    net_buffer_free(STI_CONTAINER_OF(shared, struct net_buffer, shared));
 }
 
-static struct buffer *pool_take(struct pool *pool, uint32_t size_class)
+static struct net_buffer *pool_take(struct net_pool *pool, uint32_t size_class)
 {
-    struct buffer *buffer = NULL;
+    struct net_pool_class *pooled = &pool->classes[size_class];
+    struct net_buffer *buffer = NULL;
     if (atomic_load(&pool->bytes) > 0) {
         pthread_mutex_lock(&pool->mu);
-        buffer = pool->classes[size_class].first;
+        buffer = pooled->first;
         if (buffer != NULL) {
-            pool->classes[size_class].first = buffer->next;
-            pool->classes[size_class].count--;
-            if (pool->classes[size_class].least > pool->classes[size_class].count) {
-                pool->classes[size_class].least = pool->classes[size_class].count;
-            }
+            pooled->first = buffer->next;
+            pooled->count--;
+            pooled->count_min = MIN(pooled->count_min, pooled->count);
             (void)atomic_fetch_sub(&pool->bytes, class_size(size_class));
         }
         pthread_mutex_unlock(&pool->mu);
@@ -107,8 +169,8 @@ static struct buffer *pool_take(struct pool *pool, uint32_t size_class)
     return buffer;
 }
 
-/* @return true: the pool was empty, so somebody has to trim it later */
-static bool pool_give(struct pool *pool, struct buffer *buffer)
+/* Keep a buffer for reuse, or unmap it if the pool is full. @return true if the pool was empty */
+static bool pool_give(struct net_pool *pool, struct net_buffer *buffer)
 {
     uint32_t size_class = buffer->size_class;
     size_t size = class_size(size_class);
@@ -126,68 +188,70 @@ static bool pool_give(struct pool *pool, struct buffer *buffer)
     return before == 0;
 }
 
-/* Give back what was not needed since the last time, at most once a second. */
-void h2_pool_trim(struct pool *pool, uint64_t now_us, bool all)
+void net_pool_trim(struct net_pool *pool, uint64_t now_us, bool all)
 {
-    struct buffer *gone = NULL;
+    struct net_buffer *unused = NULL;
     if (!all && now_us - atomic_load(&pool->trimmed_us) < TRIM_US) {
         return;
     }
     atomic_store(&pool->trimmed_us, now_us);
     pthread_mutex_lock(&pool->mu);
     for (uint32_t c = 0; c < POOL_CLASSES; c++) {
-        uint32_t n = all ? pool->classes[c].count : pool->classes[c].least;
+        uint32_t n = all ? pool->classes[c].count : pool->classes[c].count_min;
         for (; n > 0; n--) {
-            struct buffer *buffer = pool->classes[c].first;
+            struct net_buffer *buffer = pool->classes[c].first;
             pool->classes[c].first = buffer->next;
             pool->classes[c].count--;
             (void)atomic_fetch_sub(&pool->bytes, class_size(c));
-            buffer->next = gone;
-            gone = buffer;
+            buffer->next = unused;
+            unused = buffer;
         }
-        pool->classes[c].least = pool->classes[c].count;
+        pool->classes[c].count_min = pool->classes[c].count;
     }
     pthread_mutex_unlock(&pool->mu);
-    while (gone != NULL) {
-        struct buffer *next = gone->next;
-        (void)munmap(gone, class_size(gone->size_class));
-        gone = next;
+    while (unused != NULL) {
+        struct net_buffer *next = unused->next;
+        (void)munmap(unused, class_size(unused->size_class));
+        unused = next;
     }
 }
 
-struct buffer *h2_buffer_new(struct conn *conn, size_t len)
+struct net_buffer *net_buffer_new(struct net_conn *conn, size_t len, uint64_t charged_bytes)
 {
     uint32_t size_class = POOL_NONE;
-    struct buffer *buffer;
-    if (len + DATA_AT < POOL_FROM) {
-        buffer = malloc(DATA_AT + len);
+    struct net_buffer *buffer;
+    if (len + DATA_POS < POOL_SIZE_MIN) {
+        buffer = malloc(DATA_POS + len);
     } else {
-        size_class = class_of(len + DATA_AT);
-        buffer = size_class < POOL_CLASSES ? pool_take(&conn->h2->pool, size_class) : NULL;
+        size_class = class_of(len + DATA_POS);
+        buffer = size_class < POOL_CLASSES ? pool_take(&conn->net->pool, size_class) : NULL;
     }
     if (buffer == NULL) {
         return NULL;
     }
-    *buffer = (struct buffer){
-        .size_class = size_class, .conn = conn, .len = len, .data = (uint8_t *)buffer + DATA_AT};
-    sti_shared_init(&buffer->shared, buffer_last);
-    h2_conn_ref(conn);
+    *buffer = (struct net_buffer){.size_class = size_class,
+                                  .conn = conn,
+                                  .charged_bytes = charged_bytes,
+                                  .len = len,
+                                  .data = (uint8_t *)buffer + DATA_POS};
+    sti_shared_init(&buffer->shared, on_last_unref);
+    net_conn_ref(conn);
     return buffer;
 }
 
-void h2_buffer_free(struct buffer *buffer)
+void net_buffer_free(struct net_buffer *buffer)
 {
-    struct conn *conn = buffer->conn;
-    uint64_t charged = buffer->charged;
-    if (buffer->granted) {
-        (void)atomic_fetch_sub(&conn->granted, 1);
-        (void)atomic_fetch_sub(&conn->h2->granted, 1);
+    struct net_conn *conn = buffer->conn;
+    uint64_t charged = buffer->charged_bytes;
+    if (buffer->funded) {
+        (void)atomic_fetch_sub(&conn->funded_buffers, 1);
+        (void)atomic_fetch_sub(&conn->net->funded_buffers, 1);
     }
     if (buffer->size_class == POOL_NONE) {
         free(buffer);
-    } else if (pool_give(&conn->h2->pool, buffer)) {
-        h2_wake(&conn->h2->loops[0]);
+    } else if (pool_give(&conn->net->pool, buffer)) {
+        net_loop_wake(&conn->net->loops[0]); /* it must set a timeout to trim the pool */
     }
-    h2_room_give(conn, charged);
-    h2_conn_unref(conn);
+    net_budget_give(conn, charged);
+    net_conn_unref(conn);
 }

@@ -1,13 +1,10 @@
-/* connection.c -- the life of a connection: begin, limits of time, end.
+/* connection.c -- opens, reads, times out and closes a connection.
  *
- * A connection ends in one of three ways. Gracefully (h2_conn_retire): GOAWAY says that no new
- * calls are taken, a moment later it names the last one, and the connection closes when that has
- * ended. At once, with a reason (h2_conn_end): GOAWAY, then it closes. Or it is broken. All of them
- * lead to h2_conn_close, which only h2_conn_settle and the loop call, never a callback; the memory
- * stays until no event of the same pass can name it.
+ * Every connection ends in net_conn_close_now. Only the loop calls it, never a callback of the
+ * protocol, so a callback can rely on its connection until it returns. The memory is released at
+ * the end of the pass, because a later event of the same pass may point to it.
  */
 #include <errno.h>
-#include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -16,348 +13,297 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "http2_internal.h"
+#include "net_internal.h"
 
-enum { LAST_CALL_US = 200000 /* at most, until the other side has heard that we take no calls */ };
+static const char peer_closed[] = "the other side closed it";
 
-/* ---- begin ----------------------------------------------------------------------------------- */
+/* ---- open ------------------------------------------------------------------------------------ */
 
-struct conn *h2_conn_new(struct loop *loop, int fd)
+struct net_conn *net_conn_new(struct net *net, int fd)
 {
-    struct conn *conn = calloc(1, sizeof *conn);
+    struct net_conn *conn = calloc(1, net->protocol->conn_size);
     if (conn == NULL) {
         return NULL;
     }
     atomic_init(&conn->refs, 1);
-    (void)atomic_fetch_add(&loop->h2->refs, 1);
-    conn->h2 = loop->h2;
-    conn->loop = loop;
+    (void)atomic_fetch_add(&net->refs, 1);
+    conn->net = net;
+    conn->ctx = net->ctx;
+    conn->loop_index = atomic_fetch_add(&net->next_loop, 1) % net->conf.loops;
+    conn->loop = &net->loops[conn->loop_index];
     conn->fd = fd;
-    conn->number = atomic_fetch_add(&loop->h2->next_connection, 1);
-    conn->leaving_end = &conn->leaving;
-    link_init(&conn->calls);
-    link_init(&conn->sending);
-    link_init(&conn->granting);
+    conn->id = atomic_fetch_add(&net->next_id, 1);
+    conn->marks_end = &conn->marks;
     return conn;
 }
 
-void h2_conn_ref(struct conn *conn)
+void net_conn_ref(struct net_conn *conn)
 {
     (void)atomic_fetch_add_explicit(&conn->refs, 1, memory_order_relaxed);
 }
 
-void h2_conn_unref(struct conn *conn)
+void net_conn_unref(struct net_conn *conn)
 {
     if (atomic_fetch_sub_explicit(&conn->refs, 1, memory_order_acq_rel) == 1) {
-        struct h2 *h2 = conn->h2;
+        struct net *net = conn->net;
+        net_dial_free(conn); /* if dialing was never started */
         free(conn);
-        h2_unref(h2);
+        net_unref(net);
     }
 }
 
-int h2_conn_watch(struct conn *conn, int op, uint32_t events)
+bool net_conn_watch(struct net_conn *conn, int op, uint32_t events)
 {
     struct epoll_event event = {.events = events, .data.ptr = conn};
-    return epoll_ctl(conn->loop->epoll, op, conn->fd, &event);
+    if (epoll_ctl(conn->loop->epoll_fd, op, conn->fd, &event) != 0) {
+        net_conn_set_error(conn, strerror(errno));
+        return false;
+    }
+    conn->events = events;
+    return true;
 }
 
-int h2_conn_open(struct conn *conn)
+void net_conn_open(struct net_conn *conn)
 {
     const int on = 1;
-    conn->begun_us = conn->heard_us = conn->loop->now_us;
-    conn->window_out = WINDOW_AT_START;
-    conn->stream_window_out = WINDOW_AT_START;
-    conn->frame_out_max = 16384;
-    conn->in.preface_left = conn->dialed ? 0 : PREFACE;
-    conn->credit = CONNECTION_WINDOW - WINDOW_AT_START; /* goes out behind our SETTINGS */
+    bool watched = conn->dialed || conn->net->conf.tls != NULL;
+    net_dial_free(conn);
+    conn->open = true;
+    conn->read_us = conn->loop->now_us;
+    conn->lacks_tls = conn->tls == NULL && tls_required(conn->net->conf.tls);
     (void)setsockopt(conn->fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
-    if (h2_session_new(conn) != 0) {
-        h2_conn_broken(conn, "out of memory");
-        return -1;
-    }
-    bool watched = conn->dialed || conn->h2->conf->tls != NULL;
-    if (h2_conn_watch(conn, watched ? EPOLL_CTL_MOD : EPOLL_CTL_ADD, EPOLLIN) != 0) {
-        h2_conn_broken(conn, strerror(errno));
-        return -1;
-    }
-    h2_conn_dirty(conn);
-    h2_check_at(conn->loop, conn->loop->now_us); /* so that its times are known */
-    return 0;
-}
-
-/* ---- with and without calls ------------------------------------------------------------------ */
-
-void h2_conn_busy(struct conn *conn)
-{
-    conn->served = true;
-    link_del(&conn->idle_link);
-}
-
-void h2_conn_idle(struct conn *conn)
-{
-    if (conn->closed || conn->closing) {
+    if (!net_conn_watch(conn, watched ? EPOLL_CTL_MOD : EPOLL_CTL_ADD, EPOLLIN) ||
+        !conn->net->protocol->open(conn)) {
+        net_conn_close_now(conn, NULL);
         return;
     }
+    net_check_at(conn, conn->loop->now_us); /* the check computes the first timeouts */
+    net_schedule_flush(conn);
     if (conn->dialed) {
-        h2_conn_end(conn, NGHTTP2_NO_ERROR);
+        net_conn_flush(conn); /* a client's greeting is sent before anything is read */
+    }
+}
+
+void net_conn_set_busy(struct net_conn *conn)
+{
+    conn->served = true;
+    list_remove(&conn->idle_node);
+}
+
+void net_conn_set_idle(struct net_conn *conn)
+{
+    uint32_t idle_ms = conn->net->conf.idle_ms;
+    if (conn->closed || conn->closing || list_is_linked(&conn->idle_node)) {
         return;
     }
     conn->idle_us = conn->loop->now_us;
-    link_add(&conn->loop->idle, &conn->idle_link);
-    if (conn->h2->conf->idle_ms > 0) {
-        h2_check_at(conn->loop, conn->idle_us + (uint64_t)conn->h2->conf->idle_ms * 1000);
+    list_push_back(&conn->loop->idle, &conn->idle_node);
+    if (idle_ms > 0) {
+        net_check_at(conn, conn->idle_us + (uint64_t)idle_ms * 1000);
     }
 }
 
-void h2_conn_dirty(struct conn *conn)
+/* ---- read ------------------------------------------------------------------------------------ */
+
+ssize_t net_read(struct net_conn *conn, const struct iovec *iov, int count)
 {
-    if (!link_in(&conn->dirty_link) && !conn->closed) {
-        link_add(&conn->loop->dirty, &conn->dirty_link);
+    ssize_t len = conn->tls == NULL ? readv(conn->fd, iov, count) : tls_read(conn->tls, iov, count);
+    if (len > 0) {
+        conn->read_us = conn->loop->now_us;
+        return len;
+    }
+    if (len == 0) {
+        net_conn_set_error(conn, peer_closed);
+    } else if (errno == EAGAIN || errno == EINTR) {
+        return 0;
+    } else if (conn->tls != NULL && tls_error(conn->tls)[0] != '\0') {
+        net_conn_set_error(conn, tls_error(conn->tls));
+    } else {
+        net_conn_set_error(conn, strerror(errno));
+    }
+    return -1;
+}
+
+bool net_read_pending(const struct net_conn *conn)
+{
+    return conn->tls != NULL && tls_pending(conn->tls);
+}
+
+/* The flush updates the epoll events, so a pause that ends in the same pass costs no system
+ * call. */
+void net_pause_reading(struct net_conn *conn, bool close_on_eof)
+{
+    conn->paused = true;
+    conn->resumed = false;
+    conn->close_on_eof = close_on_eof;
+    net_schedule_flush(conn);
+}
+
+void net_resume_reading(struct net_conn *conn)
+{
+    if (conn->paused) {
+        conn->paused = conn->close_on_eof = false;
+        conn->resumed = true;
+        net_schedule_flush(conn);
     }
 }
 
-/* ---- the end --------------------------------------------------------------------------------- */
-
-void h2_conn_broken(struct conn *conn, const char *why)
+/* Run the callback `read`. @return false if the connection has been closed */
+static bool run_read(struct net_conn *conn)
 {
-    if (conn->broken[0] == '\0') {
-        (void)snprintf(conn->broken, sizeof conn->broken, "%s", why);
+    conn->resumed = false;
+    if (conn->net->protocol->read(conn)) {
+        return true;
     }
+    (void)net_out_flush(conn); /* the protocol may have an error to send */
+    net_conn_close_now(conn, NULL);
+    return false;
 }
 
-void h2_conn_retire(struct conn *conn)
+void net_conn_event(struct net_conn *conn, uint32_t events)
 {
-    if (conn->session == NULL) { /* in its handshake */
-        h2_conn_end(conn, NGHTTP2_NO_ERROR);
-    } else if (!conn->retiring && !conn->closing) {
-        conn->retiring = true;
-        conn->retire_us = conn->loop->now_us + LAST_CALL_US;
-        h2_check_at(conn->loop, conn->retire_us);
-        (void)nghttp2_submit_shutdown_notice(conn->session);
-        (void)nghttp2_submit_ping(conn->session, 0, NULL); /* its answer: h2_conn_last_call */
-        h2_conn_dirty(conn);
+    if ((events & EPOLLOUT) != 0) {
+        conn->blocked = false;
     }
-}
-
-void h2_conn_last_call(struct conn *conn)
-{
-    if (conn->retiring && conn->retire_us != UINT64_MAX) {
-        conn->retire_us = UINT64_MAX;
-        (void)nghttp2_submit_goaway(conn->session, 0,
-                                    nghttp2_session_get_last_proc_stream_id(conn->session),
-                                    NGHTTP2_NO_ERROR, NULL, 0);
-        h2_conn_dirty(conn);
-    }
-}
-
-void h2_conn_end(struct conn *conn, uint32_t error)
-{
-    if (!conn->closing) {
-        conn->closing = true;
-        if (conn->session != NULL) {
-            (void)nghttp2_session_terminate_session(conn->session, error);
+    if (!conn->paused) {
+        if ((events & ~(uint32_t)EPOLLOUT) != 0) {
+            (void)run_read(conn);
         }
-        h2_conn_dirty(conn);
+    } else if ((events & (EPOLLERR | EPOLLHUP | (conn->close_on_eof ? EPOLLRDHUP : 0))) != 0) {
+        net_conn_close_now(conn, peer_closed);
+    }
+    net_schedule_flush(conn);
+}
+
+/* ---- flush ----------------------------------------------------------------------------------- */
+
+void net_schedule_flush(struct net_conn *conn)
+{
+    STI_ASSERT(net_on_loop(conn));
+    if (!list_is_linked(&conn->flush_node) && !conn->closed) {
+        list_push_back(&conn->loop->flushes, &conn->flush_node);
     }
 }
 
-void h2_conn_send_away(struct conn *conn, uint32_t error)
+void net_conn_flush(struct net_conn *conn)
 {
-    if (!conn->closing) {
-        const char *foreign = conn->in.foreign;
-        const char *reason = foreign != NULL ? foreign : nghttp2_http2_strerror(error);
-        (void)atomic_fetch_add(&conn->h2->sent_away, 1);
-        sti_log(conn->h2->host, STI_LOG_WARN, "connection_refused_input",
-                "closed a connection because of invalid or excessive input",
-                STI_F_STR("peer", conn->peer), STI_F_STR("reason", reason));
-        h2_conn_broken(conn, reason);
-        h2_conn_end(conn, error);
+    if (conn->resumed && !conn->closing && !run_read(conn)) {
+        return;
+    }
+    if ((conn->open && !net_out_flush(conn)) || conn->closing) {
+        net_conn_close_now(conn, NULL);
+        return;
+    }
+    uint32_t events = !conn->paused ? EPOLLIN : conn->close_on_eof ? EPOLLRDHUP : 0;
+    events |= conn->blocked ? EPOLLOUT : 0;
+    if (!conn->open || events == conn->events) {
+        return;
+    }
+    if (conn->blocked && conn->net->conf.stall_ms > 0) {
+        net_check_at(conn, conn->loop->now_us + (uint64_t)conn->net->conf.stall_ms * 1000);
+    }
+    if (!net_conn_watch(conn, EPOLL_CTL_MOD, events)) {
+        net_conn_close_now(conn, NULL);
     }
 }
 
-void h2_conn_close(struct conn *conn)
+/* ---- close ----------------------------------------------------------------------------------- */
+
+void net_conn_set_error(struct net_conn *conn, const char *error)
 {
-    struct loop *loop = conn->loop;
-    struct link *at;
-    struct message *message;
+    if (conn->error[0] == '\0') {
+        (void)snprintf(conn->error, sizeof conn->error, "%s", error);
+    }
+}
+
+void net_conn_close(struct net_conn *conn)
+{
+    conn->closing = true;
+    net_schedule_flush(conn);
+}
+
+void net_conn_drain(struct net_conn *conn)
+{
+    if (!conn->open) {
+        net_conn_close(conn);
+    } else if (!conn->draining && !conn->closing && !conn->closed) {
+        conn->draining = true;
+        conn->net->protocol->drain(conn);
+        net_schedule_flush(conn);
+    }
+}
+
+void net_conn_abort(struct net_conn *conn, enum net_abort reason)
+{
+    if (conn->open && conn->net->protocol->abort != NULL) {
+        conn->net->protocol->abort(conn, reason);
+    }
+    conn->closing = true;
+    net_conn_flush(conn);
+}
+
+void net_conn_close_now(struct net_conn *conn, const char *error)
+{
     int fd = conn->fd;
-    struct h2_status status = {.code = conn->dialed ? H2_GRPC_UNAVAILABLE : H2_GRPC_CANCELLED,
-                               .message = conn->broken[0] != '\0' ? conn->broken
-                                                                  : "the connection was closed",
-                               .refused = conn->refused};
+    STI_ASSERT(net_on_loop(conn) && !conn->closed);
+    if (error != NULL) {
+        net_conn_set_error(conn, error);
+    }
     conn->closed = true;
     conn->fd = -1;
-    h2_out_drop(conn);
-    while ((at = link_first(&conn->calls)) != NULL) {
-        h2_call_lost(STI_CONTAINER_OF(at, struct h2_call, link), &status);
-    }
-    if (!conn->dialed && conn->h2->events->gone != NULL) {
-        conn->h2->events->gone(conn->h2->ctx, conn->number);
-    }
-    while ((message = conn->leaving) != NULL) {
-        conn->leaving = message->next;
-        h2_message_free(message);
-    }
-    conn->leaving_end = &conn->leaving;
-    h2_dial_drop(conn);
-    nghttp2_session_del(conn->session);
-    conn->session = NULL;
-    free(conn->headers);
-    conn->headers = NULL;
+    conn->net->protocol->closed(conn);
+    net_out_discard(conn);
+    net_dial_free(conn);
     tls_session_free(conn->tls);
     conn->tls = NULL;
     if (fd >= 0) {
         (void)close(fd);
     }
-    h2_address_leave(conn);
-    (void)atomic_fetch_sub(&conn->h2->connections, 1);
-    link_del(&conn->idle_link);
-    link_del(&conn->dirty_link);
-    link_del(&conn->handshake_link);
-    link_del(&conn->link);
-    link_add(&loop->dead, &conn->link);
+    net_address_leave(conn);
+    (void)atomic_fetch_sub(&conn->net->connections, 1);
+    list_remove(&conn->idle_node);
+    list_remove(&conn->flush_node);
+    list_remove(&conn->handshake_node);
+    list_remove(&conn->loop_node);
+    list_push_back(&conn->loop->closed, &conn->loop_node);
 }
 
-void h2_conn_fail(struct conn *conn, const char *why)
-{
-    h2_conn_broken(conn, why);
-    h2_conn_close(conn);
-}
+/* ---- timeouts -------------------------------------------------------------------------------- */
 
-void h2_conn_settle(struct conn *conn)
+/* Drain a connection that has been idle for too long. @return the time of the next check */
+static uint64_t check_idle(struct net_conn *conn)
 {
-    if (conn->session == NULL) { /* closed, or not connected yet */
-        if (!conn->closed && conn->closing) {
-            h2_conn_close(conn);
-        }
-        return;
-    }
-    int rc = h2_conn_flush(conn);
-    bool done = conn->out == NULL && nghttp2_session_want_read(conn->session) == 0 &&
-                nghttp2_session_want_write(conn->session) == 0;
-    if (rc != 0 || conn->closing || done) {
-        h2_conn_close(conn);
-        return;
-    }
-    if (conn->blocked != conn->watching) {
-        conn->watching = conn->blocked;
-        h2_stall_begins(conn->loop);
-        if (h2_conn_watch(conn, EPOLL_CTL_MOD, conn->blocked ? EPOLLIN | EPOLLOUT : EPOLLIN) != 0) {
-            h2_conn_fail(conn, strerror(errno));
-        }
-    }
-}
-
-/* ---- time ------------------------------------------------------------------------------------ */
-
-static uint64_t sooner(uint64_t a, uint64_t b)
-{
-    return a < b ? a : b;
-}
-
-/* Since when a message stands still: one that came in part though more was allowed, or an answer
- * that is not taken. `now_us`: it does not, but may any time. UINT64_MAX: there is none. */
-static uint64_t stands_since(const struct h2_call *call, uint64_t now_us)
-{
-    bool in = call->window_in > 0 && !link_in(&call->waiting_link);
-    uint64_t in_us = in ? call->in_us : now_us;
-    uint64_t out_us = link_in(&call->sending_link) ? now_us : call->out_us;
-    return sooner(call->prefix_have > 0 ? in_us : UINT64_MAX,
-                  call->out != NULL ? out_us : UINT64_MAX);
-}
-
-static uint64_t call_check(struct h2_call *call, uint64_t now_us, uint64_t stall_us)
-{
-    uint64_t since_us = stall_us > 0 ? stands_since(call, now_us) : UINT64_MAX;
-    if (now_us >= call->deadline_us) {
-        h2_call_refuse(call, H2_GRPC_DEADLINE_EXCEEDED, "the deadline has passed");
+    const struct net_conf *conf = &conn->net->conf;
+    uint64_t timeout_us = (uint64_t)(conn->served ? conf->idle_ms : conf->stall_ms) * 1000;
+    if (timeout_us == 0 || !list_is_linked(&conn->idle_node) || conn->draining || conn->closing) {
         return UINT64_MAX;
     }
-    if (since_us == UINT64_MAX) {
-        return call->deadline_us;
+    if (conn->loop->now_us - conn->idle_us < timeout_us) {
+        return conn->idle_us + timeout_us;
     }
-    if (now_us - since_us >= stall_us) {
-        (void)atomic_fetch_add(&call->conn->h2->stalled, 1);
-        h2_call_refuse(call, H2_GRPC_RESOURCE_EXHAUSTED,
-                       since_us == call->in_us && call->prefix_have > 0
-                           ? "the rest of the message did not arrive in time"
-                           : "the client did not read the response in time");
-        return UINT64_MAX;
+    if (!conn->served) {
+        (void)atomic_fetch_add(&conn->net->stalled, 1);
     }
-    return sooner(call->deadline_us, since_us + stall_us);
+    net_conn_drain(conn);
+    return UINT64_MAX;
 }
 
-static uint64_t calls_check(struct conn *conn, uint64_t now_us, uint64_t stall_us)
+uint64_t net_conn_check(struct net_conn *conn)
 {
+    struct net *net = conn->net;
     uint64_t due_us = UINT64_MAX;
-    struct link *next;
-    for (struct link *at = conn->calls.next; at != &conn->calls; at = next) {
-        next = at->next;
-        due_us = sooner(due_us,
-                        call_check(STI_CONTAINER_OF(at, struct h2_call, link), now_us, stall_us));
+    if (!conn->open) {
+        return conn->dialed ? net_dial_check(conn) : net_handshake_check(conn);
     }
-    return due_us;
-}
-
-/* @return when to look again; 0: it does not answer */
-static uint64_t keepalive(struct conn *conn, uint64_t now_us)
-{
-    const struct h2_conf *conf = conn->h2->conf;
-    uint64_t every_us = (uint64_t)conf->keepalive_ms * 1000;
-    uint64_t timeout_us = (uint64_t)conf->keepalive_timeout_ms * 1000;
-    if (every_us == 0) {
+    if (conn->out != NULL && net->conf.stall_ms > 0) {
+        due_us = conn->write_us + (uint64_t)net->conf.stall_ms * 1000;
+    }
+    if (conn->loop->now_us >= due_us) {
+        (void)atomic_fetch_add(&net->stalled, 1);
+        net_conn_close_now(conn, "the other side did not read in time");
         return UINT64_MAX;
     }
-    if (conn->pinged_us == 0 && now_us - conn->heard_us >= every_us) {
-        conn->pinged_us = now_us;
-        (void)nghttp2_submit_ping(conn->session, 0, NULL);
-        h2_conn_dirty(conn);
-    }
-    if (conn->pinged_us == 0) {
-        return conn->heard_us + every_us;
-    }
-    return now_us - conn->pinged_us >= timeout_us ? 0 : conn->pinged_us + timeout_us;
-}
-
-uint64_t h2_conn_check(struct conn *conn)
-{
-    const struct h2_conf *conf = conn->h2->conf;
-    uint64_t now_us = conn->loop->now_us, stall_us = (uint64_t)conf->stall_ms * 1000;
-    uint64_t idle_us = (uint64_t)conf->idle_ms * 1000;
-    if (conn->dialing != NULL) {
-        return h2_dial_check(conn);
-    }
-    if (conn->session == NULL) {
-        return h2_handshake_check(conn);
-    }
-    uint64_t due_us = keepalive(conn, now_us);
-    if (due_us == 0) {
-        h2_conn_fail(conn, "no answer to a keepalive ping");
-        return UINT64_MAX;
-    }
-    if (stall_us > 0 && conn->out != NULL && now_us - conn->moved_us >= stall_us) {
-        (void)atomic_fetch_add(&conn->h2->stalled, 1);
-        h2_conn_fail(conn, "the other side did not read in time");
-        return UINT64_MAX;
-    }
-    due_us = sooner(due_us, calls_check(conn, now_us, stall_us));
-    if (conn->out != NULL && stall_us > 0) {
-        due_us = sooner(due_us, conn->moved_us + stall_us);
-    }
-    if (conn->retiring) {
-        if (now_us >= conn->retire_us) {
-            h2_conn_last_call(conn);
-        }
-        return sooner(due_us, conn->retire_us);
-    }
-    if (link_in(&conn->idle_link)) {
-        uint64_t most_us = conn->served ? idle_us : stall_us;
-        if (most_us > 0 && now_us - conn->idle_us >= most_us) {
-            (void)atomic_fetch_add(&conn->h2->stalled, conn->served ? 0 : 1);
-            h2_conn_retire(conn);
-            return sooner(due_us, conn->retire_us);
-        }
-        due_us = most_us > 0 ? sooner(due_us, conn->idle_us + most_us) : due_us;
-    }
-    return due_us;
+    uint64_t protocol_us = net->protocol->check != NULL ? net->protocol->check(conn) : UINT64_MAX;
+    uint64_t idle_us = check_idle(conn);
+    return MIN(due_us, MIN(protocol_us, idle_us));
 }

@@ -1,8 +1,7 @@
-/* dial.c -- calls to other nodes: each makes a connection for itself alone.
+/* dial.c -- establishes outgoing connections.
  *
- * A name is looked up on the executor, since that may take long; an address needs no lookup. Then
- * every address that was found is tried, one after the other, until the time is over. What fails
- * ends the call as UNAVAILABLE, with the reason.
+ * A host name is looked up on the executor, because that can block; a numeric address needs no
+ * lookup. The addresses are then tried in order until one connects or the timeout expires.
  */
 #include <errno.h>
 #include <netdb.h>
@@ -13,290 +12,218 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#include "http2_internal.h"
+#include "net_internal.h"
 
-struct dialing {
-    struct sti_task task; /* first */
-    struct ask ask;
-    struct conn *conn; /* a reference while it is looked up */
+struct net_dial {
+    struct sti_task lookup; /* runs on the executor */
+    struct net_task lookup_done;
+    struct net_conn *conn; /* holds a reference during the lookup */
     bool looking_up;
-    bool plain;  /* the other side has answered without TLS */
-    int failure; /* errno of the addresses tried so far; anything but a refusal wins */
-    uint64_t until_us;
+    bool plain;        /* the server has answered without TLS */
+    int lookup_error;  /* the result of getaddrinfo */
+    int connect_error; /* the first errno other than ECONNREFUSED; else ECONNREFUSED or 0 */
+    uint64_t deadline_us;
     uint32_t timeout_ms;
-    int error; /* of getaddrinfo */
-    struct addrinfo *found, *at, *tried;
-    char *port; /* behind the host */
+    struct addrinfo *addresses, *current, *next;
+    char *port; /* stored behind the host */
     char host[];
-};
-
-/* The headers of the request, in one piece of memory. */
-struct dial_request {
-    size_t count;
-    nghttp2_nv fields[];
 };
 
 /* ---- connect --------------------------------------------------------------------------------- */
 
-static void dialing_free(struct dialing *dialing)
+static void dial_free(struct net_dial *dial)
 {
-    if (dialing->found != NULL) {
-        freeaddrinfo(dialing->found);
+    if (dial->addresses != NULL) {
+        freeaddrinfo(dial->addresses);
     }
-    free(dialing);
+    free(dial);
 }
 
-void h2_dial_drop(struct conn *conn)
+void net_dial_free(struct net_conn *conn)
 {
-    struct dialing *dialing = conn->dialing;
-    conn->dialing = NULL;
-    if (dialing != NULL && !dialing->looking_up) {
-        dialing_free(dialing);
+    struct net_dial *dial = conn->dial;
+    conn->dial = NULL;
+    if (dial != NULL && !dial->looking_up) { /* else on_lookup_done frees it */
+        dial_free(dial);
     }
 }
 
-static void connected(struct conn *conn)
+static void close_socket(struct net_conn *conn)
 {
-    struct h2_call *call = STI_CONTAINER_OF(link_first(&conn->calls), struct h2_call, link);
-    h2_dial_drop(conn);
-    if (h2_conn_open(conn) != 0) {
-        h2_conn_close(conn);
-        return;
+    if (conn->fd >= 0) {
+        (void)close(conn->fd);
+        conn->fd = -1;
     }
-    call->stream = nghttp2_submit_headers(conn->session, NGHTTP2_FLAG_NONE, -1, NULL,
-                                          call->request->fields, call->request->count, call);
-    if (call->stream < 0) {
-        h2_conn_fail(conn, nghttp2_strerror(call->stream));
-        return;
-    }
-    call->streaming = call->headers_sent = true;
-    call->window_out = conn->stream_window_out;
-    call->out_us = conn->loop->now_us;
-    h2_call_queue(call);
-    h2_conn_settle(conn); /* nghttp2 has a stream only once its headers are sent */
 }
 
-/* Try the next address. @param why  errno of the one before, 0: there was none */
-static void connect_next(struct conn *conn, int why)
+/* Try the next address, or close the connection if none is left.
+ * @param error  the errno of the previous attempt, or 0 */
+static void connect_next(struct net_conn *conn, int error)
 {
-    struct dialing *dialing = conn->dialing;
-    if (dialing->failure == 0 || dialing->failure == ECONNREFUSED) {
-        dialing->failure = why;
+    struct net_dial *dial = conn->dial;
+    struct epoll_event event = {.events = EPOLLOUT, .data.ptr = conn};
+    close_socket(conn);
+    if (dial->connect_error == 0 || dial->connect_error == ECONNREFUSED) {
+        dial->connect_error = error;
     }
-    while (dialing->at != NULL) {
-        const struct addrinfo *at = dialing->at;
-        dialing->tried = dialing->at;
-        dialing->at = at->ai_next;
+    while (dial->next != NULL) {
+        const struct addrinfo *at = dial->current = dial->next;
+        dial->next = at->ai_next;
         conn->fd = socket(at->ai_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
         if (conn->fd >= 0 &&
-            (connect(conn->fd, at->ai_addr, at->ai_addrlen) == 0 || errno == EINPROGRESS)) {
-            if (h2_conn_watch(conn, EPOLL_CTL_ADD, EPOLLOUT) == 0) {
-                return;
-            }
+            (connect(conn->fd, at->ai_addr, at->ai_addrlen) == 0 || errno == EINPROGRESS) &&
+            epoll_ctl(conn->loop->epoll_fd, EPOLL_CTL_ADD, conn->fd, &event) == 0) {
+            return;
         }
-        why = errno;
-        if (conn->fd >= 0) {
-            (void)close(conn->fd);
-            conn->fd = -1;
-        }
+        error = errno;
+        close_socket(conn);
     }
-    conn->refused = dialing->failure == ECONNREFUSED;
-    h2_conn_fail(conn, strerror(dialing->failure != 0 ? dialing->failure : why));
+    conn->connect_refused = dial->connect_error == ECONNREFUSED;
+    net_conn_close_now(conn, strerror(dial->connect_error != 0 ? dial->connect_error : error));
 }
 
-void h2_dial_event(struct conn *conn)
+void net_dial_event(struct net_conn *conn)
 {
-    int why = 0;
-    socklen_t len = sizeof why;
-    if (getsockopt(conn->fd, SOL_SOCKET, SO_ERROR, &why, &len) != 0) {
-        why = errno;
+    int error = 0;
+    socklen_t len = sizeof error;
+    if (getsockopt(conn->fd, SOL_SOCKET, SO_ERROR, &error, &len) != 0) {
+        error = errno;
     }
-    if (why == 0) {
-        if (conn->h2->conf->tls == NULL || conn->dialing->plain) {
-            connected(conn);
-        } else if (h2_handshake_begin(conn) != 0) {
-            h2_conn_close(conn);
-        }
-        return;
+    if (error != 0) {
+        connect_next(conn, error);
+    } else if (conn->net->conf.tls == NULL || conn->dial->plain) {
+        net_conn_open(conn);
+    } else {
+        net_handshake_begin(conn);
     }
-    (void)close(conn->fd);
-    conn->fd = -1;
-    connect_next(conn, why);
 }
 
-void h2_dial_handshake_done(struct conn *conn)
+void net_dial_plain(struct net_conn *conn)
 {
-    if (conn->tls != NULL) {
-        connected(conn);
-        return;
-    }
-    (void)close(conn->fd);
-    conn->fd = -1;
-    conn->dialing->plain = true;
-    conn->dialing->at = conn->dialing->tried;
+    conn->dial->plain = true;
+    conn->dial->next = conn->dial->current;
     connect_next(conn, 0);
 }
 
-uint64_t h2_dial_check(struct conn *conn)
+uint64_t net_dial_check(struct net_conn *conn)
 {
     char text[40];
-    if (conn->loop->now_us < conn->dialing->until_us) {
-        return conn->dialing->until_us;
+    if (conn->loop->now_us < conn->dial->deadline_us) {
+        return conn->dial->deadline_us;
     }
-    (void)snprintf(text, sizeof text, "no answer within %u ms", conn->dialing->timeout_ms);
-    h2_conn_fail(conn, text);
+    (void)snprintf(text, sizeof text, "no answer within %u ms", conn->dial->timeout_ms);
+    net_conn_close_now(conn, text);
     return UINT64_MAX;
 }
 
-/* ---- names ----------------------------------------------------------------------------------- */
+/* ---- name lookup ----------------------------------------------------------------------------- */
 
-static int look_up(struct dialing *dialing, int flags)
+static int look_up(struct net_dial *dial, int flags)
 {
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = flags};
-    return getaddrinfo(dialing->host, dialing->port, &hints, &dialing->found);
+    int rc = getaddrinfo(dial->host, dial->port, &hints, &dial->addresses);
+    dial->next = dial->addresses;
+    return rc;
 }
 
-/* On the loop: the executor has found something, or nothing. */
-static void run_found(struct ask *ask)
+static void on_lookup_done(struct net_task *task)
 {
-    struct dialing *dialing = STI_CONTAINER_OF(ask, struct dialing, ask);
-    struct conn *conn = dialing->conn;
-    conn->loop->resolving--;
-    dialing->looking_up = false;
-    if (conn->dialing != dialing) {
-        dialing_free(dialing); /* the call has ended meanwhile */
-    } else if (dialing->error != 0) {
-        h2_conn_fail(conn, gai_strerror(dialing->error));
+    struct net_dial *dial = STI_CONTAINER_OF(task, struct net_dial, lookup_done);
+    struct net_conn *conn = dial->conn;
+    conn->loop->lookups--;
+    dial->looking_up = false;
+    if (conn->closed) {
+        dial_free(dial);
+    } else if (dial->lookup_error != 0) {
+        net_conn_close_now(conn, gai_strerror(dial->lookup_error));
     } else {
-        dialing->at = dialing->found;
         connect_next(conn, 0);
     }
-    h2_conn_unref(conn);
+    net_conn_unref(conn);
 }
 
-static void run_task(struct sti_task *task)
+/* @thread executor */
+static void run_lookup(struct sti_task *task)
 {
-    struct dialing *dialing = (struct dialing *)(void *)task;
-    struct conn *conn = dialing->conn;
-    dialing->error = look_up(dialing, 0);
-    dialing->ask.run = run_found;
-    h2_conn_ref(conn);                       /* until the loop has been woken */
-    (void)h2_ask(conn->loop, &dialing->ask); /* it waits for that, even to end */
-    h2_conn_unref(conn);
+    struct net_dial *dial = STI_CONTAINER_OF(task, struct net_dial, lookup);
+    struct net_conn *conn = dial->conn;
+    dial->lookup_error = look_up(dial, 0);
+    dial->lookup_done.run = on_lookup_done;
+    net_conn_ref(conn);                       /* until net_post has woken the loop */
+    (void)net_post(conn, &dial->lookup_done); /* a loop does not end during a lookup */
+    net_conn_unref(conn);
 }
 
-/* On the loop: a new call. */
-static void run_dial(struct ask *ask)
+/* ---- start ----------------------------------------------------------------------------------- */
+
+/* The task that adds a dialed connection to its loop. */
+static void run_dial(struct net_task *task)
 {
-    struct conn *conn = STI_CONTAINER_OF(ask, struct conn, ask);
-    struct loop *loop = conn->loop;
-    struct dialing *dialing = conn->dialing;
-    const struct sti_host *host = conn->h2->host;
-    (void)atomic_fetch_add(&conn->h2->connections, 1);
-    link_add(&loop->conns, &conn->link);
-    dialing->until_us = loop->now_us + (uint64_t)dialing->timeout_ms * 1000;
-    h2_check_at(loop, dialing->until_us);
-    if (loop->stop_seen > 0) {
-        h2_conn_fail(conn, "the node is stopping");
-    } else if (look_up(dialing, AI_NUMERICHOST | AI_NUMERICSERV) == 0) {
-        dialing->at = dialing->found;
+    struct net_conn *conn = STI_CONTAINER_OF(task, struct net_conn, task);
+    struct net_loop *loop = conn->loop;
+    struct net_dial *dial = conn->dial;
+    const struct sti_host *host = conn->net->host;
+    (void)atomic_fetch_add(&conn->net->connections, 1);
+    list_push_back(&loop->conns, &conn->loop_node);
+    dial->deadline_us = loop->now_us + (uint64_t)dial->timeout_ms * 1000;
+    net_check_at(conn, dial->deadline_us);
+    if (loop->stop_phase != STOP_NONE) {
+        net_conn_close_now(conn, "the node is stopping");
+    } else if (look_up(dial, AI_NUMERICHOST | AI_NUMERICSERV) == 0) {
         connect_next(conn, 0);
     } else {
-        h2_conn_ref(conn);
-        dialing->looking_up = true;
-        loop->resolving++;
-        dialing->task.run = run_task;
-        host->post(host->ctx, &dialing->task);
+        net_conn_ref(conn);
+        dial->looking_up = true;
+        loop->lookups++;
+        dial->lookup.run = run_lookup;
+        host->post(host->ctx, &dial->lookup);
     }
 }
 
-/* ---- dial ------------------------------------------------------------------------------------ */
-
-static struct dialing *dialing_new(const struct h2_dial *dial, struct conn *conn)
+/* Allocate a struct net_dial, with the address split into host and port. */
+static struct net_dial *dial_new(const char *address)
 {
-    size_t len = strlen(dial->address);
-    struct dialing *dialing = calloc(1, sizeof *dialing + len + 2);
-    if (dialing == NULL) {
+    size_t len = strlen(address);
+    struct net_dial *dial = calloc(1, sizeof *dial + len + 2);
+    if (dial == NULL) {
         return NULL;
     }
-    const char *colon = strrchr(dial->address, ':');
-    size_t host_len = colon != NULL ? (size_t)(colon - dial->address) : len;
-    bool brackets = host_len > 1 && dial->address[0] == '[' && dial->address[host_len - 1] == ']';
-    memcpy(dialing->host, dial->address + brackets, host_len - 2 * (size_t)brackets);
-    dialing->port = dialing->host + host_len + 1;
-    memcpy(dialing->port, colon != NULL ? colon + 1 : "", colon != NULL ? len - host_len - 1 : 0);
-    dialing->conn = conn;
-    dialing->timeout_ms = dial->connect_timeout_ms;
-    return dialing;
+    const char *colon = strrchr(address, ':');
+    size_t host_len = colon != NULL ? (size_t)(colon - address) : len;
+    bool brackets = host_len > 1 && address[0] == '[' && address[host_len - 1] == ']';
+    memcpy(dial->host, address + brackets, host_len - 2 * (size_t)brackets);
+    dial->port = dial->host + host_len + 1;
+    if (colon != NULL) {
+        memcpy(dial->port, colon + 1, len - host_len - 1);
+    }
+    return dial;
 }
 
-static struct dial_request *request_new(const struct h2_dial *dial)
-{
-    const struct h2_header first[] = {
-        {":method", "POST", 4},
-        {":scheme", "http", 4},
-        {":path", dial->path, strlen(dial->path)},
-        {":authority", dial->address, strlen(dial->address)},
-        {"te", "trailers", 8},
-        {"content-type", "application/grpc", 16},
-    };
-    enum { FIRST = sizeof first / sizeof *first };
-    size_t count = FIRST + dial->header_count, size = 0;
-    for (size_t i = 0; i < count; i++) {
-        size += h2_field_size(i < FIRST ? &first[i] : &dial->headers[i - FIRST]);
-    }
-    struct dial_request *request = malloc(sizeof *request + count * sizeof(nghttp2_nv) + size);
-    if (request != NULL) {
-        char *text = (char *)&request->fields[count];
-        request->count = count;
-        for (size_t i = 0; i < count; i++) {
-            text = h2_field_put(&request->fields[i], text,
-                                i < FIRST ? &first[i] : &dial->headers[i - FIRST]);
-        }
-    }
-    return request;
-}
-
-int h2_call_dial(struct h2 *h2, const struct h2_dial *dial, struct h2_call **out,
+int net_dial_new(struct net *net, const char *address, uint32_t timeout_ms, struct net_conn **out,
                  struct sti_err *err)
 {
     *out = NULL;
-    int rc = h2_start(h2, err);
+    int rc = net_start(net, err);
     if (rc != STI_OK) {
         return rc;
     }
-    struct loop *loop = &h2->loops[atomic_fetch_add(&h2->next_loop, 1) % h2->conf->loops];
-    struct conn *conn = h2_conn_new(loop, -1);
+    struct net_dial *dial = dial_new(address);
+    struct net_conn *conn = dial != NULL ? net_conn_new(net, -1) : NULL;
     if (conn == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory to connect to %.100s", dial->address);
+        free(dial);
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory to connect to %.100s", address);
     }
+    dial->conn = conn;
+    dial->timeout_ms = timeout_ms;
+    conn->dial = dial;
     conn->dialed = true;
-    (void)snprintf(conn->peer, sizeof conn->peer, "%s", dial->address);
-    struct h2_call *call = h2_call_new(conn);
-    conn->dialing = dialing_new(dial, conn);
-    struct dial_request *request = request_new(dial);
-    if (call == NULL || conn->dialing == NULL || request == NULL) {
-        free(request);
-        rc = sti_err_set(err, STI_E_NO_MEMORY, "no memory to connect to %.100s", dial->address);
-        goto undo;
-    }
-    call->user = dial->user;
-    call->request = request;
-    link_add(&conn->calls, &call->link);
-    h2_call_ref(call); /* the caller's */
-    conn->ask.run = run_dial;
-    if (h2_ask(loop, &conn->ask)) {
-        *out = call;
-        return STI_OK;
-    }
-    h2_call_unref(call);
-    rc = sti_err_set(err, STI_E_UNAVAILABLE, "the node is stopping");
-undo:
-    h2_dial_drop(conn);
-    if (call != NULL) {
-        (void)atomic_fetch_sub(&h2->calls, 1);
-        h2_call_unref(call);
-    }
-    h2_conn_unref(conn);
-    return rc;
+    (void)snprintf(conn->peer, sizeof conn->peer, "%s", address);
+    *out = conn;
+    return STI_OK;
+}
+
+bool net_dial_start(struct net_conn *conn)
+{
+    conn->task.run = run_dial;
+    return net_post(conn, &conn->task);
 }

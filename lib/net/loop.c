@@ -1,316 +1,285 @@
 /* loop.c -- the thread of a loop.
  *
- * One pass: wait for events, read from the connections that have some, run what was asked for, send
- * what came of it. So the answers of one pass to one connection leave in one system call, and a
- * lone call costs three: epoll_wait, readv, sendmsg.
+ * One pass waits for events, reads from the connections, runs the tasks, and flushes. All responses
+ * of one pass to one connection thus leave in one system call, and a single request costs three:
+ * epoll_wait, readv and sendmsg.
  *
- * What other threads ask for is pushed on a list without a lock. They write to the eventfd only
- * when the loop sleeps: it says so before it looks at the list for the last time, they push before
- * they look whether it sleeps, and all of that is sequentially consistent, so one of the two sees
- * the other. The eventfd is edge-triggered and never read.
+ * Other threads push tasks onto a lock-free stack, and write to the eventfd only if the loop
+ * sleeps. The loop sets `sleeping` before it checks the stack for the last time; a thread pushes
+ * before it reads `sleeping`. Both are sequentially consistent, so no wake-up is lost. The eventfd
+ * is edge-triggered and never read.
  *
- * There are no timers. `check_us` is the earliest time at which some connection or call may be due;
- * the loop then looks at all of them, at most every CHECK_MIN_US, and sleeps for ever when there is
- * none.
+ * There are no timers. At `check_us` the loop checks the timeouts of all its connections, at most
+ * every CHECK_MIN_US. A loop without a pending timeout sleeps until the next event.
  */
-#include <errno.h>
-#include <stdlib.h>
-#include <string.h>
 #include <sys/epoll.h>
 #include <unistd.h>
 
-#include "http2_internal.h"
+#include "net_internal.h"
 
-enum { EVENTS = 64, CHECK_MIN_US = 50000, POOL_US = 1000000, WAIT_MS_MAX = 3600000 };
+enum { EVENTS_MAX = 64, CHECK_MIN_US = 50000, POOL_TRIM_US = 1000000, WAIT_MS_MAX = 3600000 };
 
-_Thread_local struct loop *h2_here;
+_Thread_local struct net_loop *net_current_loop;
 
-static struct ask queue_closed; /* stands in `asked` when the loop has ended */
+static struct net_task queue_closed; /* the value of `posted` after the loop has ended */
 
-/* ---- from other threads ---------------------------------------------------------------------- */
+/* ---- tasks and signals ----------------------------------------------------------------------- */
 
-void h2_wake(struct loop *loop)
+bool net_on_loop(const struct net_conn *conn)
+{
+    return conn->loop == net_current_loop;
+}
+
+void net_loop_wake(struct net_loop *loop)
 {
     const uint64_t one = 1;
     if (atomic_load(&loop->sleeping) && atomic_exchange(&loop->sleeping, false)) {
-        (void)!write(loop->wake, &one, sizeof one);
+        (void)!write(loop->wake_fd, &one, sizeof one);
     }
 }
 
-bool h2_ask(struct loop *loop, struct ask *ask)
+void net_signal(struct net *net, const struct net_loop *except, unsigned signals)
 {
-    struct ask *head = atomic_load(&loop->asked);
+    for (struct net_loop *loop = net->loops; loop < net->loops + net->conf.loops; loop++) {
+        if (loop != except) {
+            (void)atomic_fetch_or(&loop->signals, signals);
+            net_loop_wake(loop);
+        }
+    }
+}
+
+bool net_post(struct net_conn *conn, struct net_task *task)
+{
+    struct net_loop *loop = conn->loop;
+    struct net_task *head = atomic_load(&loop->posted);
     do {
         if (head == &queue_closed) {
             return false;
         }
-        ask->next = head;
-    } while (!atomic_compare_exchange_weak(&loop->asked, &head, ask));
-    if (loop != h2_here) {
-        h2_wake(loop);
+        task->next = head;
+    } while (!atomic_compare_exchange_weak(&loop->posted, &head, task));
+    if (loop != net_current_loop) {
+        net_loop_wake(loop);
     }
     return true;
 }
 
-void h2_want(struct h2 *h2, const struct loop *tried, unsigned what)
+void net_defer(struct net_conn *conn, struct net_task *task)
 {
-    for (struct loop *loop = h2->loops; loop < h2->loops + h2->conf->loops; loop++) {
-        if (loop != tried) {
-            (void)atomic_fetch_or(&loop->wanted, what);
-            h2_wake(loop);
-        }
+    STI_ASSERT(net_on_loop(conn));
+    task->next = NULL;
+    *conn->loop->deferred_end = task;
+    conn->loop->deferred_end = &task->next;
+}
+
+static void run_tasks(struct net_task *task)
+{
+    while (task != NULL) {
+        struct net_task *next = task->next; /* `run` may free the task or post it again */
+        task->run(task);
+        task = next;
     }
 }
 
-/* ---- a pass ---------------------------------------------------------------------------------- */
-
-static void run_asked(struct loop *loop)
+static void run_posted(struct net_loop *loop)
 {
-    struct ask *latest = atomic_exchange(&loop->asked, NULL), *first = NULL;
-    while (latest != NULL) {
-        struct ask *next = latest->next;
-        latest->next = first;
-        first = latest;
-        latest = next;
+    struct net_task *newest = atomic_exchange(&loop->posted, NULL), *oldest = NULL;
+    while (newest != NULL) {
+        struct net_task *next = newest->next;
+        newest->next = oldest;
+        oldest = newest;
+        newest = next;
     }
-    while (first != NULL) {
-        struct ask *next = first->next; /* run() may free it, or make it ready to be pushed again */
-        first->run(first);
-        first = next;
-    }
+    run_tasks(oldest);
 }
 
-static void run_later(struct loop *loop)
+static void run_deferred(struct net_loop *loop)
 {
-    struct link now, *at;
-    link_take(&loop->later, &now);
-    while ((at = link_first(&now)) != NULL) {
-        struct h2_call *call = STI_CONTAINER_OF(at, struct h2_call, later_link);
-        link_del(at);
-        call->later(call);
-        h2_call_unref(call);
-    }
+    struct net_task *first = loop->deferred;
+    loop->deferred = NULL;
+    loop->deferred_end = &loop->deferred;
+    run_tasks(first);
 }
 
-static void settle_dirty(struct loop *loop)
+static void run_signals(struct net_loop *loop)
 {
-    struct link now, *at;
-    link_take(&loop->dirty, &now);
-    while ((at = link_first(&now)) != NULL) {
-        link_del(at);
-        h2_conn_settle(STI_CONTAINER_OF(at, struct conn, dirty_link));
+    unsigned signals = atomic_exchange(&loop->signals, 0);
+    if ((signals & SIGNAL_BUDGET) != 0) {
+        net_budget_resume(loop);
     }
-}
-
-static void free_dead(struct loop *loop)
-{
-    struct link *at;
-    while ((at = link_first(&loop->dead)) != NULL) {
-        link_del(at);
-        h2_conn_unref(STI_CONTAINER_OF(at, struct conn, link));
+    if ((signals & SIGNAL_RECLAIM) != 0) {
+        loop->net->protocol->reclaim(loop->net->ctx, loop->index, (signals & SIGNAL_URGENT) != 0);
     }
-}
-
-static void on_event(struct conn *conn, uint32_t events)
-{
-    if (conn->closed || conn->closing) {
-        return; /* in this pass */
+    if ((signals & SIGNAL_EVICT) != 0) {
+        (void)net_evict_idle(loop);
     }
-    if (conn->session == NULL && conn->tls != NULL) {
-        h2_handshake_event(conn);
-        return;
-    }
-    if (conn->dialing != NULL) {
-        h2_dial_event(conn);
-        return;
-    }
-    conn->blocked = conn->blocked && (events & EPOLLOUT) == 0;
-    if ((events & ~(uint32_t)EPOLLOUT) != 0 && h2_conn_read(conn) != 0) {
-        (void)h2_conn_flush(conn); /* a GOAWAY that says why */
-        h2_conn_close(conn);
-        return;
-    }
-    h2_conn_dirty(conn);
 }
 
 /* ---- time ------------------------------------------------------------------------------------ */
 
-void h2_check_at(struct loop *loop, uint64_t us)
+uint64_t net_now_us(const struct net_conn *conn)
 {
-    if (us < loop->check_us) {
-        loop->check_us = us;
-    }
+    return conn->loop->now_us;
 }
 
-void h2_stall_begins(struct loop *loop)
+void net_check_at(struct net_conn *conn, uint64_t due_us)
 {
-    uint32_t stall_ms = loop->h2->conf->stall_ms;
-    if (stall_ms > 0) {
-        h2_check_at(loop, loop->now_us + (uint64_t)stall_ms * 1000);
-    }
+    conn->loop->check_us = MIN(conn->loop->check_us, due_us);
 }
 
-static void check(struct loop *loop)
+static void check_timeouts(struct net_loop *loop)
 {
-    struct link *next;
-    uint64_t due_us = UINT64_MAX;
     loop->check_us = UINT64_MAX;
-    if (loop->deaf && loop->stop_seen == 0) {
-        h2_listener_watch(loop, true);
+    if (loop->accept_paused && loop->stop_phase == STOP_NONE) {
+        net_accept_pause(loop, false);
     }
-    for (struct link *at = loop->conns.next; at != &loop->conns; at = next) {
-        next = at->next;
-        uint64_t us = h2_conn_check(STI_CONTAINER_OF(at, struct conn, link));
-        due_us = us < due_us ? us : due_us;
+    LIST_FOR_EACH_SAFE (conn, &loop->conns, struct net_conn, loop_node) {
+        net_check_at(conn, net_conn_check(conn));
     }
-    h2_check_at(loop, due_us);
-    if (loop->check_us < loop->now_us + CHECK_MIN_US) {
-        loop->check_us = loop->now_us + CHECK_MIN_US;
-    }
+    loop->check_us = MAX(loop->check_us, loop->now_us + CHECK_MIN_US);
 }
 
-/* @return for epoll_wait */
-static int wait_ms(struct loop *loop)
+/* The timeout for epoll_wait, in ms; -1 for none. */
+static int wait_ms(struct net_loop *loop)
 {
-    struct pool *pool = &loop->h2->pool;
     uint64_t now_us = loop->now_us, until_us = loop->check_us;
-    if (atomic_load(&pool->bytes) > 0 && until_us > now_us + POOL_US) {
-        until_us = now_us + POOL_US;
+    if (atomic_load(&loop->net->pool.bytes) > 0) {
+        until_us = MIN(until_us, now_us + POOL_TRIM_US);
     }
     if (until_us == UINT64_MAX) {
         return -1;
     }
     uint64_t ms = until_us <= now_us ? 0 : (until_us - now_us) / 1000 + 1;
-    return ms < WAIT_MS_MAX ? (int)ms : WAIT_MS_MAX; /* deadlines of years are allowed */
+    return (int)MIN(ms, WAIT_MS_MAX); /* a deadline may be years away */
 }
 
-/* ---- the end --------------------------------------------------------------------------------- */
+/* ---- stop ------------------------------------------------------------------------------------ */
 
-static void stop(struct loop *loop, int how)
+static void stop(struct net_loop *loop, int phase)
 {
-    struct link *next;
-    loop->stop_seen = how;
-    if (loop->index == 0 && loop->h2->listener >= 0) {
-        (void)close(loop->h2->listener);
-        loop->h2->listener = -1;
+    loop->stop_phase = phase;
+    if (loop->index == 0 && loop->net->listener >= 0) {
+        (void)close(loop->net->listener);
+        loop->net->listener = -1;
     }
-    for (struct link *at = loop->conns.next; at != &loop->conns; at = next) {
-        struct conn *conn = STI_CONTAINER_OF(at, struct conn, link);
-        next = at->next;
-        if (how > 1) {
-            struct link *call;
-            while ((call = link_first(&conn->calls)) != NULL) {
-                h2_call_refuse(STI_CONTAINER_OF(call, struct h2_call, link), H2_GRPC_UNAVAILABLE,
-                               "the node is stopping");
-            }
-            h2_conn_settle(conn);
-            if (!conn->closed) {
-                h2_conn_close(conn);
-            }
+    LIST_FOR_EACH_SAFE (conn, &loop->conns, struct net_conn, loop_node) {
+        if (phase == STOP_ABORT) {
+            net_conn_set_error(conn, "the node is stopping");
+            net_conn_abort(conn, NET_ABORT_STOP);
         } else if (!conn->dialed) {
-            h2_conn_retire(conn);
+            net_conn_drain(conn);
         }
     }
 }
 
-/* @return true: nothing is left, and nothing more is taken */
-static bool ended(struct loop *loop)
+/* If the loop is stopping and has nothing left to do, close its task queue and return true. */
+static bool try_finish(struct net_loop *loop)
 {
-    struct ask *none = NULL;
-    return loop->stop_seen > 0 && link_first(&loop->conns) == NULL &&
-           link_first(&loop->later) == NULL && loop->resolving == 0 &&
-           atomic_compare_exchange_strong(&loop->asked, &none, &queue_closed);
+    struct net_task *none = NULL;
+    return loop->stop_phase != STOP_NONE && list_is_empty(&loop->conns) && loop->deferred == NULL &&
+           loop->lookups == 0 &&
+           atomic_compare_exchange_strong(&loop->posted, &none, &queue_closed);
 }
 
-void h2_loop_fini(struct loop *loop)
+/* ---- a pass ---------------------------------------------------------------------------------- */
+
+static bool has_work(const struct net_loop *loop)
 {
-    free(loop->spare_out);
-    free(loop->spare_headers);
-    free(loop->scratch);
-    loop->spare_out = NULL;
-    loop->spare_headers = NULL;
-    loop->scratch = NULL;
+    return !list_is_empty(&loop->flushes) || !list_is_empty(&loop->handshakes) ||
+           loop->deferred != NULL || atomic_load(&loop->posted) != NULL ||
+           atomic_load(&loop->signals) != 0 ||
+           atomic_load(&loop->stop_requested) != loop->stop_phase;
 }
 
-/* ---- the thread ------------------------------------------------------------------------------ */
-
-static bool busy(const struct loop *loop)
-{
-    return link_first(&loop->dirty) != NULL || link_first(&loop->handshakes) != NULL ||
-           link_first(&loop->later) != NULL || atomic_load(&loop->asked) != NULL ||
-           atomic_load(&loop->wanted) != 0 || atomic_load(&loop->stop) != loop->stop_seen;
-}
-
-/* @return the number of events */
-static int wait_for_events(struct loop *loop, struct epoll_event *events)
+/* @return the number of events, or -1 after a signal */
+static int wait_for_events(struct net_loop *loop, struct epoll_event *events)
 {
     int ms = 0;
-    if (!busy(loop)) {
-        ms = wait_ms(loop);
+    if (!has_work(loop)) {
+        int timeout_ms = wait_ms(loop);
         atomic_store(&loop->sleeping, true);
-        ms = busy(loop) ? 0 : ms;
+        ms = has_work(loop) ? 0 : timeout_ms;
     }
-    int count = epoll_wait(loop->epoll, events, EVENTS, ms);
+    int count = epoll_wait(loop->epoll_fd, events, EVENTS_MAX, ms);
     atomic_store(&loop->sleeping, false);
-    loop->now_us = sti_now_us(loop->h2->host);
+    loop->now_us = sti_now_us(loop->net->host);
     return count;
 }
 
-void h2_loop_pass(struct loop *loop)
+static void dispatch(struct net_conn *conn, uint32_t events)
 {
-    struct epoll_event events[EVENTS];
-    bool newcomers = false;
-    int count = wait_for_events(loop, events);
-    for (int i = 0; i < count; i++) {
-        if (events[i].data.ptr == &loop->h2->listener) {
-            newcomers = true;
-        } else if (events[i].data.ptr != &loop->wake) {
-            on_event(events[i].data.ptr, events[i].events);
-        }
+    if (conn->closed || conn->closing) {
+        return;
     }
-    run_asked(loop);
-    run_later(loop);
-    run_asked(loop);
-    unsigned wanted = atomic_exchange(&loop->wanted, 0);
-    if ((wanted & WANT_LOOK) != 0) {
-        h2_waiting_look(loop);
-    }
-    if ((wanted & WANT_GIVE_WAY) != 0) {
-        (void)h2_give_way(loop, NULL, (wanted & WANT_WAITING_TOO) != 0);
-    }
-    if ((wanted & WANT_EVICT) != 0) {
-        (void)h2_evict(loop);
-    }
-    if (newcomers && loop->stop_seen == 0) {
-        h2_accept(loop);
-    }
-    if (atomic_load(&loop->stop) != loop->stop_seen) {
-        stop(loop, atomic_load(&loop->stop));
-    }
-    if (loop->now_us >= loop->check_us) {
-        check(loop);
-    }
-    settle_dirty(loop);
-    h2_handshakes_run(loop);
-    free_dead(loop);
-    if (atomic_load(&loop->h2->pool.bytes) > 0) {
-        h2_pool_trim(&loop->h2->pool, loop->now_us, false);
+    if (conn->open) {
+        net_conn_event(conn, events);
+    } else if (conn->tls != NULL) {
+        net_handshake_event(conn);
+    } else {
+        net_dial_event(conn);
     }
 }
 
-void *h2_loop_main(void *arg)
+/* A connection that schedules another flush meanwhile gets it in the next pass. */
+static void run_flushes(struct net_loop *loop)
 {
-    struct loop *loop = arg;
-    struct h2 *h2 = loop->h2;
-    h2_here = loop;
-    while (!ended(loop)) {
-        h2_loop_pass(loop);
+    struct list due = {0};
+    struct list_node *node;
+    list_move_all(&due, &loop->flushes);
+    while ((node = list_pop_front(&due)) != NULL) {
+        net_conn_flush(STI_CONTAINER_OF(node, struct net_conn, flush_node));
     }
-    h2_loop_fini(loop);
-    h2_here = NULL;
-    pthread_mutex_lock(&h2->mu);
-    h2->running--;
-    pthread_cond_broadcast(&h2->cond);
-    pthread_mutex_unlock(&h2->mu);
+}
+
+void net_loop_pass(struct net_loop *loop)
+{
+    struct net *net = loop->net;
+    struct epoll_event events[EVENTS_MAX];
+    struct list_node *node;
+    bool acceptable = false;
+    int count = wait_for_events(loop, events);
+    for (int i = 0; i < count; i++) {
+        if (events[i].data.ptr == &net->listener) {
+            acceptable = true;
+        } else if (events[i].data.ptr != &loop->wake_fd) {
+            dispatch(events[i].data.ptr, events[i].events);
+        }
+    }
+    run_posted(loop);
+    run_deferred(loop);
+    run_posted(loop);
+    run_signals(loop);
+    if (acceptable && loop->stop_phase == STOP_NONE) {
+        net_accept(loop);
+    }
+    if (atomic_load(&loop->stop_requested) != loop->stop_phase) {
+        stop(loop, atomic_load(&loop->stop_requested));
+    }
+    if (loop->now_us >= loop->check_us) {
+        check_timeouts(loop);
+    }
+    run_flushes(loop);
+    net_handshakes_run(loop);
+    while ((node = list_pop_front(&loop->closed)) != NULL) {
+        net_conn_unref(STI_CONTAINER_OF(node, struct net_conn, loop_node));
+    }
+    if (atomic_load(&net->pool.bytes) > 0) {
+        net_pool_trim(&net->pool, loop->now_us, false);
+    }
+}
+
+void *net_loop_main(void *arg)
+{
+    struct net_loop *loop = arg;
+    struct net *net = loop->net;
+    net_current_loop = loop;
+    while (!try_finish(loop)) {
+        net_loop_pass(loop);
+    }
+    net_current_loop = NULL;
+    pthread_mutex_lock(&net->mu);
+    net->running--;
+    pthread_cond_broadcast(&net->cond);
+    pthread_mutex_unlock(&net->mu);
     return NULL;
 }

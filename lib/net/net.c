@@ -1,5 +1,4 @@
-/* node.c -- a node's loops: made, started with the first need, stopped; its listener and figures.
- */
+/* net.c -- creates, starts and stops the loops, and opens the listening socket. */
 #include <errno.h>
 #include <fcntl.h>
 #include <netdb.h>
@@ -12,142 +11,130 @@
 #include <time.h>
 #include <unistd.h>
 
-#include "http2_internal.h"
+#include "net_internal.h"
 
 enum {
     BACKLOG = 1024,
     START_UNDO_MS = 1000,
-    CUT_SHARE = 4 /* of a stop's deadline is left for those that are cut off */
+    ABORT_PART = 4 /* the last quarter of the deadline of net_stop is for aborting */
 };
 
-/* ---- life ------------------------------------------------------------------------------------ */
+/* ---- create ---------------------------------------------------------------------------------- */
 
-static int loop_init(struct h2 *h2, unsigned index)
+static bool loop_init(struct net *net, unsigned index)
 {
-    struct loop *loop = &h2->loops[index];
-    struct epoll_event event = {.events = EPOLLIN | EPOLLET, .data.ptr = &loop->wake};
-    loop->h2 = h2;
+    struct net_loop *loop = &net->loops[index];
+    struct epoll_event event = {.events = EPOLLIN | EPOLLET, .data.ptr = &loop->wake_fd};
+    loop->net = net;
     loop->index = index;
     loop->check_us = UINT64_MAX;
-    link_init(&loop->conns);
-    link_init(&loop->fresh);
-    link_init(&loop->idle);
-    link_init(&loop->dirty);
-    link_init(&loop->dead);
-    link_init(&loop->waiting);
-    link_init(&loop->incoming);
-    link_init(&loop->later);
-    link_init(&loop->handshakes);
-    loop->scratch = malloc(SCRATCH);
-    loop->epoll = epoll_create1(EPOLL_CLOEXEC);
-    loop->wake = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
-    return loop->scratch != NULL && loop->epoll >= 0 && loop->wake >= 0 &&
-                   epoll_ctl(loop->epoll, EPOLL_CTL_ADD, loop->wake, &event) == 0
-               ? 0
-               : -1;
+    loop->deferred_end = &loop->deferred;
+    loop->epoll_fd = epoll_create1(EPOLL_CLOEXEC);
+    loop->wake_fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC);
+    return loop->epoll_fd >= 0 && loop->wake_fd >= 0 &&
+           epoll_ctl(loop->epoll_fd, EPOLL_CTL_ADD, loop->wake_fd, &event) == 0;
 }
 
-/* Descriptors, and what loops that never ran have. */
-static void close_all(struct h2 *h2)
+/* Release what only a running loop needs. May be called twice. */
+static void close_all(struct net *net)
 {
-    for (unsigned i = 0; i < h2->conf->loops; i++) {
-        struct loop *loop = &h2->loops[i];
-        if (loop->epoll >= 0) {
-            (void)close(loop->epoll);
+    for (unsigned i = 0; i < net->conf.loops; i++) {
+        struct net_loop *loop = &net->loops[i];
+        if (loop->epoll_fd >= 0) {
+            (void)close(loop->epoll_fd);
         }
-        loop->epoll = -1;
-        h2_loop_fini(loop);
+        loop->epoll_fd = -1;
+        free(loop->spare_out);
+        loop->spare_out = NULL;
     }
-    if (h2->listener >= 0) {
-        (void)close(h2->listener);
+    if (net->listener >= 0) {
+        (void)close(net->listener);
     }
-    if (h2->spare >= 0) {
-        (void)close(h2->spare);
+    if (net->spare_fd >= 0) {
+        (void)close(net->spare_fd);
     }
-    h2->listener = h2->spare = -1;
+    net->listener = net->spare_fd = -1;
 }
 
-/* Who has a reference may be about to wake a loop that has ended: its eventfd stays until now. */
-void h2_unref(struct h2 *h2)
+/* The eventfds stay open until the last reference is dropped, because a thread with a reference may
+ * still wake a loop that has ended. */
+void net_unref(struct net *net)
 {
-    if (atomic_fetch_sub(&h2->refs, 1) == 1) {
-        for (unsigned i = 0; i < h2->conf->loops; i++) {
-            if (h2->loops[i].wake >= 0) {
-                (void)close(h2->loops[i].wake);
+    if (atomic_fetch_sub(&net->refs, 1) == 1) {
+        for (unsigned i = 0; i < net->conf.loops; i++) {
+            if (net->loops[i].wake_fd >= 0) {
+                (void)close(net->loops[i].wake_fd);
             }
         }
-        h2_pool_trim(&h2->pool, 0, true);
-        pthread_mutex_destroy(&h2->pool.mu);
-        pthread_mutex_destroy(&h2->mu);
-        pthread_cond_destroy(&h2->cond);
-        free(h2->loops);
-        free(h2);
+        net_pool_trim(&net->pool, 0, true);
+        pthread_mutex_destroy(&net->pool.mu);
+        pthread_mutex_destroy(&net->mu);
+        pthread_cond_destroy(&net->cond);
+        free(net->loops);
+        free(net);
     }
 }
 
-void h2_free(struct h2 *h2)
+void net_free(struct net *net)
 {
-    if (h2 != NULL) {
-        close_all(h2);
-        nghttp2_option_del(h2->option);
-        nghttp2_session_callbacks_del(h2->callbacks);
-        h2_unref(h2);
+    if (net != NULL) {
+        close_all(net);
+        net_unref(net);
     }
 }
 
-int h2_new(const struct sti_host *host, const struct h2_conf *conf, const struct h2_events *events,
-           void *ctx, struct h2 **out, struct sti_err *err)
+int net_new(const struct sti_host *host, const struct net_conf *conf,
+            const struct net_protocol *protocol, void *ctx, struct net **out, struct sti_err *err)
 {
-    struct h2 *h2 = calloc(1, sizeof *h2);
+    struct net *net = calloc(1, sizeof *net);
     *out = NULL;
-    if (h2 == NULL || (h2->loops = calloc(conf->loops, sizeof *h2->loops)) == NULL) {
-        free(h2);
+    if (net == NULL || (net->loops = calloc(conf->loops, sizeof *net->loops)) == NULL) {
+        free(net);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the network loops");
     }
-    *h2 = (struct h2){.host = host,
-                      .own_conf = *conf,
-                      .events = events,
-                      .ctx = ctx,
-                      .loops = h2->loops,
-                      .listener = -1,
-                      .spare = open("/dev/null", O_RDONLY | O_CLOEXEC)};
-    h2->conf = &h2->own_conf;
-    atomic_init(&h2->refs, 1);
-    atomic_init(&h2->next_connection, 1);
-    pthread_mutex_init(&h2->mu, NULL);
-    pthread_mutex_init(&h2->pool.mu, NULL);
-    pthread_cond_init(&h2->cond, NULL);
-    int rc = h2_session_setup(h2);
+    *net = (struct net){.host = host,
+                        .conf = *conf,
+                        .protocol = protocol,
+                        .ctx = ctx,
+                        .loops = net->loops,
+                        .listener = -1,
+                        .spare_fd = open("/dev/null", O_RDONLY | O_CLOEXEC)};
+    atomic_init(&net->refs, 1);
+    atomic_init(&net->next_id, 1);
+    pthread_mutex_init(&net->mu, NULL);
+    pthread_mutex_init(&net->pool.mu, NULL);
+    pthread_cond_init(&net->cond, NULL);
+    bool ok = true;
     for (unsigned i = 0; i < conf->loops; i++) {
-        rc = loop_init(h2, i) != 0 ? -1 : rc;
+        ok = loop_init(net, i) && ok;
     }
-    if (rc != 0) {
-        int reason = errno;
-        h2_free(h2);
+    if (!ok) {
+        int error = errno;
+        net_free(net);
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "cannot create the network loops: %s",
-                           strerror(reason));
+                           strerror(error));
     }
-    *out = h2;
+    *out = net;
     return STI_OK;
 }
 
-int h2_start(struct h2 *h2, struct sti_err *err)
+int net_start(struct net *net, struct sti_err *err)
 {
     int rc = 0;
-    pthread_mutex_lock(&h2->mu);
-    bool stopped = h2->stopped;
-    while (!stopped && !h2->started && rc == 0) {
-        struct loop *loop = &h2->loops[h2->threads];
+    pthread_mutex_lock(&net->mu);
+    bool stopped = net->stopped;
+    while (!stopped && !net->started && rc == 0) {
+        struct net_loop *loop = &net->loops[net->threads];
         char name[16];
-        (void)snprintf(name, sizeof name, "%.13s%u", h2->conf->thread_name, loop->index % 100);
-        rc = pthread_create(&loop->thread, NULL, h2_loop_main, loop);
+        (void)snprintf(name, sizeof name, "%.13s%u", net->conf.thread_name, loop->index % 100);
+        rc = pthread_create(&loop->thread, NULL, net_loop_main, loop);
         if (rc == 0) {
             (void)pthread_setname_np(loop->thread, name);
-            h2->running++;
-            h2->started = ++h2->threads == h2->conf->loops;
+            net->running++;
+            net->started = ++net->threads == net->conf.loops;
         }
     }
-    pthread_mutex_unlock(&h2->mu);
+    pthread_mutex_unlock(&net->mu);
     if (stopped) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the node is stopping");
     }
@@ -176,39 +163,40 @@ static int bind_to(const struct addrinfo *at, bool all)
         (void)setsockopt(fd, IPPROTO_IPV6, IPV6_V6ONLY, all ? &off : &on, sizeof on);
     }
     if (bind(fd, at->ai_addr, at->ai_addrlen) != 0 || listen(fd, BACKLOG) != 0) {
-        int reason = errno;
+        int error = errno;
         (void)close(fd);
-        errno = reason;
+        errno = error;
         return -1;
     }
     return fd;
 }
 
-static int refused(const struct h2 *h2, const char *host, int port, int reason, struct sti_err *err)
+static int listen_error(const struct net *net, const char *host, int port, int error,
+                        struct sti_err *err)
 {
     char option[80] = "";
     bool bare_ipv6 = strchr(host, ':') != NULL && host[0] != '[';
-    int code = reason == EADDRINUSE                   ? STI_E_IN_USE
-               : reason == EACCES                     ? STI_E_PERMISSION_DENIED
-               : reason == EMFILE || reason == ENFILE ? STI_E_RESOURCE_EXHAUSTED
-                                                      : STI_E_INVALID_ARGUMENT;
-    if (reason == EADDRINUSE || reason == EACCES) {
-        (void)snprintf(option, sizeof option, "; change plugins.%.40s.port", h2->host->instance);
+    int code = error == EADDRINUSE                  ? STI_E_IN_USE
+               : error == EACCES                    ? STI_E_PERMISSION_DENIED
+               : error == EMFILE || error == ENFILE ? STI_E_RESOURCE_EXHAUSTED
+                                                    : STI_E_INVALID_ARGUMENT;
+    if (error == EADDRINUSE || error == EACCES) {
+        (void)snprintf(option, sizeof option, "; change plugins.%.40s.port", net->host->instance);
     }
     return sti_err_set(err, code,
                        bare_ipv6 ? "cannot listen on [%.100s]:%d: %s%s"
                                  : "cannot listen on %.100s:%d: %s%s",
                        host[0] == '\0' ? "0.0.0.0" : host, port,
-                       reason == EADDRINUSE ? "another process uses the port, perhaps another node"
-                                            : strerror(reason),
+                       error == EADDRINUSE ? "another process uses the port, perhaps another node"
+                                           : strerror(error),
                        option);
 }
 
-int h2_listen(struct h2 *h2, const char *host, int *port, struct sti_err *err)
+int net_listen(struct net *net, const char *host, int *port, struct sti_err *err)
 {
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE | AI_NUMERICSERV};
     struct addrinfo *found = NULL;
-    union h2_address at = {0};
+    union net_sockaddr at = {0};
     socklen_t len = sizeof at;
     char text[16];
     bool all = is_wildcard(host);
@@ -219,45 +207,44 @@ int h2_listen(struct h2 *h2, const char *host, int *port, struct sti_err *err)
                            *port, gai_strerror(rc));
     }
     int fd = bind_to(found, all);
-    int reason = errno;
+    int error = errno;
     freeaddrinfo(found);
-    if (fd < 0 && all && reason != EADDRINUSE &&
-        getaddrinfo("0.0.0.0", text, &hints, &found) == 0) {
-        fd = bind_to(found, all); /* a machine without IPv6 */
-        reason = errno;
+    if (fd < 0 && all && error != EADDRINUSE && getaddrinfo("0.0.0.0", text, &hints, &found) == 0) {
+        fd = bind_to(found, all); /* the machine may lack IPv6 */
+        error = errno;
         freeaddrinfo(found);
     }
     if (fd < 0) {
-        return refused(h2, host, *port, reason, err);
+        return listen_error(net, host, *port, error, err);
     }
     if (getsockname(fd, &at.any, &len) == 0) {
-        *port = ntohs(at.v4.sin_port) /* at the same place in v6 */;
+        *port = ntohs(at.v4.sin_port);
     }
-    struct epoll_event event = {.events = EPOLLIN, .data.ptr = &h2->listener};
-    h2->listener = fd;
-    rc = epoll_ctl(h2->loops[0].epoll, EPOLL_CTL_ADD, fd, &event) != 0
-             ? refused(h2, host, *port, errno, err)
-             : h2_start(h2, err);
+    struct epoll_event event = {.events = EPOLLIN, .data.ptr = &net->listener};
+    net->listener = fd;
+    rc = epoll_ctl(net->loops[0].epoll_fd, EPOLL_CTL_ADD, fd, &event) != 0
+             ? listen_error(net, host, *port, errno, err)
+             : net_start(net, err);
     if (rc != STI_OK) {
-        (void)h2_stop(h2, START_UNDO_MS, NULL); /* some threads may have started */
+        (void)net_stop(net, START_UNDO_MS, NULL); /* some threads may have started */
     }
     return rc;
 }
 
 /* ---- stop ------------------------------------------------------------------------------------ */
 
-static void tell_loops(struct h2 *h2, int how)
+static void request_stop(struct net *net, int phase)
 {
-    for (unsigned i = 0; i < h2->threads; i++) {
-        if (atomic_load(&h2->loops[i].stop) < how) {
-            atomic_store(&h2->loops[i].stop, how);
+    for (unsigned i = 0; i < net->threads; i++) {
+        if (atomic_load(&net->loops[i].stop_requested) < phase) {
+            atomic_store(&net->loops[i].stop_requested, phase);
         }
-        h2_wake(&h2->loops[i]);
+        net_loop_wake(&net->loops[i]);
     }
 }
 
-/* @return true: all threads have ended */
-static bool wait_until(struct h2 *h2, const struct timespec *from, uint64_t ms)
+/* Wait for the threads to end, until `ms` after `from`. @return true if all have ended */
+static bool wait_for_threads(struct net *net, const struct timespec *from, uint64_t ms)
 {
     struct timespec until = *from;
     until.tv_sec += (time_t)(ms / 1000);
@@ -267,48 +254,44 @@ static bool wait_until(struct h2 *h2, const struct timespec *from, uint64_t ms)
         until.tv_sec++;
     }
     int rc = 0;
-    pthread_mutex_lock(&h2->mu);
-    while (h2->running > 0 && rc == 0) {
-        rc = pthread_cond_clockwait(&h2->cond, &h2->mu, CLOCK_MONOTONIC, &until);
+    pthread_mutex_lock(&net->mu);
+    while (net->running > 0 && rc == 0) {
+        rc = pthread_cond_clockwait(&net->cond, &net->mu, CLOCK_MONOTONIC, &until);
     }
-    bool done = h2->running == 0;
-    pthread_mutex_unlock(&h2->mu);
+    bool done = net->running == 0;
+    pthread_mutex_unlock(&net->mu);
     return done;
 }
 
-int h2_stop(struct h2 *h2, uint32_t deadline_ms, struct sti_err *err)
+int net_stop(struct net *net, uint32_t deadline_ms, struct sti_err *err)
 {
     struct timespec now;
     (void)clock_gettime(CLOCK_MONOTONIC, &now);
-    pthread_mutex_lock(&h2->mu);
-    h2->stopped = true;
-    pthread_mutex_unlock(&h2->mu);
-    tell_loops(h2, 1);
-    if (!wait_until(h2, &now, deadline_ms - deadline_ms / CUT_SHARE)) {
-        tell_loops(h2, 2);
-        if (!wait_until(h2, &now, deadline_ms)) {
-            return sti_err_set(err, STI_E_TIMED_OUT,
-                               "%llu calls and %llu connections did not end within %u ms",
-                               (unsigned long long)atomic_load(&h2->calls),
-                               (unsigned long long)atomic_load(&h2->connections), deadline_ms);
+    pthread_mutex_lock(&net->mu);
+    net->stopped = true;
+    pthread_mutex_unlock(&net->mu);
+    request_stop(net, STOP_DRAIN);
+    if (!wait_for_threads(net, &now, deadline_ms - deadline_ms / ABORT_PART)) {
+        request_stop(net, STOP_ABORT);
+        if (!wait_for_threads(net, &now, deadline_ms)) {
+            return sti_err_set(err, STI_E_TIMED_OUT, "%llu connections did not end within %u ms",
+                               (unsigned long long)atomic_load(&net->connections), deadline_ms);
         }
     }
-    for (; h2->threads > 0; h2->threads--) {
-        (void)pthread_join(h2->loops[h2->threads - 1].thread, NULL);
+    for (; net->threads > 0; net->threads--) {
+        (void)pthread_join(net->loops[net->threads - 1].thread, NULL);
     }
-    close_all(h2);
-    h2_pool_trim(&h2->pool, 0, true);
+    close_all(net);
+    net_pool_trim(&net->pool, 0, true);
     return STI_OK;
 }
 
-void h2_figures(const struct h2 *h2, struct h2_figures *out)
+void net_stats(const struct net *net, struct net_stats *out)
 {
-    *out = (struct h2_figures){.connections = atomic_load(&h2->connections),
-                               .calls = atomic_load(&h2->calls),
-                               .held_bytes = atomic_load(&h2->held),
-                               .refused_total = atomic_load(&h2->refused),
-                               .refused_address_total = atomic_load(&h2->refused_address),
-                               .evicted_total = atomic_load(&h2->evicted),
-                               .sent_away_total = atomic_load(&h2->sent_away),
-                               .stalled_total = atomic_load(&h2->stalled)};
+    *out = (struct net_stats){.connections = atomic_load(&net->connections),
+                              .held_bytes = atomic_load(&net->held_bytes),
+                              .refused_total = atomic_load(&net->refused),
+                              .refused_address_total = atomic_load(&net->refused_address),
+                              .evicted_total = atomic_load(&net->evicted),
+                              .stalled_total = atomic_load(&net->stalled)};
 }

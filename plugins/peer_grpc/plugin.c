@@ -39,17 +39,17 @@ static void conf_fill(struct h2_conf *out, const struct pgr_conf *conf)
 {
     uint64_t message = (uint64_t)conf->peer.message_bytes_max;
     *out = (struct h2_conf){
-        .thread_name = "peer",
-        .loops = (uint32_t)conf->poller_threads,
-        .connections_max = 2 * (uint32_t)conf->peer.connections_max + SPARE_CONNECTIONS,
+        .net.thread_name = "peer",
+        .net.loops = (uint32_t)conf->poller_threads,
+        .net.connections_max = 2 * (uint32_t)conf->peer.connections_max + SPARE_CONNECTIONS,
         .calls_per_connection_max = 1,
         .message_bytes_max =
             (message > PGR_GATHERED_BYTES ? message : PGR_GATHERED_BYTES) + PCO_MESSAGE_SLACK,
         .keepalive_ms = (uint32_t)conf->keepalive_ms,
         .keepalive_timeout_ms = (uint32_t)conf->keepalive_timeout_ms,
         .keepalive_min_interval_ms = 10,
-        .handshake_ms = (uint32_t)conf->peer.connect_timeout_ms,
-        .idle_ms = (uint32_t)conf->peer.connect_timeout_ms};
+        .net.handshake_ms = (uint32_t)conf->peer.connect_timeout_ms,
+        .net.idle_ms = (uint32_t)conf->peer.connect_timeout_ms};
 }
 
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
@@ -61,13 +61,13 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     }
     node->conf = conf;
     conf_fill(&node->h2_conf, conf);
-    int rc = tls_new(host, &node->conf->tls, TLS_PORT_PEER, &node->h2_conf.tls, err);
+    int rc = tls_new(host, &node->conf->tls, TLS_PORT_PEER, &node->h2_conf.net.tls, err);
     if (rc != STI_OK) {
         free(node);
         return rc;
     }
     pco_init(&node->core, host, &node->conf->peer, &pgr_ops, node);
-    node->core.authenticated = tls_required(node->h2_conf.tls);
+    node->core.authenticated = tls_required(node->h2_conf.net.tls);
     *self = node;
     return STI_OK;
 }
@@ -91,7 +91,7 @@ static int start(void *self, struct sti_err *err)
     address_format(advertised, sizeof advertised, advertised_host,
                    conf->advertised_port > 0 ? (int)conf->advertised_port : port);
     address_format(address, sizeof address, conf->host, port);
-    tls_start(node->h2_conf.tls);
+    tls_start(node->h2_conf.net.tls);
     pco_start(&node->core, advertised);
     host->announce(host->ctx, address);
     sti_log(host, STI_LOG_INFO, "listening", "ready to accept connections from other nodes",
@@ -102,13 +102,13 @@ static int start(void *self, struct sti_err *err)
 static int reload(void *self, const void *conf, struct sti_err *err)
 {
     struct pgr_node *node = self;
-    return tls_reload(node->h2_conf.tls, &((const struct pgr_conf *)conf)->tls, err);
+    return tls_reload(node->h2_conf.net.tls, &((const struct pgr_conf *)conf)->tls, err);
 }
 
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct pgr_node *node = self;
-    tls_stop(node->h2_conf.tls);
+    tls_stop(node->h2_conf.net.tls);
     int rc = pco_stop(&node->core, deadline_ms, err);
     return rc == STI_OK ? h2_stop(node->h2, deadline_ms, err) : rc;
 }
@@ -117,7 +117,7 @@ static void destroy(void *self)
 {
     struct pgr_node *node = self;
     h2_free(node->h2);
-    tls_free(node->h2_conf.tls);
+    tls_free(node->h2_conf.net.tls);
     pco_fini(&node->core);
     free(node);
 }

@@ -39,7 +39,7 @@ streamit_fuzzer(auth WORLD SOURCES ${auth_sources} LINK auth_acl_code streamit_p
   INCLUDE "${PROJECT_SOURCE_DIR}/plugins/auth_acl" "${PROJECT_SOURCE_DIR}")
 streamit_fuzzer(config LINK streamit_kernel)
 streamit_fuzzer(wire LINK grpc_services)
-streamit_fuzzer(http2 LINK lib_http2 PkgConfig::NGHTTP2 INCLUDE "${PROJECT_SOURCE_DIR}/lib/http2")
+streamit_fuzzer(http2 LINK lib_http2)
 target_link_options(fuzz_http2 PRIVATE -Wl,--wrap=connect)
 streamit_fuzzer(answer LINK client_code)
 target_link_options(fuzz_answer PRIVATE -Wl,--wrap=cl_ask_run -Wl,--wrap=cl_topic_get)

@@ -11,7 +11,8 @@
 #include <unistd.h>
 
 #include "fuzz.h"
-#include "http2_internal.h"
+#include "lib/http2/http2_internal.h"
+#include "lib/net/net_internal.h"
 
 enum { PENDING_MAX = 1 << 18, PASSES_MAX = 64, FILE_BYTES = 200000 };
 
@@ -212,8 +213,8 @@ static void run(struct h2 *h2, bool reads)
         ssize_t n =
             at < pending_len ? send(theirs, pending + at, pending_len - at, MSG_NOSIGNAL) : 0;
         at = n > 0 ? at + (size_t)n : n < 0 && errno != EAGAIN ? pending_len : at;
-        atomic_store(&h2->loops[0].wanted, WANT_LOOK); /* it does not sleep */
-        h2_loop_pass(&h2->loops[0]);
+        atomic_store(&h2->net->loops[0].signals, SIGNAL_BUDGET); /* it does not sleep */
+        net_loop_pass(&h2->net->loops[0]);
         while (reads && recv(theirs, rest, sizeof rest, 0) > 0) {
         }
         if (at == pending_len && i > 2) {
@@ -288,7 +289,6 @@ static void steps(struct h2 *h2, bool dialed, const uint8_t *data, size_t len)
 static struct h2_call *connect_to(struct h2 *h2, bool dialed)
 {
     struct h2_call *call = NULL;
-    struct loop *loop = &h2->loops[0];
     if (dialed) {
         struct sti_slice slices[2] = {sti_slice_borrow("hello", 5), {.owner = &owner, .len = 1000}};
         struct user *user = calloc(1, sizeof *user);
@@ -308,41 +308,40 @@ static struct h2_call *connect_to(struct h2 *h2, bool dialed)
         FUZZ_EXPECT(h2_call_send(call, slices, 2) == STI_OK);
         h2_call_read(call);
     } else {
-        struct conn *conn = h2_conn_new(loop, dup(ours));
+        struct net_conn *conn = net_conn_new(h2->net, dup(ours));
         FUZZ_EXPECT(conn != NULL);
-        conn->ask.run = h2_accepted;
-        FUZZ_EXPECT(h2_ask(loop, &conn->ask));
+        conn->task.run = net_accept_admit;
+        FUZZ_EXPECT(net_post(conn, &conn->task));
     }
     return call;
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 {
-    const struct h2_conf conf = {.thread_name = "fuzz",
-                                 .loops = 1,
-                                 .connections_max = 1,
-                                 .connections_per_address_max = 1,
+    const struct h2_conf conf = {.net.thread_name = "fuzz",
+                                 .net.loops = 1,
+                                 .net.connections_max = 1,
+                                 .net.connections_per_address_max = 1,
                                  .calls_per_connection_max = 20,
                                  .message_bytes_max = 2500000,
-                                 .memory_bytes_max = 3900000,
-                                 .connection_bytes_max = 3800000,
+                                 .net.memory_bytes_max = 3900000,
+                                 .net.connection_bytes_max = 3800000,
                                  .keepalive_ms = 4000,
                                  .keepalive_timeout_ms = 2000,
                                  .keepalive_min_interval_ms = 100,
-                                 .idle_ms = 3000,
-                                 .stall_ms = 2000};
+                                 .net.idle_ms = 3000,
+                                 .net.stall_ms = 2000};
     uint8_t how = fuzz_byte(&data, &len);
     int pair[2];
     struct h2 *h2;
-    struct link *at;
     now_us = 1000000;
     begun = closed = owners = 0;
     FUZZ_EXPECT(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0, pair) == 0);
     ours = pair[0];
     theirs = pair[1];
     FUZZ_EXPECT(h2_new(&host, &conf, &events, &now_us, &h2, NULL) == STI_OK);
-    h2->started = true; /* without threads */
-    h2_here = &h2->loops[0];
+    h2->net->started = true; /* without threads */
+    net_current_loop = &h2->net->loops[0];
     struct h2_call *call = connect_to(h2, how % 2 != 0);
     run(h2, true);
     (void)close(ours);
@@ -354,8 +353,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
                   (const uint8_t[]){0, 4, 0, how, 0, 0, 0, 5, 0, 1 + how / 16, 0, 0}, 12);
     }
     steps(h2, how % 2 != 0, data, len);
-    while ((at = link_first(&h2->loops[0].conns)) != NULL) {
-        h2_conn_close(STI_CONTAINER_OF(at, struct conn, link));
+    LIST_FOR_EACH_SAFE (conn, &h2->net->loops[0].conns, struct net_conn, loop_node) {
+        net_conn_close_now(conn, NULL);
     }
     if (call != NULL) {
         h2_call_unref(call);
@@ -364,12 +363,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     theirs = -1;
     run(h2, false);
     FUZZ_EXPECT(begun == closed && owners == 0);
-    FUZZ_EXPECT(atomic_load(&h2->held) == 0 && atomic_load(&h2->granted) == 0 &&
-                atomic_load(&h2->waiting) == 0 && atomic_load(&h2->calls) == 0 &&
-                atomic_load(&h2->connections) == 0 && atomic_load(&h2->refs) == 1);
-    h2_loop_fini(&h2->loops[0]);
+    FUZZ_EXPECT(atomic_load(&h2->net->held_bytes) == 0 &&
+                atomic_load(&h2->net->funded_buffers) == 0 && atomic_load(&h2->net->waiters) == 0 &&
+                atomic_load(&h2->calls) == 0 && atomic_load(&h2->net->connections) == 0 &&
+                atomic_load(&h2->net->refs) == 1);
     FUZZ_EXPECT(h2_stop(h2, 0, NULL) == STI_OK);
     h2_free(h2);
-    h2_here = NULL;
+    net_current_loop = NULL;
     return 0;
 }

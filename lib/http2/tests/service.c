@@ -161,8 +161,8 @@ static const struct h2_events events = {
 
 void service_defaults(struct h2_conf *conf)
 {
-    *conf = (struct h2_conf){.thread_name = "http2",
-                             .loops = 1,
+    *conf = (struct h2_conf){.net.thread_name = "http2",
+                             .net.loops = 1,
                              .calls_per_connection_max = 1000,
                              .message_bytes_max = 32 << 20,
                              .keepalive_ms = 60000,

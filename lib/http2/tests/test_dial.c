@@ -87,7 +87,7 @@ static int setup(void **state)
     struct sti_err err;
     assert_non_null(f);
     service_defaults(&f->conf);
-    f->conf.loops = 2;
+    f->conf.net.loops = 2;
     service_start(&f->s, &f->conf);
     assert_int_equal(
         h2_new(test_host_for(f->s.th, "dialer"), &f->conf, &events, NULL, &f->dialer, &err),
@@ -292,8 +292,8 @@ static void test_take(void **state)
     struct client client;
     struct sti_err err;
     h2_free(f->dialer);
-    f->conf.memory_bytes_max = 8 << 20;
-    f->conf.connection_bytes_max = 1 << 20;
+    f->conf.net.memory_bytes_max = 8 << 20;
+    f->conf.net.connection_bytes_max = 1 << 20;
     assert_int_equal(
         h2_new(test_host_for(f->s.th, "dialer"), &f->conf, &events, NULL, &f->dialer, &err),
         STI_OK);

@@ -37,7 +37,7 @@ static void check_all_sizes(const char *path, uint32_t loops)
     struct h2_conf conf;
     struct core_call call;
     service_defaults(&conf);
-    conf.loops = loops;
+    conf.net.loops = loops;
     service_start(&s, &conf);
     grpc_channel *channel = core_channel(s.port);
     for (size_t i = 0; i < sizeof sizes / sizeof *sizes; i++) {
@@ -219,10 +219,10 @@ static void test_memory_is_waited_for(void **state)
     uint8_t *data = pattern(LONG_BYTES);
     (void)state;
     service_defaults(&conf);
-    conf.loops = 2;
-    conf.memory_bytes_max = 40 << 20;
-    conf.connection_bytes_max = 20 << 20;
-    conf.stall_ms = 10000;
+    conf.net.loops = 2;
+    conf.net.memory_bytes_max = 40 << 20;
+    conf.net.connection_bytes_max = 20 << 20;
+    conf.net.stall_ms = 10000;
     service_start(&s, &conf);
     grpc_channel *channels[2] = {core_channel(s.port), core_channel(s.port)};
     for (int i = 0; i < SENDERS; i++) {
@@ -234,7 +234,7 @@ static void test_memory_is_waited_for(void **state)
         assert_int_equal(senders[i].failed, 0);
     }
     h2_figures(s.h2, &figures);
-    assert_int_equal(figures.stalled_total, 0);
+    assert_int_equal(figures.net.stalled_total, 0);
     grpc_channel_destroy(channels[0]);
     grpc_channel_destroy(channels[1]);
     check_end(&s);

@@ -296,7 +296,7 @@ static void test_connections_max(void **state)
     int fds[8];
     (void)state;
     service_defaults(&conf);
-    conf.connections_max = 4;
+    conf.net.connections_max = 4;
     service_start(&s, &conf);
     for (int i = 0; i < 8; i++) { /* idle ones make room */
         fds[i] = raw_open(s.port);
@@ -308,14 +308,14 @@ static void test_connections_max(void **state)
         assert_true(raw_call(fds[i + 4], 1, "/t/hang", false));
     }
     assert_true(reaches(&s.begun, 4));
-    assert_int_equal(figures(&s).evicted_total, 4);
+    assert_int_equal(figures(&s).net.evicted_total, 4);
     int fd = raw_open(s.port); /* all others have calls: it is told so */
     assert_true(raw_call(fd, 1, "/t/echo", false));
     assert_true(raw_until(fd, &frame, RAW_HEADERS, 1, WAIT_MS));
     assert_int_equal(frame.flags & RAW_END_STREAM, RAW_END_STREAM);
     assert_true(raw_closed(fd, WAIT_MS));
     (void)close(fd);
-    assert_int_equal(figures(&s).refused_total, 1);
+    assert_int_equal(figures(&s).net.refused_total, 1);
     for (int i = 4; i < 8; i++) {
         (void)close(fds[i]);
     }
@@ -331,8 +331,8 @@ static void test_connections_of_loops(void **state)
     struct raw_frame frame;
     (void)state;
     service_defaults(&conf);
-    conf.connections_max = 2;
-    conf.loops = 2;
+    conf.net.connections_max = 2;
+    conf.net.loops = 2;
     service_start(&s, &conf);
     int idle = raw_open(s.port), busy = raw_open(s.port);
     assert_true(raw_until(idle, &frame, RAW_SETTINGS, 0, WAIT_MS));
@@ -362,7 +362,7 @@ static void test_crowd_of_one_address(void **state)
     int fds[4];
     (void)state;
     service_defaults(&conf);
-    conf.connections_max = 4;
+    conf.net.connections_max = 4;
     service_start(&s, &conf);
     for (int i = 0; i < 4; i++) {
         fds[i] = raw_connect_from("127.0.0.9", s.port);
@@ -373,7 +373,7 @@ static void test_crowd_of_one_address(void **state)
     }
     assert_true(served(s.port));
     assert_true(raw_closed(fds[0], WAIT_MS));
-    assert_int_equal(figures(&s).evicted_total, 1);
+    assert_int_equal(figures(&s).net.evicted_total, 1);
     for (int i = 0; i < 4; i++) {
         (void)close(fds[i]);
     }
@@ -387,14 +387,14 @@ static void test_connections_of_one_address(void **state)
     int fds[3];
     (void)state;
     service_defaults(&conf);
-    conf.connections_per_address_max = 2;
+    conf.net.connections_per_address_max = 2;
     service_start(&s, &conf);
     for (int i = 0; i < 3; i++) {
         fds[i] = raw_open(s.port);
         struct raw_frame frame;
         assert_true(raw_until(fds[i], &frame, RAW_SETTINGS, 0, WAIT_MS));
     }
-    assert_int_equal(figures(&s).refused_address_total, 1);
+    assert_int_equal(figures(&s).net.refused_address_total, 1);
     assert_false(served(s.port));
     for (int i = 0; i < 3; i++) {
         (void)close(fds[i]);
@@ -449,7 +449,7 @@ static void test_descriptors(void **state)
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &before), 0);
     assert_true(WIFEXITED(status));
     assert_int_equal(WEXITSTATUS(status), 40);
-    assert_true(figures(&s).evicted_total >= 200);
+    assert_true(figures(&s).net.evicted_total >= 200);
     (void)close(pipe_fds[0]);
     (void)close(pipe_fds[1]);
     end(&s);
@@ -464,7 +464,7 @@ static void test_stalled(void **state)
     struct raw_frame frame;
     (void)state;
     service_defaults(&conf);
-    conf.stall_ms = 300;
+    conf.net.stall_ms = 300;
     service_start(&s, &conf);
     int silent = raw_connect(s.port); /* never says anything */
     int fd = raw_open(s.port);
@@ -477,7 +477,7 @@ static void test_stalled(void **state)
     assert_true(raw_closed(silent, WAIT_MS));
     pause_ms(600);
     assert_int_equal(atomic_load(&s.closed), 1);
-    assert_int_equal(figures(&s).stalled_total, 2);
+    assert_int_equal(figures(&s).net.stalled_total, 2);
     (void)close(silent);
     (void)close(fd);
     end(&s);
@@ -491,7 +491,7 @@ static void test_unread(void **state)
     struct raw_frame frame;
     (void)state;
     service_defaults(&conf);
-    conf.stall_ms = 500;
+    conf.net.stall_ms = 500;
     service_start(&s, &conf);
     int fd = raw_open(s.port);
     assert_true(raw_call(fd, 1, "/t/flood", false));
@@ -506,7 +506,7 @@ static void test_unread(void **state)
     assert_true(raw_message(full, 1, "x", 1, 1, false));
     assert_true(reaches(&s.closed, 2));
     assert_true(reaches(&s.owners, 0));
-    assert_int_equal(figures(&s).stalled_total, 2);
+    assert_int_equal(figures(&s).net.stalled_total, 2);
     (void)close(full);
     (void)close(fd);
     end(&s);
@@ -520,7 +520,7 @@ static void test_unread_later(void **state)
     struct raw_frame frame;
     (void)state;
     service_defaults(&conf);
-    conf.stall_ms = 300;
+    conf.net.stall_ms = 300;
     service_start(&s, &conf);
     int fd = raw_open(s.port);
     assert_true(raw_call(fd, 1, "/t/flood", false) && raw_message(fd, 1, "x", 1, 1, false));
@@ -543,7 +543,7 @@ static void test_idle(void **state)
     struct raw_frame frame;
     (void)state;
     service_defaults(&conf);
-    conf.idle_ms = 200;
+    conf.net.idle_ms = 200;
     service_start(&s, &conf);
     int fd = raw_open(s.port);
     assert_true(raw_call(fd, 1, "/t/echo", false) && raw_message(fd, 1, "x", 1, 1, true));
@@ -636,16 +636,16 @@ static void test_unfinished_messages(void **state)
     (void)state;
     assert_non_null(data);
     service_defaults(&conf);
-    conf.connection_bytes_max = 10 << 20;
+    conf.net.connection_bytes_max = 10 << 20;
     service_start(&s, &conf);
     int fd = raw_open(s.port);
     for (uint32_t i = 0; i < 50; i++) {
         assert_true(raw_call(fd, 2 * i + 1, "/t/echo", false));
         assert_true(raw_message(fd, 2 * i + 1, data, 1000000, 20000000, false));
-        most = figures(&s).held_bytes > most ? figures(&s).held_bytes : most;
+        most = figures(&s).net.held_bytes > most ? figures(&s).net.held_bytes : most;
     }
     pause_ms(1100);
-    most = figures(&s).held_bytes > most ? figures(&s).held_bytes : most;
+    most = figures(&s).net.held_bytes > most ? figures(&s).net.held_bytes : most;
     assert_true(most > 0 && most <= (10 << 20) + 20000000 + 1000);
     assert_true(served(s.port));
     assert_true(raw_call(fd, 1001, "/t/echo", false)); /* one that stands still gives way */
@@ -687,7 +687,7 @@ static void check_full_of(const char *path, bool drips, size_t claimed)
     int fds[4];
     assert_non_null(data);
     service_defaults(&conf);
-    conf.memory_bytes_max = 10 << 20;
+    conf.net.memory_bytes_max = 10 << 20;
     service_start(&s, &conf);
     for (uint32_t i = 0; i < 4; i++) {
         fds[i] = raw_open(s.port);

@@ -167,13 +167,13 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
     (void)visitor;
     (void)arg;
     h2_figures(l->h2, &f);
-    const uint64_t now[REFUSALS] = {[TOO_MANY] = f.refused_total,
-                                    [TOO_MANY_OF_ADDRESS] = f.refused_address_total,
-                                    [EVICTED] = f.evicted_total,
+    const uint64_t now[REFUSALS] = {[TOO_MANY] = f.net.refused_total,
+                                    [TOO_MANY_OF_ADDRESS] = f.net.refused_address_total,
+                                    [EVICTED] = f.net.evicted_total,
                                     [SENT_AWAY] = f.sent_away_total,
-                                    [STALLED] = f.stalled_total};
-    sti_metric_set(l->connections, f.connections);
-    sti_metric_set(l->held_bytes, f.held_bytes);
+                                    [STALLED] = f.net.stalled_total};
+    sti_metric_set(l->connections, f.net.connections);
+    sti_metric_set(l->held_bytes, f.net.held_bytes);
     for (int i = 0; i < REFUSALS; i++) {
         sti_metric_add(l->closed[i], now[i] - l->told[i]);
         l->told[i] = now[i];
@@ -228,21 +228,21 @@ static uint32_t narrow(int64_t value)
 static void conf_fill(struct h2_conf *out, const struct conf *conf)
 {
     const struct gsv_conf *gsv = &conf->gsv;
-    *out = (struct h2_conf){.thread_name = "grpc",
-                            .loops = narrow(gsv->poller_threads),
-                            .connections_per_address_max = narrow(gsv->connections_per_address_max),
-                            .calls_per_connection_max = narrow(gsv->max_concurrent_streams),
-                            .message_bytes_max =
-                                (uint64_t)gsv->max_message_bytes + GSV_MESSAGE_SLACK_BYTES,
-                            .message_beyond_bytes = REFUSED_BYTES,
-                            .memory_bytes_max = (uint64_t)gsv->memory_bytes_max,
-                            .connection_bytes_max = (uint64_t)gsv->memory_bytes_max / SHARES,
-                            .keepalive_ms = narrow(gsv->keepalive_ms),
-                            .keepalive_timeout_ms = narrow(gsv->keepalive_timeout_ms),
-                            .keepalive_min_interval_ms = narrow(gsv->keepalive_min_interval_ms),
-                            .idle_ms = narrow(gsv->connection_idle_ms),
-                            .stall_ms = narrow(conf->stall_timeout_ms),
-                            .handshake_ms = narrow(conf->stall_timeout_ms)};
+    *out = (struct h2_conf){
+        .net.thread_name = "grpc",
+        .net.loops = narrow(gsv->poller_threads),
+        .net.connections_per_address_max = narrow(gsv->connections_per_address_max),
+        .calls_per_connection_max = narrow(gsv->max_concurrent_streams),
+        .message_bytes_max = (uint64_t)gsv->max_message_bytes + GSV_MESSAGE_SLACK_BYTES,
+        .message_beyond_bytes = REFUSED_BYTES,
+        .net.memory_bytes_max = (uint64_t)gsv->memory_bytes_max,
+        .net.connection_bytes_max = (uint64_t)gsv->memory_bytes_max / SHARES,
+        .keepalive_ms = narrow(gsv->keepalive_ms),
+        .keepalive_timeout_ms = narrow(gsv->keepalive_timeout_ms),
+        .keepalive_min_interval_ms = narrow(gsv->keepalive_min_interval_ms),
+        .net.idle_ms = narrow(gsv->connection_idle_ms),
+        .net.stall_ms = narrow(conf->stall_timeout_ms),
+        .net.handshake_ms = narrow(conf->stall_timeout_ms)};
 }
 
 static void destroy(void *self)
@@ -251,7 +251,7 @@ static void destroy(void *self)
     if (l->h2 != NULL) {
         h2_free(l->h2);
     }
-    tls_free(l->h2_conf.tls);
+    tls_free(l->h2_conf.net.tls);
     gsv_free(l->gsv);
     free(l);
 }
@@ -266,10 +266,10 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     l->host = host;
     l->conf = conf;
     conf_fill(&l->h2_conf, l->conf);
-    int rc = tls_new(host, &l->conf->gsv.tls, TLS_PORT_GRPC, &l->h2_conf.tls, err);
+    int rc = tls_new(host, &l->conf->gsv.tls, TLS_PORT_GRPC, &l->h2_conf.net.tls, err);
     rc = rc == STI_OK ? gsv_new(host, &l->conf->gsv, &wire, &l->gsv, err) : rc;
     if (rc != STI_OK) {
-        tls_free(l->h2_conf.tls);
+        tls_free(l->h2_conf.net.tls);
         free(l);
         return rc;
     }
@@ -280,13 +280,13 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
 static int reload(void *self, const void *conf, struct sti_err *err)
 {
     struct listener *l = self;
-    return tls_reload(l->h2_conf.tls, &((const struct conf *)conf)->gsv.tls, err);
+    return tls_reload(l->h2_conf.net.tls, &((const struct conf *)conf)->gsv.tls, err);
 }
 
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct listener *l = self;
-    tls_stop(l->h2_conf.tls);
+    tls_stop(l->h2_conf.net.tls);
     gsv_end(l->gsv);
     int rc = h2_stop(l->h2, deadline_ms, err);
     if (rc == STI_OK) {
@@ -305,7 +305,7 @@ static int start(void *self, struct sti_err *err)
     int port = (int)l->conf->gsv.port;
     int rc = gsv_start(l->gsv, err);
     if (rc == STI_OK) {
-        l->h2_conf.connections_max = gsv_connections_max(l->gsv);
+        l->h2_conf.net.connections_max = gsv_connections_max(l->gsv);
         rc = h2_new(l->host, &l->h2_conf, &events, l, &l->h2, err);
     }
     if (rc == STI_OK) {
@@ -313,7 +313,7 @@ static int start(void *self, struct sti_err *err)
     }
     if (rc == STI_OK) {
         metrics_init(l);
-        tls_start(l->h2_conf.tls);
+        tls_start(l->h2_conf.net.tls);
         l->listening = true;
         gsv_listening(l->gsv, port);
     }

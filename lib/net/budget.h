@@ -1,0 +1,93 @@
+/* budget.h -- limits the memory that connections hold, and provides buffers for their requests.
+ *
+ * Bytes are charged to a connection and to its struct net, against connection_bytes_max and
+ * memory_bytes_max. A request is charged from the moment when its length is known until the last
+ * reference to its buffer is released, which can happen on any thread.
+ *
+ * To receive a request: create its buffer with net_buffer_new, and call net_buffer_fund. If that
+ * returns false, stop reading until the waiter is resumed. Then read into buffer->data, and pass
+ * net_buffer_slice to whatever handles the request.
+ */
+#ifndef STREAMIT_LIB_NET_BUDGET_H
+#define STREAMIT_LIB_NET_BUDGET_H
+
+#include "net.h"
+#include "streamit/engine.h"
+#include "streamit/slice.h"
+
+/* The two limits, as bits. */
+enum net_limit { NET_LIMIT_CONN = 1, NET_LIMIT_TOTAL = 2 };
+
+/* The bytes of one request. */
+struct net_buffer {
+    struct sti_shared shared; /* private */
+    uint32_t size_class;      /* private */
+    struct net_conn *conn;    /* the connection that is charged; holds a reference */
+    uint64_t charged_bytes;   /* returned to the budget when the buffer is freed */
+    bool funded;              /* `len` bytes and the size of this struct are charged */
+    struct net_buffer *next;  /* for a queue of the protocol */
+    size_t len;
+    uint8_t *data;
+};
+
+/* A place in the queue of buffers that wait for the budget. It starts as all zero. */
+struct net_waiter {
+    struct list_node node; /* private, as are the other fields */
+    struct net_buffer *buffer;
+    void (*resume)(struct net_waiter *waiter);
+};
+
+/* Charge bytes to the budget, for example for a decoded request or a response.
+ * @param ignore  the limits (enum net_limit) that may be exceeded
+ * @return 0 on success; otherwise the limits that would be exceeded, and nothing is charged
+ * @thread any */
+unsigned net_budget_take(struct net_conn *conn, uint64_t bytes, unsigned ignore);
+
+/* Return bytes that net_budget_take has charged, and wake the loops if a buffer waits.
+ * @thread any */
+void net_budget_give(struct net_conn *conn, uint64_t bytes);
+
+/* The bytes that are now charged against one limit. @thread any */
+uint64_t net_budget_used(const struct net_conn *conn, enum net_limit limit);
+
+/* Have `reclaim` called on every loop but that of `conn`. Several requests may become one call,
+ * which is urgent if any of them was. */
+void net_budget_reclaim(struct net_conn *conn, bool urgent);
+
+/* Allocate a buffer. A large buffer is only mapped, and takes no memory until it is written. The
+ * caller must first check `len` against the protocol's limit.
+ * @param charged_bytes  0, or bytes that the caller has charged in advance; the buffer takes them
+ * over
+ * @return NULL if memory has run out; the bytes then stay with the caller */
+struct net_buffer *net_buffer_new(struct net_conn *conn, size_t len, uint64_t charged_bytes);
+
+/* Charge what is missing to the full size of a buffer. If the budget is exhausted, or other buffers
+ * of the loop are waiting, queue the waiter instead. A limit does not apply while no other buffer
+ * is funded under it, so a request of any size makes progress.
+ * @param resume  called on the loop when the waiting buffer has been funded; it must not cancel
+ * another waiter
+ * @return true if the buffer is funded now; false if it waits */
+bool net_buffer_fund(struct net_buffer *buffer, struct net_waiter *waiter,
+                     void (*resume)(struct net_waiter *waiter));
+
+/* Free a buffer that was not turned into a slice. Cancel its waiter first. @thread any */
+void net_buffer_free(struct net_buffer *buffer);
+
+/* Turn a buffer into a slice. The last sti_slice_release frees the buffer, on any thread. */
+static inline struct sti_slice net_buffer_slice(struct net_buffer *buffer)
+{
+    struct sti_slice slice = sti_slice_borrow(buffer->data, buffer->len);
+    slice.owner = &buffer->shared.owner;
+    return slice;
+}
+
+/* Remove a waiter from the queue. Has no effect if it is not queued. */
+void net_waiter_cancel(struct net_waiter *waiter);
+
+/* True from a failed net_buffer_fund until the waiter is resumed or cancelled. */
+static inline bool net_waiter_is_queued(const struct net_waiter *waiter)
+{
+    return list_is_linked(&waiter->node);
+}
+
+#endif /* STREAMIT_LIB_NET_BUDGET_H */

@@ -1,0 +1,185 @@
+/* net_internal.h -- the structs and functions that the files of lib/net share.
+ *
+ * A function runs on the thread of its loop, unless it is tagged `@thread any`.
+ */
+#ifndef STREAMIT_LIB_NET_NET_INTERNAL_H
+#define STREAMIT_LIB_NET_NET_INTERNAL_H
+
+#include <netinet/in.h>
+#include <pthread.h>
+#include <sys/param.h>
+
+#include "budget.h"
+#include "lib/tls/tls.h"
+#include "net.h"
+#include "output.h"
+
+enum { POOL_CLASSES = 64, ADDRESS_BUCKETS = 256 };
+
+union net_sockaddr {
+    struct sockaddr any;
+    struct sockaddr_in v4;
+    struct sockaddr_in6 v6; /* has its port at the same position as v4 */
+};
+
+/* Large buffers that are kept for reuse, by size class. */
+struct net_pool {
+    pthread_mutex_t mu; /* guards `classes` */
+    struct net_pool_class {
+        struct net_buffer *first;
+        uint32_t count, count_min; /* count_min: the lowest count since the last trim */
+    } classes[POOL_CLASSES];
+    atomic_uint_fast64_t bytes, trimmed_us;
+};
+
+struct net {
+    const struct sti_host *host;
+    struct net_conf conf;
+    const struct net_protocol *protocol;
+    void *ctx;
+    struct net_pool pool;
+    struct net_loop *loops;
+    int listener;     /* -1: none. The first loop accepts */
+    int spare_fd;     /* closed when accept needs a descriptor and the process has none left */
+    atomic_uint refs; /* one for the user, and one for each connection */
+    atomic_uint next_loop;
+    atomic_uint_fast64_t next_id;
+    atomic_uint_fast64_t held_bytes, funded_buffers, waiters;
+    atomic_uint_fast64_t connections, refused, refused_address, evicted, stalled;
+    pthread_mutex_t mu;  /* guards the fields below */
+    pthread_cond_t cond; /* signalled when `running` falls */
+    bool started, stopped;
+    unsigned threads, running; /* threads that were started; those that have not ended */
+    struct net_address *addresses[ADDRESS_BUCKETS];
+};
+
+/* What another thread can request of a loop's next pass, as bits. */
+enum net_signal {
+    SIGNAL_EVICT = 1,   /* close an idle connection */
+    SIGNAL_RECLAIM = 2, /* call `reclaim` */
+    SIGNAL_URGENT = 4,  /* the argument of `reclaim` */
+    SIGNAL_BUDGET = 8   /* memory was released: try to fund the waiting buffers */
+};
+
+enum net_stop { STOP_NONE, STOP_DRAIN, STOP_ABORT };
+
+struct net_loop {
+    struct net *net;
+    unsigned index;
+    pthread_t thread;
+    int epoll_fd, wake_fd;
+    _Atomic(struct net_task *) posted; /* newest first */
+    atomic_bool sleeping;
+    atomic_uint signals;       /* enum net_signal */
+    atomic_int stop_requested; /* enum net_stop */
+    /* Only the loop's thread uses the fields below. */
+    int stop_phase;     /* the last value of stop_requested that the loop has acted on */
+    bool accept_paused; /* epoll ignores the listener until the next check */
+    unsigned lookups;   /* name lookups on the executor */
+    uint64_t now_us;
+    uint64_t check_us; /* the earliest time at which a timeout can expire */
+    struct net_task *deferred, **deferred_end;
+    struct net_output *spare_out;
+    struct list conns;
+    struct list unused, idle; /* connections that never had a request; that have none now */
+    struct list flushes;      /* connections that may have something to send */
+    struct list handshakes;   /* connections whose TLS handshake can continue */
+    struct list closed;       /* connections that an event of this pass may still point to */
+    struct list waiters;      /* struct net_waiter, in order of arrival */
+};
+
+/* ---- net.c ----------------------------------------------------------------------------------- */
+
+/* Start the threads, unless they run already.
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_UNAVAILABLE (after net_stop)
+ * @thread any */
+int net_start(struct net *net, struct sti_err *err);
+/* Drop a reference; the last one frees the memory. @thread any */
+void net_unref(struct net *net);
+
+/* ---- loop.c ---------------------------------------------------------------------------------- */
+
+/* The loop that the calling thread runs, or NULL. */
+extern _Thread_local struct net_loop *net_current_loop;
+
+/* The function of a loop's thread. */
+void *net_loop_main(void *arg);
+/* Wait for events and handle them once. The fuzzer calls this instead of starting a thread. */
+void net_loop_pass(struct net_loop *loop);
+/* Interrupt the loop's epoll_wait. Makes no system call if the loop is awake. @thread any */
+void net_loop_wake(struct net_loop *loop);
+/* Send signals to all loops but `except`, which may be NULL. @thread any */
+void net_signal(struct net *net, const struct net_loop *except, unsigned signals);
+
+/* ---- connection.c ---------------------------------------------------------------------------- */
+
+/* Allocate a connection for the next loop in turn. @return NULL if memory has run out
+ * @thread any */
+struct net_conn *net_conn_new(struct net *net, int fd);
+/* Call epoll_ctl for the socket. @return false on failure; conn->error is set */
+bool net_conn_watch(struct net_conn *conn, int op, uint32_t events);
+/* Hand an established connection to the protocol, or close it if that fails. */
+void net_conn_open(struct net_conn *conn);
+/* Handle epoll events of an open connection. */
+void net_conn_event(struct net_conn *conn, uint32_t events);
+/* Flush the connection, and then close it or update its epoll events. */
+void net_conn_flush(struct net_conn *conn);
+/* Check all timeouts of the connection. @return the time of the next check */
+uint64_t net_conn_check(struct net_conn *conn);
+/* Call `abort`, flush the connection and close it. */
+void net_conn_abort(struct net_conn *conn, enum net_abort reason);
+/* Close the connection before returning. Never call this from a callback of the protocol.
+ * @param error  for conn->error, or NULL */
+void net_conn_close_now(struct net_conn *conn, const char *error);
+
+/* ---- accept.c -------------------------------------------------------------------------------- */
+
+/* Accept the connections that are waiting, up to a limit. */
+void net_accept(struct net_loop *loop);
+/* The task that adds an accepted connection to its loop. */
+void net_accept_admit(struct net_task *task);
+/* Stop or continue watching the listener. */
+void net_accept_pause(struct net_loop *loop, bool paused);
+/* Close the connection that has been idle for the longest time. @return false if none is idle */
+bool net_evict_idle(struct net_loop *loop);
+/* Remove the connection from the count of its address. */
+void net_address_leave(struct net_conn *conn);
+
+/* ---- handshake.c ----------------------------------------------------------------------------- */
+
+/* Start TLS on a connected socket, or close the connection if that fails. */
+void net_handshake_begin(struct net_conn *conn);
+/* Handle an epoll event of a connection in its handshake. */
+void net_handshake_event(struct net_conn *conn);
+/* Run a few steps of the queued handshakes. */
+void net_handshakes_run(struct net_loop *loop);
+/* Close an accepted connection after handshake_ms. @return the time of the next check */
+uint64_t net_handshake_check(struct net_conn *conn);
+
+/* ---- dial.c ---------------------------------------------------------------------------------- */
+
+/* Handle the result of a non-blocking connect. */
+void net_dial_event(struct net_conn *conn);
+/* Connect to the same address again, without TLS. */
+void net_dial_plain(struct net_conn *conn);
+/* Close the connection after its connect timeout. @return the time of the next check */
+uint64_t net_dial_check(struct net_conn *conn);
+/* Free conn->dial, if there is one. */
+void net_dial_free(struct net_conn *conn);
+
+/* ---- output.c -------------------------------------------------------------------------------- */
+
+/* Call `fill` and send, several times if there is more. @return false if the connection must close:
+ * it has failed, or its last output has been sent */
+bool net_out_flush(struct net_conn *conn);
+/* Drop the output of a closed connection, and complete its marks. */
+void net_out_discard(struct net_conn *conn);
+
+/* ---- budget.c -------------------------------------------------------------------------------- */
+
+/* Fund and resume the waiting buffers that fit now. */
+void net_budget_resume(struct net_loop *loop);
+/* Unmap the buffers that were not needed in the last second, or all of them. @thread any */
+void net_pool_trim(struct net_pool *pool, uint64_t now_us, bool all);
+
+#endif /* STREAMIT_LIB_NET_NET_INTERNAL_H */

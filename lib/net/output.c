@@ -1,0 +1,307 @@
+/* output.c -- sends the pieces that a protocol has queued.
+ *
+ * A piece of a file with at least SENDFILE_MIN bytes is sent with sendfile. A smaller one would
+ * cost a system call of its own, so it is sent from memory together with its neighbours. With TLS,
+ * all pieces of files are read with pread, because an I/O error in a mapped file would kill the
+ * process.
+ *
+ * A connection has a struct net_output only during a flush and while its socket is full. Each loop
+ * keeps one spare, so a flush normally allocates nothing.
+ */
+#include <errno.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/sendfile.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+#include "net_internal.h"
+
+enum {
+    PIECES_MAX = 128,
+    PIECES_SPARE = 4,
+    QUEUED_BYTES_MAX = 1 << 20,
+    SENDFILE_MIN = 64 << 10,
+    COPY_MAX = 1024, /* a slice of up to this many bytes is copied */
+    IOVECS_MAX = 64,
+    FILLS_MAX = 4 /* in one flush, before other connections get their turn */
+};
+
+static const char file_unreadable[] = "a part of a response could not be read from its file";
+
+struct piece {
+    const uint8_t *data; /* NULL: the bytes are in the file */
+    uint64_t len, file_pos;
+    int fd;
+};
+
+struct net_output {
+    unsigned first, end; /* the pieces that have not been sent */
+    size_t copied;       /* bytes used of the copy area */
+    struct piece pieces[PIECES_MAX];
+    uint8_t copy_area[NET_OUT_COPY_BYTES];
+};
+
+/* A small part of a file, kept in memory until it has been sent. */
+struct file_copy {
+    struct net_mark mark;
+    uint8_t data[];
+};
+
+/* ---- queue ----------------------------------------------------------------------------------- */
+
+bool net_out_has_room(const struct net_conn *conn, size_t copy_bytes)
+{
+    const struct net_output *out = conn->out;
+    return out->end + PIECES_SPARE < PIECES_MAX && out->copied + copy_bytes <= NET_OUT_COPY_BYTES &&
+           conn->queued_bytes - conn->sent_bytes < QUEUED_BYTES_MAX;
+}
+
+unsigned net_out_pieces_left(const struct net_conn *conn)
+{
+    return PIECES_MAX - conn->out->end;
+}
+
+/* Append a piece, or extend the last one if the two are adjacent in memory. */
+static void add_piece(struct net_conn *conn, struct piece piece)
+{
+    struct net_output *out = conn->out;
+    struct piece *next = &out->pieces[out->end];
+    STI_ASSERT(piece.len > 0 && out->end < PIECES_MAX);
+    conn->queued_bytes += piece.len;
+    if (out->end > out->first && piece.data != NULL && next[-1].data != NULL &&
+        next[-1].data + next[-1].len == piece.data) {
+        next[-1].len += piece.len;
+        return;
+    }
+    *next = piece;
+    out->end++;
+}
+
+uint8_t *net_out_reserve(struct net_conn *conn, size_t len)
+{
+    uint8_t *data = conn->out->copy_area + conn->out->copied;
+    STI_ASSERT(conn->out->copied + len <= NET_OUT_COPY_BYTES);
+    conn->out->copied += len;
+    add_piece(conn, (struct piece){.data = data, .len = len, .fd = -1});
+    return data;
+}
+
+void net_out_copy(struct net_conn *conn, const void *data, size_t len)
+{
+    memcpy(net_out_reserve(conn, len), data, len);
+}
+
+static void add_memory(struct net_conn *conn, const uint8_t *data, uint64_t len)
+{
+    if (len <= COPY_MAX && conn->out->copied + len <= NET_OUT_COPY_BYTES) {
+        net_out_copy(conn, data, (size_t)len);
+    } else {
+        add_piece(conn, (struct piece){.data = data, .len = len, .fd = -1});
+    }
+}
+
+/* Read exactly `len` bytes. @return false after an error, or if the file is too short */
+static bool read_file(int fd, uint64_t pos, uint8_t *data, size_t len)
+{
+    for (size_t done = 0; done < len;) {
+        ssize_t n = pread(fd, data + done, len - done, (off_t)(pos + done));
+        if (n == 0 || (n < 0 && errno != EINTR)) {
+            return false;
+        }
+        done += n > 0 ? (size_t)n : 0;
+    }
+    return true;
+}
+
+static void file_copy_free(struct net_mark *mark, bool sent)
+{
+    (void)sent;
+    free(STI_CONTAINER_OF(mark, struct file_copy, mark));
+}
+
+bool net_out_slice(struct net_conn *conn, const struct sti_slice *slice, uint64_t pos, uint64_t len)
+{
+    uint64_t file_pos = slice->file_pos + pos;
+    if (slice->fd >= 0 && (len >= SENDFILE_MIN || conn->tls != NULL)) {
+        add_piece(conn, (struct piece){.len = len, .file_pos = file_pos, .fd = slice->fd});
+        return true;
+    }
+    if (slice->data != NULL) {
+        add_memory(conn, slice->data + pos, len);
+        return true;
+    }
+    struct file_copy *copy = malloc(sizeof *copy + (size_t)len);
+    if (copy == NULL || !read_file(slice->fd, file_pos, copy->data, (size_t)len)) {
+        free(copy);
+        net_conn_set_error(conn, file_unreadable);
+        return false;
+    }
+    add_memory(conn, copy->data, len);
+    net_out_mark(conn, &copy->mark, file_copy_free);
+    return true;
+}
+
+void net_out_mark(struct net_conn *conn, struct net_mark *mark,
+                  void (*done)(struct net_mark *mark, bool sent))
+{
+    *mark = (struct net_mark){.pos = conn->queued_bytes, .done = done};
+    *conn->marks_end = mark;
+    conn->marks_end = &mark->next;
+}
+
+/* ---- send ------------------------------------------------------------------------------------ */
+
+/* Complete the marks whose bytes have been sent; on a closed connection, complete all. */
+static void complete_marks(struct net_conn *conn)
+{
+    struct net_mark *mark;
+    while ((mark = conn->marks) != NULL && (mark->pos <= conn->sent_bytes || conn->closed)) {
+        conn->marks = mark->next;
+        if (conn->marks == NULL) {
+            conn->marks_end = &conn->marks;
+        }
+        mark->done(mark, !conn->closed);
+    }
+}
+
+/* Send the first pieces with TLS. After EAGAIN the session keeps their ciphertext, and the next
+ * call returns their length. @return as send_some */
+static ssize_t send_encrypted(struct net_conn *conn, const struct piece *piece,
+                              const struct piece *end)
+{
+    uint8_t plain[TLS_WRITE_MAX];
+    size_t len = 0;
+    ssize_t flushed = tls_flush(conn->tls);
+    if (flushed != 0) {
+        return flushed;
+    }
+    for (; piece < end && len < sizeof plain; piece++) {
+        size_t n = (size_t)MIN(piece->len, sizeof plain - len);
+        if (piece->data != NULL) {
+            memcpy(plain + len, piece->data, n);
+        } else if (!read_file(piece->fd, piece->file_pos, plain + len, n)) {
+            net_conn_set_error(conn, file_unreadable);
+            return 0;
+        }
+        len += n;
+    }
+    return tls_write(conn->tls, plain, len);
+}
+
+/* Send the first pieces with one system call.
+ * @return the number of bytes sent; 0 if a file could not be read; -1 with errno */
+static ssize_t send_some(struct net_conn *conn)
+{
+    const struct net_output *out = conn->out;
+    const struct piece *piece = &out->pieces[out->first], *end = &out->pieces[out->end];
+    struct iovec iov[IOVECS_MAX];
+    struct msghdr msg = {.msg_iov = iov};
+    if (conn->tls != NULL) {
+        return send_encrypted(conn, piece, end);
+    }
+    if (piece->data == NULL) {
+        off_t pos = (off_t)piece->file_pos;
+        ssize_t sent = sendfile(conn->fd, piece->fd, &pos, piece->len);
+        if (sent == 0) {
+            net_conn_set_error(conn,
+                               "a file is shorter than the response that was started from it");
+        }
+        return sent;
+    }
+    for (; piece < end && piece->data != NULL && msg.msg_iovlen < IOVECS_MAX; piece++) {
+        iov[msg.msg_iovlen++] = (struct iovec){(void *)(uintptr_t)piece->data, (size_t)piece->len};
+    }
+    /* MSG_MORE keeps the kernel from sending a partial packet before the next piece. */
+    return sendmsg(conn->fd, &msg, MSG_NOSIGNAL | (piece < end ? MSG_MORE : 0));
+}
+
+/* Send until the output is empty or the socket is full. @return false on failure */
+static bool send_all(struct net_conn *conn)
+{
+    struct net_output *out = conn->out;
+    while (out->first < out->end) {
+        ssize_t sent = send_some(conn);
+        if (sent < 0 && (errno == EAGAIN || errno == EINTR)) {
+            conn->blocked = true;
+            return true;
+        }
+        if (sent <= 0) {
+            net_conn_set_error(conn, strerror(errno));
+            return false;
+        }
+        conn->sent_bytes += (uint64_t)sent;
+        conn->write_us = conn->loop->now_us;
+        while (sent > 0) {
+            struct piece *piece = &out->pieces[out->first];
+            uint64_t n = MIN(piece->len, (uint64_t)sent);
+            piece->len -= n;
+            piece->file_pos += n;
+            if (piece->data != NULL) {
+                piece->data += n;
+            }
+            sent -= (ssize_t)n;
+            out->first += piece->len == 0 ? 1 : 0;
+        }
+    }
+    return true;
+}
+
+/* Give the connection an empty output, unless it has one. @return false if memory has run out */
+static bool output_acquire(struct net_conn *conn)
+{
+    struct net_loop *loop = conn->loop;
+    if (conn->out != NULL) {
+        return true;
+    }
+    conn->out = loop->spare_out != NULL ? loop->spare_out : malloc(sizeof *conn->out);
+    loop->spare_out = NULL;
+    if (conn->out == NULL) {
+        net_conn_set_error(conn, "out of memory");
+        return false;
+    }
+    conn->out->first = conn->out->end = 0;
+    conn->out->copied = 0;
+    conn->write_us = loop->now_us;
+    return true;
+}
+
+static void output_release(struct net_conn *conn)
+{
+    free(conn->loop->spare_out);
+    conn->loop->spare_out = conn->out;
+    conn->out = NULL;
+}
+
+bool net_out_flush(struct net_conn *conn)
+{
+    if (conn->blocked) {
+        return true;
+    }
+    for (int i = 0; i < FILLS_MAX; i++) {
+        enum net_fill fill =
+            output_acquire(conn) ? conn->net->protocol->fill(conn) : NET_FILL_FAILED;
+        if (fill == NET_FILL_FAILED) {
+            return false;
+        }
+        bool ok = send_all(conn);
+        complete_marks(conn);
+        if (!ok || conn->blocked) {
+            return ok;
+        }
+        output_release(conn);
+        if (fill != NET_FILL_MORE) {
+            return fill == NET_FILL_DONE;
+        }
+    }
+    net_schedule_flush(conn);
+    return true;
+}
+
+void net_out_discard(struct net_conn *conn)
+{
+    if (conn->out != NULL) {
+        output_release(conn);
+    }
+    complete_marks(conn);
+}
