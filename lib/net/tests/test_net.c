@@ -1,0 +1,439 @@
+/* test_net.c -- serves the protocol of frames.h on lib/net, to blocking sockets over loopback.
+ *
+ * A test never sleeps: it waits for bytes from the server, or for an event of the protocol.
+ */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <arpa/inet.h>
+#include <cmocka.h>
+#include <gnutls/gnutls.h>
+#include <gnutls/x509.h>
+#include <signal.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <time.h>
+
+#include "frames.h"
+#include "lib/base/encoding.h"
+#include "lib/tls/tls.h"
+#include "test_host.h"
+
+enum { FOREVER_MS = 3600000, CLIENTS_MAX = 4 };
+
+struct client {
+    int fd;
+    gnutls_session_t tls; /* NULL: plain */
+};
+
+static uint8_t pattern[FRAMES_FILE_BYTES], response[FRAMES_FILE_BYTES];
+static struct frames frames = {.pattern = pattern};
+static struct test_host *th;
+static struct net *net;
+static int port;
+static struct client clients[CLIENTS_MAX];
+static size_t client_count;
+
+/* ---- the server ------------------------------------------------------------------------------ */
+
+static void serve(struct net_conf conf)
+{
+    conf.thread_name = "test";
+    conf.loops = conf.loops > 0 ? conf.loops : 1;
+    port = 0;
+    for (int i = 0; i < FRAMES_EVENTS; i++) {
+        assert_int_equal(sem_init(&frames.events[i], 0, 0), 0);
+    }
+    assert_int_equal(
+        net_new(test_host_for(th, "net"), &conf, &frames_protocol, &frames, &net, NULL), STI_OK);
+    assert_int_equal(net_listen(net, "127.0.0.1", &port, NULL), STI_OK);
+}
+
+static void await_event(enum frames_event event)
+{
+    assert_int_equal(sem_wait(&frames.events[event]), 0);
+}
+
+static struct net_stats stats(void)
+{
+    struct net_stats now;
+    net_stats(net, &now);
+    return now;
+}
+
+/* Close the clients, stop the server, and check that it has released everything. */
+static int stop(void **state)
+{
+    (void)state;
+    for (; client_count > 0; client_count--) {
+        gnutls_deinit(clients[client_count - 1].tls);
+        (void)close(clients[client_count - 1].fd);
+    }
+    if (net != NULL) {
+        assert_int_equal(net_stop(net, FOREVER_MS, NULL), STI_OK);
+        assert_int_equal(stats().connections, 0);
+        assert_int_equal(stats().held_bytes, 0);
+        net_free(net);
+        net = NULL;
+    }
+    return 0;
+}
+
+/* ---- clients --------------------------------------------------------------------------------- */
+
+/* Connect from the address 127.0.0.`from`. */
+static struct client *connect_socket(uint32_t from)
+{
+    struct sockaddr_in at = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(127u << 24 | from)};
+    struct client *client = &clients[client_count++];
+    *client = (struct client){.fd = socket(AF_INET, SOCK_STREAM, 0)};
+    assert_int_equal(bind(client->fd, (struct sockaddr *)&at, sizeof at), 0);
+    at.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
+    at.sin_port = htons((uint16_t)port);
+    assert_int_equal(connect(client->fd, (struct sockaddr *)&at, sizeof at), 0);
+    return client;
+}
+
+static struct client *connect_from(uint32_t from)
+{
+    struct client *client = connect_socket(from);
+    await_event(FRAMES_OPENED);
+    return client;
+}
+
+static void send_request(const struct client *client, const void *data, size_t len)
+{
+    static uint8_t frame[4 + FRAMES_REQUEST_MAX];
+    store_be32(frame, (uint32_t)len);
+    memcpy(frame + 4, data, len);
+    assert_int_equal(client->tls != NULL ? gnutls_record_send(client->tls, frame, 4 + len)
+                                         : send(client->fd, frame, 4 + len, 0),
+                     4 + len);
+}
+
+static void receive(const struct client *client, size_t len)
+{
+    for (size_t have = 0; have < len;) {
+        ssize_t got = client->tls != NULL
+                          ? gnutls_record_recv(client->tls, response + have, len - have)
+                          : recv(client->fd, response + have, len - have, 0);
+        assert_true(got > 0);
+        have += (size_t)got;
+    }
+}
+
+static void expect_bytes(const struct client *client, const void *data, size_t len)
+{
+    receive(client, 4);
+    assert_int_equal(load_be32(response), len);
+    receive(client, len);
+    assert_int_equal(memcmp(response, data, len), 0);
+}
+
+static void expect_text(const struct client *client, const char *text)
+{
+    expect_bytes(client, text, strlen(text));
+}
+
+static void expect_closed(const struct client *client)
+{
+    assert_true(recv(client->fd, response, 1, 0) <= 0);
+}
+
+/* Send a request that the server holds until frames_release. */
+static struct request *hold(const struct client *client, const void *data, size_t len)
+{
+    send_request(client, data, len);
+    await_event(FRAMES_HELD);
+    return frames.held;
+}
+
+/* ---- requests and responses ------------------------------------------------------------------ */
+
+static void test_responses_keep_their_order(void **state)
+{
+    (void)state;
+    serve((struct net_conf){.loops = 2});
+    struct client *a = connect_from(1), *b = connect_from(1);
+    struct request *held = hold(a, "held", 4);
+    send_request(a, "second", 6);
+    send_request(b, pattern, FRAMES_REQUEST_MAX);
+    expect_bytes(b, pattern, FRAMES_REQUEST_MAX);
+    assert_true(frames_release(held));
+    expect_text(a, "held");
+    expect_text(a, "second");
+}
+
+static void test_invalid_input_closes_the_connection(void **state)
+{
+    (void)state;
+    serve((struct net_conf){0});
+    struct client *client = connect_from(1);
+    send_request(client, "", 0);
+    expect_closed(client);
+}
+
+static void test_pieces_of_memory_and_files(void **state)
+{
+    (void)state;
+    serve((struct net_conf){0});
+    struct client *client = connect_from(1);
+    send_request(client, "f", 1);
+    send_request(client, "after", 5);
+    expect_bytes(client, pattern, FRAMES_FILE_BYTES);
+    expect_text(client, "after");
+    send_request(client, "f", 1); /* the connection closes with this response half sent */
+    receive(client, 4);
+}
+
+/* ---- limits ---------------------------------------------------------------------------------- */
+
+static void test_idle_connection_is_evicted(void **state)
+{
+    (void)state;
+    serve((struct net_conf){.connections_max = 2});
+    struct client *used = connect_from(1);
+    send_request(used, "x", 1);
+    expect_text(used, "x");
+    await_event(FRAMES_IDLE);
+    struct client *unused = connect_from(1), *third = connect_from(1);
+    expect_closed(unused);
+    struct request *held = hold(third, "h", 1);
+    (void)connect_from(1);
+    expect_closed(used);
+    assert_int_equal(stats().evicted_total, 2);
+    assert_true(frames_release(held));
+    expect_text(third, "h");
+}
+
+static void test_all_connections_are_busy(void **state)
+{
+    (void)state;
+    serve((struct net_conf){.connections_max = 2});
+    struct client *first = connect_from(1), *second = connect_from(1);
+    struct request *held[2];
+    held[0] = hold(first, "h", 1);
+    held[1] = hold(second, "h", 1);
+    struct client *same_address = connect_from(1);
+    expect_text(same_address, "the node takes no more connections");
+    expect_closed(same_address);
+    assert_int_equal(stats().refused_total, 1);
+    struct client *other_address = connect_from(2);
+    expect_closed(first);
+    send_request(other_address, "x", 1);
+    expect_text(other_address, "x");
+    assert_true(frames_release(held[0]) && frames_release(held[1]));
+    expect_text(second, "h");
+}
+
+static void test_connections_per_address(void **state)
+{
+    (void)state;
+    serve((struct net_conf){.connections_per_address_max = 1});
+    (void)connect_from(1);
+    expect_text(connect_from(1), "the node takes no more connections from this address");
+    struct client *other = connect_from(2);
+    send_request(other, "x", 1);
+    expect_text(other, "x");
+    assert_int_equal(stats().refused_address_total, 1);
+}
+
+static void test_timeouts(void **state)
+{
+    serve((struct net_conf){.stall_ms = 1});
+    expect_closed(connect_from(1));
+    assert_int_equal(stats().stalled_total, 1);
+    (void)stop(state);
+    serve((struct net_conf){.idle_ms = 1});
+    struct client *client = connect_from(1);
+    send_request(client, "x", 1);
+    expect_text(client, "x");
+    expect_closed(client);
+    assert_int_equal(stats().stalled_total, 0);
+}
+
+/* ---- the memory budget ----------------------------------------------------------------------- */
+
+static void test_request_waits_for_the_budget(void **state)
+{
+    static const uint8_t large[12000] = {'h'};
+    (void)state;
+    serve((struct net_conf){.loops = 2, .memory_bytes_max = 10000});
+    struct client *a = connect_from(1), *b = connect_from(1), *c = connect_from(1);
+    struct request *held = hold(a, large, sizeof large); /* the first request always fits */
+    send_request(b, pattern, 8000);
+    await_event(FRAMES_WAITING);
+    send_request(c, pattern, 8000);
+    await_event(FRAMES_WAITING);
+    assert_int_equal(shutdown(c->fd, SHUT_WR), 0); /* a paused connection notices this */
+    await_event(FRAMES_CLOSED);
+    assert_int_equal(recv(b->fd, response, 1, MSG_DONTWAIT), -1);
+    assert_true(frames_release(held));
+    expect_bytes(a, large, sizeof large);
+    expect_bytes(b, pattern, 8000);
+}
+
+static void test_connection_limit_holds_back_only_its_connection(void **state)
+{
+    static const uint8_t large[8000] = {'h'};
+    (void)state;
+    serve((struct net_conf){.connection_bytes_max = 10000});
+    struct client *a = connect_from(1), *b = connect_from(1);
+    struct request *held = hold(a, large, sizeof large);
+    send_request(a, pattern, 8000);
+    await_event(FRAMES_WAITING);
+    send_request(b, pattern, 8000);
+    expect_bytes(b, pattern, 8000);
+    assert_true(frames_release(held));
+    expect_bytes(a, large, sizeof large);
+    expect_bytes(a, pattern, 8000);
+}
+
+/* ---- TLS ------------------------------------------------------------------------------------- */
+
+/* Put a PEM text into a file in memory. @return its descriptor */
+static int pem_file(gnutls_datum_t pem, char path[32])
+{
+    int fd = memfd_create("pem", MFD_CLOEXEC);
+    assert_int_equal(write(fd, pem.data, pem.size), pem.size);
+    gnutls_free(pem.data);
+    (void)snprintf(path, 32, "/dev/fd/%d", fd);
+    return fd;
+}
+
+/* A listener that requires TLS, with a new self-signed certificate. */
+static struct tls *tls_with_certificate(void)
+{
+    static char paths[2][32];
+    static const struct tls_conf conf = {.mode = TLS_REQUIRE, .paths = {paths[0], paths[1]}};
+    gnutls_x509_privkey_t key;
+    gnutls_x509_crt_t crt;
+    gnutls_datum_t pem[2] = {0};
+    struct tls *tls;
+    assert_int_equal(gnutls_x509_privkey_init(&key), 0);
+    assert_int_equal(gnutls_x509_crt_init(&crt), 0);
+    assert_true(gnutls_x509_privkey_generate(key, GNUTLS_PK_ECDSA, 256, 0) == 0 &&
+                gnutls_x509_crt_set_key(crt, key) == 0 &&
+                gnutls_x509_crt_set_version(crt, 3) == 0 &&
+                gnutls_x509_crt_set_serial(crt, "\1", 1) == 0 &&
+                gnutls_x509_crt_set_dn(crt, "CN=test", NULL) == 0 &&
+                gnutls_x509_crt_set_activation_time(crt, time(NULL) - 86400) == 0 &&
+                gnutls_x509_crt_set_expiration_time(crt, time(NULL) + 86400) == 0 &&
+                gnutls_x509_crt_sign2(crt, crt, key, GNUTLS_DIG_SHA256, 0) == 0 &&
+                gnutls_x509_crt_export2(crt, GNUTLS_X509_FMT_PEM, &pem[0]) == 0 &&
+                gnutls_x509_privkey_export2(key, GNUTLS_X509_FMT_PEM, &pem[1]) == 0);
+    int fds[2] = {pem_file(pem[0], paths[0]), pem_file(pem[1], paths[1])};
+    assert_int_equal(tls_new(test_host_for(th, "net"), &conf, TLS_PORT_GRPC, &tls, NULL), STI_OK);
+    (void)close(fds[0]);
+    (void)close(fds[1]);
+    gnutls_x509_crt_deinit(crt);
+    gnutls_x509_privkey_deinit(key);
+    return tls;
+}
+
+static void test_tls(void **state)
+{
+    static const uint8_t large[8000] = {'h'};
+    gnutls_certificate_credentials_t credentials;
+    struct tls *tls = tls_with_certificate();
+    serve((struct net_conf){.tls = tls, .memory_bytes_max = 10000});
+    struct client *client = connect_socket(1);
+    assert_true(gnutls_certificate_allocate_credentials(&credentials) == 0 &&
+                gnutls_init(&client->tls, GNUTLS_CLIENT) == 0 &&
+                gnutls_set_default_priority(client->tls) == 0 &&
+                gnutls_credentials_set(client->tls, GNUTLS_CRD_CERTIFICATE, credentials) == 0);
+    gnutls_transport_set_int(client->tls, client->fd);
+    gnutls_handshake_set_timeout(client->tls, 0);
+    assert_int_equal(gnutls_handshake(client->tls), 0);
+    send_request(client, "f", 1);
+    expect_bytes(client, pattern, FRAMES_FILE_BYTES);
+
+    /* The waiting request is already inside the TLS session, so epoll will not report it. */
+    struct request *held = hold(client, large, sizeof large);
+    send_request(client, pattern, 8000);
+    await_event(FRAMES_WAITING);
+    assert_true(frames_release(held));
+    expect_bytes(client, large, sizeof large);
+    expect_bytes(client, pattern, 8000);
+
+    struct client *plain = connect_socket(1);
+    send_request(plain, "x", 1);
+    expect_text(plain, "TLS is required");
+    expect_closed(plain);
+    (void)stop(state);
+    gnutls_certificate_free_credentials(credentials);
+    tls_free(tls);
+}
+
+/* ---- stop ------------------------------------------------------------------------------------ */
+
+static void *stop_on_thread(void *rc)
+{
+    *(int *)rc = net_stop(net, FOREVER_MS, NULL);
+    return NULL;
+}
+
+static void test_stop_lets_requests_finish(void **state)
+{
+    pthread_t thread;
+    int rc = STI_E_TIMED_OUT;
+    (void)state;
+    serve((struct net_conf){.loops = 2});
+    struct client *busy = connect_from(1), *idle = connect_from(1);
+    struct request *held = hold(busy, "held", 4);
+    assert_int_equal(pthread_create(&thread, NULL, stop_on_thread, &rc), 0);
+    await_event(FRAMES_DRAINED);
+    await_event(FRAMES_DRAINED);
+    expect_closed(idle);
+    assert_true(frames_release(held));
+    expect_text(busy, "held");
+    expect_closed(busy);
+    assert_int_equal(pthread_join(thread, NULL), 0);
+    assert_int_equal(rc, STI_OK);
+}
+
+static void test_request_outlives_the_loops(void **state)
+{
+    (void)state;
+    serve((struct net_conf){0});
+    struct client *client = connect_from(1);
+    struct request *held = hold(client, "held", 4);
+    (void)net_stop(net, 0, NULL); /* aborts the connection, but need not wait for the thread */
+    expect_closed(client);
+    assert_int_equal(net_stop(net, FOREVER_MS, NULL), STI_OK);
+    assert_true(stats().held_bytes > 0);
+    net_free(net);
+    net = NULL;
+    assert_false(frames_release(held));
+}
+
+int main(void)
+{
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test_teardown(test_responses_keep_their_order, stop),
+        cmocka_unit_test_teardown(test_invalid_input_closes_the_connection, stop),
+        cmocka_unit_test_teardown(test_pieces_of_memory_and_files, stop),
+        cmocka_unit_test_teardown(test_idle_connection_is_evicted, stop),
+        cmocka_unit_test_teardown(test_all_connections_are_busy, stop),
+        cmocka_unit_test_teardown(test_connections_per_address, stop),
+        cmocka_unit_test_teardown(test_timeouts, stop),
+        cmocka_unit_test_teardown(test_request_waits_for_the_budget, stop),
+        cmocka_unit_test_teardown(test_connection_limit_holds_back_only_its_connection, stop),
+        cmocka_unit_test_teardown(test_tls, stop),
+        cmocka_unit_test_teardown(test_stop_lets_requests_finish, stop),
+        cmocka_unit_test_teardown(test_request_outlives_the_loops, stop)};
+    (void)signal(SIGPIPE, SIG_IGN);
+    for (size_t i = 0; i < sizeof pattern; i++) {
+        pattern[i] = (uint8_t)(i % 251);
+    }
+    frames.file = memfd_create("pattern", MFD_CLOEXEC);
+    if (write(frames.file, pattern, sizeof pattern) != (ssize_t)sizeof pattern) {
+        return 1;
+    }
+    th = test_host_new("/tmp", 1);
+    int failed = cmocka_run_group_tests(tests, NULL, NULL);
+    test_host_free(th);
+    return failed;
+}
