@@ -4,7 +4,7 @@
  * holds a reference of the call until the loop has run it. The loop runs them in the order in which
  * they were made; for a call that is over they do nothing.
  *
- * The end of a call is call_over, and only that: it drops all that is queued in both directions
+ * The end of a call is call_close, and only that: it drops all that is queued in both directions
  * and tells the user. It may run within a callback of nghttp2 (session.c).
  */
 #include <stdio.h>
@@ -14,10 +14,10 @@
 #include "http2_internal.h"
 #include "lib/tls/tls.h"
 
-enum { TOLD = 256 };
+enum { MESSAGE_SIZE = 256 };
 
 /* What is in `asked`: reads are counted above the two flags. */
-enum { ASKED_OPEN = 1, ASKED_CUT = 2, ASKED_READ = 4 };
+enum { REQUEST_OPEN = 1, REQUEST_ABORT = 2, REQUEST_READ = 4 };
 
 /* ---- life ------------------------------------------------------------------------------------ */
 
@@ -30,7 +30,7 @@ void h2_call_unref(struct h2_call *call)
 {
     if (atomic_fetch_sub_explicit(&call->refs, 1, memory_order_acq_rel) == 1) {
         struct conn *conn = call->conn;
-        free(call->cut);
+        free(call->abort_status);
         free(call->request);
         free(call);
         net_conn_unref(&conn->base);
@@ -57,7 +57,7 @@ void h2_call_set_message_max(struct h2_call *call, uint64_t bytes)
     call->message_max = bytes;
 }
 
-bool h2_take(struct h2_call *call, uint64_t bytes)
+bool h2_budget_take(struct h2_call *call, uint64_t bytes)
 {
     struct net_conn *base = &call->conn->base;
     unsigned ignore =
@@ -66,12 +66,12 @@ bool h2_take(struct h2_call *call, uint64_t bytes)
     return net_budget_take(base, bytes, ignore) == 0;
 }
 
-void h2_give(struct h2_call *call, uint64_t bytes)
+void h2_budget_give(struct h2_call *call, uint64_t bytes)
 {
     net_budget_give(&call->conn->base, bytes);
 }
 
-static void run_call(struct net_task *task);
+static void run_requests(struct net_task *task);
 
 struct h2_call *h2_call_new(struct conn *conn)
 {
@@ -82,7 +82,7 @@ struct h2_call *h2_call_new(struct conn *conn)
     atomic_init(&call->refs, 1);
     net_conn_ref(&conn->base);
     call->conn = conn;
-    call->task.run = run_call;
+    call->task.run = run_requests;
     call->dialed = conn->base.dialed;
     call->deadline_us = UINT64_MAX;
     call->window_in = STREAM_WINDOW;
@@ -103,7 +103,7 @@ static void message_free(struct message *message)
 }
 
 /* Everything is dropped, the user told. */
-static void call_over(struct h2_call *call, const struct h2_status *status)
+static void call_close(struct h2_call *call, const struct h2_status *status)
 {
     struct conn *conn = call->conn;
     struct message *message = call->out;
@@ -114,13 +114,13 @@ static void call_over(struct h2_call *call, const struct h2_status *status)
     if (conn->in.call == call) {
         conn->in.call = NULL;
     }
-    if (call->streaming) {
+    if (call->has_stream) {
         (void)nghttp2_session_set_stream_user_data(conn->session, call->stream, NULL);
-        call->streaming = false;
+        call->has_stream = false;
     }
     h2_call_drop_in(call);
     if (message != NULL && message->left < message->len) {
-        h2_message_leaves(call); /* a part of it is on its way */
+        h2_message_queued(call); /* a part of it is on its way */
     }
     while ((message = call->out) != NULL) {
         call->out = message->next;
@@ -129,32 +129,33 @@ static void call_over(struct h2_call *call, const struct h2_status *status)
     call->out_end = &call->out;
     free(call->trailers); /* the end that the other side has sent, not told */
     call->trailers = NULL;
-    list_remove(&call->sending_link);
-    list_remove(&call->granting_link);
-    list_remove(&call->link);
+    list_remove(&call->sending_node);
+    list_remove(&call->window_update_node);
+    list_remove(&call->conn_node);
     (void)atomic_fetch_sub(&conn->h2->calls, 1);
     conn->h2->events->closed(call, status);
     if (call->dialed) {
-        h2_conn_end(conn, NGHTTP2_NO_ERROR);
+        h2_conn_goaway(conn, NGHTTP2_NO_ERROR);
     } else if (list_is_empty(&conn->calls)) {
         net_conn_set_idle(&conn->base);
     }
     h2_call_unref(call);
 }
 
-static void over(struct h2_call *call, int code, const char *text)
+static void call_close_with(struct h2_call *call, int code, const char *text)
 {
-    call_over(call, &(struct h2_status){.code = code, .message = text});
+    call_close(call, &(struct h2_status){.code = code, .message = text});
 }
 
 /* ---- the end, by us -------------------------------------------------------------------------- */
 
-int h2_call_submit_ending(struct h2_call *call, const struct ending *ending)
+int h2_call_submit_trailers(struct h2_call *call, const struct final_status *final_status)
 {
     nghttp2_session *session = call->conn->session;
-    size_t skip = call->headers_sent ? ENDING_HEADERS : 0;
-    int32_t rc = nghttp2_submit_headers(session, NGHTTP2_FLAG_END_STREAM, call->stream, NULL,
-                                        ending->fields + skip, ending->count - skip, call);
+    size_t skip = call->headers_sent ? RESPONSE_FIELDS : 0;
+    int32_t rc =
+        nghttp2_submit_headers(session, NGHTTP2_FLAG_END_STREAM, call->stream, NULL,
+                               final_status->fields + skip, final_status->count - skip, call);
     call->headers_sent = true;
     return rc < 0 ? -1 : 0;
 }
@@ -167,28 +168,29 @@ static uint32_t reset_code(int code)
 }
 
 /* `ending` may be NULL: then the other side gets a reset. */
-static void cut(struct h2_call *call, int code, const struct ending *ending)
+static void abort_call(struct h2_call *call, int code, const struct final_status *final_status)
 {
     const struct message *message = call->out;
-    if (call->streaming && !call->last_queued) {
+    if (call->has_stream && !call->last_queued) {
         bool half = message != NULL && message->left > 0 && message->left < message->len;
-        if (call->dialed || half || ending == NULL || h2_call_submit_ending(call, ending) != 0) {
+        if (call->dialed || half || final_status == NULL ||
+            h2_call_submit_trailers(call, final_status) != 0) {
             (void)nghttp2_submit_rst_stream(call->conn->session, 0, call->stream, reset_code(code));
         }
         net_schedule_flush(&call->conn->base);
     }
-    over(call, code, ending != NULL ? ending->message : "");
+    call_close_with(call, code, final_status != NULL ? final_status->message : "");
 }
 
 /* NULL: no memory */
-static struct ending *ending_new(const struct h2_status *status)
+static struct final_status *final_status_new(const struct h2_status *status)
 {
-    void *at = malloc(h2_ending_size(status));
-    return at == NULL ? NULL : h2_ending_put(at, status);
+    void *at = malloc(h2_final_status_size(status));
+    return at == NULL ? NULL : h2_final_status_put(at, status);
 }
 
 /* What clients are told reads "CODE: sentence", as everywhere in the public API. */
-static void told(char out[TOLD], int code, const char *text)
+static void format_message(char out[MESSAGE_SIZE], int code, const char *text)
 {
     int name = code == H2_GRPC_DEADLINE_EXCEEDED    ? STI_E_TIMED_OUT
                : code == H2_GRPC_RESOURCE_EXHAUSTED ? STI_E_RESOURCE_EXHAUSTED
@@ -196,35 +198,35 @@ static void told(char out[TOLD], int code, const char *text)
                : code == H2_GRPC_UNAVAILABLE        ? STI_E_UNAVAILABLE
                : code == H2_GRPC_UNAUTHENTICATED    ? STI_E_UNAUTHENTICATED
                                                     : STI_E_INVALID_ARGUMENT;
-    (void)snprintf(out, TOLD, "%s: %s", sti_status_name(name), text);
+    (void)snprintf(out, MESSAGE_SIZE, "%s: %s", sti_status_name(name), text);
 }
 
-void h2_call_refuse(struct h2_call *call, int code, const char *text)
+void h2_call_fail(struct h2_call *call, int code, const char *text)
 {
-    char sentence[TOLD];
+    char formatted[MESSAGE_SIZE];
     struct h2_status status = {.code = code, .message = text};
     if (!call->dialed) {
-        told(sentence, code, text);
-        status.message = sentence;
+        format_message(formatted, code, text);
+        status.message = formatted;
     }
-    struct ending *ending = ending_new(&status);
-    cut(call, code, ending);
-    free(ending);
+    struct final_status *final_status = final_status_new(&status);
+    abort_call(call, code, final_status);
+    free(final_status);
 }
 
 /* ---- what the other side does ---------------------------------------------------------------- */
 
 /* An answer without a call. */
-static void turn_away(struct conn *conn, int32_t stream, const char *http, int code,
-                      const char *text)
+static void reject_stream(struct conn *conn, int32_t stream, const char *http, int code,
+                          const char *text)
 {
-    char digits[4], sentence[TOLD];
+    char digits[4], formatted[MESSAGE_SIZE];
     int len = snprintf(digits, sizeof digits, "%d", code);
-    told(sentence, code, text);
+    format_message(formatted, code, text);
     const nghttp2_nv fields[] = {H2_FIELD(":status", http, 3),
                                  H2_FIELD("content-type", "application/grpc", 16),
                                  H2_FIELD("grpc-status", digits, (size_t)len),
-                                 H2_FIELD("grpc-message", sentence, strlen(sentence))};
+                                 H2_FIELD("grpc-message", formatted, strlen(formatted))};
     (void)nghttp2_submit_headers(conn->session, NGHTTP2_FLAG_END_STREAM, stream, NULL, fields, 4,
                                  NULL);
     net_schedule_flush(&conn->base);
@@ -242,34 +244,34 @@ void h2_call_begin(struct conn *conn, int32_t stream, bool ended)
 {
     struct headers *headers = conn->headers;
     if (conn->base.lacks_tls) {
-        turn_away(conn, stream, "200", H2_GRPC_UNAUTHENTICATED, "this port requires TLS");
+        reject_stream(conn, stream, "200", H2_GRPC_UNAUTHENTICATED, "this port requires TLS");
         net_conn_drain(&conn->base);
         return;
     }
-    if (headers->too_many) {
-        turn_away(conn, stream, "200", H2_GRPC_RESOURCE_EXHAUSTED,
-                  "the headers are larger than 16 KiB");
+    if (headers->too_large) {
+        reject_stream(conn, stream, "200", H2_GRPC_RESOURCE_EXHAUSTED,
+                      "the headers are larger than 16 KiB");
         return;
     }
     if (!is_grpc(headers)) {
-        turn_away(conn, stream, "415", H2_GRPC_INTERNAL, "this port supports only gRPC");
+        reject_stream(conn, stream, "415", H2_GRPC_INTERNAL, "this port supports only gRPC");
         return;
     }
     if (conn->base.refusal != NULL) {
-        turn_away(conn, stream, "200", H2_GRPC_RESOURCE_EXHAUSTED, conn->base.refusal);
+        reject_stream(conn, stream, "200", H2_GRPC_RESOURCE_EXHAUSTED, conn->base.refusal);
         net_conn_drain(&conn->base);
         return;
     }
     struct h2_call *call = h2_call_new(conn);
     if (call == NULL) {
-        turn_away(conn, stream, "200", H2_GRPC_RESOURCE_EXHAUSTED, "out of memory");
+        reject_stream(conn, stream, "200", H2_GRPC_RESOURCE_EXHAUSTED, "out of memory");
         return;
     }
     const char *authority = h2_headers_find(headers, ":authority");
     const char *timeout = h2_headers_find(headers, "grpc-timeout");
     uint64_t timeout_us = timeout != NULL ? h2_timeout_us(timeout) : UINT64_MAX;
     call->stream = stream;
-    call->streaming = true;
+    call->has_stream = true;
     call->in_ended = ended;
     call->window_out = conn->stream_window_out;
     if (timeout_us != UINT64_MAX) {
@@ -278,7 +280,7 @@ void h2_call_begin(struct conn *conn, int32_t stream, bool ended)
     }
     (void)nghttp2_session_set_stream_user_data(conn->session, stream, call);
     net_conn_set_busy(&conn->base);
-    list_push_back(&conn->calls, &call->link);
+    list_push_back(&conn->calls, &call->conn_node);
     struct h2_request request = {.path = h2_headers_find(headers, ":path"),
                                  .authority = authority != NULL ? authority : "",
                                  .peer = conn->base.peer,
@@ -289,7 +291,7 @@ void h2_call_begin(struct conn *conn, int32_t stream, bool ended)
                                  .encrypted = conn->base.tls != NULL,
                                  .certificate_name =
                                      conn->base.tls != NULL ? tls_name(conn->base.tls) : NULL};
-    h2_headers_user(headers);
+    h2_headers_keep_metadata(headers);
     request.header_count = headers->count;
     conn->h2->events->begin(conn->h2->ctx, call, &request);
 }
@@ -298,18 +300,18 @@ void h2_call_in_ended(struct h2_call *call)
 {
     call->in_ended = true;
     if (call->prefix_have > 0) {
-        h2_call_refuse(call, H2_GRPC_INTERNAL,
-                       call->dialed ? "the other side stopped in the middle of a message"
-                                    : "the request ended in the middle of a message");
+        h2_call_fail(call, H2_GRPC_INTERNAL,
+                     call->dialed ? "the other side stopped in the middle of a message"
+                                  : "the request ended in the middle of a message");
     } else if (call->dialed) {
-        h2_call_refuse(call, H2_GRPC_INTERNAL, "the other side ended the call without a status");
+        h2_call_fail(call, H2_GRPC_INTERNAL, "the other side ended the call without a status");
     } else {
         h2_call_deliver(call);
     }
 }
 
 /* Tell the end of a dialed call, once its messages were read. */
-static void tell_trailers(struct h2_call *call)
+static void deliver_trailers(struct h2_call *call)
 {
     struct headers *headers = call->trailers;
     struct loop *loop = call->conn->loop;
@@ -327,71 +329,71 @@ static void tell_trailers(struct h2_call *call)
     if (text != NULL) {
         h2_percent_decode(text);
     }
-    h2_headers_user(headers);
+    h2_headers_keep_metadata(headers);
     status.trailer_count = headers->count;
     call->trailers = NULL;
-    call_over(call, &status);
-    h2_headers_done(loop, headers);
+    call_close(call, &status);
+    h2_headers_release(loop, headers);
 }
 
 /* Hand on what had arrived before the connection ended, as long as the user asks for more. The
- * requests stay in `asked`, since run_call is still to come. */
+ * requests stay in `asked`, since run_requests is still to come. */
 static void deliver_rest(struct h2_call *call)
 {
-    unsigned taken = 0, asked;
-    while (call->ready != NULL && !atomic_load(&call->cut_asked) &&
-           (asked = atomic_load(&call->asked) / ASKED_READ) > taken) {
-        call->reads += asked - taken;
-        taken = asked;
+    unsigned taken = 0, requests;
+    while (call->ready != NULL && !atomic_load(&call->abort_requested) &&
+           (requests = atomic_load(&call->requests) / REQUEST_READ) > taken) {
+        call->reads += requests - taken;
+        taken = requests;
         h2_call_deliver(call);
     }
 }
 
-void h2_call_lost(struct h2_call *call, const struct h2_status *status)
+void h2_call_disconnected(struct h2_call *call, const struct h2_status *status)
 {
-    call->streaming = false;
+    call->has_stream = false;
     if (call->trailers != NULL) { /* the other side had ended the call before */
         deliver_rest(call);
         h2_call_drop_in(call);
-        tell_trailers(call);
+        deliver_trailers(call);
     } else {
-        call_over(call, status);
+        call_close(call, status);
     }
 }
 
-void h2_call_answered(struct h2_call *call, bool ended)
+void h2_call_response_headers(struct h2_call *call, bool ended)
 {
     const char *http = h2_headers_find(call->conn->headers, ":status");
     if (!ended) {
         if (http == NULL || strcmp(http, "200") != 0) {
-            h2_call_refuse(call, H2_GRPC_UNAVAILABLE, "the other side does not use gRPC");
+            h2_call_fail(call, H2_GRPC_UNAVAILABLE, "the other side does not use gRPC");
         }
         return;
     }
     call->in_ended = true;
     if (call->prefix_have > 0) {
-        h2_call_refuse(call, H2_GRPC_INTERNAL, "the other side stopped in the middle of a message");
+        h2_call_fail(call, H2_GRPC_INTERNAL, "the other side stopped in the middle of a message");
         return;
     }
     call->trailers = call->conn->headers;
     call->conn->headers = NULL;
     h2_call_deliver(call);
-    tell_trailers(call);
+    deliver_trailers(call);
 }
 
 void h2_call_stream_closed(struct h2_call *call, uint32_t error)
 {
-    call->streaming = false;
+    call->has_stream = false;
     if (!call->dialed) {
         if (!call->last_queued) {
-            over(call, H2_GRPC_CANCELLED, "the client cancelled the call");
+            call_close_with(call, H2_GRPC_CANCELLED, "the client cancelled the call");
         }
     } else if (call->trailers == NULL) {
         int code = error == NGHTTP2_CANCEL              ? H2_GRPC_CANCELLED
                    : error == NGHTTP2_ENHANCE_YOUR_CALM ? H2_GRPC_RESOURCE_EXHAUSTED
                    : error == NGHTTP2_REFUSED_STREAM    ? H2_GRPC_UNAVAILABLE
                                                         : H2_GRPC_INTERNAL;
-        over(call, code, "the other side reset the call");
+        call_close_with(call, code, "the other side reset the call");
     }
 }
 
@@ -430,21 +432,21 @@ static void put_slices(struct message *message, uint8_t *text, struct sti_slice 
 static struct message *message_new(struct h2_call *call, struct sti_slice *slices, size_t count,
                                    const struct h2_status *status)
 {
-    size_t copied = PREFIX, ending = status != NULL ? h2_ending_size(status) : 0;
+    size_t copied = PREFIX, final_status = status != NULL ? h2_final_status_size(status) : 0;
     for (size_t i = 0; i < count; i++) {
         copied += slices[i].owner == NULL ? (size_t)slices[i].len : 0;
     }
     size_t head = sizeof(struct message) + (count + 1) * sizeof *slices;
-    struct message *message = malloc(head + ending + copied);
+    struct message *message = malloc(head + final_status + copied);
     if (message == NULL) {
         return NULL;
     }
     *message = (struct message){.call = call};
-    if (ending > 0) {
-        message->ending = h2_ending_put((char *)message + head, status);
+    if (final_status > 0) {
+        message->final_status = h2_final_status_put((char *)message + head, status);
     }
     if (count > 0 || status == NULL) {
-        put_slices(message, (uint8_t *)message + head + ending, slices, count);
+        put_slices(message, (uint8_t *)message + head + final_status, slices, count);
     }
     h2_call_ref(call);
     return message;
@@ -459,13 +461,13 @@ static void on_message_done(struct net_mark *mark, bool sent)
         if (!message->last) {
             call->conn->h2->events->sent(call);
         } else if (!call->dialed) {
-            over(call, H2_GRPC_OK, "");
+            call_close_with(call, H2_GRPC_OK, "");
         }
     }
     message_free(message);
 }
 
-void h2_message_leaves(struct h2_call *call)
+void h2_message_queued(struct h2_call *call)
 {
     struct message *message = call->out;
     call->out = message->next;
@@ -485,12 +487,12 @@ static void run_message(struct net_task *task)
     }
     if (call->out == NULL) {
         call->out_us = h2_now_us(call->conn);
-        h2_stall_begins(call->conn);
+        h2_schedule_stall_check(call->conn);
     }
     message->next = NULL;
     *call->out_end = message;
     call->out_end = &message->next;
-    h2_call_queue(call);
+    h2_call_schedule_send(call);
 }
 
 static int send_message(struct h2_call *call, struct message *message)
@@ -514,7 +516,7 @@ int h2_call_finish(struct h2_call *call, struct sti_slice *slices, size_t count,
                    const struct h2_status *status)
 {
     static const struct h2_status none = {.message = ""};
-    if (atomic_exchange(&call->finish_asked, true)) {
+    if (atomic_exchange(&call->finish_requested, true)) {
         for (size_t i = 0; i < count; i++) {
             sti_slice_release(&slices[i]);
         }
@@ -522,7 +524,7 @@ int h2_call_finish(struct h2_call *call, struct sti_slice *slices, size_t count,
     }
     struct message *message = message_new(call, slices, count, status != NULL ? status : &none);
     if (message == NULL) {
-        atomic_store(&call->finish_asked, false);
+        atomic_store(&call->finish_requested, false);
     } else {
         message->last = true;
     }
@@ -531,26 +533,27 @@ int h2_call_finish(struct h2_call *call, struct sti_slice *slices, size_t count,
 
 /* ---- other requests -------------------------------------------------------------------------- */
 
-static void run_call(struct net_task *task)
+static void run_requests(struct net_task *task)
 {
     struct h2_call *call = STI_CONTAINER_OF(task, struct h2_call, task);
-    unsigned asked = atomic_exchange(&call->asked, 0);
-    if (!call->closed && (asked & ASKED_CUT) != 0) {
-        cut(call, call->cut != NULL ? call->cut->code : H2_GRPC_CANCELLED, call->cut);
+    unsigned requests = atomic_exchange(&call->requests, 0);
+    if (!call->closed && (requests & REQUEST_ABORT) != 0) {
+        abort_call(call, call->abort_status != NULL ? call->abort_status->code : H2_GRPC_CANCELLED,
+                   call->abort_status);
     }
     if (!call->closed) {
-        call->open = call->open || (asked & ASKED_OPEN) != 0;
-        call->reads += asked / ASKED_READ;
-        h2_call_queue(call);
+        call->open = call->open || (requests & REQUEST_OPEN) != 0;
+        call->reads += requests / REQUEST_READ;
+        h2_call_schedule_send(call);
         h2_call_deliver(call);
-        h2_grant(call);
-        tell_trailers(call);
+        h2_schedule_window_update(call);
+        deliver_trailers(call);
     }
     h2_call_unref(call);
 }
 
 /* `before`: what was asked and is not done yet. */
-static void call_ask(struct h2_call *call, unsigned before)
+static void post_requests(struct h2_call *call, unsigned before)
 {
     if (before == 0) {
         h2_call_ref(call);
@@ -562,41 +565,41 @@ static void call_ask(struct h2_call *call, unsigned before)
 
 void h2_call_read(struct h2_call *call)
 {
-    call_ask(call, atomic_fetch_add(&call->asked, ASKED_READ));
+    post_requests(call, atomic_fetch_add(&call->requests, REQUEST_READ));
 }
 
 void h2_call_open(struct h2_call *call)
 {
-    call_ask(call, atomic_fetch_or(&call->asked, ASKED_OPEN));
+    post_requests(call, atomic_fetch_or(&call->requests, REQUEST_OPEN));
 }
 
-void h2_call_cut(struct h2_call *call, const struct h2_status *status)
+void h2_call_abort(struct h2_call *call, const struct h2_status *status)
 {
-    if (!atomic_exchange(&call->cut_asked, true)) {
-        call->cut = ending_new(status);
-        call_ask(call, atomic_fetch_or(&call->asked, ASKED_CUT));
+    if (!atomic_exchange(&call->abort_requested, true)) {
+        call->abort_status = final_status_new(status);
+        post_requests(call, atomic_fetch_or(&call->requests, REQUEST_ABORT));
     }
 }
 
-static void run_later(struct net_task *task)
+static void run_deferred(struct net_task *task)
 {
-    struct h2_call *call = STI_CONTAINER_OF(task, struct h2_call, later_task);
-    void (*fn)(struct h2_call * call) = call->later;
-    call->later = NULL;
+    struct h2_call *call = STI_CONTAINER_OF(task, struct h2_call, deferred_task);
+    void (*fn)(struct h2_call * call) = call->deferred_fn;
+    call->deferred_fn = NULL;
     fn(call);
     h2_call_unref(call);
 }
 
-bool h2_call_later(struct h2_call *call, void (*fn)(struct h2_call *call))
+bool h2_call_defer(struct h2_call *call, void (*fn)(struct h2_call *call))
 {
     if (!net_on_loop(&call->conn->base)) {
         return false;
     }
-    if (call->later == NULL) {
+    if (call->deferred_fn == NULL) {
         h2_call_ref(call);
-        call->later_task.run = run_later;
-        net_defer(&call->conn->base, &call->later_task);
+        call->deferred_task.run = run_deferred;
+        net_defer(&call->conn->base, &call->deferred_task);
     }
-    call->later = fn;
+    call->deferred_fn = fn;
     return true;
 }

@@ -2,7 +2,7 @@
  *
  * A connection ends in one of three ways. When it is drained, a first GOAWAY announces that no new
  * calls are taken, a second one names the last stream, and the connection closes after the last
- * call. h2_conn_end sends one GOAWAY and closes at once. Or the socket fails.
+ * call. h2_conn_goaway sends one GOAWAY and closes at once. Or the socket fails.
  */
 #include <stdlib.h>
 
@@ -18,11 +18,12 @@ static bool on_open(struct net_conn *base)
     struct conn *conn = h2_conn_of(base);
     conn->h2 = base->ctx;
     conn->loop = &conn->h2->loops[base->loop_index];
-    conn->window_out = WINDOW_AT_START;
-    conn->stream_window_out = WINDOW_AT_START;
+    conn->window_out = INITIAL_WINDOW;
+    conn->stream_window_out = INITIAL_WINDOW;
     conn->frame_out_max = 16384;
     conn->in.preface_left = base->dialed ? 0 : PREFACE;
-    conn->credit = CONNECTION_WINDOW - WINDOW_AT_START; /* announced after the SETTINGS frame */
+    conn->unacked_bytes =
+        CONNECTION_WINDOW - INITIAL_WINDOW; /* announced after the SETTINGS frame */
     if (h2_session_new(conn) != 0) {
         net_conn_set_error(base, "out of memory");
         return false;
@@ -41,7 +42,7 @@ static void on_drain(struct net_conn *base)
     (void)nghttp2_submit_ping(conn->session, 0, NULL); /* its ACK triggers the final GOAWAY */
 }
 
-void h2_conn_last_call(struct conn *conn)
+void h2_conn_final_goaway(struct conn *conn)
 {
     if (conn->base.draining && conn->final_goaway_us != UINT64_MAX) {
         conn->final_goaway_us = UINT64_MAX;
@@ -52,7 +53,7 @@ void h2_conn_last_call(struct conn *conn)
     }
 }
 
-void h2_conn_end(struct conn *conn, uint32_t error)
+void h2_conn_goaway(struct conn *conn, uint32_t error)
 {
     if (!conn->base.closing && !conn->base.closed) {
         if (conn->session != NULL) {
@@ -62,17 +63,17 @@ void h2_conn_end(struct conn *conn, uint32_t error)
     }
 }
 
-void h2_conn_send_away(struct conn *conn, uint32_t error)
+void h2_conn_reject(struct conn *conn, uint32_t error)
 {
     if (!conn->base.closing) {
-        const char *foreign = conn->in.foreign;
-        const char *reason = foreign != NULL ? foreign : nghttp2_http2_strerror(error);
-        (void)atomic_fetch_add(&conn->h2->sent_away, 1);
+        const char *mismatch = conn->in.mismatch;
+        const char *reason = mismatch != NULL ? mismatch : nghttp2_http2_strerror(error);
+        (void)atomic_fetch_add(&conn->h2->abuse, 1);
         sti_log(conn->h2->host, STI_LOG_WARN, "connection_refused_input",
                 "closed a connection because of invalid or excessive input",
                 STI_F_STR("peer", conn->base.peer), STI_F_STR("reason", reason));
         net_conn_set_error(&conn->base, reason);
-        h2_conn_end(conn, error);
+        h2_conn_goaway(conn, error);
     }
 }
 
@@ -80,11 +81,12 @@ static void on_abort(struct net_conn *base, enum net_abort reason)
 {
     struct conn *conn = h2_conn_of(base);
     if (reason != NET_ABORT_STOP) {
-        h2_conn_end(conn, reason == NET_ABORT_IDLE ? NGHTTP2_NO_ERROR : NGHTTP2_ENHANCE_YOUR_CALM);
+        h2_conn_goaway(conn,
+                       reason == NET_ABORT_IDLE ? NGHTTP2_NO_ERROR : NGHTTP2_ENHANCE_YOUR_CALM);
         return;
     }
-    LIST_FOR_EACH_SAFE (call, &conn->calls, struct h2_call, link) {
-        h2_call_refuse(call, H2_GRPC_UNAVAILABLE, "the node is stopping");
+    LIST_FOR_EACH_SAFE (call, &conn->calls, struct h2_call, conn_node) {
+        h2_call_fail(call, H2_GRPC_UNAVAILABLE, "the node is stopping");
     }
 }
 
@@ -96,11 +98,11 @@ static void on_closed(struct net_conn *base)
                                .message = base->error[0] != '\0' ? base->error
                                                                  : "the connection was closed",
                                .refused = base->connect_refused};
-    LIST_FOR_EACH_SAFE (call, &conn->calls, struct h2_call, link) {
-        h2_call_lost(call, &status);
+    LIST_FOR_EACH_SAFE (call, &conn->calls, struct h2_call, conn_node) {
+        h2_call_disconnected(call, &status);
     }
-    if (!base->dialed && h2->events->gone != NULL) {
-        h2->events->gone(h2->ctx, base->id);
+    if (!base->dialed && h2->events->disconnected != NULL) {
+        h2->events->disconnected(h2->ctx, base->id);
     }
     nghttp2_session_del(conn->session);
     conn->session = NULL;
@@ -110,7 +112,7 @@ static void on_closed(struct net_conn *base)
 
 /* ---- timeouts -------------------------------------------------------------------------------- */
 
-void h2_stall_begins(struct conn *conn)
+void h2_schedule_stall_check(struct conn *conn)
 {
     uint32_t stall_ms = conn->h2->conf.net.stall_ms;
     if (stall_ms > 0) {
@@ -128,7 +130,7 @@ static uint64_t stalled_since(const struct h2_call *call, uint64_t now_us)
         in_us = call->window_in > 0 && !net_waiter_is_queued(&call->waiter) ? call->in_us : now_us;
     }
     if (call->out != NULL) {
-        out_us = list_is_linked(&call->sending_link) ? now_us : call->out_us;
+        out_us = list_is_linked(&call->sending_node) ? now_us : call->out_us;
     }
     return MIN(in_us, out_us);
 }
@@ -140,7 +142,7 @@ static uint64_t check_call(struct h2_call *call, uint64_t now_us)
     uint64_t stall_us = (uint64_t)h2->conf.net.stall_ms * 1000;
     uint64_t since_us = stall_us > 0 ? stalled_since(call, now_us) : UINT64_MAX;
     if (now_us >= call->deadline_us) {
-        h2_call_refuse(call, H2_GRPC_DEADLINE_EXCEEDED, "the deadline has passed");
+        h2_call_fail(call, H2_GRPC_DEADLINE_EXCEEDED, "the deadline has passed");
         return UINT64_MAX;
     }
     if (since_us == UINT64_MAX) {
@@ -148,10 +150,10 @@ static uint64_t check_call(struct h2_call *call, uint64_t now_us)
     }
     if (now_us - since_us >= stall_us) {
         (void)atomic_fetch_add(&h2->stalled, 1);
-        h2_call_refuse(call, H2_GRPC_RESOURCE_EXHAUSTED,
-                       since_us == call->in_us && call->prefix_have > 0
-                           ? "the rest of the message did not arrive in time"
-                           : "the client did not read the response in time");
+        h2_call_fail(call, H2_GRPC_RESOURCE_EXHAUSTED,
+                     since_us == call->in_us && call->prefix_have > 0
+                         ? "the rest of the message did not arrive in time"
+                         : "the client did not read the response in time");
         return UINT64_MAX;
     }
     return MIN(call->deadline_us, since_us + stall_us);
@@ -186,7 +188,7 @@ static uint64_t on_check(struct net_conn *base)
         net_conn_close(base);
         return UINT64_MAX;
     }
-    LIST_FOR_EACH_SAFE (call, &conn->calls, struct h2_call, link) {
+    LIST_FOR_EACH_SAFE (call, &conn->calls, struct h2_call, conn_node) {
         uint64_t call_us = check_call(call, now_us);
         due_us = MIN(due_us, call_us);
     }
@@ -194,7 +196,7 @@ static uint64_t on_check(struct net_conn *base)
         return due_us;
     }
     if (now_us >= conn->final_goaway_us) {
-        h2_conn_last_call(conn);
+        h2_conn_final_goaway(conn);
     }
     return MIN(due_us, conn->final_goaway_us);
 }

@@ -57,7 +57,7 @@ int h2_call_dial(struct h2 *h2, const struct h2_dial *dial, struct h2_call **out
     }
     call->user = dial->user;
     call->request = request;
-    list_push_back(&conn->calls, &call->link);
+    list_push_back(&conn->calls, &call->conn_node);
     h2_call_ref(call); /* for the caller */
     if (net_dial_start(base)) {
         *out = call;
@@ -74,16 +74,16 @@ int h2_call_dial(struct h2 *h2, const struct h2_dial *dial, struct h2_call **out
  * right after `open`, so the stream exists before anything else can touch the call. */
 bool h2_dial_connected(struct conn *conn)
 {
-    struct h2_call *call = STI_CONTAINER_OF(list_first(&conn->calls), struct h2_call, link);
+    struct h2_call *call = STI_CONTAINER_OF(list_first(&conn->calls), struct h2_call, conn_node);
     call->stream = nghttp2_submit_headers(conn->session, NGHTTP2_FLAG_NONE, -1, NULL,
                                           call->request->fields, call->request->count, call);
     if (call->stream < 0) {
         net_conn_set_error(&conn->base, nghttp2_strerror(call->stream));
         return false;
     }
-    call->streaming = call->headers_sent = true;
+    call->has_stream = call->headers_sent = true;
     call->window_out = conn->stream_window_out;
     call->out_us = h2_now_us(conn);
-    h2_call_queue(call);
+    h2_call_schedule_send(call);
     return true;
 }

@@ -15,12 +15,12 @@
 #include "http2_internal.h"
 
 enum {
-    DIRECT_MIN = 4096,  /* less is copied */
-    HEAD = 256,         /* has room for what comes before a payload */
-    UNSENT_MAX = 10000, /* frames that wait to be sent, beside those of its calls */
-    READS = 4,          /* of one connection, before others have their turn */
-    WINDOW_UPDATE = 4,  /* payload of that frame */
-    TLS_HANDSHAKE = 22  /* how a client that uses TLS begins */
+    DIRECT_MIN = 4096,     /* less is copied */
+    LOOKAHEAD_BYTES = 256, /* has room for what comes before a payload */
+    UNSENT_MAX = 10000,    /* frames that wait to be sent, beside those of its calls */
+    READS_PER_TURN = 4,    /* of one connection, before others have their turn */
+    WINDOW_UPDATE = 4,     /* payload of that frame */
+    TLS_HANDSHAKE = 22     /* how a client that uses TLS begins */
 };
 
 static int feed(struct conn *conn, const uint8_t *data, size_t len)
@@ -30,22 +30,22 @@ static int feed(struct conn *conn, const uint8_t *data, size_t len)
 
 /* ---- windows of what we receive -------------------------------------------------------------- */
 
-int64_t h2_grant_due(const struct h2_call *call)
+int64_t h2_window_increment(const struct h2_call *call)
 {
     int64_t unread = (int64_t)MIN(call->ready_bytes, STREAM_WINDOW);
     int64_t rest = call->in != NULL ? (int64_t)(call->in->len - call->in_have) : 0;
     int64_t more = STREAM_WINDOW - unread + rest - call->window_in;
-    if (call->in_ended || !call->streaming || net_waiter_is_queued(&call->waiter) ||
+    if (call->in_ended || !call->has_stream || net_waiter_is_queued(&call->waiter) ||
         (call->in != NULL ? rest <= call->window_in : more < STREAM_WINDOW / 2)) {
         return 0;
     }
     return more;
 }
 
-void h2_grant(struct h2_call *call)
+void h2_schedule_window_update(struct h2_call *call)
 {
-    if (!list_is_linked(&call->granting_link) && h2_grant_due(call) > 0) {
-        list_push_back(&call->conn->granting, &call->granting_link);
+    if (!list_is_linked(&call->window_update_node) && h2_window_increment(call) > 0) {
+        list_push_back(&call->conn->window_updates, &call->window_update_node);
         net_schedule_flush(&call->conn->base);
     }
 }
@@ -64,11 +64,11 @@ static void data_begin(struct conn *conn, uint32_t len)
     conn->in.pad = 0;
     conn->in.pad_known = (conn->in.header[4] & NGHTTP2_FLAG_PADDED) == 0;
     conn->in.call = call != NULL && !call->in_ended ? call : NULL; /* nghttp2 answers the others */
-    conn->credit += len;
+    conn->unacked_bytes += len;
     if (conn->in.call != NULL) {
         call->window_in -= len;
         if (call->window_in < 0) {
-            h2_conn_send_away(conn, NGHTTP2_FLOW_CONTROL_ERROR);
+            h2_conn_reject(conn, NGHTTP2_FLOW_CONTROL_ERROR);
         }
     }
 }
@@ -86,13 +86,13 @@ static int frame_begin(struct conn *conn)
      */
     conn->in.ignored =
         !conn->base.dialed &&
-        (h[3] == NGHTTP2_GOAWAY ||
-         (h[3] == NGHTTP2_RST_STREAM && (int32_t)(load_be32(h + 5) & INT32_MAX) > conn->newest));
+        (h[3] == NGHTTP2_GOAWAY || (h[3] == NGHTTP2_RST_STREAM &&
+                                    (int32_t)(load_be32(h + 5) & INT32_MAX) > conn->last_stream));
     if (conn->in.ignored) {
         return 0;
     }
     if (len > FRAME_IN_MAX) {
-        h2_conn_send_away(conn, NGHTTP2_FRAME_SIZE_ERROR);
+        h2_conn_reject(conn, NGHTTP2_FRAME_SIZE_ERROR);
         return 0;
     }
     if (h[3] == NGHTTP2_DATA) {
@@ -101,14 +101,14 @@ static int frame_begin(struct conn *conn)
     }
     if (h[3] == NGHTTP2_WINDOW_UPDATE) {
         if (len != WINDOW_UPDATE) {
-            h2_conn_send_away(conn, NGHTTP2_FRAME_SIZE_ERROR);
+            h2_conn_reject(conn, NGHTTP2_FRAME_SIZE_ERROR);
         }
         return 0;
     }
     if (h[3] == NGHTTP2_HEADERS || h[3] == NGHTTP2_CONTINUATION) {
         conn->block_bytes += len;
         if (conn->block_bytes > HEADER_BLOCK_MAX) {
-            h2_conn_send_away(conn, NGHTTP2_ENHANCE_YOUR_CALM);
+            h2_conn_reject(conn, NGHTTP2_ENHANCE_YOUR_CALM);
             return 0;
         }
         if ((h[4] & NGHTTP2_FLAG_END_HEADERS) != 0) {
@@ -124,14 +124,14 @@ static int frame_end(struct conn *conn)
     int32_t stream = (int32_t)(load_be32(conn->in.header + 5) & INT32_MAX);
     conn->in.have = 0;
     if (conn->in.header[3] == NGHTTP2_WINDOW_UPDATE) {
-        h2_window_out(conn, stream, load_be32(conn->in.update) & INT32_MAX);
+        h2_window_update_received(conn, stream, load_be32(conn->in.update) & INT32_MAX);
         return 0;
     }
     if (!is_data(conn)) {
         return 0;
     }
     if (conn->in.call != NULL && (conn->in.header[4] & NGHTTP2_FLAG_END_STREAM) == 0) {
-        h2_grant(conn->in.call);
+        h2_schedule_window_update(conn->in.call);
         conn->in.call = NULL;
         return 0;
     }
@@ -159,24 +159,24 @@ static int payload(struct conn *conn, const uint8_t *data, size_t len)
         conn->in.pad_known = true;
         return conn->in.pad > conn->in.left - 1 ? -1 : 0;
     }
-    size_t want = conn->in.left > conn->in.pad ? conn->in.left - conn->in.pad : 0;
-    if (conn->in.call != NULL && want > 0) {
-        h2_call_data(conn->in.call, data, MIN(len, want));
+    size_t data_left = conn->in.left > conn->in.pad ? conn->in.left - conn->in.pad : 0;
+    if (conn->in.call != NULL && data_left > 0) {
+        h2_call_data(conn->in.call, data, MIN(len, data_left));
     }
     return 0;
 }
 
-static int take(struct conn *conn, const uint8_t *data, size_t len)
+static int parse_input(struct conn *conn, const uint8_t *data, size_t len)
 {
     while (len > 0 && !conn->base.closing) {
         size_t n;
         int rc = 0;
         if (conn->in.preface_left > 0) {
             if (conn->in.preface_left == PREFACE && data[0] != 'P') {
-                conn->in.foreign = data[0] == TLS_HANDSHAKE
-                                       ? "the client uses TLS, but this port does not"
-                                       : "the client does not use HTTP/2";
-                h2_conn_send_away(conn, NGHTTP2_PROTOCOL_ERROR);
+                conn->in.mismatch = data[0] == TLS_HANDSHAKE
+                                        ? "the client uses TLS, but this port does not"
+                                        : "the client does not use HTTP/2";
+                h2_conn_reject(conn, NGHTTP2_PROTOCOL_ERROR);
                 return 0;
             }
             n = MIN(len, conn->in.preface_left);
@@ -210,16 +210,16 @@ static int take(struct conn *conn, const uint8_t *data, size_t len)
 }
 
 /* Where the next bytes can go straight into a message; length 0: nowhere. */
-static struct iovec direct_room(const struct conn *conn)
+static struct iovec direct_target(const struct conn *conn)
 {
     const struct h2_call *call = conn->in.call;
     if (conn->in.have < FRAME_HEADER || call == NULL || call->in == NULL || !conn->in.pad_known ||
         conn->in.left <= conn->in.pad) {
         return (struct iovec){0};
     }
-    size_t room = call->in->len - call->in_have, left = conn->in.left - conn->in.pad;
-    room = MIN(room, left);
-    return (struct iovec){call->in->data + call->in_have, room >= DIRECT_MIN ? room : 0};
+    size_t space = call->in->len - call->in_have, left = conn->in.left - conn->in.pad;
+    space = MIN(space, left);
+    return (struct iovec){call->in->data + call->in_have, space >= DIRECT_MIN ? space : 0};
 }
 
 /* How much to read behind `direct`. Among large messages that is only what comes before the next
@@ -229,13 +229,13 @@ static size_t scratch_size(const struct conn *conn, size_t direct)
 {
     bool begins = conn->in.have == 0;
     bool large = direct > 0 && load_be32(conn->in.header) >> 8 >= BULK_MIN;
-    return conn->in.bulk && (begins || large) ? HEAD : SCRATCH;
+    return conn->in.bulk && (begins || large) ? LOOKAHEAD_BYTES : SCRATCH;
 }
 
-static int took_direct(struct conn *conn, size_t len)
+static int advance_direct(struct conn *conn, size_t len)
 {
     conn->in.left -= (uint32_t)len;
-    h2_call_filled(conn->in.call, len);
+    h2_call_advance_in(conn->in.call, len);
     return conn->in.left == 0 ? frame_end(conn) : 0;
 }
 
@@ -245,11 +245,10 @@ bool h2_conn_read(struct net_conn *base)
     struct loop *loop = conn->loop;
     size_t unsent = nghttp2_session_get_outbound_queue_size(conn->session);
     if (unsent / 4 > UNSENT_MAX / 4 + conn->h2->conf.calls_per_connection_max) {
-        h2_conn_send_away(conn,
-                          NGHTTP2_ENHANCE_YOUR_CALM); /* it makes us answer, and reads nothing */
+        h2_conn_reject(conn, NGHTTP2_ENHANCE_YOUR_CALM); /* it makes us answer, and reads nothing */
     }
-    for (int i = 0; (i < READS || net_read_pending(base)) && !conn->base.closing; i++) {
-        struct iovec iov[2] = {direct_room(conn), {loop->scratch, 0}};
+    for (int i = 0; (i < READS_PER_TURN || net_read_pending(base)) && !conn->base.closing; i++) {
+        struct iovec iov[2] = {direct_target(conn), {loop->scratch, 0}};
         size_t direct = iov[0].iov_len, scratch = scratch_size(conn, direct);
         iov[1].iov_len = scratch;
         ssize_t got = direct > 0 ? net_read(base, iov, 2) : net_read(base, iov + 1, 1);
@@ -258,8 +257,8 @@ bool h2_conn_read(struct net_conn *base)
         }
         conn->pinged_us = 0;
         size_t filled = MIN((size_t)got, direct);
-        if ((filled > 0 && took_direct(conn, filled) != 0) ||
-            take(conn, loop->scratch, (size_t)got - filled) != 0) {
+        if ((filled > 0 && advance_direct(conn, filled) != 0) ||
+            parse_input(conn, loop->scratch, (size_t)got - filled) != 0) {
             return false;
         }
         if ((size_t)got < direct + scratch && !net_read_pending(base)) {

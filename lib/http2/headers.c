@@ -22,7 +22,7 @@ void h2_headers_add(struct headers *headers, const uint8_t *name, size_t name_le
 {
     headers->counted += name_len + value_len + 32; /* as HTTP/2 counts */
     if (headers->counted > HEADER_BYTES_MAX || headers->count == HEADERS_MAX) {
-        headers->too_many = true;
+        headers->too_large = true;
         return;
     }
     char *text = headers->text + headers->used;
@@ -67,7 +67,7 @@ static size_t base64_decode(char *text, size_t len)
     return out;
 }
 
-void h2_headers_user(struct headers *headers)
+void h2_headers_keep_metadata(struct headers *headers)
 {
     size_t kept = 0;
     for (size_t i = 0; i < headers->count; i++) {
@@ -181,10 +181,10 @@ static size_t percent_encode(char *out, const char *text)
     return n;
 }
 
-size_t h2_ending_size(const struct h2_status *status)
+size_t h2_final_status_size(const struct h2_status *status)
 {
-    size_t size =
-        sizeof(struct ending) + (status->trailer_count + 2 + ENDING_HEADERS) * sizeof(nghttp2_nv);
+    size_t size = sizeof(struct final_status) +
+                  (status->trailer_count + 2 + RESPONSE_FIELDS) * sizeof(nghttp2_nv);
     size += strlen(status->message) * 4 + 1;
     for (size_t i = 0; i < status->trailer_count; i++) {
         size += h2_field_size(&status->trailers[i]);
@@ -192,29 +192,30 @@ size_t h2_ending_size(const struct h2_status *status)
     return size;
 }
 
-struct ending *h2_ending_put(void *at, const struct h2_status *status)
+struct final_status *h2_final_status_put(void *at, const struct h2_status *status)
 {
-    struct ending *ending = at;
-    char *text = (char *)&ending->fields[status->trailer_count + 2 + ENDING_HEADERS];
+    struct final_status *final_status = at;
+    char *text = (char *)&final_status->fields[status->trailer_count + 2 + RESPONSE_FIELDS];
     size_t len = strlen(status->message);
-    ending->code = status->code;
-    ending->message = text;
+    final_status->code = status->code;
+    final_status->message = text;
     memcpy(text, status->message, len + 1);
     text += len + 1;
-    int digits =
-        snprintf(ending->digits, sizeof ending->digits, "%u", (unsigned)status->code % 100);
-    ending->fields[0] = H2_FIELD(":status", "200", 3);
-    ending->fields[1] = H2_FIELD("content-type", "application/grpc", 16);
-    ending->fields[2] = H2_FIELD("grpc-accept-encoding", "identity", 8);
-    ending->fields[3] = H2_FIELD("grpc-status", ending->digits, (size_t)digits);
-    ending->count = 4;
+    int digits = snprintf(final_status->digits, sizeof final_status->digits, "%u",
+                          (unsigned)status->code % 100);
+    final_status->fields[0] = H2_FIELD(":status", "200", 3);
+    final_status->fields[1] = H2_FIELD("content-type", "application/grpc", 16);
+    final_status->fields[2] = H2_FIELD("grpc-accept-encoding", "identity", 8);
+    final_status->fields[3] = H2_FIELD("grpc-status", final_status->digits, (size_t)digits);
+    final_status->count = 4;
     if (len > 0) {
         size_t coded = percent_encode(text, status->message);
-        ending->fields[ending->count++] = H2_FIELD("grpc-message", text, coded);
+        final_status->fields[final_status->count++] = H2_FIELD("grpc-message", text, coded);
         text += coded;
     }
     for (size_t i = 0; i < status->trailer_count; i++) {
-        text = h2_field_put(&ending->fields[ending->count++], text, &status->trailers[i]);
+        text =
+            h2_field_put(&final_status->fields[final_status->count++], text, &status->trailers[i]);
     }
-    return ending;
+    return final_status;
 }

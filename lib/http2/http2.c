@@ -32,11 +32,11 @@ int h2_listen(struct h2 *h2, const char *host, int *port, struct sti_err *err)
 
 int h2_stop(struct h2 *h2, uint32_t deadline_ms, struct sti_err *err)
 {
-    struct h2_figures stats;
+    struct h2_stats stats;
     if (net_stop(h2->net, deadline_ms, NULL) == STI_OK) {
         return STI_OK;
     }
-    h2_figures(h2, &stats);
+    h2_stats(h2, &stats);
     return sti_err_set(
         err, STI_E_TIMED_OUT, "%llu calls and %llu connections did not end within %u ms",
         (unsigned long long)stats.calls, (unsigned long long)stats.net.connections, deadline_ms);
@@ -56,10 +56,10 @@ void h2_free(struct h2 *h2)
     free(h2);
 }
 
-void h2_figures(const struct h2 *h2, struct h2_figures *out)
+void h2_stats(const struct h2 *h2, struct h2_stats *out)
 {
     net_stats(h2->net, &out->net);
     out->net.stalled_total += atomic_load(&h2->stalled);
     out->calls = atomic_load(&h2->calls);
-    out->sent_away_total = atomic_load(&h2->sent_away);
+    out->abuse_total = atomic_load(&h2->abuse);
 }

@@ -5,7 +5,7 @@
  * one loop for its whole life, and so do its calls: all functions of struct h2_events run on that
  * thread, for one call never two at a time. Functions that are marked "any thread" may be called
  * from everywhere, also from within an event; they never run an event before they return. What they
- * ask for reaches the loop in the order in which it was asked for, but for h2_call_cut, which may
+ * ask for reaches the loop in the order in which it was asked for, but for h2_call_abort, which may
  * overtake.
  *
  * nghttp2 compresses headers and keeps the state of streams; payload passes it by, from the socket
@@ -97,7 +97,7 @@ struct h2_events {
     void (*closed)(struct h2_call *call, const struct h2_status *status);
     /* A connection that was accepted has closed, behind the `closed` of its calls; NULL: not
      * wanted. @param connection  as in h2_request */
-    void (*gone)(void *ctx, uint64_t connection);
+    void (*disconnected)(void *ctx, uint64_t connection);
 };
 
 /* Limits. 0 means none where that is said. */
@@ -105,17 +105,17 @@ struct h2_conf {
     struct net_conf net;
     uint32_t calls_per_connection_max;
     uint64_t message_bytes_max;    /* a larger message is refused: RESOURCE_EXHAUSTED */
-    uint64_t message_beyond_bytes; /* but up to so much larger, it is the user who refuses it */
+    uint64_t message_slack_bytes;  /* but up to so much larger, it is the user who refuses it */
     uint32_t keepalive_ms;         /* a keepalive ping is sent after this idle time */
     uint32_t keepalive_timeout_ms; /* no answer for this long: the connection is closed */
     uint32_t keepalive_min_interval_ms; /* clients that ping more often are disconnected */
 };
 
 /* Figures, read at any time on any thread. */
-struct h2_figures {
+struct h2_stats {
     struct net_stats net;
     uint64_t calls;
-    uint64_t sent_away_total; /* connections closed for what they did: floods, resets, bad frames */
+    uint64_t abuse_total; /* connections closed for what they did: floods, resets, bad frames */
 };
 
 /* ---- a node ---------------------------------------------------------------------------------- */
@@ -139,13 +139,13 @@ int h2_stop(struct h2 *h2, uint32_t deadline_ms, struct sti_err *err);
 /* After a successful h2_stop, after h2_listen has failed, or without h2_listen and h2_call_dial.
  * References to calls may be left: their memory stays until they go. */
 void h2_free(struct h2 *h2);
-void h2_figures(const struct h2 *h2, struct h2_figures *out);
+void h2_stats(const struct h2 *h2, struct h2_stats *out);
 /* Take bytes of memory_bytes_max for something that is made in answer to `call`, such as decoded
- * records, within the share of its connection. They come back with h2_give. Where next to nothing
+ * records, within the share of its connection. They come back with h2_budget_give. Where next to nothing
  * is held, any number is taken: it would never fit otherwise. Any thread.
  * @return false: there is no room now */
-bool h2_take(struct h2_call *call, uint64_t bytes);
-void h2_give(struct h2_call *call, uint64_t bytes);
+bool h2_budget_take(struct h2_call *call, uint64_t bytes);
+void h2_budget_give(struct h2_call *call, uint64_t bytes);
 
 /* ---- a call ---------------------------------------------------------------------------------- */
 
@@ -178,12 +178,12 @@ int h2_call_finish(struct h2_call *call, struct sti_slice *slices, size_t count,
                    const struct h2_status *status);
 /* End the call now, whatever is queued: the other side gets the status if no message is half sent,
  * else a reset. Any thread. */
-void h2_call_cut(struct h2_call *call, const struct h2_status *status);
+void h2_call_abort(struct h2_call *call, const struct h2_status *status);
 /* Run fn(call) when the events that the loop has taken with this one are all handled, so that
  * answers that belong together are sent together. It runs in any case, even when the call has ended
  * meanwhile; a second request before that replaces `fn`. @return false, and nothing happens, on any
  * other thread */
-bool h2_call_later(struct h2_call *call, void (*fn)(struct h2_call *call));
+bool h2_call_defer(struct h2_call *call, void (*fn)(struct h2_call *call));
 
 /* ---- dialing --------------------------------------------------------------------------------- */
 

@@ -21,7 +21,7 @@ enum {
     PREFACE = 24,
     STREAM_WINDOW = (1 << 20) + (64 << 10), /* so much of a message may come unasked */
     CONNECTION_WINDOW = 1 << 30,            /* no limit: streams have theirs */
-    WINDOW_AT_START = 65535,
+    INITIAL_WINDOW = 65535,
     FRAME_IN_MAX = 1 << 20,
     HEADER_BYTES_MAX = 16 << 10, /* of one call, decoded, with 32 bytes for each header */
     HEADER_BLOCK_MAX = 64 << 10, /* of one call, on the wire */
@@ -45,7 +45,7 @@ struct h2 {
     struct net *net;
     nghttp2_option *option;
     nghttp2_session_callbacks *callbacks;
-    atomic_uint_fast64_t calls, sent_away, stalled;
+    atomic_uint_fast64_t calls, abuse, stalled;
     struct loop loops[];
 };
 
@@ -57,26 +57,26 @@ struct conn {
     struct loop *loop;
     nghttp2_session *session; /* NULL: not connected yet */
     struct list calls;
-    uint64_t pinged_us, ping_ok_us, final_goaway_us;
+    uint64_t pinged_us, next_ping_us, final_goaway_us;
     uint32_t ping_strikes;
-    uint64_t resets, reset_us; /* and what costs as much (session.c), and the last one */
-    struct {                   /* the frame that is coming in */
+    uint64_t cost, cost_us; /* and what costs as much (session.c), and the last one */
+    struct {                /* the frame that is coming in */
         uint8_t header[FRAME_HEADER], update[4];
         uint8_t have, preface_left, pad;
         bool pad_known, ignored;
         uint32_t left;
         bool bulk;            /* the latest message was large */
-        const char *foreign;  /* what the client does instead of HTTP/2, for the log */
+        const char *mismatch; /* what the client does instead of HTTP/2, for the log */
         struct h2_call *call; /* of DATA */
     } in;
-    int32_t newest;       /* stream that the other side has begun */
+    int32_t last_stream;  /* stream that the other side has begun */
     uint32_t block_bytes; /* of HEADERS and CONTINUATION since the last END_HEADERS */
     struct headers *headers;
-    uint64_t credit;    /* received and not yet given back to the connection's window */
-    int64_t window_out; /* what the other side takes of DATA */
+    uint64_t unacked_bytes; /* received and not yet given back to the connection's window */
+    int64_t window_out;     /* what the other side takes of DATA */
     uint32_t stream_window_out, frame_out_max;
-    struct list sending;  /* calls that have something to send, and may */
-    struct list granting; /* calls that may get more of their window */
+    struct list sending;        /* calls that have something to send, and may */
+    struct list window_updates; /* calls that may get more of their window */
 };
 
 extern const struct net_protocol h2_protocol;
@@ -91,28 +91,29 @@ static inline uint64_t h2_now_us(const struct conn *conn)
     return net_now_us(&conn->base);
 }
 
-void h2_conn_last_call(struct conn *conn); /* it has heard that */
+void h2_conn_final_goaway(struct conn *conn); /* it has heard that */
 /* Close it when what nghttp2 says about `error` is sent. */
-void h2_conn_end(struct conn *conn, uint32_t error);
+void h2_conn_goaway(struct conn *conn, uint32_t error);
 /* The same, for what the other side did. */
-void h2_conn_send_away(struct conn *conn, uint32_t error);
+void h2_conn_reject(struct conn *conn, uint32_t error);
 /* Something is under way that may not stand still for longer than stall_ms. */
-void h2_stall_begins(struct conn *conn);
+void h2_schedule_stall_check(struct conn *conn);
 
 /* frames_in.c */
 bool h2_conn_read(struct net_conn *base);
-void h2_grant(struct h2_call *call); /* let the other side send more, when that is due */
-int64_t h2_grant_due(const struct h2_call *call);
+void h2_schedule_window_update(
+    struct h2_call *call); /* let the other side send more, when that is due */
+int64_t h2_window_increment(const struct h2_call *call);
 
 /* out.c */
 enum net_fill h2_conn_fill(struct net_conn *base);
-void h2_call_queue(struct h2_call *call); /* it may have something to send */
-void h2_window_out(struct conn *conn, int32_t stream, uint32_t more);
+void h2_call_schedule_send(struct h2_call *call); /* it may have something to send */
+void h2_window_update_received(struct conn *conn, int32_t stream, uint32_t more);
 
 /* ---- headers (headers.c) --------------------------------------------------------------------- */
 
 struct headers {
-    bool too_many;
+    bool too_large;
     size_t used, counted, count;
     struct h2_header rows[HEADERS_MAX];
     char text[HEADER_BYTES_MAX];
@@ -126,33 +127,33 @@ struct headers {
                   .valuelen = (len)})
 
 /* The first fields of an answer, which an ending without a message before it needs as well. */
-enum { ENDING_HEADERS = 3 };
+enum { RESPONSE_FIELDS = 3 };
 
 /* A status on its way out, with its trailers as they go on the wire. */
-struct ending {
+struct final_status {
     int code;
     char digits[4];
     const char *message; /* as it was given */
     size_t count;        /* of all fields */
-    nghttp2_nv fields[]; /* ENDING_HEADERS, then the trailers */
+    nghttp2_nv fields[]; /* RESPONSE_FIELDS, then the trailers */
 };
 
 void h2_headers_add(struct headers *headers, const uint8_t *name, size_t name_len,
                     const uint8_t *value, size_t value_len);
 const char *h2_headers_find(const struct headers *headers, const char *name);
 /* Take out what belongs to HTTP and gRPC, decode binary values. */
-void h2_headers_user(struct headers *headers);
+void h2_headers_keep_metadata(struct headers *headers);
 uint64_t h2_timeout_us(const char *text);
 void h2_percent_decode(char *text);
 size_t h2_field_size(const struct h2_header *header);
 char *h2_field_put(nghttp2_nv *field, char *at, const struct h2_header *header);
-size_t h2_ending_size(const struct h2_status *status);
-struct ending *h2_ending_put(void *at, const struct h2_status *status);
+size_t h2_final_status_size(const struct h2_status *status);
+struct final_status *h2_final_status_put(void *at, const struct h2_status *status);
 
 /* session.c: what nghttp2 is told, and tells */
 int h2_session_setup(struct h2 *h2);
 int h2_session_new(struct conn *conn);
-void h2_headers_done(struct loop *loop, struct headers *headers);
+void h2_headers_release(struct loop *loop, struct headers *headers);
 
 /* ---- messages and calls (call.c) ------------------------------------------------------------- */
 
@@ -161,10 +162,10 @@ struct message {
     struct net_task task;
     struct net_mark mark;
     struct message *next;
-    struct h2_call *call;  /* a reference */
-    struct ending *ending; /* the status behind it */
-    uint64_t len, left;    /* bytes, those that are not in `out` yet */
-    uint64_t pos;          /* in the current slice */
+    struct h2_call *call;              /* a reference */
+    struct final_status *final_status; /* the status behind it */
+    uint64_t len, left;                /* bytes, those that are not in `out` yet */
+    uint64_t pos;                      /* in the current slice */
     uint32_t at, count;
     bool last; /* nothing follows */
     struct sti_slice slices[];
@@ -175,17 +176,17 @@ struct h2_call {
     struct conn *conn; /* a reference */
     void *user;
     struct net_task task;
-    atomic_uint asked; /* and not done yet: see run_call */
-    atomic_bool cut_asked, finish_asked;
-    struct ending *cut; /* NULL: memory was short */
+    atomic_uint requests; /* and not done yet: see run_requests */
+    atomic_bool abort_requested, finish_requested;
+    struct final_status *abort_status; /* NULL: memory was short */
     /* From here on the loop's alone. */
-    struct list_node link, sending_link, granting_link, incoming_link;
+    struct list_node conn_node, sending_node, window_update_node, incoming_node;
     struct net_waiter waiter;
     int32_t stream;
     bool dialed, closed;
-    bool streaming; /* nghttp2 has the stream */
-    bool in_ended;  /* the other side sends no more */
-    bool open;      /* headers shall be sent, whether there is a message or not */
+    bool has_stream; /* nghttp2 has the stream */
+    bool in_ended;   /* the other side sends no more */
+    bool open;       /* headers shall be sent, whether there is a message or not */
     bool headers_sent;
     bool last_queued; /* the last message is in `out` or gone */
     uint64_t deadline_us;
@@ -194,8 +195,8 @@ struct h2_call {
     uint8_t prefix[PREFIX], prefix_have;
     struct net_buffer *in;
     size_t in_have;
-    uint64_t step_us; /* when it was put at the end of loop->incoming */
-    size_t step_at;   /* in_have then */
+    uint64_t progress_us; /* when it was put at the end of loop->incoming */
+    size_t progress_pos;  /* in_have then */
     int64_t window_in;
     uint64_t message_max;
     struct net_buffer *ready, **ready_end; /* until the user reads them */
@@ -204,8 +205,8 @@ struct h2_call {
     /* messages out */
     struct message *out, **out_end;
     int64_t window_out;
-    void (*later)(struct h2_call *call);
-    struct net_task later_task;
+    void (*deferred_fn)(struct h2_call *call);
+    struct net_task deferred_task;
     /* of a dialed call */
     struct dial_request *request;
     struct headers *trailers; /* the end has come; told when all messages were read */
@@ -213,22 +214,24 @@ struct h2_call {
 
 struct h2_call *h2_call_new(struct conn *conn);
 void h2_call_begin(struct conn *conn, int32_t stream, bool ended);
-void h2_call_lost(struct h2_call *call, const struct h2_status *status); /* by its connection */
+void h2_call_disconnected(struct h2_call *call,
+                          const struct h2_status *status); /* by its connection */
 /* End it from within the layer: with a status if that is possible, else by a reset. */
-void h2_call_refuse(struct h2_call *call, int code, const char *text);
-int h2_call_submit_ending(struct h2_call *call, const struct ending *ending);
+void h2_call_fail(struct h2_call *call, int code, const char *text);
+int h2_call_submit_trailers(struct h2_call *call, const struct final_status *final_status);
 void h2_call_in_ended(struct h2_call *call);
-void h2_call_answered(struct h2_call *call, bool ended); /* of a dialed one: conn->headers */
+void h2_call_response_headers(struct h2_call *call,
+                              bool ended); /* of a dialed one: conn->headers */
 void h2_call_stream_closed(struct h2_call *call, uint32_t error);
-void h2_message_leaves(struct h2_call *call);
+void h2_message_queued(struct h2_call *call);
 
 /* message_in.c */
 void h2_call_data(struct h2_call *call, const uint8_t *data, size_t len);
-void h2_call_filled(struct h2_call *call, size_t len);
+void h2_call_advance_in(struct h2_call *call, size_t len);
 void h2_call_deliver(struct h2_call *call);
 void h2_call_drop_in(struct h2_call *call);
-/* @param waiting_too  messages that wait for room may be ended as well */
-void h2_reclaim(void *ctx, unsigned loop_index, bool waiting_too);
+/* @param include_waiting  messages that wait for room may be ended as well */
+void h2_reclaim(void *ctx, unsigned loop_index, bool include_waiting);
 
 /* dial.c */
 bool h2_dial_connected(struct conn *conn);

@@ -7,7 +7,7 @@
  * for one whole message, so that begun ones cannot block each other for ever.
  *
  * A new message for which there is no room at all takes the place of others that have not moved for
- * GIVE_WAY_US; else it is refused. Only STEP bytes count as a move, or the user taking a message:
+ * EVICT_AFTER_US; else it is refused. Only STEP bytes count as a move, or the user taking a message:
  * who sends a byte now and then, or more than is read, holds memory like one who sends nothing.
  * Short messages also take the place of long ones that wait for room, which would otherwise hold
  * all of it without ever being at fault. And a small one is always taken of a connection that has
@@ -18,16 +18,16 @@
 
 #include "http2_internal.h"
 
-enum { GIVE_WAY_US = 1000000, STEP = 64 << 10, SMALL = 16 << 10 };
+enum { EVICT_AFTER_US = 1000000, PROGRESS_BYTES = 64 << 10, SMALL_BYTES = 16 << 10 };
 
 /* It has moved, or has nothing any more that is not handed on. */
-static void moved(struct h2_call *call)
+static void note_progress(struct h2_call *call)
 {
-    list_remove(&call->incoming_link);
+    list_remove(&call->incoming_node);
     if (!call->closed && (call->in != NULL || call->ready != NULL)) {
-        call->step_us = h2_now_us(call->conn);
-        call->step_at = call->in != NULL ? call->in_have : 0;
-        list_push_back(&call->conn->loop->incoming, &call->incoming_link);
+        call->progress_us = h2_now_us(call->conn);
+        call->progress_pos = call->in != NULL ? call->in_have : 0;
+        list_push_back(&call->conn->loop->incoming, &call->incoming_node);
     }
 }
 
@@ -35,60 +35,61 @@ static void on_funded(struct net_waiter *waiter)
 {
     struct h2_call *call = STI_CONTAINER_OF(waiter, struct h2_call, waiter);
     call->in_us = h2_now_us(call->conn);
-    moved(call);
-    h2_grant(call);
+    note_progress(call);
+    h2_schedule_window_update(call);
 }
 
 /* ---- one message ----------------------------------------------------------------------------- */
 
-static void too_large(struct h2_call *call, size_t len)
+static void fail_too_large(struct h2_call *call, size_t len)
 {
     char text[128];
     (void)snprintf(text, sizeof text, "the message has %zu bytes; the limit is %llu", len,
                    (unsigned long long)call->message_max);
-    h2_call_refuse(call, H2_GRPC_RESOURCE_EXHAUSTED, text);
+    h2_call_fail(call, H2_GRPC_RESOURCE_EXHAUSTED, text);
 }
 
 /* End a message that stands still, of any connection of the loop or of that one. */
-static bool give_way(struct loop *loop, const struct conn *conn, bool waiting_too)
+static bool evict_stalled(struct loop *loop, const struct conn *conn, bool include_waiting)
 {
-    LIST_FOR_EACH (call, &loop->incoming, struct h2_call, incoming_link) {
-        if (h2_now_us(call->conn) - call->step_us < GIVE_WAY_US) {
+    LIST_FOR_EACH (call, &loop->incoming, struct h2_call, incoming_node) {
+        if (h2_now_us(call->conn) - call->progress_us < EVICT_AFTER_US) {
             return false; /* those behind it have moved later */
         }
         if ((conn == NULL || call->conn == conn) &&
-            (waiting_too || !net_waiter_is_queued(&call->waiter))) {
+            (include_waiting || !net_waiter_is_queued(&call->waiter))) {
             (void)atomic_fetch_add(&call->conn->h2->stalled, 1);
-            h2_call_refuse(call, H2_GRPC_RESOURCE_EXHAUSTED,
-                           "its messages make no progress, and other connections need the memory");
+            h2_call_fail(call, H2_GRPC_RESOURCE_EXHAUSTED,
+                         "its messages make no progress, and other connections need the memory");
             return true;
         }
     }
     return false;
 }
 
-void h2_reclaim(void *ctx, unsigned loop_index, bool waiting_too)
+void h2_reclaim(void *ctx, unsigned loop_index, bool include_waiting)
 {
     struct h2 *h2 = ctx;
-    (void)give_way(&h2->loops[loop_index], NULL, waiting_too);
+    (void)evict_stalled(&h2->loops[loop_index], NULL, include_waiting);
 }
 
 /* Charge the first window of a new message, and evict stalled messages if necessary.
  * @return as net_budget_take */
-static unsigned take_first(struct conn *conn, uint64_t bytes)
+static unsigned charge_first_window(struct conn *conn, uint64_t bytes)
 {
-    bool waiting_too = bytes < STREAM_WINDOW, node_full;
+    bool include_waiting = bytes < STREAM_WINDOW, node_full;
     unsigned exceeded;
     do {
-        bool lone = net_budget_used(&conn->base, NET_LIMIT_CONN) == 0;
-        bool always =
-            (lone && bytes <= SMALL) || net_budget_used(&conn->base, NET_LIMIT_TOTAL) == 0;
+        bool conn_empty = net_budget_used(&conn->base, NET_LIMIT_CONN) == 0;
+        bool ignore_total = (conn_empty && bytes <= SMALL_BYTES) ||
+                            net_budget_used(&conn->base, NET_LIMIT_TOTAL) == 0;
         exceeded = net_budget_take(&conn->base, bytes,
-                                   (lone ? NET_LIMIT_CONN : 0u) | (always ? NET_LIMIT_TOTAL : 0u));
+                                   (conn_empty ? NET_LIMIT_CONN : 0u) |
+                                       (ignore_total ? NET_LIMIT_TOTAL : 0u));
         node_full = (exceeded & NET_LIMIT_TOTAL) != 0;
-    } while (exceeded != 0 && give_way(conn->loop, node_full ? NULL : conn, waiting_too));
+    } while (exceeded != 0 && evict_stalled(conn->loop, node_full ? NULL : conn, include_waiting));
     if (node_full) {
-        net_budget_reclaim(&conn->base, waiting_too); /* for the next message */
+        net_budget_reclaim(&conn->base, include_waiting); /* for the next message */
     }
     return exceeded;
 }
@@ -101,45 +102,45 @@ static bool message_begin(struct h2_call *call)
     struct conn *conn = call->conn;
     conn->in.bulk = len >= BULK_MIN;
     if (p[0] != 0) {
-        h2_call_refuse(call, H2_GRPC_UNIMPLEMENTED, "compressed messages are not supported");
+        h2_call_fail(call, H2_GRPC_UNIMPLEMENTED, "compressed messages are not supported");
         return false;
     }
     bool lowered = call->message_max < conn->h2->conf.message_bytes_max;
-    if (len > call->message_max + (lowered ? 0 : conn->h2->conf.message_beyond_bytes)) {
-        too_large(call, len);
+    if (len > call->message_max + (lowered ? 0 : conn->h2->conf.message_slack_bytes)) {
+        fail_too_large(call, len);
         return false;
     }
     uint64_t charged = MIN(len, STREAM_WINDOW) + sizeof(struct net_buffer);
-    list_remove(&call->incoming_link); /* it does not make room for itself */
-    unsigned exceeded = take_first(conn, charged);
+    list_remove(&call->incoming_node); /* it does not make room for itself */
+    unsigned exceeded = charge_first_window(conn, charged);
     if (exceeded != 0) {
-        h2_call_refuse(call, H2_GRPC_RESOURCE_EXHAUSTED,
-                       (exceeded & NET_LIMIT_TOTAL) != 0
-                           ? "the node has no memory for more messages now; try again"
-                           : "too many messages in flight on this connection");
+        h2_call_fail(call, H2_GRPC_RESOURCE_EXHAUSTED,
+                     (exceeded & NET_LIMIT_TOTAL) != 0
+                         ? "the node has no memory for more messages now; try again"
+                         : "too many messages in flight on this connection");
         return false;
     }
     call->in = net_buffer_new(&conn->base, len, charged);
     if (call->in == NULL) {
         net_budget_give(&conn->base, charged);
-        h2_call_refuse(call, H2_GRPC_RESOURCE_EXHAUSTED, "out of memory");
+        h2_call_fail(call, H2_GRPC_RESOURCE_EXHAUSTED, "out of memory");
         return false;
     }
     call->in_have = 0;
-    moved(call);
-    h2_stall_begins(conn);
+    note_progress(call);
+    h2_schedule_stall_check(conn);
     (void)net_buffer_fund(call->in, &call->waiter, on_funded); /* flow control holds the sender */
     return true;
 }
 
-void h2_call_filled(struct h2_call *call, size_t len)
+void h2_call_advance_in(struct h2_call *call, size_t len)
 {
     struct net_buffer *buffer = call->in;
     call->in_have += len;
     call->in_us = h2_now_us(call->conn);
     if (call->in_have < buffer->len) {
-        if (call->in_have - call->step_at >= STEP) {
-            moved(call);
+        if (call->in_have - call->progress_pos >= PROGRESS_BYTES) {
+            note_progress(call);
         }
         return;
     }
@@ -149,7 +150,7 @@ void h2_call_filled(struct h2_call *call, size_t len)
     *call->ready_end = buffer;
     call->ready_end = &buffer->next;
     call->ready_bytes += buffer->charged_bytes;
-    moved(call);
+    note_progress(call);
     h2_call_deliver(call);
 }
 
@@ -167,13 +168,13 @@ void h2_call_data(struct h2_call *call, const uint8_t *data, size_t len)
                     return;
                 }
                 if (call->in->len == 0) {
-                    h2_call_filled(call, 0);
+                    h2_call_advance_in(call, 0);
                 }
             }
         } else {
             n = MIN(len, call->in->len - call->in_have);
             memcpy(call->in->data + call->in_have, data, n);
-            h2_call_filled(call, n);
+            h2_call_advance_in(call, n);
         }
         data += n;
         len -= n;
@@ -193,7 +194,7 @@ void h2_call_deliver(struct h2_call *call)
         }
         call->ready_bytes -= buffer->charged_bytes;
         call->reads--;
-        moved(call);
+        note_progress(call);
         events->received(call, &message);
     }
     for (; call->in_ended && call->ready == NULL && call->reads > 0; call->reads--) {
@@ -204,7 +205,7 @@ void h2_call_deliver(struct h2_call *call)
 void h2_call_drop_in(struct h2_call *call)
 {
     net_waiter_cancel(&call->waiter);
-    list_remove(&call->incoming_link);
+    list_remove(&call->incoming_node);
     if (call->in != NULL) {
         net_buffer_free(call->in);
         call->in = NULL;

@@ -10,14 +10,14 @@
 enum {
     FRAME_OUT_SHARED = 256 << 10,
     FRAME_OUT_ALONE = 1 << 20,
-    NGHTTP2_MOST = 17 << 10 /* bytes that it hands out at once */
+    NGHTTP2_CHUNK_MAX = 17 << 10 /* bytes that it hands out at once */
 };
 
 /* ---- frames ---------------------------------------------------------------------------------- */
 
-static bool room(const struct conn *conn)
+static bool has_room(const struct conn *conn)
 {
-    return net_out_has_room(&conn->base, NGHTTP2_MOST);
+    return net_out_has_room(&conn->base, NGHTTP2_CHUNK_MAX);
 }
 
 static void frame_header(uint8_t *to, size_t len, uint8_t type, uint8_t flags, int32_t stream)
@@ -27,52 +27,52 @@ static void frame_header(uint8_t *to, size_t len, uint8_t type, uint8_t flags, i
     store_be32(to + 5, (uint32_t)stream);
 }
 
-static void window_update(struct conn *conn, int32_t stream, uint64_t more)
+static void put_window_update(struct conn *conn, int32_t stream, uint64_t increment)
 {
     uint8_t *frame = net_out_reserve(&conn->base, FRAME_HEADER + 4);
     frame_header(frame, 4, NGHTTP2_WINDOW_UPDATE, 0, stream);
-    store_be32(frame + FRAME_HEADER, (uint32_t)more);
+    store_be32(frame + FRAME_HEADER, (uint32_t)increment);
 }
 
 /* What we receive: give the other side leave to send more. */
-static void windows_in(struct conn *conn)
+static void put_window_updates(struct conn *conn)
 {
     struct list_node *at;
-    if (conn->credit >= CONNECTION_WINDOW / 4) {
-        window_update(conn, 0, conn->credit);
-        conn->credit = 0;
+    if (conn->unacked_bytes >= CONNECTION_WINDOW / 4) {
+        put_window_update(conn, 0, conn->unacked_bytes);
+        conn->unacked_bytes = 0;
     }
-    while ((at = list_first(&conn->granting)) != NULL && room(conn)) {
-        struct h2_call *call = STI_CONTAINER_OF(at, struct h2_call, granting_link);
-        int64_t more = h2_grant_due(call);
+    while ((at = list_first(&conn->window_updates)) != NULL && has_room(conn)) {
+        struct h2_call *call = STI_CONTAINER_OF(at, struct h2_call, window_update_node);
+        int64_t increment = h2_window_increment(call);
         list_remove(at);
-        if (more > 0) {
-            window_update(conn, call->stream, (uint64_t)more);
-            call->window_in += more;
+        if (increment > 0) {
+            put_window_update(conn, call->stream, (uint64_t)increment);
+            call->window_in += increment;
         }
     }
 }
 
 /* Whatever nghttp2 has to send. @return 1: all of it is in `out`, 0: not yet, -1: failed */
-static int pull(struct conn *conn)
+static int put_control_frames(struct conn *conn)
 {
     const uint8_t *data;
     ssize_t len = 0;
-    while (room(conn) && (len = nghttp2_session_mem_send(conn->session, &data)) > 0) {
+    while (has_room(conn) && (len = nghttp2_session_mem_send(conn->session, &data)) > 0) {
         net_out_copy(&conn->base, data, (size_t)len);
     }
     if (len < 0) {
         net_conn_set_error(&conn->base, nghttp2_strerror((int)len));
         return -1;
     }
-    return len == 0 && room(conn) ? 1 : 0;
+    return len == 0 && has_room(conn) ? 1 : 0;
 }
 
 /* Queue at most `most` bytes of the message's current slice. @return how many; -1: failed */
-static int64_t put_slice(struct conn *conn, struct message *message, uint64_t most)
+static int64_t put_slice(struct conn *conn, struct message *message, uint64_t len_max)
 {
     const struct sti_slice *slice = &message->slices[message->at];
-    uint64_t len = MIN(slice->len - message->pos, most);
+    uint64_t len = MIN(slice->len - message->pos, len_max);
     if (!net_out_slice(&conn->base, slice, message->pos, len)) {
         return -1;
     }
@@ -86,35 +86,35 @@ static int64_t put_slice(struct conn *conn, struct message *message, uint64_t mo
 }
 
 /* One DATA frame, of as many messages as fit. */
-static int put_data(struct conn *conn, struct h2_call *call, uint64_t most)
+static int put_data(struct conn *conn, struct h2_call *call, uint64_t len_max)
 {
     struct message *message = call->out;
     uint8_t *header = net_out_reserve(&conn->base, FRAME_HEADER);
     uint8_t flags = 0;
     uint64_t len = 0;
-    while (message != NULL && message->left > 0 && len < most &&
+    while (message != NULL && message->left > 0 && len < len_max &&
            net_out_pieces_left(&conn->base) > 1) {
-        int64_t n = put_slice(conn, message, most - len);
+        int64_t n = put_slice(conn, message, len_max - len);
         if (n < 0) {
             return -1;
         }
         len += (uint64_t)n;
         if (message->left == 0 && !message->last) {
-            h2_message_leaves(call);
+            h2_message_queued(call);
             message = call->out;
         }
     }
     if (call->dialed && message != NULL && message->last && message->left == 0) {
         flags = NGHTTP2_FLAG_END_STREAM;
         call->last_queued = true;
-        h2_message_leaves(call);
+        h2_message_queued(call);
     }
     frame_header(header, len, NGHTTP2_DATA, flags, call->stream);
     conn->window_out -= (int64_t)len;
     call->window_out -= (int64_t)len;
     call->out_us = h2_now_us(conn);
     conn->ping_strikes = 0; /* a client may measure the way while it receives */
-    conn->ping_ok_us = 0;
+    conn->next_ping_us = 0;
     return 0;
 }
 
@@ -134,10 +134,10 @@ static bool may_send(const struct h2_call *call)
     return message->left == 0 || (call->window_out > 0 && call->conn->window_out > 0);
 }
 
-void h2_call_queue(struct h2_call *call)
+void h2_call_schedule_send(struct h2_call *call)
 {
-    if (call->streaming && !list_is_linked(&call->sending_link) && may_send(call)) {
-        list_push_back(&call->conn->sending, &call->sending_link);
+    if (call->has_stream && !list_is_linked(&call->sending_node) && may_send(call)) {
+        list_push_back(&call->conn->sending, &call->sending_node);
         net_schedule_flush(&call->conn->base);
     }
 }
@@ -154,36 +154,38 @@ static int send_headers(struct h2_call *call)
 }
 
 /* The call at the head of the queue. @return as pull() */
-static int turn(struct conn *conn, struct h2_call *call)
+static int serve_call(struct conn *conn, struct h2_call *call)
 {
     int rc = 1;
-    list_remove(&call->sending_link);
+    list_remove(&call->sending_node);
     if (!call->headers_sent && (call->open || has_data(call))) {
-        rc = send_headers(call) == 0 ? pull(conn) : -1;
+        rc = send_headers(call) == 0 ? put_control_frames(conn) : -1;
     }
     if (rc == 1 && has_data(call)) {
         int64_t window = MAX(MIN(conn->window_out, call->window_out), 0);
         int64_t share = list_is_empty(&conn->sending) ? FRAME_OUT_ALONE : FRAME_OUT_SHARED;
-        int64_t most = MIN(MIN(window, share), (int64_t)conn->frame_out_max);
-        if (most > 0 || call->out->left == 0) {
-            rc = put_data(conn, call, (uint64_t)most) == 0 ? 1 : -1;
+        int64_t len_max = MIN(MIN(window, share), (int64_t)conn->frame_out_max);
+        if (len_max > 0 || call->out->left == 0) {
+            rc = put_data(conn, call, (uint64_t)len_max) == 0 ? 1 : -1;
         }
     }
     if (rc == 1 && call->out != NULL && call->out->left == 0 && !call->dialed) {
         call->last_queued = true;
-        rc = h2_call_submit_ending(call, call->out->ending) == 0 ? pull(conn) : -1;
-        h2_message_leaves(call);
+        rc = h2_call_submit_trailers(call, call->out->final_status) == 0 ? put_control_frames(conn)
+                                                                         : -1;
+        h2_message_queued(call);
     }
     if (rc >= 0) {
-        h2_call_queue(call);
+        h2_call_schedule_send(call);
     }
     return rc;
 }
 
 static bool has_output(const struct conn *conn)
 {
-    return !list_is_empty(&conn->sending) || !list_is_empty(&conn->granting) ||
-           conn->credit >= CONNECTION_WINDOW / 4 || nghttp2_session_want_write(conn->session) != 0;
+    return !list_is_empty(&conn->sending) || !list_is_empty(&conn->window_updates) ||
+           conn->unacked_bytes >= CONNECTION_WINDOW / 4 ||
+           nghttp2_session_want_write(conn->session) != 0;
 }
 
 enum net_fill h2_conn_fill(struct net_conn *base)
@@ -191,12 +193,12 @@ enum net_fill h2_conn_fill(struct net_conn *base)
     struct conn *conn = h2_conn_of(base);
     struct list_node *at;
     if (has_output(conn)) {
-        int rc = pull(conn);
+        int rc = put_control_frames(conn);
         if (rc == 1) {
-            windows_in(conn);
+            put_window_updates(conn);
         }
-        while (rc == 1 && room(conn) && (at = list_first(&conn->sending)) != NULL) {
-            rc = turn(conn, STI_CONTAINER_OF(at, struct h2_call, sending_link));
+        while (rc == 1 && has_room(conn) && (at = list_first(&conn->sending)) != NULL) {
+            rc = serve_call(conn, STI_CONTAINER_OF(at, struct h2_call, sending_node));
         }
         if (rc < 0) {
             return NET_FILL_FAILED;
@@ -208,25 +210,25 @@ enum net_fill h2_conn_fill(struct net_conn *base)
     return nghttp2_session_want_read(conn->session) != 0 ? NET_FILL_DONE : NET_FILL_LAST;
 }
 
-void h2_window_out(struct conn *conn, int32_t stream, uint32_t more)
+void h2_window_update_received(struct conn *conn, int32_t stream, uint32_t increment)
 {
     struct h2_call *call = NULL;
     if (stream != 0) {
         call = nghttp2_session_get_stream_user_data(conn->session, stream);
         if (call != NULL) {
-            call->window_out += more;
-            h2_call_queue(call);
+            call->window_out += increment;
+            h2_call_schedule_send(call);
         }
     } else {
         bool closed = conn->window_out <= 0;
-        conn->window_out += more;
+        conn->window_out += increment;
         if (closed) {
-            LIST_FOR_EACH (waiting, &conn->calls, struct h2_call, link) {
-                h2_call_queue(waiting);
+            LIST_FOR_EACH (waiting, &conn->calls, struct h2_call, conn_node) {
+                h2_call_schedule_send(waiting);
             }
         }
     }
     if (conn->window_out > INT32_MAX || (call != NULL && call->window_out > INT32_MAX)) {
-        h2_conn_send_away(conn, NGHTTP2_FLOW_CONTROL_ERROR);
+        h2_conn_reject(conn, NGHTTP2_FLOW_CONTROL_ERROR);
     }
 }

@@ -24,7 +24,7 @@ static int on_begin_headers(nghttp2_session *session, const nghttp2_frame *frame
     struct conn *conn = user;
     struct loop *loop = conn->loop;
     (void)session;
-    conn->newest = MAX(conn->newest, frame->hd.stream_id);
+    conn->last_stream = MAX(conn->last_stream, frame->hd.stream_id);
     if (conn->headers == NULL) {
         conn->headers = loop->spare_headers;
         loop->spare_headers = NULL;
@@ -35,7 +35,7 @@ static int on_begin_headers(nghttp2_session *session, const nghttp2_frame *frame
     if (conn->headers == NULL) {
         return NGHTTP2_ERR_CALLBACK_FAILURE;
     }
-    conn->headers->too_many = false;
+    conn->headers->too_large = false;
     conn->headers->used = conn->headers->counted = conn->headers->count = 0;
     return 0;
 }
@@ -52,7 +52,7 @@ static int on_header(nghttp2_session *session, const nghttp2_frame *frame, const
     return 0;
 }
 
-void h2_headers_done(struct loop *loop, struct headers *headers)
+void h2_headers_release(struct loop *loop, struct headers *headers)
 {
     if (loop->spare_headers == NULL) {
         loop->spare_headers = headers;
@@ -65,10 +65,10 @@ void h2_headers_done(struct loop *loop, struct headers *headers)
 static void on_ping(struct conn *conn)
 {
     uint64_t now_us = h2_now_us(conn);
-    if (now_us < conn->ping_ok_us && ++conn->ping_strikes > PING_STRIKES_MAX) {
-        h2_conn_send_away(conn, NGHTTP2_ENHANCE_YOUR_CALM);
+    if (now_us < conn->next_ping_us && ++conn->ping_strikes > PING_STRIKES_MAX) {
+        h2_conn_reject(conn, NGHTTP2_ENHANCE_YOUR_CALM);
     }
-    conn->ping_ok_us = now_us + (uint64_t)conn->h2->conf.keepalive_min_interval_ms * 1000;
+    conn->next_ping_us = now_us + (uint64_t)conn->h2->conf.keepalive_min_interval_ms * 1000;
 }
 
 /* Count what costs us more than the client. nghttp2 counts the resets that arrive; these are those
@@ -76,11 +76,11 @@ static void on_ping(struct conn *conn)
 static void count_cost(struct conn *conn, uint64_t cost)
 {
     uint64_t now_us = h2_now_us(conn);
-    uint64_t forgiven = (now_us - conn->reset_us) * RESETS_PER_S / 1000000;
-    conn->resets = (conn->resets > forgiven ? conn->resets - forgiven : 0) + cost;
-    conn->reset_us = now_us;
-    if (conn->resets > RESETS_BURST) {
-        h2_conn_send_away(conn, NGHTTP2_ENHANCE_YOUR_CALM);
+    uint64_t decay = (now_us - conn->cost_us) * RESETS_PER_S / 1000000;
+    conn->cost = (conn->cost > decay ? conn->cost - decay : 0) + cost;
+    conn->cost_us = now_us;
+    if (conn->cost > RESETS_BURST) {
+        h2_conn_reject(conn, NGHTTP2_ENHANCE_YOUR_CALM);
     }
 }
 
@@ -96,9 +96,9 @@ static void on_settings(struct conn *conn)
     if (more == 0) {
         return;
     }
-    LIST_FOR_EACH (call, &conn->calls, struct h2_call, link) {
+    LIST_FOR_EACH (call, &conn->calls, struct h2_call, conn_node) {
         call->window_out += more;
-        h2_call_queue(call);
+        h2_call_schedule_send(call);
     }
 }
 
@@ -108,12 +108,12 @@ static void on_headers(struct conn *conn, const nghttp2_frame *frame, struct h2_
     if (frame->headers.cat == NGHTTP2_HCAT_REQUEST) {
         h2_call_begin(conn, frame->hd.stream_id, ended);
     } else if (call != NULL && call->dialed) {
-        h2_call_answered(call, ended);
+        h2_call_response_headers(call, ended);
     } else if (call != NULL && ended) {
         h2_call_in_ended(call);
     }
     if (conn->headers != NULL) { /* else a call keeps them */
-        h2_headers_done(conn->loop, conn->headers);
+        h2_headers_release(conn->loop, conn->headers);
         conn->headers = NULL;
     }
 }
@@ -140,7 +140,7 @@ static int on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *
         if ((frame->hd.flags & NGHTTP2_FLAG_ACK) == 0) {
             on_ping(conn);
         } else {
-            h2_conn_last_call(conn);
+            h2_conn_final_goaway(conn);
         }
         break;
     default:
@@ -158,7 +158,7 @@ static int on_frame_sent(nghttp2_session *session, const nghttp2_frame *frame, v
         count_cost(conn, 1);
     }
     if (frame->hd.type == NGHTTP2_GOAWAY && frame->goaway.error_code != NGHTTP2_NO_ERROR) {
-        h2_conn_send_away(conn, frame->goaway.error_code);
+        h2_conn_reject(conn, frame->goaway.error_code);
     }
     if (frame->hd.type == NGHTTP2_HEADERS && (frame->hd.flags & NGHTTP2_FLAG_END_STREAM) != 0 &&
         !conn->base.dialed &&

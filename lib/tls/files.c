@@ -18,9 +18,9 @@ static int refuse(const struct tls_files *files, enum tls_file file, const char 
                   const char *detail, struct sti_err *err)
 {
     const char *path = files->conf->paths[file];
-    size_t len = strlen(path), cut = len > PATH_SHOWN ? len - PATH_SHOWN : 0;
-    return sti_err_set(err, STI_E_CONFIG, "%s %s%s: %s%s", keys[file], cut > 0 ? "..." : "",
-                       path + cut, what, detail);
+    size_t len = strlen(path), skipped = len > PATH_SHOWN ? len - PATH_SHOWN : 0;
+    return sti_err_set(err, STI_E_CONFIG, "%s %s%s: %s%s", keys[file], skipped > 0 ? "..." : "",
+                       path + skipped, what, detail);
 }
 
 /* ---- read ------------------------------------------------------------------------------------ */
@@ -29,19 +29,19 @@ static int refuse(const struct tls_files *files, enum tls_file file, const char 
 static const char *text_read(const char *path, char **out)
 {
     struct stat st;
-    const char *why = NULL;
+    const char *reason = NULL;
     int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK); /* a pipe must not block */
     if (fd < 0) {
         return strerror(errno);
     }
     if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode) || st.st_size > FILE_BYTES_MAX) {
-        why = "it is not a regular file of at most 1 MiB";
+        reason = "it is not a regular file of at most 1 MiB";
     } else if ((*out = calloc(1, (size_t)st.st_size + 1)) == NULL ||
                read(fd, *out, (size_t)st.st_size) < 0) {
-        why = strerror(errno);
+        reason = strerror(errno);
     }
     (void)close(fd);
-    return why;
+    return reason;
 }
 
 int tls_files_read(const struct tls_conf *conf, struct tls_files **out, struct sti_err *err)
@@ -55,15 +55,15 @@ int tls_files_read(const struct tls_conf *conf, struct tls_files **out, struct s
     atomic_init(&files->refs, 1);
     files->conf = conf;
     for (enum tls_file i = 0; i < TLS_FILES && rc == STI_OK; i++) {
-        const char *path = conf->paths[i], *why;
+        const char *path = conf->paths[i], *reason;
         if (path == NULL || path[0] == '\0') {
             continue;
         }
         if (strstr(path, "-----BEGIN") != NULL) { /* a key must not get into a message */
             rc = sti_err_set(err, STI_E_CONFIG, "%s must be the path of a file, not its content",
                              keys[i]);
-        } else if ((why = text_read(path, &files->texts[i])) != NULL) {
-            rc = refuse(files, i, "cannot read the file: ", why, err);
+        } else if ((reason = text_read(path, &files->texts[i])) != NULL) {
+            rc = refuse(files, i, "cannot read the file: ", reason, err);
         } else if (files->texts[i] != NULL) {
             (void)gnutls_hash_fast(GNUTLS_DIG_SHA256, files->texts[i], strlen(files->texts[i]),
                                    digests[i]);
@@ -92,7 +92,7 @@ void tls_files_unref(struct tls_files *files)
 
 /* ---- parse ----------------------------------------------------------------------------------- */
 
-struct list {
+struct chain {
     gnutls_x509_crt_t *items;
     unsigned count;
 };
@@ -103,12 +103,12 @@ static gnutls_datum_t datum_of(const struct tls_files *files, enum tls_file file
                             (unsigned)strlen(files->texts[file])};
 }
 
-static int list_parse(struct tls_files *files, enum tls_file file, struct list *out,
-                      struct sti_err *err)
+static int chain_parse(struct tls_files *files, enum tls_file file, struct chain *out,
+                       struct sti_err *err)
 {
     gnutls_datum_t text = datum_of(files, file);
     if (gnutls_x509_crt_list_import2(&out->items, &out->count, &text, GNUTLS_X509_FMT_PEM, 0) < 0) {
-        *out = (struct list){0};
+        *out = (struct chain){0};
     }
     for (unsigned i = 0; i < out->count; i++) {
         int64_t at_s = gnutls_x509_crt_get_expiration_time(out->items[i]);
@@ -121,32 +121,32 @@ static int list_parse(struct tls_files *files, enum tls_file file, struct list *
                : refuse(files, file, "the file has no valid certificate in PEM format", "", err);
 }
 
-static void list_free(struct list *list)
+static void chain_free(struct chain *chain)
 {
-    for (unsigned i = 0; i < list->count; i++) {
-        gnutls_x509_crt_deinit(list->items[i]);
+    for (unsigned i = 0; i < chain->count; i++) {
+        gnutls_x509_crt_deinit(chain->items[i]);
     }
-    gnutls_free(list->items);
+    gnutls_free(chain->items);
 }
 
 static int ca_parse(struct tls_files *files, struct sti_err *err)
 {
-    struct list list;
-    int rc = list_parse(files, TLS_CA, &list, err);
+    struct chain chain;
+    int rc = chain_parse(files, TLS_CA, &chain, err);
     if (rc == STI_OK) {
         int code =
-            gnutls_certificate_set_x509_trust(files->credentials, list.items, (int)list.count);
+            gnutls_certificate_set_x509_trust(files->credentials, chain.items, (int)chain.count);
         rc = code < 0 ? refuse(files, TLS_CA, "", gnutls_strerror(code), err) : STI_OK;
     }
-    list_free(&list);
+    chain_free(&chain);
     return rc;
 }
 
 static int key_parse(struct tls_files *files, struct sti_err *err)
 {
-    gnutls_datum_t chain = datum_of(files, TLS_CERTIFICATE), key = datum_of(files, TLS_KEY);
-    int code =
-        gnutls_certificate_set_x509_key_mem(files->credentials, &chain, &key, GNUTLS_X509_FMT_PEM);
+    gnutls_datum_t certificates = datum_of(files, TLS_CERTIFICATE), key = datum_of(files, TLS_KEY);
+    int code = gnutls_certificate_set_x509_key_mem(files->credentials, &certificates, &key,
+                                                   GNUTLS_X509_FMT_PEM);
     if (code == GNUTLS_E_CERTIFICATE_KEY_MISMATCH) {
         return refuse(files, TLS_KEY, "the key does not match tls_certificate", "", err);
     }
@@ -174,23 +174,24 @@ static int dates_check(const struct tls *tls, const struct tls_files *files, gnu
 }
 
 /* Would other nodes with the same options accept this one? */
-static int node_check(const struct tls *tls, const struct tls_files *files, const struct list *own,
+static int node_check(const struct tls *tls, const struct tls_files *files, const struct chain *own,
                       struct sti_err *err)
 {
     struct tls_identity identity;
     char text[64];
-    const char *why = tls_identify(files, TLS_PORT_PEER, own->items, own->count, &identity);
-    if (why == NULL && identity.node != tls->host->node->node_id) {
+    const char *reason = tls_identify(files, TLS_PORT_PEER, own->items, own->count, &identity);
+    if (reason == NULL && identity.node != tls->host->node->node_id) {
         (void)snprintf(text, sizeof text, "names node %d, but this is node %d", (int)identity.node,
                        (int)tls->host->node->node_id);
-        why = text;
+        reason = text;
     }
-    return why == NULL ? STI_OK : refuse(files, TLS_CERTIFICATE, "the certificate ", why, err);
+    return reason == NULL ? STI_OK
+                          : refuse(files, TLS_CERTIFICATE, "the certificate ", reason, err);
 }
 
 int tls_files_parse(const struct tls *tls, struct tls_files *files, struct sti_err *err)
 {
-    struct list own;
+    struct chain own;
     if (files->texts[TLS_CERTIFICATE] == NULL || files->texts[TLS_KEY] == NULL) {
         return sti_err_set(
             err, STI_E_CONFIG,
@@ -204,7 +205,7 @@ int tls_files_parse(const struct tls *tls, struct tls_files *files, struct sti_e
         files->credentials = NULL;
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for certificates");
     }
-    int rc = list_parse(files, TLS_CERTIFICATE, &own, err);
+    int rc = chain_parse(files, TLS_CERTIFICATE, &own, err);
     if (own.count > 0) {
         rc = dates_check(tls, files, own.items[0], err);
     }
@@ -216,6 +217,6 @@ int tls_files_parse(const struct tls *tls, struct tls_files *files, struct sti_e
         rc = tls_node_names_check(files->conf, err);
         rc = rc == STI_OK ? node_check(tls, files, &own, err) : rc;
     }
-    list_free(&own);
+    chain_free(&own);
     return rc;
 }

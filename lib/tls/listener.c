@@ -50,7 +50,7 @@ void tls_texts(struct tls *tls, uint64_t *version,
 }
 
 /* Set or clear a health condition. Its text names the listener. */
-static void condition(const struct sti_host *host, const char *name, int level, const char *what)
+static void set_health(const struct sti_host *host, const char *name, int level, const char *what)
 {
     char detail[400];
     (void)snprintf(detail, sizeof detail, "%.64s: %s", host->instance, what);
@@ -64,10 +64,10 @@ static void report_risks(const struct tls *tls)
     int64_t left_s = tls->files->expires_s[TLS_CERTIFICATE] - sti_now_ms(tls->host) / 1000;
     bool soon = left_s >= 0 && left_s / DAY_S < EXPIRY_WARNING_DAYS;
     bool readable = stat(tls->files->conf->paths[TLS_KEY], &st) == 0 && (st.st_mode & S_IROTH) != 0;
-    condition(tls->host, "tls_expires", soon ? STI_HEALTH_ADVICE : STI_HEALTH_OK,
-              "the certificate expires within 14 days");
-    condition(tls->host, "tls_key_readable", readable ? STI_HEALTH_ADVICE : STI_HEALTH_OK,
-              "the mode of the file tls_key lets all users read it");
+    set_health(tls->host, "tls_expires", soon ? STI_HEALTH_ADVICE : STI_HEALTH_OK,
+               "the certificate expires within 14 days");
+    set_health(tls->host, "tls_key_readable", readable ? STI_HEALTH_ADVICE : STI_HEALTH_OK,
+               "the mode of the file tls_key lets all users read it");
 }
 
 /* @locks watch_mu held */
@@ -86,8 +86,8 @@ static void report(struct tls *tls)
                 STI_F_STR("file", tls->files->conf->paths[TLS_CERTIFICATE]));
     }
     tls->expired = expired;
-    condition(host, "tls", failed || expired ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
-              expired ? "the certificate has expired" : tls->failure.msg);
+    set_health(host, "tls", failed || expired ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
+               expired ? "the certificate has expired" : tls->failure.msg);
     report_risks(tls);
 }
 
@@ -123,11 +123,11 @@ static void check(struct tls *tls)
     if (files == NULL) {
         return;
     }
-    bool settled = memcmp(files->digest, tls->seen, TLS_DIGEST) == 0;
+    bool stable = memcmp(files->digest, tls->seen, TLS_DIGEST) == 0;
     memcpy(tls->seen, files->digest, TLS_DIGEST);
     if (memcmp(files->digest, tls->files->digest, TLS_DIGEST) == 0) {
         tls->failure = err;
-    } else if (settled) {
+    } else if (stable) {
         replace(tls, files, &err);
         return;
     }
@@ -151,16 +151,16 @@ static void on_timer(struct sti_task *task)
 int tls_reload(struct tls *tls, const struct tls_conf *conf, struct sti_err *err)
 {
     struct tls_files *files;
-    struct sti_err why = {0};
+    struct sti_err reason = {0};
     if (tls == NULL) {
         return STI_OK;
     }
     pthread_mutex_lock(&tls->watch_mu);
-    (void)tls_files_read(conf, &files, &why);
-    replace(tls, files, &why);
+    (void)tls_files_read(conf, &files, &reason);
+    replace(tls, files, &reason);
     report(tls);
     pthread_mutex_unlock(&tls->watch_mu);
-    return why.code == STI_OK ? STI_OK : sti_err_set(err, why.code, "%s", why.msg);
+    return reason.code == STI_OK ? STI_OK : sti_err_set(err, reason.code, "%s", reason.msg);
 }
 
 /* ---- refusals -------------------------------------------------------------------------------- */

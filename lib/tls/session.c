@@ -21,7 +21,7 @@ enum {
     CHAIN_MAX = 8,
     PULLS_MAX = 64, /* reads of the socket in one call, before others have their turn */
     /* With room for the overhead of records of 512 bytes, which a client may ask for. */
-    SEALED_MAX = TLS_WRITE_MAX + (12 << 10)
+    CIPHERTEXT_MAX = TLS_WRITE_MAX + (12 << 10)
 };
 
 struct tls_session {
@@ -31,10 +31,10 @@ struct tls_session {
     const char *peer;
     int fd;
     unsigned pulls;
-    bool dialed, heard, done;
-    bool ended;      /* nothing more can be read */
-    uint8_t *sealed; /* within tls_write: where records are collected */
-    size_t sealed_len;
+    bool dialed, peer_uses_tls, done;
+    bool ended;          /* nothing more can be read */
+    uint8_t *ciphertext; /* within tls_write: where records are collected */
+    size_t ciphertext_len;
     uint8_t *rest; /* of them, what the socket did not take */
     size_t rest_pos, rest_len, plain_len;
     struct tls_identity identity;
@@ -70,7 +70,7 @@ static void fail_code(struct tls_session *session, int code)
 static ssize_t pull(gnutls_transport_ptr_t arg, void *data, size_t len)
 {
     struct tls_session *session = arg;
-    if (!session->heard || session->pulls++ >= PULLS_MAX) {
+    if (!session->peer_uses_tls || session->pulls++ >= PULLS_MAX) {
         errno = EAGAIN;
         return -1;
     }
@@ -80,51 +80,51 @@ static ssize_t pull(gnutls_transport_ptr_t arg, void *data, size_t len)
 static ssize_t push(gnutls_transport_ptr_t arg, const giovec_t *iov, int count)
 {
     struct tls_session *session = arg;
-    size_t before = session->sealed_len;
+    size_t before = session->ciphertext_len;
     if (session->rest != NULL) { /* an alert cannot go into the middle of a record */
         errno = EAGAIN;
         return -1;
     }
-    if (session->sealed == NULL) {
+    if (session->ciphertext == NULL) {
         struct msghdr msg = {.msg_iov = (struct iovec *)(uintptr_t)iov,
                              .msg_iovlen = (size_t)count};
         return sendmsg(session->fd, &msg, MSG_NOSIGNAL);
     }
     for (int i = 0; i < count; i++) {
-        if (iov[i].iov_len > SEALED_MAX - session->sealed_len) {
+        if (iov[i].iov_len > CIPHERTEXT_MAX - session->ciphertext_len) {
             errno = ENOBUFS;
             return -1;
         }
-        memcpy(session->sealed + session->sealed_len, iov[i].iov_base, iov[i].iov_len);
-        session->sealed_len += iov[i].iov_len;
+        memcpy(session->ciphertext + session->ciphertext_len, iov[i].iov_base, iov[i].iov_len);
+        session->ciphertext_len += iov[i].iov_len;
     }
-    return (ssize_t)(session->sealed_len - before);
+    return (ssize_t)(session->ciphertext_len - before);
 }
 
 static int verify(gnutls_session_t gnutls)
 {
     struct tls_session *session = gnutls_transport_get_ptr(gnutls);
     gnutls_x509_crt_t chain[CHAIN_MAX];
-    unsigned count = 0, made = 0;
+    unsigned count = 0, imported = 0;
     const gnutls_datum_t *sent = gnutls_certificate_get_peers(gnutls, &count);
     if (sent == NULL || count == 0) {
         return session->tls->client_certificate == TLS_REQUIRE ? GNUTLS_E_CERTIFICATE_REQUIRED : 0;
     }
     bool ok = count <= CHAIN_MAX;
-    while (ok && made < count && (ok = gnutls_x509_crt_init(&chain[made]) == 0)) {
-        ok = gnutls_x509_crt_import(chain[made], &sent[made], GNUTLS_X509_FMT_DER) == 0;
-        made++;
+    while (ok && imported < count && (ok = gnutls_x509_crt_init(&chain[imported]) == 0)) {
+        ok = gnutls_x509_crt_import(chain[imported], &sent[imported], GNUTLS_X509_FMT_DER) == 0;
+        imported++;
     }
-    const char *why =
+    const char *reason =
         ok ? tls_identify(session->files, session->tls->port, chain, count, &session->identity)
            : "is malformed, or has a chain of more than 8";
-    while (made > 0) {
-        gnutls_x509_crt_deinit(chain[--made]);
+    while (imported > 0) {
+        gnutls_x509_crt_deinit(chain[--imported]);
     }
-    if (why != NULL) {
-        fail(session, "the certificate ", why);
+    if (reason != NULL) {
+        fail(session, "the certificate ", reason);
     }
-    return why == NULL ? 0 : GNUTLS_E_CERTIFICATE_ERROR;
+    return reason == NULL ? 0 : GNUTLS_E_CERTIFICATE_ERROR;
 }
 
 /* ---- handshake ------------------------------------------------------------------------------- */
@@ -180,17 +180,17 @@ static enum tls_step peek(struct tls_session *session)
         fail_code(session, GNUTLS_E_PULL_ERROR);
         return TLS_FAILED;
     }
-    session->heard = first == RECORD_HANDSHAKE || first == RECORD_ALERT;
-    if (!session->heard && tls_required(session->tls)) {
+    session->peer_uses_tls = first == RECORD_HANDSHAKE || first == RECORD_ALERT;
+    if (!session->peer_uses_tls && tls_required(session->tls)) {
         fail(session, "TLS is required, but the other side does not use it", NULL);
         tls_refused(session->tls, session->peer, NULL, session->error);
     }
-    return session->heard ? TLS_DONE : TLS_PLAIN;
+    return session->peer_uses_tls ? TLS_DONE : TLS_PLAIN;
 }
 
 enum tls_step tls_handshake(struct tls_session *session)
 {
-    enum tls_step step = session->heard ? TLS_DONE : peek(session);
+    enum tls_step step = session->peer_uses_tls ? TLS_DONE : peek(session);
     if (step != TLS_DONE && !(step == TLS_WANTS_READ && session->dialed)) {
         return step;
     }
@@ -209,7 +209,7 @@ enum tls_step tls_handshake(struct tls_session *session)
     if (code < 0) {
         fail_code(session, code);
         (void)gnutls_alert_send_appropriate(session->gnutls, code);
-        if (session->heard) {
+        if (session->peer_uses_tls) {
             tls_refused(session->tls, session->peer, tls_name(session), session->error);
         }
         return TLS_FAILED;
@@ -226,7 +226,7 @@ void tls_session_free(struct tls_session *session)
     }
     if (session->error[0] == '\0' && session->done) {
         (void)gnutls_bye(session->gnutls, GNUTLS_SHUT_WR);
-    } else if (session->error[0] == '\0' && session->heard && !session->dialed) {
+    } else if (session->error[0] == '\0' && session->peer_uses_tls && !session->dialed) {
         tls_refused(session->tls, session->peer, NULL, "the handshake did not finish in time");
     }
     if (session->gnutls != NULL) {
@@ -299,29 +299,29 @@ static ssize_t send_some(const struct tls_session *session, const uint8_t *data,
 
 ssize_t tls_write(struct tls_session *session, const void *data, size_t len)
 {
-    uint8_t sealed[SEALED_MAX];
+    uint8_t ciphertext[CIPHERTEXT_MAX];
     ssize_t n = 0;
-    session->sealed = sealed;
-    session->sealed_len = 0;
+    session->ciphertext = ciphertext;
+    session->ciphertext_len = 0;
     for (size_t pos = 0; n >= 0 && pos < len; pos += (size_t)n) {
         n = gnutls_record_send(session->gnutls, (const uint8_t *)data + pos, len - pos);
     }
-    session->sealed = NULL;
+    session->ciphertext = NULL;
     if (n < 0) {
         fail_code(session, (int)n);
         errno = EPROTO;
         return -1;
     }
-    n = send_some(session, sealed, session->sealed_len);
-    if (n < 0 || (size_t)n == session->sealed_len) {
+    n = send_some(session, ciphertext, session->ciphertext_len);
+    if (n < 0 || (size_t)n == session->ciphertext_len) {
         return n < 0 ? -1 : (ssize_t)len;
     }
     session->plain_len = len;
     session->rest_pos = 0;
-    session->rest_len = session->sealed_len - (size_t)n;
+    session->rest_len = session->ciphertext_len - (size_t)n;
     session->rest = malloc(session->rest_len);
     if (session->rest != NULL) {
-        memcpy(session->rest, sealed + n, session->rest_len);
+        memcpy(session->rest, ciphertext + n, session->rest_len);
     }
     errno = session->rest != NULL ? EAGAIN : ENOMEM;
     return -1;

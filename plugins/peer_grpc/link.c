@@ -35,7 +35,7 @@ static struct link *link_of(struct pco_link *base)
 
 static void cut(struct h2_call *call, int code, const char *why)
 {
-    h2_call_cut(call, &(struct h2_status){.code = code, .message = why});
+    h2_call_abort(call, &(struct h2_status){.code = code, .message = why});
 }
 
 /* ---- what the core asks for ------------------------------------------------------------------ */

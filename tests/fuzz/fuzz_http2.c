@@ -125,7 +125,7 @@ static void answer(struct h2_call *call, const struct user *user, struct sti_sli
         rc = h2_call_finish(call, slices, 3, &ok);
         break;
     case 'c':
-        h2_call_cut(call, &failed);
+        h2_call_abort(call, &failed);
         sti_slice_release(message);
         break;
     default:

@@ -241,8 +241,8 @@ static void test_cut(void **state)
         dial(f, &client, i % 10 == 0 ? "localhost:1" : f->address, "/t/hang");
         send_bytes(&client, 100);
         (void)nanosleep(&(struct timespec){.tv_nsec = i * 1000}, NULL);
-        h2_call_cut(client.call, &status);
-        h2_call_cut(client.call, &status);
+        h2_call_abort(client.call, &status);
+        h2_call_abort(client.call, &status);
         assert_true(reaches(&client.closed, 1));
         send_bytes(&client, 100); /* does nothing */
         h2_call_unref(client.call);
@@ -259,7 +259,7 @@ static void test_cut_unread(void **state)
     assert_true(reaches(&f->s.answered, 1));
     (void)nanosleep(&(struct timespec){.tv_nsec = 50000000}, NULL);
     assert_int_equal(atomic_load(&client.closed), 0);
-    h2_call_cut(client.call, &(struct h2_status){.code = H2_GRPC_CANCELLED, .message = "enough"});
+    h2_call_abort(client.call, &(struct h2_status){.code = H2_GRPC_CANCELLED, .message = "enough"});
     check_closed(&client, H2_GRPC_CANCELLED, "enough");
 }
 
@@ -298,12 +298,12 @@ static void test_take(void **state)
         h2_new(test_host_for(f->s.th, "dialer"), &f->conf, &events, NULL, &f->dialer, &err),
         STI_OK);
     dial(f, &client, f->address, "/t/hang");
-    assert_true(h2_take(client.call, 64 << 20));
-    assert_false(h2_take(client.call, 1));
-    h2_give(client.call, 64 << 20);
-    assert_true(h2_take(client.call, 1));
-    h2_give(client.call, 1);
-    h2_call_cut(client.call, &(struct h2_status){.code = H2_GRPC_CANCELLED, .message = "enough"});
+    assert_true(h2_budget_take(client.call, 64 << 20));
+    assert_false(h2_budget_take(client.call, 1));
+    h2_budget_give(client.call, 64 << 20);
+    assert_true(h2_budget_take(client.call, 1));
+    h2_budget_give(client.call, 1);
+    h2_call_abort(client.call, &(struct h2_status){.code = H2_GRPC_CANCELLED, .message = "enough"});
     check_closed(&client, H2_GRPC_CANCELLED, "enough");
 }
 

@@ -215,7 +215,7 @@ static void test_memory_is_waited_for(void **state)
     struct service s;
     struct h2_conf conf;
     struct sender senders[SENDERS];
-    struct h2_figures figures;
+    struct h2_stats stats;
     uint8_t *data = pattern(LONG_BYTES);
     (void)state;
     service_defaults(&conf);
@@ -233,8 +233,8 @@ static void test_memory_is_waited_for(void **state)
         assert_int_equal(pthread_join(senders[i].thread, NULL), 0);
         assert_int_equal(senders[i].failed, 0);
     }
-    h2_figures(s.h2, &figures);
-    assert_int_equal(figures.net.stalled_total, 0);
+    h2_stats(s.h2, &stats);
+    assert_int_equal(stats.net.stalled_total, 0);
     grpc_channel_destroy(channels[0]);
     grpc_channel_destroy(channels[1]);
     check_end(&s);

@@ -27,10 +27,10 @@ static void end(struct service *s)
     service_stop(s);
 }
 
-static struct h2_figures figures(struct service *s)
+static struct h2_stats stats(struct service *s)
 {
-    struct h2_figures now;
-    h2_figures(s->h2, &now);
+    struct h2_stats now;
+    h2_stats(s->h2, &now);
     return now;
 }
 
@@ -69,7 +69,7 @@ static void test_resets(void **state)
     }
     assert_true(sent < 50000);
     (void)close(fd);
-    assert_int_equal(figures(&s).sent_away_total, 1);
+    assert_int_equal(stats(&s).abuse_total, 1);
     assert_true(served(s.port));
     end(&s);
 }
@@ -88,7 +88,7 @@ static void test_reset_of_no_call(void **state)
     assert_true(raw_call(fd, 5, "/t/echo", false) && raw_message(fd, 5, "hello", 5, 5, true));
     assert_true(raw_until(fd, &frame, RAW_DATA, 5, WAIT_MS));
     (void)close(fd);
-    assert_int_equal(figures(&s).sent_away_total, 0);
+    assert_int_equal(stats(&s).abuse_total, 0);
     end(&s);
 }
 
@@ -109,7 +109,7 @@ static void test_resets_by_us(void **state)
     }
     assert_true(sent < 50000);
     (void)close(fd);
-    assert_int_equal(figures(&s).sent_away_total, 1);
+    assert_int_equal(stats(&s).abuse_total, 1);
     assert_true(served(s.port));
     end(&s);
 }
@@ -139,7 +139,7 @@ static void test_resets_unread(void **state)
     }
     assert_true(sent < CALLS);
     (void)close(fd);
-    assert_int_equal(figures(&s).sent_away_total, 1);
+    assert_int_equal(stats(&s).abuse_total, 1);
     assert_true(served(s.port));
     end(&s);
 }
@@ -209,7 +209,7 @@ static void test_pings(void **state)
     }
     assert_true(raw_closed(fd, WAIT_MS));
     (void)close(fd);
-    assert_int_equal(figures(&s).sent_away_total, 1);
+    assert_int_equal(stats(&s).abuse_total, 1);
     end(&s);
 }
 
@@ -231,7 +231,7 @@ static void test_settings(void **state)
     }
     assert_true(sent < 50000);
     (void)close(fd);
-    assert_int_equal(figures(&s).sent_away_total, 1);
+    assert_int_equal(stats(&s).abuse_total, 1);
     end(&s);
 }
 
@@ -308,14 +308,14 @@ static void test_connections_max(void **state)
         assert_true(raw_call(fds[i + 4], 1, "/t/hang", false));
     }
     assert_true(reaches(&s.begun, 4));
-    assert_int_equal(figures(&s).net.evicted_total, 4);
+    assert_int_equal(stats(&s).net.evicted_total, 4);
     int fd = raw_open(s.port); /* all others have calls: it is told so */
     assert_true(raw_call(fd, 1, "/t/echo", false));
     assert_true(raw_until(fd, &frame, RAW_HEADERS, 1, WAIT_MS));
     assert_int_equal(frame.flags & RAW_END_STREAM, RAW_END_STREAM);
     assert_true(raw_closed(fd, WAIT_MS));
     (void)close(fd);
-    assert_int_equal(figures(&s).net.refused_total, 1);
+    assert_int_equal(stats(&s).net.refused_total, 1);
     for (int i = 4; i < 8; i++) {
         (void)close(fds[i]);
     }
@@ -373,7 +373,7 @@ static void test_crowd_of_one_address(void **state)
     }
     assert_true(served(s.port));
     assert_true(raw_closed(fds[0], WAIT_MS));
-    assert_int_equal(figures(&s).net.evicted_total, 1);
+    assert_int_equal(stats(&s).net.evicted_total, 1);
     for (int i = 0; i < 4; i++) {
         (void)close(fds[i]);
     }
@@ -394,7 +394,7 @@ static void test_connections_of_one_address(void **state)
         struct raw_frame frame;
         assert_true(raw_until(fds[i], &frame, RAW_SETTINGS, 0, WAIT_MS));
     }
-    assert_int_equal(figures(&s).net.refused_address_total, 1);
+    assert_int_equal(stats(&s).net.refused_address_total, 1);
     assert_false(served(s.port));
     for (int i = 0; i < 3; i++) {
         (void)close(fds[i]);
@@ -449,7 +449,7 @@ static void test_descriptors(void **state)
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &before), 0);
     assert_true(WIFEXITED(status));
     assert_int_equal(WEXITSTATUS(status), 40);
-    assert_true(figures(&s).net.evicted_total >= 200);
+    assert_true(stats(&s).net.evicted_total >= 200);
     (void)close(pipe_fds[0]);
     (void)close(pipe_fds[1]);
     end(&s);
@@ -477,7 +477,7 @@ static void test_stalled(void **state)
     assert_true(raw_closed(silent, WAIT_MS));
     pause_ms(600);
     assert_int_equal(atomic_load(&s.closed), 1);
-    assert_int_equal(figures(&s).net.stalled_total, 2);
+    assert_int_equal(stats(&s).net.stalled_total, 2);
     (void)close(silent);
     (void)close(fd);
     end(&s);
@@ -506,7 +506,7 @@ static void test_unread(void **state)
     assert_true(raw_message(full, 1, "x", 1, 1, false));
     assert_true(reaches(&s.closed, 2));
     assert_true(reaches(&s.owners, 0));
-    assert_int_equal(figures(&s).net.stalled_total, 2);
+    assert_int_equal(stats(&s).net.stalled_total, 2);
     (void)close(full);
     (void)close(fd);
     end(&s);
@@ -642,10 +642,10 @@ static void test_unfinished_messages(void **state)
     for (uint32_t i = 0; i < 50; i++) {
         assert_true(raw_call(fd, 2 * i + 1, "/t/echo", false));
         assert_true(raw_message(fd, 2 * i + 1, data, 1000000, 20000000, false));
-        most = figures(&s).net.held_bytes > most ? figures(&s).net.held_bytes : most;
+        most = stats(&s).net.held_bytes > most ? stats(&s).net.held_bytes : most;
     }
     pause_ms(1100);
-    most = figures(&s).net.held_bytes > most ? figures(&s).net.held_bytes : most;
+    most = stats(&s).net.held_bytes > most ? stats(&s).net.held_bytes : most;
     assert_true(most > 0 && most <= (10 << 20) + 20000000 + 1000);
     assert_true(served(s.port));
     assert_true(raw_call(fd, 1001, "/t/echo", false)); /* one that stands still gives way */

@@ -14,7 +14,7 @@ struct conf {
     int64_t stall_timeout_ms;
 };
 
-enum refusal { TOO_MANY, TOO_MANY_OF_ADDRESS, EVICTED, SENT_AWAY, STALLED, REFUSALS };
+enum close_reason { TOO_MANY, TOO_MANY_OF_ADDRESS, EVICTED, ABUSE, STALLED, CLOSE_REASONS };
 
 struct listener {
     struct gsv *gsv; /* first: see gsv_provides */
@@ -24,8 +24,8 @@ struct listener {
     struct h2 *h2;
     bool listening;
     struct sti_collector collector;
-    struct sti_metric *connections, *held_bytes, *closed[REFUSALS];
-    uint64_t told[REFUSALS]; /* what the counters say */
+    struct sti_metric *connections, *held_bytes, *closed[CLOSE_REASONS];
+    uint64_t reported[CLOSE_REASONS]; /* what the counters say */
 };
 
 struct call {
@@ -68,27 +68,27 @@ static int wire_finish(struct gsv_rpc *rpc, struct sti_slice *slices, size_t cou
 
 static void wire_cut(struct gsv_rpc *rpc, const struct h2_status *status)
 {
-    h2_call_cut(h2_of(rpc), status);
+    h2_call_abort(h2_of(rpc), status);
 }
 
-static void on_later(struct h2_call *h2)
+static void on_deferred(struct h2_call *h2)
 {
     gsv_later(h2_call_user(h2));
 }
 
 static bool wire_later(struct gsv_rpc *rpc)
 {
-    return h2_call_later(h2_of(rpc), on_later);
+    return h2_call_defer(h2_of(rpc), on_deferred);
 }
 
 static bool wire_take(struct gsv_rpc *rpc, uint64_t bytes)
 {
-    return h2_take(h2_of(rpc), bytes);
+    return h2_budget_take(h2_of(rpc), bytes);
 }
 
 static void wire_give(struct gsv_rpc *rpc, uint64_t bytes)
 {
-    h2_give(h2_of(rpc), bytes);
+    h2_budget_give(h2_of(rpc), bytes);
 }
 
 static void wire_free(struct gsv_rpc *rpc)
@@ -114,17 +114,17 @@ static const struct gsv_wire wire = {.read = wire_read,
 
 static void on_begin(void *ctx, struct h2_call *h2, const struct h2_request *request)
 {
-    struct listener *l = ctx;
+    struct listener *listener = ctx;
     struct call *call = calloc(1, sizeof *call);
     h2_call_set_user(h2, call);
     if (call == NULL) {
-        h2_call_cut(h2, &(struct h2_status){.code = H2_GRPC_RESOURCE_EXHAUSTED,
-                                            .message = "NO_MEMORY: out of memory for a call"});
+        h2_call_abort(h2, &(struct h2_status){.code = H2_GRPC_RESOURCE_EXHAUSTED,
+                                              .message = "NO_MEMORY: out of memory for a call"});
         return;
     }
     h2_call_ref(h2);
     call->h2 = h2;
-    gsv_begin(l->gsv, &call->rpc, request);
+    gsv_begin(listener->gsv, &call->rpc, request);
 }
 
 static void on_received(struct h2_call *h2, struct sti_slice *message)
@@ -145,7 +145,7 @@ static void on_closed(struct h2_call *h2, const struct h2_status *status)
     }
 }
 
-static void on_gone(void *ctx, uint64_t connection)
+static void on_disconnected(void *ctx, uint64_t connection)
 {
     gsv_gone(((struct listener *)ctx)->gsv, connection);
 }
@@ -154,73 +154,74 @@ static const struct h2_events events = {.begin = on_begin,
                                         .received = on_received,
                                         .sent = on_sent,
                                         .closed = on_closed,
-                                        .gone = on_gone};
+                                        .disconnected = on_disconnected};
 
 /* ---- figures --------------------------------------------------------------------------------- */
 
 static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
                     void *arg)
 {
-    struct listener *l =
+    struct listener *listener =
         (struct listener *)(void *)((char *)collector - offsetof(struct listener, collector));
-    struct h2_figures f;
+    struct h2_stats stats;
     (void)visitor;
     (void)arg;
-    h2_figures(l->h2, &f);
-    const uint64_t now[REFUSALS] = {[TOO_MANY] = f.net.refused_total,
-                                    [TOO_MANY_OF_ADDRESS] = f.net.refused_address_total,
-                                    [EVICTED] = f.net.evicted_total,
-                                    [SENT_AWAY] = f.sent_away_total,
-                                    [STALLED] = f.net.stalled_total};
-    sti_metric_set(l->connections, f.net.connections);
-    sti_metric_set(l->held_bytes, f.net.held_bytes);
-    for (int i = 0; i < REFUSALS; i++) {
-        sti_metric_add(l->closed[i], now[i] - l->told[i]);
-        l->told[i] = now[i];
+    h2_stats(listener->h2, &stats);
+    const uint64_t now[CLOSE_REASONS] = {[TOO_MANY] = stats.net.refused_total,
+                                         [TOO_MANY_OF_ADDRESS] = stats.net.refused_address_total,
+                                         [EVICTED] = stats.net.evicted_total,
+                                         [ABUSE] = stats.abuse_total,
+                                         [STALLED] = stats.net.stalled_total};
+    sti_metric_set(listener->connections, stats.net.connections);
+    sti_metric_set(listener->held_bytes, stats.net.held_bytes);
+    for (int i = 0; i < CLOSE_REASONS; i++) {
+        sti_metric_add(listener->closed[i], now[i] - listener->reported[i]);
+        listener->reported[i] = now[i];
     }
 }
 
 #define REFUSED_HELP "Connections closed, and calls on new connections refused, because of a limit."
 #define ENDED_HELP   "Connections and calls that the node closed to protect other clients."
 
-static void metrics_init(struct listener *l)
+static void metrics_init(struct listener *listener)
 {
     static const struct {
         const char *name, *label, *help;
-    } counters[REFUSALS] = {
+    } counters[CLOSE_REASONS] = {
         [TOO_MANY] = {"streamit_grpc_connections_refused_total", "limit=\"connections_max\"",
                       REFUSED_HELP},
         [TOO_MANY_OF_ADDRESS] = {"streamit_grpc_connections_refused_total",
                                  "limit=\"connections_per_address_max\"", REFUSED_HELP},
         [EVICTED] = {"streamit_grpc_ended_total", "reason=\"idlest\"", ENDED_HELP},
-        [SENT_AWAY] = {"streamit_grpc_ended_total", "reason=\"abuse\"", ENDED_HELP},
+        [ABUSE] = {"streamit_grpc_ended_total", "reason=\"abuse\"", ENDED_HELP},
         [STALLED] = {"streamit_grpc_ended_total", "reason=\"stalled\"", ENDED_HELP}};
-    const struct sti_host *host = l->host;
-    const char *labels = gsv_labels(l->gsv);
-    l->connections = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_grpc_connections", labels,
-                                  "Open connections when last counted.");
-    l->held_bytes = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_grpc_memory_bytes", labels,
-                                 "Memory used for incoming messages and for responses made of "
-                                 "decoded records; limited by memory_bytes_max.");
-    for (int i = 0; i < REFUSALS; i++) {
+    const struct sti_host *host = listener->host;
+    const char *labels = gsv_labels(listener->gsv);
+    listener->connections = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_grpc_connections",
+                                         labels, "Open connections when last counted.");
+    listener->held_bytes =
+        host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_grpc_memory_bytes", labels,
+                     "Memory used for incoming messages and for responses made of "
+                     "decoded records; limited by memory_bytes_max.");
+    for (int i = 0; i < CLOSE_REASONS; i++) {
         char text[256];
         (void)snprintf(text, sizeof text, "%s,%s", labels, counters[i].label);
-        l->closed[i] =
+        listener->closed[i] =
             host->metric(host->ctx, STI_METRIC_COUNTER, counters[i].name, text, counters[i].help);
     }
-    l->collector.collect = collect;
-    host->collector_add(host->ctx, &l->collector);
+    listener->collector.collect = collect;
+    host->collector_add(host->ctx, &listener->collector);
 }
 
 /* ---- the plugin ------------------------------------------------------------------------------ */
 
 enum {
-    SHARES = 8, /* one connection gets this part of the memory for messages */
+    CONNECTION_PART = 8, /* one connection gets this part of the memory for messages */
     /* So far beyond what is taken, a request is still read, and refused with an error of ours. */
-    REFUSED_BYTES = 8 << 20
+    SLACK_BYTES = 8 << 20
 };
 
-static uint32_t narrow(int64_t value)
+static uint32_t clamp_u32(int64_t value)
 {
     return value > UINT32_MAX ? UINT32_MAX : (uint32_t)value;
 }
@@ -230,92 +231,93 @@ static void conf_fill(struct h2_conf *out, const struct conf *conf)
     const struct gsv_conf *gsv = &conf->gsv;
     *out = (struct h2_conf){
         .net.thread_name = "grpc",
-        .net.loops = narrow(gsv->poller_threads),
-        .net.connections_per_address_max = narrow(gsv->connections_per_address_max),
-        .calls_per_connection_max = narrow(gsv->max_concurrent_streams),
+        .net.loops = clamp_u32(gsv->poller_threads),
+        .net.connections_per_address_max = clamp_u32(gsv->connections_per_address_max),
+        .calls_per_connection_max = clamp_u32(gsv->max_concurrent_streams),
         .message_bytes_max = (uint64_t)gsv->max_message_bytes + GSV_MESSAGE_SLACK_BYTES,
-        .message_beyond_bytes = REFUSED_BYTES,
+        .message_slack_bytes = SLACK_BYTES,
         .net.memory_bytes_max = (uint64_t)gsv->memory_bytes_max,
-        .net.connection_bytes_max = (uint64_t)gsv->memory_bytes_max / SHARES,
-        .keepalive_ms = narrow(gsv->keepalive_ms),
-        .keepalive_timeout_ms = narrow(gsv->keepalive_timeout_ms),
-        .keepalive_min_interval_ms = narrow(gsv->keepalive_min_interval_ms),
-        .net.idle_ms = narrow(gsv->connection_idle_ms),
-        .net.stall_ms = narrow(conf->stall_timeout_ms),
-        .net.handshake_ms = narrow(conf->stall_timeout_ms)};
+        .net.connection_bytes_max = (uint64_t)gsv->memory_bytes_max / CONNECTION_PART,
+        .keepalive_ms = clamp_u32(gsv->keepalive_ms),
+        .keepalive_timeout_ms = clamp_u32(gsv->keepalive_timeout_ms),
+        .keepalive_min_interval_ms = clamp_u32(gsv->keepalive_min_interval_ms),
+        .net.idle_ms = clamp_u32(gsv->connection_idle_ms),
+        .net.stall_ms = clamp_u32(conf->stall_timeout_ms),
+        .net.handshake_ms = clamp_u32(conf->stall_timeout_ms)};
 }
 
 static void destroy(void *self)
 {
-    struct listener *l = self;
-    if (l->h2 != NULL) {
-        h2_free(l->h2);
+    struct listener *listener = self;
+    if (listener->h2 != NULL) {
+        h2_free(listener->h2);
     }
-    tls_free(l->h2_conf.net.tls);
-    gsv_free(l->gsv);
-    free(l);
+    tls_free(listener->h2_conf.net.tls);
+    gsv_free(listener->gsv);
+    free(listener);
 }
 
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
-    struct listener *l = calloc(1, sizeof *l);
+    struct listener *listener = calloc(1, sizeof *listener);
     *self = NULL;
-    if (l == NULL) {
+    if (listener == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
     }
-    l->host = host;
-    l->conf = conf;
-    conf_fill(&l->h2_conf, l->conf);
-    int rc = tls_new(host, &l->conf->gsv.tls, TLS_PORT_GRPC, &l->h2_conf.net.tls, err);
-    rc = rc == STI_OK ? gsv_new(host, &l->conf->gsv, &wire, &l->gsv, err) : rc;
+    listener->host = host;
+    listener->conf = conf;
+    conf_fill(&listener->h2_conf, listener->conf);
+    int rc =
+        tls_new(host, &listener->conf->gsv.tls, TLS_PORT_GRPC, &listener->h2_conf.net.tls, err);
+    rc = rc == STI_OK ? gsv_new(host, &listener->conf->gsv, &wire, &listener->gsv, err) : rc;
     if (rc != STI_OK) {
-        tls_free(l->h2_conf.net.tls);
-        free(l);
+        tls_free(listener->h2_conf.net.tls);
+        free(listener);
         return rc;
     }
-    *self = l;
+    *self = listener;
     return STI_OK;
 }
 
 static int reload(void *self, const void *conf, struct sti_err *err)
 {
-    struct listener *l = self;
-    return tls_reload(l->h2_conf.net.tls, &((const struct conf *)conf)->gsv.tls, err);
+    struct listener *listener = self;
+    return tls_reload(listener->h2_conf.net.tls, &((const struct conf *)conf)->gsv.tls, err);
 }
 
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
-    struct listener *l = self;
-    tls_stop(l->h2_conf.net.tls);
-    gsv_end(l->gsv);
-    int rc = h2_stop(l->h2, deadline_ms, err);
+    struct listener *listener = self;
+    tls_stop(listener->h2_conf.net.tls);
+    gsv_end(listener->gsv);
+    int rc = h2_stop(listener->h2, deadline_ms, err);
     if (rc == STI_OK) {
-        rc = gsv_wait(l->gsv, deadline_ms, err);
+        rc = gsv_wait(listener->gsv, deadline_ms, err);
     }
-    if (rc == STI_OK && l->listening) {
-        l->listening = false;
-        l->host->collector_remove(l->host->ctx, &l->collector);
+    if (rc == STI_OK && listener->listening) {
+        listener->listening = false;
+        listener->host->collector_remove(listener->host->ctx, &listener->collector);
     }
     return rc;
 }
 
 static int start(void *self, struct sti_err *err)
 {
-    struct listener *l = self;
-    int port = (int)l->conf->gsv.port;
-    int rc = gsv_start(l->gsv, err);
+    struct listener *listener = self;
+    int port = (int)listener->conf->gsv.port;
+    int rc = gsv_start(listener->gsv, err);
     if (rc == STI_OK) {
-        l->h2_conf.net.connections_max = gsv_connections_max(l->gsv);
-        rc = h2_new(l->host, &l->h2_conf, &events, l, &l->h2, err);
+        listener->h2_conf.net.connections_max = gsv_connections_max(listener->gsv);
+        rc = h2_new(listener->host, &listener->h2_conf, &events, listener, &listener->h2, err);
     }
     if (rc == STI_OK) {
-        rc = h2_listen(l->h2, l->conf->gsv.host, &port, err);
+        rc = h2_listen(listener->h2, listener->conf->gsv.host, &port, err);
     }
     if (rc == STI_OK) {
-        metrics_init(l);
-        tls_start(l->h2_conf.net.tls);
-        l->listening = true;
-        gsv_listening(l->gsv, port);
+        metrics_init(listener);
+        tls_start(listener->h2_conf.net.tls);
+        listener->listening = true;
+        gsv_listening(listener->gsv, port);
     }
     return rc;
 }
