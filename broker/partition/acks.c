@@ -50,9 +50,8 @@ static void item_result(struct brk_partition *part, struct brk_batch *item)
     item->row->log_start = atomic_load(&part->offsets.log_start);
     bool timed = (item->header.attributes & STI_BATCH_LOG_APPEND_TIME) != 0;
     item->row->append_time_ms = timed ? item->batch.max_timestamp : -1;
-    item->row->replicas = quorum && part->acks.replicas > 1 ? part->acks.replicas : 1;
-    item->row->replicas_synced =
-        synced ? (quorum && part->acks.replicas_synced > 1 ? part->acks.replicas_synced : 1) : 0;
+    item->row->replicas = quorum ? MAX(part->acks.replicas, 1) : 1;
+    item->row->replicas_synced = synced ? (quorum ? MAX(part->acks.replicas_synced, 1) : 1) : 0;
 }
 
 /* The time, read the first time only. */
@@ -152,7 +151,7 @@ void brk_high_watermark(void *ctx, uint32_t generation, int64_t offset, int32_t 
 {
     struct brk_partition *part = ctx;
     int64_t end = atomic_load(&part->offsets.written_end);
-    offset = offset < end ? offset : end; /* a follower's log may not reach it yet */
+    offset = MIN(offset, end); /* a follower's log may not reach it yet */
     if (offset <= atomic_load(&part->offsets.high_watermark) &&
         atomic_load(&part->offsets.high_known)) {
         return;

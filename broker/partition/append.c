@@ -318,7 +318,9 @@ static void append_failed(struct brk_partition *part, struct brk_batch *items, i
     struct sti_err damage;
     if (status == STI_E_POISONED) {
         status = append_refused(part, &damage);
-        err = status == STI_E_POISONED ? err : &damage;
+        if (status != STI_E_POISONED) {
+            err = &damage;
+        }
     }
     pthread_mutex_lock(&part->mu);
     for (struct brk_batch *item = items; item != NULL; item = item->next) {
@@ -378,7 +380,9 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
     }
     struct sti_err why;
     sti_err_clear(&why);
-    why = err == NULL ? why : *err;
+    if (err != NULL) {
+        why = *err;
+    }
     if (brk_disk_append_done(part->disk, part->append.bytes, status, &why)) {
         (void)sti_err_wrap(&why, status, "%.80s-%d", part->topic, part->index);
     }
@@ -389,7 +393,9 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
         append_succeeded(part, items);
     } else {
         if (status == STI_E_DISK_FULL) {
-            op->bytes_needed = op->bytes_needed == 0 ? part->append.bytes : op->bytes_needed;
+            if (op->bytes_needed == 0) {
+                op->bytes_needed = part->append.bytes;
+            }
             brk_replica_report_disk_full(part);
         }
         brk_metrics_failed_and_log(part->broker, BRK_CALL_PRODUCE, part->topic, part->index, status,

@@ -38,7 +38,7 @@ static bool parse(const char *text, struct brk_compacted *out)
 
 void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition *store)
 {
-    struct brk_compacted found = {.known = true}, none = found;
+    struct brk_compacted found;
     void *data = NULL;
     size_t len = 0;
     char text[80] = "";
@@ -56,7 +56,9 @@ void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition
     if (rc != STI_OK && rc != STI_E_NOT_FOUND) {
         return; /* the next look tries again */
     }
-    found = parse(text, &found) ? found : none;
+    if (!parse(text, &found)) {
+        found = (struct brk_compacted){.known = true};
+    }
     pthread_mutex_lock(&part->mu);
     if (!part->compaction.progress.known) {
         found.cuts = part->compaction.progress.cuts;

@@ -50,7 +50,7 @@ int64_t brk_epochs_end(const struct brk_partition *part, int32_t epoch, int32_t 
     }
     *found = i == 0 ? -1 : epochs->rows[i - 1].epoch;
     int64_t end = epochs->rows[i].start_offset;
-    return i == 0 || end < log_start ? log_start : end;
+    return i == 0 ? log_start : MAX(end, log_start);
 }
 
 bool brk_epochs_diverge(const struct brk_partition *part, int64_t offset, int32_t last_epoch,
@@ -156,11 +156,12 @@ int brk_epochs_load(struct brk_partition *part, struct sti_storage_partition *st
         rc = search_all(&s, &state, err);
         pthread_mutex_lock(&part->mu);
         if (rc == STI_OK && part->epochs.table == NULL) {
-            bool holds =
-                generation == part->offsets.generation && state.last_epoch == part->epochs.last;
-            part->epochs.table = holds ? s.epochs : NULL;
-            s.epochs = holds ? NULL : s.epochs;
-            rc = holds ? STI_OK : STI_E_OFFSET_OUT_OF_RANGE; /* it has changed meanwhile */
+            if (generation == part->offsets.generation && state.last_epoch == part->epochs.last) {
+                part->epochs.table = s.epochs;
+                s.epochs = NULL;
+            } else {
+                rc = STI_E_OFFSET_OUT_OF_RANGE; /* it has changed meanwhile */
+            }
         }
         pthread_mutex_unlock(&part->mu);
         free(s.epochs);

@@ -130,7 +130,9 @@ static void changes_send(struct broker *broker)
     all->sent = all->waiting;
     all->waiting = *end;
     *end = NULL;
-    all->waiting_end = all->waiting == NULL ? &all->waiting : all->waiting_end;
+    if (all->waiting == NULL) {
+        all->waiting_end = &all->waiting;
+    }
     all->busy = count > 0;
     pthread_mutex_unlock(&all->mu);
     if (count > 0) {

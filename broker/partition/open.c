@@ -294,7 +294,7 @@ static void open_ends(struct brk_partition *part, struct sti_storage_partition *
     if (state->synced_end > atomic_load(&part->offsets.synced_end)) {
         atomic_store(&part->offsets.synced_end, state->synced_end);
     }
-    atomic_store(&part->offsets.high_watermark, high > state->log_start ? high : state->log_start);
+    atomic_store(&part->offsets.high_watermark, MAX(high, state->log_start));
     atomic_store(&part->offsets.high_known, part->role->replica_count == 1);
     part->fetch.mark = 0;
     part->append.next_offset = state->written_end;
@@ -358,7 +358,9 @@ static int open_all(struct brk_partition *part, struct sti_storage_state *state,
         struct sti_err repl_err;
         open_ends(part, store, state);
         int repl_rc = brk_replication_open(part, rc == STI_OK ? err : &repl_err);
-        rc = rc == STI_OK ? repl_rc : rc;
+        if (rc == STI_OK) {
+            rc = repl_rc;
+        }
         part->create = false; /* what is missing from now on was lost */
     }
     if (rc == STI_OK) {
@@ -419,7 +421,9 @@ static void reopen_end(struct brk_reopen *job, int rc, const struct sti_err *err
     struct brk_partition *part = job->part;
     struct broker *broker = part->broker;
     pthread_mutex_lock(&part->mu);
-    part->health.unsaved = rc == STI_OK ? part->health.poisoned : part->health.unsaved;
+    if (rc == STI_OK) {
+        part->health.unsaved = part->health.poisoned;
+    }
     brk_reopen_pause(part, rc != STI_OK);
     pthread_mutex_unlock(&part->mu);
     open_finish(part, rc == STI_OK ? BRK_PART_ONLINE : BRK_PART_OFFLINE, err);
@@ -516,7 +520,9 @@ void brk_open_run(struct sti_task *task)
         rc = open_all(part, &state, &err);
     }
     bool raising = rc == STI_OK && epoch_compare(part, broker->partitions->epoch_bump.all);
-    rc = raising ? open_bump_epoch(part, &err) : rc;
+    if (raising) {
+        rc = open_bump_epoch(part, &err);
+    }
     open_report(part, rc, &state, &err);
     if (!raising || rc != STI_OK) {
         open_finish(part, rc == STI_OK ? BRK_PART_ONLINE : BRK_PART_OFFLINE, &err);
@@ -534,7 +540,9 @@ void brk_open_run(struct sti_task *task)
 static bool stop_reads(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    part->close.store = part->store != NULL ? part->store : part->close.store;
+    if (part->store != NULL) {
+        part->close.store = part->store;
+    }
     part->store = NULL;
     part->close.waits_for_reads = part->reads > 0;
     bool ended = !part->close.waits_for_reads;

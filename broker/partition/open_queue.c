@@ -29,10 +29,7 @@ void brk_open_queue_init(struct broker *broker)
     long cores = sysconf(_SC_NPROCESSORS_ONLN);
     int64_t parallel = broker->partitions->conf->opening_parallel;
     if (parallel == 0) {
-        parallel = cores < PARALLEL_LEAST  ? PARALLEL_LEAST
-                   : cores > PARALLEL_MOST ? PARALLEL_MOST
-                                           : cores;
-        parallel++; /* the urgent place */
+        parallel = MIN(MAX(cores, PARALLEL_LEAST), PARALLEL_MOST) + 1; /* the urgent place */
     }
     pthread_mutex_init(&o->mu, NULL);
     o->parallel = (uint32_t)parallel;

@@ -8,6 +8,8 @@
 #ifndef STREAMIT_BROKER_PARTITION_PARTITION_H
 #define STREAMIT_BROKER_PARTITION_PARTITION_H
 
+#include <sys/param.h>
+
 #include "broker/catalog/image.h"
 #include "broker/catalog/topic_config.h"
 #include "broker/common/broker.h"

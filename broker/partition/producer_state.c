@@ -119,7 +119,7 @@ static void gone_add(struct producers *producers, const struct producer_gone *go
         gone_drop(producers, 0, producers->gone_count - max + 1);
     }
     if (producers->gone_count == producers->gone_room) {
-        uint32_t room = producers->gone_room == 0 ? GONE_MIN : producers->gone_room * 2;
+        uint32_t room = MAX(GONE_MIN, producers->gone_room * 2);
         struct producer_gone *rows = realloc(producers->gone, room * sizeof *rows);
         if (rows == NULL) {
             return;
@@ -275,7 +275,7 @@ int producers_note(struct producers *producers, const struct producers_limits *l
     p->used_s = now_s;
     p->epoch = (int16_t)header->producer_epoch;
     p->last = (uint8_t)((p->last + 1u) % PRODUCERS_BATCHES);
-    p->batches = (uint8_t)(p->batches < PRODUCERS_BATCHES ? p->batches + 1 : p->batches);
+    p->batches = (uint8_t)MIN(p->batches + 1, PRODUCERS_BATCHES);
     p->records[p->last] = header->last_offset_delta + 1;
     p->offsets[p->last] = offset;
     p->next_sequence =

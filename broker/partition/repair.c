@@ -180,7 +180,9 @@ static void cut_run(struct sti_task *task)
     bool enough = may_go(part) && (int64_t)part->role->isr_count >= part->role->min_insync;
     pthread_mutex_unlock(&part->mu);
     int rc = enough ? brk_compacted_truncate(part, job->damage, &err) : STI_E_UNAVAILABLE;
-    rc = rc == STI_OK ? storage_of(job)->truncate(job->store, job->damage, &err) : rc;
+    if (rc == STI_OK) {
+        rc = storage_of(job)->truncate(job->store, job->damage, &err);
+    }
     if (rc == STI_OK) {
         sti_log(part->broker->host, STI_LOG_WARN, "log_cut_at_damage",
                 "the log of this replica was truncated at the start of the corruption: copying the "
@@ -235,7 +237,7 @@ static int batches_find(struct repair *job)
             break;
         }
         if (item->header.total_len == STI_BATCH_HEADER_LEN && batch->last_offset >= job->next) {
-            int64_t last = batch->last_offset < job->to ? batch->last_offset : job->to - 1;
+            int64_t last = MIN(batch->last_offset, job->to - 1);
             brk_gap_shorten(item, job->next, last);
         }
         if (batch->base_offset != job->next || batch->last_offset >= job->to) {
@@ -280,8 +282,7 @@ static void part_done(struct sti_replica_part *op, int status, const struct sti_
     if (status == STI_E_OFFSET_OUT_OF_RANGE && op->log_start >= job->to) {
         /* The leader has dropped these segments, and so does this node, in its next round. */
         pthread_mutex_lock(&part->mu);
-        part->offsets.leader_start =
-            op->log_start > part->offsets.leader_start ? op->log_start : part->offsets.leader_start;
+        part->offsets.leader_start = MAX(op->log_start, part->offsets.leader_start);
         pthread_mutex_unlock(&part->mu);
         brk_retention_post(part);
         repair_end(job, false);

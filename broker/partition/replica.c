@@ -77,7 +77,9 @@ static int replica_read(void *ctx, struct sti_replica_read *op)
     }
     op->state = part;
     op->read.struct_size = sizeof op->read;
-    op->read.end_offset = op->read.end_offset > 0 ? op->read.end_offset : INT64_MAX;
+    if (op->read.end_offset <= 0) {
+        op->read.end_offset = INT64_MAX;
+    }
     op->read.done = read_done;
     op->read.slice_count = 0;
     op->read.bytes = 0;
@@ -281,7 +283,9 @@ static int truncate_where(struct brk_partition *part, const struct sti_replica_t
     int32_t epoch;
     pthread_mutex_lock(&part->mu);
     int rc = brk_role_check_follower(part, op->leader_epoch, err);
-    rc = rc == STI_OK && part->store == NULL ? not_open(part, err) : rc;
+    if (rc == STI_OK && part->store == NULL) {
+        rc = not_open(part, err);
+    }
     bool known = brk_epochs_known(part, op->diverging_epoch);
     pthread_mutex_unlock(&part->mu);
     if (rc == STI_OK && !known) {
@@ -292,7 +296,7 @@ static int truncate_where(struct brk_partition *part, const struct sti_replica_t
     }
     pthread_mutex_lock(&part->mu);
     *end = brk_epochs_end(part, op->diverging_epoch, &epoch);
-    *end = *end < op->diverging_offset ? *end : op->diverging_offset;
+    *end = MIN(*end, op->diverging_offset);
     bool loss = part->role->loss_epoch > part->epochs.last; /* accepted after this log's end */
     pthread_mutex_unlock(&part->mu);
     int64_t high = atomic_load(&part->offsets.high_watermark);
@@ -324,9 +328,8 @@ static void ends_change(struct brk_partition *part)
     atomic_store(&part->offsets.written_end, state.written_end);
     atomic_store(&part->offsets.synced_end, state.synced_end);
     int64_t high = atomic_load(&part->offsets.high_watermark);
-    high = high < state.log_start ? state.log_start : high;
-    atomic_store(&part->offsets.high_watermark,
-                 high < state.written_end ? high : state.written_end);
+    high = MAX(high, state.log_start);
+    atomic_store(&part->offsets.high_watermark, MIN(high, state.written_end));
     atomic_store(&part->offsets.log_start, state.log_start);
     brk_epochs_changed(part, state.last_epoch);
     pthread_mutex_unlock(&part->mu);
@@ -347,7 +350,7 @@ static int truncate_below(struct brk_partition *part, int64_t *end, struct sti_e
     int64_t start = *end;
     int rc = sti_storage_of(&part->storage)
                  ->headers(part->store, *end, *end + 1, keep_start, &start, err);
-    *end = start < *end ? start : *end;
+    *end = MIN(start, *end);
     return rc == STI_OK || rc == STI_E_DATA_LOSS ? brk_compacted_truncate(part, *end, err) : rc;
 }
 
@@ -440,7 +443,9 @@ static void widen_run(struct sti_task *task)
         brk_producers_opened(part, &state);
         all->widened = rc == STI_OK;
     }
-    rc = rc == STI_OK ? brk_log_append(part, first, BRK_APPEND_COPIES, &err) : rc;
+    if (rc == STI_OK) {
+        rc = brk_log_append(part, first, BRK_APPEND_COPIES, &err);
+    }
     brk_log_release(part);
     if (rc != STI_OK) {
         free(all);
@@ -462,12 +467,12 @@ static void set_log_start(void *ctx, uint32_t generation, int64_t offset)
     struct brk_partition *part = ctx;
     pthread_mutex_lock(&part->mu);
     bool current = generation == part->offsets.generation && !part->leads;
-    int64_t high = atomic_load(&part->offsets.high_watermark),
-            start = offset < high ? offset : high;
+    int64_t high = atomic_load(&part->offsets.high_watermark), start = MIN(offset, high);
     bool behind = current && offset > atomic_load(&part->offsets.written_end);
     bool trims = current && start > atomic_load(&part->offsets.log_start);
-    part->offsets.leader_start =
-        current && offset > part->offsets.leader_start ? offset : part->offsets.leader_start;
+    if (current) {
+        part->offsets.leader_start = MAX(part->offsets.leader_start, offset);
+    }
     pthread_mutex_unlock(&part->mu);
     if (behind) {
         /* Without memory the leader's next answer tries again. */

@@ -92,8 +92,9 @@ static void report_run(struct sti_task *task)
     part->health.disk_full = false;
     bool news = part->health.records_lost ||
                 (faulty && part->health.reported_epoch != report->epoch && part->electable);
-    part->health.reported_epoch =
-        faulty && !news ? report->epoch : part->health.reported_epoch; /* nobody need know */
+    if (faulty && !news) { /* nobody need know */
+        part->health.reported_epoch = report->epoch;
+    }
     part->health.report_posted = news;
     pthread_mutex_unlock(&part->mu);
     brk_replication_notify(part);

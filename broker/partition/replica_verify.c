@@ -74,7 +74,7 @@ static int64_t first_offset(struct brk_partition *part, struct sti_storage_parti
     int64_t start = atomic_load(&part->offsets.log_start),
             changed = part->compaction.progress.changed_end;
     pthread_mutex_unlock(&part->mu);
-    return start > changed ? start : changed;
+    return MAX(start, changed);
 }
 
 int brk_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part *op)
@@ -183,7 +183,7 @@ static void piece_done(struct sti_replica_part *op, int status, const struct sti
     uint64_t pause_us = (now_us - c->began_us) * PAUSE_SHARE;
     (void)err;
     piece_ended(broker, c, status);
-    pause_us = pause_us > PAUSE_MIN_US ? pause_us : PAUSE_MIN_US;
+    pause_us = MAX(pause_us, PAUSE_MIN_US);
     brk_ticker_schedule(&c->ticker, now_us + (c->tries > 0 ? RETRY_US : pause_us));
     brk_partition_read_end(part); /* the broker may be gone after it */
     brk_partition_unref(part);
@@ -204,10 +204,10 @@ static int piece_begin(struct broker *broker, struct brk_verify *c)
                    part->repl != NULL && !atomic_load(&part->config.keyed);
     int64_t high = atomic_load(&part->offsets.high_watermark),
             end = atomic_load(&part->offsets.written_end);
-    struct digest digest = {.left = PIECE_BATCHES, .to = high < end ? high : end};
+    struct digest digest = {.left = PIECE_BATCHES, .to = MIN(high, end)};
     pthread_mutex_unlock(&part->mu);
     int64_t first = first_offset(part, store);
-    c->offset = c->offset > first ? c->offset : first;
+    c->offset = MAX(c->offset, first);
     int rc = STI_E_END;
     if (follows && leader >= 0 && c->offset < digest.to &&
         digest_make(part, store, c->offset, &digest) == STI_OK && digest.end > c->offset) {
@@ -257,7 +257,7 @@ void brk_verify_start(struct broker *broker)
     uint64_t pause_us = (uint64_t)broker->partitions->conf->compare_interval_ms * 1000u;
     if (pause_us > 0 && broker->clustered && STI_IFACE_HAS(brk_replication(broker), fetch_part)) {
         brk_ticker_schedule(&broker->partitions->compare.ticker,
-                            sti_now_us(broker->host) + (pause_us < BEGIN_US ? pause_us : BEGIN_US));
+                            sti_now_us(broker->host) + MIN(pause_us, BEGIN_US));
     }
 }
 

@@ -127,11 +127,11 @@ static int64_t follower_start(struct brk_partition *part, struct sti_storage_par
                               const struct sti_storage_state *state)
 {
     int64_t high = atomic_load(&part->offsets.high_watermark), newest_ms, end;
-    int64_t start = part->offsets.leader_start < high ? part->offsets.leader_start : high;
+    int64_t start = MIN(part->offsets.leader_start, high);
     uint64_t bytes;
-    start = start < state->written_end ? start : state->written_end; /* it may just begin */
+    start = MIN(start, state->written_end); /* it may just begin */
     int rc = sti_storage_of(&part->storage)->segment(store, 0, &end, &bytes, &newest_ms);
-    return start <= state->log_start ? -1 : rc == STI_OK && end < start ? end : start;
+    return start <= state->log_start ? -1 : rc == STI_OK ? MIN(end, start) : start;
 }
 
 /* Drop the oldest segment if it is no longer wanted. @return true: look again. @thread strand */

@@ -105,9 +105,10 @@ void brk_role_run(struct sti_task *task)
     part->next_role = NULL;
     bool newer = part->role->leader_epoch != old->leader_epoch;
     bool lost = newer && (!led || !part->leads);
-    part->offsets.generation += newer ? 1u : 0u;
-    part->offsets.leader_start =
-        newer ? 0 : part->offsets.leader_start; /* the new leader says where it begins */
+    if (newer) {
+        part->offsets.generation++;
+        part->offsets.leader_start = 0; /* the new leader says where it begins */
+    }
     if (newer && part->role->replica_count > 1) {
         atomic_store(&part->offsets.high_known, false);
     }

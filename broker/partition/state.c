@@ -312,12 +312,11 @@ void brk_reopen_ask(struct broker *broker)
 void brk_reopen_pause(struct brk_partition *part, bool failed)
 {
     const struct brk_partitions_conf *conf = part->broker->partitions->conf;
-    uint32_t tries = part->health.retries < RETRIES_MAX ? part->health.retries + 1u : RETRIES_MAX;
+    uint32_t tries = MIN(part->health.retries + 1u, RETRIES_MAX);
     uint64_t pause_ms = (uint64_t)conf->reopen_min_ms << tries;
     uint64_t most_ms = (uint64_t)conf->reopen_max_ms;
     part->health.retries = failed ? (uint8_t)tries : 0;
-    part->health.retry_us =
-        sti_now_us(part->broker->host) + (pause_ms < most_ms ? pause_ms : most_ms) * 1000u;
+    part->health.retry_us = sti_now_us(part->broker->host) + MIN(pause_ms, most_ms) * 1000u;
 }
 
 void brk_checkpoint_schedule(struct broker *broker)

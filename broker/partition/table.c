@@ -53,8 +53,9 @@ int brk_lookup(struct broker *broker, const char *name, const uint8_t topic_id[1
             *out = topic->partitions[partition];
         }
     }
-    *out = *out == NULL || (*out)->leaving ? NULL : *out;
-    if (*out != NULL) {
+    if (*out != NULL && (*out)->leaving) {
+        *out = NULL;
+    } else if (*out != NULL) {
         brk_partition_ref(*out);
     }
     pthread_rwlock_unlock(&shard->lock);

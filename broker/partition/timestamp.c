@@ -90,8 +90,7 @@ static uint32_t take_head(struct sti_slice *slices, uint8_t out[BRK_STAMP_LEN])
     size_t got = 0;
     uint32_t i = 0;
     while (got < BRK_STAMP_LEN) {
-        size_t n =
-            slices[i].len < BRK_STAMP_LEN - got ? (size_t)slices[i].len : BRK_STAMP_LEN - got;
+        size_t n = (size_t)MIN(slices[i].len, BRK_STAMP_LEN - got);
         memcpy(out + got, slices[i].data, n);
         got += n;
         slices[i].data += n;

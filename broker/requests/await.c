@@ -23,10 +23,8 @@ void brk_await_init(struct brk_await *await, struct broker *broker, uint64_t due
 {
     uint64_t most =
         sti_now_us(broker->host) + (uint64_t)broker->partitions->conf->opening_wait_max_ms * 1000u;
-    *await = (struct brk_await){.broker = broker,
-                                .due_us = due_us > most ? most : due_us,
-                                .pause_us = PAUSE_FIRST_US,
-                                .go_on = go_on};
+    *await = (struct brk_await){
+        .broker = broker, .due_us = MIN(due_us, most), .pause_us = PAUSE_FIRST_US, .go_on = go_on};
     await->timer.task.run = timer_run;
 }
 
@@ -46,9 +44,8 @@ bool brk_await_partition(struct brk_await *await, struct brk_partition *part, bo
     if (now >= await->due_us || atomic_load(&await->broker->state) != BRK_SERVING) {
         return false;
     }
-    uint64_t pause = await->pause_us;
-    pause = pause < await->due_us - now ? pause : await->due_us - now;
-    await->pause_us = await->pause_us * 2 < PAUSE_MOST_US ? await->pause_us * 2 : PAUSE_MOST_US;
+    uint64_t pause = MIN(await->pause_us, await->due_us - now);
+    await->pause_us = MIN(await->pause_us * 2, PAUSE_MOST_US);
     host->timer_arm(host->ctx, &await->timer, now + pause);
     return true;
 }

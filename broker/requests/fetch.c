@@ -223,7 +223,7 @@ static bool fetch_opening(const struct brk_fetch *f)
 /* When waiting ends. */
 static uint64_t fetch_due(const struct brk_fetch *f)
 {
-    return fetch_opening(f) && f->open_due_us > f->due_us ? f->open_due_us : f->due_us;
+    return fetch_opening(f) ? MAX(f->open_due_us, f->due_us) : f->due_us;
 }
 
 static void row_link(struct brk_fetch_row *row)
@@ -231,7 +231,7 @@ static void row_link(struct brk_fetch_row *row)
     struct brk_partition *part = row->part;
     int64_t offset = row->row->offset, high = row->row->high_watermark;
     pthread_mutex_lock(&part->mu);
-    row->seen = offset > high ? offset : high; /* everything below the watermark was read */
+    row->seen = MAX(offset, high); /* everything below the watermark was read */
     list_push_front(&part->fetch.waiters, &row->node);
     pthread_mutex_unlock(&part->mu);
 }
@@ -353,11 +353,8 @@ void brk_fetch_cancel(void *self, struct sti_fetch *call)
 /* The limit of returned bytes, without the first batch. At least 1. */
 static uint64_t fetch_limit(const struct brk_fetch *f)
 {
-    uint64_t asked = f->call->max_bytes,
-             most = (uint64_t)f->broker->requests->conf->fetch_bytes_max;
-    uint64_t limit = asked < most ? asked : most;
-    limit = limit < f->quota_left ? limit : f->quota_left;
-    return limit == 0 ? 1 : limit;
+    uint64_t limit = MIN(f->call->max_bytes, (uint64_t)f->broker->requests->conf->fetch_bytes_max);
+    return MAX(MIN(limit, f->quota_left), 1);
 }
 
 /* The call ends: fail rows whose partition is still being opened. */
@@ -377,8 +374,8 @@ static void fetch_fail_opening(struct brk_fetch *f)
 /* Everything is read: answer, or wait for more. */
 static void fetch_finish(struct brk_fetch *f)
 {
-    uint64_t min = f->call->min_bytes == 0 ? 1 : f->call->min_bytes, limit = fetch_limit(f);
-    min = min < limit ? min : limit; /* more is never returned */
+    uint64_t limit = fetch_limit(f),
+             min = MIN(MAX(f->call->min_bytes, 1), limit); /* more is never returned */
     bool serving = atomic_load(&f->broker->state) == BRK_SERVING;
     bool may_wait = f->may_wait || fetch_opening(f);
     if (fetch_cancelled(f)) {
@@ -628,7 +625,7 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
                                         .flags = flags,
                                         .offset = out->offset,
                                         .end_offset = end,
-                                        .max_bytes = out->max_bytes < left ? out->max_bytes : left,
+                                        .max_bytes = MIN(out->max_bytes, left),
                                         .slices = out->slices,
                                         .slice_max = STI_FETCH_SLICES_MAX,
                                         .done = read_done};
@@ -839,9 +836,7 @@ static struct brk_fetch *fetch_new(struct broker *broker, struct sti_fetch *call
     if (f == NULL) {
         return NULL;
     }
-    uint64_t wait_ms = call->max_wait_ms < (uint64_t)conf->fetch_wait_max_ms
-                           ? call->max_wait_ms
-                           : (uint64_t)conf->fetch_wait_max_ms;
+    uint64_t wait_ms = MIN(call->max_wait_ms, (uint64_t)conf->fetch_wait_max_ms);
     uint64_t deadline = brk_deadline_us(call->request);
     atomic_init(&f->refs, 1);
     f->broker = broker;
@@ -851,10 +846,9 @@ static struct brk_fetch *fetch_new(struct broker *broker, struct sti_fetch *call
     f->wait.expire = time_is_up;
     f->started_us = now_us;
     f->times.mark_us = now_us;
-    f->due_us = now_us + wait_ms * 1000u;
-    f->due_us = f->due_us < deadline ? f->due_us : deadline;
+    f->due_us = MIN(now_us + wait_ms * 1000u, deadline);
     f->open_due_us = now_us + (uint64_t)broker->partitions->conf->opening_wait_max_ms * 1000u;
-    f->open_due_us = f->open_due_us < deadline ? f->open_due_us : deadline;
+    f->open_due_us = MIN(f->open_due_us, deadline);
     f->may_wait = wait_ms > 0;
     return f;
 }
@@ -865,7 +859,9 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     uint64_t now = sti_now_us(broker->host);
     uint32_t retry_after_ms = 0;
     struct sti_err own;
-    err = err == NULL ? &own : err;
+    if (err == NULL) {
+        err = &own;
+    }
     int rc = fetch_enter(broker, call, now, &retry_after_ms, err);
     if (rc == STI_E_THROTTLED) {
         fetch_put_off(broker, call, err->msg, retry_after_ms);

@@ -419,7 +419,9 @@ static bool row_go_on(struct brk_offsets *o)
         }
         time_look(o);
     }
-    row->offset = row->status == STI_OK ? row->offset : -1;
+    if (row->status != STI_OK) {
+        row->offset = -1;
+    }
     row_retry_after(row, row->status == STI_E_UNAVAILABLE ? BRK_RETRY_AFTER_MS : 0);
     return true;
 }
@@ -495,7 +497,9 @@ static int offsets_call(struct broker *broker, struct sti_list_offsets *call, bo
 {
     uint32_t retry_after_ms;
     struct sti_err own;
-    err = err == NULL ? &own : err;
+    if (err == NULL) {
+        err = &own;
+    }
     int rc =
         brk_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_E_THROTTLED) {

@@ -84,7 +84,7 @@ static uint64_t produce_due_us(const struct brk_produce *p)
 {
     uint64_t due = p->started_us + (uint64_t)p->call->timeout_ms * 1000u;
     uint64_t deadline = brk_deadline_us(p->call->request);
-    return due < deadline ? due : deadline;
+    return MIN(due, deadline);
 }
 
 /* The acks did not arrive in time. Fail the rows that storage is not writing now; the others get
@@ -298,7 +298,9 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
     uint64_t now = sti_now_us(host);
     uint32_t retry_after_ms = 0;
     struct sti_err own;
-    err = err == NULL ? &own : err;
+    if (err == NULL) {
+        err = &own;
+    }
     int rc = produce_check(call, err);
     if (rc == STI_OK) {
         rc = brk_request_enter(broker, call->request, now, &retry_after_ms, err);

@@ -37,7 +37,7 @@ static uint32_t row_times(const struct brk_produce_row *row, uint32_t end,
     for (int i = 0; i < STAMPS; i++) {
         if (stamps[i] != 0) {
             us[BRK_PRODUCE_ADMIT + i] = stamps[i] > last ? stamps[i] - last : 0;
-            last = stamps[i] > last ? stamps[i] : last;
+            last = MAX(stamps[i], last);
             stage = BRK_PRODUCE_ADMIT + i + 1;
         }
     }
@@ -126,7 +126,9 @@ static void log_fetch(const struct broker *broker, const struct sti_fetch *call,
     const struct sti_request *request = call->request;
     const struct sti_fetch_row *row = call->rows[0];
     for (uint32_t i = 0; i < call->row_count; i++) {
-        row = call->rows[i]->bytes > row->bytes ? call->rows[i] : row;
+        if (call->rows[i]->bytes > row->bytes) {
+            row = call->rows[i];
+        }
     }
     sti_log(broker->host, STI_LOG_WARN, "slow_request", "slow fetch request",
             STI_F_STR("trace_id", request == NULL ? "" : text(request->trace_id)),
