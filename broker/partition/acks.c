@@ -10,10 +10,10 @@
 /* ---- acknowledgements ---------------------------------------------------------------------- */
 
 /* Is the item as safe as its producer asked? @locks part->mu held */
-static bool item_is_safe(const struct brk_partition *part, const struct brk_batch *item)
+static bool is_acknowledged(const struct brk_partition *part, const struct brk_batch *batch)
 {
-    int64_t end = item->batch.last_offset + 1;
-    int acks = item->acks;
+    int64_t end = batch->entry.last_offset + 1;
+    int acks = batch->acks;
     if (acks != STI_ACKS_NONE && atomic_load(&part->config.durable) &&
         atomic_load(&part->offsets.synced_end) < end) {
         return false; /* whatever the watermark says: it may have moved under another policy */
@@ -22,40 +22,40 @@ static bool item_is_safe(const struct brk_partition *part, const struct brk_batc
 }
 
 /* The floor that the producer asked for; 0 when it is reached. */
-static int item_floor(struct brk_batch *item, struct sti_err *err)
+static int check_min_replicas(struct brk_batch *batch, struct sti_err *err)
 {
-    if (item->row != NULL && (item->row->replicas < item->replicas_min ||
-                              item->row->replicas_synced < item->replicas_synced_min)) {
+    if (batch->row != NULL && (batch->row->replicas < batch->replicas_min ||
+                               batch->row->replicas_synced < batch->replicas_synced_min)) {
         sti_err_set(err, STI_E_REPLICAS_LOST,
                     "%s-%d: appended at %lld, but stored on only %d replicas and synced on %d; "
                     "required: %d and %d",
-                    item->part->topic, item->part->index, (long long)item->row->base_offset,
-                    item->row->replicas, item->row->replicas_synced, item->replicas_min,
-                    item->replicas_synced_min);
+                    batch->part->topic, batch->part->index, (long long)batch->row->base_offset,
+                    batch->row->replicas, batch->row->replicas_synced, batch->replicas_min,
+                    batch->replicas_synced_min);
         return STI_E_REPLICAS_LOST;
     }
     return STI_OK;
 }
 
 /* Fill what an ack says. @locks part->mu held */
-static void item_result(struct brk_partition *part, struct brk_batch *item)
+static void fill_result(struct brk_partition *part, struct brk_batch *batch)
 {
-    int64_t end = item->batch.last_offset + 1;
-    if (item->row == NULL) {
+    int64_t end = batch->entry.last_offset + 1;
+    if (batch->row == NULL) {
         return;
     }
     bool quorum = atomic_load(&part->offsets.high_watermark) >= end;
     bool synced = atomic_load(&part->offsets.synced_end) >= end;
-    item->row->leader_epoch = item->batch.leader_epoch;
-    item->row->log_start = atomic_load(&part->offsets.log_start);
-    bool timed = (item->header.attributes & STI_BATCH_LOG_APPEND_TIME) != 0;
-    item->row->append_time_ms = timed ? item->batch.max_timestamp : -1;
-    item->row->replicas = quorum ? MAX(part->acks.replicas, 1) : 1;
-    item->row->replicas_synced = synced ? (quorum ? MAX(part->acks.replicas_synced, 1) : 1) : 0;
+    batch->row->leader_epoch = batch->entry.leader_epoch;
+    batch->row->log_start = atomic_load(&part->offsets.log_start);
+    bool append_time = (batch->header.attributes & STI_BATCH_LOG_APPEND_TIME) != 0;
+    batch->row->append_time_ms = append_time ? batch->entry.max_timestamp : -1;
+    batch->row->replicas = quorum ? MAX(part->acks.replicas, 1) : 1;
+    batch->row->replicas_synced = synced ? (quorum ? MAX(part->acks.replicas_synced, 1) : 1) : 0;
 }
 
 /* The time, read the first time only. */
-static uint64_t clock_once(const struct brk_partition *part, uint64_t *now)
+static uint64_t cached_now_us(const struct brk_partition *part, uint64_t *now)
 {
     if (*now == 0) {
         *now = sti_now_us(part->broker->host);
@@ -64,24 +64,24 @@ static uint64_t clock_once(const struct brk_partition *part, uint64_t *now)
 }
 
 /* Note when an item that waits for it was synced. @locks part->mu held */
-static void item_stamp_synced(const struct brk_partition *part, struct brk_batch *item,
-                              uint64_t *now)
+static void stamp_synced(const struct brk_partition *part, struct brk_batch *batch, uint64_t *now)
 {
-    if (item->at.synced == 0 && item->acks != STI_ACKS_NONE && atomic_load(&part->config.durable) &&
-        atomic_load(&part->offsets.synced_end) > item->batch.last_offset) {
-        item->at.synced = brk_stamp(item->started_us, clock_once(part, now));
+    if (batch->stamps.synced == 0 && batch->acks != STI_ACKS_NONE &&
+        atomic_load(&part->config.durable) &&
+        atomic_load(&part->offsets.synced_end) > batch->entry.last_offset) {
+        batch->stamps.synced = brk_stamp(batch->started_us, cached_now_us(part, now));
     }
 }
 
-void brk_acks_add(struct brk_partition *part, struct brk_batch *items)
+void brk_acks_add(struct brk_partition *part, struct brk_batch *batches)
 {
     *(part->acks.queue.tail != NULL ? &part->acks.queue.tail->next : &part->acks.queue.head) =
-        items;
-    for (struct brk_batch *item = items; item != NULL; item = item->next) {
-        item->state = BRK_BATCH_WAITING;
-        part->acks.queue.tail = item;
-        if (item->row != NULL) { /* also if its acks never come: it is in the log */
-            item->row->base_offset = item->batch.base_offset;
+        batches;
+    for (struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
+        batch->state = BRK_BATCH_WAITING;
+        part->acks.queue.tail = batch;
+        if (batch->row != NULL) { /* also if its acks never come: it is in the log */
+            batch->row->base_offset = batch->entry.base_offset;
         }
     }
 }
@@ -94,40 +94,41 @@ void brk_acks_resolve(struct brk_partition *part)
     struct brk_batch **at = &part->acks.queue.head;
     part->acks.queue.tail = NULL;
     while (*at != NULL) {
-        struct brk_batch *item = *at;
-        item_stamp_synced(part, item, &now);
-        bool safe = item_is_safe(part, item);
-        if (safe || item->late) {
-            item->late = !safe;
-            item->at.acked = brk_stamp(item->started_us, clock_once(part, &now));
-            *at = item->next;
-            item->next = NULL;
-            item->state = BRK_BATCH_DONE;
-            item_result(part, item);
-            *ready_tail = item;
-            ready_tail = &item->next;
+        struct brk_batch *batch = *at;
+        stamp_synced(part, batch, &now);
+        bool acknowledged = is_acknowledged(part, batch);
+        if (acknowledged || batch->timed_out) {
+            batch->timed_out = !acknowledged;
+            batch->stamps.acked = brk_stamp(batch->started_us, cached_now_us(part, &now));
+            *at = batch->next;
+            batch->next = NULL;
+            batch->state = BRK_BATCH_DONE;
+            fill_result(part, batch);
+            *ready_tail = batch;
+            ready_tail = &batch->next;
         } else {
-            part->acks.queue.tail = item;
-            at = &item->next;
+            part->acks.queue.tail = batch;
+            at = &batch->next;
         }
     }
     pthread_mutex_unlock(&part->mu);
     while (ready != NULL) {
-        struct brk_batch *item = ready;
+        struct brk_batch *batch = ready;
         struct sti_err err;
-        ready = item->next;
+        ready = batch->next;
         sti_metric_sub(part->broker->metrics.acks_waiting, 1);
-        int rc = item->late ? sti_err_set(&err, STI_E_TIMED_OUT,
-                                          "%s-%d: written too late to wait for acknowledgements; "
-                                          "the records may be stored",
-                                          item->part->topic, item->part->index)
-                            : item_floor(item, &err);
-        if (rc == STI_OK && item->repeated) {
+        int rc = batch->timed_out
+                     ? sti_err_set(&err, STI_E_TIMED_OUT,
+                                   "%s-%d: written too late to wait for acknowledgements; "
+                                   "the records may be stored",
+                                   batch->part->topic, batch->part->index)
+                     : check_min_replicas(batch, &err);
+        if (rc == STI_OK && batch->duplicate) {
             rc = sti_err_set(&err, STI_E_IDEMPOTENT_REPLAY,
-                             "%s-%d: already appended at offset %lld", item->part->topic,
-                             item->part->index, (long long)item->batch.base_offset);
+                             "%s-%d: already appended at offset %lld", batch->part->topic,
+                             batch->part->index, (long long)batch->entry.base_offset);
         }
-        item->done(item, rc, rc == STI_OK ? NULL : &err);
+        batch->done(batch, rc, rc == STI_OK ? NULL : &err);
     }
 }
 
@@ -146,8 +147,8 @@ static void count_readable(struct brk_partition *part, int64_t high)
     }
 }
 
-void brk_high_watermark(void *ctx, uint32_t generation, int64_t offset, int32_t replicas,
-                        int32_t synced)
+void brk_set_high_watermark(void *ctx, uint32_t generation, int64_t offset, int32_t replicas,
+                            int32_t synced)
 {
     struct brk_partition *part = ctx;
     int64_t end = atomic_load(&part->offsets.written_end);
@@ -193,13 +194,13 @@ void brk_partition_progress(struct brk_partition *part, uint32_t generation, int
     brk_acks_resolve(part);
 }
 
-void brk_partition_fail_acks(struct brk_partition *part, int status, const char *why)
+void brk_partition_fail_acks(struct brk_partition *part, int status, const char *reason)
 {
     pthread_mutex_lock(&part->mu);
-    struct brk_batch *items = brk_batches_take(&part->acks.queue);
+    struct brk_batch *batches = brk_batches_take(&part->acks.queue);
     pthread_mutex_unlock(&part->mu);
-    sti_metric_sub(part->broker->metrics.acks_waiting, brk_batches_count(items));
-    brk_batches_fail(part, items, status, why);
+    sti_metric_sub(part->broker->metrics.acks_waiting, brk_batches_count(batches));
+    brk_batches_fail(part, batches, status, reason);
 }
 
 void brk_partition_fail_poisoned(struct brk_partition *part)

@@ -30,10 +30,10 @@ enum {
     APPEND_BYTES_MAX = 8 << 20 /* and their bytes, unless one is larger */
 };
 
-void brk_batch_set_payload(struct brk_batch *item, const struct sti_slice *slices,
+void brk_batch_set_payload(struct brk_batch *batch, const struct sti_slice *slices,
                            uint32_t slice_count)
 {
-    struct sti_slice *out = item->slices + 1; /* the first is kept free for a stamp */
+    struct sti_slice *out = batch->slices + 1; /* the first is kept free for a stamp */
     uint64_t skip = STI_BATCH_PATCH_LEN;
     uint32_t count = 0;
     for (uint32_t i = 0; i < slice_count; i++) {
@@ -47,11 +47,11 @@ void brk_batch_set_payload(struct brk_batch *item, const struct sti_slice *slice
         skip = 0;
         count++;
     }
-    item->batch.struct_size = sizeof item->batch;
-    item->batch.slices = out;
-    item->batch.slice_count = count;
-    item->batch.len = item->header.total_len;
-    item->batch.max_timestamp = item->header.max_timestamp;
+    batch->entry.struct_size = sizeof batch->entry;
+    batch->entry.slices = out;
+    batch->entry.slice_count = count;
+    batch->entry.len = batch->header.total_len;
+    batch->entry.max_timestamp = batch->header.max_timestamp;
 }
 
 /* ---- appending ----------------------------------------------------------------------------- */
@@ -62,14 +62,14 @@ static struct brk_batch *queue_take(struct brk_partition *part, uint32_t *count)
     struct brk_batch *first = part->append.queue.head, *last = NULL;
     uint64_t bytes = 0;
     *count = 0;
-    for (struct brk_batch *item = first; item != NULL; item = item->next) {
+    for (struct brk_batch *batch = first; batch != NULL; batch = batch->next) {
         if (*count > 0 &&
-            (*count == APPEND_BATCHES_MAX || bytes + item->batch.len > APPEND_BYTES_MAX)) {
+            (*count == APPEND_BATCHES_MAX || bytes + batch->entry.len > APPEND_BYTES_MAX)) {
             break;
         }
-        bytes += item->batch.len;
-        item->state = BRK_BATCH_APPENDING;
-        last = item;
+        bytes += batch->entry.len;
+        batch->state = BRK_BATCH_APPENDING;
+        last = batch;
         (*count)++;
     }
     if (last != NULL) {
@@ -83,72 +83,72 @@ static struct brk_batch *queue_take(struct brk_partition *part, uint32_t *count)
 }
 
 static void append_done(struct sti_storage_append *op, int status, const struct sti_err *err);
-static void append_over(struct brk_partition *part, bool appended);
-static void append_failed(struct brk_partition *part, struct brk_batch *items, int status,
+static void append_finish(struct brk_partition *part, bool appended);
+static void append_failed(struct brk_partition *part, struct brk_batch *batches, int status,
                           const struct sti_err *err);
 
 /* Is this batch of a leader's log, whose offsets this log has, the one that is here? It is not if
  * its epoch ended before, as far as that is known. */
-static bool log_has(struct brk_partition *part, const struct sti_append_batch *batch)
+static bool log_contains(struct brk_partition *part, const struct sti_append_batch *entry)
 {
-    int32_t epoch = batch->leader_epoch, found = epoch;
+    int32_t epoch = entry->leader_epoch, found = epoch;
     pthread_mutex_lock(&part->mu);
     bool ended =
-        brk_epochs_known(part, epoch) && brk_epochs_end(part, epoch, &found) <= batch->last_offset;
+        brk_epochs_known(part, epoch) && brk_epochs_end(part, epoch, &found) <= entry->last_offset;
     pthread_mutex_unlock(&part->mu);
     return !ended && found == epoch;
 }
 
-void brk_gap_shorten(struct brk_batch *item, int64_t from, int64_t last)
+void brk_gap_shorten(struct brk_batch *batch, int64_t from, int64_t last)
 {
-    struct sti_append_batch *batch = &item->batch;
+    struct sti_append_batch *entry = &batch->entry;
     uint8_t gap[STI_BATCH_HEADER_LEN];
-    sti_batch_gap(gap, from, last, batch->leader_epoch);
-    memcpy(item->stamp, gap + STI_BATCH_PATCH_LEN, sizeof item->stamp);
-    item->slices[0] = sti_slice_borrow(item->stamp, sizeof item->stamp);
-    batch->slices = item->slices;
-    batch->slice_count = 1;
-    batch->base_offset = from;
-    batch->last_offset = last;
+    sti_batch_gap(gap, from, last, entry->leader_epoch);
+    memcpy(batch->stamp, gap + STI_BATCH_PATCH_LEN, sizeof batch->stamp);
+    batch->slices[0] = sti_slice_borrow(batch->stamp, sizeof batch->stamp);
+    entry->slices = batch->slices;
+    entry->slice_count = 1;
+    entry->base_offset = from;
+    entry->last_offset = last;
 }
 
 /* Give an item its place in the log, behind `offset`. @return as brk_sequence_check */
-static int item_place(struct brk_partition *part, struct brk_batch *item, int64_t offset,
-                      int32_t epoch, struct sti_err *err)
+static int assign_offsets(struct brk_partition *part, struct brk_batch *batch, int64_t offset,
+                          int32_t epoch, struct sti_err *err)
 {
-    struct sti_append_batch *batch = &item->batch;
-    if (item->copied) {
-        if (batch->last_offset < offset && log_has(part, batch)) {
+    struct sti_append_batch *entry = &batch->entry;
+    if (batch->replicated) {
+        if (entry->last_offset < offset && log_contains(part, entry)) {
             return STI_E_IDEMPOTENT_REPLAY;
         }
-        if (batch->base_offset < offset && offset <= batch->last_offset &&
-            item->header.total_len == STI_BATCH_HEADER_LEN) {
-            brk_gap_shorten(item, offset, batch->last_offset);
+        if (entry->base_offset < offset && offset <= entry->last_offset &&
+            batch->header.total_len == STI_BATCH_HEADER_LEN) {
+            brk_gap_shorten(batch, offset, entry->last_offset);
         }
-        if (batch->base_offset != offset || batch->leader_epoch > epoch) {
+        if (entry->base_offset != offset || entry->leader_epoch > epoch) {
             return sti_err_set(
                 err, STI_E_PRECONDITION,
                 "%s-%d: a batch at offset %lld in epoch %d does not continue the log, "
                 "which ends at %lld in epoch %d",
-                part->topic, part->index, (long long)batch->base_offset, batch->leader_epoch,
+                part->topic, part->index, (long long)entry->base_offset, entry->leader_epoch,
                 (long long)offset, part->epochs.last);
         }
     } else {
-        batch->base_offset = offset;
-        batch->last_offset = offset + item->header.last_offset_delta;
-        batch->leader_epoch = epoch;
-        brk_timestamp_append(part, item);
+        entry->base_offset = offset;
+        entry->last_offset = offset + batch->header.last_offset_delta;
+        entry->leader_epoch = epoch;
+        brk_timestamp_append(part, batch);
     }
-    sti_batch_patch(batch->head, batch->base_offset, batch->len, batch->leader_epoch);
-    return brk_sequence_check(part, item, err);
+    sti_batch_patch(entry->head, entry->base_offset, entry->len, entry->leader_epoch);
+    return brk_sequence_check(part, batch, err);
 }
 
 /* Items whose batches the log has already wait for their acks. No lock is held. */
-static void repeats_wait(struct brk_partition *part, struct brk_batch *items)
+static void duplicates_wait(struct brk_partition *part, struct brk_batch *batches)
 {
-    uint32_t count = brk_batches_count(items);
+    uint32_t count = brk_batches_count(batches);
     pthread_mutex_lock(&part->mu);
-    brk_acks_add(part, items);
+    brk_acks_add(part, batches);
     bool poisoned = part->health.poisoned;
     pthread_mutex_unlock(&part->mu);
     sti_metric_add(part->broker->metrics.acks_waiting, count);
@@ -158,59 +158,59 @@ static void repeats_wait(struct brk_partition *part, struct brk_batch *items)
 }
 
 /* An item that was taken, but will not be appended. */
-static void item_leaves(struct brk_partition *part, struct brk_batch *item, int status,
-                        const struct sti_err *err)
+static void skip_batch(struct brk_partition *part, struct brk_batch *batch, int status,
+                       const struct sti_err *err)
 {
-    item->next = NULL;
+    batch->next = NULL;
     if (status != STI_E_IDEMPOTENT_REPLAY) {
-        append_failed(part, item, status, err);
+        append_failed(part, batch, status, err);
         return;
     }
-    item->repeated = true;
-    if (item->batch.last_offset < part->append.next_offset) {
-        repeats_wait(part, item);
+    batch->duplicate = true;
+    if (batch->entry.last_offset < part->append.next_offset) {
+        duplicates_wait(part, batch);
     } else { /* its batch is in the append that is being made, which may fail */
-        item->next = part->append.duplicates;
-        part->append.duplicates = item;
+        batch->next = part->append.duplicates;
+        part->append.duplicates = batch;
     }
 }
 
 /* Place all items that were taken, in the order of the queue. Those that are not to be appended
  * leave. @return STI_OK; STI_E_NO_MEMORY, STI_E_WOULD_BLOCK: nothing was placed @thread strand */
-static int append_place(struct brk_partition *part, struct sti_err *err)
+static int append_assign_offsets(struct brk_partition *part, struct sti_err *err)
 {
-    struct sti_append_batch **batches = part->append.few;
+    struct sti_append_batch **entries = part->append.few;
     int64_t offset = part->append.next_offset;
     int32_t epoch = part->role->leader_epoch;
     struct brk_batch **at = &part->append.batches;
     part->append.bytes = 0;
     part->append.started_us = sti_now_us(part->broker->host);
     part->append.op = (struct sti_storage_append){
-        .struct_size = sizeof part->append.op, .batches = batches, .done = append_done};
+        .struct_size = sizeof part->append.op, .batches = entries, .done = append_done};
     if (part->append.count > BRK_APPEND_FEW) {
-        batches = malloc(part->append.count * sizeof(*batches));
-        if (batches == NULL) {
+        entries = malloc(part->append.count * sizeof(*entries));
+        if (entries == NULL) {
             return sti_err_set(err, STI_E_NO_MEMORY, "%s-%d: out of memory", part->topic,
                                part->index);
         }
-        part->append.op.batches = batches;
+        part->append.op.batches = entries;
     }
     while (*at != NULL) {
-        struct brk_batch *item = *at;
-        item->at.taken = brk_stamp(item->started_us, part->append.started_us);
-        int rc = item_place(part, item, offset, epoch, err);
+        struct brk_batch *batch = *at;
+        batch->stamps.taken = brk_stamp(batch->started_us, part->append.started_us);
+        int rc = assign_offsets(part, batch, offset, epoch, err);
         if (rc == STI_E_WOULD_BLOCK) {
             return rc;
         }
         if (rc != STI_OK) {
-            *at = item->next;
-            item_leaves(part, item, rc, err);
+            *at = batch->next;
+            skip_batch(part, batch, rc, err);
             continue;
         }
-        offset = item->batch.last_offset + 1;
-        part->append.bytes += item->batch.len;
-        batches[part->append.op.batch_count++] = &item->batch;
-        at = &item->next;
+        offset = batch->entry.last_offset + 1;
+        part->append.bytes += batch->entry.len;
+        entries[part->append.op.batch_count++] = &batch->entry;
+        at = &batch->next;
     }
     return STI_OK;
 }
@@ -220,14 +220,14 @@ static void append_start(struct brk_partition *part)
 {
     struct sti_err err;
     sti_err_clear(&err);
-    if (brk_producers_due(part)) {
+    if (brk_producers_snapshot_is_due(part)) {
         brk_producers_save(part);
     }
-    int rc = part->append.assigned ? STI_OK : append_place(part, &err);
+    int rc = part->append.assigned ? STI_OK : append_assign_offsets(part, &err);
     part->append.assigned = false;
     part->append.op.flags = 0;
     if (part->append.batches == NULL) {
-        append_over(part, false);
+        append_finish(part, false);
         return;
     }
     if (rc == STI_OK &&
@@ -247,21 +247,21 @@ static void append_start(struct brk_partition *part)
 }
 
 /* Move appended items to those that wait for their acks. */
-static void append_succeeded(struct brk_partition *part, struct brk_batch *items)
+static void append_succeeded(struct brk_partition *part, struct brk_batch *batches)
 {
     struct brk_metrics *m = &part->broker->metrics;
     uint64_t now = sti_now_us(part->broker->host), records = 0;
     uint32_t count = 0;
     int32_t epoch = -1;
-    bool copied = false; /* read now: an answered item is freed */
+    bool replicated = false; /* read now: an answered item is freed */
     pthread_mutex_lock(&part->mu);
-    brk_acks_add(part, items);
-    for (struct brk_batch *item = items; item != NULL; item = item->next) {
-        part->append.next_offset = item->batch.last_offset + 1;
-        epoch = item->batch.leader_epoch;
-        copied = item->copied;
-        item->at.written = brk_stamp(item->started_us, now);
-        records += (uint64_t)item->header.record_count;
+    brk_acks_add(part, batches);
+    for (struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
+        part->append.next_offset = batch->entry.last_offset + 1;
+        epoch = batch->entry.leader_epoch;
+        replicated = batch->replicated;
+        batch->stamps.written = brk_stamp(batch->started_us, now);
+        records += (uint64_t)batch->header.record_count;
         count++;
     }
     if (epoch != part->epochs.last) {
@@ -277,7 +277,7 @@ static void append_succeeded(struct brk_partition *part, struct brk_batch *items
     bool poisoned =
         part->health.poisoned; /* the sync may have failed before this item could wait for it */
     pthread_mutex_unlock(&part->mu);
-    if (!copied) {
+    if (!replicated) {
         sti_metric_add(m->produce_batches, count);
         sti_metric_add(m->produce_records, records);
         sti_metric_add(m->produce_bytes, part->append.bytes);
@@ -291,7 +291,7 @@ static void append_succeeded(struct brk_partition *part, struct brk_batch *items
 
 /* Why storage takes no append: what was queued when damage was found is refused for that, also when
  * the event that tells of it is still under way. The append keeps `store` open. */
-static int append_refused(struct brk_partition *part, struct sti_err *err)
+static int refusal_reason(struct brk_partition *part, struct sti_err *err)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     pthread_mutex_lock(&part->mu);
@@ -312,30 +312,30 @@ static int append_refused(struct brk_partition *part, struct sti_err *err)
     return STI_E_POISONED;
 }
 
-static void append_failed(struct brk_partition *part, struct brk_batch *items, int status,
+static void append_failed(struct brk_partition *part, struct brk_batch *batches, int status,
                           const struct sti_err *err)
 {
     struct sti_err damage;
     if (status == STI_E_POISONED) {
-        status = append_refused(part, &damage);
+        status = refusal_reason(part, &damage);
         if (status != STI_E_POISONED) {
             err = &damage;
         }
     }
     pthread_mutex_lock(&part->mu);
-    for (struct brk_batch *item = items; item != NULL; item = item->next) {
-        if (item->row != NULL) {
-            item->row->bytes_needed = part->append.op.bytes_needed;
+    for (struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
+        if (batch->row != NULL) {
+            batch->row->bytes_needed = part->append.op.bytes_needed;
         }
-        item->state = BRK_BATCH_DONE;
+        batch->state = BRK_BATCH_DONE;
     }
     pthread_mutex_unlock(&part->mu);
-    brk_batches_complete(items, status, err);
+    brk_batches_complete(batches, status, err);
 }
 
 /* End an append. `appending` becomes false last: until then no other append and no task that holds
  * the log begins. @return whether fetches wait for the new records */
-static bool append_ended(struct brk_partition *part)
+static bool append_end(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     bool wake = part->append.wake_pending;
@@ -352,7 +352,7 @@ static bool append_ended(struct brk_partition *part)
 
 /* The items that were taken have been appended, or have left.
  * @param appended  else the repeated ones among them have not been looked at yet */
-static void append_over(struct brk_partition *part, bool appended)
+static void append_finish(struct brk_partition *part, bool appended)
 {
     if (part->append.op.batches != part->append.few) {
         free((void *)(uintptr_t)part->append.op.batches);
@@ -360,7 +360,7 @@ static void append_over(struct brk_partition *part, bool appended)
     if (!appended) {
         brk_acks_resolve(part);
     }
-    if (append_ended(part)) {
+    if (append_end(part)) {
         brk_wake_fetches(part, BRK_WAKE_INLINE);
     }
 }
@@ -370,7 +370,7 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
 {
     struct brk_partition *part = STI_CONTAINER_OF(op, struct brk_partition, append.op);
     struct brk_metrics *m = &part->broker->metrics;
-    struct brk_batch *items = part->append.batches, *repeats = part->append.duplicates;
+    struct brk_batch *batches = part->append.batches, *duplicates = part->append.duplicates;
     uint64_t took_us = sti_now_us(part->broker->host) - part->append.started_us;
     part->append.batches = part->append.duplicates = NULL;
     sti_metric_add(m->appends, 1);
@@ -378,19 +378,19 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
         sti_metric_add(m->appends_inline, 1);
         brk_disk_inline_done(part->disk, took_us);
     }
-    struct sti_err why;
-    sti_err_clear(&why);
+    struct sti_err reason;
+    sti_err_clear(&reason);
     if (err != NULL) {
-        why = *err;
+        reason = *err;
     }
-    if (brk_disk_append_done(part->disk, part->append.bytes, status, &why)) {
-        (void)sti_err_wrap(&why, status, "%.80s-%d", part->topic, part->index);
+    if (brk_disk_append_done(part->disk, part->append.bytes, status, &reason)) {
+        (void)sti_err_wrap(&reason, status, "%.80s-%d", part->topic, part->index);
     }
     if (status == STI_OK) {
-        if (repeats != NULL) {
-            repeats_wait(part, repeats);
+        if (duplicates != NULL) {
+            duplicates_wait(part, duplicates);
         }
-        append_succeeded(part, items);
+        append_succeeded(part, batches);
     } else {
         if (status == STI_E_DISK_FULL) {
             if (op->bytes_needed == 0) {
@@ -399,13 +399,13 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
             brk_replica_report_disk_full(part);
         }
         brk_metrics_failed_and_log(part->broker, BRK_CALL_PRODUCE, part->topic, part->index, status,
-                                   &why);
-        brk_sequence_failed(part, items);
-        brk_sequence_failed(part, repeats);
-        append_failed(part, items, status, &why);
-        append_failed(part, repeats, status, &why);
+                                   &reason);
+        brk_sequence_failed(part, batches);
+        brk_sequence_failed(part, duplicates);
+        append_failed(part, batches, status, &reason);
+        append_failed(part, duplicates, status, &reason);
     }
-    append_over(part, status == STI_OK);
+    append_finish(part, status == STI_OK);
 }
 
 void brk_append_run(struct sti_task *task)
@@ -445,16 +445,16 @@ void brk_inline_run(struct sti_task *task)
     const struct sti_storage *vt = sti_storage_of(&part->storage);
     struct sti_err err;
     uint64_t bytes = 0;
-    for (const struct brk_batch *item = part->append.batches; item != NULL; item = item->next) {
-        bytes += item->batch.len;
+    for (const struct brk_batch *batch = part->append.batches; batch != NULL; batch = batch->next) {
+        bytes += batch->entry.len;
     }
     if ((vt->iface.caps & STI_STORAGE_NO_WAIT) == 0 || !brk_disk_may_inline(part->disk, bytes) ||
-        brk_producers_due(part) || append_place(part, &err) != STI_OK) {
+        brk_producers_snapshot_is_due(part) || append_assign_offsets(part, &err) != STI_OK) {
         append_defer(part);
         return;
     }
     if (part->append.batches == NULL) {
-        append_over(part, false);
+        append_finish(part, false);
         return;
     }
     part->append.op.flags = STI_APPEND_NO_WAIT;
@@ -469,56 +469,56 @@ void brk_inline_run(struct sti_task *task)
 }
 
 /* May the queue, which begins with these items, be appended on this thread? @locks part->mu held */
-static bool may_enter(const struct brk_partition *part, const struct brk_batch *items)
+static bool can_inline(const struct brk_partition *part, const struct brk_batch *batches)
 {
-    return part->append.queue.head == items && !part->append.posted && !part->append.active &&
+    return part->append.queue.head == batches && !part->append.posted && !part->append.active &&
            part->append.holds == 0 &&
            !atomic_load_explicit(&part->config.durable, memory_order_relaxed);
 }
 
 /* Put items at the end of the queue, and have them appended. @return whether they are to be
  * appended on this thread. @locks part->mu held */
-static bool queue_add(struct brk_partition *part, struct brk_batch *items,
+static bool queue_add(struct brk_partition *part, struct brk_batch *batches,
                       enum brk_append_mode mode)
 {
     *(part->append.queue.tail != NULL ? &part->append.queue.tail->next : &part->append.queue.head) =
-        items;
-    for (struct brk_batch *item = items; item != NULL; item = item->next) {
-        item->state = BRK_BATCH_QUEUED;
-        item->copied = (mode & BRK_APPEND_COPIES) != 0;
-        part->append.queue.tail = item;
+        batches;
+    for (struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
+        batch->state = BRK_BATCH_QUEUED;
+        batch->replicated = (mode & BRK_APPEND_REPLICATED) != 0;
+        part->append.queue.tail = batch;
     }
     if (part->state != BRK_PART_ONLINE) {
         brk_open_queue_prioritize(part); /* open_finish goes on */
         return false;
     }
-    bool enter = (mode & BRK_APPEND_INLINE) != 0 && may_enter(part, items);
-    if (enter) {
+    bool run_inline = (mode & BRK_APPEND_INLINE) != 0 && can_inline(part, batches);
+    if (run_inline) {
         part->append.batches = queue_take(part, &part->append.count);
         part->append.active = part->append.is_inline = true;
     } else {
         brk_append_post(part);
     }
-    return enter;
+    return run_inline;
 }
 
 /* May these items be appended, as far as the role goes? @locks part->mu held */
-static int role_admits(const struct brk_partition *part, const struct brk_batch *items,
-                       enum brk_append_mode mode, struct sti_err *err)
+static int check_role(const struct brk_partition *part, const struct brk_batch *batches,
+                      enum brk_append_mode mode, struct sti_err *err)
 {
     int64_t min = atomic_load_explicit(&part->min_insync, memory_order_relaxed);
-    if ((mode & BRK_APPEND_COPIES) != 0) {
-        return brk_role_check_follower(part, items->copied_epoch, err);
+    if ((mode & BRK_APPEND_REPLICATED) != 0) {
+        return brk_role_check_follower(part, batches->replicated_epoch, err);
     }
     int rc = brk_role_check_serving(part, -1, err);
     if (rc != STI_OK) {
-        if (items->row != NULL && !part->leads) {
-            items->row->leader_hint = part->role->leader;
-            items->row->leader_epoch = part->role->leader_epoch;
+        if (batches->row != NULL && !part->leads) {
+            batches->row->leader_hint = part->role->leader;
+            batches->row->leader_epoch = part->role->leader_epoch;
         }
         return rc;
     }
-    if (items->acks == STI_ACKS_QUORUM && part->isr_count_min < min) {
+    if (batches->acks == STI_ACKS_QUORUM && part->isr_count_min < min) {
         return sti_err_set(err, STI_E_NOT_ENOUGH_REPLICAS,
                            "%s-%d: %u replicas are in sync, min.insync.replicas is %lld",
                            part->topic, part->index, part->isr_count_min, (long long)min);
@@ -526,18 +526,18 @@ static int role_admits(const struct brk_partition *part, const struct brk_batch 
     return STI_OK;
 }
 
-int brk_log_append(struct brk_partition *part, struct brk_batch *items, enum brk_append_mode mode,
+int brk_log_append(struct brk_partition *part, struct brk_batch *batches, enum brk_append_mode mode,
                    struct sti_err *err)
 {
     const struct sti_host *host = part->broker->host;
-    bool enter = false;
-    items->at.queued = brk_stamp(items->started_us, sti_now_us(host));
+    bool run_inline = false;
+    batches->stamps.queued = brk_stamp(batches->started_us, sti_now_us(host));
     pthread_mutex_lock(&part->mu);
-    int rc = role_admits(part, items, mode, err);
+    int rc = check_role(part, batches, mode, err);
     if (rc != STI_OK) {
         /* nothing was done */
     } else if (part->state == BRK_PART_ONLINE || part->state == BRK_PART_OPENING) {
-        enter = queue_add(part, items, mode);
+        run_inline = queue_add(part, batches, mode);
     } else if (part->state == BRK_PART_CLOSED) {
         rc = brk_partition_closed_error(part, err);
     } else {
@@ -545,20 +545,20 @@ int brk_log_append(struct brk_partition *part, struct brk_batch *items, enum brk
         brk_partition_offline_reason(part, err);
     }
     pthread_mutex_unlock(&part->mu);
-    if (enter && !host->strand_try_run(host->ctx, &part->strand, &part->append.inline_task)) {
+    if (run_inline && !host->strand_try_run(host->ctx, &part->strand, &part->append.inline_task)) {
         append_defer(part);
     }
     return rc;
 }
 
 /* Unlink an item from a list. @locks part->mu held */
-static bool queue_remove(struct brk_batch_queue *queue, const struct brk_batch *item)
+static bool queue_remove(struct brk_batch_queue *queue, const struct brk_batch *batch)
 {
     struct brk_batch *before = NULL;
     for (struct brk_batch **at = &queue->head; *at != NULL; before = *at, at = &(*at)->next) {
-        if (*at == item) {
-            *at = item->next;
-            if (queue->tail == item) {
+        if (*at == batch) {
+            *at = batch->next;
+            if (queue->tail == batch) {
                 queue->tail = before;
             }
             return true;
@@ -567,20 +567,20 @@ static bool queue_remove(struct brk_batch_queue *queue, const struct brk_batch *
     return false;
 }
 
-bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *item)
+bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *batch)
 {
     bool out = false;
     pthread_mutex_lock(&part->mu);
-    if (item->state == BRK_BATCH_APPENDING) {
-        item->late = true;
-    } else if (item->state == BRK_BATCH_QUEUED) {
-        out = queue_remove(&part->append.queue, item);
-    } else if (item->state == BRK_BATCH_WAITING) {
-        out = queue_remove(&part->acks.queue, item);
+    if (batch->state == BRK_BATCH_APPENDING) {
+        batch->timed_out = true;
+    } else if (batch->state == BRK_BATCH_QUEUED) {
+        out = queue_remove(&part->append.queue, batch);
+    } else if (batch->state == BRK_BATCH_WAITING) {
+        out = queue_remove(&part->acks.queue, batch);
         sti_metric_sub(part->broker->metrics.acks_waiting, out ? 1 : 0);
     }
     if (out) {
-        item->state = BRK_BATCH_DONE;
+        batch->state = BRK_BATCH_DONE;
     }
     pthread_mutex_unlock(&part->mu);
     return out;

@@ -14,7 +14,7 @@
 
 static const char file[] = "compaction-point";
 
-static bool keeps_blobs(const struct brk_partition *part)
+static bool has_blobs(const struct brk_partition *part)
 {
     return (part->storage.vtable->caps & STI_STORAGE_BLOBS) != 0;
 }
@@ -45,7 +45,7 @@ void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition
     pthread_mutex_lock(&part->mu);
     bool known = part->compaction.progress.known;
     pthread_mutex_unlock(&part->mu);
-    if (known || !keeps_blobs(part)) {
+    if (known || !has_blobs(part)) {
         return;
     }
     int rc = sti_storage_of(&part->storage)->blob_get(store, file, &data, &len, NULL);
@@ -67,19 +67,19 @@ void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition
     pthread_mutex_unlock(&part->mu);
 }
 
-int brk_compacted_save(struct brk_partition *part, const struct brk_compacted *now,
+int brk_compacted_save(struct brk_partition *part, const struct brk_compacted *progress,
                        struct sti_err *err)
 {
     char text[80];
-    int len = snprintf(text, sizeof text, "0\n%" PRId64 "\n%" PRId64 "\n%" PRId64 "\n", now->end,
-                       now->changed_end, now->horizon_ms);
+    int len = snprintf(text, sizeof text, "0\n%" PRId64 "\n%" PRId64 "\n%" PRId64 "\n",
+                       progress->end, progress->changed_end, progress->horizon_ms);
     int rc = STI_OK;
-    if (keeps_blobs(part)) {
+    if (has_blobs(part)) {
         rc = sti_storage_of(&part->storage)->blob_put(part->store, file, text, (size_t)len, err);
     }
     if (rc == STI_OK) {
         pthread_mutex_lock(&part->mu);
-        part->compaction.progress = *now;
+        part->compaction.progress = *progress;
         pthread_mutex_unlock(&part->mu);
     }
     return rc;
@@ -90,11 +90,11 @@ int brk_compacted_truncate(struct brk_partition *part, int64_t offset, struct st
     brk_compacted_load(part, part->store);
     pthread_mutex_lock(&part->mu);
     part->compaction.progress.cuts++; /* a compaction that is under way changes nothing any more */
-    struct brk_compacted now = part->compaction.progress;
+    struct brk_compacted progress = part->compaction.progress;
     pthread_mutex_unlock(&part->mu);
-    if (now.end <= offset) {
+    if (progress.end <= offset) {
         return STI_OK;
     }
-    now.end = offset;
-    return brk_compacted_save(part, &now, err);
+    progress.end = offset;
+    return brk_compacted_save(part, &progress, err);
 }

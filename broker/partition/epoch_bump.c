@@ -26,7 +26,7 @@
 enum { IDS_MAX = 10000 /* of one command; for more topics all are raised */ };
 
 /* Does the topic lie on an instance that is there and not durable? */
-static bool is_forgotten(struct broker *broker, const struct cat_topic *topic)
+static bool is_volatile(struct broker *broker, const struct cat_topic *topic)
 {
     const struct sti_host *host = broker->host;
     struct topic_config values;
@@ -45,21 +45,21 @@ const uint8_t **brk_volatile_topics(struct broker *broker, const struct cat_imag
     const struct cat_topic *topic;
     *count = 0;
     while (ids != NULL && (topic = cat_next(image, &at)) != NULL) {
-        if (is_forgotten(broker, topic)) {
+        if (is_volatile(broker, topic)) {
             ids[(*count)++] = topic->id;
         }
     }
     return ids;
 }
 
-static void start_done(struct brk_proposal *raise, int status, const struct sti_err *err)
+static void start_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct broker *broker = raise->broker;
+    struct broker *broker = proposal->broker;
     struct brk_epoch_bump *bump = &broker->partitions->epoch_bump;
     pthread_mutex_lock(&bump->mu);
     bool first = !bump->tried;
     uint32_t topics = bump->topics;
-    bool told = strcmp(bump->err.msg, err->msg) == 0; /* by the last try */
+    bool logged = strcmp(bump->err.msg, err->msg) == 0; /* by the last try */
     bump->tried = true;
     bump->running = false;
     bump->err = *err;
@@ -73,7 +73,7 @@ static void start_done(struct brk_proposal *raise, int status, const struct sti_
                 : "topics on storage that is not durable are empty: their leader epochs were "
                   "raised",
             STI_F_UINT("topics", topics));
-    } else if (!told) {
+    } else if (!logged) {
         sti_log(broker->host, STI_LOG_ERROR, "epochs_not_raised", err->msg,
                 STI_F_UINT("topics", topics), STI_F_STR("code", sti_status_name(status)));
     }
@@ -81,7 +81,7 @@ static void start_done(struct brk_proposal *raise, int status, const struct sti_
         brk_open_queue_resume(broker);
     }
     if (status != STI_OK) {
-        brk_reopen_ask(broker);
+        brk_reopen_schedule(broker);
     }
 }
 
@@ -119,8 +119,8 @@ static bool start_propose(struct broker *broker)
     }
     pthread_mutex_unlock(&bump->mu);
     if (topics > 0) {
-        bump->raise.done = start_done;
-        brk_propose(broker, &bump->raise, STI_PROPOSAL_FREES_SPACE, command, len);
+        bump->proposal.done = start_done;
+        brk_propose(broker, &bump->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
     }
     return topics > 0;
 }

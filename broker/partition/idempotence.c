@@ -36,13 +36,13 @@ static uint32_t now_s(const struct brk_partition *part)
     return (uint32_t)(sti_now_us(part->broker->host) / US_PER_S);
 }
 
-static bool keeps_snapshots(const struct brk_partition *part)
+static bool has_blobs(const struct brk_partition *part)
 {
     return (part->storage.vtable->caps & STI_STORAGE_BLOBS) != 0;
 }
 
 /* Bring the metrics up to date. @param before  producers that were counted */
-static void count(struct brk_partition *part, uint32_t before)
+static void update_metrics(struct brk_partition *part, uint32_t before)
 {
     struct brk_metrics *m = &part->broker->metrics;
     struct producers *producers = &part->producers.known;
@@ -56,17 +56,17 @@ static void count(struct brk_partition *part, uint32_t before)
     }
 }
 
-void brk_producers_forget(struct brk_partition *part)
+void brk_producers_invalidate(struct brk_partition *part)
 {
     uint32_t before = part->producers.known.count;
     producers_clear(&part->producers.known);
     part->producers.complete = false;
-    count(part, before);
+    update_metrics(part, before);
 }
 
 void brk_producers_opened(struct brk_partition *part, const struct sti_storage_state *state)
 {
-    brk_producers_forget(part);
+    brk_producers_invalidate(part);
     part->producers.complete = state->written_end == state->log_start;
     part->producers.saved_end = -1;
     part->producers.behind = state->bytes; /* until somebody looks for a snapshot */
@@ -89,13 +89,13 @@ void brk_producers_expire(struct brk_partition *part)
     uint32_t before = part->producers.known.count;
     const struct producers_limits limits = limits_of(part);
     producers_expire(&part->producers.known, &limits, now_s(part));
-    count(part, before);
+    update_metrics(part, before);
 }
 
 /* ---- reading the state ------------------------------------------------------------------------
  */
 
-struct reading {
+struct load {
     struct brk_partition *part;
     struct producers *producers;
     struct producers_limits limits;
@@ -103,14 +103,14 @@ struct reading {
     uint32_t now_s;
 };
 
-static int note(void *arg, const struct sti_batch_header *header)
+static int replay_header(void *arg, const struct sti_batch_header *header)
 {
-    struct reading *r = arg;
-    r->cost += header->total_len + BRK_BATCH_COST;
-    return producers_note(r->producers, &r->limits, header, header->base_offset, r->now_s);
+    struct load *load = arg;
+    load->cost += header->total_len + BRK_BATCH_COST;
+    return producers_note(load->producers, &load->limits, header, header->base_offset, load->now_s);
 }
 
-static int keep(void *arg, const struct sti_batch_header *header)
+static int copy_header(void *arg, const struct sti_batch_header *header)
 {
     *(struct sti_batch_header *)arg = *header;
     return 0;
@@ -120,13 +120,14 @@ static int keep(void *arg, const struct sti_batch_header *header)
 static int batch_at(struct brk_partition *part, struct sti_storage_partition *store, int64_t offset,
                     struct sti_batch_header *out, struct sti_err *err)
 {
-    return sti_storage_of(&part->storage)->headers(store, offset, offset + 1, keep, out, err);
+    return sti_storage_of(&part->storage)
+        ->headers(store, offset, offset + 1, copy_header, out, err);
 }
 
 /* Read a snapshot, if it is newer than *end. Whatever is wrong with it, there is the log. */
-static void read_snapshot(struct reading *r, int file, int64_t *end)
+static void load_snapshot(struct load *load, int file, int64_t *end)
 {
-    struct brk_partition *part = r->part;
+    struct brk_partition *part = load->part;
     struct producers found = {.buckets = NULL};
     struct producers_end to;
     struct sti_batch_header last;
@@ -134,35 +135,35 @@ static void read_snapshot(struct reading *r, int file, int64_t *end)
     size_t len = 0;
     int rc = sti_storage_of(&part->storage)->blob_get(part->store, files[file], &data, &len, NULL);
     if (rc == STI_OK) {
-        rc = producers_load(&found, &r->limits, data, len, r->now_s, &to);
+        rc = producers_load(&found, &load->limits, data, len, load->now_s, &to);
     }
     free(data);
     if (rc == STI_OK && to.offset > *end && to.offset <= part->append.next_offset &&
         batch_at(part, part->store, to.offset - 1, &last, NULL) == STI_OK &&
         sti_batch_last_offset(&last) == to.offset - 1 && last.leader_epoch == to.leader_epoch &&
         last.crc == to.crc) {
-        producers_move(r->producers, &found);
+        producers_move(load->producers, &found);
         *end = part->producers.saved_end = to.offset;
         part->producers.file = (uint8_t)file;
     }
     producers_clear(&found);
 }
 
-static int read_state(struct brk_partition *part, struct sti_err *err)
+static int load_state(struct brk_partition *part, struct sti_err *err)
 {
     struct producers *producers = &part->producers.known;
-    struct reading r = {
+    struct load load = {
         .part = part, .producers = producers, .limits = limits_of(part), .now_s = now_s(part)};
     int64_t end = atomic_load(&part->offsets.log_start);
     uint32_t before = producers->count;
     producers_clear(producers);
     part->producers.saved_end = -1;
-    if (keeps_snapshots(part)) {
-        read_snapshot(&r, 0, &end);
-        read_snapshot(&r, 1, &end);
+    if (has_blobs(part)) {
+        load_snapshot(&load, 0, &end);
+        load_snapshot(&load, 1, &end);
     }
     int rc = sti_storage_of(&part->storage)
-                 ->headers(part->store, end, part->append.next_offset, note, &r, err);
+                 ->headers(part->store, end, part->append.next_offset, replay_header, &load, err);
     if (rc != STI_OK) {
         producers_clear(producers);
         (void)sti_err_wrap(err, rc, "%.80s-%d: read the state of producers", part->topic,
@@ -170,8 +171,8 @@ static int read_state(struct brk_partition *part, struct sti_err *err)
     }
     producers->evicted = 0; /* counted when it happened */
     part->producers.complete = rc == STI_OK;
-    part->producers.behind = r.cost;
-    count(part, before);
+    part->producers.behind = load.cost;
+    update_metrics(part, before);
     return rc;
 }
 
@@ -179,7 +180,7 @@ static int read_state(struct brk_partition *part, struct sti_err *err)
  */
 
 /* A snapshot on its way to the disk, beside appends. */
-struct saving {
+struct snapshot_job {
     struct sti_task task; /* first */
     struct brk_partition *part;
     struct sti_storage_partition *store;
@@ -188,7 +189,7 @@ struct saving {
     size_t len;
 };
 
-static void write_snapshot(const struct saving *s)
+static void write_snapshot(const struct snapshot_job *s)
 {
     struct brk_partition *part = s->part;
     struct sti_err err;
@@ -200,9 +201,9 @@ static void write_snapshot(const struct saving *s)
     free(s->data);
 }
 
-static void saving_run(struct sti_task *task)
+static void snapshot_run(struct sti_task *task)
 {
-    struct saving *s = (struct saving *)(void *)task;
+    struct snapshot_job *s = (struct snapshot_job *)(void *)task;
     struct brk_partition *part = s->part;
     write_snapshot(s);
     free(s);
@@ -213,7 +214,7 @@ static void saving_run(struct sti_task *task)
 
 /* Make a snapshot of the whole log. @return false: it is not possible now */
 static bool make_snapshot(struct brk_partition *part, struct sti_storage_partition *store,
-                          struct saving *out)
+                          struct snapshot_job *out)
 {
     struct producers_end end = {.offset = part->append.next_offset};
     struct sti_batch_header last;
@@ -224,7 +225,7 @@ static bool make_snapshot(struct brk_partition *part, struct sti_storage_partiti
     }
     end.leader_epoch = last.leader_epoch;
     end.crc = last.crc;
-    *out = (struct saving){.task.run = saving_run, .part = part, .store = store};
+    *out = (struct snapshot_job){.task.run = snapshot_run, .part = part, .store = store};
     out->data = producers_save(&part->producers.known, &end, &out->len);
     if (out->data == NULL) {
         return false;
@@ -239,7 +240,7 @@ static bool make_snapshot(struct brk_partition *part, struct sti_storage_partiti
     return true;
 }
 
-bool brk_producers_due(const struct brk_partition *part)
+bool brk_producers_snapshot_is_due(const struct brk_partition *part)
 {
     return part->producers.behind >=
            SAVE_AFTER + (uint64_t)part->producers.known.count * PRODUCER_COST;
@@ -248,24 +249,24 @@ bool brk_producers_due(const struct brk_partition *part)
 void brk_producers_save(struct brk_partition *part)
 {
     const struct sti_host *host = part->broker->host;
-    struct saving made;
+    struct snapshot_job snapshot;
     struct sti_err err;
-    if (!keeps_snapshots(part)) {
+    if (!has_blobs(part)) {
         part->producers.behind = 0;
     } else if (!part->producers.complete) {
         sti_err_clear(&err);
-        (void)read_state(part, &err); /* it may find a snapshot that is new enough */
+        (void)load_state(part, &err); /* it may find a snapshot that is new enough */
     }
-    if (!brk_producers_due(part) || atomic_load(&part->producers.saving)) {
+    if (!brk_producers_snapshot_is_due(part) || atomic_load(&part->producers.saving)) {
         return;
     }
-    struct saving *s = malloc(sizeof *s);
-    if (s == NULL || !part->producers.complete || !make_snapshot(part, part->store, &made)) {
+    struct snapshot_job *s = malloc(sizeof *s);
+    if (s == NULL || !part->producers.complete || !make_snapshot(part, part->store, &snapshot)) {
         free(s);
         part->producers.behind = 0; /* not again at each append */
         return;
     }
-    *s = made;
+    *s = snapshot;
     atomic_store(&part->producers.saving, true);
     brk_partition_ref(part);
     (void)brk_partition_read_begin(part);
@@ -274,79 +275,79 @@ void brk_producers_save(struct brk_partition *part)
 
 void brk_producers_close(struct brk_partition *part)
 {
-    struct saving made;
+    struct snapshot_job snapshot;
     if (part->close.store != NULL && !part->close.remove && part->producers.complete &&
         part->producers.known.count > 0 && part->producers.behind >= SAVE_AT_CLOSE &&
-        keeps_snapshots(part) && make_snapshot(part, part->close.store, &made)) {
-        write_snapshot(&made);
+        has_blobs(part) && make_snapshot(part, part->close.store, &snapshot)) {
+        write_snapshot(&snapshot);
     }
-    brk_producers_forget(part);
+    brk_producers_invalidate(part);
 }
 
 /* ---- batches ----------------------------------------------------------------------------------
  */
 
 /* The log has the batch already. Its row is answered with what the log says of it. */
-static int replayed(struct brk_partition *part, struct brk_batch *item, int64_t first)
+static int answer_duplicate(struct brk_partition *part, struct brk_batch *batch, int64_t first)
 {
-    struct sti_append_batch *batch = &item->batch;
+    struct sti_append_batch *entry = &batch->entry;
     struct sti_batch_header found;
     if (first < part->append.next_offset && part->append.is_inline) {
         return STI_E_WOULD_BLOCK;
     }
-    batch->base_offset = first;
-    batch->last_offset = first + item->header.last_offset_delta;
+    entry->base_offset = first;
+    entry->last_offset = first + batch->header.last_offset_delta;
     /* One that is in the same append has the same epoch and time. */
     if (first < part->append.next_offset &&
         batch_at(part, part->store, first, &found, NULL) == STI_OK) {
-        batch->leader_epoch = found.leader_epoch;
-        batch->max_timestamp = found.max_timestamp;
-        item->header.attributes = found.attributes;
+        entry->leader_epoch = found.leader_epoch;
+        entry->max_timestamp = found.max_timestamp;
+        batch->header.attributes = found.attributes;
     }
     sti_metric_add(part->broker->metrics.producer_replays, 1);
     return STI_E_IDEMPOTENT_REPLAY;
 }
 
-static int refused(const struct brk_partition *part, const struct brk_batch *item, int rc,
-                   struct sti_err *err)
+static int sequence_error(const struct brk_partition *part, const struct brk_batch *batch, int rc,
+                          struct sti_err *err)
 {
-    const struct sti_batch_header *h = &item->header;
-    const char *why = rc == STI_E_FENCED ? "a newer epoch of this producer has written already"
-                      : rc == STI_E_UNKNOWN_PRODUCER
-                          ? "unknown producer: it was idle for too long, there were too many "
-                            "others, or its records were deleted"
-                          : "the sequence has a gap, or the batch was appended too long ago";
+    const struct sti_batch_header *h = &batch->header;
+    const char *reason = rc == STI_E_FENCED ? "a newer epoch of this producer has written already"
+                         : rc == STI_E_UNKNOWN_PRODUCER
+                             ? "unknown producer: it was idle for too long, there were too many "
+                               "others, or its records were deleted"
+                             : "the sequence has a gap, or the batch was appended too long ago";
     return sti_err_set(err, rc, "%.80s-%d: producer %lld, epoch %d, sequence %d: %s", part->topic,
                        part->index, (long long)h->producer_id, h->producer_epoch, h->base_sequence,
-                       why);
+                       reason);
 }
 
-static int check_producer(struct brk_partition *part, struct brk_batch *item, struct sti_err *err)
+static int check_producer(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
 {
     struct producers *producers = &part->producers.known;
-    const struct sti_batch_header *header = &item->header;
+    const struct sti_batch_header *header = &batch->header;
     int64_t first;
     int rc = STI_OK;
     if (!part->producers.complete) {
-        rc = part->append.is_inline ? STI_E_WOULD_BLOCK : read_state(part, err);
+        rc = part->append.is_inline ? STI_E_WOULD_BLOCK : load_state(part, err);
     }
     if (rc != STI_OK) {
         return rc;
     }
-    if (!item->copied) {
+    if (!batch->replicated) {
         rc = producers_check(producers, header, &first);
     }
     if (rc == STI_E_IDEMPOTENT_REPLAY) {
-        return replayed(part, item, first);
+        return answer_duplicate(part, batch, first);
     }
     if (rc != STI_OK) {
-        return refused(part, item, rc, err);
+        return sequence_error(part, batch, rc, err);
     }
     const struct producers_limits limits = limits_of(part);
-    uint32_t before = producers->count; /* read_state has counted those that it found */
-    rc = producers_note(producers, &limits, header, item->batch.base_offset,
+    uint32_t before = producers->count; /* load_state has counted those that it found */
+    rc = producers_note(producers, &limits, header, batch->entry.base_offset,
                         (uint32_t)(part->append.started_us / US_PER_S));
-    count(part, before);
+    update_metrics(part, before);
     return rc == STI_OK ? rc
                         : sti_err_set(err, rc, "%.80s-%d: out of memory", part->topic, part->index);
 }
@@ -355,21 +356,21 @@ static int check_producer(struct brk_partition *part, struct brk_batch *item, st
  */
 
 /* NULL: the row stands alone. */
-static struct sti_produce_order *order_of(const struct brk_batch *item)
+static struct sti_produce_order *order_of(const struct brk_batch *batch)
 {
-    return item->row == NULL || item->row->struct_size < sizeof *item->row ? NULL
-                                                                           : item->row->order;
+    return batch->row == NULL || batch->row->struct_size < sizeof *batch->row ? NULL
+                                                                              : batch->row->order;
 }
 
-int brk_sequence_check(struct brk_partition *part, struct brk_batch *item, struct sti_err *err)
+int brk_sequence_check(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
 {
-    const struct sti_produce_row *row = item->row;
-    struct sti_produce_order *order = order_of(item);
+    const struct sti_produce_row *row = batch->row;
+    struct sti_produce_order *order = order_of(batch);
     bool follows = order == NULL || producers_follows(order->epoch, order->next, row->order_epoch,
                                                       row->order_sequence) == STI_OK;
     int rc = STI_OK;
-    if (item->header.producer_id >= 0) { /* which has an order of its own */
-        rc = check_producer(part, item, err);
+    if (batch->header.producer_id >= 0) { /* which has an order of its own */
+        rc = check_producer(part, batch, err);
     } else if (!follows) {
         rc = sti_err_set(err, STI_E_PRECONDITION,
                          "%.80s-%d: an earlier batch of this stream was not appended", part->topic,
@@ -389,18 +390,18 @@ static bool is_counted(const struct sti_produce_order *order, int32_t sequence)
     return producers_sequence(order->next, -1 - (int64_t)sequence) < INT32_MAX / 2;
 }
 
-void brk_sequence_failed(struct brk_partition *part, const struct brk_batch *items)
+void brk_sequence_failed(struct brk_partition *part, const struct brk_batch *batches)
 {
-    bool noted = false;
-    for (const struct brk_batch *item = items; item != NULL; item = item->next) {
-        struct sti_produce_order *order = order_of(item);
-        noted = noted || item->header.producer_id >= 0;
-        if (order != NULL && order->epoch == item->row->order_epoch &&
-            is_counted(order, item->row->order_sequence)) {
-            order->next = item->row->order_sequence; /* which will not come again */
+    bool has_producer = false;
+    for (const struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
+        struct sti_produce_order *order = order_of(batch);
+        has_producer = has_producer || batch->header.producer_id >= 0;
+        if (order != NULL && order->epoch == batch->row->order_epoch &&
+            is_counted(order, batch->row->order_sequence)) {
+            order->next = batch->row->order_sequence; /* which will not come again */
         }
     }
-    if (noted) {
-        brk_producers_forget(part);
+    if (has_producer) {
+        brk_producers_invalidate(part);
     }
 }

@@ -71,25 +71,26 @@ static void change_refused(struct brk_partition *part, int32_t partition_epoch)
 
 static void changes_send(struct broker *broker);
 
-static void changes_done(struct brk_proposal *commit, int status, const struct sti_err *err)
+static void changes_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct broker *broker = commit->broker;
+    struct broker *broker = proposal->broker;
     struct brk_isr_changes *all = &broker->partitions->isr;
     const struct cat_image *image = cat_get(broker->catalog);
     struct brk_isr_change *sent = all->sent;
-    bool alone = sent->next == NULL;
+    bool single = sent->next == NULL;
     while (sent != NULL) {
         struct brk_isr_change *change = sent;
-        struct sti_err why = *err;
-        int rc = status == STI_OK || alone ? status : change_status(image, change, status);
+        struct sti_err reason = *err;
+        int rc = status == STI_OK || single ? status : change_status(image, change, status);
         sent = change->next;
         if (rc != status) {
-            sti_err_set(&why, rc, "the in-sync replicas were not changed: %s", sti_status_text(rc));
+            sti_err_set(&reason, rc, "the in-sync replicas were not changed: %s",
+                        sti_status_text(rc));
         }
         if (rc == STI_E_PRECONDITION || rc == STI_E_INVALID_ARGUMENT) {
             change_refused(change->part, change->op->partition_epoch);
         }
-        change->op->done(change->op, rc, rc == STI_OK ? NULL : &why);
+        change->op->done(change->op, rc, rc == STI_OK ? NULL : &reason);
         brk_partition_unref(change->part);
         free(change);
     }
@@ -138,8 +139,8 @@ static void changes_send(struct broker *broker)
     if (count > 0) {
         size_t len = 0;
         uint8_t *command = changes_encode(all->sent, count, &len);
-        all->commit.done = changes_done;
-        brk_propose(broker, &all->commit, 0, command, len);
+        all->proposal.done = changes_done;
+        brk_propose(broker, &all->proposal, 0, command, len);
     }
 }
 

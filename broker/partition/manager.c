@@ -16,18 +16,18 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
     brk_open_queue_init(broker);
     brk_clock_init(broker);
     brk_ticker_init(&parts->reopening, broker->host, brk_reopen_run, broker);
-    brk_ticker_init(&parts->marks.ticker, broker->host, brk_checkpoint_run, broker);
-    atomic_init(&parts->marks.wanted, true);
-    brk_ticker_init(&parts->compare.ticker, broker->host, brk_verify_run, broker);
+    brk_ticker_init(&parts->checkpoint.ticker, broker->host, brk_checkpoint_run, broker);
+    atomic_init(&parts->checkpoint.scheduled, true);
+    brk_ticker_init(&parts->verify.ticker, broker->host, brk_verify_run, broker);
     brk_ticker_init(&parts->retention, broker->host, brk_retention_tick, broker);
 }
 
 void brk_partitions_fini(struct broker *broker)
 {
     struct brk_partitions *parts = broker->partitions;
-    brk_verify_fini(&parts->compare);
+    brk_verify_fini(&parts->verify);
     brk_table_clear(broker);
-    brk_ticker_fini(&parts->marks.ticker);
+    brk_ticker_fini(&parts->checkpoint.ticker);
     brk_ticker_fini(&parts->retention);
     brk_ticker_fini(&parts->reopening);
     brk_open_queue_fini(broker);

@@ -33,14 +33,14 @@ static void offline_add(struct brk_partition *part)
 {
     struct broker *broker = part->broker;
     struct brk_offline *node = calloc(1, sizeof *node);
-    struct sti_err why;
+    struct sti_err reason;
     atomic_fetch_add(&broker->partitions->offline, 1);
     if (node == NULL) {
         return; /* counted, if not explained */
     }
-    brk_partition_offline_reason(part, &why);
+    brk_partition_offline_reason(part, &reason);
     node->part = part;
-    snprintf(node->text, sizeof node->text, "%.143s", why.msg);
+    snprintf(node->text, sizeof node->text, "%.143s", reason.msg);
     pthread_mutex_lock(&broker->partitions->offline_mu);
     if (broker->partitions->offline_list == NULL) {
         broker->partitions->offline_list = node;
@@ -51,20 +51,20 @@ static void offline_add(struct brk_partition *part)
     pthread_mutex_unlock(&broker->partitions->offline_mu);
 }
 
-static void offline_drop(const struct brk_partition *part)
+static void offline_remove(const struct brk_partition *part)
 {
     struct broker *broker = part->broker;
-    struct brk_offline *gone = NULL, **at = &broker->partitions->offline_list;
+    struct brk_offline *removed = NULL, **at = &broker->partitions->offline_list;
     pthread_mutex_lock(&broker->partitions->offline_mu);
     while (*at != NULL && (*at)->part != part) {
         at = &(*at)->next;
     }
     if (*at != NULL) {
-        gone = *at;
-        *at = gone->next;
+        removed = *at;
+        *at = removed->next;
     }
     pthread_mutex_unlock(&broker->partitions->offline_mu);
-    free(gone);
+    free(removed);
     atomic_fetch_sub(&broker->partitions->offline, 1);
 }
 
@@ -88,18 +88,18 @@ void brk_offline_report(struct broker *broker)
     } while (offline != atomic_load(&broker->partitions->offline));
 }
 
-void brk_partition_set_state(struct brk_partition *part, int state, const struct sti_err *why)
+void brk_partition_set_state(struct brk_partition *part, int state, const struct sti_err *reason)
 {
-    bool was = part->state == BRK_PART_OFFLINE, is = state == BRK_PART_OFFLINE;
+    bool was_offline = part->state == BRK_PART_OFFLINE, is_offline = state == BRK_PART_OFFLINE;
     part->state = state;
-    if (why != NULL) {
-        brk_partition_set_offline_reason(part, why);
+    if (reason != NULL) {
+        brk_partition_set_offline_reason(part, reason);
     }
-    if (is && !was) {
+    if (is_offline && !was_offline) {
         offline_add(part);
-        brk_fault_post(part);
-    } else if (was && !is) {
-        offline_drop(part);
+        brk_failure_report(part);
+    } else if (was_offline && !is_offline) {
+        offline_remove(part);
     }
 }
 
@@ -138,22 +138,22 @@ static void on_synced(void *ctx, int64_t synced_end)
 static void on_failed(void *ctx, const struct sti_err *err)
 {
     struct brk_partition *part = ctx;
-    struct sti_err why;
-    sti_err_set(&why, STI_E_POISONED, "%s-%d takes no appends until it is reopened: %.150s",
+    struct sti_err reason;
+    sti_err_set(&reason, STI_E_POISONED, "%s-%d takes no appends until it is reopened: %.150s",
                 part->topic, part->index, err->msg);
     pthread_mutex_lock(&part->mu);
     part->health.poisoned = part->health.unsaved = true;
     if (part->state == BRK_PART_ONLINE) {
-        brk_partition_set_state(part, BRK_PART_OFFLINE, &why);
+        brk_partition_set_state(part, BRK_PART_OFFLINE, &reason);
     } else if (part->state == BRK_PART_OPENING && !part->health.damaged) {
-        brk_partition_set_offline_reason(part, &why); /* open_finish goes by it */
+        brk_partition_set_offline_reason(part, &reason); /* open_finish goes by it */
     }
     pthread_mutex_unlock(&part->mu);
-    sti_log(part->broker->host, STI_LOG_ERROR, "partition_poisoned", why.msg,
+    sti_log(part->broker->host, STI_LOG_ERROR, "partition_poisoned", reason.msg,
             STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
     brk_offline_report(part->broker);
     brk_partition_fail_poisoned(part);
-    brk_reopen_ask(part->broker);
+    brk_reopen_schedule(part->broker);
 }
 
 /* Damage that was found while the partition is open: from here on it is what it would be had it
@@ -162,23 +162,23 @@ static void on_failed(void *ctx, const struct sti_err *err)
 static void on_damaged(void *ctx, const struct sti_err *err)
 {
     struct brk_partition *part = ctx;
-    struct sti_err why;
-    sti_err_set(&why, STI_E_DATA_LOSS, "%s-%d takes no appends: %.180s", part->topic, part->index,
-                err->msg);
+    struct sti_err reason;
+    sti_err_set(&reason, STI_E_DATA_LOSS, "%s-%d takes no appends: %.180s", part->topic,
+                part->index, err->msg);
     pthread_mutex_lock(&part->mu);
     bool first = !part->health.damaged;
     part->health.damaged = true;
     if (first && part->state == BRK_PART_ONLINE) {
-        brk_partition_set_state(part, BRK_PART_OFFLINE, &why);
+        brk_partition_set_state(part, BRK_PART_OFFLINE, &reason);
     } else if (first && part->state == BRK_PART_OPENING) {
-        brk_partition_set_offline_reason(part, &why); /* open_finish goes by it */
+        brk_partition_set_offline_reason(part, &reason); /* open_finish goes by it */
     }
     pthread_mutex_unlock(&part->mu);
-    sti_log(part->broker->host, STI_LOG_ERROR, "partition_offline", why.msg,
+    sti_log(part->broker->host, STI_LOG_ERROR, "partition_offline", reason.msg,
             STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
             STI_F_STR("code", sti_status_name(STI_E_DATA_LOSS)));
     brk_offline_report(part->broker);
-    brk_reopen_ask(part->broker); /* in a cluster it can be repaired */
+    brk_reopen_schedule(part->broker); /* in a cluster it can be repaired */
 }
 
 /* Recovery goes on, unless the partition is closed meanwhile: a stop, or a deletion, does not wait
@@ -189,7 +189,7 @@ static int on_recovering(void *ctx, uint64_t bytes)
     pthread_mutex_lock(&part->mu);
     bool closed = part->close.requested;
     pthread_mutex_unlock(&part->mu);
-    brk_open_queue_read(part, bytes);
+    brk_open_queue_add_bytes(part, bytes);
     return closed ? 1 : 0;
 }
 
@@ -206,16 +206,16 @@ static const struct sti_storage_events events = {
 /* A batch with this leader epoch, or a higher one, is damaged. The metadata of a standalone node
  * may be an older copy than the log, so its batches may be ahead. In a cluster, `cluster recover`
  * raises the epochs of restored metadata by as much. */
-static int32_t epoch_end(const struct brk_partition *part)
+static int32_t epoch_limit(const struct brk_partition *part)
 {
     int32_t ahead = part->broker->clustered ? 1 : CAT_RECOVERED_EPOCHS;
     return part->role->leader_epoch > INT32_MAX - ahead ? INT32_MAX
                                                         : part->role->leader_epoch + ahead;
 }
 
-static int make_storage(struct brk_partition *part, const struct sti_storage_open *found,
-                        struct sti_storage_partition **store, struct sti_storage_state *state,
-                        struct sti_err *err)
+static int create_storage(struct brk_partition *part, const struct sti_storage_open *found,
+                          struct sti_storage_partition **store, struct sti_storage_state *state,
+                          struct sti_err *err)
 {
     const struct sti_storage *vt = sti_storage_of(&part->storage);
     struct sti_storage_open args = *found;
@@ -235,7 +235,7 @@ static int open_storage(struct brk_partition *part, struct sti_storage_partition
                                     .settings = &settings,
                                     .events = &events,
                                     .events_ctx = part,
-                                    .epoch_end = epoch_end(part)};
+                                    .epoch_end = epoch_limit(part)};
     const struct sti_host *host = part->broker->host;
     memcpy(id.topic_id, part->topic_id, sizeof id.topic_id);
     topic_config_for_storage(&part->config.values, &settings);
@@ -246,41 +246,42 @@ static int open_storage(struct brk_partition *part, struct sti_storage_partition
     }
     const struct sti_storage *vt = sti_storage_of(&part->storage);
     if (part->create &&
-        (rc = make_storage(part, &args, store, state, err)) != STI_E_ALREADY_EXISTS) {
+        (rc = create_storage(part, &args, store, state, err)) != STI_E_ALREADY_EXISTS) {
         return rc;
     }
-    struct sti_err why = *err;
+    struct sti_err reason = *err;
     sti_err_clear(err);
     rc = vt->open(part->storage.self, &args, store, state, err);
     if (rc != STI_E_NOT_FOUND) {
         return rc;
     }
     if (part->create) { /* there is one, and it is another topic's */
-        *err = why;
+        *err = reason;
         return STI_E_ALREADY_EXISTS;
     }
     if ((vt->iface.caps & STI_STORAGE_DURABLE) == 0) {
-        return make_storage(part, &args, store, state, err);
+        return create_storage(part, &args, store, state, err);
     }
-    why = *err;
+    reason = *err;
     return sti_err_set(
         err, STI_E_DATA_LOSS,
         "%s-%d: its data is missing on storage %s%s%.100s; restore the folder, or delete the topic",
-        part->topic, part->index, part->config.values.storage, why.msg[0] != '\0' ? ": " : "",
-        why.msg);
+        part->topic, part->index, part->config.values.storage, reason.msg[0] != '\0' ? ": " : "",
+        reason.msg);
 }
 
 /* From here on the partition can be read. One that is opened again in the same run, or after a
  * start of a clustered node, keeps its high watermark, as far as the log still reaches: nobody is
  * told that less is safe than before. Where it reaches less far, records are lost that may have
  * been read. */
-static void open_ends(struct brk_partition *part, struct sti_storage_partition *store,
-                      const struct sti_storage_state *state)
+static void load_offsets(struct brk_partition *part, struct sti_storage_partition *store,
+                         const struct sti_storage_state *state)
 {
     pthread_mutex_lock(&part->mu);
     int32_t loss = part->role->loss_epoch;
-    bool renewed = state->last_epoch >= loss && part->epochs.last < loss; /* since it was known */
-    int64_t high = renewed ? 0 : atomic_load(&part->offsets.high_watermark);
+    bool loss_applied =
+        state->last_epoch >= loss && part->epochs.last < loss; /* since it was known */
+    int64_t high = loss_applied ? 0 : atomic_load(&part->offsets.high_watermark);
     bool shorter =
         state->written_end < high || state->written_end < atomic_load(&part->offsets.written_end);
     part->health.records_lost = part->health.records_lost || (shorter && part->broker->clustered);
@@ -309,11 +310,11 @@ static void open_ends(struct brk_partition *part, struct sti_storage_partition *
  * lost then, so that new records get a higher one.
  * @param unused  the current epoch was raised at this start, and nothing was appended since
  * @return whether the epoch has to be raised */
-static bool epoch_compare(struct brk_partition *part, bool unused)
+static bool metadata_is_outdated(struct brk_partition *part, bool unused)
 {
     int64_t ahead = (int64_t)part->epochs.last - part->role->leader_epoch;
     bool outdated = !part->broker->clustered && ahead >= (unused ? 0 : 1) &&
-                    part->epochs.last < epoch_end(part);
+                    part->epochs.last < epoch_limit(part);
     if (outdated) {
         part->epochs.lost = part->epochs.last;
         sti_log(part->broker->host, STI_LOG_WARN, "epoch_outdated",
@@ -327,7 +328,7 @@ static bool epoch_compare(struct brk_partition *part, bool unused)
 
 /* Is there nothing to open any more? Storage that has to be made for a topic that was created is
  * made, also while the node stops: its creator waits for it. */
-static bool not_wanted(struct brk_partition *part)
+static bool open_is_cancelled(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     bool closed = part->state == BRK_PART_CLOSED && (!part->create || part->close.remove);
@@ -335,8 +336,8 @@ static bool not_wanted(struct brk_partition *part)
     return closed;
 }
 
-static void open_report(struct brk_partition *part, int rc, const struct sti_storage_state *state,
-                        const struct sti_err *err)
+static void log_open_result(struct brk_partition *part, int rc,
+                            const struct sti_storage_state *state, const struct sti_err *err)
 {
     const struct sti_host *host = part->broker->host;
     if (rc != STI_OK && rc != STI_E_CANCELLED) {
@@ -356,7 +357,7 @@ static int open_all(struct brk_partition *part, struct sti_storage_state *state,
     int rc = open_storage(part, &store, state, err);
     if (store != NULL) {
         struct sti_err repl_err;
-        open_ends(part, store, state);
+        load_offsets(part, store, state);
         int repl_rc = brk_replication_open(part, rc == STI_OK ? err : &repl_err);
         if (rc == STI_OK) {
             rc = repl_rc;
@@ -373,7 +374,7 @@ static int open_all(struct brk_partition *part, struct sti_storage_state *state,
     return rc;
 }
 
-static void open_finish(struct brk_partition *part, int state, const struct sti_err *why)
+static void open_finish(struct brk_partition *part, int state, const struct sti_err *reason)
 {
     struct brk_batch *failed = NULL;
     bool poisoned = false;
@@ -381,7 +382,7 @@ static void open_finish(struct brk_partition *part, int state, const struct sti_
     if (part->state == BRK_PART_OPENING) {
         struct sti_err found;
         brk_partition_offline_reason(part, &found);
-        brk_partition_set_state(part, state, why);
+        brk_partition_set_state(part, state, reason);
         if (state != BRK_PART_ONLINE) {
             failed = brk_batches_take(&part->append.queue);
         }
@@ -392,14 +393,14 @@ static void open_finish(struct brk_partition *part, int state, const struct sti_
             brk_partition_set_state(part, BRK_PART_OFFLINE, &found);
         }
         if (part->health.records_lost) {
-            brk_fault_post(part);
+            brk_failure_report(part);
         }
     }
     pthread_mutex_unlock(&part->mu);
     if (poisoned) {
-        brk_reopen_ask(part->broker);
+        brk_reopen_schedule(part->broker);
     }
-    brk_batches_complete(failed, why->code, why);
+    brk_batches_complete(failed, reason->code, reason);
     brk_wake_fetches(part, BRK_WAKE_ALL);
     part->broker->partitions->callbacks->role_changed(part);
     brk_retention_post(part);
@@ -424,7 +425,7 @@ static void reopen_end(struct brk_reopen *job, int rc, const struct sti_err *err
     if (rc == STI_OK) {
         part->health.unsaved = part->health.poisoned;
     }
-    brk_reopen_pause(part, rc != STI_OK);
+    brk_retry_backoff(part, rc != STI_OK);
     pthread_mutex_unlock(&part->mu);
     open_finish(part, rc == STI_OK ? BRK_PART_ONLINE : BRK_PART_OFFLINE, err);
     brk_offline_report(broker);
@@ -440,33 +441,33 @@ static void reopen_end(struct brk_reopen *job, int rc, const struct sti_err *err
 }
 
 /* @thread of the metadata plugin */
-static void raise_done(struct brk_proposal *raise, int status, const struct sti_err *err)
+static void bump_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct brk_reopen *job = STI_CONTAINER_OF(raise, struct brk_reopen, raise);
-    struct sti_err why = *err;
+    struct brk_reopen *job = STI_CONTAINER_OF(proposal, struct brk_reopen, proposal);
+    struct sti_err reason = *err;
     if (status == STI_OK) {
         pthread_mutex_lock(&job->part->mu);
         job->part->health.records_lost = false; /* the cluster knows */
         pthread_mutex_unlock(&job->part->mu);
     } else {
-        (void)sti_err_wrap(&why, status, "%s-%d: its leader epoch could not be raised",
+        (void)sti_err_wrap(&reason, status, "%s-%d: its leader epoch could not be raised",
                            job->part->topic, job->part->index);
     }
-    reopen_end(job, status, &why);
+    reopen_end(job, status, &reason);
 }
 
 /* Records are lost that could be read, or that replicas may have: new ones need another epoch. In a
  * cluster another replica may lead it. */
-static void raise_begin(struct brk_reopen *job)
+static void bump_begin(struct brk_reopen *job)
 {
     struct brk_partition *part = job->part;
     int32_t by = part->epochs.lost - part->role->leader_epoch + 1;
     size_t len = 0;
     uint8_t *command = part->broker->clustered
-                           ? brk_fault_encode(part, part->role->partition_epoch, true, &len)
+                           ? brk_failure_encode(part, part->role->partition_epoch, true, &len)
                            : cat_encode_recovery_bump(part->topic_id, by, &len);
-    job->raise.done = raise_done;
-    brk_propose(part->broker, &job->raise, STI_PROPOSAL_FREES_SPACE, command, len);
+    job->proposal.done = bump_done;
+    brk_propose(part->broker, &job->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }
 
 static int open_bump_epoch(struct brk_partition *part, struct sti_err *err)
@@ -480,8 +481,8 @@ static int open_bump_epoch(struct brk_partition *part, struct sti_err *err)
     pthread_mutex_lock(&part->mu);
     part->health.reopen_posted = true;
     pthread_mutex_unlock(&part->mu);
-    brk_reopen_ask(part->broker); /* in case the command fails */
-    raise_begin(job);
+    brk_reopen_schedule(part->broker); /* in case the command fails */
+    bump_begin(job);
     return STI_OK;
 }
 
@@ -493,13 +494,13 @@ void brk_open_again(struct brk_reopen *job)
     sti_err_clear(&err);
     int rc = open_all(part, &state, &err);
     if (rc == STI_OK) {
-        (void)epoch_compare(part, false);
+        (void)metadata_is_outdated(part, false);
     }
-    open_report(part, rc, &state, &err);
+    log_open_result(part, rc, &state, &err);
     bool lost = part->broker->clustered ? part->health.records_lost && part->leads
                                         : part->epochs.lost >= part->role->leader_epoch;
     if (rc == STI_OK && lost) {
-        raise_begin(job);
+        bump_begin(job);
     } else {
         reopen_end(job, rc, &err);
     }
@@ -513,25 +514,25 @@ void brk_open_run(struct sti_task *task)
     struct sti_err err;
     int rc;
     sti_err_clear(&err);
-    if (not_wanted(part)) {
+    if (open_is_cancelled(part)) {
         rc = sti_err_set(&err, STI_E_CANCELLED, "%s-%d was closed before it was opened",
                          part->topic, part->index);
     } else {
         rc = open_all(part, &state, &err);
     }
-    bool raising = rc == STI_OK && epoch_compare(part, broker->partitions->epoch_bump.all);
-    if (raising) {
+    bool bumping = rc == STI_OK && metadata_is_outdated(part, broker->partitions->epoch_bump.all);
+    if (bumping) {
         rc = open_bump_epoch(part, &err);
     }
-    open_report(part, rc, &state, &err);
-    if (!raising || rc != STI_OK) {
+    log_open_result(part, rc, &state, &err);
+    if (!bumping || rc != STI_OK) {
         open_finish(part, rc == STI_OK ? BRK_PART_ONLINE : BRK_PART_OFFLINE, &err);
     }
     if (rc != STI_OK && rc != STI_E_CANCELLED) {
-        brk_reopen_ask(broker);
+        brk_reopen_schedule(broker);
         brk_offline_report(broker); /* before it counts as opened: /ready never knows of neither */
     }
-    brk_open_queue_ended(part, rc != STI_OK && rc != STI_E_CANCELLED, state.truncated_bytes);
+    brk_open_queue_finish(part, rc != STI_OK && rc != STI_E_CANCELLED, state.truncated_bytes);
     broker->partitions->callbacks->settled(part, false, rc, &err);
 }
 
@@ -569,7 +570,7 @@ void brk_partition_fail_all(struct brk_partition *part, bool closed)
     brk_wake_fetches(part, BRK_WAKE_ALL);
 }
 
-static void close_report(struct brk_partition *part, int rc, const struct sti_err *err)
+static void log_close_result(struct brk_partition *part, int rc, const struct sti_err *err)
 {
     if (rc != STI_OK) {
         sti_log(part->broker->host, STI_LOG_ERROR, "partition_close_failed", err->msg,
@@ -614,7 +615,7 @@ void brk_close_run(struct sti_task *task)
         rc = part->close.remove && STI_IFACE_HAS(vt, discard) ? vt->discard(part->close.store, &err)
                                                               : vt->close(part->close.store, &err);
         part->close.store = NULL;
-        close_report(part, rc, &err);
+        log_close_result(part, rc, &err);
     }
     /* Only now: until storage was closed its events could still reach replication. */
     pthread_mutex_lock(&part->mu);
@@ -632,7 +633,7 @@ void brk_close_run(struct sti_task *task)
         /* Also when the close has failed: what it could not save is not wanted any more. */
         sti_err_clear(&err);
         rc = remove_storage(part, &err);
-        close_report(part, rc, &err);
+        log_close_result(part, rc, &err);
     }
     part->broker->partitions->callbacks->settled(part, true, rc,
                                                  &err); /* the broker may be gone after it */

@@ -21,18 +21,18 @@
 
 #include "broker/partition/internal.h"
 
-enum { PROGRESS_US = 1000000, HEALTH_US = 100000, PARALLEL_LEAST = 2, PARALLEL_MOST = 64 };
+enum { PROGRESS_US = 1000000, HEALTH_US = 100000, PARALLEL_MIN = 2, PARALLEL_MAX = 64 };
 
 void brk_open_queue_init(struct broker *broker)
 {
-    struct brk_open_queue *o = &broker->partitions->open_queue;
+    struct brk_open_queue *queue = &broker->partitions->open_queue;
     long cores = sysconf(_SC_NPROCESSORS_ONLN);
     int64_t parallel = broker->partitions->conf->opening_parallel;
     if (parallel == 0) {
-        parallel = MIN(MAX(cores, PARALLEL_LEAST), PARALLEL_MOST) + 1; /* the urgent place */
+        parallel = MIN(MAX(cores, PARALLEL_MIN), PARALLEL_MAX) + 1; /* the urgent place */
     }
-    pthread_mutex_init(&o->mu, NULL);
-    o->parallel = (uint32_t)parallel;
+    pthread_mutex_init(&queue->mu, NULL);
+    queue->parallel = (uint32_t)parallel;
 }
 
 void brk_open_queue_fini(struct broker *broker)
@@ -42,23 +42,26 @@ void brk_open_queue_fini(struct broker *broker)
 
 /* ---- the queues: @locks opening.mu held ---------------------------------------------------- */
 
-static void place_and_post(struct brk_open_queue *o, struct brk_partition *part)
+static void start_open(struct brk_open_queue *queue, struct brk_partition *part)
 {
     list_remove(&part->open.node);
     part->open.queue_state = BRK_OPEN_POSTED;
-    o->running++;
+    queue->running++;
     brk_strand_post(part, &part->open.task);
 }
 
 /* Post what has a place. */
-static void pump(struct brk_open_queue *o)
+static void start_next(struct brk_open_queue *queue)
 {
-    uint32_t background = o->parallel > 1 ? o->parallel - 1 : 1;
-    while (o->held == 0 && o->running < o->parallel && !list_is_empty(&o->urgent)) {
-        place_and_post(o, LIST_OBJECT(list_first(&o->urgent), struct brk_partition, open.node));
+    uint32_t background = queue->parallel > 1 ? queue->parallel - 1 : 1;
+    while (queue->pauses == 0 && queue->running < queue->parallel &&
+           !list_is_empty(&queue->urgent)) {
+        start_open(queue, LIST_OBJECT(list_first(&queue->urgent), struct brk_partition, open.node));
     }
-    while (o->held == 0 && o->running < background && !list_is_empty(&o->background)) {
-        place_and_post(o, LIST_OBJECT(list_first(&o->background), struct brk_partition, open.node));
+    while (queue->pauses == 0 && queue->running < background &&
+           !list_is_empty(&queue->background)) {
+        start_open(queue,
+                   LIST_OBJECT(list_first(&queue->background), struct brk_partition, open.node));
     }
 }
 
@@ -73,140 +76,141 @@ static bool is_due(_Atomic uint64_t *last, uint64_t now, uint64_t period)
 
 static void health_report(struct broker *broker)
 {
-    struct brk_open_queue *o = &broker->partitions->open_queue;
+    struct brk_open_queue *queue = &broker->partitions->open_queue;
     const struct sti_host *host = broker->host;
     char detail[128];
     uint32_t pending;
     /* Several threads may report at once: the thread that reported an old number reports the new
      * one too. */
     do {
-        pending = atomic_load(&o->pending);
+        pending = atomic_load(&queue->pending);
         snprintf(detail, sizeof detail,
                  "%u of %u partitions are not open yet; partitions that clients request are opened "
                  "first",
-                 pending, atomic_load(&o->total));
+                 pending, atomic_load(&queue->total));
         host->health(host->ctx, "opening_partitions",
                      pending == 0 ? STI_HEALTH_OK : STI_HEALTH_DEGRADED, detail);
         sti_metric_set(broker->metrics.partitions_opening, pending);
-    } while (pending != atomic_load(&o->pending));
+    } while (pending != atomic_load(&queue->pending));
 }
 
 static void progress_report(struct broker *broker)
 {
-    struct brk_open_queue *o = &broker->partitions->open_queue;
-    uint32_t total = atomic_load(&o->total), pending = atomic_load(&o->pending);
+    struct brk_open_queue *queue = &broker->partitions->open_queue;
+    uint32_t total = atomic_load(&queue->total), pending = atomic_load(&queue->pending);
     sti_log(broker->host, STI_LOG_INFO, "recovery_progress", "opening partitions",
             STI_F_UINT("partitions", total - pending), STI_F_UINT("of", total),
-            STI_F_UINT("bytes", atomic_load(&o->bytes)));
+            STI_F_UINT("bytes", atomic_load(&queue->bytes)));
 }
 
 static void done_report(struct broker *broker)
 {
-    struct brk_open_queue *o = &broker->partitions->open_queue;
+    struct brk_open_queue *queue = &broker->partitions->open_queue;
     sti_log(broker->host, STI_LOG_INFO, "recovery_done", "every partition is open or offline",
-            STI_F_UINT("partitions", atomic_load(&o->total)),
-            STI_F_UINT("offline", atomic_load(&o->failed)),
-            STI_F_UINT("bytes", atomic_load(&o->bytes)),
-            STI_F_UINT("cut_bytes", atomic_load(&o->cut_bytes)),
-            STI_F_UINT("ms", (sti_now_us(broker->host) - o->started_us) / 1000u));
+            STI_F_UINT("partitions", atomic_load(&queue->total)),
+            STI_F_UINT("offline", atomic_load(&queue->failed)),
+            STI_F_UINT("bytes", atomic_load(&queue->bytes)),
+            STI_F_UINT("cut_bytes", atomic_load(&queue->cut_bytes)),
+            STI_F_UINT("ms", (sti_now_us(broker->host) - queue->started_us) / 1000u));
 }
 
 /* ---- the way of a partition ---------------------------------------------------------------- */
 
 void brk_open_queue_pause(struct broker *broker)
 {
-    struct brk_open_queue *o = &broker->partitions->open_queue;
-    pthread_mutex_lock(&o->mu);
-    o->held++;
-    pthread_mutex_unlock(&o->mu);
-    o->started_us = sti_now_us(broker->host);
-    atomic_store(&o->progress_us, o->started_us);
+    struct brk_open_queue *queue = &broker->partitions->open_queue;
+    pthread_mutex_lock(&queue->mu);
+    queue->pauses++;
+    pthread_mutex_unlock(&queue->mu);
+    queue->started_us = sti_now_us(broker->host);
+    atomic_store(&queue->progress_us, queue->started_us);
 }
 
 void brk_open_queue_resume(struct broker *broker)
 {
-    struct brk_open_queue *o = &broker->partitions->open_queue;
-    if (atomic_load(&o->pending) > 0) {
+    struct brk_open_queue *queue = &broker->partitions->open_queue;
+    if (atomic_load(&queue->pending) > 0) {
         health_report(broker);
     }
-    pthread_mutex_lock(&o->mu);
-    o->held--;
-    pump(o);
-    pthread_mutex_unlock(&o->mu);
+    pthread_mutex_lock(&queue->mu);
+    queue->pauses--;
+    start_next(queue);
+    pthread_mutex_unlock(&queue->mu);
 }
 
 void brk_open_queue_add(struct brk_partition *part, bool urgent)
 {
-    struct brk_open_queue *o = &part->broker->partitions->open_queue;
-    pthread_mutex_lock(&o->mu);
+    struct brk_open_queue *queue = &part->broker->partitions->open_queue;
+    pthread_mutex_lock(&queue->mu);
     part->open.queue_state = urgent ? BRK_OPEN_URGENT : BRK_OPEN_BACKGROUND;
     part->open.at_startup = !urgent;
     if (!urgent) {
-        atomic_fetch_add(&o->total, 1);
-        atomic_fetch_add(&o->pending, 1);
+        atomic_fetch_add(&queue->total, 1);
+        atomic_fetch_add(&queue->pending, 1);
     }
-    list_push_back(urgent ? &o->urgent : &o->background, &part->open.node);
-    pump(o);
-    pthread_mutex_unlock(&o->mu);
+    list_push_back(urgent ? &queue->urgent : &queue->background, &part->open.node);
+    start_next(queue);
+    pthread_mutex_unlock(&queue->mu);
 }
 
 void brk_open_queue_prioritize(struct brk_partition *part)
 {
-    struct brk_open_queue *o = &part->broker->partitions->open_queue;
-    pthread_mutex_lock(&o->mu);
+    struct brk_open_queue *queue = &part->broker->partitions->open_queue;
+    pthread_mutex_lock(&queue->mu);
     if (part->open.queue_state == BRK_OPEN_BACKGROUND) {
         list_remove(&part->open.node);
         part->open.queue_state = BRK_OPEN_URGENT;
-        list_push_back(&o->urgent, &part->open.node);
-        pump(o);
+        list_push_back(&queue->urgent, &part->open.node);
+        start_next(queue);
     }
-    pthread_mutex_unlock(&o->mu);
+    pthread_mutex_unlock(&queue->mu);
 }
 
-void brk_open_queue_skip(struct brk_partition *part)
+void brk_open_queue_post_now(struct brk_partition *part)
 {
-    struct brk_open_queue *o = &part->broker->partitions->open_queue;
-    pthread_mutex_lock(&o->mu);
+    struct brk_open_queue *queue = &part->broker->partitions->open_queue;
+    pthread_mutex_lock(&queue->mu);
     if (part->open.queue_state == BRK_OPEN_BACKGROUND ||
         part->open.queue_state == BRK_OPEN_URGENT) {
-        place_and_post(o, part);
+        start_open(queue, part);
     }
-    pthread_mutex_unlock(&o->mu);
+    pthread_mutex_unlock(&queue->mu);
 }
 
-void brk_open_queue_read(struct brk_partition *part, uint64_t bytes)
+void brk_open_queue_add_bytes(struct brk_partition *part, uint64_t bytes)
 {
     struct broker *broker = part->broker;
-    struct brk_open_queue *o = &broker->partitions->open_queue;
-    atomic_fetch_add(&o->bytes, bytes);
-    if (part->open.at_startup && is_due(&o->progress_us, sti_now_us(broker->host), PROGRESS_US)) {
+    struct brk_open_queue *queue = &broker->partitions->open_queue;
+    atomic_fetch_add(&queue->bytes, bytes);
+    if (part->open.at_startup &&
+        is_due(&queue->progress_us, sti_now_us(broker->host), PROGRESS_US)) {
         progress_report(broker);
     }
 }
 
-void brk_open_queue_ended(struct brk_partition *part, bool failed, uint64_t cut_bytes)
+void brk_open_queue_finish(struct brk_partition *part, bool failed, uint64_t cut_bytes)
 {
     struct broker *broker = part->broker;
-    struct brk_open_queue *o = &broker->partitions->open_queue;
-    bool counts = part->open.at_startup, last = false;
-    pthread_mutex_lock(&o->mu);
+    struct brk_open_queue *queue = &broker->partitions->open_queue;
+    bool at_startup = part->open.at_startup, last = false;
+    pthread_mutex_lock(&queue->mu);
     part->open.queue_state = BRK_OPEN_NONE;
-    o->running--;
-    pump(o);
-    pthread_mutex_unlock(&o->mu);
-    if (!counts) {
+    queue->running--;
+    start_next(queue);
+    pthread_mutex_unlock(&queue->mu);
+    if (!at_startup) {
         return;
     }
-    atomic_fetch_add(&o->failed, failed ? 1 : 0);
-    atomic_fetch_add(&o->cut_bytes, cut_bytes);
-    last = atomic_fetch_sub(&o->pending, 1) == 1;
+    atomic_fetch_add(&queue->failed, failed ? 1 : 0);
+    atomic_fetch_add(&queue->cut_bytes, cut_bytes);
+    last = atomic_fetch_sub(&queue->pending, 1) == 1;
     uint64_t now = sti_now_us(broker->host);
-    if (last || is_due(&o->health_us, now, HEALTH_US)) {
+    if (last || is_due(&queue->health_us, now, HEALTH_US)) {
         health_report(broker);
     }
     if (last && atomic_load(&broker->state) != BRK_STOPPED) {
         done_report(broker);
-    } else if (!last && is_due(&o->progress_us, now, PROGRESS_US)) {
+    } else if (!last && is_due(&queue->progress_us, now, PROGRESS_US)) {
         progress_report(broker);
     }
     /* Whoever touches a partition now need not wait for this thread's turn to end. */

@@ -9,13 +9,13 @@
 
 void brk_partition_drain(struct brk_partition *part)
 {
-    struct brk_batch *items = NULL;
+    struct brk_batch *batches = NULL;
     pthread_mutex_lock(&part->mu);
     if (part->state == BRK_PART_OPENING) {
-        items = brk_batches_take(&part->append.queue);
+        batches = brk_batches_take(&part->append.queue);
     }
     pthread_mutex_unlock(&part->mu);
-    brk_batches_fail(part, items, STI_E_UNAVAILABLE, "was not opened yet: this node is stopping");
+    brk_batches_fail(part, batches, STI_E_UNAVAILABLE, "was not opened yet: this node is stopping");
     brk_wake_fetches(part, BRK_WAKE_ALL);
 }
 
@@ -25,7 +25,7 @@ static void fail_run(struct sti_task *task)
 }
 
 /* What any thread looks at. */
-static void values_publish(struct brk_partition *part, const struct topic_config *values)
+static void publish_config(struct brk_partition *part, const struct topic_config *values)
 {
     atomic_store(&part->config.max_message_bytes, values->max_message_bytes);
     atomic_store(&part->config.keyed, topic_config_compacts(values));
@@ -37,27 +37,27 @@ static void values_publish(struct brk_partition *part, const struct topic_config
                  (uint32_t)((values->producer_id_expiration_ms + 999) / 1000));
 }
 
-struct brk_partition *brk_partition_new(struct brk_topic *owner, int32_t index,
+struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
                                         struct brk_role *role, const struct topic_config *values,
                                         bool create)
 {
-    struct broker *broker = owner->broker;
+    struct broker *broker = parent->broker;
     struct brk_partition *part = role == NULL ? NULL : calloc(1, sizeof *part);
-    if (part == NULL || (part->topic = strdup(owner->name)) == NULL) {
+    if (part == NULL || (part->topic = strdup(parent->name)) == NULL) {
         free(role);
         free(part);
         return NULL;
     }
     atomic_init(&part->refs, 1);
     part->broker = broker;
-    part->parent = owner;
+    part->parent = parent;
     part->disk = brk_disk_find(broker, values->storage);
-    memcpy(part->topic_id, owner->id, sizeof part->topic_id);
+    memcpy(part->topic_id, parent->id, sizeof part->topic_id);
     part->index = index;
     brk_role_set(part, role);
     part->epochs.lost = part->health.reported_epoch = -1;
     part->config.values = *values;
-    values_publish(part, values);
+    publish_config(part, values);
     atomic_init(&part->config.durable, values->flush_policy == STI_FLUSH_COMMIT);
     part->create = create;
     part->open.task.run = brk_open_run;
@@ -91,7 +91,7 @@ void brk_partition_close(struct brk_partition *part, bool remove)
     part->close.requested = true;
     part->close.remove = remove;
     brk_partition_set_state(part, BRK_PART_CLOSED, NULL);
-    brk_open_queue_skip(part);
+    brk_open_queue_post_now(part);
     if (!part->close.moved) {
         /* Those who wait are answered on the strand: the caller holds admin_mu. */
         brk_strand_post(part, &part->close.fail_task);
@@ -109,13 +109,13 @@ void brk_partition_leave(struct brk_partition *part, struct brk_role *role)
     brk_partition_close(part, true);
 }
 
-bool brk_partition_suspend_if_empty(struct brk_partition *part, const struct sti_err *why)
+bool brk_partition_suspend_if_empty(struct brk_partition *part, const struct sti_err *reason)
 {
     pthread_mutex_lock(&part->mu);
     bool unused = atomic_load(&part->offsets.written_end) == 0 && !part->append.active &&
                   part->append.queue.head == NULL;
     if (unused && part->state == BRK_PART_ONLINE) {
-        brk_partition_set_state(part, BRK_PART_OFFLINE, why);
+        brk_partition_set_state(part, BRK_PART_OFFLINE, reason);
     }
     pthread_mutex_unlock(&part->mu);
     return unused;
@@ -132,7 +132,7 @@ void brk_partition_update_config(struct brk_partition *part, const struct topic_
     }
     *part->config.next = *values;
     /* What the broker checks by itself counts from now on, the rest from the next append on. */
-    values_publish(part, values);
+    publish_config(part, values);
     if (values->flush_policy == STI_FLUSH_COMMIT) {
         /* Also what is appended before the strand has come to the rest is acknowledged when it is
          * synced. */

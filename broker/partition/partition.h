@@ -22,8 +22,8 @@
 #include "streamit/storage.h"
 
 enum {
-    BRK_APPEND_FEW = 8,   /* batches of an append without an allocation */
-    BRK_EARLY_TOLD = 256, /* clients with topics that a warning remembers: timestamp.c */
+    BRK_APPEND_FEW = 8,       /* batches of an append without an allocation */
+    BRK_WARNED_CLIENTS = 256, /* clients with topics that a warning remembers: timestamp.c */
     BRK_STAMP_LEN = STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN,
     BRK_BATCH_COST = 16 << 10, /* bytes that could be read in the time that a batch takes beside its
                               own: idempotence.c */
@@ -53,14 +53,14 @@ struct brk_isr_changes {
     pthread_mutex_t mu;                                   /* a leaf */
     bool busy;                                            /* a command is under way. @locks mu */
     struct brk_isr_change *waiting, **waiting_end, *sent; /* @locks mu */
-    struct brk_proposal commit;
+    struct brk_proposal proposal;
 };
 
 /* What is remembered of the partitions of a clustered node: watermark_checkpoint.c. */
 struct brk_checkpoint {
     struct brk_ticker ticker;
-    _Atomic bool wanted; /* the note will be written; always, where there is none */
-    bool on, failed;
+    _Atomic bool scheduled; /* the note will be written; always, where there is none */
+    bool enabled, failed;
     void *loaded; /* a Marks message, as noted before the start; NULL: none. @locks admin_mu */
 };
 
@@ -75,9 +75,9 @@ struct brk_verify {
     int64_t offset;             /* up to which it was */
     uint32_t digest;            /* of the piece that the leader is asked for */
     uint32_t tries;             /* that have failed */
-    bool again;                 /* the piece has differed, and is looked at again */
-    uint64_t began_us, different;
-    struct sti_replica_part ask;
+    bool rechecking;            /* the piece has differed, and is looked at again */
+    uint64_t started_us, difference_count;
+    struct sti_replica_part request;
 };
 
 struct brk_table_shard {
@@ -91,7 +91,7 @@ struct brk_open_queue {
     struct list urgent, background; /* @locks mu */
     uint32_t running;               /* posted, not ended. @locks mu */
     uint32_t parallel;              /* of those at the most */
-    uint32_t held;                  /* holds: while there is one, nothing is posted. @locks mu */
+    uint32_t pauses;                /* holds: while there is one, nothing is posted. @locks mu */
     uint64_t started_us;
     _Atomic uint32_t total, pending, failed; /* of those that a start had to open */
     _Atomic uint64_t bytes, cut_bytes;       /* read and cut by recovery */
@@ -104,7 +104,7 @@ struct brk_clock {
     int64_t wall_ms;
     uint64_t monotonic_us; /* at the same moment */
     uint64_t settled_us;   /* monotonic: when the last jump is forgotten */
-    bool waits;            /* retention by time does, as /ready says */
+    bool paused;           /* retention by time does, as /ready says */
 };
 
 /* Why fetches that wait at a partition are woken. */
@@ -116,7 +116,7 @@ enum brk_wake {
 
 /* What this folder tells later ones. No lock is held. */
 struct brk_partitions_callbacks {
-    void (*wake)(struct brk_partition *part, enum brk_wake why);
+    void (*wake)(struct brk_partition *part, enum brk_wake reason);
     /* A partition has finished opening or closing. After a close its reference on the topic is
      * gone. When it returns the broker may be gone too. */
     void (*settled)(struct brk_partition *part, bool closed, int status, const struct sti_err *err);
@@ -131,7 +131,7 @@ struct brk_partitions_callbacks {
 };
 
 struct brk_epoch_bump {
-    struct brk_proposal raise;
+    struct brk_proposal proposal;
     bool all;           /* epochs of all topics, not only of those on storage that is not durable */
     pthread_mutex_t mu; /* a leaf, for all below */
     bool running, tried;
@@ -148,15 +148,15 @@ struct brk_partitions {
     struct brk_open_queue open_queue;
     struct brk_ticker reopening, retention;
     struct brk_isr_changes isr;
-    struct brk_checkpoint marks;
-    struct brk_verify compare;
+    struct brk_checkpoint checkpoint;
+    struct brk_verify verify;
     struct brk_clock clock;
     _Atomic uint32_t offline;
     pthread_mutex_t offline_mu;
     struct brk_offline *offline_list; /* @locks offline_mu: why; the first one failed first */
     struct brk_epoch_bump epoch_bump;
     _Atomic bool unsaved; /* a partition was closed whose last records may be lost */
-    _Atomic uint64_t early_told[BRK_EARLY_TOLD];
+    _Atomic uint64_t warned_clients[BRK_WARNED_CLIENTS];
 };
 
 enum brk_part_state {
@@ -185,7 +185,7 @@ enum brk_batch_state {
 enum brk_append_mode {
     BRK_APPEND_NEW = 0,    /* producers' or the broker's own: they get the next offsets */
     BRK_APPEND_INLINE = 1, /* the caller can afford a write into memory of the operating system */
-    BRK_APPEND_COPIES = 2, /* of the leader's log: offsets and epochs stay as they are, and what
+    BRK_APPEND_REPLICATED = 2, /* of the leader's log: offsets and epochs stay as they are, and what
                               this log has already is left out */
 };
 
@@ -194,21 +194,22 @@ struct brk_batch {
     struct brk_batch *next;
     struct brk_partition *part;  /* with a reference */
     struct sti_produce_row *row; /* takes the results; NULL: nobody asks for more than `batch` */
-    void (*done)(struct brk_batch *item, int status, const struct sti_err *err); /* without locks */
-    int acks;                                                                    /* enum sti_acks */
+    void (*done)(struct brk_batch *batch, int status,
+                 const struct sti_err *err);   /* without locks */
+    int acks;                                  /* enum sti_acks */
     int32_t replicas_min, replicas_synced_min; /* floors: see struct sti_produce */
     uint64_t started_us;
-    int state;            /* enum brk_batch_state: @locks part->mu */
-    bool stamped;         /* its header was changed: timestamp.c */
-    bool late;            /* its time was over while it was written: @locks part->mu */
-    bool copied;          /* BRK_APPEND_COPIES */
-    bool repeated;        /* the log had it already */
-    int32_t copied_epoch; /* the leader epoch in which copies were read */
+    int state;                /* enum brk_batch_state: @locks part->mu */
+    bool restamped;           /* its header was changed: timestamp.c */
+    bool timed_out;           /* its time was over while it was written: @locks part->mu */
+    bool replicated;          /* BRK_APPEND_REPLICATED */
+    bool duplicate;           /* the log had it already */
+    int32_t replicated_epoch; /* the leader epoch in which copies were read */
     uint8_t stamp[BRK_STAMP_LEN];
     struct sti_batch_header header;
-    struct sti_append_batch batch;
+    struct sti_append_batch entry;
     struct sti_slice *slices; /* of the batch; the first is free, the payload begins behind it */
-    struct brk_stamps at;     /* of its owner: the caller, then the strand, then who resolves it */
+    struct brk_stamps stamps; /* of its owner: the caller, then the strand, then who resolves it */
 };
 
 struct brk_batch_queue {
@@ -447,7 +448,7 @@ struct brk_table_shard *brk_shard_of(struct broker *broker, const char *name);
  * @return their count */
 int64_t brk_table_all(struct broker *broker, struct brk_topic ***out);
 /* @param role  given; NULL: out of memory @return NULL: out of memory */
-struct brk_partition *brk_partition_new(struct brk_topic *owner, int32_t index,
+struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
                                         struct brk_role *role, const struct topic_config *values,
                                         bool create);
 void brk_partition_ref(struct brk_partition *part);
@@ -473,20 +474,20 @@ void brk_partition_leave(struct brk_partition *part, struct brk_role *role);
 void brk_partition_update_config(struct brk_partition *part, const struct topic_config *values);
 /* Take no appends any more, if there was none yet: the partition's topic will be deleted. If it is
  * not, reopen.c brings the partition back. @return false: it was written to, and serves on */
-bool brk_partition_suspend_if_empty(struct brk_partition *part, const struct sti_err *why);
+bool brk_partition_suspend_if_empty(struct brk_partition *part, const struct sti_err *reason);
 /* Take over the batch of an item, whose header was decoded: it lies in these slices, whole. The
  * item has room for one slice more. */
-void brk_batch_set_payload(struct brk_batch *item, const struct sti_slice *slices,
+void brk_batch_set_payload(struct brk_batch *batch, const struct sti_slice *slices,
                            uint32_t slice_count);
 /* Append checked batches, linked by `next`, in their order. `done` of each is called later, or
  * before this returns when a single one may be appended on this thread and nothing is before it.
  * @return STI_OK, or why the partition takes none of them */
-int brk_log_append(struct brk_partition *part, struct brk_batch *items, enum brk_append_mode mode,
+int brk_log_append(struct brk_partition *part, struct brk_batch *batches, enum brk_append_mode mode,
                    struct sti_err *err);
 /* The time of an item is over: take it out, unless it has its answer or storage writes it just now.
  * In the latter case it is answered once it is written, whether it has its acks or not.
  * @return false: `done` has run, or will */
-bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *item);
+bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *batch);
 /* Use the storage handle outside the strand: it stays open until the read ends. NULL: there is
  * none. */
 struct sti_storage_partition *brk_partition_read_begin(struct brk_partition *part);

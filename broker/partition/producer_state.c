@@ -28,13 +28,13 @@ struct producer {
 };
 
 /* One that was forgotten. */
-struct producer_gone {
+struct producer_tombstone {
     int64_t id;
     uint32_t since_s;
     int16_t epoch;
 };
 
-enum { BUCKETS_MIN = 4, GONE_MIN = 4 };
+enum { BUCKETS_MIN = 4, TOMBSTONES_MIN = 4 };
 
 /* ---- the table ----------------------------------------------------------------------------- */
 
@@ -95,42 +95,43 @@ static struct producer *add(struct producers *producers, int64_t id)
 
 /* ---- those that are forgotten -------------------------------------------------------------- */
 
-static void gone_drop(struct producers *producers, uint32_t at, uint32_t count)
+static void tombstones_remove(struct producers *producers, uint32_t at, uint32_t count)
 {
-    producers->gone_count -= count;
-    memmove(producers->gone + at, producers->gone + at + count,
-            (producers->gone_count - at) * sizeof *producers->gone);
+    producers->tombstone_count -= count;
+    memmove(producers->tombstones + at, producers->tombstones + at + count,
+            (producers->tombstone_count - at) * sizeof *producers->tombstones);
 }
 
-/* @return its place, or gone_count */
-static uint32_t gone_find(const struct producers *producers, int64_t id)
+/* @return its place, or tombstone_count */
+static uint32_t tombstone_find(const struct producers *producers, int64_t id)
 {
     uint32_t at = 0;
-    while (at < producers->gone_count && producers->gone[at].id != id) {
+    while (at < producers->tombstone_count && producers->tombstones[at].id != id) {
         at++;
     }
     return at;
 }
 
 /* Keep id and epoch. Without memory they are not kept, as if there were too many. */
-static void gone_add(struct producers *producers, const struct producer_gone *gone, uint32_t max)
+static void tombstone_add(struct producers *producers, const struct producer_tombstone *tombstone,
+                          uint32_t max)
 {
-    if (producers->gone_count >= max) {
-        gone_drop(producers, 0, producers->gone_count - max + 1);
+    if (producers->tombstone_count >= max) {
+        tombstones_remove(producers, 0, producers->tombstone_count - max + 1);
     }
-    if (producers->gone_count == producers->gone_room) {
-        uint32_t room = MAX(GONE_MIN, producers->gone_room * 2);
-        struct producer_gone *rows = realloc(producers->gone, room * sizeof *rows);
+    if (producers->tombstone_count == producers->tombstone_capacity) {
+        uint32_t capacity = MAX(TOMBSTONES_MIN, producers->tombstone_capacity * 2);
+        struct producer_tombstone *rows = realloc(producers->tombstones, capacity * sizeof *rows);
         if (rows == NULL) {
             return;
         }
-        producers->gone = rows;
-        producers->gone_room = room;
+        producers->tombstones = rows;
+        producers->tombstone_capacity = capacity;
     }
-    producers->gone[producers->gone_count++] = *gone;
+    producers->tombstones[producers->tombstone_count++] = *tombstone;
 }
 
-static void forget_oldest(struct producers *producers, uint32_t max, uint32_t now_s)
+static void evict_oldest(struct producers *producers, uint32_t max, uint32_t now_s)
 {
     struct producer *p = oldest(producers), **at = bucket_of(producers, p->id);
     while (*at != p) {
@@ -139,26 +140,27 @@ static void forget_oldest(struct producers *producers, uint32_t max, uint32_t no
     *at = p->next;
     list_remove(&p->age);
     producers->count--;
-    gone_add(producers, &(struct producer_gone){.id = p->id, .since_s = now_s, .epoch = p->epoch},
-             max);
+    tombstone_add(producers,
+                  &(struct producer_tombstone){.id = p->id, .since_s = now_s, .epoch = p->epoch},
+                  max);
     free(p);
 }
 
 void producers_expire(struct producers *producers, const struct producers_limits *limits,
                       uint32_t now_s)
 {
-    uint32_t gone = 0;
-    while (gone < producers->gone_count &&
-           now_s - producers->gone[gone].since_s > limits->idle_max_s) {
-        gone++;
+    uint32_t expired = 0;
+    while (expired < producers->tombstone_count &&
+           now_s - producers->tombstones[expired].since_s > limits->idle_max_s) {
+        expired++;
     }
-    if (gone > 0) {
-        gone_drop(producers, 0, gone);
+    if (expired > 0) {
+        tombstones_remove(producers, 0, expired);
     }
     while (producers->count > 0 && now_s - oldest(producers)->used_s > limits->idle_max_s) {
-        forget_oldest(producers, limits->max, now_s);
+        evict_oldest(producers, limits->max, now_s);
     }
-    if (producers->count == 0 && producers->gone_count == 0) {
+    if (producers->count == 0 && producers->tombstone_count == 0) {
         producers_clear(producers);
     }
 }
@@ -178,7 +180,7 @@ void producers_clear(struct producers *producers)
         free(p);
     }
     free((void *)producers->buckets);
-    free(producers->gone);
+    free(producers->tombstones);
     *producers = (struct producers){.evicted = producers->evicted};
 }
 
@@ -201,10 +203,11 @@ int producers_follows(int32_t epoch, int32_t next, int32_t batch_epoch, int32_t 
 /* Of a producer that is not in the table. */
 static int check_unknown(const struct producers *producers, const struct sti_batch_header *header)
 {
-    uint32_t at = gone_find(producers, header->producer_id);
-    if (at < producers->gone_count && header->producer_epoch <= producers->gone[at].epoch) {
-        return header->producer_epoch < producers->gone[at].epoch ? STI_E_FENCED
-                                                                  : STI_E_UNKNOWN_PRODUCER;
+    uint32_t at = tombstone_find(producers, header->producer_id);
+    if (at < producers->tombstone_count &&
+        header->producer_epoch <= producers->tombstones[at].epoch) {
+        return header->producer_epoch < producers->tombstones[at].epoch ? STI_E_FENCED
+                                                                        : STI_E_UNKNOWN_PRODUCER;
     }
     return header->base_sequence == 0 ? STI_OK : STI_E_UNKNOWN_PRODUCER;
 }
@@ -256,14 +259,14 @@ int producers_note(struct producers *producers, const struct producers_limits *l
         if (p == NULL) {
             return STI_E_NO_MEMORY;
         }
-        uint32_t gone = gone_find(producers, p->id);
-        if (gone < producers->gone_count) {
-            gone_drop(producers, gone, 1);
+        uint32_t at = tombstone_find(producers, p->id);
+        if (at < producers->tombstone_count) {
+            tombstones_remove(producers, at, 1);
         }
         /* Several, if the limit was lowered. */
         while (producers->count > limits->max) {
             producers->evicted += now_s - oldest(producers)->used_s <= limits->idle_max_s;
-            forget_oldest(producers, limits->max, now_s);
+            evict_oldest(producers, limits->max, now_s);
         }
     } else if (&p->age != list_last(&producers->by_age)) {
         list_remove(&p->age);
@@ -321,7 +324,7 @@ static void put_batches(struct buffer *buf, const struct producer *p)
 uint8_t *producers_save(const struct producers *producers, const struct producers_end *end,
                         size_t *len)
 {
-    uint32_t rows = producers->gone_count;
+    uint32_t rows = producers->tombstone_count;
     LIST_FOR_EACH (p, &producers->by_age, struct producer, age) {
         rows += p->batches;
     }
@@ -329,8 +332,8 @@ uint8_t *producers_save(const struct producers *producers, const struct producer
     buffer_put16(&buf, SNAP_VERSION);
     buffer_put32(&buf, 0);
     buffer_put32(&buf, rows);
-    for (uint32_t i = 0; i < producers->gone_count; i++) {
-        put_row(&buf, producers->gone[i].id, producers->gone[i].epoch, -1, -1, 0);
+    for (uint32_t i = 0; i < producers->tombstone_count; i++) {
+        put_row(&buf, producers->tombstones[i].id, producers->tombstones[i].epoch, -1, -1, 0);
     }
     LIST_FOR_EACH (p, &producers->by_age, struct producer, age) {
         put_batches(&buf, p);
@@ -356,11 +359,11 @@ static int load_row(struct producers *producers, const struct producers_limits *
     int64_t last_offset = (int64_t)cursor_get64(&cur);
     header.last_offset_delta = (int32_t)cursor_get32(&cur);
     if (last_offset < 0) {
-        gone_add(producers,
-                 &(struct producer_gone){.id = header.producer_id,
-                                         .since_s = now_s,
-                                         .epoch = (int16_t)header.producer_epoch},
-                 limits->max);
+        tombstone_add(producers,
+                      &(struct producer_tombstone){.id = header.producer_id,
+                                                   .since_s = now_s,
+                                                   .epoch = (int16_t)header.producer_epoch},
+                      limits->max);
         return STI_OK;
     }
     if (last_sequence < 0 || header.last_offset_delta < 0 ||

@@ -27,15 +27,15 @@
 enum { PRODUCERS_BATCHES = 5 }; /* remembered of each; clients have at most as many in flight */
 
 struct producer;
-struct producer_gone;
+struct producer_tombstone;
 
 /* All zero is the empty state. Do not copy the struct: use producers_move. */
 struct producers {
-    struct producer **buckets;  /* by id; a power of two of them, or NULL */
-    struct list by_age;         /* ordered by their last batches, the oldest first */
-    struct producer_gone *gone; /* forgotten ones, the oldest first */
+    struct producer **buckets;             /* by id; a power of two of them, or NULL */
+    struct list by_age;                    /* ordered by their last batches, the oldest first */
+    struct producer_tombstone *tombstones; /* forgotten ones, the oldest first */
     uint32_t bucket_count, count;
-    uint32_t gone_count, gone_room;
+    uint32_t tombstone_count, tombstone_capacity;
     uint32_t evicted; /* forgotten for lack of room, before they had expired: the owner counts them
                          and sets it to 0 */
 };

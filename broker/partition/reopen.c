@@ -17,7 +17,7 @@
 #include "broker/partition/internal.h"
 
 /* Is it one that reading again may bring back? @locks part->mu held */
-static bool may_return(const struct brk_partition *part)
+static bool can_reopen(const struct brk_partition *part)
 {
     if (part->state != BRK_PART_OFFLINE || part->close.requested || part->health.repairing ||
         (part->health.damaged && !part->health.poisoned)) {
@@ -46,20 +46,20 @@ static bool may_return(const struct brk_partition *part)
 /* Take the partition out of service for the time of its opening.
  * @return false: it is closed, serves again, is appended to, or is read (the next round asks again)
  */
-static bool begin(struct brk_partition *part)
+static bool reopen_begin(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    bool ours = may_return(part) && !part->append.active && part->reads == 0;
-    if (ours) {
+    bool started = can_reopen(part) && !part->append.active && part->reads == 0;
+    if (started) {
         brk_partition_set_state(part, BRK_PART_OPENING, NULL);
         part->close.store = part->store;
         part->store = NULL;
     }
     pthread_mutex_unlock(&part->mu);
-    return ours;
+    return started;
 }
 
-static void let_go(struct brk_partition *part)
+static void close_handles(struct brk_partition *part)
 {
     struct sti_err err;
     if (part->close.store != NULL) {
@@ -81,8 +81,8 @@ static void let_go(struct brk_partition *part)
 static void reopen_run(struct sti_task *task)
 {
     struct brk_reopen *job = STI_CONTAINER_OF(task, struct brk_reopen, task);
-    if (begin(job->part)) {
-        let_go(job->part);
+    if (reopen_begin(job->part)) {
+        close_handles(job->part);
         brk_open_again(job);
     } else {
         brk_reopen_free(job);
@@ -98,10 +98,10 @@ static void check_partition(struct brk_partition *part, void *arg)
 {
     struct round *round = arg;
     pthread_mutex_lock(&part->mu);
-    bool wanted = may_return(part);
+    bool reopen = can_reopen(part);
     /* One that is open lacks only its new epoch, if that is what all wait for. */
     bool useful = round->epochs_bumped || part->store == NULL;
-    bool due = wanted && useful && !part->health.reopen_posted &&
+    bool due = reopen && useful && !part->health.reopen_posted &&
                sti_now_us(part->broker->host) >= part->health.retry_us;
     struct brk_reopen *job = due ? calloc(1, sizeof *job) : NULL;
     if (job != NULL) {
@@ -112,12 +112,12 @@ static void check_partition(struct brk_partition *part, void *arg)
         /* Under the lock: a close that follows is posted behind this task. */
         brk_strand_post(part, &job->task);
     }
-    bool tell = part->broker->clustered && brk_fault_wanted(part);
-    if (tell) {
-        brk_fault_post(part);
+    bool report = part->broker->clustered && brk_failure_is_unreported(part);
+    if (report) {
+        brk_failure_report(part);
     }
     bool repair = brk_repair_post(part);
-    round->again = round->again || wanted || part->health.reopen_posted || tell || repair;
+    round->again = round->again || reopen || part->health.reopen_posted || report || repair;
     pthread_mutex_unlock(&part->mu);
 }
 

@@ -19,7 +19,7 @@
 
 #include "broker/partition/internal.h"
 
-enum { PART_BYTES = 1 << 20 /* asked for at once */ };
+enum { FETCH_BYTES = 1 << 20 /* asked for at once */ };
 
 struct repair {
     struct sti_task task;
@@ -30,11 +30,11 @@ struct repair {
     int64_t from, to; /* the segments that hold it */
     int64_t next;     /* up to where they are staged */
     uint64_t bytes;   /* that were fetched for that */
-    struct sti_replica_part ask;
+    struct sti_replica_part request;
     struct sti_slice *slices; /* being appended, with a reference each */
     uint32_t slice_count;
-    struct brk_copies *copies;
-    struct sti_append_batch **batches;
+    struct brk_replicated_set *set;
+    struct sti_append_batch **entries;
     struct sti_storage_append append;
 };
 
@@ -64,23 +64,23 @@ bool brk_partition_is_unusable(struct brk_partition *part)
 }
 
 /* Does another node lead, and nobody rely on this log? @locks part->mu held */
-static bool may_go(const struct brk_partition *part)
+static bool repair_is_allowed(const struct brk_partition *part)
 {
     return part->state == BRK_PART_OFFLINE && !part->close.requested && !part->health.poisoned &&
            !part->leads && !part->electable && part->role->leader >= 0;
 }
 
-static bool goes_on(const struct repair *job)
+static bool is_still_allowed(const struct repair *job)
 {
     pthread_mutex_lock(&job->part->mu);
-    bool on = may_go(job->part);
+    bool allowed = repair_is_allowed(job->part);
     pthread_mutex_unlock(&job->part->mu);
-    return on;
+    return allowed;
 }
 
 /* ---- the end ------------------------------------------------------------------------------- */
 
-static void staged_drop(struct repair *job)
+static void staged_close(struct repair *job)
 {
     if (job->staged != NULL) {
         (void)storage_of(job)->close(job->staged, NULL);
@@ -92,21 +92,21 @@ static void staged_drop(struct repair *job)
 static void repair_end(struct repair *job, bool repaired)
 {
     struct brk_partition *part = job->part;
-    struct sti_err why;
-    staged_drop(job);
+    struct sti_err reason;
+    staged_close(job);
     free(job);
-    sti_err_set(&why, STI_E_UNAVAILABLE, "%s-%d was repaired, and is opened again", part->topic,
+    sti_err_set(&reason, STI_E_UNAVAILABLE, "%s-%d was repaired, and is opened again", part->topic,
                 part->index);
     pthread_mutex_lock(&part->mu);
     part->health.repairing = false;
-    brk_reopen_pause(part, !repaired);
+    brk_retry_backoff(part, !repaired);
     if (repaired) {
         part->health.damaged = false;
         part->health.retry_us = 0;
-        brk_partition_set_offline_reason(part, &why);
+        brk_partition_set_offline_reason(part, &reason);
     }
     pthread_mutex_unlock(&part->mu);
-    brk_reopen_ask(part->broker);
+    brk_reopen_schedule(part->broker);
     brk_partition_read_end(part); /* the broker may be gone after it */
     brk_partition_unref(part);
 }
@@ -127,7 +127,7 @@ static void repair_failed(struct repair *job, int rc, const struct sti_err *err)
 static void range_next(struct sti_task *task);
 
 /* Run a task of the job on the strand, without an append under way. */
-static void hold(struct repair *job, void (*run)(struct sti_task *task))
+static void run_with_log_held(struct repair *job, void (*run)(struct sti_task *task))
 {
     job->task.run = run;
     pthread_mutex_lock(&job->part->mu);
@@ -136,7 +136,7 @@ static void hold(struct repair *job, void (*run)(struct sti_task *task))
 }
 
 /* The log was changed, or could not be: go on with the next range, or later. */
-static void changed(struct repair *job, int rc, const struct sti_err *err)
+static void change_done(struct repair *job, int rc, const struct sti_err *err)
 {
     const struct sti_host *host = job->part->broker->host;
     brk_log_release(job->part);
@@ -154,7 +154,8 @@ static void replace_run(struct sti_task *task)
     const struct brk_partition *part = job->part;
     struct sti_err err = {.code = STI_OK};
     int rc = STI_E_CANCELLED;
-    if (goes_on(job) && (rc = brk_compacted_truncate(job->part, job->from, &err)) == STI_OK) {
+    if (is_still_allowed(job) &&
+        (rc = brk_compacted_truncate(job->part, job->from, &err)) == STI_OK) {
         rc = storage_of(job)->replace(job->store, job->staged, &err);
         job->staged = NULL;
     }
@@ -165,19 +166,20 @@ static void replace_run(struct sti_task *task)
                 STI_F_INT("partition", part->index), STI_F_INT("from_offset", job->from),
                 STI_F_INT("to_offset", job->to), STI_F_UINT("bytes", job->bytes));
     }
-    changed(job, rc, &err);
+    change_done(job, rc, &err);
 }
 
 /* Records behind the damage go as well: others must have them. */
-static void cut_run(struct sti_task *task)
+static void truncate_run(struct sti_task *task)
 {
     struct repair *job = STI_CONTAINER_OF(task, struct repair, task);
     struct brk_partition *part = job->part;
     struct sti_err err = {.code = STI_OK};
     int64_t end = atomic_load(&part->offsets.written_end);
-    staged_drop(job);
+    staged_close(job);
     pthread_mutex_lock(&part->mu);
-    bool enough = may_go(part) && (int64_t)part->role->isr_count >= part->role->min_insync;
+    bool enough =
+        repair_is_allowed(part) && (int64_t)part->role->isr_count >= part->role->min_insync;
     pthread_mutex_unlock(&part->mu);
     int rc = enough ? brk_compacted_truncate(part, job->damage, &err) : STI_E_UNAVAILABLE;
     if (rc == STI_OK) {
@@ -190,73 +192,73 @@ static void cut_run(struct sti_task *task)
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_INT("from_offset", job->damage), STI_F_INT("to_offset", end));
     }
-    changed(job, rc, &err);
+    change_done(job, rc, &err);
 }
 
 /* ---- what the leader has ------------------------------------------------------------------- */
 
-static void ask_next(struct repair *job);
+static void fetch_next(struct repair *job);
 
 /* Let go of what has come. */
-static void part_drop(struct repair *job)
+static void response_free(struct repair *job)
 {
     for (uint32_t i = 0; i < job->slice_count; i++) {
         sti_slice_release(&job->slices[i]);
     }
     free(job->slices);
-    free(job->copies);
-    free(job->batches);
+    free(job->set);
+    free(job->entries);
     job->slices = NULL;
     job->slice_count = 0;
-    job->copies = NULL;
-    job->batches = NULL;
+    job->set = NULL;
+    job->entries = NULL;
 }
 
-static void appended(struct sti_storage_append *op, int status, const struct sti_err *err)
+static void append_done(struct sti_storage_append *op, int status, const struct sti_err *err)
 {
     struct repair *job = STI_CONTAINER_OF(op, struct repair, append);
-    part_drop(job);
+    response_free(job);
     if (status != STI_OK) {
         repair_failed(job, status, err);
     } else if (job->next == job->to) {
-        hold(job, replace_run);
+        run_with_log_held(job, replace_run);
     } else {
-        ask_next(job);
+        fetch_next(job);
     }
 }
 
 /* Find the batches that go on where the staged log ends.
  * @return STI_OK; STI_E_PRECONDITION: the leader has other ones there, so they do not fit */
-static int batches_find(struct repair *job)
+static int collect_batches(struct repair *job)
 {
     uint32_t count = 0;
-    for (uint32_t i = 0; i < job->copies->count; i++) {
-        struct brk_batch *item = &job->copies->rows[i].item;
-        struct sti_append_batch *batch = &item->batch;
-        if (batch->base_offset >= job->to) {
+    for (uint32_t i = 0; i < job->set->count; i++) {
+        struct brk_batch *batch = &job->set->rows[i].batch;
+        struct sti_append_batch *entry = &batch->entry;
+        if (entry->base_offset >= job->to) {
             break;
         }
-        if (item->header.total_len == STI_BATCH_HEADER_LEN && batch->last_offset >= job->next) {
-            int64_t last = MIN(batch->last_offset, job->to - 1);
-            brk_gap_shorten(item, job->next, last);
+        if (batch->header.total_len == STI_BATCH_HEADER_LEN && entry->last_offset >= job->next) {
+            int64_t last = MIN(entry->last_offset, job->to - 1);
+            brk_gap_shorten(batch, job->next, last);
         }
-        if (batch->base_offset != job->next || batch->last_offset >= job->to) {
+        if (entry->base_offset != job->next || entry->last_offset >= job->to) {
             return STI_E_PRECONDITION;
         }
-        sti_batch_patch(batch->head, batch->base_offset, batch->len, batch->leader_epoch);
-        job->next = batch->last_offset + 1;
-        job->bytes += batch->len;
-        job->batches[count++] = batch;
+        sti_batch_patch(entry->head, entry->base_offset, entry->len, entry->leader_epoch);
+        job->next = entry->last_offset + 1;
+        job->bytes += entry->len;
+        job->entries[count++] = entry;
     }
     job->append = (struct sti_storage_append){.struct_size = sizeof job->append,
                                               .batch_count = count,
-                                              .batches = job->batches,
-                                              .done = appended};
+                                              .batches = job->entries,
+                                              .done = append_done};
     return count > 0 ? STI_OK : STI_E_PRECONDITION;
 }
 
 /* Take over what has come. @return STI_OK, or why it cannot be appended */
-static int part_take(struct repair *job, const struct sti_replica_part *op)
+static int response_take(struct repair *job, const struct sti_replica_part *op)
 {
     job->slices = calloc(op->slice_count + 1u, sizeof(*job->slices));
     if (job->slices == NULL) {
@@ -267,15 +269,15 @@ static int part_take(struct repair *job, const struct sti_replica_part *op)
         sti_slice_ref(&job->slices[i]);
     }
     job->slice_count = op->slice_count;
-    int rc = brk_copies_new(job->slices, job->slice_count, &job->copies);
+    int rc = brk_replicated_set_parse(job->slices, job->slice_count, &job->set);
     if (rc == STI_OK) {
-        job->batches = calloc(job->copies->count, sizeof(*job->batches));
-        rc = job->batches == NULL ? STI_E_NO_MEMORY : batches_find(job);
+        job->entries = calloc(job->set->count, sizeof(*job->entries));
+        rc = job->entries == NULL ? STI_E_NO_MEMORY : collect_batches(job);
     }
     return rc;
 }
 
-static void part_done(struct sti_replica_part *op, int status, const struct sti_err *err)
+static void fetch_done(struct sti_replica_part *op, int status, const struct sti_err *err)
 {
     struct repair *job = op->user;
     struct brk_partition *part = job->part;
@@ -288,44 +290,45 @@ static void part_done(struct sti_replica_part *op, int status, const struct sti_
         repair_end(job, false);
         return;
     }
-    int rc = status == STI_OK ? part_take(job, op) : status;
+    int rc = status == STI_OK ? response_take(job, op) : status;
     if (rc == STI_OK) {
         rc = storage_of(job)->append(job->staged, &job->append);
         if (rc != STI_OK) {
-            appended(&job->append, rc, NULL);
+            append_done(&job->append, rc, NULL);
         }
         return;
     }
     if (rc == STI_E_PRECONDITION ||
         (rc == STI_E_OFFSET_OUT_OF_RANGE && op->log_start > job->next)) {
-        part_drop(job);
-        hold(job, cut_run);
+        response_free(job);
+        run_with_log_held(job, truncate_run);
         return;
     }
-    appended(&job->append, rc, err);
+    append_done(&job->append, rc, err);
 }
 
-static void ask_next(struct repair *job)
+static void fetch_next(struct repair *job)
 {
     struct brk_partition *part = job->part;
     pthread_mutex_lock(&part->mu);
-    bool on = may_go(part);
+    bool allowed = repair_is_allowed(part);
     int32_t leader = part->role->leader, epoch = part->role->leader_epoch;
     pthread_mutex_unlock(&part->mu);
-    job->ask = (struct sti_replica_part){.struct_size = sizeof job->ask,
-                                         .offset = job->next,
-                                         .end_offset = job->to,
-                                         .max_bytes = PART_BYTES,
-                                         .done = part_done,
-                                         .user = job};
-    if (!on ||
-        brk_replication(part->broker)->fetch_part(part->repl, leader, epoch, &job->ask) != STI_OK) {
+    job->request = (struct sti_replica_part){.struct_size = sizeof job->request,
+                                             .offset = job->next,
+                                             .end_offset = job->to,
+                                             .max_bytes = FETCH_BYTES,
+                                             .done = fetch_done,
+                                             .user = job};
+    if (!allowed ||
+        brk_replication(part->broker)->fetch_part(part->repl, leader, epoch, &job->request) !=
+            STI_OK) {
         repair_end(job, false);
     }
 }
 
 /* Is everything in the segments acknowledged, and therefore on the leader? */
-static bool is_settled(const struct repair *job)
+static bool range_is_committed(const struct repair *job)
 {
     struct brk_partition *part = job->part;
     pthread_mutex_lock(&part->mu);
@@ -346,11 +349,11 @@ static void range_next(struct sti_task *task)
     job->from = job->damage;
     job->bytes = 0;
     int rc = storage_of(job)->stage(job->store, &job->from, &job->to, &job->staged, &err);
-    if (rc == STI_OK && is_settled(job)) {
+    if (rc == STI_OK && range_is_committed(job)) {
         job->next = job->from;
-        ask_next(job);
+        fetch_next(job);
     } else if (rc == STI_OK || rc == STI_E_NOT_FOUND) { /* NOT_FOUND: it is in the newest segment */
-        hold(job, cut_run);
+        run_with_log_held(job, truncate_run);
     } else {
         repair_failed(job, rc, &err);
     }
@@ -363,7 +366,8 @@ bool brk_repair_post(struct brk_partition *part)
         part->role->replica_count == 1 || !can_repair(part)) {
         return false;
     }
-    bool due = may_go(part) && !part->health.repairing && sti_now_us(host) >= part->health.retry_us;
+    bool due = repair_is_allowed(part) && !part->health.repairing &&
+               sti_now_us(host) >= part->health.retry_us;
     struct repair *job = due ? calloc(1, sizeof *job) : NULL;
     if (job != NULL) {
         job->task.run = range_next;

@@ -18,7 +18,7 @@
 
 /* Copies may be so much longer than produce calls and still be appended on the thread of their
  * connection: several calls come in one message, and to receive it took that thread as long. */
-enum { COPIED_HERE = 4 };
+enum { INLINE_BYTES_FACTOR = 4 };
 
 /* The replication plugin works on a partition only while that is open. */
 static int not_open(const struct brk_partition *part, struct sti_err *err)
@@ -109,28 +109,29 @@ static uint64_t batch_len(struct cursor c)
                : 0;
 }
 
-static void copy_done(struct brk_batch *item, int status, const struct sti_err *err)
+static void replicated_done(struct brk_batch *batch, int status, const struct sti_err *err)
 {
-    struct brk_copies *all = STI_CONTAINER_OF(item, struct brk_copy, item)->all;
-    struct sti_replica_append *op = all->op;
-    struct brk_partition *part = all->part;
-    bool there = status == STI_OK || status == STI_E_IDEMPOTENT_REPLAY;
-    if (!there && !atomic_exchange(&all->failed, true)) {
-        all->err = *err;
-        all->err.code = status; /* storage may give no sentence */
+    struct brk_replicated_set *set =
+        STI_CONTAINER_OF(batch, struct brk_replicated_batch, batch)->set;
+    struct sti_replica_append *op = set->op;
+    struct brk_partition *part = set->part;
+    bool stored = status == STI_OK || status == STI_E_IDEMPOTENT_REPLAY;
+    if (!stored && !atomic_exchange(&set->failed, true)) {
+        set->err = *err;
+        set->err.code = status; /* storage may give no sentence */
     }
-    if (atomic_fetch_sub(&all->pending, 1) > 1) {
+    if (atomic_fetch_sub(&set->pending, 1) > 1) {
         return;
     }
     pthread_mutex_lock(&part->mu);
     op->last_epoch = part->epochs.last;
     op->end_offset = atomic_load(&part->offsets.written_end);
     pthread_mutex_unlock(&part->mu);
-    struct sti_err why = all->err;
-    bool widened = all->widened && why.code == STI_OK;
-    free(all);
-    op->done(op, why.code, why.code == STI_OK ? NULL : &why);
-    if (widened) {
+    struct sti_err reason = set->err;
+    bool start_lowered = set->start_lowered && reason.code == STI_OK;
+    free(set);
+    op->done(op, reason.code, reason.code == STI_OK ? NULL : &reason);
+    if (start_lowered) {
         brk_retention_post(part);
     }
     brk_partition_unref(part);
@@ -139,27 +140,28 @@ static void copy_done(struct brk_batch *item, int status, const struct sti_err *
 /* Make an item of the batch at a position.
  * @param room  for its slices; moves on behind them @return STI_OK, or what is wrong with the batch
  */
-static int copy_init(struct brk_copy *copy, struct cursor *c, struct sti_slice **room)
+static int replicated_init(struct brk_replicated_batch *copy, struct cursor *c,
+                           struct sti_slice **free_slices)
 {
-    struct sti_slice *slices = *room;
-    struct brk_batch *item = &copy->item;
+    struct sti_slice *slices = *free_slices;
+    struct brk_batch *batch = &copy->batch;
     uint64_t len = batch_len(*c);
     size_t count = cursor_get_slices(c, len, false, slices + 1, SIZE_MAX);
     struct sti_err err;
-    *room += count + 1;
-    int rc = sti_batch_check(slices + 1, count, STI_CHECK_CRC, len, &item->header, &err);
-    item->done = copy_done;
-    item->acks = STI_ACKS_NONE;
-    item->slices = slices;
-    brk_batch_set_payload(item, slices + 1, (uint32_t)count);
-    item->batch.base_offset = item->header.base_offset;
-    item->batch.last_offset = sti_batch_last_offset(&item->header);
-    item->batch.leader_epoch = item->header.leader_epoch;
+    *free_slices += count + 1;
+    int rc = sti_batch_check(slices + 1, count, STI_CHECK_CRC, len, &batch->header, &err);
+    batch->done = replicated_done;
+    batch->acks = STI_ACKS_NONE;
+    batch->slices = slices;
+    brk_batch_set_payload(batch, slices + 1, (uint32_t)count);
+    batch->entry.base_offset = batch->header.base_offset;
+    batch->entry.last_offset = sti_batch_last_offset(&batch->header);
+    batch->entry.leader_epoch = batch->header.leader_epoch;
     return rc;
 }
 
 /* Count batches, and the slices that they take. @return false: there is something else */
-static bool copies_count(struct cursor c, uint32_t *count, size_t *slices)
+static bool count_batches(struct cursor c, uint32_t *count, size_t *slices)
 {
     uint64_t len;
     *count = 0;
@@ -172,76 +174,79 @@ static bool copies_count(struct cursor c, uint32_t *count, size_t *slices)
     return c.left == 0 && *count > 0;
 }
 
-int brk_copies_new(const struct sti_slice *from, uint32_t from_count, struct brk_copies **out)
+int brk_replicated_set_parse(const struct sti_slice *from, uint32_t from_count,
+                             struct brk_replicated_set **out)
 {
     struct cursor c = cursor_of_slices(from, from_count);
     uint32_t count;
     size_t slice_count;
     *out = NULL;
-    if (!copies_count(c, &count, &slice_count)) {
+    if (!count_batches(c, &count, &slice_count)) {
         return STI_E_CORRUPT_BATCH;
     }
-    size_t rows_len = count * sizeof(struct brk_copy);
-    struct brk_copies *all =
-        calloc(1, sizeof *all + rows_len + slice_count * sizeof(struct sti_slice));
-    if (all == NULL) {
+    size_t rows_len = count * sizeof(struct brk_replicated_batch);
+    struct brk_replicated_set *set =
+        calloc(1, sizeof *set + rows_len + slice_count * sizeof(struct sti_slice));
+    if (set == NULL) {
         return STI_E_NO_MEMORY;
     }
-    struct sti_slice *slices = (struct sti_slice *)(void *)((char *)all->rows + rows_len);
+    struct sti_slice *slices = (struct sti_slice *)(void *)((char *)set->rows + rows_len);
     int rc = STI_OK;
-    all->count = count;
+    set->count = count;
     for (uint32_t i = 0; i < count && rc == STI_OK; i++) {
-        all->rows[i].all = all;
-        all->rows[i].item.next = i + 1 < count ? &all->rows[i + 1].item : NULL;
-        rc = copy_init(&all->rows[i], &c, &slices);
+        set->rows[i].set = set;
+        set->rows[i].batch.next = i + 1 < count ? &set->rows[i + 1].batch : NULL;
+        rc = replicated_init(&set->rows[i], &c, &slices);
     }
     if (rc != STI_OK) {
-        free(all);
+        free(set);
         return rc;
     }
-    *out = all;
+    *out = set;
     return STI_OK;
 }
 
 /* Does this log have nothing yet, and begin within the first of these batches? It does where a
  * client has deleted records up to the middle of a batch on the leader. */
-static bool begins_within(const struct brk_partition *part, const struct brk_batch *first)
+static bool log_starts_within(const struct brk_partition *part, const struct brk_batch *first)
 {
     int64_t end = atomic_load(&part->offsets.written_end);
-    return atomic_load(&part->offsets.log_start) == end && first->batch.base_offset < end &&
-           end <= first->batch.last_offset && first->header.total_len > STI_BATCH_HEADER_LEN;
+    return atomic_load(&part->offsets.log_start) == end && first->entry.base_offset < end &&
+           end <= first->entry.last_offset && first->header.total_len > STI_BATCH_HEADER_LEN;
 }
 
-static int widen(struct brk_partition *part, struct brk_copies *all);
+static int lower_start(struct brk_partition *part, struct brk_replicated_set *set);
 
 static int replica_append(void *ctx, struct sti_replica_append *op)
 {
     struct brk_partition *part = ctx;
-    struct brk_copies *all;
+    struct brk_replicated_set *set;
     struct sti_err err;
-    int rc = brk_copies_new(op->slices, op->slice_count, &all);
+    int rc = brk_replicated_set_parse(op->slices, op->slice_count, &set);
     if (rc != STI_OK) {
         return rc;
     }
-    all->op = op;
-    all->part = part;
-    atomic_init(&all->pending, all->count);
-    for (uint32_t i = 0; i < all->count; i++) {
-        all->rows[i].item.part = part;
-        all->rows[i].item.copied_epoch = op->leader_epoch;
+    set->op = op;
+    set->part = part;
+    atomic_init(&set->pending, set->count);
+    for (uint32_t i = 0; i < set->count; i++) {
+        set->rows[i].batch.part = part;
+        set->rows[i].batch.replicated_epoch = op->leader_epoch;
     }
-    bool here = sti_slices_len(op->slices, op->slice_count) <=
-                COPIED_HERE * (uint64_t)part->broker->partitions->conf->inline_append_bytes_max;
+    bool small =
+        sti_slices_len(op->slices, op->slice_count) <=
+        INLINE_BYTES_FACTOR * (uint64_t)part->broker->partitions->conf->inline_append_bytes_max;
     brk_partition_ref(part);
-    if (begins_within(part, &all->rows[0].item)) {
-        rc = widen(part, all);
+    if (log_starts_within(part, &set->rows[0].batch)) {
+        rc = lower_start(part, set);
     } else {
-        rc = brk_log_append(part, &all->rows[0].item,
-                            here ? BRK_APPEND_COPIES | BRK_APPEND_INLINE : BRK_APPEND_COPIES, &err);
+        rc = brk_log_append(
+            part, &set->rows[0].batch,
+            small ? BRK_APPEND_REPLICATED | BRK_APPEND_INLINE : BRK_APPEND_REPLICATED, &err);
     }
     if (rc != STI_OK) {
         brk_partition_unref(part);
-        free(all);
+        free(set);
     }
     return rc;
 }
@@ -249,36 +254,36 @@ static int replica_append(void *ctx, struct sti_replica_append *op)
 /* ---- truncate, begin a new log ------------------------------------------------------------- */
 
 /* A change of a follower's log other than a plain append. */
-struct cut {
+struct log_change {
     struct sti_task task;
     struct brk_partition *part;      /* with a reference */
     struct sti_replica_truncate *op; /* NULL: begin a new log at `start` */
-    struct brk_copies *copies;       /* or where these do */
+    struct brk_replicated_set *set;  /* or where these do */
     int64_t start;                   /* of the leader's log, */
     uint32_t generation;             /* and when that was told */
 };
 
 /* Run a cut, which is copied, on the strand without an append under way.
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE */
-static int cut_post(const struct cut *cut)
+static int log_change_post(const struct log_change *log_change)
 {
-    struct cut *job = malloc(sizeof *job);
+    struct log_change *job = malloc(sizeof *job);
     if (job == NULL) {
         return STI_E_NO_MEMORY;
     }
-    *job = *cut;
-    brk_partition_ref(cut->part);
-    if (brk_log_try_hold(cut->part, &job->task)) {
+    *job = *log_change;
+    brk_partition_ref(log_change->part);
+    if (brk_log_try_hold(log_change->part, &job->task)) {
         return STI_OK;
     }
-    brk_partition_unref(cut->part);
+    brk_partition_unref(log_change->part);
     free(job);
     return STI_E_UNAVAILABLE;
 }
 
 /* Where is the log to be cut? @thread strand, which holds the log */
-static int truncate_where(struct brk_partition *part, const struct sti_replica_truncate *op,
-                          int64_t *end, struct sti_err *err)
+static int find_truncation_offset(struct brk_partition *part, const struct sti_replica_truncate *op,
+                                  int64_t *end, struct sti_err *err)
 {
     int32_t epoch;
     pthread_mutex_lock(&part->mu);
@@ -317,7 +322,7 @@ static int truncate_where(struct brk_partition *part, const struct sti_replica_t
 }
 
 /* The log ends elsewhere now: a new generation begins. What is below its start was acknowledged. */
-static void ends_change(struct brk_partition *part)
+static void reload_offsets(struct brk_partition *part)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     sti_storage_of(&part->storage)->state(part->store, &state);
@@ -333,11 +338,11 @@ static void ends_change(struct brk_partition *part)
     atomic_store(&part->offsets.log_start, state.log_start);
     brk_epochs_changed(part, state.last_epoch);
     pthread_mutex_unlock(&part->mu);
-    brk_producers_forget(part);
+    brk_producers_invalidate(part);
     brk_replication_notify(part);
 }
 
-static int keep_start(void *arg, const struct sti_batch_header *header)
+static int store_base_offset(void *arg, const struct sti_batch_header *header)
 {
     *(int64_t *)arg = header->base_offset;
     return 0;
@@ -345,32 +350,32 @@ static int keep_start(void *arg, const struct sti_batch_header *header)
 
 /* Records below the high watermark go. Compaction may have put one batch in the place of several
  * there: the log is cut where a batch begins. @thread strand, which holds the log */
-static int truncate_below(struct brk_partition *part, int64_t *end, struct sti_err *err)
+static int truncate_committed(struct brk_partition *part, int64_t *end, struct sti_err *err)
 {
     int64_t start = *end;
     int rc = sti_storage_of(&part->storage)
-                 ->headers(part->store, *end, *end + 1, keep_start, &start, err);
+                 ->headers(part->store, *end, *end + 1, store_base_offset, &start, err);
     *end = MIN(start, *end);
     return rc == STI_OK || rc == STI_E_DATA_LOSS ? brk_compacted_truncate(part, *end, err) : rc;
 }
 
 static void truncate_run(struct sti_task *task)
 {
-    struct cut *job = STI_CONTAINER_OF(task, struct cut, task);
+    struct log_change *job = STI_CONTAINER_OF(task, struct log_change, task);
     struct sti_replica_truncate *op = job->op;
     struct brk_partition *part = job->part;
     struct sti_err err;
     int64_t end;
     free(job);
-    int rc = truncate_where(part, op, &end, &err);
+    int rc = find_truncation_offset(part, op, &end, &err);
     if (rc == STI_OK && end < atomic_load(&part->offsets.high_watermark)) {
-        rc = truncate_below(part, &end, &err);
+        rc = truncate_committed(part, &end, &err);
     }
     if (rc == STI_OK) {
         rc = sti_storage_of(&part->storage)->truncate(part->store, end, &err);
     }
     if (rc == STI_OK) {
-        ends_change(part);
+        reload_offsets(part);
     }
     brk_log_release(part);
     op->done(op, rc, rc == STI_OK ? NULL : &err);
@@ -379,28 +384,28 @@ static void truncate_run(struct sti_task *task)
 
 static int replica_truncate(void *ctx, struct sti_replica_truncate *op)
 {
-    return cut_post(&(struct cut){.task.run = truncate_run, .part = ctx, .op = op});
+    return log_change_post(&(struct log_change){.task.run = truncate_run, .part = ctx, .op = op});
 }
 
 /* The leader no longer has what would follow in this log: begin a new one where the leader's does.
  */
-static void renew_run(struct sti_task *task)
+static void reset_run(struct sti_task *task)
 {
-    struct cut *job = STI_CONTAINER_OF(task, struct cut, task);
+    struct log_change *job = STI_CONTAINER_OF(task, struct log_change, task);
     struct brk_partition *part = job->part;
     struct sti_err err;
     pthread_mutex_lock(&part->mu);
     int64_t start = job->start, end = atomic_load(&part->offsets.written_end);
-    bool wanted = job->generation == part->offsets.generation && !part->leads && start > end &&
+    bool needed = job->generation == part->offsets.generation && !part->leads && start > end &&
                   part->store != NULL && !part->health.poisoned;
     pthread_mutex_unlock(&part->mu);
     free(job);
-    int rc = wanted ? sti_storage_of(&part->storage)->reset(part->store, start, &err) : STI_OK;
+    int rc = needed ? sti_storage_of(&part->storage)->reset(part->store, start, &err) : STI_OK;
     if (rc != STI_OK) { /* the leader's next answer tries again */
         sti_log(part->broker->host, STI_LOG_ERROR, "log_not_renewed", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
-    } else if (wanted) {
-        ends_change(part);
+    } else if (needed) {
+        reload_offsets(part);
         sti_log(part->broker->host, STI_LOG_INFO, "log_renewed",
                 "the leader has deleted the records that this replica needs next: the replica "
                 "starts with an empty log at the leader's first record",
@@ -408,56 +413,57 @@ static void renew_run(struct sti_task *task)
                 STI_F_INT("log_end", end), STI_F_INT("log_start", start));
     }
     brk_log_release(part);
-    if (rc == STI_OK && !wanted) { /* an append that ended meanwhile has reached the start */
+    if (rc == STI_OK && !needed) { /* an append that ended meanwhile has reached the start */
         brk_retention_post(part);
     }
     brk_partition_unref(part);
 }
 
 /* Begin the log where the first batch does, and append. Only storage hears of that start:
- * copy_done has it moved to the leader's again. The replication plugin would ask for records that
+ * replicated_done has it moved to the leader's again. The replication plugin would ask for records that
  * the leader has deleted. */
-static void widen_run(struct sti_task *task)
+static void lower_start_run(struct sti_task *task)
 {
-    struct cut *job = STI_CONTAINER_OF(task, struct cut, task);
+    struct log_change *job = STI_CONTAINER_OF(task, struct log_change, task);
     struct brk_partition *part = job->part;
-    struct brk_copies *all = job->copies;
-    struct brk_batch *first = &all->rows[0].item;
-    struct sti_replica_append *op = all->op;
+    struct brk_replicated_set *set = job->set;
+    struct brk_batch *first = &set->rows[0].batch;
+    struct sti_replica_append *op = set->op;
     struct sti_err err;
     int rc = STI_OK;
     sti_err_clear(&err);
     free(job);
     pthread_mutex_lock(&part->mu);
-    bool wanted =
-        !part->leads && part->store != NULL && !part->health.poisoned && begins_within(part, first);
+    bool needed = !part->leads && part->store != NULL && !part->health.poisoned &&
+                  log_starts_within(part, first);
     pthread_mutex_unlock(&part->mu);
-    if (wanted) {
+    if (needed) {
         const struct sti_storage *vt = sti_storage_of(&part->storage);
         struct sti_storage_state state = {.struct_size = sizeof state};
-        rc = vt->reset(part->store, first->batch.base_offset, &err);
+        rc = vt->reset(part->store, first->entry.base_offset, &err);
         vt->state(part->store, &state);
         pthread_mutex_lock(&part->mu);
         part->append.next_offset = state.written_end;
         pthread_mutex_unlock(&part->mu);
         brk_producers_opened(part, &state);
-        all->widened = rc == STI_OK;
+        set->start_lowered = rc == STI_OK;
     }
     if (rc == STI_OK) {
-        rc = brk_log_append(part, first, BRK_APPEND_COPIES, &err);
+        rc = brk_log_append(part, first, BRK_APPEND_REPLICATED, &err);
     }
     brk_log_release(part);
     if (rc != STI_OK) {
-        free(all);
+        free(set);
         op->done(op, rc, &err);
         brk_partition_unref(part);
     }
     brk_partition_unref(part);
 }
 
-static int widen(struct brk_partition *part, struct brk_copies *all)
+static int lower_start(struct brk_partition *part, struct brk_replicated_set *set)
 {
-    return cut_post(&(struct cut){.task.run = widen_run, .part = part, .copies = all});
+    return log_change_post(
+        &(struct log_change){.task.run = lower_start_run, .part = part, .set = set});
 }
 
 /* ---- ends and role ------------------------------------------------------------------------- */
@@ -476,8 +482,8 @@ static void set_log_start(void *ctx, uint32_t generation, int64_t offset)
     pthread_mutex_unlock(&part->mu);
     if (behind) {
         /* Without memory the leader's next answer tries again. */
-        (void)cut_post(&(struct cut){
-            .task.run = renew_run, .part = part, .start = offset, .generation = generation});
+        (void)log_change_post(&(struct log_change){
+            .task.run = reset_run, .part = part, .start = offset, .generation = generation});
     } else if (trims) {
         brk_retention_post(part);
     }
@@ -485,13 +491,13 @@ static void set_log_start(void *ctx, uint32_t generation, int64_t offset)
 
 static const struct sti_replication_ops ops = {
     .struct_size = sizeof(struct sti_replication_ops),
-    .set_high_watermark = brk_high_watermark,
+    .set_high_watermark = brk_set_high_watermark,
     .read = replica_read,
     .append = replica_append,
     .truncate = replica_truncate,
     .set_log_start = set_log_start,
     .change_isr = brk_isr_change,
-    .digest = brk_digest,
+    .digest = brk_verify_digest,
 };
 
 int brk_replication_open(struct brk_partition *part, struct sti_err *err)

@@ -18,13 +18,13 @@
 
 struct report {
     struct sti_task task;
-    struct brk_proposal commit;
+    struct brk_proposal proposal;
     struct brk_partition *part; /* with a reference */
     int32_t epoch;              /* partition epoch that it names */
     bool lost;
 };
 
-uint8_t *brk_fault_encode(const struct brk_partition *part, int32_t epoch, bool lost, size_t *len)
+uint8_t *brk_failure_encode(const struct brk_partition *part, int32_t epoch, bool lost, size_t *len)
 {
     struct broker *broker = part->broker;
     int32_t self = broker->host->node->node_id;
@@ -47,9 +47,9 @@ static void report_free(struct report *report)
     brk_partition_unref(part);
 }
 
-static void report_done(struct brk_proposal *commit, int status, const struct sti_err *err)
+static void report_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct report *report = STI_CONTAINER_OF(commit, struct report, commit);
+    struct report *report = STI_CONTAINER_OF(proposal, struct report, proposal);
     struct brk_partition *part = report->part;
     struct broker *broker = part->broker;
     pthread_mutex_lock(&part->mu);
@@ -59,7 +59,7 @@ static void report_done(struct brk_proposal *commit, int status, const struct st
         part->health.reported_epoch = report->epoch;
         part->health.records_lost = part->health.records_lost && !report->lost;
     } else if (newer) {
-        brk_fault_post(part); /* it may still be needed */
+        brk_failure_report(part); /* it may still be needed */
     }
     pthread_mutex_unlock(&part->mu);
     if (status == STI_OK) {
@@ -74,7 +74,7 @@ static void report_done(struct brk_proposal *commit, int status, const struct st
         sti_log(broker->host, STI_LOG_WARN, "replica_not_reported", err->msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_STR("code", sti_status_name(status)));
-        brk_reopen_ask(broker); /* which tries again */
+        brk_reopen_schedule(broker); /* which tries again */
     }
     report_free(report);
 }
@@ -90,39 +90,39 @@ static void report_run(struct sti_task *task)
         part->health.records_lost && part->electable; /* else nobody needs to know */
     report->lost = part->health.records_lost;
     part->health.disk_full = false;
-    bool news = part->health.records_lost ||
+    bool send = part->health.records_lost ||
                 (faulty && part->health.reported_epoch != report->epoch && part->electable);
-    if (faulty && !news) { /* nobody need know */
+    if (faulty && !send) { /* nobody need know */
         part->health.reported_epoch = report->epoch;
     }
-    part->health.report_posted = news;
+    part->health.report_posted = send;
     pthread_mutex_unlock(&part->mu);
     brk_replication_notify(part);
-    if (!news) {
+    if (!send) {
         report_free(report);
         return;
     }
     size_t len = 0;
-    uint8_t *command = brk_fault_encode(part, report->epoch, report->lost, &len);
-    report->commit.done = report_done;
-    brk_propose(part->broker, &report->commit, STI_PROPOSAL_FREES_SPACE, command, len);
+    uint8_t *command = brk_failure_encode(part, report->epoch, report->lost, &len);
+    report->proposal.done = report_done;
+    brk_propose(part->broker, &report->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }
 
-bool brk_fault_wanted(const struct brk_partition *part)
+bool brk_failure_is_unreported(const struct brk_partition *part)
 {
     return part->health.records_lost ||
            (part->state == BRK_PART_OFFLINE &&
             part->health.reported_epoch != part->role->partition_epoch);
 }
 
-void brk_fault_post(struct brk_partition *part)
+void brk_failure_report(struct brk_partition *part)
 {
     if (part->health.report_posted || part->close.requested || !part->broker->clustered) {
         return;
     }
     struct report *report = calloc(1, sizeof *report);
     if (report == NULL) {
-        brk_reopen_ask(part->broker);
+        brk_reopen_schedule(part->broker);
         return;
     }
     part->health.report_posted = true;
@@ -137,7 +137,7 @@ void brk_replica_report_disk_full(struct brk_partition *part)
     pthread_mutex_lock(&part->mu);
     if (part->leads && part->health.reported_epoch != part->role->partition_epoch) {
         part->health.disk_full = true;
-        brk_fault_post(part);
+        brk_failure_report(part);
     }
     pthread_mutex_unlock(&part->mu);
 }

@@ -20,10 +20,10 @@
 #include "broker/partition/internal.h"
 
 enum {
-    PIECE_BATCHES = 1024,
-    BEGIN_US = 60000000, /* after a start, replicas have other work for a while */
+    RANGE_BATCHES = 1024,
+    FIRST_DELAY_US = 60000000, /* after a start, replicas have other work for a while */
     PAUSE_MIN_US = 10000,
-    PAUSE_SHARE = 9, /* the pause, measured in the time that a piece has taken */
+    PAUSE_FACTOR = 9, /* the pause, measured in the time that a piece has taken */
     RETRY_US = 1000000,
     TRIES_MAX = 10 /* then the next round has to do */
 };
@@ -55,8 +55,8 @@ static int digest_add(void *arg, const struct sti_batch_header *header)
     return 0;
 }
 
-static int digest_make(const struct brk_partition *part, struct sti_storage_partition *store,
-                       int64_t offset, struct digest *digest)
+static int digest_compute(const struct brk_partition *part, struct sti_storage_partition *store,
+                          int64_t offset, struct digest *digest)
 {
     struct sti_err err;
     digest->end = offset;
@@ -77,7 +77,7 @@ static int64_t first_offset(struct brk_partition *part, struct sti_storage_parti
     return MAX(start, changed);
 }
 
-int brk_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part *op)
+int brk_verify_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part *op)
 {
     struct brk_partition *part = ctx;
     struct digest digest = {.left = UINT32_MAX, .to = op->end_offset};
@@ -95,7 +95,7 @@ int brk_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part *op)
         rc = STI_E_OFFSET_OUT_OF_RANGE;
     }
     if (rc == STI_OK) {
-        rc = digest_make(part, store, op->offset, &digest);
+        rc = digest_compute(part, store, op->offset, &digest);
     }
     op->digest = digest.crc;
     brk_partition_read_end(part);
@@ -104,96 +104,97 @@ int brk_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part *op)
 
 /* ---- a round ------------------------------------------------------------------------------- */
 
-static void report(struct broker *broker, uint64_t different)
+static void health_report(struct broker *broker, uint64_t difference_count)
 {
     broker->host->health(broker->host->ctx, "replicas_different",
-                         different == 0 ? STI_HEALTH_OK : STI_HEALTH_DEGRADED,
+                         difference_count == 0 ? STI_HEALTH_OK : STI_HEALTH_DEGRADED,
                          "replicas on this node differ from their leaders: see the node's log");
 }
 
-static void part_end(struct brk_verify *c)
+static void partition_end(struct brk_verify *verify)
 {
-    brk_partition_unref(c->part);
-    c->part = NULL;
+    brk_partition_unref(verify->part);
+    verify->part = NULL;
 }
 
 /* Go on with the next partition. @return false: the round has seen all */
-static bool part_next(struct broker *broker, struct brk_verify *c)
+static bool partition_next(struct broker *broker, struct brk_verify *verify)
 {
-    if (c->topics == NULL) {
-        c->topic_count = brk_table_all(broker, &c->topics);
-        c->topic = 0;
-        c->next = 0;
-        c->different = 0;
+    if (verify->topics == NULL) {
+        verify->topic_count = brk_table_all(broker, &verify->topics);
+        verify->topic = 0;
+        verify->next = 0;
+        verify->difference_count = 0;
     }
-    while (c->part == NULL && c->topic < c->topic_count) {
-        c->part = brk_partition_next(c->topics[c->topic], &c->next);
-        if (c->part == NULL) {
-            brk_topic_unref(c->topics[c->topic++]);
-            c->next = 0;
+    while (verify->part == NULL && verify->topic < verify->topic_count) {
+        verify->part = brk_partition_next(verify->topics[verify->topic], &verify->next);
+        if (verify->part == NULL) {
+            brk_topic_unref(verify->topics[verify->topic++]);
+            verify->next = 0;
         }
     }
-    c->offset = 0;
-    c->tries = 0;
-    c->again = false;
-    return c->part != NULL;
+    verify->offset = 0;
+    verify->tries = 0;
+    verify->rechecking = false;
+    return verify->part != NULL;
 }
 
-static void round_end(struct brk_verify *c)
+static void round_end(struct brk_verify *verify)
 {
-    while (c->topic < c->topic_count) {
-        brk_topic_unref(c->topics[c->topic++]);
+    while (verify->topic < verify->topic_count) {
+        brk_topic_unref(verify->topics[verify->topic++]);
     }
-    free(c->topics);
-    c->topics = NULL;
-    c->topic_count = c->topic = 0;
+    free(verify->topics);
+    verify->topics = NULL;
+    verify->topic_count = verify->topic = 0;
 }
 
 /* The leader has answered, or has not. @return how long to pause, without an answer */
-static void piece_ended(struct broker *broker, struct brk_verify *c, int status)
+static void range_check(struct broker *broker, struct brk_verify *verify, int status)
 {
-    const struct sti_replica_part *ask = &c->ask;
-    bool equal = status == STI_OK && ask->digest == c->digest;
-    if (status == STI_E_OFFSET_OUT_OF_RANGE && ask->log_start > c->offset) {
-        c->offset = ask->log_start;                  /* retention goes ahead on the leader */
+    const struct sti_replica_part *request = &verify->request;
+    bool equal = status == STI_OK && request->digest == verify->digest;
+    if (status == STI_E_OFFSET_OUT_OF_RANGE && request->log_start > verify->offset) {
+        verify->offset = request->log_start;         /* retention goes ahead on the leader */
     } else if (equal || status == STI_E_DATA_LOSS) { /* which the leader knows of */
-        c->offset = ask->end_offset;
-        c->tries = 0;
+        verify->offset = request->end_offset;
+        verify->tries = 0;
     } else if (status != STI_OK) {
-        c->tries++;
-    } else if (c->again) {
-        sti_log(broker->host, STI_LOG_ERROR, "replica_differs",
-                "this replica differs from its leader although all checksums are correct: compare "
-                "the segments of all replicas",
-                STI_F_STR("topic", c->part->topic), STI_F_INT("partition", c->part->index),
-                STI_F_INT("from_offset", ask->offset), STI_F_INT("to_offset", ask->end_offset));
+        verify->tries++;
+    } else if (verify->rechecking) {
+        sti_log(
+            broker->host, STI_LOG_ERROR, "replica_differs",
+            "this replica differs from its leader although all checksums are correct: compare "
+            "the segments of all replicas",
+            STI_F_STR("topic", verify->part->topic), STI_F_INT("partition", verify->part->index),
+            STI_F_INT("from_offset", request->offset), STI_F_INT("to_offset", request->end_offset));
         sti_metric_add(broker->metrics.replica_differences, 1);
-        report(broker, ++c->different);
-        c->offset = ask->end_offset;
+        health_report(broker, ++verify->difference_count);
+        verify->offset = request->end_offset;
     }
-    c->again = status == STI_OK && !equal && !c->again;
+    verify->rechecking = status == STI_OK && !equal && !verify->rechecking;
 }
 
-static void piece_done(struct sti_replica_part *op, int status, const struct sti_err *err)
+static void range_done(struct sti_replica_part *op, int status, const struct sti_err *err)
 {
     struct brk_partition *part = op->user;
     struct broker *broker = part->broker;
-    struct brk_verify *c = &broker->partitions->compare;
+    struct brk_verify *verify = &broker->partitions->verify;
     uint64_t now_us = sti_now_us(broker->host);
-    uint64_t pause_us = (now_us - c->began_us) * PAUSE_SHARE;
+    uint64_t pause_us = (now_us - verify->started_us) * PAUSE_FACTOR;
     (void)err;
-    piece_ended(broker, c, status);
+    range_check(broker, verify, status);
     pause_us = MAX(pause_us, PAUSE_MIN_US);
-    brk_ticker_schedule(&c->ticker, now_us + (c->tries > 0 ? RETRY_US : pause_us));
+    brk_ticker_schedule(&verify->ticker, now_us + (verify->tries > 0 ? RETRY_US : pause_us));
     brk_partition_read_end(part); /* the broker may be gone after it */
     brk_partition_unref(part);
 }
 
 /* Ask the leader about the next piece.
- * @return STI_OK: piece_done follows; STI_E_END: there is none; STI_E_UNAVAILABLE: not now */
-static int piece_begin(struct broker *broker, struct brk_verify *c)
+ * @return STI_OK: range_done follows; STI_E_END: there is none; STI_E_UNAVAILABLE: not now */
+static int range_begin(struct broker *broker, struct brk_verify *verify)
 {
-    struct brk_partition *part = c->part;
+    struct brk_partition *part = verify->part;
     struct sti_storage_partition *store = brk_partition_read_begin(part);
     if (store == NULL) {
         return STI_E_END;
@@ -204,22 +205,23 @@ static int piece_begin(struct broker *broker, struct brk_verify *c)
                    part->repl != NULL && !atomic_load(&part->config.keyed);
     int64_t high = atomic_load(&part->offsets.high_watermark),
             end = atomic_load(&part->offsets.written_end);
-    struct digest digest = {.left = PIECE_BATCHES, .to = MIN(high, end)};
+    struct digest digest = {.left = RANGE_BATCHES, .to = MIN(high, end)};
     pthread_mutex_unlock(&part->mu);
     int64_t first = first_offset(part, store);
-    c->offset = MAX(c->offset, first);
+    verify->offset = MAX(verify->offset, first);
     int rc = STI_E_END;
-    if (follows && leader >= 0 && c->offset < digest.to &&
-        digest_make(part, store, c->offset, &digest) == STI_OK && digest.end > c->offset) {
-        c->digest = digest.crc;
-        c->ask = (struct sti_replica_part){.struct_size = sizeof c->ask,
-                                           .flags = STI_PART_DIGEST,
-                                           .offset = c->offset,
-                                           .end_offset = digest.end,
-                                           .done = piece_done,
-                                           .user = part};
+    if (follows && leader >= 0 && verify->offset < digest.to &&
+        digest_compute(part, store, verify->offset, &digest) == STI_OK &&
+        digest.end > verify->offset) {
+        verify->digest = digest.crc;
+        verify->request = (struct sti_replica_part){.struct_size = sizeof verify->request,
+                                                    .flags = STI_PART_DIGEST,
+                                                    .offset = verify->offset,
+                                                    .end_offset = digest.end,
+                                                    .done = range_done,
+                                                    .user = part};
         brk_partition_ref(part);
-        rc = brk_replication(broker)->fetch_part(part->repl, leader, epoch, &c->ask);
+        rc = brk_replication(broker)->fetch_part(part->repl, leader, epoch, &verify->request);
         if (rc == STI_OK) {
             sti_metric_add(broker->metrics.compared_bytes, digest.bytes);
             return rc;
@@ -233,21 +235,21 @@ static int piece_begin(struct broker *broker, struct brk_verify *c)
 uint64_t brk_verify_run(void *ctx)
 {
     struct broker *broker = ctx;
-    struct brk_verify *c = &broker->partitions->compare;
-    while (c->part != NULL || part_next(broker, c)) {
-        c->began_us = sti_now_us(broker->host);
-        int rc = c->tries < TRIES_MAX ? piece_begin(broker, c) : STI_E_END;
+    struct brk_verify *verify = &broker->partitions->verify;
+    while (verify->part != NULL || partition_next(broker, verify)) {
+        verify->started_us = sti_now_us(broker->host);
+        int rc = verify->tries < TRIES_MAX ? range_begin(broker, verify) : STI_E_END;
         if (rc == STI_OK) {
             return BRK_NEVER;
         }
         if (rc != STI_E_END) {
-            c->tries++;
-            return c->began_us + RETRY_US;
+            verify->tries++;
+            return verify->started_us + RETRY_US;
         }
-        part_end(c);
+        partition_end(verify);
     }
-    round_end(c);
-    report(broker, c->different);
+    round_end(verify);
+    health_report(broker, verify->difference_count);
     return sti_now_us(broker->host) +
            (uint64_t)broker->partitions->conf->compare_interval_ms * 1000u;
 }
@@ -256,21 +258,21 @@ void brk_verify_start(struct broker *broker)
 {
     uint64_t pause_us = (uint64_t)broker->partitions->conf->compare_interval_ms * 1000u;
     if (pause_us > 0 && broker->clustered && STI_IFACE_HAS(brk_replication(broker), fetch_part)) {
-        brk_ticker_schedule(&broker->partitions->compare.ticker,
-                            sti_now_us(broker->host) + MIN(pause_us, BEGIN_US));
+        brk_ticker_schedule(&broker->partitions->verify.ticker,
+                            sti_now_us(broker->host) + MIN(pause_us, FIRST_DELAY_US));
     }
 }
 
 void brk_verify_stop(struct broker *broker)
 {
-    brk_ticker_stop(&broker->partitions->compare.ticker);
+    brk_ticker_stop(&broker->partitions->verify.ticker);
 }
 
-void brk_verify_fini(struct brk_verify *compare)
+void brk_verify_fini(struct brk_verify *verify)
 {
-    if (compare->part != NULL) {
-        part_end(compare);
+    if (verify->part != NULL) {
+        partition_end(verify);
     }
-    round_end(compare);
-    brk_ticker_fini(&compare->ticker);
+    round_end(verify);
+    brk_ticker_fini(&verify->ticker);
 }

@@ -23,7 +23,7 @@
 
 /* Between two readings the clocks may drift apart by a second and by 1 % of the time in between. A
  * reading is replaced after a minute, so that the second part stays small. */
-enum { DRIFT_MS = 1000, DRIFT_PART = 100, READING_MS = 60000 };
+enum { DRIFT_MS = 1000, DRIFT_DIVISOR = 100, READING_MS = 60000 };
 
 /* ---- the clock ----------------------------------------------------------------------------- */
 
@@ -45,7 +45,7 @@ bool brk_clock_read(struct broker *broker, int64_t *now_ms)
     *now_ms = sti_now_ms(host);
     int64_t passed_ms = (int64_t)((now_us - clock->monotonic_us) / 1000u);
     int64_t wall_passed_ms = *now_ms - clock->wall_ms;
-    bool jumped = llabs(wall_passed_ms - passed_ms) > DRIFT_MS + passed_ms / DRIFT_PART;
+    bool jumped = llabs(wall_passed_ms - passed_ms) > DRIFT_MS + passed_ms / DRIFT_DIVISOR;
     if (jumped) {
         clock->settled_us = now_us + (uint64_t)settle_ms * 1000u;
     }
@@ -53,10 +53,10 @@ bool brk_clock_read(struct broker *broker, int64_t *now_ms)
         clock->monotonic_us = now_us;
         clock->wall_ms = *now_ms;
     }
-    bool waited = clock->waits, waits = now_us < clock->settled_us;
-    clock->waits = waits;
-    if (waits != waited) {
-        host->health(host->ctx, "clock_jumped", waits ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
+    bool was_paused = clock->paused, paused = now_us < clock->settled_us;
+    clock->paused = paused;
+    if (paused != was_paused) {
+        host->health(host->ctx, "clock_jumped", paused ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
                      "the system clock jumped: retention by time pauses until the clock is steady");
     }
     pthread_mutex_unlock(&clock->mu);
@@ -66,12 +66,12 @@ bool brk_clock_read(struct broker *broker, int64_t *now_ms)
                 "the system clock jumped: retention by time pauses until the clock is steady",
                 STI_F_INT("wall_clock_passed_ms", wall_passed_ms),
                 STI_F_INT("monotonic_clock_passed_ms", passed_ms), STI_F_INT("wait_ms", settle_ms));
-    } else if (waited && !waits) {
+    } else if (was_paused && !paused) {
         sti_log(host, STI_LOG_INFO, "clock_settled",
                 "the system clock is steady: retention by time continues",
                 STI_F_INT("waited_ms", settle_ms));
     }
-    return !waits && !atomic_load(&broker->clock_differs);
+    return !paused && !atomic_load(&broker->clock_differs);
 }
 
 /* ---- one partition ------------------------------------------------------------------------- */
@@ -80,15 +80,15 @@ bool brk_clock_read(struct broker *broker, int64_t *now_ms)
  * @param state  read before the segments are looked at, so that an append that completes meanwhile
  * lies behind its end
  * @thread strand */
-static bool is_unwanted(struct brk_partition *part, struct sti_storage_partition *store,
-                        const struct sti_storage_state *state, int64_t *end)
+static bool oldest_is_expired(struct brk_partition *part, struct sti_storage_partition *store,
+                              const struct sti_storage_state *state, int64_t *end)
 {
     const struct topic_config *values = &part->config.values;
     int64_t newest_ms, now_ms;
     uint64_t bytes;
     int rc = sti_storage_of(&part->storage)->segment(store, 0, end, &bytes, &newest_ms);
-    bool only = rc != STI_OK; /* it is the newest segment, too */
-    if (only) {
+    bool is_active = rc != STI_OK; /* it is the newest segment, too */
+    if (is_active) {
         *end = state->written_end;
         newest_ms = state->max_timestamp;
     }
@@ -96,7 +96,7 @@ static bool is_unwanted(struct brk_partition *part, struct sti_storage_partition
         !topic_config_deletes(values)) {
         return false;
     }
-    if (!only && values->retention_bytes >= 0 &&
+    if (!is_active && values->retention_bytes >= 0 &&
         state->bytes - bytes >= (uint64_t)values->retention_bytes) {
         return true;
     }
@@ -146,7 +146,7 @@ static bool drop_oldest(struct brk_partition *part, struct sti_storage_partition
     int64_t start = -1;
     if (!part->leads) {
         start = follower_start(part, store, &before);
-    } else if (is_unwanted(part, store, &before, &end)) {
+    } else if (oldest_is_expired(part, store, &before, &end)) {
         start = end;
     }
     if (start < 0) {

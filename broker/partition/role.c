@@ -59,38 +59,38 @@ void brk_role_set(struct brk_partition *part, struct brk_role *role)
 /* ---- a change ------------------------------------------------------------------------------ */
 
 /* Answer requests that a leader took which leads no more. No lock is held. */
-static void items_move(struct brk_batch *items, const struct brk_role *role,
-                       const struct sti_err *err)
+static void fail_with_leader_hint(struct brk_batch *batches, const struct brk_role *role,
+                                  const struct sti_err *err)
 {
-    while (items != NULL) {
-        struct brk_batch *item = items;
-        items = item->next;
-        if (item->row != NULL) {
-            item->row->leader_hint = role->leader;
-            item->row->leader_epoch = role->leader_epoch;
+    while (batches != NULL) {
+        struct brk_batch *batch = batches;
+        batches = batch->next;
+        if (batch->row != NULL) {
+            batch->row->leader_hint = role->leader;
+            batch->row->leader_epoch = role->leader_epoch;
         }
-        item->done(item, err->code, err);
+        batch->done(batch, err->code, err);
     }
 }
 
 /* Leadership is lost: see above.
  * @param led  else the node has followed, and what is queued are copies of a log that may have
  * changed */
-static void leader_ends(struct brk_partition *part, bool led, struct brk_batch *queued,
-                        struct brk_batch *written)
+static void fail_pending(struct brk_partition *part, bool was_leader, struct brk_batch *queued,
+                         struct brk_batch *written)
 {
     const struct brk_role *role = part->role;
     struct sti_err err;
-    if (led) {
+    if (was_leader) {
         (void)brk_role_check_leader(part, -1, &err);
     } else {
         sti_err_set(&err, STI_E_STALE_EPOCH, "%s-%d: a new leader epoch has begun", part->topic,
                     part->index);
     }
-    items_move(queued, role, &err);
+    fail_with_leader_hint(queued, role, &err);
     (void)sti_err_wrap(&err, STI_E_NOT_LEADER, "not acknowledged, the records may be stored");
     err.traits |= STI_TRAIT_INDEFINITE;
-    items_move(written, role, &err);
+    fail_with_leader_hint(written, role, &err);
     brk_wake_fetches(part, BRK_WAKE_ALL);
 }
 
@@ -100,19 +100,19 @@ void brk_role_run(struct sti_task *task)
     struct brk_batch *queued = NULL, *written = NULL;
     pthread_mutex_lock(&part->mu);
     struct brk_role *old = part->role;
-    bool led = part->leads;
+    bool was_leader = part->leads;
     brk_role_set(part, part->next_role);
     part->next_role = NULL;
-    bool newer = part->role->leader_epoch != old->leader_epoch;
-    bool lost = newer && (!led || !part->leads);
-    if (newer) {
+    bool new_epoch = part->role->leader_epoch != old->leader_epoch;
+    bool must_fail = new_epoch && (!was_leader || !part->leads);
+    if (new_epoch) {
         part->offsets.generation++;
         part->offsets.leader_start = 0; /* the new leader says where it begins */
     }
-    if (newer && part->role->replica_count > 1) {
+    if (new_epoch && part->role->replica_count > 1) {
         atomic_store(&part->offsets.high_known, false);
     }
-    if (lost) {
+    if (must_fail) {
         queued = brk_batches_take(&part->append.queue);
         written = brk_batches_take(&part->acks.queue);
     }
@@ -121,12 +121,12 @@ void brk_role_run(struct sti_task *task)
     brk_checkpoint_schedule(part->broker);
     sti_metric_sub(part->broker->metrics.acks_waiting, brk_batches_count(written));
     brk_replication_notify(part);
-    if (lost) {
-        leader_ends(part, led, queued, written);
+    if (must_fail) {
+        fail_pending(part, was_leader, queued, written);
     }
     pthread_mutex_lock(&part->mu);
-    if (brk_fault_wanted(part)) {
-        brk_fault_post(part);
+    if (brk_failure_is_unreported(part)) {
+        brk_failure_report(part);
     }
     pthread_mutex_unlock(&part->mu);
     brk_log_release(part);
@@ -139,14 +139,14 @@ void brk_partition_update_role(struct brk_partition *part, struct brk_role *role
         brk_fatal(part->broker, "out of memory while applying a committed role");
     }
     pthread_mutex_lock(&part->mu);
-    const struct brk_role *now = part->next_role != NULL ? part->next_role : part->role;
-    bool news = !part->close.requested && (role->leader_epoch > now->leader_epoch ||
-                                           role->partition_epoch > now->partition_epoch);
-    bool post = news && part->next_role == NULL;
-    if (news) {
-        struct brk_role *never = part->next_role;
+    const struct brk_role *latest = part->next_role != NULL ? part->next_role : part->role;
+    bool is_newer = !part->close.requested && (role->leader_epoch > latest->leader_epoch ||
+                                               role->partition_epoch > latest->partition_epoch);
+    bool post = is_newer && part->next_role == NULL;
+    if (is_newer) {
+        struct brk_role *superseded = part->next_role;
         part->next_role = role;
-        role = never;
+        role = superseded;
     }
     if (post) {
         brk_log_hold(part, &part->role_task);

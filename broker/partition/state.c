@@ -68,15 +68,15 @@ int brk_partition_closed_error(const struct brk_partition *part, struct sti_err 
                              part->topic, part->index);
 }
 
-void brk_partition_set_offline_reason(struct brk_partition *part, const struct sti_err *why)
+void brk_partition_set_offline_reason(struct brk_partition *part, const struct sti_err *reason)
 {
-    part->health.offline_code = why->code;
-    if (part->health.offline_reason == NULL && why->code != STI_OK) {
+    part->health.offline_code = reason->code;
+    if (part->health.offline_reason == NULL && reason->code != STI_OK) {
         part->health.offline_reason =
             malloc(sizeof *part->health.offline_reason); /* without memory the code has to do */
     }
     if (part->health.offline_reason != NULL) {
-        *part->health.offline_reason = *why;
+        *part->health.offline_reason = *reason;
     }
 }
 
@@ -135,7 +135,7 @@ int brk_role_check_leader(const struct brk_partition *part, int32_t known_epoch,
 
 /* Without contact to the controller a leader goes on as long as nobody else can lead: the other
  * in-sync replicas know of no other leader, and no replica is eligible. */
-static bool is_alone(const struct brk_partition *part)
+static bool is_sole_possible_leader(const struct brk_partition *part)
 {
     const struct brk_role *role = part->role;
     return (uint32_t)__builtin_popcount(role->complete) == role->isr_count &&
@@ -149,7 +149,7 @@ int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch
     const struct broker *broker = part->broker;
     int rc = brk_role_check_leader(part, known_epoch, err);
     if (rc == STI_OK && broker->clustered && part->role->replica_count > 1 &&
-        brk_is_cut_off(broker, sti_now_us(broker->host)) && !is_alone(part)) {
+        brk_is_cut_off(broker, sti_now_us(broker->host)) && !is_sole_possible_leader(part)) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE,
                          "%s-%d: this node has lost contact to the cluster, and another one may be "
                          "the leader now",
@@ -266,42 +266,42 @@ void brk_log_release(struct brk_partition *part)
 struct brk_batch *brk_batches_take(struct brk_batch_queue *queue)
 {
     struct brk_batch *first = queue->head;
-    for (struct brk_batch *item = first; item != NULL; item = item->next) {
-        item->state = BRK_BATCH_DONE;
+    for (struct brk_batch *batch = first; batch != NULL; batch = batch->next) {
+        batch->state = BRK_BATCH_DONE;
     }
     queue->head = queue->tail = NULL;
     return first;
 }
 
-uint32_t brk_batches_count(const struct brk_batch *items)
+uint32_t brk_batches_count(const struct brk_batch *batches)
 {
     uint32_t count = 0;
-    for (; items != NULL; items = items->next) {
+    for (; batches != NULL; batches = batches->next) {
         count++;
     }
     return count;
 }
 
-void brk_batches_complete(struct brk_batch *items, int status, const struct sti_err *err)
+void brk_batches_complete(struct brk_batch *batches, int status, const struct sti_err *err)
 {
-    while (items != NULL) {
-        struct brk_batch *item = items;
-        items = item->next;
-        item->done(item, status, err);
+    while (batches != NULL) {
+        struct brk_batch *batch = batches;
+        batches = batch->next;
+        batch->done(batch, status, err);
     }
 }
 
-void brk_batches_fail(struct brk_partition *part, struct brk_batch *items, int status,
-                      const char *why)
+void brk_batches_fail(struct brk_partition *part, struct brk_batch *batches, int status,
+                      const char *reason)
 {
     struct sti_err err;
-    sti_err_set(&err, status, "%s-%d %s", part->topic, part->index, why);
-    brk_batches_complete(items, status, &err);
+    sti_err_set(&err, status, "%s-%d %s", part->topic, part->index, reason);
+    brk_batches_complete(batches, status, &err);
 }
 
 /* ---- background work ------------------------------------------------------------------------- */
 
-void brk_reopen_ask(struct broker *broker)
+void brk_reopen_schedule(struct broker *broker)
 {
     uint64_t delay_us = (uint64_t)broker->partitions->conf->reopen_min_ms * 1000u;
     if (delay_us > 0) {
@@ -309,21 +309,21 @@ void brk_reopen_ask(struct broker *broker)
     }
 }
 
-void brk_reopen_pause(struct brk_partition *part, bool failed)
+void brk_retry_backoff(struct brk_partition *part, bool failed)
 {
     const struct brk_partitions_conf *conf = part->broker->partitions->conf;
-    uint32_t tries = MIN(part->health.retries + 1u, RETRIES_MAX);
-    uint64_t pause_ms = (uint64_t)conf->reopen_min_ms << tries;
-    uint64_t most_ms = (uint64_t)conf->reopen_max_ms;
-    part->health.retries = failed ? (uint8_t)tries : 0;
-    part->health.retry_us = sti_now_us(part->broker->host) + MIN(pause_ms, most_ms) * 1000u;
+    uint32_t retries = MIN(part->health.retries + 1u, RETRIES_MAX);
+    uint64_t delay_ms = (uint64_t)conf->reopen_min_ms << retries;
+    uint64_t max_ms = (uint64_t)conf->reopen_max_ms;
+    part->health.retries = failed ? (uint8_t)retries : 0;
+    part->health.retry_us = sti_now_us(part->broker->host) + MIN(delay_ms, max_ms) * 1000u;
 }
 
 void brk_checkpoint_schedule(struct broker *broker)
 {
-    struct brk_checkpoint *all = &broker->partitions->marks;
-    if (!atomic_load_explicit(&all->wanted, memory_order_relaxed) &&
-        !atomic_exchange(&all->wanted, true)) {
+    struct brk_checkpoint *all = &broker->partitions->checkpoint;
+    if (!atomic_load_explicit(&all->scheduled, memory_order_relaxed) &&
+        !atomic_exchange(&all->scheduled, true)) {
         brk_ticker_schedule(&all->ticker,
                             sti_now_us(broker->host) + CHECKPOINT_DELAY_MS * UINT64_C(1000));
     }

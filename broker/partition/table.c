@@ -152,7 +152,7 @@ void brk_table_remove(struct broker *broker, struct brk_topic *topic)
     pthread_rwlock_unlock(&shard->lock);
 }
 
-static int by_name(const void *a, const void *b)
+static int compare_names(const void *a, const void *b)
 {
     const struct brk_topic *left = *(struct brk_topic *const *)a;
     const struct brk_topic *right = *(struct brk_topic *const *)b;
@@ -182,7 +182,7 @@ int64_t brk_table_all(struct broker *broker, struct brk_topic ***out)
         pthread_rwlock_unlock(&shard->lock);
     }
     if (all != NULL) {
-        qsort(all, count, sizeof(*all), by_name);
+        qsort(all, count, sizeof(*all), compare_names);
     }
     *out = all;
     return (int64_t)count;

@@ -31,8 +31,8 @@ static uint64_t hash_field(uint64_t hash, const char *text, size_t len)
 
 /* Warn once for each client and topic. Two that share a slot are warned of again and again; the log
  * bounds that. */
-static void early_tell(struct brk_partition *part, const struct sti_request *request,
-                       int64_t timestamp_ms)
+static void warn_early_timestamp(struct brk_partition *part, const struct sti_request *request,
+                                 int64_t timestamp_ms)
 {
     struct broker *broker = part->broker;
     const char *principal = request == NULL ? "" : request->principal;
@@ -44,7 +44,8 @@ static void early_tell(struct brk_partition *part, const struct sti_request *req
     hash = hash_field(hash, client_id, strlen(client_id));
     hash = hash_field(hash, peer, port == NULL ? strlen(peer) : (size_t)(port - peer));
     sti_metric_add(broker->metrics.early_timestamps, 1);
-    if (atomic_exchange(&broker->partitions->early_told[hash % BRK_EARLY_TOLD], hash) != hash) {
+    if (atomic_exchange(&broker->partitions->warned_clients[hash % BRK_WARNED_CLIENTS], hash) !=
+        hash) {
         sti_log(broker->host, STI_LOG_WARN, "timestamp_too_early",
                 "a client sends timestamps before 1973, probably in seconds instead of "
                 "milliseconds: retention counts from the arrival of the records",
@@ -69,23 +70,23 @@ int brk_timestamp_check(struct brk_partition *part, const struct sti_request *re
     bool early = first != -1 && first < now && (uint64_t)now - (uint64_t)first > (uint64_t)before;
     if (!late && !early) {
         if (newest < STI_TIMESTAMP_MS_MIN && newest != -1) {
-            early_tell(part, request, newest);
+            warn_early_timestamp(part, request, newest);
         }
         return STI_OK;
     }
     sti_metric_add(part->broker->metrics.refused_timestamps, 1);
-    uint64_t away = late ? (uint64_t)newest - (uint64_t)now : (uint64_t)now - (uint64_t)first;
+    uint64_t distance = late ? (uint64_t)newest - (uint64_t)now : (uint64_t)now - (uint64_t)first;
     return sti_err_set(err, STI_E_INVALID_TIMESTAMP,
                        "%s-%d: timestamp %lld is %llu ms %s this node's clock, "
                        "message.timestamp.%s.max.ms is %lld",
                        part->topic, part->index, (long long)(late ? newest : first),
-                       (unsigned long long)away, late ? "ahead of" : "behind",
+                       (unsigned long long)distance, late ? "ahead of" : "behind",
                        late ? "after" : "before", (long long)(late ? after : before));
 }
 
 /* Take the first bytes behind the patched ones out of the slices. @return index of the first slice
  * that has any left */
-static uint32_t take_head(struct sti_slice *slices, uint8_t out[BRK_STAMP_LEN])
+static uint32_t take_header(struct sti_slice *slices, uint8_t out[BRK_STAMP_LEN])
 {
     size_t got = 0;
     uint32_t i = 0;
@@ -100,26 +101,27 @@ static uint32_t take_head(struct sti_slice *slices, uint8_t out[BRK_STAMP_LEN])
     return i;
 }
 
-void brk_timestamp_append(struct brk_partition *part, struct brk_batch *item)
+void brk_timestamp_append(struct brk_partition *part, struct brk_batch *batch)
 {
-    struct sti_slice *slices = item->slices;
-    bool timed = atomic_load_explicit(&part->config.timestamp_type, memory_order_relaxed) ==
-                 TOPIC_LOG_APPEND_TIME;
-    if (item->stamped || /* an append that was left to the strand: it keeps the time that it has */
-        (!timed && item->header.restamp == 0)) {
+    struct sti_slice *slices = batch->slices;
+    bool append_time = atomic_load_explicit(&part->config.timestamp_type, memory_order_relaxed) ==
+                       TOPIC_LOG_APPEND_TIME;
+    if (batch
+            ->restamped || /* an append that was left to the strand: it keeps the time that it has */
+        (!append_time && batch->header.restamp == 0)) {
         return;
     }
-    uint32_t at = take_head(slices + 1, item->stamp); /* slices[0] is kept free for this */
-    if (timed) {
-        item->batch.max_timestamp = sti_now_ms(part->broker->host);
-        item->header.attributes |= STI_BATCH_LOG_APPEND_TIME;
-        sti_batch_stamp(item->stamp, item->batch.len, item->batch.max_timestamp);
+    uint32_t at = take_header(slices + 1, batch->stamp); /* slices[0] is kept free for this */
+    if (append_time) {
+        batch->entry.max_timestamp = sti_now_ms(part->broker->host);
+        batch->header.attributes |= STI_BATCH_LOG_APPEND_TIME;
+        sti_batch_stamp(batch->stamp, batch->entry.len, batch->entry.max_timestamp);
     } else {
-        sti_batch_restamp(item->stamp, item->batch.len, item->batch.max_timestamp);
+        sti_batch_restamp(batch->stamp, batch->entry.len, batch->entry.max_timestamp);
     }
-    slices[at] = sti_slice_borrow(item->stamp, sizeof item->stamp);
-    item->batch.slices = slices + at;
-    item->batch.slice_count -= at; /* those that are used up, */
-    item->batch.slice_count++;     /* and the stamp */
-    item->stamped = true;
+    slices[at] = sti_slice_borrow(batch->stamp, sizeof batch->stamp);
+    batch->entry.slices = slices + at;
+    batch->entry.slice_count -= at; /* those that are used up, */
+    batch->entry.slice_count++;     /* and the stamp */
+    batch->restamped = true;
 }

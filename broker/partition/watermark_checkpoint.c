@@ -22,7 +22,7 @@ static const char note_name[] = "watermarks";
 
 /* ---- after a start ------------------------------------------------------------------------- */
 
-static int by_partition(const void *a, const void *b)
+static int compare_marks(const void *a, const void *b)
 {
     const Streamit__Internal__Mark *left = *(Streamit__Internal__Mark *const *)a;
     const Streamit__Internal__Mark *right = *(Streamit__Internal__Mark *const *)b;
@@ -32,18 +32,18 @@ static int by_partition(const void *a, const void *b)
                : (left->partition > right->partition) - (left->partition < right->partition);
 }
 
-static bool is_sound(const Streamit__Internal__Marks *marks)
+static bool is_valid(const Streamit__Internal__Marks *marks)
 {
-    bool sound = marks != NULL;
-    for (size_t i = 0; sound && i < marks->n_rows; i++) {
-        sound = marks->rows[i]->topic_id.len == 16;
+    bool valid = marks != NULL;
+    for (size_t i = 0; valid && i < marks->n_rows; i++) {
+        valid = marks->rows[i]->topic_id.len == 16;
     }
-    return sound;
+    return valid;
 }
 
 void brk_checkpoint_load(struct broker *broker)
 {
-    struct brk_checkpoint *all = &broker->partitions->marks;
+    struct brk_checkpoint *all = &broker->partitions->checkpoint;
     const struct sti_metadata *metadata = sti_metadata_of(&broker->metadata);
     struct sti_err err;
     void *data = NULL;
@@ -51,8 +51,8 @@ void brk_checkpoint_load(struct broker *broker)
     if (!broker->clustered) {
         return; /* it stays `wanted`, so that it is never asked for */
     }
-    all->on = true;
-    atomic_store(&all->wanted, false);
+    all->enabled = true;
+    atomic_store(&all->scheduled, false);
     int rc = metadata->note_get(broker->metadata.self, note_name, &data, &len, &err);
     if (rc == STI_E_NOT_FOUND) {
         return;
@@ -60,7 +60,7 @@ void brk_checkpoint_load(struct broker *broker)
     Streamit__Internal__Marks *marks =
         rc == STI_OK ? streamit__internal__marks__unpack(NULL, len, data) : NULL;
     free(data);
-    if (!is_sound(marks)) {
+    if (!is_valid(marks)) {
         sti_log(broker->host, STI_LOG_WARN, "watermarks_lost",
                 "the stored high watermarks cannot be read: replicas start without them",
                 STI_F_STR("code", sti_status_name(rc == STI_OK ? STI_E_DATA_LOSS : rc)));
@@ -68,7 +68,7 @@ void brk_checkpoint_load(struct broker *broker)
         return;
     }
     if (marks->n_rows > 0) {
-        qsort(marks->rows, marks->n_rows, sizeof(void *), by_partition);
+        qsort(marks->rows, marks->n_rows, sizeof(void *), compare_marks);
     }
     all->loaded = marks;
 }
@@ -76,12 +76,12 @@ void brk_checkpoint_load(struct broker *broker)
 bool brk_checkpoint_find(const struct broker *broker, const uint8_t id[16], int32_t partition,
                          struct brk_checkpoint_entry *out)
 {
-    const Streamit__Internal__Marks *marks = broker->partitions->marks.loaded;
+    const Streamit__Internal__Marks *marks = broker->partitions->checkpoint.loaded;
     Streamit__Internal__Mark key = STREAMIT__INTERNAL__MARK__INIT, *at = &key, **found = NULL;
     key.topic_id.data = (uint8_t *)(uintptr_t)id;
     key.partition = partition;
     if (marks != NULL && marks->n_rows > 0) {
-        found = bsearch(&at, marks->rows, marks->n_rows, sizeof(void *), by_partition);
+        found = bsearch(&at, marks->rows, marks->n_rows, sizeof(void *), compare_marks);
     }
     if (found != NULL) {
         *out = (struct brk_checkpoint_entry){.high_watermark = (*found)->high_watermark,
@@ -93,8 +93,8 @@ bool brk_checkpoint_find(const struct broker *broker, const uint8_t id[16], int3
 
 void brk_checkpoint_unload(struct broker *broker)
 {
-    streamit__internal__marks__free_unpacked(broker->partitions->marks.loaded, NULL);
-    broker->partitions->marks.loaded = NULL;
+    streamit__internal__marks__free_unpacked(broker->partitions->checkpoint.loaded, NULL);
+    broker->partitions->checkpoint.loaded = NULL;
 }
 
 /* ---- the note ------------------------------------------------------------------------------ */
@@ -107,22 +107,22 @@ struct mark {
 /* All partitions of this node. */
 struct marks {
     struct mark *all;
-    size_t count, room;
+    size_t count, capacity;
     bool failed;
 };
 
 static void mark_add(struct brk_partition *part, void *arg)
 {
     struct marks *marks = arg;
-    if (marks->count == marks->room) {
-        size_t room = marks->room * 2 + 64;
-        struct mark *grown = realloc(marks->all, room * sizeof *grown);
+    if (marks->count == marks->capacity) {
+        size_t capacity = marks->capacity * 2 + 64;
+        struct mark *grown = realloc(marks->all, capacity * sizeof *grown);
         if (grown == NULL) {
             marks->failed = true;
             return;
         }
         marks->all = grown;
-        marks->room = room;
+        marks->capacity = capacity;
     }
     struct mark *mark = &marks->all[marks->count++];
     streamit__internal__mark__init(&mark->row);
@@ -135,7 +135,7 @@ static void mark_add(struct brk_partition *part, void *arg)
     pthread_mutex_unlock(&part->mu);
 }
 
-static int note_write(struct broker *broker, struct sti_err *err)
+static int checkpoint_write(struct broker *broker, struct sti_err *err)
 {
     Streamit__Internal__Marks note = STREAMIT__INTERNAL__MARKS__INIT;
     struct marks marks = {.all = NULL};
@@ -167,10 +167,10 @@ static int note_write(struct broker *broker, struct sti_err *err)
 uint64_t brk_checkpoint_run(void *ctx)
 {
     struct broker *broker = ctx;
-    struct brk_checkpoint *all = &broker->partitions->marks;
+    struct brk_checkpoint *all = &broker->partitions->checkpoint;
     struct sti_err err;
-    atomic_store(&all->wanted, false); /* what changes from here on asks again */
-    int rc = note_write(broker, &err);
+    atomic_store(&all->scheduled, false); /* what changes from here on asks again */
+    int rc = checkpoint_write(broker, &err);
     if (rc != STI_OK && !all->failed) { /* the next change tries again */
         sti_log(broker->host, STI_LOG_WARN, "watermarks_not_noted", err.msg,
                 STI_F_STR("code", sti_status_name(rc)));
@@ -181,9 +181,9 @@ uint64_t brk_checkpoint_run(void *ctx)
 
 void brk_checkpoint_stop(struct broker *broker)
 {
-    struct brk_checkpoint *all = &broker->partitions->marks;
+    struct brk_checkpoint *all = &broker->partitions->checkpoint;
     brk_ticker_stop(&all->ticker);
-    if (all->on && atomic_load(&all->wanted)) {
+    if (all->enabled && atomic_load(&all->scheduled)) {
         (void)brk_checkpoint_run(broker);
     }
     brk_checkpoint_unload(broker);

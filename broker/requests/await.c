@@ -10,21 +10,23 @@
 
 #include "broker/requests/await.h"
 
-enum { PAUSE_FIRST_US = 1000, PAUSE_MOST_US = 16000 };
+enum { PAUSE_FIRST_US = 1000, PAUSE_MAX_US = 16000 };
 
 static void timer_run(struct sti_task *task)
 {
     struct brk_await *await = STI_CONTAINER_OF(task, struct brk_await, timer.task);
-    await->go_on(await);
+    await->resume(await);
 }
 
 void brk_await_init(struct brk_await *await, struct broker *broker, uint64_t due_us,
-                    void (*go_on)(struct brk_await *await))
+                    void (*resume)(struct brk_await *await))
 {
-    uint64_t most =
+    uint64_t limit_us =
         sti_now_us(broker->host) + (uint64_t)broker->partitions->conf->opening_wait_max_ms * 1000u;
-    *await = (struct brk_await){
-        .broker = broker, .due_us = MIN(due_us, most), .pause_us = PAUSE_FIRST_US, .go_on = go_on};
+    *await = (struct brk_await){.broker = broker,
+                                .due_us = MIN(due_us, limit_us),
+                                .pause_us = PAUSE_FIRST_US,
+                                .resume = resume};
     await->timer.task.run = timer_run;
 }
 
@@ -45,7 +47,7 @@ bool brk_await_partition(struct brk_await *await, struct brk_partition *part, bo
         return false;
     }
     uint64_t pause = MIN(await->pause_us, await->due_us - now);
-    await->pause_us = MIN(await->pause_us * 2, PAUSE_MOST_US);
+    await->pause_us = MIN(await->pause_us * 2, PAUSE_MAX_US);
     host->timer_arm(host->ctx, &await->timer, now + pause);
     return true;
 }
@@ -59,7 +61,7 @@ struct topic_await {
     int32_t next;            /* partitions before it need no more waiting */
 };
 
-static void topic_go_on(struct brk_await *await)
+static void topic_resume(struct brk_await *await)
 {
     struct topic_await *t = STI_CONTAINER_OF(await, struct topic_await, await);
     struct sti_await *call = t->call;
@@ -86,9 +88,9 @@ int brk_await_topic(void *self, struct sti_await *call, struct sti_err *err)
         return rc;
     }
     /* Without permission there is nothing to wait for; the next request will report it. */
-    bool may =
+    bool authorized =
         brk_is_authorized(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, call->topic);
-    struct brk_topic *topic = may ? brk_topic_get(broker, call->topic) : NULL;
+    struct brk_topic *topic = authorized ? brk_topic_get(broker, call->topic) : NULL;
     if (topic == NULL) {
         call->done(call);
         return STI_OK;
@@ -98,7 +100,7 @@ int brk_await_topic(void *self, struct sti_await *call, struct sti_err *err)
         brk_topic_unref(topic);
         return sti_err_set(err, STI_E_NO_MEMORY, "topic %.249s: out of memory", call->topic);
     }
-    brk_await_init(&t->await, broker, brk_deadline_us(call->request), topic_go_on);
+    brk_await_init(&t->await, broker, brk_deadline_us(call->request), topic_resume);
     t->call = call;
     t->topic = topic;
     struct brk_partition *part;
@@ -106,6 +108,6 @@ int brk_await_topic(void *self, struct sti_await *call, struct sti_err *err)
         brk_open_queue_prioritize(part); /* all of them at once */
         brk_partition_unref(part);
     }
-    topic_go_on(&t->await);
+    topic_resume(&t->await);
     return STI_OK;
 }

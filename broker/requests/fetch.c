@@ -37,7 +37,7 @@
 
 enum fetch_state { FETCH_RUNNING = 0, FETCH_PARKED = 1 };
 
-enum { HERE_ROWS = 16 }; /* of a fetch that may continue on the thread of an append */
+enum { INLINE_ROWS_MAX = 16 }; /* of a fetch that may continue on the thread of an append */
 
 struct brk_fetch_row {
     struct list_node node; /* in part->fetch.waiters while the fetch is parked. @locks part->mu */
@@ -53,14 +53,14 @@ struct brk_fetch {
     struct broker *broker;
     struct sti_fetch *call;
     struct sti_task task; /* continues on the executor */
-    struct brk_timeout wait;
+    struct brk_timeout timeout;
     _Atomic uint32_t refs;
     _Atomic int state;
     _Atomic int read_step; /* see read_rows */
     _Atomic bool cancelled;
     _Atomic bool timer_armed;
-    _Atomic int64_t missing; /* while parked: bytes still needed; 0: any record is enough */
-    bool may_wait, at_once, parked, on_executor, would_block;
+    _Atomic int64_t bytes_needed; /* while parked: bytes still needed; 0: any record is enough */
+    bool may_wait, respond_now, parked, on_executor, would_block;
     uint32_t row_count, next_row;
     uint64_t started_us, due_us, open_due_us, bytes;
     struct brk_fetch_times times;
@@ -84,7 +84,7 @@ static struct fetch_call_state *call_state(struct sti_fetch *call)
 }
 
 static void read_rows(struct brk_fetch *f);
-static void fetch_again(struct brk_fetch *f);
+static void fetch_continue(struct brk_fetch *f);
 
 static void fetch_unref(struct brk_fetch *f)
 {
@@ -116,11 +116,11 @@ static void fetch_count(struct brk_fetch *f)
     sti_metric_add(f->broker->metrics.fetch_rows_ok, ok);
 }
 
-static void fetch_answer(struct brk_fetch *f)
+static void fetch_respond(struct brk_fetch *f)
 {
     struct broker *broker = f->broker;
     const struct sti_host *host = broker->host;
-    if (f->timer_armed && brk_timeout_cancel(&broker->timeouts, &f->wait)) {
+    if (f->timer_armed && brk_timeout_cancel(&broker->timeouts, &f->timeout)) {
         fetch_unref(f);
     }
     brk_budget_leave(&broker->limits->fetch_budget, f->call->request, f->row_count);
@@ -149,7 +149,7 @@ static void row_fail(struct brk_fetch_row *row, int status, const struct sti_err
     row->row->high_watermark = -1;
     row->row->last_stable = -1;
     row_retry_after(row->row, status == STI_E_UNAVAILABLE ? BRK_RETRY_AFTER_MS : 0);
-    row->fetch->at_once = true;
+    row->fetch->respond_now = true;
     brk_metrics_failed(row->fetch->broker, BRK_CALL_FETCH, status);
 }
 
@@ -190,7 +190,7 @@ static void parked_set(struct brk_fetch *f, struct brk_fetch *parked)
 /* Must the call of this row be woken? Subtracts the bytes that became readable since the last
  * check.
  * @locks part->mu held */
-static bool row_has_news(struct brk_fetch_row *row)
+static bool row_should_wake(struct brk_fetch_row *row)
 {
     const struct brk_partition *part = row->part;
     if (!list_is_linked(&row->node)) {
@@ -207,7 +207,7 @@ static bool row_has_news(struct brk_fetch_row *row)
     }
     int64_t grown = (int64_t)(part->fetch.readable_bytes - row->counted);
     row->counted = part->fetch.readable_bytes;
-    return atomic_fetch_sub(&row->fetch->missing, grown) <= grown;
+    return atomic_fetch_sub(&row->fetch->bytes_needed, grown) <= grown;
 }
 
 /* Does any row wait for its partition to be opened? */
@@ -258,9 +258,9 @@ static void fetch_resume(struct brk_fetch *f)
     host->post(host->ctx, &f->task);
 }
 
-static void time_is_up(struct brk_timeout *wait)
+static void on_timeout(struct brk_timeout *timeout)
 {
-    struct brk_fetch *f = STI_CONTAINER_OF(wait, struct brk_fetch, wait);
+    struct brk_fetch *f = STI_CONTAINER_OF(timeout, struct brk_fetch, timeout);
     atomic_store(&f->timer_armed,
                  false); /* before the claim, so that the next park starts it again */
     if (fetch_claim(f)) {
@@ -273,16 +273,16 @@ static void time_is_up(struct brk_timeout *wait)
  * state becomes PARKED; records that arrive meanwhile are found by the check after it. From then on
  * another thread may own the call: only `f` itself may be used.
  * @param missing  bytes still needed; 0: any record is enough */
-static void fetch_park(struct brk_fetch *f, uint64_t missing)
+static void fetch_park(struct brk_fetch *f, uint64_t bytes_needed)
 {
     const struct sti_host *host = f->broker->host;
-    bool news = false;
+    bool ready = false;
     uint64_t now = sti_now_us(host);
     atomic_fetch_add(&f->refs, 1); /* this function's */
     f->parked = true;
     f->times.read_us += now - f->times.mark_us;
     f->times.mark_us = now;
-    atomic_store(&f->missing, (int64_t)missing);
+    atomic_store(&f->bytes_needed, (int64_t)bytes_needed);
     parked_set(f, f);
     sti_metric_add(f->broker->metrics.fetches_parked, 1);
     for (uint32_t i = 0; i < f->row_count; i++) {
@@ -293,17 +293,17 @@ static void fetch_park(struct brk_fetch *f, uint64_t missing)
         atomic_fetch_add(&f->refs, 1);
         atomic_store(&f->timer_armed, true);
         /* First the timeout of waiting for records, then that of opening. */
-        brk_timeout_start(&f->broker->timeouts, &f->wait, now < f->due_us ? f->due_us : due);
+        brk_timeout_start(&f->broker->timeouts, &f->timeout, now < f->due_us ? f->due_us : due);
     }
     bool cancelled = fetch_cancelled(f);
     atomic_store(&f->state, FETCH_PARKED);
     for (uint32_t i = 0; i < f->row_count; i++) {
         struct brk_partition *part = f->rows[i].part;
         pthread_mutex_lock(&part->mu);
-        news = row_has_news(&f->rows[i]) || news;
+        ready = row_should_wake(&f->rows[i]) || ready;
         pthread_mutex_unlock(&part->mu);
     }
-    if ((news || cancelled || atomic_load(&f->cancelled) || now >= due ||
+    if ((ready || cancelled || atomic_load(&f->cancelled) || now >= due ||
          !atomic_load(&f->timer_armed) || atomic_load(&f->broker->state) != BRK_SERVING) &&
         fetch_claim(f)) {
         fetch_resume(f);
@@ -311,25 +311,26 @@ static void fetch_park(struct brk_fetch *f, uint64_t missing)
     fetch_unref(f);
 }
 
-void brk_fetch_wake(struct brk_partition *part, enum brk_wake why)
+void brk_fetch_wake(struct brk_partition *part, enum brk_wake reason)
 {
-    struct brk_fetch *here = NULL;
+    struct brk_fetch *inline_fetch = NULL;
     /* Claimed calls stay in the list until they unlink themselves, so one pass finds all. */
     pthread_mutex_lock(&part->mu);
     LIST_FOR_EACH (row, &part->fetch.waiters, struct brk_fetch_row, node) {
-        if ((why != BRK_WAKE_ALL && !row_has_news(row)) || !fetch_claim(row->fetch)) {
+        if ((reason != BRK_WAKE_ALL && !row_should_wake(row)) || !fetch_claim(row->fetch)) {
             continue;
         }
-        if (why == BRK_WAKE_INLINE && here == NULL && row->fetch->row_count <= HERE_ROWS) {
-            here = row->fetch;
+        if (reason == BRK_WAKE_INLINE && inline_fetch == NULL &&
+            row->fetch->row_count <= INLINE_ROWS_MAX) {
+            inline_fetch = row->fetch;
         } else {
             fetch_resume(row->fetch);
         }
     }
     pthread_mutex_unlock(&part->mu);
-    if (here != NULL) {
-        here->on_executor = false; /* this thread must not wait for a disk */
-        fetch_again(here);
+    if (inline_fetch != NULL) {
+        inline_fetch->on_executor = false; /* this thread must not wait for a disk */
+        fetch_continue(inline_fetch);
     }
 }
 
@@ -380,19 +381,19 @@ static void fetch_finish(struct brk_fetch *f)
     bool may_wait = f->may_wait || fetch_opening(f);
     if (fetch_cancelled(f)) {
         fetch_fail_cancelled(f);
-    } else if (!f->at_once && f->bytes < min && may_wait && serving &&
+    } else if (!f->respond_now && f->bytes < min && may_wait && serving &&
                sti_now_us(f->broker->host) < fetch_due(f)) {
-        uint64_t missing = min > 1 ? min - f->bytes : 0;
+        uint64_t bytes_needed = min > 1 ? min - f->bytes : 0;
         sti_fetch_release(f->call);
         f->bytes = 0;
-        fetch_park(f, missing);
+        fetch_park(f, bytes_needed);
         return;
     }
     fetch_fail_opening(f);
-    fetch_answer(f);
+    fetch_respond(f);
 }
 
-static void row_range(struct brk_fetch_row *row, int64_t log_start, int64_t end)
+static void row_fail_out_of_range(struct brk_fetch_row *row, int64_t log_start, int64_t end)
 {
     struct sti_err err;
     sti_err_set(&err, STI_E_OFFSET_OUT_OF_RANGE,
@@ -407,20 +408,20 @@ static void row_range(struct brk_fetch_row *row, int64_t log_start, int64_t end)
 /* The leader epoch that the caller read last, or -1. */
 static int32_t row_last_epoch(const struct sti_fetch_row *row)
 {
-    bool told = row->struct_size >= offsetof(struct sti_fetch_row, last_epoch) + sizeof(int32_t);
-    return told ? row->last_epoch : -1;
+    bool present = row->struct_size >= offsetof(struct sti_fetch_row, last_epoch) + sizeof(int32_t);
+    return present ? row->last_epoch : -1;
 }
 
 /* Report where the log diverges from what the caller has read; -1: it does not.
  * @return false: the caller's struct is older than that */
 static bool row_diverging(struct sti_fetch_row *row, int64_t offset, int32_t epoch)
 {
-    bool room = row->struct_size >= offsetof(struct sti_fetch_row, next_last_epoch);
-    if (room) {
+    bool present = row->struct_size >= offsetof(struct sti_fetch_row, next_last_epoch);
+    if (present) {
         row->diverging_offset = offset;
         row->diverging_epoch = epoch;
     }
-    return room;
+    return present;
 }
 
 /* Report where the next fetch must continue. */
@@ -489,11 +490,11 @@ static enum row_step row_prepare(struct brk_fetch_row *row, int64_t *end)
     out->high_watermark = out->last_stable = known ? high : -1;
     out->log_start = start;
     if (diverges && row_diverging(out, epoch_end, epoch)) {
-        row->fetch->at_once = true;
+        row->fetch->respond_now = true;
         return ROW_ANSWERED;
     }
     if (diverges || out->offset < start || out->offset > written) {
-        row_range(row, start, high);
+        row_fail_out_of_range(row, start, high);
         return ROW_ANSWERED;
     }
     return out->offset < high ? ROW_READ : ROW_ANSWERED;
@@ -518,7 +519,7 @@ static bool row_load_epochs(struct brk_fetch_row *row)
 /* Update the log start from storage. Retention may have deleted segments, and the strand sets the
  * new start only when that is done. Otherwise a consumer that restarts at the log start would be
  * refused again. A read is in progress, which keeps `store` open. */
-static void start_learn(struct brk_partition *part, struct sti_storage_partition *store)
+static void refresh_log_start(struct brk_partition *part, struct sti_storage_partition *store)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     sti_storage_of(&part->storage)->state(store, &state);
@@ -531,12 +532,12 @@ static void start_learn(struct brk_partition *part, struct sti_storage_partition
 
 /* The log is damaged where a client reads. If other replicas are in sync, one of them is about to
  * lead, and has these records: the client is to ask again. */
-static int judge_damage(struct brk_partition *part, int64_t offset, struct sti_err *err)
+static int corruption_status(struct brk_partition *part, int64_t offset, struct sti_err *err)
 {
     pthread_mutex_lock(&part->mu);
-    bool others = part->leads && part->role->isr_count > 1;
+    bool has_followers = part->leads && part->role->isr_count > 1;
     pthread_mutex_unlock(&part->mu);
-    return others
+    return has_followers
                ? sti_err_set(
                      err, STI_E_UNAVAILABLE,
                      "%s-%d is corrupted at offset %lld on this node: another replica takes over",
@@ -550,7 +551,7 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     struct brk_fetch_row *row = &f->rows[f->next_row];
     struct sti_err own;
     if (status == STI_E_OFFSET_OUT_OF_RANGE) {
-        start_learn(row->part, f->store);
+        refresh_log_start(row->part, f->store);
     }
     brk_partition_read_end(row->part);
     if (status == STI_OK && f->bytes > 0 && f->bytes + op->bytes > fetch_limit(f)) {
@@ -558,19 +559,19 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
         for (uint32_t i = 0; i < op->slice_count; i++) {
             sti_slice_release(&op->slices[i]);
         }
-        f->at_once = true;
+        f->respond_now = true;
     } else if (status == STI_OK) {
         /* There is more than fits, so waiting would not help. */
-        f->at_once = f->at_once || (op->bytes > 0 && op->next_offset < op->end_offset);
+        f->respond_now = f->respond_now || (op->bytes > 0 && op->next_offset < op->end_offset);
         row->row->slice_count = op->slice_count;
         row->row->bytes = op->bytes;
         row_next(row->row, op->next_offset, op->last_epoch);
         f->bytes += op->bytes;
     } else if (status == STI_E_OFFSET_OUT_OF_RANGE) {
-        row_range(row, atomic_load(&row->part->offsets.log_start), op->end_offset);
+        row_fail_out_of_range(row, atomic_load(&row->part->offsets.log_start), op->end_offset);
     } else if (status != STI_E_WOULD_BLOCK) {
         if (status == STI_E_DATA_LOSS &&
-            (status = judge_damage(row->part, op->offset, &own)) != STI_E_DATA_LOSS) {
+            (status = corruption_status(row->part, op->offset, &own)) != STI_E_DATA_LOSS) {
             err = &own;
         }
         if (err == NULL || err->msg[0] == '\0') {
@@ -682,7 +683,7 @@ static void row_authorize_again(struct brk_fetch *f, struct brk_fetch_row *row)
 
 /* Continue a call: from its first row if it has waited for records, else at the row that had to
  * wait for the disk. */
-static void fetch_again(struct brk_fetch *f)
+static void fetch_continue(struct brk_fetch *f)
 {
     if (f->parked) {
         uint64_t now = sti_now_us(f->broker->host);
@@ -705,7 +706,7 @@ static void fetch_task_run(struct sti_task *task)
 {
     struct brk_fetch *f = STI_CONTAINER_OF(task, struct brk_fetch, task);
     f->on_executor = true;
-    fetch_again(f);
+    fetch_continue(f);
 }
 
 /* ---- the call ------------------------------------------------------------------------------ */
@@ -747,15 +748,15 @@ static void row_open(struct brk_fetch *f, struct brk_fetch_row *row)
 
 /* Check that no partition is named twice. @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_NO_MEMORY
  */
-static int rows_differ(const struct brk_fetch *f, struct sti_err *err)
+static int check_unique_rows(const struct brk_fetch *f, struct sti_err *err)
 {
-    const struct brk_partition *few[2 * HERE_ROWS] = {NULL}, **seen = few;
-    size_t size = 2 * HERE_ROWS;
+    const struct brk_partition *few[2 * INLINE_ROWS_MAX] = {NULL}, **seen = few;
+    size_t size = 2 * INLINE_ROWS_MAX;
     int rc = STI_OK;
     while (size < 2 * (size_t)f->row_count) {
         size *= 2;
     }
-    if (size > 2 * HERE_ROWS) {
+    if (size > 2 * INLINE_ROWS_MAX) {
         seen = (const struct brk_partition **)calloc(size, sizeof(*seen));
     }
     if (seen == NULL) {
@@ -780,22 +781,22 @@ static int rows_differ(const struct brk_fetch *f, struct sti_err *err)
 }
 
 /* Refuse the call: every row gets the same error. */
-static void fetch_put_off(struct broker *broker, struct sti_fetch *call, const char *why,
-                          uint32_t retry_after_ms)
+static void fetch_throttle(struct broker *broker, struct sti_fetch *call, const char *reason,
+                           uint32_t retry_after_ms)
 {
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_fetch_row *row = call->rows[i];
         row_clear(row);
         row->status = sti_err_set(&row->err, STI_E_THROTTLED, "%.80s-%d: %s", row->topic,
-                                  row->partition, why);
+                                  row->partition, reason);
         row_retry_after(row, retry_after_ms);
         brk_metrics_failed(broker, BRK_CALL_FETCH, row->status);
     }
     call->done(call);
 }
 
-static int fetch_room_enter(struct broker *broker, const struct sti_fetch *call,
-                            uint32_t *retry_after_ms, struct sti_err *err)
+static int fetch_reserve(struct broker *broker, const struct sti_fetch *call,
+                         uint32_t *retry_after_ms, struct sti_err *err)
 {
     enum brk_budget_verdict verdict =
         brk_budget_enter(broker, &broker->limits->fetch_budget, call->request, call->row_count);
@@ -826,7 +827,7 @@ static int fetch_enter(struct broker *broker, const struct sti_fetch *call, uint
         *retry_after_ms = refusal.retry_after_ms;
         rc = brk_quota_refused(broker, call->request, &refusal, err);
     }
-    return rc != STI_OK ? rc : fetch_room_enter(broker, call, retry_after_ms, err);
+    return rc != STI_OK ? rc : fetch_reserve(broker, call, retry_after_ms, err);
 }
 
 static struct brk_fetch *fetch_new(struct broker *broker, struct sti_fetch *call, uint64_t now_us)
@@ -843,7 +844,7 @@ static struct brk_fetch *fetch_new(struct broker *broker, struct sti_fetch *call
     f->call = call;
     f->row_count = call->row_count;
     f->task.run = fetch_task_run;
-    f->wait.expire = time_is_up;
+    f->timeout.expire = on_timeout;
     f->started_us = now_us;
     f->times.mark_us = now_us;
     f->due_us = MIN(now_us + wait_ms * 1000u, deadline);
@@ -864,7 +865,7 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     }
     int rc = fetch_enter(broker, call, now, &retry_after_ms, err);
     if (rc == STI_E_THROTTLED) {
-        fetch_put_off(broker, call, err->msg, retry_after_ms);
+        fetch_throttle(broker, call, err->msg, retry_after_ms);
         return STI_OK;
     }
     if (rc != STI_OK) {
@@ -881,7 +882,7 @@ int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
         f->rows[i].row = call->rows[i];
         row_open(f, &f->rows[i]);
     }
-    rc = call->row_count > 1 ? rows_differ(f, err) : STI_OK;
+    rc = call->row_count > 1 ? check_unique_rows(f, err) : STI_OK;
     if (rc != STI_OK) {
         brk_budget_leave(&broker->limits->fetch_budget, call->request, call->row_count);
         fetch_unref(f);

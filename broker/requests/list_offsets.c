@@ -21,16 +21,16 @@
 
 enum { LANE_TURN_US = 1000 };
 
-struct brk_offsets {
+struct brk_list_offsets {
     struct sti_task task;
-    struct brk_lane *lane;         /* NULL: no row needs a search */
-    struct brk_offsets *lane_next; /* in the queue of the lane. @locks lanes_mu */
+    struct brk_lane *lane;              /* NULL: no row needs a search */
+    struct brk_list_offsets *lane_next; /* in the queue of the lane. @locks lanes_mu */
     uint64_t turn_ends_us;
     struct brk_await await;
     struct broker *broker;
     struct sti_list_offsets *call;
-    uint32_t next;  /* row */
-    uint32_t asked; /* rows before this one passed authorization */
+    uint32_t next;       /* row */
+    uint32_t authorized; /* rows before this one passed authorization */
     /* The search of row `next`. */
     struct brk_partition *part; /* with a reference and an open read; NULL: no search */
     struct sti_storage_partition *store;
@@ -38,7 +38,7 @@ struct brk_offsets {
     struct sti_slice slices[STI_FETCH_SLICES_MAX];
     struct sti_err read_err;
     int read_status;
-    bool looked;           /* the last batch that was read has been searched */
+    bool searched;         /* the last batch that was read has been searched */
     _Atomic int read_step; /* the call of read and its completion: the later one continues */
     bool deletes, deleted; /* the call deletes records; it has deleted those of row `next` */
     struct brk_deletion deletion;
@@ -47,7 +47,7 @@ struct brk_offsets {
 /* ---- turns --------------------------------------------------------------------------------- */
 
 /* Continue a request on the executor, when it is its turn. The caller must not use it any more. */
-static void lane_enter(struct brk_offsets *o)
+static void lane_enter(struct brk_list_offsets *o)
 {
     struct broker *broker = o->broker;
     struct brk_lane *lane = o->lane;
@@ -73,7 +73,7 @@ static void lane_leave(struct broker *broker, struct brk_lane *lane)
         return;
     }
     pthread_mutex_lock(&broker->requests->lanes_mu);
-    struct brk_offsets *next = lane->head;
+    struct brk_list_offsets *next = lane->head;
     lane->busy = next != NULL;
     lane->head = next != NULL ? next->lane_next : NULL;
     pthread_mutex_unlock(&broker->requests->lanes_mu);
@@ -83,7 +83,7 @@ static void lane_leave(struct broker *broker, struct brk_lane *lane)
 }
 
 /* @return true: the turn is over. The request continues later, and the caller must not use it. */
-static bool lane_yield(struct brk_offsets *o)
+static bool lane_yield(struct brk_list_offsets *o)
 {
     if (o->lane == NULL || sti_now_us(o->broker->host) < o->turn_ends_us) {
         return false;
@@ -109,7 +109,7 @@ static void row_not_open(struct brk_partition *part, struct sti_list_offsets_row
 }
 
 /* End the search with a result. Offset -1: no record has such a timestamp, which is no error. */
-static void time_answer(struct brk_offsets *o, int status, int64_t offset, int64_t found_ms)
+static void search_end(struct brk_list_offsets *o, int status, int64_t offset, int64_t found_ms)
 {
     struct sti_list_offsets_row *row = o->call->rows[o->next];
     row->status = status;
@@ -120,11 +120,11 @@ static void time_answer(struct brk_offsets *o, int status, int64_t offset, int64
     o->part = NULL;
 }
 
-static void time_read_done(struct sti_storage_read *op, int status, const struct sti_err *err);
+static void search_read_done(struct sti_storage_read *op, int status, const struct sti_err *err);
 
 /* Start a search. If o->part is NULL afterwards, the row has its result. */
-static void time_begin(struct brk_offsets *o, struct brk_partition *part,
-                       struct sti_list_offsets_row *row)
+static void search_begin(struct brk_list_offsets *o, struct brk_partition *part,
+                         struct sti_list_offsets_row *row)
 {
     int64_t offset = -1, found_ms, end = atomic_load(&part->offsets.high_watermark);
     struct sti_storage_partition *store = brk_partition_read_begin(part);
@@ -135,16 +135,16 @@ static void time_begin(struct brk_offsets *o, struct brk_partition *part,
     brk_partition_ref(part);
     o->part = part;
     o->store = store;
-    o->looked = true;
+    o->searched = true;
     int rc = sti_storage_of(&part->storage)
                  ->offset_for_time(store, row->timestamp_ms, &offset, &found_ms, &row->err);
     if (rc == STI_E_NOT_FOUND || (rc == STI_OK && offset >= end)) {
         sti_err_clear(&row->err); /* no record that consumers may read */
-        time_answer(o, STI_OK, -1, -1);
+        search_end(o, STI_OK, -1, -1);
         return;
     }
     if (rc != STI_OK) {
-        time_answer(o, rc, -1, -1);
+        search_end(o, rc, -1, -1);
         return;
     }
     o->read = (struct sti_storage_read){.struct_size = sizeof o->read,
@@ -154,12 +154,12 @@ static void time_begin(struct brk_offsets *o, struct brk_partition *part,
                                         .max_bytes = 1, /* the first batch comes whole */
                                         .slices = o->slices,
                                         .slice_max = STI_FETCH_SLICES_MAX,
-                                        .done = time_read_done};
+                                        .done = search_read_done};
 }
 
-static void time_read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
+static void search_read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
 {
-    struct brk_offsets *o = STI_CONTAINER_OF(op, struct brk_offsets, read);
+    struct brk_list_offsets *o = STI_CONTAINER_OF(op, struct brk_list_offsets, read);
     const struct sti_host *host = o->broker->host;
     o->read_status = status;
     sti_err_clear(&o->read_err);
@@ -172,15 +172,15 @@ static void time_read_done(struct sti_storage_read *op, int status, const struct
 }
 
 /* Read one batch. @return false: not yet complete; the task continues when it is */
-static bool time_read(struct brk_offsets *o)
+static bool search_read(struct brk_list_offsets *o)
 {
     atomic_store(&o->read_step, 0);
-    o->looked = false;
+    o->searched = false;
     o->read.slice_count = 0;
     o->read.bytes = 0;
     int rc = sti_storage_of(&o->part->storage)->read(o->store, &o->read);
     if (rc != STI_OK) {
-        time_read_done(&o->read, rc, NULL);
+        search_read_done(&o->read, rc, NULL);
     }
     return atomic_exchange(&o->read_step, 1) == 1;
 }
@@ -214,7 +214,7 @@ static int batch_find(const struct sti_storage_read *read, int64_t timestamp_ms,
 }
 
 /* If retention has deleted the batch meanwhile, continue at the new start of the log. */
-static bool time_trimmed(struct brk_offsets *o)
+static bool search_skip_deleted(struct brk_list_offsets *o)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     sti_storage_of(&o->part->storage)->state(o->store, &state);
@@ -228,14 +228,14 @@ static bool time_trimmed(struct brk_offsets *o)
 
 /* Search the batch that was read. If o->part is still set afterwards, the next batch must be read.
  */
-static void time_look(struct brk_offsets *o)
+static void search_batch(struct brk_list_offsets *o)
 {
     struct sti_list_offsets_row *row = o->call->rows[o->next];
     struct sti_record record = {.offset = -1};
     struct sti_err cause;
     int64_t next = 0;
-    o->looked = true;
-    if (o->read_status != STI_OK && time_trimmed(o)) {
+    o->searched = true;
+    if (o->read_status != STI_OK && search_skip_deleted(o)) {
         return;
     }
     if (o->read_status != STI_OK) {
@@ -244,7 +244,7 @@ static void time_look(struct brk_offsets *o)
             sti_err_set(&row->err, o->read_status, "%s-%d: offset %lld: %s", o->part->topic,
                         o->part->index, (long long)o->read.offset, sti_status_text(o->read_status));
         }
-        time_answer(o, o->read_status, -1, -1);
+        search_end(o, o->read_status, -1, -1);
         return;
     }
     int rc = o->read.bytes == 0 ? STI_E_END
@@ -253,17 +253,17 @@ static void time_look(struct brk_offsets *o)
         sti_slice_release(&o->slices[i]);
     }
     if (rc == STI_OK) {
-        time_answer(o, STI_OK, record.offset, record.timestamp);
+        search_end(o, STI_OK, record.offset, record.timestamp);
     } else if (rc != STI_E_END) {
         sti_err_set(&row->err, rc, "%s-%d: the batch at offset %lld cannot be read: %.120s",
                     o->part->topic, o->part->index, (long long)o->read.offset, cause.msg);
-        time_answer(o, rc, -1, -1);
+        search_end(o, rc, -1, -1);
     } else if (o->read.bytes == 0 || next >= o->read.end_offset) {
-        time_answer(o, STI_OK, -1, -1);
+        search_end(o, STI_OK, -1, -1);
     } else if ((rc = brk_request_check_alive(o->broker, o->call->request)) != STI_OK) {
         sti_err_set(&row->err, rc, "%s-%d: no record at or after %lld ms up to offset %lld",
                     o->part->topic, o->part->index, (long long)row->timestamp_ms, (long long)next);
-        time_answer(o, rc, -1, -1);
+        search_end(o, rc, -1, -1);
     } else {
         o->read.offset = next;
     }
@@ -290,17 +290,18 @@ static void row_clear(struct sti_list_offsets_row *row)
 }
 
 /* @return the partition with a reference, or NULL: the row has its result */
-static struct brk_partition *row_partition(struct brk_offsets *o, struct sti_list_offsets_row *row)
+static struct brk_partition *row_partition(struct brk_list_offsets *o,
+                                           struct sti_list_offsets_row *row)
 {
     struct brk_partition *part = NULL;
     int64_t before = row->offset;
     row_clear(row);
     row->offset = o->deletes ? before : -1; /* what a deletion asks for */
-    if (o->asked <= o->next) {              /* once, although this runs again after a wait */
+    if (o->authorized <= o->next) {         /* once, although this runs again after a wait */
         row->status = brk_authorize_action(
             o->broker, o->call->request, o->deletes ? STI_OP_DELETE : STI_OP_DESCRIBE,
             STI_RESOURCE_TOPIC, row->topic, o->deletes ? "delete records" : NULL, &row->err);
-        o->asked = o->next + 1;
+        o->authorized = o->next + 1;
     }
     if (row->status == STI_OK && o->deletes) {
         row->status = brk_topic_check_not_reserved(row->topic, &row->err);
@@ -318,14 +319,15 @@ static struct brk_partition *row_partition(struct brk_offsets *o, struct sti_lis
 }
 
 /* Only the start of the log is known without the high watermark. */
-static bool needs_watermark(const struct brk_offsets *o, const struct sti_list_offsets_row *row)
+static bool needs_watermark(const struct brk_list_offsets *o,
+                            const struct sti_list_offsets_row *row)
 {
     return o->deletes || row->timestamp_ms != STI_OFFSET_EARLIEST;
 }
 
 /* If o->part is set afterwards, a search was started, or the partition shall delete records. Else
  * the row has its result. */
-static void row_answer(struct brk_offsets *o, struct brk_partition *part,
+static void row_answer(struct brk_list_offsets *o, struct brk_partition *part,
                        struct sti_list_offsets_row *row)
 {
     pthread_mutex_lock(&part->mu);
@@ -346,7 +348,7 @@ static void row_answer(struct brk_offsets *o, struct brk_partition *part,
         brk_partition_ref(part);
         o->part = part;
     } else if (row->timestamp_ms >= 0) {
-        time_begin(o, part, row);
+        search_begin(o, part, row);
     } else if (row->timestamp_ms == STI_OFFSET_LATEST || row->timestamp_ms == STI_OFFSET_EARLIEST) {
         struct sti_storage_partition *store = brk_partition_read_begin(part);
         if (store != NULL) {
@@ -367,7 +369,7 @@ static void row_answer(struct brk_offsets *o, struct brk_partition *part,
 /* The records of row `next` are deleted, or not. */
 static void deletion_done(struct brk_deletion *deletion, int status, const struct sti_err *err)
 {
-    struct brk_offsets *o = STI_CONTAINER_OF(deletion, struct brk_offsets, deletion);
+    struct brk_list_offsets *o = STI_CONTAINER_OF(deletion, struct brk_list_offsets, deletion);
     struct sti_list_offsets_row *row = o->call->rows[o->next];
     row->status = status;
     row->offset = deletion->offset;
@@ -380,7 +382,7 @@ static void deletion_done(struct brk_deletion *deletion, int status, const struc
 }
 
 /* Start row `next`. @return false: it waits for its partition, and `o` must not be used any more */
-static bool row_begin(struct brk_offsets *o, struct sti_list_offsets_row *row)
+static bool row_begin(struct brk_list_offsets *o, struct sti_list_offsets_row *row)
 {
     struct broker *broker = o->broker;
     struct brk_lane *lane = o->lane;
@@ -399,11 +401,11 @@ static bool row_begin(struct brk_offsets *o, struct sti_list_offsets_row *row)
 }
 
 /* Continue row `next`. @return false: it waits for something, which will continue it */
-static bool row_go_on(struct brk_offsets *o)
+static bool row_continue(struct brk_list_offsets *o)
 {
     struct sti_list_offsets_row *row = o->call->rows[o->next];
-    if (o->part != NULL && !o->looked) { /* a batch was read */
-        time_look(o);
+    if (o->part != NULL && !o->searched) { /* a batch was read */
+        search_batch(o);
     } else if (o->part == NULL && !o->deleted && !row_begin(o, row)) {
         return false;
     }
@@ -414,10 +416,10 @@ static bool row_go_on(struct brk_offsets *o)
         return false;
     }
     while (o->part != NULL) {
-        if (lane_yield(o) || !time_read(o)) {
+        if (lane_yield(o) || !search_read(o)) {
             return false;
         }
-        time_look(o);
+        search_batch(o);
     }
     if (row->status != STI_OK) {
         row->offset = -1;
@@ -429,7 +431,7 @@ static bool row_go_on(struct brk_offsets *o)
 /* ---- the call ------------------------------------------------------------------------------ */
 
 /* The client cancelled, or the deadline has passed: end the remaining rows. */
-static void offsets_give_up(struct brk_offsets *o, int status)
+static void fail_remaining_rows(struct brk_list_offsets *o, int status)
 {
     for (; o->next < o->call->row_count; o->next++) {
         struct sti_list_offsets_row *row = o->call->rows[o->next];
@@ -442,18 +444,17 @@ static void offsets_give_up(struct brk_offsets *o, int status)
 
 static void offsets_run(struct sti_task *task)
 {
-    struct brk_offsets *o = STI_CONTAINER_OF(task, struct brk_offsets, task);
+    struct brk_list_offsets *o = STI_CONTAINER_OF(task, struct brk_list_offsets, task);
     struct sti_list_offsets *call = o->call;
     o->turn_ends_us = sti_now_us(o->broker->host) + LANE_TURN_US;
     while (o->next < call->row_count) {
-        int gone = o->part == NULL && !o->deleted
-                       ? brk_request_check_alive(o->broker, call->request)
-                       : STI_OK;
-        if (gone != STI_OK) {
-            offsets_give_up(o, gone);
+        int rc = o->part == NULL && !o->deleted ? brk_request_check_alive(o->broker, call->request)
+                                                : STI_OK;
+        if (rc != STI_OK) {
+            fail_remaining_rows(o, rc);
             break;
         }
-        if ((o->part == NULL && lane_yield(o)) || !row_go_on(o)) {
+        if ((o->part == NULL && lane_yield(o)) || !row_continue(o)) {
             return;
         }
         o->next++;
@@ -464,29 +465,30 @@ static void offsets_run(struct sti_task *task)
 }
 
 /* Check again whether the partition is open. */
-static void offsets_go_on(struct brk_await *await)
+static void offsets_resume(struct brk_await *await)
 {
-    lane_enter(STI_CONTAINER_OF(await, struct brk_offsets, await));
+    lane_enter(STI_CONTAINER_OF(await, struct brk_list_offsets, await));
 }
 
 /* The lane of a request; NULL if no row needs a search. */
 static struct brk_lane *lane_of(struct broker *broker, const struct sti_list_offsets *call)
 {
     uint64_t connection = call->request == NULL ? 0 : call->request->connection;
-    bool times = false;
-    for (uint32_t i = 0; i < call->row_count && !times; i++) {
-        times = call->rows[i]->timestamp_ms >= 0;
+    bool has_search = false;
+    for (uint32_t i = 0; i < call->row_count && !has_search; i++) {
+        has_search = call->rows[i]->timestamp_ms >= 0;
     }
-    return times ? &broker->requests->lanes[connection % BRK_LANES] : NULL;
+    return has_search ? &broker->requests->lanes[connection % BRK_LANES] : NULL;
 }
 
-static void offsets_put_off(struct sti_list_offsets *call, const char *why, uint32_t retry_after_ms)
+static void offsets_throttle(struct sti_list_offsets *call, const char *reason,
+                             uint32_t retry_after_ms)
 {
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_list_offsets_row *row = call->rows[i];
         row_clear(row);
         row->status = sti_err_set(&row->err, STI_E_THROTTLED, "%.80s-%d: %s", row->topic,
-                                  row->partition, why);
+                                  row->partition, reason);
         row_retry_after(row, retry_after_ms);
     }
     call->done(call);
@@ -503,13 +505,13 @@ static int offsets_call(struct broker *broker, struct sti_list_offsets *call, bo
     int rc =
         brk_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_E_THROTTLED) {
-        offsets_put_off(call, err->msg, retry_after_ms);
+        offsets_throttle(call, err->msg, retry_after_ms);
         return STI_OK;
     }
     if (rc != STI_OK) {
         return rc;
     }
-    struct brk_offsets *o = calloc(1, sizeof *o);
+    struct brk_list_offsets *o = calloc(1, sizeof *o);
     if (o == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "list offsets: out of memory");
     }
@@ -518,7 +520,7 @@ static int offsets_call(struct broker *broker, struct sti_list_offsets *call, bo
     o->call = call;
     o->deletes = deletes;
     o->lane = deletes ? NULL : lane_of(broker, call);
-    brk_await_init(&o->await, broker, brk_deadline_us(call->request), offsets_go_on);
+    brk_await_init(&o->await, broker, brk_deadline_us(call->request), offsets_resume);
     lane_enter(o);
     return STI_OK;
 }

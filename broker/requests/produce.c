@@ -25,8 +25,8 @@ static void produce_unref(struct brk_produce *p)
 {
     if (atomic_fetch_sub_explicit(&p->refs, 1, memory_order_acq_rel) == 1) {
         for (uint32_t i = 0; i < p->row_count; i++) {
-            if (p->rows[i].item.part != NULL) {
-                brk_partition_unref(p->rows[i].item.part);
+            if (p->rows[i].batch.part != NULL) {
+                brk_partition_unref(p->rows[i].batch.part);
             }
         }
         free(p);
@@ -34,14 +34,14 @@ static void produce_unref(struct brk_produce *p)
 }
 
 /* One row has its result, or all rows are queued. */
-static void produce_settle(struct brk_produce *p)
+static void produce_row_finished(struct brk_produce *p)
 {
     struct broker *broker = p->broker;
     const struct sti_host *host = broker->host;
     if (atomic_fetch_sub_explicit(&p->pending, 1, memory_order_acq_rel) != 1) {
         return;
     }
-    if (p->timer_armed && brk_timeout_cancel(&broker->timeouts, &p->wait)) {
+    if (p->timer_armed && brk_timeout_cancel(&broker->timeouts, &p->timeout)) {
         produce_unref(p);
     }
     uint64_t now = sti_now_us(host);
@@ -56,11 +56,11 @@ static void produce_settle(struct brk_produce *p)
 }
 
 /* A row has its result. Called without locks. */
-static void row_done(struct brk_batch *item, int status, const struct sti_err *err)
+static void row_done(struct brk_batch *batch, int status, const struct sti_err *err)
 {
-    struct brk_produce *p = STI_CONTAINER_OF(item, struct brk_produce_row, item)->produce;
+    struct brk_produce *p = STI_CONTAINER_OF(batch, struct brk_produce_row, batch)->produce;
     struct brk_metrics *m = &p->broker->metrics;
-    struct sti_produce_row *out = item->row;
+    struct sti_produce_row *out = batch->row;
     out->status = status;
     if (status == STI_OK || status == STI_E_IDEMPOTENT_REPLAY) {
         sti_metric_add(m->produce_rows_ok, 1);
@@ -76,7 +76,7 @@ static void row_done(struct brk_batch *item, int status, const struct sti_err *e
             out->retry_after_ms = BRK_RETRY_AFTER_MS;
         }
     }
-    produce_settle(p);
+    produce_row_finished(p);
 }
 
 /* When the request times out: after timeout_ms, or at its deadline. */
@@ -89,20 +89,20 @@ static uint64_t produce_due_us(const struct brk_produce *p)
 
 /* The acks did not arrive in time. Fail the rows that storage is not writing now; the others get
  * their result when they are written. */
-static void time_is_up(struct brk_timeout *wait)
+static void on_timeout(struct brk_timeout *timeout)
 {
-    struct brk_produce *p = STI_CONTAINER_OF(wait, struct brk_produce, wait);
+    struct brk_produce *p = STI_CONTAINER_OF(timeout, struct brk_produce, timeout);
     for (uint32_t i = 0; i < p->row_count; i++) {
-        struct brk_batch *item = &p->rows[i].item;
+        struct brk_batch *batch = &p->rows[i].batch;
         struct sti_err err;
-        struct brk_partition *part = item->part;
+        struct brk_partition *part = batch->part;
         /* `call` is valid only while a row has no result: check the row first. */
-        if (part != NULL && brk_batch_cancel(part, item)) {
+        if (part != NULL && brk_batch_cancel(part, batch)) {
             sti_err_set(&err, STI_E_TIMED_OUT,
                         "%s-%d: not acknowledged within %llu ms; the records may be stored",
                         part->topic, part->index,
                         (unsigned long long)(produce_due_us(p) - p->started_us) / 1000u);
-            row_done(item, STI_E_TIMED_OUT, &err);
+            row_done(batch, STI_E_TIMED_OUT, &err);
         }
     }
     produce_unref(p);
@@ -125,11 +125,11 @@ static void row_clear(struct sti_produce_row *row)
     sti_err_clear(&row->err);
 }
 
-static int item_check(struct brk_batch *item, const struct sti_request *request,
-                      struct sti_err *err)
+static int batch_check(struct brk_batch *batch, const struct sti_request *request,
+                       struct sti_err *err)
 {
-    const struct sti_produce_row *in = item->row;
-    struct brk_partition *part = item->part;
+    const struct sti_produce_row *in = batch->row;
+    struct brk_partition *part = batch->part;
     uint64_t max =
         (uint64_t)atomic_load_explicit(&part->config.max_message_bytes, memory_order_relaxed);
     uint64_t len = sti_slices_len(in->slices, in->slice_count);
@@ -144,54 +144,55 @@ static int item_check(struct brk_batch *item, const struct sti_request *request,
     if (atomic_load_explicit(&part->config.keyed, memory_order_relaxed)) {
         checks |= STI_CHECK_KEYS;
     }
-    int rc = sti_batch_check(in->slices, in->slice_count, checks, max, &item->header, err);
+    int rc = sti_batch_check(in->slices, in->slice_count, checks, max, &batch->header, err);
     if (rc != STI_OK) {
         return sti_err_wrap(err, rc, "%s-%d", part->topic, part->index);
     }
-    if ((item->header.attributes & STI_BATCH_TRANSACTIONAL) != 0) {
+    if ((batch->header.attributes & STI_BATCH_TRANSACTIONAL) != 0) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "%s-%d: transactions are not supported",
                            part->topic, part->index);
     }
-    return brk_timestamp_check(part, request, &item->header, err);
+    return brk_timestamp_check(part, request, &batch->header, err);
 }
 
-static int item_submit(struct brk_produce *p, struct brk_batch *item, bool may_inline,
-                       struct sti_err *err)
+static int batch_submit(struct brk_produce *p, struct brk_batch *batch, bool may_inline,
+                        struct sti_err *err)
 {
     struct broker *broker = p->broker;
     const struct sti_produce *call = p->call;
-    const struct sti_produce_row *in = item->row;
+    const struct sti_produce_row *in = batch->row;
     int rc = brk_authorize(broker, call->request, STI_OP_WRITE, in->topic, err);
     if (rc == STI_OK) {
-        rc = brk_lookup(broker, in->topic, in->topic_id, in->partition, &item->part, err);
+        rc = brk_lookup(broker, in->topic, in->topic_id, in->partition, &batch->part, err);
     }
     if (rc == STI_E_UNKNOWN_TOPIC && brk_id_is_zero(in->topic_id)) {
         return brk_auto_create(broker, call->request, in->topic, err); /* it is not there yet */
     }
     if (rc == STI_E_NOT_LEADER) {
-        return brk_not_leader_error(broker, in->topic, in->partition, &item->row->leader_hint,
-                                    &item->row->leader_epoch, err);
+        return brk_not_leader_error(broker, in->topic, in->partition, &batch->row->leader_hint,
+                                    &batch->row->leader_epoch, err);
     }
     if (rc == STI_OK) {
         rc = brk_topic_check_not_reserved(in->topic, err);
     }
     if (rc == STI_OK) {
-        rc = item_check(item, call->request, err);
+        rc = batch_check(batch, call->request, err);
     }
     if (rc == STI_OK) {
-        rc = brk_disk_admit(item->part->disk, item->header.total_len, &item->row->retry_after_ms,
+        rc = brk_disk_admit(batch->part->disk, batch->header.total_len, &batch->row->retry_after_ms,
                             err);
         if (rc != STI_OK) {
             (void)sti_err_wrap(err, rc, "%.80s-%d", in->topic, in->partition);
         }
-        item->row->bytes_needed = rc == STI_E_DISK_FULL ? item->header.total_len : 0;
+        batch->row->bytes_needed = rc == STI_E_DISK_FULL ? batch->header.total_len : 0;
         if (rc == STI_E_DISK_FULL) {
-            brk_replica_report_disk_full(item->part);
+            brk_replica_report_disk_full(batch->part);
         }
     }
     if (rc == STI_OK) {
-        brk_batch_set_payload(item, in->slices, in->slice_count);
-        rc = brk_log_append(item->part, item, may_inline ? BRK_APPEND_INLINE : BRK_APPEND_NEW, err);
+        brk_batch_set_payload(batch, in->slices, in->slice_count);
+        rc = brk_log_append(batch->part, batch, may_inline ? BRK_APPEND_INLINE : BRK_APPEND_NEW,
+                            err);
     }
     return rc;
 }
@@ -215,20 +216,20 @@ static struct brk_produce *produce_new(struct broker *broker, struct sti_produce
     p->row_count = call->row_count;
     atomic_init(&p->pending, call->row_count + 1);
     atomic_init(&p->refs, 1);
-    p->wait.expire = time_is_up;
+    p->timeout.expire = on_timeout;
     p->started_us = now_us;
     p->slices = (struct sti_slice *)(void *)((char *)p->rows + rows_len);
     uint32_t first = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct brk_produce_row *row = &p->rows[i];
         row->produce = p;
-        row->item = (struct brk_batch){.row = call->rows[i],
-                                       .done = row_done,
-                                       .acks = call->acks,
-                                       .replicas_min = call->replicas_min,
-                                       .replicas_synced_min = call->replicas_synced_min,
-                                       .started_us = now_us,
-                                       .slices = p->slices + first};
+        row->batch = (struct brk_batch){.row = call->rows[i],
+                                        .done = row_done,
+                                        .acks = call->acks,
+                                        .replicas_min = call->replicas_min,
+                                        .replicas_synced_min = call->replicas_synced_min,
+                                        .started_us = now_us,
+                                        .slices = p->slices + first};
         first += call->rows[i]->slice_count + 1u;
         p->bytes += sti_slices_len(call->rows[i]->slices, call->rows[i]->slice_count);
     }
@@ -237,13 +238,13 @@ static struct brk_produce *produce_new(struct broker *broker, struct sti_produce
 }
 
 /* Refuse the request: every row gets the same error. */
-static void produce_put_off(struct broker *broker, struct sti_produce *call, const char *why,
-                            uint32_t retry_after_ms)
+static void produce_throttle(struct broker *broker, struct sti_produce *call, const char *reason,
+                             uint32_t retry_after_ms)
 {
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_produce_row *row = call->rows[i];
         row->status = sti_err_set(&row->err, STI_E_THROTTLED, "%.80s-%d: %s", row->topic,
-                                  row->partition, why);
+                                  row->partition, reason);
         row->retry_after_ms = retry_after_ms;
         brk_metrics_failed(broker, BRK_CALL_PRODUCE, row->status);
     }
@@ -255,29 +256,30 @@ static bool produce_admit(struct broker *broker, struct brk_produce *p, struct s
 {
     const struct sti_request *request = p->call->request;
     struct quota_refusal refusal;
-    enum brk_budget_verdict room =
+    enum brk_budget_verdict verdict =
         brk_budget_enter(broker, &broker->limits->produce_budget, request, p->cost);
-    const char *why = room == BRK_BUDGET_FULL ? "too many bytes of produce requests in flight: the "
-                                                "node has reached inflight_bytes_max"
-                      : room == BRK_BUDGET_SHARE
-                          ? "too many bytes of produce requests in flight: the connection has "
-                            "reached its share of inflight_bytes_max"
-                          : NULL;
+    const char *reason = verdict == BRK_BUDGET_FULL
+                             ? "too many bytes of produce requests in flight: the "
+                               "node has reached inflight_bytes_max"
+                         : verdict == BRK_BUDGET_SHARE
+                             ? "too many bytes of produce requests in flight: the connection has "
+                               "reached its share of inflight_bytes_max"
+                             : NULL;
     uint32_t retry_after_ms = BRK_RETRY_AFTER_MS;
-    if (why == NULL && quota_active(&broker->limits->quota, QUOTA_PRODUCE_BYTES) &&
+    if (reason == NULL && quota_active(&broker->limits->quota, QUOTA_PRODUCE_BYTES) &&
         !quota_take(&broker->limits->quota, request, QUOTA_PRODUCE_BYTES, p->bytes, p->started_us,
                     &refusal)) {
         brk_admission_leave(broker, request, p->cost);
         (void)brk_quota_refused(broker, request, &refusal, err);
-        why = err->msg;
+        reason = err->msg;
         retry_after_ms = refusal.retry_after_ms;
     }
-    if (why != NULL) {
+    if (reason != NULL) {
         struct sti_produce *call = p->call;
         free(p);
-        produce_put_off(broker, call, why, retry_after_ms);
+        produce_throttle(broker, call, reason, retry_after_ms);
     }
-    return why == NULL;
+    return reason == NULL;
 }
 
 static int produce_check(const struct sti_produce *call, struct sti_err *err)
@@ -309,7 +311,7 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
         row_clear(call->rows[i]);
     }
     if (rc == STI_E_THROTTLED) {
-        produce_put_off(broker, call, err->msg, retry_after_ms);
+        produce_throttle(broker, call, err->msg, retry_after_ms);
         return STI_OK;
     }
     if (rc != STI_OK) {
@@ -331,16 +333,16 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_err row_err;
         sti_err_clear(&row_err);
-        rc = item_submit(p, &p->rows[i].item, may_inline, &row_err);
+        rc = batch_submit(p, &p->rows[i].batch, may_inline, &row_err);
         if (rc != STI_OK) {
-            row_done(&p->rows[i].item, rc, &row_err);
+            row_done(&p->rows[i].batch, rc, &row_err);
         }
     }
     if (atomic_load(&p->pending) > 1) {
         atomic_fetch_add(&p->refs, 1); /* the timer's */
         p->timer_armed = true;
-        brk_timeout_start(&broker->timeouts, &p->wait, produce_due_us(p));
+        brk_timeout_start(&broker->timeouts, &p->timeout, produce_due_us(p));
     }
-    produce_settle(p);
+    produce_row_finished(p);
     return STI_OK;
 }

@@ -5,7 +5,7 @@
 #include "broker/requests/requests.h"
 
 struct brk_produce_row {
-    struct brk_batch item;
+    struct brk_batch batch;
     struct brk_produce *produce;
 };
 
@@ -14,7 +14,7 @@ struct brk_produce {
     struct sti_produce *call;
     _Atomic uint32_t pending; /* rows, and one for the submission itself */
     _Atomic uint32_t refs;
-    struct brk_timeout wait;
+    struct brk_timeout timeout;
     bool timer_armed;
     uint32_t row_count;
     uint64_t started_us, bytes;

@@ -16,12 +16,12 @@ struct brk_requests_conf {
     int64_t fetch_bytes_max, fetch_wait_max_ms;
 };
 
-struct brk_offsets;
+struct brk_list_offsets;
 
 /* Searches by timestamp that take turns: list_offsets.c. @locks lanes_mu */
 struct brk_lane {
-    struct brk_offsets *head, *tail; /* waiting */
-    bool busy;                       /* with another one */
+    struct brk_list_offsets *head, *tail; /* waiting */
+    bool busy;                            /* with another one */
 };
 
 struct brk_requests {
@@ -34,7 +34,7 @@ struct brk_requests {
 void brk_requests_init(struct broker *broker, const struct brk_requests_conf *conf);
 void brk_requests_fini(struct broker *broker);
 /* Wake the fetches that wait at a partition: struct brk_partitions_callbacks. */
-void brk_fetch_wake(struct brk_partition *part, enum brk_wake why);
+void brk_fetch_wake(struct brk_partition *part, enum brk_wake reason);
 
 /* ---- calls of the broker interface: see struct sti_broker ---- */
 

@@ -29,8 +29,9 @@ enum { STAMPS = 5 }; /* per row: the end of each stage, from ADMIT on */
 static uint32_t row_times(const struct brk_produce_row *row, uint32_t end,
                           uint64_t us[BRK_PRODUCE_STAGES])
 {
-    const uint32_t stamps[STAMPS] = {row->item.at.queued, row->item.at.taken, row->item.at.written,
-                                     row->item.at.synced, row->item.at.acked};
+    const uint32_t stamps[STAMPS] = {row->batch.stamps.queued, row->batch.stamps.taken,
+                                     row->batch.stamps.written, row->batch.stamps.synced,
+                                     row->batch.stamps.acked};
     uint32_t last = 1; /* when the call was taken */
     int stage = BRK_PRODUCE_ADMIT;
     memset(us, 0, BRK_PRODUCE_STAGES * sizeof us[0]);
@@ -42,7 +43,7 @@ static uint32_t row_times(const struct brk_produce_row *row, uint32_t end,
         }
     }
     if (stage == BRK_PRODUCE_SYNC &&
-        !atomic_load_explicit(&row->item.part->config.durable, memory_order_relaxed)) {
+        !atomic_load_explicit(&row->batch.part->config.durable, memory_order_relaxed)) {
         stage = BRK_PRODUCE_ACK;
     }
     us[stage] += end > last ? end - last : 0;
@@ -73,7 +74,7 @@ static void log_produce(const struct brk_produce *p, const struct brk_produce_ro
 {
     const struct sti_host *host = p->broker->host;
     const struct sti_request *request = p->call->request;
-    const struct sti_produce_row *row = slowest->item.row;
+    const struct sti_produce_row *row = slowest->batch.row;
     sti_log(host, STI_LOG_WARN, "slow_request", "slow produce request",
             STI_F_STR("trace_id", request == NULL ? "" : text(request->trace_id)),
             STI_F_STR("call", "produce"),
@@ -104,10 +105,10 @@ void brk_timings_produced(const struct brk_produce *p, uint64_t now_us)
     uint32_t end = brk_stamp(p->started_us, now_us);
     sti_histogram_record(stages->produce[BRK_PRODUCE_RECEIVE], received);
     for (uint32_t i = 0; i < p->row_count; i++) {
-        uint32_t through = row_times(&p->rows[i], end, us);
-        row_record(stages, &p->rows[i].item.at, us);
-        if (through > latest) {
-            latest = through;
+        uint32_t done_at = row_times(&p->rows[i], end, us);
+        row_record(stages, &p->rows[i].batch.stamps, us);
+        if (done_at > latest) {
+            latest = done_at;
             slowest = &p->rows[i];
             memcpy(slowest_us, us, sizeof us);
         }

@@ -125,7 +125,7 @@ static void test_evictions(void **state)
     for (int64_t id = 10; id < 100; id++) {
         assert_int_equal(append(&p, &end, batch(id, 0, 0, 1)), STI_OK);
         assert_int_equal(p.count, LIMITS.max);
-        assert_true(p.gone_count <= LIMITS.max);
+        assert_true(p.tombstone_count <= LIMITS.max);
     }
     assert_int_equal(append(&p, &end, batch(95, 0, 0, 1)), STI_E_UNKNOWN_PRODUCER);
     assert_int_equal(append(&p, &end, batch(91, 0, 0, 1)), STI_OK); /* nothing is known of it */
@@ -154,7 +154,7 @@ static void test_expiry(void **state)
     assert_int_equal(p.evicted, 0);
     producers_expire(&p, &LIMITS, 1000);
     assert_null(p.buckets); /* nothing is left */
-    assert_null(p.gone);
+    assert_null(p.tombstones);
 }
 
 /* ---- snapshots ----------------------------------------------------------------------------- */

@@ -56,9 +56,9 @@ MUTANTS = [
     (13, ROLES, "rc = sti_storage_of(&part->storage)->truncate(part->store, end, &err);",
      "rc = MUTANT(13) ? STI_OK : sti_storage_of(&part->storage)->truncate(part->store, end, &err);"),
     # All replicas remember the same producers, and take no batch twice.
-    (14, SEQUENCES, "if (!item->copied) {", "if (!item->copied && !MUTANT(14)) {"),
+    (14, SEQUENCES, "if (!batch->replicated) {", "if (!batch->replicated && !MUTANT(14)) {"),
     # A leader that is replaced does not acknowledge what it has written.
-    (15, ROLE, "items_move(written, role, &err);", "err.code = MUTANT(15) ? STI_OK : err.code;\n    items_move(written, role, &err);"),
+    (15, ROLE, "fail_with_leader_hint(written, role, &err);", "err.code = MUTANT(15) ? STI_OK : err.code;\n    fail_with_leader_hint(written, role, &err);"),
     # A member of a consumer group commits offsets of its own partitions only.
     (16, GROUP, "return partition->owner == member && epoch >= partition->since;",
      "return MUTANT(16) || (partition->owner == member && epoch >= partition->since);"),
