@@ -12,6 +12,7 @@
 /* Is the item as safe as its producer asked? @locks part->mu held */
 static bool is_acknowledged(const struct brk_partition *part, const struct brk_batch *batch)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     int64_t end = batch->entry.last_offset + 1;
     int acks = batch->acks;
     if (acks != STI_ACKS_NONE && atomic_load(&part->config.durable) &&
@@ -40,6 +41,7 @@ static int check_min_replicas(struct brk_batch *batch, struct sti_err *err)
 /* Fill what an ack says. @locks part->mu held */
 static void fill_result(struct brk_partition *part, struct brk_batch *batch)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     int64_t end = batch->entry.last_offset + 1;
     if (batch->row == NULL) {
         return;
@@ -66,6 +68,7 @@ static uint64_t cached_now_us(const struct brk_partition *part, uint64_t *now)
 /* Note when an item that waits for it was synced. @locks part->mu held */
 static void stamp_synced(const struct brk_partition *part, struct brk_batch *batch, uint64_t *now)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     if (batch->stamps.synced == 0 && batch->acks != STI_ACKS_NONE &&
         atomic_load(&part->config.durable) &&
         atomic_load(&part->offsets.synced_end) > batch->entry.last_offset) {
@@ -75,6 +78,7 @@ static void stamp_synced(const struct brk_partition *part, struct brk_batch *bat
 
 void brk_acks_add(struct brk_partition *part, struct brk_batch *batches)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     *(part->acks.queue.tail != NULL ? &part->acks.queue.tail->next : &part->acks.queue.head) =
         batches;
     for (struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
@@ -96,6 +100,7 @@ void brk_acks_resolve(struct brk_partition *part)
     while (*at != NULL) {
         struct brk_batch *batch = *at;
         stamp_synced(part, batch, &now);
+        STI_ASSERT(batch->state == BRK_BATCH_WAITING);
         bool acknowledged = is_acknowledged(part, batch);
         if (acknowledged || batch->timed_out) {
             batch->timed_out = !acknowledged;
@@ -137,6 +142,7 @@ void brk_acks_resolve(struct brk_partition *part)
  * @locks part->mu held */
 static void count_readable(struct brk_partition *part, int64_t high)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     if (high >= part->fetch.mark) {
         part->fetch.readable_bytes = part->fetch.mark_bytes;
         part->fetch.mark = atomic_load(&part->offsets.written_end);
@@ -213,6 +219,7 @@ void brk_partition_fail_poisoned(struct brk_partition *part)
 /* What replication is told now. `role` stays while the strand is busy with the caller. */
 struct sti_replication_role brk_replication_role(struct brk_partition *part)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     const struct brk_role *role = part->role;
     pthread_mutex_lock(&part->mu);
     bool idle = !part->leads && part->state == BRK_PART_OFFLINE; /* replica_failure.c says why */

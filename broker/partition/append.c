@@ -59,6 +59,7 @@ void brk_batch_set_payload(struct brk_batch *batch, const struct sti_slice *slic
 /* Take from the queue what one append may hold. @locks part->mu held */
 static struct brk_batch *queue_take(struct brk_partition *part, uint32_t *count)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     struct brk_batch *first = part->append.queue.head, *last = NULL;
     uint64_t bytes = 0;
     *count = 0;
@@ -68,6 +69,7 @@ static struct brk_batch *queue_take(struct brk_partition *part, uint32_t *count)
             break;
         }
         bytes += batch->entry.len;
+        STI_ASSERT(batch->state == BRK_BATCH_QUEUED);
         batch->state = BRK_BATCH_APPENDING;
         last = batch;
         (*count)++;
@@ -179,6 +181,7 @@ static void skip_batch(struct brk_partition *part, struct brk_batch *batch, int 
  * leave. @return STI_OK; STI_E_NO_MEMORY, STI_E_WOULD_BLOCK: nothing was placed @thread strand */
 static int append_assign_offsets(struct brk_partition *part, struct sti_err *err)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_append_batch **entries = part->append.few;
     int64_t offset = part->append.next_offset;
     int32_t epoch = part->role->leader_epoch;
@@ -218,6 +221,7 @@ static int append_assign_offsets(struct brk_partition *part, struct sti_err *err
 /* Hand the items that were taken to storage. @thread strand */
 static void append_start(struct brk_partition *part)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_err err;
     sti_err_clear(&err);
     if (brk_producers_snapshot_is_due(part)) {
@@ -257,6 +261,7 @@ static void append_succeeded(struct brk_partition *part, struct brk_batch *batch
     pthread_mutex_lock(&part->mu);
     brk_acks_add(part, batches);
     for (struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
+        STI_ASSERT(batch->entry.base_offset == part->append.next_offset);
         part->append.next_offset = batch->entry.last_offset + 1;
         epoch = batch->entry.leader_epoch;
         replicated = batch->replicated;
@@ -338,6 +343,7 @@ static void append_failed(struct brk_partition *part, struct brk_batch *batches,
 static bool append_end(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
+    STI_ASSERT(part->append.active);
     bool wake = part->append.wake_pending;
     part->append.active = part->append.is_inline = part->append.wake_pending = false;
     while (part->append.held != NULL) {
@@ -442,6 +448,7 @@ static void append_defer(struct brk_partition *part)
 void brk_inline_run(struct sti_task *task)
 {
     struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, append.inline_task);
+    STI_ASSERT_ON_STRAND(&part->strand);
     const struct sti_storage *vt = sti_storage_of(&part->storage);
     struct sti_err err;
     uint64_t bytes = 0;
@@ -471,6 +478,7 @@ void brk_inline_run(struct sti_task *task)
 /* May the queue, which begins with these items, be appended on this thread? @locks part->mu held */
 static bool can_inline(const struct brk_partition *part, const struct brk_batch *batches)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     return part->append.queue.head == batches && !part->append.posted && !part->append.active &&
            part->append.holds == 0 &&
            !atomic_load_explicit(&part->config.durable, memory_order_relaxed);
@@ -481,6 +489,7 @@ static bool can_inline(const struct brk_partition *part, const struct brk_batch 
 static bool queue_add(struct brk_partition *part, struct brk_batch *batches,
                       enum brk_append_mode mode)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     *(part->append.queue.tail != NULL ? &part->append.queue.tail->next : &part->append.queue.head) =
         batches;
     for (struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
@@ -506,6 +515,7 @@ static bool queue_add(struct brk_partition *part, struct brk_batch *batches,
 static int check_role(const struct brk_partition *part, const struct brk_batch *batches,
                       enum brk_append_mode mode, struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     int64_t min = atomic_load_explicit(&part->min_insync, memory_order_relaxed);
     if ((mode & BRK_APPEND_REPLICATED) != 0) {
         return brk_role_check_follower(part, batches->replicated_epoch, err);

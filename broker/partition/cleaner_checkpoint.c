@@ -70,6 +70,7 @@ void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition
 int brk_compacted_save(struct brk_partition *part, const struct brk_compacted *progress,
                        struct sti_err *err)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     char text[80];
     int len = snprintf(text, sizeof text, "0\n%" PRId64 "\n%" PRId64 "\n%" PRId64 "\n",
                        progress->end, progress->changed_end, progress->horizon_ms);
@@ -87,6 +88,7 @@ int brk_compacted_save(struct brk_partition *part, const struct brk_compacted *p
 
 int brk_compacted_truncate(struct brk_partition *part, int64_t offset, struct sti_err *err)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     brk_compacted_load(part, part->store);
     pthread_mutex_lock(&part->mu);
     part->compaction.progress.cuts++; /* a compaction that is under way changes nothing any more */

@@ -25,6 +25,7 @@ enum {
 
 void brk_epochs_changed(struct brk_partition *part, int32_t stored_epoch)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     part->epochs.unsaved = part->epochs.unsaved || part->epochs.last >= 0;
     part->epochs.last = stored_epoch;
     free(part->epochs.table);
@@ -33,11 +34,13 @@ void brk_epochs_changed(struct brk_partition *part, int32_t stored_epoch)
 
 bool brk_epochs_known(const struct brk_partition *part, int32_t epoch)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     return epoch >= part->epochs.last || part->epochs.table != NULL;
 }
 
 int64_t brk_epochs_end(const struct brk_partition *part, int32_t epoch, int32_t *found)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     int64_t log_start = atomic_load(&part->offsets.log_start);
     const struct brk_epochs *epochs = part->epochs.table;
     uint32_t i = 0;

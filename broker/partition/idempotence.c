@@ -66,6 +66,7 @@ void brk_producers_invalidate(struct brk_partition *part)
 
 void brk_producers_opened(struct brk_partition *part, const struct sti_storage_state *state)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     brk_producers_invalidate(part);
     part->producers.complete = state->written_end == state->log_start;
     part->producers.saved_end = -1;
@@ -74,6 +75,7 @@ void brk_producers_opened(struct brk_partition *part, const struct sti_storage_s
 
 void brk_producers_compacted(struct brk_partition *part, int64_t end)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_storage_state state = {.struct_size = sizeof state};
     if (part->producers.saved_end < 0 || part->producers.saved_end > end) {
         return;
@@ -86,6 +88,7 @@ void brk_producers_compacted(struct brk_partition *part, int64_t end)
 
 void brk_producers_expire(struct brk_partition *part)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     uint32_t before = part->producers.known.count;
     const struct producers_limits limits = limits_of(part);
     producers_expire(&part->producers.known, &limits, now_s(part));
@@ -248,6 +251,7 @@ bool brk_producers_snapshot_is_due(const struct brk_partition *part)
 
 void brk_producers_save(struct brk_partition *part)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     const struct sti_host *host = part->broker->host;
     struct snapshot_job snapshot;
     struct sti_err err;
@@ -275,6 +279,7 @@ void brk_producers_save(struct brk_partition *part)
 
 void brk_producers_close(struct brk_partition *part)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     struct snapshot_job snapshot;
     if (part->close.store != NULL && !part->close.remove && part->producers.complete &&
         part->producers.known.count > 0 && part->producers.behind >= SAVE_AT_CLOSE &&
@@ -364,6 +369,7 @@ static struct sti_produce_order *order_of(const struct brk_batch *batch)
 
 int brk_sequence_check(struct brk_partition *part, struct brk_batch *batch, struct sti_err *err)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     const struct sti_produce_row *row = batch->row;
     struct sti_produce_order *order = order_of(batch);
     bool follows = order == NULL || producers_follows(order->epoch, order->next, row->order_epoch,

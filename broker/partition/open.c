@@ -31,6 +31,7 @@ struct brk_offline {
 /* @locks part->mu held */
 static void offline_add(struct brk_partition *part)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     struct broker *broker = part->broker;
     struct brk_offline *node = calloc(1, sizeof *node);
     struct sti_err reason;
@@ -90,6 +91,7 @@ void brk_offline_report(struct broker *broker)
 
 void brk_partition_set_state(struct brk_partition *part, int state, const struct sti_err *reason)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     bool was_offline = part->state == BRK_PART_OFFLINE, is_offline = state == BRK_PART_OFFLINE;
     part->state = state;
     if (reason != NULL) {
@@ -353,6 +355,7 @@ static void log_open_result(struct brk_partition *part, int rc,
 static int open_all(struct brk_partition *part, struct sti_storage_state *state,
                     struct sti_err *err)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_storage_partition *store = NULL;
     int rc = open_storage(part, &store, state, err);
     if (store != NULL) {
@@ -545,6 +548,7 @@ static bool stop_reads(struct brk_partition *part)
         part->close.store = part->store;
     }
     part->store = NULL;
+    STI_ASSERT(part->close.requested && !part->append.active);
     part->close.waits_for_reads = part->reads > 0;
     bool ended = !part->close.waits_for_reads;
     pthread_mutex_unlock(&part->mu);
@@ -553,6 +557,7 @@ static bool stop_reads(struct brk_partition *part)
 
 void brk_partition_fail_all(struct brk_partition *part, bool closed)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     pthread_mutex_lock(&part->mu);
     struct brk_batch *queued = brk_batches_take(&part->append.queue);
     bool moved = part->close.moved, remove = part->close.remove && !moved;
@@ -599,6 +604,7 @@ static int remove_storage(struct brk_partition *part, struct sti_err *err)
 void brk_close_run(struct sti_task *task)
 {
     struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, close.task);
+    STI_ASSERT_ON_STRAND(&part->strand);
     const struct sti_host *host = part->broker->host;
     struct sti_err err;
     int rc = STI_OK;
@@ -646,6 +652,7 @@ void brk_close_run(struct sti_task *task)
 void brk_settings_run(struct sti_task *task)
 {
     struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, config.task);
+    STI_ASSERT_ON_STRAND(&part->strand);
     struct broker *broker = part->broker;
     struct sti_storage_settings settings;
     struct sti_err err;

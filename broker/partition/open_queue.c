@@ -44,6 +44,7 @@ void brk_open_queue_fini(struct broker *broker)
 
 static void start_open(struct brk_open_queue *queue, struct brk_partition *part)
 {
+    STI_ASSERT_LOCKED(&queue->mu);
     list_remove(&part->open.node);
     part->open.queue_state = BRK_OPEN_POSTED;
     queue->running++;
@@ -53,6 +54,7 @@ static void start_open(struct brk_open_queue *queue, struct brk_partition *part)
 /* Post what has a place. */
 static void start_next(struct brk_open_queue *queue)
 {
+    STI_ASSERT_LOCKED(&queue->mu);
     uint32_t background = queue->parallel > 1 ? queue->parallel - 1 : 1;
     while (queue->pauses == 0 && queue->running < queue->parallel &&
            !list_is_empty(&queue->urgent)) {
@@ -133,6 +135,7 @@ void brk_open_queue_resume(struct broker *broker)
         health_report(broker);
     }
     pthread_mutex_lock(&queue->mu);
+    STI_ASSERT(queue->pauses > 0);
     queue->pauses--;
     start_next(queue);
     pthread_mutex_unlock(&queue->mu);
@@ -194,6 +197,7 @@ void brk_open_queue_finish(struct brk_partition *part, bool failed, uint64_t cut
     struct brk_open_queue *queue = &broker->partitions->open_queue;
     bool at_startup = part->open.at_startup, last = false;
     pthread_mutex_lock(&queue->mu);
+    STI_ASSERT(part->open.queue_state == BRK_OPEN_POSTED && queue->running > 0);
     part->open.queue_state = BRK_OPEN_NONE;
     queue->running--;
     start_next(queue);

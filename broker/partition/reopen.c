@@ -19,6 +19,7 @@
 /* Is it one that reading again may bring back? @locks part->mu held */
 static bool can_reopen(const struct brk_partition *part)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     if (part->state != BRK_PART_OFFLINE || part->close.requested || part->health.repairing ||
         (part->health.damaged && !part->health.poisoned)) {
         return false;
@@ -61,6 +62,7 @@ static bool reopen_begin(struct brk_partition *part)
 
 static void close_handles(struct brk_partition *part)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_err err;
     if (part->close.store != NULL) {
         /* Its events still come while it is closed. That it could not save everything is known. */

@@ -47,6 +47,7 @@ static const struct sti_storage *storage_of(const struct repair *job)
 
 static bool can_repair(const struct brk_partition *part)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     const struct brk_partitions *parts = part->broker->partitions;
     return part->broker->clustered && part->store != NULL && parts->conf->reopen_min_ms > 0 &&
            STI_IFACE_HAS(sti_storage_of(&part->storage), damage) &&
@@ -66,6 +67,7 @@ bool brk_partition_is_unusable(struct brk_partition *part)
 /* Does another node lead, and nobody rely on this log? @locks part->mu held */
 static bool repair_is_allowed(const struct brk_partition *part)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     return part->state == BRK_PART_OFFLINE && !part->close.requested && !part->health.poisoned &&
            !part->leads && !part->electable && part->role->leader >= 0;
 }
@@ -361,6 +363,7 @@ static void range_next(struct sti_task *task)
 
 bool brk_repair_post(struct brk_partition *part)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     const struct sti_host *host = part->broker->host;
     if (part->state != BRK_PART_OFFLINE || part->health.offline_code != STI_E_DATA_LOSS ||
         part->role->replica_count == 1 || !can_repair(part)) {

@@ -285,6 +285,7 @@ static int log_change_post(const struct log_change *log_change)
 static int find_truncation_offset(struct brk_partition *part, const struct sti_replica_truncate *op,
                                   int64_t *end, struct sti_err *err)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     int32_t epoch;
     pthread_mutex_lock(&part->mu);
     int rc = brk_role_check_follower(part, op->leader_epoch, err);
@@ -324,9 +325,11 @@ static int find_truncation_offset(struct brk_partition *part, const struct sti_r
 /* The log ends elsewhere now: a new generation begins. What is below its start was acknowledged. */
 static void reload_offsets(struct brk_partition *part)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_storage_state state = {.struct_size = sizeof state};
     sti_storage_of(&part->storage)->state(part->store, &state);
     pthread_mutex_lock(&part->mu);
+    STI_ASSERT(part->append.holds > 0 && !part->append.active);
     part->offsets.generation++;
     part->append.next_offset = state.written_end;
     part->fetch.mark = 0;
@@ -352,6 +355,7 @@ static int store_base_offset(void *arg, const struct sti_batch_header *header)
  * there: the log is cut where a batch begins. @thread strand, which holds the log */
 static int truncate_committed(struct brk_partition *part, int64_t *end, struct sti_err *err)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     int64_t start = *end;
     int rc = sti_storage_of(&part->storage)
                  ->headers(part->store, *end, *end + 1, store_base_offset, &start, err);
@@ -502,6 +506,7 @@ static const struct sti_replication_ops ops = {
 
 int brk_replication_open(struct brk_partition *part, struct sti_err *err)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     struct broker *broker = part->broker;
     struct sti_replication_role role = brk_replication_role(part);
     struct sti_replication_open args = {.struct_size = sizeof args,

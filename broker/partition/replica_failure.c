@@ -110,6 +110,7 @@ static void report_run(struct sti_task *task)
 
 bool brk_failure_is_unreported(const struct brk_partition *part)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     return part->health.records_lost ||
            (part->state == BRK_PART_OFFLINE &&
             part->health.reported_epoch != part->role->partition_epoch);
@@ -117,6 +118,7 @@ bool brk_failure_is_unreported(const struct brk_partition *part)
 
 void brk_failure_report(struct brk_partition *part)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     if (part->health.report_posted || part->close.requested || !part->broker->clustered) {
         return;
     }

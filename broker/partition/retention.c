@@ -83,6 +83,7 @@ bool brk_clock_read(struct broker *broker, int64_t *now_ms)
 static bool oldest_is_expired(struct brk_partition *part, struct sti_storage_partition *store,
                               const struct sti_storage_state *state, int64_t *end)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     const struct topic_config *values = &part->config.values;
     int64_t newest_ms, now_ms;
     uint64_t bytes;
@@ -109,6 +110,7 @@ static bool oldest_is_expired(struct brk_partition *part, struct sti_storage_par
 static int move_start(struct brk_partition *part, struct sti_storage_partition *store,
                       int64_t start, struct sti_err *err)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_storage_state state = {.struct_size = sizeof state};
     int rc = sti_storage_of(&part->storage)->trim(store, start, err);
     if (rc == STI_E_DISK_FULL && part->disk != NULL) {
@@ -137,6 +139,7 @@ static int64_t follower_start(struct brk_partition *part, struct sti_storage_par
 /* Drop the oldest segment if it is no longer wanted. @return true: look again. @thread strand */
 static bool drop_oldest(struct brk_partition *part, struct sti_storage_partition *store)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     const struct sti_host *host = part->broker->host;
     const struct sti_storage *vt = sti_storage_of(&part->storage);
     struct sti_storage_state before = {.struct_size = sizeof before}, after = before;
@@ -193,6 +196,7 @@ void brk_retention_run(struct sti_task *task)
 /* @param offset  as in struct brk_deletion. @thread strand */
 static int records_delete(struct brk_partition *part, int64_t *offset, struct sti_err *err)
 {
+    STI_ASSERT_ON_STRAND(&part->strand);
     int64_t high = atomic_load(&part->offsets.high_watermark),
             start = atomic_load(&part->offsets.log_start);
     int64_t before = *offset == STI_OFFSET_LATEST ? high : *offset;

@@ -97,8 +97,10 @@ static void fail_pending(struct brk_partition *part, bool was_leader, struct brk
 void brk_role_run(struct sti_task *task)
 {
     struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, role_task);
+    STI_ASSERT_ON_STRAND(&part->strand);
     struct brk_batch *queued = NULL, *written = NULL;
     pthread_mutex_lock(&part->mu);
+    STI_ASSERT(part->append.holds > 0 && !part->append.active);
     struct brk_role *old = part->role;
     bool was_leader = part->leads;
     brk_role_set(part, part->next_role);

@@ -23,6 +23,7 @@ void brk_partition_ref(struct brk_partition *part)
 void brk_partition_unref(struct brk_partition *part)
 {
     if (atomic_fetch_sub_explicit(&part->refs, 1, memory_order_acq_rel) == 1) {
+        STI_ASSERT(part->reads == 0 && list_is_empty(&part->fetch.waiters));
         free(part->role);
         free(part->next_role);
         pthread_mutex_destroy(&part->mu);
@@ -48,6 +49,7 @@ struct sti_storage_partition *brk_partition_read_begin(struct brk_partition *par
 void brk_partition_read_end(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
+    STI_ASSERT(part->reads > 0);
     if (--part->reads == 0 && part->close.waits_for_reads) {
         part->close.waits_for_reads = false;
         brk_strand_post(part, &part->close.task);
@@ -59,6 +61,7 @@ void brk_partition_read_end(struct brk_partition *part)
 
 int brk_partition_closed_error(const struct brk_partition *part, struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     return part->close.moved
                ? sti_err_set(err, part->leads ? STI_E_NOT_LEADER : STI_E_UNAVAILABLE,
                              "%s-%d was moved to other nodes", part->topic, part->index)
@@ -70,6 +73,7 @@ int brk_partition_closed_error(const struct brk_partition *part, struct sti_err 
 
 void brk_partition_set_offline_reason(struct brk_partition *part, const struct sti_err *reason)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     part->health.offline_code = reason->code;
     if (part->health.offline_reason == NULL && reason->code != STI_OK) {
         part->health.offline_reason =
@@ -82,6 +86,7 @@ void brk_partition_set_offline_reason(struct brk_partition *part, const struct s
 
 void brk_partition_offline_reason(const struct brk_partition *part, struct sti_err *out)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     sti_err_clear(out);
     if (part->health.offline_reason != NULL) {
         *out = *part->health.offline_reason;
@@ -121,6 +126,7 @@ int brk_not_leader_error(struct broker *broker, const char *topic, int32_t parti
 int brk_role_check_leader(const struct brk_partition *part, int32_t known_epoch,
                           struct sti_err *err)
 {
+    STI_ASSERT(mutex_is_held(&part->mu) || strand_is_current(&part->strand));
     int32_t epoch = part->role->leader_epoch;
     if (!part->leads) {
         return not_leader(part->topic, part->index, part->role->leader, err);
@@ -146,6 +152,7 @@ static bool is_sole_possible_leader(const struct brk_partition *part)
 int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch,
                            struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     const struct broker *broker = part->broker;
     int rc = brk_role_check_leader(part, known_epoch, err);
     if (rc == STI_OK && broker->clustered && part->role->replica_count > 1 &&
@@ -160,6 +167,7 @@ int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch
 
 int brk_role_check_follower(const struct brk_partition *part, int32_t epoch, struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     int32_t current = part->role->leader_epoch;
     if (epoch == current && !part->leads) {
         return STI_OK;
@@ -192,6 +200,7 @@ static void snapshot_fill(const struct brk_partition *part, struct brk_partition
         .high_watermark = atomic_load(&part->offsets.high_watermark),
         .written_end = atomic_load(&part->offsets.written_end),
         .compacted = part->compaction.progress};
+    STI_ASSERT(role->replica_count <= CAT_REPLICATION_MAX);
     memcpy(out->replicas, role->replicas, role->replica_count * sizeof role->replicas[0]);
 }
 
@@ -220,6 +229,7 @@ int brk_partition_check_serving(struct brk_partition *part, int32_t known_epoch,
 
 void brk_append_post(struct brk_partition *part)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     if (part->append.queue.head != NULL && !part->append.posted && !part->append.active &&
         part->append.holds == 0) {
         part->append.posted = true;
@@ -229,6 +239,7 @@ void brk_append_post(struct brk_partition *part)
 
 void brk_log_hold(struct brk_partition *part, struct sti_task *task)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     struct sti_task **at = &part->append.held;
     part->append.holds++;
     if (!part->append.active) {
@@ -256,6 +267,7 @@ bool brk_log_try_hold(struct brk_partition *part, struct sti_task *task)
 void brk_log_release(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
+    STI_ASSERT(part->append.holds > 0 && !part->append.active);
     part->append.holds--;
     if (part->state == BRK_PART_ONLINE) {
         brk_append_post(part);
@@ -311,6 +323,7 @@ void brk_reopen_schedule(struct broker *broker)
 
 void brk_retry_backoff(struct brk_partition *part, bool failed)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     const struct brk_partitions_conf *conf = part->broker->partitions->conf;
     uint32_t retries = MIN(part->health.retries + 1u, RETRIES_MAX);
     uint64_t delay_ms = (uint64_t)conf->reopen_min_ms << retries;

@@ -131,6 +131,7 @@ static void fetch_respond(struct brk_fetch *f)
     fetch_count(f);
     sti_histogram_record(broker->metrics.fetch_us, now - f->started_us);
     brk_timings_fetched(broker, f->call, f->started_us, &f->times, f->bytes, now);
+    STI_ASSERT(atomic_load(&f->state) == FETCH_RUNNING && !f->parked);
     f->call->done(f->call);
     fetch_unref(f);
 }
@@ -193,6 +194,7 @@ static void parked_set(struct brk_fetch *f, struct brk_fetch *parked)
 static bool row_should_wake(struct brk_fetch_row *row)
 {
     const struct brk_partition *part = row->part;
+    STI_ASSERT_LOCKED(&part->mu);
     if (!list_is_linked(&row->node)) {
         return false; /* already woken */
     }

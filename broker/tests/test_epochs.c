@@ -361,11 +361,14 @@ static int search(struct log *log)
     part->epochs.last = log->epochs[log->count - 1];
     atomic_store(&part->offsets.log_start, log->start);
     atomic_store(&part->offsets.written_end, log->count * 10);
+    pthread_mutex_lock(&part->mu);
     assert_true(brk_epochs_known(part, part->epochs.last));
     assert_false(brk_epochs_known(part, part->epochs.last - 1));
+    pthread_mutex_unlock(&part->mu);
     log->reads = 0;
     assert_int_equal(brk_epochs_load(part, (struct sti_storage_partition *)(void *)log, &err),
                      STI_OK);
+    pthread_mutex_lock(&part->mu);
     for (int32_t epoch = -1; epoch <= part->epochs.last + 1 && log->damaged < 0; epoch++) {
         while (at < log->count && log->epochs[at] <= epoch) {
             at++;
@@ -376,6 +379,7 @@ static int search(struct log *log)
     if (log->damaged >= 0) {
         end_is(part, 0, (log->damaged + 1) * 10, 0); /* up to the next one that can be read */
     }
+    pthread_mutex_unlock(&part->mu);
     free(part->epochs.table);
     pthread_mutex_destroy(&part->mu);
     free(part);
