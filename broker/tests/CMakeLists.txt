@@ -1,5 +1,5 @@
 # The broker over plain fakes of its plugins: one program an area.
-add_library(broker_fixture STATIC EXCLUDE_FROM_ALL agreed.c fake_assignment.c fake_blobs.c fake_metadata.c fake_peer.c fake_replication.c fake_storage.c fixture.c)
+add_library(broker_fixture STATIC EXCLUDE_FROM_ALL agreed.c fake_assignment.c fake_blobs.c fake_metadata.c fake_peer.c fake_replication.c fake_storage.c fake_storage_control.c fixture.c)
 target_link_libraries(broker_fixture PRIVATE streamit_flags
   PUBLIC streamit_broker streamit_test_host streamit_batch streamit_proto_internal PkgConfig::CMOCKA)
 target_include_directories(broker_fixture PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")

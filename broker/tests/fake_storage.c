@@ -3,47 +3,8 @@
 #include <string.h>
 #include <time.h>
 
-#include "fakes.h"
+#include "fake_storage.h"
 #include "fixture.h"
-
-struct fs_batch {
-    struct sti_slice_owner owner; /* slices hold references */
-    _Atomic uint32_t refs;
-    struct fs_batch *next;
-    int64_t base, last, max_timestamp;
-    uint32_t segment;
-    int32_t epoch;
-    uint64_t len;
-    uint8_t bytes[];
-};
-
-struct fs_log {
-    struct fs_log *next;
-    char topic[256];
-    int32_t partition;
-    uint8_t topic_id[16];
-    struct fs_batch *batches;
-    int64_t start, end, synced;
-    int32_t epoch;
-    uint32_t segment, in_segment; /* the newest, and its batches */
-    struct fake_blobs blobs;
-    struct sti_storage_partition *handle; /* while open */
-    bool poisoned;
-};
-
-struct sti_storage_partition {
-    struct fake_storage *fs;
-    struct fs_log *log;
-    const struct sti_storage_events *events;
-    void *ctx;
-    struct sti_storage_append *append; /* held */
-    bool appending;
-    struct sti_storage_read *reads[16]; /* held */
-    unsigned read_count;
-    unsigned events_running; /* a close waits for them */
-    pthread_t thread;        /* completes a delayed append */
-    bool thread_made;
-};
 
 /* ---- batches --------------------------------------------------------------------------------- */
 
@@ -113,8 +74,7 @@ static void log_clear(struct fs_log *log)
     blobs_clear(&log->blobs);
 }
 
-/* @locks fs->mu held */
-static struct fs_log *log_find(struct fake_storage *fs, const char *topic, int32_t partition)
+struct fs_log *fs_log_find(struct fake_storage *fs, const char *topic, int32_t partition)
 {
     struct fs_log *log = fs->logs;
     while (log != NULL && (log->partition != partition || strcmp(log->topic, topic) != 0)) {
@@ -123,7 +83,7 @@ static struct fs_log *log_find(struct fake_storage *fs, const char *topic, int32
     return log;
 }
 
-static void log_drop(struct fake_storage *fs, struct fs_log *log)
+void fs_log_drop(struct fake_storage *fs, struct fs_log *log)
 {
     for (struct fs_log **at = &fs->logs; *at != NULL; at = &(*at)->next) {
         if (*at == log) {
@@ -223,7 +183,7 @@ static int fake_open(void *self, const struct sti_storage_open *args,
     }
     bool meant = fs->open_topic == NULL || strcmp(fs->open_topic, args->id->topic) == 0;
     int rc = meant ? fs->open_status : STI_OK;
-    struct fs_log *log = log_find(fs, args->id->topic, args->id->partition);
+    struct fs_log *log = fs_log_find(fs, args->id->topic, args->id->partition);
     if (rc != STI_OK && rc != STI_E_DATA_LOSS) {
         sti_err_set(err, rc, "the fake does not open");
     } else if (log == NULL && (args->flags & STI_STORAGE_CREATE) == 0) {
@@ -294,12 +254,12 @@ static int fake_remove(void *self, const struct sti_partition_id *id, struct sti
 {
     struct fake_storage *fs = self;
     pthread_mutex_lock(&fs->mu);
-    struct fs_log *log = log_find(fs, id->topic, id->partition);
+    struct fs_log *log = fs_log_find(fs, id->topic, id->partition);
     int rc = fs->remove_status;
     /* Another topic's is left alone. */
     if (rc == STI_OK && log != NULL && memcmp(log->topic_id, id->topic_id, 16) == 0) {
         fs->violations += log->handle != NULL ? 1u : 0u;
-        log_drop(fs, log);
+        fs_log_drop(fs, log);
     }
     fs->removes++;
     pthread_mutex_unlock(&fs->mu);
@@ -325,7 +285,7 @@ static int fake_list(void *self, int (*visit)(void *arg, const struct sti_partit
         lost = lost->next;
     }
     if (lost != NULL) {
-        log_drop(fs, lost);
+        fs_log_drop(fs, lost);
     }
     pthread_mutex_unlock(&fs->mu);
     for (unsigned i = 0; i < count; i++) {
@@ -484,7 +444,7 @@ unsigned fs_release_appends(struct fake_storage *fs)
 void fs_release_append(struct fake_storage *fs, const char *topic, int32_t partition)
 {
     pthread_mutex_lock(&fs->mu);
-    struct fs_log *log = log_find(fs, topic, partition);
+    struct fs_log *log = fs_log_find(fs, topic, partition);
     struct sti_storage_partition *part = log == NULL ? NULL : log->handle;
     struct sti_storage_append *op = part == NULL ? NULL : part->append;
     if (op != NULL) {
@@ -610,8 +570,7 @@ static int fake_offset_for_time(struct sti_storage_partition *part, int64_t time
 
 /* ---- trimming, blobs ------------------------------------------------------------------------- */
 
-/* Forget the records from `end` on. @return false: it lies inside a batch. @locks mu held */
-static bool log_cut(struct fs_log *log, int64_t end)
+bool fs_log_cut(struct fs_log *log, int64_t end)
 {
     struct fs_batch **at = &log->batches;
     int32_t epoch = -1;
@@ -640,7 +599,7 @@ static int fake_truncate(struct sti_storage_partition *part, int64_t offset, str
 {
     pthread_mutex_lock(&part->fs->mu);
     part->fs->violations += part->appending ? 1u : 0u;
-    bool cut = offset >= part->log->end || log_cut(part->log, offset);
+    bool cut = offset >= part->log->end || fs_log_cut(part->log, offset);
     pthread_mutex_unlock(&part->fs->mu);
     return cut ? STI_OK : sti_err_set(err, STI_E_INVALID_ARGUMENT, "inside a batch");
 }
@@ -771,8 +730,7 @@ static int fake_space(void *self, struct sti_storage_space *out, struct sti_err 
     return rc == STI_OK ? rc : sti_err_set(err, rc, "the fake does not know its room");
 }
 
-/* ---- the test's side ----------------------------------------------------------------------------
- */
+/* ---- creation -------------------------------------------------------------------------------- */
 
 struct fake_storage *fs_new(void)
 {
@@ -816,185 +774,9 @@ struct fake_storage *fs_new(void)
 void fs_free(struct fake_storage *fs)
 {
     while (fs->logs != NULL) {
-        log_drop(fs, fs->logs);
+        fs_log_drop(fs, fs->logs);
     }
     pthread_cond_destroy(&fs->changed);
     pthread_mutex_destroy(&fs->mu);
     free(fs);
-}
-
-void fs_wait(struct fake_storage *fs, const unsigned *counter, unsigned at_least)
-{
-    struct timespec until;
-    int rc = 0;
-    clock_gettime(CLOCK_REALTIME, &until);
-    until.tv_sec += FIX_PATIENCE_S;
-    pthread_mutex_lock(&fs->mu);
-    while (*counter < at_least && rc == 0) {
-        rc = pthread_cond_timedwait(&fs->changed, &fs->mu, &until);
-    }
-    bool reached = *counter >= at_least;
-    pthread_mutex_unlock(&fs->mu);
-    assert_true(reached);
-}
-
-unsigned fs_get(struct fake_storage *fs, const unsigned *counter)
-{
-    pthread_mutex_lock(&fs->mu);
-    unsigned value = *counter;
-    pthread_mutex_unlock(&fs->mu);
-    return value;
-}
-
-/* Tell the broker of something that has happened to an open log. @locks fs->mu held */
-static struct sti_storage_partition *event_begin(const struct fs_log *log)
-{
-    log->handle->events_running++;
-    return log->handle;
-}
-
-static void event_end(struct sti_storage_partition *part)
-{
-    struct fake_storage *fs = part->fs;
-    pthread_mutex_lock(&fs->mu);
-    part->events_running--;
-    pthread_cond_broadcast(&fs->changed);
-    pthread_mutex_unlock(&fs->mu);
-}
-
-void fs_sync(struct fake_storage *fs, const char *topic, int32_t partition)
-{
-    pthread_mutex_lock(&fs->mu);
-    struct fs_log *log = log_find(fs, topic, partition);
-    assert_non_null(log);
-    log->synced = log->end;
-    int64_t end = log->end;
-    pthread_mutex_unlock(&fs->mu);
-    fs_sync_late(fs, topic, partition, end);
-}
-
-void fs_sync_late(struct fake_storage *fs, const char *topic, int32_t partition, int64_t end)
-{
-    pthread_mutex_lock(&fs->mu);
-    struct sti_storage_partition *part = event_begin(log_find(fs, topic, partition));
-    pthread_mutex_unlock(&fs->mu);
-    part->events->synced(part->ctx, end);
-    event_end(part);
-}
-
-void fs_fail(struct fake_storage *fs, const char *topic, int32_t partition)
-{
-    struct sti_err err;
-    pthread_mutex_lock(&fs->mu);
-    struct fs_log *log = log_find(fs, topic, partition);
-    assert_non_null(log);
-    log->poisoned = true;
-    struct sti_storage_partition *part = event_begin(log);
-    pthread_mutex_unlock(&fs->mu);
-    sti_err_set(&err, STI_E_IO, "fdatasync: the fake has failed");
-    part->events->failed(part->ctx, &err);
-    event_end(part);
-}
-
-void fs_move_start(struct fake_storage *fs, const char *topic, int32_t partition, int64_t start)
-{
-    pthread_mutex_lock(&fs->mu);
-    log_find(fs, topic, partition)->start = start;
-    pthread_mutex_unlock(&fs->mu);
-}
-
-void fs_damage(struct fake_storage *fs, const char *topic, int32_t partition)
-{
-    struct sti_err err;
-    pthread_mutex_lock(&fs->mu);
-    struct fs_log *log = log_find(fs, topic, partition);
-    assert_non_null(log);
-    log->poisoned = true; /* refuses appends; syncs go on */
-    struct sti_storage_partition *part = event_begin(log);
-    pthread_mutex_unlock(&fs->mu);
-    sti_err_set(&err, STI_E_DATA_LOSS, "offsets 0 to 0 are damaged");
-    part->events->damaged(part->ctx, &err);
-    event_end(part);
-}
-
-void fs_lose(struct fake_storage *fs, const char *topic, int32_t partition)
-{
-    pthread_mutex_lock(&fs->mu);
-    struct fs_log *log = log_find(fs, topic, partition);
-    assert_non_null(log);
-    assert_null(log->handle);
-    log_drop(fs, log);
-    pthread_mutex_unlock(&fs->mu);
-}
-
-void fs_cut(struct fake_storage *fs, const char *topic, int32_t partition, int64_t end)
-{
-    pthread_mutex_lock(&fs->mu);
-    assert_true(log_cut(log_find(fs, topic, partition), end));
-    pthread_mutex_unlock(&fs->mu);
-}
-
-bool fs_has(struct fake_storage *fs, const char *topic, int32_t partition)
-{
-    pthread_mutex_lock(&fs->mu);
-    bool has = log_find(fs, topic, partition) != NULL;
-    pthread_mutex_unlock(&fs->mu);
-    return has;
-}
-
-int64_t fs_check_dense(struct fake_storage *fs, const char *topic, int32_t partition)
-{
-    int64_t at = -1;
-    pthread_mutex_lock(&fs->mu);
-    struct fs_log *log = log_find(fs, topic, partition);
-    if (log != NULL) {
-        at = log->start;
-        for (struct fs_batch *b = log->batches; b != NULL; b = b->next) {
-            struct sti_slice slice = sti_slice_borrow(b->bytes, (size_t)b->len);
-            struct sti_batch_header header;
-            struct sti_err err;
-            assert_int_equal(b->base, at);
-            assert_int_equal(sti_batch_check(&slice, 1, STI_CHECK_CRC, b->len, &header, &err), 0);
-            assert_int_equal(header.base_offset, at);
-            assert_int_equal(sti_batch_last_offset(&header), b->last);
-            at = b->last + 1;
-        }
-        assert_int_equal(at, log->end);
-    }
-    pthread_mutex_unlock(&fs->mu);
-    return at;
-}
-
-bool fs_same(struct fake_storage *fs, const char *topic, int32_t a, int32_t b)
-{
-    pthread_mutex_lock(&fs->mu);
-    const struct fs_batch *left = log_find(fs, topic, a)->batches;
-    const struct fs_batch *right = log_find(fs, topic, b)->batches;
-    while (left != NULL && right != NULL && left->len == right->len &&
-           memcmp(left->bytes, right->bytes, (size_t)left->len) == 0) {
-        left = left->next;
-        right = right->next;
-    }
-    pthread_mutex_unlock(&fs->mu);
-    return left == NULL && right == NULL;
-}
-
-void fs_blob_set(struct fake_storage *fs, const char *topic, int32_t partition, const char *name,
-                 const char *text)
-{
-    pthread_mutex_lock(&fs->mu);
-    struct fs_log *log = log_find(fs, topic, partition);
-    assert_non_null(log);
-    blobs_set(&log->blobs, name, text, strlen(text));
-    pthread_mutex_unlock(&fs->mu);
-}
-
-char *fs_blob(struct fake_storage *fs, const char *topic, int32_t partition, const char *name)
-{
-    pthread_mutex_lock(&fs->mu);
-    const struct fs_log *log = log_find(fs, topic, partition);
-    size_t len;
-    char *copy = log == NULL ? NULL : blobs_get(&log->blobs, name, &len);
-    pthread_mutex_unlock(&fs->mu);
-    return copy;
 }
