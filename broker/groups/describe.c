@@ -128,13 +128,9 @@ void grp_describe(struct grp_shard *shard, struct sti_group_call *call)
             if (!topic->wanted && p->offset < 0 && p->owner == NULL) {
                 continue;
             }
-            struct grp_position *row = &ask->rows[ask->count++];
-            *row = (struct grp_position){
-                .topic = name,
-                .partition = i,
-                .with_time = p->offset >= 0,
-                .from = {.offset = p->offset, .timestamp_ms = STI_OFFSET_EARLIEST}};
-            memcpy(row->topic_id, topic->id, sizeof row->topic_id);
+            const struct sti_group_start from = {.offset = p->offset,
+                                                 .timestamp_ms = STI_OFFSET_EARLIEST};
+            grp_offset_query_add(ask, name, topic->id, i, from)->with_time = p->offset >= 0;
         }
     }
     ask->user = call;
@@ -217,14 +213,12 @@ static void list_add(struct listing *list, const struct grp_group *group)
     if (list->count == list->capacity) {
         uint32_t capacity = list->capacity * 2 + 16;
         struct sti_group_info *grown = realloc(list->groups, capacity * sizeof *grown);
-        if (grown == NULL) {
-            list->status = sti_err_set(&list->err, STI_E_UNAVAILABLE, "out of memory");
-            return;
+        if (grown != NULL) {
+            list->groups = grown;
+            list->capacity = capacity;
         }
-        list->groups = grown;
-        list->capacity = capacity;
     }
-    char *name = strdup(group->name);
+    char *name = list->count < list->capacity ? strdup(group->name) : NULL;
     if (name == NULL) {
         list->status = sti_err_set(&list->err, STI_E_UNAVAILABLE, "out of memory");
         return;

@@ -126,18 +126,12 @@ static size_t gather(const struct grp_shard *shard, struct grp_offset_query *ask
             const char *name = ask == NULL ? NULL : grp_offset_query_text(ask, topic->name);
             *text += strlen(topic->name) + 1;
             for (int32_t i = 0; i < topic->count; i++) {
-                if (topic->partitions[i].offset < 0) {
-                    continue;
-                }
-                rows++;
-                if (ask != NULL) {
-                    struct grp_position *row = &ask->rows[ask->count++];
-                    *row = (struct grp_position){.group = group,
-                                                 .topic = name,
-                                                 .partition = i,
-                                                 .with_time = true,
-                                                 .from = {.offset = topic->partitions[i].offset}};
-                    memcpy(row->topic_id, topic->id, sizeof row->topic_id);
+                const struct sti_group_start from = {.offset = topic->partitions[i].offset};
+                rows += from.offset >= 0;
+                if (from.offset >= 0 && ask != NULL) {
+                    struct grp_position *row = grp_offset_query_add(ask, name, topic->id, i, from);
+                    row->group = group;
+                    row->with_time = true;
                 }
             }
         }

@@ -357,6 +357,16 @@ const char *grp_offset_query_text(struct grp_offset_query *ask, const char *text
     return copy;
 }
 
+struct grp_position *grp_offset_query_add(struct grp_offset_query *ask, const char *topic,
+                                          const uint8_t topic_id[16], int32_t partition,
+                                          struct sti_group_start from)
+{
+    struct grp_position *row = &ask->rows[ask->count++];
+    *row = (struct grp_position){.topic = topic, .partition = partition, .from = from};
+    memcpy(row->topic_id, topic_id, sizeof row->topic_id);
+    return row;
+}
+
 /* Ask a node for all of its rows. @param leaders  of each row; those that were asked become -1 */
 static void ask_node(struct grp_offset_query *ask, int32_t *leaders, int32_t node)
 {

@@ -106,13 +106,9 @@ void grp_begin_topic(struct grp_shard *shard, struct grp_group *group, struct gr
         start.timestamp_ms = STI_OFFSET_EARLIEST; /* when the group subscribed, that was the end */
     }
     for (int32_t i = 0; i < topic->count; i++) {
-        if (topic->partitions[i].offset >= 0) {
-            continue;
+        if (topic->partitions[i].offset < 0) {
+            grp_offset_query_add(ask, topic_name, topic->id, i, start)->group = group_name;
         }
-        struct grp_position *row = &ask->rows[ask->count++];
-        *row = (struct grp_position){
-            .group = group_name, .topic = topic_name, .partition = i, .from = start};
-        memcpy(row->topic_id, topic->id, sizeof row->topic_id);
     }
     topic->asking = true;
     grp_offset_query_send(ask);
@@ -198,24 +194,6 @@ static void reset_found(struct grp_offset_query *ask)
     grp_commit(shard, stored);
 }
 
-/* Count or add the partitions that a row means. */
-static uint32_t reset_row(struct grp_offset_query *ask, const struct sti_group_call *call,
-                          const struct cat_topic *topic, int32_t partition, const char *name)
-{
-    uint32_t count = 0;
-    for (int32_t i = 0; i < topic->partition_count; i++) {
-        if (partition == -1 || partition == i) {
-            count++;
-            if (ask != NULL) {
-                struct grp_position *row = &ask->rows[ask->count++];
-                *row = (struct grp_position){.topic = name, .partition = i, .from = call->start};
-                memcpy(row->topic_id, topic->id, sizeof row->topic_id);
-            }
-        }
-    }
-    return count;
-}
-
 void grp_reset(struct grp_shard *shard, struct sti_group_call *call)
 {
     const struct cat_image *image = cat_get(shard->broker->catalog);
@@ -227,14 +205,14 @@ void grp_reset(struct grp_shard *shard, struct sti_group_call *call)
     for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {
         const struct sti_group_row *row = call->rows[i];
         const struct cat_topic *topic = cat_find(image, row->topic);
-        uint32_t count = topic == NULL ? 0 : reset_row(NULL, call, topic, row->partition, NULL);
-        if (count == 0) {
+        if (topic != NULL && row->partition >= -1 && row->partition < topic->partition_count) {
+            rows += row->partition == -1 ? (size_t)topic->partition_count : 1;
+        } else {
             rc = sti_err_set(&err, topic == NULL ? STI_E_UNKNOWN_TOPIC : STI_E_UNKNOWN_PARTITION,
                              topic == NULL ? "topic %.249s does not exist"
                                            : "topic %.249s has no partition %d",
                              row->topic, row->partition);
         }
-        rows += count;
         text += strlen(row->topic) + 1;
     }
     if (rc == STI_OK && (ask = grp_offset_query_new(shard, rows, text, reset_found)) == NULL) {
@@ -242,8 +220,13 @@ void grp_reset(struct grp_shard *shard, struct sti_group_call *call)
     }
     for (uint32_t i = 0; ask != NULL && i < call->row_count; i++) {
         const struct sti_group_row *row = call->rows[i];
-        (void)reset_row(ask, call, cat_find(image, row->topic), row->partition,
-                        grp_offset_query_text(ask, row->topic));
+        const struct cat_topic *topic = cat_find(image, row->topic);
+        const char *name = grp_offset_query_text(ask, row->topic);
+        for (int32_t p = 0; p < topic->partition_count; p++) {
+            if (row->partition == -1 || row->partition == p) {
+                (void)grp_offset_query_add(ask, name, topic->id, p, call->start);
+            }
+        }
     }
     cat_unref(image);
     if (ask == NULL) {

@@ -207,6 +207,10 @@ struct grp_offset_query *grp_offset_query_new(struct grp_shard *shard, size_t ro
                                               void (*done)(struct grp_offset_query *ask));
 /* Keep a name for as long as the ask. */
 const char *grp_offset_query_text(struct grp_offset_query *ask, const char *text);
+/* Add a row for a partition. @param topic  the name, from grp_offset_query_text */
+struct grp_position *grp_offset_query_add(struct grp_offset_query *ask, const char *topic,
+                                          const uint8_t topic_id[16], int32_t partition,
+                                          struct sti_group_start from);
 void grp_offset_query_send(struct grp_offset_query *ask);
 
 /* ---- offset_reset.c ---- */
