@@ -34,7 +34,7 @@ struct whole {
 static const struct brk_partitions_callbacks told = {.wake = brk_fetch_wake,
                                                      .settled = brk_topic_settled,
                                                      .unusable = brk_topics_schedule_recheck,
-                                                     .role_changed = brk_groups_role,
+                                                     .role_changed = brk_groups_on_role,
                                                      .confirm_leadership = brk_confirm_leadership};
 
 /* The topics of the cluster state are there, and are opened. */

@@ -28,24 +28,24 @@ enum {
     READ_BYTES = 256 << 10,  /* of one task */
     HEADERS = 2000,          /* of one task */
     GROUP_BYTES = 512 << 20, /* of segments that are rewritten together, unless one is larger */
-    CANCELLED_US = 1000000,  /* until the next one, */
-    FAILED_US = 600000000    /* and after a failure */
+    RETRY_CANCELLED_US = 1000000, /* until the next one, */
+    RETRY_FAILED_US = 600000000   /* and after a failure */
 };
 
 struct run {
-    struct sti_timer next;       /* posts the next task; first */
+    struct sti_timer timer;      /* posts the next task; first */
     struct sti_task strand_task; /* runs `held`, and `step` is next */
-    int (*held)(struct run *run);
+    int (*exclusive)(struct run *run);
     void (*step)(struct run *run);
     struct broker *broker;
     struct brk_partition *part;
     const struct sti_storage *vt;
     struct sti_storage_partition *store, *staged;
-    struct brk_compacted before; /* the partition, when the run began */
-    struct brk_agreed agreed;
-    struct sieve sieve;
+    struct brk_compacted checkpoint; /* the partition, when the run began */
+    struct brk_horizon horizon;
+    struct filter filter;
     struct output output;
-    int64_t at;                   /* the next offset to read */
+    int64_t offset;               /* the next offset to read */
     int64_t segment, segment_end; /* where the one that is looked at begins, and ends */
     uint64_t segment_bytes;
     uint32_t headers;
@@ -64,7 +64,7 @@ static void run_end(struct run *run);
 
 static void run_task(struct sti_task *task)
 {
-    struct run *run = STI_CONTAINER_OF(task, struct run, next.task);
+    struct run *run = STI_CONTAINER_OF(task, struct run, timer.task);
     if (run->status == STI_E_OFFSET_OUT_OF_RANGE || /* retention has taken what was to be read */
         (run->status == STI_OK && brk_partition_snapshot(run->part).closing)) {
         run->status = STI_E_CANCELLED;
@@ -78,59 +78,59 @@ static void run_task(struct sti_task *task)
 
 /* Go on with a task of its own, when the rate allows it. Any thread; the caller uses `run` no more.
  */
-static void go_on(struct run *run)
+static void resume(struct run *run)
 {
     const struct sti_host *host = run->broker->host;
     uint64_t rate = (uint64_t)run->broker->compaction->conf->bytes_per_s;
     uint64_t due_us =
         run->started_us + (run->read_bytes + run->written_bytes) * 1000 / (rate / 1000);
     if (due_us > sti_now_us(host)) {
-        host->timer_arm(host->ctx, &run->next, due_us);
+        host->timer_arm(host->ctx, &run->timer, due_us);
     } else {
-        host->post(host->ctx, &run->next.task);
+        host->post(host->ctx, &run->timer.task);
     }
 }
 
 /* The step has ended with this status. */
-static void stepped(struct run *run, int status, void (*step)(struct run *run))
+static void step_done(struct run *run, int status, void (*step)(struct run *run))
 {
     run->status = status;
     run->step = step;
-    go_on(run);
+    resume(run);
 }
 
-static void answered(struct run *run, int status, const struct sti_err *err)
+static void io_done(struct run *run, int status, const struct sti_err *err)
 {
     run->status = status;
     if (status != STI_OK && err != NULL) {
         run->err = *err;
     }
-    go_on(run);
+    resume(run);
 }
 
 static void read_done(struct sti_storage_read *read, int status, const struct sti_err *err)
 {
     struct run *run = STI_CONTAINER_OF(read, struct run, read);
     run->read_bytes += status == STI_OK ? read->bytes : 0;
-    answered(run, status, err);
+    io_done(run, status, err);
 }
 
 /* Read batches from `at` on that begin below `end`. `step` gets them in `slice`: none is the end.
  */
-static void read_on(struct run *run, int64_t end, void (*step)(struct run *run))
+static void read_next(struct run *run, int64_t end, void (*step)(struct run *run))
 {
     run->step = step;
     run->read = (struct sti_storage_read){.struct_size = sizeof run->read,
                                           .flags = STI_READ_MEMORY,
-                                          .offset = run->at,
+                                          .offset = run->offset,
                                           .end_offset = end,
                                           .max_bytes = READ_BYTES,
                                           .slices = &run->slice,
                                           .slice_max = 1,
                                           .done = read_done};
-    int rc = run->at >= end ? STI_E_END : run->vt->read(run->store, &run->read);
+    int rc = run->offset >= end ? STI_E_END : run->vt->read(run->store, &run->read);
     if (rc != STI_OK) {
-        answered(run, rc == STI_E_END ? STI_OK : rc, NULL);
+        io_done(run, rc == STI_E_END ? STI_OK : rc, NULL);
     }
 }
 
@@ -154,7 +154,8 @@ static int each_batch(struct run *run, int (*visit)(struct run *run, const uint8
             rc = sti_batch_check(&batch, 1, STI_CHECK_CRC, header.total_len, &header, &run->err);
         }
         if (rc != STI_OK) {
-            (void)sti_err_wrap(&run->err, rc, "the batch behind offset %lld", (long long)run->at);
+            (void)sti_err_wrap(&run->err, rc, "the batch behind offset %lld",
+                               (long long)run->offset);
         }
         if (rc == STI_OK) {
             rc = visit(run, data, &header);
@@ -176,7 +177,7 @@ static void report(struct run *run)
     uint64_t took_us = sti_now_us(host) - run->started_us;
     sti_metric_add(m->compaction_read, run->read_bytes);
     sti_metric_add(m->compaction_removed, run->removed_bytes);
-    sti_metric_add(m->compaction_records, run->sieve.removed);
+    sti_metric_add(m->compaction_records, run->filter.removed);
     if (run->status == STI_E_CANCELLED) {
         return; /* the next one begins again */
     }
@@ -193,7 +194,7 @@ static void report(struct run *run)
     sti_histogram_record(m->compaction_us, took_us);
     sti_log(host, STI_LOG_INFO, "compacted", "compacted a partition",
             STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
-            STI_F_INT("end", run->sieve.end), STI_F_UINT("records_removed", run->sieve.removed),
+            STI_F_INT("end", run->filter.end), STI_F_UINT("records_removed", run->filter.removed),
             STI_F_UINT("bytes_removed", run->removed_bytes), STI_F_UINT("took_ms", took_us / 1000));
 }
 
@@ -209,13 +210,14 @@ static void run_end(struct run *run)
         (void)run->vt->close(run->staged, NULL);
     }
     report(run);
-    atomic_store(&part->compaction.retry_us, run->status == STI_OK            ? 0
-                                             : run->status == STI_E_CANCELLED ? now + CANCELLED_US
-                                                                              : now + FAILED_US);
+    atomic_store(&part->compaction.retry_us, run->status == STI_OK ? 0
+                                             : run->status == STI_E_CANCELLED
+                                                 ? now + RETRY_CANCELLED_US
+                                                 : now + RETRY_FAILED_US);
     atomic_store(&part->compaction.running, false); /* last: the ticker reads it first */
     atomic_fetch_sub(&broker->compaction->running, 1);
     brk_ticker_schedule(&broker->compaction->ticker, now); /* who is next? */
-    sieve_fini(&run->sieve);
+    filter_fini(&run->filter);
     output_fini(&run->output);
     free(run);
     brk_partition_read_end(part); /* the broker may be gone after it */
@@ -230,31 +232,32 @@ static void strand_run(struct sti_task *task)
     struct brk_partition *part = run->part;
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
     bool same =
-        snapshot.readable && !snapshot.poisoned && snapshot.compacted.cuts == run->before.cuts;
-    int rc = same ? run->held(run) : STI_E_CANCELLED;
+        snapshot.readable && !snapshot.poisoned && snapshot.compacted.cuts == run->checkpoint.cuts;
+    int rc = same ? run->exclusive(run) : STI_E_CANCELLED;
     brk_log_release(part);
-    stepped(run, rc, run->step);
+    step_done(run, rc, run->step);
 }
 
 /* Run `held` on the strand, without an append under way, unless the log was cut or repaired since
  * the run began. */
-static void hold(struct run *run, int (*held)(struct run *run), void (*step)(struct run *run))
+static void run_exclusive(struct run *run, int (*exclusive)(struct run *run),
+                          void (*step)(struct run *run))
 {
     struct brk_partition *part = run->part;
     run->strand_task.run = strand_run;
-    run->held = held;
+    run->exclusive = exclusive;
     run->step = step;
     if (!brk_log_try_hold(part, &run->strand_task)) {
-        stepped(run, STI_E_CANCELLED, NULL);
+        step_done(run, STI_E_CANCELLED, NULL);
     }
 }
 
 /* Everything below the end was compacted. */
-static int note_end(struct run *run)
+static int save_checkpoint(struct run *run)
 {
-    run->before.end = MAX(run->before.end, run->sieve.end);
-    run->before.horizon_ms = run->sieve.horizon_ms;
-    return brk_compacted_save(run->part, &run->before, &run->err);
+    run->checkpoint.end = MAX(run->checkpoint.end, run->filter.end);
+    run->checkpoint.horizon_ms = run->filter.horizon_ms;
+    return brk_compacted_save(run->part, &run->checkpoint, &run->err);
 }
 
 /* ---- 3. the segments ----------------------------------------------------------------------- */
@@ -262,15 +265,15 @@ static int note_end(struct run *run)
 static void next_segment(struct run *run);
 static void write_batches(struct run *run);
 
-static int put_in_place(struct run *run)
+static int swap_segments(struct run *run)
 {
     struct sti_storage_state before = {.struct_size = sizeof before}, after = before;
     int64_t end = run->output.next;
     int rc = STI_OK;
     run->vt->state(run->store, &before);
-    if (run->before.changed_end < run->sieve.end) { /* from now on */
-        run->before.changed_end = run->sieve.end;
-        rc = brk_compacted_save(run->part, &run->before, &run->err);
+    if (run->checkpoint.changed_end < run->filter.end) { /* from now on */
+        run->checkpoint.changed_end = run->filter.end;
+        rc = brk_compacted_save(run->part, &run->checkpoint, &run->err);
     }
     if (rc == STI_OK) {
         rc = run->vt->replace(run->store, run->staged, &run->err);
@@ -278,7 +281,7 @@ static int put_in_place(struct run *run)
     }
     if (rc == STI_OK) {
         brk_producers_compacted(run->part, end);
-        run->at = end;
+        run->offset = end;
         run->vt->state(run->store, &after);
         run->removed_bytes += before.bytes > after.bytes ? before.bytes - after.bytes : 0;
     }
@@ -288,12 +291,12 @@ static int put_in_place(struct run *run)
 /* The staged log is complete and synced, so the strand does not wait long. */
 static void replace(struct run *run)
 {
-    hold(run, put_in_place, next_segment);
+    run_exclusive(run, swap_segments, next_segment);
 }
 
 static void sync_done(struct sti_storage_sync *sync, int status, const struct sti_err *err)
 {
-    answered(STI_CONTAINER_OF(sync, struct run, sync), status, err);
+    io_done(STI_CONTAINER_OF(sync, struct run, sync), status, err);
 }
 
 static void sync_staged(struct run *run)
@@ -302,13 +305,13 @@ static void sync_staged(struct run *run)
     run->sync = (struct sti_storage_sync){.struct_size = sizeof run->sync, .done = sync_done};
     int rc = run->vt->sync(run->staged, &run->sync);
     if (rc != STI_OK) {
-        answered(run, rc, NULL);
+        io_done(run, rc, NULL);
     }
 }
 
 static void append_done(struct sti_storage_append *append, int status, const struct sti_err *err)
 {
-    answered(STI_CONTAINER_OF(append, struct run, output.append), status, err);
+    io_done(STI_CONTAINER_OF(append, struct run, output.append), status, err);
 }
 
 /* Append what was collected, and go on with `step`. */
@@ -320,25 +323,25 @@ static void append(struct run *run, void (*step)(struct run *run))
     int rc =
         output_append(&run->output) ? run->vt->append(run->staged, &run->output.append) : STI_E_END;
     if (rc != STI_OK) {
-        answered(run, rc == STI_E_END ? STI_OK : rc, NULL);
+        io_done(run, rc == STI_E_END ? STI_OK : rc, NULL);
     }
 }
 
 static void read_to_write(struct run *run)
 {
-    read_on(run, run->segment_end, write_batches);
+    read_next(run, run->segment_end, write_batches);
 }
 
 static int write_batch(struct run *run, const uint8_t *data, const struct sti_batch_header *header)
 {
-    const uint8_t *less;
+    const uint8_t *rewritten;
     size_t len;
-    int rc = sieve_pass(&run->sieve, header, data, &less, &len, &run->err);
-    run->at = sti_batch_last_offset(header) + 1;
-    return rc == SIEVE_SAME   ? output_add(&run->output, data, (size_t)header->total_len)
-           : rc == SIEVE_LESS ? output_add(&run->output, less, len)
-           : rc == SIEVE_GONE ? output_skip(&run->output, run->at, header->leader_epoch)
-                              : rc;
+    int rc = filter_batch(&run->filter, header, data, &rewritten, &len, &run->err);
+    run->offset = sti_batch_last_offset(header) + 1;
+    return rc == FILTER_KEEP      ? output_add(&run->output, data, (size_t)header->total_len)
+           : rc == FILTER_REWRITE ? output_add(&run->output, rewritten, len)
+           : rc == FILTER_DROP    ? output_skip(&run->output, run->offset, header->leader_epoch)
+                                  : rc;
 }
 
 static void write_batches(struct run *run)
@@ -349,7 +352,7 @@ static void write_batches(struct run *run)
         rc = output_close(&run->output);
     }
     if (rc != STI_OK) {
-        stepped(run, rc, NULL);
+        step_done(run, rc, NULL);
     } else {
         append(run, last ? sync_staged : read_to_write);
     }
@@ -366,14 +369,14 @@ static void stage(struct run *run)
         (void)run->vt->space(storage->self, &space, NULL);
     }
     if (sum > space.free_bytes / 2) { /* the rest is for producers */
-        stepped(run,
-                sti_err_set(&run->err, STI_E_DISK_FULL,
-                            "rewriting a segment needs %llu bytes, but only %llu are free",
-                            (unsigned long long)sum, (unsigned long long)space.free_bytes),
-                NULL);
+        step_done(run,
+                  sti_err_set(&run->err, STI_E_DISK_FULL,
+                              "rewriting a segment needs %llu bytes, but only %llu are free",
+                              (unsigned long long)sum, (unsigned long long)space.free_bytes),
+                  NULL);
         return;
     }
-    while (to < run->sieve.end &&
+    while (to < run->filter.end &&
            run->vt->segment(run->store, to, &end, &bytes, &newest_ms) == STI_OK &&
            sum + bytes <= GROUP_BYTES && sum + bytes <= space.free_bytes / 2) {
         to = end;
@@ -381,72 +384,72 @@ static void stage(struct run *run)
     }
     int rc = run->vt->stage(run->store, &from, &to, &run->staged, &run->err);
     if (rc != STI_OK) {
-        stepped(run, rc == STI_E_NOT_FOUND ? STI_E_CANCELLED : rc, NULL);
+        step_done(run, rc == STI_E_NOT_FOUND ? STI_E_CANCELLED : rc, NULL);
         return;
     }
     output_begin(&run->output, from);
-    run->at = run->segment;
+    run->offset = run->segment;
     run->segment_end = to;
     read_to_write(run);
 }
 
 /* @return STI_E_END: not all of it stays */
-static int look_at(struct run *run, const uint8_t *data, const struct sti_batch_header *header)
+static int scan_batch(struct run *run, const uint8_t *data, const struct sti_batch_header *header)
 {
-    int rc = sieve_pass(&run->sieve, header, data, NULL, NULL, &run->err);
-    run->at = sti_batch_last_offset(header) + 1;
-    return rc == SIEVE_LESS || (rc == SIEVE_GONE && header->record_count > 0) ? STI_E_END
-           : rc > 0                                                           ? STI_OK
-                                                                              : rc;
+    int rc = filter_batch(&run->filter, header, data, NULL, NULL, &run->err);
+    run->offset = sti_batch_last_offset(header) + 1;
+    return rc == FILTER_REWRITE || (rc == FILTER_DROP && header->record_count > 0) ? STI_E_END
+           : rc > 0                                                                ? STI_OK
+                                                                                   : rc;
 }
 
-static void look(struct run *run)
+static void scan_segment(struct run *run)
 {
     bool last = run->read.slice_count == 0;
-    int rc = each_batch(run, look_at);
+    int rc = each_batch(run, scan_batch);
     if (rc == STI_E_END) {
         stage(run);
     } else if (rc != STI_OK) {
-        stepped(run, rc, NULL);
+        step_done(run, rc, NULL);
     } else if (last) {
-        run->at = run->segment_end;
+        run->offset = run->segment_end;
         next_segment(run);
     } else {
-        read_on(run, run->segment_end, look);
+        read_next(run, run->segment_end, scan_segment);
     }
 }
 
 static void next_segment(struct run *run)
 {
     int64_t newest_ms;
-    if (run->at >= run->sieve.end) {
-        hold(run, note_end, run_end);
+    if (run->offset >= run->filter.end) {
+        run_exclusive(run, save_checkpoint, run_end);
         return;
     }
-    run->segment = run->at;
-    int rc =
-        run->vt->segment(run->store, run->at, &run->segment_end, &run->segment_bytes, &newest_ms);
+    run->segment = run->offset;
+    int rc = run->vt->segment(run->store, run->offset, &run->segment_end, &run->segment_bytes,
+                              &newest_ms);
     if (rc != STI_OK) { /* it was closed when the run began: the log has begun again elsewhere */
-        stepped(run, STI_E_CANCELLED, NULL);
+        step_done(run, STI_E_CANCELLED, NULL);
         return;
     }
-    read_on(run, run->segment_end, look);
+    read_next(run, run->segment_end, scan_segment);
 }
 
 /* ---- 2. keys and producers ----------------------------------------------------------------- */
 
 /* Only the number of producers is bounded here: no time has passed since they wrote. */
-static int learn_producer(struct run *run, const struct sti_batch_header *header)
+static int track_producer(struct run *run, const struct sti_batch_header *header)
 {
     const struct producers_limits limits = {.max = atomic_load(&run->part->config.producers_max)};
-    return producers_note(&run->sieve.producers, &limits, header, header->base_offset, 0);
+    return producers_note(&run->filter.producers, &limits, header, header->base_offset, 0);
 }
 
-static int learn_batch(struct run *run, const uint8_t *data, const struct sti_batch_header *header)
+static int map_batch(struct run *run, const uint8_t *data, const struct sti_batch_header *header)
 {
-    int rc = learn_producer(run, header);
+    int rc = track_producer(run, header);
     if (rc == STI_OK) {
-        rc = sieve_learn(&run->sieve, data, (size_t)header->total_len, &run->err);
+        rc = filter_map_batch(&run->filter, data, (size_t)header->total_len, &run->err);
     }
     if (rc == STI_E_RESOURCE_EXHAUSTED) {
         if (header->base_offset <= run->segment) {
@@ -455,66 +458,67 @@ static int learn_batch(struct run *run, const uint8_t *data, const struct sti_ba
                                "offset %lld",
                                (long long)header->base_offset);
         }
-        run->sieve.end = header->base_offset;
+        run->filter.end = header->base_offset;
         return STI_E_END;
     }
-    run->at = sti_batch_last_offset(header) + 1;
+    run->offset = sti_batch_last_offset(header) + 1;
     return rc;
 }
 
-static void learn_keys(struct run *run)
+static void build_map(struct run *run)
 {
     bool last = run->read.slice_count == 0;
-    int rc = each_batch(run, learn_batch);
+    int rc = each_batch(run, map_batch);
     if (rc != STI_OK && rc != STI_E_END) {
-        stepped(run, rc, NULL);
+        step_done(run, rc, NULL);
     } else if (last || rc == STI_E_END) {
-        run->at = atomic_load(&run->part->offsets.log_start);
+        run->offset = atomic_load(&run->part->offsets.log_start);
         next_segment(run);
     } else {
-        read_on(run, run->sieve.end, learn_keys);
+        read_next(run, run->filter.end, build_map);
     }
 }
 
 static int on_header(void *arg, const struct sti_batch_header *header)
 {
     struct run *run = arg;
-    run->at = sti_batch_last_offset(header) + 1;
-    int rc = learn_producer(run, header);
+    run->offset = sti_batch_last_offset(header) + 1;
+    int rc = track_producer(run, header);
     return rc != STI_OK ? rc : --run->headers > 0 ? 0 : 1;
 }
 
-static void learn_producers(struct run *run)
+static void load_producers(struct run *run)
 {
     int rc = STI_OK;
     run->headers = HEADERS;
-    if (run->at < run->before.end) {
-        rc = run->vt->headers(run->store, run->at, run->before.end, on_header, run, &run->err);
+    if (run->offset < run->checkpoint.end) {
+        rc = run->vt->headers(run->store, run->offset, run->checkpoint.end, on_header, run,
+                              &run->err);
     }
     if (rc == 1) {
-        stepped(run, STI_OK, learn_producers);
+        step_done(run, STI_OK, load_producers);
     } else if (rc != STI_OK) {
-        stepped(run, rc, NULL);
+        step_done(run, rc, NULL);
     } else {
-        run->at = MAX(run->at, run->before.end);
-        run->segment = run->at; /* what is new begins here */
-        read_on(run, run->sieve.end, learn_keys);
+        run->offset = MAX(run->offset, run->checkpoint.end);
+        run->segment = run->offset; /* what is new begins here */
+        read_next(run, run->filter.end, build_map);
     }
 }
 
 /* ---- 1. the beginning ---------------------------------------------------------------------- */
 
-static void on_agreed(struct brk_agreed *agreed)
+static void on_horizon(struct brk_horizon *horizon)
 {
-    struct run *run = STI_CONTAINER_OF(agreed, struct run, agreed);
-    run->sieve.safe_end = atomic_load(&agreed->end);
-    go_on(run);
+    struct run *run = STI_CONTAINER_OF(horizon, struct run, horizon);
+    run->filter.safe_end = atomic_load(&horizon->end);
+    resume(run);
 }
 
-static void ask(struct run *run)
+static void query_horizon(struct run *run)
 {
-    run->step = learn_producers;
-    brk_agreed_ask(run->part, &run->agreed);
+    run->step = load_producers;
+    brk_horizon_query(run->part, &run->horizon);
 }
 
 bool brk_compact_begin(const struct brk_compact_plan *plan)
@@ -528,25 +532,25 @@ bool brk_compact_begin(const struct brk_compact_plan *plan)
         return false;
     }
     broker->host->random(broker->host->ctx, secret, sizeof secret);
-    run->next.task.run = run_task;
+    run->timer.task.run = run_task;
     run->broker = broker;
     run->part = part;
     run->vt = sti_storage_of(&part->storage);
     run->store = plan->store;
     run->started_us = sti_now_us(broker->host);
-    run->sieve.end = plan->end;
-    run->sieve.now_ms = plan->now_ms;
-    run->sieve.delete_retention_ms = MIN(plan->delete_retention_ms, INT64_MAX - plan->now_ms);
-    run->agreed.done = on_agreed;
-    run->at = atomic_load(&part->offsets.log_start);
-    run->before = brk_partition_snapshot(part).compacted;
-    int64_t first = MAX(run->at, run->before.end);
+    run->filter.end = plan->end;
+    run->filter.now_ms = plan->now_ms;
+    run->filter.delete_retention_ms = MIN(plan->delete_retention_ms, INT64_MAX - plan->now_ms);
+    run->horizon.done = on_horizon;
+    run->offset = atomic_load(&part->offsets.log_start);
+    run->checkpoint = brk_partition_snapshot(part).compacted;
+    int64_t first = MAX(run->offset, run->checkpoint.end);
     /* The first batch may begin before the log does. */
-    if (!keys_init(&run->sieve.keys, (size_t)(conf->memory_bytes / conf->parallel),
-                   first > INT32_MAX ? first - INT32_MAX : 0, secret)) {
+    if (!offset_map_init(&run->filter.map, (size_t)(conf->memory_bytes / conf->parallel),
+                         first > INT32_MAX ? first - INT32_MAX : 0, secret)) {
         free(run);
         return false;
     }
-    stepped(run, STI_OK, ask);
+    step_done(run, STI_OK, query_horizon);
     return true;
 }

@@ -21,15 +21,15 @@
 enum { RATIO_ONE = 1000000 /* as in the settings */ };
 
 /* What a look at a partition has found. */
-struct found {
+struct usage {
     int64_t end;           /* of the segments that can be compacted */
     uint64_t clean, dirty; /* their bytes: compacted before, and new */
-    int64_t new_start;     /* where the new part begins */
+    int64_t dirty_start;   /* where the new part begins */
     struct brk_compacted compacted;
 };
 
 static void measure(struct brk_partition *part, struct sti_storage_partition *store,
-                    const struct topic_config *values, int64_t now_ms, struct found *out)
+                    const struct topic_config *values, int64_t now_ms, struct usage *out)
 {
     const struct sti_storage *vt = sti_storage_of(&part->storage);
     struct sti_storage_state state = {.struct_size = sizeof state};
@@ -39,15 +39,15 @@ static void measure(struct brk_partition *part, struct sti_storage_partition *st
     vt->state(store, &state);
     int64_t limit = MIN(high, state.synced_end);
     brk_compacted_load(part, store);
-    *out = (struct found){.end = start, .compacted = brk_partition_snapshot(part).compacted};
-    out->new_start = MAX(out->compacted.end, start);
+    *out = (struct usage){.end = start, .compacted = brk_partition_snapshot(part).compacted};
+    out->dirty_start = MAX(out->compacted.end, start);
     while (vt->segment(store, out->end, &end, &bytes, &newest_ms) == STI_OK && end <= limit) {
-        bool fresh = end > out->compacted.end;
-        if (fresh && values->min_compaction_lag_ms > 0 &&
+        bool dirty = end > out->compacted.end;
+        if (dirty && values->min_compaction_lag_ms > 0 &&
             newest_ms > now_ms - values->min_compaction_lag_ms) {
             break;
         }
-        *(fresh ? &out->dirty : &out->clean) += bytes;
+        *(dirty ? &out->dirty : &out->clean) += bytes;
         out->end = end;
     }
 }
@@ -61,30 +61,31 @@ static int first_time(void *arg, const struct sti_batch_header *header)
 /* How urgent is it? 0: not at all. */
 static uint64_t urgency(struct brk_partition *part, struct sti_storage_partition *store,
                         const struct topic_config *values, int64_t now_ms,
-                        const struct found *found)
+                        const struct usage *usage)
 {
     uint64_t ratio =
-        found->dirty == 0 ? 0 : found->dirty * RATIO_ONE / (found->clean + found->dirty);
+        usage->dirty == 0 ? 0 : usage->dirty * RATIO_ONE / (usage->clean + usage->dirty);
     int64_t first_ms = now_ms;
-    if (found->dirty > 0 && ratio >= (uint64_t)values->min_cleanable_dirty_ratio) {
+    if (usage->dirty > 0 && ratio >= (uint64_t)values->min_cleanable_dirty_ratio) {
         return ratio + 1;
     }
-    if (found->dirty > 0 && values->max_compaction_lag_ms < now_ms) {
+    if (usage->dirty > 0 && values->max_compaction_lag_ms < now_ms) {
         (void)sti_storage_of(&part->storage)
-            ->headers(store, found->new_start, found->new_start + 1, first_time, &first_ms, NULL);
+            ->headers(store, usage->dirty_start, usage->dirty_start + 1, first_time, &first_ms,
+                      NULL);
     }
-    bool expired = found->compacted.horizon_ms > 0 && found->compacted.horizon_ms <= now_ms;
+    bool expired = usage->compacted.horizon_ms > 0 && usage->compacted.horizon_ms <= now_ms;
     return first_ms < now_ms - values->max_compaction_lag_ms || expired ? 1 : 0;
 }
 
 /* The most urgent partition so far. */
-struct choice {
+struct candidate {
     struct brk_compact_plan plan;
     uint64_t urgency, dirty;
     int64_t now_ms;
 };
 
-static void forgo(struct brk_compact_plan *plan)
+static void plan_release(struct brk_compact_plan *plan)
 {
     struct brk_partition *part = plan->part;
     if (part != NULL) {
@@ -95,12 +96,12 @@ static void forgo(struct brk_compact_plan *plan)
 }
 
 /* @param part  with a reference, which is given */
-static void consider(struct choice *choice, struct brk_partition *part,
+static void consider(struct candidate *candidate, struct brk_partition *part,
                      const struct topic_config *values)
 {
     struct brk_compact_plan plan = {.part = part,
                                     .store = brk_partition_read_begin(part),
-                                    .now_ms = choice->now_ms,
+                                    .now_ms = candidate->now_ms,
                                     .delete_retention_ms = values->delete_retention_ms};
     uint64_t now_us = sti_now_us(part->broker->host), urgent = 0;
     if (plan.store == NULL) {
@@ -112,22 +113,22 @@ static void consider(struct choice *choice, struct brk_partition *part,
                     !atomic_load(&part->compaction.running) &&
                     atomic_load(&part->compaction.retry_us) <= now_us;
     if (possible && STI_IFACE_HAS(sti_storage_of(&part->storage), replace)) {
-        struct found found;
-        measure(part, plan.store, values, choice->now_ms, &found);
-        choice->dirty += found.dirty;
-        plan.end = found.end;
-        urgent = urgency(part, plan.store, values, choice->now_ms, &found);
+        struct usage usage;
+        measure(part, plan.store, values, candidate->now_ms, &usage);
+        candidate->dirty += usage.dirty;
+        plan.end = usage.end;
+        urgent = urgency(part, plan.store, values, candidate->now_ms, &usage);
     }
-    if (urgent > choice->urgency) {
-        struct brk_compact_plan other = choice->plan;
-        choice->plan = plan;
-        choice->urgency = urgent;
+    if (urgent > candidate->urgency) {
+        struct brk_compact_plan other = candidate->plan;
+        candidate->plan = plan;
+        candidate->urgency = urgent;
         plan = other;
     }
-    forgo(&plan);
+    plan_release(&plan);
 }
 
-static void choose(struct broker *broker, struct choice *choice)
+static void choose(struct broker *broker, struct candidate *candidate)
 {
     const struct cat_image *image = cat_get(broker->catalog);
     struct cat_cursor at = {0};
@@ -138,7 +139,7 @@ static void choose(struct broker *broker, struct choice *choice)
         topic_config_of(broker->defaults, topic, &values);
         for (int32_t i = 0; topic_config_compacts(&values) && i < topic->partition_count; i++) {
             if (brk_lookup(broker, topic->name, topic->id, i, &part, NULL) == STI_OK) {
-                consider(choice, part, &values);
+                consider(candidate, part, &values);
             }
         }
     }
@@ -149,26 +150,26 @@ static uint64_t tick(void *ctx)
 {
     struct broker *broker = ctx;
     struct brk_compaction *all = broker->compaction;
-    struct choice choice = {.urgency = 0};
+    struct candidate candidate = {.urgency = 0};
     uint64_t next = sti_now_us(broker->host) + (uint64_t)all->conf->interval_ms * 1000u;
     if (atomic_load(&all->running) >= (uint64_t)all->conf->parallel ||
-        !brk_clock_read(broker, &choice.now_ms)) {
+        !brk_clock_read(broker, &candidate.now_ms)) {
         return next;
     }
-    choose(broker, &choice);
-    sti_metric_set(broker->metrics.compaction_dirty, choice.dirty);
-    struct brk_partition *part = choice.plan.part;
+    choose(broker, &candidate);
+    sti_metric_set(broker->metrics.compaction_dirty, candidate.dirty);
+    struct brk_partition *part = candidate.plan.part;
     if (part == NULL) {
         return next;
     }
     atomic_store(&part->compaction.running, true);
     atomic_fetch_add(&all->running, 1);
-    if (brk_compact_begin(&choice.plan)) {
+    if (brk_compact_begin(&candidate.plan)) {
         return sti_now_us(broker->host); /* is there another one? */
     }
     atomic_fetch_sub(&all->running, 1);
     atomic_store(&part->compaction.running, false);
-    forgo(&choice.plan);
+    plan_release(&candidate.plan);
     return next;
 }
 

@@ -31,19 +31,19 @@ void brk_compaction_stop(struct broker *broker);
 
 /* ---- tombstone_horizon.c: how far have all replicas been compacted? ---- */
 
-struct brk_agreed {
-    void (*done)(struct brk_agreed *agreed); /* any thread, once */
+struct brk_horizon {
+    void (*done)(struct brk_horizon *horizon); /* any thread, once */
     _Atomic int64_t
         end; /* every other replica was compacted up to there; INT64_MAX: there is none */
-    _Atomic uint32_t open; /* questions, and one for who asks them */
+    _Atomic uint32_t pending; /* questions, and one for who asks them */
     int32_t partition_epoch;
     uint32_t count;
-    struct brk_agreed_question {
+    struct brk_horizon_request {
         struct sti_peer_call call;
-        struct brk_agreed *agreed;
-    } questions[CAT_REPLICATION_MAX];
+        struct brk_horizon *horizon;
+    } requests[CAT_REPLICATION_MAX];
 };
-void brk_agreed_ask(struct brk_partition *part, struct brk_agreed *agreed);
+void brk_horizon_query(struct brk_partition *part, struct brk_horizon *horizon);
 
 /* ---- cleaner.c: one partition is compacted once ---- */
 

@@ -19,10 +19,10 @@
 #include "broker/partition/producer_state.h"
 #include "streamit/record_batch.h"
 
-enum { SIEVE_INFLATED_MAX = STI_BATCH_INFLATED_MAX };
+enum { FILTER_INFLATED_MAX = STI_BATCH_INFLATED_MAX };
 
-struct sieve {
-    struct keys keys;           /* the last offset of each key below `end` */
+struct filter {
+    struct offset_map map;      /* the last offset of each key below `end` */
     struct producers producers; /* as the log up to `end` leaves them */
     int64_t end;                /* what begins behind it is kept */
     int64_t safe_end;           /* no replica has older records of a key that is deleted below it */
@@ -34,22 +34,22 @@ struct sieve {
 };
 
 /* All zero but for what the caller sets. */
-void sieve_fini(struct sieve *sieve);
+void filter_fini(struct filter *filter);
 /* Note the keys of the next batch. @return STI_OK; STI_E_RESOURCE_EXHAUSTED: there is no room for
  * all of them; STI_E_CORRUPT_BATCH, and others as sti_batch_iter_init */
-int sieve_learn(struct sieve *sieve, const uint8_t *data, size_t len, struct sti_err *err);
+int filter_map_batch(struct filter *filter, const uint8_t *data, size_t len, struct sti_err *err);
 
-enum sieve_verdict {
-    SIEVE_SAME = 0, /* it stays as it is */
-    SIEVE_LESS = 1, /* it is replaced */
-    SIEVE_GONE = 2  /* nothing of it is needed but its offsets */
+enum filter_verdict {
+    FILTER_KEEP = 0,    /* it stays as it is */
+    FILTER_REWRITE = 1, /* it is replaced */
+    FILTER_DROP = 2     /* nothing of it is needed but its offsets */
 };
 
 /* What stays of a batch?
- * @param out, out_len  with SIEVE_LESS: the batch that replaces it, until the next call. NULL: only
+ * @param out, out_len  with FILTER_REWRITE: the batch that replaces it, until the next call. NULL: only
  * the verdict is wanted
- * @return enum sieve_verdict, or a status as sti_batch_iter_init */
-int sieve_pass(struct sieve *sieve, const struct sti_batch_header *header, const uint8_t *data,
-               const uint8_t **out, size_t *out_len, struct sti_err *err);
+ * @return enum filter_verdict, or a status as sti_batch_iter_init */
+int filter_batch(struct filter *filter, const struct sti_batch_header *header, const uint8_t *data,
+                 const uint8_t **out, size_t *out_len, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_COMPACTION_FILTER_H */

@@ -7,9 +7,9 @@
 #include <string.h>
 
 /* Slots in use: of 1000. Above that, a search for a key that is not there takes long. */
-enum { FULL = 800 };
+enum { LOAD_MAX_PERMILLE = 800 };
 
-struct __attribute__((packed)) keys_slot {
+struct __attribute__((packed)) offset_map_slot {
     uint64_t hash[2];
     uint32_t distance; /* of the offset from the base, plus 1; 0: the slot is free */
 };
@@ -74,52 +74,53 @@ static void hash_key(const uint64_t secret[2], const void *key, size_t len, uint
     out[1] = sip_end(&s);
 }
 
-bool keys_init(struct keys *keys, size_t bytes, int64_t base, const uint64_t secret[2])
+bool offset_map_init(struct offset_map *map, size_t bytes, int64_t base, const uint64_t secret[2])
 {
-    *keys = (struct keys){
-        .room = bytes / sizeof *keys->slots, .base = base, .secret = {secret[0], secret[1]}};
-    keys->slots = calloc(keys->room, sizeof *keys->slots);
-    return keys->slots != NULL;
+    *map = (struct offset_map){
+        .capacity = bytes / sizeof *map->slots, .base = base, .secret = {secret[0], secret[1]}};
+    map->slots = calloc(map->capacity, sizeof *map->slots);
+    return map->slots != NULL;
 }
 
-void keys_fini(struct keys *keys)
+void offset_map_fini(struct offset_map *map)
 {
-    free(keys->slots);
-    keys->slots = NULL;
+    free(map->slots);
+    map->slots = NULL;
 }
 
 /* The slot of a key, or the free one where it would be. */
-static struct keys_slot *find(const struct keys *keys, const uint64_t hash[2])
+static struct offset_map_slot *find(const struct offset_map *map, const uint64_t hash[2])
 {
-    uint64_t i = (uint64_t)((unsigned __int128)hash[0] * keys->room >> 64);
-    struct keys_slot *slot = &keys->slots[i];
+    uint64_t i = (uint64_t)((unsigned __int128)hash[0] * map->capacity >> 64);
+    struct offset_map_slot *slot = &map->slots[i];
     while (slot->distance != 0 && (slot->hash[0] != hash[0] || slot->hash[1] != hash[1])) {
-        i = i + 1 < keys->room ? i + 1 : 0;
-        slot = &keys->slots[i];
+        i = i + 1 < map->capacity ? i + 1 : 0;
+        slot = &map->slots[i];
     }
     return slot;
 }
 
-bool keys_put(struct keys *keys, const void *key, size_t len, int64_t offset)
+bool offset_map_put(struct offset_map *map, const void *key, size_t len, int64_t offset)
 {
     uint64_t hash[2];
-    hash_key(keys->secret, key, len, hash);
-    struct keys_slot *slot = find(keys, hash);
+    hash_key(map->secret, key, len, hash);
+    struct offset_map_slot *slot = find(map, hash);
     bool fresh = slot->distance == 0;
-    if (offset - keys->base >= UINT32_MAX || (fresh && keys->count >= keys->room * FULL / 1000)) {
+    if (offset - map->base >= UINT32_MAX ||
+        (fresh && map->count >= map->capacity * LOAD_MAX_PERMILLE / 1000)) {
         return false;
     }
-    keys->count += fresh;
+    map->count += fresh;
     slot->hash[0] = hash[0];
     slot->hash[1] = hash[1];
-    slot->distance = (uint32_t)(offset - keys->base) + 1;
+    slot->distance = (uint32_t)(offset - map->base) + 1;
     return true;
 }
 
-int64_t keys_last(const struct keys *keys, const void *key, size_t len)
+int64_t offset_map_get(const struct offset_map *map, const void *key, size_t len)
 {
     uint64_t hash[2];
-    hash_key(keys->secret, key, len, hash);
-    const struct keys_slot *slot = find(keys, hash);
-    return slot->distance == 0 ? -1 : keys->base + slot->distance - 1;
+    hash_key(map->secret, key, len, hash);
+    const struct offset_map_slot *slot = find(map, hash);
+    return slot->distance == 0 ? -1 : map->base + slot->distance - 1;
 }

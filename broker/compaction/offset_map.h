@@ -13,22 +13,22 @@
 #include <stddef.h>
 #include <stdint.h>
 
-struct keys_slot;
+struct offset_map_slot;
 
-struct keys {
-    struct keys_slot *slots;
-    uint64_t room, count;
+struct offset_map {
+    struct offset_map_slot *slots;
+    uint64_t capacity, count;
     uint64_t secret[2];
     int64_t base; /* offsets are kept as their distance from it */
 };
 
 /* @param bytes  of memory  @param base  no offset is smaller @return false: no memory */
-bool keys_init(struct keys *keys, size_t bytes, int64_t base, const uint64_t secret[2]);
-void keys_fini(struct keys *keys);
+bool offset_map_init(struct offset_map *map, size_t bytes, int64_t base, const uint64_t secret[2]);
+void offset_map_fini(struct offset_map *map);
 /* Offsets of one key come in ascending order. @return false: there is no room for another key, or
  * the offset is too far from the base */
-bool keys_put(struct keys *keys, const void *key, size_t len, int64_t offset);
+bool offset_map_put(struct offset_map *map, const void *key, size_t len, int64_t offset);
 /* @return the last offset of the key, -1: there is none */
-int64_t keys_last(const struct keys *keys, const void *key, size_t len);
+int64_t offset_map_get(const struct offset_map *map, const void *key, size_t len);
 
 #endif /* STREAMIT_BROKER_COMPACTION_OFFSET_MAP_H */

@@ -29,19 +29,20 @@ void output_fini(struct output *out)
 /* Make room for another batch. */
 static int reserve(struct output *out)
 {
-    if (out->count == out->row_room) {
-        uint32_t room = out->row_room == 0 ? ROWS_MIN : out->row_room * 2;
-        struct output_row *rows = realloc(out->rows, room * sizeof *rows);
+    if (out->count == out->row_capacity) {
+        uint32_t capacity = out->row_capacity == 0 ? ROWS_MIN : out->row_capacity * 2;
+        struct output_row *rows = realloc(out->rows, capacity * sizeof *rows);
         if (rows == NULL) {
             return STI_E_NO_MEMORY;
         }
         out->rows = rows;
-        struct sti_append_batch **batches = realloc((void *)out->batches, room * sizeof(*batches));
+        struct sti_append_batch **batches =
+            realloc((void *)out->batches, capacity * sizeof(*batches));
         if (batches == NULL) {
             return STI_E_NO_MEMORY;
         }
         out->batches = batches;
-        out->row_room = room;
+        out->row_capacity = capacity;
     }
     return STI_OK;
 }

@@ -21,7 +21,7 @@ struct output {
     struct buffer bytes;     /* the batches, one behind the other */
     struct output_row *rows; /* one for each */
     struct sti_append_batch **batches;
-    uint32_t count, row_room;
+    uint32_t count, row_capacity;
 };
 
 /* The next batch begins at `offset`. What was collected is forgotten, the memory is kept. */

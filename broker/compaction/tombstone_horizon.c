@@ -16,26 +16,26 @@
 #include "lib/base/cursor.h"
 #include "streamit/internal/control.pb-c.h"
 
-enum { ANSWER_MS = 5000 };
+enum { TIMEOUT_MS = 5000 };
 
-static void question_end(struct brk_agreed *agreed)
+static void request_end(struct brk_horizon *horizon)
 {
-    if (atomic_fetch_sub(&agreed->open, 1) == 1) {
-        agreed->done(agreed);
+    if (atomic_fetch_sub(&horizon->pending, 1) == 1) {
+        horizon->done(horizon);
     }
 }
 
-static void lower(struct brk_agreed *agreed, int64_t end)
+static void lower_end(struct brk_horizon *horizon, int64_t end)
 {
-    int64_t now = atomic_load(&agreed->end);
-    while (end < now && !atomic_compare_exchange_weak(&agreed->end, &now, end)) {
+    int64_t now = atomic_load(&horizon->end);
+    while (end < now && !atomic_compare_exchange_weak(&horizon->end, &now, end)) {
     }
 }
 
 /* @thread the peer plugin's */
-static void answered(struct sti_peer_call *call, int status, const struct sti_err *err)
+static void on_response(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
-    struct brk_agreed *agreed = STI_CONTAINER_OF(call, struct brk_agreed_question, call)->agreed;
+    struct brk_horizon *horizon = STI_CONTAINER_OF(call, struct brk_horizon_request, call)->horizon;
     Streamit__Internal__EndsAnswer *m = NULL;
     int64_t end = 0;
     size_t len;
@@ -46,15 +46,15 @@ static void answered(struct sti_peer_call *call, int status, const struct sti_er
         free(data);
     }
     if (m != NULL && m->n_rows == 1 && m->rows[0]->known &&
-        m->rows[0]->partition_epoch == agreed->partition_epoch) {
+        m->rows[0]->partition_epoch == horizon->partition_epoch) {
         end = m->rows[0]->compacted_end;
     }
     streamit__internal__ends_answer__free_unpacked(m, NULL);
-    lower(agreed, end);
-    question_end(agreed);
+    lower_end(horizon, end);
+    request_end(horizon);
 }
 
-void brk_agreed_ask(struct brk_partition *part, struct brk_agreed *agreed)
+void brk_horizon_query(struct brk_partition *part, struct brk_horizon *horizon)
 {
     Streamit__Internal__EndsRequest m = STREAMIT__INTERNAL__ENDS_REQUEST__INIT;
     Streamit__Internal__ReplicaOf row = STREAMIT__INTERNAL__REPLICA_OF__INIT, *rows = &row;
@@ -65,33 +65,33 @@ void brk_agreed_ask(struct brk_partition *part, struct brk_agreed *agreed)
     row.partition = part->index;
     m.n_rows = 1;
     m.rows = &rows;
-    const struct sti_slice request =
+    const struct sti_slice payload =
         sti_slice_borrow(data, streamit__internal__ends_request__pack(&m, data));
-    atomic_store(&agreed->end, INT64_MAX);
-    atomic_store(&agreed->open, 1);
-    agreed->count = 0;
+    atomic_store(&horizon->end, INT64_MAX);
+    atomic_store(&horizon->pending, 1);
+    horizon->count = 0;
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
-    agreed->partition_epoch = snapshot.partition_epoch;
+    horizon->partition_epoch = snapshot.partition_epoch;
     for (uint32_t i = 0; i < snapshot.replica_count; i++) {
         if (snapshot.replicas[i] != broker->host->node->node_id) {
-            others[agreed->count++] = snapshot.replicas[i];
+            others[horizon->count++] = snapshot.replicas[i];
         }
     }
-    for (uint32_t i = 0; i < agreed->count; i++) {
-        struct brk_agreed_question *question = &agreed->questions[i];
-        *question = (struct brk_agreed_question){.agreed = agreed,
-                                                 .call = {.struct_size = sizeof question->call,
-                                                          .timeout_ms = ANSWER_MS,
-                                                          .service = BRK_CLUSTER_SERVICE,
-                                                          .method = "ends",
-                                                          .request = &request,
-                                                          .request_count = 1,
-                                                          .done = answered}};
-        atomic_fetch_add(&agreed->open, 1);
-        if (brk_controller_call(broker, others[i], &question->call) != STI_OK) {
-            lower(agreed, 0);
-            question_end(agreed); /* not the last one: who asks has one */
+    for (uint32_t i = 0; i < horizon->count; i++) {
+        struct brk_horizon_request *request = &horizon->requests[i];
+        *request = (struct brk_horizon_request){.horizon = horizon,
+                                                .call = {.struct_size = sizeof request->call,
+                                                         .timeout_ms = TIMEOUT_MS,
+                                                         .service = BRK_CLUSTER_SERVICE,
+                                                         .method = "ends",
+                                                         .request = &payload,
+                                                         .request_count = 1,
+                                                         .done = on_response}};
+        atomic_fetch_add(&horizon->pending, 1);
+        if (brk_controller_call(broker, others[i], &request->call) != STI_OK) {
+            lower_end(horizon, 0);
+            request_end(horizon); /* not the last one: who asks has one */
         }
     }
-    question_end(agreed);
+    request_end(horizon);
 }

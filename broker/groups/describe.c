@@ -19,13 +19,13 @@ static int32_t state_of(const struct grp_group *group)
 
 /* ---- one group ----------------------------------------------------------------------------- */
 
-static uint32_t rows_fill(const struct grp_offset_query *ask, const struct grp_group *group,
+static uint32_t rows_fill(const struct grp_offset_query *query, const struct grp_group *group,
                           struct sti_group_row *rows, const struct sti_group_row **pointers)
 {
-    int64_t now_ms = sti_now_ms(ask->shard->broker->host);
+    int64_t now_ms = sti_now_ms(query->shard->broker->host);
     uint32_t count = 0;
-    for (uint32_t i = 0; i < ask->count; i++) {
-        const struct grp_position *from = &ask->rows[i];
+    for (uint32_t i = 0; i < query->count; i++) {
+        const struct grp_log_offset *from = &query->rows[i];
         const struct grp_partition *p =
             grp_find_partition(group, from->topic, from->topic_id, from->partition);
         if (p == NULL) {
@@ -42,7 +42,7 @@ static uint32_t rows_fill(const struct grp_offset_query *ask, const struct grp_g
             .metadata = p->metadata,
             .message =
                 from->status == STI_OK ? NULL : "the leader of the partition has not answered",
-            .member_id = p->owner == NULL ? NULL : p->owner->id,
+            .member_id = p->assignee == NULL ? NULL : p->assignee->id,
             .end = from->status == STI_OK ? from->end : -1,
             .lag_ms = grp_lag_ms(from, now_ms)};
         memcpy(row->topic_id, from->topic_id, sizeof row->topic_id);
@@ -51,25 +51,25 @@ static uint32_t rows_fill(const struct grp_offset_query *ask, const struct grp_g
     return count;
 }
 
-static void described(struct grp_offset_query *ask)
+static void describe_resolved(struct grp_offset_query *query)
 {
-    struct grp_shard *shard = ask->shard;
-    struct sti_group_call *call = ask->user;
+    struct grp_shard *shard = query->shard;
+    struct sti_group_call *call = query->user;
     struct sti_err err;
     int32_t leader;
-    int rc = grp_shard_serves(shard, &leader, &err);
+    int rc = grp_check_serving(shard, &leader, &err);
     const struct grp_group *group = rc == STI_OK ? grp_find(&shard->groups, call->group) : NULL;
     if (rc == STI_OK && group == NULL) {
         rc = sti_err_set(&err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
     }
     uint32_t members = group == NULL ? 0 : group->member_count;
-    struct sti_group_row *rows = calloc(ask->count + 1u, sizeof *rows + sizeof(void *));
+    struct sti_group_row *rows = calloc(query->count + 1u, sizeof *rows + sizeof(void *));
     struct sti_group_member *infos = calloc(members + 1u, sizeof *infos + sizeof(void *));
     if (rc == STI_OK && (rows == NULL || infos == NULL)) {
         rc = sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
     }
     if (group != NULL && rows != NULL && infos != NULL) {
-        const struct sti_group_row **row_ptrs = (void *)(rows + ask->count + 1);
+        const struct sti_group_row **row_ptrs = (void *)(rows + query->count + 1);
         const struct sti_group_member **member_ptrs = (void *)(infos + members + 1);
         for (uint32_t i = 0; i < members; i++) {
             const struct grp_member *member = group->members[i];
@@ -85,7 +85,7 @@ static void described(struct grp_offset_query *ask)
                                             .state = state_of(group),
                                             .epoch = group->epoch,
                                             .member_count = members,
-                                            .row_count = rows_fill(ask, group, rows, row_ptrs),
+                                            .row_count = rows_fill(query, group, rows, row_ptrs),
                                             .name = group->name,
                                             .members = member_ptrs,
                                             .rows = row_ptrs};
@@ -98,7 +98,7 @@ static void described(struct grp_offset_query *ask)
     }
     free(rows);
     free(infos);
-    free(ask);
+    free(query);
 }
 
 void grp_describe(struct grp_shard *shard, struct sti_group_call *call)
@@ -110,8 +110,8 @@ void grp_describe(struct grp_shard *shard, struct sti_group_call *call)
         rows += (size_t)group->topics[t]->count;
         text += strlen(group->topics[t]->name) + 1;
     }
-    struct grp_offset_query *ask = grp_offset_query_new(shard, rows, text, described);
-    if (ask == NULL) {
+    struct grp_offset_query *query = grp_query_new(shard, rows, text, describe_resolved);
+    if (query == NULL) {
         sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
         grp_call_end(call, STI_E_UNAVAILABLE, -1, &err);
         return;
@@ -122,19 +122,19 @@ void grp_describe(struct grp_shard *shard, struct sti_group_call *call)
                                topic->name)) {
             continue;
         }
-        const char *name = grp_offset_query_text(ask, topic->name);
+        const char *name = grp_query_text(query, topic->name);
         for (int32_t i = 0; i < topic->count; i++) {
             const struct grp_partition *p = &topic->partitions[i];
-            if (!topic->wanted && p->offset < 0 && p->owner == NULL) {
+            if (!topic->subscribed && p->offset < 0 && p->assignee == NULL) {
                 continue;
             }
             const struct sti_group_start from = {.offset = p->offset,
                                                  .timestamp_ms = STI_OFFSET_EARLIEST};
-            grp_offset_query_add(ask, name, topic->id, i, from)->with_time = p->offset >= 0;
+            grp_query_add(query, name, topic->id, i, from)->with_time = p->offset >= 0;
         }
     }
-    ask->user = call;
-    grp_offset_query_send(ask);
+    query->user = call;
+    grp_query_send(query);
 }
 
 /* ---- all groups ---------------------------------------------------------------------------- */
@@ -159,7 +159,7 @@ static int by_name(const void *a, const void *b)
 
 /* Among the nodes that can own groups, the one with the next higher id, or else with the lowest.
  * -1: not known. Clients follow this ring, so that they need no right to describe the cluster. */
-static int32_t next_owner(struct broker *broker)
+static int32_t next_coordinator(struct broker *broker)
 {
     const struct cat_image *image = cat_get(broker->catalog);
     const struct cat_topic *topic = cat_find(image, BRK_OFFSETS_TOPIC);
@@ -192,7 +192,7 @@ static void list_end(struct listing *list)
     }
     call->groups = pointers;
     call->group_count = list->status == STI_OK ? list->count : 0;
-    int32_t next = list->status == STI_OK ? next_owner(list->broker) : -1;
+    int32_t next = list->status == STI_OK ? next_coordinator(list->broker) : -1;
     grp_call_end(call, list->status, next, &list->err);
     for (uint32_t i = 0; i < list->count; i++) {
         free((void *)(uintptr_t)list->groups[i].name);

@@ -87,13 +87,14 @@ static void member_free(struct grp_member *member)
 static void subscription_free(struct grp_subscription *subscription)
 {
     free(subscription->topics);
-    free(subscription->means);
+    free(subscription->matches);
     free(subscription);
 }
 
-void grp_note(struct grp_group *group, struct grp_partition *partition, const char *metadata)
+void grp_set_metadata(struct grp_group *group, struct grp_partition *partition,
+                      const char *metadata)
 {
-    size_t *len = &group->table->notes_len;
+    size_t *len = &group->table->metadata_len;
     *len -= partition->metadata == NULL ? 0 : strlen(partition->metadata);
     free(partition->metadata);
     partition->metadata = metadata == NULL || metadata[0] == '\0' ? NULL : strdup(metadata);
@@ -103,7 +104,7 @@ void grp_note(struct grp_group *group, struct grp_partition *partition, const ch
 static void topic_free(struct grp_group *group, struct grp_topic *topic)
 {
     for (int32_t i = 0; i < topic->count; i++) {
-        grp_note(group, &topic->partitions[i], NULL);
+        grp_set_metadata(group, &topic->partitions[i], NULL);
     }
     free(topic->partitions);
     free(topic->name);
@@ -208,7 +209,7 @@ void grp_subscriptions_trim(struct grp_group *group)
     for (struct grp_subscription **at = &group->subscriptions; *at != NULL;) {
         struct grp_subscription *s = *at;
         if (s->members == 0 &&
-            (past > GRP_PAST_MAX || s->len > GRP_PAST_LEN_MAX || s->since == 0)) {
+            (past > GRP_PAST_MAX || s->len > GRP_PAST_LEN_MAX || s->since_index == 0)) {
             past--;
             *at = s->next;
             subscription_free(s);
@@ -228,8 +229,8 @@ static void subscription_set(struct grp_group *group, struct grp_member *member,
         subscription->members++;
     }
     if (old != NULL && --old->members == 0) {
-        old->looked = 0; /* it follows no topics meanwhile */
-        old->means_count = 0;
+        old->checked_index = 0; /* it follows no topics meanwhile */
+        old->match_count = 0;
         grp_subscriptions_trim(group);
     }
 }
@@ -246,7 +247,7 @@ struct grp_subscription *grp_subscribe(struct grp_group *group, struct grp_membe
 
 /* ---- members ------------------------------------------------------------------------------- */
 
-struct grp_member *grp_member(const struct grp_group *group, const char *id)
+struct grp_member *grp_find_member(const struct grp_group *group, const char *id)
 {
     for (uint32_t i = 0; i < group->member_count; i++) {
         if (strcmp(group->members[i]->id, id) == 0) {
@@ -256,7 +257,7 @@ struct grp_member *grp_member(const struct grp_group *group, const char *id)
     return NULL;
 }
 
-struct grp_member *grp_instance(const struct grp_group *group, const char *instance_id)
+struct grp_member *grp_find_instance(const struct grp_group *group, const char *instance_id)
 {
     for (uint32_t i = 0; instance_id[0] != '\0' && i < group->member_count; i++) {
         if (strcmp(group->members[i]->instance_id, instance_id) == 0) {
@@ -266,8 +267,8 @@ struct grp_member *grp_instance(const struct grp_group *group, const char *insta
     return NULL;
 }
 
-struct grp_member *grp_add(struct grp_group *group, const char *id, const char *instance_id,
-                           const char *client_id, const char *host)
+struct grp_member *grp_add_member(struct grp_group *group, const char *id, const char *instance_id,
+                                  const char *client_id, const char *host)
 {
     struct grp_member **members =
         realloc(group->members, (group->member_count + 1u) * sizeof(*members));
@@ -288,9 +289,9 @@ struct grp_member *grp_add(struct grp_group *group, const char *id, const char *
         member_free(member);
         return NULL;
     }
-    member->due_us = member->release_us = GRP_NEVER;
-    member->at = group->member_count++;
-    members[member->at] = member;
+    member->session_due_us = member->revoke_due_us = GRP_NEVER;
+    member->index = group->member_count++;
+    members[member->index] = member;
     group->stale = true;
     return member;
 }
@@ -298,33 +299,34 @@ struct grp_member *grp_add(struct grp_group *group, const char *id, const char *
 /* Nobody reads the partition any more. */
 static void release(struct grp_partition *p)
 {
-    struct grp_member *member = p->owner;
-    if (p->taken != 0 && --member->taken == 0) {
-        member->release_us = GRP_NEVER;
+    struct grp_member *member = p->assignee;
+    if (p->revoke_epoch != 0 && --member->revoking == 0) {
+        member->revoke_due_us = GRP_NEVER;
     }
-    p->owner = NULL;
-    p->taken = 0;
+    p->assignee = NULL;
+    p->revoke_epoch = 0;
 }
 
 /* Mark what a member says that it reads. */
-static void name_owned(struct grp_group *group, const struct sti_group_poll *call, bool named)
+static void mark_reported(struct grp_group *group, const struct sti_group_poll *call, bool reported)
 {
     for (uint32_t i = 0; i < call->owned_count; i++) {
         const struct sti_group_row *row = call->owned[i];
-        const struct grp_topic *topic = grp_topic(group, row->topic);
+        const struct grp_topic *topic = grp_find_topic(group, row->topic);
         if (topic != NULL && row->partition >= 0 && row->partition < topic->count) {
-            topic->partitions[row->partition].named = named;
+            topic->partitions[row->partition].reported = reported;
         }
     }
 }
 
 /* The member acts on the answer of `epoch`: what that left out, and it does not name, is free. */
-static void release_taken(struct grp_group *group, const struct grp_member *member, int32_t epoch)
+static void release_revoked(struct grp_group *group, const struct grp_member *member, int32_t epoch)
 {
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
             struct grp_partition *p = &group->topics[t]->partitions[i];
-            if (p->owner == member && p->taken != 0 && p->taken <= epoch && !p->named) {
+            if (p->assignee == member && p->revoke_epoch != 0 && p->revoke_epoch <= epoch &&
+                !p->reported) {
                 release(p);
             }
         }
@@ -332,8 +334,9 @@ static void release_taken(struct grp_group *group, const struct grp_member *memb
 }
 
 /* A static member has been started again. Its predecessor reads nothing that it may keep. */
-static int take_over(struct grp_group *group, struct grp_member *member,
-                     const struct sti_group_poll *call, const char *new_id, struct sti_err *err)
+static int replace_static_member(struct grp_group *group, struct grp_member *member,
+                                 const struct sti_group_poll *call, const char *new_id,
+                                 struct sti_err *err)
 {
     char *id = strdup(new_id);
     char *client_id = text_copy(call->request == NULL ? "" : call->request->client_id);
@@ -351,7 +354,7 @@ static int take_over(struct grp_group *group, struct grp_member *member,
     member->client_id = client_id;
     member->host = host;
     member->epoch = ++group->epoch;
-    release_taken(group, member, INT32_MAX);
+    release_revoked(group, member, INT32_MAX);
     return STI_OK;
 }
 
@@ -359,13 +362,13 @@ static int take_over(struct grp_group *group, struct grp_member *member,
 static int join(struct grp_group *group, const struct sti_group_poll *call, const char *new_id,
                 struct grp_member **out, struct sti_err *err)
 {
-    *out = grp_instance(group, call->instance_id);
+    *out = grp_find_instance(group, call->instance_id);
     if (*out != NULL) {
-        return take_over(group, *out, call, new_id, err);
+        return replace_static_member(group, *out, call, new_id, err);
     }
-    *out = grp_add(group, new_id, call->instance_id,
-                   call->request == NULL ? "" : call->request->client_id,
-                   call->request == NULL ? "" : call->request->peer);
+    *out = grp_add_member(group, new_id, call->instance_id,
+                          call->request == NULL ? "" : call->request->client_id,
+                          call->request == NULL ? "" : call->request->peer);
     if (*out == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
     }
@@ -374,16 +377,16 @@ static int join(struct grp_group *group, const struct sti_group_poll *call, cons
 }
 
 /* @return the member that a call names, in *out */
-static int recognise(const struct grp_group *group, const struct sti_group_poll *call,
-                     struct grp_member **out, struct sti_err *err)
+static int find_caller(const struct grp_group *group, const struct sti_group_poll *call,
+                       struct grp_member **out, struct sti_err *err)
 {
-    *out = grp_member(group, call->member_id);
-    if (*out == NULL && grp_instance(group, call->instance_id) != NULL) {
+    *out = grp_find_member(group, call->member_id);
+    if (*out == NULL && grp_find_instance(group, call->instance_id) != NULL) {
         return sti_err_set(err, STI_E_FENCED,
                            "group %s: another member has taken over the instance id %.80s",
                            group->name, call->instance_id);
     }
-    if (*out == NULL || call->member_epoch > (*out)->told) {
+    if (*out == NULL || call->member_epoch > (*out)->notified_epoch) {
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER,
                            "group %s: member %.80s was removed, for example because it had not "
                            "polled for its session timeout",
@@ -398,7 +401,7 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
 {
     struct grp_member *member;
     int rc = call->member_id[0] == '\0' ? join(group, call, new_id, &member, err)
-                                        : recognise(group, call, &member, err);
+                                        : find_caller(group, call, &member, err);
     *out = rc == STI_OK ? member : NULL;
     if (rc != STI_OK) {
         return rc;
@@ -407,7 +410,7 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
         !has_topics(member->subscription, call->topics, call->topic_count)) {
         if (grp_subscribe(group, member, call->topics, call->topic_count) == NULL) {
             if (member->subscription == NULL) { /* it has just joined */
-                grp_remove(group, member);
+                grp_remove_member(group, member);
             }
             *out = NULL;
             return sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
@@ -415,35 +418,35 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
         group->stale = true;
         group->epoch++;
     }
-    if (member->taken > 0) {
-        name_owned(group, call, true);
-        release_taken(group, member, call->member_epoch);
-        name_owned(group, call, false);
+    if (member->revoking > 0) {
+        mark_reported(group, call, true);
+        release_revoked(group, member, call->member_epoch);
+        mark_reported(group, call, false);
     }
     member->session_ms = times->session_ms;
     member->rebalance_ms = times->rebalance_ms;
-    member->due_us = times->now_us + times->session_ms * UINT64_C(1000);
+    member->session_due_us = times->now_us + times->session_ms * UINT64_C(1000);
     member->start = call->start;
     member->polled = true;
     return STI_OK;
 }
 
-void grp_remove(struct grp_group *group, struct grp_member *member)
+void grp_remove_member(struct grp_group *group, struct grp_member *member)
 {
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
             struct grp_partition *p = &group->topics[t]->partitions[i];
-            if (p->next == member) {
-                p->next = NULL;
+            if (p->target == member) {
+                p->target = NULL;
             }
-            if (p->owner == member) {
+            if (p->assignee == member) {
                 release(p);
             }
         }
     }
     struct grp_member *last = group->members[--group->member_count];
-    group->members[member->at] = last;
-    last->at = member->at;
+    group->members[member->index] = last;
+    last->index = member->index;
     subscription_set(group, member, NULL);
     member_free(member);
     group->stale = true;
@@ -474,7 +477,7 @@ static uint32_t topic_index(struct grp_topic *const *topics, uint32_t count, con
     return low;
 }
 
-struct grp_topic *grp_topic(const struct grp_group *group, const char *name)
+struct grp_topic *grp_find_topic(const struct grp_group *group, const char *name)
 {
     bool found;
     uint32_t at = topic_index(group->topics, group->topic_count, name, &found);
@@ -484,7 +487,7 @@ struct grp_topic *grp_topic(const struct grp_group *group, const char *name)
 struct grp_partition *grp_find_partition(const struct grp_group *group, const char *topic,
                                          const uint8_t topic_id[16], int32_t index)
 {
-    const struct grp_topic *found = group == NULL ? NULL : grp_topic(group, topic);
+    const struct grp_topic *found = group == NULL ? NULL : grp_find_topic(group, topic);
     bool same = found != NULL && memcmp(found->id, topic_id, sizeof found->id) == 0;
     return same && index < found->count ? &found->partitions[index] : NULL;
 }
@@ -511,7 +514,7 @@ struct grp_topic *grp_topic_put(struct grp_group *group, const char *name, const
     uint32_t at = topic_index(group->topics, group->topic_count, name, &found);
     struct grp_topic *topic = found ? group->topics[at] : NULL;
     if (topic != NULL) {
-        group->stale = group->stale || (topic->wanted && topic->count < count);
+        group->stale = group->stale || (topic->subscribed && topic->count < count);
         return topic_grow(topic, count) ? topic : NULL;
     }
     struct grp_topic **topics = realloc(group->topics, (group->topic_count + 1u) * sizeof(*topics));
@@ -532,41 +535,42 @@ struct grp_topic *grp_topic_put(struct grp_group *group, const char *name, const
     return topic;
 }
 
-bool grp_is_meant(const struct grp_subscription *subscription, const struct grp_topic *topic)
+bool grp_is_matched(const struct grp_subscription *subscription, const struct grp_topic *topic)
 {
     bool found;
-    (void)topic_index(subscription->means, subscription->means_count, topic->name, &found);
+    (void)topic_index(subscription->matches, subscription->match_count, topic->name, &found);
     return found;
 }
 
-bool grp_mean(struct grp_subscription *subscription, struct grp_topic *topic)
+bool grp_match_add(struct grp_subscription *subscription, struct grp_topic *topic)
 {
     bool found;
-    uint32_t count = subscription->means_count;
-    uint32_t at = topic_index(subscription->means, count, topic->name, &found);
+    uint32_t count = subscription->match_count;
+    uint32_t at = topic_index(subscription->matches, count, topic->name, &found);
     if (found) {
         return true;
     }
-    if (count == subscription->means_capacity) {
+    if (count == subscription->match_capacity) {
         uint32_t capacity = count * 2 + 1;
-        struct grp_topic **means = realloc(subscription->means, capacity * sizeof(*means));
-        if (means == NULL) {
+        struct grp_topic **matches = realloc(subscription->matches, capacity * sizeof(*matches));
+        if (matches == NULL) {
             return false;
         }
-        subscription->means = means;
-        subscription->means_capacity = capacity;
+        subscription->matches = matches;
+        subscription->match_capacity = capacity;
     }
-    memmove(&subscription->means[at + 1], &subscription->means[at],
-            (count - at) * sizeof(*subscription->means));
-    subscription->means[at] = topic;
-    subscription->means_count++;
+    memmove(&subscription->matches[at + 1], &subscription->matches[at],
+            (count - at) * sizeof(*subscription->matches));
+    subscription->matches[at] = topic;
+    subscription->match_count++;
     return true;
 }
 
-bool grp_expected(const struct grp_group *group, const char *topic, uint64_t added)
+bool grp_subscribed_before(const struct grp_group *group, const char *topic, uint64_t added)
 {
     for (const struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        for (uint32_t i = 0; s->since != 0 && s->since < added && i < s->topic_count; i++) {
+        for (uint32_t i = 0; s->since_index != 0 && s->since_index < added && i < s->topic_count;
+             i++) {
             if (grp_matches(s->topics[i], topic)) {
                 return true;
             }
@@ -583,16 +587,16 @@ void grp_topic_drop(struct grp_group *group, struct grp_topic *topic)
     group->stale = true;
     for (int32_t i = 0; i < topic->count; i++) {
         struct grp_partition *p = &topic->partitions[i];
-        if (p->owner != NULL) {
-            p->owner->epoch = group->epoch;
+        if (p->assignee != NULL) {
+            p->assignee->epoch = group->epoch;
             release(p);
         }
     }
     for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        uint32_t k = topic_index(s->means, s->means_count, topic->name, &found);
+        uint32_t k = topic_index(s->matches, s->match_count, topic->name, &found);
         if (found) {
-            s->means_count--;
-            memmove(&s->means[k], &s->means[k + 1], (s->means_count - k) * sizeof(*s->means));
+            s->match_count--;
+            memmove(&s->matches[k], &s->matches[k + 1], (s->match_count - k) * sizeof(*s->matches));
         }
     }
     group->topic_count--;
@@ -627,21 +631,21 @@ bool grp_matches(const char *subscription, const char *topic)
     return subscription[strspn(subscription, "*")] == '\0';
 }
 
-bool grp_want(struct grp_group *group)
+bool grp_mark_subscribed(struct grp_group *group)
 {
     bool changed = false;
     for (uint32_t t = 0; t < group->topic_count; t++) {
-        group->topics[t]->meant = false;
+        group->topics[t]->matched = false;
     }
     for (const struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        for (uint32_t i = 0; i < s->means_count; i++) {
-            s->means[i]->meant = true;
+        for (uint32_t i = 0; i < s->match_count; i++) {
+            s->matches[i]->matched = true;
         }
     }
     for (uint32_t t = 0; t < group->topic_count; t++) {
         struct grp_topic *topic = group->topics[t];
-        changed = changed || topic->meant != topic->wanted;
-        topic->wanted = topic->meant;
+        changed = changed || topic->matched != topic->subscribed;
+        topic->subscribed = topic->matched;
     }
     return changed;
 }
@@ -649,132 +653,134 @@ bool grp_want(struct grp_group *group)
 /* ---- the assignment ------------------------------------------------------------------------ */
 
 /* The input of the assignment plugin, in one block. */
-struct question {
+struct assignor_input {
     struct sti_assignment_input input;
     struct sti_assignment_topic *topics;
     struct sti_assignment_member *members;
     const struct sti_assignment_topic **topic_rows;
     const struct sti_assignment_member **member_rows;
     struct grp_topic **from; /* the topics of the group that are wanted */
-    uint32_t *subscripts;    /* of the topics of each subscription */
-    uint32_t *current, *owners;
+    uint32_t *topic_indexes; /* of the topics of each subscription */
+    uint32_t *current, *assignees;
 };
 
-static void question_free(struct question *q)
+static void input_free(struct assignor_input *in)
 {
-    free(q->topics);
-    free(q->members);
-    free((void *)q->topic_rows);
-    free((void *)q->member_rows);
-    free(q->from);
-    free(q->subscripts);
-    free(q->current);
-    free(q->owners);
+    free(in->topics);
+    free(in->members);
+    free((void *)in->topic_rows);
+    free((void *)in->member_rows);
+    free(in->from);
+    free(in->topic_indexes);
+    free(in->current);
+    free(in->assignees);
 }
 
-static void ask_topic(struct question *q, uint32_t t)
+static void input_add_topic(struct assignor_input *in, uint32_t t)
 {
-    const struct grp_topic *topic = q->from[t];
-    uint32_t first = q->input.partition_count;
-    q->from[t]->at = t;
-    q->topics[t] = (struct sti_assignment_topic){.struct_size = sizeof q->topics[t],
-                                                 .first = first,
-                                                 .partition_count = (uint32_t)topic->count,
-                                                 .name = topic->name};
-    q->topic_rows[t] = &q->topics[t];
+    const struct grp_topic *topic = in->from[t];
+    uint32_t first = in->input.partition_count;
+    in->from[t]->index = t;
+    in->topics[t] = (struct sti_assignment_topic){.struct_size = sizeof in->topics[t],
+                                                  .first = first,
+                                                  .partition_count = (uint32_t)topic->count,
+                                                  .name = topic->name};
+    in->topic_rows[t] = &in->topics[t];
     for (int32_t i = 0; i < topic->count; i++) {
         const struct grp_partition *p = &topic->partitions[i];
-        const struct grp_member *had = p->next != NULL ? p->next : p->taken == 0 ? p->owner : NULL;
-        q->current[first + (uint32_t)i] = had == NULL ? STI_ASSIGNMENT_NOBODY : had->at;
+        const struct grp_member *current = p->target != NULL      ? p->target
+                                           : p->revoke_epoch == 0 ? p->assignee
+                                                                  : NULL;
+        in->current[first + (uint32_t)i] = current == NULL ? STI_ASSIGNMENT_NOBODY : current->index;
     }
-    q->input.partition_count += (uint32_t)topic->count;
+    in->input.partition_count += (uint32_t)topic->count;
 }
 
-static void ask_members(struct question *q, const struct grp_group *group)
+static void input_add_members(struct assignor_input *in, const struct grp_group *group)
 {
-    uint32_t *at = q->subscripts;
+    uint32_t *at = in->topic_indexes;
     for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        s->subscripts = at;
-        for (uint32_t i = 0; i < s->means_count; i++) {
-            *at++ = s->means[i]->at;
+        s->topic_indexes = at;
+        for (uint32_t i = 0; i < s->match_count; i++) {
+            *at++ = s->matches[i]->index;
         }
     }
     for (uint32_t i = 0; i < group->member_count; i++) {
         const struct grp_member *member = group->members[i];
-        q->members[i] =
-            (struct sti_assignment_member){.struct_size = sizeof q->members[i],
+        in->members[i] =
+            (struct sti_assignment_member){.struct_size = sizeof in->members[i],
                                            .member_id = member->id,
                                            .instance_id = member->instance_id,
-                                           .topics = member->subscription->subscripts,
-                                           .topic_count = member->subscription->means_count};
-        q->member_rows[i] = &q->members[i];
+                                           .topics = member->subscription->topic_indexes,
+                                           .topic_count = member->subscription->match_count};
+        in->member_rows[i] = &in->members[i];
     }
 }
 
-static bool question_make(struct question *q, const struct grp_group *group)
+static bool input_init(struct assignor_input *in, const struct grp_group *group)
 {
     size_t members = group->member_count + 1u, topics = group->topic_count + 1u, partitions = 1;
-    size_t meanings = 1;
+    size_t match_count = 1;
     for (const struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        meanings += s->means_count;
+        match_count += s->match_count;
     }
     for (uint32_t t = 0; t < group->topic_count; t++) {
         partitions += (size_t)group->topics[t]->count;
     }
-    *q = (struct question){.topics = calloc(topics, sizeof *q->topics),
-                           .members = calloc(members, sizeof *q->members),
-                           .topic_rows = calloc(topics, sizeof(*q->topic_rows)),
-                           .member_rows = calloc(members, sizeof(*q->member_rows)),
-                           .from = calloc(topics, sizeof(*q->from)),
-                           .subscripts = calloc(meanings, sizeof *q->subscripts),
-                           .current = calloc(partitions, sizeof *q->current),
-                           .owners = calloc(partitions, sizeof *q->owners)};
-    q->input = (struct sti_assignment_input){.struct_size = sizeof q->input,
-                                             .member_count = group->member_count,
-                                             .members = q->member_rows,
-                                             .topics = q->topic_rows,
-                                             .current = q->current};
-    if (q->topics == NULL || q->members == NULL || q->topic_rows == NULL ||
-        q->member_rows == NULL || q->from == NULL || q->subscripts == NULL || q->current == NULL ||
-        q->owners == NULL) {
+    *in = (struct assignor_input){.topics = calloc(topics, sizeof *in->topics),
+                                  .members = calloc(members, sizeof *in->members),
+                                  .topic_rows = calloc(topics, sizeof(*in->topic_rows)),
+                                  .member_rows = calloc(members, sizeof(*in->member_rows)),
+                                  .from = calloc(topics, sizeof(*in->from)),
+                                  .topic_indexes = calloc(match_count, sizeof *in->topic_indexes),
+                                  .current = calloc(partitions, sizeof *in->current),
+                                  .assignees = calloc(partitions, sizeof *in->assignees)};
+    in->input = (struct sti_assignment_input){.struct_size = sizeof in->input,
+                                              .member_count = group->member_count,
+                                              .members = in->member_rows,
+                                              .topics = in->topic_rows,
+                                              .current = in->current};
+    if (in->topics == NULL || in->members == NULL || in->topic_rows == NULL ||
+        in->member_rows == NULL || in->from == NULL || in->topic_indexes == NULL ||
+        in->current == NULL || in->assignees == NULL) {
         return false;
     }
     for (uint32_t t = 0; t < group->topic_count; t++) {
-        if (group->topics[t]->wanted) {
-            q->from[q->input.topic_count++] = group->topics[t];
+        if (group->topics[t]->subscribed) {
+            in->from[in->input.topic_count++] = group->topics[t];
         }
     }
-    for (uint32_t t = 0; t < q->input.topic_count; t++) {
-        ask_topic(q, t);
+    for (uint32_t t = 0; t < in->input.topic_count; t++) {
+        input_add_topic(in, t);
     }
-    ask_members(q, group);
+    input_add_members(in, group);
     return true;
 }
 
 int grp_assign(struct grp_group *group, const struct sti_binding *assignment, struct sti_err *err)
 {
-    struct question q;
+    struct assignor_input in;
     int rc = STI_OK;
-    if (!question_make(&q, group)) {
+    if (!input_init(&in, group)) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
     } else if (group->member_count > 0) {
         const struct sti_assignment *vt = (const void *)assignment->vtable;
-        rc = vt->assign(assignment->self, &q.input, q.owners, err);
+        rc = vt->assign(assignment->self, &in.input, in.assignees, err);
     }
     for (uint32_t t = 0; rc == STI_OK && t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
-            group->topics[t]->partitions[i].next = NULL;
+            group->topics[t]->partitions[i].target = NULL;
         }
     }
-    for (uint32_t t = 0; rc == STI_OK && group->member_count > 0 && t < q.input.topic_count; t++) {
-        for (int32_t i = 0; i < q.from[t]->count; i++) {
-            uint32_t owner = q.owners[q.topics[t].first + (uint32_t)i];
-            q.from[t]->partitions[i].next =
-                owner < group->member_count ? group->members[owner] : NULL;
+    for (uint32_t t = 0; rc == STI_OK && group->member_count > 0 && t < in.input.topic_count; t++) {
+        for (int32_t i = 0; i < in.from[t]->count; i++) {
+            uint32_t assignee = in.assignees[in.topics[t].first + (uint32_t)i];
+            in.from[t]->partitions[i].target =
+                assignee < group->member_count ? group->members[assignee] : NULL;
         }
     }
     group->stale = group->stale && rc != STI_OK;
-    question_free(&q);
+    input_free(&in);
     return rc;
 }
 
@@ -782,30 +788,30 @@ int grp_assign(struct grp_group *group, const struct sti_binding *assignment, st
 
 /* Take a partition away from its owner, or leave it there after all.
  * @return whether the owner may read something else now than before */
-static bool owner_settle(struct grp_partition *p, int32_t epoch, uint64_t now_us)
+static bool reconcile_assignee(struct grp_partition *p, int32_t epoch, uint64_t now_us)
 {
-    struct grp_member *owner = p->owner;
-    bool stays = p->next == owner;
-    if (stays == (p->taken == 0) || (stays && p->taken <= owner->told)) {
+    struct grp_member *assignee = p->assignee;
+    bool stays = p->target == assignee;
+    if (stays == (p->revoke_epoch == 0) || (stays && p->revoke_epoch <= assignee->notified_epoch)) {
         return false; /* as it is, or it has to come back first */
     }
-    owner->epoch = epoch;
+    assignee->epoch = epoch;
     if (stays) { /* the owner was not told yet that it was to go */
-        p->taken = 0;
-        owner->taken--;
-    } else if (p->since > owner->told) { /* nor that it had it */
+        p->revoke_epoch = 0;
+        assignee->revoking--;
+    } else if (p->assign_epoch > assignee->notified_epoch) { /* nor that it had it */
         release(p);
     } else {
-        p->taken = epoch;
-        owner->taken++;
-        if (owner->release_us == GRP_NEVER) {
-            owner->release_us = now_us + owner->rebalance_ms * UINT64_C(1000);
+        p->revoke_epoch = epoch;
+        assignee->revoking++;
+        if (assignee->revoke_due_us == GRP_NEVER) {
+            assignee->revoke_due_us = now_us + assignee->rebalance_ms * UINT64_C(1000);
         }
     }
     return true;
 }
 
-void grp_settle(struct grp_group *group, uint64_t now_us)
+void grp_reconcile(struct grp_group *group, uint64_t now_us)
 {
     int32_t epoch = group->epoch + 1;
     bool changed = false;
@@ -814,22 +820,23 @@ void grp_settle(struct grp_group *group, uint64_t now_us)
         struct grp_topic *topic = group->topics[t];
         for (int32_t i = 0; i < topic->count; i++) {
             struct grp_partition *p = &topic->partitions[i];
-            if (p->owner != NULL) {
-                changed = owner_settle(p, epoch, now_us) || changed;
+            if (p->assignee != NULL) {
+                changed = reconcile_assignee(p, epoch, now_us) || changed;
             }
-            if (p->owner == NULL && p->next != NULL && p->writes == 0 && topic->ready) {
-                p->owner = p->next;
-                p->since = p->owner->epoch = epoch;
+            if (p->assignee == NULL && p->target != NULL && p->commits_pending == 0 &&
+                topic->ready) {
+                p->assignee = p->target;
+                p->assign_epoch = p->assignee->epoch = epoch;
                 changed = true;
             }
-            group->moving += p->owner != p->next || p->taken != 0;
+            group->moving += p->assignee != p->target || p->revoke_epoch != 0;
         }
     }
     group->epoch += changed ? 1 : 0;
 }
 
-bool grp_reads(const struct grp_partition *partition, const struct grp_member *member,
-               int32_t epoch)
+bool grp_is_assignee(const struct grp_partition *partition, const struct grp_member *member,
+                     int32_t epoch)
 {
-    return partition->owner == member && epoch >= partition->since;
+    return partition->assignee == member && epoch >= partition->assign_epoch;
 }

@@ -38,24 +38,25 @@ struct grp_subscription {
     struct grp_subscription *next; /* the newer one */
     uint32_t members;
     uint32_t topic_count;
-    char **topics;   /* names and patterns */
-    size_t len;      /* grp_topics_len of them */
-    uint64_t since;  /* index of the cluster state when the group had it first; 0: not known yet */
-    uint64_t looked; /* topics up to this index were compared with it */
-    uint32_t means_count, means_capacity;
-    struct grp_topic **means; /* the topics that it stands for, by name */
-    uint32_t *subscripts;     /* of these topics, while the plugin is asked */
+    char **topics; /* names and patterns */
+    size_t len;    /* grp_topics_len of them */
+    uint64_t
+        since_index; /* index of the cluster state when the group had it first; 0: not known yet */
+    uint64_t checked_index; /* topics up to this index were compared with it */
+    uint32_t match_count, match_capacity;
+    struct grp_topic **matches; /* the topics that it stands for, by name */
+    uint32_t *topic_indexes;    /* of these topics, while the plugin is asked */
 };
 
 struct grp_member {
-    uint32_t at;    /* subscript in group->members */
-    int32_t epoch;  /* of the last change of what it may read */
-    int32_t told;   /* of the last answer that it was sent */
-    uint32_t taken; /* partitions that it has to give up */
+    uint32_t index;         /* subscript in group->members */
+    int32_t epoch;          /* of the last change of what it may read */
+    int32_t notified_epoch; /* of the last answer that it was sent */
+    uint32_t revoking;      /* partitions that it has to give up */
     uint32_t session_ms, rebalance_ms;
     struct grp_subscription *subscription;
-    uint64_t due_us;     /* removed then, unless it polls before */
-    uint64_t release_us; /* removed then, unless it has given up what was taken; GRP_NEVER */
+    uint64_t session_due_us; /* removed then, unless it polls before */
+    uint64_t revoke_due_us;  /* removed then, unless it has given up what was taken; GRP_NEVER */
     char *id, *instance_id, *client_id, *host;
     bool polled;                  /* since the group was loaded: `start` is known */
     struct sti_group_start start; /* for topics that the group has not read before */
@@ -65,36 +66,36 @@ struct grp_member {
 };
 
 struct grp_partition {
-    struct grp_member *owner; /* who reads it, or may still; NULL: nobody */
-    struct grp_member *next;  /* who shall read it, as the assignment says; NULL: nobody */
-    int32_t since;            /* epoch in which the owner got it */
-    int32_t taken;            /* epoch of the first answer that leaves it out; 0: it stays */
-    uint32_t writes;          /* commits under way */
-    int32_t last_epoch;       /* leader epoch of the record before `offset`; -1: not known */
-    int64_t offset;           /* committed; -1: none */
-    char *metadata;           /* NULL: none */
-    int64_t skipped_to;       /* the log began there when somebody was told last that records are
+    struct grp_member *assignee; /* who reads it, or may still; NULL: nobody */
+    struct grp_member *target;   /* who shall read it, as the assignment says; NULL: nobody */
+    int32_t assign_epoch;        /* epoch in which the owner got it */
+    int32_t revoke_epoch;        /* epoch of the first answer that leaves it out; 0: it stays */
+    uint32_t commits_pending;    /* commits under way */
+    int32_t last_epoch;          /* leader epoch of the record before `offset`; -1: not known */
+    int64_t offset;              /* committed; -1: none */
+    char *metadata;              /* NULL: none */
+    int64_t skipped_to;          /* the log began there when somebody was told last that records are
                                  gone */
-    bool named;               /* by the poll that is being looked at */
+    bool reported;               /* by the poll that is being looked at */
 };
 
 struct grp_topic {
     char *name;
     uint8_t id[16];
     int32_t count;
-    uint32_t at; /* among the topics that the plugin is asked about */
-    bool wanted; /* a member subscribes to it */
-    bool meant;  /* the same, as grp_want finds it */
-    bool ready;  /* it is known where the group begins: partitions may be given */
-    bool asking; /* the caller's: that is being found out */
+    uint32_t index;    /* among the topics that the plugin is asked about */
+    bool subscribed;   /* a member subscribes to it */
+    bool matched;      /* the same, as grp_mark_subscribed finds it */
+    bool ready;        /* it is known where the group begins: partitions may be given */
+    bool initializing; /* the caller's: that is being found out */
     struct grp_partition *partitions;
 };
 
 struct grp_group {
     struct grp_group *next; /* in its slot of the table */
     char *name;
-    int32_t epoch;  /* grows with each change that has to be stored */
-    int32_t stored; /* the log has the state of this epoch */
+    int32_t epoch;        /* grows with each change that has to be stored */
+    int32_t stored_epoch; /* the log has the state of this epoch */
     uint32_t member_count, topic_count;
     struct grp_member **members;            /* in no order */
     struct grp_topic **topics;              /* by name */
@@ -103,19 +104,19 @@ struct grp_group {
     uint32_t moving;   /* partitions that do not have the member that they shall have */
     int64_t active_ms; /* wall clock: the last commit, or when the last member went */
     /* The caller's. */
-    struct grp_group *work_next, *sent_next;
-    bool working; /* in the list of work_next */
+    struct grp_group *dirty_next, *sent_next;
+    bool dirty; /* in the list of dirty_next */
     struct grp_table *table;
-    int32_t sent;       /* epoch that is being stored */
-    uint64_t moving_us; /* when the rebalance began; 0: there is none */
-    bool going;         /* its deletion is being stored */
+    int32_t sent_epoch;          /* epoch that is being stored */
+    uint64_t rebalance_start_us; /* when the rebalance began; 0: there is none */
+    bool deleting;               /* its deletion is being stored */
 };
 
 /* Groups by name. */
 struct grp_table {
     struct grp_group **slots;
     uint32_t size, count;
-    size_t notes_len;       /* bytes of metadata beside offsets */
+    size_t metadata_len;    /* bytes of metadata beside offsets */
     int32_t partitions_max; /* of a topic in a record; 0: more than any has */
 };
 
@@ -137,9 +138,9 @@ struct grp_group *grp_get(struct grp_table *table, const char *name);
 void grp_drop(struct grp_table *table, struct grp_group *group);
 void grp_clear(struct grp_table *table);
 
-struct grp_member *grp_member(const struct grp_group *group, const char *id);
+struct grp_member *grp_find_member(const struct grp_group *group, const char *id);
 /* NULL if `instance_id` is "". */
-struct grp_member *grp_instance(const struct grp_group *group, const char *instance_id);
+struct grp_member *grp_find_instance(const struct grp_group *group, const char *instance_id);
 /* A member asks what it shall read: it joins, says what it still reads, and lives on.
  * @param new_id  for a member that joins. A static one takes the place of its predecessor, whose id
  * is unknown from then on; a call of it that waits is left to the caller
@@ -149,8 +150,8 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
              struct sti_err *err);
 /* Put a member into the group as the log has it. Texts are cut at GRP_NAME_MAX.
  * @return NULL: no memory */
-struct grp_member *grp_add(struct grp_group *group, const char *id, const char *instance_id,
-                           const char *client_id, const char *host);
+struct grp_member *grp_add_member(struct grp_group *group, const char *id, const char *instance_id,
+                                  const char *client_id, const char *host);
 /* What the names of a subscription take in the record of the group. */
 size_t grp_topics_len(const char *const *topics, uint32_t count);
 /* Set what a member subscribes to.
@@ -161,9 +162,9 @@ struct grp_subscription *grp_subscribe(struct grp_group *group, struct grp_membe
 /* Forget old subscriptions that no member has, beyond the limits. */
 void grp_subscriptions_trim(struct grp_group *group);
 /* The member goes, and nobody waits for what it reads. It has no waiting call. */
-void grp_remove(struct grp_group *group, struct grp_member *member);
+void grp_remove_member(struct grp_group *group, struct grp_member *member);
 
-struct grp_topic *grp_topic(const struct grp_group *group, const char *name);
+struct grp_topic *grp_find_topic(const struct grp_group *group, const char *name);
 /* Find a partition of a group, which may be NULL.
  * @return NULL if there is no such partition, or if the topic has another id */
 struct grp_partition *grp_find_partition(const struct grp_group *group, const char *topic,
@@ -177,21 +178,22 @@ void grp_topic_drop(struct grp_group *group, struct grp_topic *topic);
 /* Does a name or pattern mean this topic? Patterns never mean internal ones. */
 bool grp_matches(const char *subscription, const char *topic);
 /* Note that a subscription means a topic. @return false: no memory */
-bool grp_mean(struct grp_subscription *subscription, struct grp_topic *topic);
-bool grp_is_meant(const struct grp_subscription *subscription, const struct grp_topic *topic);
+bool grp_match_add(struct grp_subscription *subscription, struct grp_topic *topic);
+bool grp_is_matched(const struct grp_subscription *subscription, const struct grp_topic *topic);
 /* Did the group subscribe to a topic before that was created, with the command `added`? */
-bool grp_expected(const struct grp_group *group, const char *topic, uint64_t added);
+bool grp_subscribed_before(const struct grp_group *group, const char *topic, uint64_t added);
 /* Set `wanted` of all topics. @return whether that has changed anything */
-bool grp_want(struct grp_group *group);
+bool grp_mark_subscribed(struct grp_group *group);
 
 /* Decide who shall read which partition. @return STI_OK, STI_E_NO_MEMORY, what the plugin says */
 int grp_assign(struct grp_group *group, const struct sti_binding *assignment, struct sti_err *err);
 /* Move what can be moved now. */
-void grp_settle(struct grp_group *group, uint64_t now_us);
+void grp_reconcile(struct grp_group *group, uint64_t now_us);
 /* Set what a consumer notes beside the offset of a partition; NULL or "": nothing. */
-void grp_note(struct grp_group *group, struct grp_partition *partition, const char *metadata);
+void grp_set_metadata(struct grp_group *group, struct grp_partition *partition,
+                      const char *metadata);
 /* Has the member read the partition since that epoch? */
-bool grp_reads(const struct grp_partition *partition, const struct grp_member *member,
-               int32_t epoch);
+bool grp_is_assignee(const struct grp_partition *partition, const struct grp_member *member,
+                     int32_t epoch);
 
 #endif /* STREAMIT_BROKER_GROUPS_GROUP_H */

@@ -10,7 +10,7 @@ void brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf)
     groups->broker = broker;
     pthread_mutex_init(&groups->mu, NULL);
     brk_pending_init(&groups->pending);
-    brk_ticker_init(&groups->keeper, broker->host, grp_keep_topic, broker);
+    brk_ticker_init(&groups->maintenance, broker->host, grp_maintain_topic, broker);
 }
 
 void brk_groups_fini(struct broker *broker)
@@ -19,7 +19,7 @@ void brk_groups_fini(struct broker *broker)
     for (int i = 0; i < BRK_OFFSETS_PARTITIONS_MAX; i++) {
         grp_shard_free(groups->shards[i]);
     }
-    brk_ticker_fini(&groups->keeper);
+    brk_ticker_fini(&groups->maintenance);
     brk_pending_fini(&groups->pending);
     pthread_mutex_destroy(&groups->mu);
 }
@@ -38,7 +38,7 @@ int brk_groups_bind(struct broker *broker, struct sti_err *err)
     return rc;
 }
 
-void brk_groups_role(struct brk_partition *part)
+void brk_groups_on_role(struct brk_partition *part)
 {
     struct brk_groups *groups = part->broker->groups;
     if (strcmp(part->topic, BRK_OFFSETS_TOPIC) != 0) {
@@ -47,7 +47,7 @@ void brk_groups_role(struct brk_partition *part)
     pthread_mutex_lock(&groups->mu);
     struct grp_shard *shard = grp_shard_get(part->broker, part->index);
     if (shard != NULL) {
-        grp_shard_look(shard);
+        grp_shard_post_check(shard);
     }
     pthread_mutex_unlock(&groups->mu);
 }
@@ -72,21 +72,21 @@ static void post_all(struct broker *broker, bool end)
 
 void brk_groups_start(struct broker *broker)
 {
-    grp_count(broker);
+    grp_metrics_start(broker);
     if (broker->clustered) {
-        brk_ticker_schedule(&broker->groups->keeper, sti_now_us(broker->host));
+        brk_ticker_schedule(&broker->groups->maintenance, sti_now_us(broker->host));
     }
 }
 
 void brk_groups_drain(struct broker *broker)
 {
-    brk_ticker_stop(&broker->groups->keeper);
+    brk_ticker_stop(&broker->groups->maintenance);
     post_all(broker, false);
 }
 
 void brk_groups_stop(struct broker *broker)
 {
-    grp_count_end(broker);
+    grp_metrics_stop(broker);
     post_all(broker, true);
 }
 

@@ -28,13 +28,13 @@ struct brk_groups {
     pthread_mutex_t mu;                                   /* a leaf, for all below */
     struct grp_shard *shards[BRK_OFFSETS_PARTITIONS_MAX]; /* made when this node leads one first */
     bool draining, stopping;
-    struct brk_pending pending; /* shards that have not ended */
-    bool creating;              /* the offsets topic */
-    bool plain;                 /* its storage cannot honour all settings */
-    uint64_t create_us;         /* not before */
-    struct brk_ticker keeper;   /* offsets_topic.c */
-    struct brk_proposal keep;   /* the command under way while `keeping` */
-    _Atomic bool keeping;
+    struct brk_pending pending;    /* shards that have not ended */
+    bool creating;                 /* the offsets topic */
+    bool minimal_config;           /* its storage cannot honour all settings */
+    uint64_t create_us;            /* not before */
+    struct brk_ticker maintenance; /* offsets_topic.c */
+    struct brk_proposal proposal;  /* the command under way while `keeping` */
+    _Atomic bool proposing;
     struct broker *broker;
     struct sti_collector collector; /* lag.c, as are the metrics */
     struct sti_metric *rebalances, *commits, *skipped;
@@ -47,7 +47,7 @@ void brk_groups_fini(struct broker *broker);
  * STI_E_PRECONDITION (there are several) */
 int brk_groups_bind(struct broker *broker, struct sti_err *err);
 /* A partition was opened or has another role: struct brk_partitions_callbacks. */
-void brk_groups_role(struct brk_partition *part);
+void brk_groups_on_role(struct brk_partition *part);
 /* See struct brk_cluster_callbacks. */
 void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Work that repeats, and metrics. */

@@ -13,7 +13,7 @@
 #include <string.h>
 #include <sys/param.h>
 
-enum { ASK_US = 5000000, LABELS_MAX = 1200 };
+enum { REFRESH_US = 5000000, LABELS_MAX = 1200 };
 
 void grp_lags_set(struct grp_shard *shard, struct grp_lags *lags)
 {
@@ -25,13 +25,13 @@ void grp_lags_set(struct grp_shard *shard, struct grp_lags *lags)
     free(old);
 }
 
-int64_t grp_lag_records(const struct grp_position *row)
+int64_t grp_lag_records(const struct grp_log_offset *row)
 {
     int64_t lag = row->end - row->from.offset;
     return row->status != STI_OK || row->from.offset < 0 ? -1 : lag < 0 ? 0 : lag;
 }
 
-int64_t grp_lag_ms(const struct grp_position *row, int64_t now_ms)
+int64_t grp_lag_ms(const struct grp_log_offset *row, int64_t now_ms)
 {
     int64_t lag = grp_lag_records(row);
     if (lag <= 0) {
@@ -41,10 +41,10 @@ int64_t grp_lag_ms(const struct grp_position *row, int64_t now_ms)
 }
 
 /* The log of a partition begins behind what was committed: retention was faster than the group. */
-static void tell_skipped(struct grp_shard *shard, const struct grp_position *row)
+static void report_skipped(struct grp_shard *shard, const struct grp_log_offset *row)
 {
     const struct grp_group *group = grp_find(&shard->groups, row->group);
-    struct grp_topic *topic = group == NULL ? NULL : grp_topic(group, row->topic);
+    struct grp_topic *topic = group == NULL ? NULL : grp_find_topic(group, row->topic);
     struct grp_partition *p =
         topic == NULL || row->partition >= topic->count ? NULL : &topic->partitions[row->partition];
     int64_t skipped = row->start - row->from.offset;
@@ -61,7 +61,8 @@ static void tell_skipped(struct grp_shard *shard, const struct grp_position *row
 }
 
 /* Add a partition to the row of its group and topic; rows of a pair follow each other. */
-static void add(struct grp_lags *lags, const struct grp_position *from, int64_t now_ms, bool *known)
+static void add_partition(struct grp_lags *lags, const struct grp_log_offset *from, int64_t now_ms,
+                          bool *known)
 {
     struct grp_lag *row = lags->count == 0 ? NULL : &lags->rows[lags->count - 1];
     if (row == NULL || row->group != from->group || row->topic != from->topic) {
@@ -77,27 +78,27 @@ static void add(struct grp_lags *lags, const struct grp_position *from, int64_t 
     row->ms = MAX(row->ms, ms);
 }
 
-static void lag_found(struct grp_offset_query *ask)
+static void lag_resolved(struct grp_offset_query *query)
 {
-    struct grp_shard *shard = ask->shard;
+    struct grp_shard *shard = query->shard;
     int64_t now_ms = sti_now_ms(shard->broker->host);
     size_t text = 0;
     bool known = true;
-    shard->lag_asking = false;
-    for (uint32_t i = 0; i < ask->count; i++) {
-        text += strlen(ask->rows[i].group) + strlen(ask->rows[i].topic) + 2;
+    shard->lag_querying = false;
+    for (uint32_t i = 0; i < query->count; i++) {
+        text += strlen(query->rows[i].group) + strlen(query->rows[i].topic) + 2;
     }
     struct grp_lags *lags =
-        ask->generation != shard->generation
+        query->generation != shard->generation
             ? NULL
-            : calloc(1, sizeof *lags + (ask->count + 1u) * sizeof *lags->rows + text);
-    for (uint32_t i = 0; lags != NULL && i < ask->count; i++) {
-        tell_skipped(shard, &ask->rows[i]);
-        add(lags, &ask->rows[i], now_ms, &known);
+            : calloc(1, sizeof *lags + (query->count + 1u) * sizeof *lags->rows + text);
+    for (uint32_t i = 0; lags != NULL && i < query->count; i++) {
+        report_skipped(shard, &query->rows[i]);
+        add_partition(lags, &query->rows[i], now_ms, &known);
     }
     if (lags != NULL) {
         lags->count -= lags->count > 0 && !known;
-        char *at = (char *)(lags->rows + ask->count + 1);
+        char *at = (char *)(lags->rows + query->count + 1);
         for (uint32_t i = 0; i < lags->count; i++) { /* the names go with the ask */
             size_t group_len = strlen(lags->rows[i].group) + 1;
             size_t topic_len = strlen(lags->rows[i].topic) + 1;
@@ -111,25 +112,25 @@ static void lag_found(struct grp_offset_query *ask)
         }
         grp_lags_set(shard, lags);
     }
-    free(ask);
+    free(query);
 }
 
 /* Count, or put into the ask, all partitions that have an offset. */
-static size_t gather(const struct grp_shard *shard, struct grp_offset_query *ask, size_t *text)
+static size_t gather(const struct grp_shard *shard, struct grp_offset_query *query, size_t *text)
 {
     size_t rows = 0;
     GRP_FOR_EACH (g, &shard->groups) {
-        const char *group = ask == NULL ? NULL : grp_offset_query_text(ask, g->name);
+        const char *group = query == NULL ? NULL : grp_query_text(query, g->name);
         *text += strlen(g->name) + 1;
         for (uint32_t t = 0; t < g->topic_count; t++) {
             const struct grp_topic *topic = g->topics[t];
-            const char *name = ask == NULL ? NULL : grp_offset_query_text(ask, topic->name);
+            const char *name = query == NULL ? NULL : grp_query_text(query, topic->name);
             *text += strlen(topic->name) + 1;
             for (int32_t i = 0; i < topic->count; i++) {
                 const struct sti_group_start from = {.offset = topic->partitions[i].offset};
                 rows += from.offset >= 0;
-                if (from.offset >= 0 && ask != NULL) {
-                    struct grp_position *row = grp_offset_query_add(ask, name, topic->id, i, from);
+                if (from.offset >= 0 && query != NULL) {
+                    struct grp_log_offset *row = grp_query_add(query, name, topic->id, i, from);
                     row->group = group;
                     row->with_time = true;
                 }
@@ -139,34 +140,34 @@ static size_t gather(const struct grp_shard *shard, struct grp_offset_query *ask
     return rows;
 }
 
-void grp_lag_ask(struct grp_shard *shard, uint64_t now_us)
+void grp_lag_refresh(struct grp_shard *shard, uint64_t now_us)
 {
     size_t text = 0;
     if (shard->groups.count == 0) {
         grp_lags_set(shard, NULL);
     }
-    if (shard->lag_asking || now_us < shard->lag_us || shard->groups.count == 0) {
+    if (shard->lag_querying || now_us < shard->lag_us || shard->groups.count == 0) {
         return;
     }
-    shard->lag_us = now_us + ASK_US;
+    shard->lag_us = now_us + REFRESH_US;
     size_t rows = gather(shard, NULL, &text);
-    struct grp_offset_query *ask = grp_offset_query_new(shard, rows, text, lag_found);
-    if (ask != NULL) {
-        shard->lag_asking = true;
-        (void)gather(shard, ask, &text);
-        grp_offset_query_send(ask);
+    struct grp_offset_query *query = grp_query_new(shard, rows, text, lag_resolved);
+    if (query != NULL) {
+        shard->lag_querying = true;
+        (void)gather(shard, query, &text);
+        grp_query_send(query);
     }
 }
 
-void grp_lag_moves(struct grp_shard *shard, struct grp_group *group, uint64_t now_us)
+void grp_track_rebalance(struct grp_shard *shard, struct grp_group *group, uint64_t now_us)
 {
     struct brk_groups *groups = shard->broker->groups;
-    if (group->moving > 0 && group->moving_us == 0) {
-        group->moving_us = now_us;
+    if (group->moving > 0 && group->rebalance_start_us == 0) {
+        group->rebalance_start_us = now_us;
         sti_metric_add(groups->rebalances, 1);
-    } else if (group->moving == 0 && group->moving_us != 0) {
-        uint64_t took_us = now_us - group->moving_us;
-        group->moving_us = 0;
+    } else if (group->moving == 0 && group->rebalance_start_us != 0) {
+        uint64_t took_us = now_us - group->rebalance_start_us;
+        group->rebalance_start_us = 0;
         sti_histogram_record(groups->rebalance_us, took_us);
         sti_log(shard->broker->host, STI_LOG_INFO, "group_stable",
                 "every partition of the group is assigned to its member",
@@ -193,9 +194,9 @@ static char *label(char *at, const char *name, const char *value)
 }
 
 /* One figure of all rows. @locks groups->mu held */
-static void tell(const struct brk_groups *groups, size_t field, bool sum, double scale,
-                 const char *name, const char *help, const struct sti_metrics_visitor *visitor,
-                 void *arg)
+static void report_gauge(const struct brk_groups *groups, size_t field, bool sum, double scale,
+                         const char *name, const char *help,
+                         const struct sti_metrics_visitor *visitor, void *arg)
 {
     int64_t left = groups->broker->topics->conf->metrics_topics_max, rest = 0, value;
     char labels[LABELS_MAX];
@@ -239,19 +240,22 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
                    "Consumer groups owned by this node", (double)count);
     visitor->value(arg, STI_METRIC_GAUGE, "streamit_group_members", NULL,
                    "Members of the consumer groups owned by this node", (double)members);
-    tell(groups, offsetof(struct grp_lag, records), true, 1, "streamit_group_lag_records",
-         "Lag of a consumer group: records of a topic that it has not committed yet", visitor, arg);
-    tell(groups, offsetof(struct grp_lag, records_max), false, 1, "streamit_group_lag_records_max",
-         "Lag of a consumer group in the partition of a topic that is furthest behind, in records",
-         visitor, arg);
-    tell(groups, offsetof(struct grp_lag, ms), false, 0.001, "streamit_group_lag_seconds",
-         "Lag of a consumer group in time: age of the oldest record of a topic that it has not "
-         "committed yet",
-         visitor, arg);
+    report_gauge(groups, offsetof(struct grp_lag, records), true, 1, "streamit_group_lag_records",
+                 "Lag of a consumer group: records of a topic that it has not committed yet",
+                 visitor, arg);
+    report_gauge(
+        groups, offsetof(struct grp_lag, records_max), false, 1, "streamit_group_lag_records_max",
+        "Lag of a consumer group in the partition of a topic that is furthest behind, in records",
+        visitor, arg);
+    report_gauge(
+        groups, offsetof(struct grp_lag, ms), false, 0.001, "streamit_group_lag_seconds",
+        "Lag of a consumer group in time: age of the oldest record of a topic that it has not "
+        "committed yet",
+        visitor, arg);
     pthread_mutex_unlock(&groups->mu);
 }
 
-void grp_count(struct broker *broker)
+void grp_metrics_start(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
     struct brk_groups *groups = broker->groups;
@@ -272,7 +276,7 @@ void grp_count(struct broker *broker)
     }
 }
 
-void grp_count_end(struct broker *broker)
+void grp_metrics_stop(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
     if (STI_HAS(host, collector_remove)) {

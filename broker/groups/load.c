@@ -32,8 +32,8 @@ static void load_next(struct grp_shard *shard)
 {
     struct sti_err err;
     int64_t start = atomic_load(&shard->part->offsets.log_start);
-    shard->load_at = MAX(shard->load_at, start);
-    if (shard->load_at >= shard->load_end) {
+    shard->load_offset = MAX(shard->load_offset, start);
+    if (shard->load_offset >= shard->load_end) {
         grp_shard_loaded(shard, STI_OK, NULL);
         return;
     }
@@ -48,7 +48,7 @@ static void load_next(struct grp_shard *shard)
     shard->load_generation = shard->generation;
     shard->read = (struct sti_storage_read){.struct_size = sizeof shard->read,
                                             .flags = STI_READ_MEMORY,
-                                            .offset = shard->load_at,
+                                            .offset = shard->load_offset,
                                             .end_offset = shard->load_end,
                                             .max_bytes = READ_BYTES,
                                             .slices = shard->slices,
@@ -67,18 +67,19 @@ void grp_load(struct grp_shard *shard)
     bool known = snapshot.high_known && high == snapshot.written_end;
     if (!known || shard->load_part != NULL || shard->writing) {
         shard->load_end = -1;
-        grp_shard_want(shard, sti_now_us(shard->broker->host) + WAIT_US);
+        grp_shard_schedule(shard, sti_now_us(shard->broker->host) + WAIT_US);
         return;
     }
     shard->load_us = sti_now_us(shard->broker->host);
     shard->load_records = shard->load_skipped = 0;
-    shard->load_at = 0;
+    shard->load_offset = 0;
     shard->load_end = high;
     load_next(shard);
 }
 
 /* Take over the records of one batch. */
-static int batch_take(struct grp_shard *shard, const uint8_t *data, size_t len, struct sti_err *err)
+static int replay_batch(struct grp_shard *shard, const uint8_t *data, size_t len,
+                        struct sti_err *err)
 {
     struct sti_slice slice = sti_slice_borrow(data, len);
     struct sti_batch_iter iter = {.pos = NULL};
@@ -103,7 +104,7 @@ static int batch_take(struct grp_shard *shard, const uint8_t *data, size_t len, 
 }
 
 /* Take over what was read. */
-static int slices_take(struct grp_shard *shard, struct sti_err *err)
+static int replay_slices(struct grp_shard *shard, struct sti_err *err)
 {
     size_t len, at = 0;
     int rc = STI_OK;
@@ -118,9 +119,9 @@ static int slices_take(struct grp_shard *shard, struct sti_err *err)
             rc = sti_err_set(err, STI_E_DATA_LOSS, "a batch ends early");
         }
         if (rc == STI_OK) {
-            rc = batch_take(shard, data + at, (size_t)header.total_len, err);
+            rc = replay_batch(shard, data + at, (size_t)header.total_len, err);
             at += (size_t)header.total_len;
-            shard->load_at = sti_batch_last_offset(&header) + 1;
+            shard->load_offset = sti_batch_last_offset(&header) + 1;
         }
     }
     free(data);
@@ -133,9 +134,9 @@ void grp_load_run(struct sti_task *task)
     struct brk_partition *part = shard->load_part;
     struct sti_err err = shard->read_err;
     int rc = shard->read_status;
-    bool wanted = shard->state == GRP_LOADING && shard->load_generation == shard->generation;
-    if (rc == STI_OK && wanted) {
-        rc = slices_take(shard, &err);
+    bool current = shard->state == GRP_LOADING && shard->load_generation == shard->generation;
+    if (rc == STI_OK && current) {
+        rc = replay_slices(shard, &err);
     }
     for (uint32_t i = 0; i < shard->read.slice_count; i++) {
         sti_slice_release(&shard->slices[i]);
@@ -143,10 +144,10 @@ void grp_load_run(struct sti_task *task)
     brk_partition_read_end(part);
     brk_partition_unref(part);
     shard->load_part = NULL;
-    if (wanted && rc == STI_OK) {
+    if (current && rc == STI_OK) {
         load_next(shard);
-    } else if (wanted) {
+    } else if (current) {
         grp_shard_loaded(shard, rc, &err);
     }
-    grp_shard_check_end(shard);
+    grp_shard_finish_stop(shard);
 }

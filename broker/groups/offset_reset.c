@@ -10,116 +10,116 @@
 #include <string.h>
 
 /* A call that stores what an ask has found, for a group; the ask stays until it has ended. */
-static struct sti_group_call *call_of(struct grp_offset_query *ask, const char *group,
-                                      void (*done)(struct sti_group_call *call))
+static struct sti_group_call *commit_of(struct grp_offset_query *query, const char *group,
+                                        void (*done)(struct sti_group_call *call))
 {
     static const uint8_t any[16];
-    struct sti_group_call *call = grp_own_call(group, "", any, (int32_t)ask->count, 0, done);
-    for (uint32_t i = 0; call != NULL && i < ask->count; i++) {
+    struct sti_group_call *call = grp_internal_call(group, "", any, (int32_t)query->count, 0, done);
+    for (uint32_t i = 0; call != NULL && i < query->count; i++) {
         struct sti_group_row *row = call->rows[i];
-        row->topic = ask->rows[i].topic;
-        row->partition = ask->rows[i].partition;
-        row->offset = ask->rows[i].offset;
-        row->last_epoch = ask->rows[i].last_epoch;
-        row->end = ask->rows[i].end;
+        row->topic = query->rows[i].topic;
+        row->partition = query->rows[i].partition;
+        row->offset = query->rows[i].offset;
+        row->last_epoch = query->rows[i].last_epoch;
+        row->end = query->rows[i].end;
         row->lag_ms = -1;
-        row->status = ask->rows[i].status;
-        memcpy(row->topic_id, ask->rows[i].topic_id, sizeof row->topic_id);
+        row->status = query->rows[i].status;
+        memcpy(row->topic_id, query->rows[i].topic_id, sizeof row->topic_id);
     }
     if (call != NULL) {
-        call->user = ask;
+        call->user = query;
     }
     return call;
 }
 
 /* ---- a new topic --------------------------------------------------------------------------- */
 
-static struct grp_topic *topic_of(const struct grp_offset_query *ask, struct grp_group **group)
+static struct grp_topic *topic_of(const struct grp_offset_query *query, struct grp_group **group)
 {
-    *group = ask->generation == ask->shard->generation
-                 ? grp_find(&ask->shard->groups, ask->rows[0].group)
+    *group = query->generation == query->shard->generation
+                 ? grp_find(&query->shard->groups, query->rows[0].group)
                  : NULL;
-    struct grp_topic *topic = *group == NULL ? NULL : grp_topic(*group, ask->rows[0].topic);
-    bool same = topic != NULL && memcmp(topic->id, ask->rows[0].topic_id, sizeof topic->id) == 0;
+    struct grp_topic *topic = *group == NULL ? NULL : grp_find_topic(*group, query->rows[0].topic);
+    bool same = topic != NULL && memcmp(topic->id, query->rows[0].topic_id, sizeof topic->id) == 0;
     return same ? topic : NULL;
 }
 
-static void begin_found(struct grp_offset_query *ask);
+static void init_resolved(struct grp_offset_query *query);
 
-static void begin_stored(struct sti_group_call *call)
+static void init_stored(struct sti_group_call *call)
 {
-    struct grp_offset_query *ask = call->user;
+    struct grp_offset_query *query = call->user;
     struct grp_group *group;
-    struct grp_topic *topic = topic_of(ask, &group);
+    struct grp_topic *topic = topic_of(query, &group);
     bool stored = call->status == STI_OK;
     free(call);
     if (topic != NULL && !stored) { /* again, and not where the log ends by then */
-        begin_found(ask);
+        init_resolved(query);
         return;
     }
     if (topic != NULL) {
-        topic->asking = false;
+        topic->initializing = false;
         topic->ready = true;
-        grp_work(ask->shard, group);
+        grp_mark_dirty(query->shard, group);
     }
-    free(ask);
+    free(query);
 }
 
 /* If a leader has not answered, the timer of the shard asks again. */
-static void begin_found(struct grp_offset_query *ask)
+static void init_resolved(struct grp_offset_query *query)
 {
-    struct grp_shard *shard = ask->shard;
+    struct grp_shard *shard = query->shard;
     struct grp_group *group;
-    struct grp_topic *topic = topic_of(ask, &group);
-    bool known = topic != NULL && !group->going;
-    for (uint32_t i = 0; i < ask->count; i++) {
-        known = known && ask->rows[i].status == STI_OK;
+    struct grp_topic *topic = topic_of(query, &group);
+    bool known = topic != NULL && !group->deleting;
+    for (uint32_t i = 0; i < query->count; i++) {
+        known = known && query->rows[i].status == STI_OK;
     }
-    struct sti_group_call *call = known ? call_of(ask, group->name, begin_stored) : NULL;
-    for (uint32_t i = 0; call != NULL && i < ask->count; i++) { /* a member was faster */
-        const struct grp_partition *p = &topic->partitions[ask->rows[i].partition];
-        call->rows[i]->status = p->offset >= 0 || p->writes > 0 ? STI_E_NOT_FOUND : STI_OK;
+    struct sti_group_call *call = known ? commit_of(query, group->name, init_stored) : NULL;
+    for (uint32_t i = 0; call != NULL && i < query->count; i++) { /* a member was faster */
+        const struct grp_partition *p = &topic->partitions[query->rows[i].partition];
+        call->rows[i]->status = p->offset >= 0 || p->commits_pending > 0 ? STI_E_NOT_FOUND : STI_OK;
     }
     if (call != NULL) {
         grp_commit(shard, call);
         return;
     }
     if (topic != NULL) {
-        topic->asking = false;
-        grp_shard_want(shard, sti_now_us(shard->broker->host) + GRP_RETRY_US);
+        topic->initializing = false;
+        grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_RETRY_US);
     }
-    free(ask);
+    free(query);
 }
 
-void grp_begin_topic(struct grp_shard *shard, struct grp_group *group, struct grp_topic *topic,
-                     const struct sti_group_start *from, bool expected)
+void grp_init_offsets(struct grp_shard *shard, struct grp_group *group, struct grp_topic *topic,
+                      const struct sti_group_start *from, bool subscribed_before)
 {
-    struct grp_offset_query *ask = grp_offset_query_new(
-        shard, (size_t)topic->count, strlen(group->name) + strlen(topic->name) + 2, begin_found);
-    if (ask == NULL) {
+    struct grp_offset_query *query = grp_query_new(
+        shard, (size_t)topic->count, strlen(group->name) + strlen(topic->name) + 2, init_resolved);
+    if (query == NULL) {
         return; /* the timer tries again */
     }
-    const char *group_name = grp_offset_query_text(ask, group->name);
-    const char *topic_name = grp_offset_query_text(ask, topic->name);
+    const char *group_name = grp_query_text(query, group->name);
+    const char *topic_name = grp_query_text(query, topic->name);
     struct sti_group_start start = *from;
-    if (expected && start.offset < 0 && start.timestamp_ms == STI_OFFSET_LATEST) {
+    if (subscribed_before && start.offset < 0 && start.timestamp_ms == STI_OFFSET_LATEST) {
         start.timestamp_ms = STI_OFFSET_EARLIEST; /* when the group subscribed, that was the end */
     }
     for (int32_t i = 0; i < topic->count; i++) {
         if (topic->partitions[i].offset < 0) {
-            grp_offset_query_add(ask, topic_name, topic->id, i, start)->group = group_name;
+            grp_query_add(query, topic_name, topic->id, i, start)->group = group_name;
         }
     }
-    topic->asking = true;
-    grp_offset_query_send(ask);
+    topic->initializing = true;
+    grp_query_send(query);
 }
 
 /* ---- offsets that an operator sets --------------------------------------------------------- */
 
-static void reset_end(struct grp_offset_query *ask, const struct sti_group_call *stored, int status,
-                      int32_t leader, const struct sti_err *err)
+static void reset_end(struct grp_offset_query *query, const struct sti_group_call *stored,
+                      int status, int32_t leader, const struct sti_err *err)
 {
-    struct sti_group_call *call = ask->user;
+    struct sti_group_call *call = query->user;
     const struct sti_group_info info = {
         .struct_size = sizeof info,
         .name = call->group,
@@ -132,7 +132,7 @@ static void reset_end(struct grp_offset_query *ask, const struct sti_group_call 
         call->group_count = 1;
     }
     grp_call_end(call, status, leader, err);
-    free(ask);
+    free(query);
 }
 
 static void reset_stored(struct sti_group_call *call)
@@ -146,7 +146,7 @@ static int reset_check(const struct grp_shard *shard, const char *name, struct g
                        struct sti_err *err)
 {
     *group = grp_find(&shard->groups, name);
-    if (*group != NULL && (*group)->going) {
+    if (*group != NULL && (*group)->deleting) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
     }
     if (*group != NULL && (*group)->member_count > 0) {
@@ -156,39 +156,40 @@ static int reset_check(const struct grp_shard *shard, const char *name, struct g
     return STI_OK;
 }
 
-static void reset_found(struct grp_offset_query *ask)
+static void reset_resolved(struct grp_offset_query *query)
 {
-    struct grp_shard *shard = ask->shard;
-    const struct sti_group_call *call = ask->user;
+    struct grp_shard *shard = query->shard;
+    const struct sti_group_call *call = query->user;
     struct grp_group *group = NULL;
     struct sti_err err;
     int32_t leader;
-    int rc = grp_shard_serves(shard, &leader, &err);
+    int rc = grp_check_serving(shard, &leader, &err);
     if (rc == STI_OK) {
         rc = reset_check(shard, call->group, &group, &err);
     }
-    for (uint32_t i = 0; rc == STI_OK && i < ask->count; i++) {
-        if (ask->rows[i].status != STI_OK) {
+    for (uint32_t i = 0; rc == STI_OK && i < query->count; i++) {
+        if (query->rows[i].status != STI_OK) {
             rc = sti_err_set(&err, STI_E_UNAVAILABLE, "%s-%d: its leader does not answer: %s",
-                             ask->rows[i].topic, ask->rows[i].partition,
-                             sti_status_text(ask->rows[i].status));
+                             query->rows[i].topic, query->rows[i].partition,
+                             sti_status_text(query->rows[i].status));
         }
     }
-    struct sti_group_call *stored = rc == STI_OK ? call_of(ask, call->group, reset_stored) : NULL;
+    struct sti_group_call *stored =
+        rc == STI_OK ? commit_of(query, call->group, reset_stored) : NULL;
     if (rc == STI_OK &&
         (stored == NULL || (group = grp_get(&shard->groups, call->group)) == NULL)) {
         rc = sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
     }
     if (rc != STI_OK || group == NULL || (call->flags & STI_GROUP_VALIDATE_ONLY) != 0) {
-        reset_end(ask, stored, rc, leader, &err);
+        reset_end(query, stored, rc, leader, &err);
         free(stored);
         return;
     }
     group->active_ms = sti_now_ms(shard->broker->host); /* else it may expire before it is stored */
     grp_refresh(shard, group);
-    for (uint32_t i = 0; i < ask->count; i++) {
-        (void)grp_topic_put(group, ask->rows[i].topic, ask->rows[i].topic_id,
-                            ask->rows[i].partition + 1);
+    for (uint32_t i = 0; i < query->count; i++) {
+        (void)grp_topic_put(group, query->rows[i].topic, query->rows[i].topic_id,
+                            query->rows[i].partition + 1);
     }
     grp_call_state(stored)->shard = shard; /* a client waits */
     grp_commit(shard, stored);
@@ -198,7 +199,7 @@ void grp_reset(struct grp_shard *shard, struct sti_group_call *call)
 {
     const struct cat_image *image = cat_get(shard->broker->catalog);
     struct grp_group *group;
-    struct grp_offset_query *ask = NULL;
+    struct grp_offset_query *query = NULL;
     struct sti_err err;
     size_t rows = 0, text = 0;
     int rc = reset_check(shard, call->group, &group, &err);
@@ -215,24 +216,24 @@ void grp_reset(struct grp_shard *shard, struct sti_group_call *call)
         }
         text += strlen(row->topic) + 1;
     }
-    if (rc == STI_OK && (ask = grp_offset_query_new(shard, rows, text, reset_found)) == NULL) {
+    if (rc == STI_OK && (query = grp_query_new(shard, rows, text, reset_resolved)) == NULL) {
         rc = sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
     }
-    for (uint32_t i = 0; ask != NULL && i < call->row_count; i++) {
+    for (uint32_t i = 0; query != NULL && i < call->row_count; i++) {
         const struct sti_group_row *row = call->rows[i];
         const struct cat_topic *topic = cat_find(image, row->topic);
-        const char *name = grp_offset_query_text(ask, row->topic);
+        const char *name = grp_query_text(query, row->topic);
         for (int32_t p = 0; p < topic->partition_count; p++) {
             if (row->partition == -1 || row->partition == p) {
-                (void)grp_offset_query_add(ask, name, topic->id, p, call->start);
+                (void)grp_query_add(query, name, topic->id, p, call->start);
             }
         }
     }
     cat_unref(image);
-    if (ask == NULL) {
+    if (query == NULL) {
         grp_call_end(call, rc, -1, &err);
     } else {
-        ask->user = call;
-        grp_offset_query_send(ask);
+        query->user = call;
+        grp_query_send(query);
     }
 }

@@ -12,10 +12,10 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { REPLICAS = 3, SETTINGS = 5, KEEP_US = 5000000 };
+enum { REPLICAS = 3, SETTINGS = 5, CHECK_US = 5000000 };
 
 /* Those that depend on the replicas come first, and what every storage can do comes last. */
-static const struct sti_config_entry alone[SETTINGS] = {
+static const struct sti_config_entry unreplicated[SETTINGS] = {
     {.key = "flush.policy", .value = "commit"},
     {.key = "min.insync.replicas", .value = "1"},
     {.key = "cleanup.policy", .value = "compact"},
@@ -43,7 +43,8 @@ static void created(struct sti_topic_change *call)
             STI_F_STR("code", sti_status_name(call->status)));
     pthread_mutex_lock(&broker->groups->mu);
     broker->groups->creating = false;
-    broker->groups->plain = broker->groups->plain || call->status == STI_E_UNSUPPORTED;
+    broker->groups->minimal_config =
+        broker->groups->minimal_config || call->status == STI_E_UNSUPPORTED;
     broker->groups->create_us = sti_now_us(broker->host) + (ok ? 0 : GRP_RETRY_US);
     pthread_mutex_unlock(&broker->groups->mu);
     free(creation);
@@ -69,52 +70,52 @@ void grp_create_topic(struct broker *broker)
         creation = calloc(1, sizeof *creation);
         groups->creating = creation != NULL;
     }
-    bool plain = groups->plain;
+    bool minimal_config = groups->minimal_config;
     pthread_mutex_unlock(&groups->mu);
     if (creation == NULL) {
         return;
     }
     const struct cat_image *image = cat_get(broker->catalog);
-    bool safe = nodes_up(image) >= REPLICAS;
+    bool replicate = nodes_up(image) >= REPLICAS;
     cat_unref(image);
     creation->broker = broker;
     for (int i = 0; i < SETTINGS; i++) {
-        creation->entries[i] = alone[i];
+        creation->entries[i] = unreplicated[i];
         creation->rows[i] = &creation->entries[i];
     }
-    for (int i = 0; safe && i < 2; i++) {
+    for (int i = 0; replicate && i < 2; i++) {
         creation->entries[i].value = replicated[i].value;
     }
-    creation->call =
-        (struct sti_topic_change){.struct_size = sizeof creation->call,
-                                  .flags = BRK_TOPIC_INTERNAL,
-                                  .partitions = (int32_t)groups->conf->partitions,
-                                  .replication = safe ? REPLICAS : 1,
-                                  .name = BRK_OFFSETS_TOPIC,
-                                  .config = plain ? &creation->rows[SETTINGS - 1] : creation->rows,
-                                  .config_count = plain ? 1 : SETTINGS,
-                                  .done = created,
-                                  .user = creation};
+    creation->call = (struct sti_topic_change){
+        .struct_size = sizeof creation->call,
+        .flags = BRK_TOPIC_INTERNAL,
+        .partitions = (int32_t)groups->conf->partitions,
+        .replication = replicate ? REPLICAS : 1,
+        .name = BRK_OFFSETS_TOPIC,
+        .config = minimal_config ? &creation->rows[SETTINGS - 1] : creation->rows,
+        .config_count = minimal_config ? 1 : SETTINGS,
+        .done = created,
+        .user = creation};
     /* A stop does not wait for it: without a quorum it ends only when the metadata is closed. */
     brk_topic_create(broker, &creation->call);
 }
 
 /* ---- more replicas ------------------------------------------------------------------------- */
 
-static void kept(struct brk_proposal *commit, int status, const struct sti_err *err)
+static void on_proposed(struct brk_proposal *commit, int status, const struct sti_err *err)
 {
     struct broker *broker = commit->broker;
     if (status != STI_OK) {
         sti_log(broker->host, STI_LOG_DEBUG, "offsets_topic_unchanged", err->msg);
     }
-    atomic_store(&broker->groups->keeping, false);
+    atomic_store(&broker->groups->proposing, false);
 }
 
 /* What has to change now, as a command; NULL: nothing. */
-static uint8_t *keep_command(const struct cat_image *image, const struct cat_topic *topic,
+static uint8_t *next_command(const struct cat_image *image, const struct cat_topic *topic,
                              size_t *len)
 {
-    const struct cat_selection wish = {
+    const struct cat_selection selection = {
         .topic = topic->name, .partition = -1, .replication = REPLICAS, .excluded_node = -1};
     struct cat_plan plan;
     struct sti_err err;
@@ -123,14 +124,14 @@ static uint8_t *keep_command(const struct cat_image *image, const struct cat_top
         moving = moving || topic->partitions[i].target > 0;
     }
     for (uint32_t i = 0; i < topic->setting_count; i++) {
-        synced = synced || (strcmp(topic->settings[i].key, alone[0].key) == 0 &&
-                            strcmp(topic->settings[i].value, alone[0].value) == 0);
+        synced = synced || (strcmp(topic->settings[i].key, unreplicated[0].key) == 0 &&
+                            strcmp(topic->settings[i].value, unreplicated[0].value) == 0);
     }
     if (moving || nodes_up(image) < REPLICAS) {
         return NULL;
     }
     if (topic->replication < REPLICAS) {
-        uint8_t *command = cat_plan(image, &wish, &plan, &err) == STI_OK && plan.count > 0
+        uint8_t *command = cat_plan(image, &selection, &plan, &err) == STI_OK && plan.count > 0
                                ? cat_encode_reassign(plan.rows, plan.count, len)
                                : NULL;
         free(plan.rows);
@@ -140,7 +141,7 @@ static uint8_t *keep_command(const struct cat_image *image, const struct cat_top
     return synced ? cat_encode_alter(&alter, len) : NULL;
 }
 
-uint64_t grp_keep_topic(void *ctx)
+uint64_t grp_maintain_topic(void *ctx)
 {
     struct broker *broker = ctx;
     struct brk_groups *groups = broker->groups;
@@ -149,17 +150,17 @@ uint64_t grp_keep_topic(void *ctx)
     const struct cat_image *image = cat_get(broker->catalog);
     const struct cat_topic *topic = cat_find(image, BRK_OFFSETS_TOPIC);
     uint8_t *command =
-        topic != NULL && brk_is_controller(broker, &term) && !atomic_load(&groups->keeping)
-            ? keep_command(image, topic, &len)
+        topic != NULL && brk_is_controller(broker, &term) && !atomic_load(&groups->proposing)
+            ? next_command(image, topic, &len)
             : NULL;
     cat_unref(image);
     if (command != NULL) {
         sti_log(broker->host, STI_LOG_INFO, "offsets_topic_replicated",
                 "the topic for the offsets of consumer groups gets three replicas, and its "
                 "settings for them");
-        atomic_store(&groups->keeping, true);
-        groups->keep.done = kept;
-        brk_propose(broker, &groups->keep, 0, command, len);
+        atomic_store(&groups->proposing, true);
+        groups->proposal.done = on_proposed;
+        brk_propose(broker, &groups->proposal, 0, command, len);
     }
-    return sti_now_us(broker->host) + KEEP_US;
+    return sti_now_us(broker->host) + CHECK_US;
 }

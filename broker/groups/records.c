@@ -89,7 +89,7 @@ static void put_subscription(struct buffer *out, const struct grp_subscription *
         put_text(out, subscription->topics[i]);
     }
     buffer_put32(out, 8);
-    buffer_put64(out, subscription->since);
+    buffer_put64(out, subscription->since_index);
     block_end(out, from);
 }
 
@@ -100,15 +100,15 @@ static int32_t put_partitions(struct buffer *out, const struct grp_topic *topic,
     int32_t count = 0;
     for (int32_t i = 0; i < topic->count; i++) {
         const struct grp_partition *p = &topic->partitions[i];
-        if (p->owner != member) {
+        if (p->assignee != member) {
             continue;
         }
         count++;
         if (out != NULL && numbers) {
             buffer_put32(out, (uint32_t)i);
         } else if (out != NULL) {
-            buffer_put32(out, (uint32_t)p->since);
-            buffer_put32(out, (uint32_t)p->taken);
+            buffer_put32(out, (uint32_t)p->assign_epoch);
+            buffer_put32(out, (uint32_t)p->revoke_epoch);
         }
     }
     return count;
@@ -145,8 +145,8 @@ static void put_assignment(struct buffer *out, const struct grp_group *group,
     block_end(out, from);
 }
 
-int grp_write_gone(struct sti_batch_builder *builder, const char *group, int64_t now_ms,
-                   struct sti_err *err)
+int grp_write_tombstone(struct sti_batch_builder *builder, const char *group, int64_t now_ms,
+                        struct sti_err *err)
 {
     struct buffer key = {.len = 0}, value = {.len = 0};
     buffer_put16(&key, KEY_GROUP);
@@ -245,7 +245,7 @@ static struct grp_topic *topic_of(struct grp_group *group, const char *name, con
                                   int32_t count)
 {
     static const uint8_t any[16];
-    struct grp_topic *topic = grp_topic(group, name);
+    struct grp_topic *topic = grp_find_topic(group, name);
     if (topic != NULL && memcmp(id, any, sizeof any) != 0 &&
         memcmp(topic->id, id, sizeof topic->id) != 0) {
         if (memcmp(topic->id, any, sizeof any) == 0) {
@@ -288,13 +288,13 @@ static int read_offset(struct grp_table *table, const char *name, struct cursor 
     }
     struct grp_group *group = gone ? grp_find(table, name) : grp_get(table, name);
     struct grp_topic *topic = group == NULL ? NULL
-                              : gone        ? grp_topic(group, topic_name)
+                              : gone        ? grp_find_topic(group, topic_name)
                                             : topic_of(group, topic_name, id, i + 1);
     if (topic == NULL || i >= topic->count) {
         return gone ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     struct grp_partition *p = &topic->partitions[i];
-    grp_note(group, p, metadata);
+    grp_set_metadata(group, p, metadata);
     p->offset = offset;
     p->last_epoch = last_epoch;
     group->active_ms = MAX(group->active_ms, commit_ms);
@@ -318,7 +318,7 @@ static int read_assignment(const struct grp_table *table, struct grp_group *grou
     if ((int16_t)cursor_get16(&data) != DATA_VERSION) {
         return malformed(err, "an assignment");
     }
-    member->epoch = member->told = (int32_t)cursor_get32(&data);
+    member->epoch = member->notified_epoch = (int32_t)cursor_get32(&data);
     count = (int32_t)cursor_get32(&topics);
     for (int64_t t = 0; t < count && !data.failed; t++) {
         get_name(&topics, name);
@@ -335,14 +335,14 @@ static int read_assignment(const struct grp_table *table, struct grp_group *grou
                 return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
             }
             struct grp_partition *p = &topic->partitions[i];
-            if (p->owner != NULL) {
+            if (p->assignee != NULL) {
                 return malformed(err, "two members read the same partition");
             }
-            p->owner = member;
-            p->next = taken == 0 ? member : NULL;
-            p->since = since;
-            p->taken = taken;
-            member->taken += taken != 0;
+            p->assignee = member;
+            p->target = taken == 0 ? member : NULL;
+            p->assign_epoch = since;
+            p->revoke_epoch = taken;
+            member->revoking += taken != 0;
         }
     }
     return topics.failed || data.failed ? malformed(err, "an assignment") : STI_OK;
@@ -369,8 +369,8 @@ static int read_subscription(struct grp_group *group, struct grp_member *member,
         ok && !in.failed
             ? grp_subscribe(group, member, (const char *const *)topics, (uint32_t)count)
             : NULL;
-    if (subscription != NULL && subscription->since == 0) {
-        subscription->since = cursor_get64(&data);
+    if (subscription != NULL && subscription->since_index == 0) {
+        subscription->since_index = cursor_get64(&data);
     }
     for (int64_t i = 0; topics != NULL && i < count; i++) {
         free(topics[i]);
@@ -393,10 +393,10 @@ static int read_member(const struct grp_table *table, struct grp_group *group, s
     int64_t rebalance_ms = (int32_t)cursor_get32(in), session_ms = (int32_t)cursor_get32(in);
     struct cursor subscription = get_block(in), assignment = get_block(in);
     if (in->failed || id[0] == '\0' || rebalance_ms < 0 || session_ms < 0 ||
-        grp_member(group, id) != NULL) {
+        grp_find_member(group, id) != NULL) {
         return malformed(err, "a member");
     }
-    struct grp_member *member = grp_add(group, id, instance_id, client_id, host);
+    struct grp_member *member = grp_add_member(group, id, instance_id, client_id, host);
     if (member == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
@@ -432,10 +432,10 @@ static int read_group(struct grp_table *table, const char *name, struct cursor *
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     while (group->member_count > 0) {
-        grp_remove(group, group->members[0]);
+        grp_remove_member(group, group->members[0]);
     }
     for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        s->since = 0; /* the record has all that count */
+        s->since_index = 0; /* the record has all that count */
     }
     grp_subscriptions_trim(group);
     int rc = value->failed || epoch < 0 || count < 0 ? malformed(err, "a group") : STI_OK;
@@ -448,12 +448,12 @@ static int read_group(struct grp_table *table, const char *name, struct cursor *
     }
     grp_subscriptions_trim(group);
     while (rc != STI_OK && group->member_count > 0) { /* they join again */
-        grp_remove(group, group->members[0]);
+        grp_remove_member(group, group->members[0]);
     }
     if (rc == STI_OK || epoch > group->epoch) {
         group->epoch = epoch;
     }
-    group->stored = group->epoch;
+    group->stored_epoch = group->epoch;
     group->active_ms = MAX(group->active_ms, active_ms);
     return rc;
 }

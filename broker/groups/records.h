@@ -35,8 +35,8 @@ int grp_write_offset(struct sti_batch_builder *builder, const char *group,
 int grp_write_group(struct sti_batch_builder *builder, const struct grp_group *group,
                     int64_t now_ms, struct sti_err *err);
 /* The group is deleted. */
-int grp_write_gone(struct sti_batch_builder *builder, const char *group, int64_t now_ms,
-                   struct sti_err *err);
+int grp_write_tombstone(struct sti_batch_builder *builder, const char *group, int64_t now_ms,
+                        struct sti_err *err);
 /* Take a record over. An offset of a topic that is not in its group yet makes the topic, with as
  * many partitions as it needs.
  * @return STI_OK; STI_E_UNSUPPORTED (not ours: nothing has changed); STI_E_CORRUPT_BATCH (it is

@@ -31,8 +31,8 @@ void grp_poll_end(struct grp_shard *shard, struct grp_member *member, int status
 }
 
 /* Say everything that the member may read. */
-static void poll_assigned(struct grp_shard *shard, const struct grp_group *group,
-                          struct grp_member *member)
+static void send_assignment(struct grp_shard *shard, const struct grp_group *group,
+                            struct grp_member *member)
 {
     struct sti_group_poll *call = member->poll;
     struct sti_err err;
@@ -40,7 +40,7 @@ static void poll_assigned(struct grp_shard *shard, const struct grp_group *group
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
             const struct grp_partition *p = &group->topics[t]->partitions[i];
-            count += p->owner == member && p->taken == 0;
+            count += p->assignee == member && p->revoke_epoch == 0;
         }
     }
     struct sti_group_row *rows = calloc(count + 1u, sizeof *rows + sizeof(struct sti_group_row *));
@@ -55,11 +55,11 @@ static void poll_assigned(struct grp_shard *shard, const struct grp_group *group
     for (uint32_t t = 0; t < group->topic_count; t++) {
         const struct grp_topic *topic = group->topics[t];
         /* The caller may have taken the place of a member with other rights. */
-        bool may = brk_is_authorized(shard->broker, call->request, STI_OP_READ, STI_RESOURCE_TOPIC,
-                                     topic->name);
-        for (int32_t i = 0; may && i < topic->count; i++) {
+        bool authorized = brk_is_authorized(shard->broker, call->request, STI_OP_READ,
+                                            STI_RESOURCE_TOPIC, topic->name);
+        for (int32_t i = 0; authorized && i < topic->count; i++) {
             const struct grp_partition *p = &topic->partitions[i];
-            if (p->owner == member && p->taken == 0) {
+            if (p->assignee == member && p->revoke_epoch == 0) {
                 rows[count] = (struct sti_group_row){.struct_size = sizeof rows[count],
                                                      .partition = i,
                                                      .topic = topic->name,
@@ -75,7 +75,7 @@ static void poll_assigned(struct grp_shard *shard, const struct grp_group *group
         }
     }
     member->poll = NULL;
-    member->told = member->epoch;
+    member->notified_epoch = member->epoch;
     call->epoch = member->epoch;
     call->member = member->id;
     call->assigned = pointers;
@@ -84,13 +84,13 @@ static void poll_assigned(struct grp_shard *shard, const struct grp_group *group
     free(rows);
 }
 
-void grp_tell(struct grp_shard *shard, struct grp_group *group)
+void grp_notify(struct grp_shard *shard, struct grp_group *group)
 {
     for (uint32_t i = 0; i < group->member_count; i++) {
         struct grp_member *member = group->members[i];
         if (member->poll != NULL && member->epoch != member->poll->member_epoch &&
-            member->epoch <= group->stored) {
-            poll_assigned(shard, group, member);
+            member->epoch <= group->stored_epoch) {
+            send_assignment(shard, group, member);
         }
     }
 }

@@ -1,7 +1,7 @@
 /* requests.c -- the calls of clients about groups: from the transport to the strand of the shard,
  * and their answers.
  *
- *     any thread   checks and rights, then to the shard that owns the group (call_send)
+ *     any thread   checks and rights, then to the shard that owns the group (dispatch)
  *     strand       everything else; `done` runs there
  */
 #include "broker/groups/shard.h"
@@ -33,17 +33,17 @@ static int32_t partition_of(const char *group, int32_t count)
 
 /* Post a task to the shard that owns the group. With `now` it may run on this thread.
  * @return STI_OK: it runs, or has run; STI_E_COORDINATOR_MOVED, STI_E_UNAVAILABLE */
-static int call_send(struct broker *broker, const char *group, struct sti_task *task,
-                     struct grp_shard **where, int32_t *leader, struct sti_err *err)
+static int dispatch(struct broker *broker, const char *group, struct sti_task *task,
+                    struct grp_shard **shard_out, int32_t *leader, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
     const struct cat_image *image = cat_get(broker->catalog);
     const struct cat_topic *topic = cat_find(image, BRK_OFFSETS_TOPIC);
     int32_t index = topic == NULL ? 0 : partition_of(group, topic->partition_count);
     *leader = topic == NULL ? -1 : topic->partitions[index].leader;
-    bool there = topic != NULL;
+    bool exists = topic != NULL;
     cat_unref(image);
-    if (!there) {
+    if (!exists) {
         grp_create_topic(broker);
         return sti_err_set(err, STI_E_UNAVAILABLE,
                            "the topic " BRK_OFFSETS_TOPIC " is being created; try again");
@@ -59,7 +59,7 @@ static int call_send(struct broker *broker, const char *group, struct sti_task *
     *leader = -1;
     pthread_mutex_lock(&broker->groups->mu);
     struct grp_shard *shard = grp_shard_get(broker, index);
-    *where = shard;
+    *shard_out = shard;
     pthread_mutex_unlock(&broker->groups->mu);
     if (shard == NULL) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the node is stopping");
@@ -92,9 +92,9 @@ static int name_check(const char *group, struct sti_err *err)
                              GRP_NAME_MAX);
 }
 
-static uint32_t timeout_of(uint32_t wanted, int64_t normal, int64_t min, int64_t max)
+static uint32_t timeout_of(uint32_t requested, int64_t normal, int64_t min, int64_t max)
 {
-    int64_t timeout = wanted == 0 ? normal : wanted;
+    int64_t timeout = requested == 0 ? normal : requested;
     return (uint32_t)(timeout < min ? min : MIN(timeout, max));
 }
 
@@ -112,7 +112,7 @@ static void poll_wait(struct grp_shard *shard, struct grp_group *group, struct g
         grp_poll_end(shard, member, STI_E_FENCED, &err);
     }
     uint32_t wait_ms = member->session_ms / 3;
-    if (member->taken > 0 && wait_ms > FINISHING_MS) {
+    if (member->revoking > 0 && wait_ms > FINISHING_MS) {
         wait_ms = FINISHING_MS;
     }
     uint64_t due = now + wait_ms * UINT64_C(1000), deadline = brk_deadline_us(call->request);
@@ -121,10 +121,10 @@ static void poll_wait(struct grp_shard *shard, struct grp_group *group, struct g
     }
     member->poll = call;
     member->poll_due_us = due;
-    grp_shard_want(shard, member->poll_due_us);
-    grp_work(shard, group);
+    grp_shard_schedule(shard, member->poll_due_us);
+    grp_mark_dirty(shard, group);
     if (atomic_load(&grp_poll_state(call)->cancelled)) {
-        grp_shard_sweep(shard);
+        grp_end_cancelled_polls(shard);
     }
 }
 
@@ -155,12 +155,12 @@ static int group_get(struct grp_shard *shard, const char *name, struct grp_group
 }
 
 /* May the group have one member more, or one that subscribes to this? */
-static int room_check(const struct grp_group *group, const struct sti_group_poll *call,
-                      int64_t members_max, struct sti_err *err)
+static int check_limits(const struct grp_group *group, const struct sti_group_poll *call,
+                        int64_t members_max, struct sti_err *err)
 {
     bool joins = call->member_id[0] == '\0';
-    const struct grp_member *member =
-        joins ? grp_instance(group, call->instance_id) : grp_member(group, call->member_id);
+    const struct grp_member *member = joins ? grp_find_instance(group, call->instance_id)
+                                            : grp_find_member(group, call->member_id);
     if (member == NULL && !joins) {
         return STI_OK; /* it is refused for that */
     }
@@ -200,18 +200,18 @@ static void poll_run(struct sti_task *task)
     struct grp_group *group = NULL;
     struct sti_err err;
     char id[33];
-    int rc = grp_shard_serves(shard, &call->leader_hint, &err);
+    int rc = grp_check_serving(shard, &call->leader_hint, &err);
     bool joins = call->member_id[0] == '\0';
     if (rc == STI_OK && joins) {
         rc = group_get(shard, call->group, &group, &err);
     } else if (rc == STI_OK && (group = grp_find(&shard->groups, call->group)) == NULL) {
         rc = sti_err_set(&err, STI_E_UNKNOWN_MEMBER, "there is no group %.80s", call->group);
     }
-    if (rc == STI_OK && group != NULL && group->going) {
+    if (rc == STI_OK && group != NULL && group->deleting) {
         rc = sti_err_set(&err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
     }
     if (rc == STI_OK && group != NULL) {
-        rc = room_check(group, call, conf->members_max, &err);
+        rc = check_limits(group, call, conf->members_max, &err);
     }
     if (rc == STI_OK && group != NULL) {
         new_id(shard->broker, id);
@@ -219,7 +219,7 @@ static void poll_run(struct sti_task *task)
     }
     if (rc == STI_OK && group != NULL) {
         poll_wait(shard, group, member, call, now);
-        grp_journal(shard);
+        grp_flush(shard);
     } else {
         grp_poll_complete(shard->broker, call, rc, &err);
     }
@@ -277,9 +277,9 @@ static int poll_check(struct broker *broker, const struct sti_group_poll *call, 
 int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
 {
     struct broker *broker = self;
-    struct sti_err why;
+    struct sti_err reason;
     struct grp_poll_state *state = grp_poll_state(call);
-    sti_err_clear(&why);
+    sti_err_clear(&reason);
     call->status = STI_OK;
     call->epoch = 0;
     call->member = "";
@@ -291,18 +291,19 @@ int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err)
     *state = (struct grp_poll_state){.task.run = poll_run};
     sti_err_clear(&call->err);
     int rc = brk_request_enter(broker, call->request, sti_now_us(broker->host),
-                               &call->retry_after_ms, &why);
+                               &call->retry_after_ms, &reason);
     if (rc == STI_E_UNAVAILABLE) {
-        return sti_err_set(err, rc, "%s", why.msg);
+        return sti_err_set(err, rc, "%s", reason.msg);
     }
     if (rc == STI_OK) {
-        rc = poll_check(broker, call, &why);
+        rc = poll_check(broker, call, &reason);
     }
     if (rc == STI_OK) {
-        rc = call_send(broker, call->group, &state->task, &state->shard, &call->leader_hint, &why);
+        rc =
+            dispatch(broker, call->group, &state->task, &state->shard, &call->leader_hint, &reason);
     }
     if (rc != STI_OK) {
-        grp_poll_complete(broker, call, rc, &why);
+        grp_poll_complete(broker, call, rc, &reason);
     }
     return STI_OK;
 }
@@ -314,17 +315,17 @@ void brk_group_poll_cancel(void *self, struct sti_group_poll *call)
     struct grp_shard *shard = grp_poll_state(call)->shard;
     atomic_store(&grp_poll_state(call)->cancelled, true);
     if (shard != NULL && !broker->groups->stopping) {
-        grp_shard_look(shard);
+        grp_shard_post_check(shard);
     }
     pthread_mutex_unlock(&broker->groups->mu);
 }
 
 /* ---- other calls --------------------------------------------------------------------------- */
 
-static void row_fail(struct sti_group_row *row, int status, const char *why)
+static void row_fail(struct sti_group_row *row, int status, const char *reason)
 {
     row->status = status;
-    row->message = why;
+    row->message = reason;
 }
 
 /* The partition that a row means, in the cluster and in the group. NULL: the row has its status. */
@@ -346,7 +347,7 @@ static struct grp_partition *row_find(struct grp_group *group, const struct cat_
         return NULL;
     }
     memcpy(row->topic_id, cat->id, sizeof cat->id);
-    struct grp_topic *topic = grp_topic(group, row->topic);
+    struct grp_topic *topic = grp_find_topic(group, row->topic);
     if (topic != NULL && memcmp(topic->id, cat->id, sizeof cat->id) != 0) {
         row_fail(row, STI_E_UNKNOWN_TOPIC, "the topic has just been created again; try again");
         return NULL;
@@ -365,7 +366,7 @@ static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, st
     bool of_member = call->member_id != NULL && call->member_id[0] != '\0';
     struct grp_group *group = grp_find(&shard->groups, call->group);
     const struct grp_member *member =
-        group == NULL || !of_member ? NULL : grp_member(group, call->member_id);
+        group == NULL || !of_member ? NULL : grp_find_member(group, call->member_id);
     if (of_member && member == NULL) {
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "group %.80s has no member %.80s",
                            call->group, call->member_id);
@@ -374,7 +375,7 @@ static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, st
     if (rc != STI_OK) {
         return rc;
     }
-    if (group->going) {
+    if (group->deleting) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
     }
     group->active_ms = sti_now_ms(shard->broker->host);
@@ -383,15 +384,15 @@ static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, st
                            "group %.80s has members: only they commit offsets", call->group);
     }
     const struct cat_image *image = cat_get(shard->broker->catalog);
-    size_t notes = shard->groups.notes_len;
+    size_t metadata_len = shard->groups.metadata_len;
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_group_row *row = call->rows[i];
         const struct grp_partition *p = row->status == STI_OK ? row_find(group, image, row) : NULL;
-        if (p != NULL && member != NULL && !grp_reads(p, member, call->member_epoch)) {
+        if (p != NULL && member != NULL && !grp_is_assignee(p, member, call->member_epoch)) {
             row_fail(row, STI_E_FENCED, "the partition is not this member's");
         } else if (p != NULL && row->metadata != NULL && row->metadata[0] != '\0') {
-            notes += strlen(row->metadata) - (p->metadata == NULL ? 0 : strlen(p->metadata));
-            if (notes > GRP_NOTES_MAX) {
+            metadata_len += strlen(row->metadata) - (p->metadata == NULL ? 0 : strlen(p->metadata));
+            if (metadata_len > GRP_SHARD_METADATA_MAX) {
                 row_fail(row, STI_E_RESOURCE_EXHAUSTED,
                          "the metadata beside offsets take too much memory: commit without them");
             }
@@ -407,7 +408,7 @@ static void offsets_find(const struct grp_shard *shard, struct sti_group_call *c
     const struct grp_group *group = grp_find(&shard->groups, call->group);
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_group_row *row = call->rows[i];
-        const struct grp_topic *topic = group == NULL ? NULL : grp_topic(group, row->topic);
+        const struct grp_topic *topic = group == NULL ? NULL : grp_find_topic(group, row->topic);
         row->offset = -1;
         row->last_epoch = -1;
         row->metadata = NULL;
@@ -427,32 +428,32 @@ static void offsets_find(const struct grp_shard *shard, struct sti_group_call *c
 static int leave(struct grp_shard *shard, const struct sti_group_call *call, struct sti_err *err)
 {
     struct grp_group *group = grp_find(&shard->groups, call->group);
-    struct grp_member *member = group == NULL ? NULL : grp_member(group, call->member_id);
+    struct grp_member *member = group == NULL ? NULL : grp_find_member(group, call->member_id);
     if (member == NULL) {
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "group %.80s has no member %.80s",
                            call->group, call->member_id);
     }
-    grp_member_goes(shard, group, member, NULL);
+    grp_evict(shard, group, member, NULL);
     return STI_OK;
 }
 
 /* The last response to the member was lost: the member has a second to call again. */
-static void gone(struct grp_shard *shard, const struct sti_group_call *call)
+static void connection_lost(struct grp_shard *shard, const struct sti_group_call *call)
 {
     struct grp_group *group = grp_find(&shard->groups, call->group);
-    struct grp_member *member = group == NULL ? NULL : grp_member(group, call->member_id);
-    uint64_t soon = sti_now_us(shard->broker->host) + GRP_RETURN_US;
+    struct grp_member *member = group == NULL ? NULL : grp_find_member(group, call->member_id);
+    uint64_t due_us = sti_now_us(shard->broker->host) + GRP_RECONNECT_US;
     if (member != NULL && member->poll == NULL && member->instance_id[0] == '\0' &&
-        member->due_us > soon) {
-        member->due_us = soon;
-        grp_shard_want(shard, soon);
+        member->session_due_us > due_us) {
+        member->session_due_us = due_us;
+        grp_shard_schedule(shard, due_us);
     }
 }
 
 static int delete_begin(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err)
 {
     struct grp_group *group = grp_find(&shard->groups, call->group);
-    if (group == NULL || group->going) {
+    if (group == NULL || group->deleting) {
         return sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
     }
     if (group->member_count > 0) {
@@ -474,7 +475,7 @@ static void call_run(struct sti_task *task)
     struct grp_shard *shard = grp_call_state(call)->shard;
     struct sti_err err;
     int32_t leader;
-    int rc = grp_shard_serves(shard, &leader, &err);
+    int rc = grp_check_serving(shard, &leader, &err);
     int operation = rc == STI_OK ? call->operation : 0;
     bool ends = operation == 0; /* else the operation ends the call, unless it fails */
     if (operation == STI_GROUP_COMMIT) {
@@ -492,13 +493,13 @@ static void call_run(struct sti_task *task)
         rc = leave(shard, call, &err);
         ends = true;
     } else if (operation == STI_GROUP_GONE) {
-        gone(shard, call);
+        connection_lost(shard, call);
         ends = true;
     }
     if (ends || rc != STI_OK) {
         grp_call_end(call, rc, leader, &err);
     }
-    grp_journal(shard);
+    grp_flush(shard);
 }
 
 static int call_check(struct broker *broker, struct sti_group_call *call, struct sti_err *err)
@@ -522,12 +523,12 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
     }
     for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {
         struct sti_group_row *row = call->rows[i];
-        struct sti_err why;
+        struct sti_err reason;
         row->message = NULL;
         row->status =
-            brk_authorize(broker, call->request, operations[call->operation], row->topic, &why);
+            brk_authorize(broker, call->request, operations[call->operation], row->topic, &reason);
         if (row->status != STI_OK && call->operation == STI_GROUP_RESET) {
-            rc = sti_err_set(err, row->status, "%s", why.msg);
+            rc = sti_err_set(err, row->status, "%s", reason.msg);
         } else if (row->status != STI_OK) {
             row->message =
                 row->status == STI_E_PERMISSION_DENIED ? "no permission for the topic" : NULL;
@@ -547,20 +548,20 @@ int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
 {
     struct broker *broker = self;
     struct grp_call_state *state = grp_call_state(call);
-    struct sti_err why;
+    struct sti_err reason;
     int32_t leader = -1;
-    sti_err_clear(&why);
+    sti_err_clear(&reason);
     sti_err_clear(&call->err);
     call->retry_after_ms = 0;
     call->group_count = 0;
     call->groups = NULL;
     int rc = brk_request_enter(broker, call->request, sti_now_us(broker->host),
-                               &call->retry_after_ms, &why);
+                               &call->retry_after_ms, &reason);
     if (rc == STI_E_UNAVAILABLE) {
-        return sti_err_set(err, rc, "%s", why.msg);
+        return sti_err_set(err, rc, "%s", reason.msg);
     }
     if (rc == STI_OK) {
-        rc = call_check(broker, call, &why);
+        rc = call_check(broker, call, &reason);
     }
     state->task.run = call_run;
     if (rc == STI_OK && call->operation == STI_GROUP_LIST) {
@@ -568,10 +569,10 @@ int brk_group_call(void *self, struct sti_group_call *call, struct sti_err *err)
         return STI_OK;
     }
     if (rc == STI_OK) {
-        rc = call_send(broker, call->group, &state->task, &state->shard, &leader, &why);
+        rc = dispatch(broker, call->group, &state->task, &state->shard, &leader, &reason);
     }
     if (rc != STI_OK) {
-        grp_call_end(call, rc, leader, &why);
+        grp_call_end(call, rc, leader, &reason);
     }
     return STI_OK;
 }

@@ -22,9 +22,9 @@ static void unload(struct grp_shard *shard)
 {
     struct sti_err err;
     int32_t leader = -1;
-    shard->state = GRP_AWAY;
+    shard->state = GRP_UNLOADED;
     shard->generation++;
-    int rc = grp_shard_serves(shard, &leader, &err);
+    int rc = grp_check_serving(shard, &leader, &err);
     GRP_FOR_EACH (group, &shard->groups) {
         for (uint32_t k = 0; k < group->member_count; k++) {
             if (group->members[k]->poll != NULL) {
@@ -33,16 +33,16 @@ static void unload(struct grp_shard *shard)
             }
         }
     }
-    grp_journal_fail(shard, rc, leader, &err);
+    grp_fail_commits(shard, rc, leader, &err);
     grp_clear(&shard->groups);
-    shard->work = shard->sent_groups = NULL;
+    shard->dirty = shard->sent_groups = NULL;
     grp_lags_set(shard, NULL);
     brk_partition_unref(shard->part);
     shard->part = NULL;
 }
 
 /* Does this node still lead the partition, or lead it now? */
-static void look(struct grp_shard *shard)
+static void check_role(struct grp_shard *shard)
 {
     static const uint8_t any[16];
     struct brk_partition *part = NULL;
@@ -54,11 +54,11 @@ static void look(struct grp_shard *shard)
         leads = snapshot.leads && snapshot.state == BRK_PART_ONLINE;
         epoch = snapshot.leader_epoch;
     }
-    if (shard->state != GRP_AWAY &&
+    if (shard->state != GRP_UNLOADED &&
         (!leads || part != shard->part || epoch != shard->leader_epoch)) {
         unload(shard);
     }
-    if (leads && shard->state == GRP_AWAY && !shard->draining) {
+    if (leads && shard->state == GRP_UNLOADED && !shard->draining) {
         shard->state = GRP_LOADING;
         shard->part = part;
         shard->leader_epoch = epoch;
@@ -77,7 +77,7 @@ void grp_shard_loaded(struct grp_shard *shard, int status, const struct sti_err 
         sti_log(shard->broker->host, STI_LOG_ERROR, "groups_not_loaded", err->msg,
                 STI_F_INT("partition", shard->index), STI_F_STR("code", sti_status_name(status)));
         unload(shard);
-        grp_shard_want(shard, now + GRP_TICK_US);
+        grp_shard_schedule(shard, now + GRP_TICK_US);
         return;
     }
     shard->state = GRP_SERVING;
@@ -85,9 +85,10 @@ void grp_shard_loaded(struct grp_shard *shard, int status, const struct sti_err 
     GRP_FOR_EACH (group, &shard->groups) {
         for (uint32_t k = 0; k < group->member_count; k++) {
             struct grp_member *member = group->members[k];
-            member->due_us = now + member->session_ms * UINT64_C(1000);
-            if (member->taken > 0) {
-                member->release_us = member->due_us + member->rebalance_ms * UINT64_C(1000);
+            member->session_due_us = now + member->session_ms * UINT64_C(1000);
+            if (member->revoking > 0) {
+                member->revoke_due_us =
+                    member->session_due_us + member->rebalance_ms * UINT64_C(1000);
             }
         }
     }
@@ -98,101 +99,102 @@ void grp_shard_loaded(struct grp_shard *shard, int status, const struct sti_err 
                 STI_F_UINT("records", shard->load_records),
                 STI_F_UINT("skipped", shard->load_skipped),
                 STI_F_UINT("ms", (now - shard->load_us) / 1000));
-        grp_shard_want(shard, now);
+        grp_shard_schedule(shard, now);
     }
 }
 
 /* ---- topics -------------------------------------------------------------------------------- */
 
 /* The index of the command that created a topic. */
-static uint64_t added(const struct cat_topic *cat)
+static uint64_t created_index(const struct cat_topic *cat)
 {
     return cat->partitions[0].added;
 }
 
 /* When was the last topic created? Most changes of the cluster state create none. */
-static uint64_t last_added(struct grp_shard *shard, const struct cat_image *image)
+static uint64_t last_created_index(struct grp_shard *shard, const struct cat_image *image)
 {
     struct cat_cursor at = {0};
     for (const struct cat_topic *cat = NULL;
          shard->topics_index != image->index && (cat = cat_next(image, &at)) != NULL;) {
-        shard->topics_added = MAX(shard->topics_added, added(cat));
+        shard->topics_added = MAX(shard->topics_added, created_index(cat));
     }
     shard->topics_index = image->index;
     return shard->topics_added;
 }
 
-static bool mean(struct grp_group *group, struct grp_subscription *s, const struct cat_topic *cat)
+static bool add_match(struct grp_group *group, struct grp_subscription *s,
+                      const struct cat_topic *cat)
 {
     struct grp_topic *topic = grp_topic_put(group, cat->name, cat->id, cat->partition_count);
-    return topic != NULL && grp_mean(s, topic);
+    return topic != NULL && grp_match_add(s, topic);
 }
 
 /* Find the topics that a subscription means, by a pattern among those that are new to it. */
-static void look_for_topics(struct grp_shard *shard, struct grp_group *group,
-                            struct grp_subscription *s, const struct cat_image *image)
+static void match_topics(struct grp_shard *shard, struct grp_group *group,
+                         struct grp_subscription *s, const struct cat_image *image)
 {
-    bool done = true, news = s->looked < last_added(shard, image);
+    bool done = true, changed = s->checked_index < last_created_index(shard, image);
     for (uint32_t i = 0; i < s->topic_count; i++) {
         const char *name = s->topics[i];
         struct cat_cursor at = {0};
         bool pattern = strpbrk(name, "*?") != NULL;
         const struct cat_topic *cat = pattern ? NULL : cat_find(image, name);
-        done = (cat == NULL || mean(group, s, cat)) && done;
-        while (pattern && news && (cat = cat_next(image, &at)) != NULL) {
-            if (added(cat) > s->looked && grp_matches(name, cat->name)) {
-                done = mean(group, s, cat) && done;
+        done = (cat == NULL || add_match(group, s, cat)) && done;
+        while (pattern && changed && (cat = cat_next(image, &at)) != NULL) {
+            if (created_index(cat) > s->checked_index && grp_matches(name, cat->name)) {
+                done = add_match(group, s, cat) && done;
             }
         }
     }
     if (done) {
-        s->looked = image->index;
+        s->checked_index = image->index;
     }
-    if (s->since == 0) {
-        s->since = image->index;
+    if (s->since_index == 0) {
+        s->since_index = image->index;
     }
 }
 
 /* A topic that has any offset, or is read, has begun. @param all  out: each partition has one */
-static bool has_begun(const struct grp_topic *topic, bool *all)
+static bool is_started(const struct grp_topic *topic, bool *all)
 {
     bool any = false;
     *all = true;
     for (int32_t i = 0; i < topic->count; i++) {
-        any = any || topic->partitions[i].offset >= 0 || topic->partitions[i].owner != NULL;
+        any = any || topic->partitions[i].offset >= 0 || topic->partitions[i].assignee != NULL;
         *all = *all && topic->partitions[i].offset >= 0;
     }
     return any;
 }
 
 /* Where members want to begin that subscribe to a topic; NULL: not known yet. */
-static const struct sti_group_start *start_of(const struct grp_group *group,
-                                              const struct grp_topic *topic)
+static const struct sti_group_start *start_position(const struct grp_group *group,
+                                                    const struct grp_topic *topic)
 {
     for (uint32_t i = 0; i < group->member_count; i++) {
         const struct grp_member *member = group->members[i];
-        if (member->polled && grp_is_meant(member->subscription, topic)) {
+        if (member->polled && grp_is_matched(member->subscription, topic)) {
             return &member->start;
         }
     }
     return NULL;
 }
 
-static void begin_topics(struct grp_shard *shard, struct grp_group *group,
+static void init_offsets(struct grp_shard *shard, struct grp_group *group,
                          const struct cat_image *image)
 {
     for (uint32_t t = 0; t < group->topic_count; t++) {
         struct grp_topic *topic = group->topics[t];
         bool all;
-        topic->ready = has_begun(topic, &all) || topic->ready;
+        topic->ready = is_started(topic, &all) || topic->ready;
         const struct sti_group_start *start =
-            topic->wanted && !all && !topic->asking ? start_of(group, topic) : NULL;
+            topic->subscribed && !all && !topic->initializing ? start_position(group, topic) : NULL;
         const struct cat_topic *cat = start == NULL ? NULL : cat_find(image, topic->name);
         if (cat != NULL) {
             static const struct sti_group_start beginning = {.timestamp_ms = STI_OFFSET_EARLIEST,
                                                              .offset = -1};
-            grp_begin_topic(shard, group, topic, topic->ready ? &beginning : start,
-                            grp_expected(group, topic->name, added(cat)));
+            grp_init_offsets(shard, group, topic, topic->ready ? &beginning : start,
+                             grp_subscribed_before(group, topic->name, created_index(cat)));
         }
     }
 }
@@ -209,7 +211,7 @@ void grp_refresh(struct grp_shard *shard, struct grp_group *group)
             memcpy(topic->id, cat->id, sizeof topic->id);
         }
         if (cat == NULL || memcmp(cat->id, topic->id, sizeof topic->id) != 0) { /* deleted */
-            grp_forget_topic(shard, group, topic);
+            grp_delete_topic(shard, group, topic);
             t--;
         } else {
             (void)grp_topic_put(group, cat->name, cat->id, cat->partition_count);
@@ -217,73 +219,73 @@ void grp_refresh(struct grp_shard *shard, struct grp_group *group)
     }
     for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
         if (s->members > 0) {
-            look_for_topics(shard, group, s, image);
+            match_topics(shard, group, s, image);
         }
     }
-    group->stale = grp_want(group) || group->stale;
+    group->stale = grp_mark_subscribed(group) || group->stale;
     if (group->stale && broker->groups->assignment.vtable != NULL &&
         grp_assign(group, &broker->groups->assignment, &err) != STI_OK) {
         sti_log(broker->host, STI_LOG_ERROR, "group_not_assigned", err.msg,
                 STI_F_STR("group", group->name));
     }
-    begin_topics(shard, group, image);
+    init_offsets(shard, group, image);
     cat_unref(image);
 }
 
 /* ---- time ---------------------------------------------------------------------------------- */
 
-void grp_member_goes(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
-                     const char *why)
+void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
+               const char *reason)
 {
     struct sti_err err;
-    sti_log(shard->broker->host, why == NULL ? STI_LOG_INFO : STI_LOG_WARN,
-            why == NULL ? "group_member_left" : "group_member_removed",
-            why == NULL ? "a member has left its group" : why, STI_F_STR("group", group->name),
-            STI_F_STR("member", member->id), STI_F_STR("client_id", member->client_id),
-            STI_F_STR("host", member->host));
+    sti_log(shard->broker->host, reason == NULL ? STI_LOG_INFO : STI_LOG_WARN,
+            reason == NULL ? "group_member_left" : "group_member_removed",
+            reason == NULL ? "a member has left its group" : reason,
+            STI_F_STR("group", group->name), STI_F_STR("member", member->id),
+            STI_F_STR("client_id", member->client_id), STI_F_STR("host", member->host));
     if (member->poll != NULL) {
         sti_err_set(&err, STI_E_UNKNOWN_MEMBER, "group %s: %s", group->name,
-                    why == NULL ? "the member has left" : why);
+                    reason == NULL ? "the member has left" : reason);
         grp_poll_end(shard, member, STI_E_UNKNOWN_MEMBER, &err);
     }
-    grp_remove(group, member);
+    grp_remove_member(group, member);
     if (group->member_count == 0) {
         group->active_ms = sti_now_ms(shard->broker->host);
     }
-    grp_work(shard, group);
+    grp_mark_dirty(shard, group);
 }
 
 /* Members whose time is over go; calls that have waited for long enough are answered.
  * @param grace  members could not reach this node: all sessions begin again
  * @param away  this node may not own the group any more: why it answers nothing; or NULL
  * @return when to look again */
-static uint64_t watch(struct grp_shard *shard, struct grp_group *group, uint64_t now, bool grace,
-                      const struct sti_err *away)
+static uint64_t check_timeouts(struct grp_shard *shard, struct grp_group *group, uint64_t now,
+                               bool grace, const struct sti_err *not_serving)
 {
     uint64_t due = GRP_NEVER;
     for (uint32_t i = 0; i < group->member_count; i++) {
         struct grp_member *member = group->members[i];
         if (grace) {
             uint64_t session = now + member->session_ms * UINT64_C(1000);
-            member->due_us = MAX(member->due_us, session);
-            if (member->release_us != GRP_NEVER) {
-                member->release_us = session + member->rebalance_ms * UINT64_C(1000);
+            member->session_due_us = MAX(member->session_due_us, session);
+            if (member->revoke_due_us != GRP_NEVER) {
+                member->revoke_due_us = session + member->rebalance_ms * UINT64_C(1000);
             }
         }
-        if (member->due_us <= now || member->release_us <= now) {
-            grp_member_goes(
-                shard, group, member,
-                member->due_us <= now
-                    ? "the member has not polled within its session timeout"
-                    : "the member has not released a partition within its rebalance timeout");
+        if (member->session_due_us <= now || member->revoke_due_us <= now) {
+            grp_evict(shard, group, member,
+                      member->session_due_us <= now
+                          ? "the member has not polled within its session timeout"
+                          : "the member has not released a partition within its rebalance timeout");
             i--;
             continue;
         }
         if (member->poll != NULL && member->poll_due_us <= now) {
-            grp_poll_end(shard, member, away == NULL ? STI_OK : away->code, away);
+            grp_poll_end(shard, member, not_serving == NULL ? STI_OK : not_serving->code,
+                         not_serving);
         }
-        due = MIN(due, member->due_us);
-        due = MIN(due, member->release_us);
+        due = MIN(due, member->session_due_us);
+        due = MIN(due, member->revoke_due_us);
         if (member->poll != NULL) {
             due = MIN(due, member->poll_due_us);
         }
@@ -298,7 +300,7 @@ static bool is_empty(const struct grp_group *group)
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
             const struct grp_partition *p = &group->topics[t]->partitions[i];
-            empty = empty && p->offset < 0 && p->writes == 0;
+            empty = empty && p->offset < 0 && p->commits_pending == 0;
         }
     }
     return empty;
@@ -314,7 +316,7 @@ static void expire(struct grp_shard *shard)
         struct grp_group *next;
         for (struct grp_group *group = shard->groups.slots[i]; group != NULL; group = next) {
             next = group->next;
-            if (group->member_count > 0 || group->going || group->working) {
+            if (group->member_count > 0 || group->deleting || group->dirty) {
                 continue;
             }
             if (is_empty(group)) {
@@ -324,7 +326,7 @@ static void expire(struct grp_shard *shard)
             if (group->active_ms >= since_ms || atomic_load(&broker->clock_differs)) {
                 continue;
             }
-            struct sti_group_call *call = grp_own_call(group->name, "", any, 0, 0, NULL);
+            struct sti_group_call *call = grp_internal_call(group->name, "", any, 0, 0, NULL);
             if (call != NULL) {
                 sti_log(broker->host, STI_LOG_INFO, "group_expired",
                         "the group was not used for offsets_retention_ms: its offsets are deleted",
@@ -341,35 +343,36 @@ static void tick(struct grp_shard *shard)
     uint64_t now = sti_now_us(shard->broker->host), due = now + GRP_TICK_US;
     struct sti_err err;
     int32_t leader;
-    const struct sti_err *away = grp_shard_serves(shard, &leader, &err) == STI_OK ? NULL : &err;
-    bool grace = away != NULL || now > shard->ticked_us + LATE_US;
+    const struct sti_err *not_serving =
+        grp_check_serving(shard, &leader, &err) == STI_OK ? NULL : &err;
+    bool grace = not_serving != NULL || now > shard->tick_due_us + LATE_US;
     const struct cat_image *image = cat_get(shard->broker->catalog);
-    bool news = image->index != shard->image_index;
+    bool changed = image->index != shard->image_index;
     shard->image_index = image->index;
     cat_unref(image);
     GRP_FOR_EACH (group, &shard->groups) {
-        uint64_t group_due = watch(shard, group, now, grace, away);
+        uint64_t group_due = check_timeouts(shard, group, now, grace, not_serving);
         due = MIN(due, group_due);
-        if (news || group->stale || group->moving > 0) {
+        if (changed || group->stale || group->moving > 0) {
             grp_refresh(shard, group);
-            grp_work(shard, group);
+            grp_mark_dirty(shard, group);
         }
     }
     expire(shard);
-    grp_lag_ask(shard, now);
-    grp_journal(shard);
+    grp_lag_refresh(shard, now);
+    grp_flush(shard);
     if (shard->groups.count > 0) {
-        grp_shard_want(shard, due);
+        grp_shard_schedule(shard, due);
     }
 }
 
 static void timer_run(struct sti_task *task)
 {
     struct grp_shard *shard = STI_CONTAINER_OF(task, struct grp_shard, timer.task);
-    shard->ticked_us = shard->timer_us;
+    shard->tick_due_us = shard->timer_us;
     shard->timer_us = GRP_NEVER;
     if (!shard->ending) {
-        look(shard);
+        check_role(shard);
     }
     if (shard->state == GRP_LOADING && shard->load_end < 0) {
         grp_load(shard);
@@ -377,14 +380,14 @@ static void timer_run(struct sti_task *task)
     if (shard->state == GRP_SERVING) {
         tick(shard);
     }
-    grp_shard_check_end(shard);
+    grp_shard_finish_stop(shard);
 }
 
 /* Calls that nobody waits for any more. The member may come back. */
-void grp_shard_sweep(struct grp_shard *shard)
+void grp_end_cancelled_polls(struct grp_shard *shard)
 {
     struct sti_err err;
-    uint64_t soon = sti_now_us(shard->broker->host) + GRP_RETURN_US;
+    uint64_t soon = sti_now_us(shard->broker->host) + GRP_RECONNECT_US;
     sti_err_set(&err, STI_E_CANCELLED, "the call was cancelled");
     GRP_FOR_EACH (group, &shard->groups) {
         for (uint32_t k = 0; k < group->member_count; k++) {
@@ -393,33 +396,33 @@ void grp_shard_sweep(struct grp_shard *shard)
                 continue;
             }
             if (member->instance_id[0] == '\0') {
-                member->due_us = MIN(member->due_us, soon);
+                member->session_due_us = MIN(member->session_due_us, soon);
             }
             grp_poll_end(shard, member, STI_E_CANCELLED, &err);
         }
     }
-    grp_shard_want(shard, soon);
+    grp_shard_schedule(shard, soon);
 }
 
 /* ---- coming and going ---------------------------------------------------------------------- */
 
-static void look_run(struct sti_task *task)
+static void check_run(struct sti_task *task)
 {
-    struct grp_shard *shard = STI_CONTAINER_OF(task, struct grp_shard, look_task);
-    atomic_store(&shard->look_posted, false);
+    struct grp_shard *shard = STI_CONTAINER_OF(task, struct grp_shard, check_task);
+    atomic_store(&shard->check_posted, false);
     if (!shard->ending) {
-        grp_shard_sweep(shard);
-        look(shard);
-        grp_journal(shard); /* perhaps fewer replicas are in sync now */
+        grp_end_cancelled_polls(shard);
+        check_role(shard);
+        grp_flush(shard); /* perhaps fewer replicas are in sync now */
     }
-    grp_shard_check_end(shard);
+    grp_shard_finish_stop(shard);
 }
 
-void grp_shard_look(struct grp_shard *shard)
+void grp_shard_post_check(struct grp_shard *shard)
 {
     const struct sti_host *host = shard->broker->host;
-    if (!atomic_exchange(&shard->look_posted, true)) {
-        host->strand_post(host->ctx, &shard->strand, &shard->look_task);
+    if (!atomic_exchange(&shard->check_posted, true)) {
+        host->strand_post(host->ctx, &shard->strand, &shard->check_task);
     }
 }
 
@@ -427,7 +430,7 @@ static void drain_run(struct sti_task *task)
 {
     struct grp_shard *shard = STI_CONTAINER_OF(task, struct grp_shard, drain_task);
     shard->draining = true;
-    if (shard->state != GRP_AWAY) {
+    if (shard->state != GRP_UNLOADED) {
         unload(shard);
     }
 }
@@ -440,7 +443,7 @@ static void end_run(struct sti_task *task)
         shard->timer_us = GRP_NEVER;
     }
     shard->ending = true;
-    grp_shard_check_end(shard);
+    grp_shard_finish_stop(shard);
 }
 
 /* @locks mu held */
@@ -455,11 +458,11 @@ static struct grp_shard *shard_new(struct broker *broker, int32_t index)
     }
     shard->broker = broker;
     shard->index = index;
-    shard->look_task.run = look_run;
+    shard->check_task.run = check_run;
     shard->drain_task.run = drain_run;
     shard->end_task.run = end_run;
     shard->read_task.run = grp_load_run;
-    shard->wrote_task.run = grp_wrote_run;
+    shard->write_done_task.run = grp_write_done_run;
     shard->timer.task.run = timer_run;
     shard->timer.strand = &shard->strand;
     shard->timer_us = GRP_NEVER;

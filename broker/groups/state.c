@@ -1,7 +1,7 @@
 /* state.c -- the basic operations on a shard: leadership check, timer, work list and shutdown. */
 #include "broker/groups/shard.h"
 
-static int owned_elsewhere(struct grp_shard *shard, int32_t *leader, struct sti_err *err)
+static int not_coordinator(struct grp_shard *shard, int32_t *leader, struct sti_err *err)
 {
     int32_t epoch;
     (void)brk_not_leader_error(shard->broker, BRK_OFFSETS_TOPIC, shard->index, leader, &epoch, err);
@@ -10,7 +10,7 @@ static int owned_elsewhere(struct grp_shard *shard, int32_t *leader, struct sti_
                : sti_err_set(err, STI_E_COORDINATOR_MOVED, "node %d owns the group", *leader);
 }
 
-int grp_shard_serves(struct grp_shard *shard, int32_t *leader, struct sti_err *err)
+int grp_check_serving(struct grp_shard *shard, int32_t *leader, struct sti_err *err)
 {
     *leader = -1;
     if (shard->draining) {
@@ -19,17 +19,17 @@ int grp_shard_serves(struct grp_shard *shard, int32_t *leader, struct sti_err *e
     if (shard->state == GRP_LOADING) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the group is being loaded; try again");
     }
-    if (shard->state == GRP_AWAY) {
-        return owned_elsewhere(shard, leader, err);
+    if (shard->state == GRP_UNLOADED) {
+        return not_coordinator(shard, leader, err);
     }
     int rc = brk_partition_check_serving(shard->part, shard->leader_epoch, NULL, err);
     if (rc == STI_OK || rc == STI_E_UNAVAILABLE) {
         return rc;
     }
-    return owned_elsewhere(shard, leader, err);
+    return not_coordinator(shard, leader, err);
 }
 
-void grp_shard_want(struct grp_shard *shard, uint64_t due_us)
+void grp_shard_schedule(struct grp_shard *shard, uint64_t due_us)
 {
     const struct sti_host *host = shard->broker->host;
     if (shard->ending || shard->timer_us <= due_us) {
@@ -42,22 +42,22 @@ void grp_shard_want(struct grp_shard *shard, uint64_t due_us)
     host->timer_arm(host->ctx, &shard->timer, due_us);
 }
 
-void grp_shard_check_end(struct grp_shard *shard)
+void grp_shard_finish_stop(struct grp_shard *shard)
 {
     struct broker *broker = shard->broker;
-    if (!shard->ending || shard->writing || shard->load_part != NULL || shard->asks > 0 ||
-        shard->timer_us != GRP_NEVER || atomic_load(&shard->look_posted)) {
+    if (!shard->ending || shard->writing || shard->load_part != NULL || shard->queries > 0 ||
+        shard->timer_us != GRP_NEVER || atomic_load(&shard->check_posted)) {
         return;
     }
     broker->host->strand_fini(broker->host->ctx, &shard->strand);
     brk_pending_end(&broker->groups->pending);
 }
 
-void grp_work(struct grp_shard *shard, struct grp_group *group)
+void grp_mark_dirty(struct grp_shard *shard, struct grp_group *group)
 {
-    if (!group->working) {
-        group->working = true;
-        group->work_next = shard->work;
-        shard->work = group;
+    if (!group->dirty) {
+        group->dirty = true;
+        group->dirty_next = shard->dirty;
+        shard->dirty = group;
     }
 }

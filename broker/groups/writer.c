@@ -33,15 +33,15 @@ void grp_commit(struct grp_shard *shard, struct sti_group_call *call)
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct grp_partition *p = row_partition(group, call->rows[i]);
         if (p != NULL) {
-            p->writes++;
+            p->commits_pending++;
         }
     }
     enqueue(&shard->commits_end, call);
     /* It may be of the first group, and of one without members. */
-    grp_shard_want(shard, sti_now_us(shard->broker->host) + GRP_TICK_US);
+    grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_TICK_US);
 }
 
-void grp_journal_fail(struct grp_shard *shard, int status, int32_t leader,
+void grp_fail_commits(struct grp_shard *shard, int status, int32_t leader,
                       const struct sti_err *err)
 {
     struct sti_group_call *call = shard->commits, *next;
@@ -58,71 +58,73 @@ static void free_call(struct sti_group_call *call)
     free(call);
 }
 
-struct sti_group_call *grp_own_call(const char *group, const char *topic, const uint8_t id[16],
-                                    int32_t count, size_t text_len,
-                                    void (*done)(struct sti_group_call *call))
+struct sti_group_call *grp_internal_call(const char *group, const char *topic, const uint8_t id[16],
+                                         int32_t count, size_t text_len,
+                                         void (*done)(struct sti_group_call *call))
 {
-    struct own {
+    struct internal {
         struct sti_group_call call;
         struct sti_group_row rows[];
     };
     size_t rows = (size_t)count, group_len = strlen(group) + 1, topic_len = strlen(topic) + 1;
-    struct own *own = calloc(1, sizeof *own + rows * (sizeof *own->rows + sizeof own->call.rows) +
-                                    group_len + topic_len + text_len);
-    if (own == NULL) {
+    struct internal *internal =
+        calloc(1, sizeof *internal + rows * (sizeof *internal->rows + sizeof internal->call.rows) +
+                      group_len + topic_len + text_len);
+    if (internal == NULL) {
         return NULL;
     }
-    struct sti_group_row **pointers = (struct sti_group_row **)(void *)(own->rows + rows);
+    struct sti_group_row **pointers = (struct sti_group_row **)(void *)(internal->rows + rows);
     char *text = (char *)(pointers + rows);
-    own->call = (struct sti_group_call){.struct_size = sizeof own->call,
-                                        .operation = STI_GROUP_COMMIT,
-                                        .group = memcpy(text, group, group_len),
-                                        .member_id = "",
-                                        .rows = pointers,
-                                        .row_count = (uint32_t)count,
-                                        .done = done == NULL ? free_call : done,
-                                        .user = text + group_len + topic_len};
+    internal->call = (struct sti_group_call){.struct_size = sizeof internal->call,
+                                             .operation = STI_GROUP_COMMIT,
+                                             .group = memcpy(text, group, group_len),
+                                             .member_id = "",
+                                             .rows = pointers,
+                                             .row_count = (uint32_t)count,
+                                             .done = done == NULL ? free_call : done,
+                                             .user = text + group_len + topic_len};
     memcpy(text + group_len, topic, topic_len);
     for (size_t i = 0; i < rows; i++) {
-        pointers[i] = &own->rows[i];
-        own->rows[i] = (struct sti_group_row){.struct_size = sizeof own->rows[i],
-                                              .partition = (int32_t)i,
-                                              .topic = text + group_len,
-                                              .offset = -1,
-                                              .last_epoch = -1};
-        memcpy(own->rows[i].topic_id, id, sizeof own->rows[i].topic_id);
+        pointers[i] = &internal->rows[i];
+        internal->rows[i] = (struct sti_group_row){.struct_size = sizeof internal->rows[i],
+                                                   .partition = (int32_t)i,
+                                                   .topic = text + group_len,
+                                                   .offset = -1,
+                                                   .last_epoch = -1};
+        memcpy(internal->rows[i].topic_id, id, sizeof internal->rows[i].topic_id);
     }
-    return &own->call;
+    return &internal->call;
 }
 
 /* Delete the offsets of a topic in the log, also those that are still on their way there. Nothing
  * is lost without memory: they are found again. */
-static void forget_offsets(struct grp_shard *shard, const struct grp_group *group,
+static void delete_offsets(struct grp_shard *shard, const struct grp_group *group,
                            const struct grp_topic *topic)
 {
     struct sti_group_call *call =
-        grp_own_call(group->name, topic->name, topic->id, topic->count, 0, NULL);
+        grp_internal_call(group->name, topic->name, topic->id, topic->count, 0, NULL);
     for (int32_t i = 0; call != NULL && i < topic->count; i++) {
         const struct grp_partition *p = &topic->partitions[i];
-        call->rows[i]->status = p->offset >= 0 || p->writes > 0 ? STI_OK : STI_E_NOT_FOUND;
+        call->rows[i]->status = p->offset >= 0 || p->commits_pending > 0 ? STI_OK : STI_E_NOT_FOUND;
     }
     if (call != NULL) {
         grp_commit(shard, call);
     }
 }
 
-void grp_forget_topic(struct grp_shard *shard, struct grp_group *group, struct grp_topic *topic)
+void grp_delete_topic(struct grp_shard *shard, struct grp_group *group, struct grp_topic *topic)
 {
     sti_log(shard->broker->host, STI_LOG_INFO, "group_topic_deleted",
             "a topic was deleted, and with it the offsets of the group",
             STI_F_STR("group", group->name), STI_F_STR("topic", topic->name));
-    forget_offsets(shard, group, topic);
+    delete_offsets(shard, group, topic);
     /* Nothing is skipped of the next topic of that name, also if only commits have named this. */
     const char *name = topic->name;
-    struct grp_subscription *subscription =
-        grp_expected(group, name, UINT64_MAX) ? NULL : grp_subscribe(group, NULL, &name, 1);
+    struct grp_subscription *subscription = grp_subscribed_before(group, name, UINT64_MAX)
+                                                ? NULL
+                                                : grp_subscribe(group, NULL, &name, 1);
     if (subscription != NULL) {
-        subscription->since = 1;
+        subscription->since_index = 1;
         grp_subscriptions_trim(group);
     }
     grp_topic_drop(group, topic);
@@ -130,9 +132,9 @@ void grp_forget_topic(struct grp_shard *shard, struct grp_group *group, struct g
 
 void grp_delete(struct grp_shard *shard, struct grp_group *group, struct sti_group_call *call)
 {
-    group->going = true;
+    group->deleting = true;
     for (uint32_t t = 0; t < group->topic_count; t++) {
-        forget_offsets(shard, group, group->topics[t]);
+        delete_offsets(shard, group, group->topics[t]);
     }
     grp_commit(shard, call);
 }
@@ -144,28 +146,28 @@ static int fill_groups(struct grp_shard *shard, int64_t now_ms, struct sti_err *
 {
     uint64_t now = sti_now_us(shard->broker->host);
     int rc = STI_OK;
-    while (shard->work != NULL && rc == STI_OK) {
-        struct grp_group *group = shard->work;
-        shard->work = group->work_next;
-        group->working = false;
-        if (group->going) {
+    while (shard->dirty != NULL && rc == STI_OK) {
+        struct grp_group *group = shard->dirty;
+        shard->dirty = group->dirty_next;
+        group->dirty = false;
+        if (group->deleting) {
             continue;
         }
         if (group->stale) {
             grp_refresh(shard, group);
         }
-        grp_settle(group, now);
-        grp_lag_moves(shard, group, now);
-        if (group->epoch == group->stored) {
-            grp_tell(shard, group);
+        grp_reconcile(group, now);
+        grp_track_rebalance(shard, group, now);
+        if (group->epoch == group->stored_epoch) {
+            grp_notify(shard, group);
             continue;
         }
         rc = grp_write_group(shard->builder, group, now_ms, err);
         if (rc != STI_OK) {
-            grp_work(shard, group);
+            grp_mark_dirty(shard, group);
             break;
         }
-        group->sent = group->epoch;
+        group->sent_epoch = group->epoch;
         group->sent_next = shard->sent_groups;
         shard->sent_groups = group;
         if (sti_batch_builder_len(shard->builder) > BATCH_BYTES) {
@@ -188,7 +190,7 @@ static int fill_commits(struct grp_shard *shard, int64_t now_ms, struct sti_err 
         }
         enqueue(&end, call);
         if (call->operation == STI_GROUP_DELETE) {
-            rc = grp_write_gone(shard->builder, call->group, now_ms, err);
+            rc = grp_write_tombstone(shard->builder, call->group, now_ms, err);
         }
         for (uint32_t i = 0; i < call->row_count && rc == STI_OK; i++) {
             if (call->rows[i]->status == STI_OK) {
@@ -199,76 +201,76 @@ static int fill_commits(struct grp_shard *shard, int64_t now_ms, struct sti_err 
     return rc;
 }
 
-static void item_done(struct brk_batch *item, int status, const struct sti_err *err)
+static void append_done(struct brk_batch *batch, int status, const struct sti_err *err)
 {
-    struct grp_shard *shard = STI_CONTAINER_OF(item, struct grp_shard, item);
+    struct grp_shard *shard = STI_CONTAINER_OF(batch, struct grp_shard, batch);
     const struct sti_host *host = shard->broker->host;
     shard->write_status = status;
     if (status != STI_OK) {
         shard->write_err = *err;
     }
     /* Often on this thread: waking another one would cost more. */
-    if (atomic_exchange(&shard->write_step, 1) == 1 &&
-        !host->strand_try_run(host->ctx, &shard->strand, &shard->wrote_task)) {
-        host->strand_post(host->ctx, &shard->strand, &shard->wrote_task);
+    if (atomic_exchange(&shard->write_handoff, 1) == 1 &&
+        !host->strand_try_run(host->ctx, &shard->strand, &shard->write_done_task)) {
+        host->strand_post(host->ctx, &shard->strand, &shard->write_done_task);
     }
 }
 
 /* Append the batch. @return whether it has ended already, with write_status */
-static bool send_pending(struct grp_shard *shard)
+static bool append_batch(struct grp_shard *shard)
 {
     const uint8_t *data;
     size_t len;
     struct sti_slice slice;
-    struct brk_batch *item = &shard->item;
+    struct brk_batch *batch = &shard->batch;
     struct brk_partition *part = shard->part;
     struct sti_err *err = &shard->write_err;
     sti_err_clear(err);
-    *item = (struct brk_batch){.part = part,
-                               .done = item_done,
-                               .acks = STI_ACKS_QUORUM,
-                               .started_us = sti_now_us(shard->broker->host),
-                               .slices = shard->item_slices};
-    atomic_store(&shard->write_step, 0);
+    *batch = (struct brk_batch){.part = part,
+                                .done = append_done,
+                                .acks = STI_ACKS_QUORUM,
+                                .started_us = sti_now_us(shard->broker->host),
+                                .slices = shard->batch_slices};
+    atomic_store(&shard->write_handoff, 0);
     int rc = sti_batch_builder_finish(shard->builder, &data, &len, err);
     if (rc == STI_OK) {
-        rc = sti_batch_header_decode(data, len, &item->header, err);
+        rc = sti_batch_header_decode(data, len, &batch->header, err);
     }
     if (rc == STI_OK) {
         slice = sti_slice_borrow(data, len);
-        brk_batch_set_payload(item, &slice, 1);
-        rc = brk_log_append(part, item, BRK_APPEND_INLINE, err);
+        brk_batch_set_payload(batch, &slice, 1);
+        rc = brk_log_append(part, batch, BRK_APPEND_INLINE, err);
     }
     if (rc != STI_OK) {
         shard->write_status = rc;
         return true;
     }
-    return atomic_exchange(&shard->write_step, 1) == 1;
+    return atomic_exchange(&shard->write_handoff, 1) == 1;
 }
 
 /* ---- the outcome of a call ----------------------------------------------------------------- */
 
 /* Forget a group that is not under way itself. */
-static void drop(struct grp_shard *shard, struct grp_group *group)
+static void drop_group(struct grp_shard *shard, struct grp_group *group)
 {
-    struct grp_group **at = &shard->work;
+    struct grp_group **at = &shard->dirty;
     while (*at != NULL && *at != group) {
-        at = &(*at)->work_next;
+        at = &(*at)->dirty_next;
     }
     if (*at != NULL) {
-        *at = group->work_next;
+        *at = group->dirty_next;
     }
     grp_drop(&shard->groups, group);
 }
 
 /* The offsets of a call are stored, or could not be. */
-static void apply(struct grp_shard *shard, const struct sti_group_call *call, bool stored)
+static void apply_call(struct grp_shard *shard, const struct sti_group_call *call, bool stored)
 {
     struct grp_group *group = grp_find(&shard->groups, call->group);
     if (group != NULL && call->operation == STI_GROUP_DELETE) {
-        group->going = false;
+        group->deleting = false;
         if (stored) {
-            drop(shard, group);
+            drop_group(shard, group);
             return;
         }
     }
@@ -278,27 +280,27 @@ static void apply(struct grp_shard *shard, const struct sti_group_call *call, bo
         if (p == NULL) {
             continue;
         }
-        p->writes -= p->writes > 0;
+        p->commits_pending -= p->commits_pending > 0;
         if (stored) {
-            grp_note(group, p, row->metadata);
+            grp_set_metadata(group, p, row->metadata);
             p->offset = row->offset;
             p->last_epoch = row->last_epoch;
             sti_metric_add(shard->broker->groups->commits, 1);
             group->active_ms = sti_now_ms(shard->broker->host);
         }
-        if (p->writes == 0 && p->owner != p->next) {
-            grp_work(shard, group); /* the next member may have waited for it */
+        if (p->commits_pending == 0 && p->assignee != p->target) {
+            grp_mark_dirty(shard, group); /* the next member may have waited for it */
         }
     }
 }
 
 /* ---- too few replicas ---------------------------------------------------------------------- */
 
-static const char *keep(char **room, const char *text)
+static const char *copy_text(char **at, const char *text)
 {
     size_t len = text == NULL ? 0 : strlen(text) + 1;
-    const char *copy = text == NULL ? NULL : memcpy(*room, text, len);
-    *room += len;
+    const char *copy = text == NULL ? NULL : memcpy(*at, text, len);
+    *at += len;
     return copy;
 }
 
@@ -312,8 +314,8 @@ static struct sti_group_call *call_copy(struct sti_group_call *call)
         text += strlen(call->rows[i]->topic) + 1 + (metadata == NULL ? 0 : strlen(metadata) + 1);
     }
     struct sti_group_call *copy =
-        grp_own_call(call->group, "", any, (int32_t)call->row_count, text, NULL);
-    char *room = copy == NULL ? NULL : copy->user;
+        grp_internal_call(call->group, "", any, (int32_t)call->row_count, text, NULL);
+    char *at = copy == NULL ? NULL : copy->user;
     for (uint32_t i = 0; copy != NULL && i < call->row_count; i++) {
         const struct sti_group_row *from = call->rows[i];
         struct sti_group_row *row = copy->rows[i];
@@ -321,8 +323,8 @@ static struct sti_group_call *call_copy(struct sti_group_call *call)
         row->partition = from->partition;
         row->offset = from->offset;
         row->last_epoch = from->last_epoch;
-        row->topic = keep(&room, from->topic);
-        row->metadata = keep(&room, from->metadata);
+        row->topic = copy_text(&at, from->topic);
+        row->metadata = copy_text(&at, from->metadata);
         memcpy(row->topic_id, from->topic_id, sizeof row->topic_id);
     }
     if (copy != NULL) {
@@ -356,11 +358,11 @@ static bool is_stuck(const struct grp_shard *shard, struct sti_err *err)
 static bool is_refused(const struct grp_shard *shard, struct sti_group_call *call)
 {
     const struct grp_group *group = grp_find(&shard->groups, call->group);
-    return grp_call_state(call)->shard != NULL || (group != NULL && group->going);
+    return grp_call_state(call)->shard != NULL || (group != NULL && group->deleting);
 }
 
 /* Answer the clients that wait for the batch under way, and those behind it. */
-static void answer_stuck(struct grp_shard *shard, const struct sti_err *err)
+static void fail_stuck_calls(struct grp_shard *shard, const struct sti_err *err)
 {
     for (struct sti_group_call **at = &shard->sent; *at != NULL; at = &grp_call_state(*at)->next) {
         struct sti_group_call *call = *at;
@@ -376,7 +378,7 @@ static void answer_stuck(struct grp_shard *shard, const struct sti_err *err)
     for (; call != NULL; call = next) {
         next = grp_call_state(call)->next;
         if (is_refused(shard, call)) {
-            apply(shard, call, false);
+            apply_call(shard, call, false);
             grp_call_end(call, err->code, -1, err);
         } else {
             enqueue(&shard->commits_end, call);
@@ -386,7 +388,7 @@ static void answer_stuck(struct grp_shard *shard, const struct sti_err *err)
 
 /* ---- the outcome of a batch ---------------------------------------------------------------- */
 
-static void wrote(struct grp_shard *shard)
+static void write_done(struct grp_shard *shard)
 {
     struct sti_group_call *call = shard->sent, *next;
     struct grp_group *groups = shard->sent_groups, *next_group;
@@ -394,7 +396,7 @@ static void wrote(struct grp_shard *shard)
     struct sti_err err = shard->write_err;
     int32_t leader = -1;
     int rc = shard->write_status;
-    brk_partition_unref(shard->item.part);
+    brk_partition_unref(shard->batch.part);
     shard->writing = false;
     shard->sent = NULL;
     shard->sent_groups = NULL;
@@ -403,8 +405,8 @@ static void wrote(struct grp_shard *shard)
         sti_log(shard->broker->host, STI_LOG_WARN, "group_write_failed", err.msg,
                 STI_F_INT("partition", shard->index), STI_F_STR("code", sti_status_name(rc)));
         shard->retry_us = sti_now_us(shard->broker->host) + GRP_RETRY_US;
-        grp_shard_want(shard, shard->retry_us);
-        if (grp_shard_serves(shard, &leader, &err) != STI_OK) {
+        grp_shard_schedule(shard, shard->retry_us);
+        if (grp_check_serving(shard, &leader, &err) != STI_OK) {
             rc = err.code;
         } else if (rc == STI_E_NOT_ENOUGH_REPLICAS) {
             err = shard->write_err;
@@ -415,34 +417,34 @@ static void wrote(struct grp_shard *shard)
     for (; call != NULL; call = next) {
         next = grp_call_state(call)->next;
         if (current) {
-            apply(shard, call, stored);
+            apply_call(shard, call, stored);
         }
         grp_call_end(call, rc, leader, &err);
     }
     for (; groups != NULL; groups = next_group) { /* none after an unload */
         next_group = groups->sent_next;
         if (stored) {
-            groups->stored = groups->sent;
+            groups->stored_epoch = groups->sent_epoch;
         }
         if (stored) {
-            grp_tell(shard, groups);
+            grp_notify(shard, groups);
         }
-        if (!stored || groups->moving > 0 || groups->epoch != groups->stored) {
-            grp_work(shard, groups);
+        if (!stored || groups->moving > 0 || groups->epoch != groups->stored_epoch) {
+            grp_mark_dirty(shard, groups);
         }
     }
 }
 
-void grp_journal(struct grp_shard *shard)
+void grp_flush(struct grp_shard *shard)
 {
     struct sti_err stuck;
     bool waits = shard->commits != NULL || shard->sent != NULL;
-    if (waits && sti_now_us(shard->broker->host) > shard->item.started_us + GRP_RETRY_US &&
+    if (waits && sti_now_us(shard->broker->host) > shard->batch.started_us + GRP_RETRY_US &&
         is_stuck(shard, &stuck)) {
-        answer_stuck(shard, &stuck);
+        fail_stuck_calls(shard, &stuck);
     }
     while (!shard->writing && shard->state == GRP_SERVING &&
-           (shard->commits != NULL || shard->work != NULL) &&
+           (shard->commits != NULL || shard->dirty != NULL) &&
            sti_now_us(shard->broker->host) >= shard->retry_us) {
         int64_t now_ms = sti_now_ms(shard->broker->host);
         sti_batch_builder_reset(shard->builder);
@@ -453,18 +455,18 @@ void grp_journal(struct grp_shard *shard)
         shard->writing = true;
         shard->write_generation = shard->generation;
         shard->write_status = rc;
-        shard->item.part = shard->part;
+        shard->batch.part = shard->part;
         brk_partition_ref(shard->part);
-        if (rc != STI_OK || sti_batch_builder_count(shard->builder) == 0 || send_pending(shard)) {
-            wrote(shard);
+        if (rc != STI_OK || sti_batch_builder_count(shard->builder) == 0 || append_batch(shard)) {
+            write_done(shard);
         }
     }
 }
 
-void grp_wrote_run(struct sti_task *task)
+void grp_write_done_run(struct sti_task *task)
 {
-    struct grp_shard *shard = STI_CONTAINER_OF(task, struct grp_shard, wrote_task);
-    wrote(shard);
-    grp_journal(shard);
-    grp_shard_check_end(shard);
+    struct grp_shard *shard = STI_CONTAINER_OF(task, struct grp_shard, write_done_task);
+    write_done(shard);
+    grp_flush(shard);
+    grp_shard_finish_stop(shard);
 }

@@ -315,27 +315,27 @@ static void test_little_memory(void **state)
 static void test_keys(void **state)
 {
     static const uint64_t secret[2] = {UINT64_C(0x0706050403020100), UINT64_C(0x0f0e0d0c0b0a0908)};
-    struct keys keys;
+    struct offset_map keys;
     char key[20];
     int count = 0;
     (void)state;
-    assert_true(keys_init(&keys, 50000, 1000, secret));
-    assert_int_equal(keys_last(&keys, "", 0), -1);
+    assert_true(offset_map_init(&keys, 50000, 1000, secret));
+    assert_int_equal(offset_map_get(&keys, "", 0), -1);
     for (;; count++) {
         int len = snprintf(key, sizeof key, "key %d", count);
-        if (!keys_put(&keys, key, (size_t)len, 1000 + count)) {
+        if (!offset_map_put(&keys, key, (size_t)len, 1000 + count)) {
             break;
         }
     }
     assert_in_range(count, 1600, 2500);
-    assert_true(keys_put(&keys, "key 7", 5, 999999)); /* one that it has */
-    assert_false(keys_put(&keys, "key 7", 5, INT64_C(1) << 33));
+    assert_true(offset_map_put(&keys, "key 7", 5, 999999)); /* one that it has */
+    assert_false(offset_map_put(&keys, "key 7", 5, INT64_C(1) << 33));
     for (int i = 0; i < count; i++) {
         int len = snprintf(key, sizeof key, "key %d", i);
-        assert_int_equal(keys_last(&keys, key, (size_t)len), i == 7 ? 999999 : 1000 + i);
+        assert_int_equal(offset_map_get(&keys, key, (size_t)len), i == 7 ? 999999 : 1000 + i);
     }
-    assert_int_equal(keys_last(&keys, "key 7", 4), -1);
-    keys_fini(&keys);
+    assert_int_equal(offset_map_get(&keys, "key 7", 4), -1);
+    offset_map_fini(&keys);
 }
 
 int main(void)

@@ -41,7 +41,7 @@ struct world {
     size_t lens[LOG_MAX], logged;
     uint64_t random, now_us;
     unsigned ids;
-    bool tell;
+    bool verbose;
 };
 
 static const char *const names[TOPICS] = {"a", "b", "c"};
@@ -87,7 +87,7 @@ static void group_store(struct world *w, struct grp_group *group)
     struct sti_batch_builder *builder = batch_begin();
     assert_int_equal(grp_write_group(builder, group, 1, NULL), STI_OK);
     batch_store(w, builder);
-    group->stored = group->epoch;
+    group->stored_epoch = group->epoch;
 }
 
 static void log_read(struct world *w)
@@ -119,15 +119,15 @@ static void work(struct world *w)
         topic->ready = true;
         for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
             for (uint32_t i = 0; s->members > 0 && i < s->topic_count; i++) {
-                assert_true(!grp_matches(s->topics[i], names[t]) || grp_mean(s, topic));
+                assert_true(!grp_matches(s->topics[i], names[t]) || grp_match_add(s, topic));
             }
         }
     }
-    group->stale = grp_want(group) || group->stale;
+    group->stale = grp_mark_subscribed(group) || group->stale;
     if (group->stale) {
         assert_int_equal(grp_assign(group, &plugin, NULL), STI_OK);
     }
-    grp_settle(group, w->now_us);
+    grp_reconcile(group, w->now_us);
 }
 
 static void forget(struct client *c)
@@ -144,10 +144,10 @@ static void learn(struct world *w, struct client *c, const struct grp_group *gro
                   struct grp_member *member)
 {
     for (int t = 0; t < TOPICS; t++) {
-        const struct grp_topic *topic = grp_topic(group, names[t]);
+        const struct grp_topic *topic = grp_find_topic(group, names[t]);
         for (int32_t i = 0; i < w->counts[t]; i++) {
             const struct grp_partition *p = &topic->partitions[i];
-            bool may = p->owner == member && p->taken == 0;
+            bool may = p->assignee == member && p->revoke_epoch == 0;
             c->late[t][i] = !may && c->reads[t][i] && any(w, 3) == 0;
             c->reads[t][i] = may || c->late[t][i];
         }
@@ -197,8 +197,8 @@ static void poll(struct world *w, struct client *c, bool calm)
     if (calm || any(w, 5) > 0) {
         group_store(w, group);
     }
-    if (member->epoch != c->epoch && member->epoch <= group->stored) {
-        member->told = member->epoch;
+    if (member->epoch != c->epoch && member->epoch <= group->stored_epoch) {
+        member->notified_epoch = member->epoch;
         if (calm || any(w, 5) > 0) { /* else the answer is lost */
             learn(w, c, group, member);
         }
@@ -210,16 +210,16 @@ static void commit(struct world *w, const struct client *c)
     int t = (int)any(w, TOPICS);
     int32_t i = (int32_t)any(w, (uint32_t)w->counts[t]);
     struct grp_group *group = group_of(w);
-    const struct grp_member *member = grp_member(group, c->id);
-    const struct grp_topic *topic = grp_topic(group, names[t]);
+    const struct grp_member *member = grp_find_member(group, c->id);
+    const struct grp_topic *topic = grp_find_topic(group, names[t]);
     bool accepted = member != NULL && topic != NULL && i < topic->count &&
-                    grp_reads(&topic->partitions[i], member, c->epoch);
+                    grp_is_assignee(&topic->partitions[i], member, c->epoch);
     if (member != NULL && c->reads[t][i]) {
         assert_true(accepted);
     }
     for (int k = 0; k < CLIENTS && accepted; k++) {
         const struct client *other = &w->clients[k];
-        assert_true(other == c || !other->reads[t][i] || grp_member(group, other->id) == NULL);
+        assert_true(other == c || !other->reads[t][i] || grp_find_member(group, other->id) == NULL);
     }
     if (accepted) {
         struct sti_group_row row = {
@@ -238,7 +238,7 @@ static void fail_over(struct world *w)
     log_read(w);
     struct grp_group *group = group_of(w);
     for (int t = 0; t < TOPICS; t++) {
-        const struct grp_topic *topic = grp_topic(group, names[t]);
+        const struct grp_topic *topic = grp_find_topic(group, names[t]);
         for (int32_t i = 0; i < w->counts[t]; i++) {
             int64_t offset = topic == NULL || i >= topic->count || topic->partitions[i].offset < 0
                                  ? 0
@@ -256,7 +256,7 @@ static void check(struct world *w)
             int readers = 0;
             for (int k = 0; k < CLIENTS; k++) {
                 const struct client *c = &w->clients[k];
-                readers += c->reads[t][i] && grp_member(group, c->id) != NULL;
+                readers += c->reads[t][i] && grp_find_member(group, c->id) != NULL;
             }
             assert_true(readers <= 1);
         }
@@ -268,7 +268,7 @@ static void step(struct world *w)
     struct client *c = &w->clients[any(w, CLIENTS)];
     struct grp_group *group = group_of(w);
     uint32_t what = any(w, 100);
-    if (w->tell) {
+    if (w->verbose) {
         printf("%s: %u\n", c->instance, what);
     }
     if (what < 60) {
@@ -278,7 +278,7 @@ static void step(struct world *w)
     } else if (what < 84) { /* its process ends, and perhaps another one begins */
         forget(c);
     } else if (what < 90 && group->member_count > 0) { /* a session is over */
-        grp_remove(group, group->members[any(w, group->member_count)]);
+        grp_remove_member(group, group->members[any(w, group->member_count)]);
         work(w);
     } else if (what < 94) {
         fail_over(w);
@@ -292,12 +292,12 @@ static void step(struct world *w)
     }
 }
 
-static void history(uint64_t seed, bool tell)
+static void history(uint64_t seed, bool verbose)
 {
     struct world *w = calloc(1, sizeof *w);
     assert_non_null(w);
     w->random = seed * 2654435761u + 1;
-    w->tell = tell;
+    w->verbose = verbose;
     for (int k = 0; k < CLIENTS; k++) {
         struct client *c = &w->clients[k];
         c->fixed = k % 2 == 0;
@@ -319,7 +319,7 @@ static void history(uint64_t seed, bool tell)
     }
     struct grp_group *group = group_of(w);
     while (group->member_count > 0) { /* those that nobody is any more */
-        grp_remove(group, group->members[0]);
+        grp_remove_member(group, group->members[0]);
     }
     for (int i = 0; i < 8 * CLIENTS; i++) {
         poll(w, &w->clients[i % CLIENTS], true);
@@ -350,7 +350,7 @@ static void a_partition_has_one_reader_in_every_history(void **state)
     }
 }
 
-static void patterns_mean_what_they_say(void **state)
+static void patterns_match_topic_names(void **state)
 {
     (void)state;
     assert_true(grp_matches("orders", "orders"));
@@ -367,7 +367,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_partition_has_one_reader_in_every_history),
-        cmocka_unit_test(patterns_mean_what_they_say),
+        cmocka_unit_test(patterns_match_topic_names),
     };
     if (argc > 1) {
         history(strtoull(argv[1], NULL, 10), true);

@@ -259,7 +259,7 @@ static void one_member_reads_everything_and_a_restart_keeps_its_offsets(void **s
     assert_int_equal(committed(fix, 1), 8);
 }
 
-static void a_second_member_gets_its_share_when_the_first_has_let_go(void **state)
+static void a_second_member_gets_partitions_after_the_first_releases_them(void **state)
 {
     struct fixture *fix = *state;
     struct reader a, b;
@@ -450,8 +450,8 @@ static void a_group_follows_its_topics(void **state)
 }
 
 /* @return where a member of the group begins that reads `count` partitions; it leaves again */
-static int64_t begins(struct fixture *fix, const char *topics, uint32_t count, const char *topic,
-                      int32_t partition)
+static int64_t start_offset(struct fixture *fix, const char *topics, uint32_t count,
+                            const char *topic, int32_t partition)
 {
     struct reader r;
     int64_t offset = -1;
@@ -474,7 +474,7 @@ static void a_group_skips_nothing_while_it_has_no_members(void **state)
     struct reader r;
     assert_int_equal(fix_create(fix, "a1", 1, NULL, NULL), STI_OK);
     fix_produce(fix, "a1", 0, 10);
-    assert_int_equal(begins(fix, "a*", 1, "a1", 0), 10);
+    assert_int_equal(start_offset(fix, "a*", 1, "a1", 0), 10);
     reader_init(&r, "g", "c"); /* which does not exist */
     assert_int_equal(reader_poll(fix, &r), STI_OK);
     leave(fix, &r);
@@ -486,18 +486,18 @@ static void a_group_skips_nothing_while_it_has_no_members(void **state)
         fix_produce(fix, created[i], 0, 5);
     }
     fix_restart(fix);
-    assert_int_equal(begins(fix, "a*", 3, "a1", 0), 10);
-    assert_int_equal(begins(fix, "a*", 3, "a1", 1), 0);
-    assert_int_equal(begins(fix, "a*", 3, "a2", 0), 0);
-    assert_int_equal(begins(fix, "b", 1, "b", 0), 5);
-    assert_int_equal(begins(fix, "c", 1, "c", 0), 0);
+    assert_int_equal(start_offset(fix, "a*", 3, "a1", 0), 10);
+    assert_int_equal(start_offset(fix, "a*", 3, "a1", 1), 0);
+    assert_int_equal(start_offset(fix, "a*", 3, "a2", 0), 0);
+    assert_int_equal(start_offset(fix, "b", 1, "b", 0), 5);
+    assert_int_equal(start_offset(fix, "c", 1, "c", 0), 0);
     assert_int_equal(fix_delete(fix, "b"), STI_OK);
     assert_int_equal(fix_create(fix, "b", 1, NULL, NULL), STI_OK);
     fix_produce(fix, "b", 0, 5);
-    assert_int_equal(begins(fix, "b", 1, "b", 0), 0);
+    assert_int_equal(start_offset(fix, "b", 1, "b", 0), 0);
 }
 
-static void only_the_owner_answers(void **state)
+static void only_the_coordinator_answers(void **state)
 {
     struct fixture *fix = *state;
     struct reader r;
@@ -568,7 +568,7 @@ static void offsets_do_not_expire_while_they_are_stored(void **state)
 }
 
 /* A group without members is looked after, too, if it is the first one after a while. */
-static void offsets_of_a_deleted_topic_go(void **state)
+static void deleting_a_topic_deletes_its_offsets(void **state)
 {
     struct fixture *fix = *state;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
@@ -707,7 +707,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(one_member_reads_everything_and_a_restart_keeps_its_offsets),
-        TEST(a_second_member_gets_its_share_when_the_first_has_let_go),
+        TEST(a_second_member_gets_partitions_after_the_first_releases_them),
         TEST(a_static_member_keeps_its_partitions_over_a_restart),
         TEST(the_patterns_of_a_member_have_a_limited_length),
         TEST(the_members_of_a_group_subscribe_to_a_limited_number_of_topics),
@@ -715,11 +715,11 @@ int main(void)
         TEST(a_group_follows_its_topics),
         TEST(a_stop_does_not_wait_for_the_offsets_topic),
         TEST(a_group_skips_nothing_while_it_has_no_members),
-        TEST(only_the_owner_answers),
+        TEST(only_the_coordinator_answers),
         TEST(clients_cannot_change_the_offsets_topic),
         TEST(offsets_expire_when_nobody_has_used_them),
         TEST(offsets_do_not_expire_while_they_are_stored),
-        TEST(offsets_of_a_deleted_topic_go),
+        TEST(deleting_a_topic_deletes_its_offsets),
         TEST(a_hundred_members_settle),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

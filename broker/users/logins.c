@@ -40,7 +40,7 @@ static uint32_t *counter_of(struct brk_logins *logins, const char *text, size_t 
 
 /* Take the login with the fewest attempts and of those the oldest, or the opposite.
  * @locks logins->mu held */
-static struct sti_login *take(struct brk_logins *logins, bool worst)
+static struct sti_login *dequeue(struct brk_logins *logins, bool worst)
 {
     struct sti_login *found = NULL, *before_found = NULL, *before = NULL;
     uint64_t found_sum = 0;
@@ -65,7 +65,7 @@ static struct sti_login *take(struct brk_logins *logins, bool worst)
     return found;
 }
 
-static void answer(struct broker *broker, struct sti_login *call, int status)
+static void complete(struct broker *broker, struct sti_login *call, int status)
 {
     bool ok = status == STI_OK;
     /* A name ends at its first unusual character: people enter tokens there by mistake. */
@@ -95,15 +95,15 @@ uint64_t brk_logins_run(void *ctx)
     uint64_t began_us = sti_now_us(broker->host);
     pthread_mutex_lock(&logins->mu);
     uint64_t next_us = logins->waiting == NULL ? BRK_NEVER : logins->resume_us;
-    struct sti_login *call = began_us < next_us ? NULL : take(logins, false);
+    struct sti_login *call = began_us < next_us ? NULL : dequeue(logins, false);
     pthread_mutex_unlock(&logins->mu);
     if (call == NULL) {
         return next_us;
     }
     int rc = brk_request_check_alive(broker, call->request);
     rc = rc != STI_OK ? sti_err_set(&call->err, rc, "the login waited too long")
-                      : brk_managed(broker)->login(broker->limits->auth.self, call->credentials,
-                                                   &call->token, &call->err);
+                      : brk_managed_auth(broker)->login(
+                            broker->limits->auth.self, call->credentials, &call->token, &call->err);
     uint64_t now_us = sti_now_us(broker->host), pause_us = (now_us - began_us) * PAUSE_FACTOR;
     pthread_mutex_lock(&logins->mu);
     for (int i = 0; rc == STI_OK && i < KEYS; i++) {
@@ -114,7 +114,7 @@ uint64_t brk_logins_run(void *ctx)
         logins->resume_us = now_us + MIN(pause_us, PAUSE_MAX_US);
     }
     pthread_mutex_unlock(&logins->mu);
-    answer(broker, call, rc);
+    complete(broker, call, rc);
     return now_us;
 }
 
@@ -136,7 +136,8 @@ static struct sti_login *enqueue(struct broker *broker, struct sti_login *call, 
         ++*state_of(call)->attempts[i];
     }
     logins->waiting = call;
-    return ++logins->count > broker->limits->conf->logins_waiting_max ? take(logins, true) : NULL;
+    return ++logins->count > broker->limits->conf->logins_waiting_max ? dequeue(logins, true)
+                                                                      : NULL;
 }
 
 int brk_login(void *self, struct sti_login *call, struct sti_err *err)
@@ -154,7 +155,7 @@ int brk_login(void *self, struct sti_login *call, struct sti_err *err)
         call->done(call);
         return STI_OK;
     }
-    if (brk_managed(broker) == NULL) {
+    if (brk_managed_auth(broker) == NULL) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "%s does not support logins: use a token",
                            broker->limits->auth.name);
     }
@@ -165,9 +166,9 @@ int brk_login(void *self, struct sti_login *call, struct sti_err *err)
     brk_ticker_schedule(&logins->ticker, now_us);
     if (refused != NULL) {
         sti_metric_add(broker->metrics.logins_throttled, 1);
-        answer(broker, refused,
-               sti_err_set(&refused->err, STI_E_THROTTLED,
-                           "too many logins are waiting (broker.logins_waiting_max)"));
+        complete(broker, refused,
+                 sti_err_set(&refused->err, STI_E_THROTTLED,
+                             "too many logins are waiting (broker.logins_waiting_max)"));
     }
     return rc;
 }
@@ -191,6 +192,6 @@ void brk_logins_stop(struct broker *broker)
     pthread_mutex_unlock(&logins->mu);
     for (struct sti_login *call = next; call != NULL; call = next) {
         next = state_of(call)->next;
-        answer(broker, call, brk_check_serving(broker, &call->err));
+        complete(broker, call, brk_check_serving(broker, &call->err));
     }
 }

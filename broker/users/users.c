@@ -72,8 +72,8 @@ static void on_remove(struct sti_auth_change *out, const char *prefix)
 /* ---- rights -------------------------------------------------------------------------------- */
 
 /* Authorize a command, or audit that it was `done`. Each rule gets its own line. */
-static int account(struct broker *broker, const struct sti_access *call, bool done,
-                   struct sti_err *err)
+static int authorize_or_audit(struct broker *broker, const struct sti_access *call, bool done,
+                              struct sti_err *err)
 {
     static const int operations[] = {
         [STI_ACCESS_CREATE_USER] = STI_OP_CREATE, [STI_ACCESS_REPLACE_USER] = STI_OP_ALTER,
@@ -120,37 +120,37 @@ static int stopping(struct sti_err *err)
 static int enqueue(struct broker *broker, struct sti_access *call, uint64_t delay_us,
                    struct sti_err *err)
 {
-    struct brk_users *access = broker->users;
+    struct brk_users *users = broker->users;
     state_of(call)->next = NULL;
-    pthread_mutex_lock(&access->mu);
-    bool stopped = access->stopped;
+    pthread_mutex_lock(&users->mu);
+    bool stopped = users->stopped;
     if (!stopped) {
-        if (access->head == NULL) {
-            access->head = call;
+        if (users->head == NULL) {
+            users->head = call;
         } else {
-            state_of(access->tail)->next = call;
+            state_of(users->tail)->next = call;
         }
-        access->tail = call;
+        users->tail = call;
     }
-    pthread_mutex_unlock(&access->mu);
-    brk_ticker_schedule(&access->ticker, sti_now_us(broker->host) + delay_us);
+    pthread_mutex_unlock(&users->mu);
+    brk_ticker_schedule(&users->ticker, sti_now_us(broker->host) + delay_us);
     return stopped ? stopping(err) : STI_OK;
 }
 
 /* Answer the current call with its status, or queue it again. */
-static void current_end(struct broker *broker, bool again)
+static void current_end(struct broker *broker, bool retry)
 {
-    struct brk_users *access = broker->users;
-    pthread_mutex_lock(&access->mu);
-    struct sti_access *call = access->current;
-    bool more = access->head != NULL;
-    access->current = NULL;
-    pthread_mutex_unlock(&access->mu);
+    struct brk_users *users = broker->users;
+    pthread_mutex_lock(&users->mu);
+    struct sti_access *call = users->current;
+    bool more = users->head != NULL;
+    users->current = NULL;
+    pthread_mutex_unlock(&users->mu);
     if (more) {
-        brk_ticker_schedule(&access->ticker, sti_now_us(broker->host));
+        brk_ticker_schedule(&users->ticker, sti_now_us(broker->host));
     }
-    if (!again || enqueue(broker, call, 0, &call->err) != STI_OK) {
-        if (again) {
+    if (!retry || enqueue(broker, call, 0, &call->err) != STI_OK) {
+        if (retry) {
             call->status = STI_E_UNAVAILABLE;
         }
         call->done(call);
@@ -159,16 +159,16 @@ static void current_end(struct broker *broker, bool again)
 
 static void on_committed(struct brk_proposal *commit, int status, const struct sti_err *err)
 {
-    struct brk_users *access = commit->broker->users;
-    struct sti_access *call = access->current;
+    struct brk_users *users = commit->broker->users;
+    struct sti_access *call = users->current;
     if (status != STI_OK) {
         call->status = status;
         call->err = *err;
-    } else if (call->status == STI_OK && call != &access->bootstrap) {
-        (void)account(commit->broker, call, true, NULL);
+    } else if (call->status == STI_OK && call != &users->bootstrap) {
+        (void)authorize_or_audit(commit->broker, call, true, NULL);
     }
     current_end(commit->broker, status == STI_E_STALE_EPOCH ||
-                                    (call == &access->bootstrap && call->status == STI_OK));
+                                    (call == &users->bootstrap && call->status == STI_OK));
 }
 
 static void current_run(struct broker *broker, struct sti_access *call)
@@ -178,8 +178,8 @@ static void current_run(struct broker *broker, struct sti_access *call)
     sti_err_clear(&call->err);
     int rc = brk_request_check_alive(broker, call->request);
     if (rc == STI_OK) {
-        rc = brk_managed(broker)->manage(broker->limits->auth.self, call->command, &change.out,
-                                         &call->err);
+        rc = brk_managed_auth(broker)->manage(broker->limits->auth.self, call->command, &change.out,
+                                              &call->err);
     }
     call->status = rc;
     if (rc != STI_OK) {
@@ -192,7 +192,7 @@ static void current_run(struct broker *broker, struct sti_access *call)
                                             : cat_encode_access(change.out.version, &change.remove,
                                                                 &change.add, &len);
         /* Rights can be taken away on a full disk too. */
-        brk_propose(broker, &broker->users->commit,
+        brk_propose(broker, &broker->users->proposal,
                     change.remove.count > 0 ? STI_PROPOSAL_FREES_SPACE : 0, command, len);
     } else {
         current_end(broker, false);
@@ -204,14 +204,14 @@ static void current_run(struct broker *broker, struct sti_access *call)
 static uint64_t queue_run(void *ctx)
 {
     struct broker *broker = ctx;
-    struct brk_users *access = broker->users;
-    pthread_mutex_lock(&access->mu);
-    struct sti_access *call = access->current == NULL ? access->head : NULL;
+    struct brk_users *users = broker->users;
+    pthread_mutex_lock(&users->mu);
+    struct sti_access *call = users->current == NULL ? users->head : NULL;
     if (call != NULL) {
-        access->head = state_of(call)->next;
-        access->current = call;
+        users->head = state_of(call)->next;
+        users->current = call;
     }
-    pthread_mutex_unlock(&access->mu);
+    pthread_mutex_unlock(&users->mu);
     if (call != NULL) {
         current_run(broker, call);
     }
@@ -224,7 +224,7 @@ int brk_access(void *self, struct sti_access *call, struct sti_err *err)
 {
     struct broker *broker = self;
     uint32_t retry_after_ms;
-    if (brk_managed(broker) == NULL) {
+    if (brk_managed_auth(broker) == NULL) {
         return sti_err_set(
             err, STI_E_UNSUPPORTED,
             "this node has no users and rules: add the plugin auth_acl and set broker.auth");
@@ -237,7 +237,7 @@ int brk_access(void *self, struct sti_access *call, struct sti_err *err)
     int rc =
         brk_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_OK) {
-        rc = account(broker, call, false, err);
+        rc = authorize_or_audit(broker, call, false, err);
     }
     return rc == STI_OK ? enqueue(broker, call, 0, err) : rc;
 }
@@ -245,7 +245,7 @@ int brk_access(void *self, struct sti_access *call, struct sti_err *err)
 int brk_offer(void *self, uint32_t offers, struct sti_err *err)
 {
     struct broker *broker = self;
-    const struct sti_auth *auth = brk_managed(broker);
+    const struct sti_auth *auth = brk_managed_auth(broker);
     broker->users->offers |= offers;
     return --broker->users->transports > 0 || auth == NULL
                ? STI_OK
@@ -256,7 +256,7 @@ int brk_offer(void *self, uint32_t offers, struct sti_err *err)
 
 int brk_users_load(struct broker *broker, struct sti_err *err)
 {
-    const struct sti_auth *auth = brk_managed(broker);
+    const struct sti_auth *auth = brk_managed_auth(broker);
     const struct cat_access *now = broker->catalog->image->access;
     if (now == NULL || now->version == broker->users->loaded) {
         return STI_OK;
@@ -279,12 +279,12 @@ static void on_bootstrapped(struct sti_access *call)
 {
     struct broker *broker = call->user;
     const struct sti_host *host = broker->host;
-    const struct sti_err why = call->err; /* the call may run again before this returns */
+    const struct sti_err reason = call->err; /* the call may run again before this returns */
     brk_logins_pause(broker, sti_now_us(host));
     host->health(host->ctx, "no_superuser",
                  call->status == STI_OK ? STI_HEALTH_OK : STI_HEALTH_DEGRADED, call->err.msg);
     if (call->status != STI_OK && enqueue(broker, call, RETRY_US, NULL) == STI_OK) {
-        sti_log(host, STI_LOG_WARN, "superuser_not_created", why.msg);
+        sti_log(host, STI_LOG_WARN, "superuser_not_created", reason.msg);
     }
 }
 
@@ -294,7 +294,7 @@ void brk_users_start(struct broker *broker)
                                                       .operation = STI_ACCESS_BOOTSTRAP,
                                                       .user = "",
                                                       .password = ""};
-    if (brk_managed(broker) != NULL) {
+    if (brk_managed_auth(broker) != NULL) {
         broker->users->bootstrap =
             (struct sti_access){.command = &command, .done = on_bootstrapped, .user = broker};
         brk_logins_pause(broker, BRK_NEVER); /* the first one is that of the superuser */
@@ -304,14 +304,14 @@ void brk_users_start(struct broker *broker)
 
 void brk_users_stop(struct broker *broker)
 {
-    struct brk_users *access = broker->users;
+    struct brk_users *users = broker->users;
     brk_logins_stop(broker);
-    brk_ticker_stop(&access->ticker);
-    pthread_mutex_lock(&access->mu);
-    struct sti_access *next = access->head;
-    access->head = NULL;
-    access->stopped = true;
-    pthread_mutex_unlock(&access->mu);
+    brk_ticker_stop(&users->ticker);
+    pthread_mutex_lock(&users->mu);
+    struct sti_access *next = users->head;
+    users->head = NULL;
+    users->stopped = true;
+    pthread_mutex_unlock(&users->mu);
     for (struct sti_access *call = next; call != NULL; call = next) {
         next = state_of(call)->next;
         call->status = stopping(&call->err);
@@ -327,13 +327,13 @@ static void count_one(void *arg, const struct sti_binding *binding)
 
 void brk_users_init(struct broker *broker)
 {
-    struct brk_users *access = broker->users;
-    access->commit.done = on_committed;
-    broker->host->each(broker->host->ctx, STI_TRANSPORT_ID, count_one, &access->transports);
-    pthread_mutex_init(&access->mu, NULL);
-    pthread_mutex_init(&access->logins.mu, NULL);
-    brk_ticker_init(&access->ticker, broker->host, queue_run, broker);
-    brk_ticker_init(&access->logins.ticker, broker->host, brk_logins_run, broker);
+    struct brk_users *users = broker->users;
+    users->proposal.done = on_committed;
+    broker->host->each(broker->host->ctx, STI_TRANSPORT_ID, count_one, &users->transports);
+    pthread_mutex_init(&users->mu, NULL);
+    pthread_mutex_init(&users->logins.mu, NULL);
+    brk_ticker_init(&users->ticker, broker->host, queue_run, broker);
+    brk_ticker_init(&users->logins.ticker, broker->host, brk_logins_run, broker);
 }
 
 void brk_users_fini(struct broker *broker)

@@ -25,7 +25,7 @@ struct brk_users {
     uint32_t transports,
         offers; /* that have not called `offer`; what the others offer. @thread main */
     struct brk_ticker ticker;
-    struct brk_proposal commit; /* of the current call */
+    struct brk_proposal proposal; /* of the current call */
     struct sti_access bootstrap;
     pthread_mutex_t mu;             /* a leaf, for all below */
     struct sti_access *current;     /* it is with the plugin, or being committed */
@@ -34,7 +34,7 @@ struct brk_users {
 };
 
 /* The auth plugin, if it has users and rules; else NULL. */
-static inline const struct sti_auth *brk_managed(const struct broker *broker)
+static inline const struct sti_auth *brk_managed_auth(const struct broker *broker)
 {
     const struct sti_auth *auth = sti_auth_of(&broker->limits->auth);
     return broker->limits->has_auth && auth->iface.minor >= 3 &&

@@ -128,7 +128,7 @@ int acl_manage(void *self, const struct sti_access_command *command, struct sti_
 /* ---- superuser.c ---- */
 
 /* @param who  a principal, or the name of a user */
-bool acl_is_superuser(const struct acl_conf *conf, const char *who);
+bool acl_is_superuser(const struct acl_conf *conf, const char *principal);
 /* Could a superuser log in with this configuration? @return STI_OK, STI_E_CONFIG */
 int acl_superuser_check(struct acl *acl, const struct acl_conf *conf, struct sti_err *err);
 int acl_bootstrap(struct acl *acl, const struct acl_state *state, struct sti_auth_change *change,

@@ -10,7 +10,7 @@ struct job {
     struct sti_auth_change *change;
 };
 
-static int room_check(const struct job *job, uint32_t more, struct sti_err *err)
+static int check_entry_limit(const struct job *job, uint32_t more, struct sti_err *err)
 {
     return more == 0 ||
                    job->state->user_count + job->state->rule_count + more <= job->conf->entries_max
@@ -41,7 +41,7 @@ static int user_create(const struct job *job, struct sti_err *err)
         rc = acl_password_check(command->password, err);
     }
     if (rc == STI_OK) {
-        rc = room_check(job, !exists, err);
+        rc = check_entry_limit(job, !exists, err);
     }
     if (rc != STI_OK) {
         return rc;
@@ -105,7 +105,7 @@ static int rules_change(const struct job *job, bool add, struct sti_err *err)
         acl_rule_entry(rule, entry);
         (add ? job->change->add : job->change->remove)(job->change, entry);
     }
-    return room_check(job, more, err);
+    return check_entry_limit(job, more, err);
 }
 
 static int run(const struct job *job, struct sti_err *err)

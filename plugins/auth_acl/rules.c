@@ -83,10 +83,10 @@ int acl_rule_check(const struct sti_acl *rule, struct sti_err *err)
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a %s has no operation \"%s\"",
                            sti_resource_name(rule->resource), sti_operation_word(rule->operation));
     }
-    bool many = strcmp(rule->principal, ACL_USER "*") == 0 ||
-                strcmp(rule->principal, ACL_CERT "*") == 0 ||
-                strcmp(rule->principal, STI_PRINCIPAL_ANONYMOUS) == 0;
-    int rc = many ? STI_OK : acl_principal_check(rule->principal, err);
+    bool wildcard = strcmp(rule->principal, ACL_USER "*") == 0 ||
+                    strcmp(rule->principal, ACL_CERT "*") == 0 ||
+                    strcmp(rule->principal, STI_PRINCIPAL_ANONYMOUS) == 0;
+    int rc = wildcard ? STI_OK : acl_principal_check(rule->principal, err);
     return rc == STI_OK ? name_check(rule, err) : rc;
 }
 
@@ -155,14 +155,14 @@ bool acl_rule_exists(const struct acl_state *state, const struct sti_acl *rule)
 
 /* ---- decisions ----------------------------------------------------------------------------- */
 
-static bool is_about(const struct acl_rule *rule, const char *principal, int resource,
-                     const char *name, size_t len)
+static bool rule_matches(const struct acl_rule *rule, const char *principal, int resource,
+                         const char *name, size_t len)
 {
     return rule->acl.resource == resource && rule->len >= len &&
            memcmp(rule->acl.name, name, len) == 0 && strcmp(rule->acl.principal, principal) == 0;
 }
 
-static void count(const struct acl_rule *rule, struct verdict *verdict)
+static void apply_rule(const struct acl_rule *rule, struct verdict *verdict)
 {
     uint32_t bits = rule->acl.operation == STI_OP_ALL ? ~0u : 1u << rule->acl.operation;
     if (rule->acl.deny) {
@@ -177,29 +177,29 @@ static void count(const struct acl_rule *rule, struct verdict *verdict)
 static void collect(const struct acl_state *state, const char *principal, int resource,
                     const char *name, struct verdict *verdict)
 {
-    bool many = resource == STI_RESOURCE_TOPIC_PREFIX, internal = is_internal(resource, name);
+    bool wildcard = resource == STI_RESOURCE_TOPIC_PREFIX, internal = is_internal(resource, name);
     size_t name_len = strnlen(name, ACL_NAME_MAX + 1);
     uint32_t hash = hash32_text(HASH32_INIT, principal);
-    if (many) {
+    if (wildcard) {
         resource = STI_RESOURCE_TOPIC;
     }
     for (size_t len = 0; len <= name_len && len <= ACL_NAME_MAX; len++) {
-        bool whole = len == name_len && !many;
+        bool whole = len == name_len && !wildcard;
         const struct acl_rule *rule =
             whole || state->prefix_lens[len] ? state->buckets[hash & state->bucket_mask] : NULL;
         for (; rule != NULL; rule = rule->next) {
             bool covers = rule->prefix ? rule->acl.deny || !internal : whole;
-            if (covers && rule->len == len && is_about(rule, principal, resource, name, len)) {
-                count(rule, verdict);
+            if (covers && rule->len == len && rule_matches(rule, principal, resource, name, len)) {
+                apply_rule(rule, verdict);
             }
         }
         hash = hash32_bytes(hash, name + len, 1);
     }
-    for (const struct acl_rule *rule = state->denies; many && rule != NULL;
+    for (const struct acl_rule *rule = state->denies; wildcard && rule != NULL;
          rule = rule->next_deny) {
-        if (is_about(rule, principal, resource, name, name_len) &&
+        if (rule_matches(rule, principal, resource, name, name_len) &&
             !is_internal(resource, rule->acl.name)) {
-            count(rule, verdict);
+            apply_rule(rule, verdict);
         }
     }
 }

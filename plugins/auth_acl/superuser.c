@@ -14,15 +14,15 @@
 #include "auth_acl.h"
 
 /* "alice" for "User:alice" and "alice"; "Cert:app" stays. */
-static const char *short_name(const char *who)
+static const char *short_name(const char *principal)
 {
-    return acl_is(who, ACL_USER) ? who + ACL_KIND_LEN : who;
+    return acl_is(principal, ACL_USER) ? principal + ACL_KIND_LEN : principal;
 }
 
-bool acl_is_superuser(const struct acl_conf *conf, const char *who)
+bool acl_is_superuser(const struct acl_conf *conf, const char *principal)
 {
     for (size_t i = 0; i < conf->superusers.count; i++) {
-        if (strcmp(short_name(conf->superusers.items[i]), short_name(who)) == 0) {
+        if (strcmp(short_name(conf->superusers.items[i]), short_name(principal)) == 0) {
             return true;
         }
     }
@@ -92,7 +92,7 @@ static int from_password_file(struct acl *acl, const struct acl_conf *conf, char
                                        name);
 }
 
-static bool is_noted(const struct acl *acl, const struct acl_conf *conf)
+static bool has_marker(const struct acl *acl, const struct acl_conf *conf)
 {
     char path[PATH_MAX], name[ACL_USER_MAX + 1];
     (void)snprintf(path, sizeof path, "%s/%s/superuser", acl->host->node->data_dir,
@@ -101,10 +101,10 @@ static bool is_noted(const struct acl *acl, const struct acl_conf *conf)
 }
 
 /* If this fails, the next start needs the password file. */
-static void note(const struct acl *acl, const struct acl_conf *conf, const char *name)
+static void write_marker(const struct acl *acl, const struct acl_conf *conf, const char *name)
 {
     char path[PATH_MAX];
-    if (is_noted(acl, conf)) {
+    if (has_marker(acl, conf)) {
         return;
     }
     (void)snprintf(path, sizeof path, "%s/%s", acl->host->node->data_dir, acl->host->instance);
@@ -119,9 +119,9 @@ static void note(const struct acl *acl, const struct acl_conf *conf, const char 
 static int names_check(const struct acl_conf *conf, struct sti_err *err)
 {
     for (size_t i = 0; i < conf->superusers.count; i++) {
-        const char *who = conf->superusers.items[i];
-        if ((strchr(who, ':') != NULL ? acl_principal_check(who, err) : acl_user_check(who, err)) !=
-            STI_OK) {
+        const char *principal = conf->superusers.items[i];
+        if ((strchr(principal, ':') != NULL ? acl_principal_check(principal, err)
+                                            : acl_user_check(principal, err)) != STI_OK) {
             return sti_err_wrap(err, STI_E_CONFIG, "superusers[%zu]", i);
         }
     }
@@ -149,7 +149,7 @@ int acl_superuser_check(struct acl *acl, const struct acl_conf *conf, struct sti
                            "Set tls, or allow_plaintext in auth_acl");
     }
     if (acl->host->node_state(acl->host->ctx) == STI_NODE_STARTING) {
-        return is_noted(acl, conf) ? STI_OK : from_password_file(acl, conf, NULL, err);
+        return has_marker(acl, conf) ? STI_OK : from_password_file(acl, conf, NULL, err);
     }
     struct acl_state *state = acl_get(acl); /* a reload creates no user */
     const char *name = first_user(conf, state);
@@ -159,7 +159,7 @@ int acl_superuser_check(struct acl *acl, const struct acl_conf *conf, struct sti
                            "no superuser could log in: none of them exists. Create one first, or "
                            "restart with superuser_password_file");
     }
-    note(acl, conf, name);
+    write_marker(acl, conf, name);
     return STI_OK;
 }
 
@@ -181,7 +181,7 @@ int acl_bootstrap(struct acl *acl, const struct acl_state *state, struct sti_aut
         return STI_OK;
     }
     if (existing != NULL) {
-        note(acl, conf, existing);
+        write_marker(acl, conf, existing);
     }
     return existing != NULL || has_certificate(conf) ? STI_OK : STI_E_CONFIG;
 }

@@ -19,18 +19,18 @@ static int compare(const void *a, const void *b, void *input)
 
 /* Give the member its range of the topic, of which `before` subscribers have theirs. */
 static void give_range(const struct sti_assignment_topic *topic, uint32_t subscribers,
-                       uint32_t before, uint32_t member, uint32_t *owners)
+                       uint32_t before, uint32_t member, uint32_t *assignees)
 {
     uint32_t each = topic->partition_count / subscribers;
     uint32_t more = topic->partition_count % subscribers;
     uint32_t begin = before * each + MIN(before, more);
     uint32_t end = begin + each + (before < more ? 1 : 0);
     for (uint32_t p = begin; p < end; p++) {
-        owners[topic->first + p] = member;
+        assignees[topic->first + p] = member;
     }
 }
 
-int crg_assign(void *self, const struct sti_assignment_input *input, uint32_t *owners,
+int crg_assign(void *self, const struct sti_assignment_input *input, uint32_t *assignees,
                struct sti_err *err)
 {
     (void)self;
@@ -49,13 +49,13 @@ int crg_assign(void *self, const struct sti_assignment_input *input, uint32_t *o
     }
     qsort_r(order, members, sizeof *order, compare, (void *)(uintptr_t)input);
     for (uint32_t p = 0; p < input->partition_count; p++) {
-        owners[p] = STI_ASSIGNMENT_NOBODY;
+        assignees[p] = STI_ASSIGNMENT_NOBODY;
     }
     for (size_t i = 0; i < members; i++) {
         const struct sti_assignment_member *member = input->members[order[i]];
         for (uint32_t j = 0; j < member->topic_count; j++) {
             uint32_t t = member->topics[j];
-            give_range(input->topics[t], subscribers[t], before[t]++, order[i], owners);
+            give_range(input->topics[t], subscribers[t], before[t]++, order[i], assignees);
         }
     }
     free(memory);

@@ -4,7 +4,7 @@
 
 #include "streamit/assignment.h"
 
-int crg_assign(void *self, const struct sti_assignment_input *input, uint32_t *owners,
+int crg_assign(void *self, const struct sti_assignment_input *input, uint32_t *assignees,
                struct sti_err *err);
 
 #endif /* STREAMIT_COORDINATOR_RANGE_ASSIGN_H */

@@ -26,19 +26,19 @@
 /* Arrays of members and topics have the subscripts of the input. */
 struct work {
     const struct sti_assignment_input *in;
-    uint32_t *owners;
+    uint32_t *assignees;
     uint32_t *order; /* members in the order in which they take turns */
     uint32_t *load;  /* partitions of a member */
 
     uint32_t *topic_at;     /* where to look next among the topics of a member, */
     uint32_t *partition_at; /* and among the partitions of a topic */
 
-    uint32_t search;        /* number of this search for a giver */
-    uint32_t *member_seen;  /* by which search, or SETTLED */
-    uint32_t *topic_seen;   /* the same */
-    uint32_t *found;        /* members in the order in which they were found */
-    uint32_t *hands_to;     /* of each member that was found: who would get a partition from it */
-    uint32_t *hands_number; /* and which */
+    uint32_t search;       /* number of this search for a giver */
+    uint32_t *member_seen; /* by which search, or SETTLED */
+    uint32_t *topic_seen;  /* the same */
+    uint32_t *found;       /* members in the order in which they were found */
+    uint32_t *moves_to;    /* of each member that was found: who would get a partition from it */
+    uint32_t *moves_partition; /* and which */
 };
 
 static int compare(const void *a, const void *b, void *input)
@@ -61,18 +61,18 @@ static bool subscribes(const struct sti_assignment_member *member, uint32_t topi
 }
 
 /* Step 1. */
-static void keep(struct work *w)
+static void keep_current(struct work *w)
 {
     for (uint32_t t = 0; t < w->in->topic_count; t++) {
         const struct sti_assignment_topic *topic = w->in->topics[t];
         for (uint32_t p = topic->first; p < topic->first + topic->partition_count; p++) {
-            uint32_t owner = w->in->current[p];
-            if (owner != NOBODY && !subscribes(w->in->members[owner], t)) {
-                owner = NOBODY;
+            uint32_t assignee = w->in->current[p];
+            if (assignee != NOBODY && !subscribes(w->in->members[assignee], t)) {
+                assignee = NOBODY;
             }
-            w->owners[p] = owner;
-            if (owner != NOBODY) {
-                w->load[owner]++;
+            w->assignees[p] = assignee;
+            if (assignee != NOBODY) {
+                w->load[assignee]++;
             }
         }
     }
@@ -87,8 +87,8 @@ static bool take_free(struct work *w, uint32_t m)
         const struct sti_assignment_topic *topic = w->in->topics[t];
         for (; w->partition_at[t] < topic->partition_count; w->partition_at[t]++) {
             uint32_t p = topic->first + w->partition_at[t];
-            if (w->owners[p] == NOBODY) {
-                w->owners[p] = m;
+            if (w->assignees[p] == NOBODY) {
+                w->assignees[p] = m;
                 w->load[m]++;
                 return true;
             }
@@ -98,7 +98,7 @@ static bool take_free(struct work *w, uint32_t m)
 }
 
 /* Step 2: in each round the members with the fewest partitions get one more. */
-static void deal(struct work *w)
+static void assign_free(struct work *w)
 {
     uint32_t *waiting = w->found, count = w->in->member_count;
     memcpy(waiting, w->order, count * sizeof *waiting);
@@ -119,7 +119,7 @@ static void deal(struct work *w)
 
 /* The members that could hand a partition to `m` are found, if they were not before.
  * @return the one with the most partitions, of these and `best` */
-static uint32_t find_givers(struct work *w, uint32_t m, uint32_t *count, uint32_t best,
+static uint32_t find_donors(struct work *w, uint32_t m, uint32_t *count, uint32_t best,
                             uint32_t most)
 {
     const struct sti_assignment_member *member = w->in->members[m];
@@ -132,16 +132,16 @@ static uint32_t find_givers(struct work *w, uint32_t m, uint32_t *count, uint32_
         w->topic_seen[t] = w->search;
         for (uint32_t j = 0; j < topic->partition_count; j++) {
             uint32_t p = topic->first + (w->partition_at[t] + j) % topic->partition_count;
-            uint32_t giver = w->owners[p];
-            if (w->member_seen[giver] >= w->search) {
+            uint32_t donor = w->assignees[p];
+            if (w->member_seen[donor] >= w->search) {
                 continue;
             }
-            w->member_seen[giver] = w->search;
-            w->hands_to[giver] = m;
-            w->hands_number[giver] = p;
-            w->found[(*count)++] = giver;
-            if (w->load[giver] > w->load[best]) {
-                best = giver;
+            w->member_seen[donor] = w->search;
+            w->moves_to[donor] = m;
+            w->moves_partition[donor] = p;
+            w->found[(*count)++] = donor;
+            if (w->load[donor] > w->load[best]) {
+                best = donor;
             }
             if (w->load[best] == most) {
                 w->partition_at[t] = p + 1 - topic->first;
@@ -166,26 +166,26 @@ static void settle(struct work *w, uint32_t count)
 
 /* Give one more partition to the member, which has the fewest of all that are not settled, or
  * settle it and those that were found. @param most  what any of them has */
-static void even_out(struct work *w, uint32_t taker, uint32_t most)
+static void balance_member(struct work *w, uint32_t receiver, uint32_t most)
 {
-    uint32_t count = 1, best = taker;
+    uint32_t count = 1, best = receiver;
     w->search++;
-    w->found[0] = taker;
-    w->member_seen[taker] = w->search;
-    for (uint32_t i = 0, level = 1; i < count && w->load[best] < w->load[taker] + 2;
+    w->found[0] = receiver;
+    w->member_seen[receiver] = w->search;
+    for (uint32_t i = 0, level = 1; i < count && w->load[best] < w->load[receiver] + 2;
          level = count) {
         for (; i < level && w->load[best] < most; i++) {
-            best = find_givers(w, w->found[i], &count, best, most);
+            best = find_donors(w, w->found[i], &count, best, most);
         }
     }
-    if (w->load[best] < w->load[taker] + 2) {
+    if (w->load[best] < w->load[receiver] + 2) {
         settle(w, count);
         return;
     }
     w->load[best]--;
-    w->load[taker]++;
-    for (uint32_t m = best; m != taker; m = w->hands_to[m]) {
-        w->owners[w->hands_number[m]] = w->hands_to[m];
+    w->load[receiver]++;
+    for (uint32_t m = best; m != receiver; m = w->moves_to[m]) {
+        w->assignees[w->moves_partition[m]] = w->moves_to[m];
     }
 }
 
@@ -193,30 +193,30 @@ static void even_out(struct work *w, uint32_t taker, uint32_t most)
 static void balance(struct work *w)
 {
     for (;;) {
-        uint32_t taker = NOBODY, most = 0;
+        uint32_t receiver = NOBODY, most = 0;
         for (uint32_t i = 0; i < w->in->member_count; i++) {
             uint32_t m = w->order[i];
             if (w->member_seen[m] != SETTLED) {
-                if (taker == NOBODY || w->load[m] < w->load[taker]) {
-                    taker = m;
+                if (receiver == NOBODY || w->load[m] < w->load[receiver]) {
+                    receiver = m;
                 }
                 most = MAX(most, w->load[m]);
             }
         }
-        if (taker == NOBODY || most < w->load[taker] + 2) {
+        if (receiver == NOBODY || most < w->load[receiver] + 2) {
             return;
         }
-        even_out(w, taker, most);
+        balance_member(w, receiver, most);
     }
 }
 
-int cst_assign(void *self, const struct sti_assignment_input *input, uint32_t *owners,
+int cst_assign(void *self, const struct sti_assignment_input *input, uint32_t *assignees,
                struct sti_err *err)
 {
     (void)self;
-    struct work w = {.in = input, .owners = owners};
-    uint32_t **const by_member[] = {&w.order, &w.load,     &w.topic_at,    &w.member_seen,
-                                    &w.found, &w.hands_to, &w.hands_number};
+    struct work w = {.in = input, .assignees = assignees};
+    uint32_t **const by_member[] = {&w.order, &w.load,     &w.topic_at,       &w.member_seen,
+                                    &w.found, &w.moves_to, &w.moves_partition};
     uint32_t **const by_topic[] = {&w.partition_at, &w.topic_seen};
     enum { BY_MEMBER = sizeof by_member / sizeof by_member[0], BY_TOPIC = 2 };
     uint32_t *memory =
@@ -237,8 +237,8 @@ int cst_assign(void *self, const struct sti_assignment_input *input, uint32_t *o
         w.order[i] = i;
     }
     qsort_r(w.order, input->member_count, sizeof *w.order, compare, (void *)(uintptr_t)input);
-    keep(&w);
-    deal(&w);
+    keep_current(&w);
+    assign_free(&w);
     balance(&w);
     free(memory);
     return STI_OK;

@@ -4,7 +4,7 @@
 
 #include "streamit/assignment.h"
 
-int cst_assign(void *self, const struct sti_assignment_input *input, uint32_t *owners,
+int cst_assign(void *self, const struct sti_assignment_input *input, uint32_t *assignees,
                struct sti_err *err);
 
 #endif /* STREAMIT_COORDINATOR_STICKY_ASSIGN_H */

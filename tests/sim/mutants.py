@@ -60,17 +60,17 @@ MUTANTS = [
     # A leader that is replaced does not acknowledge what it has written.
     (15, ROLE, "fail_with_leader_hint(written, role, &err);", "err.code = MUTANT(15) ? STI_OK : err.code;\n    fail_with_leader_hint(written, role, &err);"),
     # A member of a consumer group commits offsets of its own partitions only.
-    (16, GROUP, "return partition->owner == member && epoch >= partition->since;",
-     "return MUTANT(16) || (partition->owner == member && epoch >= partition->since);"),
+    (16, GROUP, "return partition->assignee == member && epoch >= partition->assign_epoch;",
+     "return MUTANT(16) || (partition->assignee == member && epoch >= partition->assign_epoch);"),
     # A commit is acknowledged when all in-sync replicas have it.
     (17, JOURNAL, ".acks = STI_ACKS_QUORUM,", ".acks = MUTANT(17) ? STI_ACKS_LEADER : STI_ACKS_QUORUM,"),
-    # The next owner of a group reads the log to its end.
+    # The next coordinator of a group reads the log to its end.
     (18, LOAD, "shard->load_end = high;", "shard->load_end = MUTANT(18) && high > 0 ? high - 1 : high;"),
     # And it waits until it knows what is safe of that log.
     (19, LOAD, "snapshot.high_known && high == snapshot.written_end;",
      "MUTANT(19) || (snapshot.high_known && high == snapshot.written_end);"),
     # Where a group begins is decided once.
-    (20, GROUPS, "topic->ready = has_begun(topic, &all) || topic->ready;", "topic->ready = (has_begun(topic, &all) && !MUTANT(20)) || topic->ready;"),
+    (20, GROUPS, "topic->ready = is_started(topic, &all) || topic->ready;", "topic->ready = (is_started(topic, &all) && !MUTANT(20)) || topic->ready;"),
 ]
 
 
