@@ -23,6 +23,7 @@
 #include <sys/param.h>
 
 #include "broker/compaction/compaction.h"
+#include "lib/base/assert.h"
 
 enum {
     READ_BYTES = 256 << 10,  /* of one task */
@@ -200,6 +201,7 @@ static void report(struct run *run)
 
 static void run_end(struct run *run)
 {
+    STI_ASSERT(atomic_load(&run->part->compaction.running));
     struct broker *broker = run->broker;
     struct brk_partition *part = run->part;
     uint64_t now = sti_now_us(broker->host);
@@ -255,6 +257,7 @@ static void run_exclusive(struct run *run, int (*exclusive)(struct run *run),
 /* Everything below the end was compacted. */
 static int save_checkpoint(struct run *run)
 {
+    STI_ASSERT_ON_STRAND(&run->part->strand);
     run->checkpoint.end = MAX(run->checkpoint.end, run->filter.end);
     run->checkpoint.horizon_ms = run->filter.horizon_ms;
     return brk_compacted_save(run->part, &run->checkpoint, &run->err);
@@ -267,6 +270,7 @@ static void write_batches(struct run *run);
 
 static int swap_segments(struct run *run)
 {
+    STI_ASSERT_ON_STRAND(&run->part->strand);
     struct sti_storage_state before = {.struct_size = sizeof before}, after = before;
     int64_t end = run->output.next;
     int rc = STI_OK;

@@ -5,6 +5,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "lib/base/assert.h"
 #include "lib/base/hash.h"
 
 /* ---- the table ----------------------------------------------------------------------------- */
@@ -224,6 +225,7 @@ static void subscription_set(struct grp_group *group, struct grp_member *member,
                              struct grp_subscription *subscription)
 {
     struct grp_subscription *old = member->subscription;
+    STI_ASSERT(old == NULL || old->members > 0);
     member->subscription = subscription;
     if (subscription != NULL) {
         subscription->members++;
@@ -300,6 +302,7 @@ struct grp_member *grp_add_member(struct grp_group *group, const char *id, const
 static void release(struct grp_partition *p)
 {
     struct grp_member *member = p->assignee;
+    STI_ASSERT(p->revoke_epoch == 0 || member->revoking > 0);
     if (p->revoke_epoch != 0 && --member->revoking == 0) {
         member->revoke_due_us = GRP_NEVER;
     }
@@ -433,6 +436,7 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
 
 void grp_remove_member(struct grp_group *group, struct grp_member *member)
 {
+    STI_ASSERT(member->poll == NULL && group->members[member->index] == member);
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
             struct grp_partition *p = &group->topics[t]->partitions[i];
@@ -444,6 +448,7 @@ void grp_remove_member(struct grp_group *group, struct grp_member *member)
             }
         }
     }
+    STI_ASSERT(member->revoking == 0);
     struct grp_member *last = group->members[--group->member_count];
     group->members[member->index] = last;
     last->index = member->index;

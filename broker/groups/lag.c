@@ -17,6 +17,7 @@ enum { REFRESH_US = 5000000, LABELS_MAX = 1200 };
 
 void grp_lags_set(struct grp_shard *shard, struct grp_lags *lags)
 {
+    STI_ASSERT_ON_STRAND(&shard->strand);
     struct brk_groups *groups = shard->broker->groups;
     pthread_mutex_lock(&groups->mu);
     struct grp_lags *old = shard->lags;
@@ -198,6 +199,7 @@ static void report_gauge(const struct brk_groups *groups, size_t field, bool sum
                          const char *name, const char *help,
                          const struct sti_metrics_visitor *visitor, void *arg)
 {
+    STI_ASSERT_LOCKED(&groups->mu);
     int64_t left = groups->broker->topics->conf->metrics_topics_max, rest = 0, value;
     char labels[LABELS_MAX];
     bool others = false;

@@ -62,6 +62,7 @@ static void load_next(struct grp_shard *shard)
 
 void grp_load(struct grp_shard *shard)
 {
+    STI_ASSERT_ON_STRAND(&shard->strand);
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(shard->part);
     int64_t high = snapshot.high_watermark;
     bool known = snapshot.high_known && high == snapshot.written_end;

@@ -263,6 +263,7 @@ static void query_run(struct sti_task *task)
 {
     struct grp_offset_query *query = STI_CONTAINER_OF(task, struct grp_offset_query, task);
     struct grp_shard *shard = query->shard;
+    STI_ASSERT(shard->queries > 0);
     shard->queries--;
     query->done(query);
     grp_flush(shard);
@@ -339,6 +340,7 @@ static bool peer_request_send(struct peer_request *req, int32_t node)
 struct grp_offset_query *grp_query_new(struct grp_shard *shard, size_t rows, size_t text_len,
                                        void (*done)(struct grp_offset_query *query))
 {
+    STI_ASSERT_ON_STRAND(&shard->strand);
     struct grp_offset_query *query =
         calloc(1, sizeof *query + rows * sizeof *query->rows + text_len);
     if (query != NULL) {

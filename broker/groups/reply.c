@@ -22,6 +22,7 @@ void grp_poll_complete(struct broker *broker, struct sti_group_poll *call, int s
 void grp_poll_end(struct grp_shard *shard, struct grp_member *member, int status,
                   const struct sti_err *err)
 {
+    STI_ASSERT_ON_STRAND(&shard->strand);
     struct sti_group_poll *call = member->poll;
     member->poll = NULL;
     call->unchanged = status == STI_OK;
@@ -34,6 +35,7 @@ void grp_poll_end(struct grp_shard *shard, struct grp_member *member, int status
 static void send_assignment(struct grp_shard *shard, const struct grp_group *group,
                             struct grp_member *member)
 {
+    STI_ASSERT(member->epoch <= group->stored_epoch);
     struct sti_group_poll *call = member->poll;
     struct sti_err err;
     uint32_t count = 0;
@@ -86,6 +88,7 @@ static void send_assignment(struct grp_shard *shard, const struct grp_group *gro
 
 void grp_notify(struct grp_shard *shard, struct grp_group *group)
 {
+    STI_ASSERT_ON_STRAND(&shard->strand);
     for (uint32_t i = 0; i < group->member_count; i++) {
         struct grp_member *member = group->members[i];
         if (member->poll != NULL && member->epoch != member->poll->member_epoch &&

@@ -20,6 +20,7 @@ enum { LATE_US = 500000 /* a timer that fires so late proves a pause */ };
 /* Forget the groups: another node owns them, or will read them again. */
 static void unload(struct grp_shard *shard)
 {
+    STI_ASSERT_ON_STRAND(&shard->strand);
     struct sti_err err;
     int32_t leader = -1;
     shard->state = GRP_UNLOADED;
@@ -72,6 +73,7 @@ static void check_role(struct grp_shard *shard)
 
 void grp_shard_loaded(struct grp_shard *shard, int status, const struct sti_err *err)
 {
+    STI_ASSERT(shard->state == GRP_LOADING);
     uint64_t now = sti_now_us(shard->broker->host);
     if (status != STI_OK) {
         sti_log(shard->broker->host, STI_LOG_ERROR, "groups_not_loaded", err->msg,
@@ -201,6 +203,7 @@ static void init_offsets(struct grp_shard *shard, struct grp_group *group,
 
 void grp_refresh(struct grp_shard *shard, struct grp_group *group)
 {
+    STI_ASSERT_ON_STRAND(&shard->strand);
     struct broker *broker = shard->broker;
     const struct cat_image *image = cat_get(broker->catalog);
     struct sti_err err;
@@ -237,6 +240,7 @@ void grp_refresh(struct grp_shard *shard, struct grp_group *group)
 void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
                const char *reason)
 {
+    STI_ASSERT_ON_STRAND(&shard->strand);
     struct sti_err err;
     sti_log(shard->broker->host, reason == NULL ? STI_LOG_INFO : STI_LOG_WARN,
             reason == NULL ? "group_member_left" : "group_member_removed",
@@ -386,6 +390,7 @@ static void timer_run(struct sti_task *task)
 /* Calls that nobody waits for any more. The member may come back. */
 void grp_end_cancelled_polls(struct grp_shard *shard)
 {
+    STI_ASSERT_ON_STRAND(&shard->strand);
     struct sti_err err;
     uint64_t soon = sti_now_us(shard->broker->host) + GRP_RECONNECT_US;
     sti_err_set(&err, STI_E_CANCELLED, "the call was cancelled");
@@ -420,6 +425,7 @@ static void check_run(struct sti_task *task)
 
 void grp_shard_post_check(struct grp_shard *shard)
 {
+    STI_ASSERT_LOCKED(&shard->broker->groups->mu);
     const struct sti_host *host = shard->broker->host;
     if (!atomic_exchange(&shard->check_posted, true)) {
         host->strand_post(host->ctx, &shard->strand, &shard->check_task);
@@ -449,6 +455,7 @@ static void end_run(struct sti_task *task)
 /* @locks mu held */
 static struct grp_shard *shard_new(struct broker *broker, int32_t index)
 {
+    STI_ASSERT_LOCKED(&broker->groups->mu);
     const struct sti_host *host = broker->host;
     struct grp_shard *shard = calloc(1, sizeof *shard);
     if (shard == NULL ||
@@ -474,6 +481,7 @@ static struct grp_shard *shard_new(struct broker *broker, int32_t index)
 
 struct grp_shard *grp_shard_get(struct broker *broker, int32_t index)
 {
+    STI_ASSERT_LOCKED(&broker->groups->mu);
     struct brk_groups *groups = broker->groups;
     if (groups->stopping || index >= BRK_OFFSETS_PARTITIONS_MAX) {
         return NULL;

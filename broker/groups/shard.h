@@ -18,6 +18,7 @@
 
 #include "broker/groups/groups.h"
 #include "broker/groups/records.h"
+#include "lib/base/assert.h"
 
 enum {
     GRP_TICK_US = 1000000,            /* at the longest, while there are groups */

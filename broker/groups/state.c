@@ -12,6 +12,7 @@ static int not_coordinator(struct grp_shard *shard, int32_t *leader, struct sti_
 
 int grp_check_serving(struct grp_shard *shard, int32_t *leader, struct sti_err *err)
 {
+    STI_ASSERT_ON_STRAND(&shard->strand);
     *leader = -1;
     if (shard->draining) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the node is stopping");
@@ -31,6 +32,7 @@ int grp_check_serving(struct grp_shard *shard, int32_t *leader, struct sti_err *
 
 void grp_shard_schedule(struct grp_shard *shard, uint64_t due_us)
 {
+    STI_ASSERT_ON_STRAND(&shard->strand);
     const struct sti_host *host = shard->broker->host;
     if (shard->ending || shard->timer_us <= due_us) {
         return;
@@ -44,6 +46,7 @@ void grp_shard_schedule(struct grp_shard *shard, uint64_t due_us)
 
 void grp_shard_finish_stop(struct grp_shard *shard)
 {
+    STI_ASSERT_ON_STRAND(&shard->strand);
     struct broker *broker = shard->broker;
     if (!shard->ending || shard->writing || shard->load_part != NULL || shard->queries > 0 ||
         shard->timer_us != GRP_NEVER || atomic_load(&shard->check_posted)) {
@@ -55,6 +58,7 @@ void grp_shard_finish_stop(struct grp_shard *shard)
 
 void grp_mark_dirty(struct grp_shard *shard, struct grp_group *group)
 {
+    STI_ASSERT_ON_STRAND(&shard->strand);
     if (!group->dirty) {
         group->dirty = true;
         group->dirty_next = shard->dirty;

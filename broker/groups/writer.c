@@ -29,6 +29,7 @@ static void enqueue(struct sti_group_call ***end, struct sti_group_call *call)
 
 void grp_commit(struct grp_shard *shard, struct sti_group_call *call)
 {
+    STI_ASSERT_ON_STRAND(&shard->strand);
     const struct grp_group *group = grp_find(&shard->groups, call->group);
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct grp_partition *p = row_partition(group, call->rows[i]);
@@ -132,6 +133,7 @@ void grp_delete_topic(struct grp_shard *shard, struct grp_group *group, struct g
 
 void grp_delete(struct grp_shard *shard, struct grp_group *group, struct sti_group_call *call)
 {
+    STI_ASSERT(group->member_count == 0 && !group->deleting);
     group->deleting = true;
     for (uint32_t t = 0; t < group->topic_count; t++) {
         delete_offsets(shard, group, group->topics[t]);
@@ -390,6 +392,7 @@ static void fail_stuck_calls(struct grp_shard *shard, const struct sti_err *err)
 
 static void write_done(struct grp_shard *shard)
 {
+    STI_ASSERT(shard->writing);
     struct sti_group_call *call = shard->sent, *next;
     struct grp_group *groups = shard->sent_groups, *next_group;
     bool current = shard->write_generation == shard->generation, stored;
@@ -437,6 +440,7 @@ static void write_done(struct grp_shard *shard)
 
 void grp_flush(struct grp_shard *shard)
 {
+    STI_ASSERT_ON_STRAND(&shard->strand);
     struct sti_err stuck;
     bool waits = shard->commits != NULL || shard->sent != NULL;
     if (waits && sti_now_us(shard->broker->host) > shard->batch.started_us + GRP_RETRY_US &&

@@ -10,6 +10,7 @@
 #include <sys/param.h>
 
 #include "broker/users/users.h"
+#include "lib/base/assert.h"
 #include "lib/base/hash.h"
 
 enum {
@@ -42,6 +43,7 @@ static uint32_t *counter_of(struct brk_logins *logins, const char *text, size_t 
  * @locks logins->mu held */
 static struct sti_login *dequeue(struct brk_logins *logins, bool worst)
 {
+    STI_ASSERT_LOCKED(&logins->mu);
     struct sti_login *found = NULL, *before_found = NULL, *before = NULL;
     uint64_t found_sum = 0;
     for (struct sti_login *call = logins->waiting; call != NULL; call = state_of(call)->next) {
@@ -121,6 +123,7 @@ uint64_t brk_logins_run(void *ctx)
 /* @return the login for which there is no room, or NULL. @locks logins->mu held */
 static struct sti_login *enqueue(struct broker *broker, struct sti_login *call, uint64_t now_us)
 {
+    STI_ASSERT_LOCKED(&broker->users->logins.mu);
     struct brk_logins *logins = &broker->users->logins;
     const char *peer = call->request->peer, *port = strrchr(peer, ':');
     uint64_t halves = (now_us - logins->halved_us) / HALF_LIFE_US;
