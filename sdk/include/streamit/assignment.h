@@ -1,14 +1,15 @@
 /* streamit/assignment.h -- interface "streamit.assignment": which member of a consumer group reads
  * which partition.
  *
- * A pure function: the same input gives the same result on every node and at every time. It keeps
- * nothing between calls, does no I/O, starts no thread and reads no clock. The broker calls it when
- * members, subscriptions or partitions change, and moves the partitions one by one afterwards.
+ * The assignment is a pure function: the same input gives the same result on every node and at
+ * every time. It keeps nothing between calls, does no I/O, starts no thread and reads no clock. The
+ * broker calls it when members, subscriptions or partitions change, and moves the partitions one by
+ * one afterwards.
  *
- * Partitions are numbered through all topics: partition 3 of a topic is number `first + 3`. Who was
- * assigned each of them before, and who is assigned it now, are two arrays with that subscript.
+ * Partitions are numbered through all topics: partition 3 of a topic is number `first + 3`. Two
+ * arrays with that index hold the previous and the new member of each partition.
  *
- * In a cluster the node that owns the group calls it.
+ * In a cluster the coordinator of the group calls it.
  *
  * Caveats. The order of the members carries no information: the result depends on their ids, as
  * sti_assignment_compare orders them. Topics are sorted by name.
@@ -30,22 +31,22 @@ extern "C" {
 
 /* Capability bits. */
 
-/* Members have numbers of partitions as equal as their subscriptions allow: nobody could be given
- * one from somebody who has at least two more, directly or along a chain of members. With equal
- * subscriptions they differ by at most one. */
+/* Members get as equal numbers of partitions as their subscriptions allow. No partition could move
+ * to a member from another that has at least two more, directly or along a chain of members. With
+ * equal subscriptions the numbers differ by at most one. */
 #define STI_ASSIGNMENT_BALANCED (UINT64_C(1) << 0)
-/* Partitions move only for the sake of the balance: none if the members were balanced before and
- * every partition had one, and with equal subscriptions never more than necessary. */
+/* Partitions move only to improve the balance. None moves if the members were balanced and every
+ * partition was assigned. With equal subscriptions, no more move than necessary. */
 #define STI_ASSIGNMENT_STICKY (UINT64_C(1) << 1)
 /* Topics with the same subscribers and the same number of partitions are assigned alike: one member
  * gets the partitions of the same number, so that it can join their records. */
 #define STI_ASSIGNMENT_COPARTITIONED (UINT64_C(1) << 2)
 
-#define STI_ASSIGNMENT_NOBODY UINT32_MAX /* in the place of a member */
+#define STI_ASSIGNMENT_NOBODY UINT32_MAX /* no member */
 
 struct sti_assignment_topic {
     uint32_t struct_size;
-    uint32_t first; /* the number of its partition 0: the partitions of all topics before it */
+    uint32_t first; /* the number of its partition 0: the partition count of all topics before it */
     uint32_t partition_count;
     uint32_t reserved;
     const char *name;
@@ -56,8 +57,9 @@ struct sti_assignment_member {
     uint32_t topic_count;
     const char *member_id;   /* unique */
     const char *instance_id; /* of a static member, unique; "" for others */
-    const uint32_t *topics;  /* subscripts of the topics that it subscribes to, rising; members with
-                              * equal subscriptions may share the array */
+    /* The indexes of the subscribed topics, in ascending order. Members with equal subscriptions
+     * may share the array. */
+    const uint32_t *topics;
 };
 
 struct sti_assignment_input {
@@ -66,8 +68,8 @@ struct sti_assignment_input {
     uint32_t partition_count; /* of all topics */
     const struct sti_assignment_member *const *members;
     const struct sti_assignment_topic *const *topics;
-    /* For each partition the subscript of the member that it was assigned to, which need not
-     * subscribe to the topic any more, or STI_ASSIGNMENT_NOBODY. */
+    /* For each partition, the index of its previous member, or STI_ASSIGNMENT_NOBODY. That member
+     * may no longer subscribe to the topic. */
     const uint32_t *current;
 };
 
@@ -76,7 +78,7 @@ struct sti_assignment {
 
     /* Assign every partition to a member that subscribes to its topic, or to STI_ASSIGNMENT_NOBODY
      * if there is none. Any thread; several groups at once.
-     * @param owners  out: partition_count subscripts of members; undefined after an error
+     * @param owners  out: partition_count indexes of members; undefined after an error
      * @return STI_OK, STI_E_NO_MEMORY */
     int (*assign)(void *self, const struct sti_assignment_input *input, uint32_t *owners,
                   struct sti_err *err);

@@ -37,15 +37,15 @@
  * A change is committed only if the entries are still those that `manage` saw; otherwise `manage`
  * is called again. So it can check preconditions by looking at what it has loaded.
  *
- * How others use it. gRPC and HTTP pass bearer tokens and certificate names; a transport for Kafka
- * would pass SASL PLAIN to `login`. Nodes authenticate each other by certificates (peer.h). An
- * object store behind storage has credentials of its own.
+ * Uses. gRPC and HTTP pass bearer tokens and certificate names; a transport for Kafka would pass
+ * SASL PLAIN to `login`. Nodes authenticate each other by certificates (peer.h). An object store
+ * behind storage has credentials of its own.
  *
  * Tests. `streamit-conform FILE.so` tests these rules; auth_acl and the template pass.
  *
- * Caveats. The sentence of a refusal is the broker's: it names principal, operation and resource;
- * what the plugin writes to `err` goes to the audit log only, since it may name rules. Whether a
- * topic exists is not told to those who may not touch it: rights are asked first.
+ * Caveats. The broker writes the message of a refusal, which names principal, operation and
+ * resource. What the plugin writes to `err` goes to the audit log only, since it may name rules.
+ * Permissions are checked first, so a client without them cannot learn whether a topic exists.
  */
 #ifndef STREAMIT_AUTH_H
 #define STREAMIT_AUTH_H
@@ -81,15 +81,15 @@ enum sti_resource {
 enum sti_operation {
     STI_OP_READ = 1,           /* fetch; commit and fetch offsets of a group */
     STI_OP_WRITE = 2,          /* produce */
-    STI_OP_CREATE = 3,         /* make it */
-    STI_OP_DELETE = 4,         /* delete it */
-    STI_OP_ALTER = 5,          /* its settings, its number of partitions */
-    STI_OP_DESCRIBE = 6,       /* see that it is there, its settings, offsets, leaders */
-    STI_OP_CLUSTER_ACTION = 7, /* what one broker asks of another */
+    STI_OP_CREATE = 3,         /* create the resource */
+    STI_OP_DELETE = 4,         /* delete the resource */
+    STI_OP_ALTER = 5,          /* change settings or the number of partitions */
+    STI_OP_DESCRIBE = 6,       /* see existence, settings, offsets and leaders */
+    STI_OP_CLUSTER_ACTION = 7, /* requests between brokers */
     STI_OP_ALL = 8             /* in a rule only */
 };
 
-/* What a transport knows of a caller. Everything is borrowed for the call. */
+/* The credentials of a client. Everything is borrowed for the call. */
 struct sti_credentials {
     uint32_t struct_size;
     uint32_t secret_len;
@@ -124,11 +124,12 @@ struct sti_acl {
 };
 
 enum sti_access_operation {
-    /* Create what the configuration names. By the broker at a start, until it changes nothing. */
+    /* Create the users that the configuration names. The broker repeats this at a start until it
+     * changes nothing. */
     STI_ACCESS_BOOTSTRAP = 0,
     STI_ACCESS_CREATE_USER = 1,
-    STI_ACCESS_REPLACE_USER = 2, /* create it, or change its password and end its tokens */
-    STI_ACCESS_DELETE_USER = 3,  /* with its rules and tokens */
+    STI_ACCESS_REPLACE_USER = 2, /* create a user, or change the password and revoke all tokens */
+    STI_ACCESS_DELETE_USER = 3,  /* also deletes the user's rules and tokens */
     STI_ACCESS_LIST_USERS = 4,
     STI_ACCESS_ADD_ACLS = 5, /* a rule that exists is no error */
     STI_ACCESS_REMOVE_ACLS = 6,
@@ -148,9 +149,10 @@ struct sti_access_command {
     void *arg;
 };
 
-/* Receives what a command changes; ignored if it fails. Removals come first. Strings are copied. */
+/* Receives the changes of a command, which are ignored if the command fails. Removals are applied
+ * first. Strings are copied. */
 struct sti_auth_change {
-    uint64_t version; /* out: of the entries that `manage` has looked at, also with an error */
+    uint64_t version; /* out, also after an error: the version of the entries that `manage` used */
     void (*add)(struct sti_auth_change *change, const char *entry);
     void (*remove)(struct sti_auth_change *change, const char *prefix); /* all with this prefix */
 };
@@ -163,13 +165,14 @@ struct sti_auth {
     struct sti_iface iface; /* id STI_AUTH_ID */
 
     /* Write the principal ("User:alice", at most STI_PRINCIPAL_MAX characters of printable ASCII)
-     * to `principal`, which has room for principal_max bytes with its end. A caller without
-     * credentials has the mechanism "none". @return STI_OK, STI_E_UNAUTHENTICATED,
+     * to `principal`, which has room for principal_max bytes including the terminating zero. A
+     * caller without credentials has the mechanism "none". @return STI_OK, STI_E_UNAUTHENTICATED,
      * STI_E_UNSUPPORTED (mechanism) */
     int (*authenticate)(void *self, const struct sti_credentials *credentials, char *principal,
                         size_t principal_max, struct sti_err *err);
-    /* May request->principal do `operation` on the resource? name "" stands for the cluster.
-     * @return STI_OK, STI_E_PERMISSION_DENIED; anything else counts as a refusal too */
+    /* Check whether request->principal may do `operation` on the resource. The cluster has the name
+     * "".
+     * @return STI_OK, STI_E_PERMISSION_DENIED; any other error also counts as a refusal */
     int (*authorize)(void *self, const struct sti_request *request, int operation, int resource,
                      const char *name, struct sti_err *err);
 
@@ -191,12 +194,13 @@ struct sti_auth {
      * error does not tell whether the user exists. @return STI_OK, STI_E_UNAUTHENTICATED */
     int (*login)(void *self, const struct sti_credentials *credentials, struct sti_token *out,
                  struct sti_err *err);
-    /* Can an administrator authenticate, if the listeners together offer this (STI_OFFERS_*)?
-     * @return STI_OK; STI_E_CONFIG: the node does not start. @thread main */
+    /* Check that an administrator can authenticate with what the listeners offer (STI_OFFERS_*).
+     * @return STI_OK; STI_E_CONFIG: the node does not start
+     * @thread main */
     int (*reachable)(void *self, uint32_t offers, struct sti_err *err);
 };
 
-/* "write", as in rules and in the audit log. */
+/* The operation as rules and the audit log spell it: "write". */
 static inline const char *sti_operation_word(int operation)
 {
     static const char *const words[] = {"?",     "read",     "write",          "create", "delete",
@@ -204,7 +208,7 @@ static inline const char *sti_operation_word(int operation)
     return words[operation >= STI_OP_READ && operation <= STI_OP_ALL ? operation : 0];
 }
 
-/* "write to", for a sentence. */
+/* The operation as a verb for a message: "write to". */
 static inline const char *sti_operation_name(int operation)
 {
     static const char *const names[] = {"?",      "read",  "write to", "create",
@@ -213,7 +217,7 @@ static inline const char *sti_operation_name(int operation)
                                                                           : names[0];
 }
 
-/* "topic", for a sentence. */
+/* The kind of resource as a noun for a message: "topic". */
 static inline const char *sti_resource_name(int resource)
 {
     static const char *const names[] = {"?",    "cluster", "topic", "group", "topic prefix",

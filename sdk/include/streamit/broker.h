@@ -5,24 +5,25 @@
  * permissions are the broker's task. The API suits gRPC, the Kafka protocol and use within the
  * process: produce, fetch and list-offsets take many partitions, and each gets its own result.
  *
- * Calls. A call struct is the caller's memory, with everything it points to, from the call until
+ * Calls. The caller owns the call struct, and keeps it and everything that it points to valid until
  * `done`. A function that returns STI_OK runs `done` exactly once, on any thread, possibly before
  * it returns; one that returns an error never runs it. `done` must not block. Each row has its own
  * status. An error of the whole call means that it applies to all rows (shutdown, authentication).
- * Nothing here waits for a disk, or for a lock held over file I/O, on the caller's thread: a small
- * produce call may write into memory of the operating system on it, and then run, before it
- * returns, its own `done` and that of a fetch that waited for the records. So do not hold a lock
- * during produce that a `done` takes. A compressed batch is decompressed by produce, before it
- * returns, to check its records. That may take up to STI_BATCH_INFLATED_MAX bytes of memory and
- * some 100 ms, however small the batch is: a transport leaves such a call to the executor, and
- * makes few at a time.
+ *
+ * Threads. No call waits on the caller's thread for a disk, or for a lock that is held during file
+ * I/O. A small produce call may write to the page cache on that thread. Before it returns, it may
+ * then run its own `done` and that of a waiting fetch. So do not call produce while holding a lock
+ * that a `done` takes. produce decompresses a compressed batch before it returns, to check its
+ * records. That may take up to STI_BATCH_INFLATED_MAX bytes of memory and some 100 ms, however
+ * small the batch is. A transport therefore makes such calls on the executor, and only a few at a
+ * time.
  *
  * Order. Appends to one partition that arrive over one connection are appended in the order of the
  * produce calls. Calls may complete in any order. If a protocol requires responses in order, its
  * transport has to sort them.
  *
  * Backpressure. The bytes of produce calls in flight are limited (broker.inflight_bytes_max), and
- * one connection may use only a part of the free rest. Beyond the limit every row gets THROTTLED
+ * one connection may use only a share of the unused part. Beyond the limit every row gets THROTTLED
  * and retry_after_ms. A transport that can stop reading from its clients calls `admit` first.
  *
  * Quotas. Client ids and principals may have quotas for bytes and calls (broker.quotas). A call
@@ -66,23 +67,23 @@ extern "C" {
 /* ---- produce */
 
 enum sti_acks {
-    STI_ACKS_NONE = 0,   /* nothing is promised */
+    STI_ACKS_NONE = 0,   /* no guarantee */
     STI_ACKS_LEADER = 1, /* in the leader's log (synced, with flush.policy=commit) */
     STI_ACKS_QUORUM =
         2 /* in the log of every in-sync replica, and of at least min.insync.replicas */
 };
 
-/* Keeps the order of batches without a producer id, where a stream has several requests under way.
- * Caller's memory, one for each stream and partition, all zero at first; it outlives the calls of
- * all rows that name it. Only the broker looks into it.
+/* Keeps batches without a producer id in order when a stream has several requests in flight. The
+ * caller provides one for each stream and partition, zeroes it, and keeps it valid until all calls
+ * that refer to it are done. Only the broker reads or writes it.
  *
- * The caller numbers the rows of a stream and partition: 0, 1, 2 ..., with 0 behind 2^31 - 1. A row
- * is appended only if the one with the number before it was. Otherwise it is refused with
- * PRECONDITION, retriable. So a row that fails for any reason, also within the transport, stops
- * those behind it. A row with base_offset -1 was not appended.
+ * The caller numbers the rows of a stream and partition 0, 1, 2 and so on; after 2^31 - 1 comes 0.
+ * A row is appended only if the row before it was. Otherwise it fails with a retriable
+ * PRECONDITION. So a row that fails for any reason, even inside the transport, stops all later
+ * rows. A row with base_offset -1 was not appended.
  *
- * When the client has read of the failure, the caller begins a new epoch, in which it counts from 0
- * again. Rows of an older epoch are refused from then on. */
+ * After the client has seen the failure, the caller starts a new epoch and counts from 0 again.
+ * From then on, rows of older epochs are refused. */
 struct sti_produce_order {
     int32_t epoch, next;
 };
@@ -98,17 +99,17 @@ struct sti_produce_row {
     int32_t status;
     int64_t base_offset; /* of the batch, -1 when not appended */
     int64_t log_start;
-    int64_t append_time_ms;  /* -1 unless the topic stamps on append */
+    int64_t append_time_ms;  /* -1 unless the topic uses LogAppendTime */
     int32_t leader_epoch;    /* of the batch; with NOT_LEADER that of the leader in the hint */
-    int32_t leader_hint;     /* node that leads, with NOT_LEADER; else -1 */
-    int32_t replicas;        /* how many replicas hold it at the time of the answer */
-    int32_t replicas_synced; /* and how many have synced it */
+    int32_t leader_hint;     /* with NOT_LEADER the leader's node id; else -1 */
+    int32_t replicas;        /* replicas that have the batch when `done` runs */
+    int32_t replicas_synced; /* replicas that have synced the batch */
     uint32_t retry_after_ms; /* with THROTTLED, UNAVAILABLE; else 0 */
     uint32_t reserved;
     uint64_t bytes_needed; /* with DISK_FULL; else 0 */
     struct sti_err err;
     /* since 0.7: the order of a stream */
-    struct sti_produce_order *order; /* NULL: the row stands alone */
+    struct sti_produce_order *order; /* NULL: the row needs no order */
     int32_t order_epoch, order_sequence;
 };
 
@@ -119,10 +120,10 @@ struct sti_produce {
     uint32_t row_count;  /* >= 1 */
     const struct sti_request *request;
     struct sti_produce_row *const *rows;
-    int32_t replicas_min;        /* floor: an error rather than a weaker ack; 0: none */
-    int32_t replicas_synced_min; /* floor of synced replicas; 0: none */
+    int32_t replicas_min;        /* fail unless this many replicas have it; 0: no minimum */
+    int32_t replicas_synced_min; /* fail unless this many have synced it; 0: no minimum */
     void (*done)(struct sti_produce *call);
-    void *user; /* the caller's */
+    void *user; /* for the caller */
 };
 
 /* Bytes that each row counts in addition to its records, until its call is complete. */
@@ -151,8 +152,8 @@ struct sti_init_producer {
     int64_t producer_id; /* -1 with an error */
     struct sti_err err;
     void (*done)(struct sti_init_producer *call);
-    void *user;     /* the caller's */
-    void *state[2]; /* the broker's; zero before the call */
+    void *user;     /* for the caller */
+    void *state[2]; /* for the broker; zero before the call */
 };
 
 /* ---- fetch */
@@ -166,34 +167,36 @@ struct sti_fetch_row {
     int32_t partition;
     const char *topic;
     uint8_t topic_id[16];
-    int64_t offset;       /* first wanted */
-    uint32_t max_bytes;   /* of this partition */
-    int32_t leader_epoch; /* that the caller knows, or -1: checked when given */
+    int64_t offset;       /* the first offset to return */
+    uint32_t max_bytes;   /* limit for this partition */
+    int32_t leader_epoch; /* the epoch that the caller knows; -1: do not check */
     /* results */
     int32_t status;
     int32_t current_leader_epoch;
     int32_t leader_hint; /* with NOT_LEADER; else -1 */
     uint32_t slice_count;
-    int64_t high_watermark; /* -1 if not known, and with errors but OFFSET_OUT_OF_RANGE */
+    int64_t high_watermark; /* -1 if unknown, and after errors other than OFFSET_OUT_OF_RANGE */
     int64_t last_stable;
     int64_t log_start;
     uint64_t bytes;
-    struct sti_slice slices[STI_FETCH_SLICES_MAX]; /* whole batches, from the one that contains
-                                                      `offset`; referenced: the caller releases
-                                                      each, see sti_fetch_release */
+    /* Whole batches, starting with the one that contains `offset`. Each slice holds a reference,
+     * which the caller releases; see sti_fetch_release. */
+    struct sti_slice slices[STI_FETCH_SLICES_MAX];
     struct sti_err err;
     /* since 0.2 */
-    int32_t last_epoch; /* leader epoch of the batch that the caller read before `offset`, or -1:
-                           compared with this log, see diverging_offset */
+    /* The leader epoch of the batch that the caller read before `offset`, or -1. The broker
+     * compares it with its log; see diverging_offset. */
+    int32_t last_epoch;
     /* since 0.4 */
     uint32_t retry_after_ms; /* result: with THROTTLED, UNAVAILABLE; else 0 */
     /* since 0.5: results */
-    int64_t diverging_offset; /* -1, or the log differs from what the caller has read: records from
-                                 this offset on were lost, and new ones have their offsets or will.
-                                 Status is STI_OK, and there are no slices: go on reading here */
-    int32_t diverging_epoch;  /* epoch of the batch before diverging_offset, which is the next
-                                 last_epoch; -1: none is known */
-    /* since 0.6: results, so that a wire can send file ranges without looking into the batches */
+    /* -1, unless the log differs from what the caller has read. Then the records from this offset
+     * on were lost, and new records reuse their offsets. The status is STI_OK, there are no slices,
+     * and the caller continues at this offset. */
+    int64_t diverging_offset;
+    /* The epoch of the batch before diverging_offset, for the next last_epoch; -1: unknown. */
+    int32_t diverging_epoch;
+    /* since 0.6: results that let a transport send file ranges without parsing the batches */
     int32_t next_last_epoch; /* leader epoch of the last batch of the slices: the last_epoch of the
                                 next fetch; -1 without slices */
     int64_t next_offset;     /* the offset after that batch: the `offset` of the next fetch. Without
@@ -207,16 +210,16 @@ struct sti_fetch {
     struct sti_fetch_row *const *rows;
     uint32_t row_count;   /* >= 1 */
     uint32_t max_bytes;   /* over all rows; the first batch comes whole even if it is larger */
-    uint32_t min_bytes;   /* wait until there are this many ... */
-    uint32_t max_wait_ms; /* ... or this has passed; 0: answer at once */
+    uint32_t min_bytes;   /* wait for at least this many bytes */
+    uint32_t max_wait_ms; /* longest wait for min_bytes; 0: respond at once */
     int32_t isolation;    /* enum sti_isolation */
     uint32_t reserved;
     void (*done)(struct sti_fetch *call);
-    void *user;     /* the caller's */
-    void *state[2]; /* the broker's; zero before the call */
+    void *user;     /* for the caller */
+    void *state[2]; /* for the broker; zero before the call */
 };
 
-#define STI_FETCH_MEMORY 0x1u /* the wire needs bytes in memory, not file ranges */
+#define STI_FETCH_MEMORY 0x1u /* the transport needs bytes in memory, not file ranges */
 
 /* Release every slice of an answered fetch that has not been handed on. */
 static inline void sti_fetch_release(struct sti_fetch *call)
@@ -240,7 +243,7 @@ struct sti_list_offsets_row {
     int32_t partition;
     const char *topic;
     uint8_t topic_id[16];
-    int64_t timestamp_ms; /* STI_OFFSET_*, or a time: of the first record at or after it */
+    int64_t timestamp_ms; /* STI_OFFSET_*, or find the first record at or after this time */
     /* results */
     int32_t status;
     int32_t leader_epoch;
@@ -259,14 +262,14 @@ struct sti_list_offsets {
     struct sti_list_offsets_row *const *rows;
     void (*done)(struct sti_list_offsets *call);
     void *user;
-    void *state[2]; /* the broker's; zero before the call */
+    void *state[2]; /* for the broker; zero before the call */
 };
 
 /* ---- topics */
 
 struct sti_config_entry {
     const char *key;   /* "segment.bytes" */
-    const char *value; /* NULL in an alteration: back to the default */
+    const char *value; /* in alter_topic, NULL restores the default */
 };
 
 /* A topic to create, alter or delete. */
@@ -285,13 +288,14 @@ struct sti_topic_change {
     int32_t status;
     int32_t partition_count;
     int32_t replication_factor;
-    uint8_t topic_id[16]; /* since minor 10: create_topic takes it, unless it is zero. A topic of
-                             this name and id that is there is no error */
+    /* Since minor 10, also an input of create_topic, unless it is zero. It is then no error if a
+     * topic with this name and id exists. */
+    uint8_t topic_id[16];
     uint32_t retry_after_ms;
     struct sti_err err;
     void (*done)(struct sti_topic_change *call);
     void *user;
-    void *state[2]; /* the broker's; zero before the call */
+    void *state[2]; /* for the broker; zero before the call */
 };
 
 #define STI_TOPIC_VALIDATE_ONLY 0x1u
@@ -299,7 +303,7 @@ struct sti_topic_change {
  * that have no value of their own. */
 #define STI_TOPIC_DEFAULTS 0x2u
 
-/* What describe and list visit. Everything is borrowed for the visit. */
+/* A partition, as describe_topic reports it. Everything is borrowed for the visit. */
 struct sti_partition_info {
     uint32_t struct_size;
     int32_t partition;
@@ -311,7 +315,8 @@ struct sti_partition_info {
     int64_t log_start, high_watermark, log_end; /* -1 where this node does not know */
     uint64_t bytes;
     int32_t status; /* STI_OK, or why it takes no appends */
-    /* Since minor 8. 0, or replicas are being moved: how many of the first ones will stay */
+    /* Since minor 8. During a reassignment, the number of leading entries of `replicas` that will
+     * stay; otherwise 0. */
     uint32_t target_count;
 };
 
@@ -347,8 +352,9 @@ struct sti_topic_info {
 struct sti_node_info {
     uint32_t struct_size;
     int32_t node_id;
-    const char *host; /* "" when it is this node, whose address the transport knows best, and from
-                         find_leader: find_node has the address */
+    /* "" for this node, whose address the transport knows, and always from find_leader. find_node
+     * returns the address. */
+    const char *host;
     int32_t port;
     int32_t leader_epoch;
 };
@@ -365,15 +371,16 @@ struct sti_cluster_node {
     uint32_t struct_size;
     int32_t node_id;
     int32_t state; /* enum sti_cluster_node_state */
-    int32_t port;  /* where clients reach it, as the listener that asks is called there; 0: it has
-                      none of that name */
+    /* The port of the node's listener that has the same name as the requesting one; 0: it has none.
+     */
+    int32_t port;
     const char *host; /* "" for this node: the transport knows its own address best */
     const char *rack, *version;
-    int32_t leads, replicas; /* partitions */
-    bool voter;              /* in the quorum of the metadata */
+    int32_t leads, replicas; /* partitions that it leads, and that it stores */
+    bool voter;              /* it votes in the metadata quorum */
     int32_t feature_level;   /* since minor 11: the highest that its version supports */
-    const char *peer; /* since minor 11: where other nodes reach it, for "streamit.peer"; "" on a
-                         node that is alone */
+    /* Since minor 11. The address for "streamit.peer"; "" on a standalone node. */
+    const char *peer;
 };
 
 /* Everything is borrowed for the visit. */
@@ -389,22 +396,23 @@ struct sti_cluster_info {
 };
 
 enum sti_cluster_operation {
-    STI_CLUSTER_DRAIN = 1,   /* node_id leads nothing if another replica can */
-    STI_CLUSTER_UNDRAIN = 2, /* and may lead again */
+    STI_CLUSTER_DRAIN = 1,   /* move leadership off node_id wherever possible */
+    STI_CLUSTER_UNDRAIN = 2, /* let node_id lead again */
     STI_CLUSTER_REMOVE = 3,  /* node_id will not come back: others get its replicas */
-    STI_CLUSTER_ELECT = 4,   /* partitions of `topic` (NULL: all) get their preferred leader, and
-                                those   without a leader get one */
-    STI_CLUSTER_MOVE = 5,    /* the replicas of `topic` (NULL: all topics) are spread again; with
-                                `replicas` its partition (-1: all) gets exactly those */
-    STI_CLUSTER_CANCEL = 6,  /* moves of `topic` (NULL: all) end where they began */
-    STI_CLUSTER_FINALIZE = 7 /* features are used that older versions do not know; refused while a
-                                node runs one. `changed` is the feature level */
+    /* Elect the preferred leader for the partitions of `topic` (NULL: all topics), and any possible
+     * leader for those that have none. */
+    STI_CLUSTER_ELECT = 4,
+    /* Spread the replicas of `topic` (NULL: all topics) again. If `replicas` is set, `partition`
+     * (-1: all partitions) gets exactly those replicas. */
+    STI_CLUSTER_MOVE = 5,
+    STI_CLUSTER_CANCEL = 6, /* undo the reassignments in progress of `topic` (NULL: all) */
+    /* Enable features that older versions do not support. Refused while a node runs an older
+     * version. `changed` returns the feature level. */
+    STI_CLUSTER_FINALIZE = 7
 };
 
-#define STI_CLUSTER_ACCEPT_LOSS                                                                    \
-    0x1u                               /* ELECT: also a replica that may lack acknowledged records \
-                                        */
-#define STI_CLUSTER_VALIDATE_ONLY 0x2u /* count what would change */
+#define STI_CLUSTER_ACCEPT_LOSS   0x1u /* ELECT: allow an unclean election */
+#define STI_CLUSTER_VALIDATE_ONLY 0x2u /* only count what would change */
 
 /* A change of the cluster that an operator asks for. Caller's memory until `done`. */
 struct sti_cluster_change {
@@ -413,19 +421,18 @@ struct sti_cluster_change {
     const struct sti_request *request;
     const char *topic;
     int32_t node_id, partition;
-    int32_t
-        replication; /* MOVE without `replicas`: how many replicas each gets; 0: as many as now */
-    uint32_t flags;  /* STI_CLUSTER_* */
+    int32_t replication; /* MOVE without `replicas`: the new replication factor; 0: unchanged */
+    uint32_t flags;      /* STI_CLUSTER_* */
     const int32_t *replicas;
     uint32_t replica_count;
     uint32_t timeout_ms;
     /* results */
     int32_t status;
-    int32_t changed; /* partitions */
+    int32_t changed; /* number of changed partitions */
     struct sti_err err;
     void (*done)(struct sti_cluster_change *call);
     void *user;
-    void *state[2]; /* the broker's; zero before the call */
+    void *state[2]; /* for the broker; zero before the call */
 };
 
 /* ---- consumer groups */
@@ -436,14 +443,14 @@ struct sti_group_row {
     int32_t partition;
     const char *topic;
     uint8_t topic_id[16]; /* all zero: the topic that has this name now */
-    int64_t offset;       /* committed: of the record to read next; -1: none */
+    int64_t offset;       /* the committed offset: the next record to read; -1: none */
     int32_t last_epoch;   /* leader epoch of the record before it, see struct sti_fetch_row; -1: not
                              known */
     int32_t status;       /* result */
-    const char *metadata; /* what the consumer has noted beside the offset; NULL: nothing */
-    const char *message;  /* result: why, with an error; else NULL */
+    const char *metadata; /* the consumer's text for this offset; NULL: none */
+    const char *message;  /* result: the error message, or NULL */
     /* results of a description */
-    const char *member_id; /* who reads it; NULL: nobody */
+    const char *member_id; /* the member that reads the partition; NULL: none */
     int64_t end;           /* high watermark; -1: not known */
     int64_t lag_ms; /* age of the first record that is not committed, by its timestamp; 0: there
                        is none; -1: not known */
@@ -455,25 +462,26 @@ struct sti_group_start {
     int64_t offset;       /* -1, or this offset instead */
 };
 
-/* A member of a group asks for its partitions. The first call joins the group. After each response
- * the member calls again at once; this is its heartbeat. The call waits until there is something
- * new, at most for a third of the session timeout. Caller's memory until `done`.
+/* A member of a group polls for its assignment. The first call joins the group. The member calls
+ * again right after each response; this is its heartbeat. A call waits for a change, at most for a
+ * third of the session timeout. The caller keeps the struct valid until `done`.
  *
- * `assigned` are all partitions that the member may read from then on. It stops reading what is not
- * among them any more, commits how far it has come, and names in `owned` what it still reads. Only
- * when a partition is not among those any more does another member get it. */
+ * `assigned` lists all partitions that the member may read from then on. If a partition is no
+ * longer listed, the member stops reading it, commits its offset, and leaves it out of `owned` in
+ * the next call. Only then does another member get the partition. */
 struct sti_group_poll {
     uint32_t struct_size;
-    int32_t member_epoch; /* as the last answer said; 0: it joins */
+    int32_t member_epoch; /* from the last response; 0 to join */
     const struct sti_request *request;
     const char *group;
-    const char *member_id;   /* as the last answer said; "": it joins */
-    const char *instance_id; /* of a static member, which keeps its partitions over a restart; "" */
+    const char *member_id; /* from the last response; "" to join */
+    /* A static member keeps its partitions across a restart. "": the member is not static. */
+    const char *instance_id;
     const char *const *topics;                /* names, or patterns with * and ? */
-    const struct sti_group_row *const *owned; /* topic, topic_id and partition count */
+    const struct sti_group_row *const *owned; /* the partitions that the member still reads */
     uint32_t topic_count, owned_count;
-    uint32_t session_timeout_ms;   /* 0: the broker's default, as for the next one */
-    uint32_t rebalance_timeout_ms; /* to stop reading a partition and to commit */
+    uint32_t session_timeout_ms;   /* 0: the broker's default */
+    uint32_t rebalance_timeout_ms; /* time to stop reading and commit; 0: the broker's default */
     struct sti_group_start start;  /* for topics that the group has not subscribed to before */
     /* results; pointers are valid while `done` runs */
     int32_t status;
@@ -481,29 +489,31 @@ struct sti_group_poll {
     const char *member;                          /* the next member_id */
     const struct sti_group_row *const *assigned; /* each with the offset to begin at */
     uint32_t assigned_count;
-    bool unchanged;      /* as in the answer before: `assigned` is empty */
+    bool unchanged;      /* the assignment is the same as before; `assigned` is empty */
     int32_t leader_hint; /* with COORDINATOR_MOVED the node to ask; else -1 */
     uint32_t retry_after_ms;
     struct sti_err err;
     void (*done)(struct sti_group_poll *call);
-    void *user;     /* the caller's */
-    void *state[4]; /* the broker's; zero before the call */
+    void *user;     /* for the caller */
+    void *state[4]; /* for the broker; zero before the call */
 };
 
 enum sti_group_operation {
-    STI_GROUP_COMMIT = 1,   /* store the offsets of `rows`. Of a member: it must have read the
-                               partition since `member_epoch`. Without member_id: the group must
-                               have no members */
-    STI_GROUP_OFFSETS = 2,  /* read those of `rows`; offset -1: there is none */
-    STI_GROUP_LEAVE = 3,    /* member_id goes, and others get its partitions */
-    STI_GROUP_LIST = 4,     /* the groups that this node owns */
-    STI_GROUP_DESCRIBE = 5, /* `group` with its members, and every partition that they subscribe to
-                               or that has an offset */
-    STI_GROUP_RESET = 6,    /* `rows`, where partition -1 means all of a topic, go to `start`; the
-                               answer has what they are then. Refused while there are members */
-    STI_GROUP_DELETE = 7,   /* forget the group. Refused while there are members */
-    STI_GROUP_GONE = 8 /* for transports: the connection of member_id has closed while no call of
-                          it waited, so that group_poll_cancel cannot say it */
+    /* Store the offsets of `rows`. A member must have been assigned each partition since
+     * `member_epoch`. Without member_id, the group must be empty. */
+    STI_GROUP_COMMIT = 1,
+    STI_GROUP_OFFSETS = 2, /* read the committed offsets of `rows`; offset -1: none */
+    STI_GROUP_LEAVE = 3,   /* remove member_id, and reassign its partitions */
+    STI_GROUP_LIST = 4,    /* list the groups that this node coordinates */
+    /* Describe `group`: its members, and every partition that is subscribed to or has an offset. */
+    STI_GROUP_DESCRIBE = 5,
+    /* Set the offsets of `rows` to `start`; partition -1 means all partitions of the topic. The
+     * result has the new offsets. Refused while the group has members. */
+    STI_GROUP_RESET = 6,
+    STI_GROUP_DELETE = 7, /* delete the group; refused while it has members */
+    /* For transports: the connection of member_id closed while it had no poll waiting. If a poll is
+     * waiting, use group_poll_cancel. */
+    STI_GROUP_GONE = 8
 };
 
 enum sti_group_state { STI_GROUP_EMPTY = 0, STI_GROUP_STABLE = 1, STI_GROUP_REBALANCING = 2 };
@@ -520,7 +530,7 @@ struct sti_group_info {
     int32_t epoch;
     uint32_t member_count, row_count;
     const char *name;
-    const struct sti_group_member *const *members; /* NULL in a list, as are the rows */
+    const struct sti_group_member *const *members; /* NULL with STI_GROUP_LIST, like `rows` */
     const struct sti_group_row *const *rows;       /* by topic and partition */
 };
 
@@ -542,19 +552,20 @@ struct sti_group_call {
     /* results; pointers, also those of the rows, are valid while `done` runs */
     const struct sti_group_info *const *groups; /* LIST; one with DESCRIBE and RESET */
     int32_t status;
-    int32_t leader_hint; /* with COORDINATOR_MOVED the node to ask; with LIST the next one in the
-                            ring of nodes that can own groups, if it is known; else -1 */
+    /* With COORDINATOR_MOVED: the coordinator. With LIST: the next node to ask, in the ring of
+     * possible coordinators. Otherwise, or if unknown, -1. */
+    int32_t leader_hint;
     uint32_t retry_after_ms;
     uint32_t reserved;
     struct sti_err err;
     void (*done)(struct sti_group_call *call);
-    void *user;     /* the caller's */
-    void *state[4]; /* the broker's; zero before the call */
+    void *user;     /* for the caller */
+    void *state[4]; /* for the broker; zero before the call */
 };
 
 /* ---- users and rules */
 
-/* A password in exchange for a token. Caller's memory until `done`. */
+/* A request to exchange a password for a token. The caller keeps it valid until `done`. */
 struct sti_login {
     uint32_t struct_size;
     int32_t status;                            /* result */
@@ -563,8 +574,8 @@ struct sti_login {
     struct sti_token token;                    /* result */
     struct sti_err err;
     void (*done)(struct sti_login *call);
-    void *user;     /* the caller's */
-    void *state[4]; /* the broker's */
+    void *user;     /* for the caller */
+    void *state[4]; /* for the broker */
 };
 
 /* A command about users or rules. Caller's memory until `done`; lists are visited before it. */
@@ -575,14 +586,15 @@ struct sti_access {
     const struct sti_access_command *command;
     struct sti_err err;
     void (*done)(struct sti_access *call);
-    void *user;     /* the caller's */
-    void *state[2]; /* the broker's */
+    void *user;     /* for the caller */
+    void *state[2]; /* for the broker */
 };
 
 /* ---- waiting for partitions */
 
-/* After a start the partitions of a topic are opened in the background. Caller's memory until
- * `done`, which runs exactly once, possibly before the call returns. */
+/* A request to wait for the partitions of a topic, which are opened in the background after a
+ * start. The caller keeps it valid until `done`, which runs exactly once, possibly before the call
+ * returns. */
 struct sti_await {
     uint32_t struct_size;
     uint32_t reserved;
@@ -596,11 +608,12 @@ struct sti_await {
 
 /* A transport that waits until more bytes may be in flight. Caller's memory until `resume`. */
 struct sti_admit {
-    struct sti_admit *next;                  /* the broker's */
+    struct sti_admit *next;                  /* for the broker */
     uint64_t bytes;                          /* sti_produce_cost */
-    void (*resume)(struct sti_admit *admit); /* there may be room now: ask again */
+    void (*resume)(struct sti_admit *admit); /* called when the transport should ask again */
     /* since 0.4 */
-    const struct sti_request *request; /* whose connection has a share; valid until admit returns */
+    /* Selects the connection's share; valid until admit returns. */
+    const struct sti_request *request;
 };
 
 /* ---- the vtable */
@@ -608,45 +621,51 @@ struct sti_admit {
 struct sti_broker {
     struct sti_iface iface; /* id STI_BROKER_ID */
 
-    /* Call-level errors: STI_E_UNAVAILABLE (starting or draining), STI_E_INVALID_ARGUMENT (acks, no
-     * rows). Row statuses: UNKNOWN_TOPIC, UNKNOWN_PARTITION, NOT_LEADER, CORRUPT_BATCH (also when
-     * a record cannot be decoded), MESSAGE_TOO_LARGE (the batch, or its records when they are
-     * decompressed), INVALID_ARGUMENT, UNSUPPORTED, NOT_ENOUGH_REPLICAS, REPLICAS_LOST,
-     * TIMED_OUT, THROTTLED, DISK_FULL, POISONED, DATA_LOSS, IO, IDEMPOTENT_REPLAY (with the first
-     * offset), OUT_OF_ORDER_SEQUENCE, FENCED, UNKNOWN_PRODUCER, PERMISSION_DENIED, PRECONDITION
-     * (an earlier row of its order was not appended).
-     * With STI_ACKS_NONE done runs too, with the real status, when storage no longer needs the
-     * payload. A protocol without a response ignores the status. */
+    /* Append one batch to each row's partition. With STI_ACKS_NONE `done` also runs, with the real
+     * status, when storage no longer needs the payload.
+     * Row statuses: UNKNOWN_TOPIC, UNKNOWN_PARTITION, NOT_LEADER, CORRUPT_BATCH (also if a record
+     * cannot be decoded), MESSAGE_TOO_LARGE (the batch, or its decompressed records),
+     * INVALID_ARGUMENT, INVALID_TIMESTAMP, UNSUPPORTED, NOT_ENOUGH_REPLICAS, REPLICAS_LOST,
+     * TIMED_OUT, THROTTLED, UNAVAILABLE, DISK_FULL, POISONED, DATA_LOSS, IO, RESOURCE_EXHAUSTED,
+     * NO_MEMORY, IDEMPOTENT_REPLAY (with the original offset), OUT_OF_ORDER_SEQUENCE, FENCED,
+     * UNKNOWN_PRODUCER, PERMISSION_DENIED, PRECONDITION (an earlier row of its order was not
+     * appended).
+     * @return STI_OK; STI_E_UNAVAILABLE (starting or draining), STI_E_INVALID_ARGUMENT (acks, no
+     * rows), STI_E_NO_MEMORY */
     int (*produce)(void *self, struct sti_produce *call, struct sti_err *err);
 
-    /* Long poll. Row statuses: UNKNOWN_TOPIC, UNKNOWN_PARTITION, NOT_LEADER, OFFSET_OUT_OF_RANGE,
-     * STALE_EPOCH, UNKNOWN_EPOCH, DATA_LOSS, IO, RESOURCE_EXHAUSTED, PERMISSION_DENIED,
-     * UNAVAILABLE (still being opened after a start, and not waited for any longer). Any row with
-     * an error, or min_bytes reached, answers the call at once; so does a partition with more
-     * records than the call's bounds let out. A call that names a partition twice is refused with
-     * INVALID_ARGUMENT. */
+    /* Read records, as a long poll. The call completes at once if a row has an error, if min_bytes
+     * is reached, or if a partition has more records than the limits allow.
+     * Row statuses: UNKNOWN_TOPIC, UNKNOWN_PARTITION, NOT_LEADER, OFFSET_OUT_OF_RANGE, STALE_EPOCH,
+     * UNKNOWN_EPOCH, DATA_LOSS, IO, RESOURCE_EXHAUSTED, PERMISSION_DENIED, THROTTLED, TIMED_OUT,
+     * CANCELLED, UNAVAILABLE (for example, the partition is still being opened).
+     * @return STI_OK; STI_E_UNAVAILABLE, STI_E_INVALID_ARGUMENT (for example, a partition is listed
+     * twice), STI_E_NO_MEMORY */
     int (*fetch)(void *self, struct sti_fetch *call, struct sti_err *err);
     /* Cancel a fetch: done runs soon, if it has not run yet. Allowed after fetch has returned
      * STI_OK, until done has run. */
     void (*fetch_cancel)(void *self, struct sti_fetch *call);
 
-    /* A time is looked for in the batches themselves: at most one is decoded for a row, unless the
-     * record that its header promises is not there. Row statuses: UNKNOWN_TOPIC, UNKNOWN_PARTITION,
-     * INVALID_ARGUMENT, PERMISSION_DENIED, THROTTLED, UNAVAILABLE, IO, DATA_LOSS (the batch is
-     * damaged); TIMED_OUT and CANCELLED for the rows that were left when the deadline had passed or
-     * request->cancelled was set. Lookups of one connection take turns. */
+    /* Find the start or the end of logs, or search by timestamp. A search decodes one batch for
+     * each row, and more only if a header's timestamp is wrong. The searches of one connection run
+     * in turn.
+     * Row statuses: UNKNOWN_TOPIC, UNKNOWN_PARTITION, NOT_LEADER, INVALID_ARGUMENT,
+     * PERMISSION_DENIED, THROTTLED, UNAVAILABLE, IO, DATA_LOSS (a corrupted batch). When the
+     * deadline passes or request->cancelled is set, the remaining rows get TIMED_OUT or CANCELLED.
+     * @return STI_OK; STI_E_UNAVAILABLE, STI_E_INVALID_ARGUMENT, STI_E_NO_MEMORY */
     int (*list_offsets)(void *self, struct sti_list_offsets *call, struct sti_err *err);
 
-    /* done runs when the change is committed and this node serves it. Statuses: ALREADY_EXISTS,
-     * INVALID_ARGUMENT, UNSUPPORTED, RESOURCE_EXHAUSTED, NOT_FOUND (a storage instance),
-     * UNKNOWN_TOPIC, DISK_FULL, TIMED_OUT, NOT_CONTROLLER, PERMISSION_DENIED. */
+    /* Create, alter or delete a topic. `done` runs when the change is committed and has taken
+     * effect on this node.
+     * Statuses: ALREADY_EXISTS, INVALID_ARGUMENT, UNSUPPORTED, RESOURCE_EXHAUSTED, NOT_FOUND (a
+     * storage instance), UNKNOWN_TOPIC, DISK_FULL, TIMED_OUT, NOT_CONTROLLER, PERMISSION_DENIED. */
     int (*create_topic)(void *self, struct sti_topic_change *call, struct sti_err *err);
     int (*alter_topic)(void *self, struct sti_topic_change *call, struct sti_err *err);
     int (*delete_topic)(void *self, struct sti_topic_change *call, struct sti_err *err);
 
-    /* Visit all topics in the order of their names, or the one named. In list, partitions and
-     * config are left out (NULL). Since minor 10 describe_topic with the name "" shows the settings
-     * that all topics have which set nothing.
+    /* Visit all topics in the order of their names, or the one named. list_topics leaves
+     * `partitions` and `config` NULL. Since minor 10 describe_topic with the name "" shows the
+     * defaults of all topics.
      * @return STI_OK, STI_E_UNKNOWN_TOPIC, STI_E_PERMISSION_DENIED, STI_E_UNAVAILABLE */
     int (*list_topics)(void *self, const struct sti_request *request,
                        void (*visit)(void *arg, const struct sti_topic_info *topic), void *arg,
@@ -654,13 +673,14 @@ struct sti_broker {
     int (*describe_topic)(void *self, const struct sti_request *request, const char *name,
                           void (*visit)(void *arg, const struct sti_topic_info *topic), void *arg,
                           struct sti_err *err);
-    /* Which node leads a partition. @return STI_OK, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION,
-     * STI_E_UNAVAILABLE (no leader) */
+    /* Find the leader of a partition.
+     * @return STI_OK, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION, STI_E_PERMISSION_DENIED,
+     * STI_E_THROTTLED, STI_E_UNAVAILABLE (no leader) */
     int (*find_leader)(void *self, const struct sti_request *request, const char *topic,
                        int32_t partition, struct sti_node_info *out, struct sti_err *err);
 
-    /* Is there room for `bytes` more in flight? @return STI_OK; STI_E_THROTTLED: `resume` runs
-     * once, when the caller should ask again */
+    /* Check whether `bytes` more may be in flight.
+     * @return STI_OK; STI_E_THROTTLED: `resume` will run once, when the caller should ask again */
     int (*admit)(void *self, struct sti_admit *admit);
 
     /* Since minor 2. After a start, open the partitions of this topic before others. done runs when
@@ -682,8 +702,8 @@ struct sti_broker {
 
     /* Since minor 7; NULL: not offered. Give a new producer its id, which no other producer gets,
      * also after a restart, and epoch 0. After a gap in its sequences, for example after lost
-     * records, a producer raises its epoch by itself and counts from 0 again. Statuses: as of a
-     * proposal to the metadata, STI_E_NO_MEMORY.
+     * records, a producer raises its epoch by itself and counts from 0 again. Statuses: those of
+     * struct sti_proposal (metadata.h), and STI_E_NO_MEMORY.
      * @return STI_OK; STI_E_UNAVAILABLE, STI_E_THROTTLED, STI_E_TIMED_OUT (the request's deadline
      * has passed): done never runs */
     int (*init_producer)(void *self, struct sti_init_producer *call, struct sti_err *err);
@@ -697,30 +717,37 @@ struct sti_broker {
      * @return STI_OK, STI_E_NOT_FOUND */
     int (*find_node)(void *self, const struct sti_request *request, int32_t node_id, char *host,
                      struct sti_node_info *out);
-    /* Since minor 8. @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_UNAVAILABLE, STI_E_NO_MEMORY */
+    /* Since minor 8. Visit the nodes and the partition counts of the cluster.
+     * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_UNAVAILABLE, STI_E_NO_MEMORY */
     int (*describe_cluster)(void *self, const struct sti_request *request,
                             void (*visit)(void *arg, const struct sti_cluster_info *info),
                             void *arg, struct sti_err *err);
-    /* Since minor 8. Statuses: INVALID_ARGUMENT, NOT_FOUND (node), UNKNOWN_TOPIC, PRECONDITION (too
-     * few nodes would be left), PERMISSION_DENIED, and those of a proposal.
+    /* Since minor 8. Drain or remove a node, elect leaders, or reassign replicas. Statuses:
+     * INVALID_ARGUMENT, NOT_FOUND (node), UNKNOWN_TOPIC, PRECONDITION (too few nodes would be
+     * left), PERMISSION_DENIED, and those of a proposal.
      * @return STI_OK; STI_E_UNAVAILABLE: done never runs */
     int (*change_cluster)(void *self, struct sti_cluster_change *call, struct sti_err *err);
-    /* Since minor 9; NULL, as the next two: no groups. Any thread; `done` runs on any thread,
-     * possibly before the call returns. Statuses: COORDINATOR_MOVED (another node owns the group);
-     * UNKNOWN_MEMBER (removed from the group: nothing that it reads is its own any more, and it may
-     * join again); FENCED (another member has its instance id); INVALID_ARGUMENT;
-     * RESOURCE_EXHAUSTED (too many members, or names of topics); PERMISSION_DENIED; UNAVAILABLE
-     * (the group is being loaded, or the node is starting or stopping).
+    /* Since minor 9. Poll for a member's assignment. This slot and the next two are NULL if the
+     * broker has no groups. Any thread; `done` runs on any thread, possibly before the call
+     * returns.
+     * Statuses: COORDINATOR_MOVED (another node coordinates the group); UNKNOWN_MEMBER (the member
+     * was removed and has lost its partitions; it may join again); FENCED (another member has its
+     * instance id); INVALID_ARGUMENT; RESOURCE_EXHAUSTED (too many members or topic names);
+     * PERMISSION_DENIED; UNAVAILABLE (the group is being loaded, or the node is starting or
+     * stopping).
      * @return STI_OK; STI_E_UNAVAILABLE, STI_E_NO_MEMORY: done never runs */
     int (*group_poll)(void *self, struct sti_group_poll *call, struct sti_err *err);
-    /* The member's connection has closed, or nobody waits for the answer: done runs soon, if it has
-     * not run yet, and the member has a second to come back. Legal from a successful return of
-     * group_poll until done has run. */
+    /* Cancel a poll whose connection has closed or whose client no longer waits. `done` runs soon,
+     * if it has not run yet, and the member has one second to poll again. Allowed after group_poll
+     * has returned STI_OK, until `done` has run. */
     void (*group_poll_cancel)(void *self, struct sti_group_poll *call);
-    /* Statuses: as above, and NOT_FOUND (no such group), PRECONDITION (it has members),
-     * UNKNOWN_TOPIC. Of a row: UNKNOWN_TOPIC (also: its id is that of an older topic),
-     * UNKNOWN_PARTITION, FENCED (the partition is another member's), INVALID_ARGUMENT,
-     * PERMISSION_DENIED. Do not treat an error of the call as "no offset committed". */
+    /* Run one operation of enum sti_group_operation. An error of the call does not mean that no
+     * offset is committed.
+     * Statuses: those of group_poll, and NOT_FOUND (no such group), PRECONDITION (it has members),
+     * UNKNOWN_TOPIC. Row statuses: UNKNOWN_TOPIC (also if the id is that of an older topic),
+     * UNKNOWN_PARTITION, FENCED (another member has the partition), INVALID_ARGUMENT,
+     * PERMISSION_DENIED.
+     * @return as group_poll */
     int (*group_call)(void *self, struct sti_group_call *call, struct sti_err *err);
     /* Since minor 11. Delete the records of each row's partition below its `offset`, which is not
      * above the high watermark; STI_OFFSET_LATEST: all that can be read. The result is the new
@@ -729,22 +756,25 @@ struct sti_broker {
      * is compacted and keeps the last record of each key), DISK_FULL. */
     int (*delete_records)(void *self, struct sti_list_offsets *call, struct sti_err *err);
 
-    /* Since minor 12. Check and audit a right, for what a plugin serves itself, such as metrics.
-     * Does not block. @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_THROTTLED (audit log) */
+    /* Since minor 12. Check and audit a permission for something that a plugin serves itself, such
+     * as metrics. Does not block. @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_THROTTLED (audit
+     * log) */
     int (*authorize)(void *self, const struct sti_request *request, int operation, int resource,
                      const char *name, struct sti_err *err);
-    /* Since minor 12. Without an auth plugin every login succeeds as STI_PRINCIPAL_ANONYMOUS.
-     * Statuses: UNAUTHENTICATED, THROTTLED (logins_waiting_max), TIMED_OUT, CANCELLED, UNAVAILABLE.
+    /* Since minor 12. Exchange a password for a token. Without an auth plugin every login succeeds
+     * as STI_PRINCIPAL_ANONYMOUS. Statuses: UNAUTHENTICATED, THROTTLED (logins_waiting_max),
+     * TIMED_OUT, CANCELLED, UNAVAILABLE.
      * @return STI_OK; STI_E_UNSUPPORTED (the auth plugin has no users), STI_E_UNAVAILABLE */
     int (*login)(void *self, struct sti_login *call, struct sti_err *err);
-    /* Since minor 12. done runs when the change is committed and applies on this node. Statuses:
-     * those of sti_auth.manage and of a proposal.
+    /* Since minor 12. Change or list users and ACL rules. done runs when the change is committed
+     * and applies on this node. Statuses: those of sti_auth.manage and of a proposal.
      * @return STI_OK; STI_E_PERMISSION_DENIED, STI_E_UNSUPPORTED (no plugin has users),
      * STI_E_INVALID_ARGUMENT, STI_E_THROTTLED, STI_E_TIMED_OUT, STI_E_UNAVAILABLE */
     int (*access)(void *self, struct sti_access *call, struct sti_err *err);
-    /* Since minor 12. A transport says once in its `start` what it offers (STI_OFFERS_*).
-     * @return STI_OK; STI_E_CONFIG, which `start` returns: it was the last transport, and no
-     * administrator could authenticate through any */
+    /* Since minor 12. Each transport calls this once in its `start`, with the ways of
+     * authentication that it offers (STI_OFFERS_*).
+     * @return STI_OK; STI_E_CONFIG if this was the last transport and no administrator can
+     * authenticate through any of them. `start` must then return that error. */
     int (*offer)(void *self, uint32_t offers, struct sti_err *err);
 };
 

@@ -1,16 +1,15 @@
-/* streamit/engine.h -- helpers for engines: plugins that hold memory or files, or work in the
- * background.
+/* streamit/engine.h -- helpers for plugins that hold memory or files, or work in the background.
  *
- *     struct sti_shared      memory or a file that lives as long as a slice of it is held
- *     struct sti_work        what must have ended before an instance has stopped
- *     sti_file_replace       small files that are replaced as a whole, and sti_file_read
- *     sti_errno_status       the status of a failed system call
- *     sti_storage_headers    the slot `headers` of a storage engine, and calls that wait
- *     STI_CONTAINER_OF       from a task or timer to the structure that it is part of
+ *     struct sti_shared      keeps memory or a file alive while a slice of it is held
+ *     struct sti_work        counts the work that `stop` must wait for
+ *     sti_file_replace       replaces a small file atomically; sti_file_read reads one
+ *     sti_errno_status       maps an errno value to a status
+ *     sti_storage_headers    implements the slot `headers` of a storage engine
+ *     sti_storage_*_wait     make blocking calls of a storage engine
+ *     STI_CONTAINER_OF       leads from a task or timer to the struct that contains it
  *
- * The functions are in the static library libstreamit-engine.a, which becomes a part of the plugin:
- * there is nothing to install with it. `pkg-config --libs streamit-sdk` links it. None of this
- * crosses the ABI, so a plugin may use its own way for any of it.
+ * The functions are in the static library libstreamit-engine.a, which `pkg-config --libs
+ * streamit-sdk` links into the plugin. None of them crosses the ABI, so a plugin need not use them.
  */
 #ifndef STREAMIT_ENGINE_H
 #define STREAMIT_ENGINE_H
@@ -32,8 +31,8 @@ extern "C" {
 
 /* ---- the owner of slices */
 
-/* A slice owner that counts references. Make it the first member of what owns the bytes, and have
- * slices made with sti_shared_slice. Any thread may take and drop references. */
+/* A slice owner that counts references. Make it the first member of the object that owns the bytes,
+ * and create slices with sti_shared_slice. Any thread may take and drop references. */
 struct sti_shared {
     struct sti_slice_owner owner; /* first */
     /* The last reference was dropped: free the memory. Runs on the thread that dropped it, possibly
@@ -44,11 +43,13 @@ struct sti_shared {
     uint32_t reserved;
 };
 
+/* Take a reference. */
 static inline void sti_shared_ref(struct sti_shared *shared)
 {
     (void)__atomic_fetch_add(&shared->refs, 1u, __ATOMIC_RELAXED);
 }
 
+/* Drop a reference. Dropping the last one calls `last`. */
 static inline void sti_shared_unref(struct sti_shared *shared)
 {
     if (__atomic_fetch_sub(&shared->refs, 1u, __ATOMIC_ACQ_REL) == 1u) {
@@ -56,23 +57,25 @@ static inline void sti_shared_unref(struct sti_shared *shared)
     }
 }
 
-/* How many references are held at this moment. */
+/* The current number of references. */
 static inline uint32_t sti_shared_refs(const struct sti_shared *shared)
 {
     return __atomic_load_n(&shared->refs, __ATOMIC_SEQ_CST);
 }
 
+/* The `ref` of the slice owner. */
 static inline void sti_shared_owner_ref(struct sti_slice_owner *owner)
 {
     sti_shared_ref((struct sti_shared *)(void *)owner);
 }
 
+/* The `unref` of the slice owner. */
 static inline void sti_shared_owner_unref(struct sti_slice_owner *owner)
 {
     sti_shared_unref((struct sti_shared *)(void *)owner);
 }
 
-/* One reference is the caller's. */
+/* Initialize an owner with one reference, which the caller holds. */
 static inline void sti_shared_init(struct sti_shared *shared,
                                    void (*last)(struct sti_shared *shared))
 {
@@ -95,30 +98,32 @@ static inline struct sti_slice sti_shared_slice(struct sti_shared *shared, const
 
 /* ---- work under way */
 
-/* Counts what an instance has under way: posted tasks, armed timers, files and memory that others
- * still hold. `stop` may not return before all of it has ended. Any thread. */
+/* Counts the outstanding work of an instance: posted tasks, armed timers, and files or memory that
+ * others still hold. `stop` must not return before all of it has ended. Any thread. */
 struct sti_work;
 
-/* For `create` and `destroy`. NULL: no memory. */
+/* Create a counter, usually in `create`. @return NULL if memory has run out */
 struct sti_work *sti_work_new(void);
+/* Free a counter that has no outstanding work. NULL is ignored. */
 void sti_work_free(struct sti_work *work);
+/* Count the start of one piece of work. */
 void sti_work_begin(struct sti_work *work);
-/* The last thing that a task does: the instance may be gone when this returns. */
+/* Count the end of one piece of work. Call it last: the instance may be gone when it returns. */
 void sti_work_end(struct sti_work *work);
-/* For `stop`: wait until everything has ended.
- * @return STI_OK, or STI_E_TIMED_OUT after deadline_ms, which `stop` returns too: the plugin then
- * stays in memory */
+/* For `stop`: wait until all work has ended.
+ * @return STI_OK, or STI_E_TIMED_OUT after deadline_ms. `stop` passes that error on, and the kernel
+ * then keeps the plugin in memory. */
 int sti_work_wait(struct sti_work *work, uint32_t deadline_ms, struct sti_err *err);
 
 /* ---- small files */
 
 /* Replace the file `name` in the folder `dir_fd`. The new bytes are written to `name`.tmp, synced,
- * and renamed, so that after a crash or a loss of power the old file or the new one is there, never
- * a part of one. One call at a time for each name.
- * @param durable  the new file survives a loss of power when this returns; otherwise the old one
- * may come back
- * @return 0, or an errno value: the old file is still there, unless only the sync of the folder has
- * failed */
+ * and renamed. After a crash or a power failure, the file is therefore complete, either old or new.
+ * Make one call at a time for each name.
+ * @param durable  true: the new file survives a power failure once this returns; false: the old
+ * file may come back
+ * @return 0, or an errno value. After an error the old file remains, unless only the sync of the
+ * folder failed. */
 int sti_file_replace(int dir_fd, const char *name, const void *data, size_t len, bool durable);
 /* Read a whole file. A null character follows the data, which *len does not count.
  * @param data  allocated with malloc; the caller frees it. NULL with an error
@@ -138,24 +143,27 @@ struct sti_storage_read;
 struct sti_storage_sync;
 struct sti_batch_header;
 
-/* Make a call of storage and wait for its answer, on a thread that may block.
- * @param call  the slot of the engine
- * @param op  as for the slot; `done` is not called, and the results are there on return
- * @return the status of the answer */
+/* Call a storage engine and wait for the result. The calling thread must be allowed to block.
+ * @param call  the engine's append, read or sync
+ * @param op  as for that function, but `done` is not called; the results are in `op` on return
+ * @return the status that `call` returned, or that it passed to `done` */
 int sti_storage_append_wait(int (*call)(struct sti_storage_partition *part,
                                         struct sti_storage_append *op),
                             struct sti_storage_partition *part, struct sti_storage_append *op,
                             struct sti_err *err);
+/* Like sti_storage_append_wait, for a read. */
 int sti_storage_read_wait(int (*call)(struct sti_storage_partition *part,
                                       struct sti_storage_read *op),
                           struct sti_storage_partition *part, struct sti_storage_read *op,
                           struct sti_err *err);
+/* Like sti_storage_append_wait, for a sync. */
 int sti_storage_sync_wait(int (*call)(struct sti_storage_partition *part,
                                       struct sti_storage_sync *op),
                           struct sti_storage_partition *part, struct sti_storage_sync *op,
                           struct sti_err *err);
-/* The slot `headers`, by means of the slot `read`. For engines that have no quicker way to see
- * headers without records. A plugin that uses it links libstreamit-batch. */
+/* Implement the slot `headers` with the slot `read`, for an engine that cannot read headers without
+ * records. The plugin must link libstreamit-batch.
+ * @return as `headers` in storage.h */
 int sti_storage_headers(int (*read)(struct sti_storage_partition *part,
                                     struct sti_storage_read *op),
                         struct sti_storage_partition *part, int64_t offset, int64_t end_offset,

@@ -1,8 +1,8 @@
-/* streamit/log_files.h -- the files of a partition: walk a log, take apart an index entry, read the
+/* streamit/log_files.h -- the files of a partition: walk a log, decode an index entry, read the
  * small text files. Implemented by libstreamit-batch.
  *
- * A partition is a folder of segments in the layout that Kafka documents. docs/FORMAT.md has every
- * byte; the one definition in code is here, used by the storage engine and by `streamit dump`.
+ * A partition is a folder of segments in the layout that Kafka documents. docs/FORMAT.md describes
+ * every byte. The storage engine and `streamit dump` both use this definition.
  *
  *     <20 digits>.log          record batches, back to back, nothing else
  *     <20 digits>.index        0  4  last offset of a batch, relative to the segment's base offset
@@ -14,19 +14,19 @@
  *
  * All integers are big-endian.
  *
- * Who does what. The I/O is the caller's: a walk calls back for bytes, so that an engine reads in
- * its own way (pread only, or only what is cached) and a tool in another. The texts are parsed from
- * and formatted into memory. Nothing here takes a lock, allocates, opens or writes a file; an
- * object belongs to one thread at a time.
+ * The caller does all I/O. A walk gets its bytes through a callback, so an engine can choose how to
+ * read (for example, only what is cached). The texts are parsed from and formatted into memory.
+ * Nothing here takes a lock, allocates, opens or writes a file; an object belongs to one thread at
+ * a time.
  *
- * What a walk can say of a log that does not hold at a position: sti_log_walk_prove tells why, and
- * sti_log_walk_find whether a sound batch follows. Without one behind it, the rest is an unfinished
- * tail, unless it lies below what is known to have been synced (recovery point, clean end); with
- * one it is damage. Deciding is the caller's.
+ * Bad batches. sti_log_walk_prove reports why a batch is invalid, and sti_log_walk_find whether a
+ * valid batch follows it. If one follows, the log is corrupted. If none follows, the rest is an
+ * incomplete tail, unless it is known to have been synced (recovery point, clean shutdown). The
+ * caller makes this decision.
  *
- * Caveats. A proved batch has a right checksum. Its bytes 0-15 are outside it: base offset, length
- * and epoch are to be checked by their neighbours. A position that is no batch's beginning may look
- * like one, since records may hold any bytes: walk from a known beginning.
+ * Caveats. The checksum does not cover bytes 0-15 of a batch, so compare base offset, length and
+ * epoch with the neighbouring batches. Records may contain bytes that look like a batch, so start a
+ * walk at a known batch boundary.
  */
 #ifndef STREAMIT_LOG_FILES_H
 #define STREAMIT_LOG_FILES_H
@@ -39,10 +39,8 @@ extern "C" {
 
 /* ---- names */
 
-#define STI_LOG_NAME_LEN 48u /* room for the name of a segment's file, with its null */
-#define STI_LOG_POS_MAX                                                                            \
-    0x7fffffffu /* positions and relative offsets are signed 32-bit in Kafka                       \
-                 */
+#define STI_LOG_NAME_LEN 48u         /* bytes for the name of a segment's file, with the zero */
+#define STI_LOG_POS_MAX  0x7fffffffu /* positions and relative offsets are int32 in Kafka */
 
 #define STI_FILE_META      "partition.metadata"
 #define STI_FILE_RECOVERY  "recovery-point"
@@ -51,11 +49,11 @@ extern "C" {
 #define STI_FILE_DAMAGE    "damage"
 
 enum sti_log_file {
-    STI_LOG_FILE_OTHER = 0, /* not ours, or a blob of the broker's: left alone */
+    STI_LOG_FILE_OTHER = 0, /* a foreign file, or a blob of the broker */
     STI_LOG_FILE_LOG,
     STI_LOG_FILE_INDEX,
     STI_LOG_FILE_TIME_INDEX,
-    STI_LOG_FILE_SWAP, /* .log.swap: what a truncation keeps, until it takes the log's place */
+    STI_LOG_FILE_SWAP, /* .log.swap: the result of a truncation, before its rename */
     STI_LOG_FILE_META,
     STI_LOG_FILE_RECOVERY,
     STI_LOG_FILE_LOG_START,
@@ -64,38 +62,40 @@ enum sti_log_file {
     STI_LOG_FILE_DAMAGE
 };
 
-/* "<20 digits><suffix>", base_offset >= 0, a suffix of at most 27 characters. */
+/* Write the name "<20 digits><suffix>". base_offset >= 0; the suffix has at most 27 characters. */
 STI_API void sti_log_name(char out[STI_LOG_NAME_LEN], int64_t base_offset, const char *suffix);
-/* Is `name` 20 digits, a base offset that fits, and exactly the suffix? */
+/* True if `name` is a valid base offset of 20 digits, followed by exactly `suffix`. */
 STI_API bool sti_log_name_parse(const char *name, const char *suffix, int64_t *base_offset);
-/* What a file of a partition's folder is by its name, enum sti_log_file.
- * @param base_offset  of a segment's file; else 0 */
+/* Classify a file of a partition's folder by its name.
+ * @param base_offset  out: that of a segment's file; else 0
+ * @return enum sti_log_file */
 STI_API int sti_log_file_kind(const char *name, int64_t *base_offset);
 
 /* ---- walking a log */
 
 /* Read up to `len` bytes at `pos`; *got is less only at the end of the file.
- * @return 0 or an errno; EAGAIN: not without waiting */
+ * @return 0 or an errno; EAGAIN: the read would block */
 typedef int sti_log_read_fn(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got);
 
-/* A walk along a log; the fields are the library's after init. */
+/* A walk through the batches of a log. After init only the library uses its fields. */
 struct sti_log_walk {
     sti_log_read_fn *read;
     void *ctx;
     uint8_t *buf; /* the caller's, valid as long as the walk is used */
     size_t buf_capacity;
-    uint64_t limit; /* bytes of the log; nothing behind is looked at */
+    uint64_t limit; /* length of the log; later bytes are ignored */
     uint64_t buf_pos;
     size_t buf_len;
 };
 
-/* @param buf  where bytes are read to, at least STI_BATCH_HEADER_LEN; small for a walk along
- * headers, 64 KiB or more to prove batches */
+/* Initialize a walk.
+ * @param buf  the read buffer, at least STI_BATCH_HEADER_LEN bytes. A small one suits headers; use
+ * 64 KiB or more to verify batches. */
 STI_API void sti_log_walk_init(struct sti_log_walk *walk, sti_log_read_fn *read, void *ctx,
                                void *buf, size_t capacity, uint64_t limit);
-/* `len` bytes at `pos`, at most the capacity; *out is borrowed until the next call.
- * @return STI_OK; STI_E_WOULD_BLOCK; STI_E_IO; STI_E_DATA_LOSS (the file ends before, or the limit
- * lies before the end of them) */
+/* Read `len` bytes at `pos`, at most the buffer's capacity. *out is valid until the next call.
+ * @return STI_OK; STI_E_WOULD_BLOCK; STI_E_IO; STI_E_DATA_LOSS (the bytes extend beyond the file or
+ * the limit) */
 STI_API int sti_log_walk_bytes(struct sti_log_walk *walk, uint64_t pos, size_t len,
                                const uint8_t **out, struct sti_err *err);
 /* Decode the header at `pos`, where a batch begins; the next one begins total_len further on.
@@ -103,12 +103,12 @@ STI_API int sti_log_walk_bytes(struct sti_log_walk *walk, uint64_t pos, size_t l
  * limit: the message says the position and why); STI_E_WOULD_BLOCK; STI_E_IO */
 STI_API int sti_log_walk_header(struct sti_log_walk *walk, uint64_t pos,
                                 struct sti_batch_header *out, struct sti_err *err);
-/* The same, and the checksum holds. @return as sti_log_walk_header */
+/* Like sti_log_walk_header, but also verify the checksum. @return as sti_log_walk_header */
 STI_API int sti_log_walk_prove(struct sti_log_walk *walk, uint64_t pos,
                                struct sti_batch_header *out, struct sti_err *err);
-/* The first position from `pos` on where a batch can be proved that may follow offset `floor`: its
- * base offset is not below it, nor further above than the log has room for. What the bytes claim
- * bounds neither time nor memory: a position costs two kilobytes at the most.
+/* Find the first valid batch at or after `pos` that can follow offset `floor`. Its base offset must
+ * be at least `floor`, and plausible for the size of the log. Corrupted lengths cannot make the
+ * search slow: each position costs at most two kilobytes of work.
  * @return STI_OK with *found and *out; STI_E_NOT_FOUND; STI_E_WOULD_BLOCK; STI_E_IO */
 STI_API int sti_log_walk_find(struct sti_log_walk *walk, uint64_t pos, int64_t floor,
                               uint64_t *found, struct sti_batch_header *out, struct sti_err *err);
@@ -119,7 +119,7 @@ STI_API int sti_log_walk_find(struct sti_log_walk *walk, uint64_t pos, int64_t f
 #define STI_TIME_ENTRY_LEN  12u
 
 struct sti_index_entry {
-    uint32_t rel_offset; /* last offset of the batch, less the segment's base offset */
+    uint32_t rel_offset; /* last offset of the batch, minus the segment's base offset */
     uint32_t pos;        /* where the batch begins */
 };
 
@@ -129,28 +129,34 @@ struct sti_time_entry {
     uint32_t reserved;
 };
 
+/* Encode an entry of the offset index. */
 STI_API void sti_index_entry_put(uint8_t out[STI_INDEX_ENTRY_LEN], uint32_t rel_offset,
                                  uint32_t pos);
+/* Decode an entry of the offset index. */
 STI_API struct sti_index_entry sti_index_entry_get(const uint8_t in[STI_INDEX_ENTRY_LEN]);
+/* Encode an entry of the time index. */
 STI_API void sti_time_entry_put(uint8_t out[STI_TIME_ENTRY_LEN], int64_t timestamp,
                                 uint32_t rel_offset);
+/* Decode an entry of the time index. */
 STI_API struct sti_time_entry sti_time_entry_get(const uint8_t in[STI_TIME_ENTRY_LEN]);
 
 /* ---- the small text files
  *
- * The format functions write at most `size` bytes with a terminating null, and return the length of
- * the text, or STI_E_INVALID_ARGUMENT when there is no room. The parse functions take `len` bytes
- * behind which a null stands. They return STI_OK; STI_E_UNSUPPORTED (a newer version);
- * STI_E_DATA_LOSS, and then *pos, which may be NULL, is where the text stops making sense; the
- * output is then untouched. */
+ * The format functions write at most `size` bytes, including a terminating zero. They return the
+ * length of the text, or STI_E_INVALID_ARGUMENT if it does not fit.
+ *
+ * The parse functions take `len` bytes that are followed by a zero. They return STI_OK,
+ * STI_E_UNSUPPORTED (a newer version) or STI_E_DATA_LOSS. After an error the output is unchanged,
+ * and *pos, which may be NULL, is the position of the fault. */
 
-/* None of these is larger, except the list of segments and the epochs. */
+/* The size limit of all these files, except the lists of segments and of epochs. */
 #define STI_SMALL_FILE_MAX    4096u
 #define STI_RECOVERY_FILE_MAX (1u << 30)
 
 /* partition.metadata:  version: 0
  *                      topic_id: <32 lower case hexadecimal digits> */
 STI_API int sti_meta_format(char *out, size_t size, const uint8_t topic_id[16]);
+/* Parse the file partition.metadata. */
 STI_API int sti_meta_parse(const char *text, size_t len, uint8_t topic_id[16], size_t *pos,
                            struct sti_err *err);
 
@@ -162,20 +168,20 @@ STI_API int sti_meta_parse(const char *text, size_t len, uint8_t topic_id[16], s
  *                          <first CRC> <last position> <last CRC>    one line a segment, ascending
  *                  <CRC-32C of the lines above, 8 hexadecimal digits>
  *
- * What is known to be on disk. A segment is listed once it was closed and synced, and with `clean`
- * also the last one, which an orderly end leaves. */
+ * The file lists what is known to be on disk: every segment that was closed and synced, and after a
+ * clean shutdown also the active one. */
 struct sti_recovery_point {
     int64_t recovery_point; /* everything below it was synced */
     int64_t log_start;      /* first offset that can be read */
     uint32_t segment_count; /* lines that follow */
     int32_t partition;
     uint8_t topic_id[16];
-    char boot_id[37]; /* of the machine when the log was written to last; "-": unknown */
-    bool clean;       /* closed in order: every segment is listed */
+    char boot_id[37]; /* of the machine at the last write; "-": unknown */
+    bool clean;       /* closed cleanly: every segment is listed */
     bool has_log;     /* log start, topic id and partition are given */
 };
 
-/* A segment as it was when it was synced. One without a batch has size 0. */
+/* A segment at the time of its sync. An empty segment has size 0. */
 struct sti_log_segment {
     int64_t base_offset, end_offset; /* end: exclusive */
     int64_t max_timestamp;           /* largest of its batches, ms; -1: none */
@@ -186,20 +192,23 @@ struct sti_log_segment {
     uint32_t reserved;
 };
 #define STI_RECOVERY_HEAD_MAX    256u /* bytes of the text without segments */
-#define STI_RECOVERY_SEGMENT_MAX 160u /* and of each of them, at most */
-/* @param segments  point->segment_count of them */
+#define STI_RECOVERY_SEGMENT_MAX 160u /* most bytes of each segment's line */
+/* Format the file recovery-point. @param segments  an array of point->segment_count entries */
 STI_API int sti_recovery_point_format(char *out, size_t size,
                                       const struct sti_recovery_point *point,
                                       const struct sti_log_segment *segments);
-/* @param segments  where the lines of segments begin, for sti_recovery_segment_next; may be NULL */
+/* Parse the file recovery-point.
+ * @param segments  out, may be NULL: the position of the first segment line, for
+ * sti_recovery_segment_next */
 STI_API int sti_recovery_point_parse(const char *text, size_t len, struct sti_recovery_point *out,
                                      size_t *segments, size_t *pos, struct sti_err *err);
-/* The next segment of a text that was parsed; *at moves on. @return false: there is none */
+/* Get the next segment of a parsed text, and advance *at. @return false after the last one */
 STI_API bool sti_recovery_segment_next(const char *text, size_t *at, struct sti_log_segment *out);
 
 /* log-start-offset:  0
  *                                   <offset> */
 STI_API int sti_offset_format(char *out, size_t size, int64_t offset);
+/* Parse the file log-start-offset. */
 STI_API int sti_offset_parse(const char *text, size_t len, int64_t *offset, size_t *pos,
                              struct sti_err *err);
 
@@ -211,11 +220,13 @@ struct sti_epoch_entry {
     uint32_t reserved;
     int64_t start_offset;
 };
+/* Format the file leader-epoch-checkpoint. */
 STI_API int sti_epochs_format(char *out, size_t size, const struct sti_epoch_entry *entries,
                               uint32_t count);
-/* Begin with *at = 0; each call gives one line and moves *at on.
- * @return STI_OK; STI_E_END after the last; STI_E_UNSUPPORTED; STI_E_DATA_LOSS with *at where it
- * stops making sense. Whether epochs and offsets ascend is the caller's to check. */
+/* Parse the next line of leader-epoch-checkpoint, and advance *at, which starts at 0. The caller
+ * checks that epochs and offsets ascend.
+ * @return STI_OK; STI_E_END after the last line; STI_E_UNSUPPORTED; STI_E_DATA_LOSS, with *at at
+ * the fault */
 STI_API int sti_epochs_next(const char *text, size_t len, size_t *at, struct sti_epoch_entry *out,
                             struct sti_err *err);
 
@@ -233,12 +244,12 @@ struct sti_damage_range {
     uint32_t crc; /* of the bytes as they were found; 0: they could not be read */
     uint32_t reserved;
 };
-/* Begin with no ranges at *len = 0; each call adds one line; a NULL range adds the last line, the
- * checksum. `size` of STI_DAMAGE_FILE_MAX has room for as many ranges as there may be.
- * @return STI_OK with *len moved on; STI_E_INVALID_ARGUMENT: no room */
+/* Append the line of one range to the text, and advance *len, which starts at 0. A NULL range
+ * appends the checksum line. STI_DAMAGE_FILE_MAX bytes are always enough.
+ * @return STI_OK; STI_E_INVALID_ARGUMENT (the line does not fit) */
 STI_API int sti_damage_put(char *out, size_t size, size_t *len,
                            const struct sti_damage_range *range);
-/* The next range, as sti_epochs_next gives lines. */
+/* Parse the next range. Use and errors are those of sti_epochs_next. */
 STI_API int sti_damage_next(const char *text, size_t len, size_t *at, struct sti_damage_range *out,
                             struct sti_err *err);
 

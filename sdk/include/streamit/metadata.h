@@ -6,22 +6,23 @@
  * node, through `apply`. It does not interpret them. A standalone node uses metadata_local, whose
  * majority is itself.
  *
- * Order. `apply` is called once for each committed command, index after index without gap, never
- * concurrently, on one executor thread at a time. The outcome of a proposal is told (`done`) after
+ * Order. `apply` is called once for each committed command, in the order of the indexes and without
+ * gaps, never concurrently, on one executor thread at a time. The `done` of a proposal runs after
  * its command was applied on this node. The state machine checks every precondition when a command
- * is applied, because the state may have moved between propose and apply.
+ * is applied, because the state may have changed between propose and apply.
  *
  * Snapshots. When the log has grown the plugin asks the state machine for a snapshot (`snapshot`,
  * between two applies), stores it, and drops the log before it. At open it restores the newest
- * sound snapshot and applies what follows. A snapshot or command that fails its checksum is never
+ * intact snapshot and applies what follows. A snapshot or command that fails its checksum is never
  * applied.
  *
  * Several nodes (STI_METADATA_REPLICATED). The plugin finds the others by itself, under the
- * addresses of struct sti_node, forms a cluster with them or joins theirs, and says so with
+ * addresses of struct sti_node, forms a cluster with them or joins theirs, and reports that with
  * host->cluster_join. `open` does not wait for that, nor for a majority: it returns once the local
  * snapshot is restored, and commands follow. Any node may propose: the plugin passes it on to the
- * leader. Leadership is told when everything that was committed before has been applied here.
- * `apply`, `snapshot` and `restore` then run as urgent tasks (host->urgent) and must not block.
+ * leader. The plugin reports leadership only after everything that was committed before has been
+ * applied here. `apply`, `snapshot` and `restore` then run as urgent tasks (host->urgent) and must
+ * not block.
  *
  * Clusters. metadata_raft implements it with Raft; the leader of the metadata is the controller of
  * the cluster.
@@ -54,7 +55,7 @@ struct sti_metadata_sink {
     void *ctx;
 };
 
-/* The state machine; the broker's. Valid until close. */
+/* The state machine, which the broker provides. It is valid until close. */
 struct sti_metadata_fsm {
     uint32_t struct_size;
     uint32_t reserved;
@@ -62,9 +63,9 @@ struct sti_metadata_fsm {
      * @param verdict  out: STI_OK, or why the command was refused (ALREADY_EXISTS ...), which `err`
      * explains. It is the same on every node, and goes to the proposal's `done`.
      * @return STI_OK; or a fatal error: out of memory, or a command that cannot be decoded or is
-     * not known. The state is then no longer that of the log, and nothing more may be applied.
-     * `open` ends with that error. Later the state machine does not return it but ends the process.
-     */
+     * not known. The state then no longer matches the log, and nothing more may be applied. During
+     * `open` the error is returned, and `open` fails with it. After `open` the state machine aborts
+     * the process instead. */
     int (*apply)(void *ctx, uint64_t index, const void *command, size_t len, int *verdict,
                  struct sti_err *err);
     /* Write the whole state as of the last apply. */
@@ -73,14 +74,15 @@ struct sti_metadata_fsm {
     int (*restore)(void *ctx, uint64_t index, const void *data, size_t len, struct sti_err *err);
     /* This node has become (or is no longer) leader of the quorum, in `term`. */
     void (*leadership)(void *ctx, bool leader, uint64_t term);
-    /* Since minor 4, optional. One node has continued the log after the others were lost for good,
-     * and may lack commands that they had committed. It has an index as a command has, and is the
-     * same on every node. @return as apply */
+    /* Since minor 4, optional. One node continues the log after the others were permanently lost,
+     * so committed commands may be missing. This event has an index like a command, and is the same
+     * on every node.
+     * @return as apply */
     int (*recovered)(void *ctx, uint64_t index, struct sti_err *err);
 };
 
-/* The command frees space, or says that it was freed: it may use what the plugin keeps in reserve
- * for a full disk. Others are refused with STI_E_DISK_FULL rather than let them use that up. */
+/* The command frees disk space, or records that space was freed. It may use the space that the
+ * plugin reserves for a full disk. Other commands fail with STI_E_DISK_FULL instead. */
 #define STI_PROPOSAL_FREES_SPACE 0x1u
 
 /* A command to commit. Caller's memory until done. */
@@ -108,42 +110,46 @@ struct sti_metadata {
 
     /* Restore, replay, and begin to serve. Returns when everything committed and known here has
      * been applied. Once per instance.
-     * @return STI_OK; STI_E_DATA_LOSS (a snapshot or log that is damaged beyond an unfinished tail:
-     * err names file and position); STI_E_IO; what restore returned, or a fatal error of apply (err
-     * names file and index) */
+     * @return STI_OK; STI_E_DATA_LOSS (a snapshot or log that is corrupted, apart from an
+     * incomplete tail: err names file and position); STI_E_IO; what restore returned, or a fatal
+     * error of apply (err names file and index) */
     int (*open)(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx, struct sti_err *err);
-    /* @return STI_OK: done runs exactly once; otherwise never. STI_E_MESSAGE_TOO_LARGE,
-     * STI_E_THROTTLED (too many wait), STI_E_UNAVAILABLE (not open, or it takes no more) */
+    /* Propose a command.
+     * @return STI_OK: done runs exactly once. After an error it never runs:
+     * STI_E_MESSAGE_TOO_LARGE, STI_E_THROTTLED (too many proposals are waiting), STI_E_UNAVAILABLE
+     * (not open, or closing) */
     int (*propose)(void *self, struct sti_proposal *proposal, struct sti_err *err);
-    /* Is this node the leader, in which term, and who is (-1: unknown)? Any thread. */
+    /* True if this node is the leader. Also returns the term and the leader's id (-1: unknown). Any
+     * thread. */
     bool (*is_leader)(void *self, uint64_t *term, int32_t *leader_id);
-    /* Finish what is under way; no call into the fsm after it returns. */
+    /* Finish the work in progress. After this returns, the state machine is not called any more. */
     void (*close)(void *self);
-    /* Optional, with STI_METADATA_REPLICATED. */
+    /* Visit the members of the quorum. Required only with STI_METADATA_REPLICATED. @return STI_OK
+     */
     int (*members)(void *self, void (*visit)(void *arg, const struct sti_metadata_member *member),
                    void *arg);
-    /* Notes: small data that this node stores for itself. They are no part of the log, and no other
-     * node sees them. Between open and close, on an executor thread, since they wait for the disk.
-     * name: [a-z-]{1,32}
+    /* Notes are small values that this node stores for itself. They are not part of the log, and no
+     * other node sees them. Use them between open and close, on an executor thread, because they
+     * wait for the disk. A name matches [a-z-]{1,32}.
      *
-     * note_put replaces a note as a whole; it lasts when the call returns. One call at a time for
-     * each name. @return STI_OK, STI_E_DISK_FULL, STI_E_IO, STI_E_NO_MEMORY: the old one is there
-     */
+     * note_put replaces a note atomically and durably. Make one call at a time for each name.
+     * @return STI_OK; STI_E_DISK_FULL, STI_E_IO, STI_E_NO_MEMORY: the old note remains */
     int (*note_put)(void *self, const char *name, const void *data, size_t len,
                     struct sti_err *err);
-    /* *data is allocated with malloc; the caller frees it.
+    /* Read a note. *data is allocated with malloc; the caller frees it.
      * @return STI_OK, STI_E_NOT_FOUND, STI_E_DATA_LOSS, STI_E_IO, STI_E_NO_MEMORY */
     int (*note_get)(void *self, const char *name, void **data, size_t *len, struct sti_err *err);
 
-    /* Since minor 3. Optional, with STI_METADATA_REPLICATED; any thread.
+    /* Since minor 3. Optional, with STI_METADATA_REPLICATED. Any thread.
      *
-     * Hand leadership over to another voter, before this node stops. Nothing waits for it: see
-     * is_leader. Nothing happens on a node that does not lead, or if no other one can. */
+     * Start to transfer leadership to another voter, before this node stops. The call does not
+     * wait; check is_leader. It has no effect if this node is not the leader, or if no other node
+     * can lead. */
     void (*resign)(void *self);
-    /* A node will not come back: take it out of the members. On the leader only; it is done when
-     * `members` does not name the node any more.
-     * @return STI_OK, STI_E_NOT_CONTROLLER, STI_E_NOT_FOUND, STI_E_PRECONDITION (without it no
-     * majority would be left, or it leads), STI_E_UNAVAILABLE (another change is under way) */
+    /* Remove a node that will not come back. Only the leader can do this. The removal is complete
+     * when `members` no longer lists the node.
+     * @return STI_OK, STI_E_NOT_CONTROLLER, STI_E_NOT_FOUND, STI_E_PRECONDITION (no majority would
+     * be left, or the node is the leader), STI_E_UNAVAILABLE (another change is in progress) */
     int (*remove)(void *self, int32_t node_id, struct sti_err *err);
 };
 

@@ -34,14 +34,14 @@ extern "C" {
 struct sti_metrics {
     struct sti_iface iface; /* id STI_METRICS_ID */
 
-    /* Export all metrics now, in the exporter's own text format. It calls `write` for each piece of
-     * text, which is valid only during that call. May be called from start to stop, on any thread,
-     * also on several at the same time. The text is UTF-8 in lines. Each counter and gauge has a
-     * line of its own that begins with its name and its labels in braces, if it has any, and ends
-     * with a blank and its value as a decimal number; a histogram has such lines for its count and
-     * its sum, with _count and _sum behind its name, the sum of one that is named _seconds in
-     * seconds. Values are those of the moment, not what they grew by. Other lines may stand
-     * between.
+    /* Export all metrics now, as UTF-8 lines. `write` is called for each piece of text, which is
+     * valid only during that call. Any thread may call this between start and stop, also several at
+     * once.
+     *
+     * Each counter and gauge has one line: its name, its labels in braces if it has any, a space,
+     * and its current value as a decimal number. A histogram has two such lines, with _count and
+     * _sum appended to its name. If the name ends with _seconds, the sum is in seconds. The
+     * exporter may write other lines in between.
      * @return STI_OK, STI_E_NO_MEMORY */
     int (*export_now)(void *self, void (*write)(void *arg, const char *text, size_t len), void *arg,
                       struct sti_err *err);

@@ -2,8 +2,8 @@
  * of the plugin peer_sim. Only peer_sim provides it.
  *
  * All instances of a process whose option `network` is the same are on one network, under the
- * addresses of their option `address`. What is sent takes a random time, drawn from the network's
- * seed, and nothing else does: on a host with a virtual clock and one thread the same calls give
+ * addresses of their option `address`. The only random thing is the fate of each message, which is
+ * drawn from the network's seed. On a host with a virtual clock and one thread the same calls give
  * the same trace, event by event.
  *
  * Any thread, from `start` to `stop` of the instance.
@@ -21,15 +21,16 @@ extern "C" {
 #define STI_PEER_SIM_MAJOR 0
 #define STI_PEER_SIM_MINOR 2
 
-/* How the network is from now on. */
+/* The delays and losses of the network. */
 struct sti_peer_sim_weather {
     uint32_t struct_size;
-    uint32_t lost_per_million; /* messages that are lost, each of which breaks its connection */
-    uint64_t delay_min_us, delay_max_us; /* of a message; its order in the connection stays */
-    uint64_t detect_us; /* after so long behind a cut a connection is found broken, by both sides */
+    uint32_t lost_per_million;           /* lost messages; each breaks its connection */
+    uint64_t delay_min_us, delay_max_us; /* delay of a message; a connection keeps its order */
+    uint64_t detect_us;                  /* time until both sides see a cut connection as broken */
 };
 
-/* What has happened on the network: a hash over every event, with its time, and their number. */
+/* A summary of all events on the network: a hash of the events and their times, the number of
+ * events, and the number of broken connections. */
 struct sti_peer_sim_trace {
     uint32_t struct_size;
     uint32_t reserved;
@@ -40,11 +41,11 @@ struct sti_peer_sim {
     struct sti_iface iface; /* id STI_PEER_SIM_ID */
 
     void (*weather)(void *self, const struct sti_peer_sim_weather *weather);
-    /* Nothing passes from one address to another any more, nor back with both_ways; what is under
-     * way waits. Connections that stand break detect_us later, unless it is healed before. @return
-     * STI_OK, STI_E_RESOURCE_EXHAUSTED (too many cuts) */
+    /* Block all traffic from one address to another, and with both_ways also back. Messages in
+     * flight wait. Open connections break after detect_us, unless the cut is healed first.
+     * @return STI_OK, STI_E_RESOURCE_EXHAUSTED (too many cuts) */
     int (*cut)(void *self, const char *from, const char *to, bool both_ways, struct sti_err *err);
-    /* Undo it; NULL, NULL: undo all. What waited goes on. */
+    /* Undo a cut, or with NULL, NULL all cuts. Waiting messages are delivered. */
     void (*heal)(void *self, const char *from, const char *to, bool both_ways);
     void (*trace)(void *self, struct sti_peer_sim_trace *out);
     /* Since minor 2. The process of this instance was killed: its address is free, and the other

@@ -1,52 +1,44 @@
-/* streamit/plugin.h -- the contract between the kernel and a plugin. No third-party types here.
+/* streamit/plugin.h -- the contract between the kernel and a plugin. It uses no third-party types.
  *
- * A plugin is a shared object that exports one symbol, `const struct sti_plugin sti_plugin`: what
- * it is, which ABI it was built for, its option table, its lifecycle, the interfaces that it
- * provides and those that it needs. The kernel checks all of it before it calls any function. If a
- * check fails, the plugin is refused with one line that has the file, the field, the expected value
- * and the found one.
+ * A plugin is a shared object that exports one symbol, `const struct sti_plugin sti_plugin`. This
+ * descriptor has the plugin's name, its ABI version, its option table, its lifecycle, and the
+ * interfaces that it provides and needs. The kernel checks all of it before it calls any function.
+ * If a check fails, the kernel refuses the plugin with one line that names the file, the field, the
+ * expected value and the actual one.
  *
- * The version rule: a caller may be older than the callee, never newer, unless it tests first.
+ * Versions. A caller may be older than the callee. It may be newer only if it tests first.
  *
- *   - The descriptor's `abi_minor` is the least host minor that the plugin *needs*. A plugin that
- *     needs a newer host is refused; one that needs an older host loads. Anything later than its
- *     abi_minor a plugin guards with STI_HAS(host, service).
+ * - The descriptor's `abi_minor` is the lowest host minor that the plugin needs. An older host
+ *   refuses the plugin. To use a later service, a plugin tests STI_HAS(host, service).
+ * - Structs grow only at the end. `struct_size` is the size that the side which filled the struct
+ *   was compiled with. A slot exists if it lies within struct_size and is not NULL.
+ * - Slots are never reused. A new meaning needs a new slot or a new major.
+ * - While STI_ABI_MAJOR is 0, any change is allowed. sdk/ABI_HISTORY.md records each one.
  *
- *   - Structs grow at the end only. `struct_size` is the size as the side that filled the struct
- *     knew it; a slot exists if it lies within struct_size and is not null.
- *
- *   - Slots are never reused. A new meaning is a new slot, or a new major.
- *   - While STI_ABI_MAJOR is 0 any change is allowed, and recorded in sdk/ABI_HISTORY.md.
- *
- * Lifecycle of an instance (a `.so` may be instantiated several times under different names):
+ * Lifecycle. One `.so` can have several instances with different names. Each goes through:
  *
  *     create ---> start ---> [reload]* ---> drain ---> stop ---> destroy
  *
- *   create   checks its configuration in full and allocates; starts no thread, binds nothing,
- * writes nothing, reads only files that its options name. A failed create leaves nothing to
- * destroy.
+ *   create   Checks the whole configuration, and allocates. It starts no thread, binds nothing,
+ *            writes nothing, and reads only files that its options name. After a failed create,
+ *            destroy is not called.
+ *   start    Binds the interfaces that it needs, and begins to serve. Instances start in the order
+ *            of their requirements. A failed start undoes its own work; destroy follows, not stop.
+ *   reload   Applies changed reloadable options, all or none. Optional.
+ *   drain    Stops accepting work, and finishes the work in progress before the deadline.
+ *            Called in reverse order. Optional.
+ *   stop     Ends everything. After it returns, no thread or callback of the plugin runs.
+ *            Called in reverse order.
+ *   destroy  Frees the instance. It cannot fail.
  *
- *   start    binds what it needs and begins to serve. Called in the order of requirements. A failed
- *            start undoes itself and is followed by destroy, not by stop.
+ * The kernel calls all of them on its main thread, one at a time.
  *
- *   reload   takes changed reloadable options, all or nothing. Optional.
+ * Threads. Any thread may call a host service from `create` on, unless the service says "from start
+ * on". A plugin takes time, random numbers, timers and threads only from the host, so that a test
+ * or a simulator can drive it. A transport may have its own I/O threads.
  *
- *   drain    stops taking new work, and finishes the work in progress within the deadline.
- *            Reverse order. Optional.
- *
- *   stop     ends everything. After it returns no thread of the plugin runs and no callback of it
- *            fires. Reverse order.
- *
- *   destroy  frees; cannot fail.
- *
- * All of them are called on the kernel's main thread, one at a time over the whole process.
- *
- * Threads. Host services may be called on any thread from `create` on, except where a service says
- * `from start on`. A plugin takes time, randomness, timers and threads from the host only, so that
- * a test or a simulator can drive it; a transport may own I/O threads that its library needs.
- *
- * Caveats. Unloading happens at exit only. A plugin whose library cannot be unmapped (gRPC) says
- * STI_PLUGIN_RESIDENT. The plugin must not touch signal masks, the environment, the working
+ * Caveats. Plugins are unloaded only at exit. A plugin whose library cannot be unmapped (gRPC) sets
+ * STI_PLUGIN_RESIDENT. A plugin must not touch signal masks, the environment, the working
  * directory, stdout or stderr.
  */
 #ifndef STREAMIT_PLUGIN_H
@@ -63,21 +55,19 @@
 extern "C" {
 #endif
 
-#define STI_PLUGIN_MAGIC 0x49545331u /* a StreamIt plugin, and our byte order              */
-#define STI_ABI_MAJOR    0           /* layout or meaning changed: rebuild                 */
-#define STI_ABI_MINOR    7           /* something was appended: see sdk/ABI_HISTORY.md     */
+#define STI_PLUGIN_MAGIC 0x49545331u /* identifies a plugin and its byte order */
+#define STI_ABI_MAJOR    0           /* grows when a layout or a meaning changes */
+#define STI_ABI_MINOR    7           /* grows when something is appended */
 
 #define STI_PLUGIN_RESIDENT 0x1u /* stays mapped until the process ends                */
 #define STI_PLUGIN_OPTIONAL 0x2u /* may fail to load or start without stopping the node */
 #define STI_PLUGIN_FLAGS    (STI_PLUGIN_RESIDENT | STI_PLUGIN_OPTIONAL)
 
-/* Does the table behind `table` have the function `slot`? Checks the size that the other side was
- * built with, then null.
- */
+/* True if `table` has the function `slot`: the table is large enough, and the slot is not NULL. */
 #define STI_HAS(table, slot)                                                                       \
     ((table)->struct_size >= offsetof(__typeof__(*(table)), slot) + sizeof((table)->slot) &&       \
      (table)->slot != NULL)
-/* The same for the vtable of an interface, whose size is in its header. */
+/* STI_HAS for the vtable of an interface, whose size is in its header. */
 #define STI_IFACE_HAS(table, slot)                                                                 \
     ((table)->iface.struct_size >= offsetof(__typeof__(*(table)), slot) + sizeof((table)->slot) && \
      (table)->slot != NULL)
@@ -89,12 +79,12 @@ struct sti_iface {
     uint32_t struct_size;  /* of the whole vtable, as its author built it          */
     uint16_t major, minor; /* of the interface, as its author built it             */
     const char *id;        /* "streamit.storage"                                   */
-    uint64_t caps;         /* promises, checked at load together with their slots  */
+    uint64_t caps;         /* capability bits; the loader checks their slots */
 };
 
-/* A looked-up interface of one instance. Callers keep the binding, not the vtable, so that an
- * instance can later be replaced while the process runs; the interface headers have inline wrappers
- * that take one. */
+/* One interface of one instance, as host->bind returns it. Callers keep the binding, not the
+ * vtable, so that an instance can be replaced while the process runs. The header of each interface
+ * has an inline function that returns the typed vtable of a binding. */
 struct sti_binding {
     const struct sti_iface *vtable;
     void *self;          /* first argument of every function of the vtable */
@@ -102,15 +92,14 @@ struct sti_binding {
     uint64_t generation; /* changes when the instance is replaced */
 };
 
-#define STI_NEED_OPTIONAL 0x1u /* start without it if nobody provides it */
+#define STI_NEED_OPTIONAL 0x1u /* start even if no instance provides the interface */
 
-/* One row of what a plugin needs. It is started after every instance that provides the interface.
- */
+/* One interface that a plugin needs. The plugin starts after every instance that provides it. */
 struct sti_requirement {
     uint32_t struct_size;
     uint16_t major, minor; /* this major; at least this minor      */
     const char *iface;     /* "streamit.metadata"                  */
-    uint64_t caps;         /* promises that it must make, or 0     */
+    uint64_t caps;         /* required capability bits, or 0 */
     uint32_t flags;        /* STI_NEED_*                           */
     uint32_t reserved;
 };
@@ -119,8 +108,9 @@ struct sti_requirement {
 
 enum sti_log_level { STI_LOG_DEBUG = 0, STI_LOG_INFO = 1, STI_LOG_WARN = 2, STI_LOG_ERROR = 3 };
 
-/* Or'ed to a level: this line is never suppressed as a repetition. For events that must all be in
- * the log, such as changes by clients. Use it only where something else limits their rate. */
+/* Add this bit to a level, and the line is never suppressed as a repetition. It is for events that
+ * must all be logged, such as changes by clients. Use it only where something else limits the rate.
+ */
 #define STI_LOG_EVERY 0x100
 
 enum sti_field_type {
@@ -149,41 +139,40 @@ struct sti_field {
 struct sti_audit {
     uint32_t struct_size;
     bool allowed;
-    bool done;             /* an allowed change was made: written at once, also if it is a repeat */
+    bool done;             /* a change was made; written at once, even if it repeats */
     const char *principal; /* "User:alice"; NULL if the client has not authenticated */
-    const char *peer;      /* its address, "127.0.0.1:60838" */
-    const char *listener;  /* instance that it connected to */
+    const char *peer;      /* the client's address, "127.0.0.1:60838" */
+    const char *listener;  /* the transport instance that accepted the client */
     const char *action;    /* "read", "login", "connect": one of a few fixed words */
     const char *resource;  /* kind of the object: "topic" */
-    const char *name;      /* of the object */
+    const char *name;      /* name of the object */
     const char *reason;    /* why it was denied; never a secret */
 };
 
 /* ---- executor */
 
-/* A unit of work in the caller's memory. Posting never fails and allocates nothing. The task
- * belongs to the executor from the post until `run` is entered; `run` may free it or post it again.
- * `run` may block on file I/O, never for ever. */
+/* A unit of work, in the caller's memory. Posting never fails and allocates nothing. The executor
+ * owns the task from the post until `run` is entered; `run` may free it or post it again. `run` may
+ * block on file I/O, but not indefinitely. */
 struct sti_task {
-    struct sti_task *next; /* the executor's; set to anything before posting */
+    struct sti_task *next; /* used by the executor; needs no initialization */
     void (*run)(struct sti_task *task);
 };
 
-/* Runs its tasks one at a time, in the order of posting, on any executor thread. Caller's memory,
- * initialised with host->strand_init; costs nothing while idle. Its memory is given up with
- * host->strand_fini, by its last task. A task that runs on a strand may post to it. The words
- * belong to the kernel. */
+/* A strand runs its tasks one at a time, in the order of posting, on any executor thread. It lives
+ * in the caller's memory and costs nothing while it is idle. host->strand_init initializes it, and
+ * its last task calls host->strand_fini. A task may post to its own strand. Only the kernel uses
+ * the words. */
 struct sti_strand {
     uint64_t words[10];
 };
 
-/* A one-shot timer in the caller's memory. All of it but `task.run` is zero before the first arm.
- */
+/* A one-shot timer, in the caller's memory. Before its first use, zero it and set `task.run`. */
 struct sti_timer {
     struct sti_task task;      /* posted when due */
-    struct sti_strand *strand; /* post there, or NULL: to the executor */
+    struct sti_strand *strand; /* where the task is posted; NULL: to the executor */
     uint64_t due_us;           /* STI_CLOCK_MONOTONIC; set by timer_arm */
-    uint64_t words[3];         /* the kernel's */
+    uint64_t words[3];         /* used by the kernel */
 };
 
 enum sti_clock { STI_CLOCK_MONOTONIC = 0, STI_CLOCK_REALTIME = 1 };
@@ -195,15 +184,15 @@ enum sti_metric_type { STI_METRIC_COUNTER = 1, STI_METRIC_GAUGE = 2, STI_METRIC_
 #define STI_METRIC_SHARDS     8u
 #define STI_HISTOGRAM_BUCKETS 28u
 
-/* One shard of a value on a cache line of its own; threads spread over shards so that counting
- * never contends. */
+/* One shard of a metric, in a cache line of its own. Threads use different shards, so that they
+ * rarely contend. */
 struct sti_metric_cell {
     uint64_t value;
     uint64_t pad[7];
 };
 
-/* A counter (only grows) or gauge (may be set or moved). Values belong to the kernel and live until
- * it ends. */
+/* A counter, which only grows, or a gauge, which can be set or moved. The kernel owns it, and it
+ * lives until the kernel ends. */
 struct sti_metric {
     struct sti_metric_cell cells[STI_METRIC_SHARDS];
 };
@@ -222,14 +211,13 @@ struct sti_histogram {
     struct sti_histogram_cell cells[STI_METRIC_SHARDS];
 };
 
-/* What a histogram held when it was visited. `count` is the sum of the buckets. */
+/* The values of a histogram at the time of a visit. `count` is the sum of the buckets. */
 struct sti_histogram_totals {
     uint64_t count, sum;
     uint64_t buckets[STI_HISTOGRAM_BUCKETS];
 };
 
-/* The calling thread's shard. The address of a thread-local variable differs between threads; that
- * is all it uses. */
+/* The shard of the calling thread. It is derived from the address of a thread-local variable. */
 static inline unsigned sti_metric_shard(void)
 {
     static __thread char here;
@@ -295,10 +283,10 @@ enum sti_health_level {
 enum sti_last_end {
     STI_END_UNCLEAN = 0, /* killed, crashed, or not known, as at the first start */
     STI_END_ORDERLY = 1, /* every instance had stopped, and the machine still runs */
-    STI_END_POWER_LOST =
-        2 /* since 0.4. The machine went down before the node had stopped in order,
-             also if it had been killed earlier: what was not synced may be lost.
-             Reported until a start succeeds; store it if you need it for longer. */
+    /* Since 0.4. The machine went down before an orderly stop, even if the process had been
+         * killed earlier. Data that was not synced may be lost. This is reported only until a start
+         * succeeds; a plugin that needs it for longer must store it. */
+    STI_END_POWER_LOST = 2
 };
 
 /* Facts of this node, constant while it runs. */
@@ -309,22 +297,22 @@ struct sti_node {
     const char *data_dir; /* absolute; exists from `start` on */
     const char *disk_id;  /* 32 hex digits that name this data folder; "" before `start` */
     /* since 0.2 */
-    const char *commit;  /* of the source that it was built from, 12 hex digits; "" unknown */
-    uint64_t started_us; /* STI_CLOCK_MONOTONIC, when the node was made */
+    const char *commit;  /* source commit, 12 hex digits; "" if unknown */
+    uint64_t started_us; /* when the node was created, STI_CLOCK_MONOTONIC */
     /* since 0.3 */
     int32_t last_end; /* enum sti_last_end; known from `start` on */
     uint32_t reserved;
     /* since 0.4 */
-    uint64_t incarnation; /* a random number of this process start: tells a restarted node */
+    uint64_t incarnation; /* a random number that differs after each restart */
     /* since 0.5 */
     const char *const *cluster; /* node.cluster: peer addresses of the nodes that form a cluster */
-    uint32_t cluster_count;     /* 0: this node stands alone */
+    uint32_t cluster_count;     /* 0: a standalone node */
     uint32_t reserved2;
 };
 
 #define STI_CLUSTER_ID_LEN 32u /* hex digits */
 
-/* What metrics_visit calls; either may be NULL. */
+/* The callbacks of metrics_visit. Either may be NULL. */
 struct sti_metrics_visitor {
     uint32_t struct_size;
     uint32_t reserved;
@@ -334,18 +322,18 @@ struct sti_metrics_visitor {
                       const struct sti_histogram_totals *totals);
 };
 
-/* Metrics that are computed when they are read. `collect` runs at the beginning of each visit: it
- * sets gauges of its own, or passes whole families to the visitor, under names that no other plugin
- * uses. It may take short locks, does no I/O, and is called by one visit at a time. The caller's
- * memory. */
+/* A source of metrics that are computed when they are read, in the caller's memory. `collect` runs
+ * at the beginning of each visit, for one visit at a time. It sets its own gauges, or passes whole
+ * families to the visitor under names that no other plugin uses. It may take short locks, but must
+ * do no I/O. */
 struct sti_collector {
-    struct sti_collector *next; /* the kernel's */
+    struct sti_collector *next; /* used by the kernel */
     void (*collect)(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
                     void *arg);
 };
 
-/* The kernel's services; append only. `ctx` is the first argument of each and belongs to the
- * instance, so the kernel knows who calls. The table is valid until `destroy` returns. */
+/* The services of the kernel. The table only grows at its end, and is valid until `destroy`
+ * returns. `ctx` is the first argument of each service and identifies the calling instance. */
 struct sti_host {
     uint32_t struct_size;
     uint16_t abi_major, abi_minor;
@@ -353,50 +341,51 @@ struct sti_host {
     const char *instance;        /* this instance's name, "storage_mmap" */
     const struct sti_node *node; /* facts of the node                    */
 
-    /* Write one log line. `event` is a stable snake_case id, `msg` a sentence; `fields` is NULL or
-     * a NULL-terminated array. Never blocks for long and never fails: a line that cannot be written
-     * is counted. The same event repeated too often is thinned, and the next line that passes says
-     * how many were left out, unless its level bears STI_LOG_EVERY. Any thread. */
+    /* Write one log line. `event` is a stable snake_case id, and `msg` is a sentence. `fields` is
+     * NULL or a NULL-terminated array. The call never fails and never blocks for long; a line that
+     * cannot be written is counted. Unless the level has STI_LOG_EVERY, an event that repeats too
+     * often is suppressed, and its next line reports how many were left out. Any thread. */
     void (*log)(void *ctx, int level, const char *event, const char *msg,
                 const struct sti_field *const *fields);
-    /* Would a line of this level be written? Ask before computing costly fields. */
+    /* True if a line of this level would be written. Check it before computing costly fields. */
     bool (*log_enabled)(void *ctx, int level);
 
-    /* Microseconds of a clock (enum sti_clock). Monotonic never goes back; real time counts from
-     * 1970 UTC. */
+    /* Read a clock (enum sti_clock), in microseconds. The monotonic clock never goes back. Real
+     * time counts from 1970 UTC. */
     uint64_t (*clock_us)(void *ctx, int clock_id);
-    /* Fill `len` bytes with random bytes fit for identifiers and secrets. */
+    /* Fill `len` bytes with random bytes that are good enough for identifiers and secrets. */
     void (*random)(void *ctx, void *buf, size_t len);
 
-    /* Run a task on an executor thread. From start on. */
+    /* `post` runs a task on an executor thread. `strand_init` prepares a strand, and `strand_post`
+     * queues a task on it. Tasks may be posted from start on. */
     void (*post)(void *ctx, struct sti_task *task);
     void (*strand_init)(void *ctx, struct sti_strand *strand);
     void (*strand_post)(void *ctx, struct sti_strand *strand, struct sti_task *task);
-    /* Called by a task that runs on the strand and is its last: when it returns the executor no
-     * longer touches the strand's memory, which the task may therefore free. Nothing else may be
-     * posted to it. */
+    /* End a strand. Only its last task may call this, and nothing may be posted afterwards. The
+     * executor then no longer touches the strand, so the task may free its memory. */
     void (*strand_fini)(void *ctx, struct sti_strand *strand);
 
     /* Post timer->task at `due_us` (monotonic) or soon after. An armed timer must not be armed
      * again before it fired or was cancelled. From start on. */
     void (*timer_arm)(void *ctx, struct sti_timer *timer, uint64_t due_us);
-    /* @return true: it was armed and will not fire; false: its task was posted already, or it was
-     * never armed. */
+    /* Cancel a timer.
+     * @return true if it was armed and will not fire; false if its task was already posted, or if
+     * it was never armed */
     bool (*timer_cancel)(void *ctx, struct sti_timer *timer);
 
-    /* Find or create a metric. `name` is a Prometheus name ("streamit_produce_bytes_total"),
-     * `labels` NULL or a text such as `acks="leader"`. The same name and labels give the same value
-     * to all callers. NULL when the registry is full: all inline functions accept that. Not for hot
-     * paths; keep the pointer. */
+    /* Find or create a metric. `name` is a Prometheus name ("streamit_produce_bytes_total").
+     * `labels` is NULL or a text such as `acks="leader"`. All callers get the same metric for the
+     * same name and labels. The lookup is slow, so keep the pointer.
+     * @return NULL if the registry is full; the inline functions above accept NULL */
     struct sti_metric *(*metric)(void *ctx, int type, const char *name, const char *labels,
                                  const char *help);
     struct sti_histogram *(*histogram)(void *ctx, const char *name, const char *labels,
                                        const char *help);
 
-    /* Look up an interface: of the instance named, or with instance == NULL of the only one that
-     * provides it. Legal from `start` on. STI_E_NOT_FOUND (none, or not that name),
-     * STI_E_PRECONDITION (several provide it, and no name was given), STI_E_ABI_MISMATCH (another
-     * major, or a lower minor than `minor_min`). */
+    /* Look up an interface of the named instance. If `instance` is NULL, use the only instance that
+     * provides it. From start on.
+     * @return STI_OK; STI_E_NOT_FOUND (no such provider); STI_E_PRECONDITION (several providers,
+     * and no name was given); STI_E_ABI_MISMATCH (another major, or a minor below `minor_min`) */
     int (*bind)(void *ctx, const char *iface, const char *instance, uint16_t major,
                 uint16_t minor_min, struct sti_binding *out, struct sti_err *err);
     /* Call `visit` with every instance that provides an interface, in the order of the
@@ -412,34 +401,34 @@ struct sti_host {
      * /ready with status 200, NOT_READY gives status 503, OK removes it. `detail` is one sentence
      * and is copied. Any thread. */
     void (*health)(void *ctx, const char *condition, int level, const char *detail);
-    /* enum sti_node_state. Any thread. */
+    /* The state of the node: enum sti_node_state. Any thread. */
     int (*node_state)(void *ctx);
 
-    /* For exporters: walk every metric, family by family, and every health condition. The strings
-     * live until the kernel ends (metrics) or until the visit returns (health). `value` is a
-     * counter's or gauge's sum over its shards. */
+    /* For exporters: visit every metric, family by family, or every health condition. The strings
+     * of metrics live until the kernel ends; those of health conditions until the visit returns.
+     * `value` is the sum over the shards of a counter or gauge. */
     void (*metrics_visit)(void *ctx, const struct sti_metrics_visitor *visitor, void *arg);
     void (*health_visit)(void *ctx,
                          void (*visit)(void *arg, const char *instance, const char *condition,
                                        int level, const char *detail),
                          void *arg);
 
-    /* since 0.2: take part in visits. collector_remove returns when `collect` no longer runs; not
-     * to be called in `collect`. From start on. */
+    /* Since 0.2. Add or remove a collector, from start on. collector_remove waits until `collect`
+     * no longer runs, so `collect` must not call it. */
     void (*collector_add)(void *ctx, struct sti_collector *collector);
     void (*collector_remove)(void *ctx, struct sti_collector *collector);
 
-    /* Since 0.2. When nothing runs or waits on the strand, run `task` on the calling thread, as one
-     * of the strand's, and return true when it has ended; what is posted meanwhile follows on the
-     * executor. Otherwise nothing is done. For short tasks, where waking another thread would cost
-     * more than the task. The caller is blocked while the task runs, and must not hold a lock that
-     * the task, or code that posts to the strand, takes. */
+    /* Since 0.2. If the strand is idle, run `task` on the calling thread as a task of the strand,
+     * and return true when it has ended. Tasks that are posted meanwhile follow on the executor. If
+     * the strand is busy, do nothing and return false.
+     * Use it for short tasks, where waking another thread would cost more than the task. The caller
+     * must not hold a lock that the task takes, or that code which posts to the strand takes. */
     bool (*strand_try_run)(void *ctx, struct sti_strand *strand, struct sti_task *task);
 
     /* Since 0.4. The node's strand for urgent tasks, such as heartbeats and session deadlines. It
      * has a thread of its own, so its tasks run within milliseconds even when every executor thread
      * waits for a disk. Use it with strand_post, and as the `strand` of a timer. Its tasks must
-     * never block: no file I/O, and no lock that is held over I/O. It is the kernel's: never call
+     * never block: no file I/O, and no lock that is held over I/O. The kernel owns it: never call
      * strand_fini on it. From start on. */
     struct sti_strand *urgent;
 
@@ -448,14 +437,14 @@ struct sti_host {
     void (*cluster_id)(void *ctx, char id[STI_CLUSTER_ID_LEN + 1]);
     /* Since 0.5, for the metadata plugin. The node belongs to this cluster from now on. This is
      * stored in the data folder before the call returns. From start on.
-     * @return STI_OK, also if it belonged to it already; STI_E_PRECONDITION (to another one),
-     * STI_E_DISK_FULL, STI_E_IO */
+     * @return STI_OK, also if it already belonged to this cluster; STI_E_PRECONDITION (it belongs
+     * to another one), STI_E_DISK_FULL, STI_E_IO */
     int (*cluster_join)(void *ctx, const char *id, struct sti_err *err);
 
-    /* Since 0.6. Visit the newest lines of this process' log, the oldest of them first. Each is one
-     * JSON object, whatever format the log itself has; `line` is valid during the visit. Lines have
-     * numbers that grow by one from 1; only those behind `after` are visited. The kernel keeps a
-     * few hundred lines of level info and above. Any thread. */
+    /* Since 0.6. Visit the newest log lines of this process, oldest first. Each line is one JSON
+     * object, whatever format the log has, and is valid during the visit. Lines are numbered from
+     * 1, and only those with a number above `after` are visited. The kernel keeps a few hundred
+     * lines of level info and above. Any thread. */
     void (*log_visit)(void *ctx, uint64_t after,
                       void (*visit)(void *arg, uint64_t number, const char *line), void *arg);
 
@@ -469,7 +458,9 @@ struct sti_host {
 
 /* ---- the descriptor: plugin -> kernel */
 
-/* Append only, reached by pointer. `host` and `conf` stay valid until destroy returns. */
+/* The lifecycle functions of a plugin; the top of this file describes them. The table only grows at
+ * its end. `host` and `conf` stay valid until destroy returns. A function that fails returns any
+ * STI_E_* code and fills `err`. */
 struct sti_lifecycle {
     uint32_t struct_size;
     uint32_t reserved;
@@ -484,14 +475,14 @@ struct sti_lifecycle {
 /* Exported as `const struct sti_plugin sti_plugin`. The first 16 bytes never change. */
 struct sti_plugin {
     uint32_t magic, struct_size;   /* STI_PLUGIN_MAGIC, sizeof(struct sti_plugin)          */
-    uint16_t abi_major, abi_minor; /* STI_ABI_MAJOR, the least host minor that it needs    */
+    uint16_t abi_major, abi_minor; /* STI_ABI_MAJOR; the lowest host minor that it needs */
     uint32_t flags;                /* STI_PLUGIN_*                                         */
     const char *name;              /* lower-case letters, digits, '_', at most 64          */
     const char *version;           /* "0.1.0"                                              */
     const char *license;           /* an SPDX expression                                   */
     const char *summary;           /* one line                                             */
-    const struct sti_option *const *options; /* NULL-terminated; NULL: takes none            */
-    uint64_t conf_size; /* of the struct that the options fill                  */
+    const struct sti_option *const *options;    /* NULL-terminated; NULL: no options */
+    uint64_t conf_size;                         /* size of the struct that the options fill */
     const struct sti_iface *const *provides;    /* NULL-terminated; NULL: none                  */
     const struct sti_requirement *const *needs; /* NULL-terminated; NULL: none               */
     const struct sti_lifecycle *life;
@@ -505,8 +496,10 @@ struct sti_plugin {
 
 /* ---- conveniences */
 
-/* sti_log(host, STI_LOG_INFO, "segment_rolled", "a new segment begins", STI_F_STR("topic", t),
- * STI_F_INT("offset", o)): in C and in C++ */
+/* Write a log line with typed fields, in C and in C++:
+ *
+ *     sti_log(host, STI_LOG_INFO, "segment_rolled", "started a new segment",
+ *             STI_F_STR("topic", topic), STI_F_INT("offset", offset)); */
 #ifndef __cplusplus
 #define STI_F_STR(k, v) (&(struct sti_field){.key = (k), .type = STI_FIELD_STR, .value.str = (v)})
 #define STI_F_INT(k, v)                                                                            \
@@ -523,6 +516,7 @@ struct sti_plugin {
 #define STI_LOG_FIRST_(first, ...) first
 #define STI_LOG_REST_(first, ...)  __VA_ARGS__
 
+/* The function behind the macro sti_log. */
 static inline void sti_log_(const struct sti_host *host, int level, const char *event,
                             const char *msg, const struct sti_field *const *fields)
 {
@@ -546,6 +540,7 @@ STI_FIELD_OF_(STI_F_UINT, STI_FIELD_UINT, uint64_t, u)
 STI_FIELD_OF_(STI_F_DOUBLE, STI_FIELD_DOUBLE, double, d)
 STI_FIELD_OF_(STI_F_BOOL, STI_FIELD_BOOL, bool, u)
 
+/* The C++ form of sti_log. */
 template <typename... Fields>
 static inline void sti_log(const sti_host *host, int level, const char *event, const char *msg,
                            const Fields &...fields)
@@ -557,6 +552,7 @@ static inline void sti_log(const sti_host *host, int level, const char *event, c
 extern "C" {
 #endif
 
+/* The monotonic clock, in microseconds. */
 static inline uint64_t sti_now_us(const struct sti_host *host)
 {
     return host->clock_us(host->ctx, STI_CLOCK_MONOTONIC);

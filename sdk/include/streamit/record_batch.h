@@ -26,14 +26,14 @@
  *     key length (-1: null), key, value length (-1: null), value, header count,
  *     and for each header: name length, name, value length (-1: null), value
  *
- * Who uses what: the broker checks what producers send (sti_batch_check) and patches
- * (sti_batch_patch); storage walks headers (sti_batch_header_decode); clients build
- * (sti_batch_builder_*) and read (sti_batch_iter_*). Nothing here keeps state between calls, takes
- * a lock or does I/O; objects may be used by one thread at a time.
+ * Uses. The broker checks what producers send (sti_batch_check) and patches (sti_batch_patch);
+ * storage walks headers (sti_batch_header_decode); clients build (sti_batch_builder_*) and read
+ * (sti_batch_iter_*). Nothing here keeps state between calls, takes a lock or does I/O; objects may
+ * be used by one thread at a time.
  *
  * Caveats. Bytes 0-15 are outside the checksum: a checked batch may still carry a wrong base
- * offset, length or epoch, and whoever reads it from disk checks them by their neighbours.
- * Iterating an unchecked batch is safe (every length is bounded) but may give nonsense.
+ * offset, length or epoch. Code that reads batches from disk compares these with the neighbouring
+ * batches. Iterating an unchecked batch is safe (every length is bounded) but may give nonsense.
  */
 #ifndef STREAMIT_RECORD_BATCH_H
 #define STREAMIT_RECORD_BATCH_H
@@ -98,6 +98,7 @@ struct sti_batch_header {
     uint64_t total_len;
 };
 
+/* The last offset that the batch covers. */
 static inline int64_t sti_batch_last_offset(const struct sti_batch_header *header)
 {
     return header->base_offset + header->last_offset_delta;
@@ -106,38 +107,36 @@ static inline int64_t sti_batch_last_offset(const struct sti_batch_header *heade
 /* CRC-32C (Castagnoli) of `len` bytes, continuing from `crc`; start with 0. */
 STI_API uint32_t sti_crc32c(uint32_t crc, const void *data, size_t len);
 
-/* Decode the header at `data`, of which `len` bytes are there. Checks what can be known from the
- * header alone: magic, batch length >= 49, last offset delta >= 0, record count >= 0, offsets that
- * do not overflow.
+/* Decode the header at `data`, of which `len` bytes are there. It checks the header alone: magic,
+ * batch length >= 49, last offset delta >= 0, record count >= 0, offsets that do not overflow.
  * @return STI_OK; STI_E_WOULD_BLOCK when fewer than 61 bytes are there (*out untouched);
  * STI_E_CORRUPT_BATCH; STI_E_UNSUPPORTED for a magic other than 2 */
 STI_API int sti_batch_header_decode(const uint8_t *data, size_t len, struct sti_batch_header *out,
                                     struct sti_err *err);
 
-/* What sti_batch_check looks at beyond the header.
+/* The checks that sti_batch_check can make beyond the header.
  *
  * CRC: the checksum.
  *
- * PRODUCER: what a client may send. Base offset 0; record count = last offset delta + 1 > 0; no
- * control bit, no log append time bit, no delete horizon; codec 0-4; bits 7-15 of the attributes
- * zero; producer id, epoch and sequence all set or all -1.
+ * PRODUCER: the rules for clients. The base offset is 0, and the record count is the last offset
+ * delta + 1 > 0. The control bit, the log append time bit, the delete horizon and bits 7-15 of the
+ * attributes are not set. The codec is 0-4. Producer id, epoch and sequence are all set or all -1.
  *
- * RECORDS: decompress and decode every record. Lengths, count, no byte left over, offset deltas
- * that grow and end at the last offset delta at most: 0, 1, 2 ... in a batch that compaction has
- * not thinned. A batch that passes can be read by every consumer. Its max timestamp is no reason to
- * refuse it, since some clients set it wrong: `out` has the largest timestamp of the records, and
- * its `restamp` is 1 where the batch itself says another one (see sti_batch_restamp).
+ * RECORDS: decompress and decode every record. Lengths and count must be right, with no byte left
+ * over. Offset deltas must grow and must not exceed the last offset delta. Every consumer can read
+ * a batch that passes. A wrong max timestamp is accepted, because some clients send one: `out` then
+ * has the largest timestamp of the records, and its `restamp` is 1 (see sti_batch_restamp).
  *
- * KEYS, with RECORDS: each record has a key, which a compacted topic needs. */
+ * KEYS, with RECORDS: each record has a key, as a compacted topic requires. */
 #define STI_CHECK_CRC      0x1u
 #define STI_CHECK_PRODUCER 0x2u
 #define STI_CHECK_RECORDS  0x4u
 #define STI_CHECK_KEYS     0x8u
 
 /* Check exactly one batch that lies scattered over `count` slices, and decode its header. Fields
- * may straddle slices anywhere. The slices must be in memory and are borrowed until return. Where
- * records are decoded memory is taken for what straddles slices (at most max_len bytes) and to
- * decompress a batch (at most STI_BATCH_INFLATED_MAX); otherwise none is.
+ * may straddle slices anywhere. The slices must be in memory and are borrowed until return. Only
+ * STI_CHECK_RECORDS allocates: at most max_len bytes for records that straddle slices, and at most
+ * STI_BATCH_INFLATED_MAX to decompress.
  * @param max_len  a larger batch is refused, bytes
  * @param out  filled on success, all zero otherwise
  * @return STI_OK; STI_E_CORRUPT_BATCH (malformed, bytes missing or left over, wrong CRC);
@@ -151,26 +150,24 @@ STI_API int sti_batch_check(const struct sti_slice *slices, size_t count, uint32
 STI_API void sti_batch_patch(uint8_t head[STI_BATCH_PATCH_LEN], int64_t base_offset,
                              uint64_t total_len, int32_t leader_epoch);
 
-/* Write a whole batch without records. It stands for offsets whose records are gone on purpose:
- * compaction leaves one in place of batches of which it keeps nothing. So a log has no gaps, and a
- * batch that is missing is always a loss.
- * @param last_offset  at most 2^31 - 1 behind base_offset */
+/* Write a batch without records. Compaction leaves one in place of batches that it removes
+ * completely. So a log has no gaps, and a missing batch always means lost data.
+ * @param last_offset  at most base_offset + 2^31 - 1 */
 STI_API void sti_batch_gap(uint8_t out[STI_BATCH_HEADER_LEN], int64_t base_offset,
                            int64_t last_offset, int32_t leader_epoch);
 
-/* Stamp a batch with the time of its append, as Kafka does for LogAppendTime: attribute bit 3, the
- * largest timestamp, and the checksum, which follows from the old one without a look at the
- * records.
- * @param rest       bytes 16-60 of a batch whose checksum holds
- * @param total_len  of the whole batch, up to 2^31 */
+/* Set the append time of a batch, as Kafka does for LogAppendTime: attribute bit 3 and the max
+ * timestamp. The new checksum is computed from the old one, without reading the records.
+ * @param rest       bytes 16-60 of a batch with a valid checksum
+ * @param total_len  length of the whole batch, up to 2^31 */
 STI_API void sti_batch_stamp(uint8_t rest[STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN],
                              uint64_t total_len, int64_t timestamp_ms);
-/* Correct the max timestamp of a batch whose header says a wrong one, in the same way. */
+/* Correct the max timestamp of a batch and its checksum. Parameters as for sti_batch_stamp. */
 STI_API void sti_batch_restamp(uint8_t rest[STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN],
                                uint64_t total_len, int64_t max_timestamp_ms);
 
-/* Give a finished batch another producer id, epoch and base sequence, and correct its checksum in
- * the same way. -1, -1, -1: none. */
+/* Set the producer id, epoch and base sequence of a finished batch (all -1: none), and correct its
+ * checksum. Parameters as for sti_batch_stamp. */
 STI_API void sti_batch_number(uint8_t rest[STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN],
                               uint64_t total_len, int64_t producer_id, int32_t epoch,
                               int32_t sequence);
@@ -188,41 +185,41 @@ struct sti_record {
     uint32_t key_len, value_len, headers_len, header_count;
 };
 
-struct sti_batch_inflater; /* decompression state; the library's */
+struct sti_batch_inflater; /* decompression state, private to the library */
 
 /* All zero before its first use. Callers read `header` only. */
 struct sti_batch_iter {
     struct sti_batch_header header;
-    const uint8_t *pos, *end; /* encoded records that are left in one piece */
+    const uint8_t *pos, *end; /* the unread records in the current slice */
     uint8_t *inflated;        /* owned; decompressed records, or NULL */
     size_t inflated_capacity;
     struct sti_batch_inflater *inflater; /* owned; kept from batch to batch, or NULL */
     int64_t delta_min;                   /* least offset delta that the next record may have */
     int32_t left;                        /* records that are left */
     uint32_t reserved;
-    const struct sti_slice *slices; /* borrowed; the pieces behind this one */
+    const struct sti_slice *slices; /* borrowed; the slices after the current one */
     size_t behind;                  /* bytes of records in them */
-    uint8_t *joined;                /* owned; what straddled pieces, or NULL */
+    uint8_t *joined;                /* owned; a copy of records that straddle slices, or NULL */
     size_t joined_len, joined_capacity;
 };
 
 /* Begin to read the whole batch at `data` (exactly its bytes, or more; borrowed until the last
  * record has been used). Decompresses if needed, into at most `inflated_max` bytes; memory grows
- * with what comes out, never with what the batch claims. A zeroed or earlier used iterator may be
- * given, after any outcome: its buffers are reused. Does not check the CRC: see sti_batch_check.
+ * with the actual output, not with a length in the batch. The iterator may be zeroed or used
+ * before, even after an error; its buffers are reused. Does not check the CRC: see sti_batch_check.
  * @return STI_OK, STI_E_CORRUPT_BATCH, STI_E_UNSUPPORTED, STI_E_MESSAGE_TOO_LARGE, STI_E_NO_MEMORY
  */
 STI_API int sti_batch_iter_init(struct sti_batch_iter *iter, const uint8_t *data, size_t len,
                                 size_t inflated_max, struct sti_err *err);
-/* The same for a batch that lies scattered over `count` slices, in memory all of them; slices and
- * bytes are borrowed until the last record has been used. A record is read where it lies; only one
- * that straddles slices is copied, and a compressed batch before it is decompressed. Memory is
- * reserved for as many bytes as the records have, and touched as far as they straddle.
- * @return as sti_batch_iter_init, and STI_E_INVALID_ARGUMENT (a slice not in memory) */
+/* Like sti_batch_iter_init, for a batch that is scattered over `count` slices in memory. The slices
+ * and their bytes are borrowed until the last record has been used. Records are read in place. Only
+ * a record that straddles slices is copied, and a compressed batch before it is decompressed.
+ * @return as sti_batch_iter_init, and STI_E_INVALID_ARGUMENT (a slice is not in memory) */
 STI_API int sti_batch_iter_init_slices(struct sti_batch_iter *iter, const struct sti_slice *slices,
                                        size_t count, size_t inflated_max, struct sti_err *err);
-/* @return STI_OK with *out filled, STI_E_END after the last (*err is untouched),
- * STI_E_CORRUPT_BATCH, again and again */
+/* Read the next record.
+ * @return STI_OK; STI_E_END after the last one (*err is unchanged); STI_E_CORRUPT_BATCH, which all
+ * later calls return too */
 STI_API int sti_batch_iter_next(struct sti_batch_iter *iter, struct sti_record *out,
                                 struct sti_err *err);
 /* Free the buffers. Safe on a zeroed iterator. */
@@ -246,12 +243,13 @@ struct sti_record_header {
     uint32_t name_len, value_len;
 };
 
-/* Make a builder: *out is returned, free it with sti_batch_builder_free.
+/* Create a builder. The caller frees *out with sti_batch_builder_free.
  * @param codec  enum sti_codec
  * @param level  compression level in the codec's own terms, 0: its default; ignored by snappy
  * @return STI_OK, STI_E_UNSUPPORTED (codec), STI_E_NO_MEMORY */
 STI_API int sti_batch_builder_new(struct sti_batch_builder **out, int codec, int level,
                                   struct sti_err *err);
+/* Free a builder. NULL is ignored. */
 STI_API void sti_batch_builder_free(struct sti_batch_builder *builder);
 /* Forget the records, keep the buffers. */
 STI_API void sti_batch_builder_reset(struct sti_batch_builder *builder);
@@ -262,23 +260,23 @@ STI_API int sti_batch_builder_append(struct sti_batch_builder *builder, int64_t 
                                      const void *key, size_t key_len, const void *value,
                                      size_t value_len, const struct sti_record_header *headers,
                                      size_t header_count, struct sti_err *err);
+/* The number of records in the batch. */
 STI_API uint32_t sti_batch_builder_count(const struct sti_batch_builder *builder);
-/* Bytes of the batch as it stands, before compression. */
+/* The current length of the batch in bytes, before compression. */
 STI_API size_t sti_batch_builder_len(const struct sti_batch_builder *builder);
-/* Bytes that one more record would add at the most. */
+/* The most bytes that such a record can add to a batch. */
 STI_API size_t sti_batch_record_len_max(size_t key_len, size_t value_len,
                                         const struct sti_record_header *headers,
                                         size_t header_count);
-/* Producer identity for idempotence; -1, -1, -1 (the default) for none. Kept until reset. */
+/* Set the producer id, epoch and base sequence, until the next reset. The default is -1 for all. */
 STI_API void sti_batch_builder_producer(struct sti_batch_builder *builder, int64_t producer_id,
                                         int32_t epoch, int32_t sequence);
-/* Begin to rewrite a batch: it will have some of the records that it had, as compaction leaves it.
- * Everything else stays as `header` says: offsets, leader epoch, producer, codec, attributes and
- * the base timestamp. The caller may have changed the last two for a delete horizon. Until reset.
- */
+/* Begin to rewrite a batch with a subset of its records, as compaction does. Until the next reset
+ * the builder takes offsets, leader epoch, producer, codec, attributes and base timestamp from
+ * `header`. The caller may change the last two to set a delete horizon. */
 STI_API void sti_batch_builder_rewrite(struct sti_batch_builder *builder,
                                        const struct sti_batch_header *header);
-/* Keep a record of the batch that is rewritten. In the order of their offsets. Bytes are copied.
+/* Copy a record into the batch that is being rewritten. Call it in the order of the offsets.
  * @return as sti_batch_builder_append */
 STI_API int sti_batch_builder_keep(struct sti_batch_builder *builder,
                                    const struct sti_record *record, struct sti_err *err);
@@ -294,17 +292,19 @@ STI_API int sti_batch_builder_finish(struct sti_batch_builder *builder, const ui
 
 /* ---- codecs */
 
-/* "none", "gzip", "snappy", "lz4", "zstd"; NULL for an unknown number, -1 for an unknown name. */
+/* The name of a codec: "none", "gzip", "snappy", "lz4" or "zstd". @return NULL if it is unknown */
 STI_API const char *sti_codec_name(int codec);
+/* The codec with this name. @return enum sti_codec, or -1 if it is unknown */
 STI_API int sti_codec_from_name(const char *name);
 
 /* ---- varints: zigzag, base 128, as in records */
 
-/* @return bytes written, at most 10 */
+/* Write a varint. @return the number of bytes written, at most 10 */
 STI_API size_t sti_varint_put(uint8_t *out, int64_t value);
+/* The number of bytes that sti_varint_put writes for `value`. */
 STI_API size_t sti_varint_len(int64_t value);
-/* Take a varint from *pos. @return STI_OK with *pos advanced, STI_E_CORRUPT_BATCH (cut or longer
- * than 10 bytes) */
+/* Read a varint at *pos.
+ * @return STI_OK with *pos advanced, STI_E_CORRUPT_BATCH (cut or longer than 10 bytes) */
 STI_API int sti_varint_get(const uint8_t **pos, const uint8_t *end, int64_t *out);
 
 #ifdef __cplusplus

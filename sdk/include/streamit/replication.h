@@ -1,62 +1,53 @@
 /* streamit/replication.h -- interface "streamit.replication": replicas of partitions, and the high
  * watermark. PROVISIONAL: it has no conformance suite yet.
  *
- * A replication plugin moves the high watermark. On a leader it learns how far the local log is
- * written and synced, and from the followers how far theirs are. On a follower it fetches from the
- * leader and appends. It holds an opaque handle of each partition and acts through the operations
- * that the broker gives it. It never touches storage, and it does not answer producers: the broker
- * does that when the watermark moves.
+ * A replication plugin moves the high watermark. On a leader it tracks the written and synced ends
+ * of the local log and of the followers. On a follower it fetches from the leader and appends. It
+ * holds an opaque handle for each partition and acts through the broker's operations. It never
+ * touches storage, and it does not answer producers: the broker does that when the watermark moves.
  *
- * Role. `role` passes the cluster's current state of a partition: leader, epochs, replicas, the
- * in-sync replicas (ISR). A node leads where `leader` is its own id, and follows where it is among
- * `replicas` and another node leads. The plugin never decides that itself.
+ * Role. `role` passes the cluster's current state of a partition: leader, epochs, replicas and
+ * in-sync replicas (ISR). A node leads if `leader` is its own id. It follows if it is among
+ * `replicas` and another node leads. The plugin never decides this itself.
  *
- * Ends and generations. The ends of a log grow, except when a follower truncates it. A *generation*
- * lasts as long as they only grow: it ends with a truncation and with each new leader epoch. What
- * the plugin is told and what it tells names its generation. Both sides drop what belongs to an
- * older one; within a generation a smaller end is an older one that came late. `progress` may name
- * a generation before `role` has told of it: the plugin may drop that too, since `role` tells the
- * ends.
+ * Generations. Within one *generation* the ends of a log only grow. A truncation or a new leader
+ * epoch starts a new generation. Calls in both directions carry their generation, and both sides
+ * ignore calls of an older one. Within a generation, a smaller end is a report that arrived late.
+ * `progress` may carry a generation before `role` has announced it. The plugin may ignore that
+ * call, because `role` also passes the ends.
  *
- * Which end counts. With flush.policy=commit (`durable_ends`) acks, in-sync progress and the high
- * watermark go by synced ends, also with one replica; otherwise by written ends.
+ * Which end counts. With flush.policy=commit (`durable_ends`), acknowledgements, in-sync progress
+ * and the high watermark use synced ends, even with one replica. Otherwise they use written ends.
  *
  * Threads. open, role and close of one partition are called on its strand. `progress` is called on
- * any thread, for each append, and must not block or take a lock held over I/O. Operations may be
- * called from any thread, also inside `role` and `progress`. No lock of the broker is held over a
- * call of the plugin or over a `done`.
+ * any thread, for each append; it must not block or take a lock that is held during I/O. Any thread
+ * may call the broker's operations, also inside `role` and `progress`. The broker holds no lock
+ * while it calls the plugin or a `done`.
  *
- * How others use it. replication_none sets the watermark to the local end at once. replication_isr
+ * Implementations. replication_none sets the watermark to the local end at once. replication_isr
  * fetches over "streamit.peer":
  *
- *   - A follower asks its leader for records from (offset, epoch of the record before it). The
- *     leader's plugin answers with what `read` gives. That is records, which the follower appends,
- *     or the point where the two logs part; the follower truncates there and asks again.
+ * - A follower sends its next offset and the epoch of the record before it. The leader responds
+ *   with the result of `read`: records, or the offset at which the two logs diverge. The follower
+ *   appends the records, or truncates and fetches again.
+ * - Each request carries the leader epoch, and the receiving broker refuses any other epoch.
+ * - The leader keeps the ends that each follower reports. The smallest end in the ISR is the high
+ *   watermark. Each response carries it and the log start, and the follower passes both to its
+ *   broker.
+ * - If a follower's log ends before the start of the leader's log, it starts a new log there.
+ * - A follower verifies and repairs its log with `fetch_part`. The leader's plugin responds with
+ *   the result of `read` or `digest`.
+ * - When a follower catches up or falls behind, the leader proposes a new ISR with `change_isr`.
+ *   Until `role` shows a newer partition epoch, both the old and the new ISR count, for the high
+ *   watermark and for min.insync.replicas.
  *
- *   - Each request names the leader epoch, and the broker on the other side refuses another one.
+ * A new leader. Its high watermark dates from its time as a follower, and consumers may have seen a
+ * higher one. So the broker reports no watermark until the plugin has called set_high_watermark in
+ * the new generation. The plugin does that once every in-sync replica has reported its end in the
+ * new leader epoch.
  *
- *   - The leader keeps the ends that each follower states. The smallest in the ISR is the high
- *     watermark. Followers learn it and the log start with each answer, and pass both on.
- *
- *   - A follower that lies behind the start of its leader's log begins a new log there, when it is
- *     told that start.
- *
- *   - A follower compares its log with the leader's, and repairs it, with `fetch_part`: the plugin
- *     carries that to the leader's plugin, which answers with what `read` or `digest` gives.
- *
- *   - A follower that has caught up, or falls behind, enters or leaves the ISR: its leader proposes
- *     that with `change_isr`. Until `role` shows a newer partition epoch, the old and the new ISR
- *     both count: for the high watermark, which the plugin moves, and for min.insync.replicas.
- *
- *
- *
- * A new leader. It has learnt the high watermark as a follower, and the one that consumers have
- * seen may be higher. So the broker tells nobody a watermark before the plugin has called
- * set_high_watermark in the generation: that is when every in-sync replica has stated its end in
- * this leader epoch.
- *
- * Caveats. Operations may not be called after close has returned; those whose `done` has not run
- * then still run it.
+ * Caveats. The plugin must not call operations after close has returned. Operations that are still
+ * outstanding run their `done`.
  */
 #ifndef STREAMIT_REPLICATION_H
 #define STREAMIT_REPLICATION_H
@@ -74,17 +65,17 @@ extern "C" {
 
 #define STI_REPLICATION_MANY 0x1u /* can keep more than one replica */
 
-struct sti_replication_partition; /* the plugin's */
+struct sti_replication_partition; /* defined by the plugin */
 
 /* What the cluster has agreed on for a partition, and the state of the local log. Borrowed for the
  * call. */
 struct sti_replication_role {
     uint32_t struct_size;
     uint32_t generation;
-    int32_t node;   /* this one */
+    int32_t node;   /* the id of this node */
     int32_t leader; /* -1: none */
     int32_t leader_epoch;
-    int32_t partition_epoch; /* grows with each change of what is here */
+    int32_t partition_epoch; /* grows with each change of leader, replicas or ISR */
     const int32_t *replicas, *isr;
     uint32_t replica_count, isr_count;
     int32_t min_insync;
@@ -92,84 +83,88 @@ struct sti_replication_role {
     int64_t log_start;               /* first offset of the local log */
     int64_t written_end, synced_end; /* exclusive */
     int64_t high_watermark;
-    bool durable_ends; /* go by synced ends */
+    bool durable_ends; /* use synced ends instead of written ends */
 };
 
 /* A read for a replica, beyond the high watermark too. Caller's memory until `done`. */
 struct sti_replica_read {
     uint32_t struct_size;
-    int32_t leader_epoch; /* in which the replica asks */
-    int32_t last_epoch;   /* of its record before read.offset; -1: it has none */
+    int32_t leader_epoch; /* the leader epoch that the follower knows */
+    int32_t last_epoch;   /* epoch of the follower's record before read.offset; -1: none */
     int32_t diverging_epoch;
-    int64_t diverging_offset; /* result: -1, or there are no slices, since the logs part: epoch
-                                 diverging_epoch, the last one here that is not above last_epoch,
-                                 ends at this offset */
+    /* Result: -1, unless the logs diverge. Then there are no slices, and diverging_epoch ends at
+     * this offset. diverging_epoch is the largest epoch of this log that is not above last_epoch.
+     */
+    int64_t diverging_offset;
     int64_t high_watermark, log_start; /* results, for the replica */
-    struct sti_storage_read read; /* as for storage, and `done` is the broker's. end_offset 0: up to
-                                     the written end */
+    /* As for storage, but the broker sets its `done`. An end_offset of 0 means the written end. */
+    struct sti_storage_read read;
     /* status: as a read of storage; STI_E_NOT_LEADER, STI_E_STALE_EPOCH, STI_E_UNKNOWN_EPOCH,
      * STI_E_UNAVAILABLE (not open) */
     void (*done)(struct sti_replica_read *op, int status, const struct sti_err *err);
-    void *user;  /* the caller's */
-    void *state; /* the broker's */
+    void *user;  /* for the caller */
+    void *state; /* for the broker */
 };
 
-/* Batches of the leader's log, for this one. Offsets and epochs stay as they are; batches that the
- * log has already are left out, so an append may be repeated. Caller's memory until `done`. */
+/* An append of batches that a follower has fetched. They keep their offsets and epochs. Batches
+ * that the log already has are skipped, so an append may be repeated. The caller keeps the struct
+ * valid until `done`. */
 struct sti_replica_append {
     uint32_t struct_size;
-    int32_t leader_epoch;           /* in which they were read */
+    int32_t leader_epoch;           /* the leader epoch of the fetch */
     const struct sti_slice *slices; /* whole batches, in memory, as the leader's read gave them */
     uint32_t slice_count;
-    int32_t last_epoch; /* result: of the last record of the log, */
-    int64_t end_offset; /* and the offset after it: where to read on */
+    int32_t last_epoch; /* result: epoch of the last record of the log */
+    int64_t end_offset; /* result: the end of the log, and the next offset to fetch */
     /* status: as an append of storage; STI_E_STALE_EPOCH, STI_E_UNKNOWN_EPOCH (another leader
      * epoch, or this node does not follow); STI_E_CORRUPT_BATCH; STI_E_PRECONDITION (the batches do
      * not continue the log); STI_E_UNAVAILABLE (not open) */
     void (*done)(struct sti_replica_append *op, int status, const struct sti_err *err);
-    void *user; /* the caller's */
+    void *user; /* for the caller */
 };
 
-/* Cut the log where it parts from the leader's. Records below the high watermark go only if the
- * cluster has accepted a loss since the last record of this log. Caller's memory until `done`. */
+/* A truncation of a follower's log at the point where it diverges from the leader's. Records below
+ * the high watermark are dropped only if the cluster has accepted a loss since the last record of
+ * this log. The caller keeps the struct valid until `done`. */
 struct sti_replica_truncate {
     uint32_t struct_size;
     int32_t leader_epoch;
-    int64_t diverging_offset; /* as the leader answered */
+    int64_t diverging_offset; /* from the leader's response */
     int32_t diverging_epoch;
     uint32_t reserved;
-    /* Before a `done` with STI_OK, `role` tells the new generation and its ends.
-     * status: as a truncation of storage; STI_E_STALE_EPOCH, STI_E_UNKNOWN_EPOCH (as for an
-     * append); STI_E_DATA_LOSS (records below the high watermark would go; nothing has changed);
-     * STI_E_UNAVAILABLE (not open) */
+    /* Before a `done` with STI_OK, the broker calls `role` with the new generation and its ends.
+     * status: as for a truncation of storage; STI_E_STALE_EPOCH, STI_E_UNKNOWN_EPOCH (as for an
+     * append); STI_E_DATA_LOSS (records below the high watermark would be dropped; nothing has
+     * changed); STI_E_UNAVAILABLE (not open) */
     void (*done)(struct sti_replica_truncate *op, int status, const struct sti_err *err);
-    void *user; /* the caller's */
+    void *user; /* for the caller */
 };
 
-#define STI_PART_DIGEST 0x1u /* the checksum alone, without records */
+#define STI_PART_DIGEST 0x1u /* return only the checksum, without records */
 
-/* Since 0.4. A part of the leader's log, for a replica that compares its own or repairs it. It lies
- * below the high watermark that the replica knows, so it never changes. Caller's memory until
- * `done`. */
+/* Since 0.4. A request for a range of the leader's log, from a follower that verifies or repairs
+ * its own. The range is below the follower's high watermark, so it never changes. The caller keeps
+ * the struct valid until `done`. */
 struct sti_replica_part {
     uint32_t struct_size;
     uint32_t flags;             /* STI_PART_* */
-    int64_t offset, end_offset; /* a batch begins and one ends there, unless the logs differ */
+    int64_t offset, end_offset; /* batch boundaries, unless the logs differ */
     uint64_t max_bytes;         /* of records; the first batch comes whole even if it is larger */
     int64_t log_start;          /* result, with STI_OK and STI_E_OFFSET_OUT_OF_RANGE */
-    uint32_t digest;            /* result, with STI_PART_DIGEST: as `digest` gives it */
-    uint32_t slice_count;       /* result, without: whole batches, in memory, from `offset` on; */
-    const struct sti_slice *slices; /* valid until `done` returns, or as long as a reference is held
-                                     */
-    /* On an executor thread, where blocking on files is allowed. status: as `read` and `digest`
-     * have it on the leader; STI_E_UNAVAILABLE, STI_E_TIMED_OUT, STI_E_CONNECTION_LOST (the leader
-     * cannot be reached) */
+    uint32_t digest;            /* result with STI_PART_DIGEST; see `digest` below */
+    uint32_t slice_count;       /* result without STI_PART_DIGEST */
+    /* Whole batches in memory, from `offset` on. They are valid until `done` returns, or while a
+     * reference is held. */
+    const struct sti_slice *slices;
+    /* Runs on an executor thread, where it may block on files.
+     * status: that of `read` or `digest` on the leader; STI_E_UNAVAILABLE, STI_E_TIMED_OUT,
+     * STI_E_CONNECTION_LOST (the leader cannot be reached) */
     void (*done)(struct sti_replica_part *op, int status, const struct sti_err *err);
-    void *user; /* the caller's */
+    void *user; /* for the caller */
 };
 
-/* A change of the in-sync replicas, by the leader. It names the partition epoch that it was decided
- * in, and is refused in another one, so it may be repeated. Caller's memory until `done`. */
+/* A change of the ISR that the leader proposes. It is valid only in the given partition epoch, so
+ * it may be repeated safely. The caller keeps the struct valid until `done`. */
 struct sti_isr_change {
     uint32_t struct_size;
     int32_t partition_epoch;
@@ -177,44 +172,48 @@ struct sti_isr_change {
     uint32_t isr_count;
     uint32_t lost_count;
     /* status: STI_OK; STI_E_STALE_EPOCH (the partition is in another epoch, perhaps because this
-     * change was proposed before): `role` tells the new epoch, if it has not yet.
+     * change was proposed before): `role` passes the new epoch, or has already.
      * STI_E_INVALID_ARGUMENT (no such ISR), STI_E_PRECONDITION (a replica is fenced or has been
      * restarted), STI_E_NOT_LEADER, STI_E_UNKNOWN_TOPIC: refused. After any other the outcome is
      * unknown: propose it again until `role` shows a newer partition epoch. */
     void (*done)(struct sti_isr_change *op, int status, const struct sti_err *err);
-    void *user; /* the caller's */
+    void *user; /* for the caller */
     /* since 0.3 */
-    const uint64_t *incarnations; /* of the processes of `isr`, in that order: the cluster refuses
-                                     one that has been restarted since */
+    /* The incarnation of each node of `isr`. The cluster refuses the change if one of them has
+     * restarted since. */
+    const uint64_t *incarnations;
     const int32_t *lost; /* lost_count members that leave because their log ends below the high
                             watermark */
 };
 
-/* The broker's operations on a partition; first argument `ctx` of the open. Append only. */
+/* The broker's operations on a partition. Their first argument is `ctx` of struct
+ * sti_replication_open. The table only grows at its end. */
 struct sti_replication_ops {
     uint32_t struct_size;
     uint32_t reserved;
-    /* Everything below `offset` is safe on `replicas` replicas, of which `synced` have synced it.
-     * Ignored when not beyond the present one, or of an older generation. A follower, which learns
-     * it from its leader, may name an offset that its log has not reached yet. */
+    /* Set the high watermark: `replicas` replicas have all records below `offset`, and `synced` of
+     * them have synced those. The call is ignored if the watermark would not grow, or if the
+     * generation is old. A follower may pass an offset that its log has not reached yet. */
     void (*set_high_watermark)(void *ctx, uint32_t generation, int64_t offset, int32_t replicas,
                                int32_t synced);
-    /* @return STI_OK: done runs exactly once, possibly before this returns. Otherwise it never
-     * runs, and the status is one of those of `done`. */
+    /* Start a read, an append or a truncation.
+     * @return STI_OK: done runs exactly once, possibly before this returns. Otherwise it never
+     * runs, and the error is one of those listed for `done`. */
     int (*read)(void *ctx, struct sti_replica_read *op);
     int (*append)(void *ctx, struct sti_replica_append *op);
     int (*truncate)(void *ctx, struct sti_replica_truncate *op);
-    /* The leader's log begins at `offset`: a follower drops the segments below it. If its log ends
-     * before that, it begins a new one there, and `role` tells the new generation. Tell it with
-     * each answer of the leader: what has failed is tried again. Ignored on a leader. */
+    /* Report that the leader's log starts at `offset`. A follower drops the segments below it. If
+     * its log ends before that offset, it starts a new log there, and `role` passes the new
+     * generation. Call this after each response of the leader, so that a failed attempt is retried.
+     * Ignored on a leader. */
     void (*set_log_start)(void *ctx, uint32_t generation, int64_t offset);
-    /* Have the cluster agree on another ISR. */
+    /* Propose a new ISR to the cluster. @return as for read */
     int (*change_isr)(void *ctx, struct sti_isr_change *op);
-    /* Since 0.4. On a leader: a checksum of the batches from op->offset up to op->end_offset, by
-     * their offsets, epochs and checksums, so that it does not depend on segments. Fills op->digest
-     * and op->log_start; `done` is not called. Any executor thread; it reads files.
-     * @return STI_OK; STI_E_OFFSET_OUT_OF_RANGE (it is not all there, or not below the high
-     * watermark); STI_E_DATA_LOSS (damaged there), STI_E_IO; as `read` */
+    /* Since 0.4. On a leader: compute a checksum of the batches from op->offset to op->end_offset.
+     * It covers their offsets, epochs and CRCs, so it does not depend on segment boundaries. Fills
+     * op->digest and op->log_start, and does not call `done`. Any executor thread; it reads files.
+     * @return STI_OK; STI_E_OFFSET_OUT_OF_RANGE (a part is missing or not below the high
+     * watermark); STI_E_DATA_LOSS (the range is corrupted); STI_E_IO; the errors of `read` */
     int (*digest)(void *ctx, int32_t leader_epoch, struct sti_replica_part *op);
 };
 
@@ -225,7 +224,7 @@ struct sti_replication_open {
     uint8_t topic_id[16];
     const struct sti_replication_ops *ops; /* valid until close */
     void *ctx;
-    const struct sti_replication_role *role; /* the first one; `role` is called for the next */
+    const struct sti_replication_role *role; /* the initial role */
 };
 
 /* A node of the cluster. */
@@ -234,13 +233,13 @@ struct sti_replication_node {
     int32_t node_id;
     const char *address;  /* of its peer listener */
     uint64_t incarnation; /* of its process */
-    bool up;              /* the cluster takes it for alive */
+    bool up;              /* the cluster considers it alive */
 };
 
 struct sti_replication {
     struct sti_iface iface; /* id STI_REPLICATION_ID */
 
-    /* Take charge of a partition; may set the high watermark before it returns.
+    /* Start to replicate a partition. It may set the high watermark before it returns.
      * @return STI_OK, STI_E_UNSUPPORTED (more than one replica without STI_REPLICATION_MANY),
      * STI_E_NO_MEMORY */
     int (*open)(void *self, const struct sti_replication_open *args,
@@ -251,12 +250,12 @@ struct sti_replication {
     void (*progress)(struct sti_replication_partition *part, uint32_t generation,
                      int64_t written_end, int64_t synced_end);
     void (*close)(struct sti_replication_partition *part);
-    /* Since minor 3. Optional, with STI_REPLICATION_MANY. All nodes of the cluster, this one among
-     * them, whenever one of them has changed. Borrowed for the call, one call at a time, and before
-     * any role that names them. Must not block. */
+    /* Since minor 3. Optional, with STI_REPLICATION_MANY. Passes all nodes of the cluster,
+     * including this one, whenever one of them changes. The call comes before any role that names a
+     * new node, and one call runs at a time. The array is borrowed for the call. Must not block. */
     void (*nodes)(void *self, const struct sti_replication_node *const *nodes, uint32_t count);
-    /* Since minor 4. Optional, with STI_REPLICATION_MANY. Get a part of the log of the leader of
-     * this leader epoch. It goes behind what keeps replicas in sync.
+    /* Since minor 4. Optional, with STI_REPLICATION_MANY. Fetch a range of the leader's log, with a
+     * lower priority than normal replication.
      * @return STI_OK: done runs exactly once, after this has returned. Otherwise it never runs:
      * STI_E_UNAVAILABLE (the leader cannot be reached now), STI_E_NO_MEMORY */
     int (*fetch_part)(struct sti_replication_partition *part, int32_t leader, int32_t leader_epoch,

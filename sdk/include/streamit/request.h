@@ -18,29 +18,29 @@ extern "C" {
 struct sti_request {
     uint32_t struct_size;
     uint32_t flags;        /* 0 */
-    const char *principal; /* who the auth plugin says it is, "User:alice"; "User:anonymous" without
-                              authentication */
-    const char *client_id; /* what the client calls itself; "" when it does not say */
+    const char *principal; /* from the auth plugin: "User:alice", or "User:anonymous" */
+    const char *client_id; /* the name that the client gives itself; "" if it gives none */
     const char *peer;      /* remote address, "127.0.0.1:60838" */
     const char *listener;  /* instance name of the transport */
-    const char *trace_id;  /* "" when the request has none; never made up by the broker */
-    uint64_t connection;   /* unique per connection while the node runs; appends of one connection
-                              keep their order */
-    uint64_t received_us;  /* STI_CLOCK_MONOTONIC; of this call, however old its stream is */
-    uint64_t deadline_us;  /* STI_CLOCK_MONOTONIC; UINT64_MAX or 0: none. A call that is made after
-                              it is answered with TIMED_OUT and has no effect */
+    const char *trace_id;  /* "" if the request has none; the broker never invents one */
+    /* Identifies the connection while the node runs. Appends of one connection keep their order. */
+    uint64_t connection;
+    uint64_t received_us; /* STI_CLOCK_MONOTONIC: arrival of this request, not of its stream */
+    /* STI_CLOCK_MONOTONIC; UINT64_MAX or 0: none. A call that is made after its deadline fails with
+     * TIMED_OUT and has no effect. */
+    uint64_t deadline_us;
     /* since broker 0.4 */
-    uint32_t *retry_after_ms; /* the caller's, 0 before the call: when a broker refuses the whole
-                                 call with THROTTLED or UNAVAILABLE it says here after how long to
-                                 try again. NULL: nobody asks */
+    /* NULL, or the caller's variable, which is 0 before the call. If the broker refuses the whole
+     * call with THROTTLED or UNAVAILABLE, it stores here how long to wait before a retry. */
+    uint32_t *retry_after_ms;
     /* since broker 0.6 */
-    uint32_t cancelled; /* the transport sets it to 1, atomically, when nobody waits for the answer
-                           any more: a call that takes long then ends early. fetch_cancel says the
-                           same of a fetch, and wakes it */
+    /* The transport sets this to 1, atomically, when the client no longer waits for the response. A
+     * long call then ends early. For a fetch use fetch_cancel, which also wakes it. */
+    uint32_t cancelled;
     uint32_t reserved;
 };
 
-/* Does the request have a field that was added after the first version? */
+/* True if the request is large enough to have `field`, which a later version added. */
 #define STI_REQUEST_HAS(request, field)                                                            \
     ((request)->struct_size >=                                                                     \
      offsetof(struct sti_request, field) + sizeof(((struct sti_request *)0)->field))

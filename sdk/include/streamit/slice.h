@@ -5,17 +5,17 @@
  * released with its last reference. A transport hands the broker slices of its receive buffers,
  * which are borrowed until the call completes.
  *
- * Ownership. `owner == NULL`: the bytes are borrowed, valid as long as the function that takes them
- * says. Otherwise each slice handed out carries one reference on its owner, and whoever holds the
- * slice drops it once with sti_slice_release(), on any thread. Dropping is wait-free: the owner
- * only counts down, and hands unmapping, closing and unlinking to the executor. To keep a second
- * copy of a slice take another reference with sti_slice_ref().
+ * Ownership. `owner == NULL`: the bytes are borrowed, and the function that takes them documents
+ * for how long. Otherwise each slice handed out carries one reference on its owner, and the holder
+ * of the slice drops it once with sti_slice_release(), on any thread. Dropping is wait-free: the
+ * owner only counts down, and hands unmapping, closing and unlinking to the executor. To keep a
+ * second copy of a slice take another reference with sti_slice_ref().
  *
- * The layout of both structs is frozen for ever, so that plain arrays of slices may cross the ABI.
+ * The layout of both structs is frozen, so that plain arrays of slices may cross the ABI.
  *
- * How the others use it: a cluster follower reads slices to the end of the log and sends them on;
- * the Kafka wire sends (fd, file_pos, len) with sendfile and never touches `data`; an object store
- * hands out slices of downloaded memory with fd = -1.
+ * Uses. A leader sends slices of its log to its followers. A transport can send (fd, file_pos, len)
+ * with sendfile and never touch `data`. An object store returns slices of downloaded memory with fd
+ * = -1.
  *
  * Caveats. A slice of a file may describe bytes that a disk can no longer read; memory from storage
  * has been populated before it is handed out, so that touching it does not fault, but only while
@@ -31,8 +31,8 @@
 extern "C" {
 #endif
 
-/* First member of whatever owns bytes that outlive a call. Both functions may be called on any
- * thread, take no lock and do no I/O. `unref` may free the owner. */
+/* The first member of an object whose bytes outlive a call. Any thread may call both functions;
+ * they take no lock and do no I/O. `unref` may free the owner. */
 struct sti_slice_owner {
     void (*ref)(struct sti_slice_owner *owner);
     void (*unref)(struct sti_slice_owner *owner);

@@ -8,8 +8,7 @@
  * in one table.
  *
  * Numbers and names are stable for ever: a code is never renumbered, reused or given another
- * meaning. New codes are appended. A program that meets a code it does not know treats it as
- * INTERNAL.
+ * meaning. New codes are appended. A program treats an unknown code as INTERNAL.
  *
  * Traits tell a caller how to react, so that it needs no list of codes:
  *
@@ -104,7 +103,7 @@ enum {
  * static storage. */
 static inline const char *sti_status_name(int code)
 {
-    switch (code > 0 ? -code : code) { /* INT_MIN has no positive twin */
+    switch (code > 0 ? -code : code) { /* INT_MIN cannot be negated */
     case 0:
         return "OK";
 #define STI_STATUS_NAME(name, number, traits, text)                                                \
@@ -120,7 +119,7 @@ static inline const char *sti_status_name(int code)
 /* What a code means, as a clause. Never NULL; static storage. */
 static inline const char *sti_status_text(int code)
 {
-    switch (code > 0 ? -code : code) { /* INT_MIN has no positive twin */
+    switch (code > 0 ? -code : code) { /* INT_MIN cannot be negated */
     case 0:
         return "success";
 #define STI_STATUS_TEXT(name, number, traits, text)                                                \
@@ -136,7 +135,7 @@ static inline const char *sti_status_text(int code)
 /* The STI_TRAIT_* bits of a code; 0 for STI_OK, those of INTERNAL for an unknown code. */
 static inline uint32_t sti_status_traits(int code)
 {
-    switch (code > 0 ? -code : code) { /* INT_MIN has no positive twin */
+    switch (code > 0 ? -code : code) { /* INT_MIN cannot be negated */
     case 0:
         return 0;
 #define STI_STATUS_TRAITS(name, number, traits, text)                                              \
@@ -149,12 +148,12 @@ static inline uint32_t sti_status_traits(int code)
     }
 }
 
-/* The error object: caller's memory, 256 bytes, layout frozen for ever. NULL is allowed wherever a
- * function takes one. It holds no pointers, so it may be copied, stored and sent to another thread.
- */
+/* An error, in the caller's memory. It has 256 bytes, and its layout never changes. Every function
+ * that takes one accepts NULL. It holds no pointers, so it may be copied, stored and sent to
+ * another thread. */
 struct sti_err {
     int32_t code;    /* STI_OK or a negative STI_E_*                              */
-    uint32_t traits; /* STI_TRAIT_* of this very failure, usually those of `code` */
+    uint32_t traits; /* STI_TRAIT_* of this failure; usually those of `code` */
     char msg[248];   /* one sentence: what failed, on what; never a secret        */
 };
 
@@ -174,9 +173,9 @@ static inline void sti_err_clear(struct sti_err *err)
     }
 }
 
-/* Fill an error object and return `code`, so that a failure reads `return sti_err_set(err,
- * STI_E_IO, ...)`. A sentence that does not fit is cut; it is always terminated. `err` may be NULL.
- */
+/* Fill an error object and return `code`, so that a function can fail with `return sti_err_set(err,
+ * STI_E_IO, ...)`. A message that is too long is truncated; it is always terminated. `err` may be
+ * NULL. */
 STI_PRINTF(3, 4) static inline int sti_err_set(struct sti_err *err, int code, const char *fmt, ...)
 {
     if (err != NULL) {
@@ -192,9 +191,9 @@ STI_PRINTF(3, 4) static inline int sti_err_set(struct sti_err *err, int code, co
     return code;
 }
 
-/* Put what *this* level was doing in front of what the level below said ("open topic t-3:
- * <cause>"), and return `code`, which is the one that the level below returned: `err` may be NULL,
- * and an object that nobody has filled takes it. */
+/* Put context in front of an error's message ("open topic t-3: <cause>"), and return `code`. Pass
+ * the code that the failed call returned; an error object without a code takes it. `err` may be
+ * NULL. */
 STI_PRINTF(3, 4) static inline int sti_err_wrap(struct sti_err *err, int code, const char *fmt, ...)
 {
     if (err != NULL) {

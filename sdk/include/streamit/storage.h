@@ -1,83 +1,76 @@
 /* streamit/storage.h -- interface "streamit.storage": the records of partitions.
  *
  * A storage instance keeps the logs of many partitions. It works with record batches, offsets and
- * files. Leaders, acknowledgements, producers and consumers belong to the broker, which tells
- * storage what to append. Every batch that arrives has been checked, is complete, and has its final
- * base offset.
+ * files. Leaders, acknowledgements, producers and consumers belong to the broker. Every batch that
+ * the broker appends has been checked, is complete, and has its final base offset.
  *
  *     open ---> append* / read* / sync* / trim / truncate / blobs ---> close
  *
  * Where to store. Files go into the folder <host->node->data_dir>/<host->instance>, which the
- * plugin creates in `start` if it is missing. Each instance has a name of its own, so two instances
- * of one plugin never share a folder. Two file names in it are taken: `engine` and `engine.tmp`,
- * which the kernel writes as soon as the node is ready. It compares `engine` with the configuration
- * at the next start, so that no other plugin takes the data for its own. All other names are the
- * plugin's. The folder above belongs to the kernel. An engine that stores elsewhere, because an
- * option says so, must lock that place against other nodes by itself.
+ * plugin creates in `start` if it is missing. Instance names are unique, so two instances never
+ * share a folder. The kernel reserves two file names in it: `engine` and `engine.tmp`. It writes
+ * `engine` when the node is ready, and compares it with the configuration at the next start, so
+ * that no other plugin opens the data. The parent folder belongs to the kernel. An engine that
+ * stores its data elsewhere must lock that place against other nodes.
  *
- * Ends. The *written* end is the offset after the last batch that append completed: a read finds
- * everything below it, and it survives the death of the process. The *synced* end is the offset up
- * to which everything also survives a loss of power. Both only grow, except by truncate and reset,
- * and the synced end is never beyond the written one.
+ * Ends. The *written* end is the offset after the last appended batch. Everything below it can be
+ * read and survives a crash of the process. The *synced* end is the offset up to which everything
+ * also survives a power failure. Only truncate and reset move them back, and the synced end never
+ * exceeds the written end.
  *
- * Flush policy. It applies to the whole log, not only to what is appended from now on. With
- * `commit` and `interval` the synced end also reaches the written end after an open that found
- * unsynced records, and after `configure`, without another append: with `commit` at once, with
- * `interval` at the latest flush_interval_ms later. Consumers may not read those records before.
+ * Flush policy. It applies to the whole log, not only to new appends. After an open that found
+ * unsynced records, and after `configure`, the synced end must reach the written end without
+ * another append: at once with `commit`, and within flush_interval_ms with `interval`. Until then
+ * consumers may be unable to read those records.
  *
  * Age of a segment. segment_ms counts from the append of its first batch, by the host's clock
- * (sti_now_ms). Timestamps of records do not count, since clients set them. After a restart the
- * largest timestamp of the first batch may stand in, if it lies in the past.
+ * (sti_now_ms). Record timestamps do not count, because clients set them. After a restart an engine
+ * may use the largest timestamp of the first batch instead, if it is in the past.
  *
- * Sizes. `bytes`, in `state`, `usage` and `segment`, is the logical size: the sum of the lengths of
- * the batches, as they were appended. A batch counts until its segment is dropped. segment_bytes
- * and retention by size go by it. An engine that compresses or deduplicates reports what it really
- * needs in disk_bytes and memory_bytes of `usage`, and nowhere else.
+ * Sizes. `bytes` in `state`, `usage` and `segment` is the logical size: the sum of the lengths of
+ * the batches as they were appended. A batch counts until its segment is dropped. segment_bytes and
+ * retention by size use this size. An engine that compresses or deduplicates reports its real needs
+ * only in disk_bytes and memory_bytes of `usage`.
  *
  * Threads and order.
  *
- *   - append, configure, truncate, reset, replace, trim, close of one partition are called one at a
- *     time, on the partition's strand of the host's executor, where blocking on files is allowed.
- *     At most one append is outstanding.
+ * - append, configure, truncate, reset, replace, trim and close of one partition are called one at
+ *   a time, on the partition's strand, where they may block on files. At most one append is
+ *   outstanding.
+ * - read, sync, offset_for_time, segment, state, usage and the blob functions may run at any time
+ *   while the partition is open. They run on any executor thread, also during an append and several
+ *   at once. Any thread may call state, and read with STI_READ_NO_WAIT.
+ * - A `done` runs exactly once if the function returned STI_OK, and otherwise never. It runs on any
+ *   thread, possibly before the function returns. The plugin holds no lock during a `done` or an
+ *   event.
  *
- *   - read, sync, offset_for_time, segment, state, usage and the blobs may run at any time while
- *     the partition is open, on any executor thread, beside an append, also several at once. read
- *     with STI_READ_NO_WAIT and state may be called on any thread, also a transport's.
+ * Failure. A failed write or fsync *poisons* the partition: appends fail with STI_E_POISONED until
+ * the partition is closed and opened again, which reads the log again. A failed fsync is never
+ * retried and then reported as a success. A full disk is not a failed write: STI_E_DISK_FULL leaves
+ * the log unchanged. A bad partition never affects another.
  *
- *   - A `done` runs exactly once if and only if the function returned STI_OK, on any thread,
- *     possibly before the function returns. No lock of the plugin is held across it or across an
- *     event.
- *
- * Failure. A failed write or fsync *poisons* the partition: appends are refused with STI_E_POISONED
- * until the partition has been closed and opened again, which re-reads the log. A failed fsync is
- * never repeated and called success. A full disk is not a failed write: STI_E_DISK_FULL leaves the
- * log as it was. One bad partition never affects another.
- *
- * Damage. A log with stored bytes that are bad takes no appends either: they are refused with
- * STI_E_POISONED, and the sentence says that the log is damaged. STI_E_DATA_LOSS is for those who
- * read the damaged range. Damage ends with a truncation to the start of the range, or when
- * `replace` or `trim` has removed it.
+ * Damage. A log with corrupted bytes also refuses appends with STI_E_POISONED, and the message says
+ * that the log is damaged. Reads of the damaged range get STI_E_DATA_LOSS. The damage ends with a
+ * truncation to the start of the range, or when `replace` or `trim` removes the range.
  *
  * Every function that returns a status may also return STI_E_NO_MEMORY; nothing has changed then.
  *
- * The suite. `streamit-conform FILE.so` checks what this page promises. It is part of the SDK and
- * of every installation; storage_mmap and storage_memory pass it. Cases for capabilities that an
- * engine does not promise are skipped by name. streamit/engine.h has helpers for engines.
+ * Offsets. A log has no gaps: each batch begins where the one before it ends. If compaction removes
+ * whole batches, a batch without records covers their offsets (sti_batch_gap). It is appended,
+ * read, replicated and recovered like any other batch. So all copies of a log are equal, and a
+ * missing batch always means lost data.
  *
- * Offsets. A log has no gaps: each batch begins at the offset behind the one before it. Where
- * compaction has removed whole batches, one without records stands for their offsets
- * (sti_batch_gap). It is appended, read, replicated and recovered as any other, so that every copy
- * of the log is the same, and a missing batch always means lost data.
+ * Tests. `streamit-conform FILE.so` tests these rules, and skips those of capabilities that the
+ * engine lacks. storage_mmap and storage_memory pass. streamit/engine.h has helpers for engines.
  *
- * How others use it. A cluster follower appends batches with the leader's offsets and epochs, reads
- * to its written end, and truncates by epoch. The Kafka wire reads file ranges and never looks at
- * the bytes. An object store completes append when its upload is acknowledged (the broker combines
- * what waits meanwhile into the next call), returns slices of cached memory without a file, and
- * reports written == synced.
+ * Uses. A follower appends batches with the leader's offsets and epochs, and truncates by epoch. A
+ * transport can send file ranges without reading the bytes. An object store would complete an
+ * append when its upload is acknowledged, return slices of cached memory without a file, and report
+ * equal written and synced ends. The broker combines the batches that wait into the next append.
  *
- * Caveats. `read` may return a slice that ends before the bound it was given though more is there:
- * it returns whole batches only, and stops at a segment's end. The index is never trusted over the
- * log. Nothing is deleted because it looks orphaned: only `remove` deletes.
+ * Caveats. `read` may stop before its limit even if more is there: it returns whole batches only,
+ * and stops at the end of a segment. If an index and the log disagree, the log is right. Nothing is
+ * deleted because it looks orphaned: only `remove` deletes a partition.
  */
 #ifndef STREAMIT_STORAGE_H
 #define STREAMIT_STORAGE_H
@@ -94,47 +87,43 @@ extern "C" {
 #define STI_STORAGE_MAJOR 0
 #define STI_STORAGE_MINOR 7
 
-#define STI_STORAGE_DURABLE 0x1u /* survives a restart, and synced ends are true: needs `sync` */
+#define STI_STORAGE_DURABLE 0x1u /* data survives a restart; needs `sync` */
 #define STI_STORAGE_FILES   0x2u /* slices carry file descriptors */
 #define STI_STORAGE_BLOBS   0x4u /* keeps sidecar blobs: needs blob_put and blob_get */
-#define STI_STORAGE_NO_WAIT 0x8u /* since 0.3: append looks at STI_APPEND_NO_WAIT */
+#define STI_STORAGE_NO_WAIT 0x8u /* since 0.3: append supports STI_APPEND_NO_WAIT */
 
 /* Milliseconds since 1970 UTC, in March 1973. An earlier timestamp of a record is not a time but a
  * mistake, usually seconds instead of milliseconds, or -1: no timestamp. */
 #define STI_TIMESTAMP_MS_MIN INT64_C(100000000000)
 
-/* Opaque; the plugin's own. */
+/* An open partition. The plugin defines the struct. */
 struct sti_storage_partition;
 
-/* Which partition. The strings are borrowed for the call. */
+/* Identifies a partition. The strings are borrowed for the call. */
 struct sti_partition_id {
     uint32_t struct_size;
     int32_t partition;    /* >= 0 */
     const char *topic;    /* [A-Za-z0-9._-]{1,249} */
-    uint8_t topic_id[16]; /* the topic's UUID: a topic created again under an old name is another
-                             topic */
+    uint8_t topic_id[16]; /* the topic's UUID; it differs if a name is reused */
 };
 
 enum sti_flush_policy {
-    STI_FLUSH_ONROLL =
-        0, /* a closed segment is synced in the background; appends never wait for it */
-    STI_FLUSH_INTERVAL =
-        1, /* everything is synced at the latest flush_interval_ms after it was written */
-    STI_FLUSH_COMMIT =
-        2 /* every append is followed by a sync; what arrives meanwhile shares the next one */
+    STI_FLUSH_ONROLL = 0,   /* a closed segment is synced in the background */
+    STI_FLUSH_INTERVAL = 1, /* every append is synced within flush_interval_ms */
+    STI_FLUSH_COMMIT = 2    /* every append is synced; concurrent appends share a sync */
 };
 
 /* Settings of a topic that storage acts on; given at open and whenever they change. */
 struct sti_storage_settings {
     uint32_t struct_size;
     int32_t flush_policy;      /* enum sti_flush_policy */
-    int64_t segment_bytes;     /* a segment is closed before it would pass this */
-    int64_t segment_ms;        /* or when it is older than this at an append; 0: never. See above */
+    int64_t segment_bytes;     /* a segment is closed before it would exceed this size */
+    int64_t segment_ms;        /* an append closes a segment of this age; 0: never */
     int64_t flush_interval_ms; /* for STI_FLUSH_INTERVAL */
     int64_t index_interval_bytes;
 };
 
-/* What storage tells about a partition. Offsets are -1 where unknown. */
+/* The state of a partition. An unknown offset is -1. */
 struct sti_storage_state {
     uint32_t struct_size;
     int32_t last_epoch;    /* leader epoch of the last batch, -1: empty log */
@@ -158,29 +147,28 @@ struct sti_storage_state {
 struct sti_storage_events {
     uint32_t struct_size;
     uint32_t reserved;
-    /* During open: a batch that recovery read, in offset order, so that the broker can rebuild what
-     * it keeps per producer. */
+    /* During open: recovery has read a batch. Batches come in offset order, so that the broker can
+     * rebuild the producer state. */
     void (*recovered)(void *ctx, const struct sti_batch_header *header);
     /* The synced end has moved. */
     void (*synced)(void *ctx, int64_t synced_end);
-    /* The partition is poisoned; err says by what. */
+    /* The partition is poisoned; `err` has the cause. */
     void (*failed)(void *ctx, const struct sti_err *err);
-    /* Since 0.2. Stored bytes were found bad while the partition was open; err, STI_E_DATA_LOSS,
-     * says which. From before the event on it is as after an open that returned STI_E_DATA_LOSS:
-     * appends are refused, reads into the range get STI_E_DATA_LOSS, all else goes on, also the
-     * syncs of what was written. Once for each range. */
+    /* Since 0.2. Corrupted bytes were found while the partition was open; `err` (STI_E_DATA_LOSS)
+     * names the range. The partition already behaves as after an open that returned
+     * STI_E_DATA_LOSS: appends are refused, reads of the range fail, and everything else works,
+     * including syncs. The event comes once for each range. */
     void (*damaged)(void *ctx, const struct sti_err *err);
-    /* Since 0.2. During open: recovery has read so many more bytes of the log. Called at least
-     * every few MB. @return 0 to go on; anything else: nobody wants the partition any more, so that
-     * open ends soon with STI_E_CANCELLED, having changed nothing that the next one would not do.
-     */
+    /* Since 0.2. During open: recovery has read `bytes` more bytes. It is called at least every few
+     * MB.
+     * @return 0 to continue. Any other value cancels the open, which then soon returns
+     * STI_E_CANCELLED and has changed only what the next open would change too. */
     int (*recovering)(void *ctx, uint64_t bytes);
 };
 
-#define STI_STORAGE_CREATE 0x1u /* the partition must not exist: STI_E_ALREADY_EXISTS */
-/* With CREATE: what another topic has left under this name, or what cannot say whose it is, is kept
- * under another name and does not hinder the creation. An engine that does not know this flag
- * returns STI_E_ALREADY_EXISTS. */
+#define STI_STORAGE_CREATE 0x1u /* create it; STI_E_ALREADY_EXISTS if it exists */
+/* With CREATE: if data of another topic, or of an unknown topic, has this name, rename it and
+ * create the partition. An engine that does not know this flag returns STI_E_ALREADY_EXISTS. */
 #define STI_STORAGE_SET_ASIDE 0x2u
 
 struct sti_storage_open {
@@ -192,8 +180,9 @@ struct sti_storage_open {
     void *events_ctx;
     /* since 0.6 */
     int32_t
-        epoch_end; /* every batch has a lower leader epoch, 0: unknown. Tells recovery a new epoch
-                      that is not in the file leader-epoch-checkpoint yet from a damaged one */
+        /* Every valid batch has a lower leader epoch; 0: unknown. Recovery uses it to distinguish a
+         * corrupted epoch from a new one that is not in leader-epoch-checkpoint yet. */
+        epoch_end;
     uint32_t reserved;
 };
 
@@ -211,10 +200,9 @@ struct sti_append_batch {
     uint8_t head[STI_BATCH_PATCH_LEN];
 };
 
-/* Since 0.3, for a small append on a thread that serves others too: only what writes into memory of
- * the operating system is done, to a file that is open and has the space. STI_E_WOULD_BLOCK,
- * returned, with nothing changed, where more is needed: a new segment, a sync, space, a file to be
- * opened, a lock that is held over such. */
+/* Since 0.3. For a small append on a network thread: only write to the page cache, into a file that
+ * is open and has the space. If the append needs a new segment, a sync, more space, an open, or a
+ * lock that is held during one of these, it returns STI_E_WOULD_BLOCK and changes nothing. */
 #define STI_APPEND_NO_WAIT 0x1u
 
 /* An append of one or more batches, all or nothing. Caller's memory until `done`. */
@@ -223,41 +211,41 @@ struct sti_storage_append {
     uint32_t batch_count;
     struct sti_append_batch *const *batches;
     /* status: STI_OK; STI_E_DISK_FULL (nothing changed; bytes_needed is set); STI_E_IO (poisoned);
-     * STI_E_POISONED (since an earlier failure, or the log is damaged);
-     * STI_E_RESOURCE_EXHAUSTED (a bound of a memory engine, or no descriptors; nothing changed);
-     * STI_E_INVALID_ARGUMENT (it does not follow the log; nothing changed); STI_E_MESSAGE_TOO_LARGE
-     * (no segment can hold the batch; nothing changed); returned only: STI_E_WOULD_BLOCK (with
+     * STI_E_POISONED (since an earlier failure, or the log is damaged); STI_E_RESOURCE_EXHAUSTED (a
+     * limit of a memory engine, or no descriptors; nothing changed); STI_E_INVALID_ARGUMENT (the
+     * offsets do not continue the log; nothing changed); STI_E_MESSAGE_TOO_LARGE (no segment can
+     * hold the batch; nothing changed); never passed to `done`: STI_E_WOULD_BLOCK (with
      * STI_APPEND_NO_WAIT; nothing changed) */
     void (*done)(struct sti_storage_append *op, int status, const struct sti_err *err);
     int64_t written_end;   /* out */
     uint64_t bytes_needed; /* out, with STI_E_DISK_FULL */
-    /* since 0.3, looked at with STI_STORAGE_NO_WAIT among the caps */
+    /* since 0.3; used only by engines with STI_STORAGE_NO_WAIT */
     uint32_t flags; /* STI_APPEND_* */
     uint32_t reserved;
 };
 
-#define STI_READ_MEMORY                                                                            \
-    0x1u /* fill `data` of each slice, populated; otherwise it may be NULL where fd is given */
-#define STI_READ_NO_WAIT                                                                           \
-    0x2u /* do no I/O that could wait: STI_E_WOULD_BLOCK instead, returned or through `done`; any  \
-            thread, and needs no other: the answer is there when read returns */
+#define STI_READ_MEMORY  0x1u /* fill `data`, with resident pages; else it may be NULL */
+#define STI_READ_NO_WAIT 0x2u /* fail with STI_E_WOULD_BLOCK rather than wait for I/O */
 
-/* A read of whole batches, from the batch that contains `offset`. Caller's memory until `done`. */
+/* A read of whole batches, starting with the batch that contains `offset`. The caller keeps it
+ * valid until `done`. Any thread may read with STI_READ_NO_WAIT, and has the result when `read`
+ * returns. */
 struct sti_storage_read {
     uint32_t struct_size;
-    uint32_t flags;     /* STI_READ_* */
-    int64_t offset;     /* log_start <= offset <= end_offset */
-    int64_t end_offset; /* batches that begin at or after it are left out; one behind the written
-                           end stands for the written end */
-    uint64_t max_bytes; /* the first batch is returned whole even if it is larger */
+    uint32_t flags; /* STI_READ_* */
+    int64_t offset; /* log_start <= offset <= end_offset */
+    /* Batches that begin at or after this offset are left out. A value above the written end means
+     * the written end. */
+    int64_t end_offset;
+    uint64_t max_bytes;       /* the first batch is returned whole even if it is larger */
     struct sti_slice *slices; /* caller's array */
-    uint32_t slice_max;       /* its length, >= 1 */
+    uint32_t slice_max;       /* length of the array, >= 1 */
     uint32_t slice_count;     /* out: each holds a reference for the caller to release */
     uint64_t bytes;           /* out: sum of the slices; 0 when offset == end_offset */
     /* status: STI_OK; STI_E_OFFSET_OUT_OF_RANGE; STI_E_DATA_LOSS (a damaged range: err says which);
      * STI_E_IO; STI_E_WOULD_BLOCK; STI_E_RESOURCE_EXHAUSTED (files or maps) */
     void (*done)(struct sti_storage_read *op, int status, const struct sti_err *err);
-    /* since 0.5: out, with STI_OK, so that nobody has to look into the bytes to read on */
+    /* since 0.5: results with STI_OK, so that the caller can continue without parsing the bytes */
     int64_t
         next_offset;    /* the offset after the last batch of the slices; `offset` without slices */
     int32_t last_epoch; /* leader epoch of that batch; -1 without slices */
@@ -284,144 +272,145 @@ struct sti_storage_usage {
     uint64_t open_files, maps;
 };
 
-/* The room that an instance has, for the owner's decision when to stop taking appends. */
+/* The space of an instance. The broker uses it to decide when to slow or refuse appends. */
 struct sti_storage_space {
     uint32_t struct_size;
     uint32_t reserved;
     uint64_t total_bytes; /* size of its file system, or the bound of a memory engine */
-    uint64_t free_bytes;  /* of those, what this process may still use */
+    uint64_t free_bytes;  /* the part that this process can still use */
 };
 
 /* The vtable. Slots marked optional may be NULL; all others are required. */
 struct sti_storage {
     struct sti_iface iface; /* id STI_STORAGE_ID */
 
-    /* Open or create a partition, recovering what an unclean end has left: scan past the recovery
-     * point, check every CRC, rebuild indexes, cut an unfinished tail. *state is filled. Called on
-     * an executor thread, for different partitions in parallel.
-     * @return STI_OK; STI_E_ALREADY_EXISTS; STI_E_NOT_FOUND; STI_E_DATA_LOSS (damage: *part is
-     * still opened, for reads, with STI_STORAGE_STATE_DAMAGED); STI_E_IO; STI_E_DISK_FULL;
-     * STI_E_IN_USE; STI_E_RESOURCE_EXHAUSTED; STI_E_CANCELLED (the event `recovering` said so);
-     * STI_E_UNSUPPORTED (a format version, or a setting this engine cannot honour, by name: without
-     * STI_STORAGE_DURABLE the policies commit and interval); STI_E_INVALID_ARGUMENT (no topic's
-     * name, no partition). A partition of another topic id is not found: it is another topic's. */
+    /* Open or create a partition, and fill *state. After an unclean shutdown, recover it: scan from
+     * the recovery point, check every CRC, rebuild indexes, and cut an incomplete tail. Called on
+     * executor threads, in parallel for different partitions.
+     * @return STI_OK; STI_E_ALREADY_EXISTS; STI_E_NOT_FOUND (also if it has another topic id);
+     * STI_E_DATA_LOSS (*part is still opened for reads, with STI_STORAGE_STATE_DAMAGED); STI_E_IO;
+     * STI_E_DISK_FULL; STI_E_IN_USE; STI_E_RESOURCE_EXHAUSTED; STI_E_CANCELLED (by the event
+     * `recovering`); STI_E_UNSUPPORTED (a format version or a setting, such as the policies commit
+     * and interval without STI_STORAGE_DURABLE); STI_E_INVALID_ARGUMENT (a bad topic name or
+     * partition) */
     int (*open)(void *self, const struct sti_storage_open *args,
                 struct sti_storage_partition **part, struct sti_storage_state *state,
                 struct sti_err *err);
     /* New settings take effect from the next append on. @return STI_OK, STI_E_UNSUPPORTED */
     int (*configure)(struct sti_storage_partition *part,
                      const struct sti_storage_settings *settings, struct sti_err *err);
-    /* Any thread; takes no lock that is held over I/O. */
+    /* Get the state. Any thread; it takes no lock that is held during I/O. */
     void (*state)(struct sti_storage_partition *part, struct sti_storage_state *out);
-    /* @return STI_OK: done runs exactly once. Otherwise it never runs, and the status is one of
-     * those of `done`. */
+    /* Start an append, a read or a sync.
+     * @return STI_OK: done runs exactly once. Otherwise it never runs, and the error is one of
+     * those listed for `done`. */
     int (*append)(struct sti_storage_partition *part, struct sti_storage_append *op);
     int (*read)(struct sti_storage_partition *part, struct sti_storage_read *op);
     int (*sync)(struct sti_storage_partition *part, struct sti_storage_sync *op);
-    /* The first offset whose batch holds a timestamp >= timestamp_ms, rounded down to that batch's
-     * base offset, but not below log_start; *found_ms is the batch's largest timestamp.
+    /* Find the first batch with a timestamp >= timestamp_ms. *offset is its base offset, but at
+     * least log_start. *found_ms is its largest timestamp.
      * @return STI_OK, STI_E_NOT_FOUND (all are older), STI_E_IO */
     int (*offset_for_time)(struct sti_storage_partition *part, int64_t timestamp_ms,
                            int64_t *offset, int64_t *found_ms, struct sti_err *err);
-    /* Drop every record at or after `offset`, which is not below log_start and lies on a batch
-     * boundary. Written and synced end move back to `offset`, if they lie behind it; what is below
-     * it stays as safe as it was. The truncation itself lasts from the next sync on: until then a
-     * loss of power may bring the old end back, as a whole or up to some batch, in place of what
-     * was appended since. A death of the process in the midst of it may leave a part of the old
-     * end. Slices that are held stay valid. @return STI_OK (also when nothing was to do),
-     * STI_E_INVALID_ARGUMENT (inside a batch; nothing changed), STI_E_IO, STI_E_DISK_FULL,
-     * STI_E_RESOURCE_EXHAUSTED */
+    /* Drop every record at or after `offset`, which is a batch boundary and not below log_start.
+     * The written and the synced end move back to `offset` if they are above it. Records below it
+     * stay as durable as they were, and slices that are held stay valid.
+     *
+     * The truncation is durable only after the next sync. Until then a power failure may bring back
+     * the dropped batches, all or some of the first ones, in place of newer appends. A crash during
+     * the call may leave some of them.
+     * @return STI_OK (also if there was nothing to do), STI_E_INVALID_ARGUMENT (inside a batch;
+     * nothing changed), STI_E_IO, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED */
     int (*truncate)(struct sti_storage_partition *part, int64_t offset, struct sti_err *err);
-    /* Records below `new_start` are no longer wanted: log_start moves there, and segments that end
-     * at or below it are retired.
-     * @return STI_OK (also when nothing was to do), STI_E_OFFSET_OUT_OF_RANGE (past the written
-     * end), STI_E_IO, STI_E_DISK_FULL (nothing changed: not even a few bytes can be written; a trim
-     * that frees a segment is expected to find them) */
+    /* Move log_start to `new_start`, and delete the segments that end at or below it.
+     * @return STI_OK (also if there was nothing to do), STI_E_OFFSET_OUT_OF_RANGE (above the
+     * written end), STI_E_IO, STI_E_DISK_FULL (nothing changed; a trim that frees a segment should
+     * succeed on a full disk) */
     int (*trim)(struct sti_storage_partition *part, int64_t new_start, struct sti_err *err);
-    /* For retention and compaction: where does the closed segment end that holds `offset`, or the
-     * oldest one if that begins later? A trim to *end_offset drops it and those before it. With its
-     * bytes and max_timestamp. That is the largest timestamp of its batches in ms. Since 0.4: if
-     * that is below STI_TIMESTAMP_MS_MIN, or unknown, it is the time of the last append to the
-     * segment, so that such records are kept from their arrival. Since 0.7: `offset`; before, it
-     * was always the oldest.
-     * @return STI_OK, STI_E_NOT_FOUND (that is the newest segment, which is not closed) */
+    /* For retention and compaction: describe the closed segment that contains `offset`, or the
+     * oldest one if `offset` is below it. A trim to *end_offset drops that segment and all before
+     * it.
+     * *max_timestamp is the largest timestamp of its batches, in ms. Since 0.4, if that is unknown
+     * or below STI_TIMESTAMP_MS_MIN, it is the time of the last append to the segment. Before 0.7
+     * the function always described the oldest segment.
+     * @return STI_OK, STI_E_NOT_FOUND (the segment is the active one) */
     int (*segment)(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
                    uint64_t *bytes, int64_t *max_timestamp);
     void (*usage)(struct sti_storage_partition *part, struct sti_storage_usage *out);
-    /* Finish what is under way, sync if durable, and let go. Slices still held stay valid. After it
-     * returns the handle is gone, whatever it returns, and no event fires. @return STI_OK, STI_E_IO
-     */
+    /* Finish the work in progress, sync if the engine is durable, and close the partition. Slices
+     * that are held stay valid. Afterwards the handle is invalid, even after an error, and no event
+     * fires.
+     * @return STI_OK, STI_E_IO */
     int (*close)(struct sti_storage_partition *part, struct sti_err *err);
-    /* Delete a closed partition for good. The name is free, and the deletion survives a crash, when
-     * it returns; its space comes back soon after. A partition of another topic id is left alone,
-     * open or not: it is another topic's, which has the name now. What cannot say whose it is
-     * belongs to whom its name says.
-     * @return STI_OK (also when there is none), STI_E_IO, STI_E_IN_USE (still open) */
+    /* Delete a closed partition permanently. On return the name is free and the deletion survives a
+     * crash; the space is freed soon after. A partition with this name but another topic id is not
+     * touched, whether it is open or not. A partition whose topic id cannot be read is deleted by
+     * its name.
+     * @return STI_OK (also if there is none), STI_E_IO, STI_E_IN_USE (still open) */
     int (*remove)(void *self, const struct sti_partition_id *id, struct sti_err *err);
-    /* Visit what is stored, whoever made it. A partition that cannot say whose it is has a topic id
-     * of zeros. `visit` returns 0 to go on. @return STI_OK, STI_E_IO,
-     * or what visit returned */
+    /* Visit every stored partition. If its topic id cannot be read, the id is all zero. `visit`
+     * returns 0 to continue.
+     * @return STI_OK, STI_E_IO, or the result of `visit` */
     int (*list)(void *self, int (*visit)(void *arg, const struct sti_partition_id *id), void *arg,
                 struct sti_err *err);
-    /* Optional, with STI_STORAGE_BLOBS: small files of the broker's beside the log, replaced
-     * atomically. name: [a-z0-9.-]{1,64}, without a dot in front. The broker uses
-     * leader-epoch-checkpoint, producers-0.snapshot, producers-1.snapshot and compaction-point; an
-     * engine may keep others for itself. blob_get allocates *data with malloc; the
-     * caller frees it.
+    /* Optional, with STI_STORAGE_BLOBS: small files that the broker stores beside the log. blob_put
+     * replaces one atomically. A name matches [a-z0-9.-]{1,64} and does not begin with a dot. The
+     * broker uses leader-epoch-checkpoint, producers-0.snapshot, producers-1.snapshot and
+     * compaction-point; an engine may keep others for itself. blob_get allocates *data with malloc;
+     * the caller frees it.
      * @return STI_OK, STI_E_NOT_FOUND, STI_E_IO, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED,
-     * STI_E_INVALID_ARGUMENT (no name for a blob, or one that the engine keeps for itself) */
+     * STI_E_INVALID_ARGUMENT (an invalid or reserved name) */
     int (*blob_put)(struct sti_storage_partition *part, const char *name, const void *data,
                     size_t len, struct sti_err *err);
     int (*blob_get)(struct sti_storage_partition *part, const char *name, void **data, size_t *len,
                     struct sti_err *err);
-    /* Optional, since 0.2: how much room there is now. Cheap, since it is asked about once a second
-     * and more often while the room shrinks; an engine that is told so that it has little may give
-     * back what it holds in reserve. Any executor thread, also several at once.
+    /* Optional, since 0.2: get the total and the free space. It must be cheap: the broker calls it
+     * about once a second, and more often when space is low. An engine that finds little space may
+     * release its reservations. Any executor thread, also several at once.
      * @return STI_OK, STI_E_IO */
     int (*space)(void *self, struct sti_storage_space *out, struct sti_err *err);
-    /* Optional, since 0.2: close a partition that will be removed next. As close, but nothing of it
-     * has to be kept, so nothing is written or synced, and a deletion takes no longer on a slow
-     * disk. Without a removal the next open finds what a death of the process would have left.
+    /* Optional, since 0.2: close a partition that will be removed next. Unlike close, it writes and
+     * syncs nothing, so a deletion is fast even on a slow disk. If the partition is opened again
+     * instead, it looks as after a crash.
      * @return STI_OK, STI_E_IO */
     int (*discard)(struct sti_storage_partition *part, struct sti_err *err);
-    /* Since 0.6: show the headers of batches, in order, from the one that contains `offset` up to
-     * the last that begins below `end_offset`; both are bounded as in a read. Records are not read
-     * where that can be avoided, so what only the checksum of a batch covers is not proved. Any
-     * executor thread, beside everything that a read may run beside. `visit` runs on the calling
-     * thread without a lock of the plugin, and returns 0 to go on.
-     * @return STI_OK; what visit returned; STI_E_OFFSET_OUT_OF_RANGE (also when a trim or a
-     * truncation was faster); STI_E_DATA_LOSS (the batches before the damaged range were shown);
+    /* Since 0.6: visit the batch headers in order, from the batch that contains `offset` to the
+     * last one that begins below `end_offset`. Both offsets are limited as in a read. The engine
+     * avoids reading records, so checksums are not verified. Threads: as for read. `visit` runs on
+     * the calling thread without a lock of the plugin, and returns 0 to continue.
+     * @return STI_OK; the result of `visit`; STI_E_OFFSET_OUT_OF_RANGE (also after a concurrent
+     * trim or truncation); STI_E_DATA_LOSS (the batches before the damaged range were visited);
      * STI_E_IO; STI_E_RESOURCE_EXHAUSTED */
     int (*headers)(struct sti_storage_partition *part, int64_t offset, int64_t end_offset,
                    int (*visit)(void *arg, const struct sti_batch_header *header), void *arg,
                    struct sti_err *err);
-    /* Since 0.6: drop the whole log, damage included, and begin a new one at `offset`: a replica
-     * does so that lies behind the start of its leader's log. Log start, written and synced end are
-     * then `offset`, which may be any. On the partition's strand, without an append outstanding. A
-     * crash in the midst of it leaves the old log, a first part of it, or an empty one.
+    /* Since 0.6: drop the whole log, including any damage, and start an empty one at `offset`. A
+     * follower does this when its log ends before the start of its leader's log. The log start and
+     * both ends become `offset`. Called on the partition's strand, with no append outstanding. A
+     * crash during the call leaves the old log, a prefix of it, or an empty log.
      * @return STI_OK; STI_E_INVALID_ARGUMENT (offset < 0), STI_E_RESOURCE_EXHAUSTED (nothing
-     * changed); STI_E_IO, STI_E_DISK_FULL (poisoned, unless nothing has changed) */
+     * changed); STI_E_IO, STI_E_DISK_FULL (the partition is poisoned, unless nothing changed) */
     int (*reset)(struct sti_storage_partition *part, int64_t offset, struct sti_err *err);
-    /* Optional, since 0.6: begin to rewrite a part of the log, for compaction or to repair damage.
-     * It is made of the closed segments that hold *from up to *to: both move to where these begin
-     * and end. *staged is an empty log that begins at *from. It is used as any other, on a strand
-     * of its own, has no events, and is gone after a crash. Append to it up to exactly *to, then
-     * pass it to `replace`; or close it to give up. Any executor thread.
-     * @return STI_OK; STI_E_NOT_FOUND (no closed segment holds *from); as open */
+    /* Optional, since 0.6: begin to rewrite a range of the log, for compaction or repair. *from and
+     * *to are widened to the boundaries of the closed segments that hold the range. *staged is an
+     * empty log that begins at *from. It is used like any other log, on a strand of its own, but
+     * has no events and does not survive a crash. Append to it up to exactly *to and pass it to
+     * `replace`, or close it to give up. Any executor thread.
+     * @return STI_OK; STI_E_NOT_FOUND (no closed segment holds *from); the errors of open */
     int (*stage)(struct sti_storage_partition *part, int64_t *from, int64_t *to,
                  struct sti_storage_partition **staged, struct sti_err *err);
-    /* With `stage`: put a staged log in the place of that part, in one step: after a crash or a
-     * loss of power either the old batches are there or the new ones, all of them. Slices of the
-     * old ones stay valid. Damage in that part is over. `staged` is closed, whatever is returned.
-     * On the partition's strand, without an append outstanding.
-     * @return STI_OK; STI_E_PRECONDITION (the staged log does not end where a segment does, or a
-     * trim or truncation has taken a part of what it replaces; nothing changed); STI_E_DISK_FULL,
+    /* With `stage`: replace the range by the staged log, atomically. After a crash or a power
+     * failure the log has all old batches or all new ones. Slices of the old batches stay valid,
+     * and damage in the range ends. `staged` is closed, even after an error. Called on the
+     * partition's strand, with no append outstanding.
+     * @return STI_OK; STI_E_PRECONDITION (the staged log does not end at a segment boundary, or a
+     * trim or truncation has removed a part of the range; nothing changed); STI_E_DISK_FULL,
      * STI_E_RESOURCE_EXHAUSTED (nothing changed); STI_E_IO */
     int (*replace)(struct sti_storage_partition *part, struct sti_storage_partition *staged,
                    struct sti_err *err);
-    /* Optional, with `stage`, since 0.7: where the first damaged range begins and ends. *from is
-     * where a batch begins, so a truncation there ends the damage. Any thread; no I/O.
-     * @return STI_OK, STI_E_NOT_FOUND (none is known) */
+    /* Optional, with `stage`, since 0.7: get the first damaged range. *from is a batch boundary, so
+     * a truncation to it ends the damage. Any thread; no I/O.
+     * @return STI_OK, STI_E_NOT_FOUND (no damage is known) */
     int (*damage)(struct sti_storage_partition *part, int64_t *from, int64_t *to);
 };
 

@@ -1,15 +1,15 @@
 /* streamit/transport.h -- interface "streamit.transport": the listeners for clients of one
- * protocol. PROVISIONAL: one implementation so far.
+ * protocol. PROVISIONAL: it has no conformance suite yet.
  *
  * A transport translates between a network protocol and calls of "streamit.broker". It needs the
  * broker, so it starts last. `start` returns when the transport accepts connections, and reports
  * each address with host->announce. `drain` stops accepting, answers waiting calls and lets calls
  * in flight finish. `stop` closes everything.
  *
- * Duties. One struct sti_request per call, complete. Limits on connections, frame sizes and bytes
- * in flight, each an option, a metric and a test. A malformed message affects only its sender.
- * Responses are in order if the protocol requires it. Records are not copied, neither from the
- * receive buffer nor to the socket.
+ * Duties. A transport fills one complete struct sti_request for each call. It limits connections,
+ * frame sizes and bytes in flight; each limit has an option, a metric and a test. A malformed
+ * message affects only its sender. Responses are in order if the protocol requires it. Records are
+ * not copied, neither from the receive buffer nor to the socket.
  *
  * Clusters. Each node registers the advertised address of every listener under the instance's name,
  * which must therefore be the same on all nodes.
@@ -39,7 +39,7 @@ struct sti_endpoint {
 struct sti_transport {
     struct sti_iface iface; /* id STI_TRANSPORT_ID */
 
-    /* The advertised address. After start. @return STI_OK, STI_E_PRECONDITION (not started) */
+    /* Get the advertised address. @return STI_OK, STI_E_PRECONDITION (not started) */
     int (*endpoint)(void *self, struct sti_endpoint *out, struct sti_err *err);
 };
 
