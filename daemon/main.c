@@ -1,11 +1,11 @@
-/* main.c -- streamitd: kernel and broker wired together, and the process around them.
+/* main.c -- streamitd: connects the kernel and the broker, and runs the process.
  *
- * Story. The command line is read, signals are blocked before any thread exists, the allocator is
- * tuned, the node starts. From then on the main thread waits for signals: SIGHUP reloads, SIGTERM
- * and SIGINT drain and end, a second one of them ends at once. While it waits it gives idle memory
- * back to the system.
+ * The daemon reads the command line, blocks signals before any thread exists, tunes the allocator,
+ * and starts the node. The main thread then waits for signals. SIGHUP reloads the configuration.
+ * SIGTERM and SIGINT drain and stop the node; a second one ends the process at once. While the node
+ * is idle, the main thread returns free memory to the system.
  *
- * Exit status. 0 normal shutdown; 2 configuration or plugin refused; 1 any other error.
+ * Exit status: 0 normal shutdown; 2 configuration or plugin refused; 1 any other error.
  */
 #include <errno.h>
 #include <getopt.h>
@@ -27,16 +27,16 @@
 enum { EXIT_STOPPED = 0, EXIT_OTHER = 1, EXIT_REFUSED = 2 };
 
 /* gRPC takes its read blocks from malloc; without these thresholds each block of more than 128 KB
- * costs page faults. Memory goes back by malloc_trim while the node is idle. 32 MB is the most that
- * this allocator takes. */
+ * costs page faults. malloc_trim returns memory while the node is idle. 32 MB is the largest
+ * threshold that glibc accepts. */
 enum {
     MALLOC_MMAP_BYTES = 32 << 20,
     MALLOC_TRIM_BYTES = 512 << 20,
     MALLOC_TOP_PAD_BYTES = 1 << 20,
     MALLOC_ARENAS = 4,
     TRIM_PERIOD_S = 2,
-    TRIM_FREE_BYTES = 2 << 20, /* free memory that is worth the walk   */
-    TRIM_TASKS = 200           /* run in one period: then it is not idle */
+    TRIM_FREE_BYTES = 2 << 20, /* less free memory is not worth a malloc_trim */
+    TRIM_TASKS = 200           /* with more tasks in one period the node is not idle */
 };
 
 struct args {
@@ -45,7 +45,7 @@ struct args {
     const char **sets; /* argc entries at most */
     size_t set_count;
     bool check, list, json, help, version, first_steps;
-    int log_format; /* -1: by what stderr is */
+    int log_format; /* -1: text on a terminal, else JSON */
 };
 
 static void print_help(FILE *out)
@@ -80,7 +80,7 @@ static int usage(const char *problem)
     return EXIT_OTHER;
 }
 
-/* @return -1 to go on, or an exit status */
+/* Parse the command line. @return -1 to continue, or an exit status */
 static int parse_args(int argc, char **argv, struct args *args)
 {
     enum { CONFIG = 1, SET, CHECK, LIST, JSON, VERSION, LOG_FORMAT, FIRST_STEPS };
@@ -150,7 +150,7 @@ static void block_signals(sigset_t *waited)
     sigaddset(waited, SIGHUP);
     (void)pthread_sigmask(SIG_BLOCK, waited, NULL);
     (void)signal(SIGPIPE, SIG_IGN);
-    (void)signal(SIGXFSZ, SIG_IGN); /* a limit on file sizes is an error of the write */
+    (void)signal(SIGXFSZ, SIG_IGN); /* exceeding the file size limit then fails the write */
 }
 
 static void tune_process(void)
@@ -166,7 +166,7 @@ static void tune_process(void)
     }
 }
 
-/* Give free memory back when little has happened since the last look. */
+/* Return free memory to the system if few tasks have run since the last call. */
 static void trim_when_idle(struct krn_node *node)
 {
     static uint64_t activity;
@@ -179,14 +179,14 @@ static void trim_when_idle(struct krn_node *node)
         return;
     }
     size_t free_bytes = mallinfo2().fordblks;
-    /* What a walk could not give back the next one cannot either: wait until there is more. */
+    /* Memory that the last trim could not return stays free, so wait until there is more. */
     if (free_bytes > TRIM_FREE_BYTES && free_bytes > trimmed_to + TRIM_FREE_BYTES / 2) {
         (void)malloc_trim(MALLOC_TOP_PAD_BYTES);
         trimmed_to = mallinfo2().fordblks;
     }
 }
 
-/* A second TERM or INT while the node drains. */
+/* This thread ends the process if a second SIGTERM or SIGINT arrives during the drain. */
 static void *second_signal(void *arg)
 {
     int sig;
@@ -224,8 +224,8 @@ static int exit_status(int status)
     }
 }
 
-/* Wait for signals until the node is to stop. The service manager hears that the node works as long
- * as urgent tasks run: a node without them cannot answer the controller either. */
+/* Handle signals until the node must stop. The systemd watchdog is fed only while urgent tasks run,
+ * because without them the node cannot respond to the controller either. */
 static void serve(struct krn_node *node, const sigset_t *waited)
 {
     const struct timespec period = {.tv_sec = TRIM_PERIOD_S};
@@ -246,8 +246,7 @@ static void serve(struct krn_node *node, const sigset_t *waited)
     }
 }
 
-/* For somebody who has started a node for the first time. The client command is beside this
- * program. */
+/* Print example commands for a new user. The CLI is in the same folder as this program. */
 static void print_first_steps(struct krn_node *node, const char *program)
 {
     const char *port = strrchr(krn_node_address(node, "transport_grpc"), ':');
@@ -289,7 +288,7 @@ static int run(struct krn_node *node, const struct args *args, struct krn_log *l
     status = krn_node_stop(node, err);
     if (status != STI_OK) {
         krn_log_event(log, STI_LOG_ERROR, "stop_incomplete", err->msg);
-        _exit(EXIT_OTHER); /* code of a plugin may still run: nothing may be freed under it */
+        _exit(EXIT_OTHER); /* a plugin may still be running, so free nothing */
     }
     return STI_OK;
 }

@@ -1,10 +1,10 @@
-/* notify.h -- what the service manager is told about this process. */
+/* notify.h -- reports the state of this process to the service manager. */
 #ifndef STREAMIT_DAEMON_NOTIFY_H
 #define STREAMIT_DAEMON_NOTIFY_H
 
 #include <stdbool.h>
 
-/* Does a service manager listen ($NOTIFY_SOCKET)? */
+/* True if a service manager listens ($NOTIFY_SOCKET). */
 bool notify_wanted(void);
 /* Send one state of sd_notify(3), such as "READY=1". Does nothing if no service manager listens. */
 void notify(const char *state);

@@ -1,4 +1,4 @@
-/* node.c -- see node.h for the story. */
+/* node.c -- the options of the group `node`, and the steps of opening, starting and stopping. */
 #include "kernel/node.h"
 
 #include <errno.h>
@@ -86,7 +86,7 @@ static struct krn_stage_time stage_now(void)
                                              (uint64_t)cpu.tv_nsec / 1000u};
 }
 
-/* The stage ends here, and the next begins. */
+/* Record the duration of a stage of the start, and begin the next one. */
 static void stage_end(struct krn_node *node, enum krn_stage stage)
 {
     struct krn_stage_time now = stage_now();
@@ -116,7 +116,8 @@ static void tell_stages(const struct krn_node *node)
 
 /* ---- open ---------------------------------------------------------------------------------- */
 
-/* Configuration and registry are small and made at start; a node without memory for them ends. */
+/* The configuration is small and is allocated at the start. Without memory for it, the node aborts.
+ */
 static int out_of_memory(int status)
 {
     (void)status;
@@ -250,8 +251,8 @@ static int load_one(struct krn_node *node, struct krn_config *config, const char
     return sti_err_set(err, status, "%s  [%s]", cause.msg, where);
 }
 
-/* The option names an instance: it must be there and provide what it is named for. A default that
- * nobody has written is nobody's wish: a node without storage_mmap is sound. */
+/* Check that the instance which an option names exists and provides the required interface. A
+ * default is not checked, because a node without storage_mmap is valid. */
 static int check_named(struct krn_node *node, struct krn_config *config,
                        const struct krn_instance *item, const struct sti_option *opt,
                        struct sti_err *err)
@@ -337,7 +338,7 @@ static int open_inner(struct krn_node *node, struct sti_err *err)
     return status;
 }
 
-/* What may stand at the top of the file beside the groups. */
+/* Collect the keys of the top-level options of all built-in plugins. */
 static const char **find_roots(apr_pool_t *pool, const struct sti_plugin *const *builtins)
 {
     apr_array_header_t *keys = apr_array_make(pool, 8, sizeof(const char *));
@@ -456,7 +457,7 @@ int krn_node_check(struct krn_node *node, struct sti_err *err)
     return status;
 }
 
-/* `ready`, with the addresses of each instance that announced some. */
+/* Log `ready`, with the addresses that the instances have announced. */
 static void tell_ready(struct krn_node *node)
 {
     struct krn_services *s = &node->services;
@@ -518,8 +519,8 @@ static void await(sem_t *sem)
     }
 }
 
-/* Begin to make durable a new identity, for which `ready` waits, and then that a node runs here,
- * for which nobody waits before the end. That power was lost is told until a start has succeeded.
+/* Start two writes on the executor: a new identity, which `ready` waits for, and "running" in
+ * `last-end`, which only the stop waits for. A power failure stays recorded until a start succeeds.
  */
 static void settle_begin(struct krn_node *node)
 {
@@ -534,7 +535,7 @@ static void settle_begin(struct krn_node *node)
     }
 }
 
-/* Wait for the identity. @return STI_OK, STI_E_IO */
+/* Wait until the identity is durable. @return STI_OK, STI_E_IO */
 static int settle_end(struct krn_node *node, struct sti_err *err)
 {
     struct krn_settling *s = &node->settling;
@@ -553,7 +554,7 @@ static int settle_end(struct krn_node *node, struct sti_err *err)
     return s->status;
 }
 
-/* Nothing writes to `last-end` any more. */
+/* Wait until the background task no longer writes to `last-end`. */
 static void settle_over(struct krn_node *node)
 {
     if (node->settling.posted) {
@@ -576,8 +577,8 @@ static int check_engines(struct krn_node *node, struct sti_err *err)
     return plugin_marker_check(node->data_dir, engines, count, err);
 }
 
-/* Note in the folder of each instance which plugin wrote it. The start does not wait for it: the
- * node is ready. When it cannot be written (a full disk), the next start tries again. */
+/* Write the plugin marker into the folder of each instance. The node is already ready. If the write
+ * fails, for example on a full disk, the next start tries again. */
 static void note_engines(struct krn_node *node)
 {
     for (size_t i = 0; i < node->registry.count; i++) {
@@ -674,8 +675,7 @@ int krn_node_stop(struct krn_node *node, struct sti_err *err)
     return STI_OK;
 }
 
-/* Code of an instance that did not stop may still run: nothing may be freed or unmapped under it.
- */
+/* True if no instance is still running. Otherwise nothing may be freed or unmapped. */
 static bool is_at_rest(const struct krn_node *node)
 {
     for (size_t i = 0; i < node->registry.count; i++) {

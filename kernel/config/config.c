@@ -1,4 +1,4 @@
-/* config.c -- see config.h for the story. */
+/* config.c -- reads sections of the configuration with libconfig, and applies --set. */
 #include "kernel/config/config.h"
 
 #include <inttypes.h>
@@ -42,7 +42,8 @@ static const char *place(struct krn_config *config, apr_pool_t *pool, const conf
     return apr_psprintf(pool, "%s:%u: %s", origin.file, origin.line, path);
 }
 
-/* What a setting is, for "found ...". Without an option it may be a secret in the wrong place. */
+/* Describe a setting for "found ...". The value is hidden if it belongs to no option, because it
+ * could be a misplaced secret. */
 static const char *found_text(apr_pool_t *pool, const struct sti_option *opt,
                               const config_setting_t *at)
 {
@@ -110,7 +111,7 @@ static int fill_strings(struct krn_config *config, apr_pool_t *pool, const struc
     return krn_option_store_strings(pool, opt, where, strings, conf, err);
 }
 
-/* Tell a group of a list where it stands. */
+/* Fill the STI_OPT_PLACE options of one group of a list. */
 static void fill_places(const struct sti_option *const *table, const char *where, void *row)
 {
     for (; *table != NULL; table++) {
@@ -214,7 +215,7 @@ static const char *suggest_option(const char *key, const struct sti_option *cons
     return meant == NULL && has_file ? krn_option_suggest(key, file_words) : meant;
 }
 
-/* The overrides of one section. @return STI_OK, STI_E_CONFIG */
+/* Apply the overrides of one section. @return STI_OK, STI_E_CONFIG */
 static int apply_sets(struct krn_config *config, apr_pool_t *pool, const char *path,
                       const struct sti_option *const *table, bool has_file, void *conf,
                       struct sti_err *err)
@@ -256,7 +257,7 @@ static bool has_set(const struct krn_config *config, const char *path, const cha
     return false;
 }
 
-/* Everything of one group: defaults, the file's values, unknown keys, what is missing. */
+/* Read one group: apply the defaults and the file's values, and refuse unknown and missing keys. */
 static int fill_group(struct krn_config *config, apr_pool_t *pool, const char *path,
                       config_setting_t *group, const struct sti_option *const *table, bool has_file,
                       void *conf, struct sti_err *err)
@@ -296,7 +297,7 @@ static int fill_group(struct krn_config *config, apr_pool_t *pool, const char *p
     return status;
 }
 
-/* The options of a built-in that stand beside its group. */
+/* Read the top-level options of a built-in plugin. */
 static int fill_roots(struct krn_config *config, apr_pool_t *pool,
                       const struct sti_option *const *table, void *conf, struct sti_err *err)
 {

@@ -1,4 +1,4 @@
-/* config_text.c -- see config_text.h for the story. */
+/* config_text.c -- expands @include lines and marks long integers. */
 #include "kernel/config/config_text.h"
 
 #include <ctype.h>
@@ -13,7 +13,7 @@
 
 enum { LEVELS_MAX = 16, FILES_MAX = 256, BYTES_MAX = 4 << 20 };
 
-/* The text while it grows; moved to the pool in the end. */
+/* The text under construction. It is moved to the pool at the end. */
 struct builder {
     apr_pool_t *pool;
     char *text;
@@ -66,7 +66,7 @@ static int put(struct builder *b, const char *bytes, size_t len)
     return STI_OK;
 }
 
-/* The line that the text now stands at comes from here. */
+/* Record the reader's position as the origin of the current output line. */
 static int mark_line(struct builder *b, const struct reader *r)
 {
     void *origin = b->origin;
@@ -128,7 +128,7 @@ static bool is_name(char c)
     return isalnum((unsigned char)c) || c == '_' || c == '-' || c == '*';
 }
 
-/* Copy a number; an integer that 32 bits do not hold gets its L. */
+/* Copy a number, and append L to an integer that does not fit into 32 bits. */
 static int copy_number(struct builder *b, struct reader *r)
 {
     const char *p = r->at;
@@ -153,7 +153,7 @@ static int copy_number(struct builder *b, struct reader *r)
     number[len] = '\0';
     errno = 0;
     long long value = strtoll(number, NULL, hex ? 16 : 10);
-    if (errno != 0) { /* it is not quoted: it may be a password without quotes */
+    if (errno != 0) { /* the message leaves it out: it may be an unquoted password */
         return sti_err_set(b->err, STI_E_CONFIG,
                            "%s:%u: a number is out of range: expected %" PRId64 " to %" PRId64,
                            r->file, r->line, INT64_MIN, INT64_MAX);
@@ -240,7 +240,7 @@ static int scan(struct builder *b, struct reader *r, int level)
     return status;
 }
 
-/* @return the file's bytes (malloc), NULL with *status set */
+/* Read a whole file. @return its bytes, which the caller frees; NULL with *status set */
 static char *slurp(struct builder *b, const char *path, const struct reader *from, size_t *len,
                    int *status)
 {
@@ -280,7 +280,7 @@ static int read_file(struct builder *b, const char *path, const struct reader *f
         return status;
     }
     if (b->line_count > 0) {
-        b->line_count--; /* the line of the @include itself becomes the file's first */
+        b->line_count--; /* the included file starts on the line of the @include */
     }
     struct reader r = {.file = apr_pstrdup(b->pool, path),
                        .at = bytes,

@@ -1,14 +1,12 @@
-/* config_text.h -- a configuration file as one text: its includes in place, its long numbers
- * marked.
+/* config_text.h -- prepares a configuration file for libconfig.
  *
- * Story. libconfig silently truncates an integer of more than 32 bits unless it ends in L, and
- * reads an @include relative to one fixed folder. So the kernel reads the files itself, puts each
- * include in the place of its line (relative to the folder of the file that names it, or absolute),
- * appends the L where a number needs it, and keeps for each line where it came from. What libconfig
- * then says of line 12 is translated back to file and line.
+ * libconfig silently truncates an integer of more than 32 bits unless it ends in L, and resolves
+ * every @include against one fixed folder. So the kernel reads the files itself. It replaces each
+ * @include by the named file, relative to the including file, and appends L to long numbers. It
+ * records the origin of each line, so that errors name the right file and line.
  *
- * Failure. STI_E_CONFIG names file and line. Bounds: 16 levels, 256 files, 4 MB. Memory comes from
- * the pool. Main thread.
+ * Limits: 16 levels, 256 files, 4 MB. Errors are STI_E_CONFIG, with file and line. Memory comes
+ * from the pool. Main thread.
  */
 #ifndef STREAMIT_KERNEL_CONFIG_CONFIG_TEXT_H
 #define STREAMIT_KERNEL_CONFIG_CONFIG_TEXT_H
@@ -25,13 +23,13 @@ struct krn_configline {
 struct krn_configtext {
     char *text; /* NUL-terminated */
     size_t len;
-    const struct krn_configline *origin; /* of each line of text */
+    const struct krn_configline *origin; /* one entry for each line of `text` */
     size_t line_count;
 };
 
 int krn_configtext_read(apr_pool_t *pool, const char *path, struct krn_configtext *out,
                         struct sti_err *err);
-/* Where line `line` (from 1) of the text came from; lines past the end belong to the last one. */
+/* The origin of a line of the text, counted from 1. Lines after the end count as the last line. */
 struct krn_configline krn_configtext_origin(const struct krn_configtext *text, unsigned line);
 
 #endif /* STREAMIT_KERNEL_CONFIG_CONFIG_TEXT_H */

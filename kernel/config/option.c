@@ -1,4 +1,4 @@
-/* option.c -- see option.h for the story. */
+/* option.c -- checks option tables, and parses, stores and compares option values. */
 #include "kernel/config/option.h"
 
 #include <ctype.h>
@@ -70,7 +70,7 @@ static const void *slot_of_const(const struct sti_option *opt, const void *conf)
     return (const char *)conf + opt->offset;
 }
 
-/* A value as it may be shown. */
+/* The value for a message: `text`, or a placeholder if the option is secret. */
 static const char *shown(const struct sti_option *opt, const char *text)
 {
     return (opt->flags & STI_OPT_SECRET) != 0 ? "(secret)" : text;
@@ -173,7 +173,7 @@ int krn_option_store_strings(apr_pool_t *pool, const struct sti_option *opt, con
     return STI_OK;
 }
 
-/* One item of `[ "a", "b" ]` or `a,b`: trimmed of blanks and quotes. */
+/* Copy one item of `[ "a", "b" ]` or `a,b`, without blanks and quotes. */
 static const char *trimmed(apr_pool_t *pool, const char *from, const char *to)
 {
     while (from < to && isspace((unsigned char)*from)) {
@@ -329,7 +329,7 @@ bool krn_option_equal(const struct sti_option *opt, const void *conf_a, const vo
         return same_rows(opt, slot_a, slot_b);
     }
     if (opt->type == STI_OPT_PLACE) {
-        return true; /* a group that has moved is the same group */
+        return true; /* a group that only moved in the file has not changed */
     }
     return memcmp(slot_a, slot_b, value_size(opt)) == 0;
 }
@@ -355,7 +355,7 @@ static bool key_is_sound(const char *key)
     return true;
 }
 
-/* Size, key, type: what must hold before any other field is read. */
+/* Check size, key and type of a row. These must be valid before any other field is read. */
 static int check_head(const struct sti_option *const *table, size_t index, struct sti_err *err)
 {
     const struct sti_option *opt = table[index];

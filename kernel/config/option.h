@@ -1,11 +1,11 @@
-/* option.h -- option tables: what a table must look like, and how one value gets into a struct.
+/* option.h -- checks option tables, and stores one value in a struct.
  *
- * The configuration file and `--set` (config.c) and the defaults all end here, so that a value is
- * judged by the same code wherever it comes from. `where` is the place as it stands in front of an
- * error: `etc/node.cfg:12: plugins.x.port` or `--set plugins.x.port`.
+ * Defaults, the configuration file and `--set` all use these functions, so the same code checks a
+ * value wherever it comes from. `where` is the prefix of an error message: `etc/node.cfg:12:
+ * plugins.x.port` or `--set plugins.x.port`.
  *
- * Errors are STI_E_CONFIG with a sentence that says what was expected and what was found; values of
- * secret options are left out of it. Memory comes from the pool given. Main thread.
+ * Errors are STI_E_CONFIG, with the expected and the actual value. The values of secret options are
+ * left out. Memory comes from the given pool. Main thread.
  */
 #ifndef STREAMIT_KERNEL_CONFIG_OPTION_H
 #define STREAMIT_KERNEL_CONFIG_OPTION_H
@@ -17,21 +17,23 @@
 
 enum { KRN_OPTION_DEPTH_MAX = 4 }; /* tables within tables */
 
-/* Is every row of the table sound: size, key, type, place within conf_size, default? The pool is
- * scratch. @return STI_OK, STI_E_PLUGIN_REFUSED (the sentence starts with the option's name) */
+/* Check every row of a table: size, key, type, offset within conf_size, and default.
+ * @return STI_OK, STI_E_PLUGIN_REFUSED (the message starts with the option's name) */
 int krn_option_check_table(apr_pool_t *scratch, const struct sti_option *const *table,
                            uint64_t conf_size, struct sti_err *err);
 
 /* Store a value given as text (a default, or the right side of --set) in conf. */
 int krn_option_store_text(apr_pool_t *pool, const struct sti_option *opt, const char *where,
                           const char *text, void *conf, struct sti_err *err);
-/* Store values that the file gave with a type of their own. */
+/* Store an integer from the file. */
 int krn_option_store_int(const struct sti_option *opt, const char *where, int64_t value, void *conf,
                          struct sti_err *err);
-/* A number as text: durations and sizes may have a unit (units.h). */
+/* Store a number that is given as text. Durations and sizes may have a suffix (lib/base/units.h).
+ */
 int krn_option_store_number(const struct sti_option *opt, const char *where, const char *text,
                             void *conf, struct sti_err *err);
-/* Strings, also those of a list, may be `file:PATH` or `env:NAME` (secret.h). They are copied. */
+/* Store a copy of a string, an enum word, a bool or a list of strings. A string may be `file:PATH`
+ * or `env:NAME` (lib/base/secret.h). */
 int krn_option_store_string(apr_pool_t *pool, const struct sti_option *opt, const char *where,
                             const char *text, void *conf, struct sti_err *err);
 int krn_option_store_enum(const struct sti_option *opt, const char *where, const char *word,
@@ -40,21 +42,21 @@ void krn_option_store_bool(const struct sti_option *opt, bool value, void *conf)
 int krn_option_store_strings(apr_pool_t *pool, const struct sti_option *opt, const char *where,
                              struct sti_option_strings strings, void *conf, struct sti_err *err);
 
-/* Every default of a table into conf; options without one stay zero. */
+/* Store all defaults of a table. Options without a default stay zero. */
 int krn_option_defaults(apr_pool_t *pool, const struct sti_option *const *table, const char *where,
                         void *conf, struct sti_err *err);
 
-/* Same value in two structs of the same table? */
+/* True if the option has the same value in both structs. */
 bool krn_option_equal(const struct sti_option *opt, const void *conf_a, const void *conf_b);
-/* Take one value over from another struct of the same table; what it points to is shared. */
+/* Copy the value of an option to another struct. Strings and lists are shared, not copied. */
 void krn_option_copy(const struct sti_option *opt, void *to, const void *from);
 
-/* What a person may expect to write, for messages: "an integer", "a string", ... */
+/* The type in words, for messages: "an integer", "a string" and so on. */
 const char *krn_option_type_text(uint32_t type);
 
-/* The word of a NULL-terminated list that `word` was probably meant to be, or NULL. */
+/* The word of a NULL-terminated list that is closest to the mistyped `word`, or NULL. */
 const char *krn_option_suggest(const char *word, const char *const *words);
-/* The same over the keys of a table. */
+/* Like krn_option_suggest, for the keys of a table. */
 const char *krn_option_suggest_key(const char *word, const struct sti_option *const *table);
 
 #endif /* STREAMIT_KERNEL_CONFIG_OPTION_H */

@@ -1,14 +1,14 @@
-/* reload.c -- SIGHUP: the file is read again, and what may change while the node runs does.
+/* reload.c -- reloads the configuration on SIGHUP.
  *
- * Story. First everything is read and checked against the tables, as at a start; a fault anywhere
- * refuses the whole. Then the differences are found, section by section. What is not reloadable
- * keeps its value and is logged as waiting for a restart; so are instances that came, went or
- * changed their file. An instance with changed reloadable options gets one call of its reload, all
- * or nothing; if that fails it goes on with what it had. So does one with an STI_OPT_FILE.
+ * The whole file is first read and checked, as at a start. Any error refuses all of it. The
+ * sections are then compared with the running configuration. An option that is not reloadable keeps
+ * its value, and the change is logged as waiting for a restart. The same applies to instances that
+ * were added, removed or given another file. An instance with changed reloadable options, or with
+ * an STI_OPT_FILE, gets one call of its reload. If that fails, it keeps its old options.
  *
- * Memory. A struct that an instance has seen stays until its destroy, as plugin.h promises; the
- * others go with their pool. So an idle SIGHUP costs nothing, and each real change a few hundred
- * bytes.
+ * Memory. A struct that an instance has seen stays until its destroy, as plugin.h promises. All
+ * others are freed with their pool. So a SIGHUP without changes costs nothing, and each change
+ * costs a few hundred bytes.
  */
 #include <string.h>
 
@@ -22,7 +22,7 @@ static void tell_waiting(struct krn_node *node, const char *path, const char *ms
     krn_log_event(node->args.log, STI_LOG_WARN, "reload_waits", msg, STI_F_STR("option", path));
 }
 
-/* Put back what may not change; say so. @return did something reloadable change? */
+/* Restore and log the options that may not change. @return true if a reloadable option changed */
 static bool merge(struct krn_node *node, apr_pool_t *scratch, const char *section,
                   const struct sti_option *const *table, const void *old_conf, void *new_conf)
 {
@@ -43,9 +43,9 @@ static bool merge(struct krn_node *node, apr_pool_t *scratch, const char *sectio
     return changed;
 }
 
-/* One instance's new struct, between reading and applying. */
+/* The new options of one instance, which have been read but not applied yet. */
 struct change {
-    apr_pool_t *pool; /* of the instance */
+    apr_pool_t *pool; /* a child of the instance's pool */
     void *conf;
 };
 
@@ -59,7 +59,7 @@ static struct krn_instance *find_instance(struct krn_node *node, const char *nam
     return NULL;
 }
 
-/* Instances of the file against those that run. Nothing is changed. */
+/* Compare the instances of the file with the running ones. Nothing is changed. */
 static int compare_instances(struct krn_node *node, apr_pool_t *scratch, struct krn_config *config,
                              struct sti_err *err)
 {
@@ -132,7 +132,7 @@ static bool names_file(const struct sti_option *const *table, const void *conf)
     return false;
 }
 
-/* @return the pool was taken over */
+/* Apply the new options of one instance. @return true if the instance has kept the pool */
 static bool apply_one(struct krn_node *node, apr_pool_t *scratch, struct krn_instance *item,
                       struct change *change, int *first, struct sti_err *err)
 {

@@ -39,7 +39,7 @@ static json_t *option_json(const struct sti_option *opt)
     return row;
 }
 
-/* Everything of one plugin. */
+/* Describe one plugin as a JSON object. */
 static json_t *plugin_json(const char *instance, const struct krn_plugin *plugin)
 {
     const struct sti_plugin *desc = plugin->desc;
@@ -129,7 +129,7 @@ static void describe_text(const struct krn_plugin *plugin, FILE *out)
     }
 }
 
-/* Load the file, show it, unload it. */
+/* Load a plugin file, pass it to `visit`, and unload it. */
 static int with_plugin(const char *path, void (*visit)(void *arg, const struct krn_plugin *plugin),
                        void *arg, struct sti_err *err)
 {

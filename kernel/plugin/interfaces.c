@@ -1,4 +1,4 @@
-/* interfaces.c -- see interfaces.h for the story. */
+/* interfaces.c -- the table of the SDK's interfaces and of their required slots. */
 #include "kernel/plugin/interfaces.h"
 
 #include <inttypes.h>
@@ -91,8 +91,8 @@ static const struct krn_slot auth_slots[] = {
     {"login", offsetof(struct sti_auth, login), STI_AUTH_MANAGED, 3},
     {"reachable", offsetof(struct sti_auth, reachable), STI_AUTH_MANAGED, 3}};
 
-/* A plugin that was built when an interface was younger is taken: `least` is the size that its 0.1
- * had, and slots that came later are optional. */
+/* A row for an interface that has grown. `least` is the size of its vtable in version 0.1, so older
+ * plugins still load. Later slots are optional. */
 #define ROW_SINCE(name, lower, least)                                                              \
     {                                                                                              \
         STI_##name##_ID, STI_##name##_MAJOR, STI_##name##_MINOR, 1, (least), lower##_slots,        \

@@ -2,8 +2,8 @@
  * which slots.
  *
  * The kernel calls none of these functions. It checks that they are there, so that an incomplete
- * vtable is found when the plugin is loaded and not at the first call. An interface that is not
- * listed is one between plugins: only its header is checked.
+ * vtable is found when the plugin is loaded and not at the first call. For an interface that is not
+ * part of the SDK, only the header is checked.
  */
 #ifndef STREAMIT_KERNEL_PLUGIN_INTERFACES_H
 #define STREAMIT_KERNEL_PLUGIN_INTERFACES_H
@@ -13,27 +13,27 @@
 struct krn_slot {
     const char *name;
     size_t offset;
-    uint64_t caps;  /* required when one of these is promised; 0: always */
-    uint16_t minor; /* and only from this minor of the interface on */
+    uint64_t caps;  /* required with any of these capabilities; 0: always */
+    uint16_t minor; /* required only from this minor of the interface on */
 };
 
 struct krn_interface {
     const char *id;
-    uint16_t major, minor; /* as the SDK of this kernel has it       */
-    uint16_t minor_least;  /* that a provider must have built        */
+    uint16_t major, minor; /* the version in this kernel's SDK */
+    uint16_t minor_least;  /* the lowest minor that a provider may have */
     size_t size_least;     /* of the vtable at minor_least           */
     const struct krn_slot *slots;
     size_t slot_count;
 };
 
-/* NULL: not an interface of the SDK. */
+/* Find an interface of the SDK by its id. @return NULL if there is none */
 const struct krn_interface *krn_interface_find(const char *id);
-/* All of them, NULL past the end. */
+/* The interface with this index. @return NULL after the last one */
 const struct krn_interface *krn_interface_at(size_t index);
 
-/* Check one vtable: header first, then size, slots, promises.
- * @return STI_OK, STI_E_ABI_MISMATCH (major, minor), STI_E_PLUGIN_REFUSED; the sentence starts with
- * the interface's id */
+/* Check one vtable: its header, its size, and the slots that its capabilities require.
+ * @return STI_OK, STI_E_ABI_MISMATCH (major, minor), STI_E_PLUGIN_REFUSED. The message starts with
+ * the interface's id. */
 int krn_interface_check(const struct sti_iface *iface, struct sti_err *err);
 
 #endif /* STREAMIT_KERNEL_PLUGIN_INTERFACES_H */

@@ -1,4 +1,5 @@
-/* lifecycle.c -- see lifecycle.h for the story. */
+/* lifecycle.c -- orders the instances by their requirements, and calls their lifecycle functions.
+ */
 #include "kernel/plugin/lifecycle.h"
 
 #include <errno.h>
@@ -13,7 +14,7 @@
 #include "kernel/services/host.h"
 #include "kernel/services/log.h"
 
-enum { UNWIND_MS = 2000 }; /* for stopping what was started before a start that failed */
+enum { UNWIND_MS = 2000 }; /* deadline for stopping instances after a failed start */
 
 /* ---- requirements -------------------------------------------------------------------------- */
 
@@ -23,7 +24,7 @@ static bool fits(const struct sti_iface *vtable, const struct sti_requirement *n
            (vtable->caps & need->caps) == need->caps;
 }
 
-/* Does an instance provide what is needed? `running`: one that is started. */
+/* Check that some instance meets a requirement. With `running`, that instance must be started. */
 static int check_need(const struct krn_registry *registry, const struct krn_instance *who,
                       const struct sti_requirement *need, bool running, struct sti_err *err)
 {
@@ -78,7 +79,7 @@ static int check_needs(const struct krn_registry *registry, const struct krn_ins
     return STI_OK;
 }
 
-/* Which interface of `provider` does `who` need? NULL: none. */
+/* The id of an interface that `who` needs and `provider` provides, or NULL. */
 static const char *need_between(const struct krn_instance *who, const struct krn_instance *provider)
 {
     const struct sti_plugin *desc = who->plugin.desc;
@@ -101,7 +102,7 @@ static bool is_placed(const struct krn_lifecycle *life, size_t placed,
     return false;
 }
 
-/* A provider that `who` waits for, NULL: none. */
+/* A provider that `who` needs and that has no place in the order yet, or NULL. */
 static struct krn_instance *waits_for(const struct krn_lifecycle *life, size_t placed,
                                       const struct krn_instance *who)
 {
@@ -114,8 +115,8 @@ static struct krn_instance *waits_for(const struct krn_lifecycle *life, size_t p
     return NULL;
 }
 
-/* No instance could be placed, so each remaining one waits for another: follow that until one comes
- * up twice. */
+/* Report a cycle. Each remaining instance waits for another, so following the chain must reach one
+ * of them twice. */
 static int print_cycle(const struct krn_lifecycle *life, size_t placed, apr_pool_t *pool,
                        const struct krn_instance *who, struct sti_err *err)
 {
@@ -167,7 +168,7 @@ int krn_lifecycle_init(struct krn_lifecycle *life, apr_pool_t *pool, struct krn_
 
 /* ---- create and start ---------------------------------------------------------------------- */
 
-/* An optional instance has failed: say so and go on. */
+/* If the failed instance is optional, log that, mark it FAILED, and return true. */
 static bool left_out(struct krn_lifecycle *life, struct krn_instance *item, const char *phase,
                      const struct sti_err *err)
 {
@@ -280,7 +281,7 @@ struct watchdog {
     pthread_t thread;
     bool started, over;
     uint64_t due_us;
-    const char *instance, *phase; /* what is being called; under mu */
+    const char *instance, *phase; /* the call in progress. @locks mu */
     struct krn_lifecycle *life;
 };
 

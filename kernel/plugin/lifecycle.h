@@ -1,18 +1,17 @@
-/* lifecycle.h -- the order in which instances live and end.
+/* lifecycle.h -- starts and stops the instances in the order of their requirements.
  *
- * Story. `krn_lifecycle_init` turns what each instance needs into an order: an instance comes after
- * every instance that provides an interface it needs, otherwise in the order of the registry.
- * Create all, start all; then drain all, stop all, destroy all in reverse. A failed create or start
- * undoes what was done before it. An instance of an optional plugin that fails is marked FAILED and
- * left out.
+ * An instance comes after every instance that provides an interface it needs, and otherwise in the
+ * order of the registry. All are created, then all are started. Draining, stopping and destroying
+ * go in reverse order. A failed create or start undoes the steps before it. If an instance of an
+ * optional plugin fails, it is marked FAILED and skipped.
  *
- * Deadline. `krn_lifecycle_stop` has one deadline for everything, three quarters of it for
- * draining. A watchdog thread calls `missed` when it has passed: code of a plugin is stuck, nothing
- * may be unmapped any more, and the process has to end (`missed` of the daemon exits with 1). The
- * same holds when a stop returns an error: then nothing is destroyed.
+ * Deadline. krn_lifecycle_stop has one deadline for everything, and uses up to three quarters of it
+ * for draining. When it has passed, a watchdog thread calls `missed`: a plugin is stuck, nothing
+ * may be unmapped, and the process must end. The same applies if a stop returns an error.
  *
- * Failure. The sentence names instance and file. A refused requirement or a cycle is
- * STI_E_PLUGIN_REFUSED; a failed create is STI_E_CONFIG unless memory ran out. Main thread.
+ * Errors name the instance and its file. A missing requirement or a cycle is STI_E_PLUGIN_REFUSED.
+ * A failed create is STI_E_CONFIG or STI_E_NO_MEMORY. A failed start or stop returns the plugin's
+ * error. Main thread.
  */
 #ifndef STREAMIT_KERNEL_PLUGIN_LIFECYCLE_H
 #define STREAMIT_KERNEL_PLUGIN_LIFECYCLE_H
@@ -27,7 +26,7 @@ struct krn_lifecycle {
     struct krn_registry *registry;
     struct krn_instance **order; /* registry->count, providers first */
     struct krn_log *log;
-    void (*missed)(void *arg, const char *instance, const char *phase); /* on the watchdog */
+    void (*missed)(void *arg, const char *instance, const char *phase); /* runs on the watchdog */
     void *missed_arg;
 };
 
@@ -36,12 +35,14 @@ int krn_lifecycle_init(struct krn_lifecycle *life, apr_pool_t *pool, struct krn_
                        struct krn_log *log, struct sti_err *err);
 int krn_lifecycle_create(struct krn_lifecycle *life, struct sti_err *err);
 int krn_lifecycle_start(struct krn_lifecycle *life, struct sti_err *err);
-/* Stop and destroy after a start that failed; what does not stop is logged, and stays. */
+/* Stop and destroy the instances after a failed start. One that does not stop is logged and kept.
+ */
 void krn_lifecycle_unwind(struct krn_lifecycle *life);
-/* Drain and stop what is started. @return STI_OK, or the first error of a stop: the caller must not
- * destroy, unmap or free anything, and end the process. */
+/* Drain and stop the started instances.
+ * @return STI_OK, or the first error of a stop. After an error the caller must not destroy, unmap
+ * or free anything, and must end the process. */
 int krn_lifecycle_stop(struct krn_lifecycle *life, uint32_t deadline_ms, struct sti_err *err);
-/* Destroy what is created and not running. */
+/* Destroy the instances that were created and are not running. */
 void krn_lifecycle_destroy(struct krn_lifecycle *life);
 
 #endif /* STREAMIT_KERNEL_PLUGIN_LIFECYCLE_H */

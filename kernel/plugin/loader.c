@@ -1,4 +1,4 @@
-/* loader.c -- see loader.h for the story. */
+/* loader.c -- checks the permissions of a plugin file, maps it, and checks its descriptor. */
 #include "kernel/plugin/loader.h"
 
 #include <ctype.h>
@@ -23,7 +23,7 @@ enum { HEAD_BYTES = 16, NAME_MAX_BYTES = 64, INTERFACES_MAX = 32, LINKS_MAX = 40
 
 /* ---- the descriptor ------------------------------------------------------------------------ */
 
-/* What the first 16 bytes tell, and the size. */
+/* Check the first 16 bytes of a descriptor, and its size. */
 static int check_head(const struct sti_plugin *desc, size_t known, struct sti_err *err)
 {
     if (known < HEAD_BYTES) {
@@ -230,8 +230,8 @@ int krn_loader_default_dir(apr_pool_t *pool, const char **dir, struct sti_err *e
     return STI_OK;
 }
 
-/* What may be loaded belongs to root, to the user who runs this process, or to the owner of the
- * program itself, who could replace that one as well. */
+/* True if a plugin file may belong to this user: root, the user of this process, or the owner of
+ * the program, who could replace the program anyway. */
 static bool owner_is_trusted(uid_t owner)
 {
     struct stat program;
@@ -239,8 +239,9 @@ static bool owner_is_trusted(uid_t owner)
            (stat("/proc/self/exe", &program) == 0 && owner == program.st_uid);
 }
 
-/* @param above  a folder further up: others may write into it as long as they cannot rename what is
- * not theirs, and its group may, as is usual for /usr/local */
+/* Refuse a file or folder that an untrusted user can change.
+ * @param above  it is a folder further up. Its group may write to it, as is usual for /usr/local,
+ * and others may too if it has the sticky bit. */
 static int check_writers(const char *what, const char *path, bool above, struct sti_err *err)
 {
     struct stat st;
@@ -248,7 +249,7 @@ static int check_writers(const char *what, const char *path, bool above, struct 
         return sti_err_set(err, STI_E_PLUGIN_REFUSED, "%s %s: %s", what, path, strerror(errno));
     }
     if (!S_ISDIR(st.st_mode) && !S_ISREG(st.st_mode)) {
-        /* Opening a pipe would wait for a writer for ever. */
+        /* Opening a pipe would block until it has a writer. */
         return sti_err_set(err, STI_E_PLUGIN_REFUSED, "%s %s: neither a file nor a folder", what,
                            path);
     }
@@ -275,7 +276,8 @@ static bool contains(const char *dir, const char *path)
     return len == 1 || (strncmp(path, dir, len) == 0 && path[len] == '/');
 }
 
-/* The file, its folder, and the folders above it up to one that the program is in as well. */
+/* Check the file, its folder, and the folders above it, up to one that also contains the program.
+ */
 static int check_path(apr_pool_t *pool, const char *path, struct sti_err *err)
 {
     char program[PATH_MAX];
@@ -292,9 +294,9 @@ static int check_path(apr_pool_t *pool, const char *path, struct sti_err *err)
     return status;
 }
 
-/* By the path that was given, by every link that it leads through, and by the file at their end.
- * Whoever owns a link on the way may turn it elsewhere, also between this check and the loading.
- * @param path  in and out: what is to be loaded, without links */
+/* Check the given path, every symbolic link on the way, and the file at the end. The owner of a
+ * link could redirect it, even between this check and the loading.
+ * @param path  in and out: the file to load; on return it contains no links */
 static int check_rights(apr_pool_t *pool, const char **path, struct sti_err *err)
 {
     char target[PATH_MAX];
@@ -318,7 +320,7 @@ static int check_rights(apr_pool_t *pool, const char **path, struct sti_err *err
     return status;
 }
 
-/* Map the library and prove how many bytes its descriptor has. */
+/* Map the library, and get the size of its descriptor from the symbol table. */
 static int map_library(struct krn_plugin *plugin, size_t *known, struct sti_err *err)
 {
     int mode = RTLD_NOW | RTLD_LOCAL | (STREAMIT_SANITIZED ? RTLD_NODELETE : 0);

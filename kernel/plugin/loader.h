@@ -1,18 +1,17 @@
-/* loader.h -- from a file name to a plugin that may be called.
+/* loader.h -- loads a plugin file and checks its descriptor.
  *
- * Story. `krn_loader_open` finds the file, refuses one that other users own or may write (also one
- * whose folder is theirs), maps it, and checks the descriptor in a fixed order: magic, ABI major,
- * ABI minor, struct_size, flags, name, lifecycle, options, interfaces, requirements. Nothing is
- * read past what has been proved, nothing is written, and no function of the plugin is called.
- * (Constructors of the library run when it is mapped; this cannot be avoided.) Built-in descriptors
- * take the same checks.
+ * krn_loader_open refuses a file or folder that other users own or can write to. It then maps the
+ * file and checks the descriptor in a fixed order: magic, ABI major, ABI minor, struct_size, flags,
+ * name, lifecycle, options, interfaces, requirements. It reads a field only after it has checked
+ * the size that covers it, and calls no function of the plugin. (The library's constructors do run
+ * when it is mapped.) Built-in descriptors get the same checks.
  *
- * Failure. STI_E_PLUGIN_REFUSED or STI_E_ABI_MISMATCH, one sentence: `file: field found, expected:
- * remedy`. `optional` in the result is true when the descriptor could be read far enough to know
- * that the plugin calls itself optional.
+ * Errors are STI_E_PLUGIN_REFUSED or STI_E_ABI_MISMATCH, in the form `file: field found, expected:
+ * remedy`. Even after an error, `optional` is true if the descriptor could be read far enough to
+ * show that flag.
  *
- * Unmapping. krn_loader_close unmaps, unless the plugin is resident or the program is sanitized
- * (reports need the code that they speak of). Main thread.
+ * krn_loader_close unmaps the file, unless the plugin is resident or the program is sanitized:
+ * sanitizer reports need the code. Main thread.
  */
 #ifndef STREAMIT_KERNEL_PLUGIN_LOADER_H
 #define STREAMIT_KERNEL_PLUGIN_LOADER_H
@@ -29,18 +28,18 @@ struct krn_plugin {
     bool optional;
 };
 
-/* The folder in which bare names are looked up by default: ../lib/streamit beside the program. */
+/* The default folder of plugin files: ../lib/streamit, relative to the program. */
 int krn_loader_default_dir(apr_pool_t *pool, const char **dir, struct sti_err *err);
 
-/* @param file  a bare name, looked up in `dir`, or an absolute path. Fills *out also on failure
- * (file, path, optional). */
+/* Load and check a plugin. `file`, `path` and `optional` of *out are filled even after an error.
+ * @param file  a bare name, which is looked up in `dir`, or an absolute path */
 int krn_loader_open(apr_pool_t *pool, const char *dir, const char *file, struct krn_plugin *out,
                     struct sti_err *err);
 int krn_loader_builtin(apr_pool_t *pool, const struct sti_plugin *desc, struct krn_plugin *out,
                        struct sti_err *err);
 void krn_loader_close(struct krn_plugin *plugin);
 
-/* The checks alone. `known` is how many bytes are there for certain (the symbol's size). */
+/* Check a descriptor without loading anything. `known` is the size of its symbol, in bytes. */
 int krn_loader_check(apr_pool_t *scratch, const struct sti_plugin *desc, size_t known,
                      bool *optional, struct sti_err *err);
 

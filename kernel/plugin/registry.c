@@ -1,4 +1,4 @@
-/* registry.c -- see registry.h for the story. */
+/* registry.c -- finds the instances that provide an interface. */
 #include "kernel/plugin/registry.h"
 
 #include <string.h>
@@ -29,7 +29,8 @@ static struct sti_binding binding_of(const struct krn_instance *instance,
                                 .generation = instance->generation};
 }
 
-/* The one instance that is meant; *several when no name was given and more than one provides. */
+/* Find the provider of an interface. *several is set if no name was given and there is more than
+ * one. */
 static const struct krn_instance *find(const struct krn_registry *registry, const char *iface,
                                        const char *name, const struct krn_instance **several)
 {

@@ -1,8 +1,8 @@
 /* registry.h -- the instances of a node, and the lookup of interfaces.
  *
  * Built-in plugins come first, then those of `plugins` in the order of the file. The list is
- * complete before the first instance is created and is not changed after; only states move, on the
- * main thread, and are read by any.
+ * complete before the first instance is created and is not changed after; only the states change,
+ * on the main thread, and any thread may read them.
  *
  * An interface can be looked up while its instance is started or draining, by an instance that is
  * itself past `create`.
@@ -33,8 +33,8 @@ struct krn_instance {
     const char *section; /* "plugins.storage_mmap"  */
     struct krn_plugin plugin;
     apr_pool_t *pool; /* lives from load to destroy */
-    void *conf;       /* what the instance runs with; NULL without options */
-    void *self;       /* of create */
+    void *conf;       /* the options that it runs with; NULL if it has none */
+    void *self;       /* returned by create */
     _Atomic int state;
     uint64_t generation;
     struct sti_host host;
@@ -56,14 +56,14 @@ static inline void krn_instance_set(struct krn_instance *instance, int state)
     atomic_store_explicit(&instance->state, state, memory_order_release);
 }
 
-/* The instance's vtable for an interface, NULL: it does not provide it. */
+/* The instance's vtable for an interface. @return NULL if it does not provide it */
 const struct sti_iface *krn_registry_provides(const struct krn_instance *instance,
                                               const char *iface);
-/* As host->bind; `who` asks. Any thread. */
+/* Implements host->bind for the instance `who`. Any thread. */
 int krn_registry_bind(const struct krn_registry *registry, const struct krn_instance *who,
                       const char *iface, const char *instance, uint16_t major, uint16_t minor_min,
                       struct sti_binding *out, struct sti_err *err);
-/* As host->each; `who` asks. Any thread. */
+/* Implements host->each for the instance `who`. Any thread. */
 void krn_registry_each(const struct krn_registry *registry, const struct krn_instance *who,
                        const char *iface,
                        void (*visit)(void *arg, const struct sti_binding *binding), void *arg);

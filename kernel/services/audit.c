@@ -1,4 +1,4 @@
-/* audit.c -- see audit.h for the story. */
+/* audit.c -- counts audit events in a hash table, and writes them to the audit log. */
 #include "kernel/services/audit.h"
 
 #include <errno.h>
@@ -12,22 +12,23 @@
 
 enum {
     SHARDS = 64,
-    BUCKETS = 512,    /* of a shard */
+    BUCKETS = 512,    /* in each shard */
     CLIENTS = 4096,   /* counters; clients with the same hash share one */
     FIELD_MAX = 600,  /* bytes; longer texts are cut */
-    SOON_US = 20000,  /* from the first event to its line */
+    SOON_US = 20000,  /* delay from a new event to its line */
     TICK_US = 1000000 /* between writes while there are entries */
 };
 
 enum field { PRINCIPAL, ACTION, RESOURCE, ADDRESS, LISTENER, NAME, REASON, FIELDS };
 
-/* Each kind of event has room of its own, so that a flood of one hides nothing of the others. */
+/* Each kind of event has its own share of the table, so a flood of one kind cannot hide the others.
+ */
 enum kind { ALLOWED, DONE, DENIED, STRANGER, KINDS };
 
 static const struct {
     const char *result;
-    int part, client_part; /* of entries_max: for all entries, and for those of one client */
-    int client;            /* the fields up to this one tell clients apart */
+    int part, client_part; /* shares of entries_max: in total, and for one client */
+    int client;            /* the fields up to this one identify a client */
     size_t name_max;
 } kinds[KINDS] = {[ALLOWED] = {"allowed", 1, 1, PRINCIPAL, 256},
                   [DONE] = {"done", 1, 1, PRINCIPAL, FIELD_MAX},
@@ -38,17 +39,17 @@ struct entry {
     struct entry *chain; /* in its bucket */
     struct entry *next;  /* in its shard */
     uint64_t hash;
-    uint64_t count;             /* events that are in no line yet */
-    uint64_t first_us, last_us; /* of those; wall clock */
-    uint64_t seen, seen_us;     /* `count` as the writer saw it last, and since when */
-    uint64_t written_us;        /* of its last line; 0: it has none */
+    uint64_t count;             /* events that have not been written yet */
+    uint64_t first_us, last_us; /* wall clock of the first and last of them */
+    uint64_t seen, seen_us;     /* `count` at the writer's last change of it, and the time */
+    uint64_t written_us;        /* time of its last line; 0: none yet */
     uint32_t client, len;
     enum kind kind;
-    bool stopped; /* its repeats have stopped once */
-    char text[];  /* the fields, each with its end */
+    bool stopped; /* its repeats have paused at least once */
+    char text[];  /* the fields, each with a terminating zero */
 };
 
-/* An event, as its entry has it. */
+/* An event in the form of a table key. */
 struct key {
     uint64_t hash;
     uint32_t len, client_len;
@@ -61,7 +62,7 @@ struct shard {
     struct entry *entries;
 };
 
-/* How many entries there are. */
+/* The numbers of entries in use. */
 struct usage {
     _Atomic int64_t all;
     _Atomic int32_t clients[CLIENTS];
@@ -77,9 +78,9 @@ struct krn_audit {
     _Atomic int error;
     pthread_mutex_t timer_mu;
     bool running;       /* the timer is armed, or its task runs. @locks timer_mu */
-    uint64_t wanted_us; /* for the next run; 0: there is none. @locks timer_mu */
+    uint64_t wanted_us; /* requested time of the next run; 0: none. @locks timer_mu */
     pthread_mutex_t write_mu;
-    char *unwritten; /* lines, of which `sent` bytes are in the file. @locks write_mu */
+    char *unwritten; /* pending lines; `sent` bytes are written. @locks write_mu */
     size_t len, sent;
     struct shard shards[SHARDS];
     struct usage usage[KINDS];
@@ -94,7 +95,7 @@ struct line {
 
 /* ---- events -------------------------------------------------------------------------------- */
 
-/* Seeded, since clients choose the texts. */
+/* Hash a key. The hash is seeded, because clients choose the texts. */
 static uint64_t hash_of(uint64_t seed, const char *text, size_t len)
 {
     uint64_t hash = seed;
@@ -141,7 +142,7 @@ static void key_fill(struct key *key, uint64_t seed, const struct sti_audit *eve
     key->hash = hash_of(seed, key->text, key->len);
 }
 
-/* Have the writer run at `due_us` or earlier. */
+/* Schedule the writer for `due_us` or earlier. */
 static void want(struct krn_audit *audit, uint64_t due_us)
 {
     pthread_mutex_lock(&audit->timer_mu);
@@ -155,7 +156,7 @@ static void want(struct krn_audit *audit, uint64_t due_us)
     pthread_mutex_unlock(&audit->timer_mu);
 }
 
-/* @return NULL: there are too many, of all clients or of this one */
+/* Create an entry. @return NULL if the total limit or the client's limit is reached */
 static struct entry *entry_new(struct krn_audit *audit, const struct key *key, int64_t all_max,
                                int64_t client_max)
 {
@@ -176,7 +177,7 @@ static struct entry *entry_new(struct krn_audit *audit, const struct key *key, i
     return entry;
 }
 
-/* @return false: it needs a new entry, and there is no room */
+/* Count an event in its entry. @return false if it needs a new entry and the table is full */
 static bool count(struct krn_audit *audit, const struct sti_audit *event, int64_t all_max,
                   int64_t client_max)
 {
@@ -243,7 +244,7 @@ static void entry_free(struct krn_audit *audit, struct entry *entry)
     free(entry);
 }
 
-/* Take the counts that are due, or all, and forget idle entries. @return the number of lines */
+/* Collect the entries that are due, or all, and remove idle ones. @return the number of lines */
 static size_t shard_take(struct krn_audit *audit, struct shard *shard, bool all, struct line *lines,
                          size_t max)
 {
@@ -330,7 +331,7 @@ static bool last_line_is_cut(const char *path)
     return cut;
 }
 
-/* Fill `unwritten`, which is empty. */
+/* Format the due lines into `unwritten`, which must be empty. */
 static void lines_make(struct krn_audit *audit, bool all)
 {
     size_t max = entry_count(audit), taken = 0;
@@ -360,7 +361,7 @@ static int file_open(const struct krn_audit *audit)
     return open(audit->conf.path, O_WRONLY | O_APPEND | O_CREAT | O_NONBLOCK | O_CLOEXEC, 0600);
 }
 
-/* @return 0 or an errno value */
+/* Append `unwritten` to the file, and sync it. @return 0 or an errno value */
 static int file_append(struct krn_audit *audit)
 {
     int fd = file_open(audit), error = 0;
@@ -379,7 +380,9 @@ static int file_append(struct krn_audit *audit)
     return error;
 }
 
-/* Empty `unwritten`. @param last  there is no retry @return false: it is not empty */
+/* Write `unwritten` to the file.
+ * @param last  there will be no retry
+ * @return false if lines remain */
 static bool lines_write(struct krn_audit *audit, bool last)
 {
     int error = audit->len == 0 ? 0 : file_append(audit);

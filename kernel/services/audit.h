@@ -1,5 +1,5 @@
-/* audit.h -- the audit log: who did what to which object, allowed or denied. One JSON object a
- * line, in a file of its own, because the node's log may drop lines.
+/* audit.h -- the audit log: who did what to which object, allowed or denied. It has one JSON object
+ * on each line, and a file of its own, because the node's log may drop lines.
  *
  * Repeats. Equal events are one entry of a table. The first event of an entry is written at once.
  * Further ones are counted, and written as one line with their count after `repeat_ms`; denied ones
@@ -8,7 +8,7 @@
  * Nothing is dropped, and the table is limited. If there is no room for an entry,
  *   - a denied event is counted in an entry of its client and action, without the name;
  *   - an allowed event is refused, and counted as denied. One principal gets at most half of the
- *     room that others leave. So nothing is allowed without a line that names it.
+ *     free entries. So nothing is allowed without a line that names it.
  *
  * Failure. Lines that cannot be written are retried every second, and entries stay meanwhile. What
  * is left at the end goes to the node's log. A crash loses the counts that were not due yet. The
@@ -33,14 +33,15 @@ struct krn_audit_conf {
 struct krn_audit_stats {
     uint64_t lines;   /* since the start */
     uint64_t entries; /* in the table */
-    uint64_t refused; /* allowed events for which there was no room */
+    uint64_t refused; /* allowed events that found the table full */
     int error;        /* errno of the last write; 0: it succeeded */
 };
 
-/* The file is not touched before the first event. @return NULL: out of memory */
+/* Create an audit log. The file is not touched before the first event. @return NULL: out of memory
+ */
 struct krn_audit *krn_audit_new(const struct krn_audit_conf *conf, struct krn_executor *executor,
                                 struct krn_log *log);
-/* Can the file be opened? A full disk is no error. @return STI_OK, STI_E_CONFIG */
+/* Check that the file can be opened. A full disk is no error. @return STI_OK, STI_E_CONFIG */
 int krn_audit_check(const struct krn_audit *audit, struct sti_err *err);
 /* The service `audit` of struct sti_host. */
 int krn_audit_add(struct krn_audit *audit, const struct sti_audit *event);

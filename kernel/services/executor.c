@@ -1,4 +1,4 @@
-/* executor.c -- see executor.h for the story. */
+/* executor.c -- the task queue and its threads, strands, and the timer thread. */
 #include "kernel/services/executor.h"
 
 #include <errno.h>
@@ -17,20 +17,20 @@ enum {
 };
 
 struct krn_executor {
-    pthread_mutex_t mu; /* queue, threads */
-    sem_t wakes;        /* one for each idle thread that is to look at the queue */
+    pthread_mutex_t mu; /* protects the queue and the thread counts */
+    sem_t wakes;        /* posted once for each idle thread that must wake up */
     struct sti_task *head, *tail;
     uint64_t queued;
     uint32_t thread_count, idle, threads_max;
-    bool coming; /* a thread that was woken or started has not looked at the queue yet */
+    bool coming; /* a woken or new thread has not checked the queue yet */
     bool stopping;
     pthread_t *threads;
     _Atomic uint64_t tasks_run;
-    struct sti_histogram *wait_us, *run_us; /* of tasks that are measured; constant */
-    const struct sti_task *probe;           /* the one on the queue that is: @locks mu */
-    uint64_t probe_us, posts;               /* since when; @locks mu */
+    struct sti_histogram *wait_us, *run_us; /* of the measured tasks; constant */
+    const struct sti_task *probe; /* the queued task whose waiting time is measured. @locks mu */
+    uint64_t probe_us, posts;     /* when `probe` was posted; all posts. @locks mu */
 
-    pthread_mutex_t timer_mu; /* heap; before mu */
+    pthread_mutex_t timer_mu; /* protects the heap; taken before mu */
     pthread_cond_t timer_wake;
     struct sti_timer **heap; /* 1-based */
     size_t heap_count, heap_capacity;
@@ -38,9 +38,9 @@ struct krn_executor {
     pthread_t timer_thread;
 };
 
-/* What the words of a struct sti_strand are. */
+/* The layout of the words of a struct sti_strand. */
 struct strand {
-    struct sti_task task;             /* stands on the executor's queue for the strand     */
+    struct sti_task task;             /* represents the strand in the executor's queue */
     _Atomic(struct sti_task *) inbox; /* newest first; IDLE or ends in BUSY                */
     struct sti_task *ready;           /* oldest first; owned by the thread that runs it    */
     struct krn_executor *executor;
@@ -73,9 +73,10 @@ static void run_measured(struct krn_executor *ex, struct sti_task *task, uint64_
 
 static void *worker_main(void *arg);
 
-/* Have one more thread look at the queue, unless it is empty or one is coming: that one calls this
- * again when it has taken its task. So tasks that are short are run by few threads.
- * @return whether the caller is to post `wakes`, without the lock. @locks ex->mu held */
+/* Wake or start one more thread, unless the queue is empty or a thread is already on its way. That
+ * thread calls this again after it has taken its task, so few threads run short tasks.
+ * @return true if the caller must post `wakes` after it has unlocked
+ * @locks ex->mu held */
 static bool call_thread(struct krn_executor *ex)
 {
     if (ex->head == NULL || ex->coming || ex->stopping) {
@@ -158,7 +159,7 @@ int krn_executor_new(struct krn_executor **out, uint32_t threads_max, struct sti
     pthread_cond_init(&ex->timer_wake, &attr);
     pthread_condattr_destroy(&attr);
     int rc = pthread_create(&ex->threads[0], NULL, worker_main, ex);
-    ex->thread_count = rc == 0 ? 1 : 0; /* it looks at the count only once there is a task */
+    ex->thread_count = rc == 0 ? 1 : 0; /* the thread reads this only after a post */
     if (rc != 0) {
         krn_executor_free(ex);
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "executor: cannot start a thread: %s",
@@ -414,8 +415,8 @@ static void *timer_main(void *arg)
         struct sti_timer *timer = ex->heap[1];
         struct sti_strand *strand = timer->strand;
         heap_remove(ex, timer);
-        /* Under the lock: who fails to cancel it may rely on its task being posted, and end the
-         * strand behind it. From here on the timer belongs to its task. */
+        /* Post under the lock. After a failed cancel, the caller may then rely on the task being
+         * posted, and end the strand after it. From here on the timer belongs to its task. */
         if (strand != NULL) {
             krn_strand_post(strand, &timer->task);
         } else {
@@ -426,9 +427,8 @@ static void *timer_main(void *arg)
     return NULL;
 }
 
-/* Room for one more timer. The heap doubles; memory for pointers that cannot be had is a
- * programmer's limit, not a caller's error, because arming cannot fail: the process then ends with
- * a core.
+/* Make space for one more timer, by doubling the heap. Arming a timer cannot fail, so the process
+ * aborts if memory runs out.
  * @locks ex->timer_mu held */
 static void heap_reserve(struct krn_executor *ex)
 {

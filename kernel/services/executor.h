@@ -1,20 +1,22 @@
-/* executor.h -- threads, strands and timers: the only place of a node that runs work.
+/* executor.h -- the thread pool of a node, with strands and timers.
  *
- * Story. Tasks are in the memory of the caller, so posting allocates nothing and cannot fail. A
- * pool of at most `threads_max` threads takes tasks from one queue; threads are started when work
- * waits and none is idle, and then kept. One thread is woken at a time, which wakes the next one if
- * there is more than its own task. A strand makes tasks run one after another without a thread of
- * its own: its first waiting task puts the strand itself on the queue, the thread that takes it
- * runs the tasks that have gathered, and after a bounded number of tasks it goes back to the end of
- * the queue so that a busy strand does not block others. A caller may enter an idle strand on its
- * own thread for one task; what was posted meanwhile then goes to the queue. Timers sit in a heap;
- * one thread sleeps until the earliest is due and posts its task.
+ * Tasks live in the caller's memory, so posting allocates nothing and cannot fail. At most
+ * `threads_max` threads take tasks from one queue. A thread is started when work waits and none is
+ * idle, and is then kept. Only one thread is woken at a time; it wakes the next one if more work is
+ * queued.
  *
- * Invariants. A strand is on the queue, or being run, exactly when its inbox is not IDLE. A timer
- * is in the heap exactly when its position word is not zero. No lock is held while a task runs.
+ * A strand runs its tasks one after another, without a thread of its own. Its first task puts the
+ * strand itself on the queue. The thread that takes it runs the waiting tasks, up to a limit, and
+ * then queues the strand again, so a busy strand does not block others. A caller may also run one
+ * task of an idle strand on its own thread.
  *
- * Failure. Only starting the first thread can fail (at start-up, as an error). A later thread that
- * cannot be started leaves the work to those that run.
+ * Timers are in a heap. One thread sleeps until the earliest is due, and posts its task.
+ *
+ * Invariants. A strand is queued or running exactly when its inbox is not IDLE. A timer is in the
+ * heap exactly when its position word is not zero. No lock is held while a task runs.
+ *
+ * Failure. Only the start of the first thread can fail. If a later thread cannot be started, the
+ * existing threads do the work.
  */
 #ifndef STREAMIT_KERNEL_SERVICES_EXECUTOR_H
 #define STREAMIT_KERNEL_SERVICES_EXECUTOR_H
@@ -23,7 +25,7 @@
 
 struct krn_executor;
 
-/* Figures for metrics. */
+/* Statistics for metrics. */
 struct krn_executor_stats {
     uint64_t tasks_run;    /* since the start */
     uint32_t threads;      /* running */
@@ -32,20 +34,20 @@ struct krn_executor_stats {
     uint64_t timers;       /* armed */
 };
 
-/* Measure one in PROBE_EVERY tasks that are posted to the queue, a strand with all that has
- * gathered on it counting as one: how long it waits for a thread, and how long it runs, in
- * microseconds. Before anything is posted. */
+/* Record for one in PROBE_EVERY queued tasks how long it waits for a thread and how long it runs,
+ * in microseconds. One turn of a strand counts as one task. Call this before the first post. */
 void krn_executor_measure(struct krn_executor *executor, struct sti_histogram *wait_us,
                           struct sti_histogram *run_us);
 
-/* @param threads_max  1..1024; one thread starts at once. @return STI_OK, STI_E_NO_MEMORY,
- * STI_E_RESOURCE_EXHAUSTED */
+/* Create an executor and start its first thread.
+ * @param threads_max  1 to 1024
+ * @return STI_OK, STI_E_NO_MEMORY, STI_E_RESOURCE_EXHAUSTED */
 int krn_executor_new(struct krn_executor **out, uint32_t threads_max, struct sti_err *err);
-/* Run what is queued, drop armed timers, end the threads. Nothing may be posted from outside any
- * more. */
+/* Run the queued tasks, drop armed timers, and end the threads. Only its own tasks may still post.
+ */
 void krn_executor_free(struct krn_executor *executor);
 
-/* As the services of the same names in struct sti_host. Any thread. */
+/* These implement the services of the same names in struct sti_host. Any thread. */
 void krn_executor_post(struct krn_executor *executor, struct sti_task *task);
 void krn_strand_init(struct krn_executor *executor, struct sti_strand *strand);
 void krn_strand_post(struct sti_strand *strand, struct sti_task *task);
@@ -55,7 +57,7 @@ void krn_timer_arm(struct krn_executor *executor, struct sti_timer *timer, uint6
 bool krn_timer_cancel(struct krn_executor *executor, struct sti_timer *timer);
 
 void krn_executor_stats(struct krn_executor *executor, struct krn_executor_stats *out);
-/* Microseconds of enum sti_clock. */
+/* Read a clock (enum sti_clock), in microseconds. */
 uint64_t krn_clock_us(int clock_id);
 
 #endif /* STREAMIT_KERNEL_SERVICES_EXECUTOR_H */

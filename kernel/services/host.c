@@ -1,4 +1,4 @@
-/* host.c -- see host.h for the story. */
+/* host.c -- fills the host table of each instance, and keeps health conditions and listeners. */
 #include "kernel/services/host.h"
 
 #include <errno.h>
@@ -59,7 +59,7 @@ void krn_host_random(void *ctx, void *buf, size_t len)
     while (len > 0) {
         ssize_t n = getrandom(at, len, 0);
         if (n < 0 && errno != EINTR) {
-            abort(); /* a kernel without random numbers: nothing secret may be made here */
+            abort(); /* without random numbers, secrets would be predictable */
         }
         at += n > 0 ? n : 0;
         len -= n > 0 ? (size_t)n : 0;
@@ -120,8 +120,8 @@ static struct sti_histogram *host_histogram(void *ctx, const char *name, const c
     return krn_metrics_histogram(services_of(ctx)->metrics, name, labels, help);
 }
 
-/* The kernel's own figures are not kept but asked for at each visit; those of the process are
- * the exporter's. */
+/* Visit the kernel's own metrics, which are computed at each visit. The exporter adds those of the
+ * process. */
 static void visit_own(struct krn_services *s, const struct sti_metrics_visitor *visitor, void *arg)
 {
     struct krn_executor_stats ex;
@@ -303,8 +303,8 @@ static bool is_local(const char *address)
            strncmp(address, "[::1]", 5) == 0;
 }
 
-/* Does this listener lack authentication that it should have? A local address is enough only
- * without an auth plugin: with one, an open peer port lets local users bypass all rules. */
+/* True if a listener should have authentication and has none. A loopback address is enough only
+ * without an auth plugin. With one, an open peer port lets local users bypass all rules. */
 static bool is_open(const struct krn_registry *registry, const struct krn_listener *l)
 {
     bool auth = false, for_peers = false, peers_verified = false;

@@ -1,10 +1,10 @@
-/* host.h -- the services of struct sti_host.
+/* host.h -- implements the services of struct sti_host.
  *
- * One struct krn_services a node; each instance gets a table of its own whose ctx is the instance,
- * so that a log line, a health condition or a listener has the name of the instance.
+ * A node has one struct krn_services. Each instance gets its own table, whose ctx is the instance,
+ * so that log lines, health conditions and listeners carry the instance's name.
  *
- * Threads. All services on any thread. The mutex guards health conditions and listeners only, and
- * is never held across a call of others: visits work on a copy.
+ * Threads. Any thread may call any service. The mutex protects only health conditions and
+ * listeners. It is never held during a callback: visits work on a copy.
  */
 #ifndef STREAMIT_KERNEL_SERVICES_HOST_H
 #define STREAMIT_KERNEL_SERVICES_HOST_H
@@ -44,24 +44,24 @@ struct krn_services {
     _Atomic int state;                 /* enum sti_node_state */
 
     pthread_mutex_t mu;
-    struct krn_condition *conditions; /* KRN_CONDITIONS_MAX, count in use */
+    struct krn_condition *conditions; /* an array of KRN_CONDITIONS_MAX */
     size_t condition_count;
     char open[512]; /* the listeners that krn_host_warn_open has named */
     struct krn_listener listeners[KRN_LISTENERS_MAX];
     size_t listener_count;
 };
 
-/* Mutex and the memory of conditions. @return STI_OK, STI_E_NO_MEMORY */
+/* Initialize the mutex and allocate the conditions. @return STI_OK, STI_E_NO_MEMORY */
 int krn_services_init(struct krn_services *services, struct sti_err *err);
 void krn_services_fini(struct krn_services *services);
-/* As the service `random`; ctx is not used. */
+/* Implements host->random. `ctx` is not used. */
 void krn_host_random(void *ctx, void *buf, size_t len);
 /* Fill the instance's table. */
 void krn_host_fill(struct krn_services *services, struct krn_instance *instance);
 /* Log one warning that names the listeners that lack authentication, and keep it as advice.
  * @thread main, when all instances have started */
 void krn_host_warn_open(struct krn_services *s);
-/* Forget what an instance announced and reported: it has ended. */
+/* Forget the listeners and health conditions of an instance that has ended. */
 void krn_host_forget(struct krn_services *services, const struct krn_instance *instance);
 
 #endif /* STREAMIT_KERNEL_SERVICES_HOST_H */

@@ -1,4 +1,4 @@
-/* log.c -- see log.h for the story. */
+/* log.c -- formats, rate-limits and writes log lines without blocking on the reader. */
 #include "kernel/services/log.h"
 
 #include <errno.h>
@@ -22,10 +22,10 @@
 #include "lib/base/secret.h"
 
 enum {
-    SLOTS = 128,           /* events that are watched for repeats at a time */
+    SLOTS = 128,           /* events whose repeats are tracked at a time */
     WINDOW_US = 1000000,   /* KRN_LOG_BURST lines of one event in this time */
-    WAIT_MS = 50,          /* for room in the pipe                          */
-    END_MS = 1000,         /* for the relay, at the end                     */
+    WAIT_MS = 50,          /* longest wait for space in the pipe */
+    END_MS = 1000,         /* longest wait for the relay thread at the end */
     TEXT_BYTES_MAX = 1024, /* of one string                                 */
     KEY_BYTES_MAX = 384,   /* of one field's name                           */
     CHUNK_BYTES = 4096     /* what a pipe takes in one piece: PIPE_BUF      */
@@ -44,7 +44,7 @@ struct krn_log {
     pthread_mutex_t mu;
     int format;
     _Atomic int level;
-    _Atomic int least;              /* of all levels: what is below needs no lock */
+    _Atomic int least;              /* the lowest of all levels; read without the lock */
     _Atomic size_t component_count; /* changed under mu */
     struct krn_log_component components[KRN_LOG_COMPONENTS_MAX]; /* @locks mu */
     uint64_t (*clock_us)(int clock_id);
@@ -53,13 +53,13 @@ struct krn_log {
     json_t *recent[KRN_LOG_RECENT]; /* line n is at (n - 1) % KRN_LOG_RECENT. @locks mu */
     uint64_t recent_count;          /* the number of the newest. @locks mu */
 
-    bool stuck; /* the last line found no room: wait for none */
-    bool torn;  /* ... after a part of it had gone out */
+    bool stuck; /* the last line timed out, so the next does not wait */
+    bool torn;  /* only a part of the last line was written */
 
-    /* Where the lines go. */
-    int fd; /* a write to it does not wait */
+    /* The output. */
+    int fd; /* a write to it never blocks */
     bool is_socket, is_own;
-    /* The relay, where there is no such descriptor: sink_open. */
+    /* The pipe of the relay thread, if there is one; see sink_open. */
     int relay_from, relay_to; /* -1: there is none */
     pthread_t relay;
     pthread_cond_t relayed;
@@ -79,7 +79,7 @@ static struct timespec time_in(clockid_t clock, long ms)
     return until;
 }
 
-/* Copy what comes through the pipe, however long a write takes. */
+/* The relay thread copies from the pipe to the real output, and may block. */
 static void *relay_run(void *arg)
 {
     struct krn_log *log = arg;
@@ -90,7 +90,7 @@ static void *relay_run(void *arg)
         while (done < len) {
             ssize_t n = write(log->relay_to, buf + done, (size_t)(len - done));
             done += n > 0 ? n : 0;
-            if (n < 0 && errno == EAGAIN) { /* another process has made it so */
+            if (n < 0 && errno == EAGAIN) { /* another process has set O_NONBLOCK */
                 struct pollfd room = {.fd = log->relay_to, .events = POLLOUT};
                 (void)poll(&room, 1, -1);
             } else if (n < 0 && errno != EINTR) {
@@ -152,7 +152,7 @@ static void sink_open(struct krn_log *log, int fd)
     }
 }
 
-/* @return false: the relay still waits for a reader */
+/* Close the output. @return false if the relay thread is still blocked on a reader */
 static bool sink_close(struct krn_log *log)
 {
     const struct timespec until = time_in(CLOCK_REALTIME, END_MS);
@@ -248,7 +248,7 @@ void krn_log_clock_set(struct krn_log *log, uint64_t (*clock_us)(int clock_id))
 
 /* ---- text ---------------------------------------------------------------------------------- */
 
-/* Bytes of the UTF-8 sequence at p, 0 when there is none. */
+/* The length of the UTF-8 sequence at p, or 0 if it is invalid. */
 static size_t utf8_len(const unsigned char *p, size_t left)
 {
     static const struct {
@@ -272,7 +272,7 @@ static size_t utf8_len(const unsigned char *p, size_t left)
     return 0;
 }
 
-/* A copy that is UTF-8 and of bounded length. `out` has 3 * TEXT_BYTES_MAX + 8 bytes. */
+/* Copy a text as valid UTF-8, and truncate it. `out` has 3 * TEXT_BYTES_MAX + 8 bytes. */
 static size_t clean(const char *text, char *out)
 {
     size_t left = strnlen(text, TEXT_BYTES_MAX + 1), used = 0;
@@ -282,7 +282,7 @@ static size_t clean(const char *text, char *out)
     while (left > 0) {
         size_t len = utf8_len(p, left);
         if (len == 0 && cut && left < 4 && (p[0] & 0xc0) == 0xc0) {
-            break; /* the sequence that the cut has split */
+            break; /* the truncation has split this sequence */
         }
         memcpy(out + used, len == 0 ? (const void *)"\xef\xbf\xbd" : (const void *)p,
                len == 0 ? 3 : len);
@@ -308,7 +308,7 @@ static json_t *text_value(const char *text)
     return json_stringn_nocheck(buf, len);
 }
 
-/* A text that may quote the value of an option. */
+/* A JSON string of `text`, with secret option values masked. */
 static json_t *masked_value(const char *text)
 {
     char masked[TEXT_BYTES_MAX + 2]; /* one byte more, so that a cut shows */
@@ -363,7 +363,7 @@ void krn_log_time(uint64_t us, char *out, size_t size)
                    (unsigned)(us % 1000000u));
 }
 
-/* A field never hides one of the line's own. */
+/* Add a field. One that has the name of a standard field gets a "_" in front. */
 static void set_field(json_t *line, const char *key, json_t *value)
 {
     char own[KEY_BYTES_MAX + 1], name[3 * KEY_BYTES_MAX + 9]; /* "_" before the cleaned name */
@@ -443,8 +443,8 @@ static uint64_t event_key(const char *component, const char *event)
     return h | 1u;
 }
 
-/* May this line pass? *suppressed: how many before it did not. Two events that share a slot push
- * each other out, and then pass more often: never less.
+/* True if the rate limit lets this line pass. *suppressed is the number of lines dropped before it.
+ * Two events that share a slot reset each other's count, so they can only pass more often.
  * @locks log->mu held */
 static bool passes(struct krn_log *log, const char *component, const char *event,
                    uint64_t *suppressed)
@@ -467,14 +467,16 @@ static bool passes(struct krn_log *log, const char *component, const char *event
     return true;
 }
 
-/* What is left of WAIT_MS; nothing while the last line found no room. */
+/* The remaining part of WAIT_MS; 0 if the previous line timed out. */
 static int wait_ms(const struct krn_log *log, uint64_t since_us)
 {
     uint64_t ms = (krn_clock_us(STI_CLOCK_MONOTONIC) - since_us) / 1000u;
     return log->stuck || ms >= WAIT_MS ? 0 : WAIT_MS - (int)ms;
 }
 
-/* @locks log->mu held. @return false: no room, or nobody reads any more */
+/* Write a whole line.
+ * @return false if the output stays full or has no reader
+ * @locks log->mu held */
 static bool write_all(struct krn_log *log, const char *text, size_t len)
 {
     uint64_t since_us = krn_clock_us(STI_CLOCK_MONOTONIC);
@@ -494,8 +496,8 @@ static bool write_all(struct krn_log *log, const char *text, size_t len)
     return true;
 }
 
-/* Wait until the relay is through with a line, unless it was not with the one before.
- * @locks log->mu held, given up while waiting */
+/* Wait until the relay has written a line, unless the previous line timed out.
+ * @locks log->mu held; released while waiting */
 static bool relay_wait(struct krn_log *log, size_t len)
 {
     const struct timespec until = time_in(CLOCK_MONOTONIC, WAIT_MS);
@@ -515,7 +517,7 @@ static void emit(struct krn_log *log, char *text)
         size_t len = strlen(text);
         char *line = malloc(len + 2);
         if (line != NULL) {
-            line[0] = '\n'; /* ends a line that was torn */
+            line[0] = '\n'; /* ends the partly written line */
             memcpy(line + 1, text, len);
             line[len + 1] = '\n';
             size_t skip = log->torn ? 0 : 1;
@@ -530,7 +532,7 @@ static void emit(struct krn_log *log, char *text)
     log->stats.dropped += written ? 0 : 1;
 }
 
-/* Keep a line among the recent ones, if its level is worth it. Takes over the reference. */
+/* Add a line to the recent lines if its level is info or above. Takes over the reference. */
 static void keep(struct krn_log *log, int level, json_t *line)
 {
     if (level >= STI_LOG_INFO && line != NULL) {

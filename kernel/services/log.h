@@ -1,20 +1,20 @@
-/* log.h -- log lines: one JSON object a line on a file descriptor, or a readable form for people.
+/* log.h -- the node's log: one JSON object on each line, or a text form for people.
  *
- * Story. A line has time (RFC 3339, UTC, microseconds), level, component, event, message, and typed
- * fields; "trace_id" is one of them. The same event of the same component more than 20 times in a
- * second is suppressed: the rest is counted, and the next line of that event has the count in
- * "suppressed". Names of fields are cut at 384 bytes, strings at 1 KB, and bytes that are not UTF-8
- * are replaced.
+ * A line has a time (RFC 3339, UTC, microseconds), a level, a component, an event, a message and
+ * typed fields. An event that a component logs more than 20 times in a second is suppressed; its
+ * next line has the count in "suppressed". Field names are cut at 384 bytes and strings at 1 KB.
+ * Bytes that are not UTF-8 are replaced.
  *
- * Failure. A line is written when the call returns. If there is no room, because nobody reads the
- * pipe or a terminal is stopped, the call waits for at most 50 ms, and not at all while the last
- * line found none; a line that cannot be written is counted and dropped. Never fatal. This holds
- * also if other processes write to the same pipe.
+ * Failure. A line is written before the call returns. If the output is full, because nobody reads
+ * the pipe or the terminal is stopped, the call waits at most 50 ms. It does not wait at all if the
+ * previous line timed out. A line that cannot be written is counted and dropped. This also holds if
+ * other processes write to the same pipe.
  *
- * Recent. The newest lines of level info and above are kept in memory, for krn_log_visit: also
- * those that could not be written.
+ * The newest lines of level info and above are kept in memory for krn_log_visit, even if they could
+ * not be written.
  *
- * Threads. Any. One mutex, held while a line is thinned and written, never across a call of others.
+ * Threads. Any. One mutex is held while a line is rate-limited and written, never during a
+ * callback.
  */
 #ifndef STREAMIT_KERNEL_SERVICES_LOG_H
 #define STREAMIT_KERNEL_SERVICES_LOG_H
@@ -46,11 +46,11 @@ struct krn_log_stats {
     uint64_t written, dropped, suppressed;
 };
 
-/* @param fd  stays the caller's. @return NULL: out of memory */
+/* Create a log that writes to `fd`, which the caller keeps open. @return NULL: out of memory */
 struct krn_log *krn_log_new(int fd, int format, int level);
 void krn_log_free(struct krn_log *log);
 void krn_log_level_set(struct krn_log *log, int level);
-/* The same, and levels of single components in place of those before. */
+/* Set the general level, and replace the levels of single components. */
 void krn_log_levels_set(struct krn_log *log, int level, const struct krn_log_component *rows,
                         size_t count);
 bool krn_log_enabled(struct krn_log *log, const char *component, int level);
@@ -59,20 +59,21 @@ void krn_log_clock_set(struct krn_log *log, uint64_t (*clock_us)(int clock_id));
 
 void krn_log_write(struct krn_log *log, int level, const char *component, const char *event,
                    const char *msg, const struct sti_field *const *fields);
-/* The same with one more field `key` that is an object of texts. */
+/* Like krn_log_write, with one more field `key` whose value is an object of strings. */
 void krn_log_write_object(struct krn_log *log, int level, const char *component, const char *event,
                           const char *msg, const struct sti_field *const *fields, const char *key,
                           const struct krn_log_pair *pairs, size_t pair_count);
 void krn_log_stats(struct krn_log *log, struct krn_log_stats *out);
-/* The newest lines: log_visit of struct sti_host. */
+/* Implements host->log_visit. */
 void krn_log_visit(struct krn_log *log, uint64_t after,
                    void (*visit)(void *arg, uint64_t number, const char *line), void *arg);
 
-/* For the audit log: a time and a JSON string, as a line has them. */
+/* Format a time or a JSON string as log lines do. The audit log uses these. */
 void krn_log_time(uint64_t us, char *out, size_t size);
 void krn_log_quote(FILE *out, const char *text);
 
-/* krn_log_event(log, STI_LOG_INFO, "ready", "ready to accept connections", STI_F_INT("port", port))
+/* Log a line of the kernel, for example:
+ *     krn_log_event(log, STI_LOG_INFO, "ready", "ready to accept connections", STI_F_INT("n", n));
  */
 #define krn_log_event(log, level, event, ...)                                                      \
     krn_log_write((log), (level), "kernel", (event), STI_LOG_FIRST_(__VA_ARGS__, NULL),            \

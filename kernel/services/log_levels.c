@@ -1,7 +1,7 @@
-/* log_levels.c -- the option node.log_levels: lines of some components from another level on.
+/* log_levels.c -- the option node.log_levels, which sets the log level of single components.
  *
- * A row is `component=level`; a component is "kernel", a built-in plugin or an instance. Rows are
- * checked as a whole before any of them holds.
+ * A row is `component=level`. A component is "kernel", a built-in plugin or an instance. All rows
+ * are checked before any is applied.
  */
 #include <string.h>
 

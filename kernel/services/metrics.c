@@ -1,4 +1,4 @@
-/* metrics.c -- see metrics.h for the story. */
+/* metrics.c -- stores metric values by family and labels, and visits them. */
 #include "kernel/services/metrics.h"
 
 #include <ctype.h>
@@ -31,10 +31,10 @@ struct family {
 
 struct krn_metrics {
     pthread_mutex_t mu;
-    pthread_mutex_t collect_mu; /* collectors; not held while one runs */
+    pthread_mutex_t collect_mu; /* protects the collectors; not held while one runs */
     pthread_cond_t collect_idle;
     struct sti_collector *collectors;
-    bool collecting; /* a visit walks the list: nothing leaves it */
+    bool collecting; /* a visit is walking the list; removals must wait */
     struct value *buckets[BUCKETS];
     _Atomic(struct family *) first;
     struct family *last;
@@ -247,7 +247,7 @@ void krn_metrics_totals(const struct sti_histogram *histogram, struct sti_histog
     }
 }
 
-/* A gauge that was moved down below zero shows so. */
+/* The value as a number. A gauge is signed, so it can be negative. */
 static double as_number(int type, const struct sti_metric *metric)
 {
     uint64_t sum = krn_metrics_sum(metric);
@@ -279,7 +279,7 @@ void krn_metrics_collector_remove(struct krn_metrics *m, struct sti_collector *c
     pthread_mutex_unlock(&m->collect_mu);
 }
 
-/* One visit at a time; others wait for their turn. */
+/* Run the collectors. Concurrent visits wait for their turn. */
 static void collect(struct krn_metrics *m, const struct sti_metrics_visitor *visitor, void *arg)
 {
     pthread_mutex_lock(&m->collect_mu);

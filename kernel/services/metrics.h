@@ -1,13 +1,11 @@
 /* metrics.h -- the registry of metric values.
  *
- * Story. Code that counts something looks up the value once, by name and labels, keeps the pointer,
- * and adds to it inline (streamit/plugin.h). Values are spread over shards on cache lines of their
- * own and summed when an exporter visits. Names and values live until the registry is freed;
- * nothing is ever removed, so a visit walks without a lock while others add.
+ * Code looks up a metric once, by name and labels, keeps the pointer, and adds to it inline
+ * (streamit/plugin.h). Each value is spread over shards, which are summed when an exporter visits.
+ * Nothing is removed before the registry is freed, so a visit needs no lock.
  *
- * Bounds. At most `values_max` values; past that, and for a name that is no Prometheus name or was
- * made with another type, the answer is NULL, which every inline function accepts, and the refusal
- * is counted.
+ * The registry holds at most `values_max` values. Beyond that, or for a name that is invalid in
+ * Prometheus or exists with another type, a lookup returns NULL and counts the refusal.
  */
 #ifndef STREAMIT_KERNEL_SERVICES_METRICS_H
 #define STREAMIT_KERNEL_SERVICES_METRICS_H
@@ -16,31 +14,31 @@
 
 struct krn_metrics;
 
-/* @return NULL: out of memory */
+/* Create a registry. @return NULL: out of memory */
 struct krn_metrics *krn_metrics_new(size_t values_max);
 void krn_metrics_free(struct krn_metrics *metrics);
 
-/* As the services of struct sti_host. Any thread. */
+/* These implement host->metric and host->histogram. Any thread. */
 struct sti_metric *krn_metrics_value(struct krn_metrics *metrics, int type, const char *name,
                                      const char *labels, const char *help);
 struct sti_histogram *krn_metrics_histogram(struct krn_metrics *metrics, const char *name,
                                             const char *labels, const char *help);
-/* Take part in visits, and no longer: as the services. */
+/* These implement host->collector_add and host->collector_remove. */
 void krn_metrics_collector_add(struct krn_metrics *metrics, struct sti_collector *collector);
 void krn_metrics_collector_remove(struct krn_metrics *metrics, struct sti_collector *collector);
-/* Collectors first, then family by family, in the order in which families were made. No lock is
- * held while visiting. */
+/* Run the collectors, then visit the families in the order of their creation. No lock is held
+ * during a callback. */
 void krn_metrics_visit(struct krn_metrics *metrics, const struct sti_metrics_visitor *visitor,
                        void *arg);
-/* Sum over the shards. */
+/* The value of a counter or gauge: the sum over its shards. */
 uint64_t krn_metrics_sum(const struct sti_metric *metric);
 
-/* ... and of a histogram. */
+/* The totals of a histogram: the sums over its shards. */
 void krn_metrics_totals(const struct sti_histogram *histogram, struct sti_histogram_totals *out);
 
 size_t krn_metrics_count(struct krn_metrics *metrics);
 uint64_t krn_metrics_refused(struct krn_metrics *metrics);
-/* Memory that values take, names and labels aside. */
+/* The bytes that the values take, without names and labels. */
 size_t krn_metrics_bytes(struct krn_metrics *metrics);
 
 #endif /* STREAMIT_KERNEL_SERVICES_METRICS_H */

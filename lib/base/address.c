@@ -1,4 +1,4 @@
-/* address.c -- see address.h. */
+/* address.c -- chooses and formats the advertised address of a listener. */
 #include "address.h"
 
 #include <stdio.h>

@@ -1,4 +1,4 @@
-/* secret.c -- see secret.h for the story. */
+/* secret.c -- resolves `file:` and `env:` references, and masks their values in messages. */
 #include "lib/base/secret.h"
 
 #include <ctype.h>
@@ -12,7 +12,7 @@
 
 #include <apr_strings.h>
 
-enum { PART_MIN = 24 }; /* bytes by which a value is recognised that a message has cut */
+enum { PART_MIN = 24 }; /* shortest prefix by which a truncated value is recognised */
 
 /* ---- masking ------------------------------------------------------------------------------- */
 
@@ -47,7 +47,7 @@ static bool inside_word(const char *text, size_t pos)
     return pos > 0 && isalnum((unsigned char)text[pos - 1]) && isalnum((unsigned char)text[pos]);
 }
 
-/* How many bytes at text[pos] are this value, or its beginning up to a cut. */
+/* The number of bytes at text[pos] that match the value, or a truncated beginning of it; else 0. */
 static size_t match_len(const char *text, size_t pos, const char *value)
 {
     size_t len = 0;
@@ -124,7 +124,8 @@ const char *secret_read(int fd, char **out)
     return NULL;
 }
 
-/* Only regular files: a pipe could block the node, and could not be read again on SIGHUP. */
+/* Read a regular file. A pipe is refused: it could block the node, and could not be read again on
+ * SIGHUP. */
 static const char *file_read(const char *path, char **out)
 {
     struct stat st;

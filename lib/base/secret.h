@@ -1,11 +1,11 @@
 /* secret.h -- values of options that are given as `file:PATH` or `env:NAME`.
  *
- * Story. The owner of an option sees only the value, and may quote it in an error, for example as a
- * folder that cannot be created. So the kernel remembers these values, and all log lines show the
- * reference in their place. Values of STI_OPT_SECRET options are not remembered: nobody quotes
- * them, and a replaced word would give a weak password away.
+ * A plugin sees only the value, and may quote it in an error, for example as a folder that cannot
+ * be created. So these values are remembered, and log lines show the reference instead. Values of
+ * STI_OPT_SECRET options are not remembered: no message quotes them, and masking a common word
+ * would reveal a weak password.
  *
- * Threads. Any. One mutex for the remembered values, which belong to the process.
+ * Threads. Any. One mutex protects the remembered values of the process.
  */
 #ifndef STREAMIT_LIB_BASE_SECRET_H
 #define STREAMIT_LIB_BASE_SECRET_H
@@ -16,23 +16,24 @@
 #include "streamit/status.h"
 
 enum {
-    SECRET_BYTES_MAX = 65536, /* of a file */
-    SECRET_REMEMBERED = 256   /* different values; the one read longest ago is forgotten */
+    SECRET_BYTES_MAX = 65536, /* largest file */
+    SECRET_REMEMBERED = 256   /* values; beyond it the least recently read is forgotten */
 };
 
 /* Read a file to its end, and remove one trailing newline (LF or CR LF).
- * @param out  returned: free it with secret_free
- * @return NULL, or why it failed */
+ * @param out  the caller frees it with secret_free
+ * @return NULL on success, else the reason of the failure */
 const char *secret_read(int fd, char **out);
 /* Overwrite and free. NULL is allowed. */
 void secret_free(char *secret);
 
-/* The value that `text` refers to, or a copy of `text`. It is overwritten when the pool ends.
- * @return STI_OK; STI_E_CONFIG, with `where` and the reference */
+/* Get the value that `text` refers to, or a copy of `text` if it is no reference. The value is
+ * overwritten when the pool is destroyed.
+ * @return STI_OK; STI_E_CONFIG, with `where` and the reference in the message */
 int secret_resolve(apr_pool_t *pool, const struct sti_option *opt, const char *where,
                    const char *text, const char **out, struct sti_err *err);
 
-/* Copy a message, with references in place of remembered values; cut it to `size`. */
+/* Copy a message, and replace remembered values by their references. It is truncated to `size`. */
 void secret_mask(const char *text, char *out, size_t size);
 
 #endif /* STREAMIT_LIB_BASE_SECRET_H */

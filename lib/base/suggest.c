@@ -1,4 +1,4 @@
-/* suggest.c -- see suggest.h. */
+/* suggest.c -- finds the closest word by edit distance. */
 #include "lib/base/suggest.h"
 
 #include <stdint.h>

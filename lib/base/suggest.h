@@ -7,15 +7,16 @@
 
 #include <stddef.h>
 
-/* The closest candidate so far; begin with {word}. */
+/* The closest candidate so far. Initialize it with {.word = word}. */
 struct suggestion {
     const char *word;
     const char *nearest; /* NULL: none is close */
     size_t distance;     /* of the nearest */
 };
 
-/* Compare with one more candidate. One typing mistake is allowed in up to 4 characters, two in up
- * to 8, else three; two characters that changed places are one mistake. */
+/* Compare the word with one more candidate. A word of up to 4 characters may have one typing
+ * mistake, one of up to 8 two, and a longer one three. Two swapped neighbours count as one mistake.
+ */
 void suggestion_try(struct suggestion *words, const char *candidate);
 
 #endif /* STREAMIT_LIB_BASE_SUGGEST_H */

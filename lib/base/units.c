@@ -1,4 +1,4 @@
-/* units.c -- see units.h. */
+/* units.c -- parses and formats durations, sizes and times. */
 #include "lib/base/units.h"
 
 #include <ctype.h>
@@ -103,7 +103,7 @@ void units_expected(const char *unit, int64_t min, int64_t max, char out[UNITS_E
 
 /* ---- times --------------------------------------------------------------------------------- */
 
-/* Exactly `count` digits, and the separator behind them unless it is 0. */
+/* Read exactly `count` digits, and then `separator` unless it is 0. */
 static bool digits(const char **at, int count, char separator, int *out)
 {
     *out = 0;
@@ -183,7 +183,8 @@ bool units_time(const char *text, int64_t now_ms, int64_t *out)
     if (text[0] != '-') {
         return iso(text, out);
     }
-    /* A number without a unit would be milliseconds, which nobody means by -15. */
+    /* A number without a suffix is refused: -15 would mean milliseconds, which is never intended.
+     */
     if (!units_parse("ms", text + 1, &ago) || ago < 0 ||
         isdigit((unsigned char)text[strlen(text) - 1])) {
         return false;

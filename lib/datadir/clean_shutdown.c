@@ -1,4 +1,4 @@
-/* clean_shutdown.c -- see clean_shutdown.h. */
+/* clean_shutdown.c -- reads and writes the file `last-end`. */
 #include "lib/datadir/clean_shutdown.h"
 
 #include <fcntl.h>
@@ -14,7 +14,7 @@
 
 enum { BOOT_ID_LEN = 36 };
 
-/* What the file says in this state on this boot. @return its length, 0 when the boot has no id */
+/* Format the text for a state and the current boot. @return its length; 0 without a boot id */
 static size_t text_for(const char *state, const struct stat *st, char text[CLEAN_SHUTDOWN_MAX])
 {
     char boot[BOOT_ID_LEN + 1] = "";
@@ -59,8 +59,8 @@ int32_t clean_shutdown_read(const char *data_dir)
     return end;
 }
 
-/* Overwrite the file in place: it is smaller than a sector, so that a loss of power leaves the old
- * text or the new one. */
+/* Overwrite the file in place. It is smaller than a sector, so a power failure leaves either the
+ * old text or the new one. */
 static void note(const char *data_dir, const char *state)
 {
     char path[PATH_MAX], text[CLEAN_SHUTDOWN_MAX];
@@ -72,7 +72,7 @@ static void note(const char *data_dir, const char *state)
     }
     size_t len = fstat(fd, &st) == 0 ? text_for(state, &st, text) : 0;
     bool written = len > 0 && pwrite(fd, text, len, 0) == (ssize_t)len && fdatasync(fd) == 0;
-    if (written && st.st_size == 0) { /* it is new: its name has to last, too */
+    if (written && st.st_size == 0) { /* the file is new, so sync its folder too */
         int dir_fd = open(data_dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
         written = dir_fd >= 0 && fsync(dir_fd) == 0;
         if (dir_fd >= 0) {
@@ -80,7 +80,7 @@ static void note(const char *data_dir, const char *state)
         }
     }
     if (!written && unlink(path) != 0 && ftruncate(fd, 0) != 0) {
-        /* An old text stays, and may hide the next crash. */
+        /* The old text stays, and may hide the next crash. */
     }
     (void)close(fd);
 }

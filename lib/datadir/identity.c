@@ -1,4 +1,4 @@
-/* identity.c -- see identity.h for the story. */
+/* identity.c -- creates and locks the data folder, and reads and writes the file `identity`. */
 #include "lib/datadir/identity.h"
 
 #include <errno.h>
@@ -44,7 +44,7 @@ static int sync_folder(const char *path, struct sti_err *err)
                : sti_err_set(err, STI_E_IO, "folder %s: cannot sync it: %s", path, strerror(cause));
 }
 
-/* Make the folder and those above it; out->made says from where on they are new. */
+/* Create the folder and its parents. out->made points to the first one that is new. */
 static int make_folder(const char *path, struct datadir_identity *out, struct sti_err *err)
 {
     char part[PATH_MAX];
@@ -71,12 +71,12 @@ static int make_folder(const char *path, struct datadir_identity *out, struct st
     }
 }
 
-/* Make the names of the new folders durable, each in the folder above it. */
+/* Sync the parent of each new folder, so that the folders survive a power failure. */
 static int sync_names(const struct datadir_identity *identity, struct sti_err *err)
 {
     char parent[PATH_MAX];
     int status = STI_OK;
-    /* A life before may have made the folder, and ended before this. */
+    /* An earlier process may have created the folder and died before this sync. */
     const char *last = strrchr(identity->data_dir, '/') + 1;
     for (const char *name = identity->made == NULL ? last : identity->made;
          name != NULL && status == STI_OK;) {
@@ -90,7 +90,8 @@ static int sync_names(const struct datadir_identity *identity, struct sti_err *e
     return status;
 }
 
-/* @return 0, EWOULDBLOCK: another daemon has it, or another errno */
+/* Lock a file without waiting. @return 0; EWOULDBLOCK if another daemon has the lock; another errno
+ */
 static int lock_file(int fd)
 {
     return flock(fd, LOCK_EX | LOCK_NB) == 0 ? 0 : errno;
@@ -122,8 +123,8 @@ static int take_lock(const char *data_dir, int dir_fd, struct datadir_identity *
                            "another node.data_dir",
                            data_dir, pid[0] == '\0' ? "(unknown)" : pid);
     }
-    /* The process id is only for the message above. It is written over the old one, in place and
-     * padded, since a full disk may have no block for it once that is given up. */
+    /* The process id is only for the message above. It is padded and overwrites the old one in
+     * place, because a full disk may have no new block for it. */
     int len = snprintf(pid, sizeof pid, "%-20ld\n", (long)getpid());
     if (pwrite(fd, pid, (size_t)len, 0) != len && errno != ENOSPC && errno != EDQUOT) {
         cause = errno;
@@ -147,7 +148,7 @@ static int damaged(const char *data_dir, const char *what, struct sti_err *err)
                        data_dir, what);
 }
 
-/* The value of `key=` at the start of a line, up to its end. */
+/* Copy the value of the line that starts with `key=`. */
 static bool value_of(const char *text, const char *key, char *out, size_t size)
 {
     size_t key_len = strlen(key);
@@ -181,7 +182,7 @@ static int parse(const char *data_dir, const char *text, int32_t node_id,
     }
     uint32_t sum = datadir_identity_sum(text, (size_t)(sum_at - text));
     (void)snprintf(expected, sizeof expected, "%s%08" PRIx32 "\n", checksum_key, sum);
-    if (strcmp(sum_at, expected) != 0) { /* exactly that, and the end of the file */
+    if (strcmp(sum_at, expected) != 0) { /* the checksum line must also end the file */
         char what[80];
         (void)snprintf(what, sizeof what, "checksum %.8s, its content has %08" PRIx32, value, sum);
         return damaged(data_dir, what, err);

@@ -1,26 +1,27 @@
-/* identity.h -- the identity of a data folder, and its lock: only one daemon may use it.
+/* identity.h -- the identity of a data folder, and the lock that keeps a second daemon out.
  *
- * Story. The folder is made when missing. As long as the node runs it holds two locks (flock): one
- * on the folder itself, which stays in force whatever is removed or renamed in it; and one on the
- * file `lock`, because a network file system keeps locks of folders from other machines. The file
- * also contains the holder's process id, for the message of a refusal. A file `identity` says
- * format version, disk id, cluster id and node id. It is made at the first start, written aside,
- * synced and renamed, and changes once at most, when the node joins a cluster. Making it waits for
- * the disk several times, so opening leaves that to datadir_identity_settle, which runs beside the
- * start of the instances; the node is not ready before it has returned.
+ * A missing folder is created. A running node holds two locks (flock). One is on the folder itself,
+ * and holds even if files are removed or renamed. The other is on the file `lock`, because network
+ * file systems do not share locks of folders between machines. That file also contains the holder's
+ * process id, for error messages.
+ *
+ * The file `identity` is created at the first start: written under another name, synced and
+ * renamed. It changes at most once, when the node joins a cluster. Creating it takes several syncs,
+ * so datadir_identity_settle does that while the instances start; the node is ready only
+ * afterwards.
  *
  *     format_version=1
- *     disk_id=<32 hex digits>      a random name of this folder; without it, the cluster id
- *     cluster_id=<32 hex digits>   nothing, until a node of a cluster has joined it
+ *     disk_id=<32 hex digits>      a random name of this folder; if absent, the cluster id
+ *     cluster_id=<32 hex digits>   empty until the node has joined a cluster
  *     node_id=1
  *     crc32=<8 hex digits, over the bytes of the lines before>
  *
- * Crash points. Before the rename: the next start makes a new identity; folders of instances may
- * exist, and nothing in them was acknowledged. After it: the identity stands.
+ * After a crash before the rename, the next start creates a new identity. Folders of instances may
+ * exist, but nothing in them was acknowledged.
  *
- * Failure. STI_E_IN_USE (another daemon), STI_E_PRECONDITION (another node's folder, or a newer
- * format), STI_E_DATA_LOSS (damaged file: never made again by itself), STI_E_IO. All name the
- * folder. Main thread, but for datadir_identity_settle and datadir_identity_join.
+ * Errors name the folder: STI_E_IN_USE (another daemon), STI_E_PRECONDITION (another node's folder,
+ * or a newer format), STI_E_DATA_LOSS (a corrupted file, which is never replaced automatically),
+ * STI_E_IO. Main thread, except where a function says otherwise.
  */
 #ifndef STREAMIT_LIB_DATADIR_IDENTITY_H
 #define STREAMIT_LIB_DATADIR_IDENTITY_H
@@ -40,30 +41,32 @@ struct datadir_identity {
     char disk_id[DATADIR_CLUSTER_ID_LEN + 1];
     char cluster_id[DATADIR_CLUSTER_ID_LEN + 1]; /* @locks mu; "": in no cluster yet */
     pthread_mutex_t mu;                          /* held while the file is written */
-    int created;          /* 1: this very call chose it, and datadir_identity_settle is due */
-    const char *made;     /* in the path: the first folder that was made; NULL: none */
-    const char *data_dir; /* the caller's */
+    int created;          /* 1: it is new, and datadir_identity_settle must write it */
+    const char *made;     /* points into data_dir: the first folder that was created, or NULL */
+    const char *data_dir; /* borrowed from the caller */
 };
 
-/* Take the folder, and read its identity or choose one.
- * @param data_dir  absolute; outlives `out`
- * @param joins  a new folder gets its cluster id later, from datadir_identity_join */
+/* Lock the folder, and read its identity or choose a new one.
+ * @param data_dir  absolute; must outlive `out`
+ * @param joins     a new folder gets its cluster id later, from datadir_identity_join */
 int datadir_identity_open(const char *data_dir, int32_t node_id, bool joins,
                           struct datadir_identity *out, struct sti_err *err);
-/* The folder belongs to a cluster from now on. @return STI_OK, STI_E_PRECONDITION (to another one),
- * STI_E_DISK_FULL, STI_E_IO. @thread any */
+/* Store the cluster id.
+ * @return STI_OK, STI_E_PRECONDITION (it belongs to another cluster), STI_E_DISK_FULL, STI_E_IO
+ * @thread any */
 int datadir_identity_join(struct datadir_identity *identity, const char *cluster_id,
                           struct sti_err *err);
-/* For tools, on the folder of a stopped node: it belongs to another cluster from now on.
+/* Replace the cluster id. For tools that work on a stopped node.
  * @return STI_OK, STI_E_DISK_FULL, STI_E_IO */
 int datadir_identity_replace(struct datadir_identity *identity, const char *cluster_id,
                              struct sti_err *err);
-/* Make what was chosen, and the names of new folders, durable. Nothing to do: returns at once.
- * @return STI_OK, STI_E_IO. @thread any, one */
+/* Write and sync a new identity and the names of new folders. Returns at once if there are none.
+ * @return STI_OK, STI_E_IO
+ * @thread any, one at a time */
 int datadir_identity_settle(struct datadir_identity *identity, struct sti_err *err);
-/* The checksum of such small texts: CRC-32 as of zip and Ethernet. */
+/* The checksum of the small files of a data folder: CRC-32, as in zip and Ethernet. */
 uint32_t datadir_identity_sum(const char *bytes, size_t len);
-/* Let the folder go. The files stay. */
+/* Unlock the folder. The files stay. */
 void datadir_identity_close(struct datadir_identity *identity);
 
 #endif /* STREAMIT_LIB_DATADIR_IDENTITY_H */

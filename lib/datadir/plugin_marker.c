@@ -1,4 +1,4 @@
-/* plugin_marker.c -- see plugin_marker.h for the story. */
+/* plugin_marker.c -- reads, checks and writes the file `engine` in the folder of each instance. */
 #include "lib/datadir/plugin_marker.h"
 
 #include <dirent.h>
@@ -23,7 +23,7 @@ static int format_text(const char *engine, char *text, size_t size)
     return len + snprintf(text + len, size - (size_t)len, "crc32=%08" PRIx32 "\n", sum);
 }
 
-/* The engine that a text names. @return false: the text is not what format_text makes of a name */
+/* Get the plugin's name from a marker. @return false if the text is malformed */
 static bool parse_text(const char *text, size_t len, char engine[ENGINE_NAME_MAX])
 {
     char expected[TEXT_BYTES_MAX];
@@ -41,7 +41,7 @@ static bool parse_text(const char *text, size_t len, char engine[ENGINE_NAME_MAX
            memcmp(expected, text, len) == 0;
 }
 
-/* What the file in an open folder says. @return STI_OK with engine[0] == '\0' when there is none */
+/* Read the marker of an open folder. @return STI_OK, with an empty `engine` if there is none */
 static int read_note(const char *data_dir, const char *instance, int dir_fd,
                      char engine[ENGINE_NAME_MAX], struct sti_err *err)
 {
@@ -62,7 +62,7 @@ static int read_note(const char *data_dir, const char *instance, int dir_fd,
     }
     text[len] = '\0';
     if (len == 0) {
-        return STI_OK; /* what a loss of power leaves of a file that was not synced */
+        return STI_OK; /* a power failure has left an empty or zeroed file */
     }
     if (parse_text(text, (size_t)len, engine)) {
         return STI_OK;
@@ -74,7 +74,7 @@ static int read_note(const char *data_dir, const char *instance, int dir_fd,
                        data_dir, instance);
 }
 
-/* Does the folder hold anything but the kernel's own file? */
+/* True if the folder contains anything besides the marker. */
 static bool holds_data(int dir_fd)
 {
     int fd = openat(dir_fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -159,8 +159,7 @@ static int write_note(int dir_fd, const char *engine)
         return errno;
     }
     errno = ENOSPC; /* of a short write */
-    /* Synced before it gets its name: a loss of power must not leave a note that nobody
-     * understands. */
+    /* Sync before the rename, so that a power failure cannot leave a partial marker. */
     if (write(fd, text, (size_t)len) != len || fsync(fd) != 0) {
         cause = errno;
     }
@@ -188,7 +187,7 @@ int plugin_marker_note(const char *data_dir, const struct plugin_marker *engine,
         (void)close(parent);
     }
     if (fd < 0) {
-        return STI_OK; /* it keeps nothing */
+        return STI_OK; /* the instance has no folder */
     }
     int cause = 0;
     if (strlen(engine->engine) < ENGINE_NAME_MAX &&

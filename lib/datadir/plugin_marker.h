@@ -1,21 +1,20 @@
-/* plugin_marker.h -- which engine has written each instance's folder.
+/* plugin_marker.h -- records which plugin has written each instance's folder.
  *
- * Story. An instance that keeps data keeps it in <data_dir>/<instance>. Once the node is ready, the
- * kernel puts a file `engine` into that folder, which names the plugin:
+ * An instance keeps its data in <data_dir>/<instance>. When the node is ready, the kernel writes a
+ * file `engine` into that folder, which names the plugin:
  *
  *     engine=storage_mmap
  *     crc32=<8 hex digits, over the bytes of the line before>
  *
- * At the next start, before anything is started, every such file is compared with the
- * configuration. Another plugin under the same instance name could misread the data or ignore it,
- * and without the instance its topics would be missing. Both are errors that name the instance. A
- * folder without this file, or with nothing else in it, is accepted.
+ * The next start compares every such file with the configuration, before any instance starts.
+ * Another plugin under the same instance name could misread or ignore the data, and without the
+ * instance its topics would be missing. Both are errors. A folder without this file, or with
+ * nothing else in it, is accepted.
  *
- * Crash points. The file is written aside, synced and renamed, right after the node is ready, so
- * that no start waits for it. Its name is not synced: a node that dies just then, or a loss of
- * power soon after, may cost the file, which says nothing; the next start makes it again.
+ * The file is written under another name, synced and renamed, but its folder is not synced. A crash
+ * or a power failure may therefore lose it, and the next start writes it again.
  *
- * Failure. STI_E_CONFIG (another engine, or none), STI_E_DATA_LOSS (the file is damaged), STI_E_IO.
+ * Errors: STI_E_CONFIG (another plugin, or none), STI_E_DATA_LOSS (a corrupted file), STI_E_IO.
  * Main thread.
  */
 #ifndef STREAMIT_LIB_DATADIR_PLUGIN_MARKER_H
@@ -32,10 +31,10 @@ struct plugin_marker {
     const char *engine;   /* the plugin's own name */
 };
 
-/* Hold what the data folder says against the instances of the configuration. */
+/* Compare the markers in the data folder with the instances of the configuration. */
 int plugin_marker_check(const char *data_dir, const struct plugin_marker *const *engines,
                         size_t count, struct sti_err *err);
-/* Name the engine in the instance's folder, if there is one and it does not say so already. */
+/* Write the marker of an instance, if the instance has a folder and the marker is missing. */
 int plugin_marker_note(const char *data_dir, const struct plugin_marker *engine,
                        struct sti_err *err);
 

@@ -1,4 +1,6 @@
-/* system_limits.c -- see system_limits.h. */
+/* system_limits.c -- reads limits from /proc, getrlimit and statfs, and compares them with
+ * minimums.
+ */
 #include "lib/datadir/system_limits.h"
 
 #include <inttypes.h>
@@ -15,17 +17,17 @@
 
 #define MIB (1024u * 1024u)
 
-/* What a node needs at least. */
+/* The least that a node needs. */
 enum {
     FILES = 4096,       /* a sixteenth is for segments, three quarters for connections */
     MAPS = 65530,       /* the default of Linux */
     MEMORY_MIB = 512,   /* requests in flight, partitions, connections, some page cache */
-    SWAPPED_MIB = 16,   /* less are pages that nobody uses */
+    SWAPPED_MIB = 16,   /* a smaller amount is only unused pages */
     FILE_MIB = 1024,    /* a segment of the default size */
     DISK_MIB = 4 * 1024 /* retention deletes whole segments */
 };
 
-/* The number after `key` in a small file; `other` if there is none. */
+/* Read the number after `key` in a small file. @return `other` if there is none */
 static uint64_t number_in(const char *path, const char *key, uint64_t other)
 {
     char line[256], *end;
@@ -69,7 +71,7 @@ static uint64_t group_memory(void)
     return most;
 }
 
-/* The hard limit: the daemon raises the other one to it when it starts. */
+/* The hard limit of a resource. The daemon raises its soft limit to it at the start. */
 static uint64_t limit_of(int resource)
 {
     struct rlimit limit;

@@ -1,14 +1,14 @@
-/* system_limits.h -- what the machine gives a node, and where that is too little.
+/* system_limits.h -- measures the resources that a node may use, and warns if they are too small.
  *
- * Measured at each call, from /proc and the file system of the data folder: a limit that was
- * changed shows without a restart. The command line uses it too, for a node that does not run.
+ * Each call reads /proc and the file system of the data folder, so a changed limit shows without a
+ * restart. The CLI also uses it, for a node that is not running.
  */
 #ifndef STREAMIT_LIB_DATADIR_SYSTEM_LIMITS_H
 #define STREAMIT_LIB_DATADIR_SYSTEM_LIMITS_H
 
 #include <stdint.h>
 
-#define SYSTEM_LIMITS_UNLIMITED UINT64_MAX /* also where something cannot be measured */
+#define SYSTEM_LIMITS_UNLIMITED UINT64_MAX /* also if a value cannot be measured */
 
 struct system_limits {
     uint64_t files_max;         /* open files of the process: ulimit -n */
@@ -19,15 +19,15 @@ struct system_limits {
     uint64_t swapped_bytes;     /* of this process; 0: nothing, or unknown */
     uint64_t disk_bytes;        /* size of the file system of the data folder */
     uint64_t disk_free_bytes;   /* for this user */
-    uint32_t disk_type;         /* as statfs has it; 0: unknown */
+    uint32_t disk_type;         /* f_type of statfs; 0: unknown */
 };
 
-/* As sti_host.health_visit has it. */
+/* The same callback as that of host->health_visit. */
 typedef void system_limits_visit(void *arg, const char *instance, const char *condition, int level,
                                  const char *detail);
 
 void system_limits_measure(const char *data_dir, struct system_limits *out);
-/* Visit a condition of level STI_HEALTH_ADVICE for everything that a node should not run with. */
+/* Report a condition of level STI_HEALTH_ADVICE for each limit that is too low. */
 void system_limits_check(const struct system_limits *machine, system_limits_visit *visit,
                          void *arg);
 
