@@ -12,6 +12,7 @@
 #include <apr_general.h>
 #include <apr_strings.h>
 #include <apr_tables.h>
+#include <sys/param.h>
 
 #include "streamit_commit.h"
 
@@ -23,7 +24,7 @@
 
 /* ---- options of group `node` --------------------------------------------------------------- */
 
-enum { PATH_BYTES_MAX = 4000, THREADS_LEAST = 16, THREADS_A_CORE = 2, THREADS_MAX = 1024 };
+enum { PATH_BYTES_MAX = 4000, THREADS_MIN = 16, THREADS_PER_CORE = 2, THREADS_MAX = 1024 };
 
 #define CONF struct krn_node_conf
 const struct sti_option *const krn_node_options[] = {
@@ -105,7 +106,7 @@ static void tell_stages(const struct krn_node *node)
                   STI_F_UINT("create_us", s[KRN_STAGE_CREATE].us),
                   STI_F_UINT("data_dir_us", s[KRN_STAGE_DATA_DIR].us),
                   STI_F_UINT("start_us", s[KRN_STAGE_START].us),
-                  STI_F_UINT("settle_us", s[KRN_STAGE_SETTLE].us),
+                  STI_F_UINT("settle_us", s[KRN_STAGE_SYNC].us),
                   STI_F_UINT("process_cpu_us", s[KRN_STAGE_PROCESS].cpu_us),
                   STI_F_UINT("config_cpu_us", s[KRN_STAGE_CONFIG].cpu_us),
                   STI_F_UINT("load_cpu_us", s[KRN_STAGE_LOAD].cpu_us),
@@ -407,8 +408,7 @@ static int prepare(struct krn_node *node, struct sti_err *err)
     int64_t threads = node->conf.executor_threads;
     if (threads == 0) {
         long cores = sysconf(_SC_NPROCESSORS_ONLN);
-        threads = cores * THREADS_A_CORE > THREADS_LEAST ? cores * THREADS_A_CORE : THREADS_LEAST;
-        threads = threads > THREADS_MAX ? THREADS_MAX : threads;
+        threads = MIN(MAX(cores * THREADS_PER_CORE, THREADS_MIN), THREADS_MAX);
     }
     s->metrics = krn_metrics_new((size_t)node->conf.metrics_max);
     if (s->metrics == NULL) {
@@ -458,7 +458,7 @@ int krn_node_check(struct krn_node *node, struct sti_err *err)
 }
 
 /* Log `ready`, with the addresses that the instances have announced. */
-static void tell_ready(struct krn_node *node)
+static void log_ready(struct krn_node *node)
 {
     struct krn_services *s = &node->services;
     char cluster_id[STI_CLUSTER_ID_LEN + 1];
@@ -506,8 +506,8 @@ static int take_data_dir(struct krn_node *node, struct sti_err *err)
 
 static void settle_run(struct sti_task *task)
 {
-    struct krn_settling *s = (struct krn_settling *)(void *)task;
-    s->status = s->identity == NULL ? STI_OK : datadir_identity_settle(s->identity, &s->err);
+    struct krn_datadir_sync *s = (struct krn_datadir_sync *)(void *)task;
+    s->status = s->identity == NULL ? STI_OK : datadir_identity_sync(s->identity, &s->err);
     (void)sem_post(&s->over);
     clean_shutdown_running(s->data_dir);
     (void)sem_post(&s->over);
@@ -522,9 +522,9 @@ static void await(sem_t *sem)
 /* Start two writes on the executor: a new identity, which `ready` waits for, and "running" in
  * `last-end`, which only the stop waits for. A power failure stays recorded until a start succeeds.
  */
-static void settle_begin(struct krn_node *node)
+static void datadir_sync_begin(struct krn_node *node)
 {
-    struct krn_settling *s = &node->settling;
+    struct krn_datadir_sync *s = &node->settling;
     if ((node->identity.created != 0 || node->services.node.last_end != STI_END_POWER_LOST) &&
         sem_init(&s->over, 0, 0) == 0) {
         s->task.run = settle_run;
@@ -536,9 +536,9 @@ static void settle_begin(struct krn_node *node)
 }
 
 /* Wait until the identity is durable. @return STI_OK, STI_E_IO */
-static int settle_end(struct krn_node *node, struct sti_err *err)
+static int datadir_sync_wait(struct krn_node *node, struct sti_err *err)
 {
-    struct krn_settling *s = &node->settling;
+    struct krn_datadir_sync *s = &node->settling;
     if (!s->posted) {
         return STI_OK;
     }
@@ -555,7 +555,7 @@ static int settle_end(struct krn_node *node, struct sti_err *err)
 }
 
 /* Wait until the background task no longer writes to `last-end`. */
-static void settle_over(struct krn_node *node)
+static void datadir_sync_join(struct krn_node *node)
 {
     if (node->settling.posted) {
         await(&node->settling.over);
@@ -579,14 +579,14 @@ static int check_engines(struct krn_node *node, struct sti_err *err)
 
 /* Write the plugin marker into the folder of each instance. The node is already ready. If the write
  * fails, for example on a full disk, the next start tries again. */
-static void note_engines(struct krn_node *node)
+static void write_plugin_markers(struct krn_node *node)
 {
     for (size_t i = 0; i < node->registry.count; i++) {
         const struct krn_instance *item = node->registry.items[i];
         const struct plugin_marker engine = {.instance = item->name,
                                              .engine = item->plugin.desc->name};
         struct sti_err err = {0};
-        if (plugin_marker_note(node->data_dir, &engine, &err) != STI_OK) {
+        if (plugin_marker_write(node->data_dir, &engine, &err) != STI_OK) {
             krn_log_event(node->args.log, STI_LOG_WARN, "engine_not_noted", err.msg,
                           STI_F_STR("instance", item->name));
         }
@@ -616,16 +616,16 @@ static int start(struct krn_node *node, struct sti_err *err)
         krn_lifecycle_destroy(&node->life);
         return status;
     }
-    settle_begin(node);
+    datadir_sync_begin(node);
     stage_end(node, KRN_STAGE_DATA_DIR);
     status = krn_lifecycle_start(&node->life, err);
     stage_end(node, KRN_STAGE_START);
     if (status != STI_OK) {
-        (void)settle_end(node, NULL);
+        (void)datadir_sync_wait(node, NULL);
         return status;
     }
-    status = settle_end(node, err);
-    stage_end(node, KRN_STAGE_SETTLE);
+    status = datadir_sync_wait(node, err);
+    stage_end(node, KRN_STAGE_SYNC);
     if (status != STI_OK) {
         krn_lifecycle_unwind(&node->life);
         return status;
@@ -635,9 +635,9 @@ static int start(struct krn_node *node, struct sti_err *err)
     }
     krn_host_warn_open(&node->services);
     atomic_store(&node->services.state, STI_NODE_READY);
-    tell_ready(node);
+    log_ready(node);
     tell_stages(node);
-    note_engines(node);
+    write_plugin_markers(node);
     return STI_OK;
 }
 
@@ -645,7 +645,7 @@ int krn_node_start(struct krn_node *node, struct sti_err *err)
 {
     int status = start(node, err);
     if (status != STI_OK && node->settling.posted) {
-        settle_over(node);
+        datadir_sync_join(node);
         clean_shutdown_restore(node->data_dir, node->last_end, node->last_end_len);
     }
     return status;
@@ -666,7 +666,7 @@ int krn_node_stop(struct krn_node *node, struct sti_err *err)
         return status;
     }
     krn_lifecycle_destroy(&node->life);
-    settle_over(node);
+    datadir_sync_join(node);
     clean_shutdown_stopped(node->data_dir);
     datadir_identity_close(&node->identity);
     atomic_store(&node->services.state, STI_NODE_STOPPED);
@@ -676,7 +676,7 @@ int krn_node_stop(struct krn_node *node, struct sti_err *err)
 }
 
 /* True if no instance is still running. Otherwise nothing may be freed or unmapped. */
-static bool is_at_rest(const struct krn_node *node)
+static bool all_stopped(const struct krn_node *node)
 {
     for (size_t i = 0; i < node->registry.count; i++) {
         int state = krn_instance_state(node->registry.items[i]);
@@ -689,7 +689,7 @@ static bool is_at_rest(const struct krn_node *node)
 
 void krn_node_free(struct krn_node *node)
 {
-    if (node == NULL || !is_at_rest(node)) {
+    if (node == NULL || !all_stopped(node)) {
         return;
     }
     krn_executor_free(node->services.executor);

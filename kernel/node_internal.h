@@ -32,7 +32,7 @@ enum krn_stage {
     KRN_STAGE_CREATE,
     KRN_STAGE_DATA_DIR,
     KRN_STAGE_START,
-    KRN_STAGE_SETTLE, /* waiting until a new data folder is synced */
+    KRN_STAGE_SYNC, /* waiting until a new data folder is synced */
     KRN_STAGES
 };
 
@@ -41,7 +41,7 @@ struct krn_stage_time {
 };
 
 /* The task that syncs a new identity on the executor while the instances start. */
-struct krn_settling {
+struct krn_datadir_sync {
     struct sti_task task;              /* first */
     struct datadir_identity *identity; /* NULL: it is durable */
     const char *data_dir;
@@ -69,7 +69,7 @@ struct krn_node {
     struct krn_registry registry;
     struct krn_lifecycle life;
     struct datadir_identity identity;
-    struct krn_settling settling;
+    struct krn_datadir_sync settling;
     char last_end[CLEAN_SHUTDOWN_MAX]; /* the file `last-end` as this start found it */
     size_t last_end_len;
     struct krn_pulse pulse;

@@ -21,7 +21,7 @@ struct set {
 struct krn_config {
     apr_pool_t *pool;
     config_t cfg;
-    struct krn_configtext text;
+    struct krn_config_text text;
     const char *path;
     struct set *sets;
     size_t set_count;
@@ -38,7 +38,7 @@ static const char path_letters[] =
 static const char *place(struct krn_config *config, apr_pool_t *pool, const config_setting_t *at,
                          const char *path)
 {
-    struct krn_configline origin = krn_configtext_origin(&config->text, at->line);
+    struct krn_config_line origin = krn_config_text_origin(&config->text, at->line);
     return apr_psprintf(pool, "%s:%u: %s", origin.file, origin.line, path);
 }
 
@@ -421,15 +421,15 @@ int krn_config_read(apr_pool_t *pool, const char *path, const char *const *sets,
     config->path = apr_pstrdup(pool, path);
     config->builtins = builtins;
     config->roots = roots;
-    int status = krn_configtext_read(pool, path, &config->text, err);
+    int status = krn_config_text_read(pool, path, &config->text, err);
     if (status != STI_OK) {
         return status;
     }
     config_init(&config->cfg);
     apr_pool_cleanup_register(pool, &config->cfg, destroy_cfg, apr_pool_cleanup_null);
     if (config_read_string(&config->cfg, config->text.text) != CONFIG_TRUE) {
-        struct krn_configline origin =
-            krn_configtext_origin(&config->text, (unsigned)config_error_line(&config->cfg));
+        struct krn_config_line origin =
+            krn_config_text_origin(&config->text, (unsigned)config_error_line(&config->cfg));
         return sti_err_set(err, STI_E_CONFIG, "%s:%u: %s", origin.file, origin.line,
                            config_error_text(&config->cfg));
     }

@@ -18,7 +18,7 @@ struct builder {
     apr_pool_t *pool;
     char *text;
     size_t len, capacity;
-    struct krn_configline *origin;
+    struct krn_config_line *origin;
     size_t line_count, line_capacity;
     unsigned file_count;
     struct sti_err *err;
@@ -74,7 +74,7 @@ static int mark_line(struct builder *b, const struct reader *r)
         return sti_err_set(b->err, STI_E_NO_MEMORY, "configuration: out of memory");
     }
     b->origin = origin;
-    b->origin[b->line_count++] = (struct krn_configline){.file = r->file, .line = r->line};
+    b->origin[b->line_count++] = (struct krn_config_line){.file = r->file, .line = r->line};
     return STI_OK;
 }
 
@@ -241,8 +241,8 @@ static int scan(struct builder *b, struct reader *r, int level)
 }
 
 /* Read a whole file. @return its bytes, which the caller frees; NULL with *status set */
-static char *slurp(struct builder *b, const char *path, const struct reader *from, size_t *len,
-                   int *status)
+static char *read_bytes(struct builder *b, const char *path, const struct reader *from, size_t *len,
+                        int *status)
 {
     char where[160] = "";
     if (from != NULL) {
@@ -275,7 +275,7 @@ static int read_file(struct builder *b, const char *path, const struct reader *f
     }
     size_t len = 0;
     int status = STI_OK;
-    char *bytes = slurp(b, path, from, &len, &status);
+    char *bytes = read_bytes(b, path, from, &len, &status);
     if (bytes == NULL) {
         return status;
     }
@@ -292,10 +292,10 @@ static int read_file(struct builder *b, const char *path, const struct reader *f
     return status;
 }
 
-int krn_configtext_read(apr_pool_t *pool, const char *path, struct krn_configtext *out,
-                        struct sti_err *err)
+int krn_config_text_read(apr_pool_t *pool, const char *path, struct krn_config_text *out,
+                         struct sti_err *err)
 {
-    *out = (struct krn_configtext){0};
+    *out = (struct krn_config_text){0};
     struct builder b = {.pool = pool, .err = err};
     int status = read_file(&b, path, NULL, 0);
     if (status == STI_OK) {
@@ -312,11 +312,11 @@ int krn_configtext_read(apr_pool_t *pool, const char *path, struct krn_configtex
     return status;
 }
 
-struct krn_configline krn_configtext_origin(const struct krn_configtext *text, unsigned line)
+struct krn_config_line krn_config_text_origin(const struct krn_config_text *text, unsigned line)
 {
     size_t index = line == 0 ? 0 : line - 1u;
     if (text->line_count == 0) {
-        return (struct krn_configline){.file = "", .line = 0};
+        return (struct krn_config_line){.file = "", .line = 0};
     }
     return text->origin[index < text->line_count ? index : text->line_count - 1];
 }

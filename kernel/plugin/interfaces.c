@@ -186,17 +186,17 @@ int krn_interface_check(const struct sti_iface *iface, struct sti_err *err)
             "against this SDK",
             iface->id, iface->major, iface->minor, known->major, known->minor, known->major);
     }
-    if (iface->minor < known->minor_least) {
+    if (iface->minor < known->minor_min) {
         return sti_err_set(err, STI_E_ABI_MISMATCH,
                            "%s: interface %u.%u, kernel needs %u.%u or later: rebuild the plugin "
                            "against this SDK",
-                           iface->id, iface->major, iface->minor, known->major, known->minor_least);
+                           iface->id, iface->major, iface->minor, known->major, known->minor_min);
     }
-    if (iface->struct_size < known->size_least) {
+    if (iface->struct_size < known->size_min) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                            "%s: struct_size %" PRIu32 ", expected at least %zu: rebuild the plugin "
                            "against this SDK",
-                           iface->id, iface->struct_size, known->size_least);
+                           iface->id, iface->struct_size, known->size_min);
     }
     return check_slots(iface, known, err);
 }

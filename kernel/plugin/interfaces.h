@@ -20,8 +20,8 @@ struct krn_slot {
 struct krn_interface {
     const char *id;
     uint16_t major, minor; /* the version in this kernel's SDK */
-    uint16_t minor_least;  /* the lowest minor that a provider may have */
-    size_t size_least;     /* of the vtable at minor_least           */
+    uint16_t minor_min;    /* the lowest minor that a provider may have */
+    size_t size_min;       /* of the vtable at minor_min           */
     const struct krn_slot *slots;
     size_t slot_count;
 };

@@ -40,7 +40,9 @@ static int check_need(const struct krn_registry *registry, const struct krn_inst
         if (fits(vtable, need)) {
             return STI_OK;
         }
-        near = near == NULL ? item : near;
+        if (near == NULL) {
+            near = item;
+        }
     }
     if (near == NULL) {
         return (need->flags & STI_NEED_OPTIONAL) != 0
@@ -169,8 +171,8 @@ int krn_lifecycle_init(struct krn_lifecycle *life, apr_pool_t *pool, struct krn_
 /* ---- create and start ---------------------------------------------------------------------- */
 
 /* If the failed instance is optional, log that, mark it FAILED, and return true. */
-static bool left_out(struct krn_lifecycle *life, struct krn_instance *item, const char *phase,
-                     const struct sti_err *err)
+static bool skip_if_optional(struct krn_lifecycle *life, struct krn_instance *item,
+                             const char *phase, const struct sti_err *err)
 {
     if (!item->plugin.optional) {
         return false;
@@ -210,11 +212,13 @@ int krn_lifecycle_create(struct krn_lifecycle *life, struct sti_err *err)
             continue;
         }
         item->self = NULL;
-        if (left_out(life, item, "create", &cause)) {
+        if (skip_if_optional(life, item, "create", &cause)) {
             continue;
         }
         krn_lifecycle_destroy(life);
-        status = status == STI_E_NO_MEMORY ? status : STI_E_CONFIG;
+        if (status != STI_E_NO_MEMORY) {
+            status = STI_E_CONFIG;
+        }
         return sti_err_set(err, status, "%s (%s): create: %s", item->section, item->plugin.file,
                            cause.msg[0] == '\0' ? sti_status_text(status) : cause.msg);
     }
@@ -239,7 +243,7 @@ static int start_one(struct krn_lifecycle *life, struct krn_instance *item, stru
     krn_host_forget(item->services, item);
     if (item->plugin.optional) {
         destroy_one(item);
-        (void)left_out(life, item, "start", &cause);
+        (void)skip_if_optional(life, item, "start", &cause);
         return STI_OK;
     }
     return sti_err_set(err, status, "%s (%s): start: %s", item->section, item->plugin.file,
@@ -396,7 +400,9 @@ int krn_lifecycle_stop(struct krn_lifecycle *life, uint32_t deadline_ms, struct 
         if (krn_instance_state(item) == KRN_STARTED) {
             watchdog_tell(&dog, item->name, "stop");
             int status = stop_one(life, item, stop_due, first == STI_OK ? err : NULL);
-            first = first == STI_OK ? status : first;
+            if (first == STI_OK) {
+                first = status;
+            }
         }
     }
     watchdog_end(&dog);

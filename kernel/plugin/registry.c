@@ -100,7 +100,9 @@ void krn_registry_each(const struct krn_registry *registry, const struct krn_ins
         bool visible = creating ? krn_instance_state(item) != KRN_FAILED : is_serving(item);
         if (vtable != NULL && visible) {
             struct sti_binding binding = binding_of(item, vtable);
-            binding.self = creating ? NULL : binding.self;
+            if (creating) {
+                binding.self = NULL;
+            }
             visit(arg, &binding);
         }
     }

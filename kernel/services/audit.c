@@ -23,7 +23,7 @@ enum field { PRINCIPAL, ACTION, RESOURCE, ADDRESS, LISTENER, NAME, REASON, FIELD
 
 /* Each kind of event has its own share of the table, so a flood of one kind cannot hide the others.
  */
-enum kind { ALLOWED, DONE, DENIED, STRANGER, KINDS };
+enum kind { ALLOWED, DONE, DENIED, UNAUTHENTICATED, KINDS };
 
 static const struct {
     const char *result;
@@ -33,7 +33,7 @@ static const struct {
 } kinds[KINDS] = {[ALLOWED] = {"allowed", 1, 1, PRINCIPAL, 256},
                   [DONE] = {"done", 1, 1, PRINCIPAL, FIELD_MAX},
                   [DENIED] = {"denied", 10, 500, RESOURCE, 256},
-                  [STRANGER] = {"denied", 50, 1000, ADDRESS, 64}};
+                  [UNAUTHENTICATED] = {"denied", 50, 1000, ADDRESS, 64}};
 
 struct entry {
     struct entry *chain; /* in its bucket */
@@ -117,7 +117,7 @@ static enum kind kind_of(const struct sti_audit *event)
     if (event->allowed) {
         return event->done ? DONE : ALLOWED;
     }
-    return event->principal == NULL || event->principal[0] == '\0' ? STRANGER : DENIED;
+    return event->principal == NULL || event->principal[0] == '\0' ? UNAUTHENTICATED : DENIED;
 }
 
 static void key_fill(struct key *key, uint64_t seed, const struct sti_audit *event)
@@ -131,7 +131,9 @@ static void key_fill(struct key *key, uint64_t seed, const struct sti_audit *eve
         const char *text = fields[i] == NULL ? "" : fields[i];
         size_t len = strnlen(text, i == NAME ? kinds[key->kind].name_max : FIELD_MAX);
         const char *port = i == ADDRESS ? memrchr(text, ':', len) : NULL;
-        len = port == NULL ? len : (size_t)(port - text);
+        if (port != NULL) {
+            len = (size_t)(port - text);
+        }
         memcpy(key->text + key->len, text, len);
         key->len += (uint32_t)len;
         key->text[key->len++] = '\0';
@@ -143,7 +145,7 @@ static void key_fill(struct key *key, uint64_t seed, const struct sti_audit *eve
 }
 
 /* Schedule the writer for `due_us` or earlier. */
-static void want(struct krn_audit *audit, uint64_t due_us)
+static void schedule_writer(struct krn_audit *audit, uint64_t due_us)
 {
     pthread_mutex_lock(&audit->timer_mu);
     if (audit->wanted_us == 0 || due_us < audit->wanted_us) {
@@ -198,12 +200,14 @@ static bool count(struct krn_audit *audit, const struct sti_audit *event, int64_
         shard->entries = entry;
     }
     if (entry != NULL) {
-        entry->first_us = entry->count++ == 0 ? now_us : entry->first_us;
+        if (entry->count++ == 0) {
+            entry->first_us = now_us;
+        }
         entry->last_us = now_us;
     }
     pthread_mutex_unlock(&shard->mu);
     if (is_new || key.kind == DONE) {
-        want(audit, krn_clock_us(STI_CLOCK_MONOTONIC) + SOON_US);
+        schedule_writer(audit, krn_clock_us(STI_CLOCK_MONOTONIC) + SOON_US);
     }
     return entry != NULL;
 }
@@ -221,7 +225,7 @@ int krn_audit_add(struct krn_audit *audit, const struct sti_audit *event)
     rest.reason = "too many different events to list";
     if (!count(audit, &rest, 2 * max / kinds[kind_of(&rest)].part,
                2 * max / kinds[kind_of(&rest)].client_part)) {
-        rest.principal = kind == STRANGER ? NULL : "*";
+        rest.principal = kind == UNAUTHENTICATED ? NULL : "*";
         rest.peer = "*";
         (void)count(audit, &rest, INT64_MAX, INT64_MAX);
     }
@@ -253,7 +257,9 @@ static size_t shard_take(struct krn_audit *audit, struct shard *shard, bool all,
     pthread_mutex_lock(&shard->mu);
     for (struct entry **at = &shard->entries; *at != NULL && taken < max;) {
         struct entry *entry = *at;
-        entry->seen_us = entry->seen == entry->count ? entry->seen_us : now_us;
+        if (entry->seen != entry->count) {
+            entry->seen_us = now_us;
+        }
         entry->seen = entry->count;
         bool stopped =
             entry->kind >= DENIED && !entry->stopped && now_us - entry->seen_us >= TICK_US;
@@ -425,7 +431,7 @@ static void writer_run(struct sti_task *task)
     pthread_mutex_unlock(&audit->timer_mu);
     flush(audit, false);
     if (entry_count(audit) > 0) {
-        want(audit, krn_clock_us(STI_CLOCK_MONOTONIC) + TICK_US);
+        schedule_writer(audit, krn_clock_us(STI_CLOCK_MONOTONIC) + TICK_US);
     }
     pthread_mutex_lock(&audit->timer_mu);
     audit->running = audit->wanted_us != 0;

@@ -22,7 +22,7 @@ struct krn_executor {
     struct sti_task *head, *tail;
     uint64_t queued;
     uint32_t thread_count, idle, threads_max;
-    bool coming; /* a woken or new thread has not checked the queue yet */
+    bool waking; /* a woken or new thread has not checked the queue yet */
     bool stopping;
     pthread_t *threads;
     _Atomic uint64_t tasks_run;
@@ -77,20 +77,21 @@ static void *worker_main(void *arg);
  * thread calls this again after it has taken its task, so few threads run short tasks.
  * @return true if the caller must post `wakes` after it has unlocked
  * @locks ex->mu held */
-static bool call_thread(struct krn_executor *ex)
+static bool wake_thread(struct krn_executor *ex)
 {
-    if (ex->head == NULL || ex->coming || ex->stopping) {
+    STI_ASSERT_LOCKED(&ex->mu);
+    if (ex->head == NULL || ex->waking || ex->stopping) {
         return false;
     }
     if (ex->idle > 0) {
         ex->idle--;
-        ex->coming = true;
+        ex->waking = true;
         return true;
     }
     if (ex->thread_count < ex->threads_max &&
         pthread_create(&ex->threads[ex->thread_count], NULL, worker_main, ex) == 0) {
         ex->thread_count++;
-        ex->coming = true;
+        ex->waking = true;
     }
     return false;
 }
@@ -99,7 +100,7 @@ static void *worker_main(void *arg)
 {
     struct krn_executor *ex = arg;
     pthread_mutex_lock(&ex->mu);
-    ex->coming = false;
+    ex->waking = false;
     for (;;) {
         while (ex->head == NULL && !ex->stopping) {
             ex->idle++;
@@ -107,7 +108,7 @@ static void *worker_main(void *arg)
             while (sem_wait(&ex->wakes) != 0) {
             }
             pthread_mutex_lock(&ex->mu);
-            ex->coming = false;
+            ex->waking = false;
         }
         struct sti_task *task = ex->head;
         if (task == NULL) {
@@ -119,8 +120,10 @@ static void *worker_main(void *arg)
         }
         ex->queued--;
         uint64_t posted_us = task == ex->probe ? ex->probe_us : 0;
-        ex->probe = task == ex->probe ? NULL : ex->probe;
-        bool wake = call_thread(ex);
+        if (task == ex->probe) {
+            ex->probe = NULL;
+        }
+        bool wake = wake_thread(ex);
         pthread_mutex_unlock(&ex->mu);
         if (wake) {
             (void)sem_post(&ex->wakes);
@@ -223,7 +226,7 @@ void krn_executor_post(struct krn_executor *ex, struct sti_task *task)
         ex->probe = task;
         ex->probe_us = krn_clock_us(STI_CLOCK_MONOTONIC);
     }
-    bool wake = call_thread(ex);
+    bool wake = wake_thread(ex);
     pthread_mutex_unlock(&ex->mu);
     if (wake) {
         (void)sem_post(&ex->wakes);
@@ -432,6 +435,7 @@ static void *timer_main(void *arg)
  * @locks ex->timer_mu held */
 static void heap_reserve(struct krn_executor *ex)
 {
+    STI_ASSERT_LOCKED(&ex->timer_mu);
     if (ex->heap_count + 1 < ex->heap_capacity) {
         return;
     }

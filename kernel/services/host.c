@@ -8,6 +8,7 @@
 #include <sys/random.h>
 
 #include "kernel/plugin/registry.h"
+#include "lib/base/assert.h"
 #include "lib/datadir/system_limits.h"
 #include "streamit/auth.h"
 #include "streamit/peer.h"
@@ -256,6 +257,7 @@ static void host_announce(void *ctx, const char *address)
 static struct krn_condition *find_condition(struct krn_services *s, const char *instance,
                                             const char *name)
 {
+    STI_ASSERT_LOCKED(&s->mu);
     for (size_t i = 0; i < s->condition_count; i++) {
         if (strcmp(s->conditions[i].instance, instance) == 0 &&
             strcmp(s->conditions[i].name, name) == 0) {

@@ -17,8 +17,11 @@
 #include <unistd.h>
 
 #include <jansson.h>
+#include <sys/param.h>
 
 #include "kernel/services/executor.h"
+#include "lib/base/assert.h"
+#include "lib/base/hash.h"
 #include "lib/base/secret.h"
 
 enum {
@@ -210,10 +213,10 @@ void krn_log_levels_set(struct krn_log *log, int level, const struct krn_log_com
 {
     int least = level;
     pthread_mutex_lock(&log->mu);
-    count = count < KRN_LOG_COMPONENTS_MAX ? count : KRN_LOG_COMPONENTS_MAX;
+    count = MIN(count, KRN_LOG_COMPONENTS_MAX);
     for (size_t i = 0; i < count; i++) {
         log->components[i] = rows[i];
-        least = rows[i].level < least ? rows[i].level : least;
+        least = MIN(least, rows[i].level);
     }
     atomic_store_explicit(&log->component_count, count, memory_order_relaxed);
     atomic_store_explicit(&log->level, level, memory_order_relaxed);
@@ -278,7 +281,7 @@ static size_t clean(const char *text, char *out)
     size_t left = strnlen(text, TEXT_BYTES_MAX + 1), used = 0;
     const unsigned char *p = (const unsigned char *)text;
     bool cut = left > TEXT_BYTES_MAX;
-    left = cut ? TEXT_BYTES_MAX : left;
+    left = MIN(left, TEXT_BYTES_MAX);
     while (left > 0) {
         size_t len = utf8_len(p, left);
         if (len == 0 && cut && left < 4 && (p[0] & 0xc0) == 0xc0) {
@@ -428,27 +431,20 @@ static char *render_text(json_t *line)
     return out;
 }
 
-/* ---- thinning and writing ------------------------------------------------------------------ */
+/* ---- rate limit and output ----------------------------------------------------------------- */
 
 static uint64_t event_key(const char *component, const char *event)
 {
-    uint64_t h = 14695981039346656037u;
-    for (const char *c = component; *c != '\0'; c++) {
-        h = (h ^ (unsigned char)*c) * 1099511628211u;
-    }
-    h = (h ^ 0xffu) * 1099511628211u;
-    for (const char *c = event; *c != '\0'; c++) {
-        h = (h ^ (unsigned char)*c) * 1099511628211u;
-    }
-    return h | 1u;
+    return hash64_text(hash64_step(hash64_text(HASH64_INIT, component), 0xff), event) | 1u;
 }
 
 /* True if the rate limit lets this line pass. *suppressed is the number of lines dropped before it.
  * Two events that share a slot reset each other's count, so they can only pass more often.
  * @locks log->mu held */
-static bool passes(struct krn_log *log, const char *component, const char *event,
-                   uint64_t *suppressed)
+static bool rate_limit_allows(struct krn_log *log, const char *component, const char *event,
+                              uint64_t *suppressed)
 {
+    STI_ASSERT_LOCKED(&log->mu);
     uint64_t key = event_key(component, event), now = log->clock_us(STI_CLOCK_MONOTONIC);
     struct slot *slot = &log->slots[(key >> 7) % SLOTS];
     *suppressed = 0;
@@ -479,6 +475,7 @@ static int wait_ms(const struct krn_log *log, uint64_t since_us)
  * @locks log->mu held */
 static bool write_all(struct krn_log *log, const char *text, size_t len)
 {
+    STI_ASSERT_LOCKED(&log->mu);
     uint64_t since_us = krn_clock_us(STI_CLOCK_MONOTONIC);
     size_t done = 0;
     while (done < len) {
@@ -500,6 +497,7 @@ static bool write_all(struct krn_log *log, const char *text, size_t len)
  * @locks log->mu held; released while waiting */
 static bool relay_wait(struct krn_log *log, size_t len)
 {
+    STI_ASSERT_LOCKED(&log->mu);
     const struct timespec until = time_in(CLOCK_MONOTONIC, WAIT_MS);
     uint64_t end = log->relay_given += len;
     int rc = 0;
@@ -512,6 +510,7 @@ static bool relay_wait(struct krn_log *log, size_t len)
 /* @locks log->mu held */
 static void emit(struct krn_log *log, char *text)
 {
+    STI_ASSERT_LOCKED(&log->mu);
     bool written = false, through = false;
     if (text != NULL) {
         size_t len = strlen(text);
@@ -578,7 +577,7 @@ void krn_log_write_object(struct krn_log *log, int level, const char *component,
         return;
     }
     pthread_mutex_lock(&log->mu);
-    bool pass = every || passes(log, who, what, &suppressed);
+    bool pass = every || rate_limit_allows(log, who, what, &suppressed);
     pthread_mutex_unlock(&log->mu);
     if (!pass) {
         return;

@@ -7,6 +7,9 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/assert.h"
+#include "lib/base/hash.h"
+
 enum { BUCKETS = 1024, CACHE_LINE = 64, TEXT_MAX = 512 };
 
 struct family;
@@ -111,13 +114,7 @@ static bool name_is_sound(const char *name)
 
 static size_t hash(const char *name, const char *labels)
 {
-    uint64_t h = 14695981039346656037u;
-    for (const char *c = name; *c != '\0'; c++) {
-        h = (h ^ (unsigned char)*c) * 1099511628211u;
-    }
-    for (const char *c = labels; *c != '\0'; c++) {
-        h = (h ^ (unsigned char)*c) * 1099511628211u;
-    }
+    uint64_t h = hash64_text(hash64_text(HASH64_INIT, name), labels);
     return (size_t)(h ^ (h >> 32)) % BUCKETS;
 }
 
@@ -125,6 +122,7 @@ static size_t hash(const char *name, const char *labels)
 static struct family *family_get(struct krn_metrics *m, int type, const char *name,
                                  const char *help)
 {
+    STI_ASSERT_LOCKED(&m->mu);
     for (struct family *f = atomic_load(&m->first); f != NULL; f = atomic_load(&f->next)) {
         if (strcmp(f->name, name) == 0) {
             return f->type == type ? f : NULL;
@@ -150,6 +148,7 @@ static struct family *family_get(struct krn_metrics *m, int type, const char *na
 static struct value *value_add(struct krn_metrics *m, int type, const char *name,
                                const char *labels, const char *help, size_t bucket)
 {
+    STI_ASSERT_LOCKED(&m->mu);
     if (atomic_load(&m->count) >= m->values_max) {
         return NULL;
     }

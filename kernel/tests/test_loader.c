@@ -360,8 +360,8 @@ static void test_every_sdk_interface_is_known(void **state)
         assert_true(known->slot_count > 0);
         for (size_t i = 0; i < known->slot_count; i++) {
             assert_true(known->slots[i].offset >= sizeof(struct sti_iface));
-            assert_true(known->slots[i].offset + sizeof(void *) <= known->size_least ||
-                        known->slots[i].minor > known->minor_least);
+            assert_true(known->slots[i].offset + sizeof(void *) <= known->size_min ||
+                        known->slots[i].minor > known->minor_min);
         }
     }
     assert_int_equal(count, 9);

@@ -3,6 +3,7 @@
 
 #include <stdint.h>
 #include <string.h>
+#include <sys/param.h>
 
 /* Edit distance of two short words, a swap of neighbours counting as one; large when not short. */
 static size_t distance(const char *a, const char *b)
@@ -20,8 +21,8 @@ static size_t distance(const char *a, const char *b)
                 continue;
             }
             size_t best = d[i - 1][j - 1] + (a[i - 1] == b[j - 1] ? 0u : 1u);
-            best = d[i - 1][j] + 1 < best ? d[i - 1][j] + 1 : best;
-            best = d[i][j - 1] + 1 < best ? d[i][j - 1] + 1 : best;
+            best = MIN(best, d[i - 1][j] + 1);
+            best = MIN(best, d[i][j - 1] + 1);
             if (i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] &&
                 d[i - 2][j - 2] + 1 < best) {
                 best = d[i - 2][j - 2] + 1;

@@ -63,7 +63,9 @@ static int make_folder(const char *path, struct datadir_identity *out, struct st
                                strerror(errno));
         }
         STI_CRASH_POINT("identity.after_mkdir");
-        out->made = rc == 0 && out->made == NULL ? name : out->made;
+        if (rc == 0 && out->made == NULL) {
+            out->made = name;
+        }
         if (slash == NULL) {
             return STI_OK;
         }
@@ -108,7 +110,9 @@ static int take_lock(const char *data_dir, int dir_fd, struct datadir_identity *
                            strerror(errno));
     }
     int cause = lock_file(dir_fd);
-    cause = cause == 0 ? lock_file(fd) : cause;
+    if (cause == 0) {
+        cause = lock_file(fd);
+    }
     if (cause != 0) {
         ssize_t len = pread(fd, pid, sizeof pid - 1, 0);
         pid[len > 0 ? (size_t)len : 0] = '\0';
@@ -286,7 +290,7 @@ static int write_durably(const struct datadir_identity *identity, struct sti_err
     return sync_folder(data_dir, err);
 }
 
-int datadir_identity_settle(struct datadir_identity *identity, struct sti_err *err)
+int datadir_identity_sync(struct datadir_identity *identity, struct sti_err *err)
 {
     if (identity->created == 0) {
         return STI_OK;

@@ -7,7 +7,7 @@
  *
  * The file `identity` is created at the first start: written under another name, synced and
  * renamed. It changes at most once, when the node joins a cluster. Creating it takes several syncs,
- * so datadir_identity_settle does that while the instances start; the node is ready only
+ * so datadir_identity_sync does that while the instances start; the node is ready only
  * afterwards.
  *
  *     format_version=1
@@ -41,7 +41,7 @@ struct datadir_identity {
     char disk_id[DATADIR_CLUSTER_ID_LEN + 1];
     char cluster_id[DATADIR_CLUSTER_ID_LEN + 1]; /* @locks mu; "": in no cluster yet */
     pthread_mutex_t mu;                          /* held while the file is written */
-    int created;          /* 1: it is new, and datadir_identity_settle must write it */
+    int created;          /* 1: it is new, and datadir_identity_sync must write it */
     const char *made;     /* points into data_dir: the first folder that was created, or NULL */
     const char *data_dir; /* borrowed from the caller */
 };
@@ -63,7 +63,7 @@ int datadir_identity_replace(struct datadir_identity *identity, const char *clus
 /* Write and sync a new identity and the names of new folders. Returns at once if there are none.
  * @return STI_OK, STI_E_IO
  * @thread any, one at a time */
-int datadir_identity_settle(struct datadir_identity *identity, struct sti_err *err);
+int datadir_identity_sync(struct datadir_identity *identity, struct sti_err *err);
 /* The checksum of the small files of a data folder: CRC-32, as in zip and Ethernet. */
 uint32_t datadir_identity_sum(const char *bytes, size_t len);
 /* Unlock the folder. The files stay. */

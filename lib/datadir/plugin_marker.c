@@ -42,8 +42,8 @@ static bool parse_text(const char *text, size_t len, char engine[ENGINE_NAME_MAX
 }
 
 /* Read the marker of an open folder. @return STI_OK, with an empty `engine` if there is none */
-static int read_note(const char *data_dir, const char *instance, int dir_fd,
-                     char engine[ENGINE_NAME_MAX], struct sti_err *err)
+static int read_marker(const char *data_dir, const char *instance, int dir_fd,
+                       char engine[ENGINE_NAME_MAX], struct sti_err *err)
 {
     char text[TEXT_BYTES_MAX];
     engine[0] = '\0';
@@ -62,7 +62,7 @@ static int read_note(const char *data_dir, const char *instance, int dir_fd,
     }
     text[len] = '\0';
     if (len == 0) {
-        return STI_OK; /* a power failure has left an empty or zeroed file */
+        return STI_OK; /* a power failure has left an empty file */
     }
     if (parse_text(text, (size_t)len, engine)) {
         return STI_OK;
@@ -108,7 +108,7 @@ static int check_one(const char *data_dir, const char *name, int dir_fd,
                      const struct plugin_marker *configured, struct sti_err *err)
 {
     char engine[ENGINE_NAME_MAX];
-    int status = read_note(data_dir, name, dir_fd, engine, err);
+    int status = read_marker(data_dir, name, dir_fd, engine, err);
     if (status != STI_OK || engine[0] == '\0' ||
         (configured != NULL && strcmp(configured->engine, engine) == 0) || !holds_data(dir_fd)) {
         return status;
@@ -149,7 +149,7 @@ int plugin_marker_check(const char *data_dir, const struct plugin_marker *const 
 }
 
 /* @return 0 or an errno */
-static int write_note(int dir_fd, const char *engine)
+static int write_marker(int dir_fd, const char *engine)
 {
     char text[TEXT_BYTES_MAX];
     int len = format_text(engine, text, sizeof text), cause = 0;
@@ -172,11 +172,11 @@ static int write_note(int dir_fd, const char *engine)
         (void)unlinkat(dir_fd, PLUGIN_MARKER_FILE ".tmp", 0);
         return cause;
     }
-    return 0; /* without its name in the folder the next start makes it again */
+    return 0; /* the folder is not synced: the next start replaces a lost marker */
 }
 
-int plugin_marker_note(const char *data_dir, const struct plugin_marker *engine,
-                       struct sti_err *err)
+int plugin_marker_write(const char *data_dir, const struct plugin_marker *engine,
+                        struct sti_err *err)
 {
     char said[ENGINE_NAME_MAX];
     int parent = open(data_dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -191,9 +191,9 @@ int plugin_marker_note(const char *data_dir, const struct plugin_marker *engine,
     }
     int cause = 0;
     if (strlen(engine->engine) < ENGINE_NAME_MAX &&
-        (read_note(data_dir, engine->instance, fd, said, NULL) != STI_OK ||
+        (read_marker(data_dir, engine->instance, fd, said, NULL) != STI_OK ||
          strcmp(said, engine->engine) != 0)) {
-        cause = write_note(fd, engine->engine);
+        cause = write_marker(fd, engine->engine);
     }
     (void)close(fd);
     return cause == 0 ? STI_OK

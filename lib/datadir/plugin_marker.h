@@ -35,7 +35,7 @@ struct plugin_marker {
 int plugin_marker_check(const char *data_dir, const struct plugin_marker *const *engines,
                         size_t count, struct sti_err *err);
 /* Write the marker of an instance, if the instance has a folder and the marker is missing. */
-int plugin_marker_note(const char *data_dir, const struct plugin_marker *engine,
-                       struct sti_err *err);
+int plugin_marker_write(const char *data_dir, const struct plugin_marker *engine,
+                        struct sti_err *err);
 
 #endif /* STREAMIT_LIB_DATADIR_PLUGIN_MARKER_H */

@@ -10,6 +10,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/resource.h>
 #include <sys/vfs.h>
 
@@ -36,7 +37,9 @@ static uint64_t number_in(const char *path, const char *key, uint64_t other)
     while (file != NULL && fgets(line, sizeof line, file) != NULL) {
         if (strncmp(line, key, len) == 0) {
             uint64_t value = strtoull(line + len, &end, 10);
-            other = end > line + len ? value : other; /* "max" is no number */
+            if (end > line + len) { /* "max" is no number */
+                other = value;
+            }
             break;
         }
     }
@@ -93,7 +96,7 @@ void system_limits_measure(const char *data_dir, struct system_limits *out)
         .swapped_bytes = kib_in("/proc/self/status", "VmSwap:", 0),
         .disk_bytes = SYSTEM_LIMITS_UNLIMITED,
         .disk_free_bytes = SYSTEM_LIMITS_UNLIMITED};
-    out->memory_bytes = group < out->memory_bytes ? group : out->memory_bytes;
+    out->memory_bytes = MIN(group, out->memory_bytes);
     if (statfs(data_dir, &disk) == 0) {
         out->disk_type = (uint32_t)disk.f_type;
         out->disk_bytes = (uint64_t)disk.f_blocks * (uint64_t)disk.f_bsize;

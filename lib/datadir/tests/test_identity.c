@@ -32,12 +32,12 @@ static void test_made_once_and_kept(void **state)
     assert_int_equal(datadir_identity_open(data, 7, false, &first, &err), STI_OK);
     assert_int_equal(first.created, 1);
     assert_int_equal(access(file, F_OK), -1); /* chosen, not written */
-    assert_int_equal(datadir_identity_settle(&first, &err), STI_OK);
+    assert_int_equal(datadir_identity_sync(&first, &err), STI_OK);
     assert_int_equal(strspn(first.cluster_id, "0123456789abcdef"), DATADIR_CLUSTER_ID_LEN);
     datadir_identity_close(&first);
     assert_int_equal(datadir_identity_open(data, 7, false, &again, &err), STI_OK);
     assert_int_equal(again.created, 0);
-    assert_int_equal(datadir_identity_settle(&again, &err), STI_OK); /* nothing to do */
+    assert_int_equal(datadir_identity_sync(&again, &err), STI_OK); /* nothing to do */
     assert_string_equal(again.cluster_id, first.cluster_id);
     datadir_identity_close(&again);
 }
@@ -132,7 +132,7 @@ static void test_every_byte_counts(void **state)
     assert_int_equal(unlink(file), 0);
     struct sti_err err = {0};
     assert_int_equal(datadir_identity_open(data, 7, false, &id, &err), STI_OK);
-    assert_int_equal(datadir_identity_settle(&id, &err), STI_OK);
+    assert_int_equal(datadir_identity_sync(&id, &err), STI_OK);
     datadir_identity_close(&id);
     FILE *in = fopen(file, "r");
     assert_non_null(in);
@@ -193,10 +193,10 @@ static void test_settling(void **state)
     snprintf(name, sizeof name, "%s/identity.tmp", deep);
     assert_int_equal(datadir_identity_open(deep, 7, false, &id, &err), STI_OK);
     assert_int_equal(mkdir(name, 0700), 0);
-    assert_int_equal(datadir_identity_settle(&id, &err), STI_E_IO);
+    assert_int_equal(datadir_identity_sync(&id, &err), STI_E_IO);
     assert_non_null(strstr(err.msg, "cannot write its file identity: Is a directory"));
     assert_int_equal(rmdir(name), 0);
-    assert_int_equal(datadir_identity_settle(&id, &err), STI_OK);
+    assert_int_equal(datadir_identity_sync(&id, &err), STI_OK);
     datadir_identity_close(&id);
     assert_int_equal(datadir_identity_open(deep, 7, false, &id, &err), STI_OK);
     assert_int_equal(id.created, 0);

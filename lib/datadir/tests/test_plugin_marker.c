@@ -69,7 +69,7 @@ static void written_by_mapped(void)
 {
     struct sti_err err = {0};
     folder("store");
-    assert_int_equal(plugin_marker_note(dir, &mapped, &err), STI_OK);
+    assert_int_equal(plugin_marker_write(dir, &mapped, &err), STI_OK);
     folder("store/t-0");
 }
 
@@ -80,7 +80,7 @@ static void test_the_same_engine_is_let_in(void **state)
     written_by_mapped();
     assert_int_equal(check(&mapped, NULL, &err), STI_OK);
     assert_int_equal(check(&mapped, &second, &err), STI_OK);
-    assert_int_equal(plugin_marker_note(dir, &mapped, &err), STI_OK);
+    assert_int_equal(plugin_marker_write(dir, &mapped, &err), STI_OK);
     assert_int_equal(check(&mapped, NULL, &err), STI_OK);
 }
 
@@ -118,10 +118,10 @@ static void test_an_empty_folder_binds_nobody(void **state)
     struct sti_err err = {0};
     char text[64] = "";
     folder("store");
-    assert_int_equal(plugin_marker_note(dir, &mapped, &err), STI_OK);
+    assert_int_equal(plugin_marker_write(dir, &mapped, &err), STI_OK);
     assert_int_equal(check(&memory, NULL, &err), STI_OK);
     assert_int_equal(check(NULL, NULL, &err), STI_OK);
-    assert_int_equal(plugin_marker_note(dir, &memory, &err), STI_OK);
+    assert_int_equal(plugin_marker_write(dir, &memory, &err), STI_OK);
     size_t len = get("store/engine", text, sizeof text - 1);
     assert_true(len > 0);
     assert_int_equal(strncmp(text, "engine=storage_memory\n", 22), 0);
@@ -132,7 +132,7 @@ static void test_what_keeps_nothing_gets_no_folder(void **state)
     (void)state;
     struct sti_err err = {0};
     char path[512];
-    assert_int_equal(plugin_marker_note(dir, &second, &err), STI_OK);
+    assert_int_equal(plugin_marker_write(dir, &second, &err), STI_OK);
     path_of("cache", path, sizeof path);
     assert_int_equal(access(path, F_OK), -1);
 }
@@ -180,7 +180,7 @@ static void test_damage_of_the_file_is_named(void **state)
     path_of("store/engine", path, sizeof path);
     assert_int_equal(unlink(path), 0);
     assert_int_equal(check(&mapped, NULL, &err), STI_OK);
-    assert_int_equal(plugin_marker_note(dir, &mapped, &err), STI_OK);
+    assert_int_equal(plugin_marker_write(dir, &mapped, &err), STI_OK);
     assert_int_equal(get("store/engine", bad, sizeof bad), len);
     assert_memory_equal(bad, text, len);
 }
