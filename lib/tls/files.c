@@ -25,12 +25,12 @@ static int refuse(const struct tls_files *files, enum tls_file file, const char 
 
 /* ---- read ------------------------------------------------------------------------------------ */
 
-/* @return NULL, or why it failed */
+/* Read a file into a new string. @return NULL, or the reason for the failure */
 static const char *text_read(const char *path, char **out)
 {
     struct stat st;
     const char *reason = NULL;
-    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK); /* a pipe must not block */
+    int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK); /* opening a FIFO must not block */
     if (fd < 0) {
         return strerror(errno);
     }
@@ -59,7 +59,7 @@ int tls_files_read(const struct tls_conf *conf, struct tls_files **out, struct s
         if (path == NULL || path[0] == '\0') {
             continue;
         }
-        if (strstr(path, "-----BEGIN") != NULL) { /* a key must not get into a message */
+        if (strstr(path, "-----BEGIN") != NULL) { /* a private key must not appear in an error */
             rc = sti_err_set(err, STI_E_CONFIG, "%s must be the path of a file, not its content",
                              keys[i]);
         } else if ((reason = text_read(path, &files->texts[i])) != NULL) {
@@ -173,7 +173,7 @@ static int dates_check(const struct tls *tls, const struct tls_files *files, gnu
                   date, err);
 }
 
-/* Would other nodes with the same options accept this one? */
+/* Check that nodes with the same options would accept this node's certificate. */
 static int node_check(const struct tls *tls, const struct tls_files *files, const struct chain *own,
                       struct sti_err *err)
 {

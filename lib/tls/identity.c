@@ -1,8 +1,8 @@
-/* identity.c -- whether a certificate is trusted, and which client or node it names.
+/* identity.c -- verifies a certificate, and reads the name of its client or node.
  *
- * A node's certificate must be valid for servers and for clients, and must name a node. So a client
- * certificate of the same CA fails twice. Host names are not compared between nodes: an address
- * may change, and several nodes may share one.
+ * A node's certificate must be valid for both servers and clients, and must name a node. A client
+ * certificate from the same CA fails both checks. Nodes do not compare host names, because an
+ * address may change and several nodes may share one.
  */
 #include <string.h>
 
@@ -18,7 +18,8 @@ bool tls_name_valid(const char *name, size_t len)
     return len > 0 && len <= TLS_NAME_MAX;
 }
 
-/* A node ID without leading zeros, followed by `end`. @return -1: it is none */
+/* Parse a node ID that has no leading zeros and is followed by `end`. @return -1 if it is
+ * invalid */
 static int32_t id_parse(const char *text, char end)
 {
     size_t digits = strspn(text, "0123456789");
@@ -32,7 +33,7 @@ static int32_t id_parse(const char *text, char end)
     return id <= INT32_MAX ? (int32_t)id : -1;
 }
 
-/* @return -1: it is the name of no node */
+/* The ID of the node that has this certificate name, or -1 if there is none. */
 static int32_t node_of(const struct tls_conf *conf, const char *name)
 {
     if (conf->node_names.count == 0) {
@@ -78,11 +79,11 @@ static bool name_read(gnutls_x509_crt_t certificate, char out[TLS_NAME_MAX + 1])
             rc = gnutls_x509_crt_get_subject_alt_name(certificate, index++, name, &len, NULL);
         } while (rc >= 0 && rc != GNUTLS_SAN_DNSNAME);
     } else if (rc == 0) {
-        /* The value is in the form of RFC 4514: escaped, or "#" and hex digits if it is no text. */
+        /* The value follows RFC 4514: it is escaped text, or "#" and hex digits for other data. */
         rc = name[0] == '#' ? -1 : 0;
         for (size_t i = 0; i < len; i++) {
             if (name[i] == '\\' && i + 1 < len && name[++i] == '0') {
-                rc = -1; /* NUL */
+                rc = -1; /* an escaped zero byte */
             }
             name[count++] = name[i];
         }
@@ -96,7 +97,7 @@ static bool name_read(gnutls_x509_crt_t certificate, char out[TLS_NAME_MAX + 1])
     return true;
 }
 
-/* @return 0, or bits of gnutls_certificate_status_t */
+/* Verify a chain for one key purpose. @return 0, or bits of gnutls_certificate_status_t */
 static unsigned verify(const struct tls_files *files, gnutls_x509_crt_t *chain, unsigned count,
                        const char *purpose)
 {

@@ -1,15 +1,17 @@
-/* listener.c -- the TLS of one listener: which files are in use, and what is reported.
+/* listener.c -- reloads the certificate files of a listener, and reports their state.
  *
- * The files are read once a second and compared by content, which works for renames, symbolic links
- * and network file systems alike. A change counts when two checks have seen the same content: the
- * certificate and the key are rarely replaced in one step. Refused files are tried again at each
- * check, because a certificate may become valid, but each reason is logged once.
+ * The files are read once a second and compared by content, which also works for renames, symbolic
+ * links and network file systems. A change is applied when two checks have seen the same content,
+ * because the certificate and the key are rarely replaced in one step. Rejected files are retried
+ * at each check, since a certificate may become valid, but each error is logged only once.
  */
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 
+#include "lib/base/assert.h"
 #include "options.h"
+#include "streamit/engine.h"
 #include "tls_internal.h"
 
 enum { CHECK_US = 1000000, DAY_S = 86400, EXPIRY_WARNING_DAYS = 14 };
@@ -41,7 +43,9 @@ void tls_texts(struct tls *tls, uint64_t *version,
     struct tls_files *files = tls_files_ref(tls);
     pthread_mutex_lock(&tls->mu);
     bool newer = files->version > *version;
-    *version = newer ? files->version : *version;
+    if (newer) {
+        *version = files->version;
+    }
     pthread_mutex_unlock(&tls->mu);
     if (newer) {
         take(arg, files->texts);
@@ -57,10 +61,12 @@ static void set_health(const struct sti_host *host, const char *name, int level,
     host->health(host->ctx, name, level, detail);
 }
 
-/* @locks watch_mu held */
+/* Warn of a certificate that expires soon, and of a key that all users can read.
+ * @locks watch_mu held */
 static void report_risks(const struct tls *tls)
 {
     struct stat st;
+    STI_ASSERT_LOCKED(&tls->watch_mu);
     int64_t left_s = tls->files->expires_s[TLS_CERTIFICATE] - sti_now_ms(tls->host) / 1000;
     bool soon = left_s >= 0 && left_s / DAY_S < EXPIRY_WARNING_DAYS;
     bool readable = stat(tls->files->conf->paths[TLS_KEY], &st) == 0 && (st.st_mode & S_IROTH) != 0;
@@ -70,10 +76,11 @@ static void report_risks(const struct tls *tls)
                "the mode of the file tls_key lets all users read it");
 }
 
-/* @locks watch_mu held */
+/* Update the metrics and health conditions. @locks watch_mu held */
 static void report(struct tls *tls)
 {
     const struct sti_host *host = tls->host;
+    STI_ASSERT_LOCKED(&tls->watch_mu);
     bool failed = tls->failure.code != STI_OK;
     bool expired = sti_now_ms(host) / 1000 > tls->files->expires_s[TLS_CERTIFICATE];
     for (int i = 0; i < TLS_FILES; i++) {
@@ -91,10 +98,12 @@ static void report(struct tls *tls)
     report_risks(tls);
 }
 
-/* Use files that were read, if they are good. They are given.
- * @param err  in: the result of reading them. @locks watch_mu held */
+/* Put newly read files into use if they are valid. Takes over their reference.
+ * @param err  in: the result of reading them; out: the result of the reload
+ * @locks watch_mu held */
 static void replace(struct tls *tls, struct tls_files *files, struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&tls->watch_mu);
     if (files != NULL && err->code == STI_OK && tls_files_parse(tls, files, err) == STI_OK) {
         struct tls_files *old = tls->files;
         files->version = old->version + 1;
@@ -114,11 +123,12 @@ static void replace(struct tls *tls, struct tls_files *files, struct sti_err *er
     tls_files_unref(files);
 }
 
-/* @locks watch_mu held */
+/* Read the files, and reload them if they have changed. @locks watch_mu held */
 static void check(struct tls *tls)
 {
     struct tls_files *files;
     struct sti_err err = {0};
+    STI_ASSERT_LOCKED(&tls->watch_mu);
     (void)tls_files_read(tls->files->conf, &files, &err);
     if (files == NULL) {
         return;
@@ -136,7 +146,7 @@ static void check(struct tls *tls)
 
 static void on_timer(struct sti_task *task)
 {
-    struct tls *tls = (struct tls *)(void *)task;
+    struct tls *tls = STI_CONTAINER_OF(task, struct tls, timer.task);
     pthread_mutex_lock(&tls->watch_mu);
     tls->armed = !tls->stopping;
     if (tls->armed) {
@@ -188,7 +198,7 @@ void tls_refused(struct tls *tls, const char *peer, const char *name, const char
     }
 }
 
-/* ---- life ------------------------------------------------------------------------------------ */
+/* ---- create and stop ------------------------------------------------------------------------- */
 
 static void metrics_init(struct tls *tls)
 {

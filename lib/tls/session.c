@@ -1,11 +1,12 @@
-/* session.c -- one connection: handshake, reading, writing.
+/* session.c -- the handshake, reads and writes of one TLS connection.
  *
- * The first byte from the other side tells TLS from a plain protocol. It is only peeked at, so that
- * a plain connection can go on without this module.
+ * The peer's first byte distinguishes TLS from a plain protocol. It is read with MSG_PEEK, so that
+ * a plain connection can continue without this module.
  *
  * GnuTLS reads no further than the record that it needs, so the socket stays readable while more
- * records wait. The records of one tls_write are collected and leave in one system call. There is
- * no resumption and no renegotiation: each connection has its certificate verified once.
+ * records wait. The records of one tls_write are collected and sent with one system call.
+ * Resumption and renegotiation are not supported: each connection has its certificate verified
+ * once.
  */
 #include <errno.h>
 #include <stdlib.h>
@@ -19,29 +20,29 @@ enum {
     RECORD_HANDSHAKE = 22,
     HANDSHAKE_BYTES_MAX = 32 << 10,
     CHAIN_MAX = 8,
-    PULLS_MAX = 64, /* reads of the socket in one call, before others have their turn */
-    /* With room for the overhead of records of 512 bytes, which a client may ask for. */
+    PULLS_MAX = 64, /* socket reads in one call; then other connections get their turn */
+    /* Includes the overhead of 512-byte records, which a client may request. */
     CIPHERTEXT_MAX = TLS_WRITE_MAX + (12 << 10)
 };
 
 struct tls_session {
     struct tls *tls;
-    struct tls_files *files; /* a reference, with `gnutls` */
-    gnutls_session_t gnutls; /* NULL: the handshake has not begun */
+    struct tls_files *files; /* holds a reference while `gnutls` exists */
+    gnutls_session_t gnutls; /* NULL until the handshake begins */
     const char *peer;
     int fd;
     unsigned pulls;
     bool dialed, peer_uses_tls, done;
     bool ended;          /* nothing more can be read */
-    uint8_t *ciphertext; /* within tls_write: where records are collected */
+    uint8_t *ciphertext; /* collects the records during tls_write; else NULL */
     size_t ciphertext_len;
-    uint8_t *rest; /* of them, what the socket did not take */
+    uint8_t *rest; /* ciphertext that the socket has not taken, or NULL */
     size_t rest_pos, rest_len, plain_len;
     struct tls_identity identity;
     char error[128];
 };
 
-/* Keeps the first reason. */
+/* Set the error of the session, unless it is already set. */
 static void fail(struct tls_session *session, const char *what, const char *detail)
 {
     if (session->error[0] == '\0') {
@@ -65,7 +66,7 @@ static void fail_code(struct tls_session *session, int code)
     }
 }
 
-/* ---- what GnuTLS calls ----------------------------------------------------------------------- */
+/* ---- callbacks of GnuTLS --------------------------------------------------------------------- */
 
 static ssize_t pull(gnutls_transport_ptr_t arg, void *data, size_t len)
 {
@@ -154,7 +155,7 @@ static bool begin(struct tls_session *session)
     gnutls_transport_set_ptr(gnutls, session);
     gnutls_transport_set_pull_function(gnutls, pull);
     gnutls_transport_set_vec_push_function(gnutls, push);
-    gnutls_handshake_set_timeout(gnutls, 0); /* the owner of the socket has one */
+    gnutls_handshake_set_timeout(gnutls, 0); /* the owner of the socket applies a timeout */
     gnutls_handshake_set_max_packet_length(gnutls, HANDSHAKE_BYTES_MAX);
     gnutls_session_set_verify_function(gnutls, verify);
     if (!session->dialed && tls->client_certificate != TLS_OFF) {
@@ -168,7 +169,7 @@ static bool begin(struct tls_session *session)
            gnutls_alpn_set_protocols(gnutls, &alpn, 1, 0) == 0;
 }
 
-/* @return TLS_DONE: the other side uses TLS */
+/* Examine the peer's first byte. @return TLS_DONE if the peer uses TLS */
 static enum tls_step peek(struct tls_session *session)
 {
     uint8_t first;
@@ -176,7 +177,7 @@ static enum tls_step peek(struct tls_session *session)
     if (got < 0 && (errno == EAGAIN || errno == EINTR)) {
         return TLS_WANTS_READ;
     }
-    if (got <= 0) { /* a probe of the port is not reported */
+    if (got <= 0) { /* a port probe that sends nothing is not reported */
         fail_code(session, GNUTLS_E_PULL_ERROR);
         return TLS_FAILED;
     }
@@ -290,7 +291,7 @@ ssize_t tls_read(struct tls_session *session, const struct iovec *iov, int count
     return -1;
 }
 
-/* @return the bytes that the socket took, possibly none; -1: it is broken */
+/* Write to the socket. @return the number of bytes sent, which may be 0; -1 on failure */
 static ssize_t send_some(const struct tls_session *session, const uint8_t *data, size_t len)
 {
     ssize_t sent = send(session->fd, data, len, MSG_NOSIGNAL);

@@ -1,7 +1,7 @@
-/* tls.h -- TLS for every port of a node: its options, its certificate files, and connections.
+/* tls.h -- TLS for every port of a node: options, certificate files, and connections.
  *
- * A listener has one `struct tls`, or NULL if its option `tls` is off. The files are read at
- * create, at SIGHUP, and when they have changed. A connection keeps the files that it began with.
+ * A listener has one struct tls, or NULL if its option `tls` is off. The files are read at startup,
+ * on SIGHUP, and when they change. A connection keeps the certificates that it started with.
  */
 #ifndef STREAMIT_LIB_TLS_TLS_H
 #define STREAMIT_LIB_TLS_TLS_H
@@ -13,14 +13,14 @@
 
 enum {
     TLS_NAME_MAX = 255,       /* bytes of the name in a certificate */
-    TLS_WRITE_MAX = 112 << 10 /* bytes of one tls_write: seven records */
+    TLS_WRITE_MAX = 112 << 10 /* the most bytes in one tls_write: seven records */
 };
 
 enum tls_mode { TLS_OFF, TLS_ACCEPT, TLS_REQUIRE };
 enum tls_port { TLS_PORT_GRPC, TLS_PORT_HTTP, TLS_PORT_PEER };
 enum tls_file { TLS_CERTIFICATE, TLS_KEY, TLS_CA, TLS_FILES };
 
-/* The options; their rows are in options.h. All zero: off. */
+/* The options; options.h defines their rows. All zero means that TLS is off. */
 struct tls_conf {
     int32_t mode, client_certificate; /* enum tls_mode */
     const char *paths[TLS_FILES];
@@ -30,33 +30,38 @@ struct tls_conf {
 struct tls;
 struct tls_session;
 
-/* ---- a listener. All but tls_refused and tls_texts accept NULL ------------------------------- */
+/* ---- a listener; `tls` may be NULL, except for tls_refused and tls_texts --------------------- */
 
-/* Check the options, and read and check the files. `host` and `conf` are valid until tls_free.
+/* Check the options, and read and check the files. `host` must stay valid until tls_free, and
+ * `conf` until tls_free or a successful tls_reload.
  * @param out  NULL if TLS is off
- * @return STI_OK, STI_E_CONFIG (names the option and the file), STI_E_NO_MEMORY. @thread main */
+ * @return STI_OK, STI_E_CONFIG (names the option and the file), STI_E_NO_MEMORY
+ * @thread main */
 int tls_new(const struct sti_host *host, const struct tls_conf *conf, enum tls_port port,
             struct tls **out, struct sti_err *err);
-/* Begin to watch the files, and to report their expiry. @thread main */
+/* Start watching the files and reporting their expiry. @thread main */
 void tls_start(struct tls *tls);
 /* Read the files of `conf` now. After a failure the old options and files stay in use.
- * @return as tls_new. @thread main */
+ * @return as tls_new
+ * @thread main */
 int tls_reload(struct tls *tls, const struct tls_conf *conf, struct sti_err *err);
-/* Stop watching; waits for a check that is running. May be called again. @thread main */
+/* Stop watching the files, and wait for a running check. May be called again. @thread main */
 void tls_stop(struct tls *tls);
-/* After tls_stop, and after the last tls_session_free. */
+/* Free the listener, after tls_stop and the last tls_session_free. */
 void tls_free(struct tls *tls);
-/* Are plain connections refused? Any thread. */
+/* True if plain connections must be refused. @thread any */
 bool tls_required(const struct tls *tls);
-/* Count, log and audit a refused connection. @param name  in its verified certificate, or NULL.
- * Any thread. */
+/* Count, log and audit a refused connection.
+ * @param name  the name in its verified certificate, or NULL
+ * @thread any */
 void tls_refused(struct tls *tls, const char *peer, const char *name, const char *reason);
-/* For a library that does TLS itself: call `take` with the PEM texts in use, unless they are still
- * those of `*version` (begin with 0). The texts are borrowed; that of the CA may be NULL. Any
- * thread. */
+/* For a library that does TLS itself: if the files are newer than `*version`, which starts at 0,
+ * update it and call `take` with their PEM texts. The texts are borrowed; the text of the CA may be
+ * NULL.
+ * @thread any */
 void tls_texts(struct tls *tls, uint64_t *version,
                void (*take)(void *arg, char *const texts[TLS_FILES]), void *arg);
-/* May a certificate have this name? 1 to TLS_NAME_MAX characters of printable ASCII. */
+/* True if a certificate may have this name: 1 to TLS_NAME_MAX characters of printable ASCII. */
 bool tls_name_valid(const char *name, size_t len);
 #define TLS_BAD_NAME "has no name of 1 to 255 printable ASCII characters"
 
@@ -66,35 +71,42 @@ enum tls_step {
     TLS_DONE,
     TLS_WANTS_READ,
     TLS_WANTS_WRITE,
-    TLS_PLAIN, /* the other side does not use TLS; nothing was read */
+    TLS_PLAIN, /* the peer does not use TLS; no byte was consumed */
     TLS_FAILED /* see tls_error */
 };
 
-/* Takes little memory until the other side has sent something. The socket stays the caller's.
- * @param peer  its address, valid until tls_session_free. @return NULL: no memory */
+/* Create a session, which needs little memory until the handshake begins. The caller keeps the
+ * socket.
+ * @param peer  the address for the log; must stay valid until tls_session_free
+ * @return NULL if memory has run out */
 struct tls_session *tls_session_new(struct tls *tls, int fd, const char *peer, bool dialed);
-/* Before the socket is closed. Reports a handshake that the other side left unfinished. NULL is
- * ignored. */
+/* Free a session before its socket is closed. Reports a handshake that the client did not finish.
+ * NULL is ignored. */
 void tls_session_free(struct tls_session *session);
-/* Continue the handshake. Reports its failure, and TLS_PLAIN where TLS is required. */
+/* Continue the handshake. Reports a failure with tls_refused, and also TLS_PLAIN if TLS is
+ * required. */
 enum tls_step tls_handshake(struct tls_session *session);
-/* Why the session has failed; "" if it has not. Valid until tls_session_free, as is the name. */
+/* The reason why the session has failed, or "". Valid until tls_session_free. */
 const char *tls_error(const struct tls_session *session);
-/* After TLS_DONE: the common name of the other side's verified certificate, else its first DNS
- * name. NULL: it has no certificate. */
+/* After TLS_DONE: the common name of the peer's verified certificate, or else its first DNS name;
+ * NULL if the peer has no certificate. Valid until tls_session_free. */
 const char *tls_name(const struct tls_session *session);
-/* After TLS_DONE on TLS_PORT_PEER: the node that the other side's certificate names. */
+/* After TLS_DONE on TLS_PORT_PEER: the node ID in the peer's certificate. Otherwise -1. */
 int32_t tls_node(const struct tls_session *session);
 
-/* As readv(2); EPROTO: see tls_error. */
+/* Read and decrypt, like readv(2).
+ * @return the number of bytes; 0 at the end of input; -1 with EAGAIN, or with EPROTO (see
+ * tls_error) */
 ssize_t tls_read(struct tls_session *session, const struct iovec *iov, int count);
-/* Does tls_read have a result for which the socket will not become readable? It then returns only
- * that, so a loop over both ends. */
+/* True if tls_read has a result that epoll will not report. The next tls_read then does not read
+ * from the socket, so a loop over both functions ends. */
 bool tls_pending(const struct tls_session *session);
-/* Send 1 to TLS_WRITE_MAX bytes. @return `len` if the socket has taken all; else -1 and errno.
- * EAGAIN: the session keeps the rest; call tls_flush until it has left */
+/* Encrypt and send 1 to TLS_WRITE_MAX bytes.
+ * @return `len` if the socket has taken everything; else -1 with errno. After EAGAIN the session
+ * keeps the rest: call tls_flush until it succeeds */
 ssize_t tls_write(struct tls_session *session, const void *data, size_t len);
-/* @return 0: no tls_write is unfinished; else as that tls_write */
+/* Continue a tls_write that failed with EAGAIN.
+ * @return 0 if there is none; else as that tls_write */
 ssize_t tls_flush(struct tls_session *session);
 
 #endif /* STREAMIT_LIB_TLS_TLS_H */
