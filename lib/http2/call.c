@@ -1,11 +1,10 @@
-/* call.c -- calls: what users ask for, on any thread, and what becomes of it in the loop.
+/* call.c -- starts and ends calls, and carries the user's requests to the loop.
  *
- * Every request of a user is an `ask` in memory that exists already, or in that of the message, and
- * holds a reference of the call until the loop has run it. The loop runs them in the order in which
- * they were made; for a call that is over they do nothing.
+ * A request from any thread is a task in the call or in its message, so posting it allocates
+ * nothing. The task holds a reference to the call until the loop has run it. For a call that has
+ * closed, it has no effect.
  *
- * The end of a call is call_close, and only that: it drops all that is queued in both directions
- * and tells the user. It may run within a callback of nghttp2 (session.c).
+ * Every call ends in call_close, which may run inside a callback of nghttp2 (session.c).
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -16,10 +15,10 @@
 
 enum { MESSAGE_SIZE = 256 };
 
-/* What is in `asked`: reads are counted above the two flags. */
+/* The value of call->requests: two flags, and above them the number of reads. */
 enum { REQUEST_OPEN = 1, REQUEST_ABORT = 2, REQUEST_READ = 4 };
 
-/* ---- life ------------------------------------------------------------------------------------ */
+/* ---- create and close ------------------------------------------------------------------------ */
 
 void h2_call_ref(struct h2_call *call)
 {
@@ -102,7 +101,7 @@ static void message_free(struct message *message)
     free(message);
 }
 
-/* Everything is dropped, the user told. */
+/* Drop all queued messages, run `closed`, and release the loop's reference. */
 static void call_close(struct h2_call *call, const struct h2_status *status)
 {
     struct conn *conn = call->conn;
@@ -120,14 +119,14 @@ static void call_close(struct h2_call *call, const struct h2_status *status)
     }
     h2_call_drop_in(call);
     if (message != NULL && message->left < message->len) {
-        h2_message_queued(call); /* a part of it is on its way */
+        h2_message_queued(call); /* the output may still point into this message */
     }
     while ((message = call->out) != NULL) {
         call->out = message->next;
         message_free(message);
     }
     call->out_end = &call->out;
-    free(call->trailers); /* the end that the other side has sent, not told */
+    free(call->trailers); /* they will not be delivered */
     call->trailers = NULL;
     list_remove(&call->sending_node);
     list_remove(&call->window_update_node);
@@ -147,7 +146,7 @@ static void call_close_with(struct h2_call *call, int code, const char *text)
     call_close(call, &(struct h2_status){.code = code, .message = text});
 }
 
-/* ---- the end, by us -------------------------------------------------------------------------- */
+/* ---- abort ----------------------------------------------------------------------------------- */
 
 int h2_call_submit_trailers(struct h2_call *call, const struct final_status *final_status)
 {
@@ -167,7 +166,8 @@ static uint32_t reset_code(int code)
                                                 : NGHTTP2_INTERNAL_ERROR;
 }
 
-/* `ending` may be NULL: then the other side gets a reset. */
+/* End a call now. The peer gets `final_status` if it is not NULL and can still be sent, and
+ * otherwise RST_STREAM. */
 static void abort_call(struct h2_call *call, int code, const struct final_status *final_status)
 {
     const struct message *message = call->out;
@@ -182,14 +182,14 @@ static void abort_call(struct h2_call *call, int code, const struct final_status
     call_close_with(call, code, final_status != NULL ? final_status->message : "");
 }
 
-/* NULL: no memory */
+/* Allocate and encode a status. @return NULL if memory has run out */
 static struct final_status *final_status_new(const struct h2_status *status)
 {
     void *at = malloc(h2_final_status_size(status));
     return at == NULL ? NULL : h2_final_status_put(at, status);
 }
 
-/* What clients are told reads "CODE: sentence", as everywhere in the public API. */
+/* Format an error for a client as "CODE: sentence", like all errors of the public API. */
 static void format_message(char out[MESSAGE_SIZE], int code, const char *text)
 {
     int name = code == H2_GRPC_DEADLINE_EXCEEDED    ? STI_E_TIMED_OUT
@@ -214,9 +214,9 @@ void h2_call_fail(struct h2_call *call, int code, const char *text)
     free(final_status);
 }
 
-/* ---- what the other side does ---------------------------------------------------------------- */
+/* ---- events from the peer -------------------------------------------------------------------- */
 
-/* An answer without a call. */
+/* Answer a request with an error, without creating a call. */
 static void reject_stream(struct conn *conn, int32_t stream, const char *http, int code,
                           const char *text)
 {
@@ -310,7 +310,7 @@ void h2_call_in_ended(struct h2_call *call)
     }
 }
 
-/* Tell the end of a dialed call, once its messages were read. */
+/* Close a dialed call with the server's status, once the user has read all its messages. */
 static void deliver_trailers(struct h2_call *call)
 {
     struct headers *headers = call->trailers;
@@ -336,8 +336,8 @@ static void deliver_trailers(struct h2_call *call)
     h2_headers_release(loop, headers);
 }
 
-/* Hand on what had arrived before the connection ended, as long as the user asks for more. The
- * requests stay in `asked`, since run_requests is still to come. */
+/* Deliver the messages that arrived before the connection closed, while the user requests more. The
+ * reads stay in call->requests, because run_requests is still posted. */
 static void deliver_rest(struct h2_call *call)
 {
     unsigned taken = 0, requests;
@@ -352,7 +352,7 @@ static void deliver_rest(struct h2_call *call)
 void h2_call_disconnected(struct h2_call *call, const struct h2_status *status)
 {
     call->has_stream = false;
-    if (call->trailers != NULL) { /* the other side had ended the call before */
+    if (call->trailers != NULL) { /* the server had already ended the call */
         deliver_rest(call);
         h2_call_drop_in(call);
         deliver_trailers(call);
@@ -397,9 +397,10 @@ void h2_call_stream_closed(struct h2_call *call, uint32_t error)
     }
 }
 
-/* ---- messages out ---------------------------------------------------------------------------- */
+/* ---- outgoing messages ----------------------------------------------------------------------- */
 
-/* Slices with an owner stay what they are, the bytes of others are put behind each other. */
+/* Write the prefix and the slices of a message. Slices with an owner are taken over; the bytes of
+ * the others are copied to `text`, and neighbours are merged. */
 static void put_slices(struct message *message, uint8_t *text, struct sti_slice *slices,
                        size_t count)
 {
@@ -428,7 +429,8 @@ static void put_slices(struct message *message, uint8_t *text, struct sti_slice 
     message->len = message->left = len + PREFIX;
 }
 
-/* With count == 0 and a status there is no message, only the end. */
+/* Allocate a message. With count == 0 and a status, it carries only the end of the call.
+ * @return NULL if memory has run out */
 static struct message *message_new(struct h2_call *call, struct sti_slice *slices, size_t count,
                                    const struct h2_status *status)
 {
@@ -552,7 +554,8 @@ static void run_requests(struct net_task *task)
     h2_call_unref(call);
 }
 
-/* `before`: what was asked and is not done yet. */
+/* Post run_requests, unless it is already posted.
+ * @param before  the previous value of call->requests */
 static void post_requests(struct h2_call *call, unsigned before)
 {
     if (before == 0) {

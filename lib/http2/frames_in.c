@@ -1,26 +1,25 @@
-/* frames_in.c -- what arrives on a connection, cut into frames.
+/* frames_in.c -- splits the input of a connection into frames.
  *
- * Two kinds of frames pass nghttp2 by. DATA goes where its call wants it: the payload of a large
- * message is read from the socket straight into the message's buffer, the rest comes by way of the
- * loop's scratch memory. WINDOW_UPDATE belongs to the DATA that we send (out.c). nghttp2 hears of
- * DATA only what concerns the stream: that it ended, or that DATA came for one that is no more; it
- * is fed an empty frame then.
+ * Two types of frames bypass nghttp2. The payload of a large DATA frame is read from the socket
+ * directly into its message; all other input is read into the loop's scratch buffer. WINDOW_UPDATE
+ * goes to out.c. nghttp2 gets an empty DATA frame only if a stream ends, or if DATA arrives for a
+ * stream without a call.
  *
- * Windows. A connection's own is given back at once. A stream's begins with STREAM_WINDOW bytes and
- * is renewed as the user takes messages; a message that is longer gets all the rest as soon as
- * there is memory for it (message_in.c).
+ * The receive window of the connection is renewed regardless of the user. The window of a stream
+ * starts at STREAM_WINDOW and is renewed as the user reads messages. A longer message gets a window
+ * for all its remaining bytes once the budget has room for them (message_in.c).
  */
 #include <string.h>
 
 #include "http2_internal.h"
 
 enum {
-    DIRECT_MIN = 4096,     /* less is copied */
-    LOOKAHEAD_BYTES = 256, /* has room for what comes before a payload */
-    UNSENT_MAX = 10000,    /* frames that wait to be sent, beside those of its calls */
-    READS_PER_TURN = 4,    /* of one connection, before others have their turn */
-    WINDOW_UPDATE = 4,     /* payload of that frame */
-    TLS_HANDSHAKE = 22     /* how a client that uses TLS begins */
+    DIRECT_MIN = 4096,     /* fewer bytes are read into the scratch buffer and copied */
+    LOOKAHEAD_BYTES = 256, /* enough for the frames that precede the next payload */
+    UNSENT_MAX = 10000,    /* queued frames, in addition to four for each call */
+    READS_PER_TURN = 4,    /* then other connections get their turn */
+    WINDOW_UPDATE = 4,     /* the payload size of a WINDOW_UPDATE frame */
+    TLS_HANDSHAKE = 22     /* the first byte from a TLS client */
 };
 
 static int feed(struct conn *conn, const uint8_t *data, size_t len)
@@ -28,7 +27,7 @@ static int feed(struct conn *conn, const uint8_t *data, size_t len)
     return nghttp2_session_mem_recv(conn->session, data, len) < 0 ? -1 : 0;
 }
 
-/* ---- windows of what we receive -------------------------------------------------------------- */
+/* ---- receive windows ------------------------------------------------------------------------- */
 
 int64_t h2_window_increment(const struct h2_call *call)
 {
@@ -63,7 +62,7 @@ static void data_begin(struct conn *conn, uint32_t len)
     struct h2_call *call = nghttp2_session_get_stream_user_data(conn->session, stream);
     conn->in.pad = 0;
     conn->in.pad_known = (conn->in.header[4] & NGHTTP2_FLAG_PADDED) == 0;
-    conn->in.call = call != NULL && !call->in_ended ? call : NULL; /* nghttp2 answers the others */
+    conn->in.call = call != NULL && !call->in_ended ? call : NULL; /* else nghttp2 handles it */
     conn->unacked_bytes += len;
     if (conn->in.call != NULL) {
         call->window_in -= len;
@@ -73,17 +72,16 @@ static void data_begin(struct conn *conn, uint32_t len)
     }
 }
 
-/* The header of a frame is there. */
+/* Handle a complete frame header. @return 0; -1 if the connection must close */
 static int frame_begin(struct conn *conn)
 {
     const uint8_t *h = conn->in.header;
     uint32_t len = load_be32(h) >> 8;
     conn->in.left = len;
     conn->in.call = NULL;
-    /* Two things that clients do break the rules of HTTP/2, and nghttp2 would end the connection.
-     * gRPC's C core resets calls that it was asked to cancel before it had sent their headers. gRPC
-     * for Go says GOAWAY with a stream of its own when it closes; from a client it means nothing.
-     */
+    /* Ignore two violations of HTTP/2 for which nghttp2 would close the connection. gRPC's C core
+     * resets a cancelled call whose headers it never sent. gRPC for Go sends GOAWAY with one of its
+     * own stream IDs when it closes; a client's GOAWAY has no meaning here. */
     conn->in.ignored =
         !conn->base.dialed &&
         (h[3] == NGHTTP2_GOAWAY || (h[3] == NGHTTP2_RST_STREAM &&
@@ -141,7 +139,7 @@ static int frame_end(struct conn *conn)
     return feed(conn, header, sizeof header);
 }
 
-/* `len` bytes of the frame, not more than it has left. */
+/* Handle the next `len` bytes of the current frame. @return 0; -1 if the connection must close */
 static int payload(struct conn *conn, const uint8_t *data, size_t len)
 {
     if (conn->in.ignored) {
@@ -154,7 +152,7 @@ static int payload(struct conn *conn, const uint8_t *data, size_t len)
     if (!is_data(conn)) {
         return feed(conn, data, len);
     }
-    if (!conn->in.pad_known) { /* the first byte alone */
+    if (!conn->in.pad_known) { /* the caller passes the pad length alone */
         conn->in.pad = data[0];
         conn->in.pad_known = true;
         return conn->in.pad > conn->in.left - 1 ? -1 : 0;
@@ -209,7 +207,8 @@ static int parse_input(struct conn *conn, const uint8_t *data, size_t len)
     return 0;
 }
 
-/* Where the next bytes can go straight into a message; length 0: nowhere. */
+/* The part of a message into which the next bytes can be read directly; its length is 0 if there is
+ * none. */
 static struct iovec direct_target(const struct conn *conn)
 {
     const struct h2_call *call = conn->in.call;
@@ -222,9 +221,9 @@ static struct iovec direct_target(const struct conn *conn)
     return (struct iovec){call->in->data + call->in_have, space >= DIRECT_MIN ? space : 0};
 }
 
-/* How much to read behind `direct`. Among large messages that is only what comes before the next
- * payload, which can then go straight to its place; but frames of 16 KiB are better read several at
- * a time. */
+/* The number of bytes to read into the scratch buffer. Between large frames, read only a little, so
+ * that the next payload can go directly into its message. Frames of 16 KiB are faster when several
+ * are read at once. */
 static size_t scratch_size(const struct conn *conn, size_t direct)
 {
     bool begins = conn->in.have == 0;
@@ -245,7 +244,7 @@ bool h2_conn_read(struct net_conn *base)
     struct loop *loop = conn->loop;
     size_t unsent = nghttp2_session_get_outbound_queue_size(conn->session);
     if (unsent / 4 > UNSENT_MAX / 4 + conn->h2->conf.calls_per_connection_max) {
-        h2_conn_reject(conn, NGHTTP2_ENHANCE_YOUR_CALM); /* it makes us answer, and reads nothing */
+        h2_conn_reject(conn, NGHTTP2_ENHANCE_YOUR_CALM); /* the peer reads nothing */
     }
     for (int i = 0; (i < READS_PER_TURN || net_read_pending(base)) && !conn->base.closing; i++) {
         struct iovec iov[2] = {direct_target(conn), {loop->scratch, 0}};
@@ -262,7 +261,7 @@ bool h2_conn_read(struct net_conn *base)
             return false;
         }
         if ((size_t)got < direct + scratch && !net_read_pending(base)) {
-            break; /* that was all there is; epoll tells of more */
+            break; /* the socket is empty; epoll reports further input */
         }
     }
     return true;

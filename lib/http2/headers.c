@@ -1,7 +1,7 @@
-/* headers.c -- headers as gRPC writes them: those that arrive, and a status on its way out.
+/* headers.c -- decodes received headers, and encodes headers and the final status of a call.
  *
- * On the wire the value of a name that ends with "-bin" is base64, and grpc-message is
- * percent-encoded. Here and for the user they are plain.
+ * On the wire, the value of a name that ends with "-bin" is base64, and grpc-message is
+ * percent-encoded. The user sees both decoded.
  */
 #include <stdio.h>
 #include <string.h>
@@ -15,12 +15,12 @@ static bool is_binary(const char *name, size_t len)
     return len > 4 && memcmp(name + len - 4, "-bin", 4) == 0;
 }
 
-/* ---- in -------------------------------------------------------------------------------------- */
+/* ---- decode ---------------------------------------------------------------------------------- */
 
 void h2_headers_add(struct headers *headers, const uint8_t *name, size_t name_len,
                     const uint8_t *value, size_t value_len)
 {
-    headers->counted += name_len + value_len + 32; /* as HTTP/2 counts */
+    headers->counted += name_len + value_len + 32; /* the size as RFC 9113 defines it */
     if (headers->counted > HEADER_BYTES_MAX || headers->count == HEADERS_MAX) {
         headers->too_large = true;
         return;
@@ -45,7 +45,7 @@ const char *h2_headers_find(const struct headers *headers, const char *name)
     return NULL;
 }
 
-/* In place, with or without padding. Bytes that are no base64 end it. */
+/* Decode in place, up to the first byte that is not a base64 digit. @return the new length */
 static size_t base64_decode(char *text, size_t len)
 {
     uint32_t bits = 0;
@@ -84,7 +84,6 @@ void h2_headers_keep_metadata(struct headers *headers)
     headers->count = kept;
 }
 
-/* "100m": at most 8 digits and a unit. @return UINT64_MAX: none that is valid */
 uint64_t h2_timeout_us(const char *text)
 {
     static const char units[] = "HMSmun";
@@ -122,14 +121,14 @@ void h2_percent_decode(char *text)
     *out = '\0';
 }
 
-/* ---- out ------------------------------------------------------------------------------------- */
+/* ---- encode ---------------------------------------------------------------------------------- */
 
 size_t h2_field_size(const struct h2_header *header)
 {
     return strlen(header->name) + (header->value_len + 2) / 3 * 4;
 }
 
-/* Without padding, as gRPC does. */
+/* Encode without padding, as gRPC does. @return the number of bytes written */
 static size_t base64_encode(char *out, const uint8_t *from, size_t len)
 {
     size_t n = 0;
@@ -163,7 +162,7 @@ char *h2_field_put(nghttp2_nv *field, char *at, const struct h2_header *header)
     return at + name_len + value_len;
 }
 
-/* Printable ASCII but for '%' stays as it is. */
+/* Escape '%' and all bytes that are not printable ASCII. @return the number of bytes written */
 static size_t percent_encode(char *out, const char *text)
 {
     static const char digits[] = "0123456789ABCDEF";

@@ -1,24 +1,18 @@
-/* http2.h -- gRPC over HTTP/2, for the side that listens and for the side that dials: loops,
- * connections, calls, messages, limits. It knows no service.
+/* http2.h -- gRPC over HTTP/2 for servers and clients: calls, messages and limits. It contains no
+ * service.
  *
- * A node (struct h2) has one or more loops, each a thread with an epoll. A connection belongs to
- * one loop for its whole life, and so do its calls: all functions of struct h2_events run on that
- * thread, for one call never two at a time. Functions that are marked "any thread" may be called
- * from everywhere, also from within an event; they never run an event before they return. What they
- * ask for reaches the loop in the order in which it was asked for, but for h2_call_abort, which may
- * overtake.
+ * An endpoint (struct h2) runs on the loops of lib/net. A connection and its calls belong to one
+ * loop, and all callbacks of struct h2_events run on that loop's thread. A function tagged `@thread
+ * any` may also be called from a callback, and never runs a callback itself. Its requests reach the
+ * loop in order, except that h2_call_abort and h2_call_read may overtake a message.
  *
- * nghttp2 compresses headers and keeps the state of streams; payload passes it by, from the socket
- * into the buffer of one message and from a slice or a file to the socket. Messages are received
- * only as fast as h2_call_read asks for them and as the memory of the node allows: HTTP/2's flow
- * control holds the sender meanwhile.
+ * Payload does not pass through nghttp2: it goes from the socket into the buffer of its message,
+ * and from a slice or a file to the socket. Messages are received only as fast as the user calls
+ * h2_call_read and the memory budget allows. HTTP/2 flow control holds back the sender.
  *
- * Answering a call from another thread may end it at once: `closed` may run before h2_call_finish
- * returns there.
- *
- * References. A call has one of the loop's, which ends after `closed`, and one for each
- * h2_call_ref. With a reference every function may be called at any time: after `closed` they do
- * nothing.
+ * References. The loop holds a reference to a call until after `closed`. Another thread needs its
+ * own, because `closed` can run before h2_call_finish returns. After `closed`, the functions that
+ * read, send or end a call have no effect.
  */
 #ifndef STREAMIT_LIB_HTTP2_HTTP2_H
 #define STREAMIT_LIB_HTTP2_HTTP2_H
@@ -34,7 +28,7 @@
 struct h2;
 struct h2_call;
 
-/* Status codes of gRPC that this layer itself ends calls with; users may give any. */
+/* The gRPC status codes that this library uses itself. The user may pass any other code. */
 enum h2_grpc_status {
     H2_GRPC_OK = 0,
     H2_GRPC_CANCELLED = 1,
@@ -46,162 +40,166 @@ enum h2_grpc_status {
     H2_GRPC_UNAUTHENTICATED = 16
 };
 
-/* A header or trailer. Names are in lower case; values of names that end with "-bin" are binary
+/* A header or trailer. Names are in lower case. If a name ends with "-bin", its value is binary
  * here and base64 on the wire. */
 struct h2_header {
-    const char *name; /* terminated */
+    const char *name; /* zero-terminated */
     const void *value;
-    size_t value_len; /* the value is terminated as well when it was received */
+    size_t value_len; /* a received value is also zero-terminated */
 };
 
-/* How a call ends. */
+/* The final status of a call. */
 struct h2_status {
-    int code;            /* of gRPC */
-    const char *message; /* UTF-8, "" for none */
+    int code;            /* a gRPC status code */
+    const char *message; /* UTF-8; "" for none */
     const struct h2_header *trailers;
     size_t trailer_count;
-    bool refused; /* of a dialed call: nobody listens at the address */
+    bool refused; /* a dialed call failed because nothing listens at the address */
 };
 
-/* A request as it arrives, valid within `begin`. */
+/* A new call. The struct and its strings are valid until `begin` returns. */
 struct h2_request {
-    const char *path;      /* "/streamit.v1.StreamIt/Produce" */
-    const char *authority; /* host and port that the client dialed, "" when it says none */
-    const char *peer;      /* "127.0.0.1:6083", "[::1]:6083" */
-    uint64_t connection;   /* a number that no other connection of this node has had */
-    uint64_t address;      /* a hash of the peer's address without the port */
-    uint64_t deadline_us;  /* of the host's clock, UINT64_MAX: none */
-    const struct h2_header *headers; /* the others */
+    const char *path;                /* "/streamit.v1.StreamIt/Produce" */
+    const char *authority;           /* the host and port that the client dialed, or "" */
+    const char *peer;                /* "127.0.0.1:6083" or "[::1]:6083" */
+    uint64_t connection;             /* an ID that is unique within the endpoint */
+    uint64_t address;                /* a hash of the client's IP address */
+    uint64_t deadline_us;            /* on the host's monotonic clock; UINT64_MAX: none */
+    const struct h2_header *headers; /* without the headers of HTTP/2 and gRPC */
     size_t header_count;
     bool encrypted; /* the connection uses TLS */
-    /* Of the client's verified certificate: the common name, else the first DNS name. 1 to 255
-     * characters of printable ASCII. NULL: no certificate */
+    /* The common name of the client's verified certificate, or else its first DNS name: 1 to 255
+     * characters of printable ASCII. NULL if the client has no certificate. */
     const char *certificate_name;
 };
 
-/* What the user of the layer is told. @thread the loop of the call */
+/* The user's callbacks. @thread the loop of the call */
 struct h2_events {
-    /* Only for the side that listens: a call arrives. Give it `user` with h2_call_set_user. No
-     * message is received before h2_call_read is called. */
+    /* A client has started a call. Attach the user's state with h2_call_set_user. No message is
+     * delivered before h2_call_read. */
     void (*begin)(void *ctx, struct h2_call *call, const struct h2_request *request);
-    /* A message that h2_call_read asked for. The slice has an owner; its reference is the user's.
-     * NULL: the other side sends no more. */
+    /* The result of one h2_call_read. The user takes over the reference of the slice. `message` is
+     * NULL if the peer sends no more messages. */
     void (*received)(struct h2_call *call, struct sti_slice *message);
-    /* The last byte of the message of the earliest h2_call_send that has not been told has been
-     * given to the operating system. */
+    /* The kernel has taken the last byte of a message. This runs once for each h2_call_send, in
+     * order. */
     void (*sent)(struct h2_call *call);
-    /* The end, once, as the last event of every call that `begin` was called for or that was
-     * dialed. `status`: of a dialed call, as the other side sent it, or UNAVAILABLE with the reason
-     * why there is no connection (any more); of others, OK when the final status has been given to
-     * the operating system, else CANCELLED or what the layer ended it with. */
+    /* The last callback of every call. For a dialed call, `status` is the server's status, or
+     * UNAVAILABLE if the connection failed. For an accepted call it is OK if the final status was
+     * sent, and otherwise CANCELLED or the code that the call was aborted with. */
     void (*closed)(struct h2_call *call, const struct h2_status *status);
-    /* A connection that was accepted has closed, behind the `closed` of its calls; NULL: not
-     * wanted. @param connection  as in h2_request */
+    /* Optional: an accepted connection has closed. This runs after `closed` of its calls.
+     * @param connection  as in struct h2_request */
     void (*disconnected)(void *ctx, uint64_t connection);
 };
 
-/* Limits. 0 means none where that is said. */
+/* Options. net.stall_ms also ends a call whose request or response makes no progress. */
 struct h2_conf {
     struct net_conf net;
     uint32_t calls_per_connection_max;
-    uint64_t message_bytes_max;    /* a larger message is refused: RESOURCE_EXHAUSTED */
-    uint64_t message_slack_bytes;  /* but up to so much larger, it is the user who refuses it */
-    uint32_t keepalive_ms;         /* a keepalive ping is sent after this idle time */
-    uint32_t keepalive_timeout_ms; /* no answer for this long: the connection is closed */
+    uint64_t message_bytes_max;    /* a larger message fails with RESOURCE_EXHAUSTED */
+    uint64_t message_slack_bytes;  /* this much more is delivered, for the user to refuse */
+    uint32_t keepalive_ms;         /* a ping is sent after this time without input; 0: never */
+    uint32_t keepalive_timeout_ms; /* an unanswered ping closes the connection after this time */
     uint32_t keepalive_min_interval_ms; /* clients that ping more often are disconnected */
 };
 
-/* Figures, read at any time on any thread. */
+/* Counters. net.stalled_total also counts stalled calls. */
 struct h2_stats {
     struct net_stats net;
     uint64_t calls;
-    uint64_t abuse_total; /* connections closed for what they did: floods, resets, bad frames */
+    uint64_t abuse_total; /* connections closed for floods, resets or invalid frames */
 };
 
-/* ---- a node ---------------------------------------------------------------------------------- */
+/* ---- an endpoint ----------------------------------------------------------------------------- */
 
-/* Make the loops; their threads start with the first h2_listen or h2_call_dial. `host`, `conf`,
- * `events` and `ctx` are valid until h2_free. @thread main
- * @return STI_OK, STI_E_NO_MEMORY, STI_E_RESOURCE_EXHAUSTED (descriptors) */
+/* Create an endpoint. Its threads start with h2_listen or the first h2_call_dial. `conf` is copied;
+ * what it points to, `host`, `events` and `ctx` must stay valid until h2_free.
+ * @return STI_OK, STI_E_NO_MEMORY, STI_E_RESOURCE_EXHAUSTED (file descriptors)
+ * @thread main */
 int h2_new(const struct sti_host *host, const struct h2_conf *conf, const struct h2_events *events,
            void *ctx, struct h2 **out, struct sti_err *err);
-/* Listen on one address, or on all when host is a wildcard, IPv6 included; port 0 picks one.
- * @param port  in and out
- * @return STI_OK; STI_E_IN_USE (who else may have it, and which option to change),
- * STI_E_PERMISSION_DENIED, STI_E_INVALID_ARGUMENT (host), STI_E_RESOURCE_EXHAUSTED; the text names
- * address and port */
+/* Listen for connections. The parameters and errors are those of net_listen. @thread main */
 int h2_listen(struct h2 *h2, const char *host, int *port, struct sti_err *err);
-/* Take no new connections, tell the others to make no new calls, and let calls end; then, at the
- * deadline, cut off the rest. When it returns STI_OK no thread, connection or port is left, and
- * every call has had its `closed`. May be called again after STI_E_TIMED_OUT (a reference or an
- * event function still holds it up). @thread main */
+/* Close the listener, send GOAWAY, and wait for the calls. After three quarters of the deadline,
+ * the remaining calls fail with UNAVAILABLE. After success no thread or socket is left, and
+ * `closed` has run for every call.
+ * @return STI_OK; STI_E_TIMED_OUT if a callback or a name lookup blocks: call again
+ * @thread main */
 int h2_stop(struct h2 *h2, uint32_t deadline_ms, struct sti_err *err);
-/* After a successful h2_stop, after h2_listen has failed, or without h2_listen and h2_call_dial.
- * References to calls may be left: their memory stays until they go. */
+/* Call this after a successful h2_stop, after a failed h2_listen, or if the threads never started.
+ * References to calls may outlive the endpoint. NULL is ignored. @thread main */
 void h2_free(struct h2 *h2);
+/* Read the counters. @thread any */
 void h2_stats(const struct h2 *h2, struct h2_stats *out);
-/* Take bytes of memory_bytes_max for something that is made in answer to `call`, such as decoded
- * records, within the share of its connection. They come back with h2_budget_give. Where next to nothing
- * is held, any number is taken: it would never fit otherwise. Any thread.
- * @return false: there is no room now */
+/* Charge memory for a response, such as decoded records, to the budget of the call's connection. A
+ * limit does not apply while less than about 1 MiB is charged against it, so that a response of any
+ * size can be sent.
+ * @return false if the budget is exhausted
+ * @thread any */
 bool h2_budget_take(struct h2_call *call, uint64_t bytes);
+/* Return bytes that h2_budget_take has charged. @thread any */
 void h2_budget_give(struct h2_call *call, uint64_t bytes);
 
 /* ---- a call ---------------------------------------------------------------------------------- */
 
+/* Take and drop a reference. @thread any */
 void h2_call_ref(struct h2_call *call);
 void h2_call_unref(struct h2_call *call);
-/* @thread the loop of the call: within `begin` */
+/* Attach the user's state to a call. @thread the loop of the call, in `begin` */
 void h2_call_set_user(struct h2_call *call, void *user);
+/* The pointer from h2_call_set_user or h2_dial.user; NULL if none was set. */
 void *h2_call_user(const struct h2_call *call);
-/* Refuse larger messages than these on this call, instead of h2_conf.message_bytes_max. @thread the
- * loop of the call */
+/* Set the size limit for further messages of this call. message_slack_bytes does not apply to a
+ * limit below message_bytes_max. @thread the loop of the call */
 void h2_call_set_message_max(struct h2_call *call, uint64_t bytes);
-/* The node that the other side's certificate names; -1: none. @thread the loop of the call, within
- * `begin` or `received` */
+/* The node ID in the peer's certificate, or -1 if there is none.
+ * @thread the loop of the call, in `begin` or `received` */
 int32_t h2_call_node(const struct h2_call *call);
 
-/* Receive one more message: `received` comes once for each, in order. Any thread. */
+/* Request one more message; `received` runs once for each request. @thread any */
 void h2_call_read(struct h2_call *call);
-/* Send the response headers now rather than with the first message. Any thread. */
+/* Send the response headers now, not with the first message. @thread any */
 void h2_call_open(struct h2_call *call);
-/* Send one message: the bytes of the slices, one behind the other. The references of slices with an
- * owner are taken over and drop when the last byte has left or the call has ended, on any thread;
- * bytes without an owner are copied before this returns. A slice with fd >= 0 may go from the file.
- * `sent` follows unless the call ends before. Any thread.
- * @return STI_OK; STI_E_NO_MEMORY: nothing was taken */
+/* Send the concatenated slices as one message. A slice with an owner is taken over, and is released
+ * on any thread when it has been sent or the call has ended. A slice without an owner is copied.
+ * `sent` follows unless the call ends first.
+ * @return STI_OK; STI_E_NO_MEMORY: the slices still belong to the caller
+ * @thread any */
 int h2_call_send(struct h2_call *call, struct sti_slice *slices, size_t count);
-/* End the call behind everything that was sent, with a last message when count > 0 (no `sent` for
- * that one: `closed` tells). Once for each call; the later ones do nothing. For a dialed call: no
- * more will be sent, and `status` is not used. Any thread. @return as h2_call_send */
+/* End the call after all queued messages, with a last message if count > 0; `sent` does not run for
+ * that message. If the call was already finished, the slices are only released. For a dialed call
+ * this ends only the request, and `status` is ignored.
+ * @return as h2_call_send
+ * @thread any */
 int h2_call_finish(struct h2_call *call, struct sti_slice *slices, size_t count,
                    const struct h2_status *status);
-/* End the call now, whatever is queued: the other side gets the status if no message is half sent,
- * else a reset. Any thread. */
+/* End the call now and drop its queued messages. The peer gets `status`, or RST_STREAM if a message
+ * is partly sent or the call was dialed. @thread any */
 void h2_call_abort(struct h2_call *call, const struct h2_status *status);
-/* Run fn(call) when the events that the loop has taken with this one are all handled, so that
- * answers that belong together are sent together. It runs in any case, even when the call has ended
- * meanwhile; a second request before that replaces `fn`. @return false, and nothing happens, on any
- * other thread */
+/* Run fn(call) after the other events of this pass of the loop, so that several responses can be
+ * sent together. `fn` runs even if the call ends first. Until it runs, another request replaces it.
+ * @return false, with no effect, if the calling thread is not the loop of the call */
 bool h2_call_defer(struct h2_call *call, void (*fn)(struct h2_call *call));
 
 /* ---- dialing --------------------------------------------------------------------------------- */
 
 struct h2_dial {
-    const char *address; /* "host:port", "[::1]:port"; copied */
-    const char *path;    /* of the method; copied */
+    const char *address; /* "host:port" or "[::1]:port"; copied */
+    const char *path;    /* the path of the method; copied */
     uint32_t connect_timeout_ms;
     const struct h2_header *headers; /* copied */
     size_t header_count;
     void *user;
 };
 
-/* Make a connection for one call alone. Names are resolved on the executor. Messages may be sent at
- * once; they wait until it is there. Whatever fails comes as `closed`, which may run before this
- * returns. The reference is the caller's. Any thread.
- * With h2_conf.tls it uses TLS, unless that is not required and the other side answers without.
- * @return STI_OK; STI_E_NO_MEMORY; STI_E_RESOURCE_EXHAUSTED (threads); STI_E_UNAVAILABLE after
- * h2_stop */
+/* Start a call on a new connection of its own (see net_dial_start). Messages may be sent at once;
+ * they are queued until the connection is established. A later failure is reported to `closed`,
+ * which may run before this function returns.
+ * @param out  the call, with a reference for the caller
+ * @return STI_OK, STI_E_NO_MEMORY, STI_E_RESOURCE_EXHAUSTED (threads), STI_E_UNAVAILABLE (after
+ * h2_stop)
+ * @thread any */
 int h2_call_dial(struct h2 *h2, const struct h2_dial *dial, struct h2_call **out,
                  struct sti_err *err);
 

@@ -1,17 +1,15 @@
-/* message_in.c -- messages of a call on their way in, and the memory that they wait for.
+/* message_in.c -- assembles incoming messages and charges them to the memory budget.
  *
- * When the five bytes of the prefix are there, the length is known: the message gets a buffer and
- * is charged for what its sender may already send, at most STREAM_WINDOW. What is beyond that comes
- * only when the budget has room for all of it: until then the call stands in the loop's list, in
- * order of arrival, and flow control holds the sender. A connection, and the node, always gets room
- * for one whole message, so that begun ones cannot block each other for ever.
+ * The prefix of a message gives its length. The message then gets a buffer, and is charged for what
+ * the peer may already send: at most STREAM_WINDOW bytes. The rest is granted only when the budget
+ * has room for all of it; until then, flow control holds back the sender.
  *
- * A new message for which there is no room at all takes the place of others that have not moved for
- * EVICT_AFTER_US; else it is refused. Only STEP bytes count as a move, or the user taking a message:
- * who sends a byte now and then, or more than is read, holds memory like one who sends nothing.
- * Short messages also take the place of long ones that wait for room, which would otherwise hold
- * all of it without ever being at fault. And a small one is always taken of a connection that has
- * no other.
+ * If even the first window does not fit, calls that made no progress for EVICT_AFTER_US are ended
+ * to make room. If that is not enough, the new message is refused. Progress means that
+ * PROGRESS_BYTES have arrived or the user has read a message, so a client cannot hold memory by
+ * sending a byte now and then. A message below STREAM_WINDOW also evicts long messages that wait
+ * for the budget, which could otherwise hold all of it. A message of up to SMALL_BYTES is always
+ * accepted from a connection that holds no memory.
  */
 #include <stdio.h>
 #include <string.h>
@@ -20,7 +18,7 @@
 
 enum { EVICT_AFTER_US = 1000000, PROGRESS_BYTES = 64 << 10, SMALL_BYTES = 16 << 10 };
 
-/* It has moved, or has nothing any more that is not handed on. */
+/* Move the call to the end of loop->incoming, or remove it if it holds no message. */
 static void note_progress(struct h2_call *call)
 {
     list_remove(&call->incoming_node);
@@ -49,12 +47,14 @@ static void fail_too_large(struct h2_call *call, size_t len)
     h2_call_fail(call, H2_GRPC_RESOURCE_EXHAUSTED, text);
 }
 
-/* End a message that stands still, of any connection of the loop or of that one. */
+/* End the call that has made no progress for the longest time, if that is at least EVICT_AFTER_US.
+ * @param conn  consider only its calls; NULL: all calls of the loop
+ * @return true if a call was ended */
 static bool evict_stalled(struct loop *loop, const struct conn *conn, bool include_waiting)
 {
     LIST_FOR_EACH (call, &loop->incoming, struct h2_call, incoming_node) {
         if (h2_now_us(call->conn) - call->progress_us < EVICT_AFTER_US) {
-            return false; /* those behind it have moved later */
+            return false; /* the list is sorted by progress_us */
         }
         if ((conn == NULL || call->conn == conn) &&
             (include_waiting || !net_waiter_is_queued(&call->waiter))) {
@@ -89,12 +89,13 @@ static unsigned charge_first_window(struct conn *conn, uint64_t bytes)
         node_full = (exceeded & NET_LIMIT_TOTAL) != 0;
     } while (exceeded != 0 && evict_stalled(conn->loop, node_full ? NULL : conn, include_waiting));
     if (node_full) {
-        net_budget_reclaim(&conn->base, include_waiting); /* for the next message */
+        /* The other loops make room for the next message. */
+        net_budget_reclaim(&conn->base, include_waiting);
     }
     return exceeded;
 }
 
-/* The prefix is there. @return false: the call is over */
+/* Check the prefix of a new message and allocate its buffer. @return false if the call has ended */
 static bool message_begin(struct h2_call *call)
 {
     const uint8_t *p = call->prefix;
@@ -111,7 +112,7 @@ static bool message_begin(struct h2_call *call)
         return false;
     }
     uint64_t charged = MIN(len, STREAM_WINDOW) + sizeof(struct net_buffer);
-    list_remove(&call->incoming_node); /* it does not make room for itself */
+    list_remove(&call->incoming_node); /* the call must not evict itself */
     unsigned exceeded = charge_first_window(conn, charged);
     if (exceeded != 0) {
         h2_call_fail(call, H2_GRPC_RESOURCE_EXHAUSTED,
@@ -129,7 +130,7 @@ static bool message_begin(struct h2_call *call)
     call->in_have = 0;
     note_progress(call);
     h2_schedule_stall_check(conn);
-    (void)net_buffer_fund(call->in, &call->waiter, on_funded); /* flow control holds the sender */
+    (void)net_buffer_fund(call->in, &call->waiter, on_funded); /* on_funded opens the window */
     return true;
 }
 
@@ -181,7 +182,6 @@ void h2_call_data(struct h2_call *call, const uint8_t *data, size_t len)
     }
 }
 
-/* Hand on what the user has asked for. */
 void h2_call_deliver(struct h2_call *call)
 {
     const struct h2_events *events = call->conn->h2->events;

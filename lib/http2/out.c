@@ -1,16 +1,16 @@
-/* out.c -- what a connection sends: frames of nghttp2, and DATA, which is made here.
+/* out.c -- fills the output of a connection with the frames of nghttp2, and builds the DATA and
+ * WINDOW_UPDATE frames.
  *
- * Calls with something to send take turns. In a turn a call adds one DATA frame, with as many
- * messages as fit, of at most FRAME_OUT_SHARED bytes while others wait; so a small answer waits for
- * a piece of a large one at most. A frame is only ever begun with all of its bytes at hand: `out`
- * holds its header, copies of small pieces, and where the others are, in memory or in a file.
+ * Calls take turns. In its turn a call adds one DATA frame with as many messages as fit. The frame
+ * has at most FRAME_OUT_SHARED bytes while other calls wait, so a small response waits for only a
+ * part of a large one.
  */
 #include "http2_internal.h"
 
 enum {
     FRAME_OUT_SHARED = 256 << 10,
     FRAME_OUT_ALONE = 1 << 20,
-    NGHTTP2_CHUNK_MAX = 17 << 10 /* bytes that it hands out at once */
+    NGHTTP2_CHUNK_MAX = 17 << 10 /* the most that nghttp2_session_mem_send returns at once */
 };
 
 /* ---- frames ---------------------------------------------------------------------------------- */
@@ -34,7 +34,7 @@ static void put_window_update(struct conn *conn, int32_t stream, uint64_t increm
     store_be32(frame + FRAME_HEADER, (uint32_t)increment);
 }
 
-/* What we receive: give the other side leave to send more. */
+/* Queue the WINDOW_UPDATE frames that are due. */
 static void put_window_updates(struct conn *conn)
 {
     struct list_node *at;
@@ -53,7 +53,8 @@ static void put_window_updates(struct conn *conn)
     }
 }
 
-/* Whatever nghttp2 has to send. @return 1: all of it is in `out`, 0: not yet, -1: failed */
+/* Queue all frames that nghttp2 has ready.
+ * @return 1 if all are queued and there is room for more; 0 if the output is full; -1 on failure */
 static int put_control_frames(struct conn *conn)
 {
     const uint8_t *data;
@@ -68,7 +69,8 @@ static int put_control_frames(struct conn *conn)
     return len == 0 && has_room(conn) ? 1 : 0;
 }
 
-/* Queue at most `most` bytes of the message's current slice. @return how many; -1: failed */
+/* Queue up to `len_max` bytes of the message's current slice.
+ * @return the number of bytes; -1 if a file could not be read */
 static int64_t put_slice(struct conn *conn, struct message *message, uint64_t len_max)
 {
     const struct sti_slice *slice = &message->slices[message->at];
@@ -85,7 +87,7 @@ static int64_t put_slice(struct conn *conn, struct message *message, uint64_t le
     return (int64_t)len;
 }
 
-/* One DATA frame, of as many messages as fit. */
+/* Queue one DATA frame with up to `len_max` bytes. @return 0; -1 if a file could not be read */
 static int put_data(struct conn *conn, struct h2_call *call, uint64_t len_max)
 {
     struct message *message = call->out;
@@ -113,7 +115,7 @@ static int put_data(struct conn *conn, struct h2_call *call, uint64_t len_max)
     conn->window_out -= (int64_t)len;
     call->window_out -= (int64_t)len;
     call->out_us = h2_now_us(conn);
-    conn->ping_strikes = 0; /* a client may measure the way while it receives */
+    conn->ping_strikes = 0; /* clients ping to estimate the bandwidth while they receive */
     conn->next_ping_us = 0;
     return 0;
 }
@@ -153,7 +155,8 @@ static int send_headers(struct h2_call *call)
                : 0;
 }
 
-/* The call at the head of the queue. @return as pull() */
+/* Give a call its turn: queue its headers, one DATA frame, and its trailers, as far as they are
+ * due. @return as put_control_frames */
 static int serve_call(struct conn *conn, struct h2_call *call)
 {
     int rc = 1;

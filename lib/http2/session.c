@@ -1,11 +1,11 @@
-/* session.c -- what nghttp2 is told of a connection, and what it tells.
+/* session.c -- configures nghttp2 and handles its callbacks.
  *
- * It sees all frames but DATA and WINDOW_UPDATE (frames_in.c), compresses headers and keeps the
- * state of streams. Its rules for HTTP messages are off: it would compare content-length with DATA
- * that it never sees. The user data of a stream is its call, or NULL when there is none any more.
+ * nghttp2 compresses headers and keeps the state of streams. Its checks of HTTP messages are turned
+ * off, because it would compare content-length with DATA frames that it never sees (frames_in.c).
+ * The user data of a stream is its call, or NULL after the call has closed.
  *
- * Events of the user may run within these callbacks; what they request waits in the loop's queue,
- * so that nghttp2 is never entered twice.
+ * The user's callbacks may run inside these callbacks. Their requests are posted to the loop, so
+ * nghttp2 is never reentered.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -16,7 +16,7 @@ enum {
     PING_STRIKES_MAX = 2,
     RESETS_BURST = 10000,
     RESETS_PER_S = 1000,
-    SETTINGS_COST = 50 /* of resets: each may change the window of every call */
+    SETTINGS_COST = 50 /* in resets; a SETTINGS frame may change the window of every call */
 };
 
 static int on_begin_headers(nghttp2_session *session, const nghttp2_frame *frame, void *user)
@@ -61,7 +61,7 @@ void h2_headers_release(struct loop *loop, struct headers *headers)
     }
 }
 
-/* A client that probes too often while nothing is sent to it costs more than it is worth. */
+/* Disconnect a client that pings too often while it receives no data. */
 static void on_ping(struct conn *conn)
 {
     uint64_t now_us = h2_now_us(conn);
@@ -71,8 +71,8 @@ static void on_ping(struct conn *conn)
     conn->next_ping_us = now_us + (uint64_t)conn->h2->conf.keepalive_min_interval_ms * 1000;
 }
 
-/* Count what costs us more than the client. nghttp2 counts the resets that arrive; these are those
- * that the client has made us send, and its SETTINGS. */
+/* Limit the rate of work that is cheap for the client but expensive for the server: SETTINGS, and
+ * resets that the client provokes. nghttp2 itself limits the resets that the client sends. */
 static void count_cost(struct conn *conn, uint64_t cost)
 {
     uint64_t now_us = h2_now_us(conn);
@@ -112,7 +112,7 @@ static void on_headers(struct conn *conn, const nghttp2_frame *frame, struct h2_
     } else if (call != NULL && ended) {
         h2_call_in_ended(call);
     }
-    if (conn->headers != NULL) { /* else a call keeps them */
+    if (conn->headers != NULL) { /* else a dialed call has kept them as its trailers */
         h2_headers_release(conn->loop, conn->headers);
         conn->headers = NULL;
     }
@@ -149,8 +149,8 @@ static int on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *
     return 0;
 }
 
-/* An answer that came before the end of its request: the client need not send the rest. And GOAWAY
- * because nghttp2 has found something wrong, or too many resets. */
+/* Count resets, and log a GOAWAY that nghttp2 sends because of an error. If a response ends before
+ * its request, reset the stream so that the client stops sending. */
 static int on_frame_sent(nghttp2_session *session, const nghttp2_frame *frame, void *user)
 {
     struct conn *conn = user;

@@ -1,4 +1,4 @@
-/* raw_client.c -- see raw_client.h. */
+/* raw_client.c -- writes and reads single HTTP/2 frames on a blocking socket. */
 #include "raw_client.h"
 
 #include <arpa/inet.h>

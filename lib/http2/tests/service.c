@@ -1,4 +1,4 @@
-/* service.c -- see service.h. */
+/* service.c -- the methods of the test service, and the endpoint that serves them. */
 #include "service.h"
 
 #include <stdio.h>

@@ -1,11 +1,11 @@
 /* service.h -- a service for the tests of lib/http2, and a node that serves it.
  *
- *   /t/echo    one message: comes back
+ *   /t/echo    returns its one message
  *   /t/thread  the same, answered by another thread
- *   /t/bidi    each message comes back; ends when the client has ended
+ *   /t/bidi    returns each message, until the client ends the call
  *   /t/fail    NOT_FOUND with a text and a binary trailer
- *   /t/file    the message says how many bytes of the file are wanted, in decimal
- *   /t/flood   messages of 1 MiB without end
+ *   /t/file    returns as many bytes of the file as the message says, in decimal
+ *   /t/flood   sends messages of 1 MiB forever
  *   /t/hang    reads one message and never answers
  */
 #ifndef STREAMIT_LIB_HTTP2_TESTS_SERVICE_H
@@ -22,11 +22,11 @@ struct service {
     struct h2 *h2;
     struct h2_conf conf;
     int port;
-    atomic_int file;                     /* of /t/file */
+    atomic_int file;                     /* the descriptor for /t/file */
     _Atomic(const uint8_t *) file_data;  /* its bytes, or NULL */
-    atomic_uint begun, closed, answered; /* calls; closed with OK */
-    atomic_uint owners;                  /* references of slices that were given to the layer */
-    atomic_int last_code;                /* of `closed` */
+    atomic_uint begun, closed, answered; /* counts of calls; answered: closed with OK */
+    atomic_uint owners;                  /* slices that lib/http2 has not released */
+    atomic_int last_code;                /* the status code of the latest `closed` */
 };
 
 void service_defaults(struct h2_conf *conf);

@@ -1,4 +1,4 @@
-/* test_dial.c -- the side that dials, against the side that listens. */
+/* test_dial.c -- dialed calls, against a server on lib/http2. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

@@ -1,4 +1,4 @@
-/* test_http2.c -- the side that listens, driven by gRPC's own client. */
+/* test_http2.c -- the server, called by gRPC's own client. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

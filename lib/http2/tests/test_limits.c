@@ -1,5 +1,4 @@
-/* test_limits.c -- malicious and slow clients: what they cost, and that others are served.
- */
+/* test_limits.c -- malicious and slow clients are limited, and other clients are still served. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

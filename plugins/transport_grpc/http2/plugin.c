@@ -1,7 +1,7 @@
-/* plugin.c -- transport_http2: the gRPC services of the node on the project's own HTTP/2 layer.
+/* plugin.c -- transport_http2: the gRPC services of the node on lib/http2.
  *
- * It connects the events of lib/http2 with the services (../api), and their
- * requests with the functions of lib/http2.
+ * The callbacks of lib/http2 are forwarded to the services (../api), and the requests of the
+ * services to lib/http2.
  */
 #include <stdlib.h>
 
@@ -10,14 +10,14 @@
 #include "streamit/metrics.h"
 
 struct conf {
-    struct gsv_conf gsv; /* first */
+    struct gsv_conf gsv; /* must be first */
     int64_t stall_timeout_ms;
 };
 
 enum close_reason { TOO_MANY, TOO_MANY_OF_ADDRESS, EVICTED, ABUSE, STALLED, CLOSE_REASONS };
 
 struct listener {
-    struct gsv *gsv; /* first: see gsv_provides */
+    struct gsv *gsv; /* must be first: see gsv_provides */
     const struct sti_host *host;
     const struct conf *conf;
     struct h2_conf h2_conf;
@@ -25,19 +25,19 @@ struct listener {
     bool listening;
     struct sti_collector collector;
     struct sti_metric *connections, *held_bytes, *closed[CLOSE_REASONS];
-    uint64_t reported[CLOSE_REASONS]; /* what the counters say */
+    uint64_t reported[CLOSE_REASONS]; /* the values already added to `closed` */
 };
 
 struct call {
-    struct gsv_rpc rpc; /* first */
+    struct gsv_rpc rpc; /* must be first */
     struct h2_call *h2;
 };
 
-/* ---- what the services ask for --------------------------------------------------------------- */
+/* ---- requests of the services ---------------------------------------------------------------- */
 
 static struct h2_call *h2_of(struct gsv_rpc *rpc)
 {
-    return ((struct call *)(void *)rpc)->h2;
+    return STI_CONTAINER_OF(rpc, struct call, rpc)->h2;
 }
 
 static void wire_read(struct gsv_rpc *rpc)
@@ -110,7 +110,7 @@ static const struct gsv_wire wire = {.read = wire_read,
                                      .files = true,
                                      .tells_gone = true};
 
-/* ---- what the layer tells -------------------------------------------------------------------- */
+/* ---- callbacks of lib/http2 ------------------------------------------------------------------ */
 
 static void on_begin(void *ctx, struct h2_call *h2, const struct h2_request *request)
 {
@@ -156,13 +156,12 @@ static const struct h2_events events = {.begin = on_begin,
                                         .closed = on_closed,
                                         .disconnected = on_disconnected};
 
-/* ---- figures --------------------------------------------------------------------------------- */
+/* ---- metrics --------------------------------------------------------------------------------- */
 
 static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
                     void *arg)
 {
-    struct listener *listener =
-        (struct listener *)(void *)((char *)collector - offsetof(struct listener, collector));
+    struct listener *listener = STI_CONTAINER_OF(collector, struct listener, collector);
     struct h2_stats stats;
     (void)visitor;
     (void)arg;
@@ -216,8 +215,9 @@ static void metrics_init(struct listener *listener)
 /* ---- the plugin ------------------------------------------------------------------------------ */
 
 enum {
-    CONNECTION_PART = 8, /* one connection gets this part of the memory for messages */
-    /* So far beyond what is taken, a request is still read, and refused with an error of ours. */
+    CONNECTION_PART = 8, /* one connection may hold an eighth of memory_bytes_max */
+    /* A request that exceeds the size limit by up to this much is still read, so that the services
+     * can refuse it with their own error. */
     SLACK_BYTES = 8 << 20
 };
 
