@@ -4,6 +4,11 @@ target_link_libraries(streamit_test_host PRIVATE streamit_flags PUBLIC streamit_
 target_include_directories(streamit_test_host PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")
 add_subdirectory(faultfs)
 
+# A client on gRPC's C core.
+add_library(streamit_grpc_client STATIC grpc_client.c)
+target_link_libraries(streamit_grpc_client PRIVATE streamit_flags PUBLIC streamit_proto streamit_grpc)
+target_include_directories(streamit_grpc_client PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")
+
 # A host with one thread, whose clock the test moves. What blocks a thread is replaced in the programs that link it.
 add_library(streamit_virtual_host STATIC virtual_host.c virtual_threads.c)
 foreach(call pthread_mutex_lock pthread_mutex_unlock pthread_rwlock_rdlock pthread_rwlock_wrlock pthread_rwlock_unlock

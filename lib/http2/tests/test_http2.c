@@ -9,7 +9,7 @@
 
 #include <cmocka.h>
 
-#include "core_client.h"
+#include "grpc_client.h"
 #include "service.h"
 
 static void check_end(struct service *s)
@@ -35,23 +35,21 @@ static void check_all_sizes(const char *path, uint32_t loops)
                                    65537, 200000, (1 << 20), (1 << 20) + 1, 5000000, 20000000};
     struct service s;
     struct h2_conf conf;
-    struct core_call call;
+    struct test_call call;
     service_defaults(&conf);
     conf.net.loops = loops;
     service_start(&s, &conf);
-    grpc_channel *channel = core_channel(s.port);
+    grpc_channel *channel = test_channel_new(s.port);
     for (size_t i = 0; i < sizeof sizes / sizeof *sizes; i++) {
-        size_t len = 0;
         uint8_t *data = pattern(sizes[i]);
-        uint8_t *answer = core_unary(&call, channel, path, data, sizes[i], &len);
+        test_call_run(&call, channel, path, data, sizes[i]);
         assert_string_equal(call.text, "");
         assert_int_equal(call.status, 0);
-        assert_non_null(answer);
-        assert_int_equal(len, sizes[i]);
-        assert_memory_equal(answer, data, len);
-        free(answer);
+        assert_non_null(call.data);
+        assert_int_equal(call.len, sizes[i]);
+        assert_memory_equal(call.data, data, call.len);
         free(data);
-        core_free(&call);
+        test_call_free(&call);
     }
     grpc_channel_destroy(channel);
     check_end(&s);
@@ -73,29 +71,28 @@ static void test_stream(void **state)
 {
     struct service s;
     struct h2_conf conf;
-    struct core_call call;
+    struct test_stream stream;
+    char text[256];
     size_t len;
     (void)state;
     service_defaults(&conf);
     service_start(&s, &conf);
-    grpc_channel *channel = core_channel(s.port);
-    core_begin(&call, channel, "/t/bidi", 100000, NULL);
+    grpc_channel *channel = test_channel_new(s.port);
+    test_stream_open(&stream, channel, "/t/bidi", 100000);
     for (size_t i = 0; i < 300; i++) {
         size_t size = i * i * 20; /* up to 1.8 MB */
         uint8_t *data = pattern(size);
-        assert_true(core_send(&call, data, size));
-        uint8_t *answer = core_read(&call, &len);
+        test_stream_send(&stream, data, size);
+        uint8_t *answer = test_stream_receive(&stream, &len);
         assert_non_null(answer);
         assert_int_equal(len, size);
         assert_memory_equal(answer, data, len);
         free(answer);
         free(data);
     }
-    core_half_close(&call);
-    assert_null(core_read(&call, &len));
-    core_end(&call);
-    assert_int_equal(call.status, 0);
-    core_free(&call);
+    test_stream_half_close(&stream);
+    assert_null(test_stream_receive(&stream, &len));
+    assert_int_equal(test_stream_end(&stream, text, sizeof text), 0);
     grpc_channel_destroy(channel);
     check_end(&s);
 }
@@ -104,20 +101,20 @@ static void test_status(void **state)
 {
     struct service s;
     struct h2_conf conf;
-    struct core_call call;
+    struct test_call call;
     size_t len;
     (void)state;
     service_defaults(&conf);
     service_start(&s, &conf);
-    grpc_channel *channel = core_channel(s.port);
-    assert_null(core_unary(&call, channel, "/t/fail", "x", 1, &len));
-    assert_string_equal(call.text, "not \xc3\xa4t 100%");
+    grpc_channel *channel = test_channel_new(s.port);
+    test_call_run(&call, channel, "/t/fail", "x", 1);
+    assert_null(call.data);
     assert_int_equal(call.status, 5);
     assert_string_equal(call.text, "not \xc3\xa4t 100%");
-    const char *why = core_trailer(&call, "why-bin", &len);
+    const uint8_t *why = test_call_trailer(&call, "why-bin", &len);
     assert_int_equal(len, 3);
     assert_memory_equal(why, "\0\1\377", 3);
-    core_free(&call);
+    test_call_free(&call);
     grpc_channel_destroy(channel);
     check_end(&s);
 }
@@ -127,7 +124,7 @@ static void test_files(void **state)
     static const size_t sizes[] = {1, 5000, 65536, 100000, 3000000};
     struct service s;
     struct h2_conf conf;
-    struct core_call call;
+    struct test_call call;
     char path[] = "/tmp/http2-file-XXXXXX";
     uint8_t *data = pattern(3000000);
     (void)state;
@@ -136,19 +133,18 @@ static void test_files(void **state)
     s.file = mkstemp(path);
     assert_true(s.file >= 0);
     assert_int_equal(write(s.file, data, 3000000), 3000000);
-    grpc_channel *channel = core_channel(s.port);
+    grpc_channel *channel = test_channel_new(s.port);
     for (size_t i = 0; i < 10; i++) {
-        size_t len, size = sizes[i / 2];
+        size_t size = sizes[i / 2];
         char want[32];
         s.file_data = i % 2 == 1 ? data : NULL;
         (void)snprintf(want, sizeof want, "%zu", size);
-        uint8_t *answer = core_unary(&call, channel, "/t/file", want, strlen(want), &len);
-        assert_non_null(answer);
-        assert_int_equal(len, size + 4);
-        assert_memory_equal(answer, "file", 4);
-        assert_memory_equal(answer + 4, data, size);
-        free(answer);
-        core_free(&call);
+        test_call_run(&call, channel, "/t/file", want, strlen(want));
+        assert_non_null(call.data);
+        assert_int_equal(call.len, size + 4);
+        assert_memory_equal(call.data, "file", 4);
+        assert_memory_equal(call.data + 4, data, size);
+        test_call_free(&call);
     }
     grpc_channel_destroy(channel);
     check_end(&s);
@@ -162,20 +158,20 @@ static void test_short_file(void **state)
 {
     struct service s;
     struct h2_conf conf;
-    struct core_call call;
+    struct test_call call;
     char path[] = "/tmp/http2-file-XXXXXX";
-    size_t len;
     (void)state;
     service_defaults(&conf);
     service_start(&s, &conf);
     s.file = mkstemp(path);
     assert_true(s.file >= 0 && ftruncate(s.file, 100000) == 0);
-    grpc_channel *channel = core_channel(s.port);
+    grpc_channel *channel = test_channel_new(s.port);
     for (int i = 0; i < 2; i++) {
         const char *want = i == 0 ? "200000" : "100001";
-        assert_null(core_unary(&call, channel, "/t/file", want, 6, &len));
+        test_call_run(&call, channel, "/t/file", want, 6);
+        assert_null(call.data);
         assert_int_not_equal(call.status, 0);
-        core_free(&call);
+        test_call_free(&call);
     }
     grpc_channel_destroy(channel);
     check_end(&s);
@@ -196,14 +192,11 @@ static void *send_long(void *arg)
 {
     struct sender *sender = arg;
     for (int i = 0; i < 3; i++) {
-        struct core_call call;
-        size_t len = 0;
-        uint8_t *answer =
-            core_unary(&call, sender->channel, "/t/echo", sender->data, LONG_BYTES, &len);
-        sender->failed += call.status != 0 || len != LONG_BYTES || answer == NULL ||
-                          memcmp(answer, sender->data, len) != 0;
-        free(answer);
-        core_free(&call);
+        struct test_call call;
+        test_call_run(&call, sender->channel, "/t/echo", sender->data, LONG_BYTES);
+        sender->failed += call.status != 0 || call.len != LONG_BYTES ||
+                          memcmp(call.data, sender->data, call.len) != 0;
+        test_call_free(&call);
     }
     return NULL;
 }
@@ -224,7 +217,7 @@ static void test_memory_is_waited_for(void **state)
     conf.net.connection_bytes_max = 20 << 20;
     conf.net.stall_ms = 10000;
     service_start(&s, &conf);
-    grpc_channel *channels[2] = {core_channel(s.port), core_channel(s.port)};
+    grpc_channel *channels[2] = {test_channel_new(s.port), test_channel_new(s.port)};
     for (int i = 0; i < SENDERS; i++) {
         senders[i] = (struct sender){.channel = channels[i % 2], .data = data};
         assert_int_equal(pthread_create(&senders[i].thread, NULL, send_long, &senders[i]), 0);
@@ -245,42 +238,40 @@ static void test_cancelled(void **state)
 {
     struct service s;
     struct h2_conf conf;
-    struct core_call call;
+    struct test_stream stream;
+    char text[256];
     (void)state;
     service_defaults(&conf);
     service_start(&s, &conf);
-    grpc_channel *channel = core_channel(s.port);
-    core_begin(&call, channel, "/t/hang", 200, NULL);
-    assert_true(core_send(&call, "x", 1));
-    core_end(&call);
-    assert_int_equal(call.status, H2_GRPC_DEADLINE_EXCEEDED);
-    core_free(&call);
+    grpc_channel *channel = test_channel_new(s.port);
+    test_stream_open(&stream, channel, "/t/hang", 200);
+    test_stream_send(&stream, "x", 1);
+    assert_int_equal(test_stream_end(&stream, text, sizeof text), H2_GRPC_DEADLINE_EXCEEDED);
     assert_true(reaches(&s.closed, 1));
     grpc_channel_destroy(channel);
     check_end(&s);
 }
 
-/* A stop cuts off what does not end, and tells both sides. */
+/* h2_stop aborts a call that does not end, and both sides see its end. */
 static void test_stop_with_calls(void **state)
 {
     struct service s;
     struct h2_conf conf;
-    struct core_call call;
+    struct test_stream stream;
+    char text[256];
     struct sti_err err;
     (void)state;
     service_defaults(&conf);
     service_start(&s, &conf);
-    grpc_channel *channel = core_channel(s.port);
-    core_begin(&call, channel, "/t/hang", 10000, NULL);
-    assert_true(core_send(&call, "x", 1));
+    grpc_channel *channel = test_channel_new(s.port);
+    test_stream_open(&stream, channel, "/t/hang", 10000);
+    test_stream_send(&stream, "x", 1);
     assert_true(reaches(&s.begun, 1));
     assert_int_equal(h2_stop(s.h2, 400, &err), STI_OK);
     assert_int_equal(atomic_load(&s.closed), 1);
     size_t len;
-    assert_null(core_read(&call, &len));
-    core_end(&call);
-    assert_int_equal(call.status, H2_GRPC_UNAVAILABLE);
-    core_free(&call);
+    assert_null(test_stream_receive(&stream, &len));
+    assert_int_equal(test_stream_end(&stream, text, sizeof text), H2_GRPC_UNAVAILABLE);
     grpc_channel_destroy(channel);
     h2_free(s.h2);
     test_host_free(s.th);

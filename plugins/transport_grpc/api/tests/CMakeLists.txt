@@ -5,9 +5,9 @@ endforeach()
 streamit_unit_test(test_grpc_connection_order test_connection_order.c fake_broker.c fake_groups.c LINK grpc_services streamit_test_host)
 
 # Tests over loopback, with a broker in memory, of any plugin that is named by its file.
-add_library(grpc_served STATIC served.c fake_broker.c fake_groups.c grpc_client.c grpc_stream.c)
+add_library(grpc_served STATIC served.c fake_broker.c fake_groups.c)
 target_link_libraries(grpc_served PRIVATE streamit_flags
-  PUBLIC streamit_sdk streamit_batch streamit_proto streamit_proto_grpc streamit_grpc streamit_test_host PkgConfig::CMOCKA
+  PUBLIC streamit_sdk streamit_batch streamit_proto streamit_proto_grpc streamit_grpc_client streamit_test_host PkgConfig::CMOCKA
     ${CMAKE_DL_LIBS})
 target_include_directories(grpc_served PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")
 add_executable(grpc_served_calls test_calls.c)

@@ -16,7 +16,6 @@
 #include <unistd.h>
 
 #include "grpc_client.h"
-#include "grpc_stream.h"
 #include "served.h"
 #include "streamit/record_batch.h"
 
