@@ -1,0 +1,119 @@
+/* time_lookup.c -- finds the first offset at or after a timestamp. */
+#include <inttypes.h>
+
+#include "view.h"
+
+/* Does a time entry belong to the batch that has its timestamp? @param pos  out: where that is */
+static bool time_holds(struct sti_storage_partition *part, struct view *view,
+                       const struct sti_time_entry *entry, uint32_t *pos,
+                       struct sti_batch_header *header)
+{
+    int64_t offset = view->base_offset + entry->rel_offset;
+    return entry->timestamp >= 0 && offset < view->end_offset &&
+           view_locate(part, view, offset, pos, header, NULL) == STI_OK &&
+           sti_batch_last_offset(header) == offset && header->max_timestamp == entry->timestamp;
+}
+
+/* Where to begin to look for the first batch at or after `timestamp`: behind the last time entry
+ * that is older. Where many batches have no time entry, as they are no newer than those before,
+ * the next one bounds the way: an entry of the offset index before its batch was made without a
+ * time entry, so that all up to there is older too. */
+static uint32_t time_start(struct sti_storage_partition *part, struct view *view, int64_t timestamp)
+{
+    struct smm_time_range range;
+    struct sti_batch_header header = {0};
+    struct smm_walk walk;
+    uint32_t pos = 0, at = 0;
+    smm_time_find(part, view->base_offset, view->serial, timestamp, &range);
+    if (!time_holds(part, view, &range.older, &pos, &header)) {
+        return 0;
+    }
+    if (time_holds(part, view, &range.reached, &at, &header) &&
+        header.base_offset > view->base_offset) {
+        smm_walk_init(&walk, view->file->log_fd, view->size, false);
+        struct smm_time_range again;
+        int rc = index_start(part, view, &walk, header.base_offset - 1, &at);
+        /* That may have rebuilt both indexes, with other entries. */
+        smm_time_find(part, view->base_offset, view->serial, timestamp, &again);
+        if (rc == STI_OK && at > pos && again.older.rel_offset == range.older.rel_offset &&
+            again.reached.rel_offset == range.reached.rel_offset) {
+            pos = at;
+        }
+    }
+    return pos;
+}
+
+/* First batch of the view's segment with a timestamp at or after `timestamp`. */
+static int scan_time(struct sti_storage_partition *part, struct view *view, int64_t timestamp,
+                     int64_t log_start, struct sti_batch_header *header, struct sti_err *err)
+{
+    struct steps s;
+    steps_init(&s, view, time_start(part, view, timestamp), view->size);
+    for (;;) {
+        int rc = steps_next(part, view, &s, INT64_MAX, header, err);
+        if (rc != STI_OK) {
+            /* Behind damage to the end of the segment nothing of it can be found. */
+            return rc == STI_E_END || rc == STI_E_DATA_LOSS ? STI_E_NOT_FOUND : rc;
+        }
+        if (header->max_timestamp >= timestamp && sti_batch_last_offset(header) >= log_start) {
+            return STI_OK;
+        }
+        steps_over(&s, header);
+    }
+}
+
+struct candidate {
+    int64_t base_offset, log_start, newest;
+};
+
+/* The first segment that begins behind `after`, by offset: a trim meanwhile moves subscripts.
+ * @return false: there is none */
+static bool next_segment(struct sti_storage_partition *part, int64_t after, struct candidate *out)
+{
+    pthread_mutex_lock(&part->mu);
+    uint32_t i = smm_segment_find(part, after);
+    i += part->segs[i]->base_offset <= after ? 1 : 0;
+    bool found = i < part->seg_count && part->written_end > part->log_start;
+    if (found) {
+        const struct smm_segment *seg = part->segs[i];
+        bool active = i + 1 == part->seg_count;
+        *out =
+            (struct candidate){.base_offset = seg->base_offset,
+                               .log_start = part->log_start,
+                               .newest = active ? part->index.max_timestamp : seg->max_timestamp};
+    }
+    pthread_mutex_unlock(&part->mu);
+    return found;
+}
+
+int smm_offset_for_time(struct sti_storage_partition *part, int64_t timestamp_ms, int64_t *offset,
+                        int64_t *found_ms, struct sti_err *err)
+{
+    struct candidate seg;
+    *offset = *found_ms = -1;
+    for (int64_t after = -1; next_segment(part, after, &seg); after = seg.base_offset) {
+        if (seg.newest < timestamp_ms) {
+            continue;
+        }
+        struct view view;
+        struct sti_batch_header header;
+        int64_t at = seg.base_offset < seg.log_start ? seg.log_start : seg.base_offset;
+        int rc = view_open(part, at, false, &view, err);
+        if (rc == STI_OK && view.size > 0) {
+            rc = scan_time(part, &view, timestamp_ms, seg.log_start, &header, err);
+        } else {
+            rc = rc == STI_OK ? STI_E_NOT_FOUND : rc;
+        }
+        smm_file_unref(view.file);
+        if (rc == STI_OK) {
+            *offset = header.base_offset < seg.log_start ? seg.log_start : header.base_offset;
+            *found_ms = header.max_timestamp;
+            return STI_OK;
+        }
+        if (rc != STI_E_NOT_FOUND && rc != STI_E_OFFSET_OUT_OF_RANGE) {
+            return rc;
+        }
+    }
+    return sti_err_set(err, STI_E_NOT_FOUND, "%s: all batches are older than %" PRId64, part->name,
+                       timestamp_ms);
+}

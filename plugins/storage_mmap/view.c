@@ -1,0 +1,405 @@
+/* view.c -- takes a snapshot of a segment, and finds the batch that contains an offset. */
+#include <inttypes.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "view.h"
+
+enum { RETRIES = 8 };
+
+/* @locks part->mu held */
+static int check_range(const struct sti_storage_partition *part, int64_t offset,
+                       struct sti_err *err)
+{
+    return offset >= part->log_start && offset <= part->written_end
+               ? STI_OK
+               : sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE,
+                             "%s: offset %" PRId64 " is outside the log, %" PRId64 "..%" PRId64,
+                             part->name, offset, part->log_start, part->written_end);
+}
+
+/* Where a read from `offset` ends, at the latest. */
+int bounded_end(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
+                struct sti_err *err)
+{
+    pthread_mutex_lock(&part->mu);
+    int rc = check_range(part, offset, err);
+    *end_offset = *end_offset < part->written_end ? *end_offset : part->written_end;
+    pthread_mutex_unlock(&part->mu);
+    return rc;
+}
+
+/* @locks part->mu held */
+static int take_view(struct sti_storage_partition *part, int64_t offset, bool nowait,
+                     struct view *view, struct sti_err *err)
+{
+    memset(view, 0, sizeof *view);
+    view->nowait = nowait;
+    int rc = check_range(part, offset, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    for (uint32_t i = 0; i < part->damage_count; i++) {
+        const struct smm_damage *d = &part->damage[i];
+        if (offset >= d->from_offset && offset < d->to_offset) {
+            smm_damage_text(part, d, err);
+            return STI_E_DATA_LOSS;
+        }
+    }
+    uint32_t i = smm_segment_find(part, offset);
+    const struct smm_segment *seg = part->segs[i];
+    view->active = i + 1 == part->seg_count;
+    view->at_end = offset == part->written_end;
+    view->base_offset = seg->base_offset;
+    view->serial = seg->serial;
+    view->size = seg->size;
+    view->last_epoch = view->active ? part->last_epoch : seg->last_epoch;
+    view->known_from = seg->known_from;
+    view->known_to = seg->known_to;
+    view->listed = seg->listed;
+    view->index_count = view->active ? part->index.flushed : seg->index_count;
+    view->end_offset = view->active ? part->written_end : part->segs[i + 1]->base_offset;
+    if (view->end_offset > part->written_end) {
+        view->end_offset = part->written_end;
+    }
+    for (uint32_t d = 0; d < part->damage_count; d++) { /* the end that is lost is not read past */
+        const struct smm_damage *lost = &part->damage[d];
+        bool behind = lost->base_offset > seg->base_offset || /* a segment that is gone */
+                      (lost->base_offset == seg->base_offset && lost->to_pos >= seg->size);
+        if (behind && lost->from_offset < view->end_offset) {
+            view->end_offset = lost->from_offset;
+        }
+    }
+    if (seg->file != NULL) {
+        view->file = smm_file_ref(seg->file);
+    }
+    /* One that stands at the segment's end leads to the next segment, or, when that has been lost,
+     * nowhere: then the log is asked. */
+    for (uint32_t c = 0; c < SMM_CURSORS; c++) {
+        if (part->cursors[c].serial == seg->serial && part->cursors[c].offset == offset &&
+            part->cursors[c].pos < seg->size) {
+            view->cursor_hit = true;
+            view->cursor_pos = part->cursors[c].pos;
+        }
+    }
+    return STI_OK;
+}
+
+int view_open(struct sti_storage_partition *part, int64_t offset, bool nowait, struct view *view,
+              struct sti_err *err)
+{
+    for (int attempt = 0;; attempt++) {
+        STI_CRASH_POINT("read.before_view");
+        pthread_mutex_lock(&part->mu);
+        int rc = take_view(part, offset, nowait, view, err);
+        pthread_mutex_unlock(&part->mu);
+        if (rc != STI_OK) {
+            return rc;
+        }
+        view->copied = !view->at_end && !smm_file_room(part);
+        if (view->file != NULL && !view->listed && !(nowait && view->copied)) {
+            atomic_store_explicit(&view->file->used_us, sti_now_us(part->store->host),
+                                  memory_order_relaxed);
+            return STI_OK;
+        }
+        if (nowait) {
+            smm_file_unref(view->file);
+            view->file = NULL;
+            return STI_E_WOULD_BLOCK;
+        }
+        if (view->file == NULL) {
+            rc = smm_file_acquire(part, view->base_offset, view->serial, &view->file, err);
+        }
+        if (rc == STI_OK && view->listed) {
+            rc = smm_segment_prove(part, view->base_offset, view->serial, view->file->log_fd, err);
+        }
+        if (rc != STI_OK) {
+            smm_file_unref(view->file);
+            view->file = NULL;
+        }
+        if (rc != STI_E_NOT_FOUND || attempt == RETRIES) {
+            return rc == STI_E_NOT_FOUND ? STI_E_OFFSET_OUT_OF_RANGE : rc;
+        }
+    }
+}
+
+/* If a damaged stretch begins at `pos`, or `pos` lies in one, the position behind it; also says in
+ * *clip where the next one begins. */
+uint32_t skip_damage(struct sti_storage_partition *part, const struct view *view, uint32_t pos,
+                     uint32_t *clip)
+{
+    *clip = view->size;
+    if (!part->damaged) {
+        return pos;
+    }
+    pthread_mutex_lock(&part->mu);
+    for (uint32_t i = 0; i < part->damage_count; i++) {
+        const struct smm_damage *d = &part->damage[i];
+        if (d->base_offset == view->base_offset && pos >= d->from_pos && pos < d->to_pos) {
+            pos = d->to_pos;
+        }
+    }
+    for (uint32_t i = 0; i < part->damage_count; i++) {
+        const struct smm_damage *d = &part->damage[i];
+        if (d->base_offset == view->base_offset && d->from_pos >= pos && d->from_pos < *clip) {
+            *clip = d->from_pos;
+        }
+    }
+    pthread_mutex_unlock(&part->mu);
+    return pos;
+}
+
+/* ---- index --------------------------------------------------------------------------------- */
+
+/* The floor of `key` among the entries that wait, then those in the file.
+ * @return STI_OK with *pos (0: nothing found), STI_E_WOULD_BLOCK */
+int view_floor(struct sti_storage_partition *part, struct view *view, uint32_t key, bool by_pos,
+               uint32_t *rel_offset, uint32_t *pos)
+{
+    *rel_offset = *pos = 0;
+    if (view->active) {
+        pthread_mutex_lock(&part->mu);
+        bool same = smm_segment_active(part)->serial == view->serial;
+        bool found = same && smm_index_floor_pending(&part->index, key, by_pos, rel_offset, pos);
+        view->index_count = same ? part->index.flushed : view->index_count;
+        pthread_mutex_unlock(&part->mu);
+        if (found) {
+            return STI_OK;
+        }
+    } else if (view->index_count == SMM_INDEX_UNKNOWN) {
+        if (view->nowait) {
+            return STI_E_WOULD_BLOCK;
+        }
+        (void)smm_index_check(part, view->base_offset, view->serial, view->file, view->size, false,
+                              &view->index_count, NULL);
+    }
+    if (view->index_count == 0 || view->file->index_fd < 0) {
+        return STI_OK;
+    }
+    int rc = smm_index_floor(view->file->index_fd, view->index_count, key, by_pos, view->nowait,
+                             rel_offset, pos);
+    if (rc == STI_E_IO) {
+        *rel_offset = *pos = 0;
+    }
+    return rc == STI_E_WOULD_BLOCK ? rc : STI_OK;
+}
+
+/* Does an entry point to a batch with the last offset that it tells? */
+int entry_holds(struct smm_walk *walk, const struct view *view, uint32_t rel_offset, uint32_t pos,
+                bool *holds)
+{
+    struct sti_batch_header header;
+    int rc = smm_walk_header(walk, pos, &header, NULL);
+    *holds =
+        rc == STI_OK && sti_batch_last_offset(&header) == view->base_offset + (int64_t)rel_offset;
+    return rc == STI_E_WOULD_BLOCK ? rc : STI_OK;
+}
+
+/* ---- where a read begins ------------------------------------------------------------------- */
+
+int index_start(struct sti_storage_partition *part, struct view *view, struct smm_walk *walk,
+                int64_t offset, uint32_t *pos)
+{
+    bool holds = true;
+    uint32_t rel;
+    uint32_t key = (uint32_t)(offset - view->base_offset);
+    int rc = view_floor(part, view, key, false, &rel, pos);
+    if (rc == STI_OK && *pos > 0) {
+        rc = entry_holds(walk, view, rel, *pos, &holds);
+    }
+    if (rc != STI_OK || holds) {
+        return rc;
+    }
+    *pos = 0;
+    if (view->active || view->nowait) {
+        return STI_OK;
+    }
+    (void)smm_index_check(part, view->base_offset, view->serial, view->file, view->size, true,
+                          &view->index_count, NULL);
+    rc = view_floor(part, view, key, false, &rel, pos);
+    if (rc == STI_OK && *pos > 0) {
+        rc = entry_holds(walk, view, rel, *pos, &holds);
+        *pos = holds ? *pos : 0;
+    }
+    return rc;
+}
+
+/* ---- steps from batch to batch ------------------------------------------------------------- */
+
+enum { AROUND_BUF = 64 * 1024 };
+
+static int view_pread(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
+{
+    const struct view *view = ctx;
+    return smm_pread(view->file->log_fd, buf, len, pos, view->nowait, got);
+}
+
+/* Does the next batch begin where this one ends, or the segment end there? */
+static bool stands(struct sti_log_walk *walk, const struct view *view, uint64_t pos,
+                   const struct sti_batch_header *header)
+{
+    struct sti_batch_header next;
+    int64_t after = sti_batch_last_offset(header) + 1;
+    int rc = sti_log_walk_header(walk, pos + header->total_len, &next, NULL);
+    return rc == STI_E_END ? after == view->end_offset : rc == STI_OK && next.base_offset == after;
+}
+
+/* The next batch from `*pos` on whose checksum and neighbours hold and that may follow `floor`.
+ * @return STI_OK; STI_E_NOT_FOUND; STI_E_WOULD_BLOCK; STI_E_IO; STI_E_NO_MEMORY */
+static int find_standing(struct view *view, int64_t floor, uint32_t *pos,
+                         struct sti_batch_header *header, struct sti_err *err)
+{
+    struct sti_log_walk walk;
+    uint8_t *buf = malloc(AROUND_BUF);
+    uint64_t at = *pos, found = 0;
+    int rc;
+    if (buf == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    sti_log_walk_init(&walk, view_pread, view, buf, AROUND_BUF, view->size);
+    do {
+        rc = sti_log_walk_find(&walk, at, floor, &found, header, err);
+        at = found + 1;
+    } while (rc == STI_OK && !stands(&walk, view, found, header));
+    *pos = (uint32_t)found;
+    free(buf);
+    return rc;
+}
+
+/* Does the checksum of the batch at `pos` hold? @return STI_OK, STI_E_DATA_LOSS, ... */
+static int prove_at(struct view *view, uint32_t pos, struct sti_err *err)
+{
+    struct sti_log_walk walk;
+    struct sti_batch_header header;
+    uint8_t *buf = malloc(AROUND_BUF);
+    if (buf == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    sti_log_walk_init(&walk, view_pread, view, buf, AROUND_BUF, view->size);
+    int rc = sti_log_walk_prove(&walk, pos, &header, err);
+    free(buf);
+    return rc;
+}
+
+int say_damage(const struct sti_storage_partition *part, const struct view *view, int64_t from,
+               int64_t to, uint32_t pos, struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_DATA_LOSS,
+                       "%s: offsets %" PRId64 " to %" PRId64 " are corrupted (segment %020" PRId64
+                       ", position %" PRIu32 ")",
+                       part->name, from, to - 1, view->base_offset, pos);
+}
+
+/* The bytes at s->pos are no batch that belongs there: they are bad, or length or last offset of
+ * the one before has led astray. Which? @return STI_OK, or why that cannot be told */
+int spoilt_at(struct view *view, const struct steps *s, struct spoilt *out, struct sti_err *err)
+{
+    *out =
+        (struct spoilt){.pos = s->pos, .from = s->expected >= 0 ? s->expected : view->base_offset};
+    if (s->prev < s->pos) {
+        int rc = prove_at(view, s->prev, err);
+        if (rc == STI_E_DATA_LOSS) {
+            *out = (struct spoilt){.pos = s->prev, .from = s->prev_base};
+        } else if (rc != STI_OK) {
+            return rc;
+        }
+    }
+    return STI_OK;
+}
+
+/* Go on behind a batch that does not hold. @return STI_OK with the next that does;
+ * STI_E_DATA_LOSS: `offset` lies before it; ... */
+int go_around(struct sti_storage_partition *part, struct view *view, struct steps *s,
+              const struct spoilt *spoilt, int64_t offset, struct sti_batch_header *header,
+              struct sti_err *err)
+{
+    uint32_t pos = spoilt->pos + 1;
+    int rc = find_standing(view, spoilt->from, &pos, header, err);
+    if (rc == STI_E_NOT_FOUND) {
+        return say_damage(part, view, spoilt->from, view->end_offset, spoilt->pos, err);
+    }
+    if (rc == STI_OK && offset < header->base_offset) {
+        return say_damage(part, view, spoilt->from, header->base_offset, spoilt->pos, err);
+    }
+    if (rc == STI_OK) {
+        s->pos = s->prev = pos;
+        s->expected = header->base_offset;
+    }
+    return rc;
+}
+
+/* The batch that comes: its header, with the damage before it stepped over.
+ * @param offset  what is sought: DATA_LOSS when it lies in that damage
+ * @return STI_OK; STI_E_END; STI_E_WOULD_BLOCK; STI_E_DATA_LOSS; STI_E_IO; STI_E_NO_MEMORY */
+int steps_next(struct sti_storage_partition *part, struct view *view, struct steps *s,
+               int64_t offset, struct sti_batch_header *header, struct sti_err *err)
+{
+    uint32_t clip, at = skip_damage(part, view, s->pos, &clip);
+    if (at != s->pos) { /* recovery knows it, and has proved what lies behind */
+        s->pos = s->prev = at;
+        s->expected = -1;
+    }
+    int rc = smm_walk_header(&s->walk, s->pos, header, err);
+    if (rc != STI_E_DATA_LOSS && (rc != STI_OK || steps_fits(s, header))) {
+        return rc;
+    }
+    struct spoilt spoilt;
+    rc = spoilt_at(view, s, &spoilt, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    smm_doubt(part, view->base_offset, view->serial, spoilt.pos);
+    s->pos = s->prev = spoilt.pos;
+    return go_around(part, view, s, &spoilt, offset, header, err);
+}
+
+/* The batch at s->pos says that it holds `offset`, behind its first one. Its last offset is under
+ * the checksum, which nobody has looked at: does the next batch bear it out, or the checksum?
+ * @return as steps_next, with the batch that does hold the offset or lies before it */
+static int steps_holds(struct sti_storage_partition *part, struct view *view, struct steps *s,
+                       int64_t offset, struct sti_batch_header *header, struct sti_err *err)
+{
+    if (header->base_offset == offset || stands(&s->walk.log, view, s->pos, header)) {
+        return STI_OK;
+    }
+    int rc = prove_at(view, s->pos, err);
+    if (rc != STI_E_DATA_LOSS) {
+        return rc;
+    }
+    smm_doubt(part, view->base_offset, view->serial, s->pos);
+    struct spoilt spoilt = {.pos = s->pos, .from = header->base_offset};
+    return go_around(part, view, s, &spoilt, offset, header, err);
+}
+
+/* Find the batch that contains `offset`, which the view's segment covers.
+ * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_DATA_LOSS, STI_E_IO, STI_E_NO_MEMORY */
+int view_locate(struct sti_storage_partition *part, struct view *view, int64_t offset,
+                uint32_t *pos, struct sti_batch_header *header, struct sti_err *err)
+{
+    struct steps s;
+    steps_init(&s, view, 0, view->size);
+    *pos = 0;
+    int rc = STI_OK;
+    if (offset > view->base_offset) {
+        rc = index_start(part, view, &s.walk, offset, pos);
+        s.pos = s.prev = *pos;
+        s.expected = *pos == 0 ? view->base_offset : -1;
+    }
+    while (rc == STI_OK) {
+        rc = steps_next(part, view, &s, offset, header, err);
+        if (rc == STI_OK && sti_batch_last_offset(header) >= offset) {
+            rc = steps_holds(part, view, &s, offset, header, err);
+        }
+        if (rc != STI_OK || sti_batch_last_offset(header) >= offset) {
+            break;
+        }
+        steps_over(&s, header);
+    }
+    *pos = s.pos;
+    if (rc == STI_E_END || (rc == STI_OK && header->base_offset > offset)) {
+        smm_doubt(part, view->base_offset, view->serial, s.pos);
+        rc = say_damage(part, view, s.expected >= 0 && s.expected <= offset ? s.expected : offset,
+                        rc == STI_OK ? header->base_offset : view->end_offset, s.pos, err);
+    }
+    return rc;
+}
