@@ -67,7 +67,7 @@ bool sme_chunk_room(struct sme_chunk *chunk, uint32_t more)
 {
     uint32_t want = chunk->batch_count + more;
     if (want > chunk->batch_capacity) {
-        uint32_t capacity = chunk->batch_capacity * 2 < want ? want : chunk->batch_capacity * 2;
+        uint32_t capacity = MAX(want, chunk->batch_capacity * 2);
         struct sme_batch *batches = realloc(chunk->batches, capacity * sizeof *batches);
         if (batches == NULL) {
             return false;
@@ -121,7 +121,7 @@ bool sme_list_room(struct sti_storage_partition *part, uint32_t more)
 {
     uint32_t want = part->chunk_count + more;
     if (want > part->chunk_capacity) {
-        uint32_t capacity = part->chunk_capacity * 2 < want ? want : part->chunk_capacity * 2;
+        uint32_t capacity = MAX(want, part->chunk_capacity * 2);
         struct sme_chunk **chunks = realloc(part->chunks, capacity * sizeof(*chunks));
         if (chunks == NULL) {
             return false;

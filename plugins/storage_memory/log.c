@@ -48,11 +48,9 @@ static int check_op(const struct sti_storage_partition *part, const struct sti_s
  * that small ones cost little. */
 static uint32_t chunk_capacity(const struct sti_storage_partition *part, uint64_t len)
 {
-    int64_t limit =
-        part->settings.segment_bytes < CHUNK_MAX ? part->settings.segment_bytes : CHUNK_MAX;
-    int64_t want = part->bytes < CHUNK_FIRST ? CHUNK_FIRST : (int64_t)part->bytes;
-    want = want < limit ? want : limit;
-    return (int64_t)len > want ? (uint32_t)len : (uint32_t)want;
+    int64_t limit = MIN(part->settings.segment_bytes, CHUNK_MAX);
+    int64_t want = MIN(MAX((int64_t)part->bytes, CHUNK_FIRST), limit);
+    return (uint32_t)MAX((int64_t)len, want);
 }
 
 static void copy_batch(uint8_t *out, const struct sti_append_batch *batch)
@@ -116,10 +114,8 @@ static int fill_chunks(struct sti_storage_partition *part, const struct sti_stor
     uint64_t used = chunk->size;
     for (uint32_t i = 0; i < op->batch_count; i++) {
         const struct sti_append_batch *batch = op->batches[i];
-        uint64_t limit = (uint64_t)part->settings.segment_bytes < chunk->capacity
-                             ? (uint64_t)part->settings.segment_bytes
-                             : chunk->capacity;
-        limit = used == 0 ? chunk->capacity : limit;
+        uint64_t limit = used == 0 ? chunk->capacity
+                                   : MIN((uint64_t)part->settings.segment_bytes, chunk->capacity);
         if (full || used + batch->len > limit) {
             int rc = add_chunk(part, fill, i, batch, err);
             if (rc != STI_OK) {
@@ -177,9 +173,7 @@ static void publish(struct sti_storage_partition *part, const struct sti_storage
                                    .len = (uint32_t)batch->len,
                                    .leader_epoch = batch->leader_epoch};
             chunk->size += (uint32_t)batch->len;
-            chunk->max_timestamp = batch->max_timestamp > chunk->max_timestamp
-                                       ? batch->max_timestamp
-                                       : chunk->max_timestamp;
+            chunk->max_timestamp = MAX(chunk->max_timestamp, batch->max_timestamp);
             part->bytes += batch->len;
             part->written_end = batch->last_offset + 1;
             part->last_epoch = batch->leader_epoch;
@@ -270,7 +264,7 @@ static int read_slices(struct sti_storage_partition *part, struct sti_storage_re
     op->next_offset = offset;
     op->last_epoch = -1;
     pthread_mutex_lock(&part->mu);
-    int64_t end = op->end_offset < part->written_end ? op->end_offset : part->written_end;
+    int64_t end = MIN(op->end_offset, part->written_end);
     if (offset < part->log_start || offset > part->written_end) {
         rc = sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE,
                          "%s-%" PRId32 ": offset %" PRId64 " is outside the log, %" PRId64
@@ -315,8 +309,7 @@ int sme_offset_for_time(struct sti_storage_partition *part, int64_t timestamp_ms
         for (uint32_t i = 0; i < chunk->batch_count && *offset < 0; i++) {
             const struct sme_batch *batch = &chunk->batches[i];
             if (batch->max_timestamp >= timestamp_ms && batch->last_offset >= part->log_start) {
-                *offset =
-                    batch->base_offset < part->log_start ? part->log_start : batch->base_offset;
+                *offset = MAX(batch->base_offset, part->log_start);
                 *found_ms = batch->max_timestamp;
             }
         }
@@ -396,9 +389,7 @@ static struct sme_chunk *copy_prefix(struct sti_storage_partition *part,
         chunk->size = len;
         chunk->batch_count = batch_count;
         for (uint32_t i = 0; i < batch_count; i++) {
-            if (chunk->batches[i].max_timestamp > chunk->max_timestamp) {
-                chunk->max_timestamp = chunk->batches[i].max_timestamp;
-            }
+            chunk->max_timestamp = MAX(chunk->max_timestamp, chunk->batches[i].max_timestamp);
         }
     }
     return chunk;
@@ -439,7 +430,7 @@ int sme_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_
     part->chunk_count = first + 1;
     part->bytes += fresh->size;
     part->written_end = offset;
-    part->log_start = part->log_start < offset ? part->log_start : offset;
+    part->log_start = MIN(part->log_start, offset);
     part->last_epoch = -1;
     for (uint32_t i = first + 1; i > 0 && part->last_epoch < 0; i--) {
         const struct sme_chunk *last = part->chunks[i - 1];

@@ -59,15 +59,15 @@ static struct sti_log_segment describe(const struct sti_storage_partition *part,
 {
     const struct smm_segment *seg = part->segs[i];
     bool active = i + 1 == part->seg_count;
-    return (struct sti_log_segment){
-        .base_offset = seg->base_offset,
-        .end_offset = active ? part->written_end : part->segs[i + 1]->base_offset,
-        .max_timestamp = active ? part->index.max_timestamp : seg->max_timestamp,
-        .size = seg->size,
-        .last_epoch = active ? part->last_epoch : seg->last_epoch,
-        .first_crc = seg->first_crc,
-        .last_pos = seg->last_pos,
-        .last_crc = seg->last_crc};
+    return (struct sti_log_segment){.base_offset = seg->base_offset,
+                                    .end_offset = smm_segment_end(part, i),
+                                    .max_timestamp =
+                                        active ? part->index.max_timestamp : seg->max_timestamp,
+                                    .size = seg->size,
+                                    .last_epoch = active ? part->last_epoch : seg->last_epoch,
+                                    .first_crc = seg->first_crc,
+                                    .last_pos = seg->last_pos,
+                                    .last_crc = seg->last_crc};
 }
 
 /* Replace the list of segments (the file recovery-point): those that were closed and end at or

@@ -108,8 +108,7 @@ void smm_damage_save(struct sti_storage_partition *part)
     int rc = text == NULL ? ENOMEM : 0;
     pthread_mutex_lock(&part->side_mu);
     pthread_mutex_lock(&part->mu);
-    uint32_t count =
-        part->damage_count < STI_DAMAGE_RANGES_MAX ? part->damage_count : STI_DAMAGE_RANGES_MAX;
+    uint32_t count = MIN(part->damage_count, STI_DAMAGE_RANGES_MAX);
     if (rc == 0 && count > 0) {
         for (uint32_t i = 0; i < count; i++) {
             const struct smm_damage *d = &part->damage[i];
@@ -148,7 +147,7 @@ static uint32_t fingerprint(const struct smm_damage *range, int fd, uint8_t *buf
 {
     uint32_t crc = 0;
     for (uint32_t pos = range->from_pos; pos < range->to_pos;) {
-        size_t got, want = range->to_pos - pos < PROVE_BUF ? range->to_pos - pos : PROVE_BUF;
+        size_t got, want = MIN(range->to_pos - pos, (uint32_t)PROVE_BUF);
         if (smm_pread(fd, buf, want, pos, false, &got) != 0 || got == 0) {
             return 0;
         }
@@ -202,7 +201,7 @@ static bool take_range(struct sti_storage_partition *part, struct smm_damage ran
         range.from_pos = range.to_pos = seg->size;
     } else if (range.to_pos > seg->size) { /* it was cut off, and still is */
         range.to_pos = seg->size;
-        range.from_pos = range.from_pos < seg->size ? range.from_pos : seg->size;
+        range.from_pos = MIN(range.from_pos, seg->size);
     } else if (is_sound(part, seg, &range)) {
         return false;
     }

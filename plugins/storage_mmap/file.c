@@ -171,28 +171,24 @@ struct smm_file *smm_file_new(struct sti_storage_partition *part, int log_fd, in
 /* ---- the list of open files ---------------------------------------------------------------- */
 
 /* @locks files_mu held */
-static void list_unlink(struct smm_store *store, struct smm_file *file)
-{
-    *(file->prev != NULL ? &file->prev->next : &store->files) = file->next;
-    *(file->next != NULL ? &file->next->prev : &store->files_last) = file->prev;
-    file->prev = file->next = NULL;
-}
-
-/* @locks files_mu held */
-static void list_push(struct smm_store *store, struct smm_file *file)
+static void lru_touch(struct smm_store *store, struct smm_file *file)
 {
     file->queued_us = atomic_load_explicit(&file->used_us, memory_order_relaxed);
-    file->prev = NULL;
-    file->next = store->files;
-    *(file->next != NULL ? &file->next->prev : &store->files_last) = file;
-    store->files = file;
+    list_remove(&file->node);
+    list_push_front(&store->files, &file->node);
+}
+
+/* The file before `node` in the LRU list, or NULL. */
+static struct smm_file *lru_prev(const struct smm_store *store, const struct list_node *node)
+{
+    return LIST_OBJECT(list_prev(&store->files, node), struct smm_file, node);
 }
 
 /* @locks files_mu held */
-static void list_remove(struct smm_file *file)
+static void lru_remove(struct smm_file *file)
 {
     if (file->part != NULL) {
-        list_unlink(file->store, file);
+        list_remove(&file->node);
         file->part = NULL;
         file->store->file_count--;
         file->forgotten = true; /* before the segment's reference goes */
@@ -218,16 +214,24 @@ void smm_file_forget(struct smm_file *file)
 {
     if (file != NULL) {
         pthread_mutex_lock(&file->store->files_mu);
-        list_remove(file);
+        lru_remove(file);
         pthread_mutex_unlock(&file->store->files_mu);
         smm_file_unref(file);
     }
 }
 
+void smm_file_drop(struct sti_storage_partition *part, struct smm_segment *seg)
+{
+    pthread_mutex_lock(&part->mu);
+    struct smm_file *file = smm_file_detach(seg);
+    pthread_mutex_unlock(&part->mu);
+    smm_file_forget(file);
+}
+
 /* Take a file from its segment: unless the segment is pinned, or lets go of it already. When no
  * writer is at work its lock is taken and kept: let_go gives reserved space back, which is I/O, and
  * then frees it. @locks files_mu held */
-static struct smm_file *evict_one(struct smm_file *file)
+static bool evict_one(struct smm_file *file, struct list *evicted)
 {
     struct sti_storage_partition *part = file->part;
     bool writer = pthread_mutex_trylock(&part->write_mu) == 0;
@@ -239,7 +243,8 @@ static struct smm_file *evict_one(struct smm_file *file)
     }
     pthread_mutex_unlock(&part->mu);
     if (gone != NULL) {
-        list_remove(gone);
+        lru_remove(gone);
+        list_push_front(evicted, &gone->node);
     }
     if (writer && gone != NULL && seg->reserved_end > seg->write_size) {
         gone->give_back = seg; /* the writer's lock keeps the segment, and the partition */
@@ -247,21 +252,19 @@ static struct smm_file *evict_one(struct smm_file *file)
     } else if (writer) {
         pthread_mutex_unlock(&part->write_mu);
     }
-    return gone;
+    return gone != NULL;
 }
 
 /* What evict_one took, linked by `next`. @locks files_mu free */
-static void let_go(struct smm_file *chain)
+static void let_go(struct list *evicted)
 {
-    while (chain != NULL) {
-        struct smm_file *next = chain->next;
-        chain->next = NULL;
-        if (chain->give_back_part != NULL) {
-            smm_segment_give_back(chain->give_back, chain->log_fd);
-            pthread_mutex_unlock(&chain->give_back_part->write_mu);
+    LIST_FOR_EACH_SAFE (file, evicted, struct smm_file, node) {
+        list_remove(&file->node);
+        if (file->give_back_part != NULL) {
+            smm_segment_give_back(file->give_back, file->log_fd);
+            pthread_mutex_unlock(&file->give_back_part->write_mu);
         }
-        smm_file_unref(chain);
-        chain = next;
+        smm_file_unref(file);
     }
 }
 
@@ -279,11 +282,12 @@ static unsigned victim_cost(struct smm_file *file)
  * one, so that the next search meets others. @locks files_mu held */
 static struct smm_file *pick_victim(struct smm_store *store, const struct smm_file *keep)
 {
-    struct smm_file *victim = NULL, *file = store->files_last;
+    struct smm_file *victim = NULL,
+                    *file = LIST_OBJECT(list_last(&store->files), struct smm_file, node);
     uint64_t victim_us = 0;
     unsigned victim_is = 0;
     for (unsigned looks = 0; file != NULL && looks < VICTIM_LOOKS; looks++) {
-        struct smm_file *before = file->prev;
+        struct smm_file *before = lru_prev(store, &file->node);
         uint64_t used_us = atomic_load_explicit(&file->used_us, memory_order_relaxed);
         unsigned cost = victim_cost(file);
         if (file != keep &&
@@ -293,8 +297,7 @@ static struct smm_file *pick_victim(struct smm_store *store, const struct smm_fi
             victim_is = cost;
         }
         if (used_us > file->queued_us) {
-            list_unlink(store, file);
-            list_push(store, file);
+            lru_touch(store, file);
         }
         file = before;
     }
@@ -303,19 +306,14 @@ static struct smm_file *pick_victim(struct smm_store *store, const struct smm_fi
 
 /* While more than the limit are open, close others.
  * @locks files_mu held; returns a chain for let_go */
-static struct smm_file *evict_excess(struct smm_store *store, const struct smm_file *keep)
+static void evict_excess(struct smm_store *store, const struct smm_file *keep, struct list *evicted)
 {
-    struct smm_file *chain = NULL;
     while (store->file_count > (uint64_t)store->files_max) {
         struct smm_file *victim = pick_victim(store, keep);
-        struct smm_file *gone = victim == NULL ? NULL : evict_one(victim);
-        if (gone == NULL) {
+        if (victim == NULL || !evict_one(victim, evicted)) {
             break; /* in transit; the next opening tries again */
         }
-        gone->next = chain;
-        chain = gone;
     }
-    return chain;
 }
 
 /* Count a descriptor that is opened or closed outside the list against its bound. */
@@ -323,37 +321,32 @@ void smm_file_charge(struct smm_store *store, int change)
 {
     pthread_mutex_lock(&store->files_mu);
     store->file_count = (uint32_t)((int64_t)store->file_count + change);
-    struct smm_file *chain = evict_excess(store, NULL);
+    struct list evicted = {0};
+    evict_excess(store, NULL, &evicted);
     pthread_mutex_unlock(&store->files_mu);
     sti_metric_add(store->metrics.open_files, (uint64_t)(int64_t)change);
-    let_go(chain);
+    let_go(&evicted);
 }
 
 /* Close some of what was not used for idle_close_ms; what is unsynced is synced first and goes the
  * next time. @return a chain for let_go. @locks files_mu held */
-static struct smm_file *sweep_some(struct smm_store *store, uint64_t now, uint64_t idle_us,
-                                   unsigned *count)
+static unsigned sweep_some(struct smm_store *store, uint64_t now, uint64_t idle_us,
+                           struct list *evicted)
 {
-    struct smm_file *chain = NULL;
-    *count = 0;
-    for (struct smm_file *file = store->files_last, *before; file != NULL && *count < SWEEP_MAX;
-         file = before) {
-        before = file->prev;
+    unsigned count = 0;
+    struct smm_file *file = LIST_OBJECT(list_last(&store->files), struct smm_file, node), *before;
+    for (; file != NULL && count < SWEEP_MAX; file = before) {
+        before = lru_prev(store, &file->node);
         if (atomic_load(&file->used_us) + idle_us > now) {
             continue;
         }
         if (atomic_load(&file->dirty)) {
             smm_flush_want(file->part, INT64_MAX);
-            continue;
-        }
-        struct smm_file *gone = evict_one(file);
-        if (gone != NULL) {
-            gone->next = chain;
-            chain = gone;
-            ++*count;
+        } else if (evict_one(file, evicted)) {
+            count++;
         }
     }
-    return chain;
+    return count;
 }
 
 static void sweep_run(struct smm_job *job)
@@ -361,9 +354,9 @@ static void sweep_run(struct smm_job *job)
     struct smm_store *store = job->store;
     uint64_t idle_us = (uint64_t)store->conf->idle_close_ms * 1000u;
     uint64_t now = sti_now_us(store->host);
-    unsigned count;
+    struct list evicted = {0};
     pthread_mutex_lock(&store->files_mu);
-    struct smm_file *chain = sweep_some(store, now, idle_us, &count);
+    unsigned count = sweep_some(store, now, idle_us, &evicted);
     if (store->stopping || store->file_count == 0) {
         store->sweep = NULL;
         free(job);
@@ -371,7 +364,7 @@ static void sweep_run(struct smm_job *job)
         smm_job_arm(job, count == SWEEP_MAX ? now + 1000u : now + idle_us / 2);
     }
     pthread_mutex_unlock(&store->files_mu);
-    let_go(chain);
+    let_go(&evicted);
 }
 
 /* @return the segment with that base offset and serial (0: any), or NULL. @locks part->mu held */
@@ -414,7 +407,7 @@ static struct smm_file *attach(struct sti_storage_partition *part, struct smm_se
         return now;
     }
     file->part = part;
-    list_push(store, file);
+    lru_touch(store, file);
     store->file_count++;
     if (store->sweep == NULL && !store->stopping) {
         store->sweep = smm_job_new(store, NULL, sweep_run);
@@ -423,9 +416,10 @@ static struct smm_file *attach(struct sti_storage_partition *part, struct smm_se
                         sti_now_us(store->host) + (uint64_t)store->conf->idle_close_ms * 1000u);
         }
     }
-    struct smm_file *chain = evict_excess(store, file);
+    struct list evicted = {0};
+    evict_excess(store, file, &evicted);
     pthread_mutex_unlock(&store->files_mu);
-    let_go(chain);
+    let_go(&evicted);
     return now;
 }
 
@@ -550,7 +544,7 @@ static bool is_resident(const uint8_t *from, size_t len, size_t page)
 {
     unsigned char vec[RESIDENT_PAGES];
     while (len > 0) {
-        size_t part_len = len < RESIDENT_PAGES * page ? len : RESIDENT_PAGES * page;
+        size_t part_len = MIN(len, RESIDENT_PAGES * page);
         if (mincore((void *)(uintptr_t)from, part_len, vec) != 0) {
             return false;
         }

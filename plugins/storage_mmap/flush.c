@@ -35,12 +35,7 @@ enum {
 /* Raise the want and see that a job runs. @locks part->mu held */
 static void want_locked(struct sti_storage_partition *part, int64_t want)
 {
-    if (want > part->written_end) {
-        want = part->written_end;
-    }
-    if (want > part->sync_want) {
-        part->sync_want = want;
-    }
+    part->sync_want = MAX(part->sync_want, MIN(want, part->written_end));
     if ((part->sync_want > part->synced_end || part->waiters != NULL) && !part->sync_hold &&
         part->sync_job != NULL && atomic_load(&part->sync_job->state) == SMM_JOB_IDLE) {
         smm_job_post(part->sync_job);
@@ -143,14 +138,10 @@ static bool next_target(const struct sti_storage_partition *part, int64_t want, 
     }
     const struct smm_segment *seg = part->segs[i];
     *out = (struct target){.base_offset = seg->base_offset,
-                           .end_offset = i + 1 < part->seg_count ? part->segs[i + 1]->base_offset
-                                                                 : part->written_end,
+                           .end_offset = MIN(smm_segment_end(part, i), part->written_end),
                            .serial = seg->serial,
                            .size = seg->size,
                            .closed = i + 1 < part->seg_count};
-    if (out->end_offset > part->written_end) {
-        out->end_offset = part->written_end;
-    }
     return true;
 }
 
@@ -194,8 +185,10 @@ static int sync_segment(struct sti_storage_partition *part, const struct target 
     pthread_mutex_lock(&part->mu);
     struct smm_segment *seg = part->segs[smm_segment_find(part, target->base_offset)];
     if (seg->serial == target->serial) {
-        seg->synced_size = seg->synced_size < target->size ? target->size : seg->synced_size;
-        seg->cut = seg->cut == cut ? 0 : seg->cut;
+        seg->synced_size = MAX(seg->synced_size, target->size);
+        if (seg->cut == cut) {
+            seg->cut = 0;
+        }
     }
     pthread_mutex_unlock(&part->mu);
     return STI_OK;
@@ -282,6 +275,15 @@ static void advance_recovery_point(struct sti_storage_partition *part)
     }
 }
 
+/* The synced end has moved to `end`. */
+static void notify_synced(struct sti_storage_partition *part, int64_t end)
+{
+    if (part->events != NULL && part->events->synced != NULL) {
+        part->events->synced(part->events_ctx, end);
+    }
+    advance_recovery_point(part);
+}
+
 /* ---- those that wait ----------------------------------------------------------------------- */
 
 void smm_flush_answer(struct smm_waiter *waiters, int status, int64_t synced_end,
@@ -336,10 +338,7 @@ int smm_flush_group(struct sti_storage_partition *part, const struct sti_storage
     int64_t end = part->synced_end;
     pthread_mutex_unlock(&part->mu);
     if (rc == STI_OK && end > before) {
-        if (part->events != NULL && part->events->synced != NULL) {
-            part->events->synced(part->events_ctx, end); /* no job runs that could */
-        }
-        advance_recovery_point(part);
+        notify_synced(part, end);
     }
     if (rc != STI_OK && rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_NO_MEMORY) {
         return sti_err_wrap(err, STI_E_IO, "before an append");
@@ -424,10 +423,7 @@ static int run_round(struct sti_storage_partition *part, int64_t want, struct sm
     int64_t end = part->synced_end;
     pthread_mutex_unlock(&part->mu);
     if (rc == STI_OK && end > before) {
-        if (part->events != NULL && part->events->synced != NULL) {
-            part->events->synced(part->events_ctx, end);
-        }
-        advance_recovery_point(part);
+        notify_synced(part, end);
     }
     smm_flush_answer(waiters, rc, end, &err);
     return rc;
@@ -493,9 +489,7 @@ void smm_flush_resume(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     part->sync_hold = false;
-    if (part->sync_want > part->written_end) {
-        part->sync_want = part->written_end;
-    }
+    part->sync_want = MIN(part->sync_want, part->written_end);
     want_locked(part, part->sync_want);
     if (part->synced_end < part->written_end) {
         (void)smm_flush_appended(part, false);

@@ -256,12 +256,9 @@ bool smm_index_resume(struct sti_storage_partition *part, const struct smm_segme
     } else {
         ok = ok && max_timestamp < 0;
     }
-    int fds[] = {dir_fd, fd, time_fd};
-    for (size_t i = 0; i < 3; i++) {
-        if (fds[i] >= 0) {
-            (void)close(fds[i]);
-        }
-    }
+    smm_fd_close(dir_fd);
+    smm_fd_close(fd);
+    smm_fd_close(time_fd);
     return ok;
 }
 
@@ -287,9 +284,9 @@ int smm_index_floor(int fd, uint32_t count, uint32_t key, bool by_pos, bool nowa
     uint64_t guess = count / 2;
     *rel_offset = *pos = 0;
     for (unsigned looks = 1; low < high; looks++) {
-        uint32_t left = high - low, len = left < LOOK_ENTRIES ? left : LOOK_ENTRIES, i = 0;
+        uint32_t len = MIN(high - low, (uint32_t)LOOK_ENTRIES), i = 0;
         uint32_t from = guess > low + len / 2 ? (uint32_t)(guess - len / 2) : low;
-        from = from > high - len ? high - len : from;
+        from = MIN(from, high - len);
         size_t got;
         int rc = smm_pread(fd, seen, len * SMM_INDEX_ENTRY, (uint64_t)from * SMM_INDEX_ENTRY,
                            nowait, &got);
@@ -305,11 +302,13 @@ int smm_index_floor(int fd, uint32_t count, uint32_t key, bool by_pos, bool nowa
             *pos = at.pos;
             low = from + i;
         }
-        high = i < len ? from + i : high;
+        if (i < len) {
+            high = from + i;
+        }
         guess = looks > LOOKS_GUESSED /* they lie otherwise: halve */
                     ? low + (uint64_t)(high - low) / 2
                     : (uint64_t)key * (from + 1u) / (key_of(seen, by_pos) + UINT64_C(1));
-        guess = guess < high ? guess : high;
+        guess = MIN(guess, high);
     }
     return low > 0 ? STI_OK : STI_E_NOT_FOUND;
 }
@@ -333,14 +332,12 @@ bool smm_index_floor_pending(const struct smm_index *index, uint32_t key, bool b
 
 /* Does the index reach as far as one of that interval would? Reads its last entry and the headers
  * from there on, as far as a few intervals go. */
-static bool index_reaches(struct sti_storage_partition *part, struct smm_file *file, uint64_t len,
-                          uint32_t size, int64_t interval)
+static bool index_reaches(struct smm_file *file, uint64_t len, uint32_t size, int64_t interval)
 {
     uint8_t last[SMM_INDEX_ENTRY] = {0};
     size_t got = sizeof last;
     struct smm_walk walk;
     struct sti_batch_header header;
-    (void)part;
     if (len % SMM_INDEX_ENTRY != 0 ||
         (len > 0 && smm_pread(file->index_fd, last, sizeof last, len - sizeof last, false, &got)) ||
         got != sizeof last || sti_index_entry_get(last).pos >= size) {
@@ -425,8 +422,7 @@ int smm_index_check(struct sti_storage_partition *part, int64_t base_offset, uin
         return STI_OK;
     }
     if (!rebuild_it && fstat(file->index_fd, &st) == 0 &&
-        index_reaches(part, file, (uint64_t)st.st_size, size,
-                      part->settings.index_interval_bytes)) {
+        index_reaches(file, (uint64_t)st.st_size, size, part->settings.index_interval_bytes)) {
         *count = (uint32_t)((uint64_t)st.st_size / SMM_INDEX_ENTRY);
     } else {
         rc = rebuild(part, base_offset, file, size, count, err);

@@ -19,13 +19,14 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "lib/base/encoding.h"
 #include "storage_mmap.h"
 
 enum { IOV_COUNT = 1024 };
 
 /* Batches that go to one segment. */
 struct run {
-    struct run *next, *prev;
+    struct list_node node;
     struct smm_segment *seg;
     struct smm_file *file;
     uint32_t first, count; /* of the append's batches */
@@ -120,10 +121,7 @@ static int make_segment(struct sti_storage_partition *part, int64_t base_offset,
 static bool discard_segment(struct sti_storage_partition *part, struct smm_segment *seg,
                             bool unlink_it)
 {
-    pthread_mutex_lock(&part->mu);
-    struct smm_file *gone = smm_file_detach(seg);
-    pthread_mutex_unlock(&part->mu);
-    smm_file_forget(gone);
+    smm_file_drop(part, seg);
     bool ok = !unlink_it || (STI_FAULT("segment.append.undo_segment") == 0 &&
                              smm_segment_unlink(part, seg->base_offset) == 0);
     pthread_mutex_lock(&part->mu);
@@ -212,9 +210,7 @@ static bool is_aged(struct sti_storage_partition *part, const struct smm_segment
 static bool fits(const struct sti_storage_partition *part, const struct smm_segment *seg,
                  uint64_t used, const struct sti_append_batch *batch)
 {
-    uint64_t limit = (uint64_t)part->settings.segment_bytes < seg->size_max
-                         ? (uint64_t)part->settings.segment_bytes
-                         : seg->size_max;
+    uint64_t limit = MIN((uint64_t)part->settings.segment_bytes, seg->size_max);
     return batch->last_offset - seg->base_offset <= (int64_t)SMM_POS_MAX &&
            (used == 0 ? batch->len <= seg->size_max : used + batch->len <= limit);
 }
@@ -357,9 +353,8 @@ static int check_op(const struct sti_storage_partition *part, const struct sti_s
 
 /* Write all batches, each run to its segment. @param runs  the first is the active segment's */
 static int write_runs(struct sti_storage_partition *part, const struct sti_storage_append *op,
-                      struct run *runs, struct sti_err *err)
+                      struct run *run, struct list *more, struct sti_err *err)
 {
-    struct run *run = runs;
     uint32_t fresh = 0;
     run->seg = smm_segment_active(part);
     if (!is_aged(part, run->seg)) {
@@ -377,12 +372,11 @@ static int write_runs(struct sti_storage_partition *part, const struct sti_stora
             sync_group(part, run, true) != 0) {
             return sti_err_set(err, STI_E_IO, "%s: sync between two segments failed", part->name);
         }
-        run->next = calloc(1, sizeof *run);
-        if (run->next == NULL) {
+        run = calloc(1, sizeof *run);
+        if (run == NULL) {
             return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
         }
-        run->next->prev = run;
-        run = run->next;
+        list_push_back(more, &run->node);
         run->first = next;
         run->fresh = true;
         fresh++;
@@ -398,24 +392,22 @@ static int write_runs(struct sti_storage_partition *part, const struct sti_stora
 /* Make the log what it was before, from its end backwards, so that a death in between leaves no
  * hole. Where that fails the rest stays, whole batches behind whole batches, for the same reason.
  * @return false when it failed */
-static bool undo_runs(struct sti_storage_partition *part, struct run *runs)
+static bool undo_runs(struct sti_storage_partition *part, const struct run *first,
+                      const struct list *more)
 {
-    struct smm_segment *seg = runs->seg;
-    struct run *run = runs;
-    STI_CRASH_POINT("segment.append.before_undo");
-    while (run->next != NULL) {
-        run = run->next;
-    }
+    struct smm_segment *seg = first->seg;
     bool ok = true;
-    for (; run != runs; run = run->prev) {
+    STI_CRASH_POINT("segment.append.before_undo");
+    for (struct list_node *node = list_last(more); node != NULL; node = list_prev(more, node)) {
+        struct run *run = STI_CONTAINER_OF(node, struct run, node);
         if (run->seg != NULL) {
             ok = discard_segment(part, run->seg, ok) && ok;
         }
     }
-    if (ok && runs->file != NULL) {
+    if (ok && first->file != NULL) {
         seg->write_size = seg->size;
         ok = STI_FAULT("segment.append.undo_write") == 0 &&
-             ftruncate(runs->file->log_fd, seg->size) == 0;
+             ftruncate(first->file->log_fd, seg->size) == 0;
         seg->reserved_end = seg->size;
         pthread_mutex_lock(&part->mu);
         seg->cut = ++part->serial_next;
@@ -431,12 +423,11 @@ static uint32_t crc_of(const struct sti_append_batch *batch)
     uint8_t head[5]; /* behind the patched bytes: magic, CRC */
     size_t got = 0;
     for (uint32_t i = 0; got < sizeof head; i++) {
-        size_t left = sizeof head - got;
-        size_t n = batch->slices[i].len < left ? (size_t)batch->slices[i].len : left;
+        size_t n = (size_t)MIN(batch->slices[i].len, sizeof head - got);
         memcpy(head + got, batch->slices[i].data, n);
         got += n;
     }
-    return (uint32_t)head[1] << 24 | (uint32_t)head[2] << 16 | (uint32_t)head[3] << 8 | head[4];
+    return load_be32(head + 1);
 }
 
 /* Let readers see a run: index entries first, then sizes and ends. */
@@ -468,10 +459,14 @@ static void publish_run(struct sti_storage_partition *part, const struct sti_sto
         }
         if (i == run->count) {
             const struct sti_append_batch *last = op->batches[run->first + i - 1];
-            seg->first_crc = seg->size == 0 ? crc_of(op->batches[run->first]) : seg->first_crc;
+            if (seg->size == 0) {
+                seg->first_crc = crc_of(op->batches[run->first]);
+            }
             seg->last_crc = crc_of(last);
             seg->last_pos = (uint32_t)(pos - last->len);
-            seg->known_to = seg->known_to == seg->size ? (uint32_t)pos : seg->known_to;
+            if (seg->known_to == seg->size) {
+                seg->known_to = (uint32_t)pos;
+            }
             seg->size = (uint32_t)pos;
             part->written_end = last->last_offset + 1;
             part->last_epoch = last->leader_epoch;
@@ -509,7 +504,8 @@ static bool would_wait(struct sti_storage_partition *part, const struct sti_stor
 static int append_locked(struct sti_storage_partition *part, struct sti_storage_append *op,
                          bool *claimed, struct sti_err *err)
 {
-    struct run runs = {0};
+    struct run first = {0};
+    struct list more = {0};
     if (part->poisoned || part->damaged) {
         return sti_err_set(err, STI_E_POISONED, "%s: %s", part->name,
                            part->damaged ? "the log is corrupted"
@@ -524,14 +520,15 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
         (void)smm_list_write(part, part->recovery_point, false, false); /* else the next append */
         pthread_mutex_unlock(&part->side_mu);
     }
-    rc = write_runs(part, op, &runs, err);
+    rc = write_runs(part, op, &first, &more, err);
     bool intact = true;
     if (rc == STI_OK) {
         int64_t rolled = -1;
         STI_CRASH_POINT("segment.append.before_publish");
-        for (struct run *run = &runs; run != NULL; run = run->next) {
+        publish_run(part, op, &first);
+        LIST_FOR_EACH (run, &more, struct run, node) {
             publish_run(part, op, run);
-            rolled = run->fresh ? run->seg->base_offset : rolled;
+            rolled = run->seg->base_offset;
         }
         STI_CRASH_POINT("segment.append.after_publish");
         pthread_mutex_lock(&part->mu);
@@ -541,11 +538,10 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
             smm_flush_want(part, rolled);
         }
     } else {
-        intact = undo_runs(part, &runs);
+        intact = undo_runs(part, &first, &more);
     }
-    smm_file_unref(runs.file);
-    for (struct run *run = runs.next, *next; run != NULL; run = next) {
-        next = run->next;
+    smm_file_unref(first.file);
+    LIST_FOR_EACH_SAFE (run, &more, struct run, node) {
         smm_file_unref(run->file);
         free(run);
     }

@@ -228,7 +228,9 @@ int smm_part_look(int dir_fd, uint8_t topic_id[16])
     if (rc == ENOENT) {
         bool found;
         rc = find_log(dir_fd, &found);
-        rc = rc != 0 ? rc : found ? EPROTO : ENOENT;
+        if (rc == 0) {
+            rc = found ? EPROTO : ENOENT;
+        }
     }
     return rc;
 }
@@ -366,10 +368,7 @@ static int open_named(struct smm_store *store, const char *name,
     }
     if (rc != STI_OK && rc != STI_E_DATA_LOSS) {
         for (uint32_t i = 0; i < part->seg_count; i++) {
-            pthread_mutex_lock(&part->mu);
-            struct smm_file *file = smm_file_detach(part->segs[i]);
-            pthread_mutex_unlock(&part->mu);
-            smm_file_forget(file);
+            smm_file_drop(part, part->segs[i]);
         }
         smm_store_leave(store, part);
         part_free(part);
@@ -475,10 +474,7 @@ static int let_go(struct sti_storage_partition *part, bool keep, struct sti_err 
     }
     smm_flush_answer(waiters, keep ? rc : STI_E_CANCELLED, part->synced_end, &why);
     for (uint32_t i = 0; i < part->seg_count; i++) {
-        pthread_mutex_lock(&part->mu);
-        struct smm_file *file = smm_file_detach(part->segs[i]);
-        pthread_mutex_unlock(&part->mu);
-        smm_file_forget(file);
+        smm_file_drop(part, part->segs[i]);
     }
     pthread_mutex_unlock(&part->write_mu);
     /* Whoever evicts files looks at partitions under this lock: let it leave ours. */

@@ -112,7 +112,7 @@ static int64_t files_max(const struct smm_conf *conf)
     int64_t most = conf->max_open_files;
     if (getrlimit(RLIMIT_NOFILE, &files) == 0 && files.rlim_cur / SHARE < (uint64_t)most) {
         int64_t fit = (int64_t)(files.rlim_cur / SHARE);
-        most = fit > LEAST ? fit : most < LEAST ? most : LEAST;
+        most = MAX(fit, MIN(most, LEAST));
     }
     return most;
 }

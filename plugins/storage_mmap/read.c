@@ -48,7 +48,9 @@ static int jump(struct sti_storage_partition *part, struct view *view, struct sm
     if (rc == STI_OK && at > *pos) {
         bool holds;
         rc = entry_holds(walk, view, rel, at, &holds);
-        *pos = rc == STI_OK && holds ? at : *pos;
+        if (rc == STI_OK && holds) {
+            *pos = at;
+        }
     }
     return rc;
 }
@@ -116,7 +118,9 @@ static int view_extent(struct sti_storage_partition *part, struct view *view, in
     }
     if (rc == STI_OK && known && extent->checked) {
         rc = jump(part, view, &s.walk, limit, end_offset, &s.pos);
-        s.expected = s.pos > extent->from ? -1 : s.expected;
+        if (s.pos > extent->from) {
+            s.expected = -1;
+        }
         s.prev = s.pos;
     }
     while (rc == STI_OK) {
@@ -264,7 +268,9 @@ static int read_one(struct sti_storage_partition *part, struct sti_storage_read 
         return STI_OK;
     }
     uint64_t bytes_max = op->max_bytes - op->bytes;
-    bytes_max = view.copied && bytes_max > COPY_MAX ? COPY_MAX : bytes_max;
+    if (view.copied && bytes_max > COPY_MAX) {
+        bytes_max = COPY_MAX;
+    }
     if (view.cursor_hit) {
         extent.from = view.cursor_pos;
         extent.base_offset = *offset;
@@ -366,7 +372,9 @@ static int show_headers(struct sti_storage_partition *part, struct view *view, i
                               rc == STI_OK ? header.base_offset : view->end_offset, s.pos, err);
         }
     }
-    *next = rc == STI_OK ? end_offset : *next;
+    if (rc == STI_OK) {
+        *next = end_offset;
+    }
     return rc == STI_E_END ? STI_OK : rc;
 }
 

@@ -71,11 +71,11 @@ static int add_segment(struct sti_storage_partition *part, int dir_fd, const cha
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
     }
     seg->size = seg->write_size = seg->reserved_end = (uint32_t)st.st_size;
-    seg->size_max = seg->size_max < seg->size ? seg->size : seg->size_max;
+    seg->size_max = MAX(seg->size_max, seg->size);
     /* Space that a crash left reserved is known by its blocks. */
     uint64_t allocated = (uint64_t)st.st_blocks * 512u;
     if (allocated > (uint64_t)st.st_size + 65536u) {
-        seg->reserved_end = allocated < SMM_POS_MAX ? (uint32_t)allocated : SMM_POS_MAX;
+        seg->reserved_end = (uint32_t)MIN(allocated, SMM_POS_MAX);
     }
     seg->exists = true;
     smm_segment_append(part, seg);
@@ -211,8 +211,8 @@ static int cut_tail(struct scan *s, uint32_t i, uint32_t pos, struct sti_err *er
 
 /* ---- scanning ------------------------------------------------------------------------------ */
 
-static void accept(struct scan *s, struct smm_segment *seg, uint64_t pos,
-                   const struct sti_batch_header *header)
+static void accept_batch(struct scan *s, struct smm_segment *seg, uint64_t pos,
+                         const struct sti_batch_header *header)
 {
     struct sti_storage_partition *part = s->part;
     if (smm_index_full(&part->index)) {
@@ -359,8 +359,7 @@ static int bad_batch(struct scan *s, uint32_t i, uint64_t *pos, bool *ended, str
         bool last = i + 1 == part->seg_count;
         /* What the right file held cannot be known. */
         int64_t least = s->expected + (s->expected < INT64_MAX);
-        int64_t to =
-            !last ? part->segs[i + 1]->base_offset : (s->known_end > least ? s->known_end : least);
+        int64_t to = !last ? part->segs[i + 1]->base_offset : MAX(s->known_end, least);
         int noted = note_damage(s, seg->base_offset, 0, seg->size, to, err);
         s->expected = to;
         *pos = seg->size;
@@ -494,7 +493,7 @@ static int scan_segment(struct scan *s, uint32_t i, bool *ended, struct sti_err 
         if (rc == STI_OK &&
             smm_follows(&next, header.base_offset, sti_batch_last_offset(&header)) &&
             epoch_holds(s, i, pos, &header)) {
-            accept(s, seg, pos, &header);
+            accept_batch(s, seg, pos, &header);
             pos += header.total_len;
         } else if (rc == STI_E_IO) {
             (void)sti_err_set(err, STI_E_IO, "%s: segment %020" PRId64 ": read error at %" PRIu64,
@@ -765,14 +764,11 @@ static int recover_log(struct scan *s, struct sti_err *err)
                     STI_F_STR("partition", part->name), STI_F_INT("offset", oldest));
         }
     }
-    s->expected = part->log_start < oldest ? part->log_start : oldest;
+    s->expected = MIN(part->log_start, oldest);
     rc = scan_all(s, err);
     sti_metric_add(part->store->metrics.recovered_bytes, part->recovered_bytes);
     part->written_end = s->expected;
-    part->synced_end = oldest > s->known_end ? oldest : s->known_end;
-    if (part->synced_end > part->written_end) {
-        part->synced_end = part->written_end;
-    }
+    part->synced_end = MIN(MAX(oldest, s->known_end), part->written_end);
     const struct smm_segment *seg = smm_segment_active(part);
     if (rc == STI_OK && seg->known_to == 0) { /* it was not scanned */
         smm_index_fini(&part->index);
@@ -871,7 +867,7 @@ int smm_recover(struct sti_storage_partition *part, struct sti_err *err)
         part->first_ms = smm_segment_active(part)->size > 0 ? -1 : 0;
         smm_damage_load(part, s.dir_fd);
         /* Also around damage: what is not synced is not read. */
-        if (rc == STI_OK && part->settings.flush_policy == STI_FLUSH_COMMIT &&
+        if (part->settings.flush_policy == STI_FLUSH_COMMIT &&
             part->synced_end < part->written_end) {
             rc = smm_flush_now(part, INT64_MAX, err);
         }

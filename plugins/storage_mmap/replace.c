@@ -29,8 +29,10 @@ int smm_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
     while (end + 1 < part->seg_count && part->segs[end]->base_offset < *to) {
         end++;
     }
-    *from = found ? part->segs[i]->base_offset : *from;
-    *to = found ? part->segs[end]->base_offset : *to;
+    if (found) {
+        *from = part->segs[i]->base_offset;
+        *to = part->segs[end]->base_offset;
+    }
     pthread_mutex_unlock(&part->mu);
     if (!found) {
         return sti_err_set(err, STI_E_NOT_FOUND, "%s: no closed segment holds offset %" PRId64,
@@ -217,15 +219,16 @@ static int exchange(struct sti_storage_partition *part, struct exchange *x, int 
         put_in_place(part, x->first, x->old_count, x->fresh, x->new_count);
         pthread_mutex_unlock(&part->mu);
         pthread_mutex_lock(&part->side_mu);
-        rc = smm_list_write(part, part->recovery_point > to ? part->recovery_point : to, false,
-                            true);
+        rc = smm_list_write(part, MAX(part->recovery_point, to), false, true);
         pthread_mutex_unlock(&part->side_mu);
         if (rc != 0 && sti_errno_status(rc) != STI_E_IO) { /* not written: the old list stands */
             pthread_mutex_lock(&part->mu);
             put_in_place(part, x->first, x->new_count, x->old, x->old_count);
             pthread_mutex_unlock(&part->mu);
         } else {
-            rc = rc == 0 ? settle(part, x) : rc;
+            if (rc == 0) {
+                rc = settle(part, x);
+            }
             if (rc != 0) { /* the next open sees what was decided */
                 sti_err_set(err, STI_E_IO, "%s: replace: %s", part->name, strerror(rc));
                 smm_poison(part, err);

@@ -119,7 +119,9 @@ static int read_quietly(int fd, uint8_t *buf, size_t len, uint64_t pos, size_t *
         }
     }
     int rc = STI_FAULT("scrub.read");
-    rc = rc == 0 ? smm_pread(fd, buf, len, pos, false, got) : rc;
+    if (rc == 0) {
+        rc = smm_pread(fd, buf, len, pos, false, got);
+    }
     for (size_t i = 0; known && i < pages;) {
         size_t run = i;
         while (run < pages && (there[run] & 1u) == 0) {
@@ -193,7 +195,7 @@ static void check_entries(struct smm_scrub *s)
             s->index_bad = true;
         }
     }
-    s->time_max = header->max_timestamp > s->time_max ? header->max_timestamp : s->time_max;
+    s->time_max = MAX(s->time_max, header->max_timestamp);
 }
 
 /* The segment was read to its end: what is wrong with its indexes is put right. */
@@ -230,10 +232,7 @@ static bool still_there(struct smm_scrub *s, int64_t *next_base)
     pthread_mutex_lock(&part->mu);
     uint32_t i = smm_segment_find(part, s->base);
     bool there = part->segs[i]->serial == s->serial && !part->poisoned;
-    *next_base = i + 1 < part->seg_count ? part->segs[i + 1]->base_offset : -1;
-    if (*next_base < 0) {
-        *next_base = part->written_end;
-    }
+    *next_base = smm_segment_end(part, i);
     pthread_mutex_unlock(&part->mu);
     return there;
 }
@@ -346,12 +345,9 @@ static void suspect(struct smm_scrub *s)
 
 static void close_segment(struct smm_scrub *s)
 {
-    int fds[] = {s->fd, s->index.fd, s->times.fd};
-    for (size_t i = 0; i < sizeof fds / sizeof *fds; i++) {
-        if (fds[i] >= 0) {
-            (void)close(fds[i]);
-        }
-    }
+    smm_fd_close(s->fd);
+    smm_fd_close(s->index.fd);
+    smm_fd_close(s->times.fd);
     if (s->fd >= 0) {
         smm_file_charge(s->store, -1);
     }
@@ -374,7 +370,7 @@ static bool pick_segment(struct smm_scrub *s)
         s->base = seg->base_offset;
         s->serial = seg->serial;
         s->size = seg->size;
-        s->limit = seg->synced_size < seg->size ? seg->synced_size : seg->size;
+        s->limit = MIN(seg->synced_size, seg->size);
         s->whole = s->judge = i + 1 < part->seg_count && s->limit == seg->size;
         s->epoch_max = part->last_epoch;
         s->first_crc = seg->first_crc;
@@ -447,7 +443,9 @@ static bool header_holds(struct smm_scrub *s)
 /* Every batch may be sound, and the file another one: then the first and the last batch differ. */
 static void check_ends(struct smm_scrub *s)
 {
-    s->strange = s->pos == 0 ? s->header.crc != s->first_crc : s->strange;
+    if (s->pos == 0) {
+        s->strange = s->header.crc != s->first_crc;
+    }
     if (s->strange && s->pos == s->last_pos && s->header.crc != s->last_crc &&
         smm_segment_prove(s->part, s->base, s->serial, s->fd, NULL) == STI_E_DATA_LOSS) {
         s->damaged++;
@@ -456,7 +454,7 @@ static void check_ends(struct smm_scrub *s)
 }
 
 /* The batch holds: go on behind it. */
-static void accept(struct smm_scrub *s)
+static void accept_batch(struct smm_scrub *s)
 {
     check_ends(s);
     if (s->judge) {
@@ -480,15 +478,14 @@ static bool feed(struct smm_scrub *s, const uint8_t *data, size_t len)
     while (len > 0) {
         size_t take;
         if (s->got < sizeof s->head) {
-            take = sizeof s->head - s->got < len ? sizeof s->head - s->got : len;
+            take = MIN(sizeof s->head - s->got, len);
             memcpy(s->head + s->got, data, take);
             s->got += (uint32_t)take;
             if (s->got == sizeof s->head && !header_holds(s)) {
                 return false;
             }
         } else {
-            uint64_t left = s->header.total_len - s->got;
-            take = left < len ? (size_t)left : len;
+            take = (size_t)MIN(s->header.total_len - s->got, len);
             s->crc = sti_crc32c(s->crc, data, take);
             s->got += (uint32_t)take;
         }
@@ -499,7 +496,7 @@ static bool feed(struct smm_scrub *s, const uint8_t *data, size_t len)
             if (s->crc != s->header.crc) {
                 return false;
             }
-            accept(s);
+            accept_batch(s);
             if (smm_damage_skip(s->part, s->base, &s->pos, &s->expected)) {
                 resume_at(s, s->pos, s->expected);
                 return true; /* what is left of the data lies in it, or is read again */
@@ -538,8 +535,7 @@ static size_t read_some(struct smm_scrub *s)
         return 0;
     }
     size_t step = s->read_pos < s->careful_until ? ALIGN : STEP_BYTES;
-    size_t want = step - s->read_pos % step;
-    want = s->limit - s->read_pos < want ? (size_t)(s->limit - s->read_pos) : want;
+    size_t want = (size_t)MIN(step - s->read_pos % step, s->limit - s->read_pos);
     uint64_t from = s->read_pos;
     int rc = read_quietly(s->fd, s->buf, want, from, &got);
     if (rc != 0 && want > ALIGN) {

@@ -17,13 +17,12 @@ struct smm_segment *smm_segment_new(struct sti_storage_partition *part, int64_t 
 {
     struct smm_segment *seg = calloc(1, sizeof *seg);
     if (seg != NULL) {
-        int64_t limit = part->settings.segment_bytes;
         seg->base_offset = base_offset;
         seg->serial = ++part->serial_next;
         seg->max_timestamp = -1;
         seg->last_epoch = -1;
         seg->known_to = UINT32_MAX;
-        seg->size_max = limit < (int64_t)SMM_POS_MAX ? (uint32_t)limit : SMM_POS_MAX;
+        seg->size_max = (uint32_t)MIN(part->settings.segment_bytes, (int64_t)SMM_POS_MAX);
         seg->index_count = SMM_INDEX_UNKNOWN;
     }
     return seg;
@@ -36,8 +35,7 @@ int smm_segment_room(struct sti_storage_partition *part, uint32_t more, struct s
     int rc = STI_OK;
     pthread_mutex_lock(&part->mu);
     if (part->seg_count + more > part->seg_capacity) {
-        uint32_t capacity = part->seg_capacity * 2;
-        capacity = capacity < part->seg_count + more ? part->seg_count + more : capacity;
+        uint32_t capacity = MAX(part->seg_capacity * 2, part->seg_count + more);
         struct smm_segment **segs = realloc(part->segs, capacity * sizeof(*segs));
         if (segs == NULL) {
             rc = sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
@@ -99,7 +97,9 @@ struct smm_segment *smm_segment_active(const struct sti_storage_partition *part)
  * where others know the partition */
 void smm_segment_saw(struct smm_segment *seg, uint32_t pos, const struct sti_batch_header *header)
 {
-    seg->first_crc = pos == 0 ? header->crc : seg->first_crc;
+    if (pos == 0) {
+        seg->first_crc = header->crc;
+    }
     seg->last_crc = header->crc;
     seg->last_pos = pos;
 }
@@ -134,7 +134,7 @@ int smm_segment_prove(struct sti_storage_partition *part, int64_t base_offset, u
     pthread_mutex_lock(&part->mu);
     uint32_t i = smm_segment_find(part, base_offset);
     struct smm_segment seg = *part->segs[i];
-    int64_t end = i + 1 < part->seg_count ? part->segs[i + 1]->base_offset : part->written_end;
+    int64_t end = smm_segment_end(part, i);
     pthread_mutex_unlock(&part->mu);
     if (seg.serial != serial || seg.size == 0) {
         return STI_OK; /* retired meanwhile */
@@ -243,10 +243,7 @@ int smm_segment_unlink(struct sti_storage_partition *part, int64_t base_offset)
 /* Free a segment that is on no list any more. Readers keep its file. */
 void smm_segment_retire(struct sti_storage_partition *part, struct smm_segment *seg)
 {
-    pthread_mutex_lock(&part->mu);
-    struct smm_file *file = smm_file_detach(seg);
-    pthread_mutex_unlock(&part->mu);
-    smm_file_forget(file);
+    smm_file_drop(part, seg);
     free(seg);
 }
 
@@ -261,10 +258,9 @@ int smm_segment_reserve(struct sti_storage_partition *part, struct smm_segment *
     if (end <= seg->reserved_end || step_max == 0 || atomic_load(&part->store->no_fallocate)) {
         return 0;
     }
-    uint64_t step = seg->write_size < RESERVE_MIN ? RESERVE_MIN : seg->write_size;
-    step = smm_space_step(part->store, step < (uint64_t)step_max ? step : (uint64_t)step_max);
-    uint64_t want = end + step < seg->size_max ? end + step : seg->size_max;
-    want = want < end ? end : want;
+    uint64_t step = MAX(seg->write_size, (uint32_t)RESERVE_MIN);
+    step = smm_space_step(part->store, MIN(step, (uint64_t)step_max));
+    uint64_t want = MAX(end, MIN(end + step, seg->size_max));
     int rc = STI_FAULT("segment.reserve");
     for (int attempt = 0; rc == 0 && attempt < 2; attempt++) {
         if (fallocate(fd, FALLOC_FL_KEEP_SIZE, seg->write_size, (off_t)(want - seg->write_size)) ==

@@ -28,7 +28,7 @@ enum {
 uint64_t smm_space_step(const struct smm_store *store, uint64_t step)
 {
     uint64_t most = atomic_load_explicit(&store->free_bytes, memory_order_relaxed) / STEP_SHARE;
-    return step < most ? step : most;
+    return MIN(step, most);
 }
 
 /* Free what is reserved behind the end of a segment, by name: its file need not be open.

@@ -19,8 +19,11 @@
 #include <stdatomic.h>
 #include <stdbool.h>
 #include <stdint.h>
+#include <sys/param.h>
 #include <sys/uio.h>
 
+#include "lib/base/assert.h"
+#include "lib/base/list.h"
 #include "streamit/engine.h"
 #include "streamit/fault.h"
 #include "streamit/log_files.h"
@@ -92,7 +95,7 @@ struct smm_store {
     struct sti_storage_partition *table[SMM_BUCKETS];
 
     pthread_mutex_t files_mu;
-    struct smm_file *files, *files_last; /* the longest unused last, more or less: file.c */
+    struct list files; /* the longest unused last, more or less: file.c */
     uint32_t file_count;
     _Atomic int64_t map_count;
     int64_t files_max;          /* max_open_files, or fewer if the process may not open so many */
@@ -117,7 +120,7 @@ struct smm_file {
     struct smm_store *store;
     struct sti_storage_partition *part; /* @locks files_mu; NULL once off the list */
     struct smm_segment *seg;            /* @locks part->mu; NULL once the segment let go */
-    struct smm_file *prev, *next;       /* @locks files_mu */
+    struct list_node node;              /* @locks files_mu */
     uint64_t queued_us;                 /* @locks files_mu: used_us when it got its place */
     struct smm_segment
         *give_back; /* evicted: its reserved space goes, and its partition's write_mu */
@@ -235,7 +238,7 @@ struct sti_storage_partition {
 
     int32_t partition;
     uint8_t topic_id[16];
-    uint16_t topic_len;
+
     uint32_t scrub_pass; /* @locks store->table_mu: which saw it last, or SMM_SCRUB_NEVER */
     char name[];         /* "<topic>-<partition>", the folder */
 };
@@ -245,8 +248,16 @@ struct sti_storage_partition {
 static inline bool smm_follows(int64_t *next, int64_t base_offset, int64_t last_offset)
 {
     bool follows = (*next < 0 || base_offset == *next) && last_offset >= base_offset;
-    *next = follows ? last_offset + 1 : *next;
+    if (follows) {
+        *next = last_offset + 1;
+    }
     return follows;
+}
+
+/* The offset after the last batch of segment `i`. */
+static inline int64_t smm_segment_end(const struct sti_storage_partition *part, uint32_t i)
+{
+    return i + 1 < part->seg_count ? part->segs[i + 1]->base_offset : part->written_end;
 }
 
 /* ---- store.c */
@@ -310,6 +321,7 @@ void smm_file_unref(struct smm_file *file);
 void smm_file_charge(struct smm_store *store, int change);
 struct smm_file *smm_file_detach(struct smm_segment *seg);
 void smm_file_forget(struct smm_file *file);
+void smm_file_drop(struct sti_storage_partition *part, struct smm_segment *seg);
 int smm_file_memory(struct smm_file *file, uint64_t pos, uint64_t len, bool nowait,
                     const uint8_t **out, struct sti_err *err);
 int smm_file_copy(struct smm_file *file, uint64_t pos, uint64_t len, bool keep, bool nowait,

@@ -17,13 +17,14 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "lib/base/hash.h"
 #include "storage_mmap.h"
 
 /* ---- jobs ---------------------------------------------------------------------------------- */
 
 static void job_run(struct sti_task *task)
 {
-    struct smm_job *job = (struct smm_job *)(void *)task;
+    struct smm_job *job = STI_CONTAINER_OF(task, struct smm_job, timer.task);
     struct smm_store *store = job->store;
     int expected = SMM_JOB_POSTED;
     if (atomic_compare_exchange_strong(&job->state, &expected, SMM_JOB_RUNNING)) {
@@ -108,7 +109,7 @@ static void remove_folder(struct smm_store *store, const char *name)
 
 static void removal_run(struct sti_task *task)
 {
-    struct removal *job = (struct removal *)(void *)task;
+    struct removal *job = STI_CONTAINER_OF(task, struct removal, task);
     struct smm_store *store = job->store;
     remove_folder(store, job->name);
     free(job);
@@ -173,11 +174,7 @@ void smm_store_post_removal(struct smm_store *store, const char *name)
 
 static struct sti_storage_partition **bucket_of(struct smm_store *store, const char *name)
 {
-    uint32_t hash = 2166136261u;
-    for (; *name != '\0'; name++) {
-        hash = (hash ^ (uint8_t)*name) * 16777619u;
-    }
-    return &store->table[hash % SMM_BUCKETS];
+    return &store->table[hash32_text(HASH32_INIT, name) % SMM_BUCKETS];
 }
 
 static struct sti_storage_partition *find_open(struct smm_store *store, const char *name)

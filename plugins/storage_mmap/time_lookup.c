@@ -97,16 +97,16 @@ int smm_offset_for_time(struct sti_storage_partition *part, int64_t timestamp_ms
         }
         struct view view;
         struct sti_batch_header header;
-        int64_t at = seg.base_offset < seg.log_start ? seg.log_start : seg.base_offset;
+        int64_t at = MAX(seg.base_offset, seg.log_start);
         int rc = view_open(part, at, false, &view, err);
         if (rc == STI_OK && view.size > 0) {
             rc = scan_time(part, &view, timestamp_ms, seg.log_start, &header, err);
-        } else {
-            rc = rc == STI_OK ? STI_E_NOT_FOUND : rc;
+        } else if (rc == STI_OK) {
+            rc = STI_E_NOT_FOUND;
         }
         smm_file_unref(view.file);
         if (rc == STI_OK) {
-            *offset = header.base_offset < seg.log_start ? seg.log_start : header.base_offset;
+            *offset = MAX(header.base_offset, seg.log_start);
             *found_ms = header.max_timestamp;
             return STI_OK;
         }

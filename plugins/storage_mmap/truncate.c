@@ -242,7 +242,7 @@ static int copy_bytes(int from, int to, uint64_t len)
             return errno;
         }
         plain = true; /* the file system cannot copy by itself */
-        size_t want = len - (uint64_t)in < sizeof buf ? (size_t)(len - (uint64_t)in) : sizeof buf;
+        size_t want = (size_t)MIN(len - (uint64_t)in, sizeof buf);
         size_t got;
         int rc = smm_pread(from, buf, want, (uint64_t)in, false, &got);
         if (rc != 0 || got == 0) {
@@ -299,19 +299,21 @@ static uint32_t cut_list(struct sti_storage_partition *part, uint32_t first, int
     part->seg_count = first + 1;
     seg->serial = ++part->serial_next; /* who knows the old size looks again */
     seg->size = seg->write_size = seg->reserved_end = pos;
-    seg->synced_size = seg->synced_size < pos ? seg->synced_size : pos;
+    seg->synced_size = MIN(seg->synced_size, pos);
     seg->last_crc = last->crc;
     seg->last_pos = pos - (uint32_t)last->total_len;
-    seg->known_to = seg->known_to == UINT32_MAX || seg->known_to < pos ? seg->known_to : pos;
+    if (seg->known_to != UINT32_MAX) {
+        seg->known_to = MIN(seg->known_to, pos);
+    }
     seg->cut = seg->exists ? seg->serial : 0;
     seg->listed = false;
     seg->pinned = true;
     /* A longer end that was cut off before, and not synced since, may still come back. */
-    part->cut_epoch = part->last_epoch > part->cut_epoch ? part->last_epoch : part->cut_epoch;
+    part->cut_epoch = MAX(part->cut_epoch, part->last_epoch);
     part->written_end = offset;
-    part->synced_end = part->synced_end < offset ? part->synced_end : offset;
-    part->sync_want = part->sync_want < offset ? part->sync_want : offset;
-    part->log_start = part->log_start < offset ? part->log_start : offset;
+    part->synced_end = MIN(part->synced_end, offset);
+    part->sync_want = MIN(part->sync_want, offset);
+    part->log_start = MIN(part->log_start, offset);
     part->last_epoch = last->total_len > 0 ? last->leader_epoch
                        : first > 0         ? part->segs[first - 1]->last_epoch
                                            : -1;
@@ -430,12 +432,13 @@ static int truncate_locked(struct sti_storage_partition *part, int64_t offset, s
                            offset, seg->base_offset);
     }
     int rc = STI_OK;
-    last.total_len = 0;
     if (seg->exists) {
         rc = smm_file_acquire(part, seg->base_offset, seg->serial, &file, err);
         if (rc == STI_OK && seg->listed && offset > seg->base_offset) {
             rc = smm_segment_prove(part, seg->base_offset, seg->serial, file->log_fd, err);
-            rc = rc == STI_OK ? rc : sti_err_wrap(err, STI_E_IO, "truncate");
+            if (rc != STI_OK) {
+                rc = sti_err_wrap(err, STI_E_IO, "truncate");
+            }
         }
         if (rc == STI_OK) {
             rc = cut_position(part, seg, file, offset, &pos, &last, err);
@@ -446,8 +449,7 @@ static int truncate_locked(struct sti_storage_partition *part, int64_t offset, s
     if (rc == STI_OK && part->recovery_point > offset) {
         int64_t was = part->recovery_point;
         pthread_mutex_lock(&part->side_mu);
-        int saved =
-            smm_list_write(part, was < seg->base_offset ? was : seg->base_offset, false, true);
+        int saved = smm_list_write(part, MIN(was, seg->base_offset), false, true);
         pthread_mutex_unlock(&part->side_mu);
         if (saved != 0) {
             rc = sti_err_set(err, sti_errno_status(saved), "%s: truncate: %s", part->name,
@@ -461,18 +463,25 @@ static int truncate_locked(struct sti_storage_partition *part, int64_t offset, s
     return rc;
 }
 
-int smm_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
+/* Run a truncation or a reset with write_mu held and syncs paused. */
+static int run_locked(int (*fn)(struct sti_storage_partition *, int64_t, struct sti_err *),
+                      struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
 {
     struct sti_err why = {0}; /* a poisoning wants the sentence even if the caller does not */
     pthread_mutex_lock(&part->write_mu);
     smm_flush_hold(part);
-    int rc = truncate_locked(part, offset, &why);
+    int rc = fn(part, offset, &why);
     smm_flush_resume(part);
     pthread_mutex_unlock(&part->write_mu);
     if (rc != STI_OK && err != NULL) {
         *err = why;
     }
     return rc;
+}
+
+int smm_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
+{
+    return run_locked(truncate_locked, part, offset, err);
 }
 
 /* ---- all ----------------------------------------------------------------------------------- */
@@ -523,7 +532,9 @@ static int reset_locked(struct sti_storage_partition *part, int64_t offset, stru
     uint32_t count = restart_log(part, seg, gone);
     pthread_mutex_unlock(&part->mu);
     for (uint32_t i = count; i > 0; i--) {
-        rc = rc == 0 ? smm_segment_unlink(part, gone[i - 1]->base_offset) : rc;
+        if (rc == 0) {
+            rc = smm_segment_unlink(part, gone[i - 1]->base_offset);
+        }
         STI_CRASH_POINT("reset.between_unlinks");
         smm_segment_retire(part, gone[i - 1]);
     }
@@ -547,14 +558,5 @@ static int reset_locked(struct sti_storage_partition *part, int64_t offset, stru
 
 int smm_reset(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
 {
-    struct sti_err why = {0};
-    pthread_mutex_lock(&part->write_mu);
-    smm_flush_hold(part);
-    int rc = reset_locked(part, offset, &why);
-    smm_flush_resume(part);
-    pthread_mutex_unlock(&part->write_mu);
-    if (rc != STI_OK && err != NULL) {
-        *err = why;
-    }
-    return rc;
+    return run_locked(reset_locked, part, offset, err);
 }

@@ -36,7 +36,7 @@ int smm_look_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
     size_t span = ((size_t)(pos + len - from) + ALIGN - 1) / ALIGN * ALIGN, read_len;
     int rc = smm_pread(look->direct_fd, look->aligned, span, from, false, &read_len);
     if (rc == 0 && read_len > pos - from) {
-        *got = read_len - (size_t)(pos - from) < len ? read_len - (size_t)(pos - from) : len;
+        *got = MIN(read_len - (size_t)(pos - from), len);
         memcpy(buf, look->aligned + (pos - from), *got);
     }
     return rc;
@@ -92,7 +92,7 @@ static bool take_place(struct sti_storage_partition *part, struct place *p)
                         .size = seg->size,
                         .target = part->doubt_pos,
                         .expected = part->doubt_base};
-    p->next_base = i + 1 < part->seg_count ? part->segs[i + 1]->base_offset : part->written_end;
+    p->next_base = smm_segment_end(part, i);
     return seg->serial == part->doubt_serial && seg->exists && !seg->pinned && !part->poisoned;
 }
 

@@ -24,7 +24,7 @@ int bounded_end(struct sti_storage_partition *part, int64_t offset, int64_t *end
 {
     pthread_mutex_lock(&part->mu);
     int rc = check_range(part, offset, err);
-    *end_offset = *end_offset < part->written_end ? *end_offset : part->written_end;
+    *end_offset = MIN(*end_offset, part->written_end);
     pthread_mutex_unlock(&part->mu);
     return rc;
 }
@@ -58,10 +58,7 @@ static int take_view(struct sti_storage_partition *part, int64_t offset, bool no
     view->known_to = seg->known_to;
     view->listed = seg->listed;
     view->index_count = view->active ? part->index.flushed : seg->index_count;
-    view->end_offset = view->active ? part->written_end : part->segs[i + 1]->base_offset;
-    if (view->end_offset > part->written_end) {
-        view->end_offset = part->written_end;
-    }
+    view->end_offset = MIN(smm_segment_end(part, i), part->written_end);
     for (uint32_t d = 0; d < part->damage_count; d++) { /* the end that is lost is not read past */
         const struct smm_damage *lost = &part->damage[d];
         bool behind = lost->base_offset > seg->base_offset || /* a segment that is gone */
@@ -161,7 +158,9 @@ int view_floor(struct sti_storage_partition *part, struct view *view, uint32_t k
         pthread_mutex_lock(&part->mu);
         bool same = smm_segment_active(part)->serial == view->serial;
         bool found = same && smm_index_floor_pending(&part->index, key, by_pos, rel_offset, pos);
-        view->index_count = same ? part->index.flushed : view->index_count;
+        if (same) {
+            view->index_count = part->index.flushed;
+        }
         pthread_mutex_unlock(&part->mu);
         if (found) {
             return STI_OK;
@@ -219,7 +218,9 @@ int index_start(struct sti_storage_partition *part, struct view *view, struct sm
     rc = view_floor(part, view, key, false, &rel, pos);
     if (rc == STI_OK && *pos > 0) {
         rc = entry_holds(walk, view, rel, *pos, &holds);
-        *pos = holds ? *pos : 0;
+        if (!holds) {
+            *pos = 0;
+        }
     }
     return rc;
 }
