@@ -21,7 +21,7 @@ static void chunk_free(struct sti_task *task)
     sti_work_end(store->work);
 }
 
-static void chunk_last(struct sti_shared *shared)
+static void chunk_on_last_unref(struct sti_shared *shared)
 {
     struct sme_chunk *chunk = STI_CONTAINER_OF(shared, struct sme_chunk, shared);
     chunk->store->host->post(chunk->store->host->ctx, &chunk->task);
@@ -50,7 +50,7 @@ struct sme_chunk *sme_chunk_new(struct sme_store *store, int64_t base_offset, ui
         free(chunk);
         return NULL;
     }
-    sti_shared_init(&chunk->shared, chunk_last);
+    sti_shared_init(&chunk->shared, chunk_on_last_unref);
     chunk->task.run = chunk_free;
     chunk->capacity = capacity;
     chunk->store = store;
@@ -63,11 +63,11 @@ struct sme_chunk *sme_chunk_new(struct sme_store *store, int64_t base_offset, ui
 }
 
 /* Room for the places of more batches. */
-bool sme_chunk_room(struct sme_chunk *chunk, uint32_t more)
+bool sme_chunk_grow(struct sme_chunk *chunk, uint32_t more)
 {
-    uint32_t want = chunk->batch_count + more;
-    if (want > chunk->batch_capacity) {
-        uint32_t capacity = MAX(want, chunk->batch_capacity * 2);
+    uint32_t needed = chunk->batch_count + more;
+    if (needed > chunk->batch_capacity) {
+        uint32_t capacity = MAX(needed, chunk->batch_capacity * 2);
         struct sme_batch *batches = realloc(chunk->batches, capacity * sizeof *batches);
         if (batches == NULL) {
             return false;
@@ -117,11 +117,11 @@ uint32_t sme_find(const struct sti_storage_partition *part, int64_t offset)
     return low;
 }
 
-bool sme_list_room(struct sti_storage_partition *part, uint32_t more)
+bool sme_chunks_grow(struct sti_storage_partition *part, uint32_t more)
 {
-    uint32_t want = part->chunk_count + more;
-    if (want > part->chunk_capacity) {
-        uint32_t capacity = MAX(want, part->chunk_capacity * 2);
+    uint32_t needed = part->chunk_count + more;
+    if (needed > part->chunk_capacity) {
+        uint32_t capacity = MAX(needed, part->chunk_capacity * 2);
         struct sme_chunk **chunks = realloc(part->chunks, capacity * sizeof(*chunks));
         if (chunks == NULL) {
             return false;

@@ -49,8 +49,8 @@ static int check_op(const struct sti_storage_partition *part, const struct sti_s
 static uint32_t chunk_capacity(const struct sti_storage_partition *part, uint64_t len)
 {
     int64_t limit = MIN(part->settings.segment_bytes, CHUNK_MAX);
-    int64_t want = MIN(MAX((int64_t)part->bytes, CHUNK_FIRST), limit);
-    return (uint32_t)MAX((int64_t)len, want);
+    int64_t needed = MIN(MAX((int64_t)part->bytes, CHUNK_FIRST), limit);
+    return (uint32_t)MAX((int64_t)len, needed);
 }
 
 static void copy_batch(uint8_t *out, const struct sti_append_batch *batch)
@@ -65,7 +65,7 @@ static void copy_batch(uint8_t *out, const struct sti_append_batch *batch)
     }
 }
 
-static bool is_aged(const struct sti_storage_partition *part, const struct sme_chunk *chunk)
+static bool is_expired(const struct sti_storage_partition *part, const struct sme_chunk *chunk)
 {
     return part->settings.segment_ms > 0 && chunk->size > 0 &&
            sti_now_ms(part->store->host) - chunk->first_ms >= part->settings.segment_ms;
@@ -110,7 +110,7 @@ static int fill_chunks(struct sti_storage_partition *part, const struct sti_stor
     fill->chunks[0] = chunk;
     fill->first[0] = 0;
     fill->count = 1;
-    bool full = is_aged(part, chunk);
+    bool full = is_expired(part, chunk);
     uint64_t used = chunk->size;
     for (uint32_t i = 0; i < op->batch_count; i++) {
         const struct sti_append_batch *batch = op->batches[i];
@@ -135,10 +135,10 @@ static int fill_chunks(struct sti_storage_partition *part, const struct sti_stor
 static bool reserve(struct sti_storage_partition *part, const struct sti_storage_append *op,
                     const struct fill *fill)
 {
-    bool ok = sme_list_room(part, fill->count - 1);
+    bool ok = sme_chunks_grow(part, fill->count - 1);
     for (uint32_t c = 0; c < fill->count && ok; c++) {
         uint32_t end = c + 1 < fill->count ? fill->first[c + 1] : op->batch_count;
-        ok = sme_chunk_room(fill->chunks[c], end - fill->first[c]);
+        ok = sme_chunk_grow(fill->chunks[c], end - fill->first[c]);
     }
     return ok;
 }
@@ -377,7 +377,7 @@ static struct sme_chunk *copy_prefix(struct sti_storage_partition *part,
                        : from->batches[batch_count - 1].pos + from->batches[batch_count - 1].len;
     struct sme_chunk *chunk =
         sme_chunk_new(part->store, from->base_offset, len < CHUNK_MIN ? CHUNK_MIN : len, over);
-    if (chunk != NULL && !sme_chunk_room(chunk, batch_count)) {
+    if (chunk != NULL && !sme_chunk_grow(chunk, batch_count)) {
         sme_chunk_unref(chunk);
         chunk = NULL;
     }
@@ -487,7 +487,7 @@ int sme_replace(struct sti_storage_partition *part, struct sti_storage_partition
                          "%s-%" PRId32 ": replace %" PRId64 " to %" PRId64
                          ": not a range of whole closed segments",
                          part->topic, part->partition, from, to);
-    } else if (!sme_list_room(part, count)) {
+    } else if (!sme_chunks_grow(part, count)) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "%s-%" PRId32 ": out of memory", part->topic,
                          part->partition);
     } else {

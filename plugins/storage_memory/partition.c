@@ -86,7 +86,7 @@ static struct sti_storage_partition *part_new(struct sme_store *store,
     part->last_epoch = -1;
     pthread_mutex_init(&part->mu, NULL);
     struct sme_chunk *first =
-        sme_list_room(part, 1) ? sme_chunk_new(store, 0, CHUNK_MIN, over) : NULL;
+        sme_chunks_grow(part, 1) ? sme_chunk_new(store, 0, CHUNK_MIN, over) : NULL;
     if (first == NULL) {
         sme_part_free(part);
         return NULL;

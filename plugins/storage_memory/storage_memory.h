@@ -75,11 +75,11 @@ struct sti_storage_partition {
 struct sme_chunk *sme_chunk_new(struct sme_store *store, int64_t base_offset, uint32_t capacity,
                                 bool *over_bound);
 void sme_chunk_unref(struct sme_chunk *chunk);
-bool sme_chunk_room(struct sme_chunk *chunk, uint32_t more);
+bool sme_chunk_grow(struct sme_chunk *chunk, uint32_t more);
 int64_t sme_chunk_newest(const struct sme_chunk *chunk);
 uint32_t sme_chunk_find(const struct sme_chunk *chunk, int64_t offset);
 uint32_t sme_find(const struct sti_storage_partition *part, int64_t offset);
-bool sme_list_room(struct sti_storage_partition *part, uint32_t more);
+bool sme_chunks_grow(struct sti_storage_partition *part, uint32_t more);
 
 /* ---- log.c */
 int sme_append(struct sti_storage_partition *part, struct sti_storage_append *op);

@@ -77,20 +77,21 @@ static struct sti_log_segment describe(const struct sti_storage_partition *part,
  * @param last  false: only to note this boot, which may be lost with it; the old file stands then
  * @return 0 or an errno
  * @locks part->side_mu held, except while the partition is opened */
-int smm_list_write(struct sti_storage_partition *part, int64_t synced_end, bool clean, bool last)
+int smm_checkpoint_write(struct sti_storage_partition *part, int64_t synced_end, bool clean,
+                         bool durable)
 {
     struct sti_recovery_point point = {.clean = clean, .has_log = true};
     memcpy(point.boot_id, part->store->boot_id, sizeof point.boot_id);
     memcpy(point.topic_id, part->topic_id, sizeof point.topic_id);
     point.partition = part->partition;
     pthread_mutex_lock(&part->mu);
-    uint32_t room = part->seg_count;
+    uint32_t capacity = part->seg_count;
     pthread_mutex_unlock(&part->mu);
-    struct sti_log_segment *rows = calloc(room + 1u, sizeof *rows);
+    struct sti_log_segment *rows = calloc(capacity + 1u, sizeof *rows);
     pthread_mutex_lock(&part->mu);
     uint32_t closed = part->seg_count == 0 ? 0 : part->seg_count - 1;
     /* A segment that was added meanwhile is active, and enters a later list. */
-    for (uint32_t i = 0; rows != NULL && i < part->seg_count && i < room; i++) {
+    for (uint32_t i = 0; rows != NULL && i < part->seg_count && i < capacity; i++) {
         struct sti_log_segment row = describe(part, i);
         if (i < closed ? row.end_offset <= synced_end && row.end_offset > part->log_start : clean) {
             rows[point.segment_count++] = row;
@@ -105,20 +106,21 @@ int smm_list_write(struct sti_storage_partition *part, int64_t synced_end, bool 
     int dir_fd = len < 0 ? -1 : smm_part_dir(part);
     int rc = len < 0      ? ENOMEM
              : dir_fd < 0 ? errno
-                          : sti_file_replace(dir_fd, STI_FILE_RECOVERY, text, (size_t)len, last);
+                          : sti_file_replace(dir_fd, STI_FILE_RECOVERY, text, (size_t)len, durable);
     smm_fd_close(dir_fd);
     free(text);
     free(rows);
     if (rc == 0) {
         part->recovery_point = synced_end;
-        part->boot_noted = true;
+        part->boot_recorded = true;
     }
     return rc;
 }
 
 /* Read the list. Without one that can be believed *point says 0, not clean, no log.
  * @param segments  returned: point->segment_count of them; the caller frees the array */
-void smm_list_read(int dir_fd, struct sti_recovery_point *point, struct sti_log_segment **segments)
+void smm_checkpoint_read(int dir_fd, struct sti_recovery_point *point,
+                         struct sti_log_segment **segments)
 {
     char *text;
     size_t len, at;

@@ -18,7 +18,7 @@
 
 #include "storage_mmap.h"
 
-enum { PROVE_BUF = 64 * 1024 };
+enum { CHECK_BUF = 64 * 1024 };
 
 /* ---- the list ------------------------------------------------------------------------------ */
 
@@ -147,7 +147,7 @@ static uint32_t fingerprint(const struct smm_damage *range, int fd, uint8_t *buf
 {
     uint32_t crc = 0;
     for (uint32_t pos = range->from_pos; pos < range->to_pos;) {
-        size_t got, want = MIN(range->to_pos - pos, (uint32_t)PROVE_BUF);
+        size_t got, want = MIN(range->to_pos - pos, (uint32_t)CHECK_BUF);
         if (smm_pread(fd, buf, want, pos, false, &got) != 0 || got == 0) {
             return 0;
         }
@@ -158,13 +158,13 @@ static uint32_t fingerprint(const struct smm_damage *range, int fd, uint8_t *buf
 }
 
 /* Have the bytes of the range changed, and do they hold now, from its first offset to its last? */
-static bool is_sound(struct sti_storage_partition *part, const struct smm_segment *seg,
-                     const struct smm_damage *range)
+static bool is_repaired(struct sti_storage_partition *part, const struct smm_segment *seg,
+                        const struct smm_damage *range)
 {
     struct smm_file *file;
     struct sti_log_walk walk;
     struct sti_batch_header header;
-    uint8_t *buf = malloc(PROVE_BUF);
+    uint8_t *buf = malloc(CHECK_BUF);
     uint64_t pos = range->from_pos;
     int64_t next = range->from_offset;
     if (buf == NULL ||
@@ -172,7 +172,7 @@ static bool is_sound(struct sti_storage_partition *part, const struct smm_segmen
         free(buf);
         return false;
     }
-    sti_log_walk_init(&walk, smm_fd_read, &file->log_fd, buf, PROVE_BUF, seg->size);
+    sti_log_walk_init(&walk, smm_fd_read, &file->log_fd, buf, CHECK_BUF, seg->size);
     bool same = range->crc != 0 && fingerprint(range, file->log_fd, buf) == range->crc;
     while (!same && pos < range->to_pos &&
            sti_log_walk_prove(&walk, pos, &header, NULL) == STI_OK &&
@@ -185,7 +185,7 @@ static bool is_sound(struct sti_storage_partition *part, const struct smm_segmen
 }
 
 /* Take up one range of the file. @return false: it is gone or sound, and needs no noting */
-static bool take_range(struct sti_storage_partition *part, struct smm_damage range)
+static bool restore_range(struct sti_storage_partition *part, struct smm_damage range)
 {
     uint32_t i = smm_segment_find(part, range.from_offset);
     const struct smm_segment *seg = part->segs[i];
@@ -202,14 +202,14 @@ static bool take_range(struct sti_storage_partition *part, struct smm_damage ran
     } else if (range.to_pos > seg->size) { /* it was cut off, and still is */
         range.to_pos = seg->size;
         range.from_pos = MIN(range.from_pos, seg->size);
-    } else if (is_sound(part, seg, &range)) {
+    } else if (is_repaired(part, seg, &range)) {
         return false;
     }
     pthread_mutex_lock(&part->mu);
     bool added = add_range(part, &range);
     pthread_mutex_unlock(&part->mu);
     if (added) {
-        smm_damage_tell(part, &range);
+        smm_damage_log(part, &range);
     }
     return true;
 }
@@ -234,7 +234,7 @@ void smm_damage_load(struct sti_storage_partition *part, int dir_fd)
                                    .from_pos = line.from_pos,
                                    .to_pos = line.to_pos,
                                    .crc = line.crc};
-        stale = !take_range(part, range) || stale;
+        stale = !restore_range(part, range) || stale;
     }
     free(text);
     if (rc != STI_E_END || stale) {
@@ -271,7 +271,7 @@ void smm_damage_text(const struct sti_storage_partition *part, const struct smm_
     }
 }
 
-void smm_damage_tell(struct sti_storage_partition *part, const struct smm_damage *range)
+void smm_damage_log(struct sti_storage_partition *part, const struct smm_damage *range)
 {
     sti_metric_add(part->store->metrics.damaged, 1);
     sti_log(part->store->host, STI_LOG_ERROR, "log_damaged",
@@ -289,20 +289,20 @@ bool smm_damage_found(struct sti_storage_partition *part, uint64_t serial, int f
                       const struct smm_damage *range)
 {
     struct sti_err err;
-    struct smm_damage noted = *range;
-    uint8_t *buf = malloc(PROVE_BUF);
-    noted.crc = buf == NULL || fd < 0 ? 0 : fingerprint(range, fd, buf);
+    struct smm_damage stored = *range;
+    uint8_t *buf = malloc(CHECK_BUF);
+    stored.crc = buf == NULL || fd < 0 ? 0 : fingerprint(range, fd, buf);
     free(buf);
     pthread_mutex_lock(&part->mu);
     uint32_t i = smm_segment_find(part, range->base_offset);
     bool added = part->segs[i]->serial == serial && !part->poisoned &&
-                 range->to_offset > part->log_start && add_range(part, &noted);
+                 range->to_offset > part->log_start && add_range(part, &stored);
     pthread_mutex_unlock(&part->mu);
     if (!added) {
         return false; /* retention, a truncation or a failure was faster; or it is known */
     }
     smm_damage_save(part);
-    smm_damage_tell(part, range);
+    smm_damage_log(part, range);
     smm_damage_text(part, range, &err);
     if (part->events != NULL && STI_HAS(part->events, damaged)) {
         part->events->damaged(part->events_ctx, &err);

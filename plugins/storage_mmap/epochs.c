@@ -70,8 +70,8 @@ const struct sti_epoch_entry *smm_epochs_at(const struct smm_epochs *epochs, int
 /* Can an epoch begin at an offset? It can if that was noted, where one half of the line is enough:
  * the other may be damaged; or if it is newer than all notes, and the partition has had it. True
  * without notes: nothing then says that it cannot. */
-bool smm_epochs_begins(const struct smm_epochs *epochs, int32_t epoch, int64_t offset,
-                       int32_t epoch_end)
+bool smm_epochs_may_begin(const struct smm_epochs *epochs, int32_t epoch, int64_t offset,
+                          int32_t epoch_end)
 {
     bool found =
         epochs->count == 0 || (epoch > epochs->rows[epochs->count - 1].epoch && epoch < epoch_end);

@@ -33,8 +33,8 @@
 
 enum {
     RESIDENT_PAGES = 1024,
-    VICTIM_LOOKS = 32, /* files looked at to find one to close */
-    SWEEP_MAX = 32     /* files that one turn of the idle sweep closes */
+    VICTIM_SCAN_MAX = 32, /* files looked at to find one to close */
+    SWEEP_MAX = 32        /* files that one turn of the idle sweep closes */
 };
 
 static _Thread_local uint64_t copied_bytes;
@@ -113,10 +113,10 @@ void smm_file_unref(struct smm_file *file)
     }
 }
 
-static void file_last(struct sti_shared *shared)
+static void file_on_last_unref(struct sti_shared *shared)
 {
     struct smm_file *file = STI_CONTAINER_OF(shared, struct smm_file, shared);
-    if (file->forgotten) {
+    if (file->released) {
         atomic_fetch_sub(&file->store->held_count, 1);
         sti_metric_sub(file->store->metrics.held_files, 1);
     }
@@ -138,7 +138,7 @@ static bool lock_log(int fd, short type)
 
 /* Does nobody but the segment and the caller hold its file? @locks part->mu held: who comes for it
  * next finds the segment as the caller leaves it */
-bool smm_file_alone(const struct smm_segment *seg, struct smm_file *file)
+bool smm_file_is_unshared(const struct smm_segment *seg, struct smm_file *file)
 {
     if (seg->file != file || sti_shared_refs(&file->shared) != 2 ||
         !lock_log(file->log_fd, F_WRLCK)) {
@@ -155,7 +155,7 @@ struct smm_file *smm_file_new(struct sti_storage_partition *part, int log_fd, in
     if (file == NULL) {
         return NULL;
     }
-    sti_shared_init(&file->shared, file_last);
+    sti_shared_init(&file->shared, file_on_last_unref);
     file->task.run = file_close;
     atomic_init(&file->map, NULL);
     atomic_init(&file->used_us, sti_now_us(part->store->host));
@@ -191,13 +191,13 @@ static void lru_remove(struct smm_file *file)
         list_remove(&file->node);
         file->part = NULL;
         file->store->file_count--;
-        file->forgotten = true; /* before the segment's reference goes */
+        file->released = true; /* before the segment's reference goes */
         atomic_fetch_add(&file->store->held_count, 1);
         sti_metric_add(file->store->metrics.held_files, 1);
     }
 }
 
-/* Let the segment go of its file. The caller passes what is returned to smm_file_forget, without
+/* Let the segment go of its file. The caller passes what is returned to smm_file_release, without
  * part->mu. @locks part->mu held */
 struct smm_file *smm_file_detach(struct smm_segment *seg)
 {
@@ -210,7 +210,7 @@ struct smm_file *smm_file_detach(struct smm_segment *seg)
 }
 
 /* Take a detached file off the list and drop the segment's reference. NULL is ignored. */
-void smm_file_forget(struct smm_file *file)
+void smm_file_release(struct smm_file *file)
 {
     if (file != NULL) {
         pthread_mutex_lock(&file->store->files_mu);
@@ -225,11 +225,11 @@ void smm_file_drop(struct sti_storage_partition *part, struct smm_segment *seg)
     pthread_mutex_lock(&part->mu);
     struct smm_file *file = smm_file_detach(seg);
     pthread_mutex_unlock(&part->mu);
-    smm_file_forget(file);
+    smm_file_release(file);
 }
 
 /* Take a file from its segment: unless the segment is pinned, or lets go of it already. When no
- * writer is at work its lock is taken and kept: let_go gives reserved space back, which is I/O, and
+ * writer is at work its lock is taken and kept: release_evicted gives reserved space back, which is I/O, and
  * then frees it. @locks files_mu held */
 static bool evict_one(struct smm_file *file, struct list *evicted)
 {
@@ -247,8 +247,8 @@ static bool evict_one(struct smm_file *file, struct list *evicted)
         list_push_front(evicted, &gone->node);
     }
     if (writer && gone != NULL && seg->reserved_end > seg->write_size) {
-        gone->give_back = seg; /* the writer's lock keeps the segment, and the partition */
-        gone->give_back_part = part;
+        gone->unreserve_seg = seg; /* the writer's lock keeps the segment, and the partition */
+        gone->unreserve_part = part;
     } else if (writer) {
         pthread_mutex_unlock(&part->write_mu);
     }
@@ -256,13 +256,13 @@ static bool evict_one(struct smm_file *file, struct list *evicted)
 }
 
 /* What evict_one took, linked by `next`. @locks files_mu free */
-static void let_go(struct list *evicted)
+static void release_evicted(struct list *evicted)
 {
     LIST_FOR_EACH_SAFE (file, evicted, struct smm_file, node) {
         list_remove(&file->node);
-        if (file->give_back_part != NULL) {
-            smm_segment_give_back(file->give_back, file->log_fd);
-            pthread_mutex_unlock(&file->give_back_part->write_mu);
+        if (file->unreserve_part != NULL) {
+            smm_segment_unreserve(file->unreserve_seg, file->log_fd);
+            pthread_mutex_unlock(&file->unreserve_part->write_mu);
         }
         smm_file_unref(file);
     }
@@ -285,16 +285,16 @@ static struct smm_file *pick_victim(struct smm_store *store, const struct smm_fi
     struct smm_file *victim = NULL,
                     *file = LIST_OBJECT(list_last(&store->files), struct smm_file, node);
     uint64_t victim_us = 0;
-    unsigned victim_is = 0;
-    for (unsigned looks = 0; file != NULL && looks < VICTIM_LOOKS; looks++) {
+    unsigned lowest_cost = 0;
+    for (unsigned scanned = 0; file != NULL && scanned < VICTIM_SCAN_MAX; scanned++) {
         struct smm_file *before = lru_prev(store, &file->node);
         uint64_t used_us = atomic_load_explicit(&file->used_us, memory_order_relaxed);
         unsigned cost = victim_cost(file);
-        if (file != keep &&
-            (victim == NULL || cost < victim_is || (cost == victim_is && used_us < victim_us))) {
+        if (file != keep && (victim == NULL || cost < lowest_cost ||
+                             (cost == lowest_cost && used_us < victim_us))) {
             victim = file;
             victim_us = used_us;
-            victim_is = cost;
+            lowest_cost = cost;
         }
         if (used_us > file->queued_us) {
             lru_touch(store, file);
@@ -305,7 +305,7 @@ static struct smm_file *pick_victim(struct smm_store *store, const struct smm_fi
 }
 
 /* While more than the limit are open, close others.
- * @locks files_mu held; returns a chain for let_go */
+ * @locks files_mu held; returns a chain for release_evicted */
 static void evict_excess(struct smm_store *store, const struct smm_file *keep, struct list *evicted)
 {
     while (store->file_count > (uint64_t)store->files_max) {
@@ -325,11 +325,11 @@ void smm_file_charge(struct smm_store *store, int change)
     evict_excess(store, NULL, &evicted);
     pthread_mutex_unlock(&store->files_mu);
     sti_metric_add(store->metrics.open_files, (uint64_t)(int64_t)change);
-    let_go(&evicted);
+    release_evicted(&evicted);
 }
 
 /* Close some of what was not used for idle_close_ms; what is unsynced is synced first and goes the
- * next time. @return a chain for let_go. @locks files_mu held */
+ * next time. @return a chain for release_evicted. @locks files_mu held */
 static unsigned sweep_some(struct smm_store *store, uint64_t now, uint64_t idle_us,
                            struct list *evicted)
 {
@@ -341,7 +341,7 @@ static unsigned sweep_some(struct smm_store *store, uint64_t now, uint64_t idle_
             continue;
         }
         if (atomic_load(&file->dirty)) {
-            smm_flush_want(file->part, INT64_MAX);
+            smm_flush_request(file->part, INT64_MAX);
         } else if (evict_one(file, evicted)) {
             count++;
         }
@@ -364,7 +364,7 @@ static void sweep_run(struct smm_job *job)
         smm_job_arm(job, count == SWEEP_MAX ? now + 1000u : now + idle_us / 2);
     }
     pthread_mutex_unlock(&store->files_mu);
-    let_go(&evicted);
+    release_evicted(&evicted);
 }
 
 /* @return the segment with that base offset and serial (0: any), or NULL. @locks part->mu held */
@@ -419,7 +419,7 @@ static struct smm_file *attach(struct sti_storage_partition *part, struct smm_se
     struct list evicted = {0};
     evict_excess(store, file, &evicted);
     pthread_mutex_unlock(&store->files_mu);
-    let_go(&evicted);
+    release_evicted(&evicted);
     return now;
 }
 
@@ -441,9 +441,9 @@ static int open_index(struct sti_storage_partition *part, int dir_fd, int64_t ba
     if (fd < 0 && errno == ENOENT) {
         pthread_mutex_lock(&part->side_mu);
         pthread_mutex_lock(&part->mu);
-        bool there = segment_of(part, base_offset, serial) != NULL;
+        bool exists = segment_of(part, base_offset, serial) != NULL;
         pthread_mutex_unlock(&part->mu);
-        if (there) {
+        if (exists) {
             fd = openat(dir_fd, name, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0640);
         }
         pthread_mutex_unlock(&part->side_mu);
@@ -478,7 +478,7 @@ static int open_files(struct sti_storage_partition *part, int64_t base_offset, u
 
 /* May one more reader keep a segment open? Descriptors that slow readers hold after the engine let
  * go of them would otherwise have no bound. */
-bool smm_file_room(const struct sti_storage_partition *part)
+bool smm_file_may_hold(const struct sti_storage_partition *part)
 {
     return atomic_load_explicit(&part->store->held_count, memory_order_relaxed) <
            part->store->files_max;
@@ -640,7 +640,7 @@ struct copy {
     uint8_t data[];
 };
 
-static void copy_last(struct sti_shared *shared)
+static void copy_free(struct sti_shared *shared)
 {
     struct copy *copy = STI_CONTAINER_OF(shared, struct copy, shared);
     smm_file_unref(copy->file);
@@ -667,7 +667,7 @@ int smm_file_copy(struct smm_file *file, uint64_t pos, uint64_t len, bool keep, 
                    : sti_err_set(err, STI_E_IO, "only %zu of %llu bytes of a segment could be read",
                                  got, (unsigned long long)len);
     }
-    sti_shared_init(&copy->shared, copy_last);
+    sti_shared_init(&copy->shared, copy_free);
     copy->file = keep ? smm_file_ref(file) : NULL;
     *out = (struct sti_slice){.data = copy->data,
                               .len = len,

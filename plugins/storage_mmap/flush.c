@@ -1,6 +1,6 @@
 /* flush.c -- moving the synced end: one sync at a time, for everything that was written by then.
  *
- * To have bytes synced, code raises `sync_want` and posts the partition's one sync job unless it is
+ * To have bytes synced, code raises `sync_target` and posts the partition's one sync job unless it is
  * posted or running. The job syncs, in order, every segment that holds unsynced bytes below the
  * want as it stands when it begins, publishes the new synced end, answers those that waited, and
  * goes round while more is wanted: what arrives during a sync shares the next one. That is group
@@ -26,37 +26,37 @@
 #include "storage_mmap.h"
 
 enum {
-    ROUNDS_MAX = 16,        /* of one job before others get the thread */
-    GATHER_BYTES = 4 << 20, /* unsynced in the active segment, with interval and onroll */
-    SHORT_BYTES = 16 << 20, /* a log of one segment that is smaller */
-    RETRY_US = 100000       /* after a sync for which there was no descriptor or memory */
+    ROUNDS_MAX = 16,              /* of one job before others get the thread */
+    UNSYNCED_BYTES_MAX = 4 << 20, /* unsynced in the active segment, with interval and onroll */
+    SMALL_LOG_BYTES = 16 << 20,   /* a log of one segment that is smaller */
+    RETRY_US = 100000             /* after a sync for which there was no descriptor or memory */
 };
 
 /* Raise the want and see that a job runs. @locks part->mu held */
-static void want_locked(struct sti_storage_partition *part, int64_t want)
+static void request_locked(struct sti_storage_partition *part, int64_t until)
 {
-    part->sync_want = MAX(part->sync_want, MIN(want, part->written_end));
-    if ((part->sync_want > part->synced_end || part->waiters != NULL) && !part->sync_hold &&
+    part->sync_target = MAX(part->sync_target, MIN(until, part->written_end));
+    if ((part->sync_target > part->synced_end || part->waiters != NULL) && !part->sync_paused &&
         part->sync_job != NULL && atomic_load(&part->sync_job->state) == SMM_JOB_IDLE) {
         smm_job_post(part->sync_job);
     }
 }
 
-void smm_flush_want(struct sti_storage_partition *part, int64_t want)
+void smm_flush_request(struct sti_storage_partition *part, int64_t until)
 {
     pthread_mutex_lock(&part->mu);
     if (!part->poisoned) {
-        want_locked(part, want);
+        request_locked(part, until);
     }
     pthread_mutex_unlock(&part->mu);
 }
 
 /* Is it time to sync although no policy asks for it? @locks part->mu held */
-static bool has_gathered(const struct sti_storage_partition *part)
+static bool exceeds_unsynced_limit(const struct sti_storage_partition *part)
 {
     const struct smm_segment *seg = smm_segment_active(part);
-    return seg->size - seg->synced_size >= GATHER_BYTES &&
-           (part->seg_count > 1 || seg->size >= SHORT_BYTES);
+    return seg->size - seg->synced_size >= UNSYNCED_BYTES_MAX &&
+           (part->seg_count > 1 || seg->size >= SMALL_LOG_BYTES);
 }
 
 /* After an append was published.
@@ -64,15 +64,15 @@ static bool has_gathered(const struct sti_storage_partition *part)
  * @return true: it shall, for nobody else is at it or waits. @locks part->mu held */
 bool smm_flush_appended(struct sti_storage_partition *part, bool claim)
 {
-    if (part->settings.flush_policy == STI_FLUSH_COMMIT && claim && !part->sync_hold &&
+    if (part->settings.flush_policy == STI_FLUSH_COMMIT && claim && !part->sync_paused &&
         part->waiters == NULL && atomic_load(&part->sync_job->state) == SMM_JOB_IDLE) {
-        part->sync_want = part->written_end;
+        part->sync_target = part->written_end;
         atomic_store(&part->sync_job->state, SMM_JOB_RUNNING);
         return true;
     }
-    if (part->settings.flush_policy == STI_FLUSH_COMMIT || has_gathered(part)) {
-        want_locked(part, part->written_end);
-    } else if (part->settings.flush_policy == STI_FLUSH_INTERVAL && !part->sync_hold &&
+    if (part->settings.flush_policy == STI_FLUSH_COMMIT || exceeds_unsynced_limit(part)) {
+        request_locked(part, part->written_end);
+    } else if (part->settings.flush_policy == STI_FLUSH_INTERVAL && !part->sync_paused &&
                atomic_load(&part->tick_job->state) == SMM_JOB_IDLE) {
         smm_job_arm(part->tick_job, sti_now_us(part->store->host) +
                                         (uint64_t)part->settings.flush_interval_ms * 1000u);
@@ -85,7 +85,7 @@ void smm_flush_opened(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     if (!part->damaged && part->synced_end < part->written_end) {
-        want_locked(part, smm_segment_active(part)->base_offset);
+        request_locked(part, smm_segment_active(part)->base_offset);
         if (part->settings.flush_policy != STI_FLUSH_ONROLL) {
             (void)smm_flush_appended(part, false);
         }
@@ -100,7 +100,7 @@ void smm_flush_tick(struct smm_job *job)
     pthread_mutex_lock(&part->mu);
     atomic_store(&job->state, SMM_JOB_IDLE);
     if (!part->poisoned) {
-        want_locked(part, part->written_end);
+        request_locked(part, part->written_end);
     }
     pthread_cond_broadcast(&part->changed);
     pthread_mutex_unlock(&part->mu);
@@ -120,7 +120,7 @@ struct target {
  * @param out  out->end_offset is set also without a target: everything below it is synced
  * @return false: there is none that begins below `want`
  * @locks part->mu held: sizes and ends are of one moment, whatever is appended next */
-static bool next_target(const struct sti_storage_partition *part, int64_t want, struct target *out)
+static bool next_target(const struct sti_storage_partition *part, int64_t until, struct target *out)
 {
     uint32_t i = smm_segment_find(part, part->synced_end);
     /* A segment that was cut at the synced end, and closed there, lies before it. Its old end could
@@ -132,7 +132,7 @@ static bool next_target(const struct sti_storage_partition *part, int64_t want, 
            part->segs[i]->cut == 0) {
         i++;
     }
-    if (i == part->seg_count || (part->segs[i]->base_offset >= want && part->segs[i]->cut == 0)) {
+    if (i == part->seg_count || (part->segs[i]->base_offset >= until && part->segs[i]->cut == 0)) {
         out->end_offset = i == part->seg_count ? part->written_end : part->segs[i]->base_offset;
         return false;
     }
@@ -223,20 +223,20 @@ static int sync_folder(struct sti_storage_partition *part, struct sti_err *err)
  * @return STI_OK; STI_E_IO, STI_E_DATA_LOSS (the caller poisons); STI_E_RESOURCE_EXHAUSTED,
  * STI_E_NO_MEMORY (nothing has failed that was tried: it may be tried again)
  * @thread the sync job, or close and truncate while they hold it off */
-int smm_flush_now(struct sti_storage_partition *part, int64_t want, struct sti_err *err)
+int smm_flush_now(struct sti_storage_partition *part, int64_t until, struct sti_err *err)
 {
     struct target target;
     int rc = STI_OK;
     bool more;
     do {
         pthread_mutex_lock(&part->mu);
-        more = next_target(part, want, &target);
+        more = next_target(part, until, &target);
         pthread_mutex_unlock(&part->mu);
         if (more) {
             rc = sync_segment(part, &target, err);
         }
         /* A closed segment may be followed by one that was cut at `want`. */
-    } while (more && rc == STI_OK && (target.end_offset < want || target.closed));
+    } while (more && rc == STI_OK && (target.end_offset < until || target.closed));
     if (rc == STI_OK) {
         rc = sync_folder(part, err);
     }
@@ -262,7 +262,7 @@ static void advance_recovery_point(struct sti_storage_partition *part)
         pthread_mutex_lock(&part->side_mu);
         int rc = STI_FAULT("flush.before_recovery_point");
         if (rc == 0) {
-            rc = smm_list_write(part, point, false, true);
+            rc = smm_checkpoint_write(part, point, false, true);
         }
         STI_CRASH_POINT("flush.after_recovery_point");
         pthread_mutex_unlock(&part->side_mu);
@@ -286,8 +286,8 @@ static void notify_synced(struct sti_storage_partition *part, int64_t end)
 
 /* ---- those that wait ----------------------------------------------------------------------- */
 
-void smm_flush_answer(struct smm_waiter *waiters, int status, int64_t synced_end,
-                      const struct sti_err *err)
+void smm_flush_complete(struct smm_waiter *waiters, int status, int64_t synced_end,
+                        const struct sti_err *err)
 {
     while (waiters != NULL) {
         struct smm_waiter *next = waiters->next;
@@ -300,7 +300,8 @@ void smm_flush_answer(struct smm_waiter *waiters, int status, int64_t synced_end
 
 /* Must the cut end of the log be synced before the append? Its old end could come back in the midst
  * of the new one. @thread the writer's */
-bool smm_flush_cut(const struct sti_storage_partition *part, const struct sti_storage_append *op)
+bool smm_flush_needed_after_cut(const struct sti_storage_partition *part,
+                                const struct sti_storage_append *op)
 {
     return smm_segment_active(part)->cut != 0 && op->batch_count > 0 &&
            (part->settings.flush_policy == STI_FLUSH_COMMIT ||
@@ -309,7 +310,7 @@ bool smm_flush_cut(const struct sti_storage_partition *part, const struct sti_st
 
 /* With the policy commit: keep what is written and not synced within one group, so that recovery
  * can tell an unfinished group from damage. Syncs on the spot when `more` bytes would pass it,
- * and with any policy when smm_flush_cut asks for it.
+ * and with any policy when smm_flush_needed_after_cut asks for it.
  * @return STI_OK; STI_E_IO (the caller poisons, then calls smm_flush_resume: a job that ran before
  * would try the sync again, and succeed); STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY (nothing has
  * changed)
@@ -317,7 +318,7 @@ bool smm_flush_cut(const struct sti_storage_partition *part, const struct sti_st
 int smm_flush_group(struct sti_storage_partition *part, const struct sti_storage_append *op,
                     uint64_t more, struct sti_err *err)
 {
-    uint64_t unsynced = 0, most = (uint64_t)part->store->conf->flush_group_bytes_max;
+    uint64_t unsynced = 0, group_max = (uint64_t)part->store->conf->flush_group_bytes_max;
     pthread_mutex_lock(&part->mu);
     bool applies = part->settings.flush_policy == STI_FLUSH_COMMIT && !part->poisoned;
     for (uint32_t i = smm_segment_find(part, part->synced_end); applies && i < part->seg_count;
@@ -327,12 +328,12 @@ int smm_flush_group(struct sti_storage_partition *part, const struct sti_storage
         unsynced += seg->size - (seg->base_offset > part->synced_end ? 0 : seg->synced_size);
     }
     int64_t before = part->synced_end;
-    bool cut = smm_flush_cut(part, op) && !part->poisoned;
+    bool cut = smm_flush_needed_after_cut(part, op) && !part->poisoned;
     pthread_mutex_unlock(&part->mu);
-    if (!cut && (!applies || unsynced == 0 || unsynced + more <= most)) {
+    if (!cut && (!applies || unsynced == 0 || unsynced + more <= group_max)) {
         return STI_OK;
     }
-    smm_flush_hold(part);
+    smm_flush_pause(part);
     int rc = smm_flush_now(part, INT64_MAX, err);
     pthread_mutex_lock(&part->mu);
     int64_t end = part->synced_end;
@@ -359,10 +360,10 @@ int smm_sync(struct sti_storage_partition *part, struct sti_storage_sync *op)
     int64_t end = part->synced_end;
     if (!poisoned && !synced) {
         waiter->op = op;
-        waiter->want = part->written_end;
+        waiter->until = part->written_end;
         waiter->next = part->waiters;
         part->waiters = waiter;
-        want_locked(part, part->written_end);
+        request_locked(part, part->written_end);
     }
     pthread_mutex_unlock(&part->mu);
     if (poisoned || synced) {
@@ -383,8 +384,8 @@ int smm_sync(struct sti_storage_partition *part, struct sti_storage_sync *op)
 /* There was no descriptor or memory to begin with: those who wait go on waiting, for a try a little
  * later. A sync that was tried and failed never comes here.
  * @param waiters  go back on the list */
-static void try_later(struct sti_storage_partition *part, struct smm_waiter *waiters,
-                      const struct sti_err *err)
+static void schedule_retry(struct sti_storage_partition *part, struct smm_waiter *waiters,
+                           const struct sti_err *err)
 {
     sti_log(part->store->host, STI_LOG_WARN, "sync_put_off", err->msg,
             STI_F_STR("partition", part->name));
@@ -395,7 +396,7 @@ static void try_later(struct sti_storage_partition *part, struct smm_waiter *wai
         part->waiters = waiters;
         waiters = next;
     }
-    if (!part->sync_hold && atomic_load(&part->tick_job->state) == SMM_JOB_IDLE) {
+    if (!part->sync_paused && atomic_load(&part->tick_job->state) == SMM_JOB_IDLE) {
         smm_job_arm(part->tick_job, sti_now_us(part->store->host) + RETRY_US);
     }
     pthread_mutex_unlock(&part->mu);
@@ -403,7 +404,7 @@ static void try_later(struct sti_storage_partition *part, struct smm_waiter *wai
 
 /* One sync and its news.
  * @return STI_OK; STI_E_RESOURCE_EXHAUSTED (put off); anything else: the partition is poisoned */
-static int run_round(struct sti_storage_partition *part, int64_t want, struct smm_waiter *waiters)
+static int run_round(struct sti_storage_partition *part, int64_t until, struct smm_waiter *waiters)
 {
     struct sti_err err = {0};
     pthread_mutex_lock(&part->mu);
@@ -411,9 +412,9 @@ static int run_round(struct sti_storage_partition *part, int64_t want, struct sm
     bool poisoned = part->poisoned;
     pthread_mutex_unlock(&part->mu);
     int rc = poisoned ? sti_err_set(&err, STI_E_POISONED, "%s: poisoned", part->name)
-                      : smm_flush_now(part, want, &err);
+                      : smm_flush_now(part, until, &err);
     if (rc == STI_E_RESOURCE_EXHAUSTED || rc == STI_E_NO_MEMORY) {
-        try_later(part, waiters, &err);
+        schedule_retry(part, waiters, &err);
         return STI_E_RESOURCE_EXHAUSTED;
     }
     if (rc != STI_OK && !poisoned) {
@@ -425,7 +426,7 @@ static int run_round(struct sti_storage_partition *part, int64_t want, struct sm
     if (rc == STI_OK && end > before) {
         notify_synced(part, end);
     }
-    smm_flush_answer(waiters, rc, end, &err);
+    smm_flush_complete(waiters, rc, end, &err);
     return rc;
 }
 
@@ -437,8 +438,8 @@ static void run_rounds(struct sti_storage_partition *part, int rounds_max)
     int rc = STI_OK;
     pthread_mutex_lock(&part->mu);
     for (int round = 0;; round++) {
-        bool wanted = part->sync_want > part->synced_end || part->waiters != NULL;
-        if (part->sync_hold || !wanted || rc == STI_E_RESOURCE_EXHAUSTED) {
+        bool wanted = part->sync_target > part->synced_end || part->waiters != NULL;
+        if (part->sync_paused || !wanted || rc == STI_E_RESOURCE_EXHAUSTED) {
             atomic_store(&job->state, SMM_JOB_IDLE);
             break;
         }
@@ -446,14 +447,14 @@ static void run_rounds(struct sti_storage_partition *part, int rounds_max)
             smm_job_post(job);
             break;
         }
-        int64_t want = part->sync_want;
+        int64_t until = part->sync_target;
         struct smm_waiter *waiters = part->waiters;
         part->waiters = NULL;
         pthread_mutex_unlock(&part->mu);
-        rc = run_round(part, want, waiters);
+        rc = run_round(part, until, waiters);
         pthread_mutex_lock(&part->mu);
         if (rc != STI_OK && rc != STI_E_RESOURCE_EXHAUSTED) {
-            part->sync_want = part->synced_end;
+            part->sync_target = part->synced_end;
         }
     }
     pthread_cond_broadcast(&part->changed);
@@ -475,10 +476,10 @@ void smm_flush_claimed(struct sti_storage_partition *part)
 }
 
 /* Let no sync begin, and wait for one that is under way; its thread is at work, so this ends. */
-void smm_flush_hold(struct sti_storage_partition *part)
+void smm_flush_pause(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    part->sync_hold = true;
+    part->sync_paused = true;
     while (atomic_load(&part->sync_job->state) == SMM_JOB_RUNNING) {
         pthread_cond_wait(&part->changed, &part->mu);
     }
@@ -488,9 +489,9 @@ void smm_flush_hold(struct sti_storage_partition *part)
 void smm_flush_resume(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    part->sync_hold = false;
-    part->sync_want = MIN(part->sync_want, part->written_end);
-    want_locked(part, part->sync_want);
+    part->sync_paused = false;
+    part->sync_target = MIN(part->sync_target, part->written_end);
+    request_locked(part, part->sync_target);
     if (part->synced_end < part->written_end) {
         (void)smm_flush_appended(part, false);
     }
@@ -498,7 +499,7 @@ void smm_flush_resume(struct sti_storage_partition *part)
 }
 
 /* Let go of a job for good. @locks part->mu held, released while it waits */
-static void let_go(struct sti_storage_partition *part, struct smm_job **job)
+static void abandon_job(struct sti_storage_partition *part, struct smm_job **job)
 {
     for (;;) {
         int expected = SMM_JOB_POSTED;
@@ -519,13 +520,13 @@ static void let_go(struct sti_storage_partition *part, struct smm_job **job)
 struct smm_waiter *smm_flush_detach(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    part->sync_hold = true;
+    part->sync_paused = true;
     (void)smm_job_cancel(part->tick_job);
-    let_go(part, &part->tick_job);
-    let_go(part, &part->sync_job);
+    abandon_job(part, &part->tick_job);
+    abandon_job(part, &part->sync_job);
     part->closing = true;
-    if (part->doubt_job != NULL) {
-        let_go(part, &part->doubt_job);
+    if (part->verify_job != NULL) {
+        abandon_job(part, &part->verify_job);
     }
     struct smm_waiter *waiters = part->waiters;
     part->waiters = NULL;

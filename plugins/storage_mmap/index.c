@@ -20,8 +20,8 @@ enum {
     PENDING_FIRST = 8,
     PENDING_MAX = 128,
     SHORT_FACTOR = 4,
-    LOOK_ENTRIES = 32, /* of an index, read at once */
-    LOOKS_GUESSED = 4
+    PROBE_ENTRIES = 32, /* of an index, read at once */
+    PROBES_INTERPOLATED = 4
 };
 
 /* ---- walking ------------------------------------------------------------------------------- */
@@ -68,7 +68,7 @@ bool smm_index_full(const struct smm_index *index)
 }
 
 /* Room for one more encoded entry, or NULL. */
-static uint8_t *slot(uint8_t **entries, uint16_t *count, uint16_t *capacity, size_t entry_len)
+static uint8_t *next_slot(uint8_t **entries, uint16_t *count, uint16_t *capacity, size_t entry_len)
 {
     if (*count == *capacity) {
         uint16_t more = *capacity == 0 ? PENDING_FIRST : (uint16_t)(*capacity * 2);
@@ -82,11 +82,11 @@ static uint8_t *slot(uint8_t **entries, uint16_t *count, uint16_t *capacity, siz
     return *entries + (*count)++ * entry_len;
 }
 
-static void note_time(struct smm_index *index, int64_t base_offset)
+static void add_time_entry(struct smm_index *index, int64_t base_offset)
 {
     if (index->max_timestamp > index->last_time) {
-        uint8_t *out =
-            slot(&index->time_entries, &index->time_pending, &index->time_capacity, SMM_TIME_ENTRY);
+        uint8_t *out = next_slot(&index->time_entries, &index->time_pending, &index->time_capacity,
+                                 SMM_TIME_ENTRY);
         if (out != NULL) {
             sti_time_entry_put(out, index->max_timestamp,
                                (uint32_t)(index->max_timestamp_offset - base_offset));
@@ -100,25 +100,26 @@ static void note_time(struct smm_index *index, int64_t base_offset)
 
 /* Take notice of one more batch of the segment. @locks part->mu where the index is the partition's
  */
-void smm_index_note(struct smm_index *index, int64_t interval, int64_t base_offset,
-                    int64_t last_offset, uint32_t pos, uint64_t len, int64_t max_timestamp)
+void smm_index_add(struct smm_index *index, int64_t interval, int64_t base_offset,
+                   int64_t last_offset, uint32_t pos, uint64_t len, int64_t max_timestamp)
 {
     if (max_timestamp > index->max_timestamp) {
         index->max_timestamp = max_timestamp;
         index->max_timestamp_offset = last_offset;
     }
     if (index->since > (uint64_t)interval) {
-        uint8_t *out = slot(&index->entries, &index->pending, &index->capacity, SMM_INDEX_ENTRY);
+        uint8_t *out =
+            next_slot(&index->entries, &index->pending, &index->capacity, SMM_INDEX_ENTRY);
         if (out != NULL) {
             sti_index_entry_put(out, (uint32_t)(last_offset - base_offset), pos);
             index->since = 0;
         }
-        note_time(index, base_offset);
+        add_time_entry(index, base_offset);
     }
     index->since += len;
 }
 
-static int write_run(int fd, const uint8_t *data, size_t len, uint64_t pos)
+static int write_all(int fd, const uint8_t *data, size_t len, uint64_t pos)
 {
     while (len > 0) {
         ssize_t n = pwrite(fd, data, len, (off_t)pos);
@@ -153,7 +154,7 @@ static int flush_index(struct sti_storage_partition *part, struct smm_index *ind
     int rc = STI_FAULT("index.flush");
     if (rc == 0 && index->pending > 0) {
         rc = index_fd < 0 ? EROFS
-                          : write_run(index_fd, index->entries, index->pending * SMM_INDEX_ENTRY,
+                          : write_all(index_fd, index->entries, index->pending * SMM_INDEX_ENTRY,
                                       (uint64_t)index->flushed * SMM_INDEX_ENTRY);
     }
     uint32_t flushed = rc == 0 ? index->pending : 0;
@@ -165,7 +166,7 @@ static int flush_index(struct sti_storage_partition *part, struct smm_index *ind
         int fd = open_time_index(part, base_offset,
                                  O_WRONLY | O_CREAT | (index->time_lost ? O_TRUNC : 0));
         time_rc = fd < 0 ? errno
-                         : write_run(fd, index->time_entries, index->time_pending * SMM_TIME_ENTRY,
+                         : write_all(fd, index->time_entries, index->time_pending * SMM_TIME_ENTRY,
                                      (uint64_t)time_flushed * SMM_TIME_ENTRY);
         smm_fd_close(fd);
     }
@@ -188,7 +189,7 @@ void smm_index_flush(struct sti_storage_partition *part, int64_t base_offset, in
 {
     if (closing) {
         pthread_mutex_lock(&part->mu);
-        note_time(&part->index, base_offset);
+        add_time_entry(&part->index, base_offset);
         pthread_mutex_unlock(&part->mu);
     }
     if (part->index.pending == 0 && part->index.time_pending == 0 && !part->index.time_lost) {
@@ -279,25 +280,25 @@ static uint32_t key_of(const uint8_t *entry, bool by_pos)
 int smm_index_floor(int fd, uint32_t count, uint32_t key, bool by_pos, bool nowait,
                     uint32_t *rel_offset, uint32_t *pos)
 {
-    uint8_t seen[LOOK_ENTRIES * SMM_INDEX_ENTRY];
+    uint8_t window[PROBE_ENTRIES * SMM_INDEX_ENTRY];
     uint32_t low = 0, high = count; /* entries below low are <= key, those from high on are > key */
     uint64_t guess = count / 2;
     *rel_offset = *pos = 0;
-    for (unsigned looks = 1; low < high; looks++) {
-        uint32_t len = MIN(high - low, (uint32_t)LOOK_ENTRIES), i = 0;
+    for (unsigned probes = 1; low < high; probes++) {
+        uint32_t len = MIN(high - low, (uint32_t)PROBE_ENTRIES), i = 0;
         uint32_t from = guess > low + len / 2 ? (uint32_t)(guess - len / 2) : low;
         from = MIN(from, high - len);
         size_t got;
-        int rc = smm_pread(fd, seen, len * SMM_INDEX_ENTRY, (uint64_t)from * SMM_INDEX_ENTRY,
+        int rc = smm_pread(fd, window, len * SMM_INDEX_ENTRY, (uint64_t)from * SMM_INDEX_ENTRY,
                            nowait, &got);
         if (rc != 0 || got != len * SMM_INDEX_ENTRY) {
             return rc == EAGAIN ? STI_E_WOULD_BLOCK : STI_E_IO;
         }
-        while (i < len && key_of(seen + i * SMM_INDEX_ENTRY, by_pos) <= key) {
+        while (i < len && key_of(window + i * SMM_INDEX_ENTRY, by_pos) <= key) {
             i++;
         }
         if (i > 0) {
-            struct sti_index_entry at = sti_index_entry_get(seen + (i - 1) * SMM_INDEX_ENTRY);
+            struct sti_index_entry at = sti_index_entry_get(window + (i - 1) * SMM_INDEX_ENTRY);
             *rel_offset = at.rel_offset;
             *pos = at.pos;
             low = from + i;
@@ -305,9 +306,9 @@ int smm_index_floor(int fd, uint32_t count, uint32_t key, bool by_pos, bool nowa
         if (i < len) {
             high = from + i;
         }
-        guess = looks > LOOKS_GUESSED /* they lie otherwise: halve */
+        guess = probes > PROBES_INTERPOLATED /* they lie otherwise: halve */
                     ? low + (uint64_t)(high - low) / 2
-                    : (uint64_t)key * (from + 1u) / (key_of(seen, by_pos) + UINT64_C(1));
+                    : (uint64_t)key * (from + 1u) / (key_of(window, by_pos) + UINT64_C(1));
         guess = MIN(guess, high);
     }
     return low > 0 ? STI_OK : STI_E_NOT_FOUND;
@@ -332,7 +333,7 @@ bool smm_index_floor_pending(const struct smm_index *index, uint32_t key, bool b
 
 /* Does the index reach as far as one of that interval would? Reads its last entry and the headers
  * from there on, as far as a few intervals go. */
-static bool index_reaches(struct smm_file *file, uint64_t len, uint32_t size, int64_t interval)
+static bool index_is_complete(struct smm_file *file, uint64_t len, uint32_t size, int64_t interval)
 {
     uint8_t last[SMM_INDEX_ENTRY] = {0};
     size_t got = sizeof last;
@@ -370,8 +371,8 @@ void smm_index_fill(struct sti_storage_partition *part, struct smm_index *index,
             (void)flush_index(part, index, base_offset, index_fd);
         }
         pthread_mutex_lock(&part->mu);
-        smm_index_note(index, part->settings.index_interval_bytes, base_offset, next - 1,
-                       (uint32_t)pos, header.total_len, header.max_timestamp);
+        smm_index_add(index, part->settings.index_interval_bytes, base_offset, next - 1,
+                      (uint32_t)pos, header.total_len, header.max_timestamp);
         pthread_mutex_unlock(&part->mu);
     }
 }
@@ -386,7 +387,7 @@ static int rebuild(struct sti_storage_partition *part, int64_t base_offset, stru
     if (rc == STI_OK) {
         smm_index_fill(part, &index, base_offset, file->log_fd, file->index_fd, size);
         STI_CRASH_POINT("index.rebuild.before_flush");
-        note_time(&index, base_offset);
+        add_time_entry(&index, base_offset);
         (void)flush_index(part, &index, base_offset, file->index_fd);
         sti_metric_add(part->store->metrics.index_rebuilds, 1);
         sti_log(part->store->host, STI_LOG_INFO, "index_rebuilt",
@@ -422,7 +423,7 @@ int smm_index_check(struct sti_storage_partition *part, int64_t base_offset, uin
         return STI_OK;
     }
     if (!rebuild_it && fstat(file->index_fd, &st) == 0 &&
-        index_reaches(file, (uint64_t)st.st_size, size, part->settings.index_interval_bytes)) {
+        index_is_complete(file, (uint64_t)st.st_size, size, part->settings.index_interval_bytes)) {
         *count = (uint32_t)((uint64_t)st.st_size / SMM_INDEX_ENTRY);
     } else {
         rc = rebuild(part, base_offset, file, size, count, err);

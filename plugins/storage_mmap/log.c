@@ -134,7 +134,7 @@ static bool discard_segment(struct sti_storage_partition *part, struct smm_segme
 /* Close the active segment and go on in `seg`, for which the list has room. What the index files
  * refuse to take is rebuilt when it is needed. The sync of the old segment gives its reserved space
  * back, where one is to come: the appends that wait here need not. @locks part->write_mu held */
-static void enter_segment(struct sti_storage_partition *part, struct smm_segment *seg)
+static void activate_segment(struct sti_storage_partition *part, struct smm_segment *seg)
 {
     struct smm_segment *old = smm_segment_active(part);
     struct smm_file *file = NULL;
@@ -144,7 +144,7 @@ static void enter_segment(struct sti_storage_partition *part, struct smm_segment
     pthread_mutex_unlock(&part->mu);
     if (old->exists &&
         smm_file_acquire(part, old->base_offset, old->serial, &file, NULL) == STI_OK && synced) {
-        smm_segment_give_back(old, file->log_fd);
+        smm_segment_unreserve(old, file->log_fd);
     }
     smm_index_flush(part, old->base_offset, file == NULL ? -1 : file->index_fd, true);
     smm_file_unref(file);
@@ -166,7 +166,7 @@ static void enter_segment(struct sti_storage_partition *part, struct smm_segment
 int smm_roll(struct sti_storage_partition *part, int64_t base_offset, struct sti_err *err)
 {
     struct smm_segment *seg;
-    int rc = smm_segment_room(part, 1, err);
+    int rc = smm_segments_grow(part, 1, err);
     if (rc == STI_OK) {
         rc = make_segment(part, base_offset, 0, &seg, err);
     }
@@ -176,7 +176,7 @@ int smm_roll(struct sti_storage_partition *part, int64_t base_offset, struct sti
         pthread_mutex_lock(&part->mu);
         seg->cut = smm_segment_active(part)->cut;
         pthread_mutex_unlock(&part->mu);
-        enter_segment(part, seg);
+        activate_segment(part, seg);
     }
     return rc;
 }
@@ -184,7 +184,7 @@ int smm_roll(struct sti_storage_partition *part, int64_t base_offset, struct sti
 /* ---- planning ------------------------------------------------------------------------------ */
 
 /* Is the active segment's first batch older than segment_ms? */
-static bool is_aged(struct sti_storage_partition *part, const struct smm_segment *seg)
+static bool is_expired(struct sti_storage_partition *part, const struct smm_segment *seg)
 {
     if (part->settings.segment_ms <= 0 || seg->write_size == 0) {
         return false;
@@ -236,7 +236,7 @@ static void widen_empty(struct sti_storage_partition *part, struct smm_segment *
         seg->size_max = (uint32_t)len;
         struct smm_file *gone = smm_file_detach(seg); /* its map would be too short */
         pthread_mutex_unlock(&part->mu);
-        smm_file_forget(gone);
+        smm_file_release(gone);
     }
 }
 
@@ -246,7 +246,7 @@ static void widen_empty(struct sti_storage_partition *part, struct smm_segment *
  * @return 0 or an errno, never one that means a full disk; the job is then held off */
 static int sync_group(struct sti_storage_partition *part, const struct run *run, bool names)
 {
-    smm_flush_hold(part);
+    smm_flush_pause(part);
     int fault = STI_FAULT("segment.append.sync_group");
     if (fault != 0 || fdatasync(run->file->log_fd) != 0 ||
         (names && smm_part_dir_sync(part) != 0)) {
@@ -260,16 +260,16 @@ static int sync_group(struct sti_storage_partition *part, const struct run *run,
 static int write_groups(struct sti_storage_partition *part, const struct sti_storage_append *op,
                         const struct run *run)
 {
-    uint64_t pos = run->seg->write_size, most = UINT64_MAX;
+    uint64_t pos = run->seg->write_size, group_max = UINT64_MAX;
     uint32_t i = run->first, end = run->first + run->count;
     int rc = 0;
     if (part->settings.flush_policy == STI_FLUSH_COMMIT) {
-        most = (uint64_t)part->store->conf->flush_group_bytes_max;
+        group_max = (uint64_t)part->store->conf->flush_group_bytes_max;
     }
     while (rc == 0 && i < end) {
         uint64_t len = 0;
         uint32_t count = 0;
-        while (i + count < end && (count == 0 || len + op->batches[i + count]->len <= most)) {
+        while (i + count < end && (count == 0 || len + op->batches[i + count]->len <= group_max)) {
             len += op->batches[i + count++]->len;
         }
         rc = write_batches(run->file->log_fd, op->batches + i, count, pos);
@@ -334,14 +334,14 @@ static int check_op(const struct sti_storage_partition *part, const struct sti_s
                                part->name, batch->len);
         }
         int64_t end = next;
-        bool sound =
+        bool valid =
             smm_follows(&next, batch->base_offset, batch->last_offset) &&
             batch->len >= STI_BATCH_HEADER_LEN &&
             sti_slices_len(batch->slices, batch->slice_count) + STI_BATCH_PATCH_LEN == batch->len;
-        for (uint32_t j = 0; sound && j < batch->slice_count; j++) {
-            sound = batch->slices[j].data != NULL || batch->slices[j].len == 0;
+        for (uint32_t j = 0; valid && j < batch->slice_count; j++) {
+            valid = batch->slices[j].data != NULL || batch->slices[j].len == 0;
         }
-        if (!sound) {
+        if (!valid) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "%s: batch %" PRIu32 " at offset %" PRId64
                                " does not continue the log, which ends at %" PRId64,
@@ -357,7 +357,7 @@ static int write_runs(struct sti_storage_partition *part, const struct sti_stora
 {
     uint32_t fresh = 0;
     run->seg = smm_segment_active(part);
-    if (!is_aged(part, run->seg)) {
+    if (!is_expired(part, run->seg)) {
         widen_empty(part, run->seg, op->batches[0]->len);
         fill_run(part, op, run);
     }
@@ -365,7 +365,7 @@ static int write_runs(struct sti_storage_partition *part, const struct sti_stora
         int rc = write_run(part, op, run, err);
         uint32_t next = run->first + run->count;
         if (rc != STI_OK || next == op->batch_count) {
-            return rc != STI_OK ? rc : smm_segment_room(part, fresh, err);
+            return rc != STI_OK ? rc : smm_segments_grow(part, fresh, err);
         }
         STI_CRASH_POINT("segment.append.between_runs");
         if (part->settings.flush_policy == STI_FLUSH_COMMIT && run->file != NULL &&
@@ -438,7 +438,7 @@ static void publish_run(struct sti_storage_partition *part, const struct sti_sto
     uint64_t pos = seg->size;
     uint32_t i = 0;
     if (run->fresh) {
-        enter_segment(part, seg);
+        activate_segment(part, seg);
     }
     if (run->count == 0) {
         return;
@@ -453,8 +453,8 @@ static void publish_run(struct sti_storage_partition *part, const struct sti_sto
         pthread_mutex_lock(&part->mu);
         for (; i < run->count && !smm_index_full(&part->index); i++) {
             const struct sti_append_batch *batch = op->batches[run->first + i];
-            smm_index_note(&part->index, part->settings.index_interval_bytes, seg->base_offset,
-                           batch->last_offset, (uint32_t)pos, batch->len, batch->max_timestamp);
+            smm_index_add(&part->index, part->settings.index_interval_bytes, seg->base_offset,
+                          batch->last_offset, (uint32_t)pos, batch->len, batch->max_timestamp);
             pos += batch->len;
         }
         if (i == run->count) {
@@ -464,8 +464,8 @@ static void publish_run(struct sti_storage_partition *part, const struct sti_sto
             }
             seg->last_crc = crc_of(last);
             seg->last_pos = (uint32_t)(pos - last->len);
-            if (seg->known_to == seg->size) {
-                seg->known_to = (uint32_t)pos;
+            if (seg->checked_to == seg->size) {
+                seg->checked_to = (uint32_t)pos;
             }
             seg->size = (uint32_t)pos;
             part->written_end = last->last_offset + 1;
@@ -482,9 +482,9 @@ static bool would_wait(struct sti_storage_partition *part, const struct sti_stor
                        uint64_t len)
 {
     const struct smm_segment *seg = smm_segment_active(part);
-    if (part->settings.flush_policy == STI_FLUSH_COMMIT || !part->boot_noted || !seg->exists ||
+    if (part->settings.flush_policy == STI_FLUSH_COMMIT || !part->boot_recorded || !seg->exists ||
         (part->settings.segment_ms > 0 && seg->write_size > 0 && part->first_ms < 0) ||
-        is_aged(part, seg) || (uint64_t)seg->write_size + len > UINT32_MAX) {
+        is_expired(part, seg) || (uint64_t)seg->write_size + len > UINT32_MAX) {
         return true;
     }
     bool space = seg->write_size + len <= seg->reserved_end ||
@@ -495,7 +495,8 @@ static bool would_wait(struct sti_storage_partition *part, const struct sti_stor
         return true;
     }
     pthread_mutex_lock(&part->mu);
-    bool open = seg->file != NULL && !smm_index_full(&part->index) && !smm_flush_cut(part, op);
+    bool open =
+        seg->file != NULL && !smm_index_full(&part->index) && !smm_flush_needed_after_cut(part, op);
     pthread_mutex_unlock(&part->mu);
     return !open;
 }
@@ -515,9 +516,10 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
     if (rc != STI_OK || op->batch_count == 0) {
         return rc;
     }
-    if (!part->boot_noted) {
+    if (!part->boot_recorded) {
         pthread_mutex_lock(&part->side_mu);
-        (void)smm_list_write(part, part->recovery_point, false, false); /* else the next append */
+        (void)smm_checkpoint_write(part, part->recovery_point, false,
+                                   false); /* else the next append */
         pthread_mutex_unlock(&part->side_mu);
     }
     rc = write_runs(part, op, &first, &more, err);
@@ -535,7 +537,7 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
         *claimed = smm_flush_appended(part, true);
         pthread_mutex_unlock(&part->mu);
         if (rolled >= 0) {
-            smm_flush_want(part, rolled);
+            smm_flush_request(part, rolled);
         }
     } else {
         intact = undo_runs(part, &first, &more);

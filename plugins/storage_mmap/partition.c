@@ -48,11 +48,12 @@ int smm_part_dir_sync(const struct sti_storage_partition *part)
 
 /* After a failed write or sync the kernel may hold pages as clean that the disk never got. Leave a
  * note, so that the next open, also that of another process, reads the log from the disk itself. */
-static void distrust(const struct sti_storage_partition *part)
+static void mark_sync_failed(const struct sti_storage_partition *part)
 {
     int dir_fd = smm_part_dir(part);
-    int fd =
-        dir_fd < 0 ? -1 : openat(dir_fd, SMM_FILE_DISTRUST, O_WRONLY | O_CREAT | O_CLOEXEC, 0640);
+    int fd = dir_fd < 0
+                 ? -1
+                 : openat(dir_fd, SMM_FILE_SYNC_FAILED, O_WRONLY | O_CREAT | O_CLOEXEC, 0640);
     smm_fd_close(fd);
     smm_fd_close(dir_fd);
 }
@@ -66,7 +67,7 @@ void smm_poison(struct sti_storage_partition *part, const struct sti_err *err)
     part->poisoned = true;
     pthread_mutex_unlock(&part->mu);
     if (first) {
-        distrust(part);
+        mark_sync_failed(part);
         sti_metric_add(part->store->metrics.poisoned, 1);
         sti_log(part->store->host, STI_LOG_ERROR, "partition_poisoned",
                 "a write or sync failed: no appends until the log was read again",
@@ -97,8 +98,8 @@ static int check_settings(const struct sti_storage_settings *settings, struct st
     return STI_OK;
 }
 
-static void take_settings(struct sti_storage_partition *part,
-                          const struct sti_storage_settings *settings)
+static void apply_settings(struct sti_storage_partition *part,
+                           const struct sti_storage_settings *settings)
 {
     part->settings = *settings;
     if (part->settings.index_interval_bytes < 1) {
@@ -114,7 +115,7 @@ int smm_configure(struct sti_storage_partition *part, const struct sti_storage_s
         pthread_mutex_lock(&part->write_mu);
         pthread_mutex_lock(&part->side_mu);
         pthread_mutex_lock(&part->mu);
-        take_settings(part, settings);
+        apply_settings(part, settings);
         if (part->synced_end < part->written_end && !part->poisoned) {
             (void)smm_flush_appended(
                 part, false); /* the new policy holds for what is written already, too */
@@ -190,7 +191,7 @@ static struct sti_storage_partition *part_new(struct smm_store *store, const cha
     part->start_marker = -1;
     part->scrub_pass = SMM_SCRUB_NEVER;
     memcpy(part->topic_id, args->id->topic_id, sizeof part->topic_id);
-    take_settings(part, args->settings);
+    apply_settings(part, args->settings);
     smm_index_init(&part->index);
     pthread_mutex_init(&part->write_mu, NULL);
     pthread_mutex_init(&part->side_mu, NULL);
@@ -222,7 +223,7 @@ static int find_log(int dir_fd, bool *found)
     return 0;
 }
 
-int smm_part_look(int dir_fd, uint8_t topic_id[16])
+int smm_part_probe(int dir_fd, uint8_t topic_id[16])
 {
     int rc = smm_meta_read(dir_fd, topic_id);
     if (rc == ENOENT) {
@@ -253,7 +254,7 @@ static int make_folder(struct sti_storage_partition *part, bool set_aside, int *
             (void)unlinkat(part->store->dir_fd, part->name, AT_REMOVEDIR); /* if it is empty */
             return rc;
         }
-        rc = smm_part_look(*dir_fd, topic_id);
+        rc = smm_part_probe(*dir_fd, topic_id);
         if (rc == ENOENT) {
             return 0;
         }
@@ -269,7 +270,7 @@ static int make_folder(struct sti_storage_partition *part, bool set_aside, int *
 
 static int create_folder(struct sti_storage_partition *part, bool set_aside, struct sti_err *err)
 {
-    int dir_fd = -1, rc = smm_store_settle(part->store);
+    int dir_fd = -1, rc = smm_store_sync_name(part->store);
     if (rc == 0) {
         rc = make_folder(part, set_aside, &dir_fd);
     }
@@ -280,7 +281,7 @@ static int create_folder(struct sti_storage_partition *part, bool set_aside, str
     /* The boot is noted from the beginning: a log without a note could not be told from one that
      * never saw a loss of power. Its name lasts with that of the metadata. */
     if (rc == 0) {
-        rc = smm_list_write(part, 0, false, false);
+        rc = smm_checkpoint_write(part, 0, false, false);
     }
     if (rc == 0) {
         rc = smm_meta_write(dir_fd, part->topic_id);
@@ -295,11 +296,11 @@ static int create_folder(struct sti_storage_partition *part, bool set_aside, str
                : sti_err_set(err, sti_errno_status(rc), "%s: create: %s", part->name, strerror(rc));
 }
 
-static bool list_is_ours(const struct sti_storage_partition *part, int dir_fd)
+static bool checkpoint_is_ours(const struct sti_storage_partition *part, int dir_fd)
 {
     struct sti_recovery_point point;
     struct sti_log_segment *listed;
-    smm_list_read(dir_fd, &point, &listed);
+    smm_checkpoint_read(dir_fd, &point, &listed);
     free(listed);
     return smm_recover_is_ours(part, &point);
 }
@@ -316,13 +317,13 @@ static int check_folder(struct sti_storage_partition *part, struct sti_err *err)
                            errno == ENOENT ? "there is no such partition" : strerror(errno));
     }
     int status = STI_OK;
-    int rc = smm_part_look(dir_fd, topic_id);
+    int rc = smm_part_probe(dir_fd, topic_id);
     if (rc == EPROTONOSUPPORT) {
         status = sti_err_set(err, STI_E_UNSUPPORTED,
                              "%s/" STI_FILE_META ": written by a newer version", part->name);
     } else if (rc == ENOENT) {
         status = sti_err_set(err, STI_E_NOT_FOUND, "%s: there is no such partition", part->name);
-    } else if (rc == EPROTO && !list_is_ours(part, dir_fd)) {
+    } else if (rc == EPROTO && !checkpoint_is_ours(part, dir_fd)) {
         status = sti_err_set(err, STI_E_NOT_FOUND,
                              "%s: the folder holds the files of another partition", part->name);
     } else if (rc == EPROTO) {
@@ -355,7 +356,7 @@ static int open_named(struct smm_store *store, const char *name,
     if (part == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", name);
     }
-    int rc = smm_store_enter(store, part, err);
+    int rc = smm_store_register(store, part, err);
     if (rc != STI_OK) {
         part_free(part);
         return rc;
@@ -370,14 +371,14 @@ static int open_named(struct smm_store *store, const char *name,
         for (uint32_t i = 0; i < part->seg_count; i++) {
             smm_file_drop(part, part->segs[i]);
         }
-        smm_store_leave(store, part);
+        smm_store_unregister(store, part);
         part_free(part);
         return rc;
     }
     smm_state(part, state);
     atomic_store(&part->opened, true);
     smm_flush_opened(part);
-    smm_scrub_join(part);
+    smm_scrub_add(part);
     *out = part;
     return rc;
 }
@@ -419,7 +420,7 @@ int smm_open_staged(struct sti_storage_partition *part, struct sti_storage_parti
 /* ---- close --------------------------------------------------------------------------------- */
 
 /* Leave the log so that the next open need not read it. */
-static int settle(struct sti_storage_partition *part, struct sti_err *err)
+static int write_clean_state(struct sti_storage_partition *part, struct sti_err *err)
 {
     struct smm_segment *seg = smm_segment_active(part);
     struct smm_file *file = NULL;
@@ -433,12 +434,12 @@ static int settle(struct sti_storage_partition *part, struct sti_err *err)
     if (seg->exists && (pending || seg->reserved_end > seg->write_size) &&
         smm_file_acquire(part, seg->base_offset, seg->serial, &file, NULL) == STI_OK) {
         smm_index_flush(part, seg->base_offset, file->index_fd, true);
-        smm_segment_give_back(seg, file->log_fd);
+        smm_segment_unreserve(seg, file->log_fd);
         smm_file_unref(file);
     }
     int saved = STI_FAULT("partition.close.before_mark");
     if (saved == 0) {
-        saved = smm_list_write(part, part->written_end, true, true);
+        saved = smm_checkpoint_write(part, part->written_end, true, true);
     }
     STI_CRASH_POINT("partition.close.after_mark");
     if (saved != 0) {
@@ -451,28 +452,29 @@ static int settle(struct sti_storage_partition *part, struct sti_err *err)
 }
 
 /* @param keep  false: it will be removed, nothing need survive */
-static int let_go(struct sti_storage_partition *part, bool keep, struct sti_err *err)
+static int close_partition(struct sti_storage_partition *part, bool keep, struct sti_err *err)
 {
     struct smm_store *store = part->store;
     int rc = STI_OK;
-    struct sti_err why = {0};
+    struct sti_err failure = {0};
     keep = keep && !part->staged;
-    smm_scrub_leave(part);
+    smm_scrub_remove(part);
     pthread_mutex_lock(&part->write_mu);
     struct smm_waiter *waiters = smm_flush_detach(part);
     bool untouched =
         part->written_end == 0 && part->recovered_bytes == 0 && !smm_segment_active(part)->exists;
     if (!keep) {
-        sti_err_set(&why, STI_E_CANCELLED, "%s: the partition is being deleted", part->name);
+        sti_err_set(&failure, STI_E_CANCELLED, "%s: the partition is being deleted", part->name);
     } else if (part->poisoned) {
-        rc = sti_err_set(&why, STI_E_IO, "%s: an earlier write or sync failed", part->name);
+        rc = sti_err_set(&failure, STI_E_IO, "%s: an earlier write or sync failed", part->name);
     } else if (!untouched) { /* a damaged log ends unclean: the next open looks again */
-        rc = part->damaged ? smm_flush_now(part, INT64_MAX, &why) : settle(part, &why);
+        rc = part->damaged ? smm_flush_now(part, INT64_MAX, &failure)
+                           : write_clean_state(part, &failure);
         if (rc != STI_OK) {
-            distrust(part);
+            mark_sync_failed(part);
         }
     }
-    smm_flush_answer(waiters, keep ? rc : STI_E_CANCELLED, part->synced_end, &why);
+    smm_flush_complete(waiters, keep ? rc : STI_E_CANCELLED, part->synced_end, &failure);
     for (uint32_t i = 0; i < part->seg_count; i++) {
         smm_file_drop(part, part->segs[i]);
     }
@@ -480,23 +482,23 @@ static int let_go(struct sti_storage_partition *part, bool keep, struct sti_err 
     /* Whoever evicts files looks at partitions under this lock: let it leave ours. */
     pthread_mutex_lock(&store->files_mu);
     pthread_mutex_unlock(&store->files_mu);
-    smm_store_leave(store, part);
+    smm_store_unregister(store, part);
     if (part->staged) {
         smm_store_post_removal(store, part->name);
     }
     part_free(part);
     if (rc != STI_OK && err != NULL) {
-        *err = why;
+        *err = failure;
     }
     return rc;
 }
 
 int smm_close(struct sti_storage_partition *part, struct sti_err *err)
 {
-    return let_go(part, true, err);
+    return close_partition(part, true, err);
 }
 
 int smm_discard(struct sti_storage_partition *part, struct sti_err *err)
 {
-    return let_go(part, false, err);
+    return close_partition(part, false, err);
 }

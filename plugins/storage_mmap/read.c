@@ -36,19 +36,19 @@ struct extent {
 };
 
 /* Jump from `from` to a batch that surely begins within both bounds, by the index. */
-static int jump(struct sti_storage_partition *part, struct view *view, struct smm_walk *walk,
+static int jump(struct sti_storage_partition *part, struct smm_view *view, struct smm_walk *walk,
                 uint32_t limit, int64_t end_offset, uint32_t *pos)
 {
     uint32_t rel, at;
-    int rc = view_floor(part, view, limit, true, &rel, &at);
+    int rc = smm_view_floor(part, view, limit, true, &rel, &at);
     if (rc == STI_OK && at > *pos && view->base_offset + (int64_t)rel >= end_offset) {
-        rc = view_floor(part, view, (uint32_t)(end_offset - 1 - view->base_offset), false, &rel,
-                        &at);
+        rc = smm_view_floor(part, view, (uint32_t)(end_offset - 1 - view->base_offset), false, &rel,
+                            &at);
     }
     if (rc == STI_OK && at > *pos) {
-        bool holds;
-        rc = entry_holds(walk, view, rel, at, &holds);
-        if (rc == STI_OK && holds) {
+        bool valid;
+        rc = smm_view_check_entry(walk, view, rel, at, &valid);
+        if (rc == STI_OK && valid) {
             *pos = at;
         }
     }
@@ -56,27 +56,27 @@ static int jump(struct sti_storage_partition *part, struct view *view, struct sm
 }
 
 /* The way ends at bytes that are no batch that belongs there: end the extent before the bad one. */
-static int extent_spoilt(struct sti_storage_partition *part, struct view *view, struct steps *s,
-                         struct extent *extent, struct sti_err *err)
+static int extent_end_at_bad(struct sti_storage_partition *part, struct smm_view *view,
+                             struct smm_iter *s, struct extent *extent, struct sti_err *err)
 {
     struct sti_batch_header header;
-    struct spoilt spoilt;
-    int rc = spoilt_at(view, s, &spoilt, err);
+    struct smm_bad_batch bad;
+    int rc = smm_iter_find_bad(view, s, &bad, err);
     if (rc != STI_OK) {
         return rc;
     }
-    smm_doubt(part, view->base_offset, view->serial, spoilt.pos);
-    extent->to = spoilt.pos;
-    extent->next_offset = spoilt.from;
+    smm_verify_schedule(part, view->base_offset, view->serial, bad.pos);
+    extent->to = bad.pos;
+    extent->next_offset = bad.from;
     extent->last_epoch = EPOCH_UNKNOWN;
-    return spoilt.pos > extent->from
+    return bad.pos > extent->from
                ? STI_OK /* what lies before is good; the next read says what is not */
-               : go_around(part, view, s, &spoilt, spoilt.from, &header, err);
+               : smm_iter_skip_bad(part, view, s, &bad, bad.from, &header, err);
 }
 
 /* A cursor has led to extent->from: does the batch that it was left for begin there?
  * @return STI_OK, with extent->checked if so; STI_E_WOULD_BLOCK */
-static int extent_check(struct steps *s, struct extent *extent)
+static int extent_check(struct smm_iter *s, struct extent *extent)
 {
     struct sti_batch_header header;
     int rc = smm_walk_header(&s->walk, s->pos, &header, NULL);
@@ -93,30 +93,30 @@ static int extent_check(struct steps *s, struct extent *extent)
  * @param first_whole  the first batch counts even if it is larger
  * @return STI_OK (extent->to == from: nothing fits), STI_E_WOULD_BLOCK, STI_E_DATA_LOSS, STI_E_IO,
  * STI_E_NO_MEMORY */
-static int view_extent(struct sti_storage_partition *part, struct view *view, int64_t end_offset,
-                       uint64_t max_bytes, bool first_whole, struct extent *extent,
-                       struct sti_err *err)
+static int view_extent(struct sti_storage_partition *part, struct smm_view *view,
+                       int64_t end_offset, uint64_t max_bytes, bool first_whole,
+                       struct extent *extent, struct sti_err *err)
 {
     uint32_t clip;
-    struct steps s;
+    struct smm_iter s;
     struct sti_batch_header header;
-    (void)skip_damage(part, view, extent->from, &clip);
-    uint64_t room = clip - extent->from;
-    bool all = room <= max_bytes && end_offset >= view->end_offset && clip == view->size;
-    uint32_t limit = room < max_bytes ? clip : extent->from + (uint32_t)max_bytes;
-    bool known = extent->from >= view->known_from && limit <= view->known_to;
+    (void)smm_view_skip_damage(part, view, extent->from, &clip);
+    uint64_t available = clip - extent->from;
+    bool all = available <= max_bytes && end_offset >= view->end_offset && clip == view->size;
+    uint32_t limit = available < max_bytes ? clip : extent->from + (uint32_t)max_bytes;
+    bool checked = extent->from >= view->checked_from && limit <= view->checked_to;
     extent->to = extent->from;
     extent->last_epoch = EPOCH_UNKNOWN;
-    steps_init(&s, view, extent->from, clip);
+    smm_iter_init(&s, view, extent->from, clip);
     s.expected = extent->base_offset;
-    int rc = known && !extent->checked ? extent_check(&s, extent) : STI_OK;
-    if (rc == STI_OK && all && known && extent->checked) {
+    int rc = checked && !extent->checked ? extent_check(&s, extent) : STI_OK;
+    if (rc == STI_OK && all && checked && extent->checked) {
         extent->to = view->size;
         extent->next_offset = view->end_offset;
         extent->last_epoch = view->last_epoch;
         return STI_OK;
     }
-    if (rc == STI_OK && known && extent->checked) {
+    if (rc == STI_OK && checked && extent->checked) {
         rc = jump(part, view, &s.walk, limit, end_offset, &s.pos);
         if (s.pos > extent->from) {
             s.expected = -1;
@@ -125,9 +125,9 @@ static int view_extent(struct sti_storage_partition *part, struct view *view, in
     }
     while (rc == STI_OK) {
         rc = smm_walk_header(&s.walk, s.pos, &header, err);
-        if (rc == STI_E_DATA_LOSS || (rc == STI_OK && !steps_fits(&s, &header)) ||
-            (rc == STI_E_END && !known && clip == view->size && s.expected != view->end_offset)) {
-            return extent_spoilt(part, view, &s, extent, err);
+        if (rc == STI_E_DATA_LOSS || (rc == STI_OK && !smm_iter_follows(&s, &header)) ||
+            (rc == STI_E_END && !checked && clip == view->size && s.expected != view->end_offset)) {
+            return extent_end_at_bad(part, view, &s, extent, err);
         }
         if (rc == STI_OK && s.pos > extent->from) {
             extent->next_offset = header.base_offset;
@@ -136,7 +136,7 @@ static int view_extent(struct sti_storage_partition *part, struct view *view, in
             (s.pos + header.total_len > limit && !(first_whole && s.pos == extent->from))) {
             break;
         }
-        steps_over(&s, &header);
+        smm_iter_advance(&s, &header);
         extent->next_offset = s.expected;
         extent->last_epoch = header.leader_epoch;
     }
@@ -150,7 +150,7 @@ static int view_extent(struct sti_storage_partition *part, struct view *view, in
 
 /* Find the epoch of the last batch along the headers, where none that was looked at tells it: a new
  * epoch begins just there, or damage does. A batch that is bad ends the extent. */
-static int extent_epoch(struct view *view, struct extent *extent, struct sti_err *err)
+static int extent_epoch(struct smm_view *view, struct extent *extent, struct sti_err *err)
 {
     struct smm_walk walk;
     struct sti_batch_header header;
@@ -189,7 +189,7 @@ static int probe(struct smm_file *file, uint64_t from, uint64_t to)
 }
 
 /* Make a slice that takes over the view's reference. */
-static int view_slice(struct view *view, const struct extent *extent, uint32_t flags,
+static int view_slice(struct smm_view *view, const struct extent *extent, uint32_t flags,
                       struct sti_slice *out, struct sti_err *err)
 {
     const uint8_t *data = NULL;
@@ -217,26 +217,26 @@ static int view_slice(struct view *view, const struct extent *extent, uint32_t f
 
 /* The headers up to extent->to were looked at: remember it, together with what was known before if
  * they meet. @locks part->mu held */
-static void know(struct sti_storage_partition *part, const struct view *view,
-                 const struct extent *extent)
+static void record_checked(struct sti_storage_partition *part, const struct smm_view *view,
+                           const struct extent *extent)
 {
     struct smm_segment *seg = part->segs[smm_segment_find(part, view->base_offset)];
-    if (seg->serial != view->serial || seg->known_to == UINT32_MAX) {
+    if (seg->serial != view->serial || seg->checked_to == UINT32_MAX) {
         return;
     }
-    if (extent->from < seg->known_from || extent->from > seg->known_to) {
-        seg->known_from = extent->from;
-        seg->known_to = extent->to;
-    } else if (extent->to > seg->known_to) {
-        seg->known_to = extent->to;
+    if (extent->from < seg->checked_from || extent->from > seg->checked_to) {
+        seg->checked_from = extent->from;
+        seg->checked_to = extent->to;
+    } else if (extent->to > seg->checked_to) {
+        seg->checked_to = extent->to;
     }
 }
 
-static void leave_cursor(struct sti_storage_partition *part, const struct view *view,
-                         int64_t offset, const struct extent *extent)
+static void save_cursor(struct sti_storage_partition *part, const struct smm_view *view,
+                        int64_t offset, const struct extent *extent)
 {
     pthread_mutex_lock(&part->mu);
-    know(part, view, extent);
+    record_checked(part, view, extent);
     struct smm_cursor *cursor = NULL;
     for (uint32_t i = 0; i < SMM_CURSORS; i++) {
         if (part->cursors[i].serial == view->serial && part->cursors[i].offset == offset) {
@@ -255,11 +255,11 @@ static void leave_cursor(struct sti_storage_partition *part, const struct view *
 static int read_one(struct sti_storage_partition *part, struct sti_storage_read *op, int64_t end,
                     int64_t *offset, struct sti_err *err)
 {
-    struct view view;
+    struct smm_view view;
     struct extent extent = {.next_offset = *offset};
     struct sti_batch_header header = {0};
     bool first = op->slice_count == 0;
-    int rc = view_open(part, *offset, (op->flags & STI_READ_NO_WAIT) != 0, &view, err);
+    int rc = smm_view_open(part, *offset, (op->flags & STI_READ_NO_WAIT) != 0, &view, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -275,7 +275,7 @@ static int read_one(struct sti_storage_partition *part, struct sti_storage_read 
         extent.from = view.cursor_pos;
         extent.base_offset = *offset;
     } else {
-        rc = view_locate(part, &view, *offset, &extent.from, &header, err);
+        rc = smm_view_locate(part, &view, *offset, &extent.from, &header, err);
         extent.base_offset = rc == STI_OK ? header.base_offset : -1;
         extent.first_epoch = header.leader_epoch;
         extent.checked = true;
@@ -285,7 +285,7 @@ static int read_one(struct sti_storage_partition *part, struct sti_storage_read 
     }
     if (rc == STI_OK && extent.to == extent.from && view.cursor_hit && first) {
         /* The cursor stands before bad bytes that hold no offset: what is wanted lies behind. */
-        rc = view_locate(part, &view, *offset, &extent.from, &header, err);
+        rc = smm_view_locate(part, &view, *offset, &extent.from, &header, err);
         if (rc == STI_OK) {
             extent.base_offset = header.base_offset;
             extent.first_epoch = header.leader_epoch;
@@ -298,14 +298,14 @@ static int read_one(struct sti_storage_partition *part, struct sti_storage_read 
     }
     if (rc == STI_OK && extent.to > extent.from) {
         int64_t from_offset = *offset;
-        struct view copy = view;
+        struct smm_view copy = view;
         rc = view_slice(&view, &extent, op->flags, &op->slices[op->slice_count], err);
         if (rc == STI_OK) {
             op->slice_count++;
             op->bytes += extent.to - extent.from;
             op->next_offset = *offset = extent.next_offset;
             op->last_epoch = extent.last_epoch;
-            leave_cursor(part, &copy, from_offset, &extent);
+            save_cursor(part, &copy, from_offset, &extent);
         }
     }
     smm_file_unref(view.file);
@@ -324,7 +324,7 @@ int smm_read(struct sti_storage_partition *part, struct sti_storage_read *op)
     op->bytes = 0;
     op->next_offset = offset;
     op->last_epoch = -1;
-    int rc = bounded_end(part, offset, &end, &err);
+    int rc = smm_read_bounds(part, offset, &end, &err);
     while (rc == STI_OK && offset < end && op->slice_count < op->slice_max &&
            (op->bytes < op->max_bytes || op->slice_count == 0)) {
         int64_t before = offset;
@@ -348,28 +348,29 @@ int smm_read(struct sti_storage_partition *part, struct sti_storage_read *op)
 /* ---- headers ------------------------------------------------------------------------------- */
 
 /* Show what the view's segment has from *next on, and move *next behind it. */
-static int show_headers(struct sti_storage_partition *part, struct view *view, int64_t *next,
-                        int64_t end_offset,
-                        int (*visit)(void *arg, const struct sti_batch_header *header), void *arg,
-                        struct sti_err *err)
+static int visit_headers(struct sti_storage_partition *part, struct smm_view *view, int64_t *next,
+                         int64_t end_offset,
+                         int (*visit)(void *arg, const struct sti_batch_header *header), void *arg,
+                         struct sti_err *err)
 {
-    struct steps s;
+    struct smm_iter s;
     struct sti_batch_header header;
     uint32_t pos;
-    int rc = view_locate(part, view, *next, &pos, &header, err);
-    steps_init(&s, view, pos, view->size);
+    int rc = smm_view_locate(part, view, *next, &pos, &header, err);
+    smm_iter_init(&s, view, pos, view->size);
     while (rc == STI_OK && header.base_offset < end_offset) {
-        int told = visit(arg, &header);
-        if (told != 0) {
-            return told;
+        int stop = visit(arg, &header);
+        if (stop != 0) {
+            return stop;
         }
-        steps_over(&s, &header);
+        smm_iter_advance(&s, &header);
         *next = s.expected;
-        rc = steps_next(part, view, &s, *next, &header, err);
+        rc = smm_iter_next(part, view, &s, *next, &header, err);
         if (rc == STI_OK ? header.base_offset != *next
                          : rc == STI_E_END && *next != view->end_offset) {
-            return say_damage(part, view, *next,
-                              rc == STI_OK ? header.base_offset : view->end_offset, s.pos, err);
+            return smm_view_data_loss(part, view, *next,
+                                      rc == STI_OK ? header.base_offset : view->end_offset, s.pos,
+                                      err);
         }
     }
     if (rc == STI_OK) {
@@ -382,14 +383,14 @@ int smm_headers(struct sti_storage_partition *part, int64_t offset, int64_t end_
                 int (*visit)(void *arg, const struct sti_batch_header *header), void *arg,
                 struct sti_err *err)
 {
-    int rc = bounded_end(part, offset, &end_offset, err);
+    int rc = smm_read_bounds(part, offset, &end_offset, err);
     while (rc == STI_OK && offset < end_offset) {
-        struct view view;
-        rc = view_open(part, offset, false, &view, err);
+        struct smm_view view;
+        rc = smm_view_open(part, offset, false, &view, err);
         if (rc == STI_OK && view.at_end) { /* a truncation was faster */
             end_offset = offset;
         } else if (rc == STI_OK) {
-            rc = show_headers(part, &view, &offset, end_offset, visit, arg, err);
+            rc = visit_headers(part, &view, &offset, end_offset, visit, arg, err);
         }
         smm_file_unref(view.file);
     }

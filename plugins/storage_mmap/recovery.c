@@ -37,16 +37,16 @@ struct scan {
     struct sti_recovery_point point;
     struct sti_log_segment *listed; /* point.segment_count of them */
     uint32_t listed_next;
-    int64_t known_end; /* everything below it was synced */
-    bool told;         /* where the log begins is known */
-    bool rebooted;     /* since the log was written: a loss of power may have left holes */
-    uint64_t group;    /* with the policy commit: what may have been unsynced then; else no limit */
-    bool cancelled;    /* nobody wants the partition any more */
+    int64_t durable_end; /* everything below it was synced */
+    bool start_known;    /* where the log begins is known */
+    bool rebooted;       /* since the log was written: a loss of power may have left holes */
+    uint64_t group; /* with the policy commit: what may have been unsynced then; else no limit */
+    bool cancelled; /* nobody wants the partition any more */
     struct smm_epochs epochs; /* as the broker noted them */
     int32_t epoch;            /* of the last batch, -1: none yet */
     int dir_fd, fd, index_fd;
     bool direct; /* a sync had failed: only what the disk gives counts */
-    struct smm_look look;
+    struct smm_direct reader;
     struct sti_log_walk walk; /* along the segment under scan, with buf */
     uint8_t *buf;
     int64_t expected; /* base offset of the next batch */
@@ -65,7 +65,7 @@ static int add_segment(struct sti_storage_partition *part, int dir_fd, const cha
         return sti_err_set(err, STI_E_UNSUPPORTED, "%s: %s is larger than a segment can be",
                            part->name, name);
     }
-    int rc = smm_segment_room(part, 1, err);
+    int rc = smm_segments_grow(part, 1, err);
     struct smm_segment *seg = rc == STI_OK ? smm_segment_new(part, base_offset) : NULL;
     if (seg == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
@@ -130,7 +130,7 @@ static int scan_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got
 {
     struct scan *s = ctx;
     const struct sti_storage_events *events = s->part->events;
-    int rc = s->direct ? smm_look_read(&s->look, buf, len, pos, got)
+    int rc = s->direct ? smm_direct_read(&s->reader, buf, len, pos, got)
                        : smm_pread(s->fd, buf, len, pos, false, got);
     if (rc == 0 && events != NULL && STI_HAS(events, recovering) &&
         events->recovering(s->part->events_ctx, *got) != 0) {
@@ -142,8 +142,8 @@ static int scan_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got
 
 /* ---- damage -------------------------------------------------------------------------------- */
 
-static int note_damage(struct scan *s, int64_t base_offset, uint64_t from_pos, uint64_t to_pos,
-                       int64_t to_offset, struct sti_err *err)
+static int record_damage(struct scan *s, int64_t base_offset, uint64_t from_pos, uint64_t to_pos,
+                         int64_t to_offset, struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
     struct smm_damage *damage =
@@ -218,12 +218,12 @@ static void accept_batch(struct scan *s, struct smm_segment *seg, uint64_t pos,
     if (smm_index_full(&part->index)) {
         smm_index_flush(part, seg->base_offset, s->index_fd, false);
     }
-    smm_index_note(&part->index, part->settings.index_interval_bytes, seg->base_offset,
-                   sti_batch_last_offset(header), (uint32_t)pos, header->total_len,
-                   header->max_timestamp);
+    smm_index_add(&part->index, part->settings.index_interval_bytes, seg->base_offset,
+                  sti_batch_last_offset(header), (uint32_t)pos, header->total_len,
+                  header->max_timestamp);
     s->expected = sti_batch_last_offset(header) + 1;
     s->epoch = part->last_epoch = header->leader_epoch;
-    smm_segment_saw(seg, (uint32_t)pos, header);
+    smm_segment_record_batch(seg, (uint32_t)pos, header);
     if (part->events != NULL && part->events->recovered != NULL) {
         part->events->recovered(part->events_ctx, header);
     }
@@ -238,16 +238,16 @@ static int open_segment(struct scan *s, const struct smm_segment *seg, struct st
             return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", s->part->name);
         }
         smm_epochs_read(s->dir_fd, &s->epochs);
-        s->direct = faccessat(s->dir_fd, SMM_FILE_DISTRUST, F_OK, 0) == 0;
+        s->direct = faccessat(s->dir_fd, SMM_FILE_SYNC_FAILED, F_OK, 0) == 0;
     }
     sti_log_name(name, seg->base_offset, ".log");
     s->fd = openat(s->dir_fd, name, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
     sti_log_name(name, seg->base_offset, ".index");
     s->index_fd = s->fd < 0 ? -1 : openat(s->dir_fd, name, O_RDWR | O_CREAT | O_CLOEXEC, 0640);
-    sti_log_walk_init(&s->walk, scan_read, s, s->buf, s->direct ? SMM_LOOK_BYTES : SCAN_BUF,
+    sti_log_walk_init(&s->walk, scan_read, s, s->buf, s->direct ? SMM_DIRECT_BYTES : SCAN_BUF,
                       seg->size);
     if (s->fd >= 0 && s->direct) {
-        smm_look_begin(&s->look, s->part, seg->base_offset, s->fd);
+        smm_direct_begin(&s->reader, s->part, seg->base_offset, s->fd);
     } else if (s->fd >= 0) { /* from its start to its end: read twice as far ahead */
         (void)posix_fadvise(s->fd, 0, 0, POSIX_FADV_SEQUENTIAL);
     }
@@ -260,7 +260,7 @@ static int open_segment(struct scan *s, const struct smm_segment *seg, struct st
 static void close_segment(struct scan *s)
 {
     if (s->fd >= 0 && s->direct) {
-        smm_look_end(&s->look);
+        smm_direct_end(&s->reader);
     }
     smm_fd_close(s->fd);
     smm_fd_close(s->index_fd);
@@ -276,8 +276,8 @@ static int read_error(const struct scan *s, struct sti_err *err)
  * reach that could belong to it? Leaves segment i open again.
  * @param enough  no need to look further than that
  * @param reach   out: from there to the end of the last sound batch, 0: there is none */
-static int sound_behind(struct scan *s, uint32_t i, uint64_t pos, uint64_t enough, uint64_t *reach,
-                        struct sti_err *err)
+static int measure_valid_after(struct scan *s, uint32_t i, uint64_t pos, uint64_t enough,
+                               uint64_t *reach, struct sti_err *err)
 {
     struct sti_batch_header header;
     uint64_t before = 0; /* bytes from there to the start of segment k */
@@ -310,11 +310,11 @@ static int may_cut(struct scan *s, uint32_t i, uint64_t pos, bool *cut, struct s
 {
     uint64_t reach = 0;
     int rc = STI_OK;
-    *cut = s->expected >= s->known_end;
+    *cut = s->expected >= s->durable_end;
     if (*cut && !(s->rebooted && s->group == UINT64_MAX)) {
-        uint64_t most = s->rebooted ? s->group : 0;
-        rc = sound_behind(s, i, pos, most, &reach, err);
-        *cut = reach <= most;
+        uint64_t reach_max = s->rebooted ? s->group : 0;
+        rc = measure_valid_after(s, i, pos, reach_max, &reach, err);
+        *cut = reach <= reach_max;
     }
     return rc;
 }
@@ -322,7 +322,8 @@ static int may_cut(struct scan *s, uint32_t i, uint64_t pos, bool *cut, struct s
 /* The next sound batch in the segment behind a bad one at `pos`. The bad one's own length says
  * where to look first: its records may hold bytes that look like batches.
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_IO */
-static int next_sound(struct scan *s, uint64_t pos, uint64_t *next, struct sti_batch_header *header)
+static int find_next_valid(struct scan *s, uint64_t pos, uint64_t *next,
+                           struct sti_batch_header *header)
 {
     struct sti_batch_header bad;
     if (sti_log_walk_header(&s->walk, pos, &bad, NULL) == STI_OK &&
@@ -336,7 +337,7 @@ static int next_sound(struct scan *s, uint64_t pos, uint64_t *next, struct sti_b
 
 /* Do the batches of the segment under scan hold, and follow one another, at another offset? Then it
  * is the file of another segment. No death and no loss of power leaves that, so it is never cut. */
-static bool lies_elsewhere(struct scan *s)
+static bool is_misplaced_segment(struct scan *s)
 {
     struct sti_batch_header first, second;
     return sti_log_walk_prove(&s->walk, 0, &first, NULL) == STI_OK &&
@@ -347,7 +348,8 @@ static bool lies_elsewhere(struct scan *s)
 
 /* The batch at *pos does not hold. Decide: skip it as damage (*pos moves on), or end the log.
  * @param ended  out: nothing of the log follows */
-static int bad_batch(struct scan *s, uint32_t i, uint64_t *pos, bool *ended, struct sti_err *err)
+static int handle_bad_batch(struct scan *s, uint32_t i, uint64_t *pos, bool *ended,
+                            struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
     struct smm_segment *seg = part->segs[i];
@@ -355,15 +357,15 @@ static int bad_batch(struct scan *s, uint32_t i, uint64_t *pos, bool *ended, str
     uint64_t next, reach = 0;
     bool cut;
     *ended = false;
-    if (*pos == 0 && lies_elsewhere(s)) {
+    if (*pos == 0 && is_misplaced_segment(s)) {
         bool last = i + 1 == part->seg_count;
         /* What the right file held cannot be known. */
         int64_t least = s->expected + (s->expected < INT64_MAX);
-        int64_t to = !last ? part->segs[i + 1]->base_offset : MAX(s->known_end, least);
-        int noted = note_damage(s, seg->base_offset, 0, seg->size, to, err);
+        int64_t to = !last ? part->segs[i + 1]->base_offset : MAX(s->durable_end, least);
+        int recorded = record_damage(s, seg->base_offset, 0, seg->size, to, err);
         s->expected = to;
         *pos = seg->size;
-        return noted;
+        return recorded;
     }
     int rc = may_cut(s, i, *pos, &cut, err);
     if (rc == STI_OK && cut) {
@@ -371,35 +373,36 @@ static int bad_batch(struct scan *s, uint32_t i, uint64_t *pos, bool *ended, str
         return cut_tail(s, i, (uint32_t)*pos, err);
     }
     if (rc == STI_OK) {
-        rc = next_sound(s, *pos, &next, &header);
+        rc = find_next_valid(s, *pos, &next, &header);
         if (rc == STI_OK) {
-            rc = note_damage(s, seg->base_offset, *pos, next, header.base_offset, err);
+            rc = record_damage(s, seg->base_offset, *pos, next, header.base_offset, err);
             s->expected = header.base_offset;
             *pos = next;
             return rc;
         }
-        rc = rc == STI_E_NOT_FOUND ? sound_behind(s, i, seg->size, 0, &reach, err)
+        rc = rc == STI_E_NOT_FOUND ? measure_valid_after(s, i, seg->size, 0, &reach, err)
                                    : read_error(s, err);
     }
     if (rc != STI_OK) {
         return rc;
     }
     if (reach > 0) {
-        rc = note_damage(s, seg->base_offset, *pos, seg->size, part->segs[i + 1]->base_offset, err);
+        rc = record_damage(s, seg->base_offset, *pos, seg->size, part->segs[i + 1]->base_offset,
+                           err);
         *pos = seg->size;
         return rc;
     }
     *ended = true;
     drop_segments(part, i + 1); /* their bytes stay on disk, unused, beside the damage */
-    rc = note_damage(s, seg->base_offset, *pos, seg->size, s->known_end, err);
-    s->expected = s->known_end;
+    rc = record_damage(s, seg->base_offset, *pos, seg->size, s->durable_end, err);
+    s->expected = s->durable_end;
     return rc;
 }
 
 /* The header of the batch at `*pos` of segment `*i`, or where the next segment begins; both move on
  * to it. @return false: none is there, or one of another offset */
-static bool header_behind(struct scan *s, uint32_t *i, uint64_t *pos, int64_t offset,
-                          struct sti_batch_header *header)
+static bool read_next_header(struct scan *s, uint32_t *i, uint64_t *pos, int64_t offset,
+                             struct sti_batch_header *header)
 {
     uint8_t raw[STI_BATCH_HEADER_LEN];
     char name[SMM_NAME_LEN];
@@ -423,22 +426,22 @@ static bool header_behind(struct scan *s, uint32_t *i, uint64_t *pos, int64_t of
  * as anybody knows.
  * @param begins  out: the next one begins its epoch just where that was noted
  * @return false: nothing follows */
-static bool epoch_behind(struct scan *s, uint32_t i, uint64_t pos,
-                         const struct sti_batch_header *header, int32_t *epoch, bool *begins)
+static bool read_next_epoch(struct scan *s, uint32_t i, uint64_t pos,
+                            const struct sti_batch_header *header, int32_t *epoch, bool *begins)
 {
     struct sti_batch_header next, after;
     *begins = false;
     pos += header->total_len;
-    if (!header_behind(s, &i, &pos, sti_batch_last_offset(header) + 1, &next)) {
+    if (!read_next_header(s, &i, &pos, sti_batch_last_offset(header) + 1, &next)) {
         return false;
     }
     pos += next.total_len;
     *epoch = next.leader_epoch;
-    const struct sti_epoch_entry *noted = smm_epochs_at(&s->epochs, next.base_offset);
-    *begins = noted != NULL && noted->epoch == next.leader_epoch &&
-              noted->start_offset == next.base_offset;
+    const struct sti_epoch_entry *recorded = smm_epochs_at(&s->epochs, next.base_offset);
+    *begins = recorded != NULL && recorded->epoch == next.leader_epoch &&
+              recorded->start_offset == next.base_offset;
     if (*epoch < header->leader_epoch && s->epochs.count == 0 && /* notes would know of the rise */
-        header_behind(s, &i, &pos, sti_batch_last_offset(&next) + 1, &after) &&
+        read_next_header(s, &i, &pos, sti_batch_last_offset(&next) + 1, &after) &&
         after.leader_epoch >= header->leader_epoch) {
         *epoch = after.leader_epoch;
     }
@@ -449,31 +452,31 @@ static bool epoch_behind(struct scan *s, uint32_t i, uint64_t pos,
  * with what the broker noted? Epochs never fall, and each rise is noted before its first batch. The
  * notes have no checksum either, and must not cost a sound batch: against the log they need the
  * next batch as a second witness, or, at the end of the log, must know neither half of the rise. */
-static bool epoch_holds(struct scan *s, uint32_t i, uint64_t pos,
-                        const struct sti_batch_header *header)
+static bool epoch_is_plausible(struct scan *s, uint32_t i, uint64_t pos,
+                               const struct sti_batch_header *header)
 {
-    const struct sti_epoch_entry *noted = smm_epochs_at(&s->epochs, header->base_offset);
+    const struct sti_epoch_entry *recorded = smm_epochs_at(&s->epochs, header->base_offset);
     int32_t epoch = header->leader_epoch, next;
     bool first = s->epoch < 0, rises = !first && epoch > s->epoch;
     if (!first && epoch < s->epoch) {
         return false;
     }
     /* Should a higher epoch begin here? If it should have before, the batches before say no. */
-    bool too_low = noted != NULL && epoch < noted->epoch &&
-                   (first || noted->start_offset == header->base_offset);
+    bool too_low = recorded != NULL && epoch < recorded->epoch &&
+                   (first || recorded->start_offset == header->base_offset);
     bool as_before = !first && !rises;
-    if (!too_low && (as_before || (noted != NULL && epoch == noted->epoch))) {
+    if (!too_low && (as_before || (recorded != NULL && epoch == recorded->epoch))) {
         return true;
     }
     bool next_begins;
-    if (!epoch_behind(s, i, pos, header, &next, &next_begins)) {
+    if (!read_next_epoch(s, i, pos, header, &next, &next_begins)) {
         return !rises ||
-               smm_epochs_begins(&s->epochs, epoch, header->base_offset, s->part->epoch_end);
+               smm_epochs_may_begin(&s->epochs, epoch, header->base_offset, s->part->epoch_end);
     }
-    if (next_begins && noted != NULL && noted->epoch != epoch) {
+    if (next_begins && recorded != NULL && recorded->epoch != epoch) {
         return false; /* the notes are right just behind it, so they are here */
     }
-    return too_low ? next < noted->epoch : next >= epoch && (epoch >= 0 || next < 0);
+    return too_low ? next < recorded->epoch : next >= epoch && (epoch >= 0 || next < 0);
 }
 
 /* Read one segment to its end. */
@@ -492,14 +495,14 @@ static int scan_segment(struct scan *s, uint32_t i, bool *ended, struct sti_err 
         int64_t next = s->expected;
         if (rc == STI_OK &&
             smm_follows(&next, header.base_offset, sti_batch_last_offset(&header)) &&
-            epoch_holds(s, i, pos, &header)) {
+            epoch_is_plausible(s, i, pos, &header)) {
             accept_batch(s, seg, pos, &header);
             pos += header.total_len;
         } else if (rc == STI_E_IO) {
             (void)sti_err_set(err, STI_E_IO, "%s: segment %020" PRId64 ": read error at %" PRIu64,
                               part->name, seg->base_offset, pos);
         } else {
-            rc = bad_batch(s, i, &pos, ended, err);
+            rc = handle_bad_batch(s, i, &pos, ended, err);
         }
     }
     seg = part->segs[i];
@@ -515,14 +518,14 @@ static int scan_segment(struct scan *s, uint32_t i, bool *ended, struct sti_err 
 }
 
 /* Segment `i` does not begin where the log should go on: what lay between is gone. */
-static int gap(struct scan *s, uint32_t i, bool *ended, struct sti_err *err)
+static int handle_gap(struct scan *s, uint32_t i, bool *ended, struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
     int64_t next = part->segs[i]->base_offset;
     bool cut = false;
     int rc = STI_OK;
     if (i == 0) {
-        rc = note_damage(s, s->expected, 0, 0, next, err);
+        rc = record_damage(s, s->expected, 0, 0, next, err);
         s->expected = next;
         return rc;
     }
@@ -535,7 +538,7 @@ static int gap(struct scan *s, uint32_t i, bool *ended, struct sti_err *err)
         *ended = true;
         rc = cut_tail(s, i - 1, before->size, err);
     } else if (rc == STI_OK) {
-        rc = note_damage(s, before->base_offset, before->size, before->size, next, err);
+        rc = record_damage(s, before->base_offset, before->size, before->size, next, err);
         s->expected = next;
     }
     close_segment(s);
@@ -543,7 +546,7 @@ static int gap(struct scan *s, uint32_t i, bool *ended, struct sti_err *err)
 }
 
 /* What the list says of segment `i`, NULL: nothing. */
-static const struct sti_log_segment *row_of(struct scan *s, uint32_t i)
+static const struct sti_log_segment *checkpoint_row(struct scan *s, uint32_t i)
 {
     if (s->point.segment_count == 0) {
         return NULL;
@@ -560,7 +563,7 @@ static const struct sti_log_segment *row_of(struct scan *s, uint32_t i)
 
 /* Is the segment what the list says? Then it need not be read now.
  * @return false: it is shorter, or longer and may have been written to since */
-static bool believe(struct scan *s, uint32_t i, const struct sti_log_segment *row)
+static bool trust_checkpoint(struct scan *s, uint32_t i, const struct sti_log_segment *row)
 {
     struct sti_storage_partition *part = s->part;
     struct smm_segment *seg = part->segs[i];
@@ -576,8 +579,8 @@ static bool believe(struct scan *s, uint32_t i, const struct sti_log_segment *ro
     seg->first_crc = row->first_crc;
     seg->last_crc = row->last_crc;
     seg->last_pos = row->last_pos;
-    seg->known_to = 0;
-    seg->listed = row->size > 0;
+    seg->checked_to = 0;
+    seg->unverified = row->size > 0;
     s->expected = row->end_offset;
     s->epoch = part->last_epoch = row->last_epoch;
     return true;
@@ -602,7 +605,7 @@ static int check_origin(struct scan *s, uint32_t i, const struct sti_log_segment
     }
     close_segment(s);
     if (rc == STI_OK && *foreign) {
-        rc = note_damage(s, seg->base_offset, 0, seg->size, row->end_offset, err);
+        rc = record_damage(s, seg->base_offset, 0, seg->size, row->end_offset, err);
         seg->max_timestamp = row->max_timestamp;
         seg->last_epoch = s->epoch = part->last_epoch = row->last_epoch;
         s->expected = row->end_offset;
@@ -611,11 +614,11 @@ static int check_origin(struct scan *s, uint32_t i, const struct sti_log_segment
 }
 
 /* Take a segment as it is listed, or read it. */
-static int take_segment(struct scan *s, uint32_t i, bool *ended, struct sti_err *err)
+static int recover_segment(struct scan *s, uint32_t i, bool *ended, struct sti_err *err)
 {
-    const struct sti_log_segment *row = row_of(s, i);
+    const struct sti_log_segment *row = checkpoint_row(s, i);
     bool foreign = false;
-    if (row != NULL && believe(s, i, row)) {
+    if (row != NULL && trust_checkpoint(s, i, row)) {
         return STI_OK;
     }
     int rc = row == NULL ? STI_OK : check_origin(s, i, row, &foreign, err);
@@ -623,12 +626,12 @@ static int take_segment(struct scan *s, uint32_t i, bool *ended, struct sti_err 
 }
 
 /* What should follow the last segment and does not. */
-static int missing_end(struct scan *s, struct sti_err *err)
+static int check_missing_end(struct scan *s, struct sti_err *err)
 {
     const struct smm_segment *last = smm_segment_active(s->part);
-    if (s->expected < s->known_end) { /* cut off below what was synced */
-        int rc = note_damage(s, last->base_offset, last->size, last->size, s->known_end, err);
-        s->expected = s->known_end;
+    if (s->expected < s->durable_end) { /* cut off below what was synced */
+        int rc = record_damage(s, last->base_offset, last->size, last->size, s->durable_end, err);
+        s->expected = s->durable_end;
         return rc;
     }
     uint32_t count = s->point.segment_count;
@@ -636,7 +639,7 @@ static int missing_end(struct scan *s, struct sti_err *err)
         !s->rebooted && s->expected < INT64_MAX) {
         /* A segment is listed when the next one exists, whose file is gone: what it held, and that
          * it held more than nothing, cannot be known. */
-        int rc = note_damage(s, s->expected, 0, 0, s->expected + 1, err);
+        int rc = record_damage(s, s->expected, 0, 0, s->expected + 1, err);
         s->expected++;
         return rc;
     }
@@ -651,14 +654,14 @@ static int scan_all(struct scan *s, struct sti_err *err)
     s->epoch = -1;
     for (uint32_t i = 0; rc == STI_OK && i < part->seg_count && !ended; i++) {
         if (part->segs[i]->base_offset != s->expected) {
-            rc = gap(s, i, &ended, err);
+            rc = handle_gap(s, i, &ended, err);
         }
         if (rc == STI_OK && !ended && part->segs[i]->exists) {
-            rc = take_segment(s, i, &ended, err);
+            rc = recover_segment(s, i, &ended, err);
         }
     }
     return s->cancelled ? sti_err_set(err, STI_E_CANCELLED, "%s: recovery was given up", part->name)
-           : rc == STI_OK ? missing_end(s, err)
+           : rc == STI_OK ? check_missing_end(s, err)
                           : rc;
 }
 
@@ -723,7 +726,7 @@ static void drop_unlisted(struct scan *s)
 }
 
 /* Have a last segment in memory: a log without batches may have no file for it. */
-static int last_segment(struct scan *s, struct sti_err *err)
+static int ensure_active_segment(struct scan *s, struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
     const struct sti_log_segment *row =
@@ -733,7 +736,7 @@ static int last_segment(struct scan *s, struct sti_err *err)
         (!empty_end || smm_segment_active(part)->base_offset >= row->base_offset)) {
         return STI_OK;
     }
-    int rc = smm_segment_room(part, 1, err);
+    int rc = smm_segments_grow(part, 1, err);
     struct smm_segment *seg =
         rc == STI_OK ? smm_segment_new(part, empty_end ? row->base_offset : part->log_start) : NULL;
     if (seg == NULL) {
@@ -751,12 +754,12 @@ static int recover_log(struct scan *s, struct sti_err *err)
         drop_trimmed(part);
         drop_unlisted(s);
     }
-    int rc = last_segment(s, err);
+    int rc = ensure_active_segment(s, err);
     if (rc != STI_OK) {
         return rc;
     }
     int64_t oldest = part->segs[0]->base_offset;
-    if (!s->told) {
+    if (!s->start_known) {
         part->log_start = oldest;
         if (part->segs[0]->exists && oldest > 0) {
             sti_log(part->store->host, STI_LOG_WARN, "log_start_unknown",
@@ -768,9 +771,9 @@ static int recover_log(struct scan *s, struct sti_err *err)
     rc = scan_all(s, err);
     sti_metric_add(part->store->metrics.recovered_bytes, part->recovered_bytes);
     part->written_end = s->expected;
-    part->synced_end = MIN(MAX(oldest, s->known_end), part->written_end);
+    part->synced_end = MIN(MAX(oldest, s->durable_end), part->written_end);
     const struct smm_segment *seg = smm_segment_active(part);
-    if (rc == STI_OK && seg->known_to == 0) { /* it was not scanned */
+    if (rc == STI_OK && seg->checked_to == 0) { /* it was not scanned */
         smm_index_fini(&part->index);
         if (seg->size > 0 && !smm_index_resume(part, seg, seg->max_timestamp)) {
             index_from_headers(s);
@@ -796,10 +799,10 @@ bool smm_recover_is_ours(const struct sti_storage_partition *part,
 }
 
 /* What the small files say of the log. @return STI_OK, STI_E_NOT_FOUND: it is another one's */
-static int read_notes(struct scan *s, struct sti_err *err)
+static int read_checkpoints(struct scan *s, struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
-    smm_list_read(s->dir_fd, &s->point, &s->listed);
+    smm_checkpoint_read(s->dir_fd, &s->point, &s->listed);
     if (!smm_recover_is_ours(part, &s->point)) {
         return sti_err_set(
             err, STI_E_NOT_FOUND, "%s: the folder holds the files of %s %" PRId32, part->name,
@@ -807,9 +810,9 @@ static int read_notes(struct scan *s, struct sti_err *err)
                                                                : "another topic's partition",
             s->point.partition);
     }
-    s->known_end = s->point.recovery_point;
+    s->durable_end = s->point.recovery_point;
     const char *boot = part->store->boot_id;
-    part->boot_noted =
+    part->boot_recorded =
         s->point.boot_id[0] != '\0' && strcmp(s->point.boot_id, boot) == 0 && !s->point.clean;
     s->rebooted =
         boot[0] != '\0' && strlen(s->point.boot_id) == 36 && strcmp(s->point.boot_id, boot) != 0;
@@ -818,7 +821,8 @@ static int read_notes(struct scan *s, struct sti_err *err)
                    : UINT64_MAX;
     part->recovery_point = s->point.recovery_point;
     part->log_start = 0;
-    s->told = smm_offset_read(s->dir_fd, STI_FILE_LOG_START, &part->log_start) || s->point.has_log;
+    s->start_known =
+        smm_offset_read(s->dir_fd, STI_FILE_LOG_START, &part->log_start) || s->point.has_log;
     if (s->point.has_log) { /* under a checksum, which the other file is not */
         part->log_start = s->point.log_start;
     }
@@ -836,12 +840,12 @@ int smm_recover(struct sti_storage_partition *part, struct sti_err *err)
         return sti_err_set(err, sti_errno_status(errno), "%s: %s", part->name, strerror(errno));
     }
     bool swaps = false;
-    int rc = read_notes(&s, err);
+    int rc = read_checkpoints(&s, err);
     if (rc == STI_OK) {
         rc = load_segments(part, s.dir_fd, &swaps, err);
     }
     if (rc == STI_OK && swaps) {
-        int saved = smm_swaps_settle(part, s.dir_fd, s.listed, s.point.segment_count);
+        int saved = smm_swaps_recover(part, s.dir_fd, s.listed, s.point.segment_count);
         rc = saved == 0 ? load_segments(part, s.dir_fd, &swaps, err)
                         : sti_err_set(err, STI_E_IO, "%s: finish a replacement: %s", part->name,
                                       strerror(saved));
@@ -849,13 +853,14 @@ int smm_recover(struct sti_storage_partition *part, struct sti_err *err)
     STI_CRASH_POINT("recover.after_load");
     if (part->start_marker > part->log_start) { /* left by a trim on a full disk */
         part->log_start = part->start_marker;
-        s.told = true;
+        s.start_known = true;
     }
     if (rc == STI_OK) {
         rc = recover_log(&s, err);
     }
     if (rc == STI_OK && s.direct) {
-        (void)unlinkat(s.dir_fd, SMM_FILE_DISTRUST, 0); /* what stays has been seen on the disk */
+        (void)unlinkat(s.dir_fd, SMM_FILE_SYNC_FAILED,
+                       0); /* what stays has been seen on the disk */
     }
     smm_epochs_free(&s.epochs);
     free(s.buf);

@@ -64,8 +64,8 @@ static bool has_successor(const struct exchange *x, int64_t base_offset)
 }
 
 /* Put `count` segments in the place of others. @locks part->mu held; the list has room */
-static void put_in_place(struct sti_storage_partition *part, uint32_t first, uint32_t gone,
-                         struct smm_segment *const *segs, uint32_t count)
+static void splice_segments(struct sti_storage_partition *part, uint32_t first, uint32_t gone,
+                            struct smm_segment *const *segs, uint32_t count)
 {
     for (uint32_t i = 0; i < gone; i++) {
         part->bytes -= part->segs[first + i]->size;
@@ -81,7 +81,8 @@ static void put_in_place(struct sti_storage_partition *part, uint32_t first, uin
 }
 
 /* Move the files of the staged log beside the old ones, and open them. @return 0 or an errno */
-static int bring_files(struct sti_storage_partition *part, const struct exchange *x, int staged_fd)
+static int move_in_swap_files(struct sti_storage_partition *part, const struct exchange *x,
+                              int staged_fd)
 {
     char name[SMM_NAME_LEN], swap[SMM_NAME_LEN];
     int rc = STI_FAULT("replace.before_move");
@@ -114,7 +115,7 @@ static int bring_files(struct sti_storage_partition *part, const struct exchange
 }
 
 /* Remove the swap files. */
-static void take_back(const struct exchange *x)
+static void remove_swap_files(const struct exchange *x)
 {
     char swap[SMM_NAME_LEN];
     for (uint32_t i = 0; i < x->old_count + x->new_count; i++) {
@@ -126,8 +127,8 @@ static void take_back(const struct exchange *x)
 
 /* Let the swap file have the segment's name, or an empty one take the segment with it.
  * @return 0 or an errno */
-static int settle_one(struct sti_storage_partition *part, int dir_fd, int64_t base_offset,
-                      bool empty)
+static int commit_swap_file(struct sti_storage_partition *part, int dir_fd, int64_t base_offset,
+                            bool empty)
 {
     char name[SMM_NAME_LEN], swap[SMM_NAME_LEN];
     sti_log_name(swap, base_offset, ".log.swap");
@@ -142,22 +143,22 @@ static int settle_one(struct sti_storage_partition *part, int dir_fd, int64_t ba
 }
 
 /* The list tells of the new segments: let them have the names. @return 0 or an errno */
-static int settle(struct sti_storage_partition *part, const struct exchange *x)
+static int commit_swap_files(struct sti_storage_partition *part, const struct exchange *x)
 {
     int rc = STI_FAULT("replace.before_settle");
     for (uint32_t i = 0; rc == 0 && i < x->old_count; i++) {
         if (!has_successor(x, x->old[i]->base_offset)) {
-            rc = settle_one(part, x->dir_fd, x->old[i]->base_offset, true);
+            rc = commit_swap_file(part, x->dir_fd, x->old[i]->base_offset, true);
         }
     }
     for (uint32_t i = 0; rc == 0 && i < x->new_count; i++) {
-        rc = settle_one(part, x->dir_fd, x->fresh[i]->base_offset, false);
+        rc = commit_swap_file(part, x->dir_fd, x->fresh[i]->base_offset, false);
     }
     return rc == 0 && fsync(x->dir_fd) != 0 ? errno : rc;
 }
 
 /* Is the swap file the segment that the list tells of? */
-static bool is_listed(int dir_fd, const char *swap, const struct sti_log_segment *row)
+static bool matches_checkpoint(int dir_fd, const char *swap, const struct sti_log_segment *row)
 {
     struct smm_walk walk;
     struct sti_batch_header first, last;
@@ -167,18 +168,18 @@ static bool is_listed(int dir_fd, const char *swap, const struct sti_log_segment
         return false;
     }
     smm_walk_init(&walk, fd, row->size, false);
-    bool is = row->size > 0 && fstat(fd, &st) == 0 && st.st_size == (off_t)row->size &&
-              smm_walk_header(&walk, 0, &first, NULL) == STI_OK && first.crc == row->first_crc &&
-              smm_walk_header(&walk, row->last_pos, &last, NULL) == STI_OK &&
-              last.crc == row->last_crc;
+    bool matches =
+        row->size > 0 && fstat(fd, &st) == 0 && st.st_size == (off_t)row->size &&
+        smm_walk_header(&walk, 0, &first, NULL) == STI_OK && first.crc == row->first_crc &&
+        smm_walk_header(&walk, row->last_pos, &last, NULL) == STI_OK && last.crc == row->last_crc;
     (void)close(fd);
-    return is;
+    return matches;
 }
 
 /* At an open: finish the replacement that the list of segments tells of; remove every other swap
  * file. @return 0 or an errno */
-int smm_swaps_settle(struct sti_storage_partition *part, int dir_fd,
-                     const struct sti_log_segment *listed, uint32_t count)
+int smm_swaps_recover(struct sti_storage_partition *part, int dir_fd,
+                      const struct sti_log_segment *listed, uint32_t count)
 {
     DIR *dir = smm_dir_list(dir_fd, ".");
     int rc = dir == NULL ? errno : 0;
@@ -196,9 +197,10 @@ int smm_swaps_settle(struct sti_storage_partition *part, int dir_fd,
         }
         /* What a truncation leaves lies behind everything that is listed. */
         bool inside = i < count && listed[i].base_offset <= base;
-        if (inside && listed[i].base_offset == base ? is_listed(dir_fd, entry->d_name, &listed[i])
-                                                    : inside && st.st_size == 0) {
-            rc = settle_one(part, dir_fd, base, st.st_size == 0);
+        if (inside && listed[i].base_offset == base
+                ? matches_checkpoint(dir_fd, entry->d_name, &listed[i])
+                : inside && st.st_size == 0) {
+            rc = commit_swap_file(part, dir_fd, base, st.st_size == 0);
         } else {
             (void)unlinkat(dir_fd, entry->d_name, 0);
         }
@@ -213,21 +215,21 @@ int smm_swaps_settle(struct sti_storage_partition *part, int dir_fd,
 static int exchange(struct sti_storage_partition *part, struct exchange *x, int staged_fd,
                     int64_t from, int64_t to, struct sti_err *err)
 {
-    int rc = bring_files(part, x, staged_fd);
+    int rc = move_in_swap_files(part, x, staged_fd);
     if (rc == 0) {
         pthread_mutex_lock(&part->mu);
-        put_in_place(part, x->first, x->old_count, x->fresh, x->new_count);
+        splice_segments(part, x->first, x->old_count, x->fresh, x->new_count);
         pthread_mutex_unlock(&part->mu);
         pthread_mutex_lock(&part->side_mu);
-        rc = smm_list_write(part, MAX(part->recovery_point, to), false, true);
+        rc = smm_checkpoint_write(part, MAX(part->recovery_point, to), false, true);
         pthread_mutex_unlock(&part->side_mu);
         if (rc != 0 && sti_errno_status(rc) != STI_E_IO) { /* not written: the old list stands */
             pthread_mutex_lock(&part->mu);
-            put_in_place(part, x->first, x->new_count, x->old, x->old_count);
+            splice_segments(part, x->first, x->new_count, x->old, x->old_count);
             pthread_mutex_unlock(&part->mu);
         } else {
             if (rc == 0) {
-                rc = settle(part, x);
+                rc = commit_swap_files(part, x);
             }
             if (rc != 0) { /* the next open sees what was decided */
                 sti_err_set(err, STI_E_IO, "%s: replace: %s", part->name, strerror(rc));
@@ -244,24 +246,24 @@ static int exchange(struct sti_storage_partition *part, struct exchange *x, int 
             return STI_OK;
         }
     }
-    take_back(x);
+    remove_swap_files(x);
     return sti_err_set(err, sti_errno_status(rc), "%s: replace: %s", part->name, strerror(rc));
 }
 
 /* Close the segment's file, as far as `part` goes. */
-static void let_go(struct sti_storage_partition *part, struct smm_segment *seg)
+static void unpin_and_close(struct sti_storage_partition *part, struct smm_segment *seg)
 {
     pthread_mutex_lock(&part->mu);
     struct smm_file *file = smm_file_detach(seg);
     seg->pinned = false;
     pthread_mutex_unlock(&part->mu);
-    smm_file_forget(file);
+    smm_file_release(file);
 }
 
 /* Which segments does the staged log replace? @return false: not a row of whole closed ones.
  * @locks part->mu held */
-static bool find_part(const struct sti_storage_partition *part, int64_t from, int64_t to,
-                      struct exchange *x)
+static bool find_range(const struct sti_storage_partition *part, int64_t from, int64_t to,
+                       struct exchange *x)
 {
     uint32_t end = x->first = smm_segment_find(part, from);
     while (end < part->seg_count && part->segs[end]->base_offset < to) {
@@ -277,7 +279,7 @@ static int replace_locked(struct sti_storage_partition *part, struct sti_storage
 {
     struct exchange x = {.new_count = staged->seg_count - 1};
     int64_t from = staged->log_start, to = staged->written_end;
-    bool whole = x.new_count > 0 && find_part(part, from, to, &x);
+    bool whole = x.new_count > 0 && find_range(part, from, to, &x);
     if (part->poisoned || !whole) {
         return sti_err_set(err, whole ? STI_E_IO : STI_E_PRECONDITION,
                            "%s: replace %" PRId64 " to %" PRId64 ": %s", part->name, from, to,
@@ -285,7 +287,7 @@ static int replace_locked(struct sti_storage_partition *part, struct sti_storage
     }
     int rc = part->synced_end < to ? smm_flush_now(part, to, err) : STI_OK;
     if (rc == STI_OK) {
-        rc = smm_segment_room(part, x.new_count + x.old_count, err);
+        rc = smm_segments_grow(part, x.new_count + x.old_count, err);
     }
     if (rc != STI_OK) {
         return rc;
@@ -306,14 +308,14 @@ static int replace_locked(struct sti_storage_partition *part, struct sti_storage
         staged->seg_count = 1;
         pthread_mutex_unlock(&staged->mu);
         for (uint32_t i = 0; i < x.new_count; i++) {
-            let_go(staged, x.fresh[i]);
+            unpin_and_close(staged, x.fresh[i]);
             x.fresh[i]->serial = ++part->serial_next;
             x.fresh[i]->index_count = SMM_INDEX_UNKNOWN;
             x.fresh[i]->pinned = true;
         }
         rc = exchange(part, &x, staged_fd, from, to, err);
         for (uint32_t i = 0; i < x.new_count; i++) { /* who comes next opens it with its index */
-            let_go(part, x.fresh[i]);
+            unpin_and_close(part, x.fresh[i]);
         }
         bool done = rc == STI_OK || part->poisoned;
         for (uint32_t i = 0; i < (done ? x.old_count : x.new_count); i++) {
@@ -329,27 +331,27 @@ static int replace_locked(struct sti_storage_partition *part, struct sti_storage
 int smm_replace(struct sti_storage_partition *part, struct sti_storage_partition *staged,
                 struct sti_err *err)
 {
-    struct sti_err why = {0};
+    struct sti_err failure = {0};
     pthread_mutex_lock(&staged->write_mu);
-    smm_flush_hold(staged);
+    smm_flush_pause(staged);
     int rc = staged->poisoned
-                 ? sti_err_set(&why, STI_E_IO,
+                 ? sti_err_set(&failure, STI_E_IO,
                                "%s: an earlier write or sync of the staged log failed", part->name)
-                 : smm_flush_now(staged, INT64_MAX, &why);
+                 : smm_flush_now(staged, INT64_MAX, &failure);
     if (rc == STI_OK && smm_segment_active(staged)->size > 0) {
-        rc = smm_roll(staged, staged->written_end, &why);
+        rc = smm_roll(staged, staged->written_end, &failure);
     }
     if (rc == STI_OK) {
         pthread_mutex_lock(&part->write_mu);
-        smm_flush_hold(part);
-        rc = replace_locked(part, staged, &why);
+        smm_flush_pause(part);
+        rc = replace_locked(part, staged, &failure);
         smm_flush_resume(part);
         pthread_mutex_unlock(&part->write_mu);
     }
     pthread_mutex_unlock(&staged->write_mu);
     (void)smm_discard(staged, NULL);
     if (rc != STI_OK && err != NULL) {
-        *err = why;
+        *err = failure;
     }
     return rc;
 }

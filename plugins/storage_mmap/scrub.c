@@ -74,11 +74,11 @@ struct smm_scrub {
     int fd;            /* of the segment under scrub, -1: none */
     int64_t base;
     uint64_t serial;
-    uint32_t limit;    /* synced bytes of it */
-    uint32_t size;     /* published when it was opened */
-    bool whole;        /* closed, and all of it synced */
-    bool judge;        /* its indexes, for which every batch must be seen */
-    uint64_t read_pos; /* bytes up to here were fed */
+    uint32_t limit;     /* synced bytes of it */
+    uint32_t size;      /* published when it was opened */
+    bool whole;         /* closed, and all of it synced */
+    bool check_indexes; /* its indexes, for which every batch must be seen */
+    uint64_t read_pos;  /* bytes up to here were fed */
 
     uint32_t pos;                       /* where the batch under way begins */
     uint8_t head[STI_BATCH_HEADER_LEN]; /* of it */
@@ -89,10 +89,10 @@ struct smm_scrub {
     int32_t epoch;                          /* of the batch before, -1: none */
     int32_t epoch_max;                      /* of the log's last batch: none may be newer */
     uint32_t first_crc, last_crc, last_pos; /* that the segment should have */
-    bool strange;                           /* its first batch is another one */
+    bool first_differs;                     /* its first batch is another one */
     struct smm_damage before; /* the batch before, should it turn out to be the bad one */
     int32_t before_epoch;     /* of the batch before that */
-    uint64_t careful_until;   /* one page at a time up to here: one of them cannot be read */
+    uint64_t by_page_until;   /* one page at a time up to here: one of them cannot be read */
 
     struct entries index, times;
     bool index_bad;
@@ -104,17 +104,17 @@ struct smm_scrub {
 /* ---- reading ------------------------------------------------------------------------------- */
 
 /* Read, and leave the page cache as it was. @return 0 or an errno */
-static int read_quietly(int fd, uint8_t *buf, size_t len, uint64_t pos, size_t *got)
+static int read_keeping_cache(int fd, uint8_t *buf, size_t len, uint64_t pos, size_t *got)
 {
     size_t page = (size_t)sysconf(_SC_PAGESIZE);
     uint64_t from = pos - pos % page;
     size_t span = (size_t)(pos + len - from), pages = (span + page - 1) / page;
-    unsigned char there[PAGES_MAX];
+    unsigned char present[PAGES_MAX];
     bool known = false;
-    if (pages <= sizeof there) {
+    if (pages <= sizeof present) {
         void *map = mmap(NULL, span, PROT_NONE, MAP_SHARED, fd, (off_t)from);
         if (map != MAP_FAILED) {
-            known = mincore(map, span, there) == 0;
+            known = mincore(map, span, present) == 0;
             (void)munmap(map, span);
         }
     }
@@ -124,7 +124,7 @@ static int read_quietly(int fd, uint8_t *buf, size_t len, uint64_t pos, size_t *
     }
     for (size_t i = 0; known && i < pages;) {
         size_t run = i;
-        while (run < pages && (there[run] & 1u) == 0) {
+        while (run < pages && (present[run] & 1u) == 0) {
             run++;
         }
         if (run > i) {
@@ -199,7 +199,7 @@ static void check_entries(struct smm_scrub *s)
 }
 
 /* The segment was read to its end: what is wrong with its indexes is put right. */
-static void settle_indexes(struct smm_scrub *s)
+static void repair_indexes(struct smm_scrub *s)
 {
     struct sti_storage_partition *part = s->part;
     struct smm_file *file;
@@ -226,15 +226,15 @@ static void settle_indexes(struct smm_scrub *s)
 /* ---- damage -------------------------------------------------------------------------------- */
 
 /* Is the segment still the partition's? @param next_base  out: where the next begins, -1: none */
-static bool still_there(struct smm_scrub *s, int64_t *next_base)
+static bool segment_exists(struct smm_scrub *s, int64_t *next_base)
 {
     struct sti_storage_partition *part = s->part;
     pthread_mutex_lock(&part->mu);
     uint32_t i = smm_segment_find(part, s->base);
-    bool there = part->segs[i]->serial == s->serial && !part->poisoned;
+    bool present = part->segs[i]->serial == s->serial && !part->poisoned;
     *next_base = smm_segment_end(part, i);
     pthread_mutex_unlock(&part->mu);
-    return there;
+    return present;
 }
 
 /* Go on with the batch at `pos`, which has base offset `expected`. */
@@ -244,7 +244,7 @@ static void resume_at(struct smm_scrub *s, uint32_t pos, int64_t expected)
     s->read_pos = pos;
     s->got = 0;
     s->expected = expected;
-    s->judge = false;
+    s->check_indexes = false;
     s->before.base_offset = -1;
 }
 
@@ -256,8 +256,8 @@ static bool epoch_fits(const struct smm_scrub *s, const struct sti_batch_header 
 
 /* Where a sound batch begins again behind `pos`. Pages that cannot be read are stepped over.
  * @return false: none does in this segment */
-static bool find_sound(struct smm_scrub *s, struct sti_log_walk *walk, uint64_t pos,
-                       uint64_t *found, struct sti_batch_header *header)
+static bool find_next_valid(struct smm_scrub *s, struct sti_log_walk *walk, uint64_t pos,
+                            uint64_t *found, struct sti_batch_header *header)
 {
     int rc = STI_E_IO;
     for (int tries = 0; rc == STI_E_IO && tries < BAD_READS_MAX && pos < s->limit; tries++) {
@@ -267,7 +267,7 @@ static bool find_sound(struct smm_scrub *s, struct sti_log_walk *walk, uint64_t 
     return rc == STI_OK;
 }
 
-static void found_damage(struct smm_scrub *s, uint32_t to_pos, int64_t to_offset)
+static void report_damage(struct smm_scrub *s, uint32_t to_pos, int64_t to_offset)
 {
     struct smm_damage range = {.base_offset = s->base,
                                .from_offset = s->expected,
@@ -284,7 +284,7 @@ static void found_damage(struct smm_scrub *s, uint32_t to_pos, int64_t to_offset
 
 /* Two neighbours contradict each other in their epochs. If this one would follow the batch before
  * the last, it is the last that sticks out. @return true: that was it, and was said */
-static bool blame_before(struct smm_scrub *s, const struct sti_batch_header *header)
+static bool report_previous(struct smm_scrub *s, const struct sti_batch_header *header)
 {
     if (header->leader_epoch >= s->epoch || header->leader_epoch < s->before_epoch ||
         s->before.base_offset != s->base) {
@@ -296,33 +296,33 @@ static bool blame_before(struct smm_scrub *s, const struct sti_batch_header *hea
     s->epoch = s->before_epoch;
     s->pos = range.from_pos;
     s->expected = range.from_offset;
-    found_damage(s, range.to_pos, range.to_offset);
+    report_damage(s, range.to_pos, range.to_offset);
     resume_at(s, pos, expected);
     return true;
 }
 
 /* The batch at s->pos does not hold. Look again, and if it is so, say it. */
-static void suspect(struct smm_scrub *s)
+static void recheck_batch(struct smm_scrub *s)
 {
-    struct smm_look look;
+    struct smm_direct direct;
     struct sti_log_walk walk;
     struct sti_batch_header header;
     int64_t next_base;
     uint64_t found;
-    uint8_t *buf = malloc(SMM_LOOK_BYTES);
-    if (buf == NULL || !still_there(s, &next_base)) {
+    uint8_t *buf = malloc(SMM_DIRECT_BYTES);
+    if (buf == NULL || !segment_exists(s, &next_base)) {
         free(buf);
         s->read_pos = s->limit; /* leave it */
         s->got = 0;
-        s->whole = s->judge = false;
+        s->whole = s->check_indexes = false;
         return;
     }
-    smm_look_begin(&look, s->part, s->base, s->fd);
-    sti_log_walk_init(&walk, smm_look_read, &look, buf, SMM_LOOK_BYTES, s->limit);
+    smm_direct_begin(&direct, s->part, s->base, s->fd);
+    sti_log_walk_init(&walk, smm_direct_read, &direct, buf, SMM_DIRECT_BYTES, s->limit);
     int64_t next = s->expected;
-    bool sound = sti_log_walk_prove(&walk, s->pos, &header, NULL) == STI_OK &&
+    bool valid = sti_log_walk_prove(&walk, s->pos, &header, NULL) == STI_OK &&
                  smm_follows(&next, header.base_offset, sti_batch_last_offset(&header));
-    if (sound && epoch_fits(s, &header)) {
+    if (valid && epoch_fits(s, &header)) {
         sti_log(s->store->host, STI_LOG_WARN, "scrub_read_differs",
                 "a batch was corrupted at the first read and intact at the second: the stored data "
                 "is intact; check memory, cables and the disk controller",
@@ -330,14 +330,14 @@ static void suspect(struct smm_scrub *s)
                 STI_F_UINT("position", s->pos));
         sti_metric_add(s->store->metrics.scrub_differs, 1);
         resume_at(s, s->pos + (uint32_t)header.total_len, next);
-    } else if (sound && blame_before(s, &header)) {
+    } else if (valid && report_previous(s, &header)) {
         /* said, and this one is looked at again */
-    } else if (find_sound(s, &walk, (uint64_t)s->pos + 1, &found, &header)) {
-        found_damage(s, (uint32_t)found, header.base_offset);
+    } else if (find_next_valid(s, &walk, (uint64_t)s->pos + 1, &found, &header)) {
+        report_damage(s, (uint32_t)found, header.base_offset);
     } else {
-        found_damage(s, s->limit, next_base);
+        report_damage(s, s->limit, next_base);
     }
-    smm_look_end(&look);
+    smm_direct_end(&direct);
     free(buf);
 }
 
@@ -371,7 +371,7 @@ static bool pick_segment(struct smm_scrub *s)
         s->serial = seg->serial;
         s->size = seg->size;
         s->limit = MIN(seg->synced_size, seg->size);
-        s->whole = s->judge = i + 1 < part->seg_count && s->limit == seg->size;
+        s->whole = s->check_indexes = i + 1 < part->seg_count && s->limit == seg->size;
         s->epoch_max = part->last_epoch;
         s->first_crc = seg->first_crc;
         s->last_crc = seg->last_crc;
@@ -395,7 +395,7 @@ static bool open_segment(struct smm_scrub *s)
     s->read_pos = 0;
     s->expected = s->base;
     s->before.base_offset = -1;
-    s->careful_until = 0;
+    s->by_page_until = 0;
     s->index_bad = false;
     s->entry_pos = s->batch_before = 0;
     s->time_last = s->time_max = -1;
@@ -406,15 +406,15 @@ static bool open_segment(struct smm_scrub *s)
     if (s->fd >= 0) {
         smm_file_charge(s->store, 1);
         (void)posix_fadvise(s->fd, 0, 0, POSIX_FADV_RANDOM); /* no read-ahead */
-        if (s->judge) {
+        if (s->check_indexes) {
             entries_open(&s->index, dir_fd, s->base, ".index", STI_INDEX_ENTRY_LEN);
             entries_open(&s->times, dir_fd, s->base, ".timeindex", STI_TIME_ENTRY_LEN);
         }
         s->segments++;
     } else if (dir_fd >= 0 && saved == ENOENT) {
         int64_t next_base;
-        if (still_there(s, &next_base)) {
-            found_damage(s, s->size, next_base); /* the file itself is gone */
+        if (segment_exists(s, &next_base)) {
+            report_damage(s, s->size, next_base); /* the file itself is gone */
         }
     } else {
         sti_log(s->store->host, STI_LOG_WARN, "scrub_skipped",
@@ -427,7 +427,7 @@ static bool open_segment(struct smm_scrub *s)
 }
 
 /* The header of the batch is complete: can it be one that belongs here? */
-static bool header_holds(struct smm_scrub *s)
+static bool header_is_valid(struct smm_scrub *s)
 {
     int64_t next = s->expected;
     bool ok = sti_batch_header_decode(s->head, sizeof s->head, &s->header, NULL) == STI_OK &&
@@ -444,10 +444,10 @@ static bool header_holds(struct smm_scrub *s)
 static void check_ends(struct smm_scrub *s)
 {
     if (s->pos == 0) {
-        s->strange = s->header.crc != s->first_crc;
+        s->first_differs = s->header.crc != s->first_crc;
     }
-    if (s->strange && s->pos == s->last_pos && s->header.crc != s->last_crc &&
-        smm_segment_prove(s->part, s->base, s->serial, s->fd, NULL) == STI_E_DATA_LOSS) {
+    if (s->first_differs && s->pos == s->last_pos && s->header.crc != s->last_crc &&
+        smm_segment_verify(s->part, s->base, s->serial, s->fd, NULL) == STI_E_DATA_LOSS) {
         s->damaged++;
         sti_metric_add(s->store->metrics.scrub_damaged, 1);
     }
@@ -457,7 +457,7 @@ static void check_ends(struct smm_scrub *s)
 static void accept_batch(struct smm_scrub *s)
 {
     check_ends(s);
-    if (s->judge) {
+    if (s->check_indexes) {
         check_entries(s);
     }
     s->before = (struct smm_damage){.base_offset = s->base,
@@ -481,7 +481,7 @@ static bool feed(struct smm_scrub *s, const uint8_t *data, size_t len)
             take = MIN(sizeof s->head - s->got, len);
             memcpy(s->head + s->got, data, take);
             s->got += (uint32_t)take;
-            if (s->got == sizeof s->head && !header_holds(s)) {
+            if (s->got == sizeof s->head && !header_is_valid(s)) {
                 return false;
             }
         } else {
@@ -507,12 +507,12 @@ static bool feed(struct smm_scrub *s, const uint8_t *data, size_t len)
 }
 
 /* The segment is read, or gone. */
-static void end_segment(struct smm_scrub *s, bool there, int64_t next_base)
+static void end_segment(struct smm_scrub *s, bool present, int64_t next_base)
 {
-    if (there && s->whole && s->pos == s->size && s->expected != next_base) {
-        found_damage(s, s->limit, next_base); /* it ends too early */
-    } else if (there && s->judge && s->pos == s->size) {
-        settle_indexes(s);
+    if (present && s->whole && s->pos == s->size && s->expected != next_base) {
+        report_damage(s, s->limit, next_base); /* it ends too early */
+    } else if (present && s->check_indexes && s->pos == s->size) {
+        repair_indexes(s);
     }
     close_segment(s);
 }
@@ -525,23 +525,23 @@ static size_t read_some(struct smm_scrub *s)
     if (s->read_pos == 0 && smm_damage_skip(s->part, s->base, &s->pos, &s->expected)) {
         resume_at(s, s->pos, s->expected);
     }
-    bool there = still_there(s, &next_base);
-    if (there && s->read_pos >= s->limit && s->got > 0) {
-        suspect(s); /* it ends within a batch */
+    bool present = segment_exists(s, &next_base);
+    if (present && s->read_pos >= s->limit && s->got > 0) {
+        recheck_batch(s); /* it ends within a batch */
         return ALIGN;
     }
-    if (s->read_pos >= s->limit || !there) {
-        end_segment(s, there, next_base);
+    if (s->read_pos >= s->limit || !present) {
+        end_segment(s, present, next_base);
         return 0;
     }
-    size_t step = s->read_pos < s->careful_until ? ALIGN : STEP_BYTES;
+    size_t step = s->read_pos < s->by_page_until ? ALIGN : STEP_BYTES;
     size_t want = (size_t)MIN(step - s->read_pos % step, s->limit - s->read_pos);
     uint64_t from = s->read_pos;
-    int rc = read_quietly(s->fd, s->buf, want, from, &got);
+    int rc = read_keeping_cache(s->fd, s->buf, want, from, &got);
     if (rc != 0 && want > ALIGN) {
-        s->careful_until = from + want; /* which page is it? */
+        s->by_page_until = from + want; /* which page is it? */
     } else if (rc != 0 || !feed(s, s->buf, got) || (got < want && s->read_pos == from + got)) {
-        suspect(s);
+        recheck_batch(s);
     }
     s->bytes += got;
     sti_metric_add(s->store->metrics.scrub_bytes, got);
@@ -566,7 +566,7 @@ static bool scrub_part(struct smm_scrub *s, uint64_t budget, uint64_t *spent)
 }
 
 /* Have a partition to work on, so that nobody closes it. @return false: the pass has seen all */
-static bool enter_part(struct smm_scrub *s)
+static bool acquire_partition(struct smm_scrub *s)
 {
     struct smm_store *store = s->store;
     pthread_mutex_lock(&store->table_mu);
@@ -596,7 +596,7 @@ static bool enter_part(struct smm_scrub *s)
     return found;
 }
 
-static void leave_part(struct smm_scrub *s, bool done)
+static void release_partition(struct smm_scrub *s, bool done)
 {
     pthread_mutex_lock(&s->store->table_mu);
     s->running = false;
@@ -648,9 +648,9 @@ static uint64_t scrub_step(struct smm_scrub *s)
     if (!s->begun && !begin_pass(s)) {
         return 1000000u;
     }
-    while (spent < STEP_BYTES && enter_part(s)) {
+    while (spent < STEP_BYTES && acquire_partition(s)) {
         bool more = scrub_part(s, STEP_BYTES, &spent);
-        leave_part(s, !more);
+        release_partition(s, !more);
         spent += more ? 0 : PART_COST;
     }
     sti_metric_set(s->store->metrics.scrub_progress, (uint64_t)(sti_now_ms(s->store->host) / 1000));
@@ -724,7 +724,7 @@ void smm_scrub_stop(struct smm_store *store)
 }
 
 /* The partition may be looked at from now on. */
-void smm_scrub_join(struct sti_storage_partition *part)
+void smm_scrub_add(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->store->table_mu);
     part->scrub_pass = 0;
@@ -733,7 +733,7 @@ void smm_scrub_join(struct sti_storage_partition *part)
 
 /* The partition is closed: wait for a step that is at it, which is short, and let no other begin.
  * @locks none that a step may want: files_mu, part->mu, side_mu */
-void smm_scrub_leave(struct sti_storage_partition *part)
+void smm_scrub_remove(struct sti_storage_partition *part)
 {
     struct smm_scrub *s = part->store->scrub;
     pthread_mutex_lock(&part->store->table_mu);

@@ -21,7 +21,7 @@ struct smm_segment *smm_segment_new(struct sti_storage_partition *part, int64_t 
         seg->serial = ++part->serial_next;
         seg->max_timestamp = -1;
         seg->last_epoch = -1;
-        seg->known_to = UINT32_MAX;
+        seg->checked_to = UINT32_MAX;
         seg->size_max = (uint32_t)MIN(part->settings.segment_bytes, (int64_t)SMM_POS_MAX);
         seg->index_count = SMM_INDEX_UNKNOWN;
     }
@@ -30,7 +30,7 @@ struct smm_segment *smm_segment_new(struct sti_storage_partition *part, int64_t 
 
 /* Make room for that many more segments on the list. @locks part->mu free
  * @return STI_OK, STI_E_NO_MEMORY */
-int smm_segment_room(struct sti_storage_partition *part, uint32_t more, struct sti_err *err)
+int smm_segments_grow(struct sti_storage_partition *part, uint32_t more, struct sti_err *err)
 {
     int rc = STI_OK;
     pthread_mutex_lock(&part->mu);
@@ -95,7 +95,8 @@ struct smm_segment *smm_segment_active(const struct sti_storage_partition *part)
 
 /* The batch at `pos` is the last one of the segment that is known so far. @locks part->mu held,
  * where others know the partition */
-void smm_segment_saw(struct smm_segment *seg, uint32_t pos, const struct sti_batch_header *header)
+void smm_segment_record_batch(struct smm_segment *seg, uint32_t pos,
+                              const struct sti_batch_header *header)
 {
     if (pos == 0) {
         seg->first_crc = header->crc;
@@ -107,7 +108,7 @@ void smm_segment_saw(struct smm_segment *seg, uint32_t pos, const struct sti_bat
 /* Is it the file that was written? One damaged batch at either end does not make it another one:
  * both ends must be wrong.
  * @return STI_OK, STI_E_DATA_LOSS (no), STI_E_IO */
-static int ends_hold(const struct smm_segment *seg, sti_log_read_fn *read, void *ctx)
+static int check_first_and_last(const struct smm_segment *seg, sti_log_read_fn *read, void *ctx)
 {
     const uint32_t pos[] = {0, seg->last_pos}, crc[] = {seg->first_crc, seg->last_crc};
     struct sti_log_walk walk;
@@ -128,8 +129,8 @@ static int ends_hold(const struct smm_segment *seg, sti_log_read_fn *read, void 
  * @param fd  of its log
  * @return STI_OK; STI_E_DATA_LOSS (noted and reported); STI_E_IO
  * @thread any that may do I/O    @locks none */
-int smm_segment_prove(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
-                      int fd, struct sti_err *err)
+int smm_segment_verify(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
+                       int fd, struct sti_err *err)
 {
     pthread_mutex_lock(&part->mu);
     uint32_t i = smm_segment_find(part, base_offset);
@@ -139,12 +140,12 @@ int smm_segment_prove(struct sti_storage_partition *part, int64_t base_offset, u
     if (seg.serial != serial || seg.size == 0) {
         return STI_OK; /* retired meanwhile */
     }
-    int rc = ends_hold(&seg, smm_fd_read, &fd);
+    int rc = check_first_and_last(&seg, smm_fd_read, &fd);
     if (rc == STI_E_DATA_LOSS) { /* what the disk says counts */
-        struct smm_look look;
-        smm_look_begin(&look, part, base_offset, fd);
-        rc = ends_hold(&seg, smm_look_read, &look);
-        smm_look_end(&look);
+        struct smm_direct direct;
+        smm_direct_begin(&direct, part, base_offset, fd);
+        rc = check_first_and_last(&seg, smm_direct_read, &direct);
+        smm_direct_end(&direct);
     }
     if (rc == STI_E_DATA_LOSS) {
         const struct smm_damage range = {.base_offset = base_offset,
@@ -161,7 +162,7 @@ int smm_segment_prove(struct sti_storage_partition *part, int64_t base_offset, u
     }
     pthread_mutex_lock(&part->mu);
     i = smm_segment_find(part, base_offset);
-    part->segs[i]->listed = part->segs[i]->listed && part->segs[i]->serial != serial;
+    part->segs[i]->unverified = part->segs[i]->unverified && part->segs[i]->serial != serial;
     pthread_mutex_unlock(&part->mu);
     return STI_OK;
 }
@@ -282,7 +283,7 @@ int smm_segment_reserve(struct sti_storage_partition *part, struct smm_segment *
         want = end;
     }
     if (rc == ENOSPC || rc == EDQUOT || rc == EFBIG) {
-        smm_segment_give_back(seg, fd);
+        smm_segment_unreserve(seg, fd);
     }
     return rc;
 }
@@ -301,7 +302,7 @@ bool smm_segment_shrink(int fd, uint32_t size)
 }
 
 /* The same for a segment that may be written to. @locks part->write_mu held */
-void smm_segment_give_back(struct smm_segment *seg, int fd)
+void smm_segment_unreserve(struct smm_segment *seg, int fd)
 {
     if (seg->reserved_end > seg->write_size && STI_FAULT("segment.give_back") == 0 &&
         smm_segment_shrink(fd, seg->write_size)) {

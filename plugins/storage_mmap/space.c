@@ -17,37 +17,37 @@
 #include "storage_mmap.h"
 
 enum {
-    SCARCE_SHARE = 8,      /* scarce: less than that part of the file system is free ... */
-    STEP_SHARE = 64,       /* of what is free, one reservation takes at most that part */
-    IDLE_US = 1000000,     /* a writer that was quiet for so long is idle when room is scarce */
-    GIVE_BACK_US = 2000000 /* between two rounds */
+    SCARCE_SHARE = 8,  /* scarce: less than that part of the file system is free ... */
+    STEP_SHARE = 64,   /* of what is free, one reservation takes at most that part */
+    IDLE_US = 1000000, /* a writer that was quiet for so long is idle when room is scarce */
+    UNRESERVE_INTERVAL_US = 2000000 /* between two rounds */
 };
 #define SCARCE_BYTES (UINT64_C(2) << 30) /* ... and less than this */
 
 /* How far ahead of its writer a segment may reserve, as room goes. */
 uint64_t smm_space_step(const struct smm_store *store, uint64_t step)
 {
-    uint64_t most = atomic_load_explicit(&store->free_bytes, memory_order_relaxed) / STEP_SHARE;
-    return MIN(step, most);
+    uint64_t limit = atomic_load_explicit(&store->free_bytes, memory_order_relaxed) / STEP_SHARE;
+    return MIN(step, limit);
 }
 
 /* Free what is reserved behind the end of a segment, by name: its file need not be open.
  * @locks part->write_mu held */
-static void give_back(struct sti_storage_partition *part, struct smm_segment *seg)
+static void unreserve_by_name(struct sti_storage_partition *part, struct smm_segment *seg)
 {
     char name[SMM_NAME_LEN];
     int dir_fd = smm_part_dir(part);
     sti_log_name(name, seg->base_offset, ".log");
     int fd = dir_fd < 0 ? -1 : openat(dir_fd, name, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
     if (fd >= 0) {
-        smm_segment_give_back(seg, fd);
+        smm_segment_unreserve(seg, fd);
         (void)close(fd);
     }
     smm_fd_close(dir_fd);
 }
 
 /* @locks table_mu held, so that the partition stays; its write_mu is only tried */
-static void partition_give_back(struct sti_storage_partition *part, uint64_t now_us)
+static void unreserve_if_idle(struct sti_storage_partition *part, uint64_t now_us)
 {
     if (!atomic_load(&part->opened) || pthread_mutex_trylock(&part->write_mu) != 0) {
         return;
@@ -58,31 +58,32 @@ static void partition_give_back(struct sti_storage_partition *part, uint64_t now
         seg != NULL && seg->file != NULL && atomic_load(&seg->file->used_us) + IDLE_US > now_us;
     pthread_mutex_unlock(&part->mu);
     if (seg != NULL && !busy && seg->exists && seg->reserved_end > seg->write_size) {
-        give_back(part, seg); /* the writer's lock keeps the segment */
+        unreserve_by_name(part, seg); /* the writer's lock keeps the segment */
     }
     pthread_mutex_unlock(&part->write_mu);
 }
 
 /* One round over the open partitions. The table is let go after each bucket. */
-static void all_give_back(struct smm_store *store)
+static void unreserve_all(struct smm_store *store)
 {
     uint64_t now_us = sti_now_us(store->host);
-    uint64_t last = atomic_load(&store->given_back_us);
-    if ((last != 0 && now_us < last + GIVE_BACK_US) ||
-        !atomic_compare_exchange_strong(&store->given_back_us, &last, now_us)) {
+    uint64_t last = atomic_load(&store->unreserved_us);
+    if ((last != 0 && now_us < last + UNRESERVE_INTERVAL_US) ||
+        !atomic_compare_exchange_strong(&store->unreserved_us, &last, now_us)) {
         return; /* somebody else is at it */
     }
     for (uint32_t i = 0; i < SMM_BUCKETS; i++) {
         pthread_mutex_lock(&store->table_mu);
         for (struct sti_storage_partition *part = store->table[i]; part != NULL;
              part = part->table_next) {
-            partition_give_back(part, now_us);
+            unreserve_if_idle(part, now_us);
         }
         pthread_mutex_unlock(&store->table_mu);
     }
 }
 
-static int ask(struct smm_store *store, struct sti_storage_space *out, struct sti_err *err)
+static int read_free_space(struct smm_store *store, struct sti_storage_space *out,
+                           struct sti_err *err)
 {
     struct statvfs st;
     int rc = STI_FAULT("space.statvfs");
@@ -103,11 +104,11 @@ int smm_space(void *self, struct sti_storage_space *out, struct sti_err *err)
 {
     struct smm_store *store = self;
     *out = (struct sti_storage_space){.struct_size = sizeof *out};
-    int rc = ask(store, out, err);
+    int rc = read_free_space(store, out, err);
     if (rc == STI_OK && out->free_bytes < SCARCE_BYTES &&
         out->free_bytes < out->total_bytes / SCARCE_SHARE) {
-        all_give_back(store);
-        rc = ask(store, out, err);
+        unreserve_all(store);
+        rc = read_free_space(store, out, err);
     }
     return rc;
 }

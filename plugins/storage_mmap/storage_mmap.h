@@ -38,10 +38,10 @@
 #define SMM_INDEX_UNKNOWN 0xffffffffu /* a closed segment's index has not been looked at yet */
 #define SMM_CURSORS       4u
 
-#define SMM_DELETED_SUFFIX ".deleted"
-#define SMM_START_SUFFIX   ".start"      /* <20 digits>.start, empty: the log begins there */
-#define SMM_FILE_DISTRUST  "sync-failed" /* empty: the log is to be read past the page cache */
-#define SMM_ASIDE_SUFFIX   ".aside"
+#define SMM_DELETED_SUFFIX   ".deleted"
+#define SMM_START_SUFFIX     ".start"      /* <20 digits>.start, empty: the log begins there */
+#define SMM_FILE_SYNC_FAILED "sync-failed" /* empty: the log is to be read past the page cache */
+#define SMM_ASIDE_SUFFIX     ".aside"
 
 #define SMM_CRC_FROM    21u         /* the checksum of a batch covers it from this byte on */
 #define SMM_SCRUB_NEVER 0xffffffffu /* the scrub does not look at the partition */
@@ -86,10 +86,10 @@ struct smm_store {
     struct sti_collector collector;
     int dir_fd;                     /* <data_dir>/<instance>, -1 before start */
     _Atomic bool no_fallocate;      /* the file system cannot reserve */
-    _Atomic bool settled;           /* the folder's name was synced in this life */
+    _Atomic bool name_synced;       /* the folder's name was synced in this life */
     char boot_id[37];               /* of this boot of the machine, "" when unknown */
     _Atomic uint64_t free_bytes;    /* as smm_space found it last; UINT64_MAX: never asked */
-    _Atomic uint64_t given_back_us; /* when idle reservations were last given back, 0: never */
+    _Atomic uint64_t unreserved_us; /* when idle reservations were last given back, 0: never */
 
     pthread_mutex_t table_mu; /* partitions that are open, by name */
     struct sti_storage_partition *table[SMM_BUCKETS];
@@ -123,9 +123,9 @@ struct smm_file {
     struct list_node node;              /* @locks files_mu */
     uint64_t queued_us;                 /* @locks files_mu: used_us when it got its place */
     struct smm_segment
-        *give_back; /* evicted: its reserved space goes, and its partition's write_mu */
-    struct sti_storage_partition *give_back_part; /* is held until then; else NULL */
-    bool forgotten; /* off the list; whoever still holds it is a reader */
+        *unreserve_seg; /* evicted: its reserved space goes, and its partition's write_mu */
+    struct sti_storage_partition *unreserve_part; /* is held until then; else NULL */
+    bool released; /* off the list; whoever still holds it is a reader */
 };
 
 /* A segment. Fields are written under part->mu; those marked (w) are the writer's alone. */
@@ -145,15 +145,15 @@ struct smm_segment {
     int32_t last_epoch;          /* of the log up to the segment's end, -1: none */
     /* Between these positions every batch is known to lie at its offset. What this process has
      * written or scanned is known as a whole. */
-    uint32_t known_from, known_to;
+    uint32_t checked_from, checked_to;
     /* Not 0: its file was made shorter, and not synced since. After a loss of power the old end may
      * be back. That is allowed as long as it cannot be taken for a part of the new one: what is
      * appended next has a higher epoch than `cut_epoch`, or the file is synced first. Each cut has
      * another number, so that a sync knows which one it has covered. */
     uint64_t cut;
-    bool exists; /* has files */
-    bool listed; /* only the list of segments tells of it so far: see smm_segment_prove */
-    bool pinned; /* not to be evicted now, nor to be opened by its name */
+    bool exists;     /* has files */
+    bool unverified; /* only the list of segments tells of it so far: see smm_segment_verify */
+    bool pinned;     /* not to be evicted now, nor to be opened by its name */
 };
 
 /* Index entries of the active segment. Those that wait have not been written to the files. */
@@ -186,7 +186,7 @@ struct smm_damage {
 struct smm_waiter {
     struct smm_waiter *next;
     struct sti_storage_sync *op;
-    int64_t want;
+    int64_t until;
 };
 
 struct sti_storage_partition {
@@ -221,20 +221,20 @@ struct sti_storage_partition {
     /* Flushing. @locks mu */
     struct smm_job *sync_job, *tick_job;
     struct smm_waiter *waiters;
-    int64_t sync_want;
-    bool sync_hold; /* truncate or close wants no sync under way */
+    int64_t sync_target;
+    bool sync_paused; /* truncate or close wants no sync under way */
 
     /* What a reader found bad, and is looked at again. @locks mu */
-    struct smm_job *doubt_job; /* NULL: never was */
-    bool closing;              /* no new doubts */
-    int64_t doubt_base;
-    uint64_t doubt_serial, doubt_us; /* when the last one was taken up */
-    uint32_t doubt_pos;
+    struct smm_job *verify_job; /* NULL: never was */
+    bool closing;               /* no new doubts */
+    int64_t verify_base;
+    uint64_t verify_serial, verify_us; /* when the last one was taken up */
+    uint32_t verify_pos;
 
     /* The writer's. @locks write_mu */
     int64_t first_ms; /* when the active segment got its first batch, -1: unknown, 0: empty */
     _Atomic int64_t recovery_point; /* what the file says; written under side_mu */
-    _Atomic bool boot_noted;        /* the recovery-point file bears this boot */
+    _Atomic bool boot_recorded;     /* the recovery-point file bears this boot */
 
     int32_t partition;
     uint8_t topic_id[16];
@@ -262,11 +262,11 @@ static inline int64_t smm_segment_end(const struct sti_storage_partition *part, 
 
 /* ---- store.c */
 int smm_store_start(struct smm_store *store, struct sti_err *err);
-int smm_store_settle(struct smm_store *store);
+int smm_store_sync_name(struct smm_store *store);
 int smm_store_stop(struct smm_store *store, uint32_t deadline_ms, struct sti_err *err);
-int smm_store_enter(struct smm_store *store, struct sti_storage_partition *part,
-                    struct sti_err *err);
-void smm_store_leave(struct smm_store *store, struct sti_storage_partition *part);
+int smm_store_register(struct smm_store *store, struct sti_storage_partition *part,
+                       struct sti_err *err);
+void smm_store_unregister(struct smm_store *store, struct sti_storage_partition *part);
 /* Rename the folder of a partition, so that its name is free and its bytes stay. The caller syncs
  * the instance's folder. @return 0 or an errno */
 int smm_store_set_aside(struct smm_store *store, const char *name);
@@ -302,7 +302,7 @@ int smm_part_dir_sync(const struct sti_storage_partition *part);
 /* Does the folder hold a partition? A folder with neither metadata nor a log is none.
  * @param topic_id  of its metadata. @return 0: yes; ENOENT: none; EPROTO: yes, but its metadata is
  * missing or garbled; EPROTONOSUPPORT; another errno: it could not be looked at */
-int smm_part_look(int dir_fd, uint8_t topic_id[16]);
+int smm_part_probe(int dir_fd, uint8_t topic_id[16]);
 
 /* ---- file.c */
 int smm_pread(int fd, void *buf, size_t len, uint64_t pos, bool nowait, size_t *got);
@@ -312,15 +312,15 @@ struct smm_file *smm_file_new(struct sti_storage_partition *part, int log_fd, in
                               uint32_t size_max);
 void smm_file_attach(struct sti_storage_partition *part, struct smm_segment *seg,
                      struct smm_file *file);
-bool smm_file_room(const struct sti_storage_partition *part);
+bool smm_file_may_hold(const struct sti_storage_partition *part);
 int smm_file_acquire(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
                      struct smm_file **out, struct sti_err *err);
-bool smm_file_alone(const struct smm_segment *seg, struct smm_file *file);
+bool smm_file_is_unshared(const struct smm_segment *seg, struct smm_file *file);
 struct smm_file *smm_file_ref(struct smm_file *file);
 void smm_file_unref(struct smm_file *file);
 void smm_file_charge(struct smm_store *store, int change);
 struct smm_file *smm_file_detach(struct smm_segment *seg);
-void smm_file_forget(struct smm_file *file);
+void smm_file_release(struct smm_file *file);
 void smm_file_drop(struct sti_storage_partition *part, struct smm_segment *seg);
 int smm_file_memory(struct smm_file *file, uint64_t pos, uint64_t len, bool nowait,
                     const uint8_t **out, struct sti_err *err);
@@ -329,7 +329,7 @@ int smm_file_copy(struct smm_file *file, uint64_t pos, uint64_t len, bool keep, 
 
 /* ---- segment.c */
 struct smm_segment *smm_segment_new(struct sti_storage_partition *part, int64_t base_offset);
-int smm_segment_room(struct sti_storage_partition *part, uint32_t more, struct sti_err *err);
+int smm_segments_grow(struct sti_storage_partition *part, uint32_t more, struct sti_err *err);
 void smm_segment_append(struct sti_storage_partition *part, struct smm_segment *seg);
 uint32_t smm_segment_find(const struct sti_storage_partition *part, int64_t offset);
 struct smm_segment *smm_segment_active(const struct sti_storage_partition *part);
@@ -339,13 +339,14 @@ int smm_segment_create(struct sti_storage_partition *part, struct smm_segment *s
                        struct sti_err *err);
 int smm_segment_unlink(struct sti_storage_partition *part, int64_t base_offset);
 void smm_segment_retire(struct sti_storage_partition *part, struct smm_segment *seg);
-void smm_segment_saw(struct smm_segment *seg, uint32_t pos, const struct sti_batch_header *header);
-int smm_segment_prove(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
-                      int fd, struct sti_err *err);
+void smm_segment_record_batch(struct smm_segment *seg, uint32_t pos,
+                              const struct sti_batch_header *header);
+int smm_segment_verify(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
+                       int fd, struct sti_err *err);
 int smm_segment_reserve(struct sti_storage_partition *part, struct smm_segment *seg, int fd,
                         uint64_t len);
 bool smm_segment_shrink(int fd, uint32_t size);
-void smm_segment_give_back(struct smm_segment *seg, int fd);
+void smm_segment_unreserve(struct smm_segment *seg, int fd);
 
 /* ---- index.c */
 struct smm_walk {
@@ -359,8 +360,8 @@ int smm_walk_header(struct smm_walk *walk, uint64_t pos, struct sti_batch_header
                     struct sti_err *err);
 void smm_index_init(struct smm_index *index);
 void smm_index_fini(struct smm_index *index);
-void smm_index_note(struct smm_index *index, int64_t interval, int64_t base_offset,
-                    int64_t last_offset, uint32_t pos, uint64_t len, int64_t max_timestamp);
+void smm_index_add(struct smm_index *index, int64_t interval, int64_t base_offset,
+                   int64_t last_offset, uint32_t pos, uint64_t len, int64_t max_timestamp);
 void smm_index_flush(struct sti_storage_partition *part, int64_t base_offset, int index_fd,
                      bool closing);
 bool smm_index_full(const struct smm_index *index);
@@ -400,8 +401,8 @@ int smm_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
               struct sti_storage_partition **staged, struct sti_err *err);
 int smm_replace(struct sti_storage_partition *part, struct sti_storage_partition *staged,
                 struct sti_err *err);
-int smm_swaps_settle(struct sti_storage_partition *part, int dir_fd,
-                     const struct sti_log_segment *listed, uint32_t count);
+int smm_swaps_recover(struct sti_storage_partition *part, int dir_fd,
+                      const struct sti_log_segment *listed, uint32_t count);
 
 /* ---- read.c */
 int smm_read(struct sti_storage_partition *part, struct sti_storage_read *op);
@@ -417,14 +418,15 @@ void smm_flush_tick(struct smm_job *job);
 bool smm_flush_appended(struct sti_storage_partition *part, bool claim);
 void smm_flush_claimed(struct sti_storage_partition *part);
 void smm_flush_opened(struct sti_storage_partition *part);
-void smm_flush_want(struct sti_storage_partition *part, int64_t want);
-int smm_flush_now(struct sti_storage_partition *part, int64_t want, struct sti_err *err);
-void smm_flush_hold(struct sti_storage_partition *part);
+void smm_flush_request(struct sti_storage_partition *part, int64_t until);
+int smm_flush_now(struct sti_storage_partition *part, int64_t until, struct sti_err *err);
+void smm_flush_pause(struct sti_storage_partition *part);
 void smm_flush_resume(struct sti_storage_partition *part);
 struct smm_waiter *smm_flush_detach(struct sti_storage_partition *part);
-void smm_flush_answer(struct smm_waiter *waiters, int status, int64_t synced_end,
-                      const struct sti_err *err);
-bool smm_flush_cut(const struct sti_storage_partition *part, const struct sti_storage_append *op);
+void smm_flush_complete(struct smm_waiter *waiters, int status, int64_t synced_end,
+                        const struct sti_err *err);
+bool smm_flush_needed_after_cut(const struct sti_storage_partition *part,
+                                const struct sti_storage_append *op);
 int smm_flush_group(struct sti_storage_partition *part, const struct sti_storage_append *op,
                     uint64_t more, struct sti_err *err);
 int smm_sync(struct sti_storage_partition *part, struct sti_storage_sync *op);
@@ -437,8 +439,8 @@ struct smm_epochs {
 void smm_epochs_read(int dir_fd, struct smm_epochs *out);
 void smm_epochs_free(struct smm_epochs *epochs);
 const struct sti_epoch_entry *smm_epochs_at(const struct smm_epochs *epochs, int64_t offset);
-bool smm_epochs_begins(const struct smm_epochs *epochs, int32_t epoch, int64_t offset,
-                       int32_t epoch_end);
+bool smm_epochs_may_begin(const struct smm_epochs *epochs, int32_t epoch, int64_t offset,
+                          int32_t epoch_end);
 
 /* ---- recovery.c */
 int smm_recover(struct sti_storage_partition *part, struct sti_err *err);
@@ -448,8 +450,10 @@ bool smm_recover_is_ours(const struct sti_storage_partition *part,
 /* ---- checkpoint.c */
 int smm_meta_write(int dir_fd, const uint8_t topic_id[16]);
 int smm_meta_read(int dir_fd, uint8_t topic_id[16]);
-int smm_list_write(struct sti_storage_partition *part, int64_t synced_end, bool clean, bool last);
-void smm_list_read(int dir_fd, struct sti_recovery_point *point, struct sti_log_segment **segments);
+int smm_checkpoint_write(struct sti_storage_partition *part, int64_t synced_end, bool clean,
+                         bool durable);
+void smm_checkpoint_read(int dir_fd, struct sti_recovery_point *point,
+                         struct sti_log_segment **segments);
 int smm_offset_write(int dir_fd, const char *name, int64_t offset);
 bool smm_offset_read(int dir_fd, const char *name, int64_t *offset);
 void smm_fd_close(int fd); /* -1: nothing to do */
@@ -468,30 +472,30 @@ bool smm_damage_skip(struct sti_storage_partition *part, int64_t base_offset, ui
 void smm_damage_drop(struct sti_storage_partition *part, int64_t from, int64_t to);
 void smm_damage_save(struct sti_storage_partition *part);
 void smm_damage_load(struct sti_storage_partition *part, int dir_fd);
-void smm_damage_tell(struct sti_storage_partition *part, const struct smm_damage *range);
+void smm_damage_log(struct sti_storage_partition *part, const struct smm_damage *range);
 void smm_damage_text(const struct sti_storage_partition *part, const struct smm_damage *range,
                      struct sti_err *err);
 
 /* ---- scrub.c */
 int smm_scrub_start(struct smm_store *store, struct sti_err *err);
 void smm_scrub_stop(struct smm_store *store);
-void smm_scrub_join(struct sti_storage_partition *part);
-void smm_scrub_leave(struct sti_storage_partition *part);
+void smm_scrub_add(struct sti_storage_partition *part);
+void smm_scrub_remove(struct sti_storage_partition *part);
 
 /* ---- verify.c */
-#define SMM_LOOK_BYTES (64 * 1024) /* of one window at the most */
+#define SMM_DIRECT_BYTES (64 * 1024) /* of one window at the most */
 /* Bytes as the disk has them. */
-struct smm_look {
+struct smm_direct {
     int fd;        /* of the log, the caller's */
     int direct_fd; /* past the page cache, or -1 */
     uint8_t *aligned;
 };
-void smm_look_begin(struct smm_look *look, const struct sti_storage_partition *part, int64_t base,
-                    int fd);
-int smm_look_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got);
-void smm_look_end(struct smm_look *look);
-void smm_doubt(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
-               uint32_t pos);
+void smm_direct_begin(struct smm_direct *direct, const struct sti_storage_partition *part,
+                      int64_t base, int fd);
+int smm_direct_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got);
+void smm_direct_end(struct smm_direct *direct);
+void smm_verify_schedule(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
+                         uint32_t pos);
 
 /* ---- blob.c */
 int smm_blob_put(struct sti_storage_partition *part, const char *name, const void *data, size_t len,

@@ -186,8 +186,8 @@ static struct sti_storage_partition *find_open(struct smm_store *store, const ch
     return part;
 }
 
-int smm_store_enter(struct smm_store *store, struct sti_storage_partition *part,
-                    struct sti_err *err)
+int smm_store_register(struct smm_store *store, struct sti_storage_partition *part,
+                       struct sti_err *err)
 {
     pthread_mutex_lock(&store->table_mu);
     bool taken = find_open(store, part->name) != NULL;
@@ -201,7 +201,7 @@ int smm_store_enter(struct smm_store *store, struct sti_storage_partition *part,
                  : STI_OK;
 }
 
-void smm_store_leave(struct smm_store *store, struct sti_storage_partition *part)
+void smm_store_unregister(struct smm_store *store, struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&store->table_mu);
     struct sti_storage_partition **link = bucket_of(store, part->name);
@@ -250,19 +250,19 @@ void smm_store_deleted_name(struct smm_store *store, const uint8_t topic_id[16],
 int smm_store_remove(void *self, const struct sti_partition_id *id, struct sti_err *err)
 {
     struct smm_store *store = self;
-    char name[300], gone[96];
+    char name[300], deleted[96];
     int rc = smm_name_format(name, sizeof name, id, err);
     if (rc != STI_OK) {
         return rc;
     }
-    smm_store_deleted_name(store, id->topic_id, id->partition, gone);
+    smm_store_deleted_name(store, id->topic_id, id->partition, deleted);
     int saved = 0;
     pthread_mutex_lock(&store->table_mu);
     const struct sti_storage_partition *part = find_open(store, name);
     bool open = part != NULL && memcmp(part->topic_id, id->topic_id, sizeof id->topic_id) == 0;
     if (part == NULL && (saved = belongs_to(store, name, id->topic_id)) == 0 &&
         (saved = STI_FAULT("remove.before_rename")) == 0 &&
-        renameat(store->dir_fd, name, store->dir_fd, gone) != 0) {
+        renameat(store->dir_fd, name, store->dir_fd, deleted) != 0) {
         saved = errno;
     }
     pthread_mutex_unlock(&store->table_mu);
@@ -282,7 +282,7 @@ int smm_store_remove(void *self, const struct sti_partition_id *id, struct sti_e
     if (saved != 0) {
         return sti_err_set(err, STI_E_IO, "%s: remove: %s", name, strerror(saved));
     }
-    smm_store_post_removal(store, gone);
+    smm_store_post_removal(store, deleted);
     return STI_OK;
 }
 
@@ -323,12 +323,12 @@ int smm_store_list(void *self, int (*visit)(void *arg, const struct sti_partitio
         if (part_fd < 0) {
             continue;
         }
-        int there = smm_part_look(part_fd, id.topic_id);
+        int probed = smm_part_probe(part_fd, id.topic_id);
         (void)close(part_fd);
-        if (there != 0) {
+        if (probed != 0) {
             memset(id.topic_id, 0, sizeof id.topic_id);
         }
-        if ((there == 0 || there == EPROTO || there == EPROTONOSUPPORT) &&
+        if ((probed == 0 || probed == EPROTO || probed == EPROTONOSUPPORT) &&
             parse_name(entry->d_name, &id)) {
             rc = visit(arg, &id);
         }
@@ -340,7 +340,7 @@ int smm_store_list(void *self, int (*visit)(void *arg, const struct sti_partitio
 /* ---- start and stop ------------------------------------------------------------------------ */
 
 /* Go on with the removals that a crash has left, and name what was set aside. */
-static void look_around(struct smm_store *store)
+static void finish_removals(struct smm_store *store)
 {
     DIR *dir = smm_dir_list(store->dir_fd, ".");
     if (dir == NULL) {
@@ -371,15 +371,15 @@ static void read_boot_id(struct smm_store *store)
 /* The folder's own name must last before anything in it does. Due before the first partition is
  * made, and not at start: a start shall not wait for the disk when nothing was written.
  * @return 0 or an errno. @thread any; two at once do it twice */
-int smm_store_settle(struct smm_store *store)
+int smm_store_sync_name(struct smm_store *store)
 {
-    if (atomic_load(&store->settled)) {
+    if (atomic_load(&store->name_synced)) {
         return 0;
     }
     int parent = open(store->host->node->data_dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     int rc = parent < 0 || fsync(parent) != 0 ? errno : 0;
     smm_fd_close(parent);
-    atomic_store(&store->settled, rc == 0);
+    atomic_store(&store->name_synced, rc == 0);
     return rc;
 }
 
@@ -415,7 +415,7 @@ int smm_store_start(struct smm_store *store, struct sti_err *err)
         rc = smm_scrub_start(store, err);
     }
     if (rc == STI_OK) {
-        look_around(store);
+        finish_removals(store);
     } else if (store->dir_fd >= 0) {
         (void)close(store->dir_fd);
         store->dir_fd = -1;

@@ -4,13 +4,13 @@
 #include "view.h"
 
 /* Does a time entry belong to the batch that has its timestamp? @param pos  out: where that is */
-static bool time_holds(struct sti_storage_partition *part, struct view *view,
-                       const struct sti_time_entry *entry, uint32_t *pos,
-                       struct sti_batch_header *header)
+static bool time_entry_is_valid(struct sti_storage_partition *part, struct smm_view *view,
+                                const struct sti_time_entry *entry, uint32_t *pos,
+                                struct sti_batch_header *header)
 {
     int64_t offset = view->base_offset + entry->rel_offset;
     return entry->timestamp >= 0 && offset < view->end_offset &&
-           view_locate(part, view, offset, pos, header, NULL) == STI_OK &&
+           smm_view_locate(part, view, offset, pos, header, NULL) == STI_OK &&
            sti_batch_last_offset(header) == offset && header->max_timestamp == entry->timestamp;
 }
 
@@ -18,21 +18,22 @@ static bool time_holds(struct sti_storage_partition *part, struct view *view,
  * that is older. Where many batches have no time entry, as they are no newer than those before,
  * the next one bounds the way: an entry of the offset index before its batch was made without a
  * time entry, so that all up to there is older too. */
-static uint32_t time_start(struct sti_storage_partition *part, struct view *view, int64_t timestamp)
+static uint32_t time_start(struct sti_storage_partition *part, struct smm_view *view,
+                           int64_t timestamp)
 {
     struct smm_time_range range;
     struct sti_batch_header header = {0};
     struct smm_walk walk;
     uint32_t pos = 0, at = 0;
     smm_time_find(part, view->base_offset, view->serial, timestamp, &range);
-    if (!time_holds(part, view, &range.older, &pos, &header)) {
+    if (!time_entry_is_valid(part, view, &range.older, &pos, &header)) {
         return 0;
     }
-    if (time_holds(part, view, &range.reached, &at, &header) &&
+    if (time_entry_is_valid(part, view, &range.reached, &at, &header) &&
         header.base_offset > view->base_offset) {
         smm_walk_init(&walk, view->file->log_fd, view->size, false);
         struct smm_time_range again;
-        int rc = index_start(part, view, &walk, header.base_offset - 1, &at);
+        int rc = smm_view_index_start(part, view, &walk, header.base_offset - 1, &at);
         /* That may have rebuilt both indexes, with other entries. */
         smm_time_find(part, view->base_offset, view->serial, timestamp, &again);
         if (rc == STI_OK && at > pos && again.older.rel_offset == range.older.rel_offset &&
@@ -44,13 +45,13 @@ static uint32_t time_start(struct sti_storage_partition *part, struct view *view
 }
 
 /* First batch of the view's segment with a timestamp at or after `timestamp`. */
-static int scan_time(struct sti_storage_partition *part, struct view *view, int64_t timestamp,
+static int scan_time(struct sti_storage_partition *part, struct smm_view *view, int64_t timestamp,
                      int64_t log_start, struct sti_batch_header *header, struct sti_err *err)
 {
-    struct steps s;
-    steps_init(&s, view, time_start(part, view, timestamp), view->size);
+    struct smm_iter s;
+    smm_iter_init(&s, view, time_start(part, view, timestamp), view->size);
     for (;;) {
-        int rc = steps_next(part, view, &s, INT64_MAX, header, err);
+        int rc = smm_iter_next(part, view, &s, INT64_MAX, header, err);
         if (rc != STI_OK) {
             /* Behind damage to the end of the segment nothing of it can be found. */
             return rc == STI_E_END || rc == STI_E_DATA_LOSS ? STI_E_NOT_FOUND : rc;
@@ -58,7 +59,7 @@ static int scan_time(struct sti_storage_partition *part, struct view *view, int6
         if (header->max_timestamp >= timestamp && sti_batch_last_offset(header) >= log_start) {
             return STI_OK;
         }
-        steps_over(&s, header);
+        smm_iter_advance(&s, header);
     }
 }
 
@@ -95,10 +96,10 @@ int smm_offset_for_time(struct sti_storage_partition *part, int64_t timestamp_ms
         if (seg.newest < timestamp_ms) {
             continue;
         }
-        struct view view;
+        struct smm_view view;
         struct sti_batch_header header;
         int64_t at = MAX(seg.base_offset, seg.log_start);
-        int rc = view_open(part, at, false, &view, err);
+        int rc = smm_view_open(part, at, false, &view, err);
         if (rc == STI_OK && view.size > 0) {
             rc = scan_time(part, &view, timestamp_ms, seg.log_start, &header, err);
         } else if (rc == STI_OK) {

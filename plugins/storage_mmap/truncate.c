@@ -67,7 +67,7 @@ int smm_start_write(struct sti_storage_partition *part, int64_t start)
         return errno;
     }
     pthread_mutex_lock(&part->side_mu);
-    int rc = smm_list_write(part, part->recovery_point, false, true);
+    int rc = smm_checkpoint_write(part, part->recovery_point, false, true);
     pthread_mutex_unlock(&part->side_mu);
     if (rc == 0) {
         rc = smm_offset_write(dir_fd, STI_FILE_LOG_START, start);
@@ -302,17 +302,17 @@ static uint32_t cut_list(struct sti_storage_partition *part, uint32_t first, int
     seg->synced_size = MIN(seg->synced_size, pos);
     seg->last_crc = last->crc;
     seg->last_pos = pos - (uint32_t)last->total_len;
-    if (seg->known_to != UINT32_MAX) {
-        seg->known_to = MIN(seg->known_to, pos);
+    if (seg->checked_to != UINT32_MAX) {
+        seg->checked_to = MIN(seg->checked_to, pos);
     }
     seg->cut = seg->exists ? seg->serial : 0;
-    seg->listed = false;
+    seg->unverified = false;
     seg->pinned = true;
     /* A longer end that was cut off before, and not synced since, may still come back. */
     part->cut_epoch = MAX(part->cut_epoch, part->last_epoch);
     part->written_end = offset;
     part->synced_end = MIN(part->synced_end, offset);
-    part->sync_want = MIN(part->sync_want, offset);
+    part->sync_target = MIN(part->sync_target, offset);
     part->log_start = MIN(part->log_start, offset);
     part->last_epoch = last->total_len > 0 ? last->leader_epoch
                        : first > 0         ? part->segs[first - 1]->last_epoch
@@ -350,8 +350,8 @@ static int cut_files(struct sti_storage_partition *part, int dir_fd, const struc
 
 /* Do in the folder what cut_list has done, and let go of what is gone.
  * @param swap_fd  of the file that takes the place of `file`; -1: that is cut in place */
-static int finish(struct sti_storage_partition *part, int dir_fd, struct smm_segment *seg,
-                  struct smm_file *file, int swap_fd, struct smm_segment **gone, uint32_t count)
+static int finish_cut(struct sti_storage_partition *part, int dir_fd, struct smm_segment *seg,
+                      struct smm_file *file, int swap_fd, struct smm_segment **gone, uint32_t count)
 {
     struct smm_file *old = NULL;
     int rc = cut_files(part, dir_fd, seg, file, swap_fd >= 0, gone, count);
@@ -363,7 +363,7 @@ static int finish(struct sti_storage_partition *part, int dir_fd, struct smm_seg
     }
     seg->pinned = false;
     pthread_mutex_unlock(&part->mu);
-    smm_file_forget(old);
+    smm_file_release(old);
     if (rc == 0 && file != NULL) {
         (void)smm_index_restart(part, seg->base_offset, NULL); /* else entries are found wrong */
         smm_index_fill(part, &part->index, seg->base_offset, swap_fd >= 0 ? swap_fd : file->log_fd,
@@ -386,7 +386,7 @@ static int cut(struct sti_storage_partition *part, uint32_t first, int64_t offse
     int rc = gone == NULL ? ENOMEM : dir_fd < 0 ? errno : 0;
     uint32_t count = 0;
     pthread_mutex_lock(&part->mu);
-    bool damaged = part->damaged, alone = file == NULL || smm_file_alone(seg, file);
+    bool damaged = part->damaged, alone = file == NULL || smm_file_is_unshared(seg, file);
     if (rc == 0 && alone) {
         count = cut_list(part, first, offset, pos, last, gone);
     }
@@ -401,7 +401,7 @@ static int cut(struct sti_storage_partition *part, uint32_t first, int64_t offse
     }
     if (rc != 0) { /* nothing has changed */
         rc = sti_err_set(err, sti_errno_status(rc), "%s: truncate: %s", part->name, strerror(rc));
-    } else if ((rc = finish(part, dir_fd, seg, file, swap_fd, gone, count)) != 0) {
+    } else if ((rc = finish_cut(part, dir_fd, seg, file, swap_fd, gone, count)) != 0) {
         rc = sti_err_set(err, STI_E_IO, "%s: truncate: %s", part->name, strerror(rc));
         smm_poison(part, err);
     } else if (damaged) {
@@ -434,8 +434,8 @@ static int truncate_locked(struct sti_storage_partition *part, int64_t offset, s
     int rc = STI_OK;
     if (seg->exists) {
         rc = smm_file_acquire(part, seg->base_offset, seg->serial, &file, err);
-        if (rc == STI_OK && seg->listed && offset > seg->base_offset) {
-            rc = smm_segment_prove(part, seg->base_offset, seg->serial, file->log_fd, err);
+        if (rc == STI_OK && seg->unverified && offset > seg->base_offset) {
+            rc = smm_segment_verify(part, seg->base_offset, seg->serial, file->log_fd, err);
             if (rc != STI_OK) {
                 rc = sti_err_wrap(err, STI_E_IO, "truncate");
             }
@@ -449,7 +449,7 @@ static int truncate_locked(struct sti_storage_partition *part, int64_t offset, s
     if (rc == STI_OK && part->recovery_point > offset) {
         int64_t was = part->recovery_point;
         pthread_mutex_lock(&part->side_mu);
-        int saved = smm_list_write(part, MIN(was, seg->base_offset), false, true);
+        int saved = smm_checkpoint_write(part, MIN(was, seg->base_offset), false, true);
         pthread_mutex_unlock(&part->side_mu);
         if (saved != 0) {
             rc = sti_err_set(err, sti_errno_status(saved), "%s: truncate: %s", part->name,
@@ -467,14 +467,14 @@ static int truncate_locked(struct sti_storage_partition *part, int64_t offset, s
 static int run_locked(int (*fn)(struct sti_storage_partition *, int64_t, struct sti_err *),
                       struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
 {
-    struct sti_err why = {0}; /* a poisoning wants the sentence even if the caller does not */
+    struct sti_err failure = {0}; /* a poisoning wants the sentence even if the caller does not */
     pthread_mutex_lock(&part->write_mu);
-    smm_flush_hold(part);
-    int rc = fn(part, offset, &why);
+    smm_flush_pause(part);
+    int rc = fn(part, offset, &failure);
     smm_flush_resume(part);
     pthread_mutex_unlock(&part->write_mu);
     if (rc != STI_OK && err != NULL) {
-        *err = why;
+        *err = failure;
     }
     return rc;
 }
@@ -496,7 +496,7 @@ static uint32_t restart_log(struct sti_storage_partition *part, struct smm_segme
     part->segs[0] = seg;
     part->seg_count = 1;
     part->bytes = 0;
-    part->log_start = part->written_end = part->synced_end = part->sync_want = seg->base_offset;
+    part->log_start = part->written_end = part->synced_end = part->sync_target = seg->base_offset;
     part->last_epoch = -1;
     part->first_ms = 0;
     memset(part->cursors, 0, sizeof part->cursors);
@@ -519,7 +519,7 @@ static int reset_locked(struct sti_storage_partition *part, int64_t offset, stru
     int rc = seg == NULL || gone == NULL ? ENOMEM : 0;
     if (rc == 0 && part->recovery_point > oldest) {
         pthread_mutex_lock(&part->side_mu);
-        rc = smm_list_write(part, oldest, false, true);
+        rc = smm_checkpoint_write(part, oldest, false, true);
         pthread_mutex_unlock(&part->side_mu);
     }
     if (rc != 0) {

@@ -9,8 +9,8 @@
 #include "storage_mmap.h"
 
 /* What a partition holds in memory, and of its log. Any thread. */
-static void held(struct sti_storage_partition *part, struct sti_storage_usage *usage,
-                 uint32_t *segments)
+static void memory_usage(struct sti_storage_partition *part, struct sti_storage_usage *usage,
+                         uint32_t *segments)
 {
     pthread_mutex_lock(&part->mu);
     *segments = part->seg_count;
@@ -34,7 +34,7 @@ void smm_usage(struct sti_storage_partition *part, struct sti_storage_usage *out
 {
     struct sti_storage_usage usage = {.struct_size = sizeof usage};
     uint32_t segments;
-    held(part, &usage, &segments);
+    memory_usage(part, &usage, &segments);
     DIR *dir = smm_dir_list(part->store->dir_fd, part->name);
     struct dirent *entry;
     while (dir != NULL && (entry = readdir(dir)) != NULL) {
@@ -65,7 +65,7 @@ void smm_collect(struct sti_collector *collector, const struct sti_metrics_visit
             struct sti_storage_usage usage = {.struct_size = sizeof usage};
             uint32_t count = 0;
             if (atomic_load(&part->opened)) {
-                held(part, &usage, &count);
+                memory_usage(part, &usage, &count);
             }
             bytes += usage.bytes;
             memory += usage.memory_bytes;

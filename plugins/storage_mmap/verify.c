@@ -24,49 +24,49 @@ enum { ALIGN = 4096, PAUSE_US = 1000000 };
 /* ---- bytes as the disk has them ------------------------------------------------------------ */
 
 /* A reader for sti_log_walk_init; `ctx` is the look. */
-int smm_look_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
+int smm_direct_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
 {
-    struct smm_look *look = ctx;
+    struct smm_direct *direct = ctx;
     *got = 0;
-    if (look->direct_fd < 0) {
-        (void)posix_fadvise(look->fd, (off_t)pos, (off_t)len, POSIX_FADV_DONTNEED);
-        return smm_pread(look->fd, buf, len, pos, false, got);
+    if (direct->direct_fd < 0) {
+        (void)posix_fadvise(direct->fd, (off_t)pos, (off_t)len, POSIX_FADV_DONTNEED);
+        return smm_pread(direct->fd, buf, len, pos, false, got);
     }
     uint64_t from = pos - pos % ALIGN;
     size_t span = ((size_t)(pos + len - from) + ALIGN - 1) / ALIGN * ALIGN, read_len;
-    int rc = smm_pread(look->direct_fd, look->aligned, span, from, false, &read_len);
+    int rc = smm_pread(direct->direct_fd, direct->aligned, span, from, false, &read_len);
     if (rc == 0 && read_len > pos - from) {
         *got = MIN(read_len - (size_t)(pos - from), len);
-        memcpy(buf, look->aligned + (pos - from), *got);
+        memcpy(buf, direct->aligned + (pos - from), *got);
     }
     return rc;
 }
 
 /* @param fd  of that segment's log; stays the caller's */
-void smm_look_begin(struct smm_look *look, const struct sti_storage_partition *part, int64_t base,
-                    int fd)
+void smm_direct_begin(struct smm_direct *direct, const struct sti_storage_partition *part,
+                      int64_t base, int fd)
 {
     char name[SMM_NAME_LEN];
     uint8_t probe[ALIGN] __attribute__((aligned(ALIGN)));
-    *look = (struct smm_look){.fd = fd, .direct_fd = -1};
-    look->aligned = aligned_alloc(ALIGN, SMM_LOOK_BYTES + 2 * ALIGN);
-    int dir_fd = look->aligned == NULL ? -1 : smm_part_dir(part);
+    *direct = (struct smm_direct){.fd = fd, .direct_fd = -1};
+    direct->aligned = aligned_alloc(ALIGN, SMM_DIRECT_BYTES + 2 * ALIGN);
+    int dir_fd = direct->aligned == NULL ? -1 : smm_part_dir(part);
     if (dir_fd >= 0) {
         sti_log_name(name, base, ".log");
-        look->direct_fd = openat(dir_fd, name, O_RDONLY | O_DIRECT | O_CLOEXEC | O_NOFOLLOW);
+        direct->direct_fd = openat(dir_fd, name, O_RDONLY | O_DIRECT | O_CLOEXEC | O_NOFOLLOW);
         (void)close(dir_fd);
     }
-    if (look->direct_fd >= 0 && pread(look->direct_fd, probe, sizeof probe, 0) < 0 &&
+    if (direct->direct_fd >= 0 && pread(direct->direct_fd, probe, sizeof probe, 0) < 0 &&
         errno == EINVAL) {
-        (void)close(look->direct_fd); /* it can be opened, not read */
-        look->direct_fd = -1;
+        (void)close(direct->direct_fd); /* it can be opened, not read */
+        direct->direct_fd = -1;
     }
 }
 
-void smm_look_end(struct smm_look *look)
+void smm_direct_end(struct smm_direct *direct)
 {
-    smm_fd_close(look->direct_fd);
-    free(look->aligned);
+    smm_fd_close(direct->direct_fd);
+    free(direct->aligned);
 }
 
 /* ---- the look ------------------------------------------------------------------------------ */
@@ -82,23 +82,23 @@ struct place {
 
 /* @return false: the segment is gone, or another file may still have its name.
  * @locks part->mu held */
-static bool take_place(struct sti_storage_partition *part, struct place *p)
+static bool snapshot_place(struct sti_storage_partition *part, struct place *p)
 {
-    uint32_t i = smm_segment_find(part, part->doubt_base);
+    uint32_t i = smm_segment_find(part, part->verify_base);
     const struct smm_segment *seg = part->segs[i];
     *p = (struct place){.part = part,
-                        .base_offset = part->doubt_base,
-                        .serial = part->doubt_serial,
+                        .base_offset = part->verify_base,
+                        .serial = part->verify_serial,
                         .size = seg->size,
-                        .target = part->doubt_pos,
-                        .expected = part->doubt_base};
+                        .target = part->verify_pos,
+                        .expected = part->verify_base};
     p->next_base = smm_segment_end(part, i);
-    return seg->serial == part->doubt_serial && seg->exists && !seg->pinned && !part->poisoned;
+    return seg->serial == part->verify_serial && seg->exists && !seg->pinned && !part->poisoned;
 }
 
 /* Walk from the start of the segment as far as headers follow each other, to where the reader stood
  * at the most. @return STI_OK; STI_E_IO: nothing can be said */
-static int walk_there(struct place *p, int fd)
+static int walk_to_target(struct place *p, int fd)
 {
     struct smm_walk walk;
     struct sti_batch_header header;
@@ -129,7 +129,7 @@ static int walk_there(struct place *p, int fd)
 /* What does not hold: the batch at p->pos, the one before it that has led there, or, at the end of
  * the segment, what should follow it?
  * @param range  out. @return true: it is bad for certain */
-static bool is_bad(struct place *p, struct sti_log_walk *walk, struct smm_damage *range)
+static bool is_corrupted(struct place *p, struct sti_log_walk *walk, struct smm_damage *range)
 {
     struct sti_batch_header header;
     uint64_t found;
@@ -166,39 +166,39 @@ static bool is_bad(struct place *p, struct sti_log_walk *walk, struct smm_damage
     return (rc == STI_OK || rc == STI_E_NOT_FOUND) && range->to_offset > range->from_offset;
 }
 
-static void look_again(struct place *p)
+static void verify_place(struct place *p)
 {
     struct sti_log_walk walk;
-    struct smm_look look;
+    struct smm_direct direct;
     struct smm_file *file;
     struct smm_damage range;
-    uint8_t *buf = malloc(SMM_LOOK_BYTES);
+    uint8_t *buf = malloc(SMM_DIRECT_BYTES);
     if (buf == NULL ||
         smm_file_acquire(p->part, p->base_offset, p->serial, &file, NULL) != STI_OK) {
         free(buf); /* a file that is gone is the scrub's to judge */
         return;
     }
-    if (walk_there(p, file->log_fd) == STI_OK) {
-        smm_look_begin(&look, p->part, p->base_offset, file->log_fd);
-        sti_log_walk_init(&walk, smm_look_read, &look, buf, SMM_LOOK_BYTES, p->size);
-        if (is_bad(p, &walk, &range)) {
+    if (walk_to_target(p, file->log_fd) == STI_OK) {
+        smm_direct_begin(&direct, p->part, p->base_offset, file->log_fd);
+        sti_log_walk_init(&walk, smm_direct_read, &direct, buf, SMM_DIRECT_BYTES, p->size);
+        if (is_corrupted(p, &walk, &range)) {
             (void)smm_damage_found(p->part, p->serial, file->log_fd, &range);
         }
-        smm_look_end(&look);
+        smm_direct_end(&direct);
     }
     smm_file_unref(file);
     free(buf);
 }
 
-static void doubt_run(struct smm_job *job)
+static void verify_run(struct smm_job *job)
 {
     struct sti_storage_partition *part = job->part;
     struct place place;
     pthread_mutex_lock(&part->mu);
-    bool there = take_place(part, &place);
+    bool exists = snapshot_place(part, &place);
     pthread_mutex_unlock(&part->mu);
-    if (there) {
-        look_again(&place);
+    if (exists) {
+        verify_place(&place);
     }
     pthread_mutex_lock(&part->mu);
     atomic_store(&job->state, SMM_JOB_IDLE);
@@ -208,22 +208,22 @@ static void doubt_run(struct smm_job *job)
 
 /* A reader stood before bytes at `pos` that are no batch which belongs there, and are not known to
  * be damaged. @thread any; does no I/O    @locks part->mu free */
-void smm_doubt(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
-               uint32_t pos)
+void smm_verify_schedule(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
+                         uint32_t pos)
 {
     uint64_t now = sti_now_us(part->store->host);
     pthread_mutex_lock(&part->mu);
-    if (part->doubt_job == NULL && !part->closing) {
-        part->doubt_job = smm_job_new(part->store, part, doubt_run);
+    if (part->verify_job == NULL && !part->closing) {
+        part->verify_job = smm_job_new(part->store, part, verify_run);
     }
-    if (part->doubt_job != NULL && atomic_load(&part->doubt_job->state) == SMM_JOB_IDLE &&
+    if (part->verify_job != NULL && atomic_load(&part->verify_job->state) == SMM_JOB_IDLE &&
         !part->closing && !part->poisoned &&
-        (part->doubt_us == 0 || now - part->doubt_us >= PAUSE_US)) {
-        part->doubt_base = base_offset;
-        part->doubt_serial = serial;
-        part->doubt_pos = pos;
-        part->doubt_us = now;
-        smm_job_post(part->doubt_job);
+        (part->verify_us == 0 || now - part->verify_us >= PAUSE_US)) {
+        part->verify_base = base_offset;
+        part->verify_serial = serial;
+        part->verify_pos = pos;
+        part->verify_us = now;
+        smm_job_post(part->verify_job);
     }
     pthread_mutex_unlock(&part->mu);
 }

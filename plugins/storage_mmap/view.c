@@ -19,8 +19,8 @@ static int check_range(const struct sti_storage_partition *part, int64_t offset,
 }
 
 /* Where a read from `offset` ends, at the latest. */
-int bounded_end(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
-                struct sti_err *err)
+int smm_read_bounds(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
+                    struct sti_err *err)
 {
     pthread_mutex_lock(&part->mu);
     int rc = check_range(part, offset, err);
@@ -31,7 +31,7 @@ int bounded_end(struct sti_storage_partition *part, int64_t offset, int64_t *end
 
 /* @locks part->mu held */
 static int take_view(struct sti_storage_partition *part, int64_t offset, bool nowait,
-                     struct view *view, struct sti_err *err)
+                     struct smm_view *view, struct sti_err *err)
 {
     memset(view, 0, sizeof *view);
     view->nowait = nowait;
@@ -54,9 +54,9 @@ static int take_view(struct sti_storage_partition *part, int64_t offset, bool no
     view->serial = seg->serial;
     view->size = seg->size;
     view->last_epoch = view->active ? part->last_epoch : seg->last_epoch;
-    view->known_from = seg->known_from;
-    view->known_to = seg->known_to;
-    view->listed = seg->listed;
+    view->checked_from = seg->checked_from;
+    view->checked_to = seg->checked_to;
+    view->unverified = seg->unverified;
     view->index_count = view->active ? part->index.flushed : seg->index_count;
     view->end_offset = MIN(smm_segment_end(part, i), part->written_end);
     for (uint32_t d = 0; d < part->damage_count; d++) { /* the end that is lost is not read past */
@@ -82,8 +82,8 @@ static int take_view(struct sti_storage_partition *part, int64_t offset, bool no
     return STI_OK;
 }
 
-int view_open(struct sti_storage_partition *part, int64_t offset, bool nowait, struct view *view,
-              struct sti_err *err)
+int smm_view_open(struct sti_storage_partition *part, int64_t offset, bool nowait,
+                  struct smm_view *view, struct sti_err *err)
 {
     for (int attempt = 0;; attempt++) {
         STI_CRASH_POINT("read.before_view");
@@ -93,8 +93,8 @@ int view_open(struct sti_storage_partition *part, int64_t offset, bool nowait, s
         if (rc != STI_OK) {
             return rc;
         }
-        view->copied = !view->at_end && !smm_file_room(part);
-        if (view->file != NULL && !view->listed && !(nowait && view->copied)) {
+        view->copied = !view->at_end && !smm_file_may_hold(part);
+        if (view->file != NULL && !view->unverified && !(nowait && view->copied)) {
             atomic_store_explicit(&view->file->used_us, sti_now_us(part->store->host),
                                   memory_order_relaxed);
             return STI_OK;
@@ -107,8 +107,8 @@ int view_open(struct sti_storage_partition *part, int64_t offset, bool nowait, s
         if (view->file == NULL) {
             rc = smm_file_acquire(part, view->base_offset, view->serial, &view->file, err);
         }
-        if (rc == STI_OK && view->listed) {
-            rc = smm_segment_prove(part, view->base_offset, view->serial, view->file->log_fd, err);
+        if (rc == STI_OK && view->unverified) {
+            rc = smm_segment_verify(part, view->base_offset, view->serial, view->file->log_fd, err);
         }
         if (rc != STI_OK) {
             smm_file_unref(view->file);
@@ -122,8 +122,8 @@ int view_open(struct sti_storage_partition *part, int64_t offset, bool nowait, s
 
 /* If a damaged stretch begins at `pos`, or `pos` lies in one, the position behind it; also says in
  * *clip where the next one begins. */
-uint32_t skip_damage(struct sti_storage_partition *part, const struct view *view, uint32_t pos,
-                     uint32_t *clip)
+uint32_t smm_view_skip_damage(struct sti_storage_partition *part, const struct smm_view *view,
+                              uint32_t pos, uint32_t *clip)
 {
     *clip = view->size;
     if (!part->damaged) {
@@ -150,8 +150,8 @@ uint32_t skip_damage(struct sti_storage_partition *part, const struct view *view
 
 /* The floor of `key` among the entries that wait, then those in the file.
  * @return STI_OK with *pos (0: nothing found), STI_E_WOULD_BLOCK */
-int view_floor(struct sti_storage_partition *part, struct view *view, uint32_t key, bool by_pos,
-               uint32_t *rel_offset, uint32_t *pos)
+int smm_view_floor(struct sti_storage_partition *part, struct smm_view *view, uint32_t key,
+                   bool by_pos, uint32_t *rel_offset, uint32_t *pos)
 {
     *rel_offset = *pos = 0;
     if (view->active) {
@@ -184,29 +184,29 @@ int view_floor(struct sti_storage_partition *part, struct view *view, uint32_t k
 }
 
 /* Does an entry point to a batch with the last offset that it tells? */
-int entry_holds(struct smm_walk *walk, const struct view *view, uint32_t rel_offset, uint32_t pos,
-                bool *holds)
+int smm_view_check_entry(struct smm_walk *walk, const struct smm_view *view, uint32_t rel_offset,
+                         uint32_t pos, bool *valid)
 {
     struct sti_batch_header header;
     int rc = smm_walk_header(walk, pos, &header, NULL);
-    *holds =
+    *valid =
         rc == STI_OK && sti_batch_last_offset(&header) == view->base_offset + (int64_t)rel_offset;
     return rc == STI_E_WOULD_BLOCK ? rc : STI_OK;
 }
 
 /* ---- where a read begins ------------------------------------------------------------------- */
 
-int index_start(struct sti_storage_partition *part, struct view *view, struct smm_walk *walk,
-                int64_t offset, uint32_t *pos)
+int smm_view_index_start(struct sti_storage_partition *part, struct smm_view *view,
+                         struct smm_walk *walk, int64_t offset, uint32_t *pos)
 {
-    bool holds = true;
+    bool valid = true;
     uint32_t rel;
     uint32_t key = (uint32_t)(offset - view->base_offset);
-    int rc = view_floor(part, view, key, false, &rel, pos);
+    int rc = smm_view_floor(part, view, key, false, &rel, pos);
     if (rc == STI_OK && *pos > 0) {
-        rc = entry_holds(walk, view, rel, *pos, &holds);
+        rc = smm_view_check_entry(walk, view, rel, *pos, &valid);
     }
-    if (rc != STI_OK || holds) {
+    if (rc != STI_OK || valid) {
         return rc;
     }
     *pos = 0;
@@ -215,10 +215,10 @@ int index_start(struct sti_storage_partition *part, struct view *view, struct sm
     }
     (void)smm_index_check(part, view->base_offset, view->serial, view->file, view->size, true,
                           &view->index_count, NULL);
-    rc = view_floor(part, view, key, false, &rel, pos);
+    rc = smm_view_floor(part, view, key, false, &rel, pos);
     if (rc == STI_OK && *pos > 0) {
-        rc = entry_holds(walk, view, rel, *pos, &holds);
-        if (!holds) {
+        rc = smm_view_check_entry(walk, view, rel, *pos, &valid);
+        if (!valid) {
             *pos = 0;
         }
     }
@@ -227,17 +227,17 @@ int index_start(struct sti_storage_partition *part, struct view *view, struct sm
 
 /* ---- steps from batch to batch ------------------------------------------------------------- */
 
-enum { AROUND_BUF = 64 * 1024 };
+enum { SEARCH_BUF = 64 * 1024 };
 
 static int view_pread(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
 {
-    const struct view *view = ctx;
+    const struct smm_view *view = ctx;
     return smm_pread(view->file->log_fd, buf, len, pos, view->nowait, got);
 }
 
 /* Does the next batch begin where this one ends, or the segment end there? */
-static bool stands(struct sti_log_walk *walk, const struct view *view, uint64_t pos,
-                   const struct sti_batch_header *header)
+static bool next_batch_follows(struct sti_log_walk *walk, const struct smm_view *view, uint64_t pos,
+                               const struct sti_batch_header *header)
 {
     struct sti_batch_header next;
     int64_t after = sti_batch_last_offset(header) + 1;
@@ -247,43 +247,43 @@ static bool stands(struct sti_log_walk *walk, const struct view *view, uint64_t 
 
 /* The next batch from `*pos` on whose checksum and neighbours hold and that may follow `floor`.
  * @return STI_OK; STI_E_NOT_FOUND; STI_E_WOULD_BLOCK; STI_E_IO; STI_E_NO_MEMORY */
-static int find_standing(struct view *view, int64_t floor, uint32_t *pos,
-                         struct sti_batch_header *header, struct sti_err *err)
+static int find_valid_batch(struct smm_view *view, int64_t floor, uint32_t *pos,
+                            struct sti_batch_header *header, struct sti_err *err)
 {
     struct sti_log_walk walk;
-    uint8_t *buf = malloc(AROUND_BUF);
+    uint8_t *buf = malloc(SEARCH_BUF);
     uint64_t at = *pos, found = 0;
     int rc;
     if (buf == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    sti_log_walk_init(&walk, view_pread, view, buf, AROUND_BUF, view->size);
+    sti_log_walk_init(&walk, view_pread, view, buf, SEARCH_BUF, view->size);
     do {
         rc = sti_log_walk_find(&walk, at, floor, &found, header, err);
         at = found + 1;
-    } while (rc == STI_OK && !stands(&walk, view, found, header));
+    } while (rc == STI_OK && !next_batch_follows(&walk, view, found, header));
     *pos = (uint32_t)found;
     free(buf);
     return rc;
 }
 
 /* Does the checksum of the batch at `pos` hold? @return STI_OK, STI_E_DATA_LOSS, ... */
-static int prove_at(struct view *view, uint32_t pos, struct sti_err *err)
+static int check_crc_at(struct smm_view *view, uint32_t pos, struct sti_err *err)
 {
     struct sti_log_walk walk;
     struct sti_batch_header header;
-    uint8_t *buf = malloc(AROUND_BUF);
+    uint8_t *buf = malloc(SEARCH_BUF);
     if (buf == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    sti_log_walk_init(&walk, view_pread, view, buf, AROUND_BUF, view->size);
+    sti_log_walk_init(&walk, view_pread, view, buf, SEARCH_BUF, view->size);
     int rc = sti_log_walk_prove(&walk, pos, &header, err);
     free(buf);
     return rc;
 }
 
-int say_damage(const struct sti_storage_partition *part, const struct view *view, int64_t from,
-               int64_t to, uint32_t pos, struct sti_err *err)
+int smm_view_data_loss(const struct sti_storage_partition *part, const struct smm_view *view,
+                       int64_t from, int64_t to, uint32_t pos, struct sti_err *err)
 {
     return sti_err_set(err, STI_E_DATA_LOSS,
                        "%s: offsets %" PRId64 " to %" PRId64 " are corrupted (segment %020" PRId64
@@ -293,14 +293,15 @@ int say_damage(const struct sti_storage_partition *part, const struct view *view
 
 /* The bytes at s->pos are no batch that belongs there: they are bad, or length or last offset of
  * the one before has led astray. Which? @return STI_OK, or why that cannot be told */
-int spoilt_at(struct view *view, const struct steps *s, struct spoilt *out, struct sti_err *err)
+int smm_iter_find_bad(struct smm_view *view, const struct smm_iter *s, struct smm_bad_batch *out,
+                      struct sti_err *err)
 {
-    *out =
-        (struct spoilt){.pos = s->pos, .from = s->expected >= 0 ? s->expected : view->base_offset};
+    *out = (struct smm_bad_batch){.pos = s->pos,
+                                  .from = s->expected >= 0 ? s->expected : view->base_offset};
     if (s->prev < s->pos) {
-        int rc = prove_at(view, s->prev, err);
+        int rc = check_crc_at(view, s->prev, err);
         if (rc == STI_E_DATA_LOSS) {
-            *out = (struct spoilt){.pos = s->prev, .from = s->prev_base};
+            *out = (struct smm_bad_batch){.pos = s->prev, .from = s->prev_base};
         } else if (rc != STI_OK) {
             return rc;
         }
@@ -310,17 +311,17 @@ int spoilt_at(struct view *view, const struct steps *s, struct spoilt *out, stru
 
 /* Go on behind a batch that does not hold. @return STI_OK with the next that does;
  * STI_E_DATA_LOSS: `offset` lies before it; ... */
-int go_around(struct sti_storage_partition *part, struct view *view, struct steps *s,
-              const struct spoilt *spoilt, int64_t offset, struct sti_batch_header *header,
-              struct sti_err *err)
+int smm_iter_skip_bad(struct sti_storage_partition *part, struct smm_view *view, struct smm_iter *s,
+                      const struct smm_bad_batch *bad, int64_t offset,
+                      struct sti_batch_header *header, struct sti_err *err)
 {
-    uint32_t pos = spoilt->pos + 1;
-    int rc = find_standing(view, spoilt->from, &pos, header, err);
+    uint32_t pos = bad->pos + 1;
+    int rc = find_valid_batch(view, bad->from, &pos, header, err);
     if (rc == STI_E_NOT_FOUND) {
-        return say_damage(part, view, spoilt->from, view->end_offset, spoilt->pos, err);
+        return smm_view_data_loss(part, view, bad->from, view->end_offset, bad->pos, err);
     }
     if (rc == STI_OK && offset < header->base_offset) {
-        return say_damage(part, view, spoilt->from, header->base_offset, spoilt->pos, err);
+        return smm_view_data_loss(part, view, bad->from, header->base_offset, bad->pos, err);
     }
     if (rc == STI_OK) {
         s->pos = s->prev = pos;
@@ -332,75 +333,77 @@ int go_around(struct sti_storage_partition *part, struct view *view, struct step
 /* The batch that comes: its header, with the damage before it stepped over.
  * @param offset  what is sought: DATA_LOSS when it lies in that damage
  * @return STI_OK; STI_E_END; STI_E_WOULD_BLOCK; STI_E_DATA_LOSS; STI_E_IO; STI_E_NO_MEMORY */
-int steps_next(struct sti_storage_partition *part, struct view *view, struct steps *s,
-               int64_t offset, struct sti_batch_header *header, struct sti_err *err)
+int smm_iter_next(struct sti_storage_partition *part, struct smm_view *view, struct smm_iter *s,
+                  int64_t offset, struct sti_batch_header *header, struct sti_err *err)
 {
-    uint32_t clip, at = skip_damage(part, view, s->pos, &clip);
+    uint32_t clip, at = smm_view_skip_damage(part, view, s->pos, &clip);
     if (at != s->pos) { /* recovery knows it, and has proved what lies behind */
         s->pos = s->prev = at;
         s->expected = -1;
     }
     int rc = smm_walk_header(&s->walk, s->pos, header, err);
-    if (rc != STI_E_DATA_LOSS && (rc != STI_OK || steps_fits(s, header))) {
+    if (rc != STI_E_DATA_LOSS && (rc != STI_OK || smm_iter_follows(s, header))) {
         return rc;
     }
-    struct spoilt spoilt;
-    rc = spoilt_at(view, s, &spoilt, err);
+    struct smm_bad_batch bad;
+    rc = smm_iter_find_bad(view, s, &bad, err);
     if (rc != STI_OK) {
         return rc;
     }
-    smm_doubt(part, view->base_offset, view->serial, spoilt.pos);
-    s->pos = s->prev = spoilt.pos;
-    return go_around(part, view, s, &spoilt, offset, header, err);
+    smm_verify_schedule(part, view->base_offset, view->serial, bad.pos);
+    s->pos = s->prev = bad.pos;
+    return smm_iter_skip_bad(part, view, s, &bad, offset, header, err);
 }
 
 /* The batch at s->pos says that it holds `offset`, behind its first one. Its last offset is under
  * the checksum, which nobody has looked at: does the next batch bear it out, or the checksum?
- * @return as steps_next, with the batch that does hold the offset or lies before it */
-static int steps_holds(struct sti_storage_partition *part, struct view *view, struct steps *s,
-                       int64_t offset, struct sti_batch_header *header, struct sti_err *err)
+ * @return as smm_iter_next, with the batch that does hold the offset or lies before it */
+static int confirm_batch(struct sti_storage_partition *part, struct smm_view *view,
+                         struct smm_iter *s, int64_t offset, struct sti_batch_header *header,
+                         struct sti_err *err)
 {
-    if (header->base_offset == offset || stands(&s->walk.log, view, s->pos, header)) {
+    if (header->base_offset == offset || next_batch_follows(&s->walk.log, view, s->pos, header)) {
         return STI_OK;
     }
-    int rc = prove_at(view, s->pos, err);
+    int rc = check_crc_at(view, s->pos, err);
     if (rc != STI_E_DATA_LOSS) {
         return rc;
     }
-    smm_doubt(part, view->base_offset, view->serial, s->pos);
-    struct spoilt spoilt = {.pos = s->pos, .from = header->base_offset};
-    return go_around(part, view, s, &spoilt, offset, header, err);
+    smm_verify_schedule(part, view->base_offset, view->serial, s->pos);
+    struct smm_bad_batch bad = {.pos = s->pos, .from = header->base_offset};
+    return smm_iter_skip_bad(part, view, s, &bad, offset, header, err);
 }
 
 /* Find the batch that contains `offset`, which the view's segment covers.
  * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_DATA_LOSS, STI_E_IO, STI_E_NO_MEMORY */
-int view_locate(struct sti_storage_partition *part, struct view *view, int64_t offset,
-                uint32_t *pos, struct sti_batch_header *header, struct sti_err *err)
+int smm_view_locate(struct sti_storage_partition *part, struct smm_view *view, int64_t offset,
+                    uint32_t *pos, struct sti_batch_header *header, struct sti_err *err)
 {
-    struct steps s;
-    steps_init(&s, view, 0, view->size);
+    struct smm_iter s;
+    smm_iter_init(&s, view, 0, view->size);
     *pos = 0;
     int rc = STI_OK;
     if (offset > view->base_offset) {
-        rc = index_start(part, view, &s.walk, offset, pos);
+        rc = smm_view_index_start(part, view, &s.walk, offset, pos);
         s.pos = s.prev = *pos;
         s.expected = *pos == 0 ? view->base_offset : -1;
     }
     while (rc == STI_OK) {
-        rc = steps_next(part, view, &s, offset, header, err);
+        rc = smm_iter_next(part, view, &s, offset, header, err);
         if (rc == STI_OK && sti_batch_last_offset(header) >= offset) {
-            rc = steps_holds(part, view, &s, offset, header, err);
+            rc = confirm_batch(part, view, &s, offset, header, err);
         }
         if (rc != STI_OK || sti_batch_last_offset(header) >= offset) {
             break;
         }
-        steps_over(&s, header);
+        smm_iter_advance(&s, header);
     }
     *pos = s.pos;
     if (rc == STI_E_END || (rc == STI_OK && header->base_offset > offset)) {
-        smm_doubt(part, view->base_offset, view->serial, s.pos);
-        rc = say_damage(part, view, s.expected >= 0 && s.expected <= offset ? s.expected : offset,
-                        rc == STI_OK ? header->base_offset : view->end_offset, s.pos, err);
+        smm_verify_schedule(part, view->base_offset, view->serial, s.pos);
+        rc = smm_view_data_loss(part, view,
+                                s.expected >= 0 && s.expected <= offset ? s.expected : offset,
+                                rc == STI_OK ? header->base_offset : view->end_offset, s.pos, err);
     }
     return rc;
 }

@@ -257,7 +257,7 @@ static void test_no_descriptor_is_no_failed_sync(void **state)
     pthread_mutex_lock(&part->mu);
     struct smm_file *file = smm_file_detach(part->segs[0]);
     pthread_mutex_unlock(&part->mu);
-    smm_file_forget(file);
+    smm_file_release(file);
     refusals = 2;
     sti_fault_set_hook(no_descriptors);
     int64_t synced;

@@ -189,7 +189,7 @@ static void test_it_may_be_gone(void **state)
     assert_int_equal(fx.api->truncate(part, END - 4, NULL), STI_OK);
     open_gate();
     expect_sound();
-    part->doubt_us = 0;
+    part->verify_us = 0;
     shut_gate();
     flip(5, BASE_OFFSET);
     assert_int_equal(read_at(5), STI_E_DATA_LOSS);
