@@ -135,6 +135,7 @@ static int fill_chunks(struct sti_storage_partition *part, const struct sti_stor
 static bool reserve(struct sti_storage_partition *part, const struct sti_storage_append *op,
                     const struct fill *fill)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     bool ok = sme_chunks_grow(part, fill->count - 1);
     for (uint32_t c = 0; c < fill->count && ok; c++) {
         uint32_t end = c + 1 < fill->count ? fill->first[c + 1] : op->batch_count;
@@ -147,6 +148,7 @@ static bool reserve(struct sti_storage_partition *part, const struct sti_storage
 static void publish(struct sti_storage_partition *part, const struct sti_storage_append *op,
                     const struct fill *fill)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     int64_t now_ms = sti_now_ms(part->store->host);
     for (uint32_t c = 0; c < fill->count; c++) {
         struct sme_chunk *chunk = fill->chunks[c];
@@ -173,6 +175,7 @@ static void publish(struct sti_storage_partition *part, const struct sti_storage
                                    .len = (uint32_t)batch->len,
                                    .leader_epoch = batch->leader_epoch};
             chunk->size += (uint32_t)batch->len;
+            STI_ASSERT(chunk->size <= chunk->capacity && batch->base_offset == part->written_end);
             chunk->max_timestamp = MAX(chunk->max_timestamp, batch->max_timestamp);
             part->bytes += batch->len;
             part->written_end = batch->last_offset + 1;
@@ -231,6 +234,7 @@ int sme_append(struct sti_storage_partition *part, struct sti_storage_append *op
 static bool read_chunk(struct sti_storage_partition *part, struct sti_storage_read *op, int64_t end,
                        int64_t *offset)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     struct sme_chunk *chunk = part->chunks[sme_find(part, *offset)];
     uint32_t from = sme_chunk_find(chunk, *offset), to = from;
     uint64_t len = 0;

@@ -35,6 +35,7 @@ void sme_part_free(struct sti_storage_partition *part)
 static struct sti_storage_partition **find_part(struct sme_store *store,
                                                 const struct sti_partition_id *id)
 {
+    STI_ASSERT_LOCKED(&store->mu);
     struct sti_storage_partition **link = &store->parts;
     while (*link != NULL &&
            ((*link)->partition != id->partition || strcmp((*link)->topic, id->topic) != 0)) {

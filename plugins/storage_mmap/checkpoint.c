@@ -57,6 +57,7 @@ int smm_meta_read(int dir_fd, uint8_t topic_id[16])
 /* What the list says of segment `i`. @locks part->mu held */
 static struct sti_log_segment describe(const struct sti_storage_partition *part, uint32_t i)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     const struct smm_segment *seg = part->segs[i];
     bool active = i + 1 == part->seg_count;
     return (struct sti_log_segment){.base_offset = seg->base_offset,

@@ -26,6 +26,7 @@ enum { CHECK_BUF = 64 * 1024 };
  * @return false: it is known, or there is no memory. @locks part->mu held */
 static bool add_range(struct sti_storage_partition *part, const struct smm_damage *range)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     uint32_t at = 0;
     for (uint32_t i = 0; i < part->damage_count; i++) {
         const struct smm_damage *d = &part->damage[i];
@@ -51,6 +52,7 @@ static bool add_range(struct sti_storage_partition *part, const struct smm_damag
  * @locks part->mu held */
 void smm_damage_drop(struct sti_storage_partition *part, int64_t from, int64_t to)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     uint32_t kept = 0;
     for (uint32_t i = 0; i < part->damage_count; i++) {
         if (part->damage[i].from_offset < from || part->damage[i].from_offset >= to) {

@@ -173,6 +173,7 @@ struct smm_file *smm_file_new(struct sti_storage_partition *part, int log_fd, in
 /* @locks files_mu held */
 static void lru_touch(struct smm_store *store, struct smm_file *file)
 {
+    STI_ASSERT_LOCKED(&store->files_mu);
     file->queued_us = atomic_load_explicit(&file->used_us, memory_order_relaxed);
     list_remove(&file->node);
     list_push_front(&store->files, &file->node);
@@ -187,9 +188,11 @@ static struct smm_file *lru_prev(const struct smm_store *store, const struct lis
 /* @locks files_mu held */
 static void lru_remove(struct smm_file *file)
 {
+    STI_ASSERT_LOCKED(&file->store->files_mu);
     if (file->part != NULL) {
         list_remove(&file->node);
         file->part = NULL;
+        STI_ASSERT(file->store->file_count > 0);
         file->store->file_count--;
         file->released = true; /* before the segment's reference goes */
         atomic_fetch_add(&file->store->held_count, 1);
@@ -233,6 +236,7 @@ void smm_file_drop(struct sti_storage_partition *part, struct smm_segment *seg)
  * then frees it. @locks files_mu held */
 static bool evict_one(struct smm_file *file, struct list *evicted)
 {
+    STI_ASSERT_LOCKED(&file->store->files_mu);
     struct sti_storage_partition *part = file->part;
     bool writer = pthread_mutex_trylock(&part->write_mu) == 0;
     struct smm_file *gone = NULL;
@@ -282,6 +286,7 @@ static unsigned victim_cost(struct smm_file *file)
  * one, so that the next search meets others. @locks files_mu held */
 static struct smm_file *pick_victim(struct smm_store *store, const struct smm_file *keep)
 {
+    STI_ASSERT_LOCKED(&store->files_mu);
     struct smm_file *victim = NULL,
                     *file = LIST_OBJECT(list_last(&store->files), struct smm_file, node);
     uint64_t victim_us = 0;
@@ -308,6 +313,7 @@ static struct smm_file *pick_victim(struct smm_store *store, const struct smm_fi
  * @locks files_mu held; returns a chain for release_evicted */
 static void evict_excess(struct smm_store *store, const struct smm_file *keep, struct list *evicted)
 {
+    STI_ASSERT_LOCKED(&store->files_mu);
     while (store->file_count > (uint64_t)store->files_max) {
         struct smm_file *victim = pick_victim(store, keep);
         if (victim == NULL || !evict_one(victim, evicted)) {
@@ -333,6 +339,7 @@ void smm_file_charge(struct smm_store *store, int change)
 static unsigned sweep_some(struct smm_store *store, uint64_t now, uint64_t idle_us,
                            struct list *evicted)
 {
+    STI_ASSERT_LOCKED(&store->files_mu);
     unsigned count = 0;
     struct smm_file *file = LIST_OBJECT(list_last(&store->files), struct smm_file, node), *before;
     for (; file != NULL && count < SWEEP_MAX; file = before) {
@@ -371,6 +378,7 @@ static void sweep_run(struct smm_job *job)
 static struct smm_segment *segment_of(struct sti_storage_partition *part, int64_t base_offset,
                                       uint64_t serial)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     uint32_t i = smm_segment_find(part, base_offset);
     struct smm_segment *seg = i < part->seg_count ? part->segs[i] : NULL;
     return seg != NULL && seg->base_offset == base_offset &&
@@ -492,6 +500,7 @@ bool smm_file_may_hold(const struct sti_storage_partition *part)
 int smm_file_acquire(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
                      struct smm_file **out, struct sti_err *err)
 {
+    STI_ASSERT(!mutex_is_held(&part->side_mu) && !mutex_is_held(&part->store->files_mu));
     *out = NULL;
     pthread_mutex_lock(&part->mu);
     struct smm_segment *seg = segment_of(part, base_offset, serial);

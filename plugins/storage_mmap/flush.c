@@ -35,6 +35,8 @@ enum {
 /* Raise the want and see that a job runs. @locks part->mu held */
 static void request_locked(struct sti_storage_partition *part, int64_t until)
 {
+    STI_ASSERT_LOCKED(&part->mu);
+    STI_ASSERT(part->synced_end <= part->written_end);
     part->sync_target = MAX(part->sync_target, MIN(until, part->written_end));
     if ((part->sync_target > part->synced_end || part->waiters != NULL) && !part->sync_paused &&
         part->sync_job != NULL && atomic_load(&part->sync_job->state) == SMM_JOB_IDLE) {
@@ -54,6 +56,7 @@ void smm_flush_request(struct sti_storage_partition *part, int64_t until)
 /* Is it time to sync although no policy asks for it? @locks part->mu held */
 static bool exceeds_unsynced_limit(const struct sti_storage_partition *part)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     const struct smm_segment *seg = smm_segment_active(part);
     return seg->size - seg->synced_size >= UNSYNCED_BYTES_MAX &&
            (part->seg_count > 1 || seg->size >= SMALL_LOG_BYTES);
@@ -64,6 +67,7 @@ static bool exceeds_unsynced_limit(const struct sti_storage_partition *part)
  * @return true: it shall, for nobody else is at it or waits. @locks part->mu held */
 bool smm_flush_appended(struct sti_storage_partition *part, bool claim)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     if (part->settings.flush_policy == STI_FLUSH_COMMIT && claim && !part->sync_paused &&
         part->waiters == NULL && atomic_load(&part->sync_job->state) == SMM_JOB_IDLE) {
         part->sync_target = part->written_end;
@@ -122,6 +126,7 @@ struct target {
  * @locks part->mu held: sizes and ends are of one moment, whatever is appended next */
 static bool next_target(const struct sti_storage_partition *part, int64_t until, struct target *out)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     uint32_t i = smm_segment_find(part, part->synced_end);
     /* A segment that was cut at the synced end, and closed there, lies before it. Its old end could
      * come back in the place of all that follows. */
@@ -303,6 +308,7 @@ void smm_flush_complete(struct smm_waiter *waiters, int status, int64_t synced_e
 bool smm_flush_needed_after_cut(const struct sti_storage_partition *part,
                                 const struct sti_storage_append *op)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     return smm_segment_active(part)->cut != 0 && op->batch_count > 0 &&
            (part->settings.flush_policy == STI_FLUSH_COMMIT ||
             op->batches[0]->leader_epoch <= part->cut_epoch);
@@ -434,6 +440,7 @@ static int run_round(struct sti_storage_partition *part, int64_t until, struct s
  * @locks none; the job is RUNNING, on this thread */
 static void run_rounds(struct sti_storage_partition *part, int rounds_max)
 {
+    STI_ASSERT(part->sync_job->state == SMM_JOB_RUNNING);
     struct smm_job *job = part->sync_job;
     int rc = STI_OK;
     pthread_mutex_lock(&part->mu);
@@ -501,6 +508,7 @@ void smm_flush_resume(struct sti_storage_partition *part)
 /* Let go of a job for good. @locks part->mu held, released while it waits */
 static void abandon_job(struct sti_storage_partition *part, struct smm_job **job)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     for (;;) {
         int expected = SMM_JOB_POSTED;
         if (atomic_load(&(*job)->state) == SMM_JOB_IDLE) {

@@ -187,6 +187,7 @@ static int flush_index(struct sti_storage_partition *part, struct smm_index *ind
 void smm_index_flush(struct sti_storage_partition *part, int64_t base_offset, int index_fd,
                      bool closing)
 {
+    STI_ASSERT(!part->opened || mutex_is_held(&part->write_mu));
     if (closing) {
         pthread_mutex_lock(&part->mu);
         add_time_entry(&part->index, base_offset);
@@ -381,6 +382,7 @@ void smm_index_fill(struct sti_storage_partition *part, struct smm_index *index,
 static int rebuild(struct sti_storage_partition *part, int64_t base_offset, struct smm_file *file,
                    uint32_t size, uint32_t *count, struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&part->side_mu);
     struct smm_index index;
     int rc = smm_index_restart(part, base_offset, err);
     smm_index_init(&index);

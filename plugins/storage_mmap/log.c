@@ -97,6 +97,7 @@ static int write_batches(int fd, struct sti_append_batch *const *batches, uint32
 static int make_segment(struct sti_storage_partition *part, int64_t base_offset, uint64_t first_len,
                         struct smm_segment **out, struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&part->write_mu);
     struct smm_segment *seg = smm_segment_new(part, base_offset);
     *out = NULL;
     if (seg == NULL) {
@@ -136,6 +137,7 @@ static bool discard_segment(struct sti_storage_partition *part, struct smm_segme
  * back, where one is to come: the appends that wait here need not. @locks part->write_mu held */
 static void activate_segment(struct sti_storage_partition *part, struct smm_segment *seg)
 {
+    STI_ASSERT_LOCKED(&part->write_mu);
     struct smm_segment *old = smm_segment_active(part);
     struct smm_file *file = NULL;
     STI_CRASH_POINT("roll.before_enter");
@@ -165,6 +167,7 @@ static void activate_segment(struct sti_storage_partition *part, struct smm_segm
  * @return STI_OK, or why it cannot be made: nothing has changed. @locks part->write_mu held */
 int smm_roll(struct sti_storage_partition *part, int64_t base_offset, struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&part->write_mu);
     struct smm_segment *seg;
     int rc = smm_segments_grow(part, 1, err);
     if (rc == STI_OK) {
@@ -434,6 +437,7 @@ static uint32_t crc_of(const struct sti_append_batch *batch)
 static void publish_run(struct sti_storage_partition *part, const struct sti_storage_append *op,
                         struct run *run)
 {
+    STI_ASSERT(run->seg->write_size == run->seg->size + run->len);
     struct smm_segment *seg = run->seg;
     uint64_t pos = seg->size;
     uint32_t i = 0;
@@ -481,6 +485,7 @@ static void publish_run(struct sti_storage_partition *part, const struct sti_sto
 static bool would_wait(struct sti_storage_partition *part, const struct sti_storage_append *op,
                        uint64_t len)
 {
+    STI_ASSERT_LOCKED(&part->write_mu);
     const struct smm_segment *seg = smm_segment_active(part);
     if (part->settings.flush_policy == STI_FLUSH_COMMIT || !part->boot_recorded || !seg->exists ||
         (part->settings.segment_ms > 0 && seg->write_size > 0 && part->first_ms < 0) ||
@@ -505,6 +510,7 @@ static bool would_wait(struct sti_storage_partition *part, const struct sti_stor
 static int append_locked(struct sti_storage_partition *part, struct sti_storage_append *op,
                          bool *claimed, struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&part->write_mu);
     struct run first = {0};
     struct list more = {0};
     if (part->poisoned || part->damaged) {

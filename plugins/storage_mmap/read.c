@@ -220,6 +220,7 @@ static int view_slice(struct smm_view *view, const struct extent *extent, uint32
 static void record_checked(struct sti_storage_partition *part, const struct smm_view *view,
                            const struct extent *extent)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     struct smm_segment *seg = part->segs[smm_segment_find(part, view->base_offset)];
     if (seg->serial != view->serial || seg->checked_to == UINT32_MAX) {
         return;

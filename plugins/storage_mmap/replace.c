@@ -67,6 +67,8 @@ static bool has_successor(const struct exchange *x, int64_t base_offset)
 static void splice_segments(struct sti_storage_partition *part, uint32_t first, uint32_t gone,
                             struct smm_segment *const *segs, uint32_t count)
 {
+    STI_ASSERT_LOCKED(&part->mu);
+    STI_ASSERT(part->seg_count - gone + count <= part->seg_capacity);
     for (uint32_t i = 0; i < gone; i++) {
         part->bytes -= part->segs[first + i]->size;
     }
@@ -215,6 +217,7 @@ int smm_swaps_recover(struct sti_storage_partition *part, int dir_fd,
 static int exchange(struct sti_storage_partition *part, struct exchange *x, int staged_fd,
                     int64_t from, int64_t to, struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&part->write_mu);
     int rc = move_in_swap_files(part, x, staged_fd);
     if (rc == 0) {
         pthread_mutex_lock(&part->mu);
@@ -265,6 +268,7 @@ static void unpin_and_close(struct sti_storage_partition *part, struct smm_segme
 static bool find_range(const struct sti_storage_partition *part, int64_t from, int64_t to,
                        struct exchange *x)
 {
+    STI_ASSERT_LOCKED(&part->write_mu);
     uint32_t end = x->first = smm_segment_find(part, from);
     while (end < part->seg_count && part->segs[end]->base_offset < to) {
         end++;

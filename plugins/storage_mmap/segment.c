@@ -32,6 +32,7 @@ struct smm_segment *smm_segment_new(struct sti_storage_partition *part, int64_t 
  * @return STI_OK, STI_E_NO_MEMORY */
 int smm_segments_grow(struct sti_storage_partition *part, uint32_t more, struct sti_err *err)
 {
+    STI_ASSERT(!mutex_is_held(&part->mu));
     int rc = STI_OK;
     pthread_mutex_lock(&part->mu);
     if (part->seg_count + more > part->seg_capacity) {
@@ -52,6 +53,8 @@ int smm_segments_grow(struct sti_storage_partition *part, uint32_t more, struct 
  * @locks part->mu held */
 void smm_segment_append(struct sti_storage_partition *part, struct smm_segment *seg)
 {
+    STI_ASSERT(!part->opened || mutex_is_held(&part->mu));
+    STI_ASSERT(part->seg_count < part->seg_capacity);
     part->segs[part->seg_count++] = seg;
 }
 
@@ -59,6 +62,7 @@ void smm_segment_append(struct sti_storage_partition *part, struct smm_segment *
  * @locks part->mu held */
 uint32_t smm_segment_find(const struct sti_storage_partition *part, int64_t offset)
 {
+    STI_ASSERT(!part->opened || mutex_is_held(&part->mu) || mutex_is_held(&part->write_mu));
     uint32_t low = 0, high = part->seg_count;
     while (high - low > 1) {
         uint32_t mid = low + (high - low) / 2;
@@ -175,6 +179,7 @@ int smm_segment_verify(struct sti_storage_partition *part, int64_t base_offset, 
 int smm_segment_create(struct sti_storage_partition *part, struct smm_segment *seg,
                        struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&part->write_mu);
     char name[SMM_NAME_LEN];
     int log_fd = -1, index_fd = -1, time_fd = -1;
     int dir_fd = smm_part_dir(part);
@@ -223,6 +228,7 @@ int smm_segment_create(struct sti_storage_partition *part, struct smm_segment *s
  * @return 0, or an errno: its log is still there. @locks part->side_mu free */
 int smm_segment_unlink(struct sti_storage_partition *part, int64_t base_offset)
 {
+    STI_ASSERT(!mutex_is_held(&part->side_mu));
     static const char *const suffixes[] = {".timeindex", ".index", ".log"};
     char name[SMM_NAME_LEN];
     int rc = 0;
@@ -254,6 +260,7 @@ void smm_segment_retire(struct sti_storage_partition *part, struct smm_segment *
 int smm_segment_reserve(struct sti_storage_partition *part, struct smm_segment *seg, int fd,
                         uint64_t len)
 {
+    STI_ASSERT_LOCKED(&part->write_mu);
     uint64_t end = seg->write_size + len;
     int64_t step_max = part->store->conf->reserve_bytes_max;
     if (end <= seg->reserved_end || step_max == 0 || atomic_load(&part->store->no_fallocate)) {

@@ -35,6 +35,7 @@ uint64_t smm_space_step(const struct smm_store *store, uint64_t step)
  * @locks part->write_mu held */
 static void unreserve_by_name(struct sti_storage_partition *part, struct smm_segment *seg)
 {
+    STI_ASSERT_LOCKED(&part->write_mu);
     char name[SMM_NAME_LEN];
     int dir_fd = smm_part_dir(part);
     sti_log_name(name, seg->base_offset, ".log");
@@ -49,6 +50,7 @@ static void unreserve_by_name(struct sti_storage_partition *part, struct smm_seg
 /* @locks table_mu held, so that the partition stays; its write_mu is only tried */
 static void unreserve_if_idle(struct sti_storage_partition *part, uint64_t now_us)
 {
+    STI_ASSERT_LOCKED(&part->store->table_mu);
     if (!atomic_load(&part->opened) || pthread_mutex_trylock(&part->write_mu) != 0) {
         return;
     }

@@ -52,6 +52,7 @@ struct smm_job *smm_job_new(struct smm_store *store, struct sti_storage_partitio
 /* The job is IDLE, or RUNNING and posts itself. */
 void smm_job_post(struct smm_job *job)
 {
+    STI_ASSERT(job->state == SMM_JOB_IDLE || job->state == SMM_JOB_RUNNING);
     sti_work_begin(job->store->work);
     atomic_store(&job->state, SMM_JOB_POSTED);
     job->store->host->post(job->store->host->ctx, &job->timer.task);
@@ -59,6 +60,7 @@ void smm_job_post(struct smm_job *job)
 
 void smm_job_arm(struct smm_job *job, uint64_t due_us)
 {
+    STI_ASSERT(job->state == SMM_JOB_IDLE || job->state == SMM_JOB_RUNNING);
     sti_work_begin(job->store->work);
     atomic_store(&job->state, SMM_JOB_POSTED);
     job->store->host->timer_arm(job->store->host->ctx, &job->timer, due_us);
@@ -179,6 +181,7 @@ static struct sti_storage_partition **bucket_of(struct smm_store *store, const c
 
 static struct sti_storage_partition *find_open(struct smm_store *store, const char *name)
 {
+    STI_ASSERT_LOCKED(&store->table_mu);
     struct sti_storage_partition *part = *bucket_of(store, name);
     while (part != NULL && strcmp(part->name, name) != 0) {
         part = part->table_next;

@@ -125,6 +125,7 @@ static int move_start(struct sti_storage_partition *part, int64_t new_start, str
 
 static int trim_locked(struct sti_storage_partition *part, int64_t new_start, struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&part->write_mu);
     if (new_start > part->written_end) {
         return sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE,
                            "%s: trim to %" PRId64 ": the log ends at %" PRId64, part->name,
@@ -289,6 +290,7 @@ static uint32_t cut_list(struct sti_storage_partition *part, uint32_t first, int
                          uint32_t pos, const struct sti_batch_header *last,
                          struct smm_segment **gone)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     struct smm_segment *seg = part->segs[first];
     uint32_t count = part->seg_count - first - 1;
     memcpy(gone, part->segs + first + 1, count * sizeof(*gone));
@@ -415,6 +417,7 @@ static int cut(struct sti_storage_partition *part, uint32_t first, int64_t offse
 
 static int truncate_locked(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&part->write_mu);
     struct smm_file *file = NULL;
     struct sti_batch_header last = {0};
     uint32_t pos = 0;
@@ -491,6 +494,7 @@ int smm_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_
 static uint32_t restart_log(struct sti_storage_partition *part, struct smm_segment *seg,
                             struct smm_segment **gone)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     uint32_t count = part->seg_count;
     memcpy(gone, part->segs, count * sizeof(*gone));
     part->segs[0] = seg;
@@ -509,6 +513,7 @@ static uint32_t restart_log(struct sti_storage_partition *part, struct smm_segme
  * the log begins. A death in between leaves an empty log that begins where the old one did. */
 static int reset_locked(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&part->write_mu);
     int64_t oldest = part->segs[0]->base_offset;
     if (part->poisoned || offset < 0) {
         return sti_err_set(err, offset < 0 ? STI_E_INVALID_ARGUMENT : STI_E_IO, "%s: %s",

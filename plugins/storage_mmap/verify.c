@@ -84,6 +84,7 @@ struct place {
  * @locks part->mu held */
 static bool snapshot_place(struct sti_storage_partition *part, struct place *p)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     uint32_t i = smm_segment_find(part, part->verify_base);
     const struct smm_segment *seg = part->segs[i];
     *p = (struct place){.part = part,

@@ -11,6 +11,7 @@ enum { RETRIES = 8 };
 static int check_range(const struct sti_storage_partition *part, int64_t offset,
                        struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     return offset >= part->log_start && offset <= part->written_end
                ? STI_OK
                : sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE,
@@ -33,6 +34,7 @@ int smm_read_bounds(struct sti_storage_partition *part, int64_t offset, int64_t 
 static int take_view(struct sti_storage_partition *part, int64_t offset, bool nowait,
                      struct smm_view *view, struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     memset(view, 0, sizeof *view);
     view->nowait = nowait;
     int rc = check_range(part, offset, err);
