@@ -1,8 +1,8 @@
-/* chunk.c -- runs of anonymous memory that batches are copied into, counted by reference.
+/* chunk.c -- the reference-counted blocks of anonymous memory that hold the batches.
  *
- * A chunk is mapped at its full size and costs what has been touched of it; its bytes never move
- * and are never written twice, so readers need no lock once they hold a reference. The bound counts
- * capacities, which is what a chunk can come to cost.
+ * A chunk is mapped at its full size, but only the pages that were written use memory. Published
+ * bytes never move or change, so a reader with a reference needs no lock. bytes_max counts the full
+ * size.
  */
 #include <stdlib.h>
 #include <sys/mman.h>
@@ -34,8 +34,6 @@ void sme_chunk_unref(struct sme_chunk *chunk)
     }
 }
 
-/* @param over_bound  out: NULL was returned because bytes_max would be passed
- * @return a chunk with one reference, or NULL */
 struct sme_chunk *sme_chunk_new(struct sme_store *store, int64_t base_offset, uint32_t capacity,
                                 bool *over_bound)
 {
@@ -62,7 +60,6 @@ struct sme_chunk *sme_chunk_new(struct sme_store *store, int64_t base_offset, ui
     return chunk;
 }
 
-/* Room for the places of more batches. */
 bool sme_chunk_grow(struct sme_chunk *chunk, uint32_t more)
 {
     uint32_t needed = chunk->batch_count + more;
@@ -78,8 +75,6 @@ bool sme_chunk_grow(struct sme_chunk *chunk, uint32_t more)
     return true;
 }
 
-/* For retention: the largest timestamp, or the time of the last append if that is none. -1: empty.
- */
 int64_t sme_chunk_newest(const struct sme_chunk *chunk)
 {
     return chunk->size == 0                               ? -1
@@ -87,7 +82,6 @@ int64_t sme_chunk_newest(const struct sme_chunk *chunk)
                                                           : chunk->last_ms;
 }
 
-/* @return subscript of the first batch that ends at or after `offset`, or batch_count */
 uint32_t sme_chunk_find(const struct sme_chunk *chunk, int64_t offset)
 {
     uint32_t low = 0, high = chunk->batch_count;
@@ -102,7 +96,6 @@ uint32_t sme_chunk_find(const struct sme_chunk *chunk, int64_t offset)
     return low;
 }
 
-/* @return subscript of the last chunk that begins at or below `offset`, or 0 */
 uint32_t sme_find(const struct sti_storage_partition *part, int64_t offset)
 {
     uint32_t low = 0, high = part->chunk_count;

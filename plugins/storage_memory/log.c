@@ -1,8 +1,7 @@
-/* log.c -- append, read, trim, truncate over chunks.
+/* log.c -- appends, reads, trims, truncates, resets and replaces the log of a partition.
  *
- * Batches are copied into the active chunk, or into new ones where it is full, before anything is
- * published: a refusal in the middle leaves the log as it was. Only the writer copies, without the
- * lock; readers see sizes and places that were published under it.
+ * An append first copies its batches into the active chunk and into new chunks, without a lock. It
+ * then publishes them under part->mu, so an error in between leaves the log unchanged.
  */
 #include <inttypes.h>
 #include <stdlib.h>
@@ -44,8 +43,7 @@ static int check_op(const struct sti_storage_partition *part, const struct sti_s
     return STI_OK;
 }
 
-/* A chunk for a segment that begins with a batch of `len` bytes: larger as the partition grows, so
- * that small ones cost little. */
+/* The size of a new chunk whose first batch has `len` bytes. It grows with the partition. */
 static uint32_t chunk_capacity(const struct sti_storage_partition *part, uint64_t len)
 {
     int64_t limit = MIN(part->settings.segment_bytes, CHUNK_MAX);
@@ -71,11 +69,10 @@ static bool is_expired(const struct sti_storage_partition *part, const struct sm
            sti_now_ms(part->store->host) - chunk->first_ms >= part->settings.segment_ms;
 }
 
-/* Chunks that an append has made, in order, and how far it has filled each: index 0 is the one that
- * was active before. */
+/* The chunks that an append writes to. Chunk 0 was the active one; the others are new. */
 struct fill {
     struct sme_chunk **chunks;
-    uint32_t *first; /* first batch of the op in it */
+    uint32_t *first; /* for each chunk: its first batch in op->batches */
     uint32_t count;
 };
 
@@ -102,7 +99,7 @@ static int add_chunk(struct sti_storage_partition *part, struct fill *fill, uint
     return STI_OK;
 }
 
-/* Copy all batches to where they will be. Nothing is published. */
+/* Copy all batches into chunks, without publishing them. */
 static int fill_chunks(struct sti_storage_partition *part, const struct sti_storage_append *op,
                        struct fill *fill, struct sti_err *err)
 {
@@ -131,7 +128,7 @@ static int fill_chunks(struct sti_storage_partition *part, const struct sti_stor
     return STI_OK;
 }
 
-/* Room for all places beforehand, so that publishing cannot fail. */
+/* Grow all arrays in advance, so that publishing cannot fail. @locks part->mu held */
 static bool reserve(struct sti_storage_partition *part, const struct sti_storage_append *op,
                     const struct fill *fill)
 {
@@ -144,7 +141,7 @@ static bool reserve(struct sti_storage_partition *part, const struct sti_storage
     return ok;
 }
 
-/* @locks part->mu held */
+/* Make the copied batches visible to readers. @locks part->mu held */
 static void publish(struct sti_storage_partition *part, const struct sti_storage_append *op,
                     const struct fill *fill)
 {
@@ -229,7 +226,8 @@ int sme_append(struct sti_storage_partition *part, struct sti_storage_append *op
 
 /* ---- read ---------------------------------------------------------------------------------- */
 
-/* One slice of whole batches from `*offset` on. @return false when nothing more fits.
+/* Add one slice of whole batches, and advance *offset.
+ * @return false if nothing more fits
  * @locks part->mu held */
 static bool read_chunk(struct sti_storage_partition *part, struct sti_storage_read *op, int64_t end,
                        int64_t *offset)
@@ -325,7 +323,7 @@ int sme_offset_for_time(struct sti_storage_partition *part, int64_t timestamp_ms
                                       part->topic, part->partition, timestamp_ms);
 }
 
-/* ---- taking away --------------------------------------------------------------------------- */
+/* ---- removing records ----------------------------------------------------------------------- */
 
 int sme_closed_segment(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
                        uint64_t *bytes, int64_t *max_timestamp)
@@ -362,7 +360,7 @@ int sme_trim(struct sti_storage_partition *part, int64_t new_start, struct sti_e
         struct sme_chunk *fresh = new_start == part->written_end && active_of(part)->size > 0
                                       ? sme_chunk_new(part->store, new_start, CHUNK_MIN, &over)
                                       : NULL;
-        if (fresh != NULL) { /* the active one ends at the start, too */
+        if (fresh != NULL) { /* all records of the active chunk are trimmed too */
             part->bytes -= active_of(part)->size;
             sme_chunk_unref(active_of(part));
             part->chunks[part->chunk_count - 1] = fresh;
@@ -372,7 +370,8 @@ int sme_trim(struct sti_storage_partition *part, int64_t new_start, struct sti_e
     return rc;
 }
 
-/* A chunk with the batches below `offset` of another one. */
+/* Copy the first `batch_count` batches to a new chunk. A truncation cannot reuse the old chunk,
+ * because readers may hold slices of it. */
 static struct sme_chunk *copy_prefix(struct sti_storage_partition *part,
                                      const struct sme_chunk *from, uint32_t batch_count, bool *over)
 {
@@ -399,7 +398,6 @@ static struct sme_chunk *copy_prefix(struct sti_storage_partition *part,
     return chunk;
 }
 
-/* Readers may hold slices of the chunk that is cut, so what stays of it is copied. */
 int sme_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
 {
     if (offset >= part->written_end) {
@@ -504,7 +502,7 @@ int sme_replace(struct sti_storage_partition *part, struct sti_storage_partition
         memcpy(part->chunks + first, staged->chunks, count * sizeof(*part->chunks));
         part->chunk_count = part->chunk_count - (end - first) + count;
         part->bytes += staged->bytes;
-        staged->chunk_count = 0; /* they are the partition's now */
+        staged->chunk_count = 0; /* `part` owns the chunks now */
     }
     pthread_mutex_unlock(&part->mu);
     (void)sme_close(staged, NULL);

@@ -1,5 +1,7 @@
-/* partition.c -- partitions by name, their settings, state and blobs. They live until they are
- * removed or the instance stops: closing one only lets go of the handle. */
+/* partition.c -- opens and removes partitions, and keeps their settings, state and blobs.
+ *
+ * A closed partition keeps its data until it is removed or the instance stops.
+ */
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
@@ -31,7 +33,7 @@ void sme_part_free(struct sti_storage_partition *part)
     free(part);
 }
 
-/* @locks store->mu held */
+/* The link that points to the partition with this name, or to NULL. @locks store->mu held */
 static struct sti_storage_partition **find_part(struct sme_store *store,
                                                 const struct sti_partition_id *id)
 {
@@ -244,7 +246,6 @@ void sme_usage(struct sti_storage_partition *part, struct sti_storage_usage *out
     *out = usage;
 }
 
-/* What is written is as safe as it will be. */
 int sme_sync(struct sti_storage_partition *part, struct sti_storage_sync *op)
 {
     pthread_mutex_lock(&part->mu);
@@ -261,7 +262,7 @@ int sme_remove(void *self, const struct sti_partition_id *id, struct sti_err *er
     struct sti_storage_partition **link = find_part(store, id);
     struct sti_storage_partition *part = *link;
     if (part != NULL && memcmp(part->topic_id, id->topic_id, sizeof part->topic_id) != 0) {
-        part = NULL; /* another topic's, which has the name now */
+        part = NULL; /* another topic has the name now */
     }
     bool open = part != NULL && part->open;
     if (part != NULL && !open) {
@@ -278,7 +279,6 @@ int sme_remove(void *self, const struct sti_partition_id *id, struct sti_err *er
     return STI_OK;
 }
 
-/* The bound, and what segments that live leave of it. */
 int sme_space(void *self, struct sti_storage_space *out, struct sti_err *err)
 {
     struct sme_store *store = self;
@@ -290,7 +290,7 @@ int sme_space(void *self, struct sti_storage_space *out, struct sti_err *err)
     return STI_OK;
 }
 
-/* The visitor must not open, close or remove. */
+/* The visitor runs under store->mu, so it must not open, close or remove a partition. */
 int sme_list(void *self, int (*visit)(void *arg, const struct sti_partition_id *id), void *arg,
              struct sti_err *err)
 {

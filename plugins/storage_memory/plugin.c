@@ -1,4 +1,4 @@
-/* plugin.c -- descriptor, options and lifecycle of storage_memory; see README.md. */
+/* plugin.c -- the descriptor, options and lifecycle of storage_memory. */
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -41,7 +41,7 @@ static int start(void *self, struct sti_err *err)
     return STI_OK;
 }
 
-/* Everything is forgotten; slices that are still held are waited for. @thread main */
+/* Free all partitions, and wait until readers have released their slices. @thread main */
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct sme_store *store = self;

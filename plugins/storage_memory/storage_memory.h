@@ -1,7 +1,7 @@
-/* storage_memory.h -- what the files of this plugin share. See README.md for the story.
+/* storage_memory.h -- the structures and functions that the files of this plugin share.
  *
- * Locks: part->mu guards a partition and is held for no longer than it takes to copy a batch's
- * place; store->mu guards the table of partitions. They never nest.
+ * part->mu protects a partition, and store->mu the list of partitions. They never nest. Only the
+ * partition's strand changes the log, so it may read the log without the lock.
  */
 #ifndef STORAGE_MEMORY_H
 #define STORAGE_MEMORY_H
@@ -25,13 +25,13 @@ struct sme_store {
     const struct sti_host *host;
     const struct sme_conf *conf;
     struct sti_metric *bytes_metric, *refused_metric;
-    _Atomic int64_t bytes; /* of chunks that live, also those that only slices hold */
+    _Atomic int64_t bytes; /* capacity of all chunks, even those that only slices hold */
     pthread_mutex_t mu;
     struct sti_storage_partition *parts;
-    struct sti_work *work; /* chunks that live */
+    struct sti_work *work; /* counts the chunks, so that `stop` can wait for them */
 };
 
-/* Where a batch lies. */
+/* The index entry of a batch in a chunk. */
 struct sme_batch {
     int64_t base_offset, last_offset, max_timestamp;
     uint32_t pos, len;
@@ -39,9 +39,9 @@ struct sme_batch {
     uint32_t reserved;
 };
 
-/* A segment: bytes that never move, counted references, and the places of its batches. */
+/* A segment: reference-counted memory that never moves, and the index of its batches. */
 struct sme_chunk {
-    struct sti_shared shared; /* first */
+    struct sti_shared shared; /* must be first */
     struct sti_task task;
     uint32_t size, capacity;
     struct sme_store *store;
@@ -58,30 +58,40 @@ struct sti_storage_partition {
     struct sti_storage_partition *next; /* @locks store->mu */
     pthread_mutex_t mu;
     struct sti_storage_settings settings;
-    struct sme_chunk **chunks; /* by base offset, at least one; the last is the active one */
+    struct sme_chunk **chunks; /* sorted by base offset, never empty; the last is active */
     uint32_t chunk_count, chunk_capacity;
     int64_t log_start, written_end;
     uint64_t bytes;
     int32_t last_epoch;
     int32_t partition;
     bool open;   /* @locks store->mu */
-    bool staged; /* on no list: it goes when it is closed */
+    bool staged; /* a staged log: not in the list, and freed by close */
     uint8_t topic_id[16];
     struct sme_blob *blobs;
     char topic[];
 };
 
 /* ---- chunk.c */
+/* Allocate a chunk with one reference.
+ * @param over_bound  out: the chunk would exceed bytes_max
+ * @return NULL if bytes_max is reached or memory has run out */
 struct sme_chunk *sme_chunk_new(struct sme_store *store, int64_t base_offset, uint32_t capacity,
                                 bool *over_bound);
+/* Drop a reference. NULL is ignored. */
 void sme_chunk_unref(struct sme_chunk *chunk);
+/* Ensure that the index can take `more` batches. @return false if memory has run out */
 bool sme_chunk_grow(struct sme_chunk *chunk, uint32_t more);
+/* The timestamp by which retention judges a chunk: its largest one if that is a plausible time, and
+ * otherwise the time of the last append. It is -1 for an empty chunk. */
 int64_t sme_chunk_newest(const struct sme_chunk *chunk);
+/* The subscript of the first batch that ends at or after `offset`; batch_count if there is none. */
 uint32_t sme_chunk_find(const struct sme_chunk *chunk, int64_t offset);
+/* The subscript of the last chunk that begins at or below `offset`; 0 if there is none. */
 uint32_t sme_find(const struct sti_storage_partition *part, int64_t offset);
+/* Ensure that part->chunks can take `more` chunks. @return false if memory has run out */
 bool sme_chunks_grow(struct sti_storage_partition *part, uint32_t more);
 
-/* ---- log.c */
+/* ---- log.c: slots of struct sti_storage; streamit/storage.h lists their errors -------------- */
 int sme_append(struct sti_storage_partition *part, struct sti_storage_append *op);
 int sme_read(struct sti_storage_partition *part, struct sti_storage_read *op);
 int sme_headers(struct sti_storage_partition *part, int64_t offset, int64_t end_offset,
@@ -97,7 +107,7 @@ int sme_offset_for_time(struct sti_storage_partition *part, int64_t timestamp_ms
 int sme_closed_segment(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
                        uint64_t *bytes, int64_t *max_timestamp);
 
-/* ---- partition.c */
+/* ---- partition.c: more slots, and sme_part_free --------------------------------------------- */
 int sme_open(void *self, const struct sti_storage_open *args, struct sti_storage_partition **out,
              struct sti_storage_state *state, struct sti_err *err);
 int sme_close(struct sti_storage_partition *part, struct sti_err *err);
@@ -116,6 +126,7 @@ int sme_blob_put(struct sti_storage_partition *part, const char *name, const voi
 int sme_blob_get(struct sti_storage_partition *part, const char *name, void **data, size_t *len,
                  struct sti_err *err);
 int sme_space(void *self, struct sti_storage_space *out, struct sti_err *err);
+/* Free a partition that is not in the list. Slices keep their chunks. */
 void sme_part_free(struct sti_storage_partition *part);
 
 #endif /* STORAGE_MEMORY_H */

@@ -1,4 +1,5 @@
-/* blob.c -- small files of the broker's beside the log, replaced as a whole. */
+/* blob.c -- stores the broker's small files (blobs) next to the log. Each is replaced atomically.
+ */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -14,7 +15,7 @@ static bool ends_with(const char *text, const char *suffix)
     return len >= suffix_len && strcmp(text + len - suffix_len, suffix) == 0;
 }
 
-/* Names that are ours, or that could be taken for a path, are no blobs. */
+/* True if a blob may have this name. Paths and the plugin's own file names are refused. */
 static bool name_ok(const char *name)
 {
     static const char *const taken[] = {STI_FILE_META, STI_FILE_RECOVERY, STI_FILE_LOG_START,

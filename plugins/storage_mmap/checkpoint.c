@@ -1,7 +1,8 @@
-/* checkpoint.c -- the small text files of a partition, each replaced as a whole.
+/* checkpoint.c -- reads and writes the small text files of a partition. Each is replaced
+ * atomically.
  *
- * Their texts are those of streamit/log_files.h. One that cannot be understood counts as absent:
- * each of them only saves work, or (the metadata) is checked against what the caller knows.
+ * streamit/log_files.h defines their formats. An invalid checkpoint or offset file counts as
+ * absent; recovery then has to scan more.
  */
 #include <dirent.h>
 #include <errno.h>
@@ -20,7 +21,6 @@ void smm_fd_close(int fd)
     }
 }
 
-/* Open a folder to list it. NULL: errno says why not */
 DIR *smm_dir_list(int dir_fd, const char *name)
 {
     int fd = openat(dir_fd, name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
@@ -40,7 +40,6 @@ int smm_meta_write(int dir_fd, const uint8_t topic_id[16])
     return sti_file_replace(dir_fd, STI_FILE_META, text, (size_t)n, true);
 }
 
-/* @return 0; ENOENT; EPROTO for text that is not ours; EPROTONOSUPPORT for a newer version */
 int smm_meta_read(int dir_fd, uint8_t topic_id[16])
 {
     char *text;
@@ -54,7 +53,7 @@ int smm_meta_read(int dir_fd, uint8_t topic_id[16])
     return parsed == STI_OK ? 0 : parsed == STI_E_UNSUPPORTED ? EPROTONOSUPPORT : EPROTO;
 }
 
-/* What the list says of segment `i`. @locks part->mu held */
+/* The checkpoint's entry for segment `i`. @locks part->mu held */
 static struct sti_log_segment describe(const struct sti_storage_partition *part, uint32_t i)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -71,13 +70,6 @@ static struct sti_log_segment describe(const struct sti_storage_partition *part,
                                     .last_crc = seg->last_crc};
 }
 
-/* Replace the list of segments (the file recovery-point): those that were closed and end at or
- * below `synced_end`, up to which everything was synced. Segments that a trim has dropped are left
- * out.
- * @param clean  all was synced, and the partition is closed: the active segment is listed, too
- * @param last  false: only to note this boot, which may be lost with it; the old file stands then
- * @return 0 or an errno
- * @locks part->side_mu held, except while the partition is opened */
 int smm_checkpoint_write(struct sti_storage_partition *part, int64_t synced_end, bool clean,
                          bool durable)
 {
@@ -91,7 +83,7 @@ int smm_checkpoint_write(struct sti_storage_partition *part, int64_t synced_end,
     struct sti_log_segment *rows = calloc(capacity + 1u, sizeof *rows);
     pthread_mutex_lock(&part->mu);
     uint32_t closed = part->seg_count == 0 ? 0 : part->seg_count - 1;
-    /* A segment that was added meanwhile is active, and enters a later list. */
+    /* A segment that was added meanwhile is left to a later checkpoint. */
     for (uint32_t i = 0; rows != NULL && i < part->seg_count && i < capacity; i++) {
         struct sti_log_segment row = describe(part, i);
         if (i < closed ? row.end_offset <= synced_end && row.end_offset > part->log_start : clean) {
@@ -118,8 +110,6 @@ int smm_checkpoint_write(struct sti_storage_partition *part, int64_t synced_end,
     return rc;
 }
 
-/* Read the list. Without one that can be believed *point says 0, not clean, no log.
- * @param segments  returned: point->segment_count of them; the caller frees the array */
 void smm_checkpoint_read(int dir_fd, struct sti_recovery_point *point,
                          struct sti_log_segment **segments)
 {
@@ -136,7 +126,7 @@ void smm_checkpoint_read(int dir_fd, struct sti_recovery_point *point,
         while (*segments != NULL && sti_recovery_segment_next(text, &at, &(*segments)[count])) {
             count++;
         }
-        point->segment_count = count; /* without memory everything is scanned */
+        point->segment_count = count; /* 0 without memory: recovery scans everything */
     }
     free(text);
 }

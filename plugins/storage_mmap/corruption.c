@@ -1,14 +1,12 @@
 /* corruption.c -- stores and reports the corrupted ranges of a log.
  *
- * Recovery finds damage where it reads, which is past the recovery point. What the scrub or a
- * reader finds lies before it, where no open reads again: so it is written down beside the log, and
- * the next open looks at those ranges first. The file is only a hint: a range whose bytes are
- * intact again (the file was brought back from a copy) or that retention has taken is dropped.
+ * Recovery reads only the data after the recovery point, so it would not find corruption that the
+ * scrub or a reader found earlier in the log. Such ranges are stored in the file `damage`, and the
+ * next open checks them again. It drops a range that has been restored or deleted. An invalid file
+ * counts as absent; the next scrub then finds the corruption again.
  *
- * The CRC of a range is that of its bytes as they were found: as long as they are the same they are
- * bad, whatever it was that told (an epoch that does not fit its neighbours proves well).
- * A file that cannot be understood counts as absent: the next pass of the scrub finds the damage
- * again.
+ * Each range has the CRC of its corrupted bytes. While that CRC is unchanged, the range stays
+ * corrupted. This is needed for a wrong leader epoch, which the batch's own CRC does not detect.
  */
 #include <errno.h>
 #include <inttypes.h>
@@ -22,8 +20,9 @@ enum { CHECK_BUF = 64 * 1024 };
 
 /* ---- the list ------------------------------------------------------------------------------ */
 
-/* Add a range, in its place.
- * @return false: it is known, or there is no memory. @locks part->mu held */
+/* Insert a range, sorted by offset.
+ * @return false if it is known already, or memory has run out
+ * @locks part->mu held */
 static bool add_range(struct sti_storage_partition *part, const struct smm_damage *range)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -48,8 +47,6 @@ static bool add_range(struct sti_storage_partition *part, const struct smm_damag
     return true;
 }
 
-/* Forget the ranges that begin from `from` up to `to`: they have been taken away or replaced.
- * @locks part->mu held */
 void smm_damage_drop(struct sti_storage_partition *part, int64_t from, int64_t to)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -79,7 +76,6 @@ int smm_damage(struct sti_storage_partition *part, int64_t *from, int64_t *to)
     return found ? STI_OK : STI_E_NOT_FOUND;
 }
 
-/* If a range that is known begins at `*pos` of that segment, go behind it. @return true: it did */
 bool smm_damage_skip(struct sti_storage_partition *part, int64_t base_offset, uint32_t *pos,
                      int64_t *next_offset)
 {
@@ -102,7 +98,6 @@ bool smm_damage_skip(struct sti_storage_partition *part, int64_t base_offset, ui
 
 /* ---- the file ------------------------------------------------------------------------------ */
 
-/* Write down what is known, or remove the file when nothing is. @locks part->side_mu and mu free */
 void smm_damage_save(struct sti_storage_partition *part)
 {
     char *text = malloc(STI_DAMAGE_FILE_MAX);
@@ -144,7 +139,7 @@ void smm_damage_save(struct sti_storage_partition *part)
     }
 }
 
-/* The checksum of the bytes of a range. @return 0 when they cannot be read */
+/* The CRC of the bytes of a range; 0 if they cannot be read. */
 static uint32_t fingerprint(const struct smm_damage *range, int fd, uint8_t *buf)
 {
     uint32_t crc = 0;
@@ -159,7 +154,7 @@ static uint32_t fingerprint(const struct smm_damage *range, int fd, uint8_t *buf
     return crc;
 }
 
-/* Have the bytes of the range changed, and do they hold now, from its first offset to its last? */
+/* True if the bytes of the range have changed, and are now valid batches for all its offsets. */
 static bool is_repaired(struct sti_storage_partition *part, const struct smm_segment *seg,
                         const struct smm_damage *range)
 {
@@ -186,7 +181,8 @@ static bool is_repaired(struct sti_storage_partition *part, const struct smm_seg
     return pos == range->to_pos && next == range->to_offset;
 }
 
-/* Take up one range of the file. @return false: it is gone or sound, and needs no noting */
+/* Check a stored range again, and record it if it is still corrupted.
+ * @return false if it has been deleted or restored */
 static bool restore_range(struct sti_storage_partition *part, struct smm_damage range)
 {
     uint32_t i = smm_segment_find(part, range.from_offset);
@@ -196,12 +192,12 @@ static bool restore_range(struct sti_storage_partition *part, struct smm_damage 
         return false;
     }
     if (range.from_pos == range.to_pos && seg->base_offset == range.from_offset && seg->size > 0) {
-        return false; /* a file that was missing is back */
+        return false; /* a missing file has been restored */
     }
-    if (seg->base_offset != range.base_offset) { /* the whole file is gone */
+    if (seg->base_offset != range.base_offset) { /* the whole file is missing */
         range.base_offset = seg->base_offset;
         range.from_pos = range.to_pos = seg->size;
-    } else if (range.to_pos > seg->size) { /* it was cut off, and still is */
+    } else if (range.to_pos > seg->size) { /* the file is still too short */
         range.to_pos = seg->size;
         range.from_pos = MIN(range.from_pos, seg->size);
     } else if (is_repaired(part, seg, &range)) {
@@ -216,8 +212,6 @@ static bool restore_range(struct sti_storage_partition *part, struct smm_damage 
     return true;
 }
 
-/* At an open: look at the ranges that were known when the partition was last open.
- * @thread open; nobody else knows the partition yet */
 void smm_damage_load(struct sti_storage_partition *part, int dir_fd)
 {
     char *text;
@@ -244,10 +238,8 @@ void smm_damage_load(struct sti_storage_partition *part, int dir_fd)
     }
 }
 
-/* ---- telling ------------------------------------------------------------------------------- */
+/* ---- reporting ------------------------------------------------------------------------------ */
 
-/* A range without bytes is a file that is gone, or one that ends too early: name the file to
- * restore. */
 void smm_damage_text(const struct sti_storage_partition *part, const struct smm_damage *range,
                      struct sti_err *err)
 {
@@ -283,10 +275,6 @@ void smm_damage_log(struct sti_storage_partition *part, const struct smm_damage 
             STI_F_INT("to_offset", range->to_offset));
 }
 
-/* Damage was found in a segment of an open partition: from now on it counts, and is told.
- * @param fd  of the segment's log, or -1
- * @return true: it is new
- * @thread any that may do I/O    @locks none */
 bool smm_damage_found(struct sti_storage_partition *part, uint64_t serial, int fd,
                       const struct smm_damage *range)
 {
@@ -301,7 +289,7 @@ bool smm_damage_found(struct sti_storage_partition *part, uint64_t serial, int f
                  range->to_offset > part->log_start && add_range(part, &stored);
     pthread_mutex_unlock(&part->mu);
     if (!added) {
-        return false; /* retention, a truncation or a failure was faster; or it is known */
+        return false; /* known already, deleted meanwhile, or poisoned */
     }
     smm_damage_save(part);
     smm_damage_log(part, range);

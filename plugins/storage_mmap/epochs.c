@@ -1,9 +1,8 @@
-/* epochs.c -- the leader epochs that the broker has noted beside the log, used by recovery as a
- * hint.
+/* epochs.c -- reads the broker's leader epoch file, which recovery uses as a hint.
  *
- * The file is the broker's, in Kafka's layout, and has no checksum. It is written some time after
- * an epoch has begun, so it may lack the newest ones; and it may know more than a log that has lost
- * its end. It is never believed against the log alone: a damaged note must not cost a sound batch.
+ * The file has Kafka's format and no checksum. It is written some time after an epoch begins, so it
+ * may lack the newest epochs. It may also list epochs that the log has lost with its tail. So the
+ * file alone never causes a valid batch to be rejected.
  */
 #include <stdlib.h>
 
@@ -11,7 +10,6 @@
 
 enum { EPOCHS_FILE_MAX = 16 << 20 };
 
-/* Read the notes. Without a file, or with one that makes no sense, there are none. */
 void smm_epochs_read(int dir_fd, struct smm_epochs *out)
 {
     struct sti_epoch_entry entry, *grown;
@@ -52,10 +50,9 @@ void smm_epochs_free(struct smm_epochs *epochs)
     *epochs = (struct smm_epochs){0};
 }
 
-/* What was noted for an offset: the entry in force there, or NULL. */
 const struct sti_epoch_entry *smm_epochs_at(const struct smm_epochs *epochs, int64_t offset)
 {
-    uint32_t low = 0, high = epochs->count; /* those below low begin at or before the offset */
+    uint32_t low = 0, high = epochs->count; /* the entries before low start at or below `offset` */
     while (low < high) {
         uint32_t mid = low + (high - low) / 2;
         if (epochs->rows[mid].start_offset <= offset) {
@@ -67,9 +64,6 @@ const struct sti_epoch_entry *smm_epochs_at(const struct smm_epochs *epochs, int
     return low == 0 ? NULL : &epochs->rows[low - 1];
 }
 
-/* Can an epoch begin at an offset? It can if that was noted, where one half of the line is enough:
- * the other may be damaged; or if it is newer than all notes, and the partition has had it. True
- * without notes: nothing then says that it cannot. */
 bool smm_epochs_may_begin(const struct smm_epochs *epochs, int32_t epoch, int64_t offset,
                           int32_t epoch_end)
 {

@@ -1,21 +1,17 @@
-/* file.c -- open files and maps of segments: opened when needed, counted, closed when idle or when
- * too many are open.
+/* file.c -- opens, maps and closes the files of segments, within the limits of the instance.
  *
- * A file is referenced by its segment while it is on the store's list, by each operation under way,
- * and by each slice handed out. Letting it go from the segment (eviction, retention, truncation,
- * close) never disturbs those who hold it; the last reference posts the closing to the executor.
- * Our own code reads with pread only; the map is for those who take slices, and is populated before
- * it is handed out, so that a page that a disk cannot give is an error here and not a signal there.
+ * Files are reference counted, so eviction, retention, truncation and close never disturb a reader.
+ * The last reference posts the closing to the executor. The plugin itself reads with pread only.
+ * Maps are for slices, and their pages are loaded before a slice is returned: a disk error then
+ * causes a status here instead of SIGBUS in the reader.
  *
- * Too many open: the list is kept by when a file got its place in it, the latest first. A use only
- * stamps the file, so that readers take no lock for it. Who looks for a victim takes, of a bounded
- * number at the old end, the one used longest ago, and gives those that were used since a new
- * place. That is least recently used as near as it matters, at a bounded cost. Files with unsynced
- * bytes go last, so that a write error of the kernel's is not forgotten with the inode.
+ * Eviction approximates LRU at a bounded cost. Using a file only sets its timestamp, which needs no
+ * lock. Eviction examines a few files at the old end of the list, and moves those that were used
+ * meanwhile to the front. Files with unsynced data are evicted last, because Linux may forget a
+ * write error together with the inode.
  *
- * Files that readers hold after the engine let go of them are outside that bound, and have one of
- * their own of the same size: a read that would have to open one more segment is then refused. Maps
- * of both count against max_maps. So files that readers hold are closed last.
+ * Readers can keep files open after eviction. These have a second limit of the same size; beyond
+ * it, reads return copies. All maps count against max_maps.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -39,16 +35,11 @@ enum {
 
 static _Thread_local uint64_t copied_bytes;
 
-/* Bytes that this thread has read into memory of the engine's own: who takes the difference knows
- * what was copied meanwhile. */
 uint64_t smm_pread_total(void)
 {
     return copied_bytes;
 }
 
-/* Read up to `len` bytes; fewer only at the end of the file.
- * @param nowait  give EAGAIN rather than wait for a disk
- * @return 0 or an errno */
 int smm_pread(int fd, void *buf, size_t len, uint64_t pos, bool nowait, size_t *got)
 {
     *got = 0;
@@ -75,7 +66,6 @@ int smm_pread(int fd, void *buf, size_t len, uint64_t pos, bool nowait, size_t *
     return 0;
 }
 
-/* The same for a walk along a log. @param ctx  points to the descriptor */
 int smm_fd_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
 {
     return smm_pread(*(const int *)ctx, buf, len, pos, false, got);
@@ -123,9 +113,9 @@ static void file_on_last_unref(struct sti_shared *shared)
     file->store->host->post(file->store->host->ctx, &file->task);
 }
 
-/* Each open file holds a shared lock on its log, so that an exclusive one tells that nobody else
- * has it open: neither who was given it before an eviction nor before an earlier close.
- * @param type  F_RDLCK, which waits for a moment at the most, or F_WRLCK */
+/* Lock a log file. Every open file holds a shared lock, so an exclusive lock proves that no other
+ * descriptor is open, not even one from before an eviction or a close.
+ * @param type  F_RDLCK, which may wait briefly, or F_WRLCK, which does not wait */
 static bool lock_log(int fd, short type)
 {
     struct flock lock = {.l_type = type, .l_whence = SEEK_SET};
@@ -136,8 +126,6 @@ static bool lock_log(int fd, short type)
     return rc == 0;
 }
 
-/* Does nobody but the segment and the caller hold its file? @locks part->mu held: who comes for it
- * next finds the segment as the caller leaves it */
 bool smm_file_is_unshared(const struct smm_segment *seg, struct smm_file *file)
 {
     if (seg->file != file || sti_shared_refs(&file->shared) != 2 ||
@@ -147,7 +135,6 @@ bool smm_file_is_unshared(const struct smm_segment *seg, struct smm_file *file)
     return lock_log(file->log_fd, F_RDLCK);
 }
 
-/* Wrap descriptors that are then the file's. One reference is the caller's. NULL: no memory. */
 struct smm_file *smm_file_new(struct sti_storage_partition *part, int log_fd, int index_fd,
                               uint32_t size_max)
 {
@@ -170,7 +157,7 @@ struct smm_file *smm_file_new(struct sti_storage_partition *part, int log_fd, in
 
 /* ---- the list of open files ---------------------------------------------------------------- */
 
-/* @locks files_mu held */
+/* Insert or move a file at the front of the LRU list. @locks files_mu held */
 static void lru_touch(struct smm_store *store, struct smm_file *file)
 {
     STI_ASSERT_LOCKED(&store->files_mu);
@@ -185,7 +172,7 @@ static struct smm_file *lru_prev(const struct smm_store *store, const struct lis
     return LIST_OBJECT(list_prev(&store->files, node), struct smm_file, node);
 }
 
-/* @locks files_mu held */
+/* Remove a file from the LRU list, if it is in it. @locks files_mu held */
 static void lru_remove(struct smm_file *file)
 {
     STI_ASSERT_LOCKED(&file->store->files_mu);
@@ -194,14 +181,12 @@ static void lru_remove(struct smm_file *file)
         file->part = NULL;
         STI_ASSERT(file->store->file_count > 0);
         file->store->file_count--;
-        file->released = true; /* before the segment's reference goes */
+        file->released = true; /* set before the segment's reference is dropped */
         atomic_fetch_add(&file->store->held_count, 1);
         sti_metric_add(file->store->metrics.held_files, 1);
     }
 }
 
-/* Let the segment go of its file. The caller passes what is returned to smm_file_release, without
- * part->mu. @locks part->mu held */
 struct smm_file *smm_file_detach(struct smm_segment *seg)
 {
     struct smm_file *file = seg->file;
@@ -212,7 +197,6 @@ struct smm_file *smm_file_detach(struct smm_segment *seg)
     return file;
 }
 
-/* Take a detached file off the list and drop the segment's reference. NULL is ignored. */
 void smm_file_release(struct smm_file *file)
 {
     if (file != NULL) {
@@ -231,9 +215,11 @@ void smm_file_drop(struct sti_storage_partition *part, struct smm_segment *seg)
     smm_file_release(file);
 }
 
-/* Take a file from its segment: unless the segment is pinned, or lets go of it already. When no
- * writer is at work its lock is taken and kept: release_evicted gives reserved space back, which is I/O, and
- * then frees it. @locks files_mu held */
+/* Detach a file and move it to `evicted`, unless it is pinned or detached already. If it has
+ * reserved space and write_mu is free, write_mu stays locked until release_evicted has freed that
+ * space.
+ * @return true if the file was evicted
+ * @locks files_mu held */
 static bool evict_one(struct smm_file *file, struct list *evicted)
 {
     STI_ASSERT_LOCKED(&file->store->files_mu);
@@ -251,7 +237,7 @@ static bool evict_one(struct smm_file *file, struct list *evicted)
         list_push_front(evicted, &gone->node);
     }
     if (writer && gone != NULL && seg->reserved_end > seg->write_size) {
-        gone->unreserve_seg = seg; /* the writer's lock keeps the segment, and the partition */
+        gone->unreserve_seg = seg; /* write_mu keeps both alive */
         gone->unreserve_part = part;
     } else if (writer) {
         pthread_mutex_unlock(&part->write_mu);
@@ -259,7 +245,7 @@ static bool evict_one(struct smm_file *file, struct list *evicted)
     return gone != NULL;
 }
 
-/* What evict_one took, linked by `next`. @locks files_mu free */
+/* Free the reserved space of evicted files, and drop their references. @locks files_mu not held */
 static void release_evicted(struct list *evicted)
 {
     LIST_FOR_EACH_SAFE (file, evicted, struct smm_file, node) {
@@ -272,8 +258,8 @@ static void release_evicted(struct list *evicted)
     }
 }
 
-/* What closing a file would cost beside opening it again. One with unsynced bytes could forget a
- * write error with its inode; the descriptors of one that readers hold stay open. */
+/* The cost of evicting a file. A dirty file could lose a write error with its inode. A file that
+ * readers use would stay open anyway. */
 static unsigned victim_cost(struct smm_file *file)
 {
     bool dirty = atomic_load_explicit(&file->dirty, memory_order_relaxed);
@@ -281,9 +267,9 @@ static unsigned victim_cost(struct smm_file *file)
     return (dirty ? 2u : 0u) + (held ? 1u : 0u);
 }
 
-/* Which file to close? Of those at the old end of the list the cheapest one, and among equals the
- * one that was used longest ago. Those that were used since they got their place get a new
- * one, so that the next search meets others. @locks files_mu held */
+/* Choose the cheapest file at the old end of the LRU list; among equals, the least recently used.
+ * Files that were used since their insertion move to the front.
+ * @locks files_mu held */
 static struct smm_file *pick_victim(struct smm_store *store, const struct smm_file *keep)
 {
     STI_ASSERT_LOCKED(&store->files_mu);
@@ -309,20 +295,18 @@ static struct smm_file *pick_victim(struct smm_store *store, const struct smm_fi
     return victim;
 }
 
-/* While more than the limit are open, close others.
- * @locks files_mu held; returns a chain for release_evicted */
+/* Evict files other than `keep` until the limit is met. @locks files_mu held */
 static void evict_excess(struct smm_store *store, const struct smm_file *keep, struct list *evicted)
 {
     STI_ASSERT_LOCKED(&store->files_mu);
     while (store->file_count > (uint64_t)store->files_max) {
         struct smm_file *victim = pick_victim(store, keep);
         if (victim == NULL || !evict_one(victim, evicted)) {
-            break; /* in transit; the next opening tries again */
+            break; /* the next open retries */
         }
     }
 }
 
-/* Count a descriptor that is opened or closed outside the list against its bound. */
 void smm_file_charge(struct smm_store *store, int change)
 {
     pthread_mutex_lock(&store->files_mu);
@@ -334,8 +318,9 @@ void smm_file_charge(struct smm_store *store, int change)
     release_evicted(&evicted);
 }
 
-/* Close some of what was not used for idle_close_ms; what is unsynced is synced first and goes the
- * next time. @return a chain for release_evicted. @locks files_mu held */
+/* Evict up to SWEEP_MAX idle files. A dirty file is synced instead, and evicted by a later sweep.
+ * @return the number of evicted files
+ * @locks files_mu held */
 static unsigned sweep_some(struct smm_store *store, uint64_t now, uint64_t idle_us,
                            struct list *evicted)
 {
@@ -374,7 +359,8 @@ static void sweep_run(struct smm_job *job)
     release_evicted(&evicted);
 }
 
-/* @return the segment with that base offset and serial (0: any), or NULL. @locks part->mu held */
+/* The segment with that base offset and serial (0: any) if it has files, or NULL.
+ * @locks part->mu held */
 static struct smm_segment *segment_of(struct sti_storage_partition *part, int64_t base_offset,
                                       uint64_t serial)
 {
@@ -387,12 +373,11 @@ static struct smm_segment *segment_of(struct sti_storage_partition *part, int64_
                : NULL;
 }
 
-/* Give a file to the segment that it was opened for, which takes a reference of its own, and see
- * that idle files get closed.
- * @param seg  known to exist, or NULL: found by base offset and serial
- * @return the segment's file, with a reference for the caller: `file`, or the one that somebody
- * else attached first; NULL when the segment is gone. `file` stays the caller's to unref.
- * @locks part->mu and files_mu free */
+/* Attach `file` to its segment, unless another thread has attached one first. Also start the idle
+ * sweep and enforce the limit. The caller keeps its own reference to `file`.
+ * @param seg  NULL: look it up by base offset and serial
+ * @return a new reference to the segment's file; NULL if the segment no longer exists
+ * @locks part->mu and files_mu not held */
 static struct smm_file *attach(struct sti_storage_partition *part, struct smm_segment *seg,
                                int64_t base_offset, uint64_t serial, struct smm_file *file)
 {
@@ -431,15 +416,15 @@ static struct smm_file *attach(struct sti_storage_partition *part, struct smm_se
     return now;
 }
 
-/* Give a new file to its segment, which has none and takes a reference of its own. */
 void smm_file_attach(struct sti_storage_partition *part, struct smm_segment *seg,
                      struct smm_file *file)
 {
     smm_file_unref(attach(part, seg, 0, 0, file));
 }
 
-/* An index that is missing is made, and filled when somebody looks into it. Not one of a segment
- * that has gone meanwhile: nobody would remove it. @return -1: there is none */
+/* Open the offset index. A missing one is created empty and rebuilt at its first use, unless the
+ * segment was deleted meanwhile.
+ * @return a descriptor, or -1 */
 static int open_index(struct sti_storage_partition *part, int dir_fd, int64_t base_offset,
                       uint64_t serial)
 {
@@ -459,7 +444,7 @@ static int open_index(struct sti_storage_partition *part, int dir_fd, int64_t ba
     return fd;
 }
 
-/* Open the files by name. @return 0 or an errno */
+/* Open the log and the offset index of a segment. @return 0 or an errno */
 static int open_files(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
                       int *log_fd, int *index_fd)
 {
@@ -484,19 +469,12 @@ static int open_files(struct sti_storage_partition *part, int64_t base_offset, u
     return rc;
 }
 
-/* May one more reader keep a segment open? Descriptors that slow readers hold after the engine let
- * go of them would otherwise have no bound. */
 bool smm_file_may_hold(const struct sti_storage_partition *part)
 {
     return atomic_load_explicit(&part->store->held_count, memory_order_relaxed) <
            part->store->files_max;
 }
 
-/* Get the file of a segment, opening it if need be.
- * @param out  returned: the caller drops the reference with smm_file_unref
- * @return STI_OK; STI_E_NOT_FOUND (the segment has been replaced or retired: look again);
- * STI_E_DATA_LOSS (its file is gone); STI_E_RESOURCE_EXHAUSTED; STI_E_NO_MEMORY; STI_E_IO
- * @locks part->mu, files_mu and side_mu free */
 int smm_file_acquire(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
                      struct smm_file **out, struct sti_err *err)
 {
@@ -548,7 +526,7 @@ int smm_file_acquire(struct sti_storage_partition *part, int64_t base_offset, ui
 
 /* ---- memory -------------------------------------------------------------------------------- */
 
-/* Are all pages in memory, as far as the kernel says? */
+/* True if mincore reports that all pages of the range are in memory. */
 static bool is_resident(const uint8_t *from, size_t len, size_t page)
 {
     unsigned char vec[RESIDENT_PAGES];
@@ -568,7 +546,7 @@ static bool is_resident(const uint8_t *from, size_t len, size_t page)
     return true;
 }
 
-/* @return 0 or an errno; EMFILE: max_maps is reached */
+/* Map the file, unless it is mapped. @return 0 or an errno; EMFILE if max_maps is reached */
 static int file_map(struct smm_file *file, uint8_t **out)
 {
     struct smm_store *store = file->store;
@@ -602,9 +580,6 @@ static int file_map(struct smm_file *file, uint8_t **out)
     return 0;
 }
 
-/* Memory of a published range, populated. The reference of the caller keeps it.
- * @return STI_OK; STI_E_WOULD_BLOCK; STI_E_IO (the disk cannot give it); STI_E_RESOURCE_EXHAUSTED
- */
 int smm_file_memory(struct smm_file *file, uint64_t pos, uint64_t len, bool nowait,
                     const uint8_t **out, struct sti_err *err)
 {
@@ -644,8 +619,8 @@ int smm_file_memory(struct smm_file *file, uint64_t pos, uint64_t len, bool nowa
 /* ---- copies --------------------------------------------------------------------------------- */
 
 struct copy {
-    struct sti_shared shared; /* first */
-    struct smm_file *file;    /* with a reference, or NULL */
+    struct sti_shared shared; /* must be first */
+    struct smm_file *file;    /* a reference, or NULL */
     uint8_t data[];
 };
 
@@ -656,9 +631,6 @@ static void copy_free(struct sti_shared *shared)
     free(copy);
 }
 
-/* A slice with a copy of a published range.
- * @param keep  it has the file as well, and keeps it open
- * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_IO, STI_E_NO_MEMORY */
 int smm_file_copy(struct smm_file *file, uint64_t pos, uint64_t len, bool keep, bool nowait,
                   struct sti_slice *out, struct sti_err *err)
 {

@@ -1,21 +1,19 @@
-/* flush.c -- moving the synced end: one sync at a time, for everything that was written by then.
+/* flush.c -- syncs the log and advances the synced end (group commit).
  *
- * To have bytes synced, code raises `sync_target` and posts the partition's one sync job unless it is
- * posted or running. The job syncs, in order, every segment that holds unsynced bytes below the
- * want as it stands when it begins, publishes the new synced end, answers those that waited, and
- * goes round while more is wanted: what arrives during a sync shares the next one. That is group
- * commit. By policy:
+ * To request a sync, a caller raises part->sync_target and posts the partition's only sync job. The
+ * job syncs every segment with unsynced data below the target, publishes the new synced end, and
+ * completes the waiting requests. It repeats while more is requested, so appends that arrive during
+ * a sync share the next one. The flush policy decides when the target is raised:
  *
- *     commit    every append raises the want to the written end; when no sync is under way and
- *               nobody waits, it then does the job's first round on its own thread
- *     interval  an append arms a timer unless it is armed; the timer raises the want
- *     onroll    a roll raises the want to the base of the new segment
+ *   - commit: after every append. If the job is idle, the writer runs the first sync itself.
+ *   - interval: when the timer fires that the first unsynced append has armed.
+ *   - onroll: at a roll, up to the base offset of the new segment.
  *
- * With interval and onroll an append raises it too once a few MB have gathered: the sync of a whole
- * segment at once would keep the disk and the file system's journal busy for so long that appends
- * to the next segment wait. A short log is left to the roll, which may never come.
+ * With `interval` and `onroll`, an append also raises the target once a few MB are unsynced.
+ * Syncing a whole segment at once would keep the disk and the journal so busy that appends to the
+ * next segment would wait. Small logs are exempt.
  *
- * A sync that fails poisons the partition and is never tried again: the kernel may have dropped the
+ * A failed sync poisons the partition and is never retried, because Linux may have dropped the
  * pages and forgotten the error. The recovery point follows the synced end by whole segments.
  */
 #include <errno.h>
@@ -26,13 +24,13 @@
 #include "storage_mmap.h"
 
 enum {
-    ROUNDS_MAX = 16,              /* of one job before others get the thread */
-    UNSYNCED_BYTES_MAX = 4 << 20, /* unsynced in the active segment, with interval and onroll */
-    SMALL_LOG_BYTES = 16 << 20,   /* a log of one segment that is smaller */
-    RETRY_US = 100000             /* after a sync for which there was no descriptor or memory */
+    ROUNDS_MAX = 16,              /* syncs before the job yields its thread */
+    UNSYNCED_BYTES_MAX = 4 << 20, /* in the active segment, before an early sync */
+    SMALL_LOG_BYTES = 16 << 20,   /* a smaller log of one segment is not synced early */
+    RETRY_US = 100000             /* delay after a lack of descriptors or memory */
 };
 
-/* Raise the want and see that a job runs. @locks part->mu held */
+/* Raise the sync target, and post the job if it has work. @locks part->mu held */
 static void request_locked(struct sti_storage_partition *part, int64_t until)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -53,7 +51,7 @@ void smm_flush_request(struct sti_storage_partition *part, int64_t until)
     pthread_mutex_unlock(&part->mu);
 }
 
-/* Is it time to sync although no policy asks for it? @locks part->mu held */
+/* True if so much data is unsynced that a sync is due under any policy. @locks part->mu held */
 static bool exceeds_unsynced_limit(const struct sti_storage_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -62,9 +60,6 @@ static bool exceeds_unsynced_limit(const struct sti_storage_partition *part)
            (part->seg_count > 1 || seg->size >= SMALL_LOG_BYTES);
 }
 
-/* After an append was published.
- * @param claim  the caller may sync by itself, with smm_flush_claimed
- * @return true: it shall, for nobody else is at it or waits. @locks part->mu held */
 bool smm_flush_appended(struct sti_storage_partition *part, bool claim)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -84,7 +79,6 @@ bool smm_flush_appended(struct sti_storage_partition *part, bool claim)
     return false;
 }
 
-/* What a crash has left unsynced is synced as the policy has it, also if nothing is appended. */
 void smm_flush_opened(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
@@ -97,7 +91,6 @@ void smm_flush_opened(struct sti_storage_partition *part)
     pthread_mutex_unlock(&part->mu);
 }
 
-/* The timer of the interval policy. */
 void smm_flush_tick(struct smm_job *job)
 {
     struct sti_storage_partition *part = job->part;
@@ -112,6 +105,7 @@ void smm_flush_tick(struct smm_job *job)
 
 /* ---- syncing ------------------------------------------------------------------------------- */
 
+/* A snapshot of the segment to sync next. */
 struct target {
     int64_t base_offset, end_offset;
     uint64_t serial;
@@ -119,17 +113,16 @@ struct target {
     bool closed;
 };
 
-/* The first segment with unsynced bytes. Everything below the synced end is synced, so the search
- * begins there; it must find the *first*, for what lies before its end counts as synced with it.
- * @param out  out->end_offset is set also without a target: everything below it is synced
- * @return false: there is none that begins below `want`
- * @locks part->mu held: sizes and ends are of one moment, whatever is appended next */
+/* Find the first segment with unsynced data or an unsynced truncation. It must be the first,
+ * because everything before its end counts as synced afterwards.
+ * @return false if there is none below `until`; everything below out->end_offset is synced then
+ * @locks part->mu held */
 static bool next_target(const struct sti_storage_partition *part, int64_t until, struct target *out)
 {
     STI_ASSERT_LOCKED(&part->mu);
     uint32_t i = smm_segment_find(part, part->synced_end);
-    /* A segment that was cut at the synced end, and closed there, lies before it. Its old end could
-     * come back in the place of all that follows. */
+    /* The previous segment may have been truncated at the synced end and then closed. Without a
+     * sync, a power failure could restore its old tail in place of all later data. */
     if (i > 0 && part->segs[i - 1]->cut != 0) {
         i--;
     }
@@ -169,7 +162,7 @@ static int sync_segment(struct sti_storage_partition *part, const struct target 
     struct smm_file *file;
     int rc = smm_file_acquire(part, target->base_offset, target->serial, &file, err);
     if (rc == STI_E_NOT_FOUND) {
-        return STI_OK; /* retention was faster */
+        return STI_OK; /* deleted by retention meanwhile */
     }
     if (rc != STI_OK) {
         return rc;
@@ -177,7 +170,7 @@ static int sync_segment(struct sti_storage_partition *part, const struct target 
     if (target->closed && STI_FAULT("flush.give_back") == 0) {
         (void)smm_segment_shrink(file->log_fd, target->size);
     }
-    atomic_store(&file->dirty, false); /* an append meanwhile sets it again */
+    atomic_store(&file->dirty, false); /* a concurrent append sets it again */
     pthread_mutex_lock(&part->mu);
     uint64_t cut = part->segs[smm_segment_find(part, target->base_offset)]->cut;
     pthread_mutex_unlock(&part->mu);
@@ -199,7 +192,7 @@ static int sync_segment(struct sti_storage_partition *part, const struct target 
     return STI_OK;
 }
 
-/* Names of new segments must survive before what is in them counts. */
+/* Sync the folder if it has changed. Data in a new segment is durable only once its name is. */
 static int sync_folder(struct sti_storage_partition *part, struct sti_err *err)
 {
     pthread_mutex_lock(&part->mu);
@@ -213,7 +206,7 @@ static int sync_folder(struct sti_storage_partition *part, struct sti_err *err)
     if (rc == 0) {
         return STI_OK;
     }
-    if (rc == EMFILE || rc == ENFILE) { /* nothing was tried: it could not be opened */
+    if (rc == EMFILE || rc == ENFILE) { /* the open failed, not the sync */
         pthread_mutex_lock(&part->mu);
         part->dir_dirty = true;
         pthread_mutex_unlock(&part->mu);
@@ -224,10 +217,6 @@ static int sync_folder(struct sti_storage_partition *part, struct sti_err *err)
                        strerror(rc));
 }
 
-/* Sync what is written below `want` and publish the synced end.
- * @return STI_OK; STI_E_IO, STI_E_DATA_LOSS (the caller poisons); STI_E_RESOURCE_EXHAUSTED,
- * STI_E_NO_MEMORY (nothing has failed that was tried: it may be tried again)
- * @thread the sync job, or close and truncate while they hold it off */
 int smm_flush_now(struct sti_storage_partition *part, int64_t until, struct sti_err *err)
 {
     struct target target;
@@ -240,7 +229,7 @@ int smm_flush_now(struct sti_storage_partition *part, int64_t until, struct sti_
         if (more) {
             rc = sync_segment(part, &target, err);
         }
-        /* A closed segment may be followed by one that was cut at `want`. */
+        /* The segment after a closed one may have been truncated at `until`. */
     } while (more && rc == STI_OK && (target.end_offset < until || target.closed));
     if (rc == STI_OK) {
         rc = sync_folder(part, err);
@@ -256,7 +245,7 @@ int smm_flush_now(struct sti_storage_partition *part, int64_t until, struct sti_
     return rc;
 }
 
-/* The recovery point follows by whole segments, so that a scan after a crash begins at one. */
+/* Move the recovery point to the start of the segment that holds the synced end. */
 static void advance_recovery_point(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
@@ -280,7 +269,8 @@ static void advance_recovery_point(struct sti_storage_partition *part)
     }
 }
 
-/* The synced end has moved to `end`. */
+/* Report a new synced end, and update the checkpoint.
+ * @thread the sync job, or the writer while the job is paused */
 static void notify_synced(struct sti_storage_partition *part, int64_t end)
 {
     if (part->events != NULL && part->events->synced != NULL) {
@@ -289,7 +279,7 @@ static void notify_synced(struct sti_storage_partition *part, int64_t end)
     advance_recovery_point(part);
 }
 
-/* ---- those that wait ----------------------------------------------------------------------- */
+/* ---- sync requests -------------------------------------------------------------------------- */
 
 void smm_flush_complete(struct smm_waiter *waiters, int status, int64_t synced_end,
                         const struct sti_err *err)
@@ -303,8 +293,6 @@ void smm_flush_complete(struct smm_waiter *waiters, int status, int64_t synced_e
     }
 }
 
-/* Must the cut end of the log be synced before the append? Its old end could come back in the midst
- * of the new one. @thread the writer's */
 bool smm_flush_needed_after_cut(const struct sti_storage_partition *part,
                                 const struct sti_storage_append *op)
 {
@@ -314,13 +302,6 @@ bool smm_flush_needed_after_cut(const struct sti_storage_partition *part,
             op->batches[0]->leader_epoch <= part->cut_epoch);
 }
 
-/* With the policy commit: keep what is written and not synced within one group, so that recovery
- * can tell an unfinished group from damage. Syncs on the spot when `more` bytes would pass it,
- * and with any policy when smm_flush_needed_after_cut asks for it.
- * @return STI_OK; STI_E_IO (the caller poisons, then calls smm_flush_resume: a job that ran before
- * would try the sync again, and succeed); STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY (nothing has
- * changed)
- * @thread the writer's, before it writes; no lock is held */
 int smm_flush_group(struct sti_storage_partition *part, const struct sti_storage_append *op,
                     uint64_t more, struct sti_err *err)
 {
@@ -330,7 +311,7 @@ int smm_flush_group(struct sti_storage_partition *part, const struct sti_storage
     for (uint32_t i = smm_segment_find(part, part->synced_end); applies && i < part->seg_count;
          i++) {
         const struct smm_segment *seg = part->segs[i];
-        /* The name of a segment behind the synced end may not have been synced yet. */
+        /* The name of a segment after the synced end may not be durable yet. */
         unsynced += seg->size - (seg->base_offset > part->synced_end ? 0 : seg->synced_size);
     }
     int64_t before = part->synced_end;
@@ -387,9 +368,8 @@ int smm_sync(struct sti_storage_partition *part, struct sti_storage_sync *op)
 
 /* ---- the job ------------------------------------------------------------------------------- */
 
-/* There was no descriptor or memory to begin with: those who wait go on waiting, for a try a little
- * later. A sync that was tried and failed never comes here.
- * @param waiters  go back on the list */
+/* Put the requests back and arm a retry, after a lack of descriptors or memory. This is never used
+ * after a sync has failed. */
 static void schedule_retry(struct sti_storage_partition *part, struct smm_waiter *waiters,
                            const struct sti_err *err)
 {
@@ -408,8 +388,9 @@ static void schedule_retry(struct sti_storage_partition *part, struct smm_waiter
     pthread_mutex_unlock(&part->mu);
 }
 
-/* One sync and its news.
- * @return STI_OK; STI_E_RESOURCE_EXHAUSTED (put off); anything else: the partition is poisoned */
+/* Run one sync, and complete the requests in `waiters`.
+ * @return STI_OK; STI_E_RESOURCE_EXHAUSTED (a retry is armed); any other: the partition is
+ * poisoned */
 static int run_round(struct sti_storage_partition *part, int64_t until, struct smm_waiter *waiters)
 {
     struct sti_err err = {0};
@@ -436,8 +417,8 @@ static int run_round(struct sti_storage_partition *part, int64_t until, struct s
     return rc;
 }
 
-/* Sync while more is wanted, for a limited number of rounds; then the job goes on by itself.
- * @locks none; the job is RUNNING, on this thread */
+/* Sync while more is requested. After `rounds_max` syncs, post the job again.
+ * @locks none; the job is RUNNING on this thread */
 static void run_rounds(struct sti_storage_partition *part, int rounds_max)
 {
     STI_ASSERT(part->sync_job->state == SMM_JOB_RUNNING);
@@ -473,16 +454,11 @@ void smm_flush_run(struct smm_job *job)
     run_rounds(job->part, ROUNDS_MAX);
 }
 
-/* What smm_flush_appended gave to the writer: one sync on its own thread. Handing it to another
- * costs a wake-up, a quarter of what a quick disk takes for the sync; and what arrives meanwhile
- * waits for the strand instead of the job, and shares the next sync in the same way.
- * @thread strand    @locks none */
 void smm_flush_claimed(struct sti_storage_partition *part)
 {
     run_rounds(part, 1);
 }
 
-/* Let no sync begin, and wait for one that is under way; its thread is at work, so this ends. */
 void smm_flush_pause(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
@@ -505,7 +481,8 @@ void smm_flush_resume(struct sti_storage_partition *part)
     pthread_mutex_unlock(&part->mu);
 }
 
-/* Let go of a job for good. @locks part->mu held, released while it waits */
+/* Free an idle job, abandon a posted one, or wait for a running one.
+ * @locks part->mu held; released during the wait */
 static void abandon_job(struct sti_storage_partition *part, struct smm_job **job)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -516,15 +493,13 @@ static void abandon_job(struct sti_storage_partition *part, struct smm_job **job
             break;
         }
         if (atomic_compare_exchange_strong(&(*job)->state, &expected, SMM_JOB_ABANDONED)) {
-            break; /* it frees itself */
+            break; /* the job frees itself */
         }
         pthread_cond_wait(&part->changed, &part->mu);
     }
     *job = NULL;
 }
 
-/* End all flushing of a partition that is closed; the close syncs by itself.
- * @return those that still wait for a sync */
 struct smm_waiter *smm_flush_detach(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);

@@ -1,10 +1,10 @@
-/* index.c -- the sparse indexes of a segment, and the walk over batch headers.
+/* index.c -- the sparse offset and time indexes of a segment, and the reader of batch headers.
  *
- * Entries (streamit/log_files.h) of the active segment gather in memory and go to the files in
- * runs, at a roll and at close. An index is only a hint where to start: each entry is checked
- * against the header that it points to. A closed segment's index is looked at when it is first
- * needed, and rebuilt from the headers when it is missing, cut or too short. An entry that could
- * not be kept (memory, disk full) only makes later walks longer.
+ * Entries of the active segment (streamit/log_files.h) are collected in memory. They are written
+ * when the buffer is full, at a roll, and at close. An index is only a hint: each entry is checked
+ * against the header that it points to. The index of a closed segment is checked at its first use,
+ * and rebuilt from the headers if it is missing or incomplete. A lost entry only slows lookups
+ * down.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -20,7 +20,7 @@ enum {
     PENDING_FIRST = 8,
     PENDING_MAX = 128,
     SHORT_FACTOR = 4,
-    PROBE_ENTRIES = 32, /* of an index, read at once */
+    PROBE_ENTRIES = 32, /* entries in one read of an index file */
     PROBES_INTERPOLATED = 4
 };
 
@@ -39,7 +39,6 @@ void smm_walk_init(struct smm_walk *walk, int fd, uint64_t limit, bool nowait)
     sti_log_walk_init(&walk->log, walk_read, walk, walk->buf, sizeof walk->buf, limit);
 }
 
-/* Decode the header at `pos`, where a batch begins. @return as sti_log_walk_header */
 int smm_walk_header(struct smm_walk *walk, uint64_t pos, struct sti_batch_header *out,
                     struct sti_err *err)
 {
@@ -67,7 +66,7 @@ bool smm_index_full(const struct smm_index *index)
     return index->pending == PENDING_MAX || index->time_pending == PENDING_MAX;
 }
 
-/* Room for one more encoded entry, or NULL. */
+/* Add a pending entry for the caller to fill. @return NULL if the buffer is full or cannot grow */
 static uint8_t *next_slot(uint8_t **entries, uint16_t *count, uint16_t *capacity, size_t entry_len)
 {
     if (*count == *capacity) {
@@ -98,8 +97,6 @@ static void add_time_entry(struct smm_index *index, int64_t base_offset)
     }
 }
 
-/* Take notice of one more batch of the segment. @locks part->mu where the index is the partition's
- */
 void smm_index_add(struct smm_index *index, int64_t interval, int64_t base_offset,
                    int64_t last_offset, uint32_t pos, uint64_t len, int64_t max_timestamp)
 {
@@ -146,8 +143,8 @@ static int open_time_index(struct sti_storage_partition *part, int64_t base_offs
     return fd;
 }
 
-/* Write an index's waiting entries behind those in the files.
- * @return 0, or an errno: the entries are then dropped. */
+/* Append the pending entries to the index files.
+ * @return 0, or an errno; the entries are then lost */
 static int flush_index(struct sti_storage_partition *part, struct smm_index *index,
                        int64_t base_offset, int index_fd)
 {
@@ -159,8 +156,7 @@ static int flush_index(struct sti_storage_partition *part, struct smm_index *ind
     }
     uint32_t flushed = rc == 0 ? index->pending : 0;
     int time_rc = STI_FAULT("index.flush.between");
-    /* Readers take two neighbours for neighbours: where entries are lost the file is started again.
-     */
+    /* Lookups rely on a time index without gaps, so the file is emptied after a lost entry. */
     uint32_t time_flushed = index->time_lost ? 0 : index->time_flushed;
     if (time_rc == 0 && (index->time_pending > 0 || index->time_lost)) {
         int fd = open_time_index(part, base_offset,
@@ -181,9 +177,6 @@ static int flush_index(struct sti_storage_partition *part, struct smm_index *ind
     return rc != 0 ? rc : time_rc;
 }
 
-/* Write the waiting entries of the active segment to its files.
- * @param closing  also end the time index with the segment's newest timestamp
- * @locks part->write_mu held */
 void smm_index_flush(struct sti_storage_partition *part, int64_t base_offset, int index_fd,
                      bool closing)
 {
@@ -204,7 +197,6 @@ void smm_index_flush(struct sti_storage_partition *part, int64_t base_offset, in
     }
 }
 
-/* Empty both indexes of a segment. @return STI_OK, or the failure to empty the files */
 int smm_index_restart(struct sti_storage_partition *part, int64_t base_offset, struct sti_err *err)
 {
     char name[SMM_NAME_LEN];
@@ -224,8 +216,6 @@ int smm_index_restart(struct sti_storage_partition *part, int64_t base_offset, s
                              part->name, base_offset, strerror(rc));
 }
 
-/* After an orderly end: go on behind the entries in the files of the active segment.
- * @return false when they cannot be those of that log. No byte of the log is read. */
 bool smm_index_resume(struct sti_storage_partition *part, const struct smm_segment *seg,
                       int64_t max_timestamp)
 {
@@ -272,17 +262,12 @@ static uint32_t key_of(const uint8_t *entry, bool by_pos)
     return by_pos ? at.pos : at.rel_offset;
 }
 
-/* Find the last of `count` entries whose key is at or below `key`; the key is the relative offset,
- * or with `by_pos` the position. Without one *rel_offset and *pos are 0.
- *
- * Entries lie at about equal distances, so the first look tells nearly where the key is: two or
- * three looks at a few entries each do, where halving would take fifteen.
- * @return STI_OK, STI_E_NOT_FOUND, STI_E_WOULD_BLOCK, STI_E_IO */
 int smm_index_floor(int fd, uint32_t count, uint32_t key, bool by_pos, bool nowait,
                     uint32_t *rel_offset, uint32_t *pos)
 {
+    /* Entries are about evenly spaced, so interpolation needs 2 or 3 reads instead of 15. */
     uint8_t window[PROBE_ENTRIES * SMM_INDEX_ENTRY];
-    uint32_t low = 0, high = count; /* entries below low are <= key, those from high on are > key */
+    uint32_t low = 0, high = count; /* keys before low are <= key; from high on, > key */
     uint64_t guess = count / 2;
     *rel_offset = *pos = 0;
     for (unsigned probes = 1; low < high; probes++) {
@@ -307,7 +292,7 @@ int smm_index_floor(int fd, uint32_t count, uint32_t key, bool by_pos, bool nowa
         if (i < len) {
             high = from + i;
         }
-        guess = probes > PROBES_INTERPOLATED /* they lie otherwise: halve */
+        guess = probes > PROBES_INTERPOLATED /* interpolation failed: bisect */
                     ? low + (uint64_t)(high - low) / 2
                     : (uint64_t)key * (from + 1u) / (key_of(window, by_pos) + UINT64_C(1));
         guess = MIN(guess, high);
@@ -315,7 +300,6 @@ int smm_index_floor(int fd, uint32_t count, uint32_t key, bool by_pos, bool nowa
     return low > 0 ? STI_OK : STI_E_NOT_FOUND;
 }
 
-/* The same among the entries that wait. @locks part->mu held */
 bool smm_index_floor_pending(const struct smm_index *index, uint32_t key, bool by_pos,
                              uint32_t *rel_offset, uint32_t *pos)
 {
@@ -332,8 +316,8 @@ bool smm_index_floor_pending(const struct smm_index *index, uint32_t key, bool b
 
 /* ---- checking and rebuilding --------------------------------------------------------------- */
 
-/* Does the index reach as far as one of that interval would? Reads its last entry and the headers
- * from there on, as far as a few intervals go. */
+/* True if an index of `len` bytes covers its log: the last entry is within a few intervals of the
+ * end of the segment. */
 static bool index_is_complete(struct smm_file *file, uint64_t len, uint32_t size, int64_t interval)
 {
     uint8_t last[SMM_INDEX_ENTRY] = {0};
@@ -349,15 +333,13 @@ static bool index_is_complete(struct smm_file *file, uint64_t len, uint32_t size
     smm_walk_init(&walk, file->log_fd, size, false);
     while (pos < far && pos < size) {
         if (smm_walk_header(&walk, pos, &header, NULL) != STI_OK) {
-            return true; /* the log is damaged there: a rebuild would not reach further */
+            return true; /* the log is corrupted: a rebuild would not help */
         }
         pos += header.total_len;
     }
     return pos >= size;
 }
 
-/* Take notice of a segment's batches by their headers. It ends at the first that does not follow,
- * which would mislead all lookups: what lies behind is found by walking. */
 void smm_index_fill(struct sti_storage_partition *part, struct smm_index *index,
                     int64_t base_offset, int fd, int index_fd, uint32_t size)
 {
@@ -401,11 +383,6 @@ static int rebuild(struct sti_storage_partition *part, int64_t base_offset, stru
     return rc;
 }
 
-/* Make the index of a closed segment usable, and say how many entries it has.
- * @param rebuild_it  an entry has been found wrong: do not look, build
- * @return STI_OK (count may be 0: the walk begins at the start of the segment), STI_E_* as
- * smm_index_restart
- * @locks part->mu and side_mu free */
 int smm_index_check(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
                     struct smm_file *file, uint32_t size, bool rebuild_it, uint32_t *count,
                     struct sti_err *err)
@@ -420,7 +397,7 @@ int smm_index_check(struct sti_storage_partition *part, int64_t base_offset, uin
     pthread_mutex_lock(&part->mu);
     bool gone = part->segs[smm_segment_find(part, base_offset)]->serial != serial;
     pthread_mutex_unlock(&part->mu);
-    if (gone) { /* and so are its indexes: nobody would remove new ones */
+    if (gone) { /* new index files would be orphans */
         pthread_mutex_unlock(&part->side_mu);
         return STI_OK;
     }
@@ -442,7 +419,7 @@ int smm_index_check(struct sti_storage_partition *part, int64_t base_offset, uin
 
 /* ---- the time index ------------------------------------------------------------------------ */
 
-/* The same among the entries that wait, and the newest timestamp, which has no entry yet.
+/* Like smm_time_find, for the pending entries and the largest timestamp, which has no entry yet.
  * @locks part->mu held */
 static void time_find_pending(const struct smm_index *index, int64_t base_offset, int64_t timestamp,
                               struct smm_time_range *out)
@@ -458,15 +435,13 @@ static void time_find_pending(const struct smm_index *index, int64_t base_offset
     }
 }
 
-/* Find the last entry that is older than `timestamp` and the next one: all batches up to the first
- * are older, and those up to the entry of the offset index before the second. */
 void smm_time_find(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
                    int64_t timestamp, struct smm_time_range *out)
 {
     struct stat st;
     struct sti_time_entry older = {.timestamp = -1}, reached = older;
     *out = (struct smm_time_range){.older = older, .reached = reached};
-    pthread_mutex_lock(&part->mu); /* before the file, to which those that wait may go meanwhile */
+    pthread_mutex_lock(&part->mu); /* pending entries first: they may move to the file */
     bool active = smm_segment_active(part)->serial == serial;
     bool lost = active && part->index.time_lost;
     if (active && !lost) {

@@ -1,17 +1,16 @@
-/* log.c -- the writer: appends, rolls, and the undoing of an append that failed.
+/* log.c -- appends batches, rolls segments, and undoes an append that failed.
  *
- * An append goes to the active segment in as few pwritev calls as the batches need, and to new
- * segments where it does not fit. Nothing of it is published before all of it is written: readers
- * go by the published sizes and the written end, which move together at the end. When the disk is
- * full, the bytes that were written are cut off again and new segments are removed, and the log is
- * as it was; any other failure poisons the partition.
+ * An append writes to the active segment with as few pwritev calls as possible, and to new segments
+ * if it does not fit. Nothing is published until everything is written. If the disk is full, the
+ * written bytes are truncated and the new segments are deleted, so the log is unchanged. Any other
+ * failure of a write poisons the partition.
  *
- * An append that may not wait (STI_APPEND_NO_WAIT) is refused unless one pwritev into the open
- * active segment is all that it needs.
+ * An append with STI_APPEND_NO_WAIT is refused unless it needs only one pwritev to the open active
+ * segment.
  *
- * Where the writer syncs by itself it holds the sync job off, and where that fails, until the
- * partition is poisoned: of two syncs that meet a write error the kernel tells only one, and the
- * other would call the same bytes synced.
+ * While the writer syncs, it pauses the sync job. If the sync fails, the job stays paused until the
+ * partition is poisoned. Linux reports a write error to only one of two concurrent syncs, so the
+ * other one would report the same bytes as synced.
  */
 #include <errno.h>
 #include <inttypes.h>
@@ -24,14 +23,14 @@
 
 enum { IOV_COUNT = 1024 };
 
-/* Batches that go to one segment. */
+/* The consecutive batches of an append that go to one segment. */
 struct run {
     struct list_node node;
     struct smm_segment *seg;
     struct smm_file *file;
-    uint32_t first, count; /* of the append's batches */
+    uint32_t first, count; /* the range in op->batches */
     uint64_t len;
-    bool fresh; /* the segment was made for it, and is not on the list yet */
+    bool fresh; /* the segment is new, and not in part->segs yet */
 };
 
 /* ---- writing ------------------------------------------------------------------------------- */
@@ -65,8 +64,7 @@ static int write_all(int fd, struct iovec *iov, int count, uint64_t *pos)
     return 0;
 }
 
-/* Write whole batches behind each other. @return 0 or an errno; some bytes may then have been
- * written */
+/* Write consecutive batches at `pos`. @return 0, or an errno; some bytes may have been written */
 static int write_batches(int fd, struct sti_append_batch *const *batches, uint32_t count,
                          uint64_t pos)
 {
@@ -93,7 +91,8 @@ static int write_batches(int fd, struct sti_append_batch *const *batches, uint32
 
 /* ---- rolling ------------------------------------------------------------------------------- */
 
-/* Make a segment with its files. It is pinned and on no list yet. @locks part->write_mu held */
+/* Create a pinned segment with its files. It is not in part->segs yet.
+ * @locks part->write_mu held */
 static int make_segment(struct sti_storage_partition *part, int64_t base_offset, uint64_t first_len,
                         struct smm_segment **out, struct sti_err *err)
 {
@@ -117,8 +116,8 @@ static int make_segment(struct sti_storage_partition *part, int64_t base_offset,
     return STI_OK;
 }
 
-/* Forget a segment that is on no list. @param unlink_it  also remove its files
- * @return false when they could not be removed */
+/* Free a segment that is not in part->segs, and with `unlink_it` delete its files.
+ * @return false if the files could not be deleted */
 static bool discard_segment(struct sti_storage_partition *part, struct smm_segment *seg,
                             bool unlink_it)
 {
@@ -126,15 +125,16 @@ static bool discard_segment(struct sti_storage_partition *part, struct smm_segme
     bool ok = !unlink_it || (STI_FAULT("segment.append.undo_segment") == 0 &&
                              smm_segment_unlink(part, seg->base_offset) == 0);
     pthread_mutex_lock(&part->mu);
-    part->dir_dirty = part->dir_dirty || unlink_it; /* nor may the name come back */
+    part->dir_dirty = part->dir_dirty || unlink_it; /* the deletion must become durable too */
     pthread_mutex_unlock(&part->mu);
     free(seg);
     return ok;
 }
 
-/* Close the active segment and go on in `seg`, for which the list has room. What the index files
- * refuse to take is rebuilt when it is needed. The sync of the old segment gives its reserved space
- * back, where one is to come: the appends that wait here need not. @locks part->write_mu held */
+/* Close the active segment and make `seg` active; part->segs must have the capacity. If the old
+ * segment still needs a sync, that sync frees its reserved space, so that appends do not wait for
+ * it.
+ * @locks part->write_mu held */
 static void activate_segment(struct sti_storage_partition *part, struct smm_segment *seg)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
@@ -163,8 +163,6 @@ static void activate_segment(struct sti_storage_partition *part, struct smm_segm
     sti_metric_add(part->store->metrics.rolls, 1);
 }
 
-/* Begin a new active segment at the written end.
- * @return STI_OK, or why it cannot be made: nothing has changed. @locks part->write_mu held */
 int smm_roll(struct sti_storage_partition *part, int64_t base_offset, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
@@ -174,8 +172,9 @@ int smm_roll(struct sti_storage_partition *part, int64_t base_offset, struct sti
         rc = make_segment(part, base_offset, 0, &seg, err);
     }
     if (rc == STI_OK) {
-        /* A trim may drop the old segment before its cut is synced. The next sync must not find
-         * nothing to do then: only the name of the new one keeps the old end from coming back. */
+        /* A trim may delete the old segment before its truncation is synced. The new segment
+         * inherits `cut`, so that the next sync still makes its name durable. Only that name keeps
+         * a power failure from restoring the old tail. */
         pthread_mutex_lock(&part->mu);
         seg->cut = smm_segment_active(part)->cut;
         pthread_mutex_unlock(&part->mu);
@@ -186,7 +185,7 @@ int smm_roll(struct sti_storage_partition *part, int64_t base_offset, struct sti
 
 /* ---- planning ------------------------------------------------------------------------------ */
 
-/* Is the active segment's first batch older than segment_ms? */
+/* True if the first batch of the active segment is older than segment_ms. */
 static bool is_expired(struct sti_storage_partition *part, const struct smm_segment *seg)
 {
     if (part->settings.segment_ms <= 0 || seg->write_size == 0) {
@@ -218,7 +217,7 @@ static bool fits(const struct sti_storage_partition *part, const struct smm_segm
            (used == 0 ? batch->len <= seg->size_max : used + batch->len <= limit);
 }
 
-/* Take as many batches as fit into the run's segment. */
+/* Add as many batches to the run as fit into its segment. */
 static void fill_run(const struct sti_storage_partition *part, const struct sti_storage_append *op,
                      struct run *run)
 {
@@ -230,8 +229,7 @@ static void fill_run(const struct sti_storage_partition *part, const struct sti_
     run->count = i - run->first;
 }
 
-/* An empty active segment that is too small for the batch that comes grows: nobody has a map of it
- * yet that matters. */
+/* Raise the size limit of an empty active segment that is too small for its first batch. */
 static void widen_empty(struct sti_storage_partition *part, struct smm_segment *seg, uint64_t len)
 {
     if (seg->write_size == 0 && len > seg->size_max) {
@@ -243,10 +241,9 @@ static void widen_empty(struct sti_storage_partition *part, struct smm_segment *
     }
 }
 
-/* Make what was written of a run survive, in the midst of an append: with the policy commit no more
- * than a group is ever unsynced.
- * @param names  also those of new segments
- * @return 0 or an errno, never one that means a full disk; the job is then held off */
+/* Sync a run in the middle of an append, so that at most one group is unsynced.
+ * @param names  also sync the folder, for the names of new segments
+ * @return 0, or EIO; the sync job then stays paused */
 static int sync_group(struct sti_storage_partition *part, const struct run *run, bool names)
 {
     smm_flush_pause(part);
@@ -259,7 +256,8 @@ static int sync_group(struct sti_storage_partition *part, const struct run *run,
     return 0;
 }
 
-/* Write the batches of a run, group by group where the policy wants it. @return 0 or an errno */
+/* Write the batches of a run. With the policy `commit`, sync between groups.
+ * @return 0 or an errno */
 static int write_groups(struct sti_storage_partition *part, const struct sti_storage_append *op,
                         const struct run *run)
 {
@@ -310,7 +308,7 @@ static int write_run(struct sti_storage_partition *part, const struct sti_storag
     int rc = smm_segment_reserve(part, seg, run->file->log_fd, run->len);
     if (rc == 0) {
         rc = write_groups(part, op, run);
-        /* Again: a sync that began before the write may have taken it back. */
+        /* Set it again: a sync that began before the write may have cleared it. */
         atomic_store_explicit(&run->file->dirty, true, memory_order_relaxed);
     }
     if (rc != 0) {
@@ -324,7 +322,7 @@ static int write_run(struct sti_storage_partition *part, const struct sti_storag
 
 /* ---- appending ----------------------------------------------------------------------------- */
 
-/* Refuse what no segment can hold, and what does not follow the log. */
+/* Refuse batches that are too large, are malformed, or do not continue the log. */
 static int check_op(const struct sti_storage_partition *part, const struct sti_storage_append *op,
                     struct sti_err *err)
 {
@@ -354,7 +352,7 @@ static int check_op(const struct sti_storage_partition *part, const struct sti_s
     return STI_OK;
 }
 
-/* Write all batches, each run to its segment. @param runs  the first is the active segment's */
+/* Write all batches. `run` is for the active segment; runs of new segments are added to `more`. */
 static int write_runs(struct sti_storage_partition *part, const struct sti_storage_append *op,
                       struct run *run, struct list *more, struct sti_err *err)
 {
@@ -392,9 +390,9 @@ static int write_runs(struct sti_storage_partition *part, const struct sti_stora
     }
 }
 
-/* Make the log what it was before, from its end backwards, so that a death in between leaves no
- * hole. Where that fails the rest stays, whole batches behind whole batches, for the same reason.
- * @return false when it failed */
+/* Undo a failed append from its end backwards, so that a crash leaves no gap. After an error the
+ * remaining data is kept, for the same reason.
+ * @return false if the log could not be restored */
 static bool undo_runs(struct sti_storage_partition *part, const struct run *first,
                       const struct list *more)
 {
@@ -420,10 +418,10 @@ static bool undo_runs(struct sti_storage_partition *part, const struct run *firs
     return ok;
 }
 
-/* The checksum in the header of a batch that is appended. */
+/* The CRC from the header of a batch that is being appended. */
 static uint32_t crc_of(const struct sti_append_batch *batch)
 {
-    uint8_t head[5]; /* behind the patched bytes: magic, CRC */
+    uint8_t head[5]; /* the magic byte and the CRC */
     size_t got = 0;
     for (uint32_t i = 0; got < sizeof head; i++) {
         size_t n = (size_t)MIN(batch->slices[i].len, sizeof head - got);
@@ -433,7 +431,7 @@ static uint32_t crc_of(const struct sti_append_batch *batch)
     return load_be32(head + 1);
 }
 
-/* Let readers see a run: index entries first, then sizes and ends. */
+/* Publish a run: first its index entries, then the segment's size and the written end. */
 static void publish_run(struct sti_storage_partition *part, const struct sti_storage_append *op,
                         struct run *run)
 {
@@ -480,8 +478,9 @@ static void publish_run(struct sti_storage_partition *part, const struct sti_sto
     }
 }
 
-/* Would the append need more than one write into reserved space of the open segment? What it finds
- * may change before the append, which then does the rest. @locks part->write_mu held */
+/* True if the append needs more than one write into reserved space of the open segment. The result
+ * may be outdated at once; the append then does the extra work anyway.
+ * @locks part->write_mu held */
 static bool would_wait(struct sti_storage_partition *part, const struct sti_storage_append *op,
                        uint64_t len)
 {
@@ -506,7 +505,7 @@ static bool would_wait(struct sti_storage_partition *part, const struct sti_stor
     return !open;
 }
 
-/* @param claimed  out: the caller is to sync, with smm_flush_claimed */
+/* Append with write_mu held. If *claimed is set, the caller must call smm_flush_claimed. */
 static int append_locked(struct sti_storage_partition *part, struct sti_storage_append *op,
                          bool *claimed, struct sti_err *err)
 {
@@ -525,7 +524,7 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
     if (!part->boot_recorded) {
         pthread_mutex_lock(&part->side_mu);
         (void)smm_checkpoint_write(part, part->recovery_point, false,
-                                   false); /* else the next append */
+                                   false); /* the next append retries */
         pthread_mutex_unlock(&part->side_mu);
     }
     rc = write_runs(part, op, &first, &more, err);
@@ -588,7 +587,7 @@ int smm_append(struct sti_storage_partition *part, struct sti_storage_append *op
     op->bytes_needed = rc == STI_E_DISK_FULL ? len : 0;
     if (rc == STI_E_IO) {
         smm_poison(part, &err);
-        smm_flush_resume(part); /* a sync that failed here has held the job off until now */
+        smm_flush_resume(part); /* a failed sync has left the job paused */
     } else if (rc == STI_E_DISK_FULL) {
         sti_metric_add(part->store->metrics.disk_full, 1);
     } else if (rc == STI_OK) {
@@ -596,7 +595,7 @@ int smm_append(struct sti_storage_partition *part, struct sti_storage_append *op
         sti_metric_add(part->store->metrics.appends, 1);
     }
     op->done(op, rc, rc == STI_OK ? NULL : &err);
-    if (claimed) { /* the partition stays: a close waits for the strand, which is this thread's */
+    if (claimed) { /* a close runs on this strand, so `part` is still valid */
         smm_flush_claimed(part);
     }
     return STI_OK;

@@ -15,7 +15,6 @@
 
 enum { INDEX_INTERVAL_DEFAULT = 4096 };
 
-/* "<topic>-<partition>". @return STI_OK, STI_E_INVALID_ARGUMENT */
 int smm_name_format(char *out, size_t len, const struct sti_partition_id *id, struct sti_err *err)
 {
     size_t topic_len = strlen(id->topic);
@@ -31,13 +30,11 @@ int smm_name_format(char *out, size_t len, const struct sti_partition_id *id, st
                              id->partition);
 }
 
-/* @return a descriptor of the folder, or -1 with errno */
 int smm_part_dir(const struct sti_storage_partition *part)
 {
     return openat(part->store->dir_fd, part->name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
 }
 
-/* @return 0 or an errno */
 int smm_part_dir_sync(const struct sti_storage_partition *part)
 {
     int fd = smm_part_dir(part);
@@ -46,8 +43,8 @@ int smm_part_dir_sync(const struct sti_storage_partition *part)
     return rc;
 }
 
-/* After a failed write or sync the kernel may hold pages as clean that the disk never got. Leave a
- * note, so that the next open, also that of another process, reads the log from the disk itself. */
+/* Create the marker that makes the next open bypass the page cache. After a failed write or sync,
+ * Linux may keep pages as clean that never reached the disk. */
 static void mark_sync_failed(const struct sti_storage_partition *part)
 {
     int dir_fd = smm_part_dir(part);
@@ -58,8 +55,6 @@ static void mark_sync_failed(const struct sti_storage_partition *part)
     smm_fd_close(dir_fd);
 }
 
-/* Refuse appends until the partition has been reopened. The first to say so tells the log and
- * the owner. Locks of the partition, other than write_mu, are free. */
 void smm_poison(struct sti_storage_partition *part, const struct sti_err *err)
 {
     pthread_mutex_lock(&part->mu);
@@ -117,8 +112,7 @@ int smm_configure(struct sti_storage_partition *part, const struct sti_storage_s
         pthread_mutex_lock(&part->mu);
         apply_settings(part, settings);
         if (part->synced_end < part->written_end && !part->poisoned) {
-            (void)smm_flush_appended(
-                part, false); /* the new policy holds for what is written already, too */
+            (void)smm_flush_appended(part, false); /* apply the new policy to existing data */
         }
         pthread_mutex_unlock(&part->mu);
         pthread_mutex_unlock(&part->side_mu);
@@ -206,7 +200,7 @@ static struct sti_storage_partition *part_new(struct smm_store *store, const cha
     return part;
 }
 
-/* Is there a log in the folder? @return 0, or an errno: it could not be looked at */
+/* Set *found if the folder contains a log file. @return 0 or an errno */
 static int find_log(int dir_fd, bool *found)
 {
     DIR *dir = smm_dir_list(dir_fd, ".");
@@ -236,10 +230,9 @@ int smm_part_probe(int dir_fd, uint8_t topic_id[16])
     return rc;
 }
 
-/* Make the folder and open it, or go on with one whose making was interrupted before it got its
- * metadata.
- * @param set_aside  rename what another topic has left there
- * @return 0; EEXIST: it holds a partition; another errno */
+/* Create and open the folder. A folder without metadata and logs is reused.
+ * @param set_aside  rename a folder that another topic left under this name
+ * @return 0; EEXIST (the folder holds a partition); another errno */
 static int make_folder(struct sti_storage_partition *part, bool set_aside, int *dir_fd)
 {
     int rc = 0;
@@ -251,7 +244,7 @@ static int make_folder(struct sti_storage_partition *part, bool set_aside, int *
         STI_CRASH_POINT("partition.create.after_mkdir");
         if ((*dir_fd = smm_part_dir(part)) < 0) {
             rc = errno;
-            (void)unlinkat(part->store->dir_fd, part->name, AT_REMOVEDIR); /* if it is empty */
+            (void)unlinkat(part->store->dir_fd, part->name, AT_REMOVEDIR); /* only if it is empty */
             return rc;
         }
         rc = smm_part_probe(*dir_fd, topic_id);
@@ -278,8 +271,8 @@ static int create_folder(struct sti_storage_partition *part, bool set_aside, str
         return sti_err_set(err, STI_E_ALREADY_EXISTS, "%s: the partition exists already",
                            part->name);
     }
-    /* The boot is noted from the beginning: a log without a note could not be told from one that
-     * never saw a loss of power. Its name lasts with that of the metadata. */
+    /* Record the boot ID at once: without it, recovery cannot detect a reboot. The folder sync for
+     * the metadata also makes the checkpoint's name durable. */
     if (rc == 0) {
         rc = smm_checkpoint_write(part, 0, false, false);
     }
@@ -305,8 +298,9 @@ static bool checkpoint_is_ours(const struct sti_storage_partition *part, int dir
     return smm_recover_is_ours(part, &point);
 }
 
-/* The folder must be there and be that topic's. Metadata that is gone or garbled beside a log is
- * written again: a topic's folder loses its name before the name can be given again. */
+/* Check that the folder exists and belongs to the topic. Missing or corrupted metadata next to a
+ * log is rewritten. That is safe because a deleted topic's folder is renamed before its name is
+ * reused. */
 static int check_folder(struct sti_storage_partition *part, struct sti_err *err)
 {
     uint8_t topic_id[16];
@@ -331,7 +325,7 @@ static int check_folder(struct sti_storage_partition *part, struct sti_err *err)
                 "the file " STI_FILE_META " was missing or corrupted: wrote it again",
                 STI_F_STR("partition", part->name));
         rc = smm_meta_write(dir_fd, part->topic_id);
-        status = rc == 0 || sti_errno_status(rc) == STI_E_DISK_FULL /* the next open tries again */
+        status = rc == 0 || sti_errno_status(rc) == STI_E_DISK_FULL /* the next open retries */
                      ? STI_OK
                      : sti_err_set(err, sti_errno_status(rc), "%s: %s", part->name, strerror(rc));
     } else if (rc != 0) {
@@ -347,7 +341,7 @@ static int check_folder(struct sti_storage_partition *part, struct sti_err *err)
     return status;
 }
 
-/* @param name  of the folder */
+/* Open or create the partition in the folder `name`. */
 static int open_named(struct smm_store *store, const char *name,
                       const struct sti_storage_open *args, struct sti_storage_partition **out,
                       struct sti_storage_state *state, struct sti_err *err)
@@ -395,7 +389,6 @@ int smm_open(void *self, const struct sti_storage_open *args, struct sti_storage
     return rc == STI_OK ? open_named(self, name, args, out, state, err) : rc;
 }
 
-/* Open an empty log beside `part`, with its settings. */
 int smm_open_staged(struct sti_storage_partition *part, struct sti_storage_partition **out,
                     struct sti_err *err)
 {
@@ -419,7 +412,7 @@ int smm_open_staged(struct sti_storage_partition *part, struct sti_storage_parti
 
 /* ---- close --------------------------------------------------------------------------------- */
 
-/* Leave the log so that the next open need not read it. */
+/* Sync the log and write a clean checkpoint, so that the next open need not scan the log. */
 static int write_clean_state(struct sti_storage_partition *part, struct sti_err *err)
 {
     struct smm_segment *seg = smm_segment_active(part);
@@ -451,7 +444,7 @@ static int write_clean_state(struct sti_storage_partition *part, struct sti_err 
     return STI_OK;
 }
 
-/* @param keep  false: it will be removed, nothing need survive */
+/* Close and free a partition. If `keep` is false, it will be removed and is not synced. */
 static int close_partition(struct sti_storage_partition *part, bool keep, struct sti_err *err)
 {
     struct smm_store *store = part->store;
@@ -467,7 +460,7 @@ static int close_partition(struct sti_storage_partition *part, bool keep, struct
         sti_err_set(&failure, STI_E_CANCELLED, "%s: the partition is being deleted", part->name);
     } else if (part->poisoned) {
         rc = sti_err_set(&failure, STI_E_IO, "%s: an earlier write or sync failed", part->name);
-    } else if (!untouched) { /* a damaged log ends unclean: the next open looks again */
+    } else if (!untouched) { /* a damaged log gets no clean checkpoint */
         rc = part->damaged ? smm_flush_now(part, INT64_MAX, &failure)
                            : write_clean_state(part, &failure);
         if (rc != STI_OK) {
@@ -479,7 +472,7 @@ static int close_partition(struct sti_storage_partition *part, bool keep, struct
         smm_file_drop(part, part->segs[i]);
     }
     pthread_mutex_unlock(&part->write_mu);
-    /* Whoever evicts files looks at partitions under this lock: let it leave ours. */
+    /* Wait for any thread that is evicting a file of this partition. */
     pthread_mutex_lock(&store->files_mu);
     pthread_mutex_unlock(&store->files_mu);
     smm_store_unregister(store, part);

@@ -1,4 +1,4 @@
-/* plugin.c -- descriptor, options and lifecycle of storage_mmap; see README.md. */
+/* plugin.c -- the descriptor, options, metrics and lifecycle of storage_mmap. */
 #include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>
@@ -103,8 +103,8 @@ static void make_metrics(struct smm_store *store)
                                  "Duration of a sync (fdatasync).");
 }
 
-/* Each segment has two descriptors, and slow readers may hold as many segments again: together a
- * quarter of what the process may open. The rest is for connections. */
+/* The limit on open segments. Each has two descriptors, and slow readers may hold as many segments
+ * again. Together they use at most a quarter of RLIMIT_NOFILE; the rest is for connections. */
 static int64_t files_max(const struct smm_conf *conf)
 {
     enum { SHARE = 16, LEAST = 16 };

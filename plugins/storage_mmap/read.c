@@ -1,41 +1,32 @@
-/* read.c -- reads whole batches, as slices of segments.
+/* read.c -- returns whole batches as slices of segments, and visits batch headers.
  *
- * A read takes a view of one segment under the short lock (published size, ends, the open file),
- * and does the rest without any: where it begins comes from the cursor that the last read left, or
- * from the index and a walk over headers; where it ends, from the published end when everything
- * fits, else from the index and a short walk. Entries of the index are checked against the header
- * that they point to. A reader that keeps up finds its cursor, and looks at one header to answer.
- *
- * No checksum covers a batch's base offset and length, and after an orderly end nobody has read the
- * log. So every batch that is looked at is held against its place: it begins where the one before
- * ends. Where that does not hold, the reader looks for the next batch whose checksum and neighbours
- * hold; what lies between is answered with DATA_LOSS, and what lies behind is read as ever. The
- * place is handed on to be looked at again (verify.c), so that appends do not go on for long.
- *
- * Segments may be retired meanwhile: the file that the view holds keeps the bytes; a segment that
- * is gone before its file was open sends the read back to the start.
+ * A read takes a view of one segment (view.c) and then works without a lock. Its start position
+ * comes from the cursor that the previous read left, or from the index. Its end is the published
+ * end if everything fits, and otherwise comes from the index and a short walk over headers. A
+ * reader that keeps up with the log finds its cursor and reads only one header.
  */
 #include "view.h"
 
 enum {
     COPY_MAX = 1 << 20,
-    COPY_SMALL = 32 * 1024, /* for who must not wait: to map so few bytes costs more */
+    COPY_SMALL = 32 * 1024, /* a non-blocking read copies this much: a map costs more */
     PROBE_STEP = 128 * 1024,
     EPOCH_UNKNOWN = INT32_MIN
 };
 
-/* ---- where it ends ------------------------------------------------------------------------- */
+/* ---- the extent of a read ------------------------------------------------------------------- */
 
+/* The part of a segment that one slice covers: the positions [from, to). */
 struct extent {
     uint32_t from, to;
-    int64_t base_offset; /* of the batch at `from` */
-    int64_t next_offset; /* behind its last batch */
-    int32_t first_epoch; /* of the batch at `from`, if it was looked at */
-    int32_t last_epoch;  /* of its last batch, or EPOCH_UNKNOWN */
-    bool checked;        /* the header at `from` was looked at */
+    int64_t base_offset; /* base offset of the first batch */
+    int64_t next_offset; /* the offset after the last batch */
+    int32_t first_epoch; /* leader epoch of the first batch, if `checked` */
+    int32_t last_epoch;  /* leader epoch of the last batch, or EPOCH_UNKNOWN */
+    bool checked;        /* the header of the first batch has been read */
 };
 
-/* Jump from `from` to a batch that surely begins within both bounds, by the index. */
+/* Use the index to advance *pos to a batch that begins within both `limit` and `end_offset`. */
 static int jump(struct sti_storage_partition *part, struct smm_view *view, struct smm_walk *walk,
                 uint32_t limit, int64_t end_offset, uint32_t *pos)
 {
@@ -55,7 +46,7 @@ static int jump(struct sti_storage_partition *part, struct smm_view *view, struc
     return rc;
 }
 
-/* The way ends at bytes that are no batch that belongs there: end the extent before the bad one. */
+/* End the extent before the corrupted batch that the iterator has reached. */
 static int extent_end_at_bad(struct sti_storage_partition *part, struct smm_view *view,
                              struct smm_iter *s, struct extent *extent, struct sti_err *err)
 {
@@ -69,13 +60,12 @@ static int extent_end_at_bad(struct sti_storage_partition *part, struct smm_view
     extent->to = bad.pos;
     extent->next_offset = bad.from;
     extent->last_epoch = EPOCH_UNKNOWN;
-    return bad.pos > extent->from
-               ? STI_OK /* what lies before is good; the next read says what is not */
-               : smm_iter_skip_bad(part, view, s, &bad, bad.from, &header, err);
+    return bad.pos > extent->from ? STI_OK /* the next read reports the corruption */
+                                  : smm_iter_skip_bad(part, view, s, &bad, bad.from, &header, err);
 }
 
-/* A cursor has led to extent->from: does the batch that it was left for begin there?
- * @return STI_OK, with extent->checked if so; STI_E_WOULD_BLOCK */
+/* Set extent->checked if the batch at the cursor's position has the expected base offset.
+ * @return STI_OK, STI_E_WOULD_BLOCK */
 static int extent_check(struct smm_iter *s, struct extent *extent)
 {
     struct sti_batch_header header;
@@ -87,11 +77,10 @@ static int extent_check(struct smm_iter *s, struct extent *extent)
     return rc == STI_E_WOULD_BLOCK ? rc : STI_OK;
 }
 
-/* How far whole batches reach from extent->from within `max_bytes` and below `end_offset`. Where
- * nobody has seen since the start that each batch begins where the one before ends, every header
- * on the way is looked at.
- * @param first_whole  the first batch counts even if it is larger
- * @return STI_OK (extent->to == from: nothing fits), STI_E_WOULD_BLOCK, STI_E_DATA_LOSS, STI_E_IO,
+/* Extend the extent by whole batches, within `max_bytes` and below `end_offset`. Outside the
+ * segment's checked range, every header is read and its offset is checked.
+ * @param first_whole  include the first batch even if it exceeds `max_bytes`
+ * @return STI_OK (to == from if nothing fits), STI_E_WOULD_BLOCK, STI_E_DATA_LOSS, STI_E_IO,
  * STI_E_NO_MEMORY */
 static int view_extent(struct sti_storage_partition *part, struct smm_view *view,
                        int64_t end_offset, uint64_t max_bytes, bool first_whole,
@@ -143,13 +132,13 @@ static int view_extent(struct sti_storage_partition *part, struct smm_view *view
     extent->to = s.pos;
     if (rc == STI_OK && extent->last_epoch == EPOCH_UNKNOWN &&
         header.leader_epoch == extent->first_epoch) {
-        extent->last_epoch = extent->first_epoch; /* epochs never fall: all between are of it */
+        extent->last_epoch = extent->first_epoch; /* epochs never decrease */
     }
     return rc == STI_E_END ? STI_OK : rc;
 }
 
-/* Find the epoch of the last batch along the headers, where none that was looked at tells it: a new
- * epoch begins just there, or damage does. A batch that is bad ends the extent. */
+/* Read the headers of the extent to find the epoch of its last batch. This is needed only if an
+ * epoch or a corrupted range begins at the end of the extent. A corrupted batch ends the extent. */
 static int extent_epoch(struct smm_view *view, struct extent *extent, struct sti_err *err)
 {
     struct smm_walk walk;
@@ -173,8 +162,8 @@ static int extent_epoch(struct smm_view *view, struct extent *extent, struct sti
 
 /* ---- slices -------------------------------------------------------------------------------- */
 
-/* Would sendfile find these bytes in memory? Asks at steps: read-ahead brings more than one page.
- */
+/* Test by sampling whether a range is in the page cache, so that sendfile will not block.
+ * @return STI_OK, STI_E_WOULD_BLOCK */
 static int probe(struct smm_file *file, uint64_t from, uint64_t to)
 {
     for (uint64_t pos = from; pos < to;) {
@@ -188,7 +177,7 @@ static int probe(struct smm_file *file, uint64_t from, uint64_t to)
     return STI_OK;
 }
 
-/* Make a slice that takes over the view's reference. */
+/* Make a slice of the extent. Unless it is a copy, it takes over the view's reference. */
 static int view_slice(struct smm_view *view, const struct extent *extent, uint32_t flags,
                       struct sti_slice *out, struct sti_err *err)
 {
@@ -215,8 +204,8 @@ static int view_slice(struct smm_view *view, const struct extent *extent, uint32
     return rc;
 }
 
-/* The headers up to extent->to were looked at: remember it, together with what was known before if
- * they meet. @locks part->mu held */
+/* Add the extent to the segment's checked range, or replace that range if the two do not touch.
+ * @locks part->mu held */
 static void record_checked(struct sti_storage_partition *part, const struct smm_view *view,
                            const struct extent *extent)
 {
@@ -252,7 +241,7 @@ static void save_cursor(struct sti_storage_partition *part, const struct smm_vie
     pthread_mutex_unlock(&part->mu);
 }
 
-/* One slice from `*offset` on. Advances *offset; *offset unchanged means that nothing more fits. */
+/* Read one slice and advance *offset. *offset is unchanged if nothing more fits. */
 static int read_one(struct sti_storage_partition *part, struct sti_storage_read *op, int64_t end,
                     int64_t *offset, struct sti_err *err)
 {
@@ -264,7 +253,7 @@ static int read_one(struct sti_storage_partition *part, struct sti_storage_read 
     if (rc != STI_OK) {
         return rc;
     }
-    if (view.at_end) { /* a truncation was faster than this read */
+    if (view.at_end) { /* the log was truncated meanwhile */
         smm_file_unref(view.file);
         return STI_OK;
     }
@@ -285,7 +274,7 @@ static int read_one(struct sti_storage_partition *part, struct sti_storage_read 
         rc = view_extent(part, &view, end, bytes_max, first, &extent, err);
     }
     if (rc == STI_OK && extent.to == extent.from && view.cursor_hit && first) {
-        /* The cursor stands before bad bytes that hold no offset: what is wanted lies behind. */
+        /* The cursor points at corrupted bytes that cover no offset. The batch lies after them. */
         rc = smm_view_locate(part, &view, *offset, &extent.from, &header, err);
         if (rc == STI_OK) {
             extent.base_offset = header.base_offset;
@@ -313,8 +302,6 @@ static int read_one(struct sti_storage_partition *part, struct sti_storage_read 
     return rc;
 }
 
-/* The whole read happens on the caller's thread. A status that carries a sentence goes through
- * `done`; STI_E_WOULD_BLOCK, which is no failure, is returned. */
 int smm_read(struct sti_storage_partition *part, struct sti_storage_read *op)
 {
     struct sti_err err = {0};
@@ -335,7 +322,7 @@ int smm_read(struct sti_storage_partition *part, struct sti_storage_read *op)
         }
     }
     if (op->slice_count > 0) {
-        rc = STI_OK; /* what comes behind it is the next read's */
+        rc = STI_OK; /* the next read reports the error */
     }
     sti_metric_add(part->store->metrics.read_bytes, smm_pread_total() - copied);
     if (rc == STI_E_WOULD_BLOCK) {
@@ -348,7 +335,7 @@ int smm_read(struct sti_storage_partition *part, struct sti_storage_read *op)
 
 /* ---- headers ------------------------------------------------------------------------------- */
 
-/* Show what the view's segment has from *next on, and move *next behind it. */
+/* Visit the headers of the view's segment from offset *next on, and advance *next. */
 static int visit_headers(struct sti_storage_partition *part, struct smm_view *view, int64_t *next,
                          int64_t end_offset,
                          int (*visit)(void *arg, const struct sti_batch_header *header), void *arg,
@@ -388,7 +375,7 @@ int smm_headers(struct sti_storage_partition *part, int64_t offset, int64_t end_
     while (rc == STI_OK && offset < end_offset) {
         struct smm_view view;
         rc = smm_view_open(part, offset, false, &view, err);
-        if (rc == STI_OK && view.at_end) { /* a truncation was faster */
+        if (rc == STI_OK && view.at_end) { /* the log was truncated meanwhile */
             end_offset = offset;
         } else if (rc == STI_OK) {
             rc = visit_headers(part, &view, &offset, end_offset, visit, arg, err);

@@ -1,23 +1,22 @@
 /* recovery.c -- recovers the log of a partition when it is opened.
  *
- * The list of segments (the file recovery-point) tells which segments were closed and synced. One
- * whose file has the size that the list gives is not read here: its first reader, or the scrub,
- * proves that it is the same file. Every other segment is the end of the log: each batch of it is
- * read, its checksum is proved, in bounded memory, and its indexes are built again. After an
- * orderly close all segments are listed, and no byte of the log is read.
+ * The checkpoint lists the segments that were closed and synced. A listed segment of the right size
+ * is not read here; its first reader or the scrub verifies it. Every other segment is scanned: the
+ * CRC of each batch is checked, in bounded memory, and the indexes are rebuilt. After a clean close
+ * all segments are listed, so no log data is read.
  *
- * What the list names and the folder lacks is damage: that range is noted, reads around it go on,
- * appends are refused.
+ * A listed segment that is missing is a corrupted range. Other offsets stay readable, but appends
+ * are refused.
  *
- * A batch that does not hold ends the log if no batch behind it holds: an unfinished tail, which is
- * cut. With sound batches behind it, it is damage. After a reboot of the machine, the hole is what
- * a loss of power leaves of bytes that were not synced, and the log is cut there, which is logged
- * and counted: anywhere with the policies onroll and interval, and with commit inside the last
- * group, since the writer never leaves more than that unsynced. Never is anything cut below what is
- * known to have been synced: that is damage too.
+ * An invalid batch with no valid batch after it is an unfinished write, and is truncated. If valid
+ * batches follow, it is corruption, unless the machine has rebooted: a power failure can leave
+ * holes in unsynced data. The log is then truncated at the hole, which is logged and counted. With
+ * the policy `commit`, this applies only within flush_group_bytes_max of the end, because no more
+ * is ever unsynced. Data that is known to have been synced is never truncated.
  *
- * The checksum does not cover bytes 0 to 15. A base offset holds if it follows the batch before it,
- * a length if the checksum over that many bytes holds, an epoch if neighbours and notes agree.
+ * The CRC does not cover bytes 0 to 15 of a batch. The base offset is checked against the previous
+ * batch, the length by the CRC over that many bytes, and the leader epoch against the neighbouring
+ * batches and the leader epoch file.
  */
 #include <dirent.h>
 #include <errno.h>
@@ -32,22 +31,23 @@
 
 enum { SCAN_BUF = 256 * 1024 };
 
+/* The state of one recovery. */
 struct scan {
     struct sti_storage_partition *part;
     struct sti_recovery_point point;
-    struct sti_log_segment *listed; /* point.segment_count of them */
+    struct sti_log_segment *listed; /* the checkpoint's segments */
     uint32_t listed_next;
-    int64_t durable_end; /* everything below it was synced */
-    bool start_known;    /* where the log begins is known */
-    bool rebooted;       /* since the log was written: a loss of power may have left holes */
-    uint64_t group; /* with the policy commit: what may have been unsynced then; else no limit */
-    bool cancelled; /* nobody wants the partition any more */
-    struct smm_epochs epochs; /* as the broker noted them */
-    int32_t epoch;            /* of the last batch, -1: none yet */
+    int64_t durable_end;      /* all offsets below it were synced */
+    bool start_known;         /* a file has recorded the log start offset */
+    bool rebooted;            /* the machine has rebooted since the log was written */
+    uint64_t group;           /* limit on unsynced bytes; UINT64_MAX unless `commit` */
+    bool cancelled;           /* the event `recovering` cancelled the open */
+    struct smm_epochs epochs; /* the leader epoch file */
+    int32_t epoch;            /* leader epoch of the last batch; -1: none yet */
     int dir_fd, fd, index_fd;
-    bool direct; /* a sync had failed: only what the disk gives counts */
+    bool direct; /* a sync had failed: bypass the page cache */
     struct smm_direct reader;
-    struct sti_log_walk walk; /* along the segment under scan, with buf */
+    struct sti_log_walk walk; /* reads the current segment into `buf` */
     uint8_t *buf;
     int64_t expected; /* base offset of the next batch */
 };
@@ -59,7 +59,7 @@ static int add_segment(struct sti_storage_partition *part, int dir_fd, const cha
 {
     struct stat st;
     if (fstatat(dir_fd, name, &st, AT_SYMLINK_NOFOLLOW) != 0 || !S_ISREG(st.st_mode)) {
-        return STI_OK; /* not ours */
+        return STI_OK; /* not a segment */
     }
     if (st.st_size > (off_t)SMM_POS_MAX) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "%s: %s is larger than a segment can be",
@@ -72,7 +72,7 @@ static int add_segment(struct sti_storage_partition *part, int dir_fd, const cha
     }
     seg->size = seg->write_size = seg->reserved_end = (uint32_t)st.st_size;
     seg->size_max = MAX(seg->size_max, seg->size);
-    /* Space that a crash left reserved is known by its blocks. */
+    /* The block count reveals space that was still reserved at a crash. */
     uint64_t allocated = (uint64_t)st.st_blocks * 512u;
     if (allocated > (uint64_t)st.st_size + 65536u) {
         seg->reserved_end = (uint32_t)MIN(allocated, SMM_POS_MAX);
@@ -96,7 +96,7 @@ static void drop_segments(struct sti_storage_partition *part, uint32_t from)
     }
 }
 
-/* @param swaps  out: somebody has left the contents of a segment beside it */
+/* Fill part->segs from the log files in the folder. *swaps is set if a swap file exists. */
 static int load_segments(struct sti_storage_partition *part, int dir_fd, bool *swaps,
                          struct sti_err *err)
 {
@@ -168,8 +168,8 @@ static int record_damage(struct scan *s, int64_t base_offset, uint64_t from_pos,
     return STI_OK;
 }
 
-/* End the log at position `pos` of segment `i`. What lies behind goes from its end backwards, so
- * that a death in between leaves the same cut to be made, never a gap between segments. */
+/* Truncate the log at position `pos` of segment `i`. Later segments are deleted from the end
+ * backwards, so that a crash leaves no gap. */
 static int cut_tail(struct scan *s, uint32_t i, uint32_t pos, struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
@@ -193,8 +193,8 @@ static int cut_tail(struct scan *s, uint32_t i, uint32_t pos, struct sti_err *er
     drop_segments(part, i + 1);
     seg->size = seg->write_size = seg->reserved_end = pos;
     part->dir_dirty = true;
-    /* Were names or bytes to come back after another loss of power, they would stand where other
-     * records have been acknowledged meanwhile. */
+    /* Sync the truncation. Otherwise a power failure could restore old data in place of records
+     * that have been acknowledged since. */
     if ((names && fsync(s->dir_fd) != 0) || (bytes && fdatasync(s->fd) != 0)) {
         return sti_err_set(err, STI_E_IO, "%s: cut the tail: %s", part->name, strerror(errno));
     }
@@ -232,7 +232,7 @@ static void accept_batch(struct scan *s, struct smm_segment *seg, uint64_t pos,
 static int open_segment(struct scan *s, const struct smm_segment *seg, struct sti_err *err)
 {
     char name[SMM_NAME_LEN];
-    if (s->buf == NULL) { /* the first one: most opens read none */
+    if (s->buf == NULL) { /* allocated late: most opens scan nothing */
         s->buf = malloc(SCAN_BUF);
         if (s->buf == NULL) {
             return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", s->part->name);
@@ -248,7 +248,7 @@ static int open_segment(struct scan *s, const struct smm_segment *seg, struct st
                       seg->size);
     if (s->fd >= 0 && s->direct) {
         smm_direct_begin(&s->reader, s->part, seg->base_offset, s->fd);
-    } else if (s->fd >= 0) { /* from its start to its end: read twice as far ahead */
+    } else if (s->fd >= 0) { /* doubles the read-ahead */
         (void)posix_fadvise(s->fd, 0, 0, POSIX_FADV_SEQUENTIAL);
     }
     return s->fd >= 0
@@ -272,15 +272,15 @@ static int read_error(const struct scan *s, struct sti_err *err)
     return sti_err_set(err, STI_E_IO, "%s: read error", s->part->name);
 }
 
-/* How far behind position `pos` of segment `i`, where the log does not go on, do sound batches
- * reach that could belong to it? Leaves segment i open again.
- * @param enough  no need to look further than that
- * @param reach   out: from there to the end of the last sound batch, 0: there is none */
+/* Measure how far valid batches extend after position `pos` of segment `i`. Segment `i` is open
+ * again afterwards.
+ * @param enough  stop once *reach exceeds this
+ * @param reach  out: bytes from `pos` to the end of the last valid batch; 0 if there is none */
 static int measure_valid_after(struct scan *s, uint32_t i, uint64_t pos, uint64_t enough,
                                uint64_t *reach, struct sti_err *err)
 {
     struct sti_batch_header header;
-    uint64_t before = 0; /* bytes from there to the start of segment k */
+    uint64_t before = 0; /* bytes from `pos` to the start of segment k */
     int rc = STI_OK;
     *reach = 0;
     for (uint32_t k = i; k < s->part->seg_count && *reach <= enough && rc == STI_OK; k++) {
@@ -302,10 +302,8 @@ static int measure_valid_after(struct scan *s, uint32_t i, uint64_t pos, uint64_
     return rc == STI_OK ? open_segment(s, s->part->segs[i], err) : rc;
 }
 
-/* May the log be cut at `pos` of segment `i`? Never below what was synced. Otherwise, if nothing
- * sound follows, or if a loss of power can have left the hole: anywhere with the policies onroll
- * and interval, inside the last group with commit.
- * @param cut  out; false: it is damage */
+/* Set *cut if the log may be truncated at position `pos` of segment `i`; otherwise it is corrupted
+ * there. The rules are at the top of this file. */
 static int may_cut(struct scan *s, uint32_t i, uint64_t pos, bool *cut, struct sti_err *err)
 {
     uint64_t reach = 0;
@@ -319,8 +317,8 @@ static int may_cut(struct scan *s, uint32_t i, uint64_t pos, bool *cut, struct s
     return rc;
 }
 
-/* The next sound batch in the segment behind a bad one at `pos`. The bad one's own length says
- * where to look first: its records may hold bytes that look like batches.
+/* Find the next valid batch after the invalid one at `pos`. The position that its length points to
+ * is tried first, because records may contain bytes that look like batches.
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_IO */
 static int find_next_valid(struct scan *s, uint64_t pos, uint64_t *next,
                            struct sti_batch_header *header)
@@ -335,8 +333,8 @@ static int find_next_valid(struct scan *s, uint64_t pos, uint64_t *next,
     return sti_log_walk_find(&s->walk, pos + 1, s->expected, next, header, NULL);
 }
 
-/* Do the batches of the segment under scan hold, and follow one another, at another offset? Then it
- * is the file of another segment. No death and no loss of power leaves that, so it is never cut. */
+/* True if the file begins with two valid, consecutive batches at the wrong offset. It is then the
+ * file of another segment. No crash causes that, so it is never truncated. */
 static bool is_misplaced_segment(struct scan *s)
 {
     struct sti_batch_header first, second;
@@ -346,8 +344,8 @@ static bool is_misplaced_segment(struct scan *s)
            second.base_offset == sti_batch_last_offset(&first) + 1;
 }
 
-/* The batch at *pos does not hold. Decide: skip it as damage (*pos moves on), or end the log.
- * @param ended  out: nothing of the log follows */
+/* Handle the invalid batch at *pos: record it as corrupted and advance *pos, or end the log.
+ * @param ended  out: the log ends here */
 static int handle_bad_batch(struct scan *s, uint32_t i, uint64_t *pos, bool *ended,
                             struct sti_err *err)
 {
@@ -359,7 +357,7 @@ static int handle_bad_batch(struct scan *s, uint32_t i, uint64_t *pos, bool *end
     *ended = false;
     if (*pos == 0 && is_misplaced_segment(s)) {
         bool last = i + 1 == part->seg_count;
-        /* What the right file held cannot be known. */
+        /* The end offset of the correct file is unknown. */
         int64_t least = s->expected + (s->expected < INT64_MAX);
         int64_t to = !last ? part->segs[i + 1]->base_offset : MAX(s->durable_end, least);
         int recorded = record_damage(s, seg->base_offset, 0, seg->size, to, err);
@@ -393,14 +391,14 @@ static int handle_bad_batch(struct scan *s, uint32_t i, uint64_t *pos, bool *end
         return rc;
     }
     *ended = true;
-    drop_segments(part, i + 1); /* their bytes stay on disk, unused, beside the damage */
+    drop_segments(part, i + 1); /* their files stay on disk, unused */
     rc = record_damage(s, seg->base_offset, *pos, seg->size, s->durable_end, err);
     s->expected = s->durable_end;
     return rc;
 }
 
-/* The header of the batch at `*pos` of segment `*i`, or where the next segment begins; both move on
- * to it. @return false: none is there, or one of another offset */
+/* Read the header at *pos of segment *i. At the end of a segment, both move to the next one.
+ * @return false if there is no valid header with the base offset `offset` */
 static bool read_next_header(struct scan *s, uint32_t *i, uint64_t *pos, int64_t offset,
                              struct sti_batch_header *header)
 {
@@ -421,11 +419,10 @@ static bool read_next_header(struct scan *s, uint32_t *i, uint64_t *pos, int64_t
     return found && header->base_offset == offset;
 }
 
-/* The epoch that follows a batch at `pos` of segment `i`: of the next one, or, if that falls below
- * the batch's and the one after it does not, of that one: then it is the next that is wrong, as far
- * as anybody knows.
- * @param begins  out: the next one begins its epoch just where that was noted
- * @return false: nothing follows */
+/* Find the epoch of the batch after the one at `pos` of segment `i`. If only that batch has a lower
+ * epoch, it is taken to be the corrupted one, and the epoch of its successor is used.
+ * @param begins  out: the leader epoch file confirms that an epoch begins with the next batch
+ * @return false if no batch follows */
 static bool read_next_epoch(struct scan *s, uint32_t i, uint64_t pos,
                             const struct sti_batch_header *header, int32_t *epoch, bool *begins)
 {
@@ -440,7 +437,7 @@ static bool read_next_epoch(struct scan *s, uint32_t i, uint64_t pos,
     const struct sti_epoch_entry *recorded = smm_epochs_at(&s->epochs, next.base_offset);
     *begins = recorded != NULL && recorded->epoch == next.leader_epoch &&
               recorded->start_offset == next.base_offset;
-    if (*epoch < header->leader_epoch && s->epochs.count == 0 && /* notes would know of the rise */
+    if (*epoch < header->leader_epoch && s->epochs.count == 0 && /* else the file decides */
         read_next_header(s, &i, &pos, sti_batch_last_offset(&next) + 1, &after) &&
         after.leader_epoch >= header->leader_epoch) {
         *epoch = after.leader_epoch;
@@ -448,10 +445,10 @@ static bool read_next_epoch(struct scan *s, uint32_t i, uint64_t pos,
     return true;
 }
 
-/* Does the epoch of a sound batch, which its checksum does not cover, agree with its neighbours and
- * with what the broker noted? Epochs never fall, and each rise is noted before its first batch. The
- * notes have no checksum either, and must not cost a sound batch: against the log they need the
- * next batch as a second witness, or, at the end of the log, must know neither half of the rise. */
+/* True if the epoch of a batch with a valid CRC agrees with its neighbours and with the leader
+ * epoch file. Epochs never decrease. The file has no checksum, so it cannot reject a batch alone:
+ * the next batch must agree with it. For the last batch of the log, smm_epochs_may_begin
+ * decides. */
 static bool epoch_is_plausible(struct scan *s, uint32_t i, uint64_t pos,
                                const struct sti_batch_header *header)
 {
@@ -461,7 +458,8 @@ static bool epoch_is_plausible(struct scan *s, uint32_t i, uint64_t pos,
     if (!first && epoch < s->epoch) {
         return false;
     }
-    /* Should a higher epoch begin here? If it should have before, the batches before say no. */
+    /* The file may say that a higher epoch begins here. An earlier start in the file is ignored,
+     * because the previous batches contradict it. */
     bool too_low = recorded != NULL && epoch < recorded->epoch &&
                    (first || recorded->start_offset == header->base_offset);
     bool as_before = !first && !rises;
@@ -474,19 +472,20 @@ static bool epoch_is_plausible(struct scan *s, uint32_t i, uint64_t pos,
                smm_epochs_may_begin(&s->epochs, epoch, header->base_offset, s->part->epoch_end);
     }
     if (next_begins && recorded != NULL && recorded->epoch != epoch) {
-        return false; /* the notes are right just behind it, so they are here */
+        return false; /* the next batch confirms the file */
     }
     return too_low ? next < recorded->epoch : next >= epoch && (epoch >= 0 || next < 0);
 }
 
-/* Read one segment to its end. */
+/* Scan segment `i`: check every batch, and rebuild the indexes. */
 static int scan_segment(struct scan *s, uint32_t i, bool *ended, struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
     struct smm_segment *seg = part->segs[i];
     struct sti_batch_header header;
     smm_index_fini(&part->index);
-    (void)smm_index_restart(part, seg->base_offset, NULL); /* else entries are found wrong, later */
+    /* On failure, lookups detect the stale entries. */
+    (void)smm_index_restart(part, seg->base_offset, NULL);
     STI_CRASH_POINT("recover.after_index_restart");
     int rc = open_segment(s, seg, err);
     uint64_t pos = 0;
@@ -517,7 +516,8 @@ static int scan_segment(struct scan *s, uint32_t i, bool *ended, struct sti_err 
     return rc;
 }
 
-/* Segment `i` does not begin where the log should go on: what lay between is gone. */
+/* Handle missing offsets before segment `i`: truncate the log there, or record them as
+ * corrupted. */
 static int handle_gap(struct scan *s, uint32_t i, bool *ended, struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
@@ -545,7 +545,7 @@ static int handle_gap(struct scan *s, uint32_t i, bool *ended, struct sti_err *e
     return rc;
 }
 
-/* What the list says of segment `i`, NULL: nothing. */
+/* The checkpoint's entry for segment `i`, or NULL. */
 static const struct sti_log_segment *checkpoint_row(struct scan *s, uint32_t i)
 {
     if (s->point.segment_count == 0) {
@@ -561,19 +561,19 @@ static const struct sti_log_segment *checkpoint_row(struct scan *s, uint32_t i)
     return row < end && row->base_offset == seg->base_offset && row->size > 0 ? row : NULL;
 }
 
-/* Is the segment what the list says? Then it need not be read now.
- * @return false: it is shorter, or longer and may have been written to since */
+/* Take the state of segment `i` from the checkpoint, without reading the file.
+ * @return false if the file is shorter than listed, or may have been appended to since */
 static bool trust_checkpoint(struct scan *s, uint32_t i, const struct sti_log_segment *row)
 {
     struct sti_storage_partition *part = s->part;
     struct smm_segment *seg = part->segs[i];
     bool last = i + 1 == part->seg_count;
-    /* The last one of a clean list was not closed: more may have been appended to it. */
+    /* The last segment of a clean checkpoint was active, so it may have grown. */
     bool grows = last || (s->point.clean && row + 1 == s->listed + s->point.segment_count);
     if (seg->size < row->size || (grows && seg->size != row->size) || (last && !s->point.clean)) {
         return false;
     }
-    seg->size = seg->write_size = seg->synced_size = row->size; /* what follows was never its */
+    seg->size = seg->write_size = seg->synced_size = row->size; /* ignore extra bytes */
     seg->max_timestamp = row->max_timestamp;
     seg->last_epoch = row->last_epoch;
     seg->first_crc = row->first_crc;
@@ -586,10 +586,8 @@ static bool trust_checkpoint(struct scan *s, uint32_t i, const struct sti_log_se
     return true;
 }
 
-/* A listed segment of another size is scanned. Its batches may be sound, and still not be those
- * that were written: then it is another file, and damage as a whole. One damaged or replaced batch
- * does not make it another file.
- * @param foreign  out */
+/* Check whether a listed segment of the wrong size is a different file: its first and its last
+ * batch both differ from the checkpoint. If so, set *foreign and record all of it as corrupted. */
 static int check_origin(struct scan *s, uint32_t i, const struct sti_log_segment *row,
                         bool *foreign, struct sti_err *err)
 {
@@ -613,7 +611,7 @@ static int check_origin(struct scan *s, uint32_t i, const struct sti_log_segment
     return rc;
 }
 
-/* Take a segment as it is listed, or read it. */
+/* Take segment `i` from the checkpoint, or scan it. */
 static int recover_segment(struct scan *s, uint32_t i, bool *ended, struct sti_err *err)
 {
     const struct sti_log_segment *row = checkpoint_row(s, i);
@@ -625,11 +623,11 @@ static int recover_segment(struct scan *s, uint32_t i, bool *ended, struct sti_e
     return rc != STI_OK || foreign ? rc : scan_segment(s, i, ended, err);
 }
 
-/* What should follow the last segment and does not. */
+/* Record data that is missing after the last segment as corrupted. */
 static int check_missing_end(struct scan *s, struct sti_err *err)
 {
     const struct smm_segment *last = smm_segment_active(s->part);
-    if (s->expected < s->durable_end) { /* cut off below what was synced */
+    if (s->expected < s->durable_end) { /* synced data is missing */
         int rc = record_damage(s, last->base_offset, last->size, last->size, s->durable_end, err);
         s->expected = s->durable_end;
         return rc;
@@ -637,8 +635,8 @@ static int check_missing_end(struct scan *s, struct sti_err *err)
     uint32_t count = s->point.segment_count;
     if (count > 0 && last->base_offset < s->listed[count - 1].end_offset && !s->point.clean &&
         !s->rebooted && s->expected < INT64_MAX) {
-        /* A segment is listed when the next one exists, whose file is gone: what it held, and that
-         * it held more than nothing, cannot be known. */
+        /* A segment is listed only after the next one was created, so that file is missing. Its
+         * contents are unknown; one offset is marked as lost. */
         int rc = record_damage(s, s->expected, 0, 0, s->expected + 1, err);
         s->expected++;
         return rc;
@@ -665,9 +663,9 @@ static int scan_all(struct scan *s, struct sti_err *err)
                           : rc;
 }
 
-/* ---- the whole ----------------------------------------------------------------------------- */
+/* ---- the whole log -------------------------------------------------------------------------- */
 
-/* Index of the last segment from its headers, when the files are not usable after a clean end. */
+/* Rebuild the indexes of the active segment, if they are unusable after a clean close. */
 static void index_from_headers(struct scan *s)
 {
     struct sti_storage_partition *part = s->part;
@@ -682,13 +680,12 @@ static void index_from_headers(struct scan *s)
     close_segment(s);
 }
 
-/* Segments that end at or below the start of the log are no part of it: a death has left them, or a
- * loss of power has brought them back. */
+/* Delete the segments that end at or below the log start. A crash during a trim can leave them. */
 static void drop_trimmed(struct sti_storage_partition *part)
 {
     uint32_t gone = part->seg_count == 0 ? 0 : smm_segment_find(part, part->log_start);
     for (uint32_t i = 0; i < gone; i++) {
-        (void)smm_segment_unlink(part, part->segs[i]->base_offset); /* or the next open does */
+        (void)smm_segment_unlink(part, part->segs[i]->base_offset); /* the next open retries */
         free(part->segs[i]);
     }
     part->seg_count -= gone;
@@ -697,8 +694,8 @@ static void drop_trimmed(struct sti_storage_partition *part)
     }
 }
 
-/* A file that the list does not name, and that begins where the log was closed and synced, was put
- * there by somebody else: a copy under another name, for example. It stays on disk, unused. */
+/* Ignore segment files that lie in the checkpoint's range but are not listed, such as a copy that
+ * an operator made. They stay on disk. */
 static void drop_unlisted(struct scan *s)
 {
     if (s->point.segment_count == 0) {
@@ -725,7 +722,7 @@ static void drop_unlisted(struct scan *s)
     part->seg_count = kept;
 }
 
-/* Have a last segment in memory: a log without batches may have no file for it. */
+/* Ensure that there is an active segment. An empty one may have no file. */
 static int ensure_active_segment(struct scan *s, struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
@@ -746,7 +743,7 @@ static int ensure_active_segment(struct scan *s, struct sti_err *err)
     return STI_OK;
 }
 
-/* Read what has to be read, and say what the log holds. */
+/* Recover all segments, and set the offsets of the partition. */
 static int recover_log(struct scan *s, struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
@@ -780,7 +777,7 @@ static int recover_log(struct scan *s, struct sti_err *err)
         }
     }
     if (rc == STI_OK && part->log_start > part->written_end) {
-        /* Also on disk: else what is appended now would lie below the start at the next open. */
+        /* Store it too, or the next open would hide the records that are appended now. */
         part->log_start = part->written_end;
         int saved = smm_start_write(part, part->log_start);
         rc = saved == 0 ? STI_OK
@@ -790,7 +787,6 @@ static int recover_log(struct scan *s, struct sti_err *err)
     return rc;
 }
 
-/* Is it the list of this partition? Else somebody has put another one's files here. */
 bool smm_recover_is_ours(const struct sti_storage_partition *part,
                          const struct sti_recovery_point *point)
 {
@@ -798,7 +794,8 @@ bool smm_recover_is_ours(const struct sti_storage_partition *part,
                                memcmp(point->topic_id, part->topic_id, 16) == 0);
 }
 
-/* What the small files say of the log. @return STI_OK, STI_E_NOT_FOUND: it is another one's */
+/* Read the checkpoint and the log start offset.
+ * @return STI_OK; STI_E_NOT_FOUND (the files belong to another partition) */
 static int read_checkpoints(struct scan *s, struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
@@ -823,15 +820,12 @@ static int read_checkpoints(struct scan *s, struct sti_err *err)
     part->log_start = 0;
     s->start_known =
         smm_offset_read(s->dir_fd, STI_FILE_LOG_START, &part->log_start) || s->point.has_log;
-    if (s->point.has_log) { /* under a checksum, which the other file is not */
+    if (s->point.has_log) { /* preferred, because only the checkpoint has a checksum */
         part->log_start = s->point.log_start;
     }
     return STI_OK;
 }
 
-/* Bring a partition's log from its folder to life.
- * @return STI_OK; STI_E_DATA_LOSS (usable for reads); STI_E_IO; STI_E_NO_MEMORY; ...
- * @thread open; nobody else knows the partition yet */
 int smm_recover(struct sti_storage_partition *part, struct sti_err *err)
 {
     struct scan s = {.part = part, .fd = -1, .index_fd = -1};
@@ -860,7 +854,7 @@ int smm_recover(struct sti_storage_partition *part, struct sti_err *err)
     }
     if (rc == STI_OK && s.direct) {
         (void)unlinkat(s.dir_fd, SMM_FILE_SYNC_FAILED,
-                       0); /* what stays has been seen on the disk */
+                       0); /* the log has been checked on the disk */
     }
     smm_epochs_free(&s.epochs);
     free(s.buf);
@@ -871,7 +865,7 @@ int smm_recover(struct sti_storage_partition *part, struct sti_err *err)
     if (rc == STI_OK) {
         part->first_ms = smm_segment_active(part)->size > 0 ? -1 : 0;
         smm_damage_load(part, s.dir_fd);
-        /* Also around damage: what is not synced is not read. */
+        /* Sync even a damaged log: with this policy, consumers read only synced data. */
         if (part->settings.flush_policy == STI_FLUSH_COMMIT &&
             part->synced_end < part->written_end) {
             rc = smm_flush_now(part, INT64_MAX, err);

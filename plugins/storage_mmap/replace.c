@@ -1,12 +1,15 @@
-/* replace.c -- closed segments get new contents: a repair, or what compaction has left of them.
+/* replace.c -- replaces closed segments atomically, for compaction and repair.
  *
- * The new batches are written to a staged log, which is a partition of its own. Its folder has the
- * name of a deleted one, so that the next start removes what a crash leaves of it. To put it in
- * place its files are moved into the partition's folder as `<base>.log.swap`, beside an empty one
- * for each old segment without a successor. Then the list of segments is replaced by one that tells
- * of the new segments: that decides. Only now the swap files take the places of the old ones. An
- * open finds the swap files that are left and holds them against the list: what it tells of is put
- * in its place, everything else is removed.
+ * The new batches are written to a staged log, which is a separate partition. Its folder is named
+ * like a deleted one, so that startup removes it after a crash. The replacement has three steps:
+ *
+ *   - The staged files move into the partition's folder as `<base>.log.swap`. Each old segment
+ *     without a new one at the same base offset gets an empty swap file.
+ *   - The checkpoint is replaced by one that lists the new segments. This is the commit point.
+ *   - The swap files replace the old segments.
+ *
+ * After a crash, the next open installs the swap files that match the checkpoint, and deletes the
+ * others.
  */
 #include <dirent.h>
 #include <errno.h>
@@ -46,7 +49,7 @@ int smm_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
     return rc;
 }
 
-/* The part of a partition that is replaced, and by what. */
+/* The old segments, from part->segs[first] on, and the new ones that replace them. */
 struct exchange {
     int dir_fd;
     uint32_t first, old_count, new_count;
@@ -63,7 +66,9 @@ static bool has_successor(const struct exchange *x, int64_t base_offset)
     return false;
 }
 
-/* Put `count` segments in the place of others. @locks part->mu held; the list has room */
+/* Replace `gone` segments at subscript `first` by `count` others. part->segs must have the
+ * capacity.
+ * @locks part->mu held */
 static void splice_segments(struct sti_storage_partition *part, uint32_t first, uint32_t gone,
                             struct smm_segment *const *segs, uint32_t count)
 {
@@ -82,7 +87,8 @@ static void splice_segments(struct sti_storage_partition *part, uint32_t first, 
     memset(part->cursors, 0, sizeof part->cursors);
 }
 
-/* Move the files of the staged log beside the old ones, and open them. @return 0 or an errno */
+/* Move the staged logs into the partition's folder as swap files, and open them.
+ * @return 0 or an errno */
 static int move_in_swap_files(struct sti_storage_partition *part, const struct exchange *x,
                               int staged_fd)
 {
@@ -116,7 +122,6 @@ static int move_in_swap_files(struct sti_storage_partition *part, const struct e
     return rc == 0 && fsync(x->dir_fd) != 0 ? errno : rc;
 }
 
-/* Remove the swap files. */
 static void remove_swap_files(const struct exchange *x)
 {
     char swap[SMM_NAME_LEN];
@@ -127,14 +132,14 @@ static void remove_swap_files(const struct exchange *x)
     }
 }
 
-/* Let the swap file have the segment's name, or an empty one take the segment with it.
+/* Replace a segment by its swap file. If the swap file is empty, delete both.
  * @return 0 or an errno */
 static int commit_swap_file(struct sti_storage_partition *part, int dir_fd, int64_t base_offset,
                             bool empty)
 {
     char name[SMM_NAME_LEN], swap[SMM_NAME_LEN];
     sti_log_name(swap, base_offset, ".log.swap");
-    int rc = smm_segment_unlink(part, base_offset); /* with its indexes */
+    int rc = smm_segment_unlink(part, base_offset); /* and its indexes */
     STI_CRASH_POINT("replace.between_settled");
     sti_log_name(name, base_offset, ".log");
     if (rc == 0 &&
@@ -144,7 +149,7 @@ static int commit_swap_file(struct sti_storage_partition *part, int dir_fd, int6
     return rc;
 }
 
-/* The list tells of the new segments: let them have the names. @return 0 or an errno */
+/* Install all swap files, after the checkpoint has been replaced. @return 0 or an errno */
 static int commit_swap_files(struct sti_storage_partition *part, const struct exchange *x)
 {
     int rc = STI_FAULT("replace.before_settle");
@@ -159,7 +164,7 @@ static int commit_swap_files(struct sti_storage_partition *part, const struct ex
     return rc == 0 && fsync(x->dir_fd) != 0 ? errno : rc;
 }
 
-/* Is the swap file the segment that the list tells of? */
+/* True if the swap file is the segment that the checkpoint entry `row` describes. */
 static bool matches_checkpoint(int dir_fd, const char *swap, const struct sti_log_segment *row)
 {
     struct smm_walk walk;
@@ -178,8 +183,6 @@ static bool matches_checkpoint(int dir_fd, const char *swap, const struct sti_lo
     return matches;
 }
 
-/* At an open: finish the replacement that the list of segments tells of; remove every other swap
- * file. @return 0 or an errno */
 int smm_swaps_recover(struct sti_storage_partition *part, int dir_fd,
                       const struct sti_log_segment *listed, uint32_t count)
 {
@@ -197,7 +200,7 @@ int smm_swaps_recover(struct sti_storage_partition *part, int dir_fd,
         while (i < count && listed[i].end_offset <= base) {
             i++;
         }
-        /* What a truncation leaves lies behind everything that is listed. */
+        /* The swap file of a truncation lies after all listed segments. */
         bool inside = i < count && listed[i].base_offset <= base;
         if (inside && listed[i].base_offset == base
                 ? matches_checkpoint(dir_fd, entry->d_name, &listed[i])
@@ -213,7 +216,7 @@ int smm_swaps_recover(struct sti_storage_partition *part, int dir_fd,
     return rc == 0 && fsync(dir_fd) != 0 ? errno : rc;
 }
 
-/* @locks part->write_mu held, and syncs held off */
+/* Run the three steps of a replacement. @locks part->write_mu held; the sync job is paused */
 static int exchange(struct sti_storage_partition *part, struct exchange *x, int staged_fd,
                     int64_t from, int64_t to, struct sti_err *err)
 {
@@ -226,7 +229,7 @@ static int exchange(struct sti_storage_partition *part, struct exchange *x, int 
         pthread_mutex_lock(&part->side_mu);
         rc = smm_checkpoint_write(part, MAX(part->recovery_point, to), false, true);
         pthread_mutex_unlock(&part->side_mu);
-        if (rc != 0 && sti_errno_status(rc) != STI_E_IO) { /* not written: the old list stands */
+        if (rc != 0 && sti_errno_status(rc) != STI_E_IO) { /* the old checkpoint is intact */
             pthread_mutex_lock(&part->mu);
             splice_segments(part, x->first, x->new_count, x->old, x->old_count);
             pthread_mutex_unlock(&part->mu);
@@ -234,7 +237,7 @@ static int exchange(struct sti_storage_partition *part, struct exchange *x, int 
             if (rc == 0) {
                 rc = commit_swap_files(part, x);
             }
-            if (rc != 0) { /* the next open sees what was decided */
+            if (rc != 0) { /* the next open follows the checkpoint */
                 sti_err_set(err, STI_E_IO, "%s: replace: %s", part->name, strerror(rc));
                 smm_poison(part, err);
                 return STI_E_IO;
@@ -253,7 +256,7 @@ static int exchange(struct sti_storage_partition *part, struct exchange *x, int 
     return sti_err_set(err, sti_errno_status(rc), "%s: replace: %s", part->name, strerror(rc));
 }
 
-/* Close the segment's file, as far as `part` goes. */
+/* Unpin a segment and release its file. */
 static void unpin_and_close(struct sti_storage_partition *part, struct smm_segment *seg)
 {
     pthread_mutex_lock(&part->mu);
@@ -263,8 +266,9 @@ static void unpin_and_close(struct sti_storage_partition *part, struct smm_segme
     smm_file_release(file);
 }
 
-/* Which segments does the staged log replace? @return false: not a row of whole closed ones.
- * @locks part->mu held */
+/* Find the segments that cover the offsets [from, to).
+ * @return false unless the range consists of whole closed segments
+ * @locks part->write_mu held */
 static bool find_range(const struct sti_storage_partition *part, int64_t from, int64_t to,
                        struct exchange *x)
 {
@@ -318,7 +322,7 @@ static int replace_locked(struct sti_storage_partition *part, struct sti_storage
             x.fresh[i]->pinned = true;
         }
         rc = exchange(part, &x, staged_fd, from, to, err);
-        for (uint32_t i = 0; i < x.new_count; i++) { /* who comes next opens it with its index */
+        for (uint32_t i = 0; i < x.new_count; i++) { /* the next user reopens it with its index */
             unpin_and_close(part, x.fresh[i]);
         }
         bool done = rc == STI_OK || part->poisoned;

@@ -1,29 +1,22 @@
-/* scrub.c -- reads stored data again in the background, so that corruption is found while other
- * copies exist.
+/* scrub.c -- rereads stored data in the background, to find corruption while replicas still exist.
  *
- * A pass goes over all open partitions, one segment at a time, and reads what is synced: the
- * checksum of each batch, that offsets follow each other and epochs never fall, that the segment
- * ends where the next begins, and that the entries of its indexes point where they should. Bad
- * batches are read a second time, past the page cache where the file system allows it; if they are
- * bad again, the range up to the next sound batch is damage (corruption.c), and the partition is
- * what it would be had its open found it. A bad index is only rebuilt. A segment that retention or
- * a truncation takes meanwhile is left; one poisoned is too, for its next open reads it anyway.
+ * A pass reads the synced data of all open partitions, one segment at a time. It checks the CRC of
+ * each batch, that offsets are consecutive, that epochs never decrease, and that the indexes match.
+ * An invalid batch is read again, bypassing the page cache if possible. If it is still invalid, the
+ * range up to the next valid batch is reported (corruption.c). A wrong index is rebuilt. Poisoned
+ * partitions, and segments that are deleted or truncated meanwhile, are skipped.
  *
- * The rate is bounded (scrub_bytes_per_s), and that is all it needs to stay out of the way: at the
- * default a disk that gives 200 MB/s is kept busy for a twelfth of the time, in reads of at most
- * 256 KiB, so that what waits behind one waits a millisecond or two; a scrub that stopped for load
- * would never end on a node that is always busy. Work is charged in bytes: what is read, and
- * something for each segment opened and partition looked at, so that 10,000 small partitions cost
- * no more CPU than one large.
+ * The rate is limited by scrub_bytes_per_s, and each read by 256 KiB, so other I/O waits at most a
+ * millisecond or two. The scrub does not pause under load, because it would never finish on a busy
+ * node. Each segment and partition also costs some bytes of the budget, so that 10,000 small
+ * partitions take no more CPU than one large one.
  *
- * No thread of its own: a timer of the host's posts the next step, and between passes there is
- * nothing but that timer. A partition gives four bytes to it. One segment is open at a time, on
- * descriptors of its own, since the read-ahead of the readers' must not be touched; they count
- * against max_open_files.
+ * A timer of the host runs each step. The scrub opens one segment at a time with its own
+ * descriptors, so that it does not disturb the read-ahead of readers. They count against
+ * max_open_files.
  *
- * The page cache is left as it was: which pages of a step are in memory is asked before the read
- * (mincore on a mapping that nobody loads from), read-ahead is off, and those that were not are
- * dropped after it. Pages of the indexes, a five-hundredth of the log, are left to the kernel.
+ * The scrub leaves the page cache unchanged: it disables read-ahead, and drops the pages of the log
+ * that were not cached before its read. Index pages, 0.2 % of the log, are not dropped.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -36,22 +29,22 @@
 #include "storage_mmap.h"
 
 enum {
-    STEP_BYTES = 256 * 1024,   /* read before others get the thread */
-    SEGMENT_COST = 128 * 1024, /* of opening one, in bytes read */
-    PART_COST = 512,           /* of looking at a partition */
+    STEP_BYTES = 256 * 1024,   /* the budget of one step */
+    SEGMENT_COST = 128 * 1024, /* the budget that opening a segment costs */
+    PART_COST = 512,           /* the budget that visiting a partition costs */
     ALIGN = 4096,              /* a page */
-    BAD_READS_MAX = 64,        /* unreadable pages in a row before the rest is given up */
-    ENTRIES_BUF = 510 * 8,     /* a window of an index file: whole entries of either kind */
-    HOLE_FACTOR = 4,           /* index intervals without an entry are a hole in the index */
+    BAD_READS_MAX = 64,        /* consecutive unreadable pages before a search stops */
+    ENTRIES_BUF = 510 * 8,     /* the read buffer of an index file */
+    HOLE_FACTOR = 4,           /* this many intervals without an entry are an error */
     PAGES_MAX = STEP_BYTES / 4096 + 2
 };
 
-/* A window of an index file, entry by entry. */
+/* Reads an index file entry by entry. */
 struct entries {
-    int fd; /* -1: not looked at */
+    int fd; /* -1: not open */
     uint32_t entry_len;
-    uint32_t at, len; /* in buf */
-    uint64_t pos;     /* of the window's end in the file */
+    uint32_t at, len; /* the next entry's position in buf, and the bytes in buf */
+    uint64_t pos;     /* file position of the end of buf */
     uint8_t buf[ENTRIES_BUF];
 };
 
@@ -59,51 +52,51 @@ struct smm_scrub {
     struct smm_store *store;
 
     /* @locks store->table_mu */
-    struct smm_job *job;                /* armed or running, NULL: none */
-    struct sti_storage_partition *part; /* under scrub, or NULL */
-    bool running;                       /* a step is at `part`: who closes it waits */
+    struct smm_job *job;                /* armed or running; NULL once stopped */
+    struct sti_storage_partition *part; /* the current partition, or NULL */
+    bool running;                       /* a step is using `part`: a close must wait */
     bool stopping;
     pthread_cond_t idle;
 
-    /* The rest is the step's, of which there is one at a time. */
+    /* Only the running step uses the remaining fields. */
     uint32_t pass, bucket;
-    bool begun; /* a pass is under way */
+    bool begun; /* a pass is in progress */
     uint64_t begun_us, parts, segments, bytes, damaged, indexes;
 
-    int64_t next_base; /* the segment to look at next begins here or behind */
-    int fd;            /* of the segment under scrub, -1: none */
+    int64_t next_base; /* the lowest base offset of the next segment */
+    int fd;            /* the current segment's log; -1: none */
     int64_t base;
     uint64_t serial;
-    uint32_t limit;     /* synced bytes of it */
-    uint32_t size;      /* published when it was opened */
-    bool whole;         /* closed, and all of it synced */
-    bool check_indexes; /* its indexes, for which every batch must be seen */
-    uint64_t read_pos;  /* bytes up to here were fed */
+    uint32_t limit;     /* its synced bytes */
+    uint32_t size;      /* its published bytes when it was opened */
+    bool whole;         /* it is closed and fully synced */
+    bool check_indexes; /* check its indexes; false once a batch was skipped */
+    uint64_t read_pos;  /* the bytes before this position have been processed */
 
-    uint32_t pos;                       /* where the batch under way begins */
-    uint8_t head[STI_BATCH_HEADER_LEN]; /* of it */
-    uint32_t got;                       /* bytes of it that were fed */
+    uint32_t pos;                       /* position of the current batch */
+    uint8_t head[STI_BATCH_HEADER_LEN]; /* its header */
+    uint32_t got;                       /* its bytes that have been processed */
     uint32_t crc;
     struct sti_batch_header header;
-    int64_t expected;                       /* its base offset */
-    int32_t epoch;                          /* of the batch before, -1: none */
-    int32_t epoch_max;                      /* of the log's last batch: none may be newer */
-    uint32_t first_crc, last_crc, last_pos; /* that the segment should have */
-    bool first_differs;                     /* its first batch is another one */
-    struct smm_damage before; /* the batch before, should it turn out to be the bad one */
-    int32_t before_epoch;     /* of the batch before that */
-    uint64_t by_page_until;   /* one page at a time up to here: one of them cannot be read */
+    int64_t expected;                       /* the base offset that it must have */
+    int32_t epoch;                          /* epoch of the previous batch; -1: none */
+    int32_t epoch_max;                      /* epoch of the log's last batch */
+    uint32_t first_crc, last_crc, last_pos; /* the expected values for the segment */
+    bool first_differs;                     /* the first batch does not have first_crc */
+    struct smm_damage before;               /* the range of the previous batch */
+    int32_t before_epoch;                   /* epoch of the batch before the previous one */
+    uint64_t by_page_until;                 /* after a read error: read single pages up to here */
 
     struct entries index, times;
     bool index_bad;
     int64_t interval, time_last, time_max;
-    uint32_t entry_pos, batch_before; /* of the last index entry, of the batch before */
+    uint32_t entry_pos, batch_before; /* positions of the last entry and the previous batch */
     uint8_t *buf;
 };
 
 /* ---- reading ------------------------------------------------------------------------------- */
 
-/* Read, and leave the page cache as it was. @return 0 or an errno */
+/* Read, and drop the pages that were not cached before. @return 0 or an errno */
 static int read_keeping_cache(int fd, uint8_t *buf, size_t len, uint64_t pos, size_t *got)
 {
     size_t page = (size_t)sysconf(_SC_PAGESIZE);
@@ -149,7 +142,8 @@ static void entries_open(struct entries *entries, int dir_fd, int64_t base, cons
     entries->pos = 0;
 }
 
-/* The next entry, not yet taken. @return NULL: there is none; *bad if half of one is there */
+/* Return the next entry without consuming it, or NULL. A read error or a partial entry sets
+ * *bad. */
 static const uint8_t *entries_peek(struct entries *entries, bool *bad)
 {
     if (entries->fd >= 0 && entries->at == entries->len) {
@@ -164,7 +158,7 @@ static const uint8_t *entries_peek(struct entries *entries, bool *bad)
     return entries->at < entries->len ? entries->buf + entries->at : NULL;
 }
 
-/* Compare the entries that tell of the batch, which was found sound. */
+/* Check the index entries that refer to the current batch, which is valid. */
 static void check_entries(struct smm_scrub *s)
 {
     const struct sti_batch_header *header = &s->header;
@@ -198,7 +192,7 @@ static void check_entries(struct smm_scrub *s)
     s->time_max = MAX(s->time_max, header->max_timestamp);
 }
 
-/* The segment was read to its end: what is wrong with its indexes is put right. */
+/* At the end of a segment, rebuild its indexes if they are missing or wrong. */
 static void repair_indexes(struct smm_scrub *s)
 {
     struct sti_storage_partition *part = s->part;
@@ -214,7 +208,7 @@ static void repair_indexes(struct smm_scrub *s)
             "rebuilding an index that does not match its log", STI_F_STR("partition", part->name),
             STI_F_INT("segment", s->base));
     if (smm_file_acquire(part, s->base, s->serial, &file, NULL) != STI_OK) {
-        return; /* retired, or the next pass tries again */
+        return; /* deleted meanwhile, or the next pass retries */
     }
     if (smm_index_check(part, s->base, s->serial, file, s->size, true, &count, NULL) == STI_OK) {
         s->indexes++;
@@ -225,7 +219,7 @@ static void repair_indexes(struct smm_scrub *s)
 
 /* ---- damage -------------------------------------------------------------------------------- */
 
-/* Is the segment still the partition's? @param next_base  out: where the next begins, -1: none */
+/* True if the segment is unchanged and the partition is not poisoned. Sets its end offset. */
 static bool segment_exists(struct smm_scrub *s, int64_t *next_base)
 {
     struct sti_storage_partition *part = s->part;
@@ -237,7 +231,7 @@ static bool segment_exists(struct smm_scrub *s, int64_t *next_base)
     return present;
 }
 
-/* Go on with the batch at `pos`, which has base offset `expected`. */
+/* Continue with the batch at `pos`, which must have the base offset `expected`. */
 static void resume_at(struct smm_scrub *s, uint32_t pos, int64_t expected)
 {
     s->pos = pos;
@@ -248,14 +242,14 @@ static void resume_at(struct smm_scrub *s, uint32_t pos, int64_t expected)
     s->before.base_offset = -1;
 }
 
-/* The epoch lies outside the checksum: it may not fall, nor pass that of the log's last batch. */
+/* True if the epoch is between that of the previous batch and that of the log's last batch. */
 static bool epoch_fits(const struct smm_scrub *s, const struct sti_batch_header *header)
 {
     return header->leader_epoch >= s->epoch && header->leader_epoch <= s->epoch_max;
 }
 
-/* Where a sound batch begins again behind `pos`. Pages that cannot be read are stepped over.
- * @return false: none does in this segment */
+/* Find the next valid batch at or after `pos`, skipping unreadable pages.
+ * @return false if the segment has none */
 static bool find_next_valid(struct smm_scrub *s, struct sti_log_walk *walk, uint64_t pos,
                             uint64_t *found, struct sti_batch_header *header)
 {
@@ -282,8 +276,9 @@ static void report_damage(struct smm_scrub *s, uint32_t to_pos, int64_t to_offse
     resume_at(s, to_pos, to_offset);
 }
 
-/* Two neighbours contradict each other in their epochs. If this one would follow the batch before
- * the last, it is the last that sticks out. @return true: that was it, and was said */
+/* If the epoch decreases at this batch but fits the batch before the previous one, report the
+ * previous batch as corrupted.
+ * @return true if it was reported */
 static bool report_previous(struct smm_scrub *s, const struct sti_batch_header *header)
 {
     if (header->leader_epoch >= s->epoch || header->leader_epoch < s->before_epoch ||
@@ -301,7 +296,7 @@ static bool report_previous(struct smm_scrub *s, const struct sti_batch_header *
     return true;
 }
 
-/* The batch at s->pos does not hold. Look again, and if it is so, say it. */
+/* The batch at s->pos failed its check. Read it again; report corruption if it fails again. */
 static void recheck_batch(struct smm_scrub *s)
 {
     struct smm_direct direct;
@@ -312,7 +307,7 @@ static void recheck_batch(struct smm_scrub *s)
     uint8_t *buf = malloc(SMM_DIRECT_BYTES);
     if (buf == NULL || !segment_exists(s, &next_base)) {
         free(buf);
-        s->read_pos = s->limit; /* leave it */
+        s->read_pos = s->limit; /* skip the rest of the segment */
         s->got = 0;
         s->whole = s->check_indexes = false;
         return;
@@ -331,7 +326,7 @@ static void recheck_batch(struct smm_scrub *s)
         sti_metric_add(s->store->metrics.scrub_differs, 1);
         resume_at(s, s->pos + (uint32_t)header.total_len, next);
     } else if (valid && report_previous(s, &header)) {
-        /* said, and this one is looked at again */
+        /* The previous batch was reported. This one is checked again. */
     } else if (find_next_valid(s, &walk, (uint64_t)s->pos + 1, &found, &header)) {
         report_damage(s, (uint32_t)found, header.base_offset);
     } else {
@@ -354,7 +349,7 @@ static void close_segment(struct smm_scrub *s)
     s->fd = s->index.fd = s->times.fd = -1;
 }
 
-/* Pick the next segment with synced bytes. @return false: the partition has none */
+/* Choose the next segment with synced data. @return false if the partition has no more */
 static bool pick_segment(struct smm_scrub *s)
 {
     struct sti_storage_partition *part = s->part;
@@ -364,7 +359,7 @@ static bool pick_segment(struct smm_scrub *s)
     for (; i < part->seg_count && !found && !part->poisoned; i++) {
         const struct smm_segment *seg = part->segs[i];
         if (seg->base_offset < s->next_base || !seg->exists || seg->synced_size == 0 ||
-            seg->pinned) { /* another file may still have its name */
+            seg->pinned) { /* the old file may still have its name */
             continue;
         }
         s->base = seg->base_offset;
@@ -383,7 +378,7 @@ static bool pick_segment(struct smm_scrub *s)
     return found;
 }
 
-/* @return false: no segment is left */
+/* Open the next segment. @return false if the partition has no more */
 static bool open_segment(struct smm_scrub *s)
 {
     char name[SMM_NAME_LEN];
@@ -414,7 +409,7 @@ static bool open_segment(struct smm_scrub *s)
     } else if (dir_fd >= 0 && saved == ENOENT) {
         int64_t next_base;
         if (segment_exists(s, &next_base)) {
-            report_damage(s, s->size, next_base); /* the file itself is gone */
+            report_damage(s, s->size, next_base); /* the file is missing */
         }
     } else {
         sti_log(s->store->host, STI_LOG_WARN, "scrub_skipped",
@@ -426,7 +421,7 @@ static bool open_segment(struct smm_scrub *s)
     return true;
 }
 
-/* The header of the batch is complete: can it be one that belongs here? */
+/* Decode the complete header, and start the CRC. @return false if the header is invalid here */
 static bool header_is_valid(struct smm_scrub *s)
 {
     int64_t next = s->expected;
@@ -440,7 +435,7 @@ static bool header_is_valid(struct smm_scrub *s)
     return ok;
 }
 
-/* Every batch may be sound, and the file another one: then the first and the last batch differ. */
+/* Detect a different file with valid batches: its first and its last batch both differ. */
 static void check_ends(struct smm_scrub *s)
 {
     if (s->pos == 0) {
@@ -453,7 +448,7 @@ static void check_ends(struct smm_scrub *s)
     }
 }
 
-/* The batch holds: go on behind it. */
+/* Finish the current batch, which is valid, and move to the next one. */
 static void accept_batch(struct smm_scrub *s)
 {
     check_ends(s);
@@ -472,7 +467,7 @@ static void accept_batch(struct smm_scrub *s)
     s->got = 0;
 }
 
-/* Take in bytes that lie at s->read_pos. @return false: the batch under way does not hold */
+/* Process the bytes at s->read_pos. @return false if the current batch is invalid */
 static bool feed(struct smm_scrub *s, const uint8_t *data, size_t len)
 {
     while (len > 0) {
@@ -499,25 +494,25 @@ static bool feed(struct smm_scrub *s, const uint8_t *data, size_t len)
             accept_batch(s);
             if (smm_damage_skip(s->part, s->base, &s->pos, &s->expected)) {
                 resume_at(s, s->pos, s->expected);
-                return true; /* what is left of the data lies in it, or is read again */
+                return true; /* the next read starts after the corrupted range */
             }
         }
     }
     return true;
 }
 
-/* The segment is read, or gone. */
+/* Finish a segment that has been read completely, or no longer exists. */
 static void end_segment(struct smm_scrub *s, bool present, int64_t next_base)
 {
     if (present && s->whole && s->pos == s->size && s->expected != next_base) {
-        report_damage(s, s->limit, next_base); /* it ends too early */
+        report_damage(s, s->limit, next_base); /* offsets are missing at its end */
     } else if (present && s->check_indexes && s->pos == s->size) {
         repair_indexes(s);
     }
     close_segment(s);
 }
 
-/* Read on in the segment. @return bytes read */
+/* Read and check the next part of the segment. @return the budget that was spent */
 static size_t read_some(struct smm_scrub *s)
 {
     size_t got = 0;
@@ -527,7 +522,7 @@ static size_t read_some(struct smm_scrub *s)
     }
     bool present = segment_exists(s, &next_base);
     if (present && s->read_pos >= s->limit && s->got > 0) {
-        recheck_batch(s); /* it ends within a batch */
+        recheck_batch(s); /* the data ends inside a batch */
         return ALIGN;
     }
     if (s->read_pos >= s->limit || !present) {
@@ -539,7 +534,7 @@ static size_t read_some(struct smm_scrub *s)
     uint64_t from = s->read_pos;
     int rc = read_keeping_cache(s->fd, s->buf, want, from, &got);
     if (rc != 0 && want > ALIGN) {
-        s->by_page_until = from + want; /* which page is it? */
+        s->by_page_until = from + want; /* find the unreadable page */
     } else if (rc != 0 || !feed(s, s->buf, got) || (got < want && s->read_pos == from + got)) {
         recheck_batch(s);
     }
@@ -550,7 +545,7 @@ static size_t read_some(struct smm_scrub *s)
 
 /* ---- a pass -------------------------------------------------------------------------------- */
 
-/* Work on the partition until `budget` is spent. @return false: it is done */
+/* Scrub the current partition until `budget` is spent. @return false if it is finished */
 static bool scrub_part(struct smm_scrub *s, uint64_t budget, uint64_t *spent)
 {
     while (*spent < budget) {
@@ -565,7 +560,7 @@ static bool scrub_part(struct smm_scrub *s, uint64_t budget, uint64_t *spent)
     return true;
 }
 
-/* Have a partition to work on, so that nobody closes it. @return false: the pass has seen all */
+/* Choose a partition, and keep it from being closed. @return false if the pass has visited all */
 static bool acquire_partition(struct smm_scrub *s)
 {
     struct smm_store *store = s->store;
@@ -588,7 +583,7 @@ static bool acquire_partition(struct smm_scrub *s)
     bool found = s->running;
     pthread_mutex_unlock(&store->table_mu);
     if (fresh) {
-        close_segment(s); /* of a partition that was closed */
+        close_segment(s); /* left over from a closed partition */
         s->next_base = -1;
         s->epoch = s->before_epoch = -1;
         s->parts += found ? 1 : 0;
@@ -640,7 +635,7 @@ static void end_pass(struct smm_scrub *s)
             STI_F_UINT("ms", (sti_now_us(s->store->host) - s->begun_us) / 1000u));
 }
 
-/* One step. @return in how many microseconds the next is due */
+/* Run one step. @return the delay until the next one, in microseconds */
 static uint64_t scrub_step(struct smm_scrub *s)
 {
     const struct smm_conf *conf = s->store->conf;
@@ -676,9 +671,8 @@ static void scrub_run(struct smm_job *job)
     pthread_mutex_unlock(&s->store->table_mu);
 }
 
-/* ---- start, stop, and partitions that go --------------------------------------------------- */
+/* ---- start and stop ------------------------------------------------------------------------- */
 
-/* @return STI_OK, STI_E_NO_MEMORY */
 int smm_scrub_start(struct smm_store *store, struct sti_err *err)
 {
     if (store->conf->scrub_bytes_per_s == 0) {
@@ -699,7 +693,6 @@ int smm_scrub_start(struct smm_store *store, struct sti_err *err)
     return STI_OK;
 }
 
-/* No step begins any more; one that is under way ends. All partitions are closed. @thread main */
 void smm_scrub_stop(struct smm_store *store)
 {
     struct smm_scrub *s = store->scrub;
@@ -723,7 +716,6 @@ void smm_scrub_stop(struct smm_store *store)
     free(s);
 }
 
-/* The partition may be looked at from now on. */
 void smm_scrub_add(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->store->table_mu);
@@ -731,8 +723,6 @@ void smm_scrub_add(struct sti_storage_partition *part)
     pthread_mutex_unlock(&part->store->table_mu);
 }
 
-/* The partition is closed: wait for a step that is at it, which is short, and let no other begin.
- * @locks none that a step may want: files_mu, part->mu, side_mu */
 void smm_scrub_remove(struct sti_storage_partition *part)
 {
     struct smm_scrub *s = part->store->scrub;

@@ -1,4 +1,4 @@
-/* segment.c -- segments in memory and their files by name; space reserved ahead of the writer. */
+/* segment.c -- creates, finds, verifies and deletes segments, and reserves disk space for them. */
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -12,7 +12,6 @@
 
 enum { RESERVE_MIN = 64 * 1024 };
 
-/* A segment that has no files yet. NULL: no memory. */
 struct smm_segment *smm_segment_new(struct sti_storage_partition *part, int64_t base_offset)
 {
     struct smm_segment *seg = calloc(1, sizeof *seg);
@@ -28,8 +27,6 @@ struct smm_segment *smm_segment_new(struct sti_storage_partition *part, int64_t 
     return seg;
 }
 
-/* Make room for that many more segments on the list. @locks part->mu free
- * @return STI_OK, STI_E_NO_MEMORY */
 int smm_segments_grow(struct sti_storage_partition *part, uint32_t more, struct sti_err *err)
 {
     STI_ASSERT(!mutex_is_held(&part->mu));
@@ -49,8 +46,6 @@ int smm_segments_grow(struct sti_storage_partition *part, uint32_t more, struct 
     return rc;
 }
 
-/* Put a segment at the end of the list, which has room; it is the active one from then on.
- * @locks part->mu held */
 void smm_segment_append(struct sti_storage_partition *part, struct smm_segment *seg)
 {
     STI_ASSERT(!part->opened || mutex_is_held(&part->mu));
@@ -58,8 +53,6 @@ void smm_segment_append(struct sti_storage_partition *part, struct smm_segment *
     part->segs[part->seg_count++] = seg;
 }
 
-/* @return subscript of the last segment that begins at or below `offset`, 0 if none does.
- * @locks part->mu held */
 uint32_t smm_segment_find(const struct sti_storage_partition *part, int64_t offset)
 {
     STI_ASSERT(!part->opened || mutex_is_held(&part->mu) || mutex_is_held(&part->write_mu));
@@ -75,8 +68,6 @@ uint32_t smm_segment_find(const struct sti_storage_partition *part, int64_t offs
     return low;
 }
 
-/* What retention goes by: the largest timestamp in a segment. If that is no time, it is the time of
- * the last append, which is when the log file was modified. */
 int64_t smm_segment_newest(const struct sti_storage_partition *part, int64_t base_offset,
                            int64_t max_timestamp)
 {
@@ -97,8 +88,6 @@ struct smm_segment *smm_segment_active(const struct sti_storage_partition *part)
     return part->segs[part->seg_count - 1];
 }
 
-/* The batch at `pos` is the last one of the segment that is known so far. @locks part->mu held,
- * where others know the partition */
 void smm_segment_record_batch(struct smm_segment *seg, uint32_t pos,
                               const struct sti_batch_header *header)
 {
@@ -109,9 +98,9 @@ void smm_segment_record_batch(struct smm_segment *seg, uint32_t pos,
     seg->last_pos = pos;
 }
 
-/* Is it the file that was written? One damaged batch at either end does not make it another one:
- * both ends must be wrong.
- * @return STI_OK, STI_E_DATA_LOSS (no), STI_E_IO */
+/* Compare the CRCs in the first and the last header with the checkpoint. The file counts as a
+ * different one only if both differ; a single mismatch is an ordinary corrupted batch.
+ * @return STI_OK, STI_E_DATA_LOSS (a different file), STI_E_IO */
 static int check_first_and_last(const struct smm_segment *seg, sti_log_read_fn *read, void *ctx)
 {
     const uint32_t pos[] = {0, seg->last_pos}, crc[] = {seg->first_crc, seg->last_crc};
@@ -128,11 +117,6 @@ static int check_first_and_last(const struct smm_segment *seg, sti_log_read_fn *
     return STI_E_DATA_LOSS;
 }
 
-/* Is the file the one that the list of segments describes? Another topic's, or another segment of
- * this one, under its name, also one of the same size, is damage as a whole.
- * @param fd  of its log
- * @return STI_OK; STI_E_DATA_LOSS (noted and reported); STI_E_IO
- * @thread any that may do I/O    @locks none */
 int smm_segment_verify(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
                        int fd, struct sti_err *err)
 {
@@ -142,10 +126,10 @@ int smm_segment_verify(struct sti_storage_partition *part, int64_t base_offset, 
     int64_t end = smm_segment_end(part, i);
     pthread_mutex_unlock(&part->mu);
     if (seg.serial != serial || seg.size == 0) {
-        return STI_OK; /* retired meanwhile */
+        return STI_OK; /* deleted meanwhile, or empty */
     }
     int rc = check_first_and_last(&seg, smm_fd_read, &fd);
-    if (rc == STI_E_DATA_LOSS) { /* what the disk says counts */
+    if (rc == STI_E_DATA_LOSS) { /* confirm it without the page cache */
         struct smm_direct direct;
         smm_direct_begin(&direct, part, base_offset, fd);
         rc = check_first_and_last(&seg, smm_direct_read, &direct);
@@ -171,11 +155,6 @@ int smm_segment_verify(struct sti_storage_partition *part, int64_t base_offset, 
     return STI_OK;
 }
 
-/* Make the files of a segment that has none, and open them. An empty file that a crash has left is
- * taken over; one with bytes in it never is.
- * @return STI_OK, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY, STI_E_IO; on failure
- * nothing is left behind
- * @locks part->write_mu held */
 int smm_segment_create(struct sti_storage_partition *part, struct smm_segment *seg,
                        struct sti_err *err)
 {
@@ -222,10 +201,6 @@ int smm_segment_create(struct sti_storage_partition *part, struct smm_segment *s
     return STI_OK;
 }
 
-/* Remove a segment's files by name, the log last: a death in between leaves a segment that the next
- * trim or truncation finds, and no index that nobody looks for. Those that hold it open keep its
- * bytes.
- * @return 0, or an errno: its log is still there. @locks part->side_mu free */
 int smm_segment_unlink(struct sti_storage_partition *part, int64_t base_offset)
 {
     STI_ASSERT(!mutex_is_held(&part->side_mu));
@@ -236,7 +211,7 @@ int smm_segment_unlink(struct sti_storage_partition *part, int64_t base_offset)
     if (dir_fd < 0) {
         return errno;
     }
-    pthread_mutex_lock(&part->side_mu); /* nobody builds an index now */
+    pthread_mutex_lock(&part->side_mu); /* excludes an index rebuild */
     for (size_t i = 0; i < sizeof suffixes / sizeof *suffixes; i++) {
         sti_log_name(name, base_offset, suffixes[i]);
         rc = unlinkat(dir_fd, name, 0) != 0 && errno != ENOENT ? errno : 0;
@@ -247,16 +222,12 @@ int smm_segment_unlink(struct sti_storage_partition *part, int64_t base_offset)
     return rc;
 }
 
-/* Free a segment that is on no list any more. Readers keep its file. */
 void smm_segment_retire(struct sti_storage_partition *part, struct smm_segment *seg)
 {
     smm_file_drop(part, seg);
     free(seg);
 }
 
-/* Have space for `len` more bytes behind the writer, and some ahead: as much as the segment holds
- * already, within bounds, so that a small partition reserves little.
- * @return 0 or an errno; ENOSPC means that nothing has changed. @locks part->write_mu held */
 int smm_segment_reserve(struct sti_storage_partition *part, struct smm_segment *seg, int fd,
                         uint64_t len)
 {
@@ -295,8 +266,6 @@ int smm_segment_reserve(struct sti_storage_partition *part, struct smm_segment *
     return rc;
 }
 
-/* Free what is reserved behind the last byte: a truncation to the same size does it. The file keeps
- * the time of its last append, which smm_segment_newest needs. @return whether it was freed */
 bool smm_segment_shrink(int fd, uint32_t size)
 {
     struct stat st;
@@ -308,7 +277,6 @@ bool smm_segment_shrink(int fd, uint32_t size)
     return true;
 }
 
-/* The same for a segment that may be written to. @locks part->write_mu held */
 void smm_segment_unreserve(struct smm_segment *seg, int fd)
 {
     if (seg->reserved_end > seg->write_size && STI_FAULT("segment.give_back") == 0 &&

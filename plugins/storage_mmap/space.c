@@ -1,12 +1,12 @@
-/* space.c -- free disk space, and the release of reserved space when it gets scarce.
+/* space.c -- reports free disk space, and releases reserved space when the disk is nearly full.
  *
- * Reserved space speeds appends up, but it is space that nobody else can write to. While there is
- * plenty, a partition keeps its reservation until it has been idle for idle_close_ms. When room
- * gets scarce, a request for space here releases the reservations of idle partitions, open or not,
- * and new reservations stay below a fraction of what is free (smm_space_step).
+ * Reserved space speeds up appends, but other partitions cannot use it. Normally a partition keeps
+ * its reservation until it has been idle for idle_close_ms. When space is scarce, smm_space
+ * releases the reservations of all idle partitions. New reservations are limited to a fraction of
+ * the free space.
  *
- * Nothing here waits for a writer: a partition whose write_mu is taken is at work, and keeps what
- * it has. Any executor thread.
+ * The functions run on any executor thread and never wait for a writer: a partition whose write_mu
+ * is locked keeps its reservation.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -17,22 +17,20 @@
 #include "storage_mmap.h"
 
 enum {
-    SCARCE_SHARE = 8,  /* scarce: less than that part of the file system is free ... */
-    STEP_SHARE = 64,   /* of what is free, one reservation takes at most that part */
-    IDLE_US = 1000000, /* a writer that was quiet for so long is idle when room is scarce */
-    UNRESERVE_INTERVAL_US = 2000000 /* between two rounds */
+    SCARCE_SHARE = 8,               /* space is scarce if less than 1/8 and SCARCE_BYTES are free */
+    STEP_SHARE = 64,                /* a reservation takes at most 1/64 of the free space */
+    IDLE_US = 1000000,              /* a file that was unused for this long counts as idle */
+    UNRESERVE_INTERVAL_US = 2000000 /* the least time between two releases */
 };
-#define SCARCE_BYTES (UINT64_C(2) << 30) /* ... and less than this */
+#define SCARCE_BYTES (UINT64_C(2) << 30)
 
-/* How far ahead of its writer a segment may reserve, as room goes. */
 uint64_t smm_space_step(const struct smm_store *store, uint64_t step)
 {
     uint64_t limit = atomic_load_explicit(&store->free_bytes, memory_order_relaxed) / STEP_SHARE;
     return MIN(step, limit);
 }
 
-/* Free what is reserved behind the end of a segment, by name: its file need not be open.
- * @locks part->write_mu held */
+/* Open a segment's log by name, and free its reserved space. @locks part->write_mu held */
 static void unreserve_by_name(struct sti_storage_partition *part, struct smm_segment *seg)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
@@ -47,7 +45,7 @@ static void unreserve_by_name(struct sti_storage_partition *part, struct smm_seg
     smm_fd_close(dir_fd);
 }
 
-/* @locks table_mu held, so that the partition stays; its write_mu is only tried */
+/* Free the reserved space of an idle partition. @locks table_mu held, which keeps `part` alive */
 static void unreserve_if_idle(struct sti_storage_partition *part, uint64_t now_us)
 {
     STI_ASSERT_LOCKED(&part->store->table_mu);
@@ -60,19 +58,19 @@ static void unreserve_if_idle(struct sti_storage_partition *part, uint64_t now_u
         seg != NULL && seg->file != NULL && atomic_load(&seg->file->used_us) + IDLE_US > now_us;
     pthread_mutex_unlock(&part->mu);
     if (seg != NULL && !busy && seg->exists && seg->reserved_end > seg->write_size) {
-        unreserve_by_name(part, seg); /* the writer's lock keeps the segment */
+        unreserve_by_name(part, seg); /* write_mu keeps the segment alive */
     }
     pthread_mutex_unlock(&part->write_mu);
 }
 
-/* One round over the open partitions. The table is let go after each bucket. */
+/* Free the reserved space of all idle partitions. table_mu is released after each bucket. */
 static void unreserve_all(struct smm_store *store)
 {
     uint64_t now_us = sti_now_us(store->host);
     uint64_t last = atomic_load(&store->unreserved_us);
     if ((last != 0 && now_us < last + UNRESERVE_INTERVAL_US) ||
         !atomic_compare_exchange_strong(&store->unreserved_us, &last, now_us)) {
-        return; /* somebody else is at it */
+        return; /* too soon, or another thread is doing it */
     }
     for (uint32_t i = 0; i < SMM_BUCKETS; i++) {
         pthread_mutex_lock(&store->table_mu);

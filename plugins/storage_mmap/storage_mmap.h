@@ -1,15 +1,24 @@
-/* storage_mmap.h -- what the files of this plugin share. See README.md for the story.
+/* storage_mmap.h -- the structures and functions that the files of this plugin share.
+ *
+ * Terms. The "checkpoint" is the file recovery-point, which lists the segments that were closed and
+ * synced. A partition is "poisoned" after a failed write or sync, and "damaged" while it has a
+ * corrupted range; both refuse appends. Data is "published" when readers can see it. The "writer"
+ * is the thread that holds part->write_mu.
  *
  * Locks, in the order in which they may nest:
  *
- *   - part->write_mu, held over I/O: append, trim, truncate, reset, replace, close, giving space
- *     back. Readers never take it. That of a staged log comes before that of its partition.
- *   - part->side_mu, held over I/O: small files and indexes of closed segments. Reads that must not
- *     wait never take it.
- *   - store->files_mu, short: the list of open files.
- *   - part->mu, short: segments, ends, cursors, index entries that wait, jobs.
+ *   - part->write_mu, held during I/O: append, trim, truncate, reset, replace, close, and the
+ *     release of reserved space. Readers never take it. A staged log is locked before its
+ *     partition.
+ *   - part->side_mu, held during I/O: small files, and the indexes of closed segments. Reads that
+ *     must not wait never take it.
+ *   - store->files_mu, held briefly: the LRU list of open files.
+ *   - part->mu, held briefly: segments, offsets, cursors, pending index entries, jobs.
  *
- * store->table_mu nests inside nothing; under it a write_mu is tried, never waited for (space.c).
+ * store->table_mu is taken with no other lock held. Its holder may take part->mu, and may try
+ * write_mu but never waits for it.
+ *
+ * While a partition is being opened, it is private to one thread and needs no locks.
  */
 #ifndef STORAGE_MMAP_H
 #define STORAGE_MMAP_H
@@ -35,16 +44,16 @@
 #define SMM_POS_MAX       STI_LOG_POS_MAX
 #define SMM_INDEX_ENTRY   STI_INDEX_ENTRY_LEN
 #define SMM_TIME_ENTRY    STI_TIME_ENTRY_LEN
-#define SMM_INDEX_UNKNOWN 0xffffffffu /* a closed segment's index has not been looked at yet */
+#define SMM_INDEX_UNKNOWN 0xffffffffu /* the index has not been checked yet */
 #define SMM_CURSORS       4u
 
 #define SMM_DELETED_SUFFIX   ".deleted"
-#define SMM_START_SUFFIX     ".start"      /* <20 digits>.start, empty: the log begins there */
-#define SMM_FILE_SYNC_FAILED "sync-failed" /* empty: the log is to be read past the page cache */
+#define SMM_START_SUFFIX     ".start"      /* <20 digits>.start: an empty log start marker */
+#define SMM_FILE_SYNC_FAILED "sync-failed" /* empty marker: bypass the page cache at open */
 #define SMM_ASIDE_SUFFIX     ".aside"
 
-#define SMM_CRC_FROM    21u         /* the checksum of a batch covers it from this byte on */
-#define SMM_SCRUB_NEVER 0xffffffffu /* the scrub does not look at the partition */
+#define SMM_CRC_FROM    21u         /* the first byte of a batch that its CRC covers */
+#define SMM_SCRUB_NEVER 0xffffffffu /* the scrub skips the partition */
 
 struct smm_store;
 struct sti_storage_partition;
@@ -66,123 +75,123 @@ struct smm_metrics {
     struct sti_histogram *sync_us;
 };
 
-/* A task or timer that may outlive its owner. `fn` runs in state RUNNING and sets the state
- * to IDLE, or POSTED again, as its last act under part->mu; who goes away first turns POSTED into
- * ABANDONED, and the job then frees itself when its turn comes. */
+/* A task or timer that may outlive its partition. `fn` runs in state RUNNING. Its last action is to
+ * set the state to IDLE or POSTED, under part->mu. A close changes POSTED to ABANDONED; the job
+ * then frees itself instead of running. */
 enum smm_job_state { SMM_JOB_IDLE, SMM_JOB_POSTED, SMM_JOB_RUNNING, SMM_JOB_ABANDONED };
 struct smm_job {
-    struct sti_timer timer; /* first: timer.task is what runs */
+    struct sti_timer timer; /* timer.task runs the job */
     _Atomic int state;
     struct smm_store *store;
     struct sti_storage_partition *part;
     void (*fn)(struct smm_job *job);
 };
 
-/* One instance. */
+/* One instance of the plugin. */
 struct smm_store {
     const struct sti_host *host;
     const struct smm_conf *conf;
     struct smm_metrics metrics;
     struct sti_collector collector;
     int dir_fd;                     /* <data_dir>/<instance>, -1 before start */
-    _Atomic bool no_fallocate;      /* the file system cannot reserve */
-    _Atomic bool name_synced;       /* the folder's name was synced in this life */
-    char boot_id[37];               /* of this boot of the machine, "" when unknown */
-    _Atomic uint64_t free_bytes;    /* as smm_space found it last; UINT64_MAX: never asked */
-    _Atomic uint64_t unreserved_us; /* when idle reservations were last given back, 0: never */
+    _Atomic bool no_fallocate;      /* the file system does not support fallocate */
+    _Atomic bool name_synced;       /* this process has synced the folder's name */
+    char boot_id[37];               /* the kernel's boot ID; "" if unknown */
+    _Atomic uint64_t free_bytes;    /* the last result of smm_space; UINT64_MAX: none */
+    _Atomic uint64_t unreserved_us; /* last release of idle reservations; 0: never */
 
-    pthread_mutex_t table_mu; /* partitions that are open, by name */
+    pthread_mutex_t table_mu; /* protects the hash table of open partitions */
     struct sti_storage_partition *table[SMM_BUCKETS];
 
     pthread_mutex_t files_mu;
-    struct list files; /* the longest unused last, more or less: file.c */
+    struct list files; /* open files, in approximate LRU order: newest first */
     uint32_t file_count;
     _Atomic int64_t map_count;
-    int64_t files_max;          /* max_open_files, or fewer if the process may not open so many */
-    _Atomic int64_t held_count; /* files that only readers hold */
-    struct smm_scrub *scrub;    /* NULL: off */
-    struct smm_job *sweep;      /* closes what has not been used for a while */
+    int64_t files_max;          /* max_open_files, lowered to fit RLIMIT_NOFILE */
+    _Atomic int64_t held_count; /* files outside the LRU list that are still in use */
+    struct smm_scrub *scrub;    /* NULL if the scrub is disabled */
+    struct smm_job *sweep;      /* the timer that closes idle files */
     bool stopping;
 
-    struct sti_work *work; /* tasks posted and files open */
+    struct sti_work *work; /* counts posted tasks and open files */
 };
 
-/* The open file of a segment, with its map. Lives as long as anybody holds a reference: the segment
- * while the file is open, each read under way, each slice handed out. */
+/* The open files of a segment, and its memory map. References are held by the segment, by each
+ * operation in progress, and by each slice. The last one closes the files. */
 struct smm_file {
-    struct sti_shared shared; /* first */
-    struct sti_task task;     /* closes, on the executor */
+    struct sti_shared shared; /* must be first */
+    struct sti_task task;     /* closes the file on the executor */
     int log_fd, index_fd;
-    _Atomic(uint8_t *) map; /* NULL until a reader wants memory */
-    size_t map_len;         /* of the map, present or future; constant */
+    _Atomic(uint8_t *) map; /* NULL until a reader needs the map */
+    size_t map_len;         /* length of the present or future map; constant */
     _Atomic uint64_t used_us;
-    _Atomic bool dirty; /* a hint: has bytes that were not synced */
+    _Atomic bool dirty; /* a hint: the file has unsynced bytes */
     struct smm_store *store;
-    struct sti_storage_partition *part; /* @locks files_mu; NULL once off the list */
-    struct smm_segment *seg;            /* @locks part->mu; NULL once the segment let go */
+    struct sti_storage_partition *part; /* @locks files_mu; NULL outside the LRU list */
+    struct smm_segment *seg;            /* @locks part->mu; NULL once detached */
     struct list_node node;              /* @locks files_mu */
-    uint64_t queued_us;                 /* @locks files_mu: used_us when it got its place */
-    struct smm_segment
-        *unreserve_seg; /* evicted: its reserved space goes, and its partition's write_mu */
-    struct sti_storage_partition *unreserve_part; /* is held until then; else NULL */
-    bool released; /* off the list; whoever still holds it is a reader */
+    uint64_t queued_us;                 /* @locks files_mu; used_us at the last insertion */
+    struct smm_segment *unreserve_seg;  /* after eviction: the segment to unreserve */
+    struct sti_storage_partition *unreserve_part; /* its partition, with write_mu held; or NULL */
+    bool released; /* removed from the LRU list; counted in held_count */
 };
 
-/* A segment. Fields are written under part->mu; those marked (w) are the writer's alone. */
+/* A segment. Fields are written under part->mu; only the writer uses those marked (w). */
 struct smm_segment {
     int64_t base_offset;
-    uint64_t serial; /* tells a segment from a later one with the same base offset */
+    uint64_t serial; /* changes when the segment is truncated or replaced */
     struct smm_file *file;
-    int64_t max_timestamp;       /* closed segments: newest timestamp of their batches, -1: none */
+    int64_t max_timestamp;       /* closed segments: largest timestamp; -1: none */
     uint32_t size;               /* published bytes */
-    uint32_t write_size;         /* (w) bytes in the file, beyond `size` during an append */
-    uint32_t size_max;           /* the segment never grows past it: length of its map */
+    uint32_t write_size;         /* (w) file size; exceeds `size` during an append */
+    uint32_t size_max;           /* size limit, and the length of the map */
     uint32_t reserved_end;       /* (w) space is allocated up to here */
-    uint32_t synced_size;        /* survives a loss of power */
-    uint32_t index_count;        /* closed segments: entries of .index, or SMM_INDEX_UNKNOWN */
-    uint32_t first_crc;          /* of the first batch, as in its header */
-    uint32_t last_crc, last_pos; /* of the last batch */
-    int32_t last_epoch;          /* of the log up to the segment's end, -1: none */
-    /* Between these positions every batch is known to lie at its offset. What this process has
-     * written or scanned is known as a whole. */
+    uint32_t synced_size;        /* bytes that survive a power failure */
+    uint32_t index_count;        /* closed segments: index entries, or SMM_INDEX_UNKNOWN */
+    uint32_t first_crc;          /* the CRC in the header of the first batch */
+    uint32_t last_crc, last_pos; /* CRC and position of the last batch */
+    int32_t last_epoch;          /* the last leader epoch up to here; -1: none */
+    /* Between these positions the batches are known to have consecutive offsets. checked_to is
+     * UINT32_MAX if this process wrote or scanned the whole segment. */
     uint32_t checked_from, checked_to;
-    /* Not 0: its file was made shorter, and not synced since. After a loss of power the old end may
-     * be back. That is allowed as long as it cannot be taken for a part of the new one: what is
-     * appended next has a higher epoch than `cut_epoch`, or the file is synced first. Each cut has
-     * another number, so that a sync knows which one it has covered. */
+    /* Not 0 if the file was truncated and has not been synced since. A power failure can then
+     * restore the old tail, which recovery must not mistake for new data. So the next append either
+     * has an epoch above `cut_epoch`, or syncs the file first. Each truncation has its own number,
+     * so that a sync clears only the one that it covered. */
     uint64_t cut;
-    bool exists;     /* has files */
-    bool unverified; /* only the list of segments tells of it so far: see smm_segment_verify */
-    bool pinned;     /* not to be evicted now, nor to be opened by its name */
+    bool exists;     /* the files have been created */
+    bool unverified; /* not compared with the checkpoint yet: see smm_segment_verify */
+    bool pinned;     /* the file must not be evicted, or opened by name */
 };
 
-/* Index entries of the active segment. Those that wait have not been written to the files. */
+/* The index state of the active segment. Pending entries are not in the files yet. */
 struct smm_index {
-    uint8_t *entries, *time_entries; /* encoded, waiting */
+    uint8_t *entries, *time_entries; /* the pending entries, encoded */
     uint32_t flushed, time_flushed;  /* entries in the files */
     uint16_t pending, time_pending, capacity, time_capacity;
     uint64_t since;               /* log bytes since the last entry */
     int64_t max_timestamp;        /* -1: none */
-    int64_t max_timestamp_offset; /* last offset of the batch that has it */
+    int64_t max_timestamp_offset; /* last offset of the batch with max_timestamp */
     int64_t last_time;            /* timestamp of the last time entry, -1: none */
-    bool time_lost;               /* the time entries in the file are void: some behind were lost */
+    bool time_lost;               /* entries were lost: the time index file must be emptied */
 };
 
-/* Where a sequential reader goes on. */
+/* The position at which a sequential reader continues. */
 struct smm_cursor {
     int64_t offset;
-    uint64_t serial; /* 0: empty */
+    uint64_t serial; /* the segment's serial; 0: unused */
     uint32_t pos;
 };
 
-/* Bytes that recovery could not make sense of, with valid batches behind them. */
+/* A corrupted or missing range of the log. The ends are exclusive. */
 struct smm_damage {
-    int64_t base_offset; /* of the segment */
+    int64_t base_offset; /* identifies the segment */
     int64_t from_offset, to_offset;
     uint32_t from_pos, to_pos;
-    uint32_t crc; /* of the bytes as they were found, 0 when they could not be read */
+    uint32_t crc; /* CRC of the corrupted bytes; 0 if unknown */
 };
 
+/* A sync request that has not completed yet. */
 struct smm_waiter {
     struct smm_waiter *next;
     struct sti_storage_sync *op;
@@ -195,56 +204,56 @@ struct sti_storage_partition {
     const struct sti_storage_events *events;
     void *events_ctx;
     pthread_mutex_t write_mu, side_mu, mu;
-    pthread_cond_t changed; /* a job has left RUNNING */
+    pthread_cond_t changed; /* signalled when a job stops running */
 
     /* @locks mu */
     struct sti_storage_settings settings;
-    struct smm_segment **segs; /* by base offset; the last is the active one */
+    struct smm_segment **segs; /* sorted by base offset; the last is active */
     uint32_t seg_count, seg_capacity;
     uint64_t serial_next;
-    struct smm_index index; /* changed by the writer, under mu where readers look */
+    struct smm_index index; /* only the writer changes it */
     int64_t log_start, written_end, synced_end;
     int32_t last_epoch;
-    int32_t epoch_end; /* as it was opened: no batch can have this epoch; 0: not known */
+    int32_t epoch_end; /* from open: all batches have a lower epoch; 0: unknown */
     uint32_t damage_count;
     struct smm_damage *damage;
     struct smm_cursor cursors[SMM_CURSORS];
     uint32_t cursor_next;
     _Atomic bool poisoned, damaged;
-    _Atomic bool opened; /* smm_open is done with it: others may look at its segments */
+    _Atomic bool opened; /* smm_open has finished: other threads may use the segments */
     bool dir_dirty;
-    bool staged;          /* its folder has the name of a deleted one, and goes with it */
-    int64_t start_marker; /* a start of the log that only a file's name tells, -1: none: (w) */
-    int32_t cut_epoch;    /* the highest that an end may have had which was cut off: (w) */
+    bool staged;          /* a staged log: closing it deletes its folder */
+    int64_t start_marker; /* (w) the offset of the .start file; -1: none */
+    int32_t cut_epoch;    /* (w) the highest epoch of any truncated tail */
     uint64_t bytes, recovered_bytes, truncated_bytes;
 
     /* Flushing. @locks mu */
     struct smm_job *sync_job, *tick_job;
     struct smm_waiter *waiters;
     int64_t sync_target;
-    bool sync_paused; /* truncate or close wants no sync under way */
+    bool sync_paused; /* no sync job may start */
 
-    /* What a reader found bad, and is looked at again. @locks mu */
-    struct smm_job *verify_job; /* NULL: never was */
-    bool closing;               /* no new doubts */
+    /* Verification of a position that a reader found corrupted (verify.c). @locks mu */
+    struct smm_job *verify_job; /* NULL until it is first needed */
+    bool closing;               /* no verification may start */
     int64_t verify_base;
-    uint64_t verify_serial, verify_us; /* when the last one was taken up */
+    uint64_t verify_serial, verify_us; /* verify_us: start of the last verification */
     uint32_t verify_pos;
 
-    /* The writer's. @locks write_mu */
-    int64_t first_ms; /* when the active segment got its first batch, -1: unknown, 0: empty */
-    _Atomic int64_t recovery_point; /* what the file says; written under side_mu */
-    _Atomic bool boot_recorded;     /* the recovery-point file bears this boot */
+    /* The writer's state. @locks write_mu */
+    int64_t first_ms;               /* first append to the active segment; -1: unknown, 0: empty */
+    _Atomic int64_t recovery_point; /* as in the checkpoint; written under side_mu */
+    _Atomic bool boot_recorded;     /* the checkpoint has the current boot ID */
 
     int32_t partition;
     uint8_t topic_id[16];
 
-    uint32_t scrub_pass; /* @locks store->table_mu: which saw it last, or SMM_SCRUB_NEVER */
-    char name[];         /* "<topic>-<partition>", the folder */
+    uint32_t scrub_pass; /* @locks table_mu; the last pass, or SMM_SCRUB_NEVER */
+    char name[];         /* the folder's name: "<topic>-<partition>" */
 };
 
-/* What makes batches a log: each begins at the offset behind the one before it.
- * @param next  that offset, -1: not known. If the batch follows, it moves on behind it */
+/* Return true if a batch begins at offset *next (-1 accepts any offset). In that case, advance
+ * *next to the offset after the batch. */
 static inline bool smm_follows(int64_t *next, int64_t base_offset, int64_t last_offset)
 {
     bool follows = (*next < 0 || base_offset == *next) && last_offset >= base_offset;
@@ -254,253 +263,458 @@ static inline bool smm_follows(int64_t *next, int64_t base_offset, int64_t last_
     return follows;
 }
 
-/* The offset after the last batch of segment `i`. */
+/* The offset after the last batch of segment `i`. @locks part->mu held */
 static inline int64_t smm_segment_end(const struct sti_storage_partition *part, uint32_t i)
 {
     return i + 1 < part->seg_count ? part->segs[i + 1]->base_offset : part->written_end;
 }
 
-/* ---- store.c */
-int smm_store_start(struct smm_store *store, struct sti_err *err);
-int smm_store_sync_name(struct smm_store *store);
-int smm_store_stop(struct smm_store *store, uint32_t deadline_ms, struct sti_err *err);
-int smm_store_register(struct smm_store *store, struct sti_storage_partition *part,
-                       struct sti_err *err);
-void smm_store_unregister(struct smm_store *store, struct sti_storage_partition *part);
-/* Rename the folder of a partition, so that its name is free and its bytes stay. The caller syncs
- * the instance's folder. @return 0 or an errno */
-int smm_store_set_aside(struct smm_store *store, const char *name);
-void smm_store_deleted_name(struct smm_store *store, const uint8_t topic_id[16], int32_t partition,
-                            char out[96]);
-void smm_store_post_removal(struct smm_store *store, const char *name);
-int smm_store_remove(void *self, const struct sti_partition_id *id, struct sti_err *err);
-int smm_store_list(void *self, int (*visit)(void *arg, const struct sti_partition_id *id),
-                   void *arg, struct sti_err *err);
-struct smm_job *smm_job_new(struct smm_store *store, struct sti_storage_partition *part,
-                            void (*fn)(struct smm_job *job));
-void smm_job_post(struct smm_job *job);
-void smm_job_arm(struct smm_job *job, uint64_t due_us);
-bool smm_job_cancel(struct smm_job *job);
-
-/* ---- partition.c */
+/* ---- The slots of struct sti_storage. streamit/storage.h describes them and their errors. */
 int smm_open(void *self, const struct sti_storage_open *args, struct sti_storage_partition **out,
              struct sti_storage_state *state, struct sti_err *err);
-int smm_open_staged(struct sti_storage_partition *part, struct sti_storage_partition **out,
-                    struct sti_err *err);
 int smm_close(struct sti_storage_partition *part, struct sti_err *err);
 int smm_discard(struct sti_storage_partition *part, struct sti_err *err);
 int smm_configure(struct sti_storage_partition *part, const struct sti_storage_settings *settings,
                   struct sti_err *err);
 void smm_state(struct sti_storage_partition *part, struct sti_storage_state *out);
 void smm_usage(struct sti_storage_partition *part, struct sti_storage_usage *out);
-void smm_collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
-                 void *arg);
-void smm_poison(struct sti_storage_partition *part, const struct sti_err *err);
-int smm_name_format(char *out, size_t len, const struct sti_partition_id *id, struct sti_err *err);
-int smm_part_dir(const struct sti_storage_partition *part);
-int smm_part_dir_sync(const struct sti_storage_partition *part);
-/* Does the folder hold a partition? A folder with neither metadata nor a log is none.
- * @param topic_id  of its metadata. @return 0: yes; ENOENT: none; EPROTO: yes, but its metadata is
- * missing or garbled; EPROTONOSUPPORT; another errno: it could not be looked at */
-int smm_part_probe(int dir_fd, uint8_t topic_id[16]);
-
-/* ---- file.c */
-int smm_pread(int fd, void *buf, size_t len, uint64_t pos, bool nowait, size_t *got);
-int smm_fd_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got);
-uint64_t smm_pread_total(void);
-struct smm_file *smm_file_new(struct sti_storage_partition *part, int log_fd, int index_fd,
-                              uint32_t size_max);
-void smm_file_attach(struct sti_storage_partition *part, struct smm_segment *seg,
-                     struct smm_file *file);
-bool smm_file_may_hold(const struct sti_storage_partition *part);
-int smm_file_acquire(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
-                     struct smm_file **out, struct sti_err *err);
-bool smm_file_is_unshared(const struct smm_segment *seg, struct smm_file *file);
-struct smm_file *smm_file_ref(struct smm_file *file);
-void smm_file_unref(struct smm_file *file);
-void smm_file_charge(struct smm_store *store, int change);
-struct smm_file *smm_file_detach(struct smm_segment *seg);
-void smm_file_release(struct smm_file *file);
-void smm_file_drop(struct sti_storage_partition *part, struct smm_segment *seg);
-int smm_file_memory(struct smm_file *file, uint64_t pos, uint64_t len, bool nowait,
-                    const uint8_t **out, struct sti_err *err);
-int smm_file_copy(struct smm_file *file, uint64_t pos, uint64_t len, bool keep, bool nowait,
-                  struct sti_slice *out, struct sti_err *err);
-
-/* ---- segment.c */
-struct smm_segment *smm_segment_new(struct sti_storage_partition *part, int64_t base_offset);
-int smm_segments_grow(struct sti_storage_partition *part, uint32_t more, struct sti_err *err);
-void smm_segment_append(struct sti_storage_partition *part, struct smm_segment *seg);
-uint32_t smm_segment_find(const struct sti_storage_partition *part, int64_t offset);
-struct smm_segment *smm_segment_active(const struct sti_storage_partition *part);
-int64_t smm_segment_newest(const struct sti_storage_partition *part, int64_t base_offset,
-                           int64_t max_timestamp);
-int smm_segment_create(struct sti_storage_partition *part, struct smm_segment *seg,
-                       struct sti_err *err);
-int smm_segment_unlink(struct sti_storage_partition *part, int64_t base_offset);
-void smm_segment_retire(struct sti_storage_partition *part, struct smm_segment *seg);
-void smm_segment_record_batch(struct smm_segment *seg, uint32_t pos,
-                              const struct sti_batch_header *header);
-int smm_segment_verify(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
-                       int fd, struct sti_err *err);
-int smm_segment_reserve(struct sti_storage_partition *part, struct smm_segment *seg, int fd,
-                        uint64_t len);
-bool smm_segment_shrink(int fd, uint32_t size);
-void smm_segment_unreserve(struct smm_segment *seg, int fd);
-
-/* ---- index.c */
-struct smm_walk {
-    struct sti_log_walk log;
-    int fd;
-    bool nowait;
-    uint8_t buf[512];
-};
-void smm_walk_init(struct smm_walk *walk, int fd, uint64_t limit, bool nowait);
-int smm_walk_header(struct smm_walk *walk, uint64_t pos, struct sti_batch_header *out,
-                    struct sti_err *err);
-void smm_index_init(struct smm_index *index);
-void smm_index_fini(struct smm_index *index);
-void smm_index_add(struct smm_index *index, int64_t interval, int64_t base_offset,
-                   int64_t last_offset, uint32_t pos, uint64_t len, int64_t max_timestamp);
-void smm_index_flush(struct sti_storage_partition *part, int64_t base_offset, int index_fd,
-                     bool closing);
-bool smm_index_full(const struct smm_index *index);
-void smm_index_fill(struct sti_storage_partition *part, struct smm_index *index,
-                    int64_t base_offset, int fd, int index_fd, uint32_t size);
-int smm_index_restart(struct sti_storage_partition *part, int64_t base_offset, struct sti_err *err);
-bool smm_index_resume(struct sti_storage_partition *part, const struct smm_segment *seg,
-                      int64_t max_timestamp);
-int smm_index_floor(int fd, uint32_t count, uint32_t key, bool by_pos, bool nowait,
-                    uint32_t *rel_offset, uint32_t *pos);
-bool smm_index_floor_pending(const struct smm_index *index, uint32_t key, bool by_pos,
-                             uint32_t *rel_offset, uint32_t *pos);
-int smm_index_check(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
-                    struct smm_file *file, uint32_t size, bool rebuild, uint32_t *count,
-                    struct sti_err *err);
-/* Two neighbours of a time index; a timestamp of -1 stands for none. */
-struct smm_time_range {
-    struct sti_time_entry older, reached;
-};
-void smm_time_find(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
-                   int64_t timestamp, struct smm_time_range *out);
-
-/* ---- log.c */
 int smm_append(struct sti_storage_partition *part, struct sti_storage_append *op);
-int smm_roll(struct sti_storage_partition *part, int64_t base_offset, struct sti_err *err);
-
-/* ---- truncate.c */
-int smm_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_err *err);
-int smm_reset(struct sti_storage_partition *part, int64_t offset, struct sti_err *err);
-int smm_trim(struct sti_storage_partition *part, int64_t new_start, struct sti_err *err);
-int smm_start_write(struct sti_storage_partition *part, int64_t start);
-int smm_closed_segment(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
-                       uint64_t *bytes, int64_t *max_timestamp);
-
-/* ---- replace.c */
-int smm_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
-              struct sti_storage_partition **staged, struct sti_err *err);
-int smm_replace(struct sti_storage_partition *part, struct sti_storage_partition *staged,
-                struct sti_err *err);
-int smm_swaps_recover(struct sti_storage_partition *part, int dir_fd,
-                      const struct sti_log_segment *listed, uint32_t count);
-
-/* ---- read.c */
 int smm_read(struct sti_storage_partition *part, struct sti_storage_read *op);
 int smm_headers(struct sti_storage_partition *part, int64_t offset, int64_t end_offset,
                 int (*visit)(void *arg, const struct sti_batch_header *header), void *arg,
                 struct sti_err *err);
 int smm_offset_for_time(struct sti_storage_partition *part, int64_t timestamp_ms, int64_t *offset,
                         int64_t *found_ms, struct sti_err *err);
-
-/* ---- flush.c */
-void smm_flush_run(struct smm_job *job);
-void smm_flush_tick(struct smm_job *job);
-bool smm_flush_appended(struct sti_storage_partition *part, bool claim);
-void smm_flush_claimed(struct sti_storage_partition *part);
-void smm_flush_opened(struct sti_storage_partition *part);
-void smm_flush_request(struct sti_storage_partition *part, int64_t until);
-int smm_flush_now(struct sti_storage_partition *part, int64_t until, struct sti_err *err);
-void smm_flush_pause(struct sti_storage_partition *part);
-void smm_flush_resume(struct sti_storage_partition *part);
-struct smm_waiter *smm_flush_detach(struct sti_storage_partition *part);
-void smm_flush_complete(struct smm_waiter *waiters, int status, int64_t synced_end,
-                        const struct sti_err *err);
-bool smm_flush_needed_after_cut(const struct sti_storage_partition *part,
-                                const struct sti_storage_append *op);
-int smm_flush_group(struct sti_storage_partition *part, const struct sti_storage_append *op,
-                    uint64_t more, struct sti_err *err);
 int smm_sync(struct sti_storage_partition *part, struct sti_storage_sync *op);
-
-/* ---- epochs.c */
-struct smm_epochs {
-    struct sti_epoch_entry *rows; /* epochs and offsets ascend */
-    uint32_t count;
-};
-void smm_epochs_read(int dir_fd, struct smm_epochs *out);
-void smm_epochs_free(struct smm_epochs *epochs);
-const struct sti_epoch_entry *smm_epochs_at(const struct smm_epochs *epochs, int64_t offset);
-bool smm_epochs_may_begin(const struct smm_epochs *epochs, int32_t epoch, int64_t offset,
-                          int32_t epoch_end);
-
-/* ---- recovery.c */
-int smm_recover(struct sti_storage_partition *part, struct sti_err *err);
-bool smm_recover_is_ours(const struct sti_storage_partition *part,
-                         const struct sti_recovery_point *point);
-
-/* ---- checkpoint.c */
-int smm_meta_write(int dir_fd, const uint8_t topic_id[16]);
-int smm_meta_read(int dir_fd, uint8_t topic_id[16]);
-int smm_checkpoint_write(struct sti_storage_partition *part, int64_t synced_end, bool clean,
-                         bool durable);
-void smm_checkpoint_read(int dir_fd, struct sti_recovery_point *point,
-                         struct sti_log_segment **segments);
-int smm_offset_write(int dir_fd, const char *name, int64_t offset);
-bool smm_offset_read(int dir_fd, const char *name, int64_t *offset);
-void smm_fd_close(int fd); /* -1: nothing to do */
-DIR *smm_dir_list(int dir_fd, const char *name);
-
-/* ---- space.c */
-int smm_space(void *self, struct sti_storage_space *out, struct sti_err *err);
-uint64_t smm_space_step(const struct smm_store *store, uint64_t step);
-
-/* ---- corruption.c */
+int smm_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_err *err);
+int smm_reset(struct sti_storage_partition *part, int64_t offset, struct sti_err *err);
+int smm_trim(struct sti_storage_partition *part, int64_t new_start, struct sti_err *err);
+int smm_closed_segment(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
+                       uint64_t *bytes, int64_t *max_timestamp);
+int smm_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
+              struct sti_storage_partition **staged, struct sti_err *err);
+int smm_replace(struct sti_storage_partition *part, struct sti_storage_partition *staged,
+                struct sti_err *err);
 int smm_damage(struct sti_storage_partition *part, int64_t *from, int64_t *to);
-bool smm_damage_found(struct sti_storage_partition *part, uint64_t serial, int fd,
-                      const struct smm_damage *range);
-bool smm_damage_skip(struct sti_storage_partition *part, int64_t base_offset, uint32_t *pos,
-                     int64_t *next_offset);
-void smm_damage_drop(struct sti_storage_partition *part, int64_t from, int64_t to);
-void smm_damage_save(struct sti_storage_partition *part);
-void smm_damage_load(struct sti_storage_partition *part, int dir_fd);
-void smm_damage_log(struct sti_storage_partition *part, const struct smm_damage *range);
-void smm_damage_text(const struct sti_storage_partition *part, const struct smm_damage *range,
-                     struct sti_err *err);
-
-/* ---- scrub.c */
-int smm_scrub_start(struct smm_store *store, struct sti_err *err);
-void smm_scrub_stop(struct smm_store *store);
-void smm_scrub_add(struct sti_storage_partition *part);
-void smm_scrub_remove(struct sti_storage_partition *part);
-
-/* ---- verify.c */
-#define SMM_DIRECT_BYTES (64 * 1024) /* of one window at the most */
-/* Bytes as the disk has them. */
-struct smm_direct {
-    int fd;        /* of the log, the caller's */
-    int direct_fd; /* past the page cache, or -1 */
-    uint8_t *aligned;
-};
-void smm_direct_begin(struct smm_direct *direct, const struct sti_storage_partition *part,
-                      int64_t base, int fd);
-int smm_direct_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got);
-void smm_direct_end(struct smm_direct *direct);
-void smm_verify_schedule(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
-                         uint32_t pos);
-
-/* ---- blob.c */
 int smm_blob_put(struct sti_storage_partition *part, const char *name, const void *data, size_t len,
                  struct sti_err *err);
 int smm_blob_get(struct sti_storage_partition *part, const char *name, void **data, size_t *len,
                  struct sti_err *err);
+int smm_space(void *self, struct sti_storage_space *out, struct sti_err *err);
+int smm_store_remove(void *self, const struct sti_partition_id *id, struct sti_err *err);
+int smm_store_list(void *self, int (*visit)(void *arg, const struct sti_partition_id *id),
+                   void *arg, struct sti_err *err);
+
+/* ---- store.c */
+/* Create and lock the instance's folder, start the scrub, and resume unfinished removals.
+ * @return STI_OK, STI_E_IO, STI_E_IN_USE, STI_E_NO_MEMORY */
+int smm_store_start(struct smm_store *store, struct sti_err *err);
+/* Make the name of the instance's folder durable, once per process. This is done before the first
+ * partition is created, so that startup does not wait for the disk.
+ * @return 0 or an errno
+ * @thread any */
+int smm_store_sync_name(struct smm_store *store);
+/* Stop the timers, and wait for all tasks and open files. All partitions must be closed.
+ * @return STI_OK, STI_E_TIMED_OUT
+ * @thread main */
+int smm_store_stop(struct smm_store *store, uint32_t deadline_ms, struct sti_err *err);
+/* Add a partition to the table of open partitions. @return STI_OK, STI_E_IN_USE */
+int smm_store_register(struct smm_store *store, struct sti_storage_partition *part,
+                       struct sti_err *err);
+/* Remove a partition from the table of open partitions. */
+void smm_store_unregister(struct smm_store *store, struct sti_storage_partition *part);
+/* Rename a partition's folder, which frees its name and keeps its data. The caller syncs the
+ * instance's folder.
+ * @return 0 or an errno */
+int smm_store_set_aside(struct smm_store *store, const char *name);
+/* Make a random name for a folder that the next startup will remove. */
+void smm_store_deleted_name(struct smm_store *store, const uint8_t topic_id[16], int32_t partition,
+                            char out[96]);
+/* Remove an unused folder on the executor. */
+void smm_store_post_removal(struct smm_store *store, const char *name);
+/* Allocate an idle job. `part` may be NULL. @return NULL if memory has run out */
+struct smm_job *smm_job_new(struct smm_store *store, struct sti_storage_partition *part,
+                            void (*fn)(struct smm_job *job));
+/* Run a job as soon as possible. The job must be idle, or must be the caller. */
+void smm_job_post(struct smm_job *job);
+/* Run a job at the time `due_us`. The job must be idle, or must be the caller. */
+void smm_job_arm(struct smm_job *job, uint64_t due_us);
+/* Cancel the timer of a job. @return true if the job was armed; it is idle again */
+bool smm_job_cancel(struct smm_job *job);
+
+/* ---- partition.c */
+/* Open an empty staged log with the settings of `part`. @return as the slot `open` */
+int smm_open_staged(struct sti_storage_partition *part, struct sti_storage_partition **out,
+                    struct sti_err *err);
+/* Set the gauges that sum up all open partitions. */
+void smm_collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
+                 void *arg);
+/* Refuse appends until the partition is reopened. The first call logs the error and raises the
+ * event `failed`.
+ * @locks none, except write_mu */
+void smm_poison(struct sti_storage_partition *part, const struct sti_err *err);
+/* Write the folder name "<topic>-<partition>". @return STI_OK, STI_E_INVALID_ARGUMENT */
+int smm_name_format(char *out, size_t len, const struct sti_partition_id *id, struct sti_err *err);
+/* Open the partition's folder. @return a descriptor, or -1 with errno set */
+int smm_part_dir(const struct sti_storage_partition *part);
+/* Sync the partition's folder. @return 0 or an errno */
+int smm_part_dir_sync(const struct sti_storage_partition *part);
+/* Check whether a folder holds a partition, and read its topic ID.
+ * @return 0; ENOENT (neither metadata nor a log); EPROTO (the metadata is missing or corrupted);
+ * EPROTONOSUPPORT (a newer format); another errno if the folder cannot be read */
+int smm_part_probe(int dir_fd, uint8_t topic_id[16]);
+
+/* ---- file.c */
+/* Read `len` bytes, or fewer at the end of the file.
+ * @return 0 or an errno; EAGAIN if `nowait` is set and the read would wait for the disk */
+int smm_pread(int fd, void *buf, size_t len, uint64_t pos, bool nowait, size_t *got);
+/* smm_pread as a callback for sti_log_walk_init. `ctx` points to the descriptor. */
+int smm_fd_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got);
+/* The number of bytes that this thread has read with smm_pread so far. */
+uint64_t smm_pread_total(void);
+/* Create a file object that owns the two descriptors. The caller has one reference.
+ * @return NULL if the allocation or the file lock fails; the descriptors stay the caller's */
+struct smm_file *smm_file_new(struct sti_storage_partition *part, int log_fd, int index_fd,
+                              uint32_t size_max);
+/* Give a new file to a segment that has none. The segment takes its own reference.
+ * @locks part->mu and files_mu not held */
+void smm_file_attach(struct sti_storage_partition *part, struct smm_segment *seg,
+                     struct smm_file *file);
+/* True if readers may keep one more file open outside the LRU list. */
+bool smm_file_may_hold(const struct sti_storage_partition *part);
+/* Get a reference to the file of a segment, and open the file if necessary.
+ * @param serial  0 matches any segment with that base offset
+ * @return STI_OK; STI_E_NOT_FOUND (the segment was replaced or deleted); STI_E_DATA_LOSS (its file
+ * is missing); STI_E_RESOURCE_EXHAUSTED; STI_E_NO_MEMORY; STI_E_DISK_FULL; STI_E_IO
+ * @locks part->mu, files_mu and side_mu not held */
+int smm_file_acquire(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
+                     struct smm_file **out, struct sti_err *err);
+/* True if only the segment and the caller use the file, and no older descriptor of it is open.
+ * @locks part->mu held, so that no reader can take a reference meanwhile */
+bool smm_file_is_unshared(const struct smm_segment *seg, struct smm_file *file);
+/* Take a reference. @return `file` */
+struct smm_file *smm_file_ref(struct smm_file *file);
+/* Drop a reference. NULL is ignored. */
+void smm_file_unref(struct smm_file *file);
+/* Count a file outside the LRU list against max_open_files: `change` is 1 or -1. */
+void smm_file_charge(struct smm_store *store, int change);
+/* Separate a segment from its file. The caller unlocks part->mu, then calls smm_file_release.
+ * @return the file, or NULL
+ * @locks part->mu held */
+struct smm_file *smm_file_detach(struct smm_segment *seg);
+/* Remove a detached file from the LRU list, and drop the segment's reference. NULL is ignored. */
+void smm_file_release(struct smm_file *file);
+/* Detach and release the file of a segment, if it has one. @locks part->mu not held */
+void smm_file_drop(struct sti_storage_partition *part, struct smm_segment *seg);
+/* Map a published range and load its pages. The caller's reference keeps the memory valid.
+ * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_IO, STI_E_NO_MEMORY, STI_E_RESOURCE_EXHAUSTED */
+int smm_file_memory(struct smm_file *file, uint64_t pos, uint64_t len, bool nowait,
+                    const uint8_t **out, struct sti_err *err);
+/* Make a slice with a copy of a published range.
+ * @param keep  the slice also carries the descriptor, and keeps the file open
+ * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_IO, STI_E_NO_MEMORY */
+int smm_file_copy(struct smm_file *file, uint64_t pos, uint64_t len, bool keep, bool nowait,
+                  struct sti_slice *out, struct sti_err *err);
+
+/* ---- segment.c */
+/* Allocate a segment that has no files yet. @return NULL if memory has run out */
+struct smm_segment *smm_segment_new(struct sti_storage_partition *part, int64_t base_offset);
+/* Ensure that part->segs can take `more` segments.
+ * @return STI_OK, STI_E_NO_MEMORY
+ * @locks part->mu not held */
+int smm_segments_grow(struct sti_storage_partition *part, uint32_t more, struct sti_err *err);
+/* Add the new active segment to part->segs, which must have the capacity. @locks part->mu held */
+void smm_segment_append(struct sti_storage_partition *part, struct smm_segment *seg);
+/* The subscript of the last segment that begins at or below `offset`; 0 if there is none.
+ * @locks part->mu or write_mu held */
+uint32_t smm_segment_find(const struct sti_storage_partition *part, int64_t offset);
+/* The last segment, which takes the appends. */
+struct smm_segment *smm_segment_active(const struct sti_storage_partition *part);
+/* The timestamp by which retention judges a segment: `max_timestamp` if that is a plausible time,
+ * and otherwise the modification time of the log file. */
+int64_t smm_segment_newest(const struct sti_storage_partition *part, int64_t base_offset,
+                           int64_t max_timestamp);
+/* Create and open the files of a segment. An empty log file that a crash left is reused; one with
+ * data is an error. A failure leaves no files behind.
+ * @return STI_OK, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY, STI_E_IO
+ * @locks part->write_mu held */
+int smm_segment_create(struct sti_storage_partition *part, struct smm_segment *seg,
+                       struct sti_err *err);
+/* Delete the files of a segment. The log goes last, so that a crash leaves no orphaned index.
+ * Readers that have the file open keep its data.
+ * @return 0, or an errno if the log still exists
+ * @locks part->side_mu not held */
+int smm_segment_unlink(struct sti_storage_partition *part, int64_t base_offset);
+/* Free a segment that has been removed from part->segs. Readers keep its file. */
+void smm_segment_retire(struct sti_storage_partition *part, struct smm_segment *seg);
+/* Record the batch at `pos` as the last one of the segment so far. Recovery calls this. */
+void smm_segment_record_batch(struct smm_segment *seg, uint32_t pos,
+                              const struct sti_batch_header *header);
+/* Check that the log file `fd` is the one that the checkpoint describes. A different file is
+ * recorded and reported as one corrupted range.
+ * @return STI_OK, STI_E_DATA_LOSS, STI_E_IO
+ * @thread any that may do I/O
+ * @locks none, except write_mu */
+int smm_segment_verify(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
+                       int fd, struct sti_err *err);
+/* Reserve disk space for `len` more bytes, and some extra. The extra grows with the segment, so
+ * that a small partition reserves little.
+ * @return 0 or an errno; after ENOSPC the log is unchanged
+ * @locks part->write_mu held */
+int smm_segment_reserve(struct sti_storage_partition *part, struct smm_segment *seg, int fd,
+                        uint64_t len);
+/* Free the space that is reserved after `size` bytes. The modification time is kept, because
+ * smm_segment_newest needs it.
+ * @return true on success */
+bool smm_segment_shrink(int fd, uint32_t size);
+/* Free the reserved space of a segment that may still take appends. @locks part->write_mu held */
+void smm_segment_unreserve(struct smm_segment *seg, int fd);
+
+/* ---- index.c */
+/* Reads batch headers from a log file through a small buffer. */
+struct smm_walk {
+    struct sti_log_walk log;
+    int fd;
+    bool nowait;
+    uint8_t buf[512];
+};
+/* Prepare to read the first `limit` bytes of `fd`. */
+void smm_walk_init(struct smm_walk *walk, int fd, uint64_t limit, bool nowait);
+int smm_walk_header(struct smm_walk *walk, uint64_t pos, struct sti_batch_header *out,
+                    struct sti_err *err);
+/* Initialize an empty index. */
+void smm_index_init(struct smm_index *index);
+/* Free the pending entries, and leave the index empty and usable. */
+void smm_index_fini(struct smm_index *index);
+/* Account for one more batch. Entries are added once per `interval` bytes.
+ * @locks part->mu held, if readers can see the index */
+void smm_index_add(struct smm_index *index, int64_t interval, int64_t base_offset,
+                   int64_t last_offset, uint32_t pos, uint64_t len, int64_t max_timestamp);
+/* Write the pending entries of the active segment. A failure is only logged.
+ * @param closing  also end the time index with the segment's largest timestamp
+ * @locks part->write_mu held */
+void smm_index_flush(struct sti_storage_partition *part, int64_t base_offset, int index_fd,
+                     bool closing);
+/* True if the pending entries must be written before another batch is added. */
+bool smm_index_full(const struct smm_index *index);
+/* Add the batches of a segment to `index`, from their headers. Stops at the first batch whose
+ * offset is wrong, because its entry would mislead lookups. */
+void smm_index_fill(struct sti_storage_partition *part, struct smm_index *index,
+                    int64_t base_offset, int fd, int index_fd, uint32_t size);
+/* Empty both index files of a segment.
+ * @return STI_OK, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY, STI_E_IO */
+int smm_index_restart(struct sti_storage_partition *part, int64_t base_offset, struct sti_err *err);
+/* After a clean close, load part->index from the index files, without reading the log.
+ * @return false if the files do not match the segment */
+bool smm_index_resume(struct sti_storage_partition *part, const struct smm_segment *seg,
+                      int64_t max_timestamp);
+/* Find the last of `count` entries whose key is at most `key`. The key is the relative offset, or
+ * with `by_pos` the position. If there is none, *rel_offset and *pos are 0.
+ * @return STI_OK, STI_E_NOT_FOUND, STI_E_WOULD_BLOCK, STI_E_IO */
+int smm_index_floor(int fd, uint32_t count, uint32_t key, bool by_pos, bool nowait,
+                    uint32_t *rel_offset, uint32_t *pos);
+/* Like smm_index_floor, for the pending entries.
+ * @return true if one was found
+ * @locks part->mu held */
+bool smm_index_floor_pending(const struct smm_index *index, uint32_t key, bool by_pos,
+                             uint32_t *rel_offset, uint32_t *pos);
+/* Check the index of a closed segment, rebuild it if necessary, and count its entries.
+ * @param rebuild  rebuild without a check, because an entry was found to be wrong
+ * @return as smm_index_restart; *count may be 0
+ * @locks part->mu and side_mu not held */
+int smm_index_check(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
+                    struct smm_file *file, uint32_t size, bool rebuild, uint32_t *count,
+                    struct sti_err *err);
+/* Two consecutive entries of a time index. A timestamp of -1 means that the entry is absent. */
+struct smm_time_range {
+    struct sti_time_entry older, reached;
+};
+/* Find the last time entry that is older than `timestamp`, and the entry after it. */
+void smm_time_find(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
+                   int64_t timestamp, struct smm_time_range *out);
+
+/* ---- log.c */
+/* Start a new active segment at `base_offset`, which is the written end.
+ * @return as smm_segment_create; after an error nothing has changed
+ * @locks part->write_mu held */
+int smm_roll(struct sti_storage_partition *part, int64_t base_offset, struct sti_err *err);
+
+/* ---- truncate.c */
+/* Store the log start offset: in the checkpoint, which recovery uses, and in the file
+ * log-start-offset, which is for tools.
+ * @return 0 or an errno */
+int smm_start_write(struct sti_storage_partition *part, int64_t start);
+
+/* ---- replace.c */
+/* At open, install the swap files that match the checkpoint's `listed` segments, and delete all
+ * others.
+ * @return 0 or an errno */
+int smm_swaps_recover(struct sti_storage_partition *part, int dir_fd,
+                      const struct sti_log_segment *listed, uint32_t count);
+
+/* ---- flush.c */
+/* The function of part->sync_job. */
+void smm_flush_run(struct smm_job *job);
+/* The function of part->tick_job: the timer of the policy `interval`, and of retries. */
+void smm_flush_tick(struct smm_job *job);
+/* Apply the flush policy to data that has been published.
+ * @param claim  the caller offers to sync on its own thread
+ * @return true if the caller must call smm_flush_claimed
+ * @locks part->mu held */
+bool smm_flush_appended(struct sti_storage_partition *part, bool claim);
+/* Run one sync on the writer's thread. This saves a wake-up, which costs a quarter of a sync on a
+ * fast disk. Appends that arrive meanwhile wait on the strand and share the next sync.
+ * @thread strand
+ * @locks none */
+void smm_flush_claimed(struct sti_storage_partition *part);
+/* After open, apply the flush policy to the data that a crash left unsynced. */
+void smm_flush_opened(struct sti_storage_partition *part);
+/* Request a background sync up to offset `until`, unless the partition is poisoned. */
+void smm_flush_request(struct sti_storage_partition *part, int64_t until);
+/* Sync everything below offset `until`, and publish the new synced end.
+ * @return STI_OK; STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY (no sync failed, so a retry is safe);
+ * STI_E_IO, STI_E_DATA_LOSS, STI_E_DISK_FULL (the caller must poison the partition)
+ * @thread the sync job, or the writer while the job is paused */
+int smm_flush_now(struct sti_storage_partition *part, int64_t until, struct sti_err *err);
+/* Keep the sync job from starting, and wait for it if it is running. */
+void smm_flush_pause(struct sti_storage_partition *part);
+/* Undo smm_flush_pause, and start the syncs that are due. */
+void smm_flush_resume(struct sti_storage_partition *part);
+/* End all jobs of a partition that is being closed. @return the pending sync requests */
+struct smm_waiter *smm_flush_detach(struct sti_storage_partition *part);
+/* Call `done` of each sync request in a list, and free the list. */
+void smm_flush_complete(struct smm_waiter *waiters, int status, int64_t synced_end,
+                        const struct sti_err *err);
+/* True if a truncation must be synced before this append: see `cut` in struct smm_segment.
+ * @locks part->mu held */
+bool smm_flush_needed_after_cut(const struct sti_storage_partition *part,
+                                const struct sti_storage_append *op);
+/* Sync before an append of `more` bytes, if smm_flush_needed_after_cut requires it, or if the
+ * policy is `commit` and flush_group_bytes_max would be exceeded. That limit lets recovery
+ * distinguish an unfinished write from corruption.
+ * @return STI_OK; STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY (nothing has changed); STI_E_IO (the
+ * job stays paused, so that it cannot retry the sync; the caller poisons the partition and then
+ * calls smm_flush_resume)
+ * @thread strand
+ * @locks none */
+int smm_flush_group(struct sti_storage_partition *part, const struct sti_storage_append *op,
+                    uint64_t more, struct sti_err *err);
+
+/* ---- epochs.c */
+/* The contents of the broker's leader epoch file. */
+struct smm_epochs {
+    struct sti_epoch_entry *rows; /* epochs and offsets ascend */
+    uint32_t count;
+};
+/* Read the leader epoch file. If it is missing or invalid, the result is empty. */
+void smm_epochs_read(int dir_fd, struct smm_epochs *out);
+/* Free the entries, and leave `epochs` empty. */
+void smm_epochs_free(struct smm_epochs *epochs);
+/* The entry that covers `offset`, or NULL. */
+const struct sti_epoch_entry *smm_epochs_at(const struct smm_epochs *epochs, int64_t offset);
+/* True if `epoch` can begin at `offset`. It can if an entry has that epoch or that offset (the
+ * other field may be corrupted), if the epoch is above all entries and below `epoch_end`, or if
+ * there are no entries. */
+bool smm_epochs_may_begin(const struct smm_epochs *epochs, int32_t epoch, int64_t offset,
+                          int32_t epoch_end);
+
+/* ---- recovery.c */
+/* Load and recover the log of a partition that is being opened.
+ * @return STI_OK; STI_E_DATA_LOSS (the partition is usable for reads if part->damaged is set);
+ * STI_E_NOT_FOUND (another partition's files); STI_E_UNSUPPORTED; STI_E_CANCELLED; STI_E_IO;
+ * STI_E_DISK_FULL; STI_E_RESOURCE_EXHAUSTED; STI_E_NO_MEMORY */
+int smm_recover(struct sti_storage_partition *part, struct sti_err *err);
+/* True unless the checkpoint belongs to another partition. */
+bool smm_recover_is_ours(const struct sti_storage_partition *part,
+                         const struct sti_recovery_point *point);
+
+/* ---- checkpoint.c */
+/* Write the file partition.metadata durably. @return 0 or an errno */
+int smm_meta_write(int dir_fd, const uint8_t topic_id[16]);
+/* Read the topic ID from partition.metadata.
+ * @return 0; EPROTO (invalid text); EPROTONOSUPPORT (a newer format); ENOENT or another errno */
+int smm_meta_read(int dir_fd, uint8_t topic_id[16]);
+/* Replace the checkpoint. It lists the closed segments that end above the log start and at or below
+ * `synced_end`.
+ * @param clean  the partition is fully synced and being closed: list the active segment too
+ * @param durable  false if only the boot ID is new: a power failure may restore the old file
+ * @return 0 or an errno
+ * @locks part->side_mu held, except during open and close */
+int smm_checkpoint_write(struct sti_storage_partition *part, int64_t synced_end, bool clean,
+                         bool durable);
+/* Read the checkpoint. If it is missing or invalid, *point is all zero.
+ * @param segments  returned: an array of point->segment_count entries, which the caller frees */
+void smm_checkpoint_read(int dir_fd, struct sti_recovery_point *point,
+                         struct sti_log_segment **segments);
+/* Write a file that holds one offset, durably. @return 0 or an errno */
+int smm_offset_write(int dir_fd, const char *name, int64_t offset);
+/* Read a file that holds one offset. @return false if it is missing or invalid */
+bool smm_offset_read(int dir_fd, const char *name, int64_t *offset);
+/* Close a descriptor, unless it is negative. */
+void smm_fd_close(int fd);
+/* Open a folder for readdir. @return NULL with errno set on failure */
+DIR *smm_dir_list(int dir_fd, const char *name);
+
+/* ---- space.c */
+/* Limit the size `step` of a reservation to a fraction of the free disk space. */
+uint64_t smm_space_step(const struct smm_store *store, uint64_t step);
+
+/* ---- corruption.c */
+/* Record, store, log and report a corrupted range of an open partition.
+ * @param fd  the segment's log, or -1
+ * @return true if the range is new
+ * @thread any that may do I/O
+ * @locks none, except write_mu */
+bool smm_damage_found(struct sti_storage_partition *part, uint64_t serial, int fd,
+                      const struct smm_damage *range);
+/* If a known corrupted range begins at *pos of a segment, move *pos and *next_offset to its end.
+ * @return true if they were moved */
+bool smm_damage_skip(struct sti_storage_partition *part, int64_t base_offset, uint32_t *pos,
+                     int64_t *next_offset);
+/* Forget the ranges whose first offset is in [from, to). @locks part->mu held */
+void smm_damage_drop(struct sti_storage_partition *part, int64_t from, int64_t to);
+/* Write the known ranges to the file `damage`, or delete the file if there are none. A failure is
+ * only logged.
+ * @locks part->side_mu and part->mu not held */
+void smm_damage_save(struct sti_storage_partition *part);
+/* At open, read the file `damage`, and keep the ranges that are still corrupted. */
+void smm_damage_load(struct sti_storage_partition *part, int dir_fd);
+/* Log a corrupted range, and count it in the metrics. */
+void smm_damage_log(struct sti_storage_partition *part, const struct smm_damage *range);
+/* Set `err` to STI_E_DATA_LOSS, with a message that names the offsets and the file to restore. */
+void smm_damage_text(const struct sti_storage_partition *part, const struct smm_damage *range,
+                     struct sti_err *err);
+
+/* ---- scrub.c */
+/* Arm the timer of the scrub, unless it is disabled. @return STI_OK, STI_E_NO_MEMORY */
+int smm_scrub_start(struct smm_store *store, struct sti_err *err);
+/* Stop the scrub, and wait for a running step. All partitions must be closed. @thread main */
+void smm_scrub_stop(struct smm_store *store);
+/* Allow the scrub to visit a partition. */
+void smm_scrub_add(struct sti_storage_partition *part);
+/* Exclude a partition from the scrub, and wait for a step that is working on it. @locks none */
+void smm_scrub_remove(struct sti_storage_partition *part);
+
+/* ---- verify.c */
+#define SMM_DIRECT_BYTES (64 * 1024) /* the largest single read */
+/* Reads a log file from the disk, bypassing the page cache. */
+struct smm_direct {
+    int fd;        /* the log; borrowed from the caller */
+    int direct_fd; /* opened with O_DIRECT; -1 if that is not possible */
+    uint8_t *aligned;
+};
+/* Prepare to read the log `fd` of the segment that begins at offset `base`. */
+void smm_direct_begin(struct smm_direct *direct, const struct sti_storage_partition *part,
+                      int64_t base, int fd);
+/* A callback for sti_log_walk_init. `ctx` is the struct smm_direct. @return 0 or an errno */
+int smm_direct_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got);
+/* Free what smm_direct_begin allocated. */
+void smm_direct_end(struct smm_direct *direct);
+/* Schedule the verification of a position at which a reader found an invalid batch. The request is
+ * dropped if another one is running or started less than a second ago.
+ * @thread any; does no I/O
+ * @locks part->mu not held */
+void smm_verify_schedule(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
+                         uint32_t pos);
 
 #endif /* STORAGE_MMAP_H */

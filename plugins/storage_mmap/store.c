@@ -1,9 +1,8 @@
-/* store.c -- one instance: its folder, the partitions that are open, and work that may outlive
- * them.
+/* store.c -- one instance: its folder, the table of open partitions, and background jobs.
  *
- * A removal renames the partition's folder to a name that no partition can have, syncs the
- * instance's folder, and leaves the unlinking to the executor; what a crash leaves under such a
- * name is finished at the next start. Everything else that stands in the folder is left alone.
+ * A removal renames the partition's folder to a name that no partition can have, and syncs the
+ * instance's folder. The executor then deletes the files. After a crash, the next startup finishes
+ * the removal. Other files in the instance's folder are never touched.
  */
 #include <ctype.h>
 #include <dirent.h>
@@ -28,7 +27,7 @@ static void job_run(struct sti_task *task)
     struct smm_store *store = job->store;
     int expected = SMM_JOB_POSTED;
     if (atomic_compare_exchange_strong(&job->state, &expected, SMM_JOB_RUNNING)) {
-        job->fn(job); /* the job may be gone when it returns */
+        job->fn(job); /* may free the job */
     } else {
         free(job);
     }
@@ -49,7 +48,6 @@ struct smm_job *smm_job_new(struct smm_store *store, struct sti_storage_partitio
     return job;
 }
 
-/* The job is IDLE, or RUNNING and posts itself. */
 void smm_job_post(struct smm_job *job)
 {
     STI_ASSERT(job->state == SMM_JOB_IDLE || job->state == SMM_JOB_RUNNING);
@@ -66,7 +64,6 @@ void smm_job_arm(struct smm_job *job, uint64_t due_us)
     job->store->host->timer_arm(job->store->host->ctx, &job->timer, due_us);
 }
 
-/* @return true: it was armed, will not run, and is IDLE again */
 bool smm_job_cancel(struct smm_job *job)
 {
     if (!job->store->host->timer_cancel(job->store->host->ctx, &job->timer)) {
@@ -85,8 +82,7 @@ struct removal {
     char name[96];
 };
 
-/* The folder of a partition is flat; a folder that somebody put inside stays, and so does its
- * parent. */
+/* Delete a partition's folder and its files. A folder with a subfolder is not removed. */
 static void remove_folder(struct smm_store *store, const char *name)
 {
     DIR *dir = smm_dir_list(store->dir_fd, name);
@@ -118,7 +114,7 @@ static void removal_run(struct sti_task *task)
     sti_work_end(store->work);
 }
 
-/* Exactly what smm_store_remove makes: 32 hex, '-', digits, '.', 16 hex, ".deleted". */
+/* True for a name from smm_store_deleted_name: 32 hex, '-', digits, '.', 16 hex, ".deleted". */
 static bool is_deleted_name(const char *name)
 {
     size_t i = strspn(name, "0123456789abcdef");
@@ -131,7 +127,7 @@ static bool is_deleted_name(const char *name)
            strcmp(rest + 17, SMM_DELETED_SUFFIX) == 0;
 }
 
-/* Exactly what smm_store_set_aside makes: a name, '.', 16 hex, ".aside". */
+/* True for a name from smm_store_set_aside: a name, '.', 16 hex, ".aside". */
 static bool is_aside_name(const char *name)
 {
     size_t len = strlen(name), tail = 17 + strlen(SMM_ASIDE_SUFFIX);
@@ -158,12 +154,11 @@ int smm_store_set_aside(struct smm_store *store, const char *name)
     return 0;
 }
 
-/* Have a folder removed that is nobody's any more. */
 void smm_store_post_removal(struct smm_store *store, const char *name)
 {
     struct removal *job = calloc(1, sizeof *job);
     if (job == NULL) {
-        return; /* the next start finishes it */
+        return; /* the next startup removes the folder */
     }
     job->task.run = removal_run;
     job->store = store;
@@ -215,15 +210,15 @@ void smm_store_unregister(struct smm_store *store, struct sti_storage_partition 
     pthread_mutex_unlock(&store->table_mu);
 }
 
-/* Is the folder another topic's, which has the name now? One whose metadata cannot be made out is
- * whose the name says: nobody can open it, and a deletion is how it goes.
- * @return 0: no; ENOENT: yes, or there is none; another errno: it could not be looked at */
+/* Check that a folder belongs to the topic `topic_id`. A folder with invalid metadata counts as
+ * belonging to it, because it could otherwise never be deleted.
+ * @return 0; ENOENT (no such folder, or another topic's); another errno if it cannot be read */
 static int belongs_to(struct smm_store *store, const char *name, const uint8_t topic_id[16])
 {
     uint8_t found[16];
     struct stat st;
     if (fstatat(store->dir_fd, name, &st, AT_SYMLINK_NOFOLLOW) != 0) {
-        return errno; /* known also when no descriptor is left */
+        return errno; /* works even if no descriptor is left */
     }
     int fd = openat(store->dir_fd, name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
     if (fd < 0) {
@@ -270,7 +265,7 @@ int smm_store_remove(void *self, const struct sti_partition_id *id, struct sti_e
     }
     pthread_mutex_unlock(&store->table_mu);
     if (part != NULL && !open) {
-        return STI_OK; /* the name is another topic's */
+        return STI_OK; /* another topic has the name now */
     }
     if (open) {
         return sti_err_set(err, STI_E_IN_USE, "%s: the partition is still open", name);
@@ -289,7 +284,7 @@ int smm_store_remove(void *self, const struct sti_partition_id *id, struct sti_e
     return STI_OK;
 }
 
-/* "<topic>-<digits>" with a topic of the allowed characters. */
+/* Split "<topic>-<partition>" in place. @return false if the name has another form */
 static bool parse_name(char *name, struct sti_partition_id *id)
 {
     char *dash = strrchr(name, '-');
@@ -342,7 +337,7 @@ int smm_store_list(void *self, int (*visit)(void *arg, const struct sti_partitio
 
 /* ---- start and stop ------------------------------------------------------------------------ */
 
-/* Go on with the removals that a crash has left, and name what was set aside. */
+/* Resume the removals that a crash interrupted, and warn about folders that were set aside. */
 static void finish_removals(struct smm_store *store)
 {
     DIR *dir = smm_dir_list(store->dir_fd, ".");
@@ -371,9 +366,6 @@ static void read_boot_id(struct smm_store *store)
     store->boot_id[n == 36 ? 36 : 0] = '\0';
 }
 
-/* The folder's own name must last before anything in it does. Due before the first partition is
- * made, and not at start: a start shall not wait for the disk when nothing was written.
- * @return 0 or an errno. @thread any; two at once do it twice */
 int smm_store_sync_name(struct smm_store *store)
 {
     if (atomic_load(&store->name_synced)) {
@@ -405,7 +397,7 @@ int smm_store_start(struct smm_store *store, struct sti_err *err)
             rc = sti_err_set(err, STI_E_IO, "%s/%s: %s", host->node->data_dir, host->instance,
                              strerror(errno));
         } else if (flock(store->dir_fd, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK) {
-            /* The kernel has locked the data folder, but this one may be a link or a mount. */
+            /* The data folder is locked already, but this folder may be a link or a mount. */
             rc = sti_err_set(err, STI_E_IN_USE,
                              "%s/%s is in use by another node, through another data folder: stop "
                              "that node, or choose another folder",
@@ -426,8 +418,6 @@ int smm_store_start(struct smm_store *store, struct sti_err *err)
     return rc;
 }
 
-/* All partitions have been closed by whoever opened them; wait for files and tasks to end.
- * @thread main */
 int smm_store_stop(struct smm_store *store, uint32_t deadline_ms, struct sti_err *err)
 {
     smm_scrub_stop(store);

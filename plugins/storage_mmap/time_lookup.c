@@ -3,7 +3,7 @@
 
 #include "view.h"
 
-/* Does a time entry belong to the batch that has its timestamp? @param pos  out: where that is */
+/* True if a time entry matches the batch that it points to. *pos is that batch's position. */
 static bool time_entry_is_valid(struct sti_storage_partition *part, struct smm_view *view,
                                 const struct sti_time_entry *entry, uint32_t *pos,
                                 struct sti_batch_header *header)
@@ -14,10 +14,10 @@ static bool time_entry_is_valid(struct sti_storage_partition *part, struct smm_v
            sti_batch_last_offset(header) == offset && header->max_timestamp == entry->timestamp;
 }
 
-/* Where to begin to look for the first batch at or after `timestamp`: behind the last time entry
- * that is older. Where many batches have no time entry, as they are no newer than those before,
- * the next one bounds the way: an entry of the offset index before its batch was made without a
- * time entry, so that all up to there is older too. */
+/* The position at which to start the search for `timestamp`: that of the last older time entry.
+ * Many batches can lie between two time entries if their timestamps do not increase. The search
+ * then starts at the last offset index entry before the next time entry. That index entry was
+ * written without a time entry, so all batches up to it are older too. */
 static uint32_t time_start(struct sti_storage_partition *part, struct smm_view *view,
                            int64_t timestamp)
 {
@@ -34,7 +34,7 @@ static uint32_t time_start(struct sti_storage_partition *part, struct smm_view *
         smm_walk_init(&walk, view->file->log_fd, view->size, false);
         struct smm_time_range again;
         int rc = smm_view_index_start(part, view, &walk, header.base_offset - 1, &at);
-        /* That may have rebuilt both indexes, with other entries. */
+        /* The lookup may have rebuilt both indexes, with different entries. */
         smm_time_find(part, view->base_offset, view->serial, timestamp, &again);
         if (rc == STI_OK && at > pos && again.older.rel_offset == range.older.rel_offset &&
             again.reached.rel_offset == range.reached.rel_offset) {
@@ -44,7 +44,7 @@ static uint32_t time_start(struct sti_storage_partition *part, struct smm_view *
     return pos;
 }
 
-/* First batch of the view's segment with a timestamp at or after `timestamp`. */
+/* Find the first batch of the view's segment with a timestamp at or after `timestamp`. */
 static int scan_time(struct sti_storage_partition *part, struct smm_view *view, int64_t timestamp,
                      int64_t log_start, struct sti_batch_header *header, struct sti_err *err)
 {
@@ -53,7 +53,7 @@ static int scan_time(struct sti_storage_partition *part, struct smm_view *view, 
     for (;;) {
         int rc = smm_iter_next(part, view, &s, INT64_MAX, header, err);
         if (rc != STI_OK) {
-            /* Behind damage to the end of the segment nothing of it can be found. */
+            /* STI_E_DATA_LOSS means that the rest of the segment is corrupted. */
             return rc == STI_E_END || rc == STI_E_DATA_LOSS ? STI_E_NOT_FOUND : rc;
         }
         if (header->max_timestamp >= timestamp && sti_batch_last_offset(header) >= log_start) {
@@ -67,8 +67,9 @@ struct candidate {
     int64_t base_offset, log_start, newest;
 };
 
-/* The first segment that begins behind `after`, by offset: a trim meanwhile moves subscripts.
- * @return false: there is none */
+/* Find the first segment whose base offset is above `after`. A subscript would not survive a
+ * concurrent trim.
+ * @return false if there is none */
 static bool next_segment(struct sti_storage_partition *part, int64_t after, struct candidate *out)
 {
     pthread_mutex_lock(&part->mu);

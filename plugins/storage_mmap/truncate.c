@@ -1,15 +1,15 @@
-/* truncate.c -- removes records: retention at the start of the log, truncation at its end.
+/* truncate.c -- removes records from the start of the log (trim), its end (truncate), or both
+ * (reset).
  *
- * trim   the new start is written to the list of segments and to `log-start-offset`, then whole
- * segments below it are unlinked. A full disk, where nothing can be written, gets an empty file
- * whose name tells the start.
- * truncate   the list of segments first stops to name what goes, synced, if it does. Then the
- * segments behind the cut are unlinked from the end backwards, and the one that is cut becomes
- * shorter: in place when nobody reads it; else the part that stays is copied into
- * `<base>.log.swap` and renamed over it, and readers keep the old file until they are done. At each
- * step the folder holds the old log up to some batch, never less than what stays. Nobody waits for
- * the disk unless a closed segment goes: see `cut` in struct smm_segment for what that asks of the
- * next append.
+ * A trim stores the new log start offset and then deletes the segments below it. On a full disk it
+ * stores the offset in the name of an empty file.
+ *
+ * A truncation first removes the affected segments from the checkpoint, durably. It then deletes
+ * the later segments from the end backwards, and shortens the segment that holds the offset. If
+ * readers use that file, the remaining part is copied to `<base>.log.swap`, which is renamed over
+ * it; the readers keep the old file. After each step the folder holds a prefix of the old log that
+ * includes everything that must remain. A truncation in place is not synced: see `cut` in struct
+ * smm_segment.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -20,10 +20,11 @@
 
 #include "storage_mmap.h"
 
-/* ---- front --------------------------------------------------------------------------------- */
+/* ---- trim ----------------------------------------------------------------------------------- */
 
-/* Take the segments that end at or below `new_start` off the list, never the active one.
- * @param gone  returned: an array of the segments, or NULL when there are none or no memory */
+/* Remove the closed segments that end at or below `new_start` from part->segs.
+ * @param gone  returned: an array of these segments, or NULL
+ * @return their number; 0 if memory has run out */
 static uint32_t detach_front(struct sti_storage_partition *part, int64_t new_start,
                              struct smm_segment ***gone)
 {
@@ -47,7 +48,7 @@ static uint32_t detach_front(struct sti_storage_partition *part, int64_t new_sta
     return count;
 }
 
-/* The start stands in files now: the marker goes. */
+/* Delete the log start marker, if there is one. */
 static void start_unmark(struct sti_storage_partition *part, int dir_fd)
 {
     char name[SMM_NAME_LEN];
@@ -58,8 +59,6 @@ static void start_unmark(struct sti_storage_partition *part, int dir_fd)
     }
 }
 
-/* Have the start on disk: under the checksum of the recovery point, which recovery goes by, and in
- * a file of its own for whoever looks. @return 0 or an errno */
 int smm_start_write(struct sti_storage_partition *part, int64_t start)
 {
     int dir_fd = smm_part_dir(part);
@@ -79,8 +78,9 @@ int smm_start_write(struct sti_storage_partition *part, int64_t start)
     return rc;
 }
 
-/* Note the start in the name of an empty file, which needs no free block: a trim on a full disk is
- * to make room, and can write nothing before it has. @return 0 or an errno */
+/* Store the log start offset in the name of an empty file. That needs no free block, so a trim can
+ * free space on a full disk.
+ * @return 0 or an errno */
 static int start_mark(struct sti_storage_partition *part, int64_t start)
 {
     char name[SMM_NAME_LEN];
@@ -97,7 +97,7 @@ static int start_mark(struct sti_storage_partition *part, int64_t start)
     return rc;
 }
 
-/* The log begins at `new_start` from now on. */
+/* Set and store the log start offset. After an error the old one is restored. */
 static int move_start(struct sti_storage_partition *part, int64_t new_start, struct sti_err *err)
 {
     pthread_mutex_lock(&part->mu);
@@ -112,11 +112,11 @@ static int move_start(struct sti_storage_partition *part, int64_t new_start, str
         rc = start_mark(part, new_start);
     }
     STI_CRASH_POINT("trim.after_start");
-    if (rc != 0) { /* segments that went without it would be missed at the next open */
+    if (rc != 0) { /* the next open would report deleted segments as missing */
         pthread_mutex_lock(&part->mu);
         part->log_start = old_start;
         pthread_mutex_unlock(&part->mu);
-        (void)smm_start_write(part, old_start); /* one of the two files may have the new one */
+        (void)smm_start_write(part, old_start); /* one file may have the new offset */
         int status = sti_errno_status(rc) == STI_E_DISK_FULL ? STI_E_DISK_FULL : STI_E_IO;
         return sti_err_set(err, status, "%s: trim: %s", part->name, strerror(rc));
     }
@@ -131,8 +131,7 @@ static int trim_locked(struct sti_storage_partition *part, int64_t new_start, st
                            "%s: trim to %" PRId64 ": the log ends at %" PRId64, part->name,
                            new_start, part->written_end);
     }
-    /* Segments below a start that was written earlier go too: a crash may have left them, or have
-     * brought them back. */
+    /* Continue even if the start does not move: a crash may have left segments below it. */
     if (new_start > part->log_start) {
         int rc = move_start(part, new_start, err);
         if (rc != STI_OK) {
@@ -151,7 +150,7 @@ static int trim_locked(struct sti_storage_partition *part, int64_t new_start, st
         smm_segment_retire(part, gone[i]);
     }
     free(gone);
-    if (part->start_marker >= 0) { /* there may be room now */
+    if (part->start_marker >= 0) { /* the disk may have space now */
         (void)smm_start_write(part, part->log_start);
     }
     return STI_OK;
@@ -182,9 +181,9 @@ int smm_closed_segment(struct sti_storage_partition *part, int64_t offset, int64
     return closed ? STI_OK : STI_E_NOT_FOUND;
 }
 
-/* ---- end ----------------------------------------------------------------------------------- */
+/* ---- truncate ------------------------------------------------------------------------------- */
 
-/* Where in its segment does the batch that begins at `offset` lie? */
+/* Find the position of the batch that begins at `offset`, and the header `last` before it. */
 static int cut_position(struct sti_storage_partition *part, const struct smm_segment *seg,
                         struct smm_file *file, int64_t offset, uint32_t *pos,
                         struct sti_batch_header *last, struct sti_err *err)
@@ -203,7 +202,7 @@ static int cut_position(struct sti_storage_partition *part, const struct smm_seg
          sti_batch_last_offset(&header) != seg->base_offset + (int64_t)rel)) {
         *pos = 0;
     }
-    /* What stands at the cut itself is not looked at: it may be the damage that goes. */
+    /* The batch at `offset` is not read: it may be the corrupted one that is being removed. */
     for (int64_t next = seg->base_offset; next != offset; next = sti_batch_last_offset(last) + 1) {
         int rc = smm_walk_header(&walk, *pos, &header, err);
         if (rc == STI_E_END || (rc == STI_OK && header.base_offset >= offset)) {
@@ -213,7 +212,7 @@ static int cut_position(struct sti_storage_partition *part, const struct smm_seg
             return sti_err_wrap(err, STI_E_IO, "%s: truncate to %" PRId64, part->name, offset);
         }
         if (sti_batch_last_offset(&header) >= offset) {
-            /* Or it lies: the caller is not told of a mistake that the disk has made. */
+            /* Check the CRC, so that corruption is not reported as a wrong argument. */
             rc = sti_log_walk_prove(&walk.log, *pos, &header, err);
             if (rc != STI_OK) {
                 return sti_err_wrap(err, STI_E_IO, "%s: truncate to %" PRId64, part->name, offset);
@@ -242,7 +241,7 @@ static int copy_bytes(int from, int to, uint64_t len)
         if (!plain && n < 0 && (errno == ENOSPC || errno == EDQUOT || errno == EIO)) {
             return errno;
         }
-        plain = true; /* the file system cannot copy by itself */
+        plain = true; /* copy_file_range is not supported */
         size_t want = (size_t)MIN(len - (uint64_t)in, sizeof buf);
         size_t got;
         int rc = smm_pread(from, buf, want, (uint64_t)in, false, &got);
@@ -261,8 +260,9 @@ static int copy_bytes(int from, int to, uint64_t len)
     return 0;
 }
 
-/* Copy the first `len` bytes of a segment into its swap file, synced.
- * @param fd  returned: the swap file's. @return 0 or an errno */
+/* Copy the first `len` bytes of a segment to its swap file, and sync that file.
+ * @param fd  returned: the swap file, or -1
+ * @return 0 or an errno */
 static int make_swap(int dir_fd, int64_t base_offset, int log_fd, uint32_t len, int *fd)
 {
     char name[SMM_NAME_LEN];
@@ -284,8 +284,10 @@ static int make_swap(int dir_fd, int64_t base_offset, int log_fd, uint32_t len, 
     return rc;
 }
 
-/* Let the log end at `offset`, at position `pos` of segment `first`, for everybody who comes.
- * @param gone  returned: the segments behind it. @return how many. @locks part->mu held */
+/* Truncate the log in memory at `offset`, which is position `pos` of segment `first`.
+ * @param gone  filled with the later segments
+ * @return their number
+ * @locks part->mu held */
 static uint32_t cut_list(struct sti_storage_partition *part, uint32_t first, int64_t offset,
                          uint32_t pos, const struct sti_batch_header *last,
                          struct smm_segment **gone)
@@ -299,7 +301,7 @@ static uint32_t cut_list(struct sti_storage_partition *part, uint32_t first, int
     }
     part->bytes -= seg->size - pos;
     part->seg_count = first + 1;
-    seg->serial = ++part->serial_next; /* who knows the old size looks again */
+    seg->serial = ++part->serial_next; /* invalidates views of the old size */
     seg->size = seg->write_size = seg->reserved_end = pos;
     seg->synced_size = MIN(seg->synced_size, pos);
     seg->last_crc = last->crc;
@@ -310,7 +312,7 @@ static uint32_t cut_list(struct sti_storage_partition *part, uint32_t first, int
     seg->cut = seg->exists ? seg->serial : 0;
     seg->unverified = false;
     seg->pinned = true;
-    /* A longer end that was cut off before, and not synced since, may still come back. */
+    /* The tail from an earlier, unsynced truncation could also reappear. */
     part->cut_epoch = MAX(part->cut_epoch, part->last_epoch);
     part->written_end = offset;
     part->synced_end = MIN(part->synced_end, offset);
@@ -326,7 +328,7 @@ static uint32_t cut_list(struct sti_storage_partition *part, uint32_t first, int
     return count;
 }
 
-/* The same on disk. @param swapped  what stays stands in the swap file. @return 0 or an errno */
+/* Truncate the log on disk. If `swapped`, the swap file replaces the log. @return 0 or an errno */
 static int cut_files(struct sti_storage_partition *part, int dir_fd, const struct smm_segment *seg,
                      const struct smm_file *file, bool swapped, struct smm_segment **gone,
                      uint32_t count)
@@ -334,10 +336,10 @@ static int cut_files(struct sti_storage_partition *part, int dir_fd, const struc
     char swap[SMM_NAME_LEN], name[SMM_NAME_LEN];
     int rc = STI_FAULT("truncate.before_unlink");
     for (uint32_t i = count; rc == 0 && i > 0; i--) {
-        rc = smm_segment_unlink(part, gone[i - 1]->base_offset); /* or it would be back one day */
+        rc = smm_segment_unlink(part, gone[i - 1]->base_offset);
         STI_CRASH_POINT("truncate.between_unlinks");
     }
-    if (rc == 0 && count > 0 && fsync(dir_fd) != 0) { /* else they could be back behind a hole */
+    if (rc == 0 && count > 0 && fsync(dir_fd) != 0) { /* or they could reappear after a gap */
         rc = errno;
     }
     if (rc == 0 && file != NULL && (rc = STI_FAULT("truncate.before_cut")) == 0) {
@@ -350,24 +352,24 @@ static int cut_files(struct sti_storage_partition *part, int dir_fd, const struc
     return rc;
 }
 
-/* Do in the folder what cut_list has done, and let go of what is gone.
- * @param swap_fd  of the file that takes the place of `file`; -1: that is cut in place */
+/* Apply the result of cut_list to the files, rebuild the indexes, and free the removed segments.
+ * @param swap_fd  the file that replaces `file`; -1 to truncate `file` in place */
 static int finish_cut(struct sti_storage_partition *part, int dir_fd, struct smm_segment *seg,
                       struct smm_file *file, int swap_fd, struct smm_segment **gone, uint32_t count)
 {
     struct smm_file *old = NULL;
     int rc = cut_files(part, dir_fd, seg, file, swap_fd >= 0, gone, count);
     pthread_mutex_lock(&part->mu);
-    if (swap_fd >= 0) { /* who comes next opens what has the name now */
+    if (swap_fd >= 0) { /* the next user opens the new file */
         old = smm_file_detach(seg);
-        seg->serial = ++part->serial_next; /* also who has opened the old one by now */
+        seg->serial = ++part->serial_next; /* invalidates opens of the old file */
         part->dir_dirty = true;
     }
     seg->pinned = false;
     pthread_mutex_unlock(&part->mu);
     smm_file_release(old);
     if (rc == 0 && file != NULL) {
-        (void)smm_index_restart(part, seg->base_offset, NULL); /* else entries are found wrong */
+        (void)smm_index_restart(part, seg->base_offset, NULL); /* lookups detect stale entries */
         smm_index_fill(part, &part->index, seg->base_offset, swap_fd >= 0 ? swap_fd : file->log_fd,
                        file->index_fd, seg->size);
     }
@@ -377,8 +379,8 @@ static int finish_cut(struct sti_storage_partition *part, int dir_fd, struct smm
     return rc;
 }
 
-/* Cut segment `first` at `pos` and drop those behind it.
- * @param file  of the segment, NULL when it has none */
+/* Truncate segment `first` at `pos`, and delete the later segments.
+ * @param file  the segment's file; NULL if it has none */
 static int cut(struct sti_storage_partition *part, uint32_t first, int64_t offset, uint32_t pos,
                const struct sti_batch_header *last, struct smm_file *file, struct sti_err *err)
 {
@@ -447,8 +449,7 @@ static int truncate_locked(struct sti_storage_partition *part, int64_t offset, s
             rc = cut_position(part, seg, file, offset, &pos, &last, err);
         }
     }
-    /* The list of segments may tell of nothing that goes: what it names and is missing is damage.
-     */
+    /* Update the checkpoint first: recovery reports listed data that is missing as corrupted. */
     if (rc == STI_OK && part->recovery_point > offset) {
         int64_t was = part->recovery_point;
         pthread_mutex_lock(&part->side_mu);
@@ -470,7 +471,7 @@ static int truncate_locked(struct sti_storage_partition *part, int64_t offset, s
 static int run_locked(int (*fn)(struct sti_storage_partition *, int64_t, struct sti_err *),
                       struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
 {
-    struct sti_err failure = {0}; /* a poisoning wants the sentence even if the caller does not */
+    struct sti_err failure = {0}; /* smm_poison needs the message even if `err` is NULL */
     pthread_mutex_lock(&part->write_mu);
     smm_flush_pause(part);
     int rc = fn(part, offset, &failure);
@@ -487,10 +488,12 @@ int smm_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_
     return run_locked(truncate_locked, part, offset, err);
 }
 
-/* ---- all ----------------------------------------------------------------------------------- */
+/* ---- reset ---------------------------------------------------------------------------------- */
 
-/* Let `seg` be the whole log, empty. @param gone  returned: the segments before it.
- * @return how many. @locks part->mu held */
+/* Make the empty segment `seg` the whole log.
+ * @param gone  filled with the old segments
+ * @return their number
+ * @locks part->mu held */
 static uint32_t restart_log(struct sti_storage_partition *part, struct smm_segment *seg,
                             struct smm_segment **gone)
 {
@@ -509,8 +512,8 @@ static uint32_t restart_log(struct sti_storage_partition *part, struct smm_segme
     return count;
 }
 
-/* The list of segments first stops to name what goes; when the files are gone, the list says where
- * the log begins. A death in between leaves an empty log that begins where the old one did. */
+/* Empty the checkpoint, delete the segments, and then store the new log start offset. A crash in
+ * between leaves a prefix of the old log. */
 static int reset_locked(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->write_mu);

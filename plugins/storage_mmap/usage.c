@@ -1,5 +1,4 @@
-/* usage.c -- sizes of partitions, for the broker and for metrics.
- */
+/* usage.c -- reports the sizes of partitions, for the broker and for metrics. */
 #include <dirent.h>
 #include <fcntl.h>
 #include <string.h>
@@ -8,7 +7,7 @@
 
 #include "storage_mmap.h"
 
-/* What a partition holds in memory, and of its log. Any thread. */
+/* Fill in everything except disk_bytes, without I/O. @thread any */
 static void memory_usage(struct sti_storage_partition *part, struct sti_storage_usage *usage,
                          uint32_t *segments)
 {
@@ -50,7 +49,6 @@ void smm_usage(struct sti_storage_partition *part, struct sti_storage_usage *out
     *out = usage;
 }
 
-/* Add all partitions up, a bucket of the table at a time. */
 void smm_collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
                  void *arg)
 {

@@ -1,15 +1,13 @@
-/* verify.c -- reads again what a reader found corrupted, before it is reported.
+/* verify.c -- confirms corruption that a reader has found, before it is recorded.
  *
- * A reader answers with DATA_LOSS and goes its way; here, on the executor, the headers of the
- * segment are walked from its start to the place, and what does not hold there is proved on bytes
- * read past the page cache, as the scrub does it. Only bytes that could be read and are wrong
- * count: an error of the disk's, a segment that retention or a truncation has replaced meanwhile,
- * or a single memory error, are not corruption. Otherwise it is handled as if the scrub had found
- * it (corruption.c).
+ * The reader gets STI_E_DATA_LOSS at once. A job then follows the headers from the start of the
+ * segment to the position, and checks the batch there without the page cache. Only bytes that were
+ * read and are wrong count as corruption (corruption.c). A read error, a transient memory error, or
+ * a segment that has changed meanwhile does not.
  *
- * One look at a time per partition, and one a second: a reader that asks again and again for what
- * cannot be confirmed costs no more than that. What is passed over in between is told by the next
- * reader, or found by the scrub.
+ * A partition runs one verification at a time and at most one per second, so that a reader's
+ * retries cost little. A dropped request is repeated by the next reader, or the scrub finds the
+ * corruption.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -21,9 +19,8 @@
 
 enum { ALIGN = 4096, PAUSE_US = 1000000 };
 
-/* ---- bytes as the disk has them ------------------------------------------------------------ */
+/* ---- reading without the page cache --------------------------------------------------------- */
 
-/* A reader for sti_log_walk_init; `ctx` is the look. */
 int smm_direct_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
 {
     struct smm_direct *direct = ctx;
@@ -42,7 +39,6 @@ int smm_direct_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
     return rc;
 }
 
-/* @param fd  of that segment's log; stays the caller's */
 void smm_direct_begin(struct smm_direct *direct, const struct sti_storage_partition *part,
                       int64_t base, int fd)
 {
@@ -58,7 +54,7 @@ void smm_direct_begin(struct smm_direct *direct, const struct sti_storage_partit
     }
     if (direct->direct_fd >= 0 && pread(direct->direct_fd, probe, sizeof probe, 0) < 0 &&
         errno == EINVAL) {
-        (void)close(direct->direct_fd); /* it can be opened, not read */
+        (void)close(direct->direct_fd); /* direct reads are not supported */
         direct->direct_fd = -1;
     }
 }
@@ -69,18 +65,20 @@ void smm_direct_end(struct smm_direct *direct)
     free(direct->aligned);
 }
 
-/* ---- the look ------------------------------------------------------------------------------ */
+/* ---- verification --------------------------------------------------------------------------- */
 
+/* The position to verify, and the state of the walk to it. */
 struct place {
     struct sti_storage_partition *part;
-    int64_t base_offset, next_base; /* of the segment, and where the next begins */
+    int64_t base_offset, next_base; /* the segment's first offset and end offset */
     uint64_t serial;
-    uint32_t size, target; /* published bytes; where the reader stood */
-    uint32_t pos, prev;    /* where the way ends, and the batch before */
+    uint32_t size, target; /* published bytes; the position to verify */
+    uint32_t pos, prev;    /* positions of the current and the previous batch */
     int64_t expected, prev_base;
 };
 
-/* @return false: the segment is gone, or another file may still have its name.
+/* Fill `p` from the request.
+ * @return false if the segment has changed or is being replaced, or the partition is poisoned
  * @locks part->mu held */
 static bool snapshot_place(struct sti_storage_partition *part, struct place *p)
 {
@@ -97,8 +95,8 @@ static bool snapshot_place(struct sti_storage_partition *part, struct place *p)
     return seg->serial == part->verify_serial && seg->exists && !seg->pinned && !part->poisoned;
 }
 
-/* Walk from the start of the segment as far as headers follow each other, to where the reader stood
- * at the most. @return STI_OK; STI_E_IO: nothing can be said */
+/* Follow the headers from the start of the segment to the target, or to the first invalid one.
+ * @return STI_OK, STI_E_IO */
 static int walk_to_target(struct place *p, int fd)
 {
     struct smm_walk walk;
@@ -127,9 +125,9 @@ static int walk_to_target(struct place *p, int fd)
     }
 }
 
-/* What does not hold: the batch at p->pos, the one before it that has led there, or, at the end of
- * the segment, what should follow it?
- * @param range  out. @return true: it is bad for certain */
+/* Find the corrupted range: it starts with the previous batch, with the batch at p->pos, or with
+ * offsets that are missing at the end of the segment.
+ * @return true if corruption is confirmed */
 static bool is_corrupted(struct place *p, struct sti_log_walk *walk, struct smm_damage *range)
 {
     struct sti_batch_header header;
@@ -176,7 +174,7 @@ static void verify_place(struct place *p)
     uint8_t *buf = malloc(SMM_DIRECT_BYTES);
     if (buf == NULL ||
         smm_file_acquire(p->part, p->base_offset, p->serial, &file, NULL) != STI_OK) {
-        free(buf); /* a file that is gone is the scrub's to judge */
+        free(buf); /* the scrub reports a missing file */
         return;
     }
     if (walk_to_target(p, file->log_fd) == STI_OK) {
@@ -207,8 +205,6 @@ static void verify_run(struct smm_job *job)
     pthread_mutex_unlock(&part->mu);
 }
 
-/* A reader stood before bytes at `pos` that are no batch which belongs there, and are not known to
- * be damaged. @thread any; does no I/O    @locks part->mu free */
 void smm_verify_schedule(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
                          uint32_t pos)
 {

@@ -1,4 +1,14 @@
-/* view.c -- takes a snapshot of a segment, and finds the batch that contains an offset. */
+/* view.c -- takes a snapshot of a segment, and finds the batch that contains an offset.
+ *
+ * The search starts at an index entry and continues along the batch headers. Each index entry is
+ * checked against the header that it points to.
+ *
+ * No CRC covers the base offset and the length of a batch, and an open after a clean close does not
+ * read the log. So the search checks that each batch begins where the previous one ends. If not, it
+ * finds the next batch that has a valid CRC and a matching successor. Reads of the offsets in
+ * between fail with STI_E_DATA_LOSS; later offsets stay readable. verify.c then checks the position
+ * again, and marks the partition as damaged.
+ */
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
@@ -19,7 +29,6 @@ static int check_range(const struct sti_storage_partition *part, int64_t offset,
                              part->name, offset, part->log_start, part->written_end);
 }
 
-/* Where a read from `offset` ends, at the latest. */
 int smm_read_bounds(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
                     struct sti_err *err)
 {
@@ -61,9 +70,9 @@ static int take_view(struct sti_storage_partition *part, int64_t offset, bool no
     view->unverified = seg->unverified;
     view->index_count = view->active ? part->index.flushed : seg->index_count;
     view->end_offset = MIN(smm_segment_end(part, i), part->written_end);
-    for (uint32_t d = 0; d < part->damage_count; d++) { /* the end that is lost is not read past */
+    for (uint32_t d = 0; d < part->damage_count; d++) { /* stop before a lost tail */
         const struct smm_damage *lost = &part->damage[d];
-        bool behind = lost->base_offset > seg->base_offset || /* a segment that is gone */
+        bool behind = lost->base_offset > seg->base_offset || /* a missing segment */
                       (lost->base_offset == seg->base_offset && lost->to_pos >= seg->size);
         if (behind && lost->from_offset < view->end_offset) {
             view->end_offset = lost->from_offset;
@@ -72,8 +81,7 @@ static int take_view(struct sti_storage_partition *part, int64_t offset, bool no
     if (seg->file != NULL) {
         view->file = smm_file_ref(seg->file);
     }
-    /* One that stands at the segment's end leads to the next segment, or, when that has been lost,
-     * nowhere: then the log is asked. */
+    /* Ignore a cursor at the end of the segment: the next segment may be missing. */
     for (uint32_t c = 0; c < SMM_CURSORS; c++) {
         if (part->cursors[c].serial == seg->serial && part->cursors[c].offset == offset &&
             part->cursors[c].pos < seg->size) {
@@ -122,8 +130,6 @@ int smm_view_open(struct sti_storage_partition *part, int64_t offset, bool nowai
     }
 }
 
-/* If a damaged stretch begins at `pos`, or `pos` lies in one, the position behind it; also says in
- * *clip where the next one begins. */
 uint32_t smm_view_skip_damage(struct sti_storage_partition *part, const struct smm_view *view,
                               uint32_t pos, uint32_t *clip)
 {
@@ -150,8 +156,6 @@ uint32_t smm_view_skip_damage(struct sti_storage_partition *part, const struct s
 
 /* ---- index --------------------------------------------------------------------------------- */
 
-/* The floor of `key` among the entries that wait, then those in the file.
- * @return STI_OK with *pos (0: nothing found), STI_E_WOULD_BLOCK */
 int smm_view_floor(struct sti_storage_partition *part, struct smm_view *view, uint32_t key,
                    bool by_pos, uint32_t *rel_offset, uint32_t *pos)
 {
@@ -185,7 +189,6 @@ int smm_view_floor(struct sti_storage_partition *part, struct smm_view *view, ui
     return rc == STI_E_WOULD_BLOCK ? rc : STI_OK;
 }
 
-/* Does an entry point to a batch with the last offset that it tells? */
 int smm_view_check_entry(struct smm_walk *walk, const struct smm_view *view, uint32_t rel_offset,
                          uint32_t pos, bool *valid)
 {
@@ -227,7 +230,7 @@ int smm_view_index_start(struct sti_storage_partition *part, struct smm_view *vi
     return rc;
 }
 
-/* ---- steps from batch to batch ------------------------------------------------------------- */
+/* ---- from batch to batch -------------------------------------------------------------------- */
 
 enum { SEARCH_BUF = 64 * 1024 };
 
@@ -237,7 +240,7 @@ static int view_pread(void *ctx, void *buf, size_t len, uint64_t pos, size_t *go
     return smm_pread(view->file->log_fd, buf, len, pos, view->nowait, got);
 }
 
-/* Does the next batch begin where this one ends, or the segment end there? */
+/* True if the next batch, or the end of the segment, has the offset that follows this batch. */
 static bool next_batch_follows(struct sti_log_walk *walk, const struct smm_view *view, uint64_t pos,
                                const struct sti_batch_header *header)
 {
@@ -247,8 +250,9 @@ static bool next_batch_follows(struct sti_log_walk *walk, const struct smm_view 
     return rc == STI_E_END ? after == view->end_offset : rc == STI_OK && next.base_offset == after;
 }
 
-/* The next batch from `*pos` on whose checksum and neighbours hold and that may follow `floor`.
- * @return STI_OK; STI_E_NOT_FOUND; STI_E_WOULD_BLOCK; STI_E_IO; STI_E_NO_MEMORY */
+/* Find the next batch at or after *pos that has a valid CRC, a base offset of at least `floor`, and
+ * a matching successor.
+ * @return STI_OK, STI_E_NOT_FOUND, STI_E_WOULD_BLOCK, STI_E_IO, STI_E_NO_MEMORY */
 static int find_valid_batch(struct smm_view *view, int64_t floor, uint32_t *pos,
                             struct sti_batch_header *header, struct sti_err *err)
 {
@@ -269,7 +273,7 @@ static int find_valid_batch(struct smm_view *view, int64_t floor, uint32_t *pos,
     return rc;
 }
 
-/* Does the checksum of the batch at `pos` hold? @return STI_OK, STI_E_DATA_LOSS, ... */
+/* Check the CRC of the batch at `pos`. @return as sti_log_walk_prove, or STI_E_NO_MEMORY */
 static int check_crc_at(struct smm_view *view, uint32_t pos, struct sti_err *err)
 {
     struct sti_log_walk walk;
@@ -293,8 +297,6 @@ int smm_view_data_loss(const struct sti_storage_partition *part, const struct sm
                        part->name, from, to - 1, view->base_offset, pos);
 }
 
-/* The bytes at s->pos are no batch that belongs there: they are bad, or length or last offset of
- * the one before has led astray. Which? @return STI_OK, or why that cannot be told */
 int smm_iter_find_bad(struct smm_view *view, const struct smm_iter *s, struct smm_bad_batch *out,
                       struct sti_err *err)
 {
@@ -311,8 +313,6 @@ int smm_iter_find_bad(struct smm_view *view, const struct smm_iter *s, struct sm
     return STI_OK;
 }
 
-/* Go on behind a batch that does not hold. @return STI_OK with the next that does;
- * STI_E_DATA_LOSS: `offset` lies before it; ... */
 int smm_iter_skip_bad(struct sti_storage_partition *part, struct smm_view *view, struct smm_iter *s,
                       const struct smm_bad_batch *bad, int64_t offset,
                       struct sti_batch_header *header, struct sti_err *err)
@@ -332,14 +332,11 @@ int smm_iter_skip_bad(struct sti_storage_partition *part, struct smm_view *view,
     return rc;
 }
 
-/* The batch that comes: its header, with the damage before it stepped over.
- * @param offset  what is sought: DATA_LOSS when it lies in that damage
- * @return STI_OK; STI_E_END; STI_E_WOULD_BLOCK; STI_E_DATA_LOSS; STI_E_IO; STI_E_NO_MEMORY */
 int smm_iter_next(struct sti_storage_partition *part, struct smm_view *view, struct smm_iter *s,
                   int64_t offset, struct sti_batch_header *header, struct sti_err *err)
 {
     uint32_t clip, at = smm_view_skip_damage(part, view, s->pos, &clip);
-    if (at != s->pos) { /* recovery knows it, and has proved what lies behind */
+    if (at != s->pos) { /* a known corrupted range was skipped */
         s->pos = s->prev = at;
         s->expected = -1;
     }
@@ -357,9 +354,9 @@ int smm_iter_next(struct sti_storage_partition *part, struct smm_view *view, str
     return smm_iter_skip_bad(part, view, s, &bad, offset, header, err);
 }
 
-/* The batch at s->pos says that it holds `offset`, behind its first one. Its last offset is under
- * the checksum, which nobody has looked at: does the next batch bear it out, or the checksum?
- * @return as smm_iter_next, with the batch that does hold the offset or lies before it */
+/* Confirm that the batch at s->pos contains `offset`. Its last offset may be corrupted, so the next
+ * batch or the CRC must agree. A corrupted batch is skipped.
+ * @return as smm_iter_next */
 static int confirm_batch(struct sti_storage_partition *part, struct smm_view *view,
                          struct smm_iter *s, int64_t offset, struct sti_batch_header *header,
                          struct sti_err *err)
@@ -376,8 +373,6 @@ static int confirm_batch(struct sti_storage_partition *part, struct smm_view *vi
     return smm_iter_skip_bad(part, view, s, &bad, offset, header, err);
 }
 
-/* Find the batch that contains `offset`, which the view's segment covers.
- * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_DATA_LOSS, STI_E_IO, STI_E_NO_MEMORY */
 int smm_view_locate(struct sti_storage_partition *part, struct smm_view *view, int64_t offset,
                     uint32_t *pos, struct sti_batch_header *header, struct sti_err *err)
 {

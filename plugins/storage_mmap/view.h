@@ -1,34 +1,41 @@
-/* view.h -- a reader's snapshot of one segment, and the search for a batch in it. */
+/* view.h -- a reader's snapshot of one segment, and the search for a batch in it.
+ *
+ * A view is taken under part->mu and then used without a lock. It holds a reference to the file, so
+ * the data stays readable if the segment is deleted. A view belongs to one thread. Only a view with
+ * `nowait` causes STI_E_WOULD_BLOCK.
+ */
 #ifndef STORAGE_MMAP_VIEW_H
 #define STORAGE_MMAP_VIEW_H
 
 #include "storage_mmap.h"
 
+/* A snapshot of a segment. Fields without a comment are copies from struct smm_segment. */
 struct smm_view {
     struct smm_file *file; /* a reference, or NULL */
     int64_t base_offset;
-    int64_t end_offset; /* of what the segment has published */
+    int64_t end_offset; /* the offset after the last published batch */
     uint64_t serial;
     uint32_t size;
     uint32_t index_count;
-    uint32_t cursor_pos; /* where `offset` begins, if cursor_hit */
-    int32_t last_epoch;  /* of the last batch of the segment */
+    uint32_t cursor_pos; /* position of the requested offset, if cursor_hit */
+    int32_t last_epoch;  /* leader epoch of the segment's last batch */
     uint32_t checked_from, checked_to;
     bool active, cursor_hit, nowait;
-    bool unverified; /* the file has not been looked at yet */
-    bool at_end;     /* the log ends at the offset: there is nothing to find */
-    bool copied; /* slow readers hold too many files: the bytes are handed out without this one */
+    bool unverified;
+    bool at_end; /* the requested offset is the end of the log */
+    bool copied; /* readers hold too many files: return copies */
 };
 
-/* A way along the headers of a segment. */
+/* An iterator over the batch headers of a segment. */
 struct smm_iter {
     struct smm_walk walk;
-    uint32_t pos;     /* of the batch that comes */
-    uint32_t prev;    /* of the one before, or pos */
-    int64_t expected; /* base offset of the batch that comes, -1: not known */
+    uint32_t pos;     /* position of the next batch */
+    uint32_t prev;    /* position of the previous batch, or `pos` */
+    int64_t expected; /* the base offset that the next batch must have; -1: unknown */
     int64_t prev_base;
 };
 
+/* Start at position `pos`. The iterator reads nothing at or after position `limit`. */
 static inline void smm_iter_init(struct smm_iter *s, const struct smm_view *view, uint32_t pos,
                                  uint64_t limit)
 {
@@ -37,6 +44,7 @@ static inline void smm_iter_init(struct smm_iter *s, const struct smm_view *view
     s->expected = pos == 0 ? view->base_offset : -1;
 }
 
+/* Move past the batch at s->pos, whose header is `header`. */
 static inline void smm_iter_advance(struct smm_iter *s, const struct sti_batch_header *header)
 {
     s->prev = s->pos;
@@ -45,40 +53,67 @@ static inline void smm_iter_advance(struct smm_iter *s, const struct sti_batch_h
     s->expected = sti_batch_last_offset(header) + 1;
 }
 
-/* Is the batch at s->pos one that belongs there? */
+/* True if the batch at s->pos has the expected base offset. */
 static inline bool smm_iter_follows(const struct smm_iter *s, const struct sti_batch_header *header)
 {
     int64_t next = s->expected;
     return smm_follows(&next, header->base_offset, sti_batch_last_offset(header));
 }
 
-/* A batch that does not hold. */
+/* The place of a corrupted batch. */
 struct smm_bad_batch {
     uint32_t pos;
     int64_t from; /* its first offset */
 };
 
+/* Check that `offset` is in the log, and limit *end_offset to the written end.
+ * @return STI_OK, STI_E_OFFSET_OUT_OF_RANGE */
 int smm_read_bounds(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
                     struct sti_err *err);
+/* Take a view of the segment that holds `offset`. The caller drops view->file, which is NULL after
+ * an error.
+ * @return STI_OK, STI_E_OFFSET_OUT_OF_RANGE, STI_E_DATA_LOSS, STI_E_WOULD_BLOCK, STI_E_IO,
+ * STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY, STI_E_DISK_FULL */
 int smm_view_open(struct sti_storage_partition *part, int64_t offset, bool nowait,
                   struct smm_view *view, struct sti_err *err);
+/* Return `pos`, or the end of the known corrupted range that contains it.
+ * @param clip  out: the start of the next corrupted range, or the size of the segment */
 uint32_t smm_view_skip_damage(struct sti_storage_partition *part, const struct smm_view *view,
                               uint32_t pos, uint32_t *clip);
+/* Like smm_index_floor, for both the pending entries and the file. *pos is 0 if nothing is found.
+ * @return STI_OK, STI_E_WOULD_BLOCK */
 int smm_view_floor(struct sti_storage_partition *part, struct smm_view *view, uint32_t key,
                    bool by_pos, uint32_t *rel_offset, uint32_t *pos);
+/* Set *valid if an index entry points to a batch whose last offset is `rel_offset`.
+ * @return STI_OK, STI_E_WOULD_BLOCK */
 int smm_view_check_entry(struct smm_walk *walk, const struct smm_view *view, uint32_t rel_offset,
                          uint32_t pos, bool *valid);
+/* Use the index to find a position at or before the batch with `offset`. A wrong entry yields
+ * position 0, or causes a rebuild if the segment is closed and the view may wait.
+ * @return STI_OK, STI_E_WOULD_BLOCK */
 int smm_view_index_start(struct sti_storage_partition *part, struct smm_view *view,
                          struct smm_walk *walk, int64_t offset, uint32_t *pos);
+/* Describe the corrupted offsets [from, to) in `err`. @return STI_E_DATA_LOSS */
 int smm_view_data_loss(const struct sti_storage_partition *part, const struct smm_view *view,
                        int64_t from, int64_t to, uint32_t pos, struct sti_err *err);
+/* Find the corrupted batch when there is no valid header at s->pos. It is the previous batch if
+ * that one fails its CRC, because a wrong length or offset there misleads the iterator.
+ * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_IO, STI_E_NO_MEMORY */
 int smm_iter_find_bad(struct smm_view *view, const struct smm_iter *s, struct smm_bad_batch *out,
                       struct sti_err *err);
+/* Move to the first valid batch after `bad`, and return its header.
+ * @return STI_OK; STI_E_DATA_LOSS (there is none, or `offset` was skipped); STI_E_WOULD_BLOCK;
+ * STI_E_IO; STI_E_NO_MEMORY */
 int smm_iter_skip_bad(struct sti_storage_partition *part, struct smm_view *view, struct smm_iter *s,
                       const struct smm_bad_batch *bad, int64_t offset,
                       struct sti_batch_header *header, struct sti_err *err);
+/* Read the header of the next batch, skipping corrupted ranges.
+ * @return STI_OK; STI_E_END; STI_E_DATA_LOSS (as smm_iter_skip_bad); STI_E_WOULD_BLOCK; STI_E_IO;
+ * STI_E_NO_MEMORY */
 int smm_iter_next(struct sti_storage_partition *part, struct smm_view *view, struct smm_iter *s,
                   int64_t offset, struct sti_batch_header *header, struct sti_err *err);
+/* Find the position and header of the batch that contains `offset`, which is in the view.
+ * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_DATA_LOSS, STI_E_IO, STI_E_NO_MEMORY */
 int smm_view_locate(struct sti_storage_partition *part, struct smm_view *view, int64_t offset,
                     uint32_t *pos, struct sti_batch_header *header, struct sti_err *err);
 
