@@ -1,4 +1,4 @@
-/* file.c -- small files that are replaced as a whole, and what a failed system call means. */
+/* file.c -- replaces and reads small files, and maps errno values to status codes. */
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>

@@ -1,4 +1,4 @@
-/* storage.c -- what a storage engine can do by means of its own reads. */
+/* storage.c -- blocking forms of append, read and sync, and the slot `headers` built on `read`. */
 #include "streamit/storage.h"
 #include "streamit/engine.h"
 
@@ -13,7 +13,7 @@ static int answer_of(int status, const struct sti_err *from, struct sti_err *err
     return status;
 }
 
-/* A call that ends with `done`, and one that waits for it. */
+/* Defines sti_storage_NAME_wait, which makes a call and waits for its `done`. */
 #define WAIT(name)                                                                                 \
     struct name##_waiting {                                                                        \
         struct sti_storage_##name op; /* first */                                                  \

@@ -1,4 +1,4 @@
-/* work.c -- counts what an instance has under way, so that `stop` can wait for its end. */
+/* work.c -- counts the tasks and resources of an instance, so that `stop` can wait for them. */
 #include <inttypes.h>
 #include <pthread.h>
 #include <stdlib.h>
@@ -8,7 +8,7 @@
 
 struct sti_work {
     pthread_mutex_t mu;
-    pthread_cond_t none; /* count is 0 */
+    pthread_cond_t none; /* signalled when count reaches 0 */
     uint64_t count;
 };
 

@@ -1,7 +1,7 @@
-/* fault.c -- the fault points' rules: read once from the environment, judged at each point.
+/* fault.c -- reads the fault rules from the environment, and applies them at each fault point.
  *
- * Linked by fault builds and by unit tests, never by a release. A rule counts how often it was met;
- * counters are atomic, rules are written once before the first is judged and never after.
+ * Only fault builds and unit tests link this file. The rules are parsed once and never change. Each
+ * rule counts its hits atomically.
  */
 #include "streamit/fault.h"
 
@@ -27,8 +27,8 @@ struct rule {
     bool prefix;
     enum action action;
     int value;       /* the errno, or milliseconds */
-    uint64_t nth;    /* 0: by probability */
-    bool ever_after; /* from the nth on */
+    uint64_t nth;    /* the hit that triggers; 0: use `probability` */
+    bool ever_after; /* also trigger on all later hits */
     double probability;
     _Atomic uint64_t met;
 };
@@ -38,7 +38,7 @@ static struct {
     struct rule rules[RULES_MAX];
     size_t count;
     _Atomic uint64_t random;
-    const char *log; /* of the environment, which nobody changes */
+    const char *log; /* the value of STREAMIT_FAULT_LOG */
 } faults = {.once = PTHREAD_ONCE_INIT};
 
 static int (*_Atomic fault_hook)(const char *point);
@@ -126,7 +126,7 @@ static void parse_rule(const char *text)
     size_t len = colon == NULL ? 0 : (size_t)(colon - copy);
     if (len == 0 || len >= sizeof rule->point) {
         refuse(text, "not point:action[@when]");
-        return; /* for those who read no further than this function */
+        return; /* not reached; for static analyzers */
     }
     *colon = '\0';
     if (at != NULL) {
@@ -172,9 +172,9 @@ static void read_environment(void)
     }
 }
 
-/* ---- judging ------------------------------------------------------------------------------- */
+/* ---- applying rules ------------------------------------------------------------------------- */
 
-/* From 0 to 1, by a counter that is scattered (splitmix64): threads may share it. */
+/* A random number from 0 to 1 (splitmix64). Its state is one atomic counter. */
 static double next_random(void)
 {
     uint64_t z = atomic_fetch_add(&faults.random, UINT64_C(0x9e3779b97f4a7c15));
@@ -217,7 +217,7 @@ static int act(const struct rule *rule)
     case ACT_KILL:
         (void)kill(getpid(), SIGKILL);
         for (;;) {
-            (void)pause(); /* this thread goes no further */
+            (void)pause(); /* wait for the signal */
         }
     case ACT_SLEEP:
         while (nanosleep(&left, &left) != 0 && errno == EINTR) {
@@ -252,9 +252,9 @@ int sti_fault_hit(const char *point)
     return rc;
 }
 
-/* ---- the list ------------------------------------------------------------------------------ */
+/* ---- the list of points --------------------------------------------------------------------- */
 
-/* The linker makes them where a section of that name exists. */
+/* The linker defines these symbols if the section exists. */
 extern const char __start_sti_fault_points[] __attribute__((weak, visibility("hidden")));
 extern const char __stop_sti_fault_points[] __attribute__((weak, visibility("hidden")));
 
@@ -262,7 +262,7 @@ const char *sti_fault_next(const char *point)
 {
     const char *at = point == NULL ? __start_sti_fault_points : point + strlen(point);
     while (at < __stop_sti_fault_points && *at == '\0') {
-        at++; /* names are aligned */
+        at++; /* skip the padding between names */
     }
     return at < __stop_sti_fault_points ? at : NULL;
 }

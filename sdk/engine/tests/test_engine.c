@@ -1,4 +1,4 @@
-/* test_engine.c -- the helpers of streamit/engine.h. */
+/* test_engine.c -- tests the helpers of streamit/engine.h. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

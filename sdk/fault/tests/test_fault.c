@@ -1,5 +1,6 @@
-/* test_fault.c -- the rules of fault points. Rules are read once in a process, so each case plays
- * in a child. */
+/* test_fault.c -- tests the rules of fault points. A process reads its rules only once, so each
+ * case runs in a child process.
+ */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

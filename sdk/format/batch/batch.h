@@ -1,7 +1,7 @@
-/* batch.h -- what the files of libstreamit-batch share; nothing of it leaves the library.
+/* batch.h -- the private functions that the files of libstreamit-batch share.
  *
- * Big-endian loads and stores, the inline form of the varints that the hot loops use, and the two
- * sides of the codecs. Symbols here start with `batch_` and are hidden by the build.
+ * These are big-endian loads and stores, inline varints for the hot loops, and the codecs. Their
+ * names start with `batch_`, and the library does not export them.
  */
 #ifndef STREAMIT_SDK_FORMAT_BATCH_BATCH_H
 #define STREAMIT_SDK_FORMAT_BATCH_BATCH_H
@@ -27,7 +27,7 @@
 #define BATCH_POS_RECORD_COUNT   57u
 #define BATCH_VARINT_LEN_MAX     10u
 
-/* How the checksum of bytes changes when others, of any content, follow: for a, a' of one length,
+/* Propagate a CRC difference over `len` more bytes of any content. For a and a' of equal length,
  * crc(a' + b) = crc(a + b) ^ batch_crc_shift(crc(a) ^ crc(a'), length of b). */
 uint32_t batch_crc_shift(uint32_t difference, uint64_t len);
 
@@ -77,14 +77,14 @@ static inline uint64_t batch_zigzag(int64_t value)
     return ((uint64_t)value << 1) ^ (uint64_t)(value >> 63);
 }
 
-/* Bytes that `value` takes: one for each seven bits begun. */
+/* The number of bytes that `value` takes as a zigzag varint. */
 static inline size_t batch_varint_len(int64_t value)
 {
     unsigned bits = 64u - (unsigned)__builtin_clzll(batch_zigzag(value) | 1u);
     return (bits * 9u + 64u) >> 6; /* ceil(bits / 7) for 1 to 64 */
 }
 
-/* Write `value` at `p`, which has room for it. Returns the position after it. */
+/* Write a zigzag varint at `p`, which must have space for it. Returns the position after it. */
 static inline uint8_t *batch_varint_put(uint8_t *p, int64_t value)
 {
     uint64_t z = batch_zigzag(value);
@@ -99,8 +99,8 @@ static inline uint8_t *batch_varint_put(uint8_t *p, int64_t value)
 /* The general case of batch_varint_get. */
 const uint8_t *batch_varint_get_long(const uint8_t *p, const uint8_t *end, int64_t *out);
 
-/* Read a varint that ends before `end`. Returns the position after it, or NULL when it is cut or
- * does not fit in 64 bits. One and two bytes, nearly all there is in records, stay inline. */
+/* Read a zigzag varint that ends before `end`. The common lengths, one and two bytes, are inline.
+ * @return the position after it; NULL if it is truncated or does not fit in 64 bits */
 static inline const uint8_t *batch_varint_get(const uint8_t *p, const uint8_t *end, int64_t *out)
 {
     if (__builtin_expect(end - p >= 2, 1)) {
@@ -119,52 +119,54 @@ static inline const uint8_t *batch_varint_get(const uint8_t *p, const uint8_t *e
     return batch_varint_get_long(p, end, out);
 }
 
-/* Copy the first `len` bytes of the slices, which hold as many. */
+/* Copy the first `len` bytes of the slices. They must hold at least that many. */
 void batch_slices_copy(const struct sti_slice *slices, uint8_t *out, size_t len);
 
-/* A buffer that only grows; the memory is the library's. */
+/* A buffer that only grows. The library owns the memory. */
 struct batch_buf {
     uint8_t *data;
     size_t capacity;
 };
 
-/* Make room for `capacity` bytes, of which the first `keep` are preserved.
- * @return STI_OK, STI_E_NO_MEMORY with the buffer unchanged */
+/* Grow a buffer to at least `capacity` bytes, and preserve the first `keep` bytes.
+ * @return STI_OK; STI_E_NO_MEMORY (the buffer is unchanged) */
 int batch_buf_reserve(struct batch_buf *buf, size_t capacity, size_t keep, struct sti_err *err);
 
-/* Read the records that are left as sti_batch_iter_next does, but for their verdict alone, which
- * takes a fraction of the time.
- * @param keyed   each must have a key
- * @param newest  out: the largest timestamp among them; INT64_MIN when there are none
- * @return STI_E_END: all are sound; STI_E_CORRUPT_BATCH; STI_E_INVALID_ARGUMENT (no key) */
+/* Validate the remaining records like sti_batch_iter_next, but faster, without returning them.
+ * @param keyed  every record must have a key
+ * @param newest  out: their largest timestamp; INT64_MIN if there are none
+ * @return STI_E_END (all are valid); STI_E_CORRUPT_BATCH; STI_E_INVALID_ARGUMENT (no key) */
 int batch_iter_walk(struct sti_batch_iter *iter, bool keyed, int64_t *newest, struct sti_err *err);
 
-/* Decompression state of one iterator, made when the first compressed batch comes. */
+/* The decompression state of one iterator. It is allocated for the first compressed batch. */
 struct sti_batch_inflater;
 
-/* Decompress `len` bytes into `out`, to at most `max` bytes. Memory grows with what really comes
- * out, never with what the input claims.
- * @param state  made on first use; give it back with batch_inflater_free
- * @return STI_OK with *out_len set, STI_E_CORRUPT_BATCH, STI_E_MESSAGE_TOO_LARGE (more than `max`),
- * STI_E_UNSUPPORTED (codec), STI_E_NO_MEMORY */
+/* Decompress `len` bytes into `out`. Memory grows with the actual output, not with the size that
+ * the input claims.
+ * @param state  allocated on first use; free it with batch_inflater_free
+ * @return STI_OK (*out_len is set), STI_E_CORRUPT_BATCH, STI_E_MESSAGE_TOO_LARGE (more than `max`
+ * bytes), STI_E_UNSUPPORTED (codec), STI_E_NO_MEMORY */
 int batch_inflate(struct sti_batch_inflater **state, uint32_t codec, const uint8_t *in, size_t len,
                   size_t max, struct batch_buf *out, size_t *out_len, struct sti_err *err);
-/* @return whether the last batch was compressed as several frames, or gzip members */
+/* True if the last batch consisted of several frames or gzip members. */
 bool batch_inflater_joined(const struct sti_batch_inflater *state);
+/* Free the state. NULL is ignored. */
 void batch_inflater_free(struct sti_batch_inflater *state);
 
 /* Compression state of one builder. */
 struct batch_deflater;
 
-/* Compress `len` bytes behind the first `head` bytes of `out`.
- * @return STI_OK with *out_len the compressed bytes alone, STI_E_NO_MEMORY, STI_E_INTERNAL */
+/* Compress `len` bytes into `out`, after its first `head` bytes. *out_len excludes `head`.
+ * @param state  allocated on first use; free it with batch_deflater_free
+ * @return STI_OK, STI_E_NO_MEMORY, STI_E_INTERNAL */
 int batch_deflate(struct batch_deflater **state, int codec, int level, const uint8_t *in,
                   size_t len, size_t head, struct batch_buf *out, size_t *out_len,
                   struct sti_err *err);
+/* Free the state. NULL is ignored. */
 void batch_deflater_free(struct batch_deflater *state);
 
-/* The framing that Java's snappy streams put around raw snappy blocks: this magic, version and
- * least compatible version (two big-endian integers, both 1), then blocks of length and data. */
+/* The xerial framing of Java's snappy streams: this magic, a version and a least compatible version
+ * (big-endian integers, both 1), and then blocks that each begin with their length. */
 #define BATCH_XERIAL_MAGIC     "\x82SNAPPY"
 #define BATCH_XERIAL_MAGIC_LEN 8u
 #define BATCH_XERIAL_HEAD_LEN  16u

@@ -1,10 +1,8 @@
-/* builder.c -- building a batch: each record is encoded once, straight into the final buffer.
+/* builder.c -- builds a batch. Each record is encoded once, directly into the final buffer.
  *
- * The buffer begins with room for the header, so that finishing an uncompressed batch writes 61
- * bytes and runs the checksum, and nothing is moved. A compressed batch goes through a second
- * buffer. Both are kept over reset, so that a producer in its stride allocates nothing.
- *
- * Finishing changes no records: the batch may be appended to and finished again.
+ * The buffer starts with space for the header, so finishing an uncompressed batch only writes 61
+ * bytes and computes the CRC. A compressed batch uses a second buffer. A reset keeps both buffers,
+ * so a steady producer allocates nothing. A finished batch may be appended to and finished again.
  */
 #include <stdlib.h>
 
@@ -14,8 +12,8 @@
 #define BUILDER_LEN_MAX      ((size_t)INT32_MAX)
 
 struct sti_batch_builder {
-    struct batch_buf raw;    /* header room, then the records as appended         */
-    struct batch_buf packed; /* header room, then the compressed records          */
+    struct batch_buf raw;    /* space for the header, then the records */
+    struct batch_buf packed; /* space for the header, then compressed records */
     struct batch_deflater *deflater;
     size_t len; /* bytes in `raw`, at least STI_BATCH_HEADER_LEN     */
     int32_t count;
@@ -23,7 +21,7 @@ struct sti_batch_builder {
     int64_t base_timestamp, max_timestamp;
     int64_t producer_id;
     int32_t producer_epoch, base_sequence;
-    struct sti_batch_header old; /* of the batch that is rewritten; total_len 0: none is */
+    struct sti_batch_header old; /* the header of a batch being rewritten; total_len 0: none */
 };
 
 int batch_buf_reserve(struct batch_buf *buf, size_t capacity, size_t keep, struct sti_err *err)
@@ -122,8 +120,7 @@ size_t sti_batch_record_len_max(size_t key_len, size_t value_len,
     return len;
 }
 
-/* Bytes of the headers as encoded, without their count; more than BUILDER_LEN_MAX when they cannot
- * fit. */
+/* The encoded size of the headers, without their count. Exceeds BUILDER_LEN_MAX if too large. */
 static size_t headers_len(const struct sti_record_header *headers, size_t count)
 {
     size_t len = 0, i;
@@ -135,7 +132,7 @@ static size_t headers_len(const struct sti_record_header *headers, size_t count)
     return len;
 }
 
-/* A length and that many bytes; NULL is written as length -1. */
+/* Write a length and that many bytes. NULL is written as length -1. */
 static inline uint8_t *put_bytes(uint8_t *p, const void *data, size_t len)
 {
     if (data == NULL) {
@@ -168,14 +165,13 @@ static int builder_reserve(struct sti_batch_builder *builder, size_t len, struct
     return batch_buf_reserve(&builder->raw, builder->len + len, builder->len, err);
 }
 
-/* The numbers of a record. */
+/* The numeric fields of a record. */
 struct numbers {
     int64_t time_delta, offset_delta;
     size_t header_count, headers_size;
 };
 
-/* Write a record up to its headers, for which there is room behind it.
- * @param at  out: where they begin */
+/* Write a record up to its headers, and reserve space for them. *at is where they begin. */
 static inline int put_record(struct sti_batch_builder *builder, const struct numbers *n,
                              const void *key, size_t key_len, const void *value, size_t value_len,
                              uint8_t **at, struct sti_err *err)
@@ -204,7 +200,7 @@ static inline int put_record(struct sti_batch_builder *builder, const struct num
     return STI_OK;
 }
 
-/* A record ends at `end`. */
+/* Account for a new record that ends at `end`. */
 static inline void record_added(struct sti_batch_builder *builder, int64_t timestamp_ms,
                                 const uint8_t *end)
 {
@@ -279,7 +275,7 @@ int sti_batch_builder_keep(struct sti_batch_builder *builder, const struct sti_r
     return STI_OK;
 }
 
-/* Write the header in front of the records of the batch of `len` bytes at `data`. */
+/* Write the header of the batch of `len` bytes at `data`. */
 static void builder_write_header(const struct sti_batch_builder *builder, uint8_t *data, size_t len)
 {
     const struct sti_batch_header *old = &builder->old;

@@ -1,9 +1,8 @@
-/* check.c -- is this exactly one sound batch? Asked of bytes that came from outside.
+/* check.c -- checks that untrusted bytes are exactly one valid batch.
  *
- * The bytes lie in as many slices as the transport received them in; header fields, checksum and
- * records may straddle slices anywhere. Only the header is ever copied, and what the iterator
- * copies when records are checked. From cheap to dear: size, header, length, the producer rules,
- * checksum, records; the first that fails speaks.
+ * The bytes may be split into slices at any position. Only the header is copied, and what the
+ * iterator copies if records are checked. The cheapest checks come first: size, header, length,
+ * producer rules, CRC, records. The first failure is reported.
  */
 #include "batch.h"
 
@@ -35,7 +34,7 @@ static uint32_t slices_crc(const struct sti_slice *slices, size_t count, size_t 
     return crc;
 }
 
-/* Sum the lengths, each of which must be in memory. */
+/* Add up the lengths of the slices. Every slice must be in memory. */
 static int slices_verify(const struct sti_slice *slices, size_t count, uint64_t max_len,
                          uint64_t *total, struct sti_err *err)
 {
@@ -55,7 +54,7 @@ static int slices_verify(const struct sti_slice *slices, size_t count, uint64_t 
     return STI_OK;
 }
 
-/* Producer id, epoch and sequence belong together. */
+/* Check that the producer ID, the producer epoch and the sequence are consistent. */
 static int check_identity(const struct sti_batch_header *header, struct sti_err *err)
 {
     bool none =
@@ -72,7 +71,7 @@ static int check_identity(const struct sti_batch_header *header, struct sti_err 
     return STI_OK;
 }
 
-/* What a client may send; see STI_CHECK_PRODUCER. */
+/* Check the rules for batches from clients: see STI_CHECK_PRODUCER. */
 static int check_producer(const struct sti_batch_header *header, struct sti_err *err)
 {
     uint32_t codec = header->attributes & STI_BATCH_CODEC_MASK;
@@ -111,7 +110,7 @@ static int check_producer(const struct sti_batch_header *header, struct sti_err 
     return check_identity(header, err);
 }
 
-/* Decode every record, and put the largest of their timestamps in the place of the header's. */
+/* Decode every record, and replace the header's max timestamp by the largest one found. */
 static int check_records(const struct sti_slice *slices, size_t count, bool keyed,
                          struct sti_batch_header *header, struct sti_err *err)
 {
@@ -121,7 +120,7 @@ static int check_records(const struct sti_slice *slices, size_t count, bool keye
     memset(&iter, 0, sizeof iter);
     rc = sti_batch_iter_init_slices(&iter, slices, count, STI_BATCH_INFLATED_MAX, err);
     if (rc == STI_OK &&
-        batch_inflater_joined(iter.inflater)) { /* many readers stop after the first */
+        batch_inflater_joined(iter.inflater)) { /* many readers stop after one frame */
         rc = sti_err_set(err, STI_E_CORRUPT_BATCH,
                          "the records are compressed as several frames, expected one");
     }

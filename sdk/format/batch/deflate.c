@@ -1,12 +1,12 @@
-/* deflate.c -- compressing the records of a batch, in the dialects that Kafka's Java client writes.
+/* deflate.c -- compresses the records of a batch, in the variants that Kafka's Java client writes.
  *
- *   gzip    one member, zlib's default level unless asked
+ *   gzip    one member, at zlib's default level unless one is given
  *   snappy  xerial framing around raw blocks of 32 KiB of input
  *   lz4     one frame of independent 64 KiB blocks without checksums (the Java reader refuses
  *           dependent blocks)
  *   zstd    one frame
  *
- * The state of gzip and zstd is made on first use and kept, since setting it up costs more than
+ * The state of gzip and zstd is created on first use and kept, because creating it costs more than
  * compressing a small batch.
  */
 #include <stdlib.h>

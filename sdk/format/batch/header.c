@@ -1,7 +1,7 @@
-/* header.c -- the 61 bytes in front of the records: decode, patch, and the names of the codecs. */
+/* header.c -- decodes and patches the 61-byte header of a batch, and names the codecs. */
 #include "batch.h"
 
-/* What can be said of a header without its records. */
+/* Check the fields of a header, without reading the records. */
 static int header_verify(const struct sti_batch_header *header, struct sti_err *err)
 {
     if (header->batch_length < (int32_t)(STI_BATCH_HEADER_LEN - STI_BATCH_PREFIX_LEN)) {
@@ -20,7 +20,7 @@ static int header_verify(const struct sti_batch_header *header, struct sti_err *
         return sti_err_set(err, STI_E_CORRUPT_BATCH, "record count %d, expected 0 or more",
                            (int)header->record_count);
     }
-    /* The offset after the last record, where the log goes on, must be a number too. */
+    /* The offset after the last record must not overflow. */
     if (header->base_offset > INT64_MAX - 1 - header->last_offset_delta) {
         return sti_err_set(err, STI_E_CORRUPT_BATCH,
                            "base offset %lld and last offset delta %d overflow",
@@ -73,7 +73,7 @@ void sti_batch_patch(uint8_t head[STI_BATCH_PATCH_LEN], int64_t base_offset, uin
     batch_store32(head + BATCH_POS_EPOCH, (uint32_t)leader_epoch);
 }
 
-/* Checksum of what it covers of the header. `rest`: bytes 16-60 */
+/* The CRC of the part of the header that it covers. `rest` holds bytes 16 to 60. */
 static uint32_t header_crc(const uint8_t *rest)
 {
     return sti_crc32c(0, rest + (BATCH_POS_ATTRIBUTES - STI_BATCH_PATCH_LEN),
@@ -92,7 +92,7 @@ void sti_batch_gap(uint8_t out[STI_BATCH_HEADER_LEN], int64_t base_offset, int64
     batch_store32(out + BATCH_POS_CRC, header_crc(out + STI_BATCH_PATCH_LEN));
 }
 
-/* Correct the checksum of the batch by what has changed in the header since it had `before`. */
+/* Update the batch's CRC after a change of the header, whose own CRC was `before`. */
 static void crc_correct(uint8_t *rest, uint64_t total_len, uint32_t before)
 {
     uint8_t *crc = rest + (BATCH_POS_CRC - STI_BATCH_PATCH_LEN);

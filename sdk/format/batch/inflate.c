@@ -1,15 +1,14 @@
-/* inflate.c -- decompressing the records of a batch that anyone may have sent.
+/* inflate.c -- decompresses the records of an untrusted batch.
  *
  *   gzip    one or more members
  *   snappy  xerial framing, or one raw block
  *   lz4     one or more frames
  *   zstd    one or more frames
  *
- * Nothing that the input claims about its size is believed. Output memory starts small against the
- * input and doubles as output really comes, up to the caller's limit; where a format states its
- * size up front the statement is used only as far as the format could compress. lz4 and zstd state
- * a window too: lz4's is 4 MiB at the most by its format, zstd decodes in one shot into the output
- * itself and needs none. Trailing bytes that are no further frame are corruption.
+ * Sizes in the input are not trusted. The output buffer starts small and doubles as output arrives,
+ * up to the caller's limit. A stated size is used only if the format could compress that much. The
+ * window of lz4 is at most 4 MiB; zstd decodes directly into the output and needs none. Trailing
+ * bytes that are not another frame are corruption.
  */
 #include <stdlib.h>
 
@@ -24,18 +23,18 @@
 #define INFLATE_CAPACITY_MIN ((size_t)16384)
 #define GZIP_WINDOW_BITS     (15 + 16)
 
-/* The longest copy of snappy is 64 bytes of output for 2 or 3 of input. */
+/* Snappy expands 2 or 3 bytes of input to at most 64 bytes. */
 #define SNAPPY_RATIO_MAX 64u
 
 struct sti_batch_inflater {
-    uint32_t frames; /* or gzip members, of the last batch */
+    uint32_t frames; /* frames or gzip members of the last batch */
     z_stream gzip;
     bool gzip_ready;
     LZ4F_dctx *lz4;
     ZSTD_DCtx *zstd;
 };
 
-/* One decompression under way. */
+/* The state of one decompression. */
 struct inflation {
     struct sti_batch_inflater *state;
     const uint8_t *in;
@@ -52,7 +51,7 @@ static int too_large(const struct inflation *inf)
                        "the records decompress to more than the limit of %zu bytes", inf->max);
 }
 
-/* Make room for output beyond out_len: at least one byte, as a rule as much again.
+/* Grow the output buffer by at least one byte; usually it doubles.
  * @return STI_OK, STI_E_MESSAGE_TOO_LARGE, STI_E_NO_MEMORY */
 static int output_grow(struct inflation *inf)
 {
@@ -83,7 +82,7 @@ static int gzip_corrupt(const struct inflation *inf, const char *what)
     return sti_err_set(inf->err, STI_E_CORRUPT_BATCH, "gzip: %s", what);
 }
 
-/* Make the decompressor, or begin the next member with it. */
+/* Create the decompressor, or reset it for the next member. */
 static int gzip_begin(struct inflation *inf)
 {
     z_stream *z = &inf->state->gzip;
@@ -97,8 +96,8 @@ static int gzip_begin(struct inflation *inf)
     return STI_OK;
 }
 
-/* A full output is only too large if something more comes out: ask for one byte beside the buffer.
- */
+/* Run one step. If the output is at its limit, test with one spare byte whether more would
+ * follow. */
 static int gzip_step(struct inflation *inf, z_stream *z)
 {
     uint8_t beyond;
@@ -198,7 +197,7 @@ static int snappy_inflate(struct inflation *inf)
         memcmp(pos, BATCH_XERIAL_MAGIC, BATCH_XERIAL_MAGIC_LEN) != 0) {
         return snappy_block(inf, pos, inf->len);
     }
-    pos += BATCH_XERIAL_HEAD_LEN; /* the versions bind writers; every reader ignores them */
+    pos += BATCH_XERIAL_HEAD_LEN; /* readers ignore the versions */
     while (pos < end) {
         uint32_t len;
         int rc;
@@ -272,8 +271,7 @@ static int lz4_inflate(struct inflation *inf)
     return rc;
 }
 
-/* How much to offer zstd at first: what the frame states, unless that is far more than is likely.
- */
+/* The first output size for zstd: the size that the frame states, unless that is implausible. */
 static size_t zstd_guess(const struct inflation *inf)
 {
     unsigned long long stated = ZSTD_getFrameContentSize(inf->in, inf->len);
@@ -292,7 +290,7 @@ static int zstd_inflate(struct inflation *inf)
         return sti_err_set(inf->err, STI_E_CORRUPT_BATCH, "zstd: no data");
     }
     unsigned long long stated = ZSTD_getFrameContentSize(inf->in, inf->len);
-    if (stated < ZSTD_CONTENTSIZE_ERROR && stated > inf->max) { /* or it is no sound frame */
+    if (stated < ZSTD_CONTENTSIZE_ERROR && stated > inf->max) { /* too large, or an invalid frame */
         return too_large(inf);
     }
     if (inf->state->zstd == NULL) {

@@ -1,22 +1,22 @@
-/* iter.c -- reading the records of a batch, one after the other, without copying them.
+/* iter.c -- iterates over the records of a batch without copying them.
  *
- * An uncompressed batch is read where it lies, one piece after the other when it is scattered over
- * slices: `pos` to `end` is what is left of the piece that is being read, `behind` counts what
- * follows. A record that straddles pieces is copied to `joined`, which has room for all records and
- * so never moves while they are in use. A compressed batch is first inflated into the iterator's
- * buffer. Both buffers are kept for the next batch. Every length is compared with what is left
- * before it is used, so any bytes at all may be iterated: the outcome is records or
- * STI_E_CORRUPT_BATCH, and the same error again when asked again.
+ * An uncompressed batch is read in place, slice by slice. `pos` to `end` is the rest of the current
+ * slice, and `behind` counts the bytes after it. A record that spans slices is copied to `joined`,
+ * which is large enough for all records and therefore never moves. A compressed batch is first
+ * decompressed into a buffer. Both buffers are reused for the next batch.
  *
- * Offset deltas must grow. A batch that has lost records to compaction has gaps in them; in a batch
- * with as many records as offsets growth and bounds together leave only 0, 1, 2 ...
+ * Every length is checked before use, so any input is safe: the result is records or
+ * STI_E_CORRUPT_BATCH, and further calls repeat the error.
+ *
+ * Offset deltas must increase. Compaction can leave gaps in them. If a batch has as many records as
+ * offsets, the deltas can only be 0, 1, 2 and so on.
  */
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "batch.h"
 
-/* Where a record is being read: what is left of it, and what to say when it is wrong. */
+/* The unread part of a record, and the details for an error message. */
 struct cursor {
     const uint8_t *pos, *end;
     const char *field;
@@ -25,8 +25,8 @@ struct cursor {
 
 #define NO_NUMBER INT64_MIN
 
-/* Say which field of which record is wrong. Kept out of the hot function.
- * @param behind  bytes that are left behind cur->end */
+/* Set an error that names the invalid field and record. It is kept out of the hot function.
+ * @param behind  the bytes that remain after cur->end */
 __attribute__((noinline, cold)) static int record_error(const struct sti_batch_iter *iter,
                                                         const struct cursor *cur, size_t behind,
                                                         struct sti_err *err)
@@ -41,7 +41,7 @@ __attribute__((noinline, cold)) static int record_error(const struct sti_batch_i
                        (long long)(cur->end - cur->pos) + (long long)behind);
 }
 
-/* Read one number; false: it is cut. */
+/* Read one varint. Returns false if it is truncated. */
 static inline bool cursor_number(struct cursor *cur, const char *field, int64_t *out)
 {
     const uint8_t *next = batch_varint_get(cur->pos, cur->end, out);
@@ -54,7 +54,7 @@ static inline bool cursor_number(struct cursor *cur, const char *field, int64_t 
     return true;
 }
 
-/* Read a length and skip its bytes; -1 stands for null. False: cut, or longer than what is left. */
+/* Read a length and skip that many bytes; -1 means null. Returns false if bytes are missing. */
 static inline bool cursor_bytes(struct cursor *cur, const char *field, const uint8_t **data,
                                 int64_t *len)
 {
@@ -93,8 +93,7 @@ int sti_record_header_next(const uint8_t **pos, const uint8_t *end, const char *
     return STI_OK;
 }
 
-/* The encoded headers must be exactly `count` and fill the rest of the record. A cursor of its own,
- * since the record's stays at the first header unless something is wrong. */
+/* Check that exactly `count` headers fill the rest of the record. `cur` moves only on an error. */
 static bool headers_verify(struct cursor *cur, int64_t count)
 {
     struct cursor at = *cur;
@@ -121,7 +120,7 @@ static bool headers_verify(struct cursor *cur, int64_t count)
     return ok;
 }
 
-/* Decode the record between cur->pos and cur->end. False: cur says what is wrong. */
+/* Decode the record between cur->pos and cur->end. Returns false with the error in `cur`. */
 static inline bool record_decode(struct sti_batch_iter *iter, struct cursor *cur,
                                  struct sti_record *out)
 {
@@ -158,7 +157,7 @@ static inline bool record_decode(struct sti_batch_iter *iter, struct cursor *cur
     }
     iter->delta_min = offset_delta + 1;
     out->offset = iter->header.base_offset + offset_delta;
-    /* Both ends wrap alike, so that any pair of timestamps survives. */
+    /* The sum wraps like the builder's difference, so that any timestamp is restored. */
     out->timestamp =
         (iter->header.attributes & STI_BATCH_LOG_APPEND_TIME) != 0
             ? iter->header.max_timestamp
@@ -173,13 +172,13 @@ static inline bool record_decode(struct sti_batch_iter *iter, struct cursor *cur
 
 /* ---- pieces -------------------------------------------------------------------------------- */
 
-/* Bytes of records that are left. */
+/* The number of record bytes that have not been read. */
 static size_t bytes_left(const struct sti_batch_iter *iter)
 {
     return (size_t)(iter->end - iter->pos) + iter->behind;
 }
 
-/* Go on with the next piece; iter->behind > 0. */
+/* Move to the next slice. Requires iter->behind > 0. */
 static void piece_next(struct sti_batch_iter *iter)
 {
     while (iter->slices->len == 0) {
@@ -192,7 +191,7 @@ static void piece_next(struct sti_batch_iter *iter)
     iter->behind -= len;
 }
 
-/* Copy the next `len` bytes, at most as many as are left. Does not move. */
+/* Copy the next `len` bytes, or as many as remain, without advancing. */
 static void pieces_copy(const struct sti_batch_iter *iter, uint8_t *out, size_t len)
 {
     size_t here = (size_t)(iter->end - iter->pos);
@@ -212,8 +211,7 @@ static void pieces_skip(struct sti_batch_iter *iter, size_t len)
     iter->pos += len;
 }
 
-/* The next record does not end within the piece, which is not the last: copy it. Kept out of the
- * hot function. */
+/* Copy and decode a record that spans slices. It is kept out of the hot function. */
 __attribute__((noinline)) static int straddling_next(struct sti_batch_iter *iter,
                                                      struct sti_record *out, struct sti_err *err)
 {
@@ -280,7 +278,7 @@ int sti_batch_iter_next(struct sti_batch_iter *iter, struct sti_record *out, str
 
 /* ---- beginning ----------------------------------------------------------------------------- */
 
-/* The header of the batch; sound as far as a header can be, and all its bytes are there. */
+/* Decode and check the header, and check that the whole batch is present. */
 static int begin_header(struct sti_batch_iter *iter, const struct sti_slice *slices, size_t count,
                         struct sti_err *err)
 {
@@ -308,7 +306,7 @@ static int begin_header(struct sti_batch_iter *iter, const struct sti_slice *sli
     return rc;
 }
 
-/* Room for what straddles, or for all that is compressed: as many bytes as there are. */
+/* Grow `joined` so that it can hold all record bytes of the batch. */
 static int joined_reserve(struct sti_batch_iter *iter, struct sti_err *err)
 {
     struct batch_buf buf = {iter->joined, iter->joined_capacity};
@@ -318,7 +316,7 @@ static int joined_reserve(struct sti_batch_iter *iter, struct sti_err *err)
     return rc;
 }
 
-/* Put the decompressed records in the place of those that are there. */
+/* Decompress the records, and make the iterator read the result. */
 static int begin_inflated(struct sti_batch_iter *iter, uint32_t codec, size_t inflated_max,
                           struct sti_err *err)
 {
@@ -335,7 +333,7 @@ static int begin_inflated(struct sti_batch_iter *iter, uint32_t codec, size_t in
     rc = batch_inflate(&iter->inflater, codec, records, len, inflated_max, &buf, &len, err);
     iter->inflated = buf.data;
     iter->inflated_capacity = buf.capacity;
-    if (rc == STI_OK && iter->inflated != NULL) { /* else nothing came out */
+    if (rc == STI_OK && iter->inflated != NULL) { /* NULL: the output is empty */
         iter->pos = iter->inflated;
         iter->end = iter->inflated + len;
     }
@@ -361,12 +359,12 @@ int sti_batch_iter_init_slices(struct sti_batch_iter *iter, const struct sti_sli
     pieces_skip(iter, STI_BATCH_HEADER_LEN);
     rc = iter->behind > 0 ? joined_reserve(iter, err) : STI_OK;
     codec = iter->header.attributes & STI_BATCH_CODEC_MASK;
-    /* Compaction may leave an empty batch, whose codec bits then compress nothing at all. */
+    /* Compaction may leave an empty batch that has a codec but no compressed data. */
     if (rc == STI_OK && codec != STI_CODEC_NONE &&
         !(iter->header.record_count == 0 && bytes_left(iter) == 0)) {
         rc = begin_inflated(iter, codec, inflated_max, err);
     }
-    if (rc != STI_OK) { /* it gives no record */
+    if (rc != STI_OK) { /* the iterator returns no record */
         iter->pos = iter->end = NULL;
         iter->behind = 0;
         return rc;

@@ -1,8 +1,7 @@
-/* varint.c -- zigzag varints as in records: seven bits a byte, least significant first.
+/* varint.c -- the zigzag varints of records: seven bits per byte, least significant first.
  *
- * Small magnitudes of either sign are short: 0 is 00, -1 is 01, 1 is 02. The reader takes at most
- * ten bytes, and refuses a tenth byte that would not fit in 64 bits; a longer than necessary form
- * (80 00) is accepted, as by every other reader of the format.
+ * Small values of either sign are short: 0 is 00, -1 is 01, 1 is 02. The reader takes at most ten
+ * bytes and refuses values beyond 64 bits. Like other readers, it accepts padded forms (80 00).
  */
 #include "batch.h"
 

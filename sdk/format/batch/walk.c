@@ -1,26 +1,25 @@
-/* walk.c -- reading a batch to its end for the verdict alone: see batch_iter_walk.
+/* walk.c -- validates the records of a batch quickly, without returning them (batch_iter_walk).
  *
- * A broker does so with every batch before it acknowledges it, so each record that is produced pays
- * for this. The iterator (iter.c) decides what is sound. Here are two short cuts past records that
- * it would pass; whatever they do not recognise is left to it: records that are damaged, that
- * straddle slices, or that are the last of a piece.
+ * The broker does this for every produced batch. The iterator (iter.c) defines what is valid. This
+ * file has two fast paths for records that the iterator would accept. All other records go to the
+ * iterator: invalid ones, those that span slices, and the last ones of a slice.
  *
- *   records_skip   reads the numbers of one record after the other and keeps none of them.
- *   records_alike  skips records that have the same size and the same numbers as the one before
- *                  them, except for an offset delta that is one more. It compares bytes instead of
- *                  decoding them, and need not wait for the length of a record to find the next.
+ *   - records_skip decodes the numeric fields of each record and discards them.
+ *   - records_alike skips records that have the same size and fields as the previous one, except
+ *     that the offset delta is one higher. It compares bytes instead of decoding them, and finds
+ *     the next record without waiting for a length.
  */
 #include "batch.h"
 
-/* Bytes that can be loaded behind any number that is read here. */
+/* This many bytes must be readable after every field that is read here. */
 #define LOAD_MAX 16
 
-/* Where the numbers of a record lie, from its first byte on. */
+/* The positions of a record's numeric fields, relative to its first byte. */
 struct shape {
-    int64_t size;       /* of the record, with its length */
-    uint32_t delta_pos; /* of the offset delta, */
-    uint32_t key_pos;   /* the key length, */
-    uint32_t value_pos; /* and the value length */
+    int64_t size;       /* size of the record, including its length field */
+    uint32_t delta_pos; /* position of the offset delta */
+    uint32_t key_pos;   /* position of the key length */
+    uint32_t value_pos; /* position of the value length */
 };
 
 static inline uint64_t load(const uint8_t *p)
@@ -30,14 +29,13 @@ static inline uint64_t load(const uint8_t *p)
     return v;
 }
 
-/* Keeps the first `len` bytes of a load. */
+/* A mask that keeps the first `len` bytes of a load. */
 static inline uint64_t load_mask(uint32_t len)
 {
     return len >= 8 ? UINT64_MAX : ((uint64_t)1 << (8 * len)) - 1;
 }
 
-/* Read a varint of up to four bytes, in its zigzag form: twice the number, and negative ones are
- * odd. False: it is longer. */
+/* Read a varint of up to four bytes, without undoing the zigzag. Returns false if it is longer. */
 static inline bool short_zigzag(const uint8_t **pos, uint32_t *out)
 {
     const uint8_t *p = *pos;
@@ -88,9 +86,9 @@ static uint32_t varint_len(const uint8_t *p)
     return len;
 }
 
-/* How many records behind the sound one at `pos`, which has no headers, are like it?
- * @param end   of the piece
- * @param most  records that may follow */
+/* Count the records after the valid one at `pos`, which has no headers, that have its shape.
+ * @param end  the end of the slice
+ * @param most  the largest possible result */
 static int32_t records_alike(const uint8_t *pos, const uint8_t *end, const struct shape *shape,
                              int32_t most)
 {
@@ -98,12 +96,12 @@ static int32_t records_alike(const uint8_t *pos, const uint8_t *end, const struc
     const uint64_t mask1 = load_mask(head_len);
     const uint64_t mask2 = head_len > 8 ? load_mask(head_len - 8) : 0;
     const uint64_t mask3 = load_mask(varint_len(pos + shape->value_pos));
-    const uint64_t step = (uint64_t)2 << (8 * (shape->delta_pos & 7u)); /* zigzag: 2 is one more */
+    const uint64_t step = (uint64_t)2 << (8 * (shape->delta_pos & 7u)); /* +1 in zigzag */
     const uint64_t step1 = shape->delta_pos < 8 ? step : 0;
     const uint64_t step2 = shape->delta_pos < 8 ? 0 : step;
     const uint64_t want3 = load(pos + shape->value_pos) & mask3;
     uint64_t want1 = load(pos) & mask1, want2 = load(pos + 8) & mask2;
-    /* The first byte of the delta holds seven bits. When they are used up the next byte changes. */
+    /* The first byte of the delta holds seven bits. Stop before the next byte would change. */
     int32_t steps = (0x7e - (pos[shape->delta_pos] & 0x7e)) / 2, count = 0;
     int64_t room = (end - pos - LOAD_MAX) / shape->size - 1;
     most = most < steps ? most : steps;
@@ -121,7 +119,7 @@ static int32_t records_alike(const uint8_t *pos, const uint8_t *end, const struc
     return count;
 }
 
-/* Do `count` headers fill the bytes up to `next`? */
+/* True if exactly `count` headers fill the bytes up to `next`. */
 static bool headers_sound(const uint8_t *p, const uint8_t *next, uint32_t count)
 {
     uint32_t name;
@@ -137,9 +135,9 @@ static bool headers_sound(const uint8_t *p, const uint8_t *next, uint32_t count)
     return p == next;
 }
 
-/* Read the record at `pos`, behind which more than 2 * LOAD_MAX bytes are there.
- * @param shape  out: size 0 if it has headers
- * @return where the next one begins; NULL: not recognised */
+/* Check the record at `pos`. More than 2 * LOAD_MAX bytes must be readable there.
+ * @param shape  out: its size is 0 if the record has headers
+ * @return the start of the next record; NULL if the fast path does not apply */
 static inline const uint8_t *record_skip(const uint8_t *pos, const uint8_t *end, int32_t *time,
                                          int32_t *delta, struct shape *shape)
 {
@@ -179,7 +177,7 @@ static inline const uint8_t *record_skip(const uint8_t *pos, const uint8_t *end,
     return next;
 }
 
-/* Go past the records of the piece, up to the first that is not recognised. */
+/* Skip the records of the current slice, up to the first one that needs the iterator. */
 static void records_skip(struct sti_batch_iter *iter, int64_t *newest)
 {
     const uint8_t *pos = iter->pos, *next;
@@ -193,7 +191,7 @@ static void records_skip(struct sti_batch_iter *iter, int64_t *newest)
         latest = time > latest ? time : latest;
         delta_min = (int64_t)delta + 1;
         left--;
-        if (shape.size == size && size > 0) { /* two of one size: there may be more */
+        if (shape.size == size && size > 0) { /* two of equal size: try records_alike */
             int32_t most = left < delta_max - delta ? left : delta_max - delta;
             int32_t alike = records_alike(pos, iter->end, &shape, most);
             next += alike * size;
@@ -213,7 +211,7 @@ static void records_skip(struct sti_batch_iter *iter, int64_t *newest)
 
 int batch_iter_walk(struct sti_batch_iter *iter, bool keyed, int64_t *newest, struct sti_err *err)
 {
-    /* Where no timestamp that is read here can overflow. */
+    /* The fast paths require that no timestamp can overflow. */
     const bool usual = !keyed && iter->header.base_timestamp > INT64_MIN / 2 &&
                        iter->header.base_timestamp < INT64_MAX / 2;
     struct sti_record record;
@@ -235,7 +233,7 @@ int batch_iter_walk(struct sti_batch_iter *iter, bool keyed, int64_t *newest, st
         }
     } while (rc == STI_OK);
     if ((iter->header.attributes & STI_BATCH_LOG_APPEND_TIME) != 0) {
-        *newest = iter->header.max_timestamp; /* it holds for every record */
+        *newest = iter->header.max_timestamp; /* it applies to every record */
     }
     return rc;
 }

@@ -1,4 +1,4 @@
-/* command_log.c -- headers, frames and snapshots of the command log. See command_log.h. */
+/* command_log.c -- encodes and checks the headers, frames and snapshots of the command log. */
 #include <errno.h>
 #include <stdlib.h>
 
@@ -20,7 +20,7 @@ static bool all_zero(const uint8_t *data, size_t len)
     return i == len;
 }
 
-/* Did a part of the `len` bytes never arrive? `got` of them are there. */
+/* True if part of the `len` bytes was never written. `got` of them are present. */
 static bool looks_unfinished(const uint8_t *data, size_t got, size_t len)
 {
     if (got < len || data[len - 1] == 0) {
@@ -35,7 +35,7 @@ static bool looks_unfinished(const uint8_t *data, size_t got, size_t len)
     return false;
 }
 
-/* What log and snapshot share: magic, checksum, version, length of the header. */
+/* Check what the headers of a log and a snapshot share: magic, checksum, version and length. */
 static int head_check(const uint8_t *data, size_t len, const uint8_t magic[8], uint32_t head_len,
                       const char *what, size_t *pos, struct sti_err *err)
 {
@@ -93,7 +93,7 @@ void sti_command_frame_seal(uint8_t *out, uint32_t len, uint32_t count, uint64_t
     memcpy(out + FRAME_MARK_POS, frame_mark, sizeof frame_mark);
 }
 
-/* Decode a frame's head of which `got` bytes are there. */
+/* Decode and check the header of a frame, of which `got` bytes are present. */
 static bool head_sound(const uint8_t *data, size_t got, struct sti_command_frame *out)
 {
     if (got < STI_COMMAND_FRAME_HEAD_LEN ||

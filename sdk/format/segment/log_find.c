@@ -1,16 +1,14 @@
-/* log_find.c -- where does a sound batch begin, in bytes of which none is known to be one?
+/* log_find.c -- finds the next valid batch after corrupted bytes.
  *
- * Every position whose 61 bytes can be a header is a candidate, and its checksum decides. Records
- * may hold any bytes, also very many headers that each claim all that follows them: proving those
- * one by one would read the log once for each. So when proving has read several times as much as
- * there is, checksums are computed from sums: with the checksum of everything up to each block's
- * end, that of any stretch follows from two of them, since
+ * Every position with a plausible header is a candidate, and its CRC decides. Records may contain
+ * many fake headers that each claim the rest of the log, so checking them one by one could take
+ * quadratic time. Once the search has read several times the size of the log, it switches to prefix
+ * CRCs, one per block. The CRC of any range follows from two prefixes, because
  *
- *     crc(A followed by B) = shift(crc(A), length of B) ^ crc(B)
+ *   - crc(A followed by B) = shift(crc(A), length of B) ^ crc(B)
  *
- * where shift, appending zeros, is a linear map over GF(2). A candidate then costs two blocks at
- * the most, however long a batch it claims. Memory for that is taken only then, four bytes a block;
- * where there is none, the slow way goes on.
+ * where shift, which appends zeros, is a linear map over GF(2). A candidate then costs at most two
+ * blocks. The prefixes take four bytes per block; without that memory, the slow search continues.
  */
 #include <errno.h>
 #include <inttypes.h>
@@ -23,7 +21,7 @@ enum { BLOCK = 1024, POWERS = 48, BUDGET_FACTOR = 4, BUDGET_MIN = 1 << 20 };
 
 #define CRC32C_POLYNOMIAL 0x82f63b78u
 
-/* The sums of the blocks from `start` on; known[i] is the checksum of the first i blocks. */
+/* The prefix CRCs from `start` on: known[i] is the CRC of the first i blocks. */
 struct sums {
     struct sti_log_walk *walk;
     uint64_t start;
@@ -76,7 +74,7 @@ static uint32_t shift(const struct sums *sums, uint32_t crc, uint64_t zeros)
 
 /* ---- sums ---------------------------------------------------------------------------------- */
 
-/* NULL: no memory. */
+/* Allocate the prefix CRCs. Returns NULL if memory has run out. */
 static struct sums *sums_new(struct sti_log_walk *walk, uint64_t start)
 {
     uint64_t blocks = (walk->limit - start) / BLOCK + 1;
@@ -103,8 +101,8 @@ static void sums_free(struct sums *sums)
     }
 }
 
-/* Checksum of `crc`'s bytes followed by `len` bytes at `pos`, at most a block.
- * @return STI_OK, STI_E_DATA_LOSS (the file is shorter), STI_E_WOULD_BLOCK, STI_E_IO */
+/* Extend `crc` by the `len` bytes at `pos`, at most one block.
+ * @return STI_OK, STI_E_DATA_LOSS (the file is too short), STI_E_WOULD_BLOCK, STI_E_IO */
 static int add(struct sums *sums, uint64_t pos, size_t len, uint32_t *crc)
 {
     size_t got = 0;
@@ -135,7 +133,7 @@ static int sum_to(struct sums *sums, uint64_t pos, uint32_t *crc)
     return add(sums, sums->start + block * BLOCK, (size_t)((pos - sums->start) % BLOCK), crc);
 }
 
-/* Does the checksum of the batch at `pos` hold? @return as sti_log_walk_prove */
+/* Check the CRC of the batch at `pos` with the prefix CRCs. @return as sti_log_walk_prove */
 static int prove_by_sums(struct sums *sums, uint64_t pos, const struct sti_batch_header *header)
 {
     uint32_t before = 0, whole = 0;
@@ -152,7 +150,7 @@ static int prove_by_sums(struct sums *sums, uint64_t pos, const struct sti_batch
 
 /* ---- the search ---------------------------------------------------------------------------- */
 
-/* Can a batch that follows offset `floor` begin with these bytes? */
+/* True if these bytes can be the header of a batch at or after offset `floor`. */
 static bool is_candidate(const struct sti_log_walk *walk, uint64_t pos, const uint8_t *data,
                          int64_t floor, struct sti_batch_header *out)
 {
@@ -172,7 +170,7 @@ int sti_log_walk_find(struct sti_log_walk *walk, uint64_t pos, int64_t floor, ui
     for (; pos <= walk->limit && walk->limit - pos >= STI_BATCH_HEADER_LEN; pos++) {
         const uint8_t *data = NULL;
         rc = sti_log_walk_bytes(walk, pos, STI_BATCH_HEADER_LEN, &data, err);
-        if (data == NULL) { /* DATA_LOSS: the file is shorter than said */
+        if (data == NULL) { /* STI_E_DATA_LOSS: the file is too short */
             rc = rc == STI_E_DATA_LOSS ? STI_E_NOT_FOUND : rc;
             break;
         }

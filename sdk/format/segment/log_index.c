@@ -1,4 +1,4 @@
-/* log_index.c -- entries of the two indexes of a segment. See log_files.h for the bytes. */
+/* log_index.c -- encodes and decodes the entries of the offset index and the time index. */
 #include "../batch/batch.h"
 #include "streamit/log_files.h"
 

@@ -1,7 +1,6 @@
-/* log_text.c -- names of a partition's files, and the small text files among them.
+/* log_text.c -- formats and parses the file names and the small text files of a partition.
  *
- * The texts are parsed strictly: nothing cut, added or out of range is half believed, since each
- * was written as a whole, and renamed into place when it was complete.
+ * Parsing is strict. Each file is replaced atomically, so truncated or extra text means corruption.
  */
 #include <errno.h>
 #include <inttypes.h>
@@ -65,7 +64,7 @@ int sti_log_file_kind(const char *name, int64_t *base_offset)
 
 /* ---- parsing ------------------------------------------------------------------------------- */
 
-/* Step over `word`, if the text goes on with it. */
+/* Skip `word` if the text continues with it. */
 static bool take_word(const char **text, const char *word)
 {
     size_t len = strlen(word);
@@ -76,17 +75,17 @@ static bool take_word(const char **text, const char *word)
     return true;
 }
 
-/* Read a decimal number, and step over it and the one character that must stand behind it.
- * @return false for anything else, and for a number that is not from `min` to `max` */
+/* Read a decimal number and the character `behind` that must follow it.
+ * @return false for other text, or a number outside `min` to `max` */
 static bool take_number(const char **text, char behind, int64_t min, int64_t max, int64_t *out)
 {
     char *end = NULL;
     if (**text != '-' && (**text < '0' || **text > '9')) {
-        return false; /* strtoll would pass over spaces and newlines */
+        return false; /* strtoll would skip white space */
     }
     const char *digits = **text == '-' ? *text + 1 : *text;
     if (digits[0] == '0' && (digits != *text || (digits[1] >= '0' && digits[1] <= '9'))) {
-        return false; /* nobody writes -0 or 007 */
+        return false; /* refuse -0 and leading zeros */
     }
     errno = 0;
     long long value = strtoll(*text, &end, 10);
@@ -129,7 +128,7 @@ static void put_hex(char out[33], const uint8_t id[16])
     }
 }
 
-/* What a parser returns: `next` is where it stopped, in `text`. */
+/* Make the result of a parser that stopped at `next` in `text`. */
 static int verdict(int rc, const char *text, const char *next, size_t *pos, const char *name,
                    struct sti_err *err)
 {
@@ -202,7 +201,7 @@ int sti_recovery_point_format(char *out, size_t size, const struct sti_recovery_
            snprintf(out + n, size - (size_t)n, "%08" PRIx32 "\n", sti_crc32c(0, out, (size_t)n));
 }
 
-/* Does the text end with its own checksum? */
+/* True if the text ends with its own checksum. */
 static bool checksum_holds(const char *text, size_t len)
 {
     uint8_t stored[4];
@@ -227,8 +226,9 @@ static bool take_boot_id(const char **text, char out[37])
     return true;
 }
 
-/* The end of the text of a build that kept no list: "dirty" or "clean" with five numbers, and "log"
- * with the log start and a number of segments. Its recovery point and its boot id still hold. */
+/* Parse the end of the older format without a segment list: "dirty", or "clean" with five numbers,
+ * and "log" with the log start offset and a segment count. Its recovery point and boot ID stay
+ * valid. */
 static bool take_older(const char **text)
 {
     int64_t number;
@@ -243,7 +243,7 @@ static bool take_older(const char **text)
            take_number(text, '\n', 0, UINT32_MAX, &number);
 }
 
-/* The line about the log, which may be missing. */
+/* Parse the optional "log" line. */
 static bool take_log(const char **text, struct sti_recovery_point *out)
 {
     int64_t partition = 0;
@@ -279,8 +279,8 @@ static bool take_segment(const char **text, struct sti_log_segment *out)
     return true;
 }
 
-/* All lines of segments: each begins where the one before ends or behind it.
- * @return false: one makes no sense, and *text stands before it */
+/* Parse all segment lines. Segments must be in order and must not overlap.
+ * @return false if a line is invalid; *text then points to it */
 static bool take_segments(const char **text, uint32_t *count)
 {
     struct sti_log_segment seg;
@@ -296,7 +296,7 @@ static bool take_segments(const char **text, uint32_t *count)
     return true;
 }
 
-/* What follows the boot id. @param lines  out: where the lines of segments begin */
+/* Parse the text after the boot ID. *lines is set to the first segment line. */
 static bool take_rest(const char **text, struct sti_recovery_point *out, const char **lines)
 {
     const char *older = *text;
@@ -395,7 +395,7 @@ int sti_epochs_next(const char *text, size_t len, size_t *at, struct sti_epoch_e
         for (const char *c = next; c < text + len; c++) {
             lines += *c == '\n';
         }
-        if (lines != count) { /* a file that was cut at a line's end */
+        if (lines != count) { /* the file was truncated at the end of a line */
             return verdict(STI_E_DATA_LOSS, text, second, at, STI_FILE_EPOCHS, err);
         }
     }
@@ -440,7 +440,7 @@ int sti_damage_put(char *out, size_t size, size_t *len, const struct sti_damage_
     return STI_OK;
 }
 
-/* A line of six numbers. */
+/* Parse a line of six numbers. */
 static bool take_range(const char **text, struct sti_damage_range *out)
 {
     int64_t from_pos, to_pos, crc;

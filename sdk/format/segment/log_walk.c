@@ -1,8 +1,8 @@
-/* log_walk.c -- along the batches of a log file, in bounded memory.
+/* log_walk.c -- reads the batches of a log file in bounded memory.
  *
- * The walk keeps one window of the file, in the caller's buffer, and asks for another when bytes
- * outside it are wanted. Walking headers with a small buffer reads little of the log; proving
- * batches reads all of it, window by window, whatever the size of a batch.
+ * A walk keeps one window of the file in the caller's buffer, and reads another when it needs bytes
+ * outside it. Reading headers with a small buffer touches little of the log. Checking a CRC reads
+ * the whole batch, window by window.
  */
 #include <errno.h>
 #include <inttypes.h>
@@ -48,7 +48,7 @@ int sti_log_walk_bytes(struct sti_log_walk *walk, uint64_t pos, size_t len, cons
     return STI_OK;
 }
 
-/* One sentence for a position that holds no batch, with what the decoder said of it. */
+/* Set the error for a position without a valid batch, including the decoder's message. */
 static int no_batch(struct sti_err *err, uint64_t pos, const struct sti_err *why)
 {
     return sti_err_set(err, STI_E_DATA_LOSS, "no valid batch at position %" PRIu64 ": %s", pos,
@@ -59,7 +59,7 @@ int sti_log_walk_header(struct sti_log_walk *walk, uint64_t pos, struct sti_batc
                         struct sti_err *err)
 {
     struct sti_err cause;
-    struct sti_err *why = err == NULL ? NULL : &cause; /* wording costs more than decoding */
+    struct sti_err *why = err == NULL ? NULL : &cause; /* a message costs more than the decoding */
     const uint8_t *data = NULL;
     if (pos >= walk->limit) {
         return STI_E_END;

@@ -1,11 +1,10 @@
-/* batch_speed.c -- how fast batches are built, read and checked here: figures for a person, no
- * test.
+/* batch_speed.c -- measures how fast batches are built, read and checked. It is not a test.
  *
  *   batch_speed [SECONDS]      of each measurement; 0.5 unless given
  *
  * Records are 100 bytes without key, half of which compress away; a batch has 1 MiB of them. Append
- * includes finishing the batch, iterate includes decompression. Time is that of the process, so
- * that a busy machine blurs less.
+ * includes finishing the batch, iterate includes decompression. It measures CPU time, so that a
+ * busy machine matters less.
  */
 #include <stdio.h>
 #include <stdlib.h>

@@ -43,7 +43,7 @@ static inline void test_store32(uint8_t *p, uint32_t v)
     p[3] = (uint8_t)v;
 }
 
-/* Make length and checksum of the `len` bytes at `batch` right again. */
+/* Correct the length and the CRC of the `len` bytes at `batch`. */
 static inline void test_seal(uint8_t *batch, size_t len)
 {
     test_store32(batch + 8, (uint32_t)(len - 12));
@@ -79,7 +79,7 @@ static inline int test_check(const uint8_t *batch, size_t len, uint32_t checks, 
     return sti_batch_check(&slice, 1, checks, 1u << 30, &header, err);
 }
 
-/* Read all records and their headers; returns what ended it, counts into *count if not NULL. */
+/* Read all records and their headers. Returns the final status, and sets *count unless NULL. */
 static inline int test_read_all(struct sti_batch_iter *iter, const uint8_t *batch, size_t len,
                                 size_t inflated_max, uint32_t *count, struct sti_err *err)
 {
@@ -115,7 +115,7 @@ static inline int test_read_all(struct sti_batch_iter *iter, const uint8_t *batc
     if (count != NULL) {
         *count = n;
     }
-    /* The sum makes every byte read; its value is of no matter. */
+    /* The sum forces every byte to be read; its value does not matter. */
     return sum == UINT64_MAX ? STI_E_INTERNAL : rc;
 }
 
@@ -186,7 +186,7 @@ static inline int test_record_append(struct sti_batch_builder *builder,
                                     record->header_count, NULL);
 }
 
-/* The bytes are the same, and null is told from empty. */
+/* Assert that the bytes are equal. Null and empty count as different. */
 static inline void test_same_bytes(const uint8_t *found, size_t found_len, const void *expected,
                                    size_t expected_len)
 {

@@ -1,5 +1,4 @@
-/* test_builder.c -- building batches: exact bytes, limits, reuse, and what finishing leaves alone.
- */
+/* test_builder.c -- tests the builder: exact bytes, limits, reuse, and appends after a finish. */
 #include "batch_test.h"
 
 /* Finish and copy, so that a later call of the builder cannot change what is compared. */

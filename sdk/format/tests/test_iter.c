@@ -1,4 +1,4 @@
-/* test_iter.c -- reading batches: what a good one gives, and that no bad one does harm. */
+/* test_iter.c -- tests that the iterator reads valid batches and safely refuses invalid ones. */
 #include "batch_test.h"
 
 static void golden_record(void **state)

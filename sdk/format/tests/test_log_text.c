@@ -1,5 +1,5 @@
-/* test_log_text.c -- names and small text files of a partition: what is written is read, and what
- * is cut, added, changed or out of range is refused with the position where it stops making sense.
+/* test_log_text.c -- tests the file names and small text files of a partition: round trips, and the
+ * refusal of truncated or changed text with the position of the error.
  */
 #include "batch_test.h"
 

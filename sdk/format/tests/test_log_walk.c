@@ -1,5 +1,6 @@
-/* test_log_walk.c -- along a log in memory, with windows of every size: headers, proofs, where it
- * stops holding and why, and what of it follows. */
+/* test_log_walk.c -- tests the log reader with windows of every size: headers, CRC checks, errors,
+ * and the search for the next valid batch.
+ */
 #include "batch_test.h"
 
 #include <errno.h>

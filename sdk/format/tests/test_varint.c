@@ -1,4 +1,4 @@
-/* test_varint.c -- zigzag varints: known bytes, every length, and everything that is not one. */
+/* test_varint.c -- tests zigzag varints: known encodings, every length, and invalid input. */
 #include "batch_test.h"
 
 static void known_bytes(void **state)

@@ -1,5 +1,6 @@
-/* test_walk.c -- the check of records and the iterator have the same verdict, whatever the bytes,
- * wherever they are split; and the check finds the newest timestamp. */
+/* test_walk.c -- tests that the fast record check agrees with the iterator for any bytes and any
+ * split into slices, and that it finds the largest timestamp.
+ */
 #include "batch_test.h"
 
 enum { SLICES_MAX = 64 };
