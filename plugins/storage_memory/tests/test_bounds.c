@@ -1,4 +1,4 @@
-/* test_bounds.c -- what only the memory engine promises: its bound, and what it refuses by name. */
+/* test_bounds.c -- tests the memory limit of storage_memory, and the settings that it refuses. */
 #include <string.h>
 
 #include "storage_fixture.h"

@@ -1,4 +1,4 @@
-/* fault_script.c -- see fault_script.h. */
+/* fault_script.c -- runs the fault script, and checks a partition against its model. */
 #include "fault_script.h"
 
 #include <dirent.h>

@@ -1,13 +1,10 @@
-/* fault_script.h -- a short life of a partition, and a model of what must be found after it.
+/* fault_script.h -- a script of operations on one partition, and a model of its expected state.
  *
- * The script creates, appends over rolls, syncs, trims, truncates, resets, puts blobs, closes,
- * reopens and removes. The model says, at every moment, what was answered and what is under way; it
- * can stand in memory that outlives a killed process. After a death or a failure `script_check`
- * opens the partition and holds it against the model:
- *
- *     what was acknowledged is there, byte for byte; of what was under way either all of a batch or
- *     nothing; the start is never behind one that was acknowledged; a truncation was done or was
- *     not; nothing is left lying about; and the partition takes appends again.
+ * The script creates, appends, rolls, syncs, trims, truncates, resets, writes blobs, closes,
+ * reopens and removes. The model records what was acknowledged and what is in progress; it can live
+ * in shared memory that survives a kill. After a kill or an error, script_check verifies that
+ * acknowledged data is intact, that an unfinished batch is whole or absent, that no temporary file
+ * remains, and that appends work again.
  */
 #ifndef FAULT_SCRIPT_H
 #define FAULT_SCRIPT_H
@@ -25,36 +22,36 @@ struct model_batch {
 
 struct model {
     struct model_batch batches[MODEL_BATCHES];
-    uint32_t acked, attempted; /* batches below `acked` were acknowledged, those below `attempted`
-                                  are under way */
-    int64_t start, start_next; /* acknowledged; under way */
-    int64_t start_before;      /* a full disk may bring this one back */
-    int64_t cut;               /* a truncation under way, or -1 */
-    bool reset;                /* one is under way, to the log's end */
+    /* Batches below `acked` were acknowledged; those below `attempted` were started. */
+    uint32_t acked, attempted;
+    int64_t start, start_next; /* log start: acknowledged; in progress */
+    int64_t start_before;      /* the old start, which a full disk may restore */
+    int64_t cut;               /* offset of a truncation in progress, or -1 */
+    bool reset;                /* a reset to the log's end is in progress */
     int32_t epoch;
     enum model_exists exists;
-    int blob, blob_next; /* numbers of its content; 0: none */
+    int blob, blob_next; /* blob content: acknowledged; in progress; 0: none */
     char died_at[64];
 };
 
-/* Everything of one run. */
+/* The state of one run. */
 struct script {
     struct fixture *fx;
     struct model *model;
     struct sti_storage_partition *part;
-    bool faults;    /* calls may fail: check how, reopen, and go on */
-    bool disk_full; /* ... with a full disk */
-    bool lasting;   /* the fault lasts until the failed call and the close behind it are over */
-    bool scrub;     /* wait for it where there is something to read */
+    bool faults;    /* calls may fail: check the error, reopen, and continue */
+    bool disk_full; /* the injected error is a full disk */
+    bool lasting;   /* the fault lasts until the partition has been closed */
+    bool scrub;     /* wait for the scrub where there is data */
     unsigned failures;
 };
 
 void script_reset(struct model *model);
-/* Play the script to its end. Without `faults` every call must succeed. */
+/* Run the whole script. Without `faults` every call must succeed. */
 void script_play(struct script *s);
-/* Open, compare, go on: see above. The partition is closed again, in order. */
+/* Open the partition, compare it with the model, append to it, and close it cleanly. */
 void script_check(struct script *s);
-/* Open and append a little and close: a life that may end within recovery. */
+/* Open, append a little, and close. A test may kill the process during this recovery. */
 void script_reopen(struct script *s);
 
 #endif /* FAULT_SCRIPT_H */

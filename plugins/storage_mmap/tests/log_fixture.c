@@ -1,4 +1,4 @@
-/* log_fixture.c -- see log_fixture.h. */
+/* log_fixture.c -- reads, changes and copies the files of a partition, for tests. */
 #include "log_fixture.h"
 
 #include <dirent.h>

@@ -13,11 +13,11 @@ void fx_spill(const char *path, const void *data, size_t len);
 /* Path of a segment's file. */
 void fx_segment_path(const struct fixture *fx, const char *topic, int64_t base, const char *suffix,
                      char *out, size_t len);
-/* The folder of `from` as a kill would leave it, under another topic's name. */
+/* Copy the folder of `from` to another topic's name, as a kill would leave it. */
 void fx_copy_folder(const struct fixture *fx, const char *from, const char *to);
-/* The log was written in an earlier boot of the machine. */
+/* Simulate a reboot: store another boot ID in the checkpoint. */
 void fx_other_boot(const struct fixture *fx, const char *topic);
-/* The same, with nothing listed: everything below `recovery_point` is known to be synced. */
+/* Simulate a reboot with a checkpoint that lists no segments and has this `recovery_point`. */
 void fx_reboot(const struct fixture *fx, const char *topic, int64_t recovery_point);
 
 #endif /* LOG_FIXTURE_H */

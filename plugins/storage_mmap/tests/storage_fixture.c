@@ -1,4 +1,4 @@
-/* storage_fixture.c -- see storage_fixture.h. */
+/* storage_fixture.c -- a storage instance, test batches and blocking calls, for tests. */
 #include "storage_fixture.h"
 
 #include <pthread.h>

@@ -27,16 +27,14 @@ struct fixture {
     char *dir;
     _Atomic int64_t synced;
     _Atomic unsigned synced_count, failed_count, recovered_count, damaged_count;
-    char damage_msg[248]; /* of the last */
+    char damage_msg[248]; /* message of the last event `damaged` */
     struct sti_storage_events events;
     struct sti_storage_settings settings;
 };
 
-/* An instance over a new folder. Options are the plugin's defaults, set with fx_option before
- * fx_start. */
+/* Prepare an instance in a new folder. fx_option may change its options before fx_start. */
 void fx_init(struct fixture *fx, uint32_t threads);
-/* The same over a folder that is there and stays the caller's: then end with fx_leave, which leaves
- * no thread behind, instead of fx_fini. */
+/* Like fx_init, in a folder that the caller keeps. End with fx_leave instead of fx_fini. */
 void fx_init_at(struct fixture *fx, char *dir, uint32_t threads);
 void fx_leave(struct fixture *fx);
 void fx_option(struct fixture *fx, const char *key, int64_t value);
@@ -50,8 +48,9 @@ int fx_open(struct fixture *fx, const char *topic, uint32_t flags,
             struct sti_storage_partition **part, struct sti_storage_state *state);
 int fx_remove(struct fixture *fx, const char *topic);
 
-/* One batch of `count` records with `payload` bytes behind the header, its CRC right; the bytes
- * follow from base offset and seed. @return its length. out may be NULL */
+/* Write a batch of `count` records with `payload` bytes after the header and a valid CRC. The bytes
+ * depend only on the base offset and the seed. `out` may be NULL.
+ * @return its length */
 size_t fx_batch(uint8_t *out, int64_t base_offset, uint32_t count, size_t payload, int32_t epoch,
                 int64_t timestamp);
 /* Append one batch (or several of the same form), and wait. */
@@ -74,8 +73,9 @@ int fx_read(struct fixture *fx, struct sti_storage_partition *part, int64_t offs
 void fx_read_release(struct fx_read *read);
 /* Copy the bytes of all slices, from memory when they are in memory, else from the file. */
 uint8_t *fx_read_bytes(const struct fx_read *read, size_t *len);
-/* Walk what was read: whole batches, dense offsets from the one that contains `offset`, CRCs right.
- * @return the offset behind the last */
+/* Assert that a read returned whole, consecutive batches with valid CRCs, starting with the one
+ * that contains `offset`.
+ * @return the offset after the last batch */
 int64_t fx_read_check(const struct fx_read *read, int64_t offset);
 int fx_sync(struct fixture *fx, struct sti_storage_partition *part, int64_t *synced_end);
 /* Path of a file of a partition. */

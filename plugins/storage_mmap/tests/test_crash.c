@@ -1,10 +1,9 @@
-/* test_crash.c -- a process is killed at every fault point, and what it leaves is opened.
+/* test_crash.c -- kills a process at every fault point, and checks the recovery.
  *
- * A child plays a life of a partition (fault_script.h) and dies by SIGKILL at the Nth meeting of a
- * point; the model stands in memory that it shares with its parent. Often more children follow that
- * die while they recover. Then the parent opens what is there, and compares. The set of points is
- * the one that is linked into this program: a new point is tested by existing, and one that no
- * script reaches fails the test.
+ * A child runs the script of fault_script.h and gets SIGKILL at the Nth hit of a point. The model
+ * is in shared memory. Often more children are then killed during recovery. Finally the parent
+ * opens the partition and compares it with the model. Every point that is linked into this program
+ * is tested, and a point that the script never reaches fails the test.
  */
 #include "fault_script.h"
 

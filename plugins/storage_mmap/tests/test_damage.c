@@ -1,12 +1,10 @@
-/* test_damage.c -- the damage matrix: every class of bytes of every file of a partition, flipped,
- * cut or deleted, in the first, a middle and the last place, after an orderly end and after a kill,
- * in the same boot and after a reboot, under each flush policy.
+/* test_damage.c -- corrupts every kind of byte in every file of a partition.
  *
- * What must hold is the same in all cells. Opening never fails but for the partition itself; what
- * is read is exactly what was written, at its offset, or is refused by name; nothing but the batch
- * that was damaged is refused; damage that was found refuses appends; what is cut is cut only where
- * the contract says so. Where nobody has read the log (after an orderly end) the reader itself must
- * not hand out a batch at a wrong place.
+ * Bytes are flipped, truncated or deleted at the start, in the middle and at the end; after a clean
+ * close and after a kill; with and without a reboot; and under each flush policy. The rules are
+ * always the same. A read returns exactly what was written, or an error. Only the corrupted batch
+ * is unreadable. Known corruption refuses appends. Recovery truncates only where the interface
+ * allows it. After a clean close, the reader itself must detect a batch at a wrong offset.
  */
 #include <dirent.h>
 #include <errno.h>

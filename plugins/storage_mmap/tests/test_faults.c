@@ -1,10 +1,9 @@
-/* test_faults.c -- the Nth fault point fails, for N = 1, 2, ... until the script meets no more.
+/* test_faults.c -- fails the Nth fault point, for N = 1, 2, ... until the script reaches no more.
  *
- * Each run is a whole life of a partition (fault_script.h) in which one point fails with EIO, or
- * with ENOSPC, once or from then on. What must hold is the contract: the failure is typed, a
- * poisoned partition stays so until it is reopened, a full disk leaves the log as it was, and
- * nothing that was acknowledged is missing afterwards. No descriptor stays open; the sanitizers
- * watch the memory.
+ * Each run executes the script of fault_script.h. One point fails with EIO or ENOSPC, once or from
+ * then on. The error must have the right status, a poisoned partition must stay poisoned until it
+ * is reopened, a full disk must leave the log unchanged, and no acknowledged record may be lost. No
+ * descriptor may leak.
  */
 #include "fault_script.h"
 

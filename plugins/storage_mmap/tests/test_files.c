@@ -1,4 +1,4 @@
-/* test_files.c -- open files and maps: how many, which go first, and what readers hold of them. */
+/* test_files.c -- tests the limits on open files and maps, eviction, and files held by readers. */
 #include <errno.h>
 #include <pthread.h>
 #include <stdio.h>
@@ -349,7 +349,7 @@ static int no_descriptor(const char *point)
     return strcmp(point, "small.write") == 0 ? EMFILE : 0;
 }
 
-/* A replacement that cannot be written down has not been: the log is as it was. */
+/* A replacement that cannot write its checkpoint leaves the log unchanged. */
 static void test_a_replacement_without_descriptors(void **state)
 {
     struct sti_storage_partition *staged;

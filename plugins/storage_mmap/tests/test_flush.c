@@ -1,7 +1,7 @@
-/* test_flush.c -- the synced end is never ahead of the truth, whatever happens beside a sync.
+/* test_flush.c -- tests that the synced end never passes the data that was really synced.
  *
- * The truth is told by the segments: each knows how many of its bytes a sync has covered. The races
- * are made to happen, through the fault points that lie in their windows.
+ * Each segment records how many of its bytes a sync has covered. Hooks at fault points force the
+ * races.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -94,8 +94,7 @@ static void twice_done(struct sti_storage_sync *op, int status, const struct sti
     ((struct sync_twice *)(void *)op)->done++;
 }
 
-/* During the first sync somebody else asks for one: a second round then finds nothing to do. While
- * it is under way, an append is published. */
+/* Request a second sync during the first, and publish an append during that empty second round. */
 static int append_in_the_window(const char *point)
 {
     if (strcmp(point, "flush.before_sync") == 0 && twice.seen_syncs++ == 0) {
@@ -128,7 +127,7 @@ static void test_append_beside_an_empty_round(void **state)
 
 /* ---- a truncation that is being synced ------------------------------------------------------- */
 
-/* Who asks for a sync meanwhile waits for it, although no record is unsynced. */
+/* A sync request during that sync must wait for it, although no record is unsynced. */
 static int ask_meanwhile(const char *point)
 {
     if (strcmp(point, "flush.before_sync") == 0 && twice.seen_syncs++ == 0) {
@@ -249,7 +248,7 @@ static int no_descriptors(const char *point)
     return strcmp(point, "file.open") == 0 && refusals-- > 0 ? EMFILE : 0;
 }
 
-/* A sync that could not begin is no failed sync: it is put off, and those who wait get it. */
+/* A sync that cannot open its file has not failed: it is retried, and the requests complete. */
 static void test_no_descriptor_is_no_failed_sync(void **state)
 {
     (void)state;

@@ -1,8 +1,8 @@
-/* test_loss.c -- what recovery makes of a log after a loss of power, and of bytes that no checksum
- * covers: holes by flush policy, epochs by their neighbours, ends that must not come back.
+/* test_loss.c -- tests recovery after a power failure: holes under each flush policy, wrong leader
+ * epochs, and truncated tails that must not reappear.
  *
- * A loss of power is played by writing another boot's id into the note of the boot, and zeros where
- * bytes were not synced. What the writer must have synced by then is counted at its fault points.
+ * A power failure is simulated by another boot ID in the checkpoint and by zeros in place of
+ * unsynced bytes. Fault points count what the writer has synced.
  */
 #include <errno.h>
 #include <stdio.h>

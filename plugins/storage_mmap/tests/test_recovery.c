@@ -1,7 +1,7 @@
-/* test_recovery.c -- what opening makes of a folder that an unclean end, a bad disk or a stranger
- * has left: cut tails, flipped bytes, missing and garbled small files, interrupted steps.
+/* test_recovery.c -- tests recovery from truncated tails, flipped bytes, missing or corrupted small
+ * files, and interrupted operations.
  *
- * A kill is played by copying the folder while the partition is open, and opening the copy.
+ * A kill is simulated by copying the folder while the partition is open, and opening the copy.
  */
 #include <dirent.h>
 #include <errno.h>

@@ -1,7 +1,6 @@
-/* test_scrub.c -- stored bytes that go bad while a partition is open are found, told, and
- * remembered.
+/* test_scrub.c -- tests that the scrub finds, reports and stores corruption of an open partition.
  *
- * Time is the test's: clocks and timers of the host are replaced, and move when the test says so.
+ * The test replaces the clocks and timers of the host, and advances time itself.
  */
 #include <errno.h>
 #include <fcntl.h>

@@ -1,6 +1,7 @@
-/* test_space.c -- how much room there is, and what is given back when it is little.
+/* test_space.c -- tests the report of free space, and the release of reserved space.
  *
- * The program is linked so that fstatvfs says what a test wants it to say. */
+ * The linker wraps fstatvfs, so that a test can set its result.
+ */
 #include "storage_fixture.h"
 
 #include <errno.h>

@@ -1,5 +1,5 @@
-/* test_verify.c -- damage that a reader comes upon is confirmed, and then takes the partition's
- * appends away, without waiting for the scrub, which is off here; what is not confirmed does not.
+/* test_verify.c -- tests that corruption found by a reader refuses appends once it is confirmed,
+ * and not otherwise. The scrub is disabled here.
  */
 #include <errno.h>
 #include <fcntl.h>
