@@ -1,15 +1,14 @@
-/* file_calls.c -- the file calls of the process, observed for power.c.
+/* file_calls.c -- intercepts the file calls of the process, for the disk model in power.c.
  *
- * The program defines these functions of the C library itself. The dynamic linker looks into the
- * program first, so the calls of every plugin arrive here, whatever its engine is and without its
- * help. Each function passes the call on to the kernel. Only while the model watches a folder, it
- * is told what happened; syncs then wait for no disk.
+ * The program defines these C library functions itself. The dynamic linker searches the program
+ * first, so the calls of every plugin arrive here. Each function passes its call on to Linux. While
+ * a folder is watched, the call is also reported to the model, and syncs skip the real disk.
  *
- * What cannot be seen here: system calls that are made without the C library, io_uring, and other
- * processes. power.c finds the files that were made like this, and says so. sync_file_range,
- * MS_ASYNC and O_DIRECT are passed on unnoticed, because none of them makes anything durable.
+ * Direct system calls, io_uring and other processes cannot be observed; power.c detects the files
+ * that they change. sync_file_range, MS_ASYNC and O_DIRECT are ignored, because they make nothing
+ * durable.
  */
-#undef _FILE_OFFSET_BITS /* `open` shall be `open`, and not `open64` */
+#undef _FILE_OFFSET_BITS /* define `open`, not `open64` */
 #undef _FORTIFY_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -146,7 +145,7 @@ ALIAS(creat) int creat64(const char *path, mode_t mode);
 ALIAS(__open_2) int __open64_2(const char *path, int flags);
 ALIAS(__openat_2) int __openat64_2(int dir_fd, const char *path, int flags);
 
-/* The C library opens these files by itself, unseen. @param fd  what it returned, or -1 */
+/* Record a file that the C library has opened internally. `fd` is -1 if that failed. */
 static void note_opened(const char *path, int fd)
 {
     struct pwr_object *folder = fd < 0 ? NULL : pwr_enter_folder(AT_FDCWD, path);
@@ -170,7 +169,7 @@ EXPORT FILE *fopen(const char *path, const char *mode)
 }
 ALIAS(fopen) FILE *fopen64(const char *path, const char *mode);
 
-/* From here on a file can change without a call that is seen. */
+/* Record that the file can change unobserved from now on. */
 static void note_opaque(int fd)
 {
     struct pwr_object *file = pwr_enter_fd(fd);
@@ -211,7 +210,7 @@ ALIAS(mkstemp) int mkstemp64(char *path);
 
 /* ---- writing -------------------------------------------------------------------------------- */
 
-/* Writes to a watched file happen one at a time, so that a sync never sees the half of one. */
+/* Writes to a watched file are serialized, so that a sync never sees half of one. */
 static ssize_t write_any(int fd, const struct iovec *iov, int count, off_t pos, int flags)
 {
     struct pwr_object *file = pwr_enter_fd(fd);
@@ -289,7 +288,7 @@ EXPORT int truncate(const char *path, off_t size)
 }
 ALIAS(truncate) int truncate64(const char *path, off_t size);
 
-/* Calls after which any byte of the file may be another. */
+/* These calls may change any byte of the file. */
 EXPORT int fallocate(int fd, int mode, off_t pos, off_t len)
 {
     if (mode != FALLOC_FL_KEEP_SIZE) {

@@ -1,10 +1,8 @@
-/* host.c -- the node around the plugin: the kernel of the daemon, with a built-in instance that
- * stands in for the broker.
+/* host.c -- the node that hosts the plugin: the daemon's kernel, and a stand-in for the broker.
  *
- * This file alone of the SDK reaches down to the kernel (docs/decisions/0007), so that a plugin
- * meets here what the daemon gives it: the same checks of its descriptor, the same parsing of its
- * options, the same threads, strands and timers, and the same refusals, word for word. The suites
- * see struct sti_host only, as any plugin does.
+ * Only this file of the tool uses the kernel (decision 0007). The plugin gets the same descriptor
+ * checks, option parsing, threads, timers and error messages as in the daemon. The suites see only
+ * struct sti_host.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -86,7 +84,7 @@ static const struct sti_plugin own_plugin = {.magic = STI_PLUGIN_MAGIC,
 
 /* ---- the node ------------------------------------------------------------------------------- */
 
-/* A libconfig string. */
+/* Print a quoted libconfig string. */
 static void print_quoted(FILE *out, const char *text)
 {
     putc('"', out);
@@ -130,7 +128,7 @@ static void on_missed(void *arg, const char *instance, const char *phase)
     CFM_FAIL("%s of '%s' did not return within %d ms", phase, instance, DRAIN_MS);
 }
 
-/* --set KEY=VALUE is an override of the instance's section; `more` are those of the suite. */
+/* Turn --set KEY=VALUE and the suite's own options `more` into overrides for the instance. */
 static const char **make_sets(const char *const *more, size_t *count)
 {
     size_t more_count = 0;
@@ -264,7 +262,7 @@ void cfm_stop(struct cfm *cfm)
 
 /* ---- several nodes -------------------------------------------------------------------------- */
 
-/* The folder of a node that has a cluster already. */
+/* Give a data folder the identity of a node in an existing cluster. */
 static void make_identity(const char *data_dir, unsigned cluster, int32_t node_id)
 {
     char text[256], *path;

@@ -1,7 +1,7 @@
-/* main.c -- streamit-conform: does a plugin keep the promises of its interface?
+/* main.c -- streamit-conform, which tests whether a plugin follows the rules of its interface.
  *
- * Exit status. 0 every case passed or was skipped; 1 a case failed; 2 wrong usage, or a plugin that
- * the kernel refuses; 130 interrupted.
+ * The exit status is 0 if every case passed or was skipped, 1 if a case failed, 2 for a usage error
+ * or a plugin that the kernel refuses, and 130 after an interrupt.
  */
 #include <errno.h>
 #include <getopt.h>
@@ -114,7 +114,7 @@ static const struct option options[] = {{"set", required_argument, NULL, SET},
                                         {"help", no_argument, NULL, 'h'},
                                         {NULL, 0, NULL, 0}};
 
-/* Options with a value. @return -1 to go on, or an exit status */
+/* Parse an option that has a value. @return -1 to continue, or an exit status */
 static int take_value(struct cfm_args *args, int opt, const char **sets, const char **cases)
 {
     static const char *extras[WITHS_MAX + 1];
@@ -164,7 +164,7 @@ static int take_value(struct cfm_args *args, int opt, const char **sets, const c
     }
 }
 
-/* @param file  out. @return -1 to go on, or an exit status */
+/* Parse the command line, and set *file to the plugin. @return -1 to continue, or an exit status */
 static int parse_args(int argc, char **argv, struct cfm_args *args, const char **sets,
                       const char **cases, const char **file)
 {

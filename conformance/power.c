@@ -1,23 +1,21 @@
-/* power.c -- a loss of power, simulated: a model of the disk, and what is left of a folder.
+/* power.c -- simulates a power failure with a model of the disk.
  *
- * cfm_power_watch begins to observe the file calls of this process (file_calls.c). The model keeps
- * for each file its bytes as of its last sync, and for each folder all lists of names that it had
- * since its last sync. When the power goes, the process writes down a folder that a disk may hold
- * then, and dies. cfm_power_back puts that folder in the place of the old one and changes the boot
- * id, as a reboot does.
+ * cfm_power_watch starts to observe the file calls of this process (file_calls.c). The model keeps
+ * the last synced contents of each file, and every list of names that each folder has had since its
+ * last sync. At the failure, the process writes a folder that the disk could contain, and exits.
+ * cfm_power_back installs that folder and changes the boot ID.
  *
- * What a disk may hold, as nasty as POSIX lets ext4 and xfs be, and no nastier:
- *  - A file has the bytes of its last sync. Bytes that were written since are there or not, sector
- *    by sector. Its size is the synced one, the newest, or between.
- *  - A file that was cut since its last sync is cut or not. What was written behind the cut is
- *    there only if the cut is.
- *  - A folder has the names that it had at its last sync or at any time since. A name that moved
- *    between two folders stands in one of them.
- *  - A sync of a file does not sync its name, and a sync of a folder does not sync its files.
+ * The model allows the worst that ext4 and xfs may do:
  *
- * What was written since the last sync is read from the file when the next one comes. If a file has
- * changed elsewhere when the power goes, then by calls that are not observed, so that its syncs may
- * have been missed, too: the case is skipped and says why.
+ *   - A file has its synced bytes. Each sector written since then may be old or new. The size is
+ *     between the synced one and the newest one.
+ *   - An unsynced truncation may be undone. Data written after it survives only if it does.
+ *   - A folder has any list of names that it has had since its last sync. A name that moved between
+ *     two folders is in one of them.
+ *   - Syncing a file does not sync its name, and syncing a folder does not sync its files.
+ *
+ * Each sync reads the changed range from the real file. If a file differs outside that range at the
+ * failure, calls were not observed and syncs may have been missed, so the case is skipped.
  */
 #include <dirent.h>
 #include <dlfcn.h>
@@ -41,7 +39,7 @@ enum { NO_CUT = -1, BUCKETS = 1024, BLOCK = 4096 };
 
 /* The names of a folder at one time. */
 struct listing {
-    struct listing *next; /* newer */
+    struct listing *next; /* the next newer listing */
     uint64_t number;
     size_t count;
     struct name {
@@ -51,17 +49,17 @@ struct listing {
 };
 
 struct pwr_object {
-    struct pwr_object *next; /* of its bucket */
-    ino_t inode;             /* 0: it has no name any more, and the number may be used again */
+    struct pwr_object *next; /* in its hash bucket */
+    ino_t inode;             /* 0: deleted, so the number may be reused */
     bool is_folder;
-    char *path; /* when the power goes; NULL: it has no name then */
-    /* Of a file, as of its last sync. */
+    char *path; /* its path at the failure; NULL: it has none */
+    /* For a file: its contents at the last sync. */
     uint8_t *data;
     size_t size;
-    off_t cut;      /* the least size that it was cut to since, or NO_CUT */
-    off_t from, to; /* what was written since lies between */
-    bool opaque;    /* or anywhere */
-    /* Of a folder: a descriptor, its names as of its last sync, and all since. */
+    off_t cut;      /* smallest size since the last sync, or NO_CUT */
+    off_t from, to; /* the range written since the last sync */
+    bool opaque;    /* any byte may have changed */
+    /* For a folder: a descriptor, and its listings since the last sync. */
     int fd;
     struct listing *synced, *newest, *chosen;
 };
@@ -70,25 +68,25 @@ struct pwr_object {
 struct move {
     struct move *next;
     struct pwr_object *from, *to;
-    uint64_t gone, there; /* the listings of the two that show it */
+    uint64_t gone, there; /* the first listings of both folders that show the move */
 };
 
-/* What the dying processes tell the one that goes on. */
+/* What the dying children report to the parent. */
 struct outcome {
     bool over, has_files;
     char doubt[400];
 };
 
 static pthread_mutex_t mu = PTHREAD_MUTEX_INITIALIZER;
-static _Thread_local bool inside; /* calls of this thread are the model's own */
+static _Thread_local bool inside; /* this thread's calls come from the model itself */
 static _Atomic bool watching;
 static struct pwr_object *objects[BUCKETS], *root;
 static struct move *moves;
 static uint64_t listings;
-static uint32_t calls_left; /* until the power goes */
+static uint32_t calls_left; /* calls until the power fails */
 static struct cfm dice;     /* for its random numbers */
 static const char *root_path;
-static char *after; /* the folder that is left */
+static char *after; /* the folder with the state after the failure */
 static struct outcome *outcome;
 static char boot_id[40];
 
@@ -302,7 +300,7 @@ void pwr_tick(bool is_sync)
     calls_left = UINT32_MAX;
     pwr_leave();
     if (is_sync) {
-        /* The disk takes its time. Who believes this data synced already, says so now. */
+        /* Delay the sync, so that an engine that reports it too early is caught. */
         (void)usleep(30000);
     }
     cfm_power_cut();
@@ -343,7 +341,7 @@ void pwr_opaque(struct pwr_object *file)
     file->opaque = true;
 }
 
-/* Sync what lies in a range. @param whole  and the size */
+/* Sync a range of a file, and with `whole` also its size. */
 static void sync_range(struct pwr_object *file, int fd, off_t pos, off_t end, bool whole)
 {
     struct stat st = {0};
@@ -390,7 +388,7 @@ void pwr_synced(struct pwr_object *object, int fd)
         return;
     }
     if (object->opaque) {
-        /* All of it must be read: a long file takes more of the time that is left. */
+        /* The whole file must be read, so a long file counts as more calls. */
         uint32_t cost = (uint32_t)(object->size >> 18);
         calls_left = calls_left > cost ? calls_left - cost : 1;
         object->from = 0;
@@ -545,7 +543,7 @@ bool pwr_all_synced(void)
 
 /* ---- what is left --------------------------------------------------------------------------- */
 
-enum mood { NOTHING, EVERYTHING, MIXED }; /* of what was not synced, so much is left */
+enum mood { NOTHING, EVERYTHING, MIXED }; /* how much unsynced data survives */
 
 static uint32_t below(size_t n)
 {
@@ -566,7 +564,7 @@ static void copy_sector(uint8_t *out, const uint8_t *from, size_t pos, size_t le
     }
 }
 
-/* The bytes of a file that are left, of which some of the newest are. */
+/* Make the surviving contents of a file, from its synced and its newest bytes. */
 static uint8_t *mix(const struct pwr_object *file, const uint8_t *now, size_t now_size,
                     size_t *size)
 {
@@ -577,7 +575,7 @@ static uint8_t *mix(const struct pwr_object *file, const uint8_t *now, size_t no
     size_t old_size = file->size < cut ? file->size : cut;
     old_size = old_size < now_size ? old_size : now_size;
     if (old_size < file->size && below(2) == 0) {
-        /* The cut is undone, and with it all that was written behind it. */
+        /* The truncation is undone, and so is everything written after it. */
         *size = old_size = file->size;
         now_size = now_size < cut ? now_size : cut;
         now_size -= now_size % sector;
@@ -642,7 +640,7 @@ static void write_folder(const struct pwr_object *folder, const char *path, enum
     }
 }
 
-/* Choose the names that are left of a folder, none of them older than `least`. */
+/* Choose the surviving listing of a folder. It is not older than `least`. */
 static void choose(struct pwr_object *folder, uint64_t least, enum mood mood)
 {
     struct listing *l = folder->synced;
@@ -663,7 +661,7 @@ static void choose(struct pwr_object *folder, uint64_t least, enum mood mood)
     folder->chosen = l;
 }
 
-/* A name that has moved stands in the old folder or in the new one: let both be new enough. */
+/* Choose newer listings where needed, so that a moved name is in exactly one folder. */
 static void settle_moves(void)
 {
     for (const struct move *m = moves; m != NULL;) {
@@ -677,7 +675,7 @@ static void settle_moves(void)
     }
 }
 
-/* Does a file differ from its last sync where no call was seen to change it? */
+/* True if a file has changed outside the ranges of the observed writes. */
 static bool changed_unseen(const struct pwr_object *file, const char *path)
 {
     int fd = open(path, O_RDONLY | O_CLOEXEC);
@@ -706,7 +704,7 @@ static void note_path(struct pwr_object *object, const char *path)
     }
 }
 
-/* Syncs through io_uring pass the C library by. */
+/* Detect io_uring, whose syncs bypass the C library. */
 static void look_for_rings(void)
 {
     DIR *dir = opendir("/proc/self/fd");
@@ -726,7 +724,7 @@ static void look_for_rings(void)
 
 void cfm_power_cut(void)
 {
-    (void)enter(); /* for ever: no observed call of another thread goes on */
+    (void)enter(); /* never unlocked: this stops all other threads */
     look_for_rings();
     survey(root, root_path, note_path);
     enum mood mood = (enum mood)below(6);
@@ -749,7 +747,7 @@ void cfm_power_cut(void)
 
 /* ---- before and after it -------------------------------------------------------------------- */
 
-/* A reboot: engines tell it from a mere death of the process by this. */
+/* Engines detect a reboot by the new boot ID. */
 static void boot(struct cfm *cfm)
 {
     (void)snprintf(boot_id, sizeof boot_id, "%08x-0000-4000-8000-%08x0000\n",
@@ -785,7 +783,7 @@ void cfm_power_begin(struct cfm *cfm)
     boot(cfm);
 }
 
-/* What is there at the start has been there for long. */
+/* Everything that exists at the start counts as synced. */
 static void sync_first(struct pwr_object *object, const char *path)
 {
     changed(object, 0, INT64_MAX);

@@ -1,8 +1,8 @@
-/* power.h -- what file_calls.c tells power.c about the calls that it observes.
+/* power.h -- how file_calls.c reports file calls to the disk model in power.c.
  *
- * power.c keeps a model of the disk: for each file below the watched folder its bytes as of its
- * last sync, for each folder the names that it held since its last sync. file_calls.c defines the
- * C library's file calls for the whole process, tells the model about them, and passes them on.
+ * The model keeps the last synced contents of each watched file, and every list of names that each
+ * folder has had since its last sync. file_calls.c intercepts the file calls of the C library,
+ * reports them to the model, and passes them on.
  */
 #ifndef STREAMIT_CONFORM_POWER_H
 #define STREAMIT_CONFORM_POWER_H
@@ -12,31 +12,32 @@
 
 struct pwr_object; /* a file or a folder */
 
-/* Lock the model for a call. NULL: the call does not concern it; then nothing is locked. Otherwise
- * end with pwr_leave. */
+/* Lock the model for a call on a watched object; pwr_leave unlocks it. If the object is not
+ * watched, the result is NULL and nothing is locked. */
 struct pwr_object *pwr_enter_fd(int fd);                           /* the watched file or folder */
-struct pwr_object *pwr_enter_folder(int dir_fd, const char *path); /* the one that holds `path` */
+struct pwr_object *pwr_enter_folder(int dir_fd, const char *path); /* the parent of `path` */
 void pwr_leave(void);
 
-/* The rest is called between the two. */
+/* The following functions require the lock. */
 
-/* A call that changes something, or syncs it, is about to be made: the power may go now. */
+/* Count a call that is about to change or sync something. The power may fail here. */
 void pwr_tick(bool is_sync);
 
-/* `fd` was opened for writing in `folder`. @param is_new  the call has made the file
+/* Record that `fd` was opened for writing in `folder`; `is_new` if it was created.
  * @return the file */
 struct pwr_object *pwr_opened(struct pwr_object *folder, int fd, bool is_new);
-/* The file has got another size. */
+/* Record a new size of the file. */
 void pwr_resized(struct pwr_object *file, off_t size);
-/* `len` bytes were written. @param pos  -1: where the descriptor stood
- * @param is_synced  the call said so, besides the descriptor's flags */
+/* Record a write of `len` bytes.
+ * @param pos  -1: at the descriptor's position
+ * @param is_synced  the call's own flags made the write synchronous */
 void pwr_written(struct pwr_object *file, int fd, off_t pos, ssize_t len, bool is_synced);
-/* The file may change at any time from now on, unseen: it is mapped, or has a stream. */
+/* Record that the file can change unobserved from now on, through a map or a stdio stream. */
 void pwr_opaque(struct pwr_object *file);
-/* A file or a folder is synced. */
+/* Record the sync of a file or a folder. */
 void pwr_synced(struct pwr_object *object, int fd);
 
-/* A call that changes names: begin, make the call, end with its result, which is returned. */
+/* For a call that changes names: call `begin`, make the call, and pass its result through `end`. */
 struct pwr_names {
     struct pwr_object *from, *to; /* folders; `to` is NULL unless a name is moved or linked */
     struct pwr_object *victim;    /* loses its last name, if the call succeeds */
@@ -44,15 +45,15 @@ struct pwr_names {
 struct pwr_names pwr_names_begin(int from_fd, const char *from, int to_fd, const char *to);
 int pwr_names_end(struct pwr_names *names, long result);
 
-/* msync and syncfs; these lock the model by themselves. @return false: nothing is watched */
+/* Record msync and syncfs. Both lock the model themselves. @return false if nothing is watched */
 bool pwr_map_synced(const void *at, size_t len);
 bool pwr_all_synced(void);
 
-/* Between the losses nothing is lost: no sync has to wait for the real disk. */
+/* True while the disk is simulated. Syncs then need not reach the real disk. */
 bool pwr_is_simulated(void);
 
-/* Does this path mean the kernel's boot id, and is there another one to be shown?
- * @return a descriptor to read it from, or -1 */
+/* If `path` is the kernel's boot ID and a reboot was simulated, open the simulated ID.
+ * @return a descriptor, or -1 */
 int pwr_boot_id(const char *path);
 
 #endif /* STREAMIT_CONFORM_POWER_H */

@@ -1,9 +1,8 @@
-/* runner.c -- one process a case, and the report.
+/* runner.c -- runs each case in its own process, and prints the report.
  *
- * The runner itself loads no plugin and starts no thread, so that it may fork safely. What a case
- * has to tell stands on a page that both share: the outcome, the reason, and what the case was at.
- * A case that ends by a signal, with another status than its outcome says, or not in time, has
- * failed, whatever stands there.
+ * The runner loads no plugin and starts no thread, so it can fork safely. A case writes its
+ * outcome, the reason and its current step to a shared page. A case fails, whatever that page says,
+ * if it ends by a signal, with the wrong exit status, or too late.
  */
 #include "runner.h"
 
@@ -35,7 +34,7 @@ struct page {
     _Atomic int outcome; /* enum outcome */
     char reason[1200];
     char step[256];
-    char error[400]; /* what the plugin said when its last answer was no success */
+    char error[400]; /* the plugin's message, if its last call failed */
     struct cfm_subject subject;
 };
 
@@ -50,7 +49,8 @@ _Noreturn static void end_case(int outcome)
     _exit(outcome == FAILED ? EXIT_FAILED : EXIT_PASSED);
 }
 
-/* Only the first speaks; the others wait until it has, so that they do not cut it short. */
+/* Only the first thread may report an outcome. The others wait, so that they do not interrupt
+ * it. */
 static void take_word(void)
 {
     int expected = RUNNING;
@@ -177,7 +177,7 @@ static int reap(pid_t pid)
     }
     if (WIFEXITED(status) && WEXITSTATUS(status) != EXIT_PASSED) {
         if (atomic_load(&page->outcome) != RUNNING) {
-            _exit(EXIT_FAILED); /* it has said why */
+            _exit(EXIT_FAILED); /* the child has reported the reason */
         }
         CFM_FAIL("the process to be killed exited with status %d", WEXITSTATUS(status));
     }
@@ -265,8 +265,8 @@ static void run_case(const struct cfm_args *args, const struct cfm_suite *suite,
     atomic_store(&page->outcome, PASSED);
 }
 
-/* Wait for the child, at most until `due`. @return its status, or -1: it was out of time, and has
- * been killed; -2: we were interrupted, and so has it */
+/* Wait for the child until `due`.
+ * @return its wait status; -1 after a timeout, -2 after an interrupt (the child is then killed) */
 static int wait_child(pid_t pid, time_t timeout_s)
 {
     sigset_t set;
@@ -313,7 +313,7 @@ static pid_t fork_child(void)
     return pid;
 }
 
-/* Turn how the process ended into the outcome. @return false: interrupted */
+/* Derive the outcome from how the process ended. @return false after an interrupt */
 static bool judge(int status, time_t timeout_s)
 {
     const char *at = page->step[0] == '\0' ? "" : "; it was at: ";
@@ -509,7 +509,7 @@ static bool one_case(const struct cfm_args *args, const struct cfm_suite *suite,
     pid_t pid = fork_child();
     if (pid == 0) {
         run_case(args, suite, c, dir, caps);
-        exit(EXIT_PASSED); /* sanitizers have their last word on the way out */
+        exit(EXIT_PASSED); /* sanitizers report at exit */
     }
     bool go_on = judge(pid < 0 ? -1 : wait_child(pid, timeout_s), timeout_s);
     if (go_on && atomic_load(&page->outcome) == FAILED) {
@@ -565,7 +565,7 @@ static void run_suite(const struct cfm_args *args, const struct cfm_suite *suite
 
 /* ---- the whole ------------------------------------------------------------------------------ */
 
-/* Is there a suite for an interface that the plugin provides? */
+/* True if a suite exists for an interface that the plugin provides. */
 static bool is_testable(void)
 {
     for (uint32_t i = 0; i < page->subject.iface_count; i++) {
@@ -578,7 +578,7 @@ static bool is_testable(void)
     return false;
 }
 
-/* Would the daemon take the plugin? In a process of its own, as everything that loads it. */
+/* Check in a child process that the daemon would accept the plugin. */
 static int probe(const struct cfm_args *args, const char *base)
 {
     pid_t pid = fork_child();
@@ -635,7 +635,7 @@ static void print_head(const struct cfm_args *args)
            args->full ? "true" : "false");
 }
 
-/* What the plugin provides has no suite yet. */
+/* Report the plugin's interfaces that have no suite as skipped. */
 static int report_untested(const struct cfm_args *args)
 {
     const struct cfm_subject *subject = &page->subject;

@@ -1,5 +1,5 @@
-/* runner.h -- the parts of streamit-conform: arguments (main.c), one process a case and the report
- * (runner.c), and the node around the plugin (host.c).
+/* runner.h -- connects the parts of streamit-conform: arguments (main.c), the processes of the
+ * cases and the report (runner.c), and the node that hosts the plugin (host.c).
  */
 #ifndef STREAMIT_CONFORM_RUNNER_H
 #define STREAMIT_CONFORM_RUNNER_H
@@ -19,13 +19,13 @@ struct cfm_args {
     uint64_t seed;
     uint64_t repeat;    /* number of runs, each with the next seed */
     const char *dir;    /* where folders of cases are made */
-    uint32_t timeout_s; /* of an answer */
+    uint32_t timeout_s; /* timeout of a call */
     bool json, full, fail_fast, log;
 };
 
-/* What the plugin is, as the kernel's checks have found it. In the shared page. */
+/* The plugin's descriptor, as the kernel loaded it. It lives in shared memory. */
 struct cfm_subject {
-    int status; /* of the load; the rest holds when it is STI_OK */
+    int status; /* result of the load; the other fields need STI_OK */
     char msg[512];
     char name[80], version[80], summary[256];
     struct {
@@ -36,12 +36,13 @@ struct cfm_subject {
     uint32_t iface_count;
 };
 
-/* host.c. The node of the case that this process runs. @param fd  for log lines */
+/* Configure the node for the case that this process runs. Log lines go to `fd`. */
 void cfm_host_setup(const struct cfm_args *args, const struct cfm_suite *suite, int fd);
-/* Load, check, create and destroy the plugin, as `streamitd --check` does. @param dir  scratch */
+/* Load, check, create and destroy the plugin, like `streamitd --check`. `dir` is a scratch
+ * folder. */
 void cfm_host_probe(const struct cfm_args *args, const char *dir, struct cfm_subject *out);
 
-/* runner.c. @return the exit status */
+/* Run the selected cases and print the report. @return the exit status */
 int cfm_run(const struct cfm_args *args);
 /* Print the cases. */
 void cfm_list(void);

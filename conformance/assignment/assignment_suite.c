@@ -1,7 +1,8 @@
-/* assignment_suite.c -- the suite of streamit.assignment: who is assigned what, in random groups.
+/* assignment_suite.c -- the suite of streamit.assignment, which checks assignments of random
+ * groups.
  *
- * A group has members that come and go: one that is away subscribes to nothing. The rules are
- * checked with plain loops over the result, and never with a second algorithm that assigns.
+ * Members join and leave; an absent member has no subscriptions. Plain loops check the rules on
+ * each result. There is no second assignment algorithm to compare with.
  */
 #include "streamit/assignment.h"
 
@@ -23,8 +24,8 @@ struct group {
     const struct sti_assignment_member **member_list;
     struct sti_assignment_topic *topics;
     const struct sti_assignment_topic **topic_list;
-    char (*ids)[ID_LEN];  /* of members, then names of topics */
-    uint32_t *subscribed; /* member by member its topics, topic_count places each */
+    char (*ids)[ID_LEN];  /* member IDs, then topic names */
+    uint32_t *subscribed; /* the topics of each member, topic_count entries each */
     uint32_t *topic_of;   /* by partition */
     uint32_t *current, *owners;
     uint32_t *load; /* by member, after measure() */
@@ -69,7 +70,7 @@ static void fill_topics(struct cfm *cfm, struct group *g, uint32_t partitions_ma
     g->input.partition_count = first;
 }
 
-/* @param same  all topics have `partitions_max` partitions, and not only up to so many */
+/* Make a group. With `same`, every topic has exactly `partitions_max` partitions. */
 static struct group *make(struct cfm *cfm, uint32_t members, uint32_t topics,
                           uint32_t partitions_max, bool same, uint32_t percent)
 {
@@ -130,7 +131,7 @@ static void drop(struct group *g)
     free(g);
 }
 
-/* What was assigned is current, and up to two members leave or come back. */
+/* Make the last result the current assignment, and let up to two members leave or rejoin. */
 static void change(struct cfm *cfm, struct group *g, uint32_t percent)
 {
     memcpy(g->current, g->owners, g->input.partition_count * sizeof *g->current);
@@ -168,7 +169,7 @@ static bool subscribes(const struct group *g, uint32_t member, uint32_t topic)
     return false;
 }
 
-/* Every partition has a subscriber, or nobody if there is none. */
+/* Check that every partition is assigned to a subscriber, if its topic has one. */
 static void check_complete(const struct group *g)
 {
     for (uint32_t p = 0; p < g->input.partition_count; p++) {
@@ -201,9 +202,9 @@ static void measure(struct group *g, const uint32_t *owners)
     }
 }
 
-/* Is there a chain along which a member could get a partition from one that has two more?
- * `reach` of a member is the most that anybody has who could hand it one.
- * @return such a member, or NOBODY */
+/* Find a member that could get a partition, along a chain of moves, from one that has two more. A
+ * member's `reach` is the highest load among those that could give it one.
+ * @return the member, or NOBODY */
 static uint32_t find_poor(struct group *g, const uint32_t *owners)
 {
     uint32_t *reach = take(g->input.member_count, sizeof *reach), poor = NOBODY;
@@ -253,8 +254,7 @@ static uint32_t count_moves(const struct group *g)
     return moves;
 }
 
-/* How many must move if all members that are there subscribe to everything: who has more than its
- * share hands over the rest, and some shares have one more. */
+/* The fewest moves that balance a group in which every present member subscribes to everything. */
 static uint32_t fewest_moves(struct group *g)
 {
     uint32_t present = 0, moves = 0, rich = 0;

@@ -156,7 +156,7 @@ static int login(const char *name, const char *password, struct sti_token *token
     return auth->login(self, &from, token, err);
 }
 
-/* Is the token accepted? Then it must be that of alice. */
+/* True if the token is accepted. Its principal must then be alice. */
 static bool accepts(const char *token, size_t len)
 {
     const struct sti_credentials from = credentials("bearer", "", token, len);
@@ -193,7 +193,7 @@ static void begin(struct cfm *cfm)
     self = cfm->subject.self;
 }
 
-/* With the user alice, who has logged in. */
+/* Start a node with the user alice, and return her token. */
 static struct sti_token begin_with_alice(struct cfm *cfm)
 {
     struct sti_token token;

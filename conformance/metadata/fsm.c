@@ -1,4 +1,4 @@
-/* fsm.c -- see fsm.h. */
+/* fsm.c -- the recording state machine and the blocking proposals of the metadata suite. */
 #include "fsm.h"
 
 #include <inttypes.h>
@@ -113,7 +113,7 @@ static const struct sti_metadata_fsm fsm = {.struct_size = sizeof fsm,
 
 /* ---- the instance ---------------------------------------------------------------------------- */
 
-/* @locks m->mu held; it waits at most for the answer's time */
+/* Wait for a change, at most for the timeout of a call. @locks m->mu held */
 static void wait_change(struct mte *m, const char *what)
 {
     struct timespec until;

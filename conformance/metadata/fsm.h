@@ -1,6 +1,4 @@
-/* fsm.h -- a state machine that remembers every command by its index, and proposals that can be
- * waited for.
- */
+/* fsm.h -- a state machine that records every command by its index, and blocking proposals. */
 #ifndef STREAMIT_CONFORMANCE_METADATA_FSM_H
 #define STREAMIT_CONFORMANCE_METADATA_FSM_H
 
@@ -18,8 +16,8 @@ struct mte {
     void *self;
     pthread_mutex_t mu;
     pthread_cond_t changed;
-    _Atomic uint64_t index;             /* of the last command */
-    uint32_t numbers[MTE_COMMANDS_MAX]; /* of each */
+    _Atomic uint64_t index;             /* index of the last applied command */
+    uint32_t numbers[MTE_COMMANDS_MAX]; /* the number in each command */
     uint32_t lens[MTE_COMMANDS_MAX];
     uint32_t snapshots, restores;
     bool inside; /* a call into the state machine runs */
@@ -29,7 +27,7 @@ struct mte {
     void (*applied)(struct mte *m, uint64_t index);
 };
 
-/* A command on its way. Zero before the first use. */
+/* A proposal in progress. Zero it before the first use. */
 struct mte_proposal {
     struct sti_proposal base; /* first */
     struct mte *machine;
@@ -44,15 +42,15 @@ struct mte_proposal {
 void mte_open(struct mte *m, struct cfm *cfm);
 /* Close it, and stop the node. */
 void mte_close(struct mte *m);
-/* What apply decides about a command: every seventh is refused. */
+/* The status that apply returns for a command: every seventh is refused. */
 int mte_verdict(uint32_t number);
-/* @return what propose returned */
+/* Propose a command of `len` bytes. @return the result of the slot `propose` */
 int mte_propose(struct mte *m, struct mte_proposal *p, uint32_t number, uint32_t len);
 /* Wait for the answer, and check it. */
 void mte_wait(struct mte_proposal *p);
 /* Propose and wait. */
 void mte_commit(struct mte *m, uint32_t number, uint32_t len);
-/* Wait until so many commands are applied. */
+/* Wait until the command with this index has been applied. */
 void mte_reach(struct mte *m, uint64_t index);
 
 #endif /* STREAMIT_CONFORMANCE_METADATA_FSM_H */

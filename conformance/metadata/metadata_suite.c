@@ -85,7 +85,7 @@ static void case_refusals(struct cfm *cfm)
     CFM_STATUS(cfm_answered("open", rc, &err), STI_E_PRECONDITION);
     m->api->close(m->self);
     CFM_STATUS(mte_propose(m, &p, 1, MTE_LEN_MIN), STI_E_UNAVAILABLE);
-    mte_close(m); /* again: nothing */
+    mte_close(m); /* a second close has no effect */
 }
 
 /* ---- leadership ------------------------------------------------------------------------------ */
@@ -160,7 +160,7 @@ static void case_threads(struct cfm *cfm)
     mte_close(m);
 }
 
-/* close answers what is under way, one way or the other, and nothing comes after it. */
+/* close completes all pending proposals, and no callback runs after it. */
 static void case_close(struct cfm *cfm)
 {
     struct mte *m = &machine;
@@ -230,7 +230,7 @@ struct life {
     uint32_t calls; /* file calls until the power goes; 0: the process is killed */
 };
 
-/* Commit one command after the other, and tell each over the pipe. */
+/* Commit commands one by one, and report each through the pipe. */
 static void live(void *arg, int fd)
 {
     const struct life *life = arg;

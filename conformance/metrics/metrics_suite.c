@@ -1,8 +1,7 @@
-/* metrics_suite.c -- the suite of streamit.metrics: what export_now says of what was counted.
+/* metrics_suite.c -- the suite of streamit.metrics, which checks the output of export_now.
  *
- * A case makes metrics of its own through the host, as any plugin would, exports, and looks for the
- * lines that streamit/metrics.h promises. What else an exporter writes is not looked at, but for
- * its being UTF-8.
+ * A case creates metrics through the host, exports them, and searches for the lines that
+ * streamit/metrics.h specifies. Other output only has to be valid UTF-8.
  */
 #include "streamit/metrics.h"
 
@@ -232,7 +231,7 @@ static void case_full(struct cfm *cfm)
     cfm_stop(cfm);
 }
 
-/* A text that helps, with anything in it, breaks no line. */
+/* A help text with special characters does not break the line format. */
 static void case_help(struct cfm *cfm)
 {
     static const char *const helps[] = {

@@ -1,4 +1,4 @@
-/* calls.c -- calls that go well: what comes back, in which order, and whose memory it is. */
+/* calls.c -- tests successful calls: responses, their order, and the ownership of memory. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -40,7 +40,7 @@ PEE_CASE(self)
     pee_echo(cfm, &link, 100);
     CFM_EQ(atomic_load(&service.from_node), 1);
     pee_hang_up(&link);
-    pee_connect(cfm, &link, &node, -1, pee_address(&node)); /* whoever it is */
+    pee_connect(cfm, &link, &node, -1, pee_address(&node)); /* any node ID */
     CFM_EQ(atomic_load(&link.there), 1);
     pee_echo(cfm, &link, 100);
     pee_hang_up(&link);
@@ -229,7 +229,7 @@ static void keep(struct sti_peer_call *given, int status, const struct sti_err *
     (void)atomic_fetch_add(&k->call.done, 1);
 }
 
-/* What a reference was taken of stays, also when the connection and the node are gone. */
+/* A referenced slice stays valid after its connection and its node are gone. */
 PEE_CASE(kept)
 {
     struct pee_world w;
@@ -269,7 +269,7 @@ PEE_CASE(kept)
     cfm_node_stop(&w.two);
 }
 
-/* Bytes without an owner, the slices and the names are the caller's again when call returns. */
+/* After `call` returns, the caller may reuse the slices, the names, and bytes without an owner. */
 PEE_CASE(memory_back)
 {
     struct pee_world w;

@@ -1,4 +1,4 @@
-/* failures.c -- calls that end otherwise, and connections that break. */
+/* failures.c -- tests timeouts, cancellation, refusals and broken connections. */
 #include <inttypes.h>
 #include <netinet/in.h>
 #include <stdio.h>
@@ -102,7 +102,7 @@ PEE_CASE(sever)
                "a process that has not been restarted has another incarnation");
     pee_echo(cfm, &w.link, 100);
     CFM_EXPECT(atomic_load(&w.service.begun) == UNDER_WAY + 1, "a call was delivered again");
-    pee_release(&w.service); /* answers for nobody */
+    pee_release(&w.service); /* responses to cancelled calls */
     pee_echo(cfm, &w.link, 100);
     pee_world_stop(&w);
 }
@@ -124,7 +124,7 @@ PEE_CASE(unreachable)
         (void)link.vt->cancel(link.connection, &brief.call);
         (void)pee_wait(cfm, &brief);
     }
-    pee_unref(bytes); /* what waited for the attempt does not wait on without its call */
+    pee_unref(bytes); /* a call that has ended leaves nothing queued */
     pee_call_free(&brief);
     int rc = pee_begin(&link, &call, "echo", "x", 1, 0); /* it may wait for the attempt */
     rc = rc == STI_OK ? pee_wait(cfm, &call) : rc;
@@ -160,7 +160,7 @@ PEE_CASE(silent)
     struct pee_link alive, gone;
     char alive_at[32], gone_at[32];
     int alive_fd = socket_at(alive_at), gone_fd = socket_at(gone_at);
-    CFM_CHECK(listen(alive_fd, 1) == 0); /* and never a word */
+    CFM_CHECK(listen(alive_fd, 1) == 0); /* accepts, but never responds */
     cfm_node_start(cfm, PEE_CLUSTER, 1, NULL, &one);
     pee_dial(&alive, &one, 2, alive_at);
     pee_dial(&gone, &one, 2, gone_at);
@@ -200,7 +200,7 @@ PEE_CASE(restart)
     pee_world_stop(&w);
 }
 
-/* Dial a node that is not the one; nothing may pass. */
+/* Dial the wrong node. No call may reach it. */
 static void refused(struct cfm *cfm, struct pee_world *w, unsigned cluster, int32_t node_id,
                     int32_t wanted, int status, const char *named)
 {

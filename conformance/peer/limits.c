@@ -1,4 +1,4 @@
-/* limits.c -- services that come and go, bounds, and the end of a node. */
+/* limits.c -- tests the registration of services, limits, and the shutdown of a node. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -207,7 +207,7 @@ static void *release_soon(void *arg)
     return NULL;
 }
 
-/* A node that ends answers what it was asked before. */
+/* A node that shuts down responds to the calls that it has received. */
 PEE_CASE(drain)
 {
     struct pee_world w;

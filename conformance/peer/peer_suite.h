@@ -1,5 +1,5 @@
-/* peer_suite.h -- what the cases of streamit.peer share: two nodes, a service that does as it is
- * told, calls that can be waited for, and slices that know who holds them.
+/* peer_suite.h -- what the cases of streamit.peer share: two nodes, a test service, blocking calls,
+ * and slices that count their references.
  */
 #ifndef STREAMIT_CONFORM_PEER_SUITE_H
 #define STREAMIT_CONFORM_PEER_SUITE_H
@@ -12,17 +12,17 @@
 
 enum { PEE_HELD_MAX = 8192, PEE_CLUSTER = 1, PEE_OTHER_CLUSTER = 2 };
 
-/* A call, and how it ended. Zero before the first use. */
+/* A call and its result. Zero it before the first use. */
 struct pee_call {
     struct sti_peer_call call; /* first */
-    atomic_uint done;          /* how often */
+    atomic_uint done;          /* number of completions */
     int status;
     struct sti_err err;
     uint8_t *bytes; /* of the answer; freed by pee_call_free */
     size_t len;
 };
 
-/* A connection, and what it has said. */
+/* A connection, and the states that it has reported. */
 struct pee_link {
     const struct sti_peer *vt;
     struct sti_peer_connection *connection;
@@ -30,21 +30,21 @@ struct pee_link {
     atomic_int state, there; /* node that was last UP */
     atomic_uint_fast64_t incarnation;
     pthread_mutex_t mu;
-    struct sti_err why; /* of the last DOWN or GONE; mu */
+    struct sti_err why; /* reason for the last DOWN or GONE; protected by mu */
 };
 
-/* A service. Its methods: "echo" answers with the request, "drop" with nothing, "twice" with the
- * request two times, "fail" with OFFSET_OUT_OF_RANGE and a sentence, "hold" not until
- * pee_release, "slow" after a moment, within the handler, "size" with so many bytes as the
- * request's number says. */
+/* The test service. Its methods respond as follows: "echo" with the request, "drop" with nothing,
+ * "twice" with the request twice, "fail" with OFFSET_OUT_OF_RANGE and a message, "hold" at
+ * pee_release, "slow" after a delay in the handler, and "size" with as many bytes as the request
+ * asks for. */
 struct pee_service {
     const struct sti_peer *vt;
     void *self;
     const char *name;
     atomic_uint begun, inside, overlapped, out_of_order;
     atomic_int from_node;
-    uint32_t last;        /* number that the request of "echo" began with */
-    atomic_bool numbered; /* look at them: ascending */
+    uint32_t last;        /* the number at the start of the last "echo" request */
+    atomic_bool numbered; /* check that these numbers ascend */
     pthread_mutex_t mu;
     struct sti_peer_incoming *held[PEE_HELD_MAX];
     unsigned held_count;
@@ -59,7 +59,7 @@ struct pee_world {
     char address[320];          /* of node 2 */
 };
 
-/* Bytes that know how many references are held. */
+/* Bytes with a reference count. */
 struct pee_bytes {
     struct sti_slice_owner owner; /* first */
     atomic_int refs;
@@ -67,7 +67,7 @@ struct pee_bytes {
     uint8_t data[];
 };
 
-/* Wait until it holds; fails the case with the sentence when it does not in time. */
+/* Wait until the condition is true. A timeout fails the case with the message. */
 #define PEE_UNTIL(cfm, cond, ...)                                                                  \
     for (uint64_t pee_turn_ = 0, pee_since_ = pee_now_ms(); !(cond); pee_turn_++) {                \
         if (pee_now_ms() - pee_since_ > (cfm)->answer_s * 1000ull) {                               \
@@ -75,7 +75,7 @@ struct pee_bytes {
         }                                                                                          \
         pee_pause((unsigned)pee_turn_);                                                            \
     }
-/* A millisecond, or less in the first turns. */
+/* Sleep for a millisecond, or less in the first turns. */
 void pee_pause(unsigned turn);
 /* Returns the time of the monotonic clock. */
 uint64_t pee_now_ms(void);
@@ -83,43 +83,43 @@ uint64_t pee_now_ms(void);
 const struct sti_peer *pee_vt(const struct cfm_node *node);
 const char *pee_address(const struct cfm_node *node);
 struct sti_peer_info pee_info(const struct cfm_node *node);
-/* The options under which a node comes up at an address that another node has had. */
+/* The options that start a node at an address that was used before. */
 const char *const *pee_at(const struct cfm *cfm, const char *address);
 
 void pee_serve(struct pee_service *service, const struct cfm_node *node, const char *name);
 void pee_withdraw(struct pee_service *service);
 /* How many calls are held. */
 unsigned pee_held(struct pee_service *service);
-/* Answer what is held: those from `from` on, in order, with their requests. */
+/* Respond to the held calls with their requests. */
 void pee_release(struct pee_service *service);
 
 void pee_dial(struct pee_link *link, const struct cfm_node *node, int32_t node_id,
               const char *address);
-/* The same, and wait until it is UP. */
+/* Like pee_dial, and wait until the connection is UP. */
 void pee_connect(struct cfm *cfm, struct pee_link *link, const struct cfm_node *node,
                  int32_t node_id, const char *address);
 void pee_hang_up(struct pee_link *link);
-/* Why it was last DOWN. */
+/* The reason for the last DOWN or GONE. */
 struct sti_err pee_why(struct pee_link *link);
 
-/* Make a call of service "test". @return what call returned */
+/* Start a call to the service "test". @return the result of the slot `call` */
 int pee_begin(struct pee_link *link, struct pee_call *call, const char *method, const void *data,
               size_t len, uint32_t timeout_ms);
 int pee_begin_slices(struct pee_link *link, struct pee_call *call, const char *service,
                      const char *method, const struct sti_slice *slices, uint32_t count,
                      uint32_t timeout_ms);
-/* Wait for its end, which must be the only one. */
+/* Wait for the completion, and check that there is only one. @return the status */
 int pee_wait(struct cfm *cfm, struct pee_call *call);
-/* Both; the call must be taken. */
+/* Start a call, which must be accepted, and wait for it. @return the status */
 int pee_call(struct cfm *cfm, struct pee_link *link, struct pee_call *call, const char *method,
              const void *data, size_t len, uint32_t timeout_ms);
 void pee_call_free(struct pee_call *call);
-/* "echo" of some bytes, which must come back. */
+/* Call "echo" with `len` bytes, and check the response. */
 void pee_echo(struct cfm *cfm, struct pee_link *link, size_t len);
-/* The same until the connection is UP again. */
+/* Repeat "echo" until it succeeds on the reconnected link. */
 void pee_echo_again(struct cfm *cfm, struct pee_link *link);
 
-/* `len` bytes that follow from `seed`, with one reference. */
+/* Allocate `len` bytes that depend only on `seed`, with one reference. */
 struct pee_bytes *pee_bytes(size_t len, uint32_t seed);
 struct sti_slice pee_slice(struct pee_bytes *bytes, size_t pos, size_t len);
 bool pee_is(const void *data, size_t len, uint32_t seed, size_t pos);

@@ -1,4 +1,4 @@
-/* support.c -- see peer_suite.h. */
+/* support.c -- the test service, connections and blocking calls of the peer suite. */
 #include "peer_suite.h"
 
 #include <stdio.h>

@@ -1,7 +1,7 @@
-/* calls.c -- append, read and sync: calls that are answered through `done`.
+/* calls.c -- makes the calls that complete through `done`: append, read and sync.
  *
- * Each is an object of its own that outlives its answer by many calls, so that a second answer, or
- * one that was not due, is seen when it comes and not as a broken heap.
+ * Each call's object is kept long after its completion, so that an extra completion is detected
+ * instead of corrupting the heap.
  */
 #include <errno.h>
 #include <inttypes.h>
@@ -195,7 +195,7 @@ int cs_append_flags(struct cs_part *p, const struct cs_batch *batches, uint32_t 
         out->written_end = call->op.append.written_end;
         out->bytes_needed = call->op.append.bytes_needed;
     }
-    /* The bytes are the caller's again: an engine that still looks at them finds others. */
+    /* Overwrite the bytes, to catch an engine that reads them after `done`. */
     for (uint32_t i = 0, at = 0; i < count; at += batches[i++].len) {
         memset(bytes.data + at, 0xdd, batches[i].len);
     }

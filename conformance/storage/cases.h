@@ -1,4 +1,4 @@
-/* cases.h -- the list of cases, with what each proves and takes for granted. */
+/* cases.h -- the cases of the storage suite, with the rule that each one checks. */
 #ifndef STREAMIT_STORAGE_CASES_H
 #define STREAMIT_STORAGE_CASES_H
 

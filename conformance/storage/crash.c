@@ -1,19 +1,17 @@
-/* crash.c -- what survives the death of the process, or a loss of power, at any moment.
+/* crash.c -- tests what survives a kill or a power failure at any moment.
  *
- * A life: a forked process brings a node up, opens the partition and does one thing after another;
- * it tells over a pipe what it is about to do, and that it has been done. It dies at a random
- * moment. The case reads the pipe to its end, and brings up a node of its own over the same folder.
+ * In each "life", a child starts a node and runs random operations on one partition. It reports the
+ * start and the end of each operation through a pipe, and dies at a random moment. The parent then
+ * opens the same folder and checks it.
  *
- * The case `crash` kills the process. Everything that was done must be there, byte for byte; the
- * one thing that was under way may be there or not, but never in between: of an append a first part
- * of its whole batches may have survived, since nobody was told anything.
+ * In the case `crash`, the child is killed. Every completed operation must be present, byte for
+ * byte. The operation in progress may be present or not; of an append, a prefix of whole batches
+ * may survive.
  *
- * The case `power_loss` takes the power away (cfm_power_watch): what was not synced may be lost.
- * The log must still reach the highest synced end that the engine has told, by an event, an answer
- * or its state, and hold nothing but what was appended. Everything else that was done must be there
- * as after a crash: creations, removals, trims and blobs. A truncation may come undone until the
- * next sync: then the old end is back in place of the new one, and never both. Some of the
- * processes that recover from it lose the power, too.
+ * In the case `power_loss`, unsynced data may be lost. The log must still reach the highest synced
+ * end that the engine has reported, and may hold only appended data. Creations, removals, trims and
+ * blobs must survive as after a kill. An unsynced truncation may be undone: the old tail then
+ * replaces the new one, and the two are never mixed. The power also fails during some recoveries.
  */
 #include <errno.h>
 #include <inttypes.h>
@@ -40,10 +38,10 @@ enum kind {
     NOTE_SYNCED /* the engine says that everything below `offset` is synced */
 };
 
-/* Smaller than PIPE_BUF, so that none is ever cut. */
+/* A message through the pipe. It is smaller than PIPE_BUF, so it is never split. */
 struct note {
     uint32_t kind;
-    bool done; /* or about to be */
+    bool done; /* false: the operation is about to start */
     struct cs_batch batch;
     int64_t offset, to;
     uint32_t byte, len; /* of a blob */
@@ -51,7 +49,7 @@ struct note {
 
 enum { BATCHES_MAX = 8, OPS_MAX = 400, LIVES = 25, LOSSES = 15, CALLS_MAX = 1200 };
 
-/* What the case knows of the partition; forked into each life. */
+/* The expected state of the partition. Each child inherits a copy. */
 struct story {
     struct cfm *cfm;
     struct cs cs;
@@ -66,11 +64,11 @@ struct story {
     bool power;     /* the power is lost, and not only the process */
     uint32_t calls; /* number of calls until then */
     int64_t synced; /* the log must reach it */
-    /* A truncation was not synced yet: to where, and the log as it was before. */
+    /* An unsynced truncation: its offset, and the log before it. */
     bool loose;
     int64_t loose_at;
     struct cs_model old;
-    /* What was under way when it ended. */
+    /* The operation that was in progress when the child died. */
     struct note under_way;
     struct cs_batch batches[BATCHES_MAX];
     uint32_t batch_count;
@@ -90,7 +88,7 @@ static void tell_both(struct story *s, struct note *note)
     tell(s, *note);
 }
 
-/* The engine says that the log is synced up to here. Any thread */
+/* Report a synced end that the engine has announced. @thread any */
 static void claim(struct cs_part *p, int64_t synced_end)
 {
     tell(p->user, (struct note){.kind = NOTE_SYNCED, .done = true, .offset = synced_end});
@@ -101,7 +99,7 @@ static void staged(struct cs_part *p, int64_t from, int64_t to)
     tell(p->user, (struct note){.kind = NOTE_REPLACE, .offset = from, .to = to});
 }
 
-/* From now on all that it says is told. */
+/* Report every synced end that the engine announces from now on. */
 static struct cs_part *listen(struct story *s, struct cs_part *p)
 {
     p->user = s;
@@ -293,7 +291,7 @@ static void live(void *arg, int fd)
 
 /* ---- after it ------------------------------------------------------------------------------- */
 
-/* Keep what the log was, for the case that it comes back. */
+/* Save the log before a truncation, which a power failure may undo. */
 static void keep_old(struct story *s, int64_t offset)
 {
     cs_model_fini(&s->old);
@@ -444,8 +442,8 @@ static void check_recovered(struct cs_part *p, const struct sti_batch_header *he
                header->base_offset);
 }
 
-/* Of the log at least what was synced is left after a loss of power: let the model end there, too.
- */
+/* After a power failure, check that the synced data survived, and cut the model to the log's
+ * end. */
 static void settle_loss(struct story *s, const struct sti_storage_state *state)
 {
     struct cs_model *m = &s->m;
@@ -475,7 +473,7 @@ static void settle_loss(struct story *s, const struct sti_storage_state *state)
     cs_model_truncate(m, end);
 }
 
-/* Bring the model to one of the states that what was under way allows, by what the engine says. */
+/* Decide from the engine's state how far the interrupted operation got, and update the model. */
 static void settle_ends(struct story *s, const struct sti_storage_state *state)
 {
     struct cs_model *m = &s->m;
@@ -545,7 +543,7 @@ static void check_blob(struct story *s, struct cs_part *p)
     free(data);
 }
 
-/* Open what is there by the rules, or make it. */
+/* Open the partition after a life, or create it if it may be absent. */
 static struct cs_part *open_after(struct story *s)
 {
     struct cs_part *p = NULL;
@@ -573,7 +571,7 @@ static int see_first(void *arg, const struct sti_batch_header *header)
     return 1;
 }
 
-/* Was the replacement that was under way done? Its first batch tells. */
+/* Decide from its first batch whether the interrupted replacement took effect. */
 static void settle_replaced(struct story *s, struct cs_part *p)
 {
     const struct note *n = &s->under_way;
@@ -612,7 +610,7 @@ static void check_life(struct story *s)
     }
     s->under_way = (struct note){.kind = NOTE_READY};
     s->batch_count = 0;
-    /* The log goes on, and an ordinary end finds it as it is. */
+    /* Appends must work again, and must survive a clean close. */
     s->epoch = cs_model_epoch(&s->m) + 1;
     struct cs_batch b = {
         .base = s->m.end, .records = 2, .len = 300, .timestamp = 5000, .epoch = s->epoch};

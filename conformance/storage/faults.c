@@ -1,9 +1,8 @@
-/* faults.c -- what an engine does when the system refuses: limits of this process, and bytes that
- * have changed behind its back. Only what can be done to an engine from outside, without its
- * knowledge; the file system itself is failed by other tests.
+/* faults.c -- tests an engine under resource limits and with corrupted files.
  *
- * The rule is the same everywhere: the status is typed, the log is what it was, other partitions
- * are what they were, and when the cause has gone, work goes on.
+ * All faults are applied from outside the engine. The rules are always the same: the error has a
+ * documented status, the log and other partitions are unchanged, and the engine works again once
+ * the cause is gone.
  */
 #include <dirent.h>
 #include <errno.h>
@@ -366,8 +365,9 @@ static void copy_tree(const char *from, const char *to)
     (void)closedir(dir);
 }
 
-/* Read what can be read. Sound batches in their place are the model's, byte for byte; the leader
- * epoch alone (bytes 12 to 15) no checksum covers. @return true: all of it was sound */
+/* Read everything that is readable, and compare it with the model. The leader epoch (bytes 12 to
+ * 15) may differ, because no CRC covers it.
+ * @return true if the whole log was valid */
 static bool check_damaged(const struct cs_model *m, struct cs_part *p, const char *what)
 {
     bool sound = true;
@@ -458,7 +458,7 @@ static void check_partition(struct cs *cs, const char *topic, const struct cs_mo
     struct cs_part *p;
     int rc = cs_open(cs, topic, 0, &p);
     if (rc == STI_E_NOT_FOUND) {
-        /* Its mark may now read as another topic's. Nothing is made in its place. */
+        /* The topic ID may be corrupted. A creation must not replace the partition. */
         rc = cs_open(cs, topic, STI_STORAGE_CREATE, &p);
         CFM_EXPECT(rc == STI_E_ALREADY_EXISTS, "%s: a partition can be made over the old one",
                    what);

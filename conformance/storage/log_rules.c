@@ -433,8 +433,8 @@ void cs_case_no_wait_tail(struct cfm *cfm)
             CFM_STATUS(rc, STI_E_WOULD_BLOCK);
         }
     }
-    /* What was just written is in memory wherever bytes are kept; an engine that could never say
-     * so would put every consumer at the tail on the executor. */
+    /* Data that was just written must be readable without blocking. Otherwise every consumer at the
+     * end of the log would need the executor. */
     CFM_EXPECT(answered > 150, "only %u of 200 reads of the newest batch were answered at once",
                answered);
     CFM_STATUS(cs_read(p, 201, 300, 1, STI_READ_NO_WAIT, &read), STI_E_OFFSET_OUT_OF_RANGE);
@@ -696,7 +696,7 @@ void cs_case_replace(struct cfm *cfm)
         size_t len;
         uint8_t *was = cs_bytes(&held, &len);
         CFM_STATUS(cs_rewrite(p, &m, from, to, round == 4), STI_OK);
-        uint8_t *is = cs_bytes(&held, &len); /* who has the old bytes keeps them */
+        uint8_t *is = cs_bytes(&held, &len); /* held slices keep the old bytes */
         CFM_CHECK(memcmp(was, is, len) == 0);
         free(was);
         free(is);

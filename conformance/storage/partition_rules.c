@@ -1,5 +1,5 @@
-/* partition_rules.c -- the rules of everything around the log: names, open and remove, list, sync,
- * settings, blobs, and on which threads calls may be made.
+/* partition_rules.c -- tests names, open, remove, list, sync, settings, blobs, and the threads on
+ * which calls may be made.
  */
 #include <dirent.h>
 #include <inttypes.h>
@@ -331,7 +331,7 @@ void cs_case_sync(struct cfm *cfm)
     cs_stop(&cs);
 }
 
-/* The synced end follows by itself, and each move is told. */
+/* The synced end advances without a sync request, and an event reports each move. */
 void cs_case_synced_events(struct cfm *cfm)
 {
     struct cs cs;
@@ -585,8 +585,7 @@ static void plug_run(struct sti_task *task)
     pthread_mutex_unlock(plug->mu);
 }
 
-/* With every thread of the executor taken, reads without waiting and `state` still answer: they
- * need nobody. */
+/* Non-blocking reads and `state` work while every executor thread is busy. */
 void cs_case_no_wait_needs_nobody(struct cfm *cfm)
 {
     enum { PLUGS = CFM_THREADS };

@@ -1,8 +1,7 @@
-/* random_runs.c -- long random runs against a plain model.
+/* random_runs.c -- compares long random runs with a simple model.
  *
- * A few partitions of one node live side by side. Every step picks one and does something to it and
- * to its model; afterwards the engine must say what the model says. What has been read is held for
- * a while and looked at again, so that bytes which move or change under a reader are seen.
+ * Each step applies an operation to one of a few partitions and to its model, and compares the two.
+ * Slices are held for a while and checked again, to detect bytes that change under a reader.
  */
 #include <inttypes.h>
 #include <stdio.h>

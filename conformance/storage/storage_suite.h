@@ -1,13 +1,12 @@
-/* storage_suite.h -- what the files of the storage suite share: the engine under test, batches that
- * can be made again from a few numbers, and calls that are made where the contract wants them and
- * wait for their answer.
+/* storage_suite.h -- what the cases of the storage suite share: the engine under test, reproducible
+ * batches, blocking calls, and a model of the log.
  *
- * Threads. A case runs on the process's first thread. append, configure, truncate, trim and close
- * are posted to the partition's strand, everything else to the executor, and the case waits; so
- * what an engine asserts of its threads holds. Calls without waiting and `state` are made directly.
+ * A case runs on the main thread. Its calls are posted to the threads that the interface requires:
+ * append, configure, truncate, trim and close to the partition's strand, and the others to the
+ * executor. Non-blocking reads and `state` are called directly.
  *
- * Failure. A call that breaks the contract by itself (no answer, two answers, a status that is not
- * documented, an error object that says otherwise) ends the case; a documented status is returned.
+ * A call that violates the interface fails the case: no completion, two completions, an
+ * undocumented status, or an error object with another code. A documented status is returned.
  */
 #ifndef STREAMIT_STORAGE_SUITE_H
 #define STREAMIT_STORAGE_SUITE_H
@@ -25,51 +24,51 @@ struct cs {
     struct cfm *cfm;
     const struct sti_storage *api;
     void *self;
-    struct sti_storage_settings settings; /* of the next open */
+    struct sti_storage_settings settings; /* the settings for the next open */
 };
 
-/* One open partition, and what its events have told. */
+/* An open partition, and what its events have reported. */
 struct cs_part {
     struct cs *cs;
     struct sti_storage_partition *part;
-    struct sti_storage_state opened; /* what open said */
+    struct sti_storage_state opened; /* the state that open returned */
     int open_status;                 /* STI_OK or STI_E_DATA_LOSS */
     struct sti_strand strand;
     struct sti_storage_events events;
-    _Atomic int64_t synced; /* of the last event */
+    _Atomic int64_t synced; /* from the last event `synced` */
     _Atomic unsigned synced_count, failed_count, recovered_count, damaged_count;
     _Atomic int failed_code;
     _Atomic bool opening, closed;
     _Atomic int inside_synced, inside_failed, inside_damaged;
     int64_t recovered_next; /* last offset of a recovered batch + 1 */
-    /* Called on events, besides; may be NULL. */
+    /* Extra hooks for events; each may be NULL. */
     void (*on_recovered)(struct cs_part *p, const struct sti_batch_header *header);
     void (*on_synced)(struct cs_part *p, int64_t synced_end);
     void (*on_staged)(struct cs_part *p, int64_t from, int64_t to); /* cs_rewrite, before replace */
     void *user;
-    struct cs_part *next; /* of those that are closed */
+    struct cs_part *next; /* in the list of closed partitions */
 };
 
-/* Bring a node up, with segments of 16 KiB; and down. */
+/* Start a node with segments of 16 KiB, and stop it. */
 void cs_start(struct cs *cs, struct cfm *cfm);
 void cs_stop(struct cs *cs);
-/* The same when the engine may refuse. @return STI_OK, or why it does */
+/* Like cs_start, but an error is returned. */
 int cs_try_start(struct cs *cs, struct cfm *cfm);
 void cs_restart(struct cs *cs);
 bool cs_durable(const struct cs *cs);
 
 /* Run `fn` on a strand, or with NULL on the executor, and wait for it. */
 void cs_run(struct cs *cs, struct sti_strand *strand, void (*fn)(void *arg), void *arg);
-/* Wait until what has been posted to the executor so far has had its turn. */
+/* Wait until the tasks that have been posted to the executor have run. */
 void cs_settle(struct cs *cs);
 
 /* ---- batches */
 
-/* A batch that is made from these numbers alone, record by record. */
+/* The parameters that determine every byte of a test batch. */
 struct cs_batch {
     int64_t base;
     uint32_t records;
-    uint32_t len; /* of the whole batch; of only a header: it is a gap of `records` offsets */
+    uint32_t len; /* batch size; only a header: a gap of `records` offsets */
     int64_t timestamp;
     int32_t epoch;
 };
@@ -88,29 +87,30 @@ static inline int64_t cs_last(const struct cs_batch *b)
     return b->base + b->records - 1;
 }
 
-/* The least `len` of a batch of so many records. */
+/* The smallest size of a batch with this many records. */
 uint32_t cs_len_min(uint32_t records);
 /* `len`, or the next greater length that such a batch can have. */
 uint32_t cs_len_fit(uint32_t records, uint32_t len);
-/* Write its bytes, b->len of them. */
+/* Write the b->len bytes of a batch. */
 void cs_encode(const struct cs_batch *b, uint8_t *out);
 
-/* ---- calls; statuses that the contract lets them return */
+/* ---- calls: each returns a status that the interface allows --------------------------------- */
 
-/* @param topic_id  fills the id's bytes; cs_open takes the topic's first letter */
+/* Open a partition. Each byte of the topic ID is `topic_id`; cs_open uses the topic's first
+ * letter. */
 int cs_open_id(struct cs *cs, const char *topic, int32_t partition, uint8_t topic_id,
                uint32_t flags, struct cs_part **out);
 int cs_open(struct cs *cs, const char *topic, uint32_t flags, struct cs_part **out);
-/* Partition 0 of a topic, with a look at what recovery shows. @param user  becomes p->user */
+/* Open partition 0 of a topic with a hook for recovered batches. `user` becomes p->user. */
 int cs_open_hooked(struct cs *cs, const char *topic, uint8_t topic_id, uint32_t flags,
                    void (*on_recovered_batch)(struct cs_part *p,
                                               const struct sti_batch_header *header),
                    void *user, struct cs_part **out);
-/* Open what must open: CREATE it, or an existing one. */
+/* Create a partition, or open an existing one. An error fails the case. */
 struct cs_part *cs_created(struct cs *cs, const char *topic);
 struct cs_part *cs_opened(struct cs *cs, const char *topic);
 int cs_close(struct cs_part *p);
-void cs_closed(struct cs_part *p); /* and it must succeed */
+void cs_closed(struct cs_part *p); /* like cs_close, but an error fails the case */
 int cs_remove(struct cs *cs, const char *topic);
 int cs_remove_id(struct cs *cs, const char *topic, int32_t partition, uint8_t topic_id);
 int cs_list(struct cs *cs, int (*visit)(void *arg, const struct sti_partition_id *id), void *arg);
@@ -125,14 +125,14 @@ struct cs_append {
     int64_t written_end;
     uint64_t bytes_needed;
 };
-/* Append batches as they are, also wrong ones. @param out  may be NULL */
+/* Append batches, which may be invalid. `out` may be NULL. */
 int cs_append(struct cs_part *p, const struct cs_batch *batches, uint32_t count,
               struct cs_append *out);
-/* The same with STI_APPEND_*. */
+/* Like cs_append, with STI_APPEND_* flags. */
 int cs_append_flags(struct cs_part *p, const struct cs_batch *batches, uint32_t count,
                     uint32_t flags, struct cs_append *out);
-/* Append `count` like batches, the first at `base`, each `records` records and `len` bytes, with
- * timestamps that grow by one. */
+/* Append `count` batches from offset `base`, each with `records` records and `len` bytes. Their
+ * timestamps increase by one. */
 int cs_append_like(struct cs_part *p, int64_t base, uint32_t records, uint32_t len,
                    int64_t timestamp, uint32_t count, int32_t epoch);
 
@@ -142,21 +142,22 @@ struct cs_read {
     struct sti_slice slices[CS_SLICES];
     struct sti_err err;
 };
-/* With STI_READ_NO_WAIT the call is made on this thread. Release what it gave with cs_release. */
+/* Read; with STI_READ_NO_WAIT, on this thread. Release the slices with cs_release. */
 int cs_read(struct cs_part *p, int64_t offset, int64_t end_offset, uint64_t max_bytes,
             uint32_t flags, struct cs_read *out);
 int cs_read_max(struct cs_part *p, int64_t offset, int64_t end_offset, uint64_t max_bytes,
                 uint32_t flags, uint32_t slice_max, struct cs_read *out);
 void cs_release(struct cs_read *read);
-/* All bytes of the slices, from memory and from the file, which must agree. free() them. */
+/* Copy the bytes of all slices, and check that memory and file agree. The caller frees them. */
 uint8_t *cs_bytes(const struct cs_read *read, size_t *len);
-/* Whole batches with sound checksums, dense from the one that holds `offset` on.
- * @return the offset behind the last; `offset` itself when there is none */
+/* Check that a read has whole, valid, consecutive batches, from the one that holds `offset`.
+ * @return the offset after the last batch; `offset` if there is none */
 int64_t cs_walk(const struct cs_read *read, int64_t offset);
 
 int cs_sync(struct cs_part *p, int64_t *synced_end);
 
-/* A call that is begun here and ended there. Zero it, set `on_answer` if wanted, begin, end. */
+/* An asynchronous call. Zero it, optionally set `on_answer`, and call a `begin` function and then
+ * cs_pending_end. */
 struct cs_call;
 struct cs_pending {
     struct cs_call *call;
@@ -168,7 +169,7 @@ void cs_sync_begin(struct cs_part *p, struct cs_pending *op);
 /* Wait until the call has returned; its answer may be still to come. */
 void cs_pending_begun(const struct cs_pending *op);
 bool cs_pending_answered(const struct cs_pending *op);
-/* Wait for it. Slices of a read are released. */
+/* Wait for the completion, and release the slices of a read. @return the status */
 int cs_pending_end(struct cs_pending *op);
 
 int cs_time(struct cs_part *p, int64_t timestamp, int64_t *offset, int64_t *found);
@@ -178,15 +179,15 @@ int cs_headers(struct cs_part *p, int64_t offset, int64_t end_offset,
 int cs_truncate(struct cs_part *p, int64_t offset);
 int cs_reset(struct cs_part *p, int64_t offset);
 struct cs_model;
-/* Rewrite the closed segments that hold `from` to `to`, as compaction might: the first half of what
- * they hold becomes one gap. `m` follows, if it succeeds.
- * @param copy  the part is written again as it was */
+/* Rewrite the closed segments that hold `from` to `to`, like compaction: their first half becomes
+ * one gap. On success the model `m` is updated too.
+ * @param copy  write the same batches again instead */
 int cs_rewrite(struct cs_part *p, struct cs_model *m, int64_t from, int64_t to, bool copy);
 int cs_trim(struct cs_part *p, int64_t new_start);
 int cs_segment(struct cs_part *p, int64_t offset, int64_t *end_offset, uint64_t *bytes,
                int64_t *max_timestamp);
 int cs_blob_put(struct cs_part *p, const char *name, const void *data, size_t len);
-/* @param data  free() it */
+/* Read a blob. The caller frees *data. */
 int cs_blob_get(struct cs_part *p, const char *name, void **data, size_t *len);
 
 /* ---- the model: a plain list of what the log must hold */
@@ -199,19 +200,19 @@ struct cs_model {
 
 void cs_model_fini(struct cs_model *m);
 void cs_model_add(struct cs_model *m, const struct cs_batch *b);
-/* The batch that holds `offset` or the first behind it; count when there is none. */
+/* The subscript of the first batch that ends at or after `offset`; `count` if there is none. */
 size_t cs_model_find(const struct cs_model *m, int64_t offset);
 void cs_model_truncate(struct cs_model *m, int64_t offset);
-/* What cs_rewrite makes of it, from one segment's base to another's. @param out  a new one */
+/* Make `out` a new model with the result of cs_rewrite. `from` and `to` are segment boundaries. */
 void cs_model_rewrite(const struct cs_model *m, int64_t from, int64_t to, bool copy,
                       struct cs_model *out);
-/* An empty one that begins at `offset`. */
+/* Empty the model, and restart it at `offset`. */
 void cs_model_reset(struct cs_model *m, int64_t offset);
 int32_t cs_model_epoch(const struct cs_model *m);
-/* Is the batch that starts here the model's, byte for byte? */
+/* Check that the bytes of a read equal the model's batches. */
 void cs_model_check_bytes(const struct cs_model *m, const struct cs_read *read, int64_t offset,
                           int64_t end_offset, uint64_t max_bytes);
-/* Ends, epoch, bytes of the whole log, lookups by time: all as the model says. */
+/* Check the offsets, the epoch, all bytes and the lookups by time against the model. */
 void cs_model_check(const struct cs_model *m, struct cs_part *p);
 
 #endif /* STREAMIT_STORAGE_SUITE_H */

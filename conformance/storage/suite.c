@@ -1,4 +1,4 @@
-/* suite.c -- the storage suite, as the runner takes it. */
+/* suite.c -- defines the storage suite for the runner. */
 #include "cases.h"
 
 #define ROW(case_name, caps_, timeout, promise_)                                                   \

@@ -1,5 +1,5 @@
-/* support.c -- the node of a case, events, and calls of the storage interface that return their
- * status, made where the contract wants them.
+/* support.c -- starts the node of a case, records events, and makes the synchronous calls of the
+ * storage interface on the threads that it requires.
  */
 #include <inttypes.h>
 #include <stdlib.h>
@@ -37,7 +37,6 @@ void cs_waiter_end(struct cs_waiter *w)
     pthread_mutex_unlock(&w->mu);
 }
 
-/* @return false: nothing came in time */
 bool cs_waiter_wait(struct cs_waiter *w)
 {
     struct timespec due;
@@ -93,7 +92,6 @@ void cs_settle(struct cs *cs)
 
 /* ---- statuses ------------------------------------------------------------------------------- */
 
-/* A status that the contract does not name for this call is a failure by itself. */
 int cs_documented(const char *what, int status, const int *list, size_t count)
 {
     for (size_t i = 0; i < count; i++) {
@@ -107,7 +105,6 @@ int cs_documented(const char *what, int status, const int *list, size_t count)
     return status;
 }
 
-/* The error object of a call that returns its status. */
 int cs_agree(const char *what, int status, const struct sti_err *err)
 {
     if (status != STI_OK) {
@@ -120,7 +117,7 @@ int cs_agree(const char *what, int status, const struct sti_err *err)
 
 /* ---- the node ------------------------------------------------------------------------------- */
 
-/* Closed ones of this node: late events are to be seen. */
+/* Closed partitions are kept, so that late events are detected. */
 static struct cs_part *parts;
 static pthread_mutex_t parts_mu = PTHREAD_MUTEX_INITIALIZER;
 
@@ -437,7 +434,7 @@ struct sti_storage_state cs_state(struct cs_part *p)
     return state;
 }
 
-/* Arguments and results of everything that is plain. */
+/* The arguments and results of a synchronous call. */
 struct plain_call {
     struct cs_part *p;
     const struct sti_storage_settings *settings;

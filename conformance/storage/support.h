@@ -1,4 +1,4 @@
-/* support.h -- what support.c and calls.c share beneath storage_suite.h. */
+/* support.h -- the private helpers of support.c and calls.c. */
 #ifndef STREAMIT_STORAGE_SUPPORT_H
 #define STREAMIT_STORAGE_SUPPORT_H
 
@@ -6,7 +6,7 @@
 
 extern uint32_t cs_answer_s; /* how long an answer may take */
 
-/* One thing that is waited for, at most cs_answer_s seconds. */
+/* An event that a thread waits for, at most cs_answer_s seconds. */
 struct cs_waiter {
     pthread_mutex_t mu;
     pthread_cond_t cond;
@@ -16,19 +16,19 @@ struct cs_waiter {
 void cs_waiter_init(struct cs_waiter *w);
 void cs_waiter_fini(struct cs_waiter *w);
 void cs_waiter_end(struct cs_waiter *w);
-/* @return false: nothing came in time */
+/* Wait for cs_waiter_end. @return false after a timeout */
 bool cs_waiter_wait(struct cs_waiter *w);
 
-/* A status that the contract does not name for a call is a failure by itself. @return `status` */
+/* Fail the case unless `status` is in the list of documented ones. @return `status` */
 int cs_documented(const char *what, int status, const int *list, size_t count);
 #define CS_DOCUMENTED(what, status, ...)                                                           \
     cs_documented((what), (status), (const int[]){__VA_ARGS__},                                    \
                   sizeof(const int[]){__VA_ARGS__} / sizeof(int))
 
-/* The error object of a call that returns its status must say the same. @return `status` */
+/* Fail the case if the code in `err` differs from the returned status. @return `status` */
 int cs_agree(const char *what, int status, const struct sti_err *err);
 
-/* Calls that were kept had the answers that were due, and no more. */
+/* Check that every remembered call has completed as often as it should. */
 void cs_calls_end(void);
 
 #endif /* STREAMIT_STORAGE_SUPPORT_H */

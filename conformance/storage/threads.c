@@ -1,8 +1,7 @@
-/* threads.c -- calls beside each other, and callbacks that find no lock held.
+/* threads.c -- tests concurrent calls, and that callbacks run without a lock of the engine.
  *
- * Threads of the case post their calls to the node's executor and wait, so that up to CFM_THREADS
- * of them are in the engine at a time, on the threads that the contract names. What a batch holds
- * follows from its number, so that a reader knows what to expect without asking the writer.
+ * Several threads post calls to the executor, so that up to CFM_THREADS calls are in the engine at
+ * once. A batch's contents depend only on its number, so a reader can check them by itself.
  */
 #include <inttypes.h>
 #include <stdlib.h>
@@ -169,7 +168,7 @@ static void *watch(void *arg)
     return NULL;
 }
 
-/* A blob is all of one writing: every byte, and the length, tell which. */
+/* A blob must come from a single write, which its length and every byte identify. */
 static void *blob_both(void *arg)
 {
     struct worker *w = arg;
@@ -486,14 +485,14 @@ void cs_case_callbacks_hold_no_lock(struct cfm *cfm)
     cs_start(&cs, cfm);
     struct cs_part *p = cs_created(&cs, "t");
     CFM_STATUS(cs_append(p, &first, 1, NULL), STI_OK);
-    /* An append's. */
+    /* Hold the `done` of an append. */
     gated_init(&append);
     cs_append_begin(p, &b, &append.op);
     gate_wait(&append.gate);
     call_the_rest(p);
     gate_open(&append.gate);
     CFM_STATUS(cs_pending_end(&append.op), STI_OK);
-    /* A read's: the strand is free. */
+    /* Hold the `done` of a read. The strand is free. */
     gated_init(&read);
     cs_read_begin(p, 0, 3, &read.op);
     gate_wait(&read.gate);
@@ -506,7 +505,7 @@ void cs_case_callbacks_hold_no_lock(struct cfm *cfm)
     CFM_STATUS(cs_trim(p, 0), STI_OK);
     gate_open(&read.gate);
     CFM_STATUS(cs_pending_end(&read.op), STI_OK);
-    /* A sync's. Another sync may wait for it. */
+    /* Hold the `done` of a sync. Another sync may wait for it. */
     gated_init(&sync);
     cs_sync_begin(p, &sync.op);
     gate_wait(&sync.gate);

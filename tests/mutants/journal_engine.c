@@ -1,13 +1,13 @@
-/* journal_engine.c -- a durable engine that is built differently from storage_mmap: one journal for
- * all partitions, no folder per partition, no file descriptors in slices.
+/* journal_engine.c -- a durable engine that differs from storage_mmap: it has one journal for all
+ * partitions, no folder per partition, and no descriptors in its slices.
  *
  * It wraps storage_memory, which holds the data. Every change is added to the journal and synced
- * before it is answered, and a start replays the journal. SYNC chooses how it syncs: NEVER is a bug
- * that the suite must find. UNSEEN and ELSEWHERE are sound, but the suite cannot observe them, and
- * must say so.
+ * before it completes, and startup replays the journal. The macro SYNC selects how it syncs. NEVER
+ * is a bug that the suite must find. UNSEEN and ELSEWHERE are correct, but the suite cannot observe
+ * them and must say so.
  *
- * A bad record at the end of the journal is cut, because its sync never ended. One with sound
- * records behind it is damage, and the instance does not start.
+ * An invalid record at the end of the journal is an unfinished write, and is truncated. One with
+ * valid records after it is corruption, and the instance does not start.
  */
 #include <dlfcn.h>
 #include <errno.h>
@@ -225,7 +225,7 @@ static int replay(struct sti_err *err)
             return sti_err_set(err, STI_E_DATA_LOSS, "journal: damaged at byte %zu", pos);
         }
     }
-    /* What is cut off is told of the log if it was a batch, or if that cannot be known. */
+    /* Report the truncation as lost log data if the record was a batch, or may have been one. */
     bool is_other =
         size - pos >= sizeof r && r.kind >= CREATE && r.kind <= REMOVE && r.kind != APPEND;
     free(bytes);
@@ -340,7 +340,7 @@ static void j_state(struct sti_storage_partition *part, struct sti_storage_state
     real->state(part->real, out); /* what is written there is synced here */
 }
 
-/* Do the batches follow the log? storage_memory refuses the others. */
+/* True if the batches continue the log. storage_memory refuses all others. */
 static bool follows(struct sti_storage_partition *part, const struct sti_storage_append *op)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};

@@ -1,7 +1,6 @@
-/* metadata_mutant.c -- an implementation of streamit.metadata with one bug planted.
+/* metadata_mutant.c -- an implementation of streamit.metadata with one planted bug.
  *
- * As mutant.c does for storage: the plugin loads a real one, takes over its options and lifecycle,
- * and puts itself between its vtable and whoever calls. BUG_none is the control.
+ * The plugin loads a real implementation and wraps its vtable. BUG_none is the control.
  */
 #include <dlfcn.h>
 #include <stdlib.h>

@@ -1,12 +1,9 @@
-/* mutant.c -- a storage engine with one bug planted.
+/* mutant.c -- a storage engine with one planted bug.
  *
- * The plugin loads a real engine, takes over its options, lifecycle and promises, and puts itself
- * between its vtable and whoever calls: everything goes through unchanged but for the one thing
- * that BUG names, which each build defines differently. BUG_none is the control: it must pass the
- * suite, so that what the others are caught by is their bug.
- *
- * A partition of ours holds the engine's, and the places of the batches that went through it.
- * Nothing here is meant to be fast.
+ * The plugin loads a real engine, adopts its options, lifecycle and capabilities, and wraps its
+ * vtable. Calls pass through unchanged, except for the behaviour that the macro BUG selects.
+ * BUG_none is the control: it must pass the suite, which shows that the others fail because of
+ * their bug.
  */
 #include <dlfcn.h>
 #include <pthread.h>
@@ -126,7 +123,7 @@ static struct sti_storage_settings settings_of(const struct sti_storage_settings
     return settings;
 }
 
-/* What recovery does to a log beyond what it should. */
+/* Plant the bugs of recovery after an open. */
 static void spoil_recovery(struct sti_storage_partition *part, struct sti_storage_state *state)
 {
     if (IS(recovery_cuts_more) && state->recovered_bytes > 0 && part->last_recovered >= 0 &&
@@ -219,7 +216,7 @@ static void m_state(struct sti_storage_partition *part, struct sti_storage_state
 
 /* ---- append --------------------------------------------------------------------------------- */
 
-/* An append of ours under the caller's: what comes back is passed on, or not. */
+/* Wraps the caller's append, so that a bug can change its completion. */
 struct own_append {
     struct sti_storage_append op; /* first */
     struct sti_storage_append *given;
@@ -353,7 +350,7 @@ struct own_read {
 static uint8_t *buffers[BUFFERS];
 static unsigned buffer_next;
 
-/* Bytes in memory that belong to nobody for long. */
+/* Return the bytes in a buffer that is soon reused. */
 static void reuse_memory(struct sti_slice *slice)
 {
     uint8_t **buffer = &buffers[buffer_next++ % BUFFERS];

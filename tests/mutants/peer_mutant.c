@@ -1,7 +1,6 @@
-/* peer_mutant.c -- an implementation of streamit.peer with one bug planted.
+/* peer_mutant.c -- an implementation of streamit.peer with one planted bug.
  *
- * As mutant.c does for storage: the plugin loads a real one, takes over its options and lifecycle,
- * and puts itself between its vtable and whoever calls. BUG_none is the control.
+ * The plugin loads a real implementation and wraps its vtable. BUG_none is the control.
  */
 #include <dlfcn.h>
 #include <pthread.h>

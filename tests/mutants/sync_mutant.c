@@ -1,7 +1,7 @@
 /* sync_mutant.c -- storage_mmap with one bug in its syncs.
  *
- * The engine's own sources are linked in, and its calls of fsync and fdatasync come here by the
- * linker's option --wrap. Nobody sees these bugs as long as the power stays.
+ * The linker's option --wrap redirects the engine's calls of fsync and fdatasync to this file. Only
+ * a power failure reveals these bugs.
  */
 #include <glob.h>
 #include <stdatomic.h>
@@ -29,7 +29,7 @@ static const char *path_of(int fd, char path[4096])
     return path;
 }
 
-/* Sync a file when a few others have been due. */
+/* Sync a file only after a few later syncs have been requested. */
 static int sync_late(int fd)
 {
     enum { LATE = 8 };
@@ -54,7 +54,7 @@ int __wrap_fdatasync(int fd)
     return IS(sync_not_awaited) ? sync_late(fd) : __real_fdatasync(fd);
 }
 
-/* Is this the folder of a partition that has created segments behind the first? */
+/* True if this is the folder of a partition with more than one segment. */
 static bool has_segments(int fd)
 {
     char path[4096], pattern[4200];
