@@ -109,8 +109,6 @@ void cfm_remove_dir(const char *path);
 pid_t cfm_fork(void (*run)(void *arg, int fd), void *arg, int *out);
 /* Kill a child and wait for it. Fails the case if the child had failed before. */
 void cfm_kill(pid_t pid);
-/* Wait for a child to exit. */
-void cfm_join(pid_t pid);
 
 /* Simulate a power failure (power.c), which may lose the unsynced data below data_dir:
  *   - Call `begin` once in the case. Then fork a child, which calls `watch` before it starts a

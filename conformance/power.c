@@ -29,6 +29,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -143,7 +144,9 @@ static void read_range(int fd, uint8_t *out, off_t pos, off_t end)
             return; /* a hole up to the end */
         }
         pos = data < 0 ? pos : data;
-        hole = hole < 0 || hole > end ? end : hole;
+        if (hole < 0 || hole > end) {
+            hole = end;
+        }
         while (pos < hole) {
             ssize_t n = pread(fd, out + pos, (size_t)(hole - pos), pos);
             if (n <= 0) {
@@ -324,8 +327,12 @@ struct pwr_object *pwr_opened(struct pwr_object *folder, int fd, bool is_new)
 static void changed(struct pwr_object *file, off_t from, off_t to)
 {
     bool first = file->from == file->to;
-    file->from = first || from < file->from ? from : file->from;
-    file->to = first || to > file->to ? to : file->to;
+    if (first || from < file->from) {
+        file->from = from;
+    }
+    if (first || to > file->to) {
+        file->to = to;
+    }
 }
 
 void pwr_resized(struct pwr_object *file, off_t size)
@@ -347,13 +354,13 @@ static void sync_range(struct pwr_object *file, int fd, off_t pos, off_t end, bo
     struct stat st = {0};
     int again = open_again(fd);
     (void)fstat(again, &st);
-    end = end < st.st_size ? end : st.st_size;
+    end = MIN(end, st.st_size);
     size_t kept = file->size;
     if (file->cut != NO_CUT && (size_t)file->cut < kept) {
         kept = (size_t)file->cut;
     }
     size_t size = whole || (size_t)end > kept ? (size_t)(whole ? st.st_size : end) : kept;
-    kept = kept < size ? kept : size;
+    kept = MIN(kept, size);
     file->data = need(realloc(file->data, size + 1));
     memset(file->data + kept, 0, size - kept);
     if (pos < end) {
@@ -470,8 +477,8 @@ static void sync_map(const char *line, uintptr_t from, uintptr_t to)
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     struct pwr_object *file = fd >= 0 && fstat(fd, &st) == 0 ? find(&st) : NULL;
     if (file != NULL) {
-        uintptr_t first = start < from ? from : start;
-        uintptr_t last = end < to ? end : to;
+        uintptr_t first = MAX(start, from);
+        uintptr_t last = MIN(end, to);
         sync_range(file, fd, (off_t)(pos + (first - start)), (off_t)(pos + (last - start)), false);
     }
     if (fd >= 0) {
@@ -572,12 +579,12 @@ static uint8_t *mix(const struct pwr_object *file, const uint8_t *now, size_t no
     if (file->cut != NO_CUT) {
         cut = (size_t)file->cut;
     }
-    size_t old_size = file->size < cut ? file->size : cut;
-    old_size = old_size < now_size ? old_size : now_size;
+    size_t old_size = MIN(file->size, cut);
+    old_size = MIN(old_size, now_size);
     if (old_size < file->size && below(2) == 0) {
         /* The truncation is undone, and so is everything written after it. */
         *size = old_size = file->size;
-        now_size = now_size < cut ? now_size : cut;
+        now_size = MIN(now_size, cut);
         now_size -= now_size % sector;
     } else {
         size_t part = old_size + below(now_size - old_size + 1);
@@ -728,7 +735,9 @@ void cfm_power_cut(void)
     look_for_rings();
     survey(root, root_path, note_path);
     enum mood mood = (enum mood)below(6);
-    mood = mood > MIXED ? MIXED : mood;
+    if (mood > MIXED) {
+        mood = MIXED;
+    }
     for (size_t i = 0; i < BUCKETS; i++) {
         for (struct pwr_object *o = objects[i]; o != NULL; o = o->next) {
             if (o->is_folder) {

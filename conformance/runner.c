@@ -5,6 +5,7 @@
  * if it ends by a signal, with the wrong exit status, or too late.
  */
 #include "runner.h"
+#include "lib/base/hash.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -194,12 +195,6 @@ void cfm_kill(pid_t pid)
     (void)reap(pid);
 }
 
-void cfm_join(pid_t pid)
-{
-    int status = reap(pid);
-    CFM_EXPECT(WIFEXITED(status), "the process was killed from outside");
-}
-
 /* ---- one process ---------------------------------------------------------------------------- */
 
 static int remove_one(const char *path, const struct stat *st, int type, struct FTW *ftw)
@@ -217,11 +212,7 @@ void cfm_remove_dir(const char *path)
 
 static uint64_t seed_of(uint64_t seed, const char *name)
 {
-    uint64_t hash = UINT64_C(14695981039346656037) ^ seed;
-    for (; *name != '\0'; name++) {
-        hash = (hash ^ (uint8_t)*name) * UINT64_C(1099511628211);
-    }
-    return hash;
+    return hash64_text(HASH64_INIT ^ seed, name);
 }
 
 static char *text_of(const char *fmt, ...) STI_PRINTF(1, 2);

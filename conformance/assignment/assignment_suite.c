@@ -215,7 +215,9 @@ static uint32_t find_poor(struct group *g, const uint32_t *owners)
         changed = false;
         for (uint32_t p = 0; p < g->input.partition_count; p++) {
             uint32_t *most = &top[g->topic_of[p]];
-            *most = owners[p] != NOBODY && reach[owners[p]] > *most ? reach[owners[p]] : *most;
+            if (owners[p] != NOBODY && reach[owners[p]] > *most) {
+                *most = reach[owners[p]];
+            }
         }
         for (uint32_t m = 0; m < g->input.member_count; m++) {
             for (uint32_t i = 0; i < g->members[m].topic_count; i++) {
@@ -227,7 +229,9 @@ static uint32_t find_poor(struct group *g, const uint32_t *owners)
         }
     }
     for (uint32_t m = 0; m < g->input.member_count; m++) {
-        poor = g->members[m].topic_count > 0 && reach[m] > g->load[m] + 1 ? m : poor;
+        if (g->members[m].topic_count > 0 && reach[m] > g->load[m] + 1) {
+            poor = m;
+        }
     }
     free(reach);
     free(top);

@@ -127,7 +127,9 @@ PEE_CASE(unreachable)
     pee_unref(bytes); /* a call that has ended leaves nothing queued */
     pee_call_free(&brief);
     int rc = pee_begin(&link, &call, "echo", "x", 1, 0); /* it may wait for the attempt */
-    rc = rc == STI_OK ? pee_wait(cfm, &call) : rc;
+    if (rc == STI_OK) {
+        rc = pee_wait(cfm, &call);
+    }
     CFM_STATUS(rc, STI_E_UNAVAILABLE);
     PEE_UNTIL(cfm, atomic_load(&link.downs) > 0, "`state` was not told that nobody is there");
     CFM_EXPECT(atomic_load(&link.state) == STI_PEER_GONE,
@@ -187,7 +189,9 @@ PEE_CASE(restart)
         cfm_node_stop(&w.two);
         PEE_UNTIL(cfm, atomic_load(&w.link.downs) > 0, "`state` was not told that it broke");
         int rc = pee_begin(&w.link, &call, "echo", "x", 1, 0);
-        rc = rc == STI_OK ? pee_wait(cfm, &call) : rc;
+        if (rc == STI_OK) {
+            rc = pee_wait(cfm, &call);
+        }
         CFM_STATUS(rc, STI_E_UNAVAILABLE);
         pee_call_free(&call);
         cfm_node_start(cfm, PEE_CLUSTER, 2, pee_at(cfm, w.address), &w.two);
@@ -211,7 +215,9 @@ static void refused(struct cfm *cfm, struct pee_world *w, unsigned cluster, int3
     unsigned begun = atomic_load(&w->service.begun);
     pee_dial(&link, &three, wanted, w->address);
     int rc = pee_begin(&link, &call, "echo", "x", 1, 0);
-    rc = rc == STI_OK ? pee_wait(cfm, &call) : rc;
+    if (rc == STI_OK) {
+        rc = pee_wait(cfm, &call);
+    }
     CFM_STATUS(rc, status);
     CFM_EXPECT(strstr(call.err.msg, named) != NULL, "the refusal does not name %s: %s", named,
                call.err.msg);

@@ -412,7 +412,9 @@ void pee_echo_again(struct cfm *cfm, struct pee_link *link)
     for (unsigned turn = 0; rc != STI_OK && turn < cfm->answer_s * 1000u; turn++) {
         pee_pause(turn);
         rc = pee_begin(link, &call, "echo", "again", 5, 0);
-        rc = rc == STI_OK ? pee_wait(cfm, &call) : rc;
+        if (rc == STI_OK) {
+            rc = pee_wait(cfm, &call);
+        }
         CFM_EXPECT(rc == STI_OK || rc == STI_E_UNAVAILABLE || rc == STI_E_CONNECTION_LOST,
                    "a call while the connection is made again is %s: %s", sti_status_name(rc),
                    call.err.msg);

@@ -7,6 +7,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "storage_suite.h"
 
@@ -201,7 +202,7 @@ void cs_model_check_bytes(const struct cs_model *m, const struct cs_read *read, 
 {
     size_t len, pos = 0, i = cs_model_find(m, offset);
     uint8_t *got = cs_bytes(read, &len);
-    int64_t end = end_offset < m->end ? end_offset : m->end;
+    int64_t end = MIN(end_offset, m->end);
     CFM_EXPECT(len > 0 || offset >= end, "a read at %" PRId64 " below %" PRId64 " returned nothing",
                offset, end);
     CFM_EXPECT(len <= max_bytes || (i < m->count && len == m->batches[i].len),

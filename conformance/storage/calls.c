@@ -373,7 +373,9 @@ int64_t cs_walk(const struct cs_read *read, int64_t offset)
         pos += (size_t)header.total_len;
     }
     free(data);
-    next = next < 0 ? offset : next;
+    if (next < 0) {
+        next = offset;
+    }
     CFM_EQ(read->op.next_offset, next);
     CFM_EQ(read->op.last_epoch, epoch);
     return next;

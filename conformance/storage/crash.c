@@ -18,6 +18,7 @@
 #include <poll.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -339,10 +340,10 @@ static void note_done(struct story *s, const struct note *note)
             keep_old(s, note->offset);
         }
         cs_model_truncate(&s->m, note->offset);
-        s->synced = note->offset < s->synced ? note->offset : s->synced;
+        s->synced = MIN(note->offset, s->synced);
         break;
     case NOTE_SYNC:
-        s->synced = note->offset > s->synced ? note->offset : s->synced;
+        s->synced = MAX(note->offset, s->synced);
         s->loose = false;
         break;
     case NOTE_TRIM:
@@ -375,7 +376,7 @@ static void note_done(struct story *s, const struct note *note)
 static void take_note(struct story *s, const struct note *note)
 {
     if (note->kind == NOTE_SYNCED) {
-        s->synced = note->offset > s->synced ? note->offset : s->synced;
+        s->synced = MAX(note->offset, s->synced);
         s->loose = s->loose && s->synced <= s->loose_at;
     } else if (note->done) {
         note_done(s, note);
@@ -466,7 +467,7 @@ static void settle_loss(struct story *s, const struct sti_storage_state *state)
     if (n->kind == NOTE_TRIM && n->offset > end && state->log_start == end) {
         m->log_start = end;
     }
-    m->log_start = m->log_start < end ? m->log_start : end;
+    m->log_start = MIN(m->log_start, end);
     size_t i = cs_model_find(m, end);
     CFM_EXPECT(end <= m->end && (i == m->count || m->batches[i].base == end || end == m->log_start),
                "the log ends at %" PRId64 " after a loss of power, where no batch has ended", end);
@@ -577,7 +578,7 @@ static void settle_replaced(struct story *s, struct cs_part *p)
     const struct note *n = &s->under_way;
     if (n->kind == NOTE_REPLACE) {
         struct sti_batch_header header = {0};
-        int64_t offset = n->offset > s->m.log_start ? n->offset : s->m.log_start;
+        int64_t offset = MAX(n->offset, s->m.log_start);
         if (s->power && p->opened.written_end <= offset) {
             return; /* the old batches are lost: settle_loss sees whether they were synced */
         }

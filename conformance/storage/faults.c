@@ -12,6 +12,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/resource.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -37,7 +38,7 @@ static rlim_t set_limit(int resource, rlim_t value)
     struct rlimit limit;
     CFM_CHECK(getrlimit((__rlimit_resource_t)resource, &limit) == 0);
     rlim_t before = limit.rlim_cur;
-    limit.rlim_cur = value < limit.rlim_max ? value : limit.rlim_max;
+    limit.rlim_cur = MIN(value, limit.rlim_max);
     CFM_CHECK(setrlimit((__rlimit_resource_t)resource, &limit) == 0);
     return before;
 }
@@ -376,7 +377,7 @@ static bool check_damaged(const struct cs_model *m, struct cs_part *p, const cha
         const struct cs_batch *b = &m->batches[i];
         struct cs_read read;
         struct sti_batch_header header;
-        int64_t offset = b->base < start ? start : b->base;
+        int64_t offset = MAX(b->base, start);
         size_t len;
         cfm_step("%s: read at %" PRId64, what, offset);
         int rc = cs_read(p, offset, cs_last(b) + 1, 1, STI_READ_MEMORY, &read);

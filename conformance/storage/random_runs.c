@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "cases.h"
 
@@ -170,7 +171,7 @@ static void step_trim(struct world *w, struct member *v)
     }
     cfm_step("trim of %s to %" PRId64, v->topic, start);
     CFM_STATUS(cs_trim(v->p, start), STI_OK);
-    m->log_start = start > m->log_start ? start : m->log_start;
+    m->log_start = MAX(start, m->log_start);
 }
 
 static void step_truncate(struct world *w, struct member *v)

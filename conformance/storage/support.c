@@ -598,7 +598,9 @@ int cs_rewrite(struct cs_part *p, struct cs_model *m, int64_t from, int64_t to, 
     rc = CS_DOCUMENTED("replace", cs_agree("replace", call.rc, &call.err), STI_E_PRECONDITION,
                        STI_E_IO, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED);
     struct cs_model other = rc == STI_OK ? *m : all;
-    *m = rc == STI_OK ? all : *m;
+    if (rc == STI_OK) {
+        *m = all;
+    }
     cs_model_fini(&other);
     return rc;
 }

@@ -267,7 +267,9 @@ static int j_start(void *self, struct sti_err *err)
     if (rc == STI_OK && open_journal() != 0) {
         rc = sti_err_set(err, STI_E_IO, "journal: %s", strerror(errno));
     }
-    rc = rc == STI_OK ? replay(err) : rc;
+    if (rc == STI_OK) {
+        rc = replay(err);
+    }
     if (how == NEVER) {
         sti_log(host, STI_LOG_WARN, "journal_not_synced", "a loss of power will lose data");
     }

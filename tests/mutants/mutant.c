@@ -12,6 +12,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "streamit/engine.h"
 #include "streamit/plugin.h"
 #include "streamit/storage.h"
 
@@ -400,8 +401,7 @@ static int64_t next_base(const struct sti_storage_partition *part, int64_t offse
 
 static void carried_read_run(struct sti_task *task)
 {
-    struct own_read *own =
-        (struct own_read *)(void *)((char *)task - offsetof(struct own_read, task));
+    struct own_read *own = STI_CONTAINER_OF(task, struct own_read, task);
     struct sti_storage_read *given = own->given;
     given->slice_count = 0;
     own->rc = real->read(own->part->real, given);

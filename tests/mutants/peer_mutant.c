@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "streamit/engine.h"
 #include "streamit/peer.h"
 #include "streamit/plugin.h"
 
@@ -31,8 +32,7 @@ struct passed {
 
 static void late_done(struct sti_task *task)
 {
-    struct passed *p =
-        (struct passed *)(void *)((char *)task - offsetof(struct passed, timer.task));
+    struct passed *p = STI_CONTAINER_OF(task, struct passed, timer.task);
     struct sti_err err;
     (void)sti_err_set(&err, p->status, "late");
     p->given->done(p->given, p->status, &err);
