@@ -72,11 +72,15 @@ int sti_storage_headers(int (*read)(struct sti_storage_partition *part,
         struct sti_batch_header header;
         for (uint64_t pos = 0; pos < slice.len && rc == STI_OK; pos += header.total_len) {
             rc = sti_batch_header_decode(slice.data + pos, (size_t)(slice.len - pos), &header, err);
-            rc = rc == STI_OK ? visit(arg, &header) : rc;
+            if (rc == STI_OK) {
+                rc = visit(arg, &header);
+            }
         }
         sti_slice_release(&slice);
         op.offset = op.next_offset;
-        rc = rc == STI_OK ? sti_storage_read_wait(read, part, &op, err) : rc;
+        if (rc == STI_OK) {
+            rc = sti_storage_read_wait(read, part, &op, err);
+        }
     }
     return rc;
 }

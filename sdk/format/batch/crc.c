@@ -54,7 +54,9 @@ uint32_t batch_crc_shift(uint32_t difference, uint64_t len)
     difference = ~sti_crc32c(~difference, zeros, (size_t)(len % (ZEROS + 1u)));
     len /= ZEROS + 1u;
     for (unsigned n = 3 + ZERO_BITS; len != 0; n++, len >>= 1) { /* a byte is 2^3 bits */
-        difference = (len & 1u) != 0 ? multiply(powers[n % 31u], difference) : difference;
+        if ((len & 1u) != 0) {
+            difference = multiply(powers[n % 31u], difference);
+        }
     }
     return difference;
 }

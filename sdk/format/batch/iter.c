@@ -13,6 +13,7 @@
  */
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/param.h>
 
 #include "batch.h"
 
@@ -195,7 +196,7 @@ static void piece_next(struct sti_batch_iter *iter)
 static void pieces_copy(const struct sti_batch_iter *iter, uint8_t *out, size_t len)
 {
     size_t here = (size_t)(iter->end - iter->pos);
-    here = here < len ? here : len;
+    here = MIN(here, len);
     memcpy(out, iter->pos, here);
     if (len > here) {
         batch_slices_copy(iter->slices, out + here, len - here);

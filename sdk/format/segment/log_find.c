@@ -67,7 +67,9 @@ static void shift_init(struct sums *sums)
 static uint32_t shift(const struct sums *sums, uint32_t crc, uint64_t zeros)
 {
     for (unsigned i = 0; zeros != 0 && i < POWERS; i++, zeros >>= 1) {
-        crc = (zeros & 1u) != 0 ? times(sums->shift[i], crc) : crc;
+        if ((zeros & 1u) != 0) {
+            crc = times(sums->shift[i], crc);
+        }
     }
     return crc;
 }
@@ -171,7 +173,9 @@ int sti_log_walk_find(struct sti_log_walk *walk, uint64_t pos, int64_t floor, ui
         const uint8_t *data = NULL;
         rc = sti_log_walk_bytes(walk, pos, STI_BATCH_HEADER_LEN, &data, err);
         if (data == NULL) { /* STI_E_DATA_LOSS: the file is too short */
-            rc = rc == STI_E_DATA_LOSS ? STI_E_NOT_FOUND : rc;
+            if (rc == STI_E_DATA_LOSS) {
+                rc = STI_E_NOT_FOUND;
+            }
             break;
         }
         rc = STI_E_NOT_FOUND;

@@ -162,7 +162,9 @@ int sti_meta_parse(const char *text, size_t len, uint8_t topic_id[16], size_t *p
     uint8_t id[16];
     int rc = STI_E_DATA_LOSS;
     if (take_word(&next, "version: ") && take_number(&next, '\n', 0, INT64_MAX, &version)) {
-        rc = version != 0 ? STI_E_UNSUPPORTED : rc;
+        if (version != 0) {
+            rc = STI_E_UNSUPPORTED;
+        }
         if (version == 0 && take_word(&next, "topic_id: ") && take_hex(&next, id, sizeof id) &&
             take_word(&next, "\n") && next == text + len) {
             memcpy(topic_id, id, sizeof id);
@@ -359,7 +361,9 @@ int sti_offset_parse(const char *text, size_t len, int64_t *offset, size_t *pos,
     int64_t version = -1, value = -1;
     int rc = STI_E_DATA_LOSS;
     if (take_number(&next, '\n', 0, INT64_MAX, &version)) {
-        rc = version != 0 ? STI_E_UNSUPPORTED : rc;
+        if (version != 0) {
+            rc = STI_E_UNSUPPORTED;
+        }
         if (version == 0 && take_number(&next, '\n', 0, INT64_MAX, &value) && next == text + len) {
             *offset = value;
             rc = STI_OK;

@@ -74,7 +74,9 @@ int sti_log_walk_header(struct sti_log_walk *walk, uint64_t pos, struct sti_batc
             rc = sti_err_set(why, STI_E_DATA_LOSS, "%" PRIu64 " bytes of a batch of %" PRIu64,
                              walk->limit - pos, out->total_len);
         }
-        rc = rc == STI_OK ? rc : STI_E_DATA_LOSS;
+        if (rc != STI_OK) {
+            rc = STI_E_DATA_LOSS;
+        }
     }
     if (rc == STI_E_DATA_LOSS && err != NULL) {
         return no_batch(err, pos, why);
