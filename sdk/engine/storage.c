@@ -2,7 +2,7 @@
 #include "streamit/storage.h"
 #include "streamit/engine.h"
 
-static int answer_of(int status, const struct sti_err *from, struct sti_err *err)
+static int copy_error(int status, const struct sti_err *from, struct sti_err *err)
 {
     if (status != STI_OK && err != NULL) {
         *err = *from;
@@ -17,7 +17,7 @@ static int answer_of(int status, const struct sti_err *from, struct sti_err *err
 #define WAIT(name)                                                                                 \
     struct name##_waiting {                                                                        \
         struct sti_storage_##name op; /* first */                                                  \
-        struct sti_work *answer;                                                                   \
+        struct sti_work *pending;                                                                  \
         int status;                                                                                \
         struct sti_err err;                                                                        \
     };                                                                                             \
@@ -28,25 +28,25 @@ static int answer_of(int status, const struct sti_err *from, struct sti_err *err
         if (err != NULL) {                                                                         \
             waiting->err = *err;                                                                   \
         }                                                                                          \
-        sti_work_end(waiting->answer);                                                             \
+        sti_work_end(waiting->pending);                                                            \
     }                                                                                              \
     int sti_storage_##name##_wait(                                                                 \
         int (*call)(struct sti_storage_partition * part, struct sti_storage_##name * op),          \
         struct sti_storage_partition *part, struct sti_storage_##name *op, struct sti_err *err)    \
     {                                                                                              \
-        struct name##_waiting waiting = {.op = *op, .answer = sti_work_new()};                     \
-        if (waiting.answer == NULL) {                                                              \
+        struct name##_waiting waiting = {.op = *op, .pending = sti_work_new()};                    \
+        if (waiting.pending == NULL) {                                                             \
             return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");                             \
         }                                                                                          \
         waiting.op.done = name##_done;                                                             \
-        sti_work_begin(waiting.answer);                                                            \
+        sti_work_begin(waiting.pending);                                                           \
         int rc = call(part, &waiting.op);                                                          \
-        while (rc == STI_OK && sti_work_wait(waiting.answer, UINT32_MAX, NULL) != STI_OK) {        \
+        while (rc == STI_OK && sti_work_wait(waiting.pending, UINT32_MAX, NULL) != STI_OK) {       \
         }                                                                                          \
-        sti_work_free(waiting.answer);                                                             \
+        sti_work_free(waiting.pending);                                                            \
         waiting.op.done = op->done;                                                                \
         *op = waiting.op;                                                                          \
-        return answer_of(rc == STI_OK ? waiting.status : rc, &waiting.err, err);                   \
+        return copy_error(rc == STI_OK ? waiting.status : rc, &waiting.err, err);                  \
     }
 
 WAIT(append)

@@ -30,7 +30,7 @@ struct rule {
     uint64_t nth;    /* the hit that triggers; 0: use `probability` */
     bool ever_after; /* also trigger on all later hits */
     double probability;
-    _Atomic uint64_t met;
+    _Atomic uint64_t hits;
 };
 
 static struct {
@@ -62,13 +62,13 @@ static void refuse(const char *rule, const char *what)
 
 static bool take_number(const char *text, uint64_t *out, const char **end)
 {
-    char *behind;
+    char *after;
     if (*text < '0' || *text > '9') {
         return false;
     }
     errno = 0;
-    *out = strtoull(text, &behind, 10);
-    *end = behind;
+    *out = strtoull(text, &after, 10);
+    *end = after;
     return errno == 0;
 }
 
@@ -100,10 +100,10 @@ static bool parse_when(struct rule *rule, const char *text)
 {
     const char *end;
     if (*text == 'p') {
-        char *behind;
+        char *after;
         rule->nth = 0;
-        rule->probability = strtod(text + 1, &behind);
-        return behind != text + 1 && *behind == '\0' && rule->probability >= 0 &&
+        rule->probability = strtod(text + 1, &after);
+        return after != text + 1 && *after == '\0' && rule->probability >= 0 &&
                rule->probability <= 1;
     }
     if (!take_number(text, &rule->nth, &end) || rule->nth == 0) {
@@ -189,14 +189,14 @@ static bool matches(const struct rule *rule, const char *point)
                         : strcmp(point, rule->point) == 0;
 }
 
-static bool is_due(struct rule *rule, uint64_t *met)
+static bool is_due(struct rule *rule, uint64_t *hits)
 {
-    *met = atomic_fetch_add(&rule->met, 1) + 1;
+    *hits = atomic_fetch_add(&rule->hits, 1) + 1;
     return rule->nth == 0 ? next_random() < rule->probability
-                          : *met == rule->nth || (rule->ever_after && *met > rule->nth);
+                          : *hits == rule->nth || (rule->ever_after && *hits > rule->nth);
 }
 
-static void note(const char *point, const struct rule *rule, uint64_t met)
+static void log_hit(const char *point, const struct rule *rule, uint64_t hits)
 {
     static const char *const names[] = {"kill", "sleep", "errno"};
     char line[LINE_MAX_LEN];
@@ -204,7 +204,7 @@ static void note(const char *point, const struct rule *rule, uint64_t met)
         faults.log == NULL ? -1 : open(faults.log, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0640);
     if (fd >= 0) {
         int len = snprintf(line, sizeof line, "%.64s %s %llu\n", point, names[rule->action],
-                           (unsigned long long)met);
+                           (unsigned long long)hits);
         (void)!write(fd, line, (size_t)len);
         (void)close(fd);
     }
@@ -243,9 +243,9 @@ int sti_fault_hit(const char *point)
     (void)pthread_once(&faults.once, read_environment);
     for (size_t i = 0; i < faults.count && rc == 0; i++) {
         struct rule *rule = &faults.rules[i];
-        uint64_t met;
-        if (matches(rule, point) && is_due(rule, &met)) {
-            note(point, rule, met);
+        uint64_t hits;
+        if (matches(rule, point) && is_due(rule, &hits)) {
+            log_hit(point, rule, hits);
             rc = act(rule);
         }
     }

@@ -195,11 +195,11 @@ static void piece_next(struct sti_batch_iter *iter)
 /* Copy the next `len` bytes, or as many as remain, without advancing. */
 static void pieces_copy(const struct sti_batch_iter *iter, uint8_t *out, size_t len)
 {
-    size_t here = (size_t)(iter->end - iter->pos);
-    here = MIN(here, len);
-    memcpy(out, iter->pos, here);
-    if (len > here) {
-        batch_slices_copy(iter->slices, out + here, len - here);
+    size_t in_slice = (size_t)(iter->end - iter->pos);
+    in_slice = MIN(in_slice, len);
+    memcpy(out, iter->pos, in_slice);
+    if (len > in_slice) {
+        batch_slices_copy(iter->slices, out + in_slice, len - in_slice);
     }
 }
 

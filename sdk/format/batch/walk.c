@@ -90,7 +90,7 @@ static uint32_t varint_len(const uint8_t *p)
  * @param end  the end of the slice
  * @param most  the largest possible result */
 static int32_t records_alike(const uint8_t *pos, const uint8_t *end, const struct shape *shape,
-                             int32_t most)
+                             int32_t count_max)
 {
     const uint32_t head_len = shape->key_pos + varint_len(pos + shape->key_pos);
     const uint64_t mask1 = load_mask(head_len);
@@ -104,10 +104,10 @@ static int32_t records_alike(const uint8_t *pos, const uint8_t *end, const struc
     /* The first byte of the delta holds seven bits. Stop before the next byte would change. */
     int32_t steps = (0x7e - (pos[shape->delta_pos] & 0x7e)) / 2, count = 0;
     int64_t room = (end - pos - LOAD_MAX) / shape->size - 1;
-    most = most < steps ? most : steps;
-    most = most < room ? most : (int32_t)room;
-    most = head_len <= LOAD_MAX ? most : 0;
-    for (; count < most; count++) {
+    count_max = count_max < steps ? count_max : steps;
+    count_max = count_max < room ? count_max : (int32_t)room;
+    count_max = head_len <= LOAD_MAX ? count_max : 0;
+    for (; count < count_max; count++) {
         pos += shape->size;
         want1 += step1;
         want2 += step2;
@@ -120,7 +120,7 @@ static int32_t records_alike(const uint8_t *pos, const uint8_t *end, const struc
 }
 
 /* True if exactly `count` headers fill the bytes up to `next`. */
-static bool headers_sound(const uint8_t *p, const uint8_t *next, uint32_t count)
+static bool headers_valid(const uint8_t *p, const uint8_t *next, uint32_t count)
 {
     uint32_t name;
     for (; count > 0; count--) {
@@ -167,7 +167,7 @@ static inline const uint8_t *record_skip(const uint8_t *pos, const uint8_t *end,
     }
     const uint8_t *headers_at = p;
     if (p >= next || !short_length(&p, &headers) ||
-        ((headers != 0 || p != next) && !headers_sound(p, next, headers))) {
+        ((headers != 0 || p != next) && !headers_valid(p, next, headers))) {
         return NULL;
     }
     *shape = (struct shape){.size = headers_at + 1 == next ? next - pos : 0,
@@ -192,8 +192,8 @@ static void records_skip(struct sti_batch_iter *iter, int64_t *newest)
         delta_min = (int64_t)delta + 1;
         left--;
         if (shape.size == size && size > 0) { /* two of equal size: try records_alike */
-            int32_t most = left < delta_max - delta ? left : delta_max - delta;
-            int32_t alike = records_alike(pos, iter->end, &shape, most);
+            int32_t count_max = left < delta_max - delta ? left : delta_max - delta;
+            int32_t alike = records_alike(pos, iter->end, &shape, count_max);
             next += alike * size;
             delta_min += alike;
             left -= alike;

@@ -94,7 +94,7 @@ void sti_command_frame_seal(uint8_t *out, uint32_t len, uint32_t count, uint64_t
 }
 
 /* Decode and check the header of a frame, of which `got` bytes are present. */
-static bool head_sound(const uint8_t *data, size_t got, struct sti_command_frame *out)
+static bool head_valid(const uint8_t *data, size_t got, struct sti_command_frame *out)
 {
     if (got < STI_COMMAND_FRAME_HEAD_LEN ||
         memcmp(data + FRAME_MARK_POS, frame_mark, sizeof frame_mark) != 0 ||
@@ -116,7 +116,7 @@ int sti_command_frame_head(const uint8_t *data, size_t got, struct sti_command_f
     if (got == 0 || all_zero(data, got)) {
         return STI_FRAME_NONE;
     }
-    if (head_sound(data, got, out)) {
+    if (head_valid(data, got, out)) {
         return STI_FRAME_SOUND;
     }
     return looks_unfinished(data, got, STI_COMMAND_FRAME_HEAD_LEN) ? STI_FRAME_TAIL : STI_FRAME_BAD;

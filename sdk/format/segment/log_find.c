@@ -136,7 +136,7 @@ static int sum_to(struct sums *sums, uint64_t pos, uint32_t *crc)
 }
 
 /* Check the CRC of the batch at `pos` with the prefix CRCs. @return as sti_log_walk_prove */
-static int prove_by_sums(struct sums *sums, uint64_t pos, const struct sti_batch_header *header)
+static int check_by_sums(struct sums *sums, uint64_t pos, const struct sti_batch_header *header)
 {
     uint32_t before = 0, whole = 0;
     uint64_t from = pos + BATCH_POS_ATTRIBUTES, to = pos + header->total_len;
@@ -185,7 +185,7 @@ int sti_log_walk_find(struct sti_log_walk *walk, uint64_t pos, int64_t floor, ui
         if (sums == NULL && proved > BUDGET_FACTOR * (walk->limit - start) + BUDGET_MIN) {
             sums = sums_new(walk, start);
         }
-        rc = sums != NULL && out->total_len > BLOCK ? prove_by_sums(sums, pos, out)
+        rc = sums != NULL && out->total_len > BLOCK ? check_by_sums(sums, pos, out)
                                                     : sti_log_walk_prove(walk, pos, out, NULL);
         proved += out->total_len;
         if (rc == STI_OK) {

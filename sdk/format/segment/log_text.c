@@ -129,8 +129,8 @@ static void put_hex(char out[33], const uint8_t id[16])
 }
 
 /* Make the result of a parser that stopped at `next` in `text`. */
-static int verdict(int rc, const char *text, const char *next, size_t *pos, const char *name,
-                   struct sti_err *err)
+static int parse_result(int rc, const char *text, const char *next, size_t *pos, const char *name,
+                        struct sti_err *err)
 {
     if (rc == STI_OK) {
         return STI_OK;
@@ -171,7 +171,7 @@ int sti_meta_parse(const char *text, size_t len, uint8_t topic_id[16], size_t *p
             rc = STI_OK;
         }
     }
-    return verdict(rc, text, next, pos, STI_FILE_META, err);
+    return parse_result(rc, text, next, pos, STI_FILE_META, err);
 }
 
 /* ---- recovery-point ------------------------------------------------------------------------ */
@@ -204,7 +204,7 @@ int sti_recovery_point_format(char *out, size_t size, const struct sti_recovery_
 }
 
 /* True if the text ends with its own checksum. */
-static bool checksum_holds(const char *text, size_t len)
+static bool checksum_matches(const char *text, size_t len)
 {
     uint8_t stored[4];
     if (len < CHECKSUM_LINE_LEN || text[len - 1] != '\n') {
@@ -231,7 +231,7 @@ static bool take_boot_id(const char **text, char out[37])
 /* Parse the end of the older format without a segment list: "dirty", or "clean" with five numbers,
  * and "log" with the log start offset and a segment count. Its recovery point and boot ID stay
  * valid. */
-static bool take_older(const char **text)
+static bool take_old_format(const char **text)
 {
     int64_t number;
     bool ok = take_word(text, "dirty\n");
@@ -302,7 +302,7 @@ static bool take_segments(const char **text, uint32_t *count)
 static bool take_rest(const char **text, struct sti_recovery_point *out, const char **lines)
 {
     const char *older = *text;
-    if (take_older(&older)) {
+    if (take_old_format(&older)) {
         *text = *lines = older;
         return true;
     }
@@ -321,7 +321,7 @@ int sti_recovery_point_parse(const char *text, size_t len, struct sti_recovery_p
     const char *next = text, *lines = text;
     int64_t version = 0;
     int rc = STI_E_DATA_LOSS;
-    if (!checksum_holds(text, len)) {
+    if (!checksum_matches(text, len)) {
         next = len < CHECKSUM_LINE_LEN ? text : text + len - CHECKSUM_LINE_LEN;
     } else if (take_number(&next, '\n', 1, INT64_MAX, &version) && version != 1) {
         rc = STI_E_UNSUPPORTED;
@@ -335,7 +335,7 @@ int sti_recovery_point_parse(const char *text, size_t len, struct sti_recovery_p
     if (segments != NULL) {
         *segments = (size_t)(lines - text);
     }
-    return verdict(rc, text, next, pos, STI_FILE_RECOVERY, err);
+    return parse_result(rc, text, next, pos, STI_FILE_RECOVERY, err);
 }
 
 bool sti_recovery_segment_next(const char *text, size_t *at, struct sti_log_segment *out)
@@ -369,7 +369,7 @@ int sti_offset_parse(const char *text, size_t len, int64_t *offset, size_t *pos,
             rc = STI_OK;
         }
     }
-    return verdict(rc, text, next, pos, "the file of an offset", err);
+    return parse_result(rc, text, next, pos, "the file of an offset", err);
 }
 
 int sti_epochs_format(char *out, size_t size, const struct sti_epoch_entry *entries, uint32_t count)
@@ -390,17 +390,17 @@ int sti_epochs_next(const char *text, size_t len, size_t *at, struct sti_epoch_e
     int64_t version = -1, count = -1, lines = 0, epoch, offset;
     if (*at == 0) {
         if (take_number(&next, '\n', 0, INT64_MAX, &version) && version != 0) {
-            return verdict(STI_E_UNSUPPORTED, text, text, at, STI_FILE_EPOCHS, err);
+            return parse_result(STI_E_UNSUPPORTED, text, text, at, STI_FILE_EPOCHS, err);
         }
         const char *second = next;
         if (version != 0 || !take_number(&next, '\n', 0, INT32_MAX, &count)) {
-            return verdict(STI_E_DATA_LOSS, text, second, at, STI_FILE_EPOCHS, err);
+            return parse_result(STI_E_DATA_LOSS, text, second, at, STI_FILE_EPOCHS, err);
         }
         for (const char *c = next; c < text + len; c++) {
             lines += *c == '\n';
         }
         if (lines != count) { /* the file was truncated at the end of a line */
-            return verdict(STI_E_DATA_LOSS, text, second, at, STI_FILE_EPOCHS, err);
+            return parse_result(STI_E_DATA_LOSS, text, second, at, STI_FILE_EPOCHS, err);
         }
     }
     if (next == text + len) {
@@ -410,7 +410,7 @@ int sti_epochs_next(const char *text, size_t len, size_t *at, struct sti_epoch_e
     const char *line = next;
     if (!take_number(&next, ' ', 0, INT32_MAX, &epoch) ||
         !take_number(&next, '\n', 0, INT64_MAX, &offset)) {
-        return verdict(STI_E_DATA_LOSS, text, line, at, STI_FILE_EPOCHS, err);
+        return parse_result(STI_E_DATA_LOSS, text, line, at, STI_FILE_EPOCHS, err);
     }
     *out = (struct sti_epoch_entry){.epoch = (int32_t)epoch, .start_offset = offset};
     *at = (size_t)(next - text);
@@ -469,13 +469,13 @@ int sti_damage_next(const char *text, size_t len, size_t *at, struct sti_damage_
     const char *next = text + *at;
     int64_t version = -1;
     if (*at == 0) {
-        if (!checksum_holds(text, len)) {
+        if (!checksum_matches(text, len)) {
             next = len < CHECKSUM_LINE_LEN ? text : text + len - CHECKSUM_LINE_LEN;
-            return verdict(STI_E_DATA_LOSS, text, next, at, STI_FILE_DAMAGE, err);
+            return parse_result(STI_E_DATA_LOSS, text, next, at, STI_FILE_DAMAGE, err);
         }
         if (!take_number(&next, '\n', 0, INT64_MAX, &version) || version != 0) {
-            return verdict(version > 0 ? STI_E_UNSUPPORTED : STI_E_DATA_LOSS, text, text, at,
-                           STI_FILE_DAMAGE, err);
+            return parse_result(version > 0 ? STI_E_UNSUPPORTED : STI_E_DATA_LOSS, text, text, at,
+                                STI_FILE_DAMAGE, err);
         }
     }
     if (next + CHECKSUM_LINE_LEN == text + len) {
@@ -484,7 +484,7 @@ int sti_damage_next(const char *text, size_t len, size_t *at, struct sti_damage_
     }
     const char *line = next;
     if (!take_range(&next, &got) || next + CHECKSUM_LINE_LEN > text + len) {
-        return verdict(STI_E_DATA_LOSS, text, line, at, STI_FILE_DAMAGE, err);
+        return parse_result(STI_E_DATA_LOSS, text, line, at, STI_FILE_DAMAGE, err);
     }
     *out = got;
     *at = (size_t)(next - text);

@@ -49,29 +49,30 @@ int sti_log_walk_bytes(struct sti_log_walk *walk, uint64_t pos, size_t len, cons
 }
 
 /* Set the error for a position without a valid batch, including the decoder's message. */
-static int no_batch(struct sti_err *err, uint64_t pos, const struct sti_err *why)
+static int no_batch(struct sti_err *err, uint64_t pos, const struct sti_err *detail)
 {
     return sti_err_set(err, STI_E_DATA_LOSS, "no valid batch at position %" PRIu64 ": %s", pos,
-                       why->msg);
+                       detail->msg);
 }
 
 int sti_log_walk_header(struct sti_log_walk *walk, uint64_t pos, struct sti_batch_header *out,
                         struct sti_err *err)
 {
     struct sti_err cause;
-    struct sti_err *why = err == NULL ? NULL : &cause; /* a message costs more than the decoding */
+    struct sti_err *detail =
+        err == NULL ? NULL : &cause; /* a message costs more than the decoding */
     const uint8_t *data = NULL;
     if (pos >= walk->limit) {
         return STI_E_END;
     }
     int rc = walk->limit - pos < STI_BATCH_HEADER_LEN
-                 ? sti_err_set(why, STI_E_DATA_LOSS, "%" PRIu64 " bytes of a batch header of %u",
+                 ? sti_err_set(detail, STI_E_DATA_LOSS, "%" PRIu64 " bytes of a batch header of %u",
                                walk->limit - pos, STI_BATCH_HEADER_LEN)
-                 : sti_log_walk_bytes(walk, pos, STI_BATCH_HEADER_LEN, &data, why);
+                 : sti_log_walk_bytes(walk, pos, STI_BATCH_HEADER_LEN, &data, detail);
     if (data != NULL) {
-        rc = sti_batch_header_decode(data, STI_BATCH_HEADER_LEN, out, why);
+        rc = sti_batch_header_decode(data, STI_BATCH_HEADER_LEN, out, detail);
         if (rc == STI_OK && out->total_len > walk->limit - pos) {
-            rc = sti_err_set(why, STI_E_DATA_LOSS, "%" PRIu64 " bytes of a batch of %" PRIu64,
+            rc = sti_err_set(detail, STI_E_DATA_LOSS, "%" PRIu64 " bytes of a batch of %" PRIu64,
                              walk->limit - pos, out->total_len);
         }
         if (rc != STI_OK) {
@@ -79,7 +80,7 @@ int sti_log_walk_header(struct sti_log_walk *walk, uint64_t pos, struct sti_batc
         }
     }
     if (rc == STI_E_DATA_LOSS && err != NULL) {
-        return no_batch(err, pos, why);
+        return no_batch(err, pos, detail);
     }
     if (rc == STI_E_IO && err != NULL) {
         *err = cause;
