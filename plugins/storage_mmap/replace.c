@@ -296,6 +296,8 @@ static int replace_locked(struct sti_storage_partition *part, struct sti_storage
     int rc = part->synced_end < to ? smm_flush_now(part, to, err) : STI_OK;
     if (rc == STI_OK) {
         rc = smm_segments_grow(part, x.new_count + x.old_count, err);
+    } else if (rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_NO_MEMORY) {
+        smm_poison(part, err); /* otherwise the sync job would retry, and might succeed */
     }
     if (rc != STI_OK) {
         return rc;

@@ -239,6 +239,35 @@ static void test_older_segment_is_not_missed(void **state)
     pthread_mutex_destroy(&blocker.mu);
 }
 
+/* The first sync of a replacement is that of the staged log; the second one is the partition's. */
+static int fail_second_sync(const char *point)
+{
+    return strcmp(point, "flush.before_sync") == 0 && twice.seen_syncs++ == 1 ? EIO : 0;
+}
+
+/* A replacement syncs the segments that it replaces. If that fails, the job must not retry it. */
+static void test_failed_sync_of_a_replacement_poisons(void **state)
+{
+    (void)state;
+    struct blocker blocker = {.task = {.run = block}, .mu = PTHREAD_MUTEX_INITIALIZER};
+    const struct sti_host *host = test_host_for(fx.th, "storage_mmap");
+    struct sti_storage_partition *staged;
+    int64_t from = 0, to = 1;
+    memset(&twice, 0, sizeof twice);
+    pthread_mutex_lock(&blocker.mu);
+    host->post(host->ctx, &blocker.task); /* the only thread: the sync of the roll must wait */
+    append(0, 20);
+    assert_int_equal(fx.api->stage(part, &from, &to, &staged, NULL), STI_OK);
+    assert_int_equal(fx_append(&fx, staged, from, (uint32_t)to, PAYLOAD, 1, 1), STI_OK);
+    sti_fault_set_hook(fail_second_sync);
+    int rc = fx.api->replace(part, staged, NULL);
+    pthread_mutex_unlock(&blocker.mu);
+    test_host_settle(fx.th, NULL);
+    assert_int_equal(rc, STI_E_IO);
+    assert_int_equal(check_truth(), 0);
+    assert_true(part->poisoned);
+}
+
 /* ---- nothing to sync with ------------------------------------------------------------------ */
 
 static _Atomic int refusals;
@@ -498,6 +527,7 @@ int main(void)
         CASE(test_two_cuts_at_one_offset_are_synced, setup),
         CASE(test_a_cut_before_a_trim_is_synced, setup),
         CASE(test_older_segment_is_not_missed, setup_one_thread),
+        CASE(test_failed_sync_of_a_replacement_poisons, setup_one_thread),
         CASE(test_no_descriptor_is_no_failed_sync, setup),
         CASE(test_truth_under_load, setup),
         CASE(test_commit_holds_for_what_is_written, setup),
