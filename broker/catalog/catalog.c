@@ -9,53 +9,7 @@
     "written by an earlier development build, and cannot be read: use a new data folder, or see "  \
     "\"Upgrade\" in the operators' guide"
 
-int cat_no_memory(struct sti_err *err)
-{
-    return sti_err_set(err, STI_E_NO_MEMORY, "cluster state: out of memory");
-}
-
 /* ---- building blocks ----------------------------------------------------------------------- */
-
-/* What a topic consists of, to be changed and put in its place. Its lists are still the topic's. */
-static struct cat_topic draft_of(const struct cat_topic *topic)
-{
-    struct cat_topic draft = {.replication = topic->replication,
-                              .partition_count = topic->partition_count,
-                              .setting_count = topic->setting_count,
-                              .altered = topic->altered,
-                              .partitions = topic->partitions,
-                              .settings = topic->settings,
-                              .defaults = topic->defaults,
-                              .name = topic->name};
-    memcpy(draft.id, topic->id, sizeof draft.id);
-    return draft;
-}
-
-/* Give a draft a list of its own, malloc'ed, with `more` partitions behind those that it had, which
- * the command of that index adds. Their replicas stand one after another. */
-static struct cat_partition *draft_partitions(struct cat_topic *draft, int32_t more,
-                                              const int32_t *replicas, uint64_t index)
-{
-    size_t had = (size_t)draft->partition_count, per = (size_t)draft->replication;
-    struct cat_partition *all = calloc(had + (size_t)more + 1, sizeof *all);
-    if (all == NULL) {
-        return NULL;
-    }
-    if (had > 0) {
-        memcpy(all, draft->partitions, had * sizeof *all);
-    }
-    for (size_t i = 0; i < (size_t)more; i++, replicas += per) {
-        all[had + i] = (struct cat_partition){.leader = replicas[0],
-                                              .loss_epoch = -1,
-                                              .isr = cat_replica_mask((uint32_t)per),
-                                              .replica_count = (uint32_t)per,
-                                              .added = index,
-                                              .replicas = replicas};
-    }
-    draft->partitions = all;
-    draft->partition_count += more;
-    return all;
-}
 
 /* New partitions have no records: the nodes that are up are in sync. A cluster in which no node has
  * registered is a single node. */
@@ -71,65 +25,10 @@ static void draft_elect(const struct cat_image *image, struct cat_topic *draft, 
             }
         }
         if (image->nodes != NULL) {
-            cat_elect(image, &all[i], -1);
+            cat_elect_leader(image, &all[i], -1);
             cat_settle(image, draft, &all[i]);
         }
     }
-}
-
-static bool partition_differs(const struct cat_partition *a, const struct cat_partition *b)
-{
-    return a->leader != b->leader || a->leader_epoch != b->leader_epoch || a->isr != b->isr ||
-           a->eligible != b->eligible || a->doubtful != b->doubtful || a->target != b->target ||
-           a->joining != b->joining || a->unsynced != b->unsynced ||
-           a->min_insync != b->min_insync || a->replica_count != b->replica_count ||
-           a->replicas != b->replicas;
-}
-
-bool cat_topic_change(struct cat_image *next, const struct cat_topic *topic, int32_t index,
-                      cat_change_fn *change, void *ctx)
-{
-    struct cat_topic draft = draft_of(topic);
-    struct cat_partition *partitions = draft_partitions(&draft, 0, NULL, 0);
-    int32_t end = index < 0 ? draft.partition_count : index + 1;
-    bool changed = false;
-    for (int32_t i = index < 0 ? 0 : index; partitions != NULL && i < end; i++) {
-        const struct cat_partition was = partitions[i];
-        if (change(ctx, next, &draft, &partitions[i]) || partition_differs(&was, &partitions[i])) {
-            partitions[i].epoch++;
-            changed = true;
-        }
-    }
-    bool ok = partitions != NULL && (!changed || cat_image_put(next, topic, &draft));
-    free(partitions);
-    return ok;
-}
-
-bool cat_partition_change(struct cat_image *next, const struct cat_topic *topic, int32_t index,
-                          cat_change_fn *change, void *ctx)
-{
-    if (topic->made != next->index) {
-        return cat_topic_change(next, topic, index, change, ctx);
-    }
-    struct cat_topic draft = draft_of(topic);
-    struct cat_partition is = topic->partitions[index];
-    if (change(ctx, next, &draft, &is) || partition_differs(&topic->partitions[index], &is)) {
-        is.epoch++;
-        cat_image_set(next, topic, index, &is);
-    }
-    return true;
-}
-
-bool cat_all_change(const struct cat_image *image, struct cat_image *next, cat_change_fn *change,
-                    void *ctx)
-{
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
-    bool ok = true;
-    while (ok && (topic = cat_next(image, &at)) != NULL) {
-        ok = cat_topic_change(next, topic, -1, change, ctx);
-    }
-    return ok;
 }
 
 /* Give a draft a list of its own, malloc'ed, in which some settings are changed. */
@@ -216,7 +115,7 @@ static int apply_create(struct cat_image *next, const Streamit__Internal__Create
                               .name = c->name};
     memcpy(draft.id, c->topic_id.data, sizeof draft.id);
     struct cat_partition *partitions =
-        draft_partitions(&draft, c->partitions, c->replicas, next->index);
+        cat_draft_partitions(&draft, c->partitions, c->replicas, next->index);
     struct cat_setting *settings = draft_settings(&draft, c->settings, c->n_settings);
     if (partitions != NULL && settings != NULL) {
         draft_elect(next, &draft, 0);
@@ -225,11 +124,6 @@ static int apply_create(struct cat_image *next, const Streamit__Internal__Create
     free(partitions);
     free(settings);
     return ok ? STI_OK : cat_no_memory(err);
-}
-
-const struct cat_topic *cat_find_data(const struct cat_image *image, const ProtobufCBinaryData *id)
-{
-    return id->len == 16 ? cat_find_id(image, id->data) : NULL;
 }
 
 static int unknown_topic(struct sti_err *err)
@@ -250,12 +144,12 @@ static void draft_settle(const struct cat_image *image, const struct cat_topic *
             all[i].unsynced = cat_replica_mask(all[i].replica_count);
         }
         if (image->nodes != NULL) {
-            cat_elect(image, &all[i], -1);
+            cat_elect_leader(image, &all[i], -1);
             cat_settle(image, draft, &all[i]);
         }
         /* An unclean election that is under way must not apply after it was forbidden. */
         bool forbidden = was.leader < 0 && cat_allows_unclean(topic) && !cat_allows_unclean(draft);
-        all[i].epoch += forbidden || partition_differs(&was, &all[i]) ? 1 : 0;
+        all[i].epoch += forbidden || cat_partition_differs(&was, &all[i]) ? 1 : 0;
     }
 }
 
@@ -264,10 +158,10 @@ static void draft_settle(const struct cat_image *image, const struct cat_topic *
 static bool topic_alter(struct cat_image *next, const struct cat_topic *topic,
                         const Streamit__Internal__AlterTopic *c, int32_t more)
 {
-    struct cat_topic draft = draft_of(topic);
+    struct cat_topic draft = cat_draft_of(topic);
     draft.altered = next->index;
     draft.defaults = next->defaults;
-    struct cat_partition *partitions = draft_partitions(&draft, more, c->replicas, next->index);
+    struct cat_partition *partitions = cat_draft_partitions(&draft, more, c->replicas, next->index);
     struct cat_setting *settings = draft_settings(&draft, c->settings, c->n_settings);
     if (partitions != NULL && settings != NULL) {
         draft_elect(next, &draft, topic->partition_count);
@@ -308,7 +202,7 @@ static bool defaults_alter(struct cat_image *next, Streamit__Internal__Setting *
 {
     struct cat_topic draft = {.name = ""};
     if (next->defaults != NULL) {
-        draft = draft_of(next->defaults);
+        draft = cat_draft_of(next->defaults);
     }
     struct cat_setting *settings = draft_settings(&draft, changes, count);
     bool ok = settings != NULL && cat_image_defaults(next, &draft);
@@ -336,7 +230,7 @@ static int apply_delete(struct cat_image *next, const Streamit__Internal__Delete
     if (topic == NULL) {
         return unknown_topic(err);
     }
-    struct cat_topic draft = draft_of(topic);
+    struct cat_topic draft = cat_draft_of(topic);
     draft.deleted = next->index;
     draft.defaults = NULL; /* those of the image end with it */
     return cat_image_put(next, topic, NULL) && cat_image_bury(next, &draft) ? STI_OK

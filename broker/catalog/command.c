@@ -41,6 +41,36 @@ Streamit__Internal__Setting **cat_setting_rows(const struct cat_setting *setting
     return rows;
 }
 
+Streamit__Internal__Listener **cat_node_message(const struct cat_node *node,
+                                                Streamit__Internal__Node *m)
+{
+    Streamit__Internal__Listener **rows = cat_alloc_rows(node->listener_count, sizeof **rows);
+    streamit__internal__node__init(m);
+    m->node_id = node->id;
+    m->disk_id = (ProtobufCBinaryData){.len = 16, .data = (uint8_t *)(uintptr_t)node->disk_id};
+    m->incarnation = node->incarnation;
+    m->level = node->level;
+    m->address = (char *)(uintptr_t)node->address;
+    m->rack = (char *)(uintptr_t)node->rack;
+    m->version = (char *)(uintptr_t)node->version;
+    m->controller_only = node->controller_only;
+    m->secured = node->secured;
+    m->refuses = node->refuses;
+    m->fenced = node->fenced;
+    m->draining = node->draining;
+    m->leaving = node->leaving;
+    m->changed = node->changed;
+    m->n_listeners = node->listener_count;
+    m->listeners = rows;
+    for (uint32_t i = 0; rows != NULL && i < node->listener_count; i++) {
+        streamit__internal__listener__init(rows[i]);
+        rows[i]->name = (char *)(uintptr_t)node->listeners[i].name;
+        rows[i]->host = (char *)(uintptr_t)node->listeners[i].host;
+        rows[i]->port = node->listeners[i].port;
+    }
+    return rows;
+}
+
 /* protobuf-c does not change what it packs. */
 static int32_t *numbers(const int32_t *from)
 {

@@ -91,7 +91,7 @@ void cat_lead(struct cat_partition *p, int replica, bool loss)
     }
 }
 
-void cat_elect(const struct cat_image *image, struct cat_partition *p, int32_t avoid)
+void cat_elect_leader(const struct cat_image *image, struct cat_partition *p, int32_t avoid)
 {
     int led = cat_replica_index(p, p->leader);
     bool leads = led >= 0 && (p->isr & bit(led)) != 0 && cat_node_is_up(image, p->leader);
@@ -157,7 +157,7 @@ void cat_settle(const struct cat_image *image, const struct cat_topic *topic,
         p->isr = wanted;
         p->unsynced &= wanted;
         p->eligible = p->doubtful = p->target = p->joining = 0;
-        cat_elect(image, p, -1);
+        cat_elect_leader(image, p, -1);
     }
     p->min_insync = cat_rules_of(topic, p).min_insync;
     if (p->leader >= 0 && count_of(p->isr) >= p->min_insync) {
@@ -222,7 +222,7 @@ static bool isr_change(void *ctx, const struct cat_image *image, struct cat_topi
     }
     const struct cat_node *leader = cat_node(image, p->leader);
     if (leader != NULL && leader->refuses) { /* it led only because no other replica could */
-        cat_elect(image, p, p->leader);
+        cat_elect_leader(image, p, p->leader);
     }
     cat_settle(image, topic, p);
     return true;
@@ -289,7 +289,7 @@ static bool report_change(void *ctx, const struct cat_image *image, struct cat_t
     const Streamit__Internal__ReportReplica *c = ctx;
     const struct cat_rules rules = cat_rules_of(topic, p);
     cat_leave(image, p, &rules, cat_replica_index(p, c->node_id), c->state);
-    cat_elect(image, p, -1);
+    cat_elect_leader(image, p, -1);
     cat_settle(image, topic, p);
     return false;
 }
@@ -332,7 +332,7 @@ static bool elect_change(void *ctx, const struct cat_image *image, struct cat_to
     } else if (replica >= 0 && p->leader < 0 && row->accept_loss) {
         cat_lead(p, replica, true);
     } else {
-        cat_elect(image, p, -1);
+        cat_elect_leader(image, p, -1);
     }
     cat_settle(image, topic, p);
     return false;

@@ -5,8 +5,18 @@
 #include "broker/catalog/catalog.h"
 #include "streamit/internal/cluster.pb-c.h"
 
-/* ---- catalog.c: topics as drafts ---- */
+/* ---- draft.c ---- */
 
+/* A shallow copy of a topic. Its partitions and settings still belong to the topic. */
+struct cat_topic cat_draft_of(const struct cat_topic *topic);
+/* Give a draft its own array of partitions, and append `more` new ones.
+ * @param replicas  the node IDs of the new partitions, one partition after another
+ * @param index     the index of the command that adds them
+ * @return the array, which the caller frees; NULL if out of memory */
+struct cat_partition *cat_draft_partitions(struct cat_topic *draft, int32_t more,
+                                           const int32_t *replicas, uint64_t index);
+/* True if the difference needs a new partition epoch. */
+bool cat_partition_differs(const struct cat_partition *a, const struct cat_partition *b);
 int cat_no_memory(struct sti_err *err);
 /* NULL when there is no such topic. */
 const struct cat_topic *cat_find_data(const struct cat_image *image, const ProtobufCBinaryData *id);
@@ -25,6 +35,11 @@ bool cat_partition_change(struct cat_image *next, const struct cat_topic *topic,
 bool cat_all_change(const struct cat_image *image, struct cat_image *next, cat_change_fn *change,
                     void *ctx);
 
+/* ---- command.c ---- */
+
+/* Fill a message; its rows are malloc'ed. NULL: no memory. */
+Streamit__Internal__Listener **cat_node_message(const struct cat_node *node,
+                                                Streamit__Internal__Node *m);
 /* Settings as rows of a message, malloc'ed; NULL: no memory. */
 Streamit__Internal__Setting **cat_setting_rows(const struct cat_setting *settings, size_t count);
 
@@ -39,11 +54,11 @@ struct cat_rules {
 struct cat_rules cat_rules_of(const struct cat_topic *topic, const struct cat_partition *p);
 /* Is the partition in the hands of a node that is up? If not, elect a leader; -1 if none can.
  * @param avoid  a node that shall not lead if another can, -1: none */
-void cat_elect(const struct cat_image *image, struct cat_partition *p, int32_t avoid);
+void cat_elect_leader(const struct cat_image *image, struct cat_partition *p, int32_t avoid);
 /* Make a replica the leader, in a new leader epoch. It is in sync, and alone if records are lost.
  */
 void cat_lead(struct cat_partition *p, int replica, bool loss);
-/* A replica is no longer what it was. Whoever leads is decided by cat_elect afterwards. */
+/* A replica is no longer what it was. Whoever leads is decided by cat_elect_leader afterwards. */
 void cat_leave(const struct cat_image *image, struct cat_partition *p,
                const struct cat_rules *rules, int replica, Streamit__Internal__ReplicaState state);
 /* What follows from a new ISR, leader or setting: a move ends, lists are emptied. The last step of
@@ -76,8 +91,5 @@ int cat_apply_level(struct cat_image *next, const Streamit__Internal__FinalizeLe
                     struct sti_err *err);
 /* @return STI_OK, STI_E_DATA_LOSS, STI_E_NO_MEMORY */
 int cat_node_restore(struct cat_image *image, const Streamit__Internal__Node *m);
-/* Fill a message; its rows are malloc'ed. NULL: no memory. */
-Streamit__Internal__Listener **cat_node_message(const struct cat_node *node,
-                                                Streamit__Internal__Node *m);
 
 #endif /* STREAMIT_BROKER_CATALOG_INTERNAL_H */

@@ -57,36 +57,6 @@ int cat_node_restore(struct cat_image *image, const Streamit__Internal__Node *m)
     return ok ? STI_OK : STI_E_NO_MEMORY;
 }
 
-Streamit__Internal__Listener **cat_node_message(const struct cat_node *node,
-                                                Streamit__Internal__Node *m)
-{
-    Streamit__Internal__Listener **rows = cat_alloc_rows(node->listener_count, sizeof **rows);
-    streamit__internal__node__init(m);
-    m->node_id = node->id;
-    m->disk_id = (ProtobufCBinaryData){.len = 16, .data = (uint8_t *)(uintptr_t)node->disk_id};
-    m->incarnation = node->incarnation;
-    m->level = node->level;
-    m->address = (char *)(uintptr_t)node->address;
-    m->rack = (char *)(uintptr_t)node->rack;
-    m->version = (char *)(uintptr_t)node->version;
-    m->controller_only = node->controller_only;
-    m->secured = node->secured;
-    m->refuses = node->refuses;
-    m->fenced = node->fenced;
-    m->draining = node->draining;
-    m->leaving = node->leaving;
-    m->changed = node->changed;
-    m->n_listeners = node->listener_count;
-    m->listeners = rows;
-    for (uint32_t i = 0; rows != NULL && i < node->listener_count; i++) {
-        streamit__internal__listener__init(rows[i]);
-        rows[i]->name = (char *)(uintptr_t)node->listeners[i].name;
-        rows[i]->host = (char *)(uintptr_t)node->listeners[i].host;
-        rows[i]->port = node->listeners[i].port;
-    }
-    return rows;
-}
-
 /* ---- a process has started ----------------------------------------------------------------- */
 
 struct start {
@@ -123,7 +93,7 @@ static bool start_change(void *ctx, const struct cat_image *image, struct cat_to
     if (replica >= 0) {
         cat_leave(image, p, &rules, replica, start_state(start, topic, p, replica));
         p->leader = p->leader == node ? -1 : p->leader; /* a new process begins a new epoch */
-        cat_elect(image, p, -1);
+        cat_elect_leader(image, p, -1);
         cat_settle(image, topic, p);
     }
     return false;
@@ -134,7 +104,7 @@ static bool yield_change(void *ctx, const struct cat_image *image, struct cat_to
 {
     const struct start *start = ctx;
     if (p->leader == start->c->node->node_id) {
-        cat_elect(image, p, p->leader);
+        cat_elect_leader(image, p, p->leader);
         cat_settle(image, topic, p);
     }
     return false;
@@ -234,7 +204,7 @@ static bool node_change(void *ctx, const struct cat_image *image, struct cat_top
     }
     bool goes = c->action == STREAMIT__INTERNAL__NODE_ACTION__DRAIN ||
                 c->action == STREAMIT__INTERNAL__NODE_ACTION__REMOVE;
-    cat_elect(image, p, goes ? c->node_id : -1);
+    cat_elect_leader(image, p, goes ? c->node_id : -1);
     cat_settle(image, topic, p);
     return false;
 }

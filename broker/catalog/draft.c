@@ -1,0 +1,110 @@
+/* draft.c -- changes partitions in a draft, a temporary copy of a topic that then replaces the
+ * topic in the next image. Every partition that changes gets a new partition epoch. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/catalog/internal.h"
+
+int cat_no_memory(struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_NO_MEMORY, "cluster state: out of memory");
+}
+
+const struct cat_topic *cat_find_data(const struct cat_image *image, const ProtobufCBinaryData *id)
+{
+    return id->len == 16 ? cat_find_id(image, id->data) : NULL;
+}
+
+struct cat_topic cat_draft_of(const struct cat_topic *topic)
+{
+    struct cat_topic draft = {.replication = topic->replication,
+                              .partition_count = topic->partition_count,
+                              .setting_count = topic->setting_count,
+                              .altered = topic->altered,
+                              .partitions = topic->partitions,
+                              .settings = topic->settings,
+                              .defaults = topic->defaults,
+                              .name = topic->name};
+    memcpy(draft.id, topic->id, sizeof draft.id);
+    return draft;
+}
+
+struct cat_partition *cat_draft_partitions(struct cat_topic *draft, int32_t more,
+                                           const int32_t *replicas, uint64_t index)
+{
+    size_t had = (size_t)draft->partition_count, per = (size_t)draft->replication;
+    struct cat_partition *all = calloc(had + (size_t)more + 1, sizeof *all);
+    if (all == NULL) {
+        return NULL;
+    }
+    if (had > 0) {
+        memcpy(all, draft->partitions, had * sizeof *all);
+    }
+    for (size_t i = 0; i < (size_t)more; i++, replicas += per) {
+        all[had + i] = (struct cat_partition){.leader = replicas[0],
+                                              .loss_epoch = -1,
+                                              .isr = cat_replica_mask((uint32_t)per),
+                                              .replica_count = (uint32_t)per,
+                                              .added = index,
+                                              .replicas = replicas};
+    }
+    draft->partitions = all;
+    draft->partition_count += more;
+    return all;
+}
+
+bool cat_partition_differs(const struct cat_partition *a, const struct cat_partition *b)
+{
+    return a->leader != b->leader || a->leader_epoch != b->leader_epoch || a->isr != b->isr ||
+           a->eligible != b->eligible || a->doubtful != b->doubtful || a->target != b->target ||
+           a->joining != b->joining || a->unsynced != b->unsynced ||
+           a->min_insync != b->min_insync || a->replica_count != b->replica_count ||
+           a->replicas != b->replicas;
+}
+
+bool cat_topic_change(struct cat_image *next, const struct cat_topic *topic, int32_t index,
+                      cat_change_fn *change, void *ctx)
+{
+    struct cat_topic draft = cat_draft_of(topic);
+    struct cat_partition *partitions = cat_draft_partitions(&draft, 0, NULL, 0);
+    int32_t end = index < 0 ? draft.partition_count : index + 1;
+    bool changed = false;
+    for (int32_t i = index < 0 ? 0 : index; partitions != NULL && i < end; i++) {
+        const struct cat_partition was = partitions[i];
+        if (change(ctx, next, &draft, &partitions[i]) ||
+            cat_partition_differs(&was, &partitions[i])) {
+            partitions[i].epoch++;
+            changed = true;
+        }
+    }
+    bool ok = partitions != NULL && (!changed || cat_image_put(next, topic, &draft));
+    free(partitions);
+    return ok;
+}
+
+bool cat_partition_change(struct cat_image *next, const struct cat_topic *topic, int32_t index,
+                          cat_change_fn *change, void *ctx)
+{
+    if (topic->made != next->index) {
+        return cat_topic_change(next, topic, index, change, ctx);
+    }
+    struct cat_topic draft = cat_draft_of(topic);
+    struct cat_partition is = topic->partitions[index];
+    if (change(ctx, next, &draft, &is) || cat_partition_differs(&topic->partitions[index], &is)) {
+        is.epoch++;
+        cat_image_set(next, topic, index, &is);
+    }
+    return true;
+}
+
+bool cat_all_change(const struct cat_image *image, struct cat_image *next, cat_change_fn *change,
+                    void *ctx)
+{
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    bool ok = true;
+    while (ok && (topic = cat_next(image, &at)) != NULL) {
+        ok = cat_topic_change(next, topic, -1, change, ctx);
+    }
+    return ok;
+}
