@@ -60,7 +60,8 @@ FILE_ORDER = {
                          "retention", "isr", "replica_verify", "replica", "repair", "epoch_bump", "open", "reopen",
                          "partition", "manager"],
 
-    # "broker/cluster"
+    "broker/cluster": ["state", "peer_service", "controller", "membership", "unclean_recovery", "maintenance", "describe",
+                       "producer_ids", "cluster"],
 
     # "broker/groups"
     "broker/groups": ["group", "records", "state", "reply", "offsets_topic",

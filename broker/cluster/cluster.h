@@ -166,15 +166,36 @@ void brk_cluster_nodes(struct broker *broker, const struct cat_image *before,
 void brk_cluster_image(struct broker *broker);
 void brk_cluster_leadership(struct broker *broker, bool leads, uint64_t term);
 
-/* ---- membership.c ---- */
+/* ---- state.c ---- */
+
+/* The session timeout, in microseconds. */
+uint64_t brk_session_us(const struct broker *broker);
 /* Of this node's data folder, as the cluster state has it. */
 void brk_disk_id(const struct broker *broker, uint8_t id[16]);
+bool brk_is_leaving(struct broker *broker);
+/* The controller had contact to this node at that time: no other node leads its partitions for a
+ * session. */
+void brk_contact(struct broker *broker, uint64_t when_us);
+
+/* What this node has of a replica. */
+struct brk_replica_end {
+    bool known;    /* it is online */
+    bool failed;   /* it is offline for long: it is damaged, or its disk fails or is full */
+    bool damaged;  /* it is offline, since its log is damaged or missing */
+    int32_t epoch; /* of the last record */
+    int64_t end;
+    int64_t compacted_end;
+    int32_t partition_epoch; /* of its role */
+};
+struct brk_replica_end brk_replica_end_get(struct broker *broker, const uint8_t topic_id[16],
+                                           int32_t partition);
+
+/* ---- membership.c ---- */
 
 void brk_membership_init(struct broker *broker);
 void brk_membership_fini(struct broker *broker);
 void brk_membership_start(struct broker *broker);
 uint64_t brk_membership_run(void *ctx);
-bool brk_is_leaving(struct broker *broker);
 /* See struct sti_broker. */
 int brk_listener(void *self, const char *instance, const char *host, int32_t port,
                  struct sti_err *err);
@@ -188,9 +209,6 @@ void brk_controller_fini(struct broker *broker);
 /* Call a node over its connection; `done` never runs within this.
  * @return STI_OK; STI_E_UNAVAILABLE, and what a call of a peer returns: done never runs */
 int brk_controller_call(struct broker *broker, int32_t node_id, struct sti_peer_call *call);
-/* The controller had contact to this node at that time: no other node leads its partitions for a
- * session. */
-void brk_contact(struct broker *broker, uint64_t when_us);
 /* Ask the other nodes what they know, if no controller has asked for this one for a while. */
 void brk_controller_missed(struct broker *broker, uint64_t now_us);
 /* Is it certain that none of these nodes has begun to lead what this one leads? See
@@ -223,19 +241,6 @@ struct brk_choice {
 };
 /* Set `leader` and `accept_loss` in the rows of partitions that have no leader. */
 void brk_choose(struct broker *broker, struct brk_choice *choice);
-
-/* What this node has of a replica. */
-struct brk_replica_end {
-    bool known;    /* it is online */
-    bool failed;   /* it is offline for long: it is damaged, or its disk fails or is full */
-    bool damaged;  /* it is offline, since its log is damaged or missing */
-    int32_t epoch; /* of the last record */
-    int64_t end;
-    int64_t compacted_end;
-    int32_t partition_epoch; /* of its role */
-};
-struct brk_replica_end brk_replica_end_get(struct broker *broker, const uint8_t topic_id[16],
-                                           int32_t partition);
 
 /* ---- maintenance.c: what operators change ---- */
 

@@ -30,11 +30,6 @@
 
 enum { PINGS_PER_SESSION = 8, AGAIN_US = 20000 /* after a command that has failed */ };
 
-static uint64_t session_us(const struct broker *broker)
-{
-    return (uint64_t)broker->cluster->conf->session_timeout_ms * 1000u;
-}
-
 static void watch(struct broker *broker, uint64_t due_us)
 {
     brk_ticker_schedule(&broker->cluster->controller.watching, due_us);
@@ -222,7 +217,7 @@ static bool judge(struct brk_member *member, const struct cat_node *node, uint64
                     member->incarnation != node->incarnation &&
                     strcmp(member->address, node->address) == 0;
     bool dead = member->dead == node->incarnation || replaced;
-    member->silent = now - member->heard_us > session_us(member->broker);
+    member->silent = now - member->heard_us > brk_session_us(member->broker);
     bool answers = !dead && !member->silent && !member->stopping &&
                    member->incarnation == node->incarnation && member->applied >= node->changed;
     member->action = node->fenced ? CAT_UNFENCE : CAT_FENCE;
@@ -262,7 +257,8 @@ static void sessions_begin(struct brk_controller *c, uint64_t now)
  * @locks c->mu held */
 static bool is_stuck(const struct brk_member *member, uint64_t now)
 {
-    return member->silent && member->up_us != 0 && now - member->up_us > session_us(member->broker);
+    return member->silent && member->up_us != 0 &&
+           now - member->up_us > brk_session_us(member->broker);
 }
 
 /* Ping a node if that is due. @locks c->mu held @return true: a command is to be proposed */
@@ -271,7 +267,7 @@ static bool member_watch(struct brk_controller *c, struct brk_member *member,
 {
     struct broker *broker = member->broker;
     const struct cat_node *node = cat_node(image, member->id);
-    uint64_t session = session_us(broker), pause = session / PINGS_PER_SESSION;
+    uint64_t session = brk_session_us(broker), pause = session / PINGS_PER_SESSION;
     if (member->id == broker->host->node->node_id) {
         hear_self(member, image, now);
     } else if (is_ping_due(member, now, pause)) {
@@ -315,7 +311,7 @@ static struct brk_member *members_watch(struct broker *broker, const struct cat_
 /* No controller has asked for this node for half a session. */
 static bool is_missed(const struct broker *broker, uint64_t now)
 {
-    return now + session_us(broker) / 2 > atomic_load(&broker->contact_until_us);
+    return now + brk_session_us(broker) / 2 > atomic_load(&broker->contact_until_us);
 }
 
 /* @locks c->mu held */
@@ -333,7 +329,7 @@ static uint64_t watching_run(void *ctx)
 {
     struct broker *broker = ctx;
     struct brk_controller *c = &broker->cluster->controller;
-    uint64_t now = sti_now_us(broker->host), pause = session_us(broker) / PINGS_PER_SESSION;
+    uint64_t now = sti_now_us(broker->host), pause = brk_session_us(broker) / PINGS_PER_SESSION;
     uint64_t next = now + pause;
     struct brk_member *decided = NULL;
     int64_t median_ms = 0;
@@ -493,13 +489,6 @@ int brk_controller_call(struct broker *broker, int32_t node_id, struct sti_peer_
     return rc;
 }
 
-void brk_contact(struct broker *broker, uint64_t when_us)
-{
-    uint64_t until = when_us + session_us(broker), was = atomic_load(&broker->contact_until_us);
-    while (until > was && !atomic_compare_exchange_weak(&broker->contact_until_us, &was, until)) {
-    }
-}
-
 void brk_controller_missed(struct broker *broker, uint64_t now_us)
 {
     if (is_missed(broker, now_us)) {
@@ -539,7 +528,7 @@ bool brk_confirm_leadership(struct broker *broker, const int32_t *nodes, uint32_
         uint64_t when_us = node == NULL ? 0 : agreed_us(c, image, node);
         agree = agree && node != NULL &&
                 (node->id == broker->host->node->node_id ||
-                 (when_us != 0 && when_us + session_us(broker) > now));
+                 (when_us != 0 && when_us + brk_session_us(broker) > now));
     }
     pthread_mutex_unlock(&c->mu);
     cat_unref(image);

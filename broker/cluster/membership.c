@@ -130,15 +130,6 @@ static bool command_begin(struct brk_membership *m, uint64_t now)
     return begin;
 }
 
-void brk_disk_id(const struct broker *broker, uint8_t id[16])
-{
-    const char *text = broker->host->node->disk_id;
-    for (int i = 0; i < 16; i++) {
-        const char byte[] = {text[i * 2], text[i * 2 + 1], '\0'};
-        id[i] = (uint8_t)strtoul(byte, NULL, 16);
-    }
-}
-
 /* The registration of this process. @return NULL: out of memory */
 static uint8_t *registration(struct broker *broker, const struct cat_image *image, size_t *len)
 {
@@ -240,11 +231,6 @@ int brk_listener(void *self, const char *instance, const char *host, int32_t por
 }
 
 /* ---- leaving ------------------------------------------------------------------------------- */
-
-bool brk_is_leaving(struct broker *broker)
-{
-    return atomic_load(&broker->cluster->membership.leaving);
-}
 
 /* Nothing is left to hand over. @thread ticker */
 static void leave_end(struct brk_membership *m)

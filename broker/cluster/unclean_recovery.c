@@ -50,34 +50,6 @@ struct round {
     struct doubt doubts[];
 };
 
-struct brk_replica_end brk_replica_end_get(struct broker *broker, const uint8_t topic_id[16],
-                                           int32_t partition)
-{
-    struct brk_replica_end end = {.known = false, .epoch = -1};
-    struct brk_partition *part = NULL;
-    const struct cat_image *image = cat_get(broker->catalog);
-    const struct cat_topic *topic = cat_find_id(image, topic_id);
-    if (topic != NULL &&
-        brk_lookup(broker, topic->name, topic_id, partition, &part, NULL) == STI_OK) {
-        struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
-        int why = snapshot.offline_code;
-        end.known = snapshot.state == BRK_PART_ONLINE;
-        end.damaged = why == STI_E_DATA_LOSS;
-        end.failed =
-            end.damaged || why == STI_E_IO || why == STI_E_POISONED || why == STI_E_DISK_FULL;
-        end.epoch = snapshot.readable ? snapshot.last_epoch : -1;
-        end.end = snapshot.written_end;
-        end.compacted_end = snapshot.compacted.end;
-        end.partition_epoch = snapshot.partition_epoch;
-        if (!end.known) {
-            brk_open_queue_prioritize(part);
-        }
-        brk_partition_unref(part);
-    }
-    cat_unref(image);
-    return end;
-}
-
 /* ---- answers ------------------------------------------------------------------------------- */
 
 /* One question less. After the last one the choice is complete. */
