@@ -19,6 +19,47 @@ int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, st
  * promises. From `create` on. @return STI_OK, STI_E_NOT_FOUND, STI_E_UNSUPPORTED */
 int brk_topic_storage_check(const struct sti_host *host, const struct topic_config *values,
                             struct sti_err *err);
+/* Convert the checked settings of a call to the form in which they are stored.
+ * @param out  returned (free), with space for two more rows; it borrows strings from the call
+ * @return STI_OK, STI_E_NO_MEMORY */
+int brk_topic_settings_rows(const struct sti_topic_change *call, struct cat_setting **out,
+                            struct sti_err *err);
+/* Check the limits on topics and partitions. Changes that are proposed but not applied count too.
+ * @param partitions  the number that the topic will have; `more` of them are new
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED
+ * @locks admin_mu held */
+int brk_topic_limits_check(struct broker *broker, const char *name, int32_t partitions,
+                           int32_t more, bool new_topic, struct sti_err *err);
+
+/* ---- admin.c ---- */
+
+/* A change that adds no partitions may use the space that is reserved for a full disk. */
+enum brk_change_kind {
+    BRK_CHANGE_CREATE,
+    BRK_CHANGE_ADD_PARTITIONS,
+    BRK_CHANGE_SETTINGS,
+    BRK_CHANGE_DELETE
+};
+
+/* Clear the results of a call, and store what brk_topic_call_answer needs in its state. */
+void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call, int operation);
+/* Set the result of a call, log it, and run call->done. `err` may be NULL with STI_OK. */
+void brk_topic_call_answer(struct sti_topic_change *call, int status, const struct sti_err *err);
+int brk_topic_call_begin(struct broker *broker, struct sti_topic_change *call, int operation,
+                         struct sti_err *err);
+int brk_topic_call_end(struct sti_topic_change *call, int rc, const struct sti_err *err);
+/* Propose the command of a call. After STI_OK, the call is answered when the change is complete.
+ * @param command  given; NULL means that the caller ran out of memory while encoding it
+ * @param more     the number of partitions that the command adds
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY, or an error of the metadata plugin */
+int brk_change_propose(struct broker *broker, struct sti_topic_change *call, const uint8_t id[16],
+                       uint8_t *command, size_t len, enum brk_change_kind kind, int32_t more,
+                       struct sti_err *err);
+/* Choose the nodes for new partitions.
+ * @return node IDs, which the caller frees; NULL with STI_E_UNAVAILABLE or STI_E_NO_MEMORY in `err`
+ */
+int32_t *brk_topic_place(struct broker *broker, int32_t partitions, int32_t replication,
+                         struct sti_err *err);
 /* A creation or alteration was applied: what it takes is committed now and no longer
  * reserved for it. @locks admin_mu held */
 void brk_change_applied(struct broker *broker, const struct cat_topic *topic);

@@ -1,0 +1,177 @@
+/* alter.c -- checks and proposes more partitions, other settings, or defaults for all topics. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/topics/admin.h"
+
+/* The settings of a topic as they would be, malloc'ed. @return NULL: no memory */
+static struct cat_setting *settings_merge(const struct cat_topic *topic,
+                                          const struct cat_setting *changes, uint32_t change_count,
+                                          uint32_t *count)
+{
+    uint32_t had = topic == NULL ? 0 : topic->setting_count;
+    struct cat_setting *merged = calloc(had + change_count + 1u, sizeof *merged);
+    *count = 0;
+    for (uint32_t i = 0; merged != NULL && i < change_count; i++) {
+        if (changes[i].value != NULL) {
+            merged[(*count)++] = changes[i];
+        }
+    }
+    for (uint32_t i = 0; merged != NULL && i < had; i++) {
+        bool changed = false;
+        for (uint32_t j = 0; j < change_count; j++) {
+            changed = changed || strcmp(changes[j].key, topic->settings[i].key) == 0;
+        }
+        if (!changed) {
+            merged[(*count)++] = topic->settings[i];
+        }
+    }
+    return merged;
+}
+
+/* The flush policy, as it would be, must fit the topic's storage, and new partitions its disk.
+ * @locks admin_mu held */
+static int alter_fits(struct broker *broker, const struct sti_topic_change *call,
+                      const struct cat_setting *settings, const struct cat_topic *cat,
+                      struct sti_err *err)
+{
+    struct cat_topic draft = *cat;
+    struct topic_config values;
+    struct cat_setting *merged =
+        settings_merge(cat, settings, call->config_count, &draft.setting_count);
+    if (merged == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    draft.settings = merged;
+    topic_config_of(broker->defaults, &draft, &values);
+    int rc = topic_config_check_combination(settings, call->config_count, cat->replication, &values,
+                                            err);
+    if (rc == STI_OK) {
+        rc = brk_topic_storage_check(broker->host, &values, err);
+    }
+    if (rc == STI_OK && call->partitions > cat->partition_count) {
+        rc = brk_disk_check_create(broker, values.storage, call->name, err);
+    }
+    free(merged);
+    return rc;
+}
+
+/* The defaults as they would be must fit the storage of every topic. @locks admin_mu held */
+static int defaults_fit(struct broker *broker, const struct sti_topic_change *call,
+                        const struct cat_setting *settings, struct sti_err *err)
+{
+    const struct cat_image *image = broker->catalog->image;
+    struct cat_topic defaults = {.name = ""};
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    struct sti_err why;
+    struct cat_setting *merged =
+        settings_merge(image->defaults, settings, call->config_count, &defaults.setting_count);
+    int rc = merged == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
+             : call->partitions != -1
+                 ? sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                               "the number of partitions cannot be set as a default of all topics")
+                 : STI_OK;
+    defaults.settings = merged;
+    while (rc == STI_OK && (topic = cat_next(image, &at)) != NULL) {
+        struct cat_topic draft = *topic;
+        struct topic_config values;
+        draft.defaults = &defaults;
+        topic_config_of(broker->defaults, &draft, &values);
+        /* The instance may be one that only other nodes have. */
+        if (brk_topic_storage_check(broker->host, &values, &why) == STI_E_UNSUPPORTED) {
+            rc = sti_err_set(err, STI_E_UNSUPPORTED, "topic %s: %.180s", topic->name, why.msg);
+        }
+    }
+    free(merged);
+    return rc;
+}
+
+/* Check an alteration against the topic as it is. */
+static int alter_check(struct broker *broker, struct sti_topic_change *call,
+                       const struct cat_setting *settings, uint8_t id[16], int32_t *more,
+                       int32_t *replication, struct sti_err *err)
+{
+    int rc = STI_OK;
+    pthread_mutex_lock(&broker->admin_mu);
+    const struct cat_topic *cat = cat_find(broker->catalog->image, call->name);
+    if ((call->flags & STI_TOPIC_DEFAULTS) != 0) {
+        rc = defaults_fit(broker, call, settings, err);
+    } else if (cat == NULL) {
+        rc = sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %s does not exist", call->name);
+    } else if (call->partitions != -1 && call->partitions < cat->partition_count) {
+        rc = sti_err_set(
+            err, STI_E_INVALID_ARGUMENT,
+            "topic %s has %d partitions, which cannot become %d: partitions can only be added",
+            call->name, cat->partition_count, call->partitions);
+    } else {
+        *more = call->partitions == -1 ? 0 : call->partitions - cat->partition_count;
+        *replication = cat->replication;
+        memcpy(id, cat->id, 16);
+        /* A limit that was lowered since does not bar other changes. */
+        rc = *more == 0
+                 ? STI_OK
+                 : brk_topic_limits_check(broker, call->name, call->partitions, *more, false, err);
+        if (rc == STI_OK) {
+            rc = alter_fits(broker, call, settings, cat, err);
+        }
+    }
+    pthread_mutex_unlock(&broker->admin_mu);
+    return rc;
+}
+
+static int alter_propose(struct broker *broker, struct sti_topic_change *call, const uint8_t id[16],
+                         const struct cat_setting *settings, int32_t more, int32_t replication,
+                         struct sti_err *err)
+{
+    size_t len = 0;
+    int32_t *replicas = brk_topic_place(broker, more, replication, err);
+    if (replicas == NULL) {
+        return err->code;
+    }
+    struct cat_alter alter = {.id = (call->flags & STI_TOPIC_DEFAULTS) != 0 ? NULL : id,
+                              .partitions = call->partitions == -1 ? 0 : call->partitions,
+                              .replicas = replicas,
+                              .replica_count = (uint32_t)(more * replication),
+                              .settings = settings,
+                              .setting_count = call->config_count};
+    uint8_t *command = cat_encode_alter(&alter, &len);
+    free(replicas);
+    return brk_change_propose(broker, call, id, command, len,
+                              more > 0 ? BRK_CHANGE_ADD_PARTITIONS : BRK_CHANGE_SETTINGS, more,
+                              err);
+}
+
+int brk_alter_topic(void *self, struct sti_topic_change *call, struct sti_err *err)
+{
+    struct broker *broker = self;
+    struct cat_setting *settings = NULL;
+    struct sti_err why;
+    uint8_t id[16] = {0};
+    int32_t more = 0, replication = 1;
+    int rc = brk_check_serving(broker, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    sti_err_clear(&why);
+    rc = brk_topic_call_begin(broker, call, STI_OP_ALTER, &why);
+    if (rc == STI_OK) {
+        rc = brk_topic_check_not_reserved(call->name, &why);
+    }
+    if (rc == STI_OK) {
+        rc = brk_topic_settings_check(call, true, &why);
+    }
+    if (rc == STI_OK) {
+        rc = brk_topic_settings_rows(call, &settings, &why);
+    }
+    if (rc == STI_OK) {
+        rc = alter_check(broker, call, settings, id, &more, &replication, &why);
+    }
+    if (rc == STI_OK && (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0) {
+        brk_topic_call_answer(call, STI_OK, NULL);
+    } else if (rc == STI_OK) {
+        rc = alter_propose(broker, call, id, settings, more, replication, &why);
+    }
+    free(settings);
+    return brk_topic_call_end(call, rc, &why);
+}

@@ -1,0 +1,185 @@
+/* create.c -- checks the creation of a topic, places its replicas, and proposes it. */
+#include <stdlib.h>
+#include <string.h>
+
+#include "broker/topics/admin.h"
+
+static int counts_check(struct broker *broker, const struct cat_image *image,
+                        struct sti_topic_change *call, struct sti_err *err)
+{
+    if (call->partitions == -1) {
+        call->partitions = (int32_t)broker->topics->conf->default_partitions;
+    }
+    if (call->replication == -1) {
+        call->replication = (int32_t)broker->topics->conf->default_replication;
+    }
+    if (call->partitions < 1 || call->replication < 1) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "topic %s: %s must be at least 1, found %d",
+                           call->name, call->partitions < 1 ? "partitions" : "replication",
+                           call->partitions < 1 ? call->partitions : call->replication);
+    }
+    if (call->replication > 1 &&
+        (broker->partitions->replication.vtable->caps & STI_REPLICATION_MANY) == 0) {
+        return sti_err_set(err, STI_E_UNSUPPORTED,
+                           "topic %s: replication %d needs a cluster; this node uses %s, which "
+                           "keeps 1 replica",
+                           call->name, call->replication, broker->partitions->replication.name);
+    }
+    return cat_check_replication(image, broker->host->node->cluster_count, call->replication, err);
+}
+
+/* A default of this node becomes a setting of the topic, unless that has its own. The rows have
+ * room for it. @return their number */
+static uint32_t setting_pin(struct cat_setting *settings, uint32_t count, const char *key,
+                            const char *value)
+{
+    for (uint32_t i = 0; i < count; i++) {
+        if (strcmp(settings[i].key, key) == 0) {
+            return count;
+        }
+    }
+    settings[count] = (struct cat_setting){.key = key, .value = value};
+    return count + 1;
+}
+
+/* A topic stays where it was made, also when the node's default moves on. In a cluster the same
+ * goes for the flush policy, if it is not that of the table: elections depend on it. */
+static uint32_t settings_pin(const struct broker *broker, const struct cat_topic *defaults,
+                             struct cat_setting *settings, uint32_t count)
+{
+    int32_t policy = broker->defaults->flush_policy;
+    bool shared = defaults != NULL && cat_setting(defaults, "flush.policy", NULL) != NULL;
+    if (broker->clustered && policy != STI_FLUSH_ONROLL && !shared) {
+        count = setting_pin(settings, count, "flush.policy", topic_config_flush_policies[policy]);
+    }
+    return setting_pin(settings, count, "storage", broker->defaults->storage);
+}
+
+/* @param more  out: partitions that are new; none if this call was made before */
+static int create_check(struct broker *broker, struct sti_topic_change *call, int32_t *more,
+                        const struct cat_topic *defaults, const struct cat_setting *settings,
+                        struct sti_err *err)
+{
+    const struct cat_topic draft = {.replication = call->replication,
+                                    .setting_count = call->config_count,
+                                    .settings = settings,
+                                    .defaults = defaults};
+    struct topic_config values;
+    topic_config_of(broker->defaults, &draft, &values);
+    int rc = topic_config_check_combination(settings, call->config_count, call->replication,
+                                            &values, err);
+    if (rc == STI_OK) {
+        rc = brk_topic_storage_check(broker->host, &values, err);
+    }
+    if (rc == STI_OK) {
+        rc = brk_disk_check_create(broker, values.storage, call->name, err);
+    }
+    if (rc == STI_OK) {
+        pthread_mutex_lock(&broker->admin_mu);
+        const struct cat_topic *cat = cat_find(broker->catalog->image, call->name);
+        bool again = cat != NULL && memcmp(cat->id, call->topic_id, sizeof cat->id) == 0;
+        *more = again ? 0 : call->partitions;
+        if (again) {
+            rc = STI_OK;
+        } else if (cat != NULL) {
+            rc = sti_err_set(err, STI_E_ALREADY_EXISTS, "topic %s already exists", call->name);
+        } else if (brk_is_being_deleted(broker, call->name)) {
+            rc = sti_err_set(
+                err, STI_E_UNAVAILABLE,
+                "topic %s: the deleted topic of this name is still being removed; try again",
+                call->name);
+        } else {
+            rc = brk_topic_limits_check(broker, call->name, call->partitions, call->partitions,
+                                        true, err);
+        }
+        pthread_mutex_unlock(&broker->admin_mu);
+    }
+    return rc;
+}
+
+static int create_propose(struct broker *broker, struct sti_topic_change *call,
+                          const struct cat_setting *settings, uint32_t count, int32_t more,
+                          struct sti_err *err)
+{
+    uint8_t id[16];
+    size_t len = 0;
+    int32_t *replicas = brk_topic_place(broker, call->partitions, call->replication, err);
+    if (replicas == NULL) {
+        return err->code;
+    }
+    memcpy(id, call->topic_id, sizeof id);
+    if (brk_id_is_zero(id)) {
+        broker->host->random(broker->host->ctx, id, sizeof id);
+        id[6] = (uint8_t)((id[6] & 0x0f) | 0x40); /* RFC 4122 version 4 */
+        id[8] = (uint8_t)((id[8] & 0x3f) | 0x80);
+    }
+    struct cat_create create = {.name = call->name,
+                                .id = id,
+                                .partitions = call->partitions,
+                                .replication = call->replication,
+                                .replicas = replicas,
+                                .settings = settings,
+                                .setting_count = count};
+    uint8_t *command = cat_encode_create(&create, &len);
+    free(replicas);
+    return brk_change_propose(broker, call, id, command, len, BRK_CHANGE_CREATE, more, err);
+}
+
+/* Everything of a creation but whether the caller may. */
+static int create_run(struct broker *broker, struct sti_topic_change *call, struct sti_err *err)
+{
+    struct cat_setting *settings = NULL;
+    int32_t more = 0;
+    bool internal = (call->flags & BRK_TOPIC_INTERNAL) != 0;
+    const struct cat_image *image = cat_get(broker->catalog);
+    int rc = internal ? STI_OK : brk_topic_check_not_reserved(call->name, err);
+    if (rc == STI_OK) {
+        rc = counts_check(broker, image, call, err);
+    }
+    if (rc == STI_OK) {
+        rc = brk_topic_settings_check(call, false, err);
+    }
+    if (rc == STI_OK) {
+        rc = brk_topic_settings_rows(call, &settings, err);
+    }
+    if (rc == STI_OK) {
+        rc = create_check(broker, call, &more, image->defaults, settings, err);
+    }
+    if (rc == STI_OK && (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0) {
+        brk_topic_call_answer(call, STI_OK, NULL);
+    } else if (rc == STI_OK) {
+        uint32_t count = settings_pin(broker, image->defaults, settings, call->config_count);
+        rc = create_propose(broker, call, settings, count, more, err);
+    }
+    cat_unref(image);
+    free(settings);
+    return rc;
+}
+
+int brk_create_topic(void *self, struct sti_topic_change *call, struct sti_err *err)
+{
+    struct broker *broker = self;
+    struct sti_err why;
+    int rc = brk_check_serving(broker, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    sti_err_clear(&why);
+    rc = brk_topic_call_begin(broker, call, STI_OP_CREATE, &why);
+    if (rc == STI_OK) {
+        rc = create_run(broker, call, &why);
+    }
+    return brk_topic_call_end(call, rc, &why);
+}
+
+void brk_topic_create(struct broker *broker, struct sti_topic_change *call)
+{
+    struct sti_err why;
+    sti_err_clear(&why);
+    brk_topic_call_init(broker, call, STI_OP_CREATE);
+    int rc = brk_topic_name_check(call->name, &why);
+    if (rc == STI_OK) {
+        rc = create_run(broker, call, &why);
+    }
+    (void)brk_topic_call_end(call, rc, &why);
+}

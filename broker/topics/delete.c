@@ -1,0 +1,38 @@
+/* delete.c -- checks and proposes the deletion of a topic. */
+#include <string.h>
+
+#include "broker/topics/admin.h"
+
+int brk_delete_topic(void *self, struct sti_topic_change *call, struct sti_err *err)
+{
+    struct broker *broker = self;
+    struct sti_err why;
+    uint8_t id[16];
+    int rc = brk_check_serving(broker, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    sti_err_clear(&why);
+    rc = brk_topic_call_begin(broker, call, STI_OP_DELETE, &why);
+    if (rc == STI_OK) {
+        rc = brk_topic_check_not_reserved(call->name, &why);
+    }
+    if (rc == STI_OK) {
+        pthread_mutex_lock(&broker->admin_mu);
+        const struct cat_topic *cat = cat_find(broker->catalog->image, call->name);
+        if (cat == NULL) {
+            rc = sti_err_set(&why, STI_E_UNKNOWN_TOPIC, "topic %s does not exist", call->name);
+        } else {
+            memcpy(id, cat->id, sizeof id);
+        }
+        pthread_mutex_unlock(&broker->admin_mu);
+    }
+    if (rc == STI_OK && (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0) {
+        brk_topic_call_answer(call, STI_OK, NULL);
+    } else if (rc == STI_OK) {
+        size_t len = 0;
+        uint8_t *command = cat_encode_delete(id, &len);
+        rc = brk_change_propose(broker, call, id, command, len, BRK_CHANGE_DELETE, 0, &why);
+    }
+    return brk_topic_call_end(call, rc, &why);
+}
