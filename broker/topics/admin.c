@@ -401,29 +401,6 @@ static bool take_back(struct brk_topic *topic, struct brk_change *waiting,
     return change_send(change, BRK_CHANGE_DELETE, 0, NULL) == STI_OK;
 }
 
-int brk_topic_call_begin(struct broker *broker, struct sti_topic_change *call, int operation,
-                         struct sti_err *err)
-{
-    brk_topic_call_init(broker, call, operation);
-    int rc = brk_request_enter(broker, call->request, sti_now_us(broker->host),
-                               &call->retry_after_ms, err);
-    if (rc == STI_OK && (call->flags & STI_TOPIC_DEFAULTS) == 0) {
-        rc = brk_topic_name_check(call->name, err);
-    } else if (rc == STI_OK && (operation != STI_OP_ALTER || call->name[0] != '\0')) {
-        rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                         "to change the defaults of all topics, leave out the topic name");
-    }
-    return rc != STI_OK ? rc : brk_authorize(broker, call->request, operation, call->name, err);
-}
-
-int brk_topic_call_end(struct sti_topic_change *call, int rc, const struct sti_err *err)
-{
-    if (rc != STI_OK) {
-        brk_topic_call_answer(call, rc, err);
-    }
-    return STI_OK;
-}
-
 int32_t *brk_topic_place(struct broker *broker, int32_t partitions, int32_t replication,
                          struct sti_err *err)
 {
@@ -438,4 +415,34 @@ int32_t *brk_topic_place(struct broker *broker, int32_t partitions, int32_t repl
         replicas = NULL;
     }
     return replicas;
+}
+
+int brk_topic_call_run(struct broker *broker, struct sti_topic_change *call, int operation,
+                       brk_topic_call_fn *run, struct sti_err *err)
+{
+    struct sti_err cause;
+    int rc = brk_check_serving(broker, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+    sti_err_clear(&cause);
+    brk_topic_call_init(broker, call, operation);
+    rc = brk_request_enter(broker, call->request, sti_now_us(broker->host), &call->retry_after_ms,
+                           &cause);
+    if (rc == STI_OK && (call->flags & STI_TOPIC_DEFAULTS) == 0) {
+        rc = brk_topic_name_check(call->name, &cause);
+    } else if (rc == STI_OK && (operation != STI_OP_ALTER || call->name[0] != '\0')) {
+        rc = sti_err_set(&cause, STI_E_INVALID_ARGUMENT,
+                         "to change the defaults of all topics, leave out the topic name");
+    }
+    if (rc == STI_OK) {
+        rc = brk_authorize(broker, call->request, operation, call->name, &cause);
+    }
+    if (rc == STI_OK) {
+        rc = run(broker, call, &cause);
+    }
+    if (rc != STI_OK) {
+        brk_topic_call_answer(call, rc, &cause);
+    }
+    return STI_OK;
 }

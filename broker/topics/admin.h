@@ -45,9 +45,14 @@ enum brk_change_kind {
 void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call, int operation);
 /* Set the result of a call, log it, and run call->done. `err` may be NULL with STI_OK. */
 void brk_topic_call_answer(struct sti_topic_change *call, int status, const struct sti_err *err);
-int brk_topic_call_begin(struct broker *broker, struct sti_topic_change *call, int operation,
-                         struct sti_err *err);
-int brk_topic_call_end(struct sti_topic_change *call, int rc, const struct sti_err *err);
+/* Checks and proposes one kind of change. After an error the call has not been answered. */
+typedef int brk_topic_call_fn(struct broker *broker, struct sti_topic_change *call,
+                              struct sti_err *err);
+/* Check deadline, quota, topic name and authorization, then call `run`. An error of these steps
+ * becomes the answer of the call.
+ * @return STI_OK; STI_E_UNAVAILABLE if the node is not serving: call->done does not run */
+int brk_topic_call_run(struct broker *broker, struct sti_topic_change *call, int operation,
+                       brk_topic_call_fn *run, struct sti_err *err);
 /* Propose the command of a call. After STI_OK, the call is answered when the change is complete.
  * @param command  given; NULL means that the caller ran out of memory while encoding it
  * @param more     the number of partitions that the command adds

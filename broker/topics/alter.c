@@ -142,36 +142,31 @@ static int alter_propose(struct broker *broker, struct sti_topic_change *call, c
                               err);
 }
 
-int brk_alter_topic(void *self, struct sti_topic_change *call, struct sti_err *err)
+static int alter_run(struct broker *broker, struct sti_topic_change *call, struct sti_err *err)
 {
-    struct broker *broker = self;
     struct cat_setting *settings = NULL;
-    struct sti_err why;
     uint8_t id[16] = {0};
     int32_t more = 0, replication = 1;
-    int rc = brk_check_serving(broker, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
-    sti_err_clear(&why);
-    rc = brk_topic_call_begin(broker, call, STI_OP_ALTER, &why);
+    int rc = brk_topic_check_not_reserved(call->name, err);
     if (rc == STI_OK) {
-        rc = brk_topic_check_not_reserved(call->name, &why);
+        rc = brk_topic_settings_check(call, true, err);
     }
     if (rc == STI_OK) {
-        rc = brk_topic_settings_check(call, true, &why);
+        rc = brk_topic_settings_rows(call, &settings, err);
     }
     if (rc == STI_OK) {
-        rc = brk_topic_settings_rows(call, &settings, &why);
-    }
-    if (rc == STI_OK) {
-        rc = alter_check(broker, call, settings, id, &more, &replication, &why);
+        rc = alter_check(broker, call, settings, id, &more, &replication, err);
     }
     if (rc == STI_OK && (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0) {
         brk_topic_call_answer(call, STI_OK, NULL);
     } else if (rc == STI_OK) {
-        rc = alter_propose(broker, call, id, settings, more, replication, &why);
+        rc = alter_propose(broker, call, id, settings, more, replication, err);
     }
     free(settings);
-    return brk_topic_call_end(call, rc, &why);
+    return rc;
+}
+
+int brk_alter_topic(void *self, struct sti_topic_change *call, struct sti_err *err)
+{
+    return brk_topic_call_run(self, call, STI_OP_ALTER, alter_run, err);
 }

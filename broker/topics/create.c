@@ -156,22 +156,6 @@ static int create_run(struct broker *broker, struct sti_topic_change *call, stru
     return rc;
 }
 
-int brk_create_topic(void *self, struct sti_topic_change *call, struct sti_err *err)
-{
-    struct broker *broker = self;
-    struct sti_err why;
-    int rc = brk_check_serving(broker, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
-    sti_err_clear(&why);
-    rc = brk_topic_call_begin(broker, call, STI_OP_CREATE, &why);
-    if (rc == STI_OK) {
-        rc = create_run(broker, call, &why);
-    }
-    return brk_topic_call_end(call, rc, &why);
-}
-
 void brk_topic_create(struct broker *broker, struct sti_topic_change *call)
 {
     struct sti_err why;
@@ -181,5 +165,12 @@ void brk_topic_create(struct broker *broker, struct sti_topic_change *call)
     if (rc == STI_OK) {
         rc = create_run(broker, call, &why);
     }
-    (void)brk_topic_call_end(call, rc, &why);
+    if (rc != STI_OK) {
+        brk_topic_call_answer(call, rc, &why);
+    }
+}
+
+int brk_create_topic(void *self, struct sti_topic_change *call, struct sti_err *err)
+{
+    return brk_topic_call_run(self, call, STI_OP_CREATE, create_run, err);
 }

@@ -3,25 +3,15 @@
 
 #include "broker/topics/admin.h"
 
-int brk_delete_topic(void *self, struct sti_topic_change *call, struct sti_err *err)
+static int delete_run(struct broker *broker, struct sti_topic_change *call, struct sti_err *err)
 {
-    struct broker *broker = self;
-    struct sti_err why;
     uint8_t id[16];
-    int rc = brk_check_serving(broker, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
-    sti_err_clear(&why);
-    rc = brk_topic_call_begin(broker, call, STI_OP_DELETE, &why);
-    if (rc == STI_OK) {
-        rc = brk_topic_check_not_reserved(call->name, &why);
-    }
+    int rc = brk_topic_check_not_reserved(call->name, err);
     if (rc == STI_OK) {
         pthread_mutex_lock(&broker->admin_mu);
         const struct cat_topic *cat = cat_find(broker->catalog->image, call->name);
         if (cat == NULL) {
-            rc = sti_err_set(&why, STI_E_UNKNOWN_TOPIC, "topic %s does not exist", call->name);
+            rc = sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %s does not exist", call->name);
         } else {
             memcpy(id, cat->id, sizeof id);
         }
@@ -32,7 +22,12 @@ int brk_delete_topic(void *self, struct sti_topic_change *call, struct sti_err *
     } else if (rc == STI_OK) {
         size_t len = 0;
         uint8_t *command = cat_encode_delete(id, &len);
-        rc = brk_change_propose(broker, call, id, command, len, BRK_CHANGE_DELETE, 0, &why);
+        rc = brk_change_propose(broker, call, id, command, len, BRK_CHANGE_DELETE, 0, err);
     }
-    return brk_topic_call_end(call, rc, &why);
+    return rc;
+}
+
+int brk_delete_topic(void *self, struct sti_topic_change *call, struct sti_err *err)
+{
+    return brk_topic_call_run(self, call, STI_OP_DELETE, delete_run, err);
 }
