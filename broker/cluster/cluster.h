@@ -46,7 +46,7 @@ struct brk_producer_ids {
     pthread_mutex_t mu;                /* a leaf, for all below */
     struct brk_id_range now, then;     /* the block in use, and the one after it */
     bool asking;                       /* for a block */
-    struct sti_init_producer *waiting; /* linked by state[0], the last one first */
+    struct sti_init_producer *waiting; /* calls that wait for an ID, newest first */
 };
 
 /* membership.c */

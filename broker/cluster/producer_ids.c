@@ -24,6 +24,18 @@
 
 enum { BLOCK_FIRST = 1000, BLOCK_MAX = 1 << 30, IDS_PER_MS = 1000 };
 
+/* The broker's use of sti_init_producer.state. */
+struct call_state {
+    struct sti_init_producer *next; /* in the list of waiting or answered calls */
+};
+_Static_assert(sizeof(struct call_state) <= sizeof((struct sti_init_producer *)0)->state,
+               "the state must fit into the call");
+
+static struct call_state *state_of(struct sti_init_producer *call)
+{
+    return (struct call_state *)(void *)call->state;
+}
+
 /* @return -1: none is left. @locks ids->mu held */
 static int64_t id_take(struct brk_producer_ids *ids)
 {
@@ -47,7 +59,7 @@ static bool block_wanted(struct brk_producer_ids *ids)
 static void answer_all(struct sti_init_producer *call)
 {
     while (call != NULL) {
-        struct sti_init_producer *next = call->state[0];
+        struct sti_init_producer *next = state_of(call)->next;
         call->done(call);
         call = next;
     }
@@ -70,8 +82,8 @@ static bool block_ended(struct brk_producer_ids *ids, int status, const struct s
         if (status == STI_OK && id == -1) {
             break;
         }
-        ids->waiting = call->state[0];
-        call->state[0] = answered;
+        ids->waiting = state_of(call)->next;
+        state_of(call)->next = answered;
         answered = call;
         call->producer_id = id;
         call->status = status;
@@ -143,7 +155,7 @@ int brk_init_producer(void *self, struct sti_init_producer *call, struct sti_err
     call->producer_id = id_take(ids);
     bool waits = call->producer_id == -1;
     if (waits) {
-        call->state[0] = ids->waiting;
+        state_of(call)->next = ids->waiting;
         ids->waiting = call;
     }
     bool ask = block_wanted(ids);

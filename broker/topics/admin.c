@@ -35,6 +35,19 @@ struct brk_change {
     bool committed, purged; /* of a deletion: answered when both. @locks admin_mu */
 };
 
+/* The broker's use of sti_topic_change.state. */
+struct call_state {
+    struct broker *broker;
+    int operation; /* STI_OP_CREATE, STI_OP_ALTER or STI_OP_DELETE */
+};
+_Static_assert(sizeof(struct call_state) <= sizeof((struct sti_topic_change *)0)->state,
+               "the state must fit into the call");
+
+static struct call_state *state_of(struct sti_topic_change *call)
+{
+    return (struct call_state *)(void *)call->state;
+}
+
 /* ---- answering ----------------------------------------------------------------------------- */
 
 /* What a change was granted is no longer reserved for it. @locks admin_mu held */
@@ -78,7 +91,7 @@ void brk_topic_call_answer(struct sti_topic_change *call, int status, const stru
     if (status == STI_E_UNAVAILABLE) {
         call->retry_after_ms = BRK_RETRY_AFTER_MS;
     }
-    brk_log_change(call->state[0], call, (int)(intptr_t)call->state[1], status, err);
+    brk_log_change(state_of(call)->broker, call, state_of(call)->operation, status, err);
     call->done(call);
 }
 
@@ -274,8 +287,7 @@ static void change_done(struct sti_proposal *proposal, int status, const struct 
 void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call, int operation)
 {
     call->flags &= call->request == NULL ? UINT32_MAX : ~BRK_TOPIC_INTERNAL;
-    call->state[0] = broker;
-    call->state[1] = (void *)(intptr_t)operation;
+    *state_of(call) = (struct call_state){.broker = broker, .operation = operation};
     call->status = STI_OK;
     call->partition_count = 0;
     call->replication_factor = 0;
