@@ -4,6 +4,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/hash.h"
+
 /* ---- topics -------------------------------------------------------------------------------- */
 
 static const char *text_copy(char **at, const char *text)
@@ -126,10 +128,7 @@ int cat_replica_index(const struct cat_partition *partition, int32_t node)
 
 static uint32_t hash_name(const char *name)
 {
-    uint32_t hash = 2166136261u; /* FNV-1a */
-    for (; *name != '\0'; name++) {
-        hash = (hash ^ (uint8_t)*name) * 16777619u;
-    }
+    uint32_t hash = hash32_text(HASH32_INIT, name);
     return hash ^ hash >> 16;
 }
 

@@ -1,8 +1,9 @@
 /* ticker.c -- see ticker.h for the story. */
 #include "broker/common/ticker.h"
 
-#include <stddef.h>
 #include <string.h>
+
+#include "streamit/engine.h"
 
 /* @locks ticker->mu held */
 static void arm(struct brk_ticker *ticker, uint64_t due_us)
@@ -30,8 +31,7 @@ void brk_ticker_schedule(struct brk_ticker *ticker, uint64_t due_us)
 
 static void timer_run(struct sti_task *task)
 {
-    struct brk_ticker *ticker =
-        (struct brk_ticker *)(void *)((char *)task - offsetof(struct brk_ticker, timer.task));
+    struct brk_ticker *ticker = STI_CONTAINER_OF(task, struct brk_ticker, timer.task);
     pthread_mutex_lock(&ticker->mu);
     ticker->armed = false;
     ticker->running = true;

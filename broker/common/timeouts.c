@@ -22,12 +22,7 @@ static struct brk_wheel_shard *shard_choose(struct brk_timeouts *t, struct brk_t
 static void slot_link(struct brk_wheel_shard *shard, struct brk_timeout *wait)
 {
     uint64_t slot = wait->due_tick % BRK_WHEEL_SLOTS;
-    wait->prev = NULL;
-    wait->next = shard->slots[slot];
-    if (wait->next != NULL) {
-        wait->next->prev = wait;
-    }
-    shard->slots[slot] = wait;
+    list_push_front(&shard->slots[slot], &wait->node);
     shard->used[slot / 64] |= UINT64_C(1) << (slot % 64);
     shard->count++;
     wait->armed = true;
@@ -37,15 +32,8 @@ static void slot_link(struct brk_wheel_shard *shard, struct brk_timeout *wait)
 static void slot_unlink(struct brk_wheel_shard *shard, struct brk_timeout *wait)
 {
     uint64_t slot = wait->due_tick % BRK_WHEEL_SLOTS;
-    if (wait->prev != NULL) {
-        wait->prev->next = wait->next;
-    } else {
-        shard->slots[slot] = wait->next;
-    }
-    if (wait->next != NULL) {
-        wait->next->prev = wait->prev;
-    }
-    if (shard->slots[slot] == NULL) {
+    list_remove(&wait->node);
+    if (list_is_empty(&shard->slots[slot])) {
         shard->used[slot / 64] &= ~(UINT64_C(1) << (slot % 64));
     }
     shard->count--;
@@ -60,29 +48,24 @@ static bool slot_used(const struct brk_wheel_shard *shard, uint64_t tick)
 
 /* Remove the timeouts that are due at `now`. @return a list, linked by next. @locks shard->mu held
  */
-static struct brk_timeout *take_due(struct brk_wheel_shard *shard, uint64_t now)
+static void take_due(struct brk_wheel_shard *shard, uint64_t now, struct list *due)
 {
-    struct brk_timeout *due = NULL, **tail = &due;
     uint64_t from = shard->seen_tick + 1;
     if (now >= BRK_WHEEL_SLOTS && from <= now - BRK_WHEEL_SLOTS) {
         from = now - BRK_WHEEL_SLOTS + 1; /* each slot once is enough */
     }
     for (uint64_t tick = from; tick <= now && shard->count > 0; tick++) {
-        struct brk_timeout *next =
-            slot_used(shard, tick) ? shard->slots[tick % BRK_WHEEL_SLOTS] : NULL;
-        while (next != NULL) {
-            struct brk_timeout *wait = next;
-            next = wait->next;
+        if (!slot_used(shard, tick)) {
+            continue;
+        }
+        LIST_FOR_EACH_SAFE (wait, &shard->slots[tick % BRK_WHEEL_SLOTS], struct brk_timeout, node) {
             if (wait->due_tick <= now) {
                 slot_unlink(shard, wait);
-                wait->next = NULL;
-                *tail = wait;
-                tail = &wait->next;
+                list_push_back(due, &wait->node);
             }
         }
     }
     shard->seen_tick = now > shard->seen_tick ? now : shard->seen_tick;
-    return due;
 }
 
 /* The next tick to run at: the first one with a timeout that is due, else the end of this turn.
@@ -91,13 +74,13 @@ static uint64_t next_due(const struct brk_wheel_shard *shard)
 {
     uint64_t last = shard->seen_tick + BRK_WHEEL_SLOTS;
     for (uint64_t tick = shard->seen_tick + 1; tick < last && shard->count > 0; tick++) {
-        const struct brk_timeout *wait =
-            slot_used(shard, tick) ? shard->slots[tick % BRK_WHEEL_SLOTS] : NULL;
-        while (wait != NULL && wait->due_tick != tick) {
-            wait = wait->next;
+        if (!slot_used(shard, tick)) {
+            continue;
         }
-        if (wait != NULL) {
-            return tick;
+        LIST_FOR_EACH (wait, &shard->slots[tick % BRK_WHEEL_SLOTS], struct brk_timeout, node) {
+            if (wait->due_tick == tick) {
+                return tick;
+            }
         }
     }
     return shard->count > 0 ? last : UINT64_MAX;
@@ -108,14 +91,14 @@ static uint64_t next_due(const struct brk_wheel_shard *shard)
 /* Expire the timeouts of one shard. @return its next tick */
 static uint64_t shard_run(struct brk_timeouts *t, struct brk_wheel_shard *shard, uint64_t now)
 {
+    struct list due = {0};
     uint64_t expired = 0;
     pthread_mutex_lock(&shard->mu);
-    struct brk_timeout *due = take_due(shard, now);
+    take_due(shard, now, &due);
     uint64_t next = next_due(shard);
     pthread_mutex_unlock(&shard->mu);
-    while (due != NULL) {
-        struct brk_timeout *wait = due;
-        due = wait->next;
+    while (!list_is_empty(&due)) {
+        struct brk_timeout *wait = LIST_OBJECT(list_pop_front(&due), struct brk_timeout, node);
         expired++;
         wait->expire(wait); /* may free it */
     }

@@ -21,15 +21,16 @@
 #include <stdint.h>
 
 #include "broker/common/ticker.h"
+#include "lib/base/list.h"
 
 enum { BRK_TICK_US = 4000, BRK_WHEEL_SLOTS = 1024, BRK_WHEEL_SHARDS = 4 };
 
 /* A timeout, in the memory of its owner. All of it but `expire` is zero before the first use. */
 struct brk_timeout {
-    struct brk_timeout *next, *prev; /* in its slot. @locks shard mu */
-    uint64_t due_tick;               /* @locks shard mu */
-    bool armed;                      /* @locks shard mu */
-    _Atomic uint8_t shard;           /* 1 + the index of its shard; 0: it was never started */
+    struct list_node node; /* in its slot. @locks shard mu */
+    uint64_t due_tick;     /* @locks shard mu */
+    bool armed;            /* @locks shard mu */
+    _Atomic uint8_t shard; /* 1 + the index of its shard; 0: it was never started */
     void (*expire)(struct brk_timeout *wait);
 };
 
@@ -38,7 +39,7 @@ struct brk_wheel_shard {
     uint64_t seen_tick; /* all timeouts up to this tick have expired */
     uint64_t count;
     uint64_t used[BRK_WHEEL_SLOTS / 64]; /* one bit per slot: not empty */
-    struct brk_timeout *slots[BRK_WHEEL_SLOTS];
+    struct list slots[BRK_WHEEL_SLOTS];
 };
 
 struct brk_timeouts {

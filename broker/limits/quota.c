@@ -14,6 +14,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/hash.h"
 #include "lib/base/option_row.h"
 #include "streamit/status.h"
 
@@ -101,38 +102,15 @@ int quota_check(const struct quota_conf *conf, struct sti_err *err)
 /* ---- entities ------------------------------------------------------------------------------ */
 
 struct quota_entity {
-    struct quota_entity *next;          /* in its slot */
-    struct quota_entity *newer, *older; /* of its shard, by use */
-    const struct quota_rule *rule;      /* of `generation`; NULL: no limit */
+    struct quota_entity *next;     /* in its slot */
+    struct list_node lru;          /* of its shard, by use */
+    const struct quota_rule *rule; /* of `generation`; NULL: no limit */
     uint64_t generation, hash;
     uint64_t full_ns[QUOTA_KINDS]; /* when the bucket is full again */
     int64_t rate[QUOTA_KINDS];     /* that full_ns is based on */
     uint64_t told_us;              /* when a refusal was logged, 0: never */
     char name[];
 };
-
-static void list_remove(struct quota_shard *shard, struct quota_entity *e)
-{
-    *(e->newer == NULL ? &shard->newest : &e->newer->older) = e->older;
-    *(e->older == NULL ? &shard->oldest : &e->older->newer) = e->newer;
-}
-
-static void list_push(struct quota_shard *shard, struct quota_entity *e)
-{
-    e->newer = NULL;
-    e->older = shard->newest;
-    *(e->older == NULL ? &shard->oldest : &e->older->newer) = e;
-    shard->newest = e;
-}
-
-static uint64_t hash_of(const char *name, size_t len)
-{
-    uint64_t h = UINT64_C(14695981039346656037); /* FNV-1a */
-    for (size_t i = 0; i < len; i++) {
-        h = (h ^ (uint8_t)name[i]) * UINT64_C(1099511628211);
-    }
-    return h ^ (h >> 32);
-}
 
 static size_t slot_mask(const struct quota *q)
 {
@@ -150,7 +128,7 @@ static void entity_drop(struct quota *q, struct quota_shard *shard, struct quota
         at = &(*at)->next;
     }
     *at = e->next;
-    list_remove(shard, e);
+    list_remove(&e->lru);
     shard->count--;
     free(e);
 }
@@ -167,7 +145,7 @@ static struct quota_entity *entity_new(struct quota *q, struct quota_shard *shar
         return NULL;
     }
     if (shard->count >= q->shard_max) {
-        entity_drop(q, shard, shard->oldest);
+        entity_drop(q, shard, LIST_OBJECT(list_last(&shard->lru), struct quota_entity, lru));
         sti_metric_add(q->evicted, 1);
         sti_metric_sub(q->entities, 1);
     }
@@ -176,7 +154,7 @@ static struct quota_entity *entity_new(struct quota *q, struct quota_shard *shar
     e->hash = hash;
     e->next = *slot;
     *slot = e;
-    list_push(shard, e);
+    list_push_front(&shard->lru, &e->lru);
     shard->count++;
     sti_metric_add(q->entities, 1);
     return e;
@@ -220,10 +198,8 @@ static struct quota_entity *entity_use(struct quota *q, const struct quota_rules
         }
         entity_follow(e, rules, rule, now_ns);
     }
-    if (shard->newest != e) {
-        list_remove(shard, e);
-        list_push(shard, e);
-    }
+    list_remove(&e->lru);
+    list_push_front(&shard->lru, &e->lru);
     return e->rule == NULL ? NULL : e;
 }
 
@@ -244,7 +220,8 @@ static void bucket_open(struct quota *q, const struct sti_request *request, enum
                                                : request->principal;
     name = name == NULL ? "" : name;
     size_t len = strlen(name);
-    uint64_t hash = hash_of(name, len);
+    uint64_t hash = hash64_bytes(HASH64_INIT, name, len);
+    hash ^= hash >> 32;
     b->shard = &q->shards[by][hash % QUOTA_SHARDS];
     b->now_ns = now_us * 1000u;
     pthread_mutex_lock(&b->shard->mu);
@@ -399,8 +376,8 @@ void quota_fini(struct quota *q)
     for (int by = 0; by < QUOTA_BYS; by++) {
         for (int i = 0; i < QUOTA_SHARDS; i++) {
             struct quota_shard *shard = &q->shards[by][i];
-            while (shard->newest != NULL) {
-                entity_drop(q, shard, shard->newest);
+            LIST_FOR_EACH_SAFE (e, &shard->lru, struct quota_entity, lru) {
+                free(e);
             }
             free(shard->slots);
             pthread_mutex_destroy(&shard->mu);

@@ -23,6 +23,7 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
+#include "lib/base/list.h"
 #include "streamit/option.h"
 #include "streamit/plugin.h"
 #include "streamit/request.h"
@@ -57,7 +58,7 @@ struct quota_entity;
 struct quota_shard {
     pthread_mutex_t mu;
     struct quota_entity **slots; /* by hash; NULL until the first entity */
-    struct quota_entity *newest, *oldest;
+    struct list lru;             /* the entities, most recently used first */
     uint32_t count;
 };
 
