@@ -385,12 +385,11 @@ int cat_apply(const struct cat_image *image, uint64_t index, const void *command
 static int part_write(const Streamit__Internal__Snapshot *part,
                       const struct sti_metadata_sink *sink, struct sti_err *err)
 {
-    size_t len = streamit__internal__snapshot__get_packed_size(part);
-    uint8_t *data = malloc(len + 1);
+    size_t len;
+    uint8_t *data = cat_pack(&part->base, &len);
     if (data == NULL) {
         return cat_no_memory(err);
     }
-    (void)streamit__internal__snapshot__pack(part, data);
     int rc = sink->write(sink->ctx, data, len, err);
     free(data);
     return rc;

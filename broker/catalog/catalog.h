@@ -12,6 +12,8 @@
 #include "broker/catalog/image.h"
 #include "streamit/metadata.h"
 
+struct ProtobufCMessage;
+
 /* Feature levels. A version that writes something that the version before cannot read, in a
  * command, a file or a call to another node, raises CAT_LEVEL, and writes it only if the level of
  * the image, which is the finalized one, has reached it. A command has the level that it needs as
@@ -181,6 +183,9 @@ int cat_place(const struct cat_image *image, int32_t self, int32_t partitions, i
 /* `count` messages of `size` bytes, all zero, behind as many pointers to them, in one block, as
  * protobuf-c wants its rows. The caller frees it. NULL: no memory */
 void *cat_alloc_rows(size_t count, size_t size);
+
+/* Encode a protobuf message. Returns bytes that the caller frees, or NULL if out of memory. */
+uint8_t *cat_pack(const struct ProtobufCMessage *message, size_t *len);
 
 /* What an operator wants of partitions that are there. */
 struct cat_selection {

@@ -3,14 +3,28 @@
 
 #include "broker/catalog/internal.h"
 
-static uint8_t *pack(const Streamit__Internal__Command *command, size_t *len)
+uint8_t *cat_pack(const ProtobufCMessage *message, size_t *len)
 {
-    *len = streamit__internal__command__get_packed_size(command);
-    uint8_t *data = malloc(*len);
+    *len = protobuf_c_message_get_packed_size(message);
+    uint8_t *data = malloc(*len + 1); /* not NULL for an empty message */
     if (data != NULL) {
-        (void)streamit__internal__command__pack(command, data);
+        (void)protobuf_c_message_pack(message, data);
     }
     return data;
+}
+
+#define KIND(name) STREAMIT__INTERNAL__COMMAND__COMMAND_##name
+
+/* Encode a command whose body is `message`, which must have the type that belongs to `kind`. */
+static uint8_t *pack(Streamit__Internal__Command__CommandCase kind, void *message, uint64_t term,
+                     size_t *len)
+{
+    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
+    command.version = CAT_LEVEL_FIRST;
+    command.term = term;
+    command.command_case = kind;
+    command.create_topic = message; /* all members of this union are pointers to messages */
+    return cat_pack(&command.base, len);
 }
 
 static ProtobufCBinaryData id_bytes(const uint8_t id[16])
@@ -79,7 +93,6 @@ static int32_t *numbers(const int32_t *from)
 
 uint8_t *cat_encode_create(const struct cat_create *create, size_t *len)
 {
-    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
     Streamit__Internal__CreateTopic topic = STREAMIT__INTERNAL__CREATE_TOPIC__INIT;
     uint8_t *data = NULL;
     Streamit__Internal__Setting **rows = cat_setting_rows(create->settings, create->setting_count);
@@ -92,10 +105,7 @@ uint8_t *cat_encode_create(const struct cat_create *create, size_t *len)
         topic.settings = rows;
         topic.n_replicas = (size_t)create->partitions * (size_t)create->replication;
         topic.replicas = numbers(create->replicas);
-        command.version = CAT_LEVEL_FIRST;
-        command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_CREATE_TOPIC;
-        command.create_topic = &topic;
-        data = pack(&command, len);
+        data = pack(KIND(CREATE_TOPIC), &topic, 0, len);
     }
     free(rows);
     return data;
@@ -103,7 +113,6 @@ uint8_t *cat_encode_create(const struct cat_create *create, size_t *len)
 
 uint8_t *cat_encode_alter(const struct cat_alter *alter, size_t *len)
 {
-    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
     Streamit__Internal__AlterTopic m = STREAMIT__INTERNAL__ALTER_TOPIC__INIT;
     uint8_t *data = NULL;
     Streamit__Internal__Setting **rows = cat_setting_rows(alter->settings, alter->setting_count);
@@ -114,12 +123,7 @@ uint8_t *cat_encode_alter(const struct cat_alter *alter, size_t *len)
         m.settings = rows;
         m.n_replicas = alter->replica_count;
         m.replicas = numbers(alter->replicas);
-        command.version = CAT_LEVEL_FIRST;
-        command.command_case = alter->id == NULL
-                                   ? STREAMIT__INTERNAL__COMMAND__COMMAND_ALTER_DEFAULTS
-                                   : STREAMIT__INTERNAL__COMMAND__COMMAND_ALTER_TOPIC;
-        command.alter_topic = &m;
-        data = pack(&command, len);
+        data = pack(alter->id == NULL ? KIND(ALTER_DEFAULTS) : KIND(ALTER_TOPIC), &m, 0, len);
     }
     free(rows);
     return data;
@@ -127,19 +131,14 @@ uint8_t *cat_encode_alter(const struct cat_alter *alter, size_t *len)
 
 uint8_t *cat_encode_delete(const uint8_t id[16], size_t *len)
 {
-    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
     Streamit__Internal__DeleteTopic deletion = STREAMIT__INTERNAL__DELETE_TOPIC__INIT;
     deletion.topic_id = id_bytes(id);
-    command.version = CAT_LEVEL_FIRST;
-    command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_DELETE_TOPIC;
-    command.delete_topic = &deletion;
-    return pack(&command, len);
+    return pack(KIND(DELETE_TOPIC), &deletion, 0, len);
 }
 
 uint8_t *cat_encode_epoch_bump(const uint8_t *const *ids, uint32_t count, int32_t leader,
                                size_t *len)
 {
-    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
     Streamit__Internal__RaiseEpochs raise = STREAMIT__INTERNAL__RAISE_EPOCHS__INIT;
     uint8_t *data = NULL;
     ProtobufCBinaryData *rows = calloc(count + 1u, sizeof *rows);
@@ -150,10 +149,7 @@ uint8_t *cat_encode_epoch_bump(const uint8_t *const *ids, uint32_t count, int32_
         raise.n_topic_ids = count;
         raise.topic_ids = rows;
         raise.leader = leader;
-        command.version = CAT_LEVEL_FIRST;
-        command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_RAISE_EPOCHS;
-        command.raise_epochs = &raise;
-        data = pack(&command, len);
+        data = pack(KIND(RAISE_EPOCHS), &raise, 0, len);
     }
     free(rows);
     return data;
@@ -161,23 +157,17 @@ uint8_t *cat_encode_epoch_bump(const uint8_t *const *ids, uint32_t count, int32_
 
 uint8_t *cat_encode_recovery_bump(const uint8_t *id, int32_t by, size_t *len)
 {
-    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
     Streamit__Internal__RaiseEpochs raise = STREAMIT__INTERNAL__RAISE_EPOCHS__INIT;
     ProtobufCBinaryData row = id_bytes(id);
     raise.n_topic_ids = id != NULL ? 1 : 0;
     raise.topic_ids = &row;
     raise.recovered_by = by;
-    command.version = CAT_LEVEL_FIRST;
-    command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_RAISE_EPOCHS;
-    command.raise_epochs = &raise;
-    return pack(&command, len);
+    return pack(KIND(RAISE_EPOCHS), &raise, 0, len);
 }
 
 uint8_t *cat_encode_isr(const struct cat_isr *rows, uint32_t count, size_t *len)
 {
-    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
     Streamit__Internal__ChangeIsr change = STREAMIT__INTERNAL__CHANGE_ISR__INIT;
-    uint8_t *data = NULL;
     change.n_rows = count;
     change.rows = cat_alloc_rows(count, sizeof **change.rows);
     for (uint32_t i = 0; change.rows != NULL && i < count; i++) {
@@ -194,19 +184,13 @@ uint8_t *cat_encode_isr(const struct cat_isr *rows, uint32_t count, size_t *len)
         row->n_lost = rows[i].lost_count;
         row->lost = numbers(rows[i].lost);
     }
-    if (change.rows != NULL) {
-        command.version = CAT_LEVEL_FIRST;
-        command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_ISR;
-        command.change_isr = &change;
-        data = pack(&command, len);
-    }
+    uint8_t *data = change.rows == NULL ? NULL : pack(KIND(CHANGE_ISR), &change, 0, len);
     free(change.rows);
     return data;
 }
 
 uint8_t *cat_encode_report(const struct cat_report *report, size_t *len)
 {
-    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
     Streamit__Internal__ReportReplica m = STREAMIT__INTERNAL__REPORT_REPLICA__INIT;
     m.topic_id = id_bytes(report->id);
     m.partition = report->partition;
@@ -214,15 +198,11 @@ uint8_t *cat_encode_report(const struct cat_report *report, size_t *len)
     m.node_id = report->node;
     m.incarnation = report->incarnation;
     m.state = (Streamit__Internal__ReplicaState)report->state;
-    command.version = CAT_LEVEL_FIRST;
-    command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_REPORT_REPLICA;
-    command.report_replica = &m;
-    return pack(&command, len);
+    return pack(KIND(REPORT_REPLICA), &m, 0, len);
 }
 
 uint8_t *cat_encode_register(const struct cat_register *reg, size_t *len)
 {
-    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
     Streamit__Internal__RegisterNode m = STREAMIT__INTERNAL__REGISTER_NODE__INIT;
     Streamit__Internal__Node node;
     uint8_t *data = NULL;
@@ -239,10 +219,7 @@ uint8_t *cat_encode_register(const struct cat_register *reg, size_t *len)
         m.seen = reg->seen;
         m.n_empty = reg->empty_count;
         m.empty = empty;
-        command.version = CAT_LEVEL_FIRST;
-        command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_REGISTER_NODE;
-        command.register_node = &m;
-        data = pack(&command, len);
+        data = pack(KIND(REGISTER_NODE), &m, 0, len);
     }
     free(listeners);
     free(empty);
@@ -252,23 +229,16 @@ uint8_t *cat_encode_register(const struct cat_register *reg, size_t *len)
 uint8_t *cat_encode_node(int32_t node, uint64_t incarnation, enum cat_node_action action,
                          uint64_t term, size_t *len)
 {
-    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
     Streamit__Internal__ChangeNode m = STREAMIT__INTERNAL__CHANGE_NODE__INIT;
     m.node_id = node;
     m.incarnation = incarnation;
     m.action = (Streamit__Internal__NodeAction)action;
-    command.version = CAT_LEVEL_FIRST;
-    command.term = term;
-    command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_NODE;
-    command.change_node = &m;
-    return pack(&command, len);
+    return pack(KIND(CHANGE_NODE), &m, term, len);
 }
 
 uint8_t *cat_encode_elect(const struct cat_elect *rows, uint32_t count, uint64_t term, size_t *len)
 {
-    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
     Streamit__Internal__Elect elect = STREAMIT__INTERNAL__ELECT__INIT;
-    uint8_t *data = NULL;
     elect.n_rows = count;
     elect.rows = cat_alloc_rows(count, sizeof **elect.rows);
     for (uint32_t i = 0; elect.rows != NULL && i < count; i++) {
@@ -279,22 +249,14 @@ uint8_t *cat_encode_elect(const struct cat_elect *rows, uint32_t count, uint64_t
         elect.rows[i]->leader = rows[i].leader;
         elect.rows[i]->accept_loss = rows[i].accept_loss;
     }
-    if (elect.rows != NULL) {
-        command.version = CAT_LEVEL_FIRST;
-        command.term = term;
-        command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_ELECT;
-        command.elect = &elect;
-        data = pack(&command, len);
-    }
+    uint8_t *data = elect.rows == NULL ? NULL : pack(KIND(ELECT), &elect, term, len);
     free(elect.rows);
     return data;
 }
 
 uint8_t *cat_encode_reassign(const struct cat_move *rows, uint32_t count, size_t *len)
 {
-    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
     Streamit__Internal__Reassign move = STREAMIT__INTERNAL__REASSIGN__INIT;
-    uint8_t *data = NULL;
     move.n_rows = count;
     move.rows = cat_alloc_rows(count, sizeof **move.rows);
     for (uint32_t i = 0; move.rows != NULL && i < count; i++) {
@@ -305,51 +267,34 @@ uint8_t *cat_encode_reassign(const struct cat_move *rows, uint32_t count, size_t
         move.rows[i]->n_replicas = rows[i].replica_count;
         move.rows[i]->replicas = numbers(rows[i].replicas);
     }
-    if (move.rows != NULL) {
-        command.version = CAT_LEVEL_FIRST;
-        command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_REASSIGN;
-        command.reassign = &move;
-        data = pack(&command, len);
-    }
+    uint8_t *data = move.rows == NULL ? NULL : pack(KIND(REASSIGN), &move, 0, len);
     free(move.rows);
     return data;
 }
 
 uint8_t *cat_encode_level(uint32_t level, size_t *len)
 {
-    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
     Streamit__Internal__FinalizeLevel m = STREAMIT__INTERNAL__FINALIZE_LEVEL__INIT;
     m.level = level;
-    command.version = CAT_LEVEL_FIRST;
-    command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_FINALIZE_LEVEL;
-    command.finalize_level = &m;
-    return pack(&command, len);
+    return pack(KIND(FINALIZE_LEVEL), &m, 0, len);
 }
 
 uint8_t *cat_encode_access(uint64_t version, const struct cat_strings *remove,
                            const struct cat_strings *add, size_t *len)
 {
-    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
     Streamit__Internal__ChangeAccess m = STREAMIT__INTERNAL__CHANGE_ACCESS__INIT;
     m.version = version;
     m.n_remove = remove->count;
     m.remove = remove->items;
     m.n_add = add->count;
     m.add = add->items;
-    command.version = CAT_LEVEL_FIRST;
-    command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_ACCESS;
-    command.change_access = &m;
-    return pack(&command, len);
+    return pack(KIND(CHANGE_ACCESS), &m, 0, len);
 }
 
 uint8_t *cat_encode_producer_ids(int64_t first, int32_t count, size_t *len)
 {
-    Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
     Streamit__Internal__TakeProducerIds take = STREAMIT__INTERNAL__TAKE_PRODUCER_IDS__INIT;
     take.first = first;
     take.count = count;
-    command.version = CAT_LEVEL_FIRST;
-    command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_TAKE_PRODUCER_IDS;
-    command.take_producer_ids = &take;
-    return pack(&command, len);
+    return pack(KIND(TAKE_PRODUCER_IDS), &take, 0, len);
 }

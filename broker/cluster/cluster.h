@@ -13,7 +13,7 @@
 #include "streamit/metadata.h"
 #include "streamit/peer.h"
 
-struct ProtobufCMessage;
+struct ProtobufCMessageDescriptor;
 
 #define BRK_CLUSTER_SERVICE "cluster"
 
@@ -264,6 +264,10 @@ int brk_describe_cluster(void *self, const struct sti_request *request,
 
 /* ---- peer_service.c: what other nodes ask this one ---- */
 
+/* Decode the request or response of a peer call.
+ * @return the message, which the caller frees; NULL if it is malformed or memory ran out */
+void *brk_peer_unpack(const struct ProtobufCMessageDescriptor *type, const struct sti_slice *slices,
+                      uint32_t count);
 /* Answer a call with a packed message. */
 void brk_peer_reply(struct broker *broker, struct sti_peer_incoming *incoming,
                     const struct ProtobufCMessage *message);

@@ -25,7 +25,6 @@
 #include <string.h>
 
 #include "broker/cluster/cluster.h"
-#include "lib/base/cursor.h"
 #include "streamit/internal/control.pb-c.h"
 
 enum { PINGS_PER_SESSION = 8, AGAIN_US = 20000 /* after a command that has failed */ };
@@ -82,24 +81,16 @@ static void on_state(void *ctx, struct sti_peer_connection *connection,
     }
 }
 
-/* @return NULL: malformed, or no memory */
-static Streamit__Internal__PingAnswer *answer_read(const struct sti_peer_call *call)
-{
-    size_t len;
-    uint8_t *data = slices_join(call->response, call->response_count, &len);
-    Streamit__Internal__PingAnswer *answer =
-        data == NULL ? NULL : streamit__internal__ping_answer__unpack(NULL, len, data);
-    free(data);
-    return answer;
-}
-
 /* @thread the peer plugin's */
 static void ping_done(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
     struct brk_member *member = STI_CONTAINER_OF(call, struct brk_member, ping);
     struct broker *broker = member->broker;
     struct brk_controller *c = &broker->cluster->controller;
-    Streamit__Internal__PingAnswer *answer = status == STI_OK ? answer_read(call) : NULL;
+    Streamit__Internal__PingAnswer *answer =
+        status != STI_OK ? NULL
+                         : brk_peer_unpack(&streamit__internal__ping_answer__descriptor,
+                                           call->response, call->response_count);
     uint64_t now = sti_now_us(broker->host);
     (void)err;
     pthread_mutex_lock(&c->mu);

@@ -39,12 +39,11 @@ static int note_write(struct broker *broker, const uint64_t *incarnations, uint3
     note.n_incarnations = count;
     note.incarnations = (uint64_t *)(uintptr_t)incarnations;
     note.power_lost = power_lost;
-    size_t len = streamit__internal__registration__get_packed_size(&note);
-    uint8_t *data = malloc(len + 1);
+    size_t len;
+    uint8_t *data = cat_pack(&note.base, &len);
     if (data == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
-    (void)streamit__internal__registration__pack(&note, data);
     int rc = sti_metadata_of(&broker->metadata)
                  ->note_put(broker->metadata.self, note_name, data, len, err);
     free(data);

@@ -11,17 +11,26 @@
 
 enum { CLOCK_MS = 60000 };
 
+void *brk_peer_unpack(const ProtobufCMessageDescriptor *type, const struct sti_slice *slices,
+                      uint32_t count)
+{
+    size_t len;
+    uint8_t *data = slices_join(slices, count, &len);
+    void *message = data == NULL ? NULL : protobuf_c_message_unpack(type, NULL, len, data);
+    free(data);
+    return message;
+}
+
 void brk_peer_reply(struct broker *broker, struct sti_peer_incoming *incoming,
                     const struct ProtobufCMessage *message)
 {
     const struct sti_peer *peer = sti_peer_of(&broker->cluster->peer);
-    size_t len = protobuf_c_message_get_packed_size(message);
-    uint8_t *data = malloc(len + 1);
+    size_t len;
+    uint8_t *data = cat_pack(message, &len);
     if (data == NULL) {
         peer->respond(incoming, STI_E_NO_MEMORY, NULL, NULL, 0);
         return;
     }
-    (void)protobuf_c_message_pack(message, data);
     struct sti_slice slice = sti_slice_borrow(data, len); /* copied by respond */
     peer->respond(incoming, STI_OK, NULL, &slice, 1);
     free(data);
@@ -49,10 +58,8 @@ static void ping(struct broker *broker, struct sti_peer_incoming *incoming)
     const struct cat_image *image = cat_get(broker->catalog);
     uint64_t term;
     int32_t leader;
-    size_t len;
-    uint8_t *data = slices_join(incoming->request, incoming->request_count, &len);
-    Streamit__Internal__Ping *request =
-        data == NULL ? NULL : streamit__internal__ping__unpack(NULL, len, data);
+    Streamit__Internal__Ping *request = brk_peer_unpack(&streamit__internal__ping__descriptor,
+                                                        incoming->request, incoming->request_count);
     (void)sti_metadata_of(&broker->metadata)->is_leader(broker->metadata.self, &term, &leader);
     if (request != NULL && request->term >= term) { /* not from one that was replaced */
         /* A node that does not know yet that it was fenced may believe that it leads. */
@@ -63,7 +70,6 @@ static void ping(struct broker *broker, struct sti_peer_incoming *incoming)
             broker, request->clock_ms == 0 ? 0 : sti_now_ms(broker->host) - request->clock_ms);
     }
     streamit__internal__ping__free_unpacked(request, NULL);
-    free(data);
     m.applied = image->index;
     cat_unref(image);
     m.incarnation = broker->host->node->incarnation;
@@ -77,12 +83,9 @@ static void ends(struct broker *broker, const struct sti_peer *peer,
                  struct sti_peer_incoming *incoming)
 {
     Streamit__Internal__EndsAnswer m = STREAMIT__INTERNAL__ENDS_ANSWER__INIT;
-    size_t len;
-    uint8_t *data = slices_join(incoming->request, incoming->request_count, &len);
-    Streamit__Internal__EndsRequest *request =
-        data == NULL ? NULL : streamit__internal__ends_request__unpack(NULL, len, data);
+    Streamit__Internal__EndsRequest *request = brk_peer_unpack(
+        &streamit__internal__ends_request__descriptor, incoming->request, incoming->request_count);
     m.rows = request == NULL ? NULL : cat_alloc_rows(request->n_rows, sizeof **m.rows);
-    free(data);
     if (m.rows == NULL) {
         peer->respond(incoming, STI_E_INVALID_ARGUMENT, NULL, NULL, 0);
     } else {

@@ -18,7 +18,6 @@
 #include <stdlib.h>
 
 #include "broker/cluster/cluster.h"
-#include "lib/base/cursor.h"
 #include "streamit/internal/control.pb-c.h"
 
 enum { ROWS_MAX = 1000, AGAIN_US = 200000, ANSWER_MS = 2000 };
@@ -117,12 +116,10 @@ static void answered(struct sti_peer_call *call, int status, const struct sti_er
     struct question *question = STI_CONTAINER_OF(call, struct question, call);
     struct round *round = question->round;
     Streamit__Internal__EndsAnswer *m = NULL;
-    size_t len;
     (void)err;
     if (status == STI_OK) {
-        uint8_t *data = slices_join(call->response, call->response_count, &len);
-        m = data == NULL ? NULL : streamit__internal__ends_answer__unpack(NULL, len, data);
-        free(data);
+        m = brk_peer_unpack(&streamit__internal__ends_answer__descriptor, call->response,
+                            call->response_count);
     }
     for (size_t i = 0; m != NULL && i < m->n_rows && i < round->count; i++) {
         const struct brk_replica_end end = {.known = m->rows[i]->known,
@@ -150,11 +147,7 @@ static uint8_t *question_pack(const struct round *round, size_t *len)
             .len = 16, .data = (uint8_t *)(uintptr_t)round->doubts[i].topic->id};
         m.rows[i]->partition = round->doubts[i].elect->partition;
     }
-    *len = streamit__internal__ends_request__get_packed_size(&m);
-    uint8_t *data = m.rows == NULL ? NULL : malloc(*len + 1);
-    if (data != NULL) {
-        (void)streamit__internal__ends_request__pack(&m, data);
-    }
+    uint8_t *data = m.rows == NULL ? NULL : cat_pack(&m.base, len);
     free(m.rows);
     return data;
 }

@@ -122,11 +122,7 @@ static uint8_t *note_make(struct broker *broker, size_t *len)
             }
         }
     }
-    *len = streamit__internal__done__get_packed_size(&done);
-    uint8_t *data = done.undone == NULL ? NULL : malloc(*len + 1);
-    if (data != NULL) {
-        (void)streamit__internal__done__pack(&done, data);
-    }
+    uint8_t *data = done.undone == NULL ? NULL : cat_pack(&done.base, len);
     free(done.undone);
     return data;
 }
