@@ -383,12 +383,6 @@ static uint32_t set_map(const struct cat_partition *from, uint32_t set,
     return out;
 }
 
-/* How many replicas a partition has when nothing moves any more. */
-static uint32_t wanted_count(const struct cat_partition *p)
-{
-    return p->target > 0 ? p->target : p->replica_count;
-}
-
 static bool move_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
                         struct cat_partition *p)
 {
@@ -419,7 +413,7 @@ static bool move_change(void *ctx, const struct cat_image *image, struct cat_top
     p->target = wanted;
     bool same = true;
     for (int32_t i = 0; i < topic->partition_count; i++) {
-        same = same && wanted_count(&topic->partitions[i]) == wanted;
+        same = same && cat_final_replica_count(&topic->partitions[i]) == wanted;
     }
     topic->replication = same ? (int32_t)wanted : topic->replication;
     cat_settle(image, topic, p);

@@ -296,6 +296,19 @@ const struct cat_topic *cat_next(const struct cat_image *image, struct cat_curso
     return NULL;
 }
 
+uint32_t cat_replicas_on(const struct cat_image *image, int32_t node)
+{
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    uint32_t count = 0;
+    while ((topic = cat_next(image, &at)) != NULL) {
+        for (int32_t i = 0; i < topic->partition_count; i++) {
+            count += cat_replica_index(&topic->partitions[i], node) >= 0 ? 1u : 0u;
+        }
+    }
+    return count;
+}
+
 uint32_t cat_isr_bits(const int32_t *replicas, uint32_t replica_count, int32_t leader,
                       const int32_t *nodes, size_t count)
 {

@@ -188,6 +188,8 @@ const struct cat_node *cat_node(const struct cat_image *image, int32_t id);
 bool cat_node_is_up(const struct cat_image *image, int32_t id);
 /* The place of a node among the replicas of a partition, -1: it has none. */
 int cat_replica_index(const struct cat_partition *partition, int32_t node);
+/* The number of partitions that have a replica on a node. */
+uint32_t cat_replicas_on(const struct cat_image *image, int32_t node);
 
 struct cat_cursor {
     uint32_t page, slot;
@@ -206,6 +208,11 @@ void cat_diff(const struct cat_image *before, const struct cat_image *after,
 static inline uint32_t cat_replica_mask(uint32_t count)
 {
     return (uint32_t)((UINT64_C(1) << count) - 1u);
+}
+/* The number of replicas that a partition has once its reassignment, if any, is complete. */
+static inline uint32_t cat_final_replica_count(const struct cat_partition *p)
+{
+    return p->target > 0 ? p->target : p->replica_count;
 }
 /* Has a partition a replica that is not in sync? Those that are being added do not count. */
 static inline bool cat_under_replicated(const struct cat_partition *p)

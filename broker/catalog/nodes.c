@@ -209,20 +209,6 @@ static bool node_change(void *ctx, const struct cat_image *image, struct cat_top
     return false;
 }
 
-/* Partitions that have a replica on a node. */
-static uint32_t replicas_on(const struct cat_image *image, int32_t node)
-{
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
-    uint32_t count = 0;
-    while ((topic = cat_next(image, &at)) != NULL) {
-        for (int32_t i = 0; i < topic->partition_count; i++) {
-            count += cat_replica_index(&topic->partitions[i], node) >= 0 ? 1u : 0u;
-        }
-    }
-    return count;
-}
-
 int cat_apply_node(const struct cat_image *image, struct cat_image *next,
                    const Streamit__Internal__ChangeNode *c, bool by_controller, struct sti_err *err)
 {
@@ -248,7 +234,7 @@ int cat_apply_node(const struct cat_image *image, struct cat_image *next,
         break;
     case STREAMIT__INTERNAL__NODE_ACTION__REMOVE:
         /* The controller takes it out of the quorum first. */
-        if (by_controller && replicas_on(image, old->id) == 0) {
+        if (by_controller && cat_replicas_on(image, old->id) == 0) {
             return cat_image_put_node(next, old, NULL) ? STI_OK : cat_no_memory(err);
         }
         node.draining = node.leaving = true;

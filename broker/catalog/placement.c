@@ -19,12 +19,6 @@ struct candidate {
     bool used; /* by the partition that is being placed */
 };
 
-/* The number of replicas that a partition has when nothing moves any more: its first ones stay. */
-static uint32_t settled_count(const struct cat_partition *p)
-{
-    return p->target > 0 ? p->target : p->replica_count;
-}
-
 static struct candidate *candidate_of(struct candidate *all, size_t count, int32_t node)
 {
     for (size_t i = 0; i < count; i++) {
@@ -55,7 +49,7 @@ static void count_loads(const struct cat_image *image, struct candidate *all, si
     while ((topic = cat_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
             const struct cat_partition *p = &topic->partitions[i];
-            count_list(all, count, p->replicas, settled_count(p), 1);
+            count_list(all, count, p->replicas, cat_final_replica_count(p), 1);
         }
     }
 }
@@ -299,7 +293,7 @@ static bool plan_one(const struct cat_image *image, const struct cat_selection *
                      struct candidate *all, size_t count, struct planned *p)
 {
     const struct cat_partition *now = p->now;
-    p->count = settled_count(now);
+    p->count = cat_final_replica_count(now);
     memcpy(p->replicas, now->replicas, p->count * sizeof p->replicas[0]);
     count_list(all, count, p->replicas, p->count, -1);
     bool ok = true;
@@ -323,7 +317,7 @@ static bool plan_one(const struct cat_image *image, const struct cat_selection *
 
 static bool is_new(const struct planned *p)
 {
-    return p->count != settled_count(p->now) ||
+    return p->count != cat_final_replica_count(p->now) ||
            memcmp(p->replicas, p->now->replicas, p->count * sizeof p->replicas[0]) != 0;
 }
 

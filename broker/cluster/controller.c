@@ -34,6 +34,16 @@ static void watch(struct broker *broker, uint64_t due_us)
     brk_ticker_schedule(&broker->cluster->controller.watching, due_us);
 }
 
+/* Returns NULL if the node is not in the list. The caller holds c->mu, or is connections_run. */
+static struct brk_member *member_find(const struct brk_controller *c, int32_t id)
+{
+    struct brk_member *member = c->members;
+    while (member != NULL && member->id != id) {
+        member = member->next;
+    }
+    return member;
+}
+
 static void member_unref(struct brk_member *member)
 {
     if (atomic_fetch_sub_explicit(&member->refs, 1, memory_order_acq_rel) == 1) {
@@ -425,16 +435,6 @@ static void member_remove(struct broker *broker, struct brk_member **at)
     member_unref(member);
 }
 
-/* Is the node in the list? */
-static bool is_member(const struct brk_controller *c, const struct cat_node *node)
-{
-    const struct brk_member *member = c->members;
-    while (member != NULL && member->id != node->id) {
-        member = member->next;
-    }
-    return member != NULL;
-}
-
 /* @thread executor: only this changes the list */
 static uint64_t keeping_run(void *ctx)
 {
@@ -457,7 +457,7 @@ static uint64_t keeping_run(void *ctx)
         at = &member->next;
     }
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        if (!is_member(c, image->nodes->rows[i])) {
+        if (member_find(c, image->nodes->rows[i]->id) == NULL) {
             member_add(broker, image->nodes->rows[i]);
         }
     }
@@ -471,10 +471,9 @@ int brk_controller_call(struct broker *broker, int32_t node_id, struct sti_peer_
     struct brk_controller *c = &broker->cluster->controller;
     int rc = STI_E_UNAVAILABLE;
     pthread_mutex_lock(&c->mu);
-    for (struct brk_member *member = c->members; member != NULL; member = member->next) {
-        if (member->id == node_id && member->connection != NULL) {
-            rc = sti_peer_of(&broker->cluster->peer)->call(member->connection, call, NULL);
-        }
+    const struct brk_member *member = member_find(c, node_id);
+    if (member != NULL && member->connection != NULL) {
+        rc = sti_peer_of(&broker->cluster->peer)->call(member->connection, call, NULL);
     }
     pthread_mutex_unlock(&c->mu);
     return rc;
@@ -493,10 +492,7 @@ void brk_controller_missed(struct broker *broker, uint64_t now_us)
 static uint64_t agreed_us(const struct brk_controller *c, const struct cat_image *image,
                           const struct cat_node *node)
 {
-    const struct brk_member *member = c->members;
-    while (member != NULL && member->id != node->id) {
-        member = member->next;
-    }
+    const struct brk_member *member = member_find(c, node->id);
     if (member == NULL) {
         return 0;
     }

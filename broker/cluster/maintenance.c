@@ -328,15 +328,14 @@ static void empty_node(struct broker *broker, const struct cat_image *image,
     struct cat_cursor at = {0};
     const struct cat_topic *topic;
     struct sti_err err;
-    uint32_t here = 0, moving = 0;
+    uint32_t moving = 0;
     size_t len = 0;
     while ((topic = cat_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
-            here += cat_replica_index(&topic->partitions[i], node->id) >= 0;
             moving += topic->partitions[i].target > 0;
         }
     }
-    if (here == 0) {
+    if (cat_replicas_on(image, node->id) == 0) {
         take_out(broker, node, term);
     } else if (moving < MOVING_MAX) {
         if (cat_plan(image, &wish, &plan, &err) != STI_OK) {

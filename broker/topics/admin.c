@@ -15,7 +15,6 @@
 #include <string.h>
 
 #include "broker/topics/admin.h"
-#include "streamit/fault.h"
 
 /* A change under way: a caller's, or with call NULL the deletion that takes a creation back. */
 struct brk_change {

@@ -95,13 +95,13 @@ static int32_t topic_grow(struct brk_topic *topic, const struct cat_topic *from,
     return count - had;
 }
 
-static void topic_count(struct brk_topic *topic, uint32_t more)
+static void topic_count(struct brk_topic *topic)
 {
     if (topic->pending == 0) {
         sti_err_clear(&topic->first_failure);
     }
-    topic->pending += more;
-    brk_pending_add(&topic->broker->pending, more);
+    topic->pending++;
+    brk_pending_add(&topic->broker->pending, 1);
 }
 
 /* @param urgent  somebody waits for it */
@@ -109,7 +109,7 @@ static void topic_open(struct brk_topic *topic, int32_t from, bool urgent)
 {
     for (int32_t i = from; i < topic->partition_count; i++) {
         if (topic->partitions[i] != NULL) {
-            topic_count(topic, 1);
+            topic_count(topic);
             brk_partition_open(topic->partitions[i], urgent);
         }
     }
@@ -120,7 +120,7 @@ static void topic_close(struct brk_topic *topic, bool remove)
     for (int32_t i = 0; i < topic->partition_count; i++) {
         struct brk_partition *part = topic->partitions[i];
         if (part != NULL && !part->leaving) { /* else it is being closed already */
-            topic_count(topic, 1);
+            topic_count(topic);
             brk_partition_close(part, remove);
         }
     }
@@ -142,7 +142,7 @@ static void partition_enter(struct brk_topic *topic, const struct cat_topic *fro
     struct brk_partition *part = partition_make(topic, from, i, &values);
     brk_table_put(topic, i, part);
     brk_undone_add(topic);
-    topic_count(topic, 1);
+    topic_count(topic);
     brk_partition_open(part, true);
 }
 
@@ -154,7 +154,7 @@ static void partition_leave(struct brk_topic *topic, struct brk_partition *part,
     pthread_rwlock_wrlock(&shard->lock);
     part->leaving = true;
     pthread_rwlock_unlock(&shard->lock);
-    topic_count(topic, 1);
+    topic_count(topic);
     brk_partition_leave(part, brk_role_new(to));
 }
 

@@ -175,7 +175,6 @@ static const struct cat_topic *find_topic(const struct cat_image *image, const c
     const struct cat_topic *topic = cat_find(image, name);
     if (topic == NULL) {
         (void)sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %.249s does not exist", name);
-        return NULL;
     }
     return topic;
 }
