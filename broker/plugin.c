@@ -214,7 +214,9 @@ static int broker_start(void *self, struct sti_err *err)
         return rc;
     }
     rc = broker->clustered ? STI_OK : brk_users_load(broker, err); /* once, after the replay */
-    rc = rc == STI_OK ? brk_applied_index_load(broker, err) : rc;
+    if (rc == STI_OK) {
+        rc = brk_applied_index_load(broker, err);
+    }
     if (rc == STI_OK) {
         rc = brk_disk_start(broker, err);
     }

@@ -1,6 +1,7 @@
 /* catalog.c -- topics, the other commands by their kind, and snapshots: see catalog.h. */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "broker/catalog/internal.h"
 
@@ -365,7 +366,7 @@ int cat_apply(const struct cat_image *image, uint64_t index, const void *command
             "the controller of term %llu made this change, but one of term %llu has taken over",
             (unsigned long long)c->term, (unsigned long long)next->term);
     } else {
-        next->term = c->term > next->term ? c->term : next->term;
+        next->term = MAX(next->term, c->term);
         *verdict = apply(image, next, c, err);
         rc = *verdict == STI_E_NO_MEMORY ? STI_E_NO_MEMORY : level_check(next->level, err);
     }
@@ -555,7 +556,7 @@ int cat_restore(uint64_t index, const void *data, size_t len, struct cat_image *
     } else if (image == NULL) {
         rc = cat_no_memory(err);
     } else {
-        image->level = m->level < CAT_LEVEL_FIRST ? CAT_LEVEL_FIRST : m->level;
+        image->level = MAX(CAT_LEVEL_FIRST, m->level);
         image->next_producer_id = m->next_producer_id;
         image->term = m->term;
         bool ok = m->n_defaults == 0 || defaults_alter(image, m->defaults, m->n_defaults);

@@ -117,7 +117,9 @@ uint8_t *cat_encode_alter(const struct cat_alter *alter, size_t *len)
     uint8_t *data = NULL;
     Streamit__Internal__Setting **rows = cat_setting_rows(alter->settings, alter->setting_count);
     if (rows != NULL) {
-        m.topic_id = alter->id == NULL ? m.topic_id : id_bytes(alter->id);
+        if (alter->id != NULL) {
+            m.topic_id = id_bytes(alter->id);
+        }
         m.partitions = alter->partitions;
         m.n_settings = alter->setting_count;
         m.settings = rows;

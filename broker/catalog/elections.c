@@ -73,7 +73,9 @@ static int first_up(const struct cat_image *image, const struct cat_partition *p
         if (!cat_node_avoids_leading(node) && node->id != avoid) {
             return i;
         }
-        found = found < 0 ? i : found;
+        if (found < 0) {
+            found = i;
+        }
     }
     return found;
 }
@@ -263,7 +265,9 @@ int cat_apply_isr(const struct cat_image *image, struct cat_image *next,
         struct sti_err why;
         int rc = find_partition(next, &change.row->topic_id, change.row->partition,
                                 change.row->partition_epoch, &topic, &why);
-        rc = rc == STI_OK ? isr_check(image, topic, change.row, &why) : rc;
+        if (rc == STI_OK) {
+            rc = isr_check(image, topic, change.row, &why);
+        }
         if (rc == STI_OK) {
             const struct cat_partition *now = &topic->partitions[change.row->partition];
             change.isr = cat_isr_bits(now->replicas, now->replica_count, now->leader,
@@ -323,7 +327,9 @@ static bool elect_change(void *ctx, const struct cat_image *image, struct cat_to
     if (replica < 0 &&
         row->accept_loss) { /* only in logs of builds that did not compare replicas */
         replica = first_up(image, p, p->doubtful, -1);
-        replica = replica < 0 ? first_up(image, p, UINT32_MAX, -1) : replica;
+        if (replica < 0) {
+            replica = first_up(image, p, UINT32_MAX, -1);
+        }
     }
     if (replica >= 0 && (p->isr & bit(replica)) != 0) {
         if (p->replicas[replica] != p->leader) {
@@ -415,7 +421,9 @@ static bool move_change(void *ctx, const struct cat_image *image, struct cat_top
     for (int32_t i = 0; i < topic->partition_count; i++) {
         same = same && cat_final_replica_count(&topic->partitions[i]) == wanted;
     }
-    topic->replication = same ? (int32_t)wanted : topic->replication;
+    if (same) {
+        topic->replication = (int32_t)wanted;
+    }
     cat_settle(image, topic, p);
     return true;
 }
@@ -462,7 +470,9 @@ int cat_apply_reassign(const struct cat_image *image, struct cat_image *next,
         struct sti_err why;
         int rc = find_partition(next, &move.row->topic_id, move.row->partition,
                                 move.row->partition_epoch, &topic, &why);
-        rc = rc == STI_OK ? move_check(image, topic, move.row, &why) : rc;
+        if (rc == STI_OK) {
+            rc = move_check(image, topic, move.row, &why);
+        }
         if (rc == STI_OK &&
             !cat_topic_change(next, topic, move.row->partition, move_change, &move)) {
             return cat_no_memory(err);

@@ -92,7 +92,9 @@ static bool start_change(void *ctx, const struct cat_image *image, struct cat_to
     int replica = cat_replica_index(p, node);
     if (replica >= 0) {
         cat_leave(image, p, &rules, replica, start_state(start, topic, p, replica));
-        p->leader = p->leader == node ? -1 : p->leader; /* a new process begins a new epoch */
+        if (p->leader == node) { /* a new process begins a new epoch */
+            p->leader = -1;
+        }
         cat_elect_leader(image, p, -1);
         cat_settle(image, topic, p);
     }

@@ -10,6 +10,7 @@
  */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "broker/catalog/catalog.h"
 
@@ -110,7 +111,7 @@ int cat_check_replication(const struct cat_image *image, uint32_t expected, int3
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
         nodes += image->nodes->rows[i]->controller_only ? 0 : 1;
     }
-    nodes = nodes > expected ? nodes : expected;
+    nodes = MAX(nodes, expected);
     if (nodes > 0 && (uint32_t)replication > nodes) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "replication %d exceeds the number of nodes in the cluster, %u",
@@ -402,7 +403,9 @@ int cat_plan(const struct cat_image *image, const struct cat_selection *wish, st
     if (rc == STI_OK && wish->balance) {
         balance(all, count, list, planned);
     }
-    rc = rc == STI_OK ? plan_end(list, planned, out, err) : rc;
+    if (rc == STI_OK) {
+        rc = plan_end(list, planned, out, err);
+    }
     free(all);
     free(list);
     return rc;

@@ -4,6 +4,7 @@
 #include <stddef.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "lib/base/suggest.h"
 
@@ -268,14 +269,13 @@ void topic_config_for_storage(const struct topic_config *values, struct sti_stor
     if (topic_config_compacts(values) && values->max_compaction_lag_ms < closed_ms) {
         closed_ms = values->max_compaction_lag_ms;
     }
-    closed_ms = closed_ms < SEGMENT_MS_LEAST ? SEGMENT_MS_LEAST : closed_ms;
-    *out = (struct sti_storage_settings){
-        .struct_size = sizeof *out,
-        .flush_policy = (int32_t)values->flush_policy,
-        .segment_bytes = values->segment_bytes,
-        .segment_ms = closed_ms < values->segment_ms ? closed_ms : values->segment_ms,
-        .flush_interval_ms = values->flush_interval_ms,
-        .index_interval_bytes = values->index_interval_bytes};
+    closed_ms = MAX(closed_ms, SEGMENT_MS_LEAST);
+    *out = (struct sti_storage_settings){.struct_size = sizeof *out,
+                                         .flush_policy = (int32_t)values->flush_policy,
+                                         .segment_bytes = values->segment_bytes,
+                                         .segment_ms = MIN(closed_ms, values->segment_ms),
+                                         .flush_interval_ms = values->flush_interval_ms,
+                                         .index_interval_bytes = values->index_interval_bytes};
 }
 
 /* Text of the value at a row's place. */

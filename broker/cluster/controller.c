@@ -23,6 +23,7 @@
  */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
 #include "streamit/internal/control.pb-c.h"
@@ -82,9 +83,13 @@ static void on_state(void *ctx, struct sti_peer_connection *connection,
     }
     member->up_us = up ? now : 0;
     bool gone = event->state == STI_PEER_GONE;
-    member->gone_from_us = !gone ? 0 : member->gone_us == 0 ? now : member->gone_from_us;
+    if (!gone || member->gone_us == 0) {
+        member->gone_from_us = gone ? now : 0;
+    }
     member->gone_us = gone ? now : 0;
-    member->pinged_us = up ? 0 : member->pinged_us; /* ask at once */
+    if (up) { /* ask at once */
+        member->pinged_us = 0;
+    }
     pthread_mutex_unlock(&c->mu);
     if (event->state != STI_PEER_DOWN) {
         watch(broker, now);
@@ -275,7 +280,9 @@ static bool member_watch(struct brk_controller *c, struct brk_member *member,
         ping(c, member, now);
     }
     uint64_t due = member->pinging ? member->heard_us + session + 1 : member->pinged_us + pause;
-    *next_us = due > now && due < *next_us ? due : *next_us;
+    if (due > now && due < *next_us) {
+        *next_us = due;
+    }
     bool decide = node != NULL && !member->deciding && judge(member, node, now);
     member->deciding = member->deciding || decide;
     return decide;
@@ -298,7 +305,7 @@ static struct brk_member *members_watch(struct broker *broker, const struct cat_
             decided = member;
         }
         stuck = stuck || is_stuck(member, now);
-        answered = member->answered_us > answered ? member->answered_us : answered;
+        answered = MAX(answered, member->answered_us);
         alone = alone &&
                 (member->id == broker->host->node->node_id || !cat_node_is_up(image, member->id));
     }
@@ -345,7 +352,9 @@ static uint64_t watching_run(void *ctx)
         members_ask(c, now, pause);
     }
     bool compare = c->leads && clock_median(c, &median_ms);
-    next = c->leads ? next : BRK_NEVER;
+    if (!c->leads) {
+        next = BRK_NEVER;
+    }
     c->due_us = c->leads ? next : 0;
     uint64_t term = c->term;
     pthread_mutex_unlock(&c->mu);

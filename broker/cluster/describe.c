@@ -155,7 +155,9 @@ int brk_describe_cluster(void *self, const struct sti_request *request,
     if (rc == STI_OK) {
         rc = brk_request_enter(broker, request, sti_now_us(host), &retry_after_ms, err);
     }
-    rc = rc == STI_OK ? brk_check_metadata_current(broker, err) : rc;
+    if (rc == STI_OK) {
+        rc = brk_check_metadata_current(broker, err);
+    }
     if (rc != STI_OK) {
         return rc;
     }

@@ -12,6 +12,7 @@
  */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
 
@@ -98,7 +99,7 @@ static void change_next(struct brk_proposal *commit, int status, const struct st
 {
     struct change *change = STI_CONTAINER_OF(commit, struct change, commit);
     uint32_t all = change->moves.count + change->elect_count;
-    uint32_t count = all - change->at < ROWS_MAX ? all - change->at : ROWS_MAX;
+    uint32_t count = MIN(all - change->at, ROWS_MAX);
     size_t len = 0;
     uint8_t *command;
     if (status != STI_OK || count == 0) {
@@ -187,7 +188,7 @@ static uint32_t newest_level(const struct cat_image *image)
 {
     uint32_t level = cat_level();
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        level = image->nodes->rows[i]->level > level ? image->nodes->rows[i]->level : level;
+        level = MAX(level, image->nodes->rows[i]->level);
     }
     return level;
 }
@@ -293,7 +294,9 @@ static void upkeep_commit(struct broker *broker, uint8_t *command, size_t len)
 static void on_member(void *arg, const struct sti_metadata_member *member)
 {
     int32_t *node = arg;
-    *node = *node == member->node_id ? -1 : *node;
+    if (*node == member->node_id) {
+        *node = -1;
+    }
 }
 
 /* A node without replicas leaves the quorum, and then the cluster state. */
@@ -342,7 +345,7 @@ static void empty_node(struct broker *broker, const struct cat_image *image,
             sti_log(broker->host, STI_LOG_WARN, "node_not_removed", err.msg,
                     STI_F_INT("node_id", node->id));
         } else if (plan.count > 0) {
-            uint32_t count = plan.count < MOVING_MAX - moving ? plan.count : MOVING_MAX - moving;
+            uint32_t count = MIN(plan.count, MOVING_MAX - moving);
             uint8_t *command = cat_encode_reassign(plan.rows, count, &len);
             upkeep_commit(broker, command, len);
         }
@@ -356,7 +359,7 @@ static void balance_leaders(struct broker *broker, const struct cat_image *image
     size_t len = 0;
     struct cat_elect *rows = elect_rows(image, NULL, false, &count);
     if (count > 0) {
-        uint8_t *command = cat_encode_elect(rows, count < ROWS_MAX ? count : ROWS_MAX, term, &len);
+        uint8_t *command = cat_encode_elect(rows, MIN(count, ROWS_MAX), term, &len);
         upkeep_commit(broker, command, len);
     }
     free(rows);

@@ -16,6 +16,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
 #include "streamit/internal/control.pb-c.h"
@@ -70,7 +71,7 @@ static int note_add(struct broker *broker, struct sti_err *err)
     }
     /* The oldest one was applied; those behind it may have been. */
     size_t count = old->n_incarnations;
-    size_t keep = count < KNOWN_MAX - 1 ? count : KNOWN_MAX - 1;
+    size_t keep = MIN(count, KNOWN_MAX - 1);
     free(m->known);
     m->known = calloc(keep + 1, sizeof *m->known);
     if (m->known == NULL) {
@@ -103,8 +104,8 @@ static void command_done(struct brk_proposal *commit, int status, const struct s
                 brk_is_leaving(broker); /* brk_cluster_leave tells how that ended */
     m->committing = false;
     m->again_us = status == STI_OK || stale ? now : now + AGAIN_US;
-    m->registered = status == STI_OK ? m->proposed : m->registered;
     if (status == STI_OK) {
+        m->registered = m->proposed;
         sti_err_clear(&m->why);
     } else {
         m->why = *err;
@@ -213,7 +214,9 @@ int brk_listener(void *self, const char *instance, const char *host, int32_t por
     pthread_mutex_lock(&m->mu);
     struct cat_listener *grown =
         realloc(m->listeners, (m->listener_count + 1u) * sizeof *m->listeners);
-    m->listeners = grown != NULL ? grown : m->listeners;
+    if (grown != NULL) {
+        m->listeners = grown;
+    }
     bool ok = grown != NULL && name != NULL && where != NULL;
     if (ok) {
         grown[m->listener_count++] =

@@ -17,6 +17,7 @@
  * again. A command whose outcome is unknown costs at most a block.
  */
 #include <stdlib.h>
+#include <sys/param.h>
 
 #include "broker/catalog/catalog.h"
 #include "broker/cluster/cluster.h"
@@ -118,7 +119,7 @@ static void block_ask(struct brk_producer_ids *ids)
     sti_err_clear(&err);
     const struct cat_image *image = cat_get(broker->catalog);
     int64_t now = sti_now_ms(broker->host) * IDS_PER_MS;
-    ids->asked = now > image->next_producer_id ? now : image->next_producer_id;
+    ids->asked = MAX(now, image->next_producer_id);
     cat_unref(image);
     uint8_t *command = cat_encode_producer_ids(ids->asked, ids->count, &len);
     /* Small and rare enough for the reserve, so that a full disk stops no topic in memory. */
@@ -142,9 +143,10 @@ int brk_init_producer(void *self, struct sti_init_producer *call, struct sti_err
     struct brk_producer_ids *ids = &broker->cluster->producer_ids;
     int rc = brk_request_enter(broker, call->request, sti_now_us(broker->host),
                                &call->retry_after_ms, err);
-    rc = rc == STI_OK ? brk_audit_unrestricted(broker, call->request, "init producer",
-                                               STI_RESOURCE_CLUSTER, err)
-                      : rc;
+    if (rc == STI_OK) {
+        rc = brk_audit_unrestricted(broker, call->request, "init producer", STI_RESOURCE_CLUSTER,
+                                    err);
+    }
     if (rc != STI_OK) {
         return rc;
     }

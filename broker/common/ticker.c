@@ -2,6 +2,7 @@
 #include "broker/common/ticker.h"
 
 #include <string.h>
+#include <sys/param.h>
 
 #include "streamit/engine.h"
 
@@ -42,7 +43,7 @@ static void timer_run(struct sti_task *task)
     uint64_t next = stopped ? BRK_NEVER : ticker->run(ticker->ctx);
     pthread_mutex_lock(&ticker->mu);
     ticker->running = false;
-    next = ticker->wanted_us < next ? ticker->wanted_us : next;
+    next = MIN(next, ticker->wanted_us);
     if (!ticker->stopped && next != BRK_NEVER) {
         arm(ticker, next);
     }

@@ -2,6 +2,7 @@
 #include "broker/common/timeouts.h"
 
 #include <string.h>
+#include <sys/param.h>
 
 /* The shard of a timeout is chosen when it is first started, and never changes. The choice does not
  * depend on an address, so that a simulated seed takes the same course with any heap layout. */
@@ -65,7 +66,7 @@ static void take_due(struct brk_wheel_shard *shard, uint64_t now, struct list *d
             }
         }
     }
-    shard->seen_tick = now > shard->seen_tick ? now : shard->seen_tick;
+    shard->seen_tick = MAX(shard->seen_tick, now);
 }
 
 /* The next tick to run at: the first one with a timeout that is due, else the end of this turn.
@@ -113,7 +114,7 @@ static uint64_t timeouts_run(void *ctx)
     uint64_t now = sti_now_us(t->ticker.host) / BRK_TICK_US, next = UINT64_MAX;
     for (int i = 0; i < BRK_WHEEL_SHARDS; i++) {
         uint64_t at = shard_run(t, &t->shards[i], now);
-        next = at < next ? at : next;
+        next = MIN(next, at);
     }
     return next == UINT64_MAX ? BRK_NEVER : next * BRK_TICK_US;
 }
@@ -126,7 +127,7 @@ void brk_timeout_start(struct brk_timeouts *t, struct brk_timeout *wait, uint64_
     uint64_t tick = due_us / BRK_TICK_US + (due_us % BRK_TICK_US != 0 ? 1u : 0u);
     sti_metric_add(t->waits, 1);
     pthread_mutex_lock(&shard->mu);
-    tick = tick > shard->seen_tick ? tick : shard->seen_tick + 1;
+    tick = MAX(tick, shard->seen_tick + 1);
     wait->due_tick = tick;
     slot_link(shard, wait);
     pthread_mutex_unlock(&shard->mu);

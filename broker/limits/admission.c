@@ -14,6 +14,8 @@
  * smaller one is too high only if both are shared with other active connections. It needs no lock
  * and no allocation, and its size does not depend on the number of connections.
  */
+#include <sys/param.h>
+
 #include "broker/limits/limits.h"
 
 static _Atomic uint64_t *counter(struct brk_budget *room, const struct sti_request *request,
@@ -30,7 +32,7 @@ static uint64_t share_of(struct brk_budget *room, const struct sti_request *requ
 {
     uint64_t a = atomic_load_explicit(counter(room, request, 0), memory_order_relaxed);
     uint64_t b = atomic_load_explicit(counter(room, request, 1), memory_order_relaxed);
-    return a < b ? a : b;
+    return MIN(a, b);
 }
 
 /* May the connection add `amount`? It has `own` of the `now` in flight. */

@@ -70,7 +70,9 @@ int brk_authenticate(void *self, const struct sti_credentials *credentials, char
     memcpy(&from, credentials,
            credentials->struct_size < sizeof from ? credentials->struct_size : sizeof from);
     from.struct_size = sizeof from;
-    err = err == NULL ? &own : err;
+    if (err == NULL) {
+        err = &own;
+    }
     sti_err_clear(err);
     principal[0] = '\0';
     bool starting = atomic_load(&broker->state) == BRK_CREATED;
@@ -114,7 +116,9 @@ static bool decide(struct broker *broker, const struct sti_request *request, int
                    int resource, const char *name, struct sti_err *why)
 {
     const struct sti_binding *auth = &broker->limits->auth;
-    name = resource == STI_RESOURCE_CLUSTER ? "" : name;
+    if (resource == STI_RESOURCE_CLUSTER) {
+        name = "";
+    }
     sti_err_clear(why);
     return broker->limits->has_auth && sti_auth_of(auth)->authorize(auth->self, request, operation,
                                                                     resource, name, why) == STI_OK;

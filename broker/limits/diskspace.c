@@ -19,6 +19,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "broker/limits/limits.h"
 
@@ -36,7 +37,7 @@ enum {
 static uint64_t least_of(int64_t percent, int64_t bytes, uint64_t total)
 {
     uint64_t share = total / 100u * (uint64_t)percent + total % 100u * (uint64_t)percent / 100u;
-    return share < (uint64_t)bytes ? share : (uint64_t)bytes;
+    return MIN(share, (uint64_t)bytes);
 }
 
 void brk_disk_limits(const struct brk_disk_options *options, uint64_t total_bytes,
@@ -44,7 +45,7 @@ void brk_disk_limits(const struct brk_disk_options *options, uint64_t total_byte
 {
     uint64_t refuse = least_of(options->refuse_percent, options->refuse_bytes, total_bytes);
     uint64_t throttle = least_of(options->throttle_percent, options->throttle_bytes, total_bytes);
-    throttle = throttle < refuse ? refuse : throttle;
+    throttle = MAX(throttle, refuse);
     uint64_t step = throttle > refuse ? (throttle - refuse) / 4 : refuse / 8;
     *out = (struct brk_disk_limits){.throttle_below = throttle,
                                     .throttle_until = throttle + step,
@@ -118,7 +119,7 @@ static bool level_update(struct brk_disk *disk, const struct sti_storage_space *
     atomic_store(&disk->refuse_below, limits.refuse_below);
     atomic_store(&disk->refuse_until, limits.refuse_until);
     atomic_store(&disk->gap_bytes, limits.throttle_below - limits.refuse_below);
-    atomic_store(&disk->check_after_bytes, way < CHECK_BYTES_MIN ? CHECK_BYTES_MIN : way);
+    atomic_store(&disk->check_after_bytes, MAX(way, CHECK_BYTES_MIN));
     atomic_store(&disk->appended_bytes, 0);
     atomic_store(&disk->level, level);
     sti_metric_set(disk->free_metric, space->free_bytes);
@@ -149,11 +150,12 @@ static void check_once(struct brk_disk *disk, bool timer)
     uint64_t now = sti_now_us(broker->host);
     bool low = atomic_load(&disk->level) != BRK_DISK_NORMAL || atomic_load(&disk->trim_failed);
     bool retain = timer && low && (rose || now >= disk->retention_due_us);
-    disk->retention_due_us = retain ? now + RETENTION_EVERY_US : rose ? 0 : disk->retention_due_us;
     if (retain) {
+        disk->retention_due_us = now + RETENTION_EVERY_US;
         atomic_store(&disk->trim_failed, false);
         broker->limits->retain(broker, disk);
     } else if (rose) {
+        disk->retention_due_us = 0;
         brk_ticker_schedule(&broker->limits->disk_ticker,
                             now); /* retention runs from the timer only */
     }
@@ -302,7 +304,7 @@ static uint64_t cost_us(const struct brk_disk *disk, uint64_t bytes)
     uint64_t tau_us = (uint64_t)disk->broker->limits->conf->disk.slowdown_ms * 419u;
     uint64_t now = free_now(disk), below = atomic_load(&disk->refuse_below);
     uint64_t gap = atomic_load(&disk->gap_bytes), left = now > below ? now - below : 0;
-    left = left < gap / 4 ? gap / 4 : left;
+    left = MAX(left, gap / 4);
     return left == 0 ? 0 : (uint64_t)((double)bytes * (double)tau_us / (double)left);
 }
 
@@ -315,8 +317,7 @@ static bool rate_take(struct brk_disk *disk, uint64_t bytes, uint32_t *retry_aft
     do {
         if (next > now) {
             uint64_t wait_ms = (next - now) / 1000u + 1u;
-            wait_ms = wait_ms < RETRY_MS_MIN ? RETRY_MS_MIN : wait_ms;
-            *retry_after_ms = (uint32_t)(wait_ms < RETRY_MS_MAX ? wait_ms : RETRY_MS_MAX);
+            *retry_after_ms = (uint32_t)MIN(MAX(wait_ms, RETRY_MS_MIN), RETRY_MS_MAX);
             return false;
         }
     } while (!atomic_compare_exchange_weak(&disk->next_us, &next, now + cost));

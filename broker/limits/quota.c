@@ -13,6 +13,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "lib/base/hash.h"
 #include "lib/base/option_row.h"
@@ -75,7 +76,9 @@ static const struct quota_rule *rule_for(const struct sti_option_rows *rows, enu
         if (own != NULL && strcmp(own, name) == 0) {
             return rows->rows[i];
         }
-        any = own != NULL && strcmp(own, ANY) == 0 ? rows->rows[i] : any;
+        if (own != NULL && strcmp(own, ANY) == 0) {
+            any = rows->rows[i];
+        }
     }
     return any;
 }
@@ -218,7 +221,9 @@ static void bucket_open(struct quota *q, const struct sti_request *request, enum
     const char *name = request == NULL         ? NULL
                        : by == QUOTA_CLIENT_ID ? request->client_id
                                                : request->principal;
-    name = name == NULL ? "" : name;
+    if (name == NULL) {
+        name = "";
+    }
     size_t len = strlen(name);
     uint64_t hash = hash64_bytes(HASH64_INIT, name, len);
     hash ^= hash >> 32;
@@ -255,8 +260,8 @@ static void bucket_use(struct bucket *b, enum quota_kind kind, uint64_t amount)
 {
     uint64_t *full = &b->entity->full_ns[kind];
     uint64_t most = b->now_ns + b->window_ns + DEBT_MAX_NS;
-    *full = (*full > b->now_ns ? *full : b->now_ns) + cost_ns(b, kind, amount);
-    *full = *full < most ? *full : most;
+    *full = MAX(*full, b->now_ns) + cost_ns(b, kind, amount);
+    *full = MIN(*full, most);
 }
 
 static void bucket_refuse(struct bucket *b, enum quota_by by, enum quota_kind kind, uint64_t now_us,
@@ -269,7 +274,9 @@ static void bucket_refuse(struct bucket *b, enum quota_by by, enum quota_kind ki
                                   .rate = e->rate[kind],
                                   .retry_after_ms = (uint32_t)(wait_ns / 1000000u + 1u)};
     out->tell = e->told_us == 0 || now_us - e->told_us >= TELL_EVERY_S * UINT64_C(1000000);
-    e->told_us = out->tell ? now_us : e->told_us;
+    if (out->tell) {
+        e->told_us = now_us;
+    }
 }
 
 bool quota_take(struct quota *q, const struct sti_request *request, enum quota_kind kind,
@@ -332,7 +339,7 @@ uint64_t quota_left(struct quota *q, const struct sti_request *request, enum quo
                                : full <= now          ? b.window_ns
                                                       : now + b.window_ns - full;
             double left = (double)left_ns * (double)b.entity->rate[kind] / NS_PER_S;
-            least = (uint64_t)left < least ? (uint64_t)left : least;
+            least = MIN(least, (uint64_t)left);
         }
         bucket_close(&b);
     }

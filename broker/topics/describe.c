@@ -42,8 +42,9 @@ int brk_list_topics(void *self, const struct sti_request *request,
     uint32_t retry_after_ms;
     size_t count = 0;
     int rc = brk_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
-    rc = rc == STI_OK ? brk_audit_unrestricted(broker, request, "list", STI_RESOURCE_TOPIC, err)
-                      : rc;
+    if (rc == STI_OK) {
+        rc = brk_audit_unrestricted(broker, request, "list", STI_RESOURCE_TOPIC, err);
+    }
     if (rc != STI_OK) {
         return rc;
     }
