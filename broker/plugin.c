@@ -18,24 +18,25 @@
 enum { STOP_MS = 10000 /* to close what a start that fails has opened */ };
 
 /* The state of all folders in one block. */
-struct whole {
+struct broker_block {
     struct broker broker; /* first */
     struct catalog catalog;
     struct brk_limits limits;
     struct brk_partitions partitions;
     struct brk_cluster cluster;
-    struct brk_users access;
+    struct brk_users users;
     struct brk_compaction compaction;
     struct brk_topics topics;
     struct brk_requests requests;
     struct brk_groups groups;
 };
 
-static const struct brk_partitions_callbacks told = {.wake = brk_fetch_wake,
-                                                     .settled = brk_topic_settled,
-                                                     .unusable = brk_topics_schedule_recheck,
-                                                     .role_changed = brk_groups_on_role,
-                                                     .confirm_leadership = brk_confirm_leadership};
+static const struct brk_partitions_callbacks partition_callbacks = {
+    .wake = brk_fetch_wake,
+    .settled = brk_topic_settled,
+    .unusable = brk_topics_schedule_recheck,
+    .role_changed = brk_groups_on_role,
+    .confirm_leadership = brk_confirm_leadership};
 
 /* The topics of the cluster state are there, and are opened. */
 static void begin_serving(struct broker *broker)
@@ -56,8 +57,8 @@ static void on_joined(struct broker *broker)
     brk_declared_start_background(broker);
 }
 
-static const struct brk_cluster_callbacks cluster_told = {
-    .joined = on_joined, .positions = brk_groups_serve_log_offsets};
+static const struct brk_cluster_callbacks cluster_callbacks = {
+    .joined = on_joined, .log_offsets = brk_groups_serve_log_offsets};
 
 /* ---- lifecycle ----------------------------------------------------------------------------- */
 
@@ -84,37 +85,37 @@ static int broker_create(const struct sti_host *host, const void *options, void 
                          struct sti_err *err)
 {
     const struct brk_conf *conf = options;
-    struct whole *whole = calloc(1, sizeof *whole);
+    struct broker_block *block = calloc(1, sizeof *block);
     *self = NULL;
-    if (whole == NULL || (whole->catalog.image = cat_image_copy(NULL, 0)) == NULL) {
-        free(whole);
+    if (block == NULL || (block->catalog.image = cat_image_copy(NULL, 0)) == NULL) {
+        free(block);
         return sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
     }
-    struct broker *broker = &whole->broker;
+    struct broker *broker = &block->broker;
     *broker = (struct broker){.host = host,
                               .defaults = &conf->defaults,
-                              .catalog = &whole->catalog,
-                              .limits = &whole->limits,
-                              .partitions = &whole->partitions,
-                              .cluster = &whole->cluster,
-                              .users = &whole->access,
-                              .compaction = &whole->compaction,
-                              .topics = &whole->topics,
-                              .requests = &whole->requests,
-                              .groups = &whole->groups};
+                              .catalog = &block->catalog,
+                              .limits = &block->limits,
+                              .partitions = &block->partitions,
+                              .cluster = &block->cluster,
+                              .users = &block->users,
+                              .compaction = &block->compaction,
+                              .topics = &block->topics,
+                              .requests = &block->requests,
+                              .groups = &block->groups};
     brk_timeouts_init(&broker->timeouts, host);
     brk_pending_init(&broker->pending);
     pthread_mutex_init(&broker->admin_mu, NULL);
     pthread_mutex_init(&broker->catalog->mu, NULL);
     int rc = brk_limits_init(broker, &conf->limits, err);
-    brk_partitions_init(broker, &conf->partitions, &told);
-    brk_cluster_init(broker, &conf->cluster, &cluster_told);
+    brk_partitions_init(broker, &conf->partitions, &partition_callbacks);
+    brk_cluster_init(broker, &conf->cluster, &cluster_callbacks);
     brk_users_init(broker);
     brk_compaction_init(broker, &conf->compaction);
     brk_topics_init(broker, &conf->topics);
     brk_requests_init(broker, &conf->requests);
     brk_groups_init(broker, &conf->groups);
-    whole->limits.retain = brk_retention_check_now;
+    block->limits.run_retention = brk_retention_check_now;
     if (rc == STI_OK) {
         rc = brk_declared_check(host, &conf->defaults, &conf->topics, err);
     }

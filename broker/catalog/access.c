@@ -6,13 +6,13 @@
 
 static const struct cat_access none;
 
-static int by_text(const void *a, const void *b)
+static int compare_strings(const void *a, const void *b)
 {
     return strcmp(*(const char *const *)a, *(const char *const *)b);
 }
 
 /* Set to NULL in `copy` the entries that begin with the prefix. */
-static void strike(const struct cat_access *access, const char *prefix, const char **copy)
+static void remove_prefix(const struct cat_access *access, const char *prefix, const char **copy)
 {
     size_t len = strlen(prefix);
     uint32_t at = 0;
@@ -32,23 +32,23 @@ static void strike(const struct cat_access *access, const char *prefix, const ch
 bool cat_access_change(struct cat_image *image, uint64_t version,
                        Streamit__Internal__ChangeAccess *c)
 {
-    const struct cat_access *was = image->access == NULL ? &none : image->access;
-    const char **all = calloc(c->n_add + was->count + 1, sizeof *all);
+    const struct cat_access *previous = image->access == NULL ? &none : image->access;
+    const char **all = calloc(c->n_add + previous->count + 1, sizeof *all);
     if (all == NULL) {
         return false;
     }
     const char **old = all + c->n_add; /* merging from the front never overtakes them */
     uint32_t count = 0;
-    memcpy((void *)old, (const void *)was->entries, was->count * sizeof *old);
+    memcpy((void *)old, (const void *)previous->entries, previous->count * sizeof *old);
     for (size_t i = 0; i < c->n_remove; i++) {
-        strike(was, c->remove[i], old);
+        remove_prefix(previous, c->remove[i], old);
     }
     if (c->n_add > 0) {
-        qsort((void *)c->add, c->n_add, sizeof *c->add, by_text);
+        qsort((void *)c->add, c->n_add, sizeof *c->add, compare_strings);
     }
-    for (size_t o = 0, a = 0; o < was->count || a < c->n_add;) {
-        bool is_old =
-            o < was->count && (a == c->n_add || old[o] == NULL || strcmp(old[o], c->add[a]) < 0);
+    for (size_t o = 0, a = 0; o < previous->count || a < c->n_add;) {
+        bool is_old = o < previous->count &&
+                      (a == c->n_add || old[o] == NULL || strcmp(old[o], c->add[a]) < 0);
         const char *entry = is_old ? old[o++] : c->add[a++];
         if (entry != NULL && (count == 0 || strcmp(all[count - 1], entry) != 0)) {
             all[count++] = entry;

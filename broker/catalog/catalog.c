@@ -22,12 +22,12 @@ static void draft_elect(const struct cat_image *image, struct cat_topic *draft, 
         all[i].min_insync = rules.min_insync;
         for (int r = 0; image->nodes != NULL && r < (int)all[i].replica_count; r++) {
             if (!cat_node_is_up(image, all[i].replicas[r])) {
-                cat_leave(image, &all[i], &rules, r, STREAMIT__INTERNAL__REPLICA_STATE__BEHIND);
+                cat_demote(image, &all[i], &rules, r, STREAMIT__INTERNAL__REPLICA_STATE__BEHIND);
             }
         }
         if (image->nodes != NULL) {
             cat_elect_leader(image, &all[i], -1);
-            cat_settle(image, draft, &all[i]);
+            cat_finish_change(image, draft, &all[i]);
         }
     }
 }
@@ -74,8 +74,8 @@ static bool id_is_used(const struct cat_image *image, const uint8_t id[16])
 }
 
 /* Nodes may have been removed since they were chosen. */
-static int placed_check(const struct cat_image *image, const int32_t *replicas, size_t count,
-                        struct sti_err *err)
+static int replicas_check(const struct cat_image *image, const int32_t *replicas, size_t count,
+                          struct sti_err *err)
 {
     for (size_t i = 0; image->nodes != NULL && i < count; i++) {
         if (cat_node(image, replicas[i]) == NULL) {
@@ -106,7 +106,7 @@ static int apply_create(struct cat_image *next, const Streamit__Internal__Create
                            "topic %s: its id belongs to another topic, or to one that was deleted",
                            c->name);
     }
-    int rc = placed_check(next, c->replicas, c->n_replicas, err);
+    int rc = replicas_check(next, c->replicas, c->n_replicas, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -133,12 +133,12 @@ static int unknown_topic(struct sti_err *err)
 }
 
 /* Rules may be others than before. */
-static void draft_settle(const struct cat_image *image, const struct cat_topic *topic,
-                         struct cat_topic *draft)
+static void draft_reapply_rules(const struct cat_image *image, const struct cat_topic *topic,
+                                struct cat_topic *draft)
 {
     struct cat_partition *all = (struct cat_partition *)(uintptr_t)draft->partitions;
     for (int32_t i = 0; i < draft->partition_count; i++) {
-        const struct cat_partition was = all[i];
+        const struct cat_partition previous = all[i];
         const struct cat_rules rules = cat_rules_of(draft, &all[i]);
         all[i].min_insync = rules.min_insync;
         if (rules.commit && i < topic->partition_count && !cat_rules_of(topic, &all[i]).commit) {
@@ -146,11 +146,12 @@ static void draft_settle(const struct cat_image *image, const struct cat_topic *
         }
         if (image->nodes != NULL) {
             cat_elect_leader(image, &all[i], -1);
-            cat_settle(image, draft, &all[i]);
+            cat_finish_change(image, draft, &all[i]);
         }
         /* An unclean election that is under way must not apply after it was forbidden. */
-        bool forbidden = was.leader < 0 && cat_allows_unclean(topic) && !cat_allows_unclean(draft);
-        all[i].epoch += forbidden || cat_partition_differs(&was, &all[i]) ? 1 : 0;
+        bool forbidden =
+            previous.leader < 0 && cat_allows_unclean(topic) && !cat_allows_unclean(draft);
+        all[i].epoch += forbidden || cat_partition_differs(&previous, &all[i]) ? 1 : 0;
     }
 }
 
@@ -166,7 +167,7 @@ static bool topic_alter(struct cat_image *next, const struct cat_topic *topic,
     struct cat_setting *settings = draft_settings(&draft, c->settings, c->n_settings);
     if (partitions != NULL && settings != NULL) {
         draft_elect(next, &draft, topic->partition_count);
-        draft_settle(next, topic, &draft);
+        draft_reapply_rules(next, topic, &draft);
     }
     bool ok = partitions != NULL && settings != NULL && cat_image_put(next, topic, &draft);
     free(partitions);
@@ -177,7 +178,7 @@ static bool topic_alter(struct cat_image *next, const struct cat_topic *topic,
 static int apply_alter(struct cat_image *next, const Streamit__Internal__AlterTopic *c,
                        struct sti_err *err)
 {
-    const struct cat_topic *topic = cat_find_data(next, &c->topic_id);
+    const struct cat_topic *topic = cat_find_id_bytes(next, &c->topic_id);
     if (topic == NULL) {
         return unknown_topic(err);
     }
@@ -193,7 +194,7 @@ static int apply_alter(struct cat_image *next, const Streamit__Internal__AlterTo
         return sti_err_set(err, STI_E_PRECONDITION,
                            "topic %s was changed by another client; try again", topic->name);
     }
-    int rc = placed_check(next, c->replicas, c->n_replicas, err);
+    int rc = replicas_check(next, c->replicas, c->n_replicas, err);
     return rc != STI_OK ? rc : topic_alter(next, topic, c, more) ? STI_OK : cat_no_memory(err);
 }
 
@@ -227,19 +228,20 @@ static int apply_defaults(const struct cat_image *image, struct cat_image *next,
 static int apply_delete(struct cat_image *next, const Streamit__Internal__DeleteTopic *c,
                         struct sti_err *err)
 {
-    const struct cat_topic *topic = cat_find_data(next, &c->topic_id);
+    const struct cat_topic *topic = cat_find_id_bytes(next, &c->topic_id);
     if (topic == NULL) {
         return unknown_topic(err);
     }
     struct cat_topic draft = cat_draft_of(topic);
     draft.deleted = next->index;
     draft.defaults = NULL; /* those of the image end with it */
-    return cat_image_put(next, topic, NULL) && cat_image_bury(next, &draft) ? STI_OK
-                                                                            : cat_no_memory(err);
+    return cat_image_put(next, topic, NULL) && cat_image_add_deleted(next, &draft)
+               ? STI_OK
+               : cat_no_memory(err);
 }
 
-static bool raise_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
-                         struct cat_partition *p)
+static bool bump_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
+                        struct cat_partition *p)
 {
     const Streamit__Internal__RaiseEpochs *c = ctx;
     int32_t by = c->recovered_by > 0 ? c->recovered_by : p->leader == c->leader ? 1 : 0;
@@ -249,13 +251,13 @@ static bool raise_change(void *ctx, const struct cat_image *image, struct cat_to
     return false;
 }
 
-static int apply_raise(const struct cat_image *image, struct cat_image *next,
-                       Streamit__Internal__RaiseEpochs *c, struct sti_err *err)
+static int apply_epoch_bump(const struct cat_image *image, struct cat_image *next,
+                            Streamit__Internal__RaiseEpochs *c, struct sti_err *err)
 {
-    bool ok = c->n_topic_ids > 0 || cat_all_change(image, next, raise_change, c);
+    bool ok = c->n_topic_ids > 0 || cat_change_all(image, next, bump_change, c);
     for (size_t i = 0; ok && i < c->n_topic_ids; i++) {
-        const struct cat_topic *topic = cat_find_data(next, &c->topic_ids[i]);
-        ok = topic == NULL || cat_topic_change(next, topic, -1, raise_change, c);
+        const struct cat_topic *topic = cat_find_id_bytes(next, &c->topic_ids[i]);
+        ok = topic == NULL || cat_change_topic(next, topic, -1, bump_change, c);
     }
     return ok ? STI_OK : cat_no_memory(err);
 }
@@ -288,7 +290,7 @@ static int apply(const struct cat_image *image, struct cat_image *next,
     case STREAMIT__INTERNAL__COMMAND__COMMAND_DELETE_TOPIC:
         return apply_delete(next, c->delete_topic, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_RAISE_EPOCHS:
-        return apply_raise(image, next, c->raise_epochs, err);
+        return apply_epoch_bump(image, next, c->raise_epochs, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_TAKE_PRODUCER_IDS:
         return apply_producer_ids(next, c->take_producer_ids, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_ISR:
@@ -315,9 +317,9 @@ static int apply(const struct cat_image *image, struct cat_image *next,
 uint32_t cat_level(void)
 {
 #if STREAMIT_FAULTS
-    const char *pretended = getenv("STREAMIT_FEATURE_LEVEL");
-    if (pretended != NULL) {
-        return (uint32_t)strtoul(pretended, NULL, 10);
+    const char *override = getenv("STREAMIT_FEATURE_LEVEL");
+    if (override != NULL) {
+        return (uint32_t)strtoul(override, NULL, 10);
     }
 #endif
     return CAT_LEVEL;
@@ -527,7 +529,8 @@ static int topic_restore(struct cat_image *image, const Streamit__Internal__Topi
         partitions[i].min_insync = cat_rules_of(&draft, &partitions[i]).min_insync;
     }
     ok = partitions != NULL && settings != NULL &&
-         (m->deleted != 0 ? cat_image_bury(image, &draft) : cat_image_put(image, NULL, &draft));
+         (m->deleted != 0 ? cat_image_add_deleted(image, &draft)
+                          : cat_image_put(image, NULL, &draft));
     free(partitions);
     free(settings);
     return ok ? STI_OK : STI_E_NO_MEMORY;

@@ -207,7 +207,7 @@ struct cat_plan {
 
 /* @return STI_OK, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION, STI_E_PRECONDITION (too few nodes
  * are up), STI_E_NO_MEMORY. The ids point into the image. */
-int cat_plan(const struct cat_image *image, const struct cat_selection *wish, struct cat_plan *out,
-             struct sti_err *err);
+int cat_plan(const struct cat_image *image, const struct cat_selection *selection,
+             struct cat_plan *out, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_CATALOG_CATALOG_H */

@@ -10,7 +10,8 @@ int cat_no_memory(struct sti_err *err)
     return sti_err_set(err, STI_E_NO_MEMORY, "cluster state: out of memory");
 }
 
-const struct cat_topic *cat_find_data(const struct cat_image *image, const ProtobufCBinaryData *id)
+const struct cat_topic *cat_find_id_bytes(const struct cat_image *image,
+                                          const ProtobufCBinaryData *id)
 {
     return id->len == 16 ? cat_find_id(image, id->data) : NULL;
 }
@@ -32,21 +33,21 @@ struct cat_topic cat_draft_of(const struct cat_topic *topic)
 struct cat_partition *cat_draft_partitions(struct cat_topic *draft, int32_t more,
                                            const int32_t *replicas, uint64_t index)
 {
-    size_t had = (size_t)draft->partition_count, per = (size_t)draft->replication;
-    struct cat_partition *all = calloc(had + (size_t)more + 1, sizeof *all);
+    size_t old_count = (size_t)draft->partition_count, replication = (size_t)draft->replication;
+    struct cat_partition *all = calloc(old_count + (size_t)more + 1, sizeof *all);
     if (all == NULL) {
         return NULL;
     }
-    if (had > 0) {
-        memcpy(all, draft->partitions, had * sizeof *all);
+    if (old_count > 0) {
+        memcpy(all, draft->partitions, old_count * sizeof *all);
     }
-    for (size_t i = 0; i < (size_t)more; i++, replicas += per) {
-        all[had + i] = (struct cat_partition){.leader = replicas[0],
-                                              .loss_epoch = -1,
-                                              .isr = cat_replica_mask((uint32_t)per),
-                                              .replica_count = (uint32_t)per,
-                                              .added = index,
-                                              .replicas = replicas};
+    for (size_t i = 0; i < (size_t)more; i++, replicas += replication) {
+        all[old_count + i] = (struct cat_partition){.leader = replicas[0],
+                                                    .loss_epoch = -1,
+                                                    .isr = cat_replica_mask((uint32_t)replication),
+                                                    .replica_count = (uint32_t)replication,
+                                                    .added = index,
+                                                    .replicas = replicas};
     }
     draft->partitions = all;
     draft->partition_count += more;
@@ -62,7 +63,7 @@ bool cat_partition_differs(const struct cat_partition *a, const struct cat_parti
            a->replicas != b->replicas;
 }
 
-bool cat_topic_change(struct cat_image *next, const struct cat_topic *topic, int32_t index,
+bool cat_change_topic(struct cat_image *next, const struct cat_topic *topic, int32_t index,
                       cat_change_fn *change, void *ctx)
 {
     struct cat_topic draft = cat_draft_of(topic);
@@ -70,9 +71,9 @@ bool cat_topic_change(struct cat_image *next, const struct cat_topic *topic, int
     int32_t end = index < 0 ? draft.partition_count : index + 1;
     bool changed = false;
     for (int32_t i = index < 0 ? 0 : index; partitions != NULL && i < end; i++) {
-        const struct cat_partition was = partitions[i];
+        const struct cat_partition previous = partitions[i];
         if (change(ctx, next, &draft, &partitions[i]) ||
-            cat_partition_differs(&was, &partitions[i])) {
+            cat_partition_differs(&previous, &partitions[i])) {
             partitions[i].epoch++;
             changed = true;
         }
@@ -82,29 +83,30 @@ bool cat_topic_change(struct cat_image *next, const struct cat_topic *topic, int
     return ok;
 }
 
-bool cat_partition_change(struct cat_image *next, const struct cat_topic *topic, int32_t index,
+bool cat_change_partition(struct cat_image *next, const struct cat_topic *topic, int32_t index,
                           cat_change_fn *change, void *ctx)
 {
-    if (topic->made != next->index) {
-        return cat_topic_change(next, topic, index, change, ctx);
+    if (topic->image_index != next->index) {
+        return cat_change_topic(next, topic, index, change, ctx);
     }
     struct cat_topic draft = cat_draft_of(topic);
-    struct cat_partition is = topic->partitions[index];
-    if (change(ctx, next, &draft, &is) || cat_partition_differs(&topic->partitions[index], &is)) {
-        is.epoch++;
-        cat_image_set(next, topic, index, &is);
+    struct cat_partition current = topic->partitions[index];
+    if (change(ctx, next, &draft, &current) ||
+        cat_partition_differs(&topic->partitions[index], &current)) {
+        current.epoch++;
+        cat_image_set(next, topic, index, &current);
     }
     return true;
 }
 
-bool cat_all_change(const struct cat_image *image, struct cat_image *next, cat_change_fn *change,
+bool cat_change_all(const struct cat_image *image, struct cat_image *next, cat_change_fn *change,
                     void *ctx)
 {
     struct cat_cursor at = {0};
     const struct cat_topic *topic;
     bool ok = true;
     while (ok && (topic = cat_next(image, &at)) != NULL) {
-        ok = cat_topic_change(next, topic, -1, change, ctx);
+        ok = cat_change_topic(next, topic, -1, change, ctx);
     }
     return ok;
 }

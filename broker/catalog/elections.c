@@ -33,17 +33,17 @@ static uint32_t count_of(uint32_t set)
 
 static bool setting_is(const struct cat_topic *topic, const char *key, const char *value)
 {
-    const char *is = cat_setting(topic, key, NULL);
-    return is != NULL && strcmp(is, value) == 0;
+    const char *current = cat_setting(topic, key, NULL);
+    return current != NULL && strcmp(current, value) == 0;
 }
 
 uint32_t cat_min_insync(const struct cat_topic *topic, uint32_t replicas)
 {
     bool own = false;
     const char *value = cat_setting(topic, "min.insync.replicas", &own);
-    uint32_t least = value != NULL ? (uint32_t)strtoul(value, NULL, 10) : replicas >= 3 ? 2 : 1;
+    uint32_t minimum = value != NULL ? (uint32_t)strtoul(value, NULL, 10) : replicas >= 3 ? 2 : 1;
     /* What is for all topics cannot be more than one of them has. */
-    return own || least <= replicas ? least : replicas > 1 ? replicas : 1;
+    return own || minimum <= replicas ? minimum : replicas > 1 ? replicas : 1;
 }
 
 bool cat_allows_unclean(const struct cat_topic *topic)
@@ -80,7 +80,7 @@ static int first_up(const struct cat_image *image, const struct cat_partition *p
     return found;
 }
 
-void cat_lead(struct cat_partition *p, int replica, bool loss)
+void cat_set_leader(struct cat_partition *p, int replica, bool loss)
 {
     p->leader = replica < 0 ? -1 : p->replicas[replica];
     if (p->leader_epoch < INT32_MAX) {
@@ -95,8 +95,9 @@ void cat_lead(struct cat_partition *p, int replica, bool loss)
 
 void cat_elect_leader(const struct cat_image *image, struct cat_partition *p, int32_t avoid)
 {
-    int led = cat_replica_index(p, p->leader);
-    bool leads = led >= 0 && (p->isr & bit(led)) != 0 && cat_node_is_up(image, p->leader);
+    int old_leader = cat_replica_index(p, p->leader);
+    bool leads =
+        old_leader >= 0 && (p->isr & bit(old_leader)) != 0 && cat_node_is_up(image, p->leader);
     bool loss = false;
     if (leads && p->leader != avoid) {
         return;
@@ -110,13 +111,13 @@ void cat_elect_leader(const struct cat_image *image, struct cat_partition *p, in
         next = first_up(image, p, p->doubtful, avoid); /* nobody could have more */
         loss = next >= 0;
     }
-    if (next < 0 ? p->leader >= 0 : !leads || next != led) {
-        cat_lead(p, next, loss);
+    if (next < 0 ? p->leader >= 0 : !leads || next != old_leader) {
+        cat_set_leader(p, next, loss);
     }
 }
 
-void cat_leave(const struct cat_image *image, struct cat_partition *p,
-               const struct cat_rules *rules, int replica, Streamit__Internal__ReplicaState state)
+void cat_demote(const struct cat_image *image, struct cat_partition *p,
+                const struct cat_rules *rules, int replica, Streamit__Internal__ReplicaState state)
 {
     uint32_t own = bit(replica);
     bool member = (p->isr & own) != 0, known = member || (p->eligible & own) != 0;
@@ -150,8 +151,8 @@ void cat_leave(const struct cat_image *image, struct cat_partition *p,
     }
 }
 
-void cat_settle(const struct cat_image *image, const struct cat_topic *topic,
-                struct cat_partition *p)
+void cat_finish_change(const struct cat_image *image, const struct cat_topic *topic,
+                       struct cat_partition *p)
 {
     uint32_t wanted = cat_replica_mask(p->target);
     if (p->target > 0 && (p->isr & wanted) == wanted) {
@@ -174,7 +175,7 @@ static int find_partition(const struct cat_image *image, const ProtobufCBinaryDa
                           int32_t index, int32_t epoch, const struct cat_topic **topic,
                           struct sti_err *err)
 {
-    *topic = cat_find_data(image, id);
+    *topic = cat_find_id_bytes(image, id);
     if (*topic == NULL) {
         return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "the topic was deleted in the meantime");
     }
@@ -190,12 +191,12 @@ static int find_partition(const struct cat_image *image, const ProtobufCBinaryDa
 }
 
 /* The first refusal of several rows is the verdict. */
-static void row_end(int rc, const struct sti_err *why, int *verdict, struct sti_err *err)
+static void keep_first_error(int rc, const struct sti_err *cause, int *verdict, struct sti_err *err)
 {
     if (rc != STI_OK && *verdict == STI_OK) {
         *verdict = rc;
         if (err != NULL) {
-            *err = *why;
+            *err = *cause;
         }
     }
 }
@@ -226,7 +227,7 @@ static bool isr_change(void *ctx, const struct cat_image *image, struct cat_topi
     if (leader != NULL && leader->refuses) { /* it led only because no other replica could */
         cat_elect_leader(image, p, p->leader);
     }
-    cat_settle(image, topic, p);
+    cat_finish_change(image, topic, p);
     return true;
 }
 
@@ -262,27 +263,27 @@ int cat_apply_isr(const struct cat_image *image, struct cat_image *next,
     for (size_t i = 0; i < c->n_rows; i++) {
         struct isr_change change = {.row = c->rows[i]};
         const struct cat_topic *topic;
-        struct sti_err why;
+        struct sti_err cause;
         int rc = find_partition(next, &change.row->topic_id, change.row->partition,
-                                change.row->partition_epoch, &topic, &why);
+                                change.row->partition_epoch, &topic, &cause);
         if (rc == STI_OK) {
-            rc = isr_check(image, topic, change.row, &why);
+            rc = isr_check(image, topic, change.row, &cause);
         }
         if (rc == STI_OK) {
             const struct cat_partition *now = &topic->partitions[change.row->partition];
             change.isr = cat_isr_bits(now->replicas, now->replica_count, now->leader,
                                       change.row->isr, change.row->n_isr);
             rc = change.isr != 0 ? STI_OK
-                                 : sti_err_set(&why, STI_E_INVALID_ARGUMENT,
+                                 : sti_err_set(&cause, STI_E_INVALID_ARGUMENT,
                                                "%s-%d: the in-sync replicas must include the "
                                                "leader, and only replicas of the partition",
                                                topic->name, change.row->partition);
         }
         if (rc == STI_OK &&
-            !cat_partition_change(next, topic, change.row->partition, isr_change, &change)) {
+            !cat_change_partition(next, topic, change.row->partition, isr_change, &change)) {
             return cat_no_memory(err);
         }
-        row_end(rc, &why, &verdict, err);
+        keep_first_error(rc, &cause, &verdict, err);
     }
     return verdict;
 }
@@ -292,9 +293,9 @@ static bool report_change(void *ctx, const struct cat_image *image, struct cat_t
 {
     const Streamit__Internal__ReportReplica *c = ctx;
     const struct cat_rules rules = cat_rules_of(topic, p);
-    cat_leave(image, p, &rules, cat_replica_index(p, c->node_id), c->state);
+    cat_demote(image, p, &rules, cat_replica_index(p, c->node_id), c->state);
     cat_elect_leader(image, p, -1);
-    cat_settle(image, topic, p);
+    cat_finish_change(image, topic, p);
     return false;
 }
 
@@ -313,7 +314,7 @@ int cat_apply_report(const struct cat_image *image, struct cat_image *next,
                            "%s-%d: node %d has no replica, or has been restarted", topic->name,
                            c->partition, c->node_id);
     }
-    return cat_topic_change(next, topic, c->partition, report_change, (void *)(uintptr_t)c)
+    return cat_change_topic(next, topic, c->partition, report_change, (void *)(uintptr_t)c)
                ? STI_OK
                : cat_no_memory(err);
 }
@@ -333,14 +334,14 @@ static bool elect_change(void *ctx, const struct cat_image *image, struct cat_to
     }
     if (replica >= 0 && (p->isr & bit(replica)) != 0) {
         if (p->replicas[replica] != p->leader) {
-            cat_lead(p, replica, false);
+            cat_set_leader(p, replica, false);
         }
     } else if (replica >= 0 && p->leader < 0 && row->accept_loss) {
-        cat_lead(p, replica, true);
+        cat_set_leader(p, replica, true);
     } else {
         cat_elect_leader(image, p, -1);
     }
-    cat_settle(image, topic, p);
+    cat_finish_change(image, topic, p);
     return false;
 }
 
@@ -351,21 +352,21 @@ int cat_apply_elect(const struct cat_image *image, struct cat_image *next,
     for (size_t i = 0; i < c->n_rows; i++) {
         const Streamit__Internal__ElectRow *row = c->rows[i];
         const struct cat_topic *topic;
-        struct sti_err why;
+        struct sti_err cause;
         int rc = find_partition(next, &row->topic_id, row->partition, row->partition_epoch, &topic,
-                                &why);
+                                &cause);
         if (rc == STI_OK && row->leader >= 0 &&
             (cat_replica_index(&topic->partitions[row->partition], row->leader) < 0 ||
              !cat_node_is_up(image, row->leader))) {
-            rc =
-                sti_err_set(&why, STI_E_PRECONDITION, "%s-%d: node %d has no replica, or is not up",
-                            topic->name, row->partition, row->leader);
+            rc = sti_err_set(&cause, STI_E_PRECONDITION,
+                             "%s-%d: node %d has no replica, or is not up", topic->name,
+                             row->partition, row->leader);
         }
-        if (rc == STI_OK && !cat_partition_change(next, topic, row->partition, elect_change,
+        if (rc == STI_OK && !cat_change_partition(next, topic, row->partition, elect_change,
                                                   (void *)(uintptr_t)row)) {
             return cat_no_memory(err);
         }
-        row_end(rc, &why, &verdict, err);
+        keep_first_error(rc, &cause, &verdict, err);
     }
     return verdict;
 }
@@ -393,25 +394,29 @@ static bool move_change(void *ctx, const struct cat_image *image, struct cat_top
                         struct cat_partition *p)
 {
     struct move *move = ctx;
-    const struct cat_partition was = *p;
+    const struct cat_partition previous = *p;
     uint32_t wanted = (uint32_t)move->row->n_replicas;
     memcpy(move->replicas, move->row->replicas, wanted * sizeof move->replicas[0]);
     p->replicas = move->replicas;
     p->replica_count = wanted;
-    for (uint32_t i = 0; i < was.replica_count; i++) {
+    for (uint32_t i = 0; i < previous.replica_count; i++) {
         /* What an earlier move has added, and is not in sync, goes at once. */
-        bool needed = ((~was.joining | was.isr | was.eligible | was.doubtful) >> i & 1u) != 0;
-        if (needed && cat_replica_index(p, was.replicas[i]) < 0) {
-            move->replicas[p->replica_count++] = was.replicas[i];
+        bool needed =
+            ((~previous.joining | previous.isr | previous.eligible | previous.doubtful) >> i &
+             1u) != 0;
+        if (needed && cat_replica_index(p, previous.replicas[i]) < 0) {
+            move->replicas[p->replica_count++] = previous.replicas[i];
         }
     }
-    p->isr = set_map(&was, was.isr, p);
-    p->eligible = set_map(&was, was.eligible, p);
-    p->doubtful = set_map(&was, was.doubtful, p);
-    p->unsynced = set_map(&was, was.unsynced, p);
-    uint32_t all = cat_replica_mask(p->replica_count), had = cat_replica_mask(was.replica_count);
-    p->joining = all & ~set_map(&was, had & ~was.joining, p);
-    if (p->leader >= 0 && (all & ~set_map(&was, had, p)) != 0 && p->leader_epoch < INT32_MAX) {
+    p->isr = set_map(&previous, previous.isr, p);
+    p->eligible = set_map(&previous, previous.eligible, p);
+    p->doubtful = set_map(&previous, previous.doubtful, p);
+    p->unsynced = set_map(&previous, previous.unsynced, p);
+    uint32_t all = cat_replica_mask(p->replica_count),
+             old_count = cat_replica_mask(previous.replica_count);
+    p->joining = all & ~set_map(&previous, old_count & ~previous.joining, p);
+    if (p->leader >= 0 && (all & ~set_map(&previous, old_count, p)) != 0 &&
+        p->leader_epoch < INT32_MAX) {
         /* A new replica may have been one before, and has deleted its copy since. The leader must
          * not go by what it said then: in a new epoch it forgets that. */
         p->leader_epoch++;
@@ -424,7 +429,7 @@ static bool move_change(void *ctx, const struct cat_image *image, struct cat_top
     if (same) {
         topic->replication = (int32_t)wanted;
     }
-    cat_settle(image, topic, p);
+    cat_finish_change(image, topic, p);
     return true;
 }
 
@@ -434,16 +439,16 @@ static int move_check(const struct cat_image *image, const struct cat_topic *top
     const struct cat_partition *now = &topic->partitions[row->partition];
     bool own = false;
     const char *value = cat_setting(topic, "min.insync.replicas", &own);
-    unsigned long least = own ? strtoul(value, NULL, 10) : 1;
+    unsigned long minimum = own ? strtoul(value, NULL, 10) : 1;
     if (row->n_replicas < 1 || row->n_replicas + now->replica_count > CAT_REPLICATION_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "%s-%d cannot have %zu replicas: the limit is %d while they are moved",
                            topic->name, row->partition, row->n_replicas, CAT_REPLICATION_MAX);
     }
-    if (row->n_replicas < least) {
+    if (row->n_replicas < minimum) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "%s-%d: %zu replicas are fewer than min.insync.replicas = %lu",
-                           topic->name, row->partition, row->n_replicas, least);
+                           topic->name, row->partition, row->n_replicas, minimum);
     }
     for (size_t i = 0; i < row->n_replicas; i++) {
         const struct cat_node *node = cat_node(image, row->replicas[i]);
@@ -467,17 +472,17 @@ int cat_apply_reassign(const struct cat_image *image, struct cat_image *next,
     for (size_t i = 0; i < c->n_rows; i++) {
         struct move move = {.row = c->rows[i]};
         const struct cat_topic *topic;
-        struct sti_err why;
+        struct sti_err cause;
         int rc = find_partition(next, &move.row->topic_id, move.row->partition,
-                                move.row->partition_epoch, &topic, &why);
+                                move.row->partition_epoch, &topic, &cause);
         if (rc == STI_OK) {
-            rc = move_check(image, topic, move.row, &why);
+            rc = move_check(image, topic, move.row, &cause);
         }
         if (rc == STI_OK &&
-            !cat_topic_change(next, topic, move.row->partition, move_change, &move)) {
+            !cat_change_topic(next, topic, move.row->partition, move_change, &move)) {
             return cat_no_memory(err);
         }
-        row_end(rc, &why, &verdict, err);
+        keep_first_error(rc, &cause, &verdict, err);
     }
     return verdict;
 }

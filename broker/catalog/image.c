@@ -141,7 +141,7 @@ static uint32_t hash_id(const uint8_t id[16])
 }
 
 /* Others may still see it: it is freed with the images that have it. */
-static void replace(struct cat_image *image, const void *block)
+static void retire(struct cat_image *image, const void *block)
 {
     struct cat_block *old = (struct cat_block *)(uintptr_t)block;
     if (old != NULL) {
@@ -151,7 +151,7 @@ static void replace(struct cat_image *image, const void *block)
 }
 
 /* Make a page the image's own, with room for one topic more. */
-static struct cat_page *page_own(struct cat_image *image, struct cat_page **at)
+static struct cat_page *page_make_writable(struct cat_image *image, struct cat_page **at)
 {
     struct cat_page *old = *at;
     bool own = old != NULL && old->index == image->index;
@@ -163,7 +163,7 @@ static struct cat_page *page_own(struct cat_image *image, struct cat_page **at)
     }
     if (!own && old != NULL) {
         memcpy(page, old, size);
-        replace(image, old);
+        retire(image, old);
     }
     page->index = image->index;
     page->count = count;
@@ -174,7 +174,7 @@ static struct cat_page *page_own(struct cat_image *image, struct cat_page **at)
 static bool page_put(struct cat_image *image, struct cat_page **at, uint32_t hash,
                      const struct cat_topic *old, const struct cat_topic *topic)
 {
-    struct cat_page *page = page_own(image, at);
+    struct cat_page *page = page_make_writable(image, at);
     uint32_t i = 0;
     if (page == NULL) {
         return false;
@@ -384,12 +384,12 @@ struct cat_image *cat_image_copy(const struct cat_image *from, uint64_t index)
 }
 
 bool cat_image_put_node(struct cat_image *image, const struct cat_node *old,
-                        const struct cat_node *as)
+                        const struct cat_node *value)
 {
     uint32_t count = image->nodes == NULL ? 0 : image->nodes->count, at = 0;
     struct cat_nodes *nodes = malloc(sizeof *nodes + (count + 1u) * sizeof nodes->rows[0]);
-    const struct cat_node *node = as == NULL ? NULL : node_copy(as);
-    if (nodes == NULL || (as != NULL && node == NULL)) {
+    const struct cat_node *node = value == NULL ? NULL : node_copy(value);
+    if (nodes == NULL || (value != NULL && node == NULL)) {
         free(nodes);
         return false;
     }
@@ -411,8 +411,8 @@ bool cat_image_put_node(struct cat_image *image, const struct cat_node *old,
         free((void *)(uintptr_t)old);
         free(image->nodes);
     } else {
-        replace(image, old);
-        replace(image, image->nodes);
+        retire(image, old);
+        retire(image, image->nodes);
     }
     image->nodes = nodes;
     return true;
@@ -427,29 +427,30 @@ static uint32_t leaderless(const struct cat_topic *topic)
     return count;
 }
 
-static void count_election(struct cat_image *image, const struct cat_partition *was,
-                           const struct cat_partition *is)
+static void count_election(struct cat_image *image, const struct cat_partition *previous,
+                           const struct cat_partition *current)
 {
-    image->elections += is->leader >= 0 && is->leader != was->leader;
-    image->losses += is->loss_epoch != was->loss_epoch;
+    image->elections += current->leader >= 0 && current->leader != previous->leader;
+    image->losses += current->loss_epoch != previous->loss_epoch;
 }
 
 void cat_image_set(struct cat_image *image, const struct cat_topic *topic, int32_t partition,
-                   const struct cat_partition *as)
+                   const struct cat_partition *value)
 {
     struct cat_partition *own = (struct cat_partition *)(uintptr_t)&topic->partitions[partition];
     image->leaderless -= own->leader < 0;
-    image->leaderless += as->leader < 0;
-    count_election(image, own, as);
-    *own = *as;
+    image->leaderless += value->leader < 0;
+    count_election(image, own, value);
+    *own = *value;
 }
 
-bool cat_image_put(struct cat_image *image, const struct cat_topic *old, const struct cat_topic *as)
+bool cat_image_put(struct cat_image *image, const struct cat_topic *old,
+                   const struct cat_topic *value)
 {
-    const struct cat_topic *any = as == NULL ? old : as; /* both have the same name and id */
+    const struct cat_topic *any = value == NULL ? old : value; /* both have the same name and id */
     uint32_t name = hash_name(any->name), id = hash_id(any->id);
-    struct cat_topic *topic = as == NULL ? NULL : topic_copy(as);
-    if (as != NULL && topic == NULL) {
+    struct cat_topic *topic = value == NULL ? NULL : topic_copy(value);
+    if (value != NULL && topic == NULL) {
         return false;
     }
     if (old != NULL) {
@@ -458,7 +459,7 @@ bool cat_image_put(struct cat_image *image, const struct cat_topic *old, const s
         image->leaderless -= leaderless(old);
     }
     if (topic != NULL) {
-        topic->made = image->index;
+        topic->image_index = image->index;
         topic->defaults = image->defaults;
         image->topic_count++;
         image->partition_count += (uint32_t)topic->partition_count;
@@ -467,16 +468,16 @@ bool cat_image_put(struct cat_image *image, const struct cat_topic *old, const s
     for (int32_t i = 0; old != NULL && topic != NULL && i < old->partition_count; i++) {
         count_election(image, &old->partitions[i], &topic->partitions[i]);
     }
-    replace(image, old);
+    retire(image, old);
     return page_put(image, &image->by_name[name % CAT_PAGES], name, old, topic) &&
            page_put(image, &image->by_id[id % CAT_PAGES], id, old, topic);
 }
 
-bool cat_image_defaults(struct cat_image *image, const struct cat_topic *as)
+bool cat_image_defaults(struct cat_image *image, const struct cat_topic *value)
 {
-    const struct cat_topic *defaults = topic_copy(as);
+    const struct cat_topic *defaults = topic_copy(value);
     if (defaults != NULL) {
-        replace(image, image->defaults);
+        retire(image, image->defaults);
         image->defaults = defaults;
     }
     return defaults != NULL;
@@ -499,18 +500,18 @@ bool cat_image_access(struct cat_image *image, uint64_t version, const char *con
     for (uint32_t i = 0; i < count; i++) {
         access->entries[i] = text_copy(&text, entries[i]);
     }
-    replace(image, image->access);
+    retire(image, image->access);
     image->access = access;
     return true;
 }
 
-bool cat_image_bury(struct cat_image *image, const struct cat_topic *as)
+bool cat_image_add_deleted(struct cat_image *image, const struct cat_topic *value)
 {
     const struct cat_page *page = image->deleted;
     const struct cat_topic *oldest =
         page != NULL && page->count >= CAT_DELETED_MAX ? page->slots[0].topic : NULL;
-    const struct cat_topic *topic = topic_copy(as);
-    replace(image, oldest);
+    const struct cat_topic *topic = topic_copy(value);
+    retire(image, oldest);
     return topic != NULL && (oldest == NULL || page_put(image, &image->deleted, 0, oldest, NULL)) &&
            page_put(image, &image->deleted, 0, NULL, topic);
 }

@@ -110,9 +110,9 @@ struct cat_topic {
     int32_t partition_count;
     uint32_t setting_count;
     uint8_t id[16];
-    uint64_t altered; /* index of the command that set the settings; not in snapshots */
-    uint64_t deleted; /* index of the command that deleted it; 0: it is there */
-    uint64_t made;    /* index of the image that it was made for; not in snapshots */
+    uint64_t altered;     /* index of the command that set the settings; not in snapshots */
+    uint64_t deleted;     /* index of the command that deleted it; 0: it is there */
+    uint64_t image_index; /* index of the image that it was made for; not in snapshots */
     const struct cat_partition *partitions;
     const struct cat_setting *settings; /* overrides only */
     const struct cat_topic *defaults;   /* those of the image; NULL: there are none */
@@ -231,21 +231,21 @@ struct cat_image *cat_image_copy(const struct cat_image *from, uint64_t index);
 /* Replace a topic; NULL: there was none, or there will be none. `as` may point anywhere, and is
  * copied in full. */
 bool cat_image_put(struct cat_image *image, const struct cat_topic *old,
-                   const struct cat_topic *as);
+                   const struct cat_topic *value);
 /* Change a partition of a topic that was made for this image, so that nobody else has seen it. `as`
  * has the same list of replicas. */
 void cat_image_set(struct cat_image *image, const struct cat_topic *topic, int32_t partition,
-                   const struct cat_partition *as);
+                   const struct cat_partition *value);
 /* Replace a node, or add one (`old` NULL), or remove one (`as` NULL). `as` is copied in full. */
 bool cat_image_put_node(struct cat_image *image, const struct cat_node *old,
-                        const struct cat_node *as);
+                        const struct cat_node *value);
 /* Replace the settings for all topics. The topics have to be replaced after that. */
-bool cat_image_defaults(struct cat_image *image, const struct cat_topic *as);
+bool cat_image_defaults(struct cat_image *image, const struct cat_topic *value);
 /* Replace the entries of the auth plugin. They are sorted, and copied. */
 bool cat_image_access(struct cat_image *image, uint64_t version, const char *const *entries,
                       uint32_t count);
 /* Add a topic to those that were deleted. */
-bool cat_image_bury(struct cat_image *image, const struct cat_topic *as);
+bool cat_image_add_deleted(struct cat_image *image, const struct cat_topic *value);
 /* Make an image the current one: one that was made from the current one, or that shares nothing
  * with it. The reference goes to the catalog. */
 void cat_publish(struct catalog *catalog, struct cat_image *image);

@@ -19,20 +19,21 @@ struct cat_partition *cat_draft_partitions(struct cat_topic *draft, int32_t more
 bool cat_partition_differs(const struct cat_partition *a, const struct cat_partition *b);
 int cat_no_memory(struct sti_err *err);
 /* NULL when there is no such topic. */
-const struct cat_topic *cat_find_data(const struct cat_image *image, const ProtobufCBinaryData *id);
+const struct cat_topic *cat_find_id_bytes(const struct cat_image *image,
+                                          const ProtobufCBinaryData *id);
 /* Changes one partition of a draft. The image is the one that is being made. What differs
  * afterwards gets a new partition epoch. @return true: it gets one in any case */
 typedef bool cat_change_fn(void *ctx, const struct cat_image *image, struct cat_topic *topic,
                            struct cat_partition *partition);
 /* Call `change` for a partition of a topic, or for all (-1). @return false: no memory */
-bool cat_topic_change(struct cat_image *next, const struct cat_topic *topic, int32_t index,
+bool cat_change_topic(struct cat_image *next, const struct cat_topic *topic, int32_t index,
                       cat_change_fn *change, void *ctx);
 /* The same for one of many partitions that a command names, without a copy of the topic for each.
  * `change` looks at no other partition, and leaves the list of replicas alone. */
-bool cat_partition_change(struct cat_image *next, const struct cat_topic *topic, int32_t index,
+bool cat_change_partition(struct cat_image *next, const struct cat_topic *topic, int32_t index,
                           cat_change_fn *change, void *ctx);
 /* The same for all partitions of all topics of `image`, which `next` was copied from. */
-bool cat_all_change(const struct cat_image *image, struct cat_image *next, cat_change_fn *change,
+bool cat_change_all(const struct cat_image *image, struct cat_image *next, cat_change_fn *change,
                     void *ctx);
 
 /* ---- command.c ---- */
@@ -57,14 +58,14 @@ struct cat_rules cat_rules_of(const struct cat_topic *topic, const struct cat_pa
 void cat_elect_leader(const struct cat_image *image, struct cat_partition *p, int32_t avoid);
 /* Make a replica the leader, in a new leader epoch. It is in sync, and alone if records are lost.
  */
-void cat_lead(struct cat_partition *p, int replica, bool loss);
+void cat_set_leader(struct cat_partition *p, int replica, bool loss);
 /* A replica is no longer what it was. Whoever leads is decided by cat_elect_leader afterwards. */
-void cat_leave(const struct cat_image *image, struct cat_partition *p,
-               const struct cat_rules *rules, int replica, Streamit__Internal__ReplicaState state);
+void cat_demote(const struct cat_image *image, struct cat_partition *p,
+                const struct cat_rules *rules, int replica, Streamit__Internal__ReplicaState state);
 /* What follows from a new ISR, leader or setting: a move ends, lists are emptied. The last step of
  * each change. */
-void cat_settle(const struct cat_image *image, const struct cat_topic *topic,
-                struct cat_partition *p);
+void cat_finish_change(const struct cat_image *image, const struct cat_topic *topic,
+                       struct cat_partition *p);
 
 /* ---- verdicts of commands, or STI_E_NO_MEMORY. `image` is the state before, `next` a copy of it
  * ---- */

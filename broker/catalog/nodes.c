@@ -13,7 +13,8 @@
 /* ---- rows ---------------------------------------------------------------------------------- */
 
 /* As a node of the image; the listeners are malloc'ed, NULL without memory. */
-static struct cat_listener *node_take(const Streamit__Internal__Node *m, struct cat_node *out)
+static struct cat_listener *node_from_message(const Streamit__Internal__Node *m,
+                                              struct cat_node *out)
 {
     struct cat_listener *listeners = calloc(m->n_listeners + 1u, sizeof *listeners);
     *out = (struct cat_node){.id = m->node_id,
@@ -40,7 +41,7 @@ static struct cat_listener *node_take(const Streamit__Internal__Node *m, struct 
     return listeners;
 }
 
-static bool node_is_sound(const Streamit__Internal__Node *m)
+static bool node_is_valid(const Streamit__Internal__Node *m)
 {
     return m->node_id >= 0 && m->disk_id.len == 16;
 }
@@ -48,10 +49,10 @@ static bool node_is_sound(const Streamit__Internal__Node *m)
 int cat_node_restore(struct cat_image *image, const Streamit__Internal__Node *m)
 {
     struct cat_node node;
-    if (!node_is_sound(m) || cat_node(image, m->node_id) != NULL) {
+    if (!node_is_valid(m) || cat_node(image, m->node_id) != NULL) {
         return STI_E_DATA_LOSS;
     }
-    struct cat_listener *listeners = node_take(m, &node);
+    struct cat_listener *listeners = node_from_message(m, &node);
     bool ok = listeners != NULL && cat_image_put_node(image, NULL, &node);
     free(listeners);
     return ok ? STI_OK : STI_E_NO_MEMORY;
@@ -91,23 +92,23 @@ static bool start_change(void *ctx, const struct cat_image *image, struct cat_to
     int32_t node = start->c->node->node_id;
     int replica = cat_replica_index(p, node);
     if (replica >= 0) {
-        cat_leave(image, p, &rules, replica, start_state(start, topic, p, replica));
+        cat_demote(image, p, &rules, replica, start_state(start, topic, p, replica));
         if (p->leader == node) { /* a new process begins a new epoch */
             p->leader = -1;
         }
         cat_elect_leader(image, p, -1);
-        cat_settle(image, topic, p);
+        cat_finish_change(image, topic, p);
     }
     return false;
 }
 
-static bool yield_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
-                         struct cat_partition *p)
+static bool handover_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
+                            struct cat_partition *p)
 {
     const struct start *start = ctx;
     if (p->leader == start->c->node->node_id) {
         cat_elect_leader(image, p, p->leader);
-        cat_settle(image, topic, p);
+        cat_finish_change(image, topic, p);
     }
     return false;
 }
@@ -131,7 +132,7 @@ static int register_check(const struct cat_image *image, const struct cat_node *
                           const Streamit__Internal__RegisterNode *c, struct sti_err *err)
 {
     const Streamit__Internal__Node *m = c->node;
-    if (!node_is_sound(m)) {
+    if (!node_is_valid(m)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "node %d: malformed registration",
                            m->node_id);
     }
@@ -171,21 +172,22 @@ int cat_apply_register(const struct cat_image *image, struct cat_image *next,
     if (rc != STI_OK) {
         return rc;
     }
-    struct cat_listener *listeners = node_take(c->node, &node);
+    struct cat_listener *listeners = node_from_message(c->node, &node);
     bool same = old != NULL && memcmp(old->disk_id, node.disk_id, sizeof node.disk_id) == 0;
-    bool again = same && old->incarnation == node.incarnation; /* the same process */
+    bool same_process = same && old->incarnation == node.incarnation; /* the same process */
     /* A node that was alone has partitions, and was never registered. */
     start.unknown = old != NULL;
     for (size_t i = 0; same && i < c->n_known; i++) {
         start.unknown = start.unknown && c->known[i] != old->incarnation;
     }
-    node.fenced = again && old->fenced;
+    node.fenced = same_process && old->fenced;
     node.draining = old != NULL && old->draining;
     node.leaving = old != NULL && old->leaving;
-    node.changed = again ? old->changed : next->index;
-    bool ok = listeners != NULL && cat_image_put_node(next, old, &node) &&
-              (again || cat_all_change(image, next, start_change, &start)) &&
-              (!again || !node.refuses || cat_all_change(image, next, yield_change, &start));
+    node.changed = same_process ? old->changed : next->index;
+    bool ok =
+        listeners != NULL && cat_image_put_node(next, old, &node) &&
+        (same_process || cat_change_all(image, next, start_change, &start)) &&
+        (!same_process || !node.refuses || cat_change_all(image, next, handover_change, &start));
     free(listeners);
     return ok ? STI_OK : cat_no_memory(err);
 }
@@ -202,12 +204,12 @@ static bool node_change(void *ctx, const struct cat_image *image, struct cat_top
         return false;
     }
     if (c->action == STREAMIT__INTERNAL__NODE_ACTION__FENCE) {
-        cat_leave(image, p, &rules, replica, STREAMIT__INTERNAL__REPLICA_STATE__BEHIND);
+        cat_demote(image, p, &rules, replica, STREAMIT__INTERNAL__REPLICA_STATE__BEHIND);
     }
-    bool goes = c->action == STREAMIT__INTERNAL__NODE_ACTION__DRAIN ||
-                c->action == STREAMIT__INTERNAL__NODE_ACTION__REMOVE;
-    cat_elect_leader(image, p, goes ? c->node_id : -1);
-    cat_settle(image, topic, p);
+    bool draining = c->action == STREAMIT__INTERNAL__NODE_ACTION__DRAIN ||
+                    c->action == STREAMIT__INTERNAL__NODE_ACTION__REMOVE;
+    cat_elect_leader(image, p, draining ? c->node_id : -1);
+    cat_finish_change(image, topic, p);
     return false;
 }
 
@@ -250,7 +252,7 @@ int cat_apply_node(const struct cat_image *image, struct cat_image *next,
         return STI_OK; /* as it is */
     }
     return cat_image_put_node(next, old, &node) &&
-                   cat_all_change(image, next, node_change, (void *)(uintptr_t)c)
+                   cat_change_all(image, next, node_change, (void *)(uintptr_t)c)
                ? STI_OK
                : cat_no_memory(err);
 }

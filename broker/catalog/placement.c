@@ -56,14 +56,16 @@ static void count_loads(const struct cat_image *image, struct candidate *all, si
 }
 
 /* The nodes that can take partitions now, malloc'ed. */
-static struct candidate *candidates(const struct cat_image *image, int32_t without, size_t *count)
+static struct candidate *candidates(const struct cat_image *image, int32_t excluded_node,
+                                    size_t *count)
 {
     size_t nodes = image->nodes == NULL ? 0 : image->nodes->count;
     struct candidate *all = calloc(nodes + 1u, sizeof *all);
     *count = 0;
     for (size_t i = 0; all != NULL && i < nodes; i++) {
         const struct cat_node *node = image->nodes->rows[i];
-        if (!node->fenced && !node->controller_only && !node->leaving && node->id != without) {
+        if (!node->fenced && !node->controller_only && !node->leaving &&
+            node->id != excluded_node) {
             all[(*count)++].node = node;
         }
     }
@@ -178,13 +180,13 @@ static void mark_used(struct candidate *all, size_t count, const struct planned 
     }
 }
 
-static void list_remove(struct planned *p, uint32_t at)
+static void replica_remove(struct planned *p, uint32_t at)
 {
     memmove(&p->replicas[at], &p->replicas[at + 1], (--p->count - at) * sizeof p->replicas[0]);
 }
 
 /* Which replica is missed the least: one that is not in sync, then that of the busiest node. */
-static uint32_t spare(struct candidate *all, size_t count, const struct planned *p)
+static uint32_t least_needed(struct candidate *all, size_t count, const struct planned *p)
 {
     uint32_t best = p->count - 1;
     uint64_t best_cost = 0;
@@ -202,17 +204,17 @@ static uint32_t spare(struct candidate *all, size_t count, const struct planned 
 }
 
 /* Bring a list to its length, without nodes that go. @return false: too few nodes are up */
-static bool fill(const struct cat_image *image, struct candidate *all, size_t count,
-                 struct planned *p, int32_t wanted, int32_t without)
+static bool resize_replicas(const struct cat_image *image, struct candidate *all, size_t count,
+                            struct planned *p, int32_t wanted, int32_t excluded_node)
 {
     for (uint32_t i = p->count; i-- > 0;) {
         const struct cat_node *node = cat_node(image, p->replicas[i]);
-        if (node == NULL || node->leaving || node->controller_only || node->id == without) {
-            list_remove(p, i);
+        if (node == NULL || node->leaving || node->controller_only || node->id == excluded_node) {
+            replica_remove(p, i);
         }
     }
     while (p->count > (uint32_t)wanted) {
-        list_remove(p, spare(all, count, p));
+        replica_remove(p, least_needed(all, count, p));
     }
     while (p->count < (uint32_t)wanted) {
         mark_used(all, count, p);
@@ -227,7 +229,7 @@ static bool fill(const struct cat_image *image, struct candidate *all, size_t co
 
 /* Give a replica of a partition, of those from `first` on, to a node that has at least two fewer.
  * @return false: none has */
-static bool give_replica(struct candidate *all, size_t count, struct planned *p, uint32_t first)
+static bool move_replica(struct candidate *all, size_t count, struct planned *p, uint32_t first)
 {
     struct candidate *from = NULL, *to = NULL;
     uint32_t at = 0;
@@ -254,7 +256,7 @@ static bool give_replica(struct candidate *all, size_t count, struct planned *p,
 /* The preferred leader may have to stay, while another replica can go. */
 static bool balance_replicas(struct candidate *all, size_t count, struct planned *p)
 {
-    return give_replica(all, count, p, 0) || give_replica(all, count, p, 1);
+    return move_replica(all, count, p, 0) || move_replica(all, count, p, 1);
 }
 
 /* Let another replica be the preferred leader, if its node has at least two fewer. */
@@ -279,9 +281,9 @@ static void balance(struct candidate *all, size_t count, struct planned *list, u
     for (int pass = 0; changed && pass < CAT_REPLICATION_MAX; pass++) {
         changed = false;
         for (uint32_t i = 0; i < planned; i++) {
-            struct planned was = list[i];
+            struct planned previous = list[i];
             if (balance_replicas(all, count, &list[i]) || balance_leader(all, count, &list[i])) {
-                count_list(all, count, was.replicas, was.count, -1);
+                count_list(all, count, previous.replicas, previous.count, -1);
                 count_list(all, count, list[i].replicas, list[i].count, 1);
                 changed = true;
             }
@@ -290,7 +292,7 @@ static void balance(struct candidate *all, size_t count, struct planned *list, u
 }
 
 /* What the wish says of one partition. @return false: too few nodes are up */
-static bool plan_one(const struct cat_image *image, const struct cat_selection *wish,
+static bool plan_one(const struct cat_image *image, const struct cat_selection *selection,
                      struct candidate *all, size_t count, struct planned *p)
 {
     const struct cat_partition *now = p->now;
@@ -298,10 +300,10 @@ static bool plan_one(const struct cat_image *image, const struct cat_selection *
     memcpy(p->replicas, now->replicas, p->count * sizeof p->replicas[0]);
     count_list(all, count, p->replicas, p->count, -1);
     bool ok = true;
-    if (wish->replicas != NULL) {
-        p->count = wish->replica_count;
-        memcpy(p->replicas, wish->replicas, p->count * sizeof p->replicas[0]);
-    } else if (wish->cancel) {
+    if (selection->replicas != NULL) {
+        p->count = selection->replica_count;
+        memcpy(p->replicas, selection->replicas, p->count * sizeof p->replicas[0]);
+    } else if (selection->cancel) {
         p->count = 0;
         for (uint32_t i = 0; i < now->replica_count; i++) {
             if ((now->joining >> i & 1u) == 0) {
@@ -309,14 +311,14 @@ static bool plan_one(const struct cat_image *image, const struct cat_selection *
             }
         }
     } else {
-        int32_t wanted = wish->replication > 0 ? wish->replication : (int32_t)p->count;
-        ok = fill(image, all, count, p, wanted, wish->excluded_node);
+        int32_t wanted = selection->replication > 0 ? selection->replication : (int32_t)p->count;
+        ok = resize_replicas(image, all, count, p, wanted, selection->excluded_node);
     }
     count_list(all, count, p->replicas, p->count, 1);
     return ok;
 }
 
-static bool is_new(const struct planned *p)
+static bool needs_move(const struct planned *p)
 {
     return p->count != cat_final_replica_count(p->now) ||
            memcmp(p->replicas, p->now->replicas, p->count * sizeof p->replicas[0]) != 0;
@@ -328,7 +330,7 @@ static int plan_end(const struct planned *list, uint32_t planned, struct cat_pla
 {
     uint32_t count = 0, at = 0;
     for (uint32_t i = 0; i < planned; i++) {
-        count += is_new(&list[i]);
+        count += needs_move(&list[i]);
     }
     size_t row = sizeof *out->rows + sizeof list->replicas;
     out->rows = count == 0 ? NULL : malloc(count * row);
@@ -336,7 +338,7 @@ static int plan_end(const struct planned *list, uint32_t planned, struct cat_pla
     int32_t *replicas = (int32_t *)(void *)(out->rows + out->count);
     for (uint32_t i = 0; out->rows != NULL && i < planned; i++) {
         const struct planned *p = &list[i];
-        if (is_new(p)) {
+        if (needs_move(p)) {
             memcpy(replicas, p->replicas, sizeof p->replicas);
             out->rows[at++] =
                 (struct cat_move){.id = p->topic->id,
@@ -351,37 +353,39 @@ static int plan_end(const struct planned *list, uint32_t planned, struct cat_pla
                                           : STI_OK;
 }
 
-static int wish_check(const struct cat_image *image, const struct cat_selection *wish,
-                      const struct cat_topic **topic, struct sti_err *err)
+static int selection_check(const struct cat_image *image, const struct cat_selection *selection,
+                           const struct cat_topic **topic, struct sti_err *err)
 {
-    *topic = wish->topic == NULL ? NULL : cat_find(image, wish->topic);
-    if (wish->topic != NULL && *topic == NULL) {
-        return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %.249s does not exist", wish->topic);
+    *topic = selection->topic == NULL ? NULL : cat_find(image, selection->topic);
+    if (selection->topic != NULL && *topic == NULL) {
+        return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %.249s does not exist",
+                           selection->topic);
     }
-    if (*topic != NULL && wish->partition >= (*topic)->partition_count) {
+    if (*topic != NULL && selection->partition >= (*topic)->partition_count) {
         return sti_err_set(err, STI_E_UNKNOWN_PARTITION, "topic %s has %d partitions",
                            (*topic)->name, (*topic)->partition_count);
     }
-    if (wish->replica_count > CAT_REPLICATION_MAX || wish->replication > CAT_REPLICATION_MAX) {
+    if (selection->replica_count > CAT_REPLICATION_MAX ||
+        selection->replication > CAT_REPLICATION_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a partition has at most %d replicas",
                            CAT_REPLICATION_MAX);
     }
     return STI_OK;
 }
 
-int cat_plan(const struct cat_image *image, const struct cat_selection *wish, struct cat_plan *out,
-             struct sti_err *err)
+int cat_plan(const struct cat_image *image, const struct cat_selection *selection,
+             struct cat_plan *out, struct sti_err *err)
 {
     const struct cat_topic *only, *topic;
     struct cat_cursor at = {0};
     uint32_t planned = 0;
     size_t count;
     *out = (struct cat_plan){.count = 0};
-    int rc = wish_check(image, wish, &only, err);
+    int rc = selection_check(image, selection, &only, err);
     if (rc != STI_OK) {
         return rc;
     }
-    struct candidate *all = candidates(image, wish->excluded_node, &count);
+    struct candidate *all = candidates(image, selection->excluded_node, &count);
     struct planned *list = calloc(image->partition_count + 1u, sizeof *list);
     if (all == NULL || list == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
@@ -390,17 +394,17 @@ int cat_plan(const struct cat_image *image, const struct cat_selection *wish, st
     }
     while (list != NULL && rc == STI_OK && (topic = cat_next(image, &at)) != NULL) {
         for (int32_t i = 0; rc == STI_OK && i < topic->partition_count; i++) {
-            bool meant =
-                (only == NULL || only == topic) && (wish->partition < 0 || wish->partition == i);
+            bool selected = (only == NULL || only == topic) &&
+                            (selection->partition < 0 || selection->partition == i);
             list[planned] = (struct planned){.topic = topic, .now = &topic->partitions[i]};
-            if (meant && !plan_one(image, wish, all, count, &list[planned++])) {
+            if (selected && !plan_one(image, selection, all, count, &list[planned++])) {
                 rc = sti_err_set(err, STI_E_PRECONDITION,
                                  "%s-%d needs more nodes: only %zu can take partitions now",
                                  topic->name, i, count);
             }
         }
     }
-    if (rc == STI_OK && wish->balance) {
+    if (rc == STI_OK && selection->balance) {
         balance(all, count, list, planned);
     }
     if (rc == STI_OK) {

@@ -15,22 +15,28 @@ const char *const topic_config_timestamp_types[] = {"CreateTime", "LogAppendTime
 const char *const topic_config_bools[] = {"false", "true", NULL};
 
 enum {
-    SEGMENT_MS_LEAST = 1000, /* of segments that are closed early, for retention or compaction */
+    SEGMENT_MS_MIN = 1000, /* of segments that are closed early, for retention or compaction */
     RATIO_ONE = 1000000
 };
 
-enum set_type { TOPIC_CONFIG_INT, TOPIC_CONFIG_WORD, TOPIC_CONFIG_NAME, SET_FIXED, SET_RATIO };
+enum config_type {
+    TOPIC_CONFIG_INT,
+    TOPIC_CONFIG_WORD,
+    TOPIC_CONFIG_NAME,
+    TOPIC_CONFIG_FIXED,
+    TOPIC_CONFIG_RATIO
+};
 
-struct set_row {
+struct config_row {
     const char *key;
-    enum set_type type;
+    enum config_type type;
     size_t offset;      /* in struct topic_config                                      */
     size_t node_offset; /* in struct topic_config_defaults; NO_OPTION: it is not there        */
-    const char *def;    /* of the table; SET_FIXED: the only word that is honoured   */
+    const char *def;    /* of the table; TOPIC_CONFIG_FIXED: the only word that is honoured   */
     int64_t min, max;   /* TOPIC_CONFIG_INT                                                   */
     const char *unit;   /* TOPIC_CONFIG_INT: of lib/base/units.h                                */
     const char *const
-        *words; /* TOPIC_CONFIG_WORD: its values; SET_FIXED: the words that Kafka has */
+        *words; /* TOPIC_CONFIG_WORD: its values; TOPIC_CONFIG_FIXED: the words that Kafka has */
     const char *help;
 };
 
@@ -46,10 +52,11 @@ static const char *const compression_words[] = {"producer", "uncompressed", "gzi
     {key, TOPIC_CONFIG_WORD, AT(field), NODE_AT(field), def, 0, 0, NULL, words, help},
 #define ROW_NAME(key, field, def, help)                                                            \
     {key, TOPIC_CONFIG_NAME, AT(field), NODE_AT(field), def, 0, 0, NULL, NULL, help},
-#define ROW_FIXED(key, words, word, help) {key, SET_FIXED, 0, 0, word, 0, 0, NULL, words, help},
+#define ROW_FIXED(key, words, word, help)                                                          \
+    {key, TOPIC_CONFIG_FIXED, 0, 0, word, 0, 0, NULL, words, help},
 
 #define ROW_RATIO(key, field, def, help)                                                           \
-    {key, SET_RATIO, AT(field), NO_OPTION, def, 0, 0, NULL, NULL, help},
+    {key, TOPIC_CONFIG_RATIO, AT(field), NO_OPTION, def, 0, 0, NULL, NULL, help},
 #define ROW_TOPIC(key, field, def, min, max, words, unit, help)                                    \
     {key,       (words) == NULL ? TOPIC_CONFIG_INT : TOPIC_CONFIG_WORD,                            \
      AT(field), NO_OPTION,                                                                         \
@@ -57,10 +64,10 @@ static const char *const compression_words[] = {"producer", "uncompressed", "gzi
      max,       unit,                                                                              \
      words,     help},
 
-static const struct set_row rows[TOPIC_CONFIG_COUNT] = {
+static const struct config_row rows[TOPIC_CONFIG_COUNT] = {
     TOPIC_CONFIG_ROWS(ROW_INT, ROW_WORD, ROW_NAME, ROW_FIXED, ROW_TOPIC, ROW_RATIO)};
 
-static const struct set_row *row_find(const char *key)
+static const struct config_row *row_find(const char *key)
 {
     for (int i = 0; i < TOPIC_CONFIG_COUNT; i++) {
         if (strcmp(rows[i].key, key) == 0) {
@@ -115,7 +122,7 @@ static bool parse_ratio(const char *value, int64_t *out)
            strchr(value, '.') == strrchr(value, '.') && ratio <= 1;
 }
 
-static int check_word(const struct set_row *row, const char *value, struct sti_err *err)
+static int check_word(const struct config_row *row, const char *value, struct sti_err *err)
 {
     char list[160];
     if (word_index(row->words, value) < 0) {
@@ -123,7 +130,7 @@ static int check_word(const struct set_row *row, const char *value, struct sti_e
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: expected one of %s, found \"%.40s\"",
                            row->key, list, value);
     }
-    if (row->type == SET_FIXED && strcmp(value, row->def) != 0) {
+    if (row->type == TOPIC_CONFIG_FIXED && strcmp(value, row->def) != 0) {
         return sti_err_set(err, STI_E_UNSUPPORTED,
                            "%s=%.40s is not supported by this version; use %s=%s", row->key, value,
                            row->key, row->def);
@@ -138,7 +145,7 @@ int topic_config_check(const char *key, const char *value, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
-    const struct set_row *row = row_find(key);
+    const struct config_row *row = row_find(key);
     switch (row->type) {
     case TOPIC_CONFIG_INT:
         if (!units_parse(row->unit, value, &number) || number < row->min || number > row->max) {
@@ -148,7 +155,7 @@ int topic_config_check(const char *key, const char *value, struct sti_err *err)
                                expected, value);
         }
         return STI_OK;
-    case SET_RATIO:
+    case TOPIC_CONFIG_RATIO:
         return parse_ratio(value, &number)
                    ? STI_OK
                    : sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -197,7 +204,7 @@ int topic_config_check_combination(const struct cat_setting *given, uint32_t cou
 
 const char *topic_config_stored(const char *key, const char *value, char number[UNITS_TEXT_MAX])
 {
-    const struct set_row *row = row_find(key);
+    const struct config_row *row = row_find(key);
     int64_t parsed;
     if (value == NULL || row->type != TOPIC_CONFIG_INT || !units_parse(row->unit, value, &parsed)) {
         return value;
@@ -207,7 +214,7 @@ const char *topic_config_stored(const char *key, const char *value, char number[
 }
 
 /* The table's default of a number; "auto" is 0. */
-static int64_t default_number(const struct set_row *row)
+static int64_t default_number(const struct config_row *row)
 {
     int64_t value;
     (void)units_parse(row->unit, row->def, &value);
@@ -215,12 +222,12 @@ static int64_t default_number(const struct set_row *row)
 }
 
 /* The node's value of a row, in the values. */
-static void take_node(const struct set_row *row, const struct topic_config_defaults *d,
-                      struct topic_config *out)
+static void copy_node_default(const struct config_row *row, const struct topic_config_defaults *d,
+                              struct topic_config *out)
 {
     const void *from = (const char *)d + row->node_offset;
     void *to = (char *)out + row->offset;
-    if (row->type == SET_RATIO) {
+    if (row->type == TOPIC_CONFIG_RATIO) {
         (void)parse_ratio(row->def, to);
     } else if (row->node_offset == NO_OPTION) {
         *(int64_t *)to =
@@ -244,10 +251,10 @@ void topic_config_of(const struct topic_config_defaults *d, const struct cat_top
         const char *value = cat_setting(topic, rows[i].key, NULL);
         void *at = (char *)out + rows[i].offset;
         if (value == NULL) {
-            take_node(&rows[i], d, out);
+            copy_node_default(&rows[i], d, out);
         } else if (rows[i].type == TOPIC_CONFIG_INT) {
             (void)units_parse(rows[i].unit, value, at);
-        } else if (rows[i].type == SET_RATIO) {
+        } else if (rows[i].type == TOPIC_CONFIG_RATIO) {
             (void)parse_ratio(value, at);
         } else if (rows[i].type == TOPIC_CONFIG_WORD) {
             *(int64_t *)at = word_index(rows[i].words, value);
@@ -269,7 +276,7 @@ void topic_config_for_storage(const struct topic_config *values, struct sti_stor
     if (topic_config_compacts(values) && values->max_compaction_lag_ms < closed_ms) {
         closed_ms = values->max_compaction_lag_ms;
     }
-    closed_ms = MAX(closed_ms, SEGMENT_MS_LEAST);
+    closed_ms = MAX(closed_ms, SEGMENT_MS_MIN);
     *out = (struct sti_storage_settings){.struct_size = sizeof *out,
                                          .flush_policy = (int32_t)values->flush_policy,
                                          .segment_bytes = values->segment_bytes,
@@ -279,13 +286,13 @@ void topic_config_for_storage(const struct topic_config *values, struct sti_stor
 }
 
 /* Text of the value at a row's place. */
-static void value_text(const struct set_row *row, const struct topic_config *values, char *text,
+static void value_text(const struct config_row *row, const struct topic_config *values, char *text,
                        size_t max)
 {
     const void *at = (const char *)values + row->offset;
     if (row->type == TOPIC_CONFIG_INT) {
         snprintf(text, max, "%lld", (long long)*(const int64_t *)at);
-    } else if (row->type == SET_RATIO) {
+    } else if (row->type == TOPIC_CONFIG_RATIO) {
         snprintf(text, max, "%.7g", (double)*(const int64_t *)at / RATIO_ONE);
     } else if (row->type == TOPIC_CONFIG_WORD) {
         snprintf(text, max, "%s", row->words[*(const int64_t *)at]);
@@ -300,14 +307,14 @@ void topic_config_text(const char *key, const struct topic_config *values, char 
 }
 
 /* Has the node another default than the table? */
-static bool node_differs(const struct set_row *row, const struct topic_config_defaults *defaults)
+static bool node_differs(const struct config_row *row, const struct topic_config_defaults *defaults)
 {
     struct topic_config values;
     if (row->node_offset == NO_OPTION) {
         return false;
     }
     memset(&values, 0, sizeof values);
-    take_node(row, defaults, &values);
+    copy_node_default(row, defaults, &values);
     const int64_t *number = (const void *)((const char *)&values + row->offset);
     switch (row->type) {
     case TOPIC_CONFIG_INT:

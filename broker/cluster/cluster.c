@@ -3,7 +3,7 @@
 
 #include "broker/cluster/cluster.h"
 
-enum { SOON_US = 20000 /* several images come one after another */ };
+enum { RECOVERY_DELAY_US = 20000 /* several images come one after another */ };
 
 void brk_cluster_init(struct broker *broker, const struct brk_cluster_conf *conf,
                       const struct brk_cluster_callbacks *callbacks)
@@ -13,14 +13,16 @@ void brk_cluster_init(struct broker *broker, const struct brk_cluster_conf *conf
     brk_producer_ids_init(broker);
     brk_membership_init(broker);
     brk_controller_init(broker);
-    brk_ticker_init(&broker->cluster->resolving.ticker, broker->host, brk_doubtful_run, broker);
-    brk_ticker_init(&broker->cluster->upkeep.ticker, broker->host, brk_upkeep_run, broker);
+    brk_ticker_init(&broker->cluster->recovery.ticker, broker->host, brk_unclean_recovery_run,
+                    broker);
+    brk_ticker_init(&broker->cluster->maintenance.ticker, broker->host, brk_maintenance_run,
+                    broker);
 }
 
 void brk_cluster_fini(struct broker *broker)
 {
-    brk_ticker_fini(&broker->cluster->upkeep.ticker);
-    brk_ticker_fini(&broker->cluster->resolving.ticker);
+    brk_ticker_fini(&broker->cluster->maintenance.ticker);
+    brk_ticker_fini(&broker->cluster->recovery.ticker);
     brk_controller_fini(broker);
     brk_membership_fini(broker);
     brk_producer_ids_fini(broker);
@@ -32,35 +34,35 @@ int brk_cluster_bind(struct broker *broker, struct sti_err *err)
     if (!broker->clustered) {
         return STI_OK;
     }
-    broker->cluster->controller.watching.timer.strand = host->urgent;
+    broker->cluster->controller.monitor.timer.strand = host->urgent;
     return host->bind(host->ctx, STI_PEER_ID, broker->cluster->conf->peer, STI_PEER_MAJOR,
                       STI_PEER_MINOR, &broker->cluster->peer, err);
 }
 
 int brk_cluster_start(struct broker *broker, struct sti_err *err)
 {
-    int rc = broker->clustered ? brk_ping_serve(broker, err) : STI_OK;
+    int rc = broker->clustered ? brk_peer_service_start(broker, err) : STI_OK;
     if (rc == STI_OK) {
-        brk_figures_start(broker);
+        brk_cluster_stats_start(broker);
     }
     if (broker->clustered && rc == STI_OK) {
         atomic_store(&broker->cluster->started, true);
         brk_controller_start(broker);
         brk_membership_start(broker);
-        brk_ticker_schedule(&broker->cluster->resolving.ticker, sti_now_us(broker->host));
+        brk_ticker_schedule(&broker->cluster->recovery.ticker, sti_now_us(broker->host));
     }
     return rc;
 }
 
 void brk_cluster_stop(struct broker *broker)
 {
-    brk_figures_stop(broker);
+    brk_cluster_stats_stop(broker);
     if (broker->clustered) {
         brk_ticker_stop(&broker->cluster->membership.ticker);
-        brk_ticker_stop(&broker->cluster->resolving.ticker);
-        brk_ticker_stop(&broker->cluster->upkeep.ticker);
+        brk_ticker_stop(&broker->cluster->recovery.ticker);
+        brk_ticker_stop(&broker->cluster->maintenance.ticker);
         brk_controller_stop(broker);
-        brk_ping_withdraw(broker);
+        brk_peer_service_stop(broker);
     }
 }
 
@@ -75,16 +77,16 @@ static int64_t follower_rate(const struct cat_image *image)
     return rate == NULL ? 0 : strtoll(rate, NULL, 10);
 }
 
-void brk_cluster_nodes(struct broker *broker, const struct cat_image *before,
-                       const struct cat_image *after)
+void brk_cluster_before_publish(struct broker *broker, const struct cat_image *before,
+                                const struct cat_image *after)
 {
     const struct sti_binding *replication = &broker->partitions->replication;
     const struct sti_node *self = broker->host->node;
-    const struct cat_node *was = cat_node(before, self->node_id);
-    const struct cat_node *is = cat_node(after, self->node_id);
+    const struct cat_node *previous = cat_node(before, self->node_id);
+    const struct cat_node *current = cat_node(after, self->node_id);
     uint32_t count = after->nodes == NULL ? 0 : after->nodes->count;
-    if (broker->clustered && was != NULL && was->incarnation == self->incarnation && is != NULL &&
-        is->incarnation != self->incarnation) {
+    if (broker->clustered && previous != NULL && previous->incarnation == self->incarnation &&
+        current != NULL && current->incarnation != self->incarnation) {
         /* Two processes would take the same roles. */
         brk_fatal(broker, "another process registered with the node_id of this node, so this node "
                           "stops: give each node its own node_id and data folder");
@@ -93,8 +95,8 @@ void brk_cluster_nodes(struct broker *broker, const struct cat_image *before,
     if (rate != follower_rate(before) && STI_IFACE_HAS(sti_replication_of(replication), throttle)) {
         sti_replication_of(replication)->throttle(replication->self, rate);
     }
-    broker->cluster->news = broker->clustered && before->nodes != after->nodes;
-    if (!broker->cluster->news || !STI_IFACE_HAS(sti_replication_of(replication), nodes)) {
+    broker->cluster->nodes_changed = broker->clustered && before->nodes != after->nodes;
+    if (!broker->cluster->nodes_changed || !STI_IFACE_HAS(sti_replication_of(replication), nodes)) {
         return;
     }
     struct sti_replication_node *nodes = calloc(count + 1u, sizeof *nodes);
@@ -116,19 +118,19 @@ void brk_cluster_nodes(struct broker *broker, const struct cat_image *before,
     free(nodes);
 }
 
-void brk_cluster_image(struct broker *broker)
+void brk_cluster_after_publish(struct broker *broker)
 {
-    brk_figures_image(broker);
+    brk_cluster_stats_update(broker);
     if (!atomic_load(&broker->cluster->started)) {
         return; /* the metadata is being opened, and takes no notes or proposals yet */
     }
     uint64_t now = sti_now_us(broker->host);
-    if (broker->clustered && broker->cluster->figures.leaderless > 0) {
-        brk_ticker_schedule(&broker->cluster->resolving.ticker, now + SOON_US);
+    if (broker->clustered && broker->cluster->stats.leaderless > 0) {
+        brk_ticker_schedule(&broker->cluster->recovery.ticker, now + RECOVERY_DELAY_US);
     }
-    if (broker->cluster->news) {
+    if (broker->cluster->nodes_changed) {
         brk_ticker_schedule(&broker->cluster->membership.ticker, now);
-        brk_ticker_schedule(&broker->cluster->controller.keeping, now);
-        brk_ticker_schedule(&broker->cluster->controller.watching, now);
+        brk_ticker_schedule(&broker->cluster->controller.connections, now);
+        brk_ticker_schedule(&broker->cluster->controller.monitor, now);
     }
 }

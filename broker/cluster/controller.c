@@ -28,11 +28,11 @@
 #include "broker/cluster/cluster.h"
 #include "streamit/internal/control.pb-c.h"
 
-enum { PINGS_PER_SESSION = 8, AGAIN_US = 20000 /* after a command that has failed */ };
+enum { PINGS_PER_SESSION = 8, RETRY_US = 20000 /* after a command that has failed */ };
 
-static void watch(struct broker *broker, uint64_t due_us)
+static void monitor_schedule(struct broker *broker, uint64_t due_us)
 {
-    brk_ticker_schedule(&broker->cluster->controller.watching, due_us);
+    brk_ticker_schedule(&broker->cluster->controller.monitor, due_us);
 }
 
 /* Returns NULL if the node is not in the list. The caller holds c->mu, or is connections_run. */
@@ -55,7 +55,7 @@ static void member_unref(struct brk_member *member)
 /* ---- what is seen of a node ---------------------------------------------------------------- */
 
 /* The incarnation under which a node is registered, 0: it is not. */
-static uint64_t registered(struct broker *broker, int32_t id)
+static uint64_t registered_incarnation(struct broker *broker, int32_t id)
 {
     const struct cat_image *image = cat_get(broker->catalog);
     const struct cat_node *node = cat_node(image, id);
@@ -65,13 +65,13 @@ static uint64_t registered(struct broker *broker, int32_t id)
 }
 
 /* @thread the peer plugin's */
-static void on_state(void *ctx, struct sti_peer_connection *connection,
-                     const struct sti_peer_event *event)
+static void on_connection_state(void *ctx, struct sti_peer_connection *connection,
+                                const struct sti_peer_event *event)
 {
     struct brk_member *member = ctx;
     struct broker *broker = member->broker;
     struct brk_controller *c = &broker->cluster->controller;
-    uint64_t known = registered(broker, member->id);
+    uint64_t known = registered_incarnation(broker, member->id);
     uint64_t now = sti_now_us(broker->host);
     bool up = event->state == STI_PEER_UP;
     (void)connection;
@@ -83,16 +83,16 @@ static void on_state(void *ctx, struct sti_peer_connection *connection,
     }
     member->up_us = up ? now : 0;
     bool gone = event->state == STI_PEER_GONE;
-    if (!gone || member->gone_us == 0) {
-        member->gone_from_us = gone ? now : 0;
+    if (!gone || member->refused_last_us == 0) {
+        member->refused_first_us = gone ? now : 0;
     }
-    member->gone_us = gone ? now : 0;
+    member->refused_last_us = gone ? now : 0;
     if (up) { /* ask at once */
         member->pinged_us = 0;
     }
     pthread_mutex_unlock(&c->mu);
     if (event->state != STI_PEER_DOWN) {
-        watch(broker, now);
+        monitor_schedule(broker, now);
     }
 }
 
@@ -113,7 +113,7 @@ static void ping_done(struct sti_peer_call *call, int status, const struct sti_e
     if (answer != NULL) {
         member->heard_us = now;
         member->answered_us = member->sent_us; /* the answer may have waited, as this node did */
-        member->heard_us_there = answer->now_us;
+        member->remote_now_us = answer->now_us;
         member->incarnation = answer->incarnation;
         member->applied = answer->applied;
         member->clock_ms = answer->clock_ms - sti_now_ms(broker->host);
@@ -123,7 +123,7 @@ static void ping_done(struct sti_peer_call *call, int status, const struct sti_e
     if (answer != NULL) {
         streamit__internal__ping_answer__free_unpacked(answer, NULL);
     }
-    watch(broker, now);
+    monitor_schedule(broker, now);
 }
 
 /* The median of the clocks of all nodes that have answered, less that of this one.
@@ -157,7 +157,7 @@ static void ping(struct brk_controller *c, struct brk_member *member, uint64_t n
     m.term = c->leads ? c->term : 0;
     m.controller = c->leads ? broker->host->node->node_id : -1;
     m.heard = c->leads ? member->incarnation : 0;
-    m.heard_us = member->heard_us_there;
+    m.heard_us = member->remote_now_us;
     m.clock_ms = clock_median(c, &median_ms) ? sti_now_ms(broker->host) + median_ms : 0;
     const struct cat_image *image = cat_get(broker->catalog);
     const struct cat_node *node = cat_node(image, member->id);
@@ -178,31 +178,31 @@ static void ping(struct brk_controller *c, struct brk_member *member, uint64_t n
         STI_OK;
 }
 
-static bool is_ping_due(const struct brk_member *member, uint64_t now, uint64_t pause)
+static bool is_ping_due(const struct brk_member *member, uint64_t now, uint64_t interval)
 {
     return member->connection != NULL && !member->pinging &&
-           (member->pinged_us == 0 || now >= member->pinged_us + pause);
+           (member->pinged_us == 0 || now >= member->pinged_us + interval);
 }
 
 /* ---- decisions ----------------------------------------------------------------------------- */
 
-static void decision_done(struct brk_proposal *commit, int status, const struct sti_err *err)
+static void decision_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct brk_member *member = STI_CONTAINER_OF(commit, struct brk_member, decision);
-    struct broker *broker = commit->broker;
+    struct brk_member *member = STI_CONTAINER_OF(proposal, struct brk_member, decision);
+    struct broker *broker = proposal->broker;
     struct brk_controller *c = &broker->cluster->controller;
     pthread_mutex_lock(&c->mu);
-    bool silent = member->silent, fence = member->action == CAT_FENCE;
+    bool timed_out = member->timed_out, fence = member->action == CAT_FENCE;
     member->deciding = false;
     pthread_mutex_unlock(&c->mu);
     if (status != STI_OK) {
         sti_log(broker->host, STI_LOG_DEBUG, "node_change_failed", err->msg,
                 STI_F_INT("node_id", member->id));
-        watch(broker, sti_now_us(broker->host) + AGAIN_US);
+        monitor_schedule(broker, sti_now_us(broker->host) + RETRY_US);
     } else if (fence) {
         sti_log(broker->host, STI_LOG_WARN, "node_fenced",
-                silent ? "a node does not answer: other nodes take over its partitions"
-                       : "the process of a node has ended: other nodes take over its partitions",
+                timed_out ? "a node does not answer: other nodes take over its partitions"
+                          : "the process of a node has ended: other nodes take over its partitions",
                 STI_F_INT("node_id", member->id));
     } else {
         sti_log(broker->host, STI_LOG_INFO, "node_unfenced", "a node is part of the cluster again",
@@ -212,7 +212,7 @@ static void decision_done(struct brk_proposal *commit, int status, const struct 
 }
 
 /* What is to be done about a node? @locks c->mu held @return false: nothing */
-static bool judge(struct brk_member *member, const struct cat_node *node, uint64_t now)
+static bool needs_command(struct brk_member *member, const struct cat_node *node, uint64_t now)
 {
     if (member->registered != node->incarnation) { /* a new process, a new session */
         member->registered = node->incarnation;
@@ -223,17 +223,17 @@ static bool judge(struct brk_member *member, const struct cat_node *node, uint64
                     member->incarnation != node->incarnation &&
                     strcmp(member->address, node->address) == 0;
     bool dead = member->dead == node->incarnation || replaced;
-    member->silent = now - member->heard_us > brk_session_us(member->broker);
-    bool answers = !dead && !member->silent && !member->stopping &&
+    member->timed_out = now - member->heard_us > brk_session_us(member->broker);
+    bool answers = !dead && !member->timed_out && !member->stopping &&
                    member->incarnation == node->incarnation && member->applied >= node->changed;
     member->action = node->fenced ? CAT_UNFENCE : CAT_FENCE;
-    return node->fenced ? answers : dead || member->silent;
+    return node->fenced ? answers : dead || member->timed_out;
 }
 
 /* The node of the controller itself always answers. But the cluster refuses it while it knows a
  * process with another disk that had its id. At the same address that one has ended.
  * @locks c->mu held */
-static void hear_self(struct brk_member *member, const struct cat_image *image, uint64_t now)
+static void update_self(struct brk_member *member, const struct cat_image *image, uint64_t now)
 {
     struct broker *broker = member->broker;
     const struct cat_node *node = cat_node(image, member->id);
@@ -251,7 +251,7 @@ static void hear_self(struct brk_member *member, const struct cat_image *image, 
 }
 
 /* Sessions begin now. @locks c->mu held */
-static void sessions_begin(struct brk_controller *c, uint64_t now)
+static void sessions_restart(struct brk_controller *c, uint64_t now)
 {
     for (struct brk_member *member = c->members; member != NULL; member = member->next) {
         member->heard_us = now;
@@ -263,27 +263,27 @@ static void sessions_begin(struct brk_controller *c, uint64_t now)
  * @locks c->mu held */
 static bool is_stuck(const struct brk_member *member, uint64_t now)
 {
-    return member->silent && member->up_us != 0 &&
+    return member->timed_out && member->up_us != 0 &&
            now - member->up_us > brk_session_us(member->broker);
 }
 
 /* Ping a node if that is due. @locks c->mu held @return true: a command is to be proposed */
-static bool member_watch(struct brk_controller *c, struct brk_member *member,
+static bool member_check(struct brk_controller *c, struct brk_member *member,
                          const struct cat_image *image, uint64_t now, uint64_t *next_us)
 {
     struct broker *broker = member->broker;
     const struct cat_node *node = cat_node(image, member->id);
-    uint64_t session = brk_session_us(broker), pause = session / PINGS_PER_SESSION;
+    uint64_t session = brk_session_us(broker), interval = session / PINGS_PER_SESSION;
     if (member->id == broker->host->node->node_id) {
-        hear_self(member, image, now);
-    } else if (is_ping_due(member, now, pause)) {
+        update_self(member, image, now);
+    } else if (is_ping_due(member, now, interval)) {
         ping(c, member, now);
     }
-    uint64_t due = member->pinging ? member->heard_us + session + 1 : member->pinged_us + pause;
+    uint64_t due = member->pinging ? member->heard_us + session + 1 : member->pinged_us + interval;
     if (due > now && due < *next_us) {
         *next_us = due;
     }
-    bool decide = node != NULL && !member->deciding && judge(member, node, now);
+    bool decide = node != NULL && !member->deciding && needs_command(member, node, now);
     member->deciding = member->deciding || decide;
     return decide;
 }
@@ -291,7 +291,7 @@ static bool member_watch(struct brk_controller *c, struct brk_member *member,
 /* Look at all nodes. @locks c->mu held
  * @param next_us  in and out: when to look again
  * @return those about which a command is to be proposed, each with a reference */
-static struct brk_member *members_watch(struct broker *broker, const struct cat_image *image,
+static struct brk_member *members_check(struct broker *broker, const struct cat_image *image,
                                         uint64_t now, uint64_t *next_us)
 {
     struct brk_controller *c = &broker->cluster->controller;
@@ -299,7 +299,7 @@ static struct brk_member *members_watch(struct broker *broker, const struct cat_
     uint64_t answered = 0; /* by any other node */
     bool stuck = false, alone = true;
     for (struct brk_member *member = c->members; member != NULL; member = member->next) {
-        if (member_watch(c, member, image, now, next_us)) {
+        if (member_check(c, member, image, now, next_us)) {
             atomic_fetch_add_explicit(&member->refs, 1, memory_order_relaxed);
             member->decided = decided;
             decided = member;
@@ -309,47 +309,47 @@ static struct brk_member *members_watch(struct broker *broker, const struct cat_
         alone = alone &&
                 (member->id == broker->host->node->node_id || !cat_node_is_up(image, member->id));
     }
-    brk_contact(broker, alone ? now : answered);
+    brk_record_contact(broker, alone ? now : answered);
     if (stuck) {
-        brk_ticker_schedule(&c->keeping, now);
+        brk_ticker_schedule(&c->connections, now);
     }
     return decided;
 }
 
 /* No controller has asked for this node for half a session. */
-static bool is_missed(const struct broker *broker, uint64_t now)
+static bool controller_is_silent(const struct broker *broker, uint64_t now)
 {
     return now + brk_session_us(broker) / 2 > atomic_load(&broker->contact_until_us);
 }
 
 /* @locks c->mu held */
-static void members_ask(struct brk_controller *c, uint64_t now, uint64_t pause)
+static void members_probe(struct brk_controller *c, uint64_t now, uint64_t interval)
 {
     for (struct brk_member *member = c->members; member != NULL; member = member->next) {
-        if (is_ping_due(member, now, pause)) {
+        if (is_ping_due(member, now, interval)) {
             ping(c, member, now);
         }
     }
 }
 
 /* @thread urgent */
-static uint64_t watching_run(void *ctx)
+static uint64_t monitor_run(void *ctx)
 {
     struct broker *broker = ctx;
     struct brk_controller *c = &broker->cluster->controller;
-    uint64_t now = sti_now_us(broker->host), pause = brk_session_us(broker) / PINGS_PER_SESSION;
-    uint64_t next = now + pause;
+    uint64_t now = sti_now_us(broker->host), interval = brk_session_us(broker) / PINGS_PER_SESSION;
+    uint64_t next = now + interval;
     struct brk_member *decided = NULL;
     int64_t median_ms = 0;
     const struct cat_image *image = cat_get(broker->catalog);
     pthread_mutex_lock(&c->mu);
-    if (c->leads && c->due_us != 0 && now > c->due_us + pause) {
-        sessions_begin(c, now); /* this process was paused */
+    if (c->leads && c->due_us != 0 && now > c->due_us + interval) {
+        sessions_restart(c, now); /* this process was paused */
     }
     if (c->leads) {
-        decided = members_watch(broker, image, now, &next);
-    } else if (is_missed(broker, now)) {
-        members_ask(c, now, pause);
+        decided = members_check(broker, image, now, &next);
+    } else if (controller_is_silent(broker, now)) {
+        members_probe(c, now, interval);
     }
     bool compare = c->leads && clock_median(c, &median_ms);
     if (!c->leads) {
@@ -374,7 +374,7 @@ static uint64_t watching_run(void *ctx)
     return next;
 }
 
-void brk_cluster_leadership(struct broker *broker, bool leads, uint64_t term)
+void brk_cluster_on_leadership(struct broker *broker, bool leads, uint64_t term)
 {
     struct brk_controller *c = &broker->cluster->controller;
     uint64_t now = sti_now_us(broker->host);
@@ -385,14 +385,14 @@ void brk_cluster_leadership(struct broker *broker, bool leads, uint64_t term)
     c->leads = leads;
     c->term = term;
     c->due_us = 0;
-    sessions_begin(c, now);
+    sessions_restart(c, now);
     for (struct brk_member *member = c->members; member != NULL; member = member->next) {
         member->applied = 0;
     }
     pthread_mutex_unlock(&c->mu);
-    watch(broker, now);
-    brk_ticker_schedule(&broker->cluster->resolving.ticker, now);
-    brk_ticker_schedule(&broker->cluster->upkeep.ticker, now);
+    monitor_schedule(broker, now);
+    brk_ticker_schedule(&broker->cluster->recovery.ticker, now);
+    brk_ticker_schedule(&broker->cluster->maintenance.ticker, now);
 }
 
 /* ---- connections --------------------------------------------------------------------------- */
@@ -416,7 +416,7 @@ static void member_add(struct broker *broker, const struct cat_node *node)
     const struct sti_peer_dial dial = {.struct_size = sizeof dial,
                                        .node_id = node->id,
                                        .address = member->address,
-                                       .state = on_state,
+                                       .state = on_connection_state,
                                        .ctx = member};
     if (node->id != broker->host->node->node_id &&
         sti_peer_of(peer)->dial(peer->self, &dial, &connection, &err) != STI_OK) {
@@ -445,7 +445,7 @@ static void member_remove(struct broker *broker, struct brk_member **at)
 }
 
 /* @thread executor: only this changes the list */
-static uint64_t keeping_run(void *ctx)
+static uint64_t connections_run(void *ctx)
 {
     struct broker *broker = ctx;
     struct brk_controller *c = &broker->cluster->controller;
@@ -471,7 +471,7 @@ static uint64_t keeping_run(void *ctx)
         }
     }
     cat_unref(image);
-    watch(broker, sti_now_us(broker->host));
+    monitor_schedule(broker, sti_now_us(broker->host));
     return BRK_NEVER;
 }
 
@@ -488,28 +488,28 @@ int brk_controller_call(struct broker *broker, int32_t node_id, struct sti_peer_
     return rc;
 }
 
-void brk_controller_missed(struct broker *broker, uint64_t now_us)
+void brk_probe_peers_if_no_controller(struct broker *broker, uint64_t now_us)
 {
-    if (is_missed(broker, now_us)) {
-        watch(broker, now_us);
+    if (controller_is_silent(broker, now_us)) {
+        monitor_schedule(broker, now_us);
     }
 }
 
 /* When was it last certain that a node does not lead what this one leads? It knew no more of the
  * cluster than this one; or its process had ended, and that before the contact was lost.
  * @locks c->mu held @return 0: never */
-static uint64_t agreed_us(const struct brk_controller *c, const struct cat_image *image,
-                          const struct cat_node *node)
+static uint64_t confirmed_us(const struct brk_controller *c, const struct cat_image *image,
+                             const struct cat_node *node)
 {
     const struct brk_member *member = member_find(c, node->id);
     if (member == NULL) {
         return 0;
     }
-    bool ended = member->gone_us != 0 &&
-                 member->gone_from_us <= atomic_load(&member->broker->contact_until_us);
-    bool agrees = member->incarnation == node->incarnation && member->applied > 0 &&
-                  member->applied <= image->index;
-    return ended ? member->gone_us : agrees ? member->answered_us : 0;
+    bool ended = member->refused_last_us != 0 &&
+                 member->refused_first_us <= atomic_load(&member->broker->contact_until_us);
+    bool not_ahead = member->incarnation == node->incarnation && member->applied > 0 &&
+                     member->applied <= image->index;
+    return ended ? member->refused_last_us : not_ahead ? member->answered_us : 0;
 }
 
 bool brk_confirm_leadership(struct broker *broker, const int32_t *nodes, uint32_t count)
@@ -517,41 +517,41 @@ bool brk_confirm_leadership(struct broker *broker, const int32_t *nodes, uint32_
     struct brk_controller *c = &broker->cluster->controller;
     uint64_t now = sti_now_us(broker->host);
     const struct cat_image *image = cat_get(broker->catalog);
-    bool agree = true;
+    bool confirmed = true;
     pthread_mutex_lock(&c->mu);
     for (uint32_t i = 0; i < count; i++) {
         const struct cat_node *node = cat_node(image, nodes[i]);
-        uint64_t when_us = node == NULL ? 0 : agreed_us(c, image, node);
-        agree = agree && node != NULL &&
-                (node->id == broker->host->node->node_id ||
-                 (when_us != 0 && when_us + brk_session_us(broker) > now));
+        uint64_t when_us = node == NULL ? 0 : confirmed_us(c, image, node);
+        confirmed = confirmed && node != NULL &&
+                    (node->id == broker->host->node->node_id ||
+                     (when_us != 0 && when_us + brk_session_us(broker) > now));
     }
     pthread_mutex_unlock(&c->mu);
     cat_unref(image);
-    return agree;
+    return confirmed;
 }
 
 int brk_check_metadata_current(struct broker *broker, struct sti_err *err)
 {
-    bool informed = !broker->clustered || !brk_is_cut_off(broker, sti_now_us(broker->host));
-    if (!informed) {
+    bool current = !broker->clustered || !brk_is_cut_off(broker, sti_now_us(broker->host));
+    if (!current) {
         const struct cat_image *image = cat_get(broker->catalog);
         const struct cat_node *self = cat_node(image, broker->host->node->node_id);
-        informed = self != NULL && self->incarnation == broker->host->node->incarnation;
-        for (uint32_t i = 0; informed && i < image->nodes->count; i++) {
+        current = self != NULL && self->incarnation == broker->host->node->incarnation;
+        for (uint32_t i = 0; current && i < image->nodes->count; i++) {
             const struct cat_node *node = image->nodes->rows[i];
-            informed = node->fenced || node->controller_only ||
-                       brk_confirm_leadership(broker, &node->id, 1);
+            current = node->fenced || node->controller_only ||
+                      brk_confirm_leadership(broker, &node->id, 1);
         }
         cat_unref(image);
     }
-    return informed ? STI_OK
-                    : sti_err_set(err, STI_E_UNAVAILABLE,
-                                  "this node has no contact to the cluster, or was removed from "
-                                  "it: connect to another node");
+    return current ? STI_OK
+                   : sti_err_set(err, STI_E_UNAVAILABLE,
+                                 "this node has no contact to the cluster, or was removed from "
+                                 "it: connect to another node");
 }
 
-bool brk_controller_reaches(struct broker *broker)
+bool brk_any_peer_connected(struct broker *broker)
 {
     struct brk_controller *c = &broker->cluster->controller;
     bool any = false;
@@ -577,20 +577,20 @@ void brk_controller_init(struct broker *broker)
 {
     struct brk_controller *c = &broker->cluster->controller;
     pthread_mutex_init(&c->mu, NULL);
-    brk_ticker_init(&c->watching, broker->host, watching_run, broker);
-    brk_ticker_init(&c->keeping, broker->host, keeping_run, broker);
+    brk_ticker_init(&c->monitor, broker->host, monitor_run, broker);
+    brk_ticker_init(&c->connections, broker->host, connections_run, broker);
 }
 
 void brk_controller_start(struct broker *broker)
 {
-    brk_ticker_schedule(&broker->cluster->controller.keeping, sti_now_us(broker->host));
+    brk_ticker_schedule(&broker->cluster->controller.connections, sti_now_us(broker->host));
 }
 
 void brk_controller_stop(struct broker *broker)
 {
     struct brk_controller *c = &broker->cluster->controller;
-    brk_ticker_stop(&c->keeping);
-    brk_ticker_stop(&c->watching);
+    brk_ticker_stop(&c->connections);
+    brk_ticker_stop(&c->monitor);
     while (c->members != NULL) {
         member_remove(broker, &c->members);
     }
@@ -599,7 +599,7 @@ void brk_controller_stop(struct broker *broker)
 void brk_controller_fini(struct broker *broker)
 {
     struct brk_controller *c = &broker->cluster->controller;
-    brk_ticker_fini(&c->watching);
-    brk_ticker_fini(&c->keeping);
+    brk_ticker_fini(&c->monitor);
+    brk_ticker_fini(&c->connections);
     pthread_mutex_destroy(&c->mu);
 }

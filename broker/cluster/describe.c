@@ -183,15 +183,14 @@ int brk_describe_cluster(void *self, const struct sti_request *request,
 
 /* ---- metrics ------------------------------------------------------------------------------- */
 
-void brk_figures_image(struct broker *broker)
+void brk_cluster_stats_update(struct broker *broker)
 {
-    uint64_t now = sti_now_us(broker->host), since = broker->cluster->figures.since_us;
+    uint64_t now = sti_now_us(broker->host), since = broker->cluster->stats.since_us;
     uint32_t leaderless = broker->catalog->image->leaderless; /* only this thread replaces it */
-    if (leaderless != broker->cluster->figures.leaderless) {
-        broker->cluster->figures.leaderless_us +=
-            (now - since) * broker->cluster->figures.leaderless;
-        broker->cluster->figures.since_us = now;
-        broker->cluster->figures.leaderless = leaderless;
+    if (leaderless != broker->cluster->stats.leaderless) {
+        broker->cluster->stats.leaderless_us += (now - since) * broker->cluster->stats.leaderless;
+        broker->cluster->stats.since_us = now;
+        broker->cluster->stats.leaderless = leaderless;
     }
 }
 
@@ -199,7 +198,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
                     void *arg)
 {
     struct broker *broker =
-        STI_CONTAINER_OF(collector, struct brk_cluster, figures.collector)->figures.broker;
+        STI_CONTAINER_OF(collector, struct brk_cluster, stats.collector)->stats.broker;
     uint32_t up = 0, fenced = 0, draining = 0;
     uint64_t term;
     int32_t controller;
@@ -217,8 +216,8 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
         sti_metadata_of(&broker->metadata)->is_leader(broker->metadata.self, &term, &controller);
     struct counts counts = count_partitions(image, NULL, 0);
     uint64_t leaderless_us =
-        atomic_load(&broker->cluster->figures.leaderless_us) +
-        (sti_now_us(broker->host) - atomic_load(&broker->cluster->figures.since_us)) *
+        atomic_load(&broker->cluster->stats.leaderless_us) +
+        (sti_now_us(broker->host) - atomic_load(&broker->cluster->stats.since_us)) *
             image->leaderless;
     const struct {
         int type;
@@ -257,20 +256,20 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
     cat_unref(image);
 }
 
-void brk_figures_start(struct broker *broker)
+void brk_cluster_stats_start(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
-    broker->cluster->figures.broker = broker;
-    broker->cluster->figures.collector.collect = collect;
+    broker->cluster->stats.broker = broker;
+    broker->cluster->stats.collector.collect = collect;
     if (STI_HAS(host, collector_add)) {
-        host->collector_add(host->ctx, &broker->cluster->figures.collector);
+        host->collector_add(host->ctx, &broker->cluster->stats.collector);
     }
 }
 
-void brk_figures_stop(struct broker *broker)
+void brk_cluster_stats_stop(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
     if (STI_HAS(host, collector_remove)) {
-        host->collector_remove(host->ctx, &broker->cluster->figures.collector);
+        host->collector_remove(host->ctx, &broker->cluster->stats.collector);
     }
 }

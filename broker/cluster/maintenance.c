@@ -17,18 +17,18 @@
 #include "broker/cluster/cluster.h"
 
 enum {
-    ROWS_MAX = 1000,     /* of one command */
-    UPKEEP_US = 1000000, /* between two looks of the controller */
-    MOVING_MAX = 500     /* partitions that leave a node at the same time */
+    ROWS_MAX = 1000,    /* of one command */
+    CHECK_US = 1000000, /* between two looks of the controller */
+    MOVING_MAX = 500    /* partitions that leave a node at the same time */
 };
 
 /* Commands of an operator's call. */
 struct change {
-    struct brk_proposal commit;
+    struct brk_proposal proposal;
     struct sti_cluster_change *call;
     const struct cat_image *image; /* which the rows point into */
     struct cat_plan moves;
-    struct brk_choice choice;
+    struct brk_log_search search;
     struct cat_elect *elects;
     uint32_t elect_count, at; /* number of rows that were sent */
 };
@@ -40,10 +40,10 @@ static bool is_electable(const struct cat_image *image, const struct cat_partiti
                          bool accept_loss)
 {
     const struct cat_node *first = cat_node(image, p->replicas[0]);
-    bool can =
+    bool preferred_ready =
         first != NULL && !first->fenced && !cat_node_avoids_leading(first) && (p->isr & 1u) != 0;
     return p->leader < 0 ? accept_loss && brk_replicas_up(image, p) != 0
-                         : can && p->leader != p->replicas[0];
+                         : preferred_ready && p->leader != p->replicas[0];
 }
 
 /* Rows for the partitions of a topic, or all, that shall get another leader; malloc'ed.
@@ -72,7 +72,7 @@ static struct cat_elect *elect_rows(const struct cat_image *image, const struct 
 static void change_end(struct change *change, int status, const struct sti_err *err)
 {
     struct sti_cluster_change *call = change->call;
-    struct broker *broker = change->commit.broker;
+    struct broker *broker = change->proposal.broker;
     const struct sti_request *request = call->request;
     call->status = status;
     if (status != STI_OK) {
@@ -95,9 +95,9 @@ static void change_end(struct change *change, int status, const struct sti_err *
 }
 
 /* Send the next rows. */
-static void change_next(struct brk_proposal *commit, int status, const struct sti_err *err)
+static void change_next(struct brk_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct change *change = STI_CONTAINER_OF(commit, struct change, commit);
+    struct change *change = STI_CONTAINER_OF(proposal, struct change, proposal);
     uint32_t all = change->moves.count + change->elect_count;
     uint32_t count = MIN(all - change->at, ROWS_MAX);
     size_t len = 0;
@@ -112,14 +112,14 @@ static void change_next(struct brk_proposal *commit, int status, const struct st
         command = cat_encode_reassign(change->moves.rows + change->at, count, &len);
     }
     change->at += count;
-    brk_propose(commit->broker, commit, 0, command, len);
+    brk_propose(proposal->broker, proposal, 0, command, len);
 }
 
 /* Nothing is elected unless every partition could be decided. */
-static void change_chosen(struct brk_choice *choice, int status, const struct sti_err *err)
+static void change_search_done(struct brk_log_search *search, int status, const struct sti_err *err)
 {
-    struct change *change = STI_CONTAINER_OF(choice, struct change, choice);
-    change_next(&change->commit, status, err);
+    struct change *change = STI_CONTAINER_OF(search, struct change, search);
+    change_next(&change->proposal, status, err);
 }
 
 /* One command about a node. */
@@ -130,14 +130,14 @@ static int change_node(struct change *change, uint8_t **command, size_t *len, st
                                                    [STI_CLUSTER_REMOVE] = CAT_REMOVE};
     struct sti_cluster_change *call = change->call;
     const struct cat_image *image = change->image;
-    const struct cat_selection wish = {.partition = -1, .excluded_node = call->node_id};
+    const struct cat_selection selection = {.partition = -1, .excluded_node = call->node_id};
     struct cat_cursor at = {0};
     const struct cat_topic *topic;
     if (cat_node(image, call->node_id) == NULL) {
         return sti_err_set(err, STI_E_NOT_FOUND, "the cluster has no node %d", call->node_id);
     }
     if (call->operation == STI_CLUSTER_REMOVE) {
-        int rc = cat_plan(image, &wish, &change->moves, err);
+        int rc = cat_plan(image, &selection, &change->moves, err);
         call->changed = (int32_t)change->moves.count;
         change->moves.count = 0; /* the controller moves them */
         if (rc != STI_OK) {
@@ -158,18 +158,18 @@ static int change_partitions(struct change *change, struct sti_err *err)
     struct sti_cluster_change *call = change->call;
     const struct cat_topic *topic =
         call->topic == NULL ? NULL : cat_find(change->image, call->topic);
-    bool free_choice = call->replicas == NULL && call->replication == 0;
-    const struct cat_selection wish = {.topic = call->topic,
-                                       .partition = call->replicas == NULL ? -1 : call->partition,
-                                       .replication = call->replication,
-                                       .replicas = call->replicas,
-                                       .replica_count = call->replica_count,
-                                       .excluded_node = -1,
-                                       .balance =
-                                           call->operation == STI_CLUSTER_MOVE && free_choice,
-                                       .cancel = call->operation == STI_CLUSTER_CANCEL};
+    bool unconstrained = call->replicas == NULL && call->replication == 0;
+    const struct cat_selection selection = {
+        .topic = call->topic,
+        .partition = call->replicas == NULL ? -1 : call->partition,
+        .replication = call->replication,
+        .replicas = call->replicas,
+        .replica_count = call->replica_count,
+        .excluded_node = -1,
+        .balance = call->operation == STI_CLUSTER_MOVE && unconstrained,
+        .cancel = call->operation == STI_CLUSTER_CANCEL};
     if (call->operation != STI_CLUSTER_ELECT) {
-        int rc = cat_plan(change->image, &wish, &change->moves, err);
+        int rc = cat_plan(change->image, &selection, &change->moves, err);
         call->changed = (int32_t)change->moves.count;
         return rc;
     }
@@ -225,7 +225,7 @@ static int change_authorize(struct broker *broker, const struct sti_cluster_chan
 int brk_change_cluster(void *self, struct sti_cluster_change *call, struct sti_err *err)
 {
     struct broker *broker = self;
-    struct sti_err why;
+    struct sti_err cause;
     uint32_t retry_after_ms;
     uint8_t *command = NULL;
     size_t len = 0;
@@ -235,60 +235,60 @@ int brk_change_cluster(void *self, struct sti_cluster_change *call, struct sti_e
     if (change == NULL) {
         return rc == STI_OK ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory") : rc;
     }
-    sti_err_clear(&why);
+    sti_err_clear(&cause);
     call->changed = 0;
     change->call = call;
-    change->commit.broker = broker;
-    change->commit.done = change_next;
+    change->proposal.broker = broker;
+    change->proposal.done = change_next;
     change->image = cat_get(broker->catalog);
-    rc = change_authorize(broker, call, &why);
+    rc = change_authorize(broker, call, &cause);
     bool finalize = call->operation == STI_CLUSTER_FINALIZE;
     if (rc == STI_OK && change->image->nodes == NULL && !finalize) {
-        rc = sti_err_set(&why, STI_E_PRECONDITION, "this node is not part of a cluster");
+        rc = sti_err_set(&cause, STI_E_PRECONDITION, "this node is not part of a cluster");
     }
     if (rc == STI_OK && finalize) {
         uint32_t level = newest_level(change->image);
         call->changed = (int32_t)level;
         command = cat_encode_level(level, &len); /* refused if a node does not support it */
     } else if (rc == STI_OK) {
-        rc = call->operation <= STI_CLUSTER_REMOVE ? change_node(change, &command, &len, &why)
-                                                   : change_partitions(change, &why);
+        rc = call->operation <= STI_CLUSTER_REMOVE ? change_node(change, &command, &len, &cause)
+                                                   : change_partitions(change, &cause);
     }
     if (rc != STI_OK || (call->flags & STI_CLUSTER_VALIDATE_ONLY) != 0) {
         free(command);
-        change_end(change, rc, &why);
+        change_end(change, rc, &cause);
     } else if (command != NULL) {
-        brk_propose(broker, &change->commit, 0, command, len);
+        brk_propose(broker, &change->proposal, 0, command, len);
     } else if (change->elects != NULL) {
-        change->choice = (struct brk_choice){.image = change->image,
-                                             .rows = change->elects,
-                                             .count = change->elect_count,
-                                             .forced = true,
-                                             .done = change_chosen};
-        brk_choose(broker, &change->choice);
+        change->search = (struct brk_log_search){.image = change->image,
+                                                 .rows = change->elects,
+                                                 .count = change->elect_count,
+                                                 .forced = true,
+                                                 .done = change_search_done};
+        brk_find_longest_logs(broker, &change->search);
     } else {
-        change_next(&change->commit, STI_OK, &why);
+        change_next(&change->proposal, STI_OK, &cause);
     }
     return STI_OK;
 }
 
 /* ---- upkeep -------------------------------------------------------------------------------- */
 
-static void upkeep_done(struct brk_proposal *commit, int status, const struct sti_err *err)
+static void maintenance_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct broker *broker = commit->broker;
+    struct broker *broker = proposal->broker;
     if (status != STI_OK) {
         sti_log(broker->host, STI_LOG_DEBUG, "upkeep_refused", err->msg);
     }
-    atomic_store(&broker->cluster->upkeep.busy, false);
+    atomic_store(&broker->cluster->maintenance.busy, false);
 }
 
 /* @param command  given; NULL: no memory */
-static void upkeep_commit(struct broker *broker, uint8_t *command, size_t len)
+static void maintenance_propose(struct broker *broker, uint8_t *command, size_t len)
 {
-    atomic_store(&broker->cluster->upkeep.busy, true);
-    broker->cluster->upkeep.commit.done = upkeep_done;
-    brk_propose(broker, &broker->cluster->upkeep.commit, 0, command, len);
+    atomic_store(&broker->cluster->maintenance.busy, true);
+    broker->cluster->maintenance.proposal.done = maintenance_done;
+    brk_propose(broker, &broker->cluster->maintenance.proposal, 0, command, len);
 }
 
 static void on_member(void *arg, const struct sti_metadata_member *member)
@@ -300,7 +300,7 @@ static void on_member(void *arg, const struct sti_metadata_member *member)
 }
 
 /* A node without replicas leaves the quorum, and then the cluster state. */
-static void take_out(struct broker *broker, const struct cat_node *node, uint64_t term)
+static void remove_node(struct broker *broker, const struct cat_node *node, uint64_t term)
 {
     const struct sti_metadata *metadata = sti_metadata_of(&broker->metadata);
     int32_t left = node->id;
@@ -318,15 +318,15 @@ static void take_out(struct broker *broker, const struct cat_node *node, uint64_
         }
     } else {
         uint8_t *command = cat_encode_node(node->id, 0, CAT_REMOVE, term, &len);
-        upkeep_commit(broker, command, len);
+        maintenance_propose(broker, command, len);
     }
 }
 
 /* Go on with a node that is being removed. */
-static void empty_node(struct broker *broker, const struct cat_image *image,
-                       const struct cat_node *node, uint64_t term)
+static void evacuate_node(struct broker *broker, const struct cat_image *image,
+                          const struct cat_node *node, uint64_t term)
 {
-    const struct cat_selection wish = {.partition = -1, .excluded_node = node->id};
+    const struct cat_selection selection = {.partition = -1, .excluded_node = node->id};
     struct cat_plan plan;
     struct cat_cursor at = {0};
     const struct cat_topic *topic;
@@ -339,15 +339,15 @@ static void empty_node(struct broker *broker, const struct cat_image *image,
         }
     }
     if (cat_replicas_on(image, node->id) == 0) {
-        take_out(broker, node, term);
+        remove_node(broker, node, term);
     } else if (moving < MOVING_MAX) {
-        if (cat_plan(image, &wish, &plan, &err) != STI_OK) {
+        if (cat_plan(image, &selection, &plan, &err) != STI_OK) {
             sti_log(broker->host, STI_LOG_WARN, "node_not_removed", err.msg,
                     STI_F_INT("node_id", node->id));
         } else if (plan.count > 0) {
             uint32_t count = MIN(plan.count, MOVING_MAX - moving);
             uint8_t *command = cat_encode_reassign(plan.rows, count, &len);
-            upkeep_commit(broker, command, len);
+            maintenance_propose(broker, command, len);
         }
         free(plan.rows);
     }
@@ -360,34 +360,35 @@ static void balance_leaders(struct broker *broker, const struct cat_image *image
     struct cat_elect *rows = elect_rows(image, NULL, false, &count);
     if (count > 0) {
         uint8_t *command = cat_encode_elect(rows, MIN(count, ROWS_MAX), term, &len);
-        upkeep_commit(broker, command, len);
+        maintenance_propose(broker, command, len);
     }
     free(rows);
 }
 
 /* @thread executor */
-uint64_t brk_upkeep_run(void *ctx)
+uint64_t brk_maintenance_run(void *ctx)
 {
     struct broker *broker = ctx;
-    uint64_t pause = (uint64_t)broker->cluster->conf->leader_rebalance_interval_ms * 1000u;
+    uint64_t interval = (uint64_t)broker->cluster->conf->leader_rebalance_interval_ms * 1000u;
     uint64_t now = sti_now_us(broker->host), term;
     if (!brk_is_controller(broker, &term)) {
-        broker->cluster->upkeep.balance_us = 0;
+        broker->cluster->maintenance.balance_us = 0;
         return BRK_NEVER;
     }
-    if (broker->cluster->upkeep.balance_us == 0) {
-        broker->cluster->upkeep.balance_us = pause == 0 ? BRK_NEVER : now + pause;
+    if (broker->cluster->maintenance.balance_us == 0) {
+        broker->cluster->maintenance.balance_us = interval == 0 ? BRK_NEVER : now + interval;
     }
     const struct cat_image *image = cat_get(broker->catalog);
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        if (image->nodes->rows[i]->leaving && !atomic_load(&broker->cluster->upkeep.busy)) {
-            empty_node(broker, image, image->nodes->rows[i], term);
+        if (image->nodes->rows[i]->leaving && !atomic_load(&broker->cluster->maintenance.busy)) {
+            evacuate_node(broker, image, image->nodes->rows[i], term);
         }
     }
-    if (now >= broker->cluster->upkeep.balance_us && !atomic_load(&broker->cluster->upkeep.busy)) {
+    if (now >= broker->cluster->maintenance.balance_us &&
+        !atomic_load(&broker->cluster->maintenance.busy)) {
         balance_leaders(broker, image, term);
-        broker->cluster->upkeep.balance_us = now + pause;
+        broker->cluster->maintenance.balance_us = now + interval;
     }
     cat_unref(image);
-    return now + UPKEEP_US;
+    return now + CHECK_US;
 }

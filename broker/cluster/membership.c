@@ -22,9 +22,9 @@
 #include "streamit/internal/control.pb-c.h"
 
 enum {
-    LOOK_US = 100000, /* between two looks at the contact and the state of the node */
-    START_LOOK_US = 5000,
-    AGAIN_US = 250000,
+    CHECK_US = 100000, /* between two looks at the contact and the state of the node */
+    FAST_CHECK_US = 5000,
+    RETRY_US = 250000,
     RESIGN_US = 500000, /* an attempt to hand over the metadata may take so long */
     KNOWN_MAX = 1000    /* incarnations that the note keeps */
 };
@@ -85,7 +85,7 @@ static int note_add(struct broker *broker, struct sti_err *err)
         m->power_lost = old->power_lost || broker->host->node->last_end == STI_END_POWER_LOST;
         rc = note_write(broker, m->known, m->known_count, m->power_lost, err);
     }
-    m->noted = rc == STI_OK;
+    m->note_written = rc == STI_OK;
     streamit__internal__registration__free_unpacked(old, NULL);
     return rc;
 }
@@ -93,45 +93,46 @@ static int note_add(struct broker *broker, struct sti_err *err)
 /* ---- the registration ---------------------------------------------------------------------- */
 
 /* A command has ended. Each new reason of a failure is logged. */
-static void command_done(struct brk_proposal *commit, int status, const struct sti_err *err)
+static void command_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct brk_membership *m = STI_CONTAINER_OF(commit, struct brk_membership, commit);
-    struct broker *broker = commit->broker;
+    struct brk_membership *m = STI_CONTAINER_OF(proposal, struct brk_membership, proposal);
+    struct broker *broker = proposal->broker;
     uint64_t now = sti_now_us(broker->host);
     pthread_mutex_lock(&m->mu);
     bool stale = status == STI_E_STALE_EPOCH; /* the next image may do */
-    bool told = status == STI_OK || stale || strcmp(m->why.msg, err->msg) == 0 ||
-                brk_is_leaving(broker); /* brk_cluster_leave tells how that ended */
-    m->committing = false;
-    m->again_us = status == STI_OK || stale ? now : now + AGAIN_US;
+    bool quiet = status == STI_OK || stale || strcmp(m->last_error.msg, err->msg) == 0 ||
+                 brk_is_leaving(broker); /* brk_cluster_leave tells how that ended */
+    m->proposing = false;
+    m->retry_us = status == STI_OK || stale ? now : now + RETRY_US;
     if (status == STI_OK) {
-        m->registered = m->proposed;
-        sti_err_clear(&m->why);
+        m->registered_version = m->proposed_version;
+        sti_err_clear(&m->last_error);
     } else {
-        m->why = *err;
+        m->last_error = *err;
     }
     pthread_mutex_unlock(&m->mu);
-    if (!told) {
+    if (!quiet) {
         sti_log(broker->host, status == STI_E_IN_USE ? STI_LOG_ERROR : STI_LOG_WARN,
                 status == STI_E_IN_USE ? "node_id_in_use" : "registration_failed", err->msg,
                 STI_F_INT("node_id", broker->host->node->node_id),
                 STI_F_STR("code", sti_status_name(status)));
     }
-    brk_ticker_schedule(&m->ticker, stale ? now + START_LOOK_US : now);
+    brk_ticker_schedule(&m->ticker, stale ? now + FAST_CHECK_US : now);
 }
 
 /* @return false: one is under way, or it is too early */
 static bool command_begin(struct brk_membership *m, uint64_t now)
 {
     pthread_mutex_lock(&m->mu);
-    bool begin = !m->committing && now >= m->again_us;
-    m->committing = m->committing || begin;
+    bool begin = !m->proposing && now >= m->retry_us;
+    m->proposing = m->proposing || begin;
     pthread_mutex_unlock(&m->mu);
     return begin;
 }
 
 /* The registration of this process. @return NULL: out of memory */
-static uint8_t *registration(struct broker *broker, const struct cat_image *image, size_t *len)
+static uint8_t *registration_encode(struct broker *broker, const struct cat_image *image,
+                                    size_t *len)
 {
     const struct sti_node *node = broker->host->node;
     const struct brk_cluster *cluster = broker->cluster;
@@ -165,7 +166,7 @@ static uint8_t *registration(struct broker *broker, const struct cat_image *imag
     pthread_mutex_lock(&m->mu);
     row.listeners = m->listeners;
     row.listener_count = m->listener_count;
-    m->proposed = m->listed;
+    m->proposed_version = m->listeners_version;
     uint8_t *command = cat_encode_register(&reg, len);
     pthread_mutex_unlock(&m->mu);
     free((void *)empty);
@@ -180,14 +181,14 @@ static void node_register(struct broker *broker, const struct cat_image *image, 
     if (!command_begin(m, now)) {
         return;
     }
-    m->commit.broker = broker;
-    m->commit.done = command_done;
-    if (!m->noted && note_add(broker, &err) != STI_OK) {
-        command_done(&m->commit, err.code, &err);
+    m->proposal.broker = broker;
+    m->proposal.done = command_done;
+    if (!m->note_written && note_add(broker, &err) != STI_OK) {
+        command_done(&m->proposal, err.code, &err);
         return;
     }
-    uint8_t *command = registration(broker, image, &len);
-    brk_propose(broker, &m->commit, STI_PROPOSAL_FREES_SPACE, command, len);
+    uint8_t *command = registration_encode(broker, image, &len);
+    brk_propose(broker, &m->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }
 
 /* The image names this process. */
@@ -201,7 +202,7 @@ static void join(struct broker *broker)
     if (note_write(broker, &broker->host->node->incarnation, 1, false, &err) != STI_OK) {
         sti_log(broker->host, STI_LOG_WARN, "registration_note_failed", err.msg);
     }
-    brk_contact(broker, sti_now_us(broker->host));
+    brk_record_contact(broker, sti_now_us(broker->host));
     broker->cluster->callbacks->joined(broker);
 }
 
@@ -210,23 +211,23 @@ int brk_listener(void *self, const char *instance, const char *host, int32_t por
 {
     struct broker *broker = self;
     struct brk_membership *m = &broker->cluster->membership;
-    char *name = strdup(instance), *where = strdup(host);
+    char *name = strdup(instance), *address = strdup(host);
     pthread_mutex_lock(&m->mu);
     struct cat_listener *grown =
         realloc(m->listeners, (m->listener_count + 1u) * sizeof *m->listeners);
     if (grown != NULL) {
         m->listeners = grown;
     }
-    bool ok = grown != NULL && name != NULL && where != NULL;
+    bool ok = grown != NULL && name != NULL && address != NULL;
     if (ok) {
         grown[m->listener_count++] =
-            (struct cat_listener){.name = name, .host = where, .port = port};
-        m->listed++;
+            (struct cat_listener){.name = name, .host = address, .port = port};
+        m->listeners_version++;
     }
     pthread_mutex_unlock(&m->mu);
     if (!ok) {
         free(name);
-        free(where);
+        free(address);
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     return STI_OK;
@@ -239,7 +240,7 @@ static void leave_end(struct brk_membership *m)
 {
     if (!m->handed_over) {
         m->handed_over = true;
-        brk_pending_end(&m->left);
+        brk_pending_end(&m->handover);
     }
 }
 
@@ -257,16 +258,16 @@ static void leave_run(struct broker *broker, const struct cat_image *image, uint
         others += image->nodes->rows[i]->id != self->node_id && !image->nodes->rows[i]->fenced;
     }
     if (node == NULL || node->incarnation != self->incarnation || others == 0 ||
-        !brk_controller_reaches(broker)) {
+        !brk_any_peer_connected(broker)) {
         leave_end(m); /* nobody takes over */
     } else if (!node->fenced) {
         if (command_begin(m, now)) {
             size_t len = 0;
-            m->commit.broker = broker;
-            m->commit.done = command_done;
+            m->proposal.broker = broker;
+            m->proposal.done = command_done;
             uint8_t *command =
                 cat_encode_node(self->node_id, self->incarnation, CAT_FENCE, 0, &len);
-            brk_propose(broker, &m->commit, STI_PROPOSAL_FREES_SPACE, command, len);
+            brk_propose(broker, &m->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
         }
     } else if (metadata->is_leader(broker->metadata.self, &term, &leader) &&
                STI_IFACE_HAS(metadata, resign)) {
@@ -285,7 +286,7 @@ void brk_cluster_leave(struct broker *broker, uint32_t deadline_ms)
     if (broker->clustered) {
         atomic_store(&m->leaving, true);
         brk_ticker_schedule(&m->ticker, sti_now_us(broker->host));
-        if (!brk_pending_wait(&m->left, deadline_ms)) {
+        if (!brk_pending_wait(&m->handover, deadline_ms)) {
             sti_log(broker->host, STI_LOG_WARN, "handover_incomplete",
                     "this node stops before other nodes lead its partitions: they take over after "
                     "it has ended");
@@ -313,7 +314,7 @@ static void wake_fetches(struct broker *broker)
 }
 
 /* Tell /ready whether this node takes part. */
-static void contact_check(struct broker *broker, bool in)
+static void contact_check(struct broker *broker, bool registered)
 {
     const struct sti_host *host = broker->host;
     struct brk_membership *m = &broker->cluster->membership;
@@ -324,17 +325,17 @@ static void contact_check(struct broker *broker, bool in)
     if (leader < 0) {
         snprintf(detail, sizeof detail,
                  "no contact to a majority of the nodes that keep the metadata");
-    } else if (!in) {
+    } else if (!registered) {
         pthread_mutex_lock(&m->mu);
         snprintf(detail, sizeof detail, "%s%s%s",
                  m->joined ? "this node was removed from the cluster, or another uses its node_id"
                            : "this node is not registered with the cluster yet",
-                 m->why.code == STI_OK ? "" : ": ", m->why.msg);
+                 m->last_error.code == STI_OK ? "" : ": ", m->last_error.msg);
         pthread_mutex_unlock(&m->mu);
     }
     uint64_t now = sti_now_us(host);
     if (m->joined) {
-        brk_controller_missed(broker, now);
+        brk_probe_peers_if_no_controller(broker, now);
     }
     bool cut_off = m->joined && brk_is_cut_off(broker, now);
     if (cut_off != m->cut_off) {
@@ -373,7 +374,7 @@ uint64_t brk_membership_run(void *ctx)
     uint64_t now = sti_now_us(host);
     int state = host->node_state(host->ctx);
     if (state == STI_NODE_STARTING) {
-        return now + START_LOOK_US; /* not all listeners are open */
+        return now + FAST_CHECK_US; /* not all listeners are open */
     }
     /* Others can take over while the transports still finish what they have. */
     if (state >= STI_NODE_DRAINING) {
@@ -381,24 +382,24 @@ uint64_t brk_membership_run(void *ctx)
     }
     const struct cat_image *image = cat_get(broker->catalog);
     const struct cat_node *node = cat_node(image, host->node->node_id);
-    bool in = node != NULL && node->incarnation == host->node->incarnation;
+    bool registered = node != NULL && node->incarnation == host->node->incarnation;
     pthread_mutex_lock(&m->mu);
-    bool listed = m->registered == m->listed;
+    bool listeners_current = m->registered_version == m->listeners_version;
     pthread_mutex_unlock(&m->mu);
     brk_set_secured_node(broker, secured_node(image, host->node->node_id)); /* before it joins */
-    bool current = in && listed && node->secured == brk_is_secured(broker) &&
+    bool current = registered && listeners_current && node->secured == brk_is_secured(broker) &&
                    node->refuses == (brk_check_auth_plugin(broker, NULL) != STI_OK);
     if (atomic_load(&m->leaving)) {
         leave_run(broker, image, now);
-    } else if (in ? !current : !m->joined) {
+    } else if (registered ? !current : !m->joined) {
         node_register(broker, image, now);
     }
     cat_unref(image);
-    contact_check(broker, in);
-    if (in && !m->joined && !atomic_load(&m->leaving)) {
+    contact_check(broker, registered);
+    if (registered && !m->joined && !atomic_load(&m->leaving)) {
         join(broker);
     }
-    return m->handed_over ? BRK_NEVER : now + (atomic_load(&m->leaving) ? START_LOOK_US : LOOK_US);
+    return m->handed_over ? BRK_NEVER : now + (atomic_load(&m->leaving) ? FAST_CHECK_US : CHECK_US);
 }
 
 /* That power was lost is noted before the node is ready: if it is killed after that, the next start
@@ -416,8 +417,8 @@ void brk_membership_init(struct broker *broker)
 {
     struct brk_membership *m = &broker->cluster->membership;
     pthread_mutex_init(&m->mu, NULL);
-    brk_pending_init(&m->left);
-    brk_pending_add(&m->left, 1);
+    brk_pending_init(&m->handover);
+    brk_pending_add(&m->handover, 1);
     brk_ticker_init(&m->ticker, broker->host, brk_membership_run, broker);
 }
 
@@ -431,6 +432,6 @@ void brk_membership_fini(struct broker *broker)
     free(m->listeners);
     free(m->known);
     brk_ticker_fini(&m->ticker);
-    brk_pending_fini(&m->left);
+    brk_pending_fini(&m->handover);
     pthread_mutex_destroy(&m->mu);
 }

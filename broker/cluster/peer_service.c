@@ -9,7 +9,7 @@
 #include "lib/base/cursor.h"
 #include "streamit/internal/control.pb-c.h"
 
-enum { CLOCK_MS = 60000 };
+enum { CLOCK_SKEW_MAX_MS = 60000 };
 
 void *brk_peer_unpack(const ProtobufCMessageDescriptor *type, const struct sti_slice *slices,
                       uint32_t count)
@@ -39,7 +39,7 @@ void brk_peer_reply(struct broker *broker, struct sti_peer_incoming *incoming,
 void brk_clock_compare(struct broker *broker, int64_t ahead_ms)
 {
     const struct sti_host *host = broker->host;
-    bool differs = llabs(ahead_ms) > CLOCK_MS;
+    bool differs = llabs(ahead_ms) > CLOCK_SKEW_MAX_MS;
     if (atomic_exchange(&broker->clock_differs, differs) != differs) {
         sti_log(host, differs ? STI_LOG_ERROR : STI_LOG_INFO, "clock_differs",
                 differs ? "the system clock of this node differs from the clocks of most nodes: "
@@ -52,7 +52,7 @@ void brk_clock_compare(struct broker *broker, int64_t ahead_ms)
     }
 }
 
-static void ping(struct broker *broker, struct sti_peer_incoming *incoming)
+static void serve_ping(struct broker *broker, struct sti_peer_incoming *incoming)
 {
     Streamit__Internal__PingAnswer m = STREAMIT__INTERNAL__PING_ANSWER__INIT;
     const struct cat_image *image = cat_get(broker->catalog);
@@ -64,7 +64,7 @@ static void ping(struct broker *broker, struct sti_peer_incoming *incoming)
     if (request != NULL && request->term >= term) { /* not from one that was replaced */
         /* A node that does not know yet that it was fenced may believe that it leads. */
         if (image->index >= request->changed && request->heard == broker->host->node->incarnation) {
-            brk_contact(broker, request->heard_us);
+            brk_record_contact(broker, request->heard_us);
         }
         brk_clock_compare(
             broker, request->clock_ms == 0 ? 0 : sti_now_ms(broker->host) - request->clock_ms);
@@ -79,8 +79,8 @@ static void ping(struct broker *broker, struct sti_peer_incoming *incoming)
     brk_peer_reply(broker, incoming, &m.base);
 }
 
-static void ends(struct broker *broker, const struct sti_peer *peer,
-                 struct sti_peer_incoming *incoming)
+static void serve_ends(struct broker *broker, const struct sti_peer *peer,
+                       struct sti_peer_incoming *incoming)
 {
     Streamit__Internal__EndsAnswer m = STREAMIT__INTERNAL__ENDS_ANSWER__INIT;
     Streamit__Internal__EndsRequest *request = brk_peer_unpack(
@@ -117,17 +117,17 @@ static void handle(void *ctx, struct sti_peer_incoming *incoming)
     struct broker *broker = ctx;
     const struct sti_peer *peer = sti_peer_of(&broker->cluster->peer);
     if (strcmp(incoming->method, "ping") == 0) {
-        ping(broker, incoming);
+        serve_ping(broker, incoming);
     } else if (strcmp(incoming->method, "ends") == 0) {
-        ends(broker, peer, incoming);
+        serve_ends(broker, peer, incoming);
     } else if (strcmp(incoming->method, "positions") == 0) {
-        broker->cluster->callbacks->positions(broker, incoming);
+        broker->cluster->callbacks->log_offsets(broker, incoming);
     } else {
         peer->respond(incoming, STI_E_UNSUPPORTED, NULL, NULL, 0);
     }
 }
 
-int brk_ping_serve(struct broker *broker, struct sti_err *err)
+int brk_peer_service_start(struct broker *broker, struct sti_err *err)
 {
     const struct sti_binding *peer = &broker->cluster->peer;
     const struct sti_peer_service service = {.struct_size = sizeof service,
@@ -137,7 +137,7 @@ int brk_ping_serve(struct broker *broker, struct sti_err *err)
     return sti_peer_of(peer)->serve(peer->self, &service, err);
 }
 
-void brk_ping_withdraw(struct broker *broker)
+void brk_peer_service_stop(struct broker *broker)
 {
     const struct sti_binding *peer = &broker->cluster->peer;
     (void)sti_peer_of(peer)->withdraw(peer->self, BRK_CLUSTER_SERVICE, NULL);

@@ -40,21 +40,21 @@ static struct call_state *state_of(struct sti_init_producer *call)
 /* @return -1: none is left. @locks ids->mu held */
 static int64_t id_take(struct brk_producer_ids *ids)
 {
-    if (ids->now.next == ids->now.end) {
-        ids->now = ids->then;
-        ids->then = (struct brk_id_range){0};
+    if (ids->current.next == ids->current.end) {
+        ids->current = ids->spare;
+        ids->spare = (struct brk_id_range){0};
     }
-    return ids->now.next == ids->now.end ? -1 : ids->now.next++;
+    return ids->current.next == ids->current.end ? -1 : ids->current.next++;
 }
 
 /* Is no more than a quarter of the last block left? The caller asks for the next one then. @locks
  * ids->mu held */
-static bool block_wanted(struct brk_producer_ids *ids)
+static bool block_request_begin(struct brk_producer_ids *ids)
 {
-    int64_t left = ids->now.end - ids->now.next + ids->then.end - ids->then.next;
-    bool wanted = left <= ids->count / 8 && !ids->asking;
-    ids->asking = ids->asking || wanted;
-    return wanted;
+    int64_t left = ids->current.end - ids->current.next + ids->spare.end - ids->spare.next;
+    bool needed = left <= ids->count / 8 && !ids->in_progress;
+    ids->in_progress = ids->in_progress || needed;
+    return needed;
 }
 
 static void answer_all(struct sti_init_producer *call)
@@ -68,16 +68,16 @@ static void answer_all(struct sti_init_producer *call)
 
 /* The request for a block has ended: give ids to the calls that wait, or the reason why there are
  * none. @return whether to ask again */
-static bool block_ended(struct brk_producer_ids *ids, int status, const struct sti_err *err)
+static bool block_request_end(struct brk_producer_ids *ids, int status, const struct sti_err *err)
 {
     struct sti_init_producer *answered = NULL;
-    bool again = status == STI_E_PRECONDITION; /* another node was faster */
+    bool retry = status == STI_E_PRECONDITION; /* another node was faster */
     pthread_mutex_lock(&ids->mu);
     if (status == STI_OK) {
-        ids->then = (struct brk_id_range){ids->asked, ids->asked + ids->count};
+        ids->spare = (struct brk_id_range){ids->requested_id, ids->requested_id + ids->count};
         ids->count = ids->count < BLOCK_MAX ? ids->count * 2 : BLOCK_MAX;
     }
-    while (!again && ids->waiting != NULL) {
+    while (!retry && ids->waiting != NULL) {
         struct sti_init_producer *call = ids->waiting;
         int64_t id = status == STI_OK ? id_take(ids) : -1;
         if (status == STI_OK && id == -1) {
@@ -92,26 +92,26 @@ static bool block_ended(struct brk_producer_ids *ids, int status, const struct s
             call->err = *err;
         }
     }
-    ids->asking = again;
-    again = again || (status == STI_OK && block_wanted(ids));
+    ids->in_progress = retry;
+    retry = retry || (status == STI_OK && block_request_begin(ids));
     pthread_mutex_unlock(&ids->mu);
     answer_all(answered);
-    return again;
+    return retry;
 }
 
-static void block_ask(struct brk_producer_ids *ids);
+static void block_request(struct brk_producer_ids *ids);
 
 static void block_done(struct sti_proposal *proposal, int status, const struct sti_err *err)
 {
     struct brk_producer_ids *ids = STI_CONTAINER_OF(proposal, struct brk_producer_ids, proposal);
     free((void *)(uintptr_t)proposal->command);
-    if (block_ended(ids, status, err)) {
-        block_ask(ids);
+    if (block_request_end(ids, status, err)) {
+        block_request(ids);
     }
 }
 
 /* @locks none */
-static void block_ask(struct brk_producer_ids *ids)
+static void block_request(struct brk_producer_ids *ids)
 {
     struct broker *broker = ids->broker;
     struct sti_err err;
@@ -119,9 +119,9 @@ static void block_ask(struct brk_producer_ids *ids)
     sti_err_clear(&err);
     const struct cat_image *image = cat_get(broker->catalog);
     int64_t now = sti_now_ms(broker->host) * IDS_PER_MS;
-    ids->asked = MAX(now, image->next_producer_id);
+    ids->requested_id = MAX(now, image->next_producer_id);
     cat_unref(image);
-    uint8_t *command = cat_encode_producer_ids(ids->asked, ids->count, &len);
+    uint8_t *command = cat_encode_producer_ids(ids->requested_id, ids->count, &len);
     /* Small and rare enough for the reserve, so that a full disk stops no topic in memory. */
     ids->proposal = (struct sti_proposal){.struct_size = sizeof ids->proposal,
                                           .flags = STI_PROPOSAL_FREES_SPACE,
@@ -133,7 +133,7 @@ static void block_ask(struct brk_producer_ids *ids)
                                    ->propose(broker->metadata.self, &ids->proposal, &err);
     if (rc != STI_OK) {
         free(command);
-        (void)block_ended(ids, rc, &err);
+        (void)block_request_end(ids, rc, &err);
     }
 }
 
@@ -160,10 +160,10 @@ int brk_init_producer(void *self, struct sti_init_producer *call, struct sti_err
         state_of(call)->next = ids->waiting;
         ids->waiting = call;
     }
-    bool ask = block_wanted(ids);
+    bool request = block_request_begin(ids);
     pthread_mutex_unlock(&ids->mu);
-    if (ask) {
-        block_ask(ids);
+    if (request) {
+        block_request(ids);
     }
     if (!waits) {
         call->done(call);

@@ -22,10 +22,12 @@ bool brk_is_leaving(struct broker *broker)
     return atomic_load(&broker->cluster->membership.leaving);
 }
 
-void brk_contact(struct broker *broker, uint64_t when_us)
+void brk_record_contact(struct broker *broker, uint64_t when_us)
 {
-    uint64_t until = when_us + brk_session_us(broker), was = atomic_load(&broker->contact_until_us);
-    while (until > was && !atomic_compare_exchange_weak(&broker->contact_until_us, &was, until)) {
+    uint64_t until = when_us + brk_session_us(broker),
+             previous = atomic_load(&broker->contact_until_us);
+    while (until > previous &&
+           !atomic_compare_exchange_weak(&broker->contact_until_us, &previous, until)) {
     }
 }
 
@@ -39,11 +41,11 @@ struct brk_replica_end brk_replica_end_get(struct broker *broker, const uint8_t 
     if (topic != NULL &&
         brk_lookup(broker, topic->name, topic_id, partition, &part, NULL) == STI_OK) {
         struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
-        int why = snapshot.offline_code;
+        int code = snapshot.offline_code;
         end.known = snapshot.state == BRK_PART_ONLINE;
-        end.damaged = why == STI_E_DATA_LOSS;
+        end.damaged = code == STI_E_DATA_LOSS;
         end.failed =
-            end.damaged || why == STI_E_IO || why == STI_E_POISONED || why == STI_E_DISK_FULL;
+            end.damaged || code == STI_E_IO || code == STI_E_POISONED || code == STI_E_DISK_FULL;
         end.epoch = snapshot.readable ? snapshot.last_epoch : -1;
         end.end = snapshot.written_end;
         end.compacted_end = snapshot.compacted.end;

@@ -20,10 +20,10 @@
 #include "broker/cluster/cluster.h"
 #include "streamit/internal/control.pb-c.h"
 
-enum { ROWS_MAX = 1000, AGAIN_US = 200000, ANSWER_MS = 2000 };
+enum { ROWS_MAX = 1000, RETRY_US = 200000, REQUEST_TIMEOUT_MS = 2000 };
 
 /* A partition to be decided. */
-struct doubt {
+struct undecided {
     struct cat_elect *elect; /* `leader` is the best one so far */
     const struct cat_topic *topic;
     uint32_t awaited; /* replicas that have to answer and have not, a bit for each */
@@ -33,7 +33,7 @@ struct doubt {
 
 struct round;
 
-struct question {
+struct query {
     struct sti_peer_call call;
     struct round *round;
     int32_t node;
@@ -41,42 +41,42 @@ struct question {
 
 struct round {
     struct broker *broker;
-    struct brk_choice *choice;
-    pthread_mutex_t mu;    /* a leaf, for the doubts */
-    _Atomic uint32_t open; /* questions, and one for who asks them */
-    uint32_t count, question_count;
-    struct question *questions;
-    struct doubt doubts[];
+    struct brk_log_search *search;
+    pthread_mutex_t mu;       /* a leaf, for the doubts */
+    _Atomic uint32_t pending; /* questions, and one for who asks them */
+    uint32_t count, query_count;
+    struct query *queries;
+    struct undecided partitions[];
 };
 
 /* ---- answers ------------------------------------------------------------------------------- */
 
 /* One question less. After the last one the choice is complete. */
-static void question_end(struct round *round)
+static void query_end(struct round *round)
 {
-    struct brk_choice *choice = round->choice;
+    struct brk_log_search *search = round->search;
     struct sti_err err;
-    if (atomic_fetch_sub(&round->open, 1) != 1) {
+    if (atomic_fetch_sub(&round->pending, 1) != 1) {
         return;
     }
     sti_err_clear(&err);
     for (uint32_t i = 0; i < round->count; i++) {
-        const struct doubt *doubt = &round->doubts[i];
-        const struct cat_partition *p = &doubt->topic->partitions[doubt->elect->partition];
-        if (doubt->awaited != 0) {
-            doubt->elect->leader = -1;
+        const struct undecided *undecided = &round->partitions[i];
+        const struct cat_partition *p = &undecided->topic->partitions[undecided->elect->partition];
+        if (undecided->awaited != 0) {
+            undecided->elect->leader = -1;
             sti_err_set(
                 &err, STI_E_UNAVAILABLE,
                 "%.100s-%d: node %d did not report the end of its log, which may be the "
                 "longest; try again, or set unclean.leader.election.enable if its disk has failed",
-                doubt->topic->name, doubt->elect->partition,
-                p->replicas[__builtin_ctz(doubt->awaited)]);
+                undecided->topic->name, undecided->elect->partition,
+                p->replicas[__builtin_ctz(undecided->awaited)]);
         }
     }
     pthread_mutex_destroy(&round->mu);
-    free(round->questions);
+    free(round->queries);
     free(round);
-    choice->done(choice, err.code, &err);
+    search->done(search, err.code, &err);
 }
 
 /* Above 0: the first log is the better one. 0: they are equally good. */
@@ -92,29 +92,31 @@ static int end_compare(const struct brk_replica_end *a, const struct brk_replica
 }
 
 /* The answer of a node for one partition. Among equal logs the order of the replicas decides. */
-static void take(struct round *round, struct doubt *doubt, int32_t node,
-                 const struct brk_replica_end *end)
+static void record_end(struct round *round, struct undecided *undecided, int32_t node,
+                       const struct brk_replica_end *end)
 {
-    const struct cat_partition *p = &doubt->topic->partitions[doubt->elect->partition];
+    const struct cat_partition *p = &undecided->topic->partitions[undecided->elect->partition];
     int replica = cat_replica_index(p, node);
-    bool candidate = end->known || (end->damaged && round->choice->forced);
-    if (replica < 0 || !(candidate || (end->failed && doubt->unclean))) {
+    bool candidate = end->known || (end->damaged && round->search->forced);
+    if (replica < 0 || !(candidate || (end->failed && undecided->unclean))) {
         return;
     }
     pthread_mutex_lock(&round->mu);
-    doubt->awaited &= ~(1u << replica);
-    int order = !candidate ? -1 : doubt->elect->leader < 0 ? 1 : end_compare(end, &doubt->best);
-    if (order > 0 || (order == 0 && replica < cat_replica_index(p, doubt->elect->leader))) {
-        doubt->elect->leader = node;
-        doubt->best = *end;
+    undecided->awaited &= ~(1u << replica);
+    int order = !candidate                     ? -1
+                : undecided->elect->leader < 0 ? 1
+                                               : end_compare(end, &undecided->best);
+    if (order > 0 || (order == 0 && replica < cat_replica_index(p, undecided->elect->leader))) {
+        undecided->elect->leader = node;
+        undecided->best = *end;
     }
     pthread_mutex_unlock(&round->mu);
 }
 
-static void answered(struct sti_peer_call *call, int status, const struct sti_err *err)
+static void on_response(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
-    struct question *question = STI_CONTAINER_OF(call, struct question, call);
-    struct round *round = question->round;
+    struct query *query = STI_CONTAINER_OF(call, struct query, call);
+    struct round *round = query->round;
     Streamit__Internal__EndsAnswer *m = NULL;
     (void)err;
     if (status == STI_OK) {
@@ -127,16 +129,16 @@ static void answered(struct sti_peer_call *call, int status, const struct sti_er
                                             .damaged = m->rows[i]->damaged,
                                             .epoch = m->rows[i]->epoch,
                                             .end = m->rows[i]->end};
-        take(round, &round->doubts[i], question->node, &end);
+        record_end(round, &round->partitions[i], query->node, &end);
     }
     streamit__internal__ends_answer__free_unpacked(m, NULL);
-    question_end(round);
+    query_end(round);
 }
 
 /* ---- questions ----------------------------------------------------------------------------- */
 
 /* The same question for each node. @return NULL: no memory */
-static uint8_t *question_pack(const struct round *round, size_t *len)
+static uint8_t *query_pack(const struct round *round, size_t *len)
 {
     Streamit__Internal__EndsRequest m = STREAMIT__INTERNAL__ENDS_REQUEST__INIT;
     m.n_rows = round->count;
@@ -144,8 +146,8 @@ static uint8_t *question_pack(const struct round *round, size_t *len)
     for (uint32_t i = 0; m.rows != NULL && i < round->count; i++) {
         streamit__internal__replica_of__init(m.rows[i]);
         m.rows[i]->topic_id = (ProtobufCBinaryData){
-            .len = 16, .data = (uint8_t *)(uintptr_t)round->doubts[i].topic->id};
-        m.rows[i]->partition = round->doubts[i].elect->partition;
+            .len = 16, .data = (uint8_t *)(uintptr_t)round->partitions[i].topic->id};
+        m.rows[i]->partition = round->partitions[i].elect->partition;
     }
     uint8_t *data = m.rows == NULL ? NULL : cat_pack(&m.base, len);
     free(m.rows);
@@ -153,31 +155,31 @@ static uint8_t *question_pack(const struct round *round, size_t *len)
 }
 
 /* Ask a node, or look here. */
-static void ask(struct round *round, int32_t node, const struct sti_slice *request)
+static void query_send(struct round *round, int32_t node, const struct sti_slice *request)
 {
     struct broker *broker = round->broker;
-    struct question *question = &round->questions[round->question_count++];
+    struct query *query = &round->queries[round->query_count++];
     if (node == broker->host->node->node_id) {
         for (uint32_t i = 0; i < round->count; i++) {
-            struct doubt *doubt = &round->doubts[i];
+            struct undecided *undecided = &round->partitions[i];
             struct brk_replica_end end =
-                brk_replica_end_get(broker, doubt->topic->id, doubt->elect->partition);
-            take(round, doubt, node, &end);
+                brk_replica_end_get(broker, undecided->topic->id, undecided->elect->partition);
+            record_end(round, undecided, node, &end);
         }
         return;
     }
-    *question = (struct question){.round = round,
-                                  .node = node,
-                                  .call = {.struct_size = sizeof question->call,
-                                           .timeout_ms = ANSWER_MS,
-                                           .service = BRK_CLUSTER_SERVICE,
-                                           .method = "ends",
-                                           .request = request,
-                                           .request_count = 1,
-                                           .done = answered}};
-    atomic_fetch_add(&round->open, 1);
-    if (brk_controller_call(broker, node, &question->call) != STI_OK) {
-        question_end(round); /* not the last one: who asks has one */
+    *query = (struct query){.round = round,
+                            .node = node,
+                            .call = {.struct_size = sizeof query->call,
+                                     .timeout_ms = REQUEST_TIMEOUT_MS,
+                                     .service = BRK_CLUSTER_SERVICE,
+                                     .method = "ends",
+                                     .request = request,
+                                     .request_count = 1,
+                                     .done = on_response}};
+    atomic_fetch_add(&round->pending, 1);
+    if (brk_controller_call(broker, node, &query->call) != STI_OK) {
+        query_end(round); /* not the last one: who asks has one */
     }
 }
 
@@ -190,70 +192,70 @@ uint32_t brk_replicas_up(const struct cat_image *image, const struct cat_partiti
     return up;
 }
 
-void brk_choose(struct broker *broker, struct brk_choice *choice)
+void brk_find_longest_logs(struct broker *broker, struct brk_log_search *search)
 {
-    const struct cat_image *image = choice->image;
-    struct round *round = calloc(1, sizeof *round + choice->count * sizeof round->doubts[0]);
-    struct question *questions = calloc(image->nodes->count + 1u, sizeof *questions);
+    const struct cat_image *image = search->image;
+    struct round *round = calloc(1, sizeof *round + search->count * sizeof round->partitions[0]);
+    struct query *queries = calloc(image->nodes->count + 1u, sizeof *queries);
     size_t len = 0;
-    for (uint32_t i = 0; round != NULL && i < choice->count; i++) {
-        const struct cat_topic *topic = cat_find_id(image, choice->rows[i].id);
-        const struct cat_partition *p = &topic->partitions[choice->rows[i].partition];
+    for (uint32_t i = 0; round != NULL && i < search->count; i++) {
+        const struct cat_topic *topic = cat_find_id(image, search->rows[i].id);
+        const struct cat_partition *p = &topic->partitions[search->rows[i].partition];
         if (p->leader < 0) {
-            bool unclean = !choice->forced && cat_allows_unclean(topic);
-            choice->rows[i].accept_loss = true;
-            round->doubts[round->count++] = (struct doubt){
-                .elect = &choice->rows[i],
+            bool unclean = !search->forced && cat_allows_unclean(topic);
+            search->rows[i].accept_loss = true;
+            round->partitions[round->count++] = (struct undecided){
+                .elect = &search->rows[i],
                 .topic = topic,
                 .unclean = unclean,
-                .awaited = choice->forced || unclean ? brk_replicas_up(image, p) : p->doubtful};
+                .awaited = search->forced || unclean ? brk_replicas_up(image, p) : p->doubtful};
         }
     }
-    uint8_t *data = round == NULL || questions == NULL ? NULL : question_pack(round, &len);
+    uint8_t *data = round == NULL || queries == NULL ? NULL : query_pack(round, &len);
     if (data == NULL) {
         struct sti_err err;
-        free(questions);
+        free(queries);
         free(round);
-        choice->done(choice, sti_err_set(&err, STI_E_NO_MEMORY, "out of memory"), &err);
+        search->done(search, sti_err_set(&err, STI_E_NO_MEMORY, "out of memory"), &err);
         return;
     }
     const struct sti_slice request = sti_slice_borrow(data, len);
     round->broker = broker;
-    round->choice = choice;
-    round->questions = questions;
+    round->search = search;
+    round->queries = queries;
     pthread_mutex_init(&round->mu, NULL);
-    atomic_init(&round->open, 1);
+    atomic_init(&round->pending, 1);
     for (uint32_t i = 0; round->count > 0 && i < image->nodes->count; i++) {
         if (!image->nodes->rows[i]->fenced) {
-            ask(round, image->nodes->rows[i]->id, &request);
+            query_send(round, image->nodes->rows[i]->id, &request);
         }
     }
     free(data);
-    question_end(round);
+    query_end(round);
 }
 
 /* ---- what the controller decides by itself ------------------------------------------------- */
 
 struct election {
-    struct brk_choice choice;
-    struct brk_proposal commit;
+    struct brk_log_search search;
+    struct brk_proposal proposal;
     uint32_t decided;
     struct cat_elect rows[ROWS_MAX];
 };
 
 static void election_free(struct election *election)
 {
-    struct broker *broker = election->commit.broker;
-    cat_unref(election->choice.image);
+    struct broker *broker = election->proposal.broker;
+    cat_unref(election->search.image);
     free(election);
-    atomic_store(&broker->cluster->resolving.asking, false);
-    brk_ticker_schedule(&broker->cluster->resolving.ticker, sti_now_us(broker->host) + AGAIN_US);
+    atomic_store(&broker->cluster->recovery.in_progress, false);
+    brk_ticker_schedule(&broker->cluster->recovery.ticker, sti_now_us(broker->host) + RETRY_US);
 }
 
-static void elected(struct brk_proposal *commit, int status, const struct sti_err *err)
+static void election_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
 {
-    struct election *election = STI_CONTAINER_OF(commit, struct election, commit);
-    sti_log(commit->broker->host, STI_LOG_WARN,
+    struct election *election = STI_CONTAINER_OF(proposal, struct election, proposal);
+    sti_log(proposal->broker->host, STI_LOG_WARN,
             status == STI_OK ? "doubtful_leaders_elected" : "doubtful_leaders_refused",
             status == STI_OK ? "no available replica of some partitions is certain to have all "
                                "records: the one with the longest log becomes leader"
@@ -263,24 +265,24 @@ static void elected(struct brk_proposal *commit, int status, const struct sti_er
 }
 
 /* Elect where all replicas have answered that had to. */
-static void chosen(struct brk_choice *choice, int status, const struct sti_err *err)
+static void search_done(struct brk_log_search *search, int status, const struct sti_err *err)
 {
-    struct election *election = STI_CONTAINER_OF(choice, struct election, choice);
-    struct broker *broker = election->commit.broker;
+    struct election *election = STI_CONTAINER_OF(search, struct election, search);
+    struct broker *broker = election->proposal.broker;
     uint64_t term;
     size_t len = 0;
     (void)status;
     (void)err;
-    for (uint32_t i = 0; i < choice->count; i++) {
+    for (uint32_t i = 0; i < search->count; i++) {
         if (election->rows[i].leader >= 0) {
             election->rows[election->decided++] = election->rows[i];
         }
     }
-    uint32_t *skip = &broker->cluster->resolving.skip;
-    *skip = choice->count == ROWS_MAX ? *skip + choice->count - election->decided : 0;
+    uint32_t *skip = &broker->cluster->recovery.skip;
+    *skip = search->count == ROWS_MAX ? *skip + search->count - election->decided : 0;
     if (election->decided > 0 && brk_is_controller(broker, &term)) {
         uint8_t *command = cat_encode_elect(election->rows, election->decided, term, &len);
-        brk_propose(broker, &election->commit, 0, command, len);
+        brk_propose(broker, &election->proposal, 0, command, len);
     } else {
         election_free(election);
     }
@@ -297,7 +299,8 @@ static bool is_decidable(const struct cat_image *image, const struct cat_topic *
 }
 
 /* Rows for such partitions, without the first `skip`. @return their number */
-static uint32_t find(const struct cat_image *image, uint32_t skip, struct cat_elect rows[ROWS_MAX])
+static uint32_t find_decidable(const struct cat_image *image, uint32_t skip,
+                               struct cat_elect rows[ROWS_MAX])
 {
     struct cat_cursor at = {0};
     const struct cat_topic *topic;
@@ -314,29 +317,29 @@ static uint32_t find(const struct cat_image *image, uint32_t skip, struct cat_el
     return count;
 }
 
-uint64_t brk_doubtful_run(void *ctx)
+uint64_t brk_unclean_recovery_run(void *ctx)
 {
     struct broker *broker = ctx;
     uint64_t term;
-    if (!brk_is_controller(broker, &term) || atomic_load(&broker->cluster->resolving.asking)) {
+    if (!brk_is_controller(broker, &term) || atomic_load(&broker->cluster->recovery.in_progress)) {
         return BRK_NEVER;
     }
     const struct cat_image *image = cat_get(broker->catalog);
     bool any = image->leaderless > 0 && image->nodes != NULL;
     struct election *election = any ? calloc(1, sizeof *election) : NULL;
-    uint32_t skip = broker->cluster->resolving.skip;
-    uint32_t count = election == NULL ? 0 : find(image, skip, election->rows);
+    uint32_t skip = broker->cluster->recovery.skip;
+    uint32_t count = election == NULL ? 0 : find_decidable(image, skip, election->rows);
     if (count == 0) {
         free(election);
         cat_unref(image);
-        broker->cluster->resolving.skip = 0;
-        return skip > 0 ? sti_now_us(broker->host) + AGAIN_US : BRK_NEVER;
+        broker->cluster->recovery.skip = 0;
+        return skip > 0 ? sti_now_us(broker->host) + RETRY_US : BRK_NEVER;
     }
-    election->commit.broker = broker;
-    election->commit.done = elected;
-    election->choice =
-        (struct brk_choice){.image = image, .rows = election->rows, .count = count, .done = chosen};
-    atomic_store(&broker->cluster->resolving.asking, true);
-    brk_choose(broker, &election->choice);
+    election->proposal.broker = broker;
+    election->proposal.done = election_done;
+    election->search = (struct brk_log_search){
+        .image = image, .rows = election->rows, .count = count, .done = search_done};
+    atomic_store(&broker->cluster->recovery.in_progress, true);
+    brk_find_longest_logs(broker, &election->search);
     return BRK_NEVER;
 }

@@ -6,10 +6,10 @@
 
 static const struct {
     const char *name, *help, *event;
-} answers[BRK_CALLS] = {{"streamit_produce_partitions_total",
-                         "Partitions in produce requests, by result code", "append_failed"},
-                        {"streamit_fetch_partitions_total",
-                         "Partitions in fetch requests, by result code", "read_failed"}};
+} call_metrics[BRK_CALLS] = {{"streamit_produce_partitions_total",
+                              "Partitions in produce requests, by result code", "append_failed"},
+                             {"streamit_fetch_partitions_total",
+                              "Partitions in fetch requests, by result code", "read_failed"}};
 
 struct sti_metric *brk_metric(const struct broker *broker, int type, const char *name,
                               const char *labels, const char *help)
@@ -136,12 +136,12 @@ void brk_metrics_register(struct broker *broker)
             brk_metric(broker, table[i].type, table[i].name, table[i].labels, table[i].help);
         memcpy((char *)m + table[i].at, &metric, sizeof(void *));
     }
-    m->produce_rows_ok = brk_metric(broker, COUNTER, answers[BRK_CALL_PRODUCE].name, "code=\"OK\"",
-                                    answers[BRK_CALL_PRODUCE].help);
-    m->fetch_rows_ok = brk_metric(broker, COUNTER, answers[BRK_CALL_FETCH].name, "code=\"OK\"",
-                                  answers[BRK_CALL_FETCH].help);
-    broker->timeouts.waits = brk_metric(broker, GAUGE, "streamit_requests_waiting", NULL,
-                                        "Requests that wait for acknowledgements or records");
+    m->produce_rows_ok = brk_metric(broker, COUNTER, call_metrics[BRK_CALL_PRODUCE].name,
+                                    "code=\"OK\"", call_metrics[BRK_CALL_PRODUCE].help);
+    m->fetch_rows_ok = brk_metric(broker, COUNTER, call_metrics[BRK_CALL_FETCH].name, "code=\"OK\"",
+                                  call_metrics[BRK_CALL_FETCH].help);
+    broker->timeouts.waiting = brk_metric(broker, GAUGE, "streamit_requests_waiting", NULL,
+                                          "Requests that wait for acknowledgements or records");
     broker->timeouts.expired =
         brk_metric(broker, COUNTER, "streamit_requests_expired_total", NULL,
                    "Waiting requests that reached their time limit; normal for idle consumers");
@@ -166,8 +166,8 @@ void brk_metrics_failed(struct broker *broker, int call, int status)
     if (found == NULL) {
         char labels[64];
         (void)snprintf(labels, sizeof labels, "code=\"%s\"", sti_status_name(-(int)code));
-        found =
-            brk_metric(broker, STI_METRIC_COUNTER, answers[call].name, labels, answers[call].help);
+        found = brk_metric(broker, STI_METRIC_COUNTER, call_metrics[call].name, labels,
+                           call_metrics[call].help);
         atomic_store_explicit(slot, found, memory_order_release);
     }
     sti_metric_add(found, 1);
@@ -177,7 +177,7 @@ void brk_metrics_failed_and_log(struct broker *broker, int call, const char *top
                                 int32_t partition, int status, const struct sti_err *err)
 {
     if (status == STI_E_IO || status == STI_E_RESOURCE_EXHAUSTED || status == STI_E_NO_MEMORY) {
-        sti_log(broker->host, STI_LOG_WARN, answers[call].event,
+        sti_log(broker->host, STI_LOG_WARN, call_metrics[call].event,
                 err == NULL || err->msg[0] == '\0' ? sti_status_text(status) : err->msg,
                 STI_F_STR("topic", topic), STI_F_INT("partition", partition),
                 STI_F_STR("code", sti_status_name(status)));

@@ -24,8 +24,8 @@ void brk_ticker_schedule(struct brk_ticker *ticker, uint64_t due_us)
     bool sooner = !ticker->running && !ticker->stopped && due_us < atomic_load(&ticker->due_us);
     if (sooner && (!ticker->armed || host->timer_cancel(host->ctx, &ticker->timer))) {
         arm(ticker, due_us);
-    } else if (due_us < ticker->wanted_us) {
-        ticker->wanted_us = due_us; /* it is running, or about to, and checks this afterwards */
+    } else if (due_us < ticker->requested_us) {
+        ticker->requested_us = due_us; /* it is running, or about to, and checks this afterwards */
     }
     pthread_mutex_unlock(&ticker->mu);
 }
@@ -36,14 +36,14 @@ static void timer_run(struct sti_task *task)
     pthread_mutex_lock(&ticker->mu);
     ticker->armed = false;
     ticker->running = true;
-    ticker->wanted_us = BRK_NEVER;
+    ticker->requested_us = BRK_NEVER;
     atomic_store(&ticker->due_us, BRK_NEVER); /* later requests are not covered by this run */
     bool stopped = ticker->stopped;
     pthread_mutex_unlock(&ticker->mu);
     uint64_t next = stopped ? BRK_NEVER : ticker->run(ticker->ctx);
     pthread_mutex_lock(&ticker->mu);
     ticker->running = false;
-    next = MIN(next, ticker->wanted_us);
+    next = MIN(next, ticker->requested_us);
     if (!ticker->stopped && next != BRK_NEVER) {
         arm(ticker, next);
     }
@@ -59,7 +59,7 @@ void brk_ticker_init(struct brk_ticker *ticker, const struct sti_host *host,
     ticker->run = run;
     ticker->ctx = ctx;
     ticker->timer.task.run = timer_run;
-    ticker->wanted_us = BRK_NEVER;
+    ticker->requested_us = BRK_NEVER;
     atomic_init(&ticker->due_us, BRK_NEVER);
     pthread_mutex_init(&ticker->mu, NULL);
     pthread_cond_init(&ticker->ended, NULL);

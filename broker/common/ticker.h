@@ -26,7 +26,7 @@ struct brk_ticker {
     pthread_mutex_t mu; /* held while the host's timer is armed; else a leaf */
     pthread_cond_t ended;
     _Atomic uint64_t due_us;      /* when the timer fires; BRK_NEVER: it is not armed */
-    uint64_t wanted_us;           /* requested during a run. @locks mu */
+    uint64_t requested_us;        /* requested during a run. @locks mu */
     bool armed, running, stopped; /* @locks mu */
 };
 

@@ -6,13 +6,13 @@
 
 /* The shard of a timeout is chosen when it is first started, and never changes. The choice does not
  * depend on an address, so that a simulated seed takes the same course with any heap layout. */
-static struct brk_wheel_shard *shard_choose(struct brk_timeouts *t, struct brk_timeout *wait)
+static struct brk_wheel_shard *shard_choose(struct brk_timeouts *t, struct brk_timeout *timeout)
 {
-    static _Thread_local uint8_t turn;
-    uint8_t number = atomic_load_explicit(&wait->shard, memory_order_relaxed);
+    static _Thread_local uint8_t counter;
+    uint8_t number = atomic_load_explicit(&timeout->shard, memory_order_relaxed);
     if (number == 0) {
-        number = (uint8_t)(1 + turn++ % BRK_WHEEL_SHARDS);
-        atomic_store_explicit(&wait->shard, number, memory_order_relaxed);
+        number = (uint8_t)(1 + counter++ % BRK_WHEEL_SHARDS);
+        atomic_store_explicit(&timeout->shard, number, memory_order_relaxed);
     }
     return &t->shards[number - 1];
 }
@@ -20,25 +20,25 @@ static struct brk_wheel_shard *shard_choose(struct brk_timeouts *t, struct brk_t
 /* ---- slots --------------------------------------------------------------------------------- */
 
 /* @locks shard->mu held */
-static void slot_link(struct brk_wheel_shard *shard, struct brk_timeout *wait)
+static void slot_link(struct brk_wheel_shard *shard, struct brk_timeout *timeout)
 {
-    uint64_t slot = wait->due_tick % BRK_WHEEL_SLOTS;
-    list_push_front(&shard->slots[slot], &wait->node);
+    uint64_t slot = timeout->due_tick % BRK_WHEEL_SLOTS;
+    list_push_front(&shard->slots[slot], &timeout->node);
     shard->used[slot / 64] |= UINT64_C(1) << (slot % 64);
     shard->count++;
-    wait->armed = true;
+    timeout->armed = true;
 }
 
 /* @locks shard->mu held */
-static void slot_unlink(struct brk_wheel_shard *shard, struct brk_timeout *wait)
+static void slot_unlink(struct brk_wheel_shard *shard, struct brk_timeout *timeout)
 {
-    uint64_t slot = wait->due_tick % BRK_WHEEL_SLOTS;
-    list_remove(&wait->node);
+    uint64_t slot = timeout->due_tick % BRK_WHEEL_SLOTS;
+    list_remove(&timeout->node);
     if (list_is_empty(&shard->slots[slot])) {
         shard->used[slot / 64] &= ~(UINT64_C(1) << (slot % 64));
     }
     shard->count--;
-    wait->armed = false;
+    timeout->armed = false;
 }
 
 static bool slot_used(const struct brk_wheel_shard *shard, uint64_t tick)
@@ -51,7 +51,7 @@ static bool slot_used(const struct brk_wheel_shard *shard, uint64_t tick)
  */
 static void take_due(struct brk_wheel_shard *shard, uint64_t now, struct list *due)
 {
-    uint64_t from = shard->seen_tick + 1;
+    uint64_t from = shard->expired_tick + 1;
     if (now >= BRK_WHEEL_SLOTS && from <= now - BRK_WHEEL_SLOTS) {
         from = now - BRK_WHEEL_SLOTS + 1; /* each slot once is enough */
     }
@@ -59,27 +59,28 @@ static void take_due(struct brk_wheel_shard *shard, uint64_t now, struct list *d
         if (!slot_used(shard, tick)) {
             continue;
         }
-        LIST_FOR_EACH_SAFE (wait, &shard->slots[tick % BRK_WHEEL_SLOTS], struct brk_timeout, node) {
-            if (wait->due_tick <= now) {
-                slot_unlink(shard, wait);
-                list_push_back(due, &wait->node);
+        LIST_FOR_EACH_SAFE (timeout, &shard->slots[tick % BRK_WHEEL_SLOTS], struct brk_timeout,
+                            node) {
+            if (timeout->due_tick <= now) {
+                slot_unlink(shard, timeout);
+                list_push_back(due, &timeout->node);
             }
         }
     }
-    shard->seen_tick = MAX(shard->seen_tick, now);
+    shard->expired_tick = MAX(shard->expired_tick, now);
 }
 
 /* The next tick to run at: the first one with a timeout that is due, else the end of this turn.
  * @return UINT64_MAX: there are no timeouts. @locks shard->mu held */
 static uint64_t next_due(const struct brk_wheel_shard *shard)
 {
-    uint64_t last = shard->seen_tick + BRK_WHEEL_SLOTS;
-    for (uint64_t tick = shard->seen_tick + 1; tick < last && shard->count > 0; tick++) {
+    uint64_t last = shard->expired_tick + BRK_WHEEL_SLOTS;
+    for (uint64_t tick = shard->expired_tick + 1; tick < last && shard->count > 0; tick++) {
         if (!slot_used(shard, tick)) {
             continue;
         }
-        LIST_FOR_EACH (wait, &shard->slots[tick % BRK_WHEEL_SLOTS], struct brk_timeout, node) {
-            if (wait->due_tick == tick) {
+        LIST_FOR_EACH (timeout, &shard->slots[tick % BRK_WHEEL_SLOTS], struct brk_timeout, node) {
+            if (timeout->due_tick == tick) {
                 return tick;
             }
         }
@@ -99,11 +100,11 @@ static uint64_t shard_run(struct brk_timeouts *t, struct brk_wheel_shard *shard,
     uint64_t next = next_due(shard);
     pthread_mutex_unlock(&shard->mu);
     while (!list_is_empty(&due)) {
-        struct brk_timeout *wait = LIST_OBJECT(list_pop_front(&due), struct brk_timeout, node);
+        struct brk_timeout *timeout = LIST_OBJECT(list_pop_front(&due), struct brk_timeout, node);
         expired++;
-        wait->expire(wait); /* may free it */
+        timeout->expire(timeout); /* may free it */
     }
-    sti_metric_sub(t->waits, expired);
+    sti_metric_sub(t->waiting, expired);
     sti_metric_add(t->expired, expired);
     return next;
 }
@@ -121,33 +122,33 @@ static uint64_t timeouts_run(void *ctx)
 
 /* ---- starting and cancelling --------------------------------------------------------------- */
 
-void brk_timeout_start(struct brk_timeouts *t, struct brk_timeout *wait, uint64_t due_us)
+void brk_timeout_start(struct brk_timeouts *t, struct brk_timeout *timeout, uint64_t due_us)
 {
-    struct brk_wheel_shard *shard = shard_choose(t, wait);
+    struct brk_wheel_shard *shard = shard_choose(t, timeout);
     uint64_t tick = due_us / BRK_TICK_US + (due_us % BRK_TICK_US != 0 ? 1u : 0u);
-    sti_metric_add(t->waits, 1);
+    sti_metric_add(t->waiting, 1);
     pthread_mutex_lock(&shard->mu);
-    tick = MAX(tick, shard->seen_tick + 1);
-    wait->due_tick = tick;
-    slot_link(shard, wait);
+    tick = MAX(tick, shard->expired_tick + 1);
+    timeout->due_tick = tick;
+    slot_link(shard, timeout);
     pthread_mutex_unlock(&shard->mu);
     brk_ticker_schedule(&t->ticker, tick * BRK_TICK_US);
 }
 
-bool brk_timeout_cancel(struct brk_timeouts *t, struct brk_timeout *wait)
+bool brk_timeout_cancel(struct brk_timeouts *t, struct brk_timeout *timeout)
 {
-    uint8_t number = atomic_load_explicit(&wait->shard, memory_order_relaxed);
+    uint8_t number = atomic_load_explicit(&timeout->shard, memory_order_relaxed);
     if (number == 0) {
         return false;
     }
     struct brk_wheel_shard *shard = &t->shards[number - 1];
     pthread_mutex_lock(&shard->mu);
-    bool armed = wait->armed;
+    bool armed = timeout->armed;
     if (armed) {
-        slot_unlink(shard, wait);
+        slot_unlink(shard, timeout);
     }
     pthread_mutex_unlock(&shard->mu);
-    sti_metric_sub(t->waits, armed ? 1 : 0);
+    sti_metric_sub(t->waiting, armed ? 1 : 0);
     return armed;
 }
 
@@ -159,7 +160,7 @@ void brk_timeouts_init(struct brk_timeouts *t, const struct sti_host *host)
     brk_ticker_init(&t->ticker, host, timeouts_run, t);
     for (int i = 0; i < BRK_WHEEL_SHARDS; i++) {
         pthread_mutex_init(&t->shards[i].mu, NULL);
-        t->shards[i].seen_tick = sti_now_us(host) / BRK_TICK_US;
+        t->shards[i].expired_tick = sti_now_us(host) / BRK_TICK_US;
     }
 }
 

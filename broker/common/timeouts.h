@@ -31,19 +31,19 @@ struct brk_timeout {
     uint64_t due_tick;     /* @locks shard mu */
     bool armed;            /* @locks shard mu */
     _Atomic uint8_t shard; /* 1 + the index of its shard; 0: it was never started */
-    void (*expire)(struct brk_timeout *wait);
+    void (*expire)(struct brk_timeout *timeout);
 };
 
 struct brk_wheel_shard {
-    pthread_mutex_t mu; /* a leaf */
-    uint64_t seen_tick; /* all timeouts up to this tick have expired */
+    pthread_mutex_t mu;    /* a leaf */
+    uint64_t expired_tick; /* all timeouts up to this tick have expired */
     uint64_t count;
     uint64_t used[BRK_WHEEL_SLOTS / 64]; /* one bit per slot: not empty */
     struct list slots[BRK_WHEEL_SLOTS];
 };
 
 struct brk_timeouts {
-    struct sti_metric *waits, *expired;
+    struct sti_metric *waiting, *expired;
     struct brk_wheel_shard shards[BRK_WHEEL_SHARDS];
     struct brk_ticker ticker;
 };
@@ -55,8 +55,8 @@ void brk_timeouts_fini(struct brk_timeouts *timeouts);
 
 /* Start a timeout: wait->expire is called once, after `due_us` (monotonic). It must not be started
  * again before it has expired or was cancelled. Any thread. */
-void brk_timeout_start(struct brk_timeouts *timeouts, struct brk_timeout *wait, uint64_t due_us);
+void brk_timeout_start(struct brk_timeouts *timeouts, struct brk_timeout *timeout, uint64_t due_us);
 /* @return true: `expire` will not be called; false: it was, will be now, or nothing was started */
-bool brk_timeout_cancel(struct brk_timeouts *timeouts, struct brk_timeout *wait);
+bool brk_timeout_cancel(struct brk_timeouts *timeouts, struct brk_timeout *timeout);
 
 #endif /* STREAMIT_BROKER_COMMON_TIMEOUTS_H */

@@ -18,66 +18,66 @@
 
 #include "broker/limits/limits.h"
 
-static _Atomic uint64_t *counter(struct brk_budget *room, const struct sti_request *request,
+static _Atomic uint64_t *counter(struct brk_budget *budget, const struct sti_request *request,
                                  int row)
 {
     static const uint64_t factors[BRK_SHARE_ROWS] = {UINT64_C(0x9e3779b97f4a7c15),
                                                      UINT64_C(0xc2b2ae3d27d4eb4f)};
     uint64_t h = ((request == NULL ? 0 : request->connection) + 1) * factors[row];
-    return &room->share[row][(h >> 32) % BRK_SHARE_COUNTERS];
+    return &budget->share[row][(h >> 32) % BRK_SHARE_COUNTERS];
 }
 
 /* What the connection has in flight, or more: see above. */
-static uint64_t share_of(struct brk_budget *room, const struct sti_request *request)
+static uint64_t share_of(struct brk_budget *budget, const struct sti_request *request)
 {
-    uint64_t a = atomic_load_explicit(counter(room, request, 0), memory_order_relaxed);
-    uint64_t b = atomic_load_explicit(counter(room, request, 1), memory_order_relaxed);
+    uint64_t a = atomic_load_explicit(counter(budget, request, 0), memory_order_relaxed);
+    uint64_t b = atomic_load_explicit(counter(budget, request, 1), memory_order_relaxed);
     return MIN(a, b);
 }
 
 /* May the connection add `amount`? It has `own` of the `now` in flight. */
-static enum brk_budget_verdict verdict_of(const struct brk_budget *room, uint64_t percent,
+static enum brk_budget_verdict verdict_of(const struct brk_budget *budget, uint64_t percent,
                                           uint64_t now, uint64_t own, uint64_t amount)
 {
     if (now == 0) {
         return BRK_BUDGET_TAKEN;
     }
-    if (amount > room->limit || now > room->limit - amount) {
+    if (amount > budget->limit || now > budget->limit - amount) {
         return BRK_BUDGET_FULL;
     }
-    uint64_t free_after = room->limit - now - amount;
+    uint64_t free_after = budget->limit - now - amount;
     bool within = own == 0 || percent == 0 ||
                   own + amount <= free_after / 100 * percent + free_after % 100 * percent / 100;
     return within ? BRK_BUDGET_TAKEN : BRK_BUDGET_SHARE;
 }
 
-enum brk_budget_verdict brk_budget_enter(struct broker *broker, struct brk_budget *room,
+enum brk_budget_verdict brk_budget_enter(struct broker *broker, struct brk_budget *budget,
                                          const struct sti_request *request, uint64_t amount)
 {
     uint64_t percent = (uint64_t)broker->limits->conf->inflight_share_percent;
-    uint64_t own = share_of(room, request);
-    uint64_t now = atomic_load_explicit(&room->used, memory_order_relaxed);
+    uint64_t own = share_of(budget, request);
+    uint64_t now = atomic_load_explicit(&budget->used, memory_order_relaxed);
     do {
-        enum brk_budget_verdict verdict = verdict_of(room, percent, now, own, amount);
+        enum brk_budget_verdict verdict = verdict_of(budget, percent, now, own, amount);
         if (verdict != BRK_BUDGET_TAKEN) {
-            sti_metric_add(room->refused[verdict], 1);
+            sti_metric_add(budget->refused[verdict], 1);
             return verdict;
         }
-    } while (!atomic_compare_exchange_weak(&room->used, &now, now + amount));
+    } while (!atomic_compare_exchange_weak(&budget->used, &now, now + amount));
     for (int row = 0; row < BRK_SHARE_ROWS; row++) {
-        atomic_fetch_add_explicit(counter(room, request, row), amount, memory_order_relaxed);
+        atomic_fetch_add_explicit(counter(budget, request, row), amount, memory_order_relaxed);
     }
-    sti_metric_add(room->gauge, amount);
+    sti_metric_add(budget->gauge, amount);
     return BRK_BUDGET_TAKEN;
 }
 
-void brk_budget_leave(struct brk_budget *room, const struct sti_request *request, uint64_t amount)
+void brk_budget_leave(struct brk_budget *budget, const struct sti_request *request, uint64_t amount)
 {
     for (int row = 0; row < BRK_SHARE_ROWS; row++) {
-        atomic_fetch_sub_explicit(counter(room, request, row), amount, memory_order_relaxed);
+        atomic_fetch_sub_explicit(counter(budget, request, row), amount, memory_order_relaxed);
     }
-    atomic_fetch_sub(&room->used, amount);
-    sti_metric_sub(room->gauge, amount);
+    atomic_fetch_sub(&budget->used, amount);
+    sti_metric_sub(budget->gauge, amount);
 }
 
 /* ---- transports that wait for room --------------------------------------------------------- */
@@ -100,13 +100,13 @@ void brk_admission_leave(struct broker *broker, const struct sti_request *reques
     }
 }
 
-static bool admit_waits(struct broker *broker, const struct sti_admit *admit)
+static bool admit_must_wait(struct broker *broker, const struct sti_admit *admit)
 {
-    struct brk_budget *room = &broker->limits->produce_budget;
+    struct brk_budget *budget = &broker->limits->produce_budget;
     uint64_t percent = (uint64_t)broker->limits->conf->inflight_share_percent;
-    uint64_t now = atomic_load(&room->used);
-    uint64_t own = admit->request == NULL ? 0 : share_of(room, admit->request);
-    return verdict_of(room, percent, now, own, admit->bytes) != BRK_BUDGET_TAKEN;
+    uint64_t now = atomic_load(&budget->used);
+    uint64_t own = admit->request == NULL ? 0 : share_of(budget, admit->request);
+    return verdict_of(budget, percent, now, own, admit->bytes) != BRK_BUDGET_TAKEN;
 }
 
 /* The flag is set before the second check. So a request that ends meanwhile is either noticed by
@@ -115,12 +115,12 @@ int brk_admit(void *self, struct sti_admit *admit)
 {
     struct broker *broker = self;
     int rc = STI_OK;
-    if (!admit_waits(broker, admit)) {
+    if (!admit_must_wait(broker, admit)) {
         return STI_OK;
     }
     pthread_mutex_lock(&broker->limits->admit_mu);
     atomic_store(&broker->limits->admit_waiting, true);
-    if (admit_waits(broker, admit)) {
+    if (admit_must_wait(broker, admit)) {
         admit->next = NULL;
         if (broker->limits->admit_tail != NULL) {
             broker->limits->admit_tail->next = admit;

@@ -14,7 +14,7 @@
         .peer = "", .listener = "", .trace_id = ""                                                 \
     }
 const struct sti_request brk_internal_request = REQUEST_OF("");
-static const struct sti_request nobody = REQUEST_OF(STI_PRINCIPAL_ANONYMOUS);
+static const struct sti_request anonymous_request = REQUEST_OF(STI_PRINCIPAL_ANONYMOUS);
 
 int brk_audit(struct broker *broker, struct sti_audit event, struct sti_err *err)
 {
@@ -42,15 +42,15 @@ int brk_check_auth_plugin(const struct broker *broker, struct sti_err *err)
 void brk_set_secured_node(struct broker *broker, int32_t secured_node)
 {
     const struct sti_host *host = broker->host;
-    struct sti_err why = {0};
+    struct sti_err cause = {0};
     if (broker->limits->has_auth ||
         atomic_exchange(&broker->limits->secured_node, secured_node) == secured_node) {
         return;
     }
-    bool open = brk_check_auth_plugin(broker, &why) == STI_OK;
-    host->health(host->ctx, "auth_missing", open ? STI_HEALTH_OK : STI_HEALTH_NOT_READY, why.msg);
+    bool open = brk_check_auth_plugin(broker, &cause) == STI_OK;
+    host->health(host->ctx, "auth_missing", open ? STI_HEALTH_OK : STI_HEALTH_NOT_READY, cause.msg);
     if (!open) {
-        sti_log(host, STI_LOG_ERROR, "auth_missing", why.msg);
+        sti_log(host, STI_LOG_ERROR, "auth_missing", cause.msg);
     }
 }
 
@@ -105,23 +105,26 @@ int brk_authenticate(void *self, const struct sti_credentials *credentials, char
 }
 
 /* The request whose rights count. NULL: it may do everything. */
-static const struct sti_request *checked(const struct broker *broker,
-                                         const struct sti_request *request)
+static const struct sti_request *request_to_check(const struct broker *broker,
+                                                  const struct sti_request *request)
 {
     bool open = !broker->limits->has_auth && brk_check_auth_plugin(broker, NULL) == STI_OK;
-    return open || request == &brk_internal_request ? NULL : request == NULL ? &nobody : request;
+    return open || request == &brk_internal_request ? NULL
+           : request == NULL                        ? &anonymous_request
+                                                    : request;
 }
 
 static bool decide(struct broker *broker, const struct sti_request *request, int operation,
-                   int resource, const char *name, struct sti_err *why)
+                   int resource, const char *name, struct sti_err *cause)
 {
     const struct sti_binding *auth = &broker->limits->auth;
     if (resource == STI_RESOURCE_CLUSTER) {
         name = "";
     }
-    sti_err_clear(why);
-    return broker->limits->has_auth && sti_auth_of(auth)->authorize(auth->self, request, operation,
-                                                                    resource, name, why) == STI_OK;
+    sti_err_clear(cause);
+    return broker->limits->has_auth &&
+           sti_auth_of(auth)->authorize(auth->self, request, operation, resource, name, cause) ==
+               STI_OK;
 }
 
 static struct sti_audit event_of(const struct sti_request *request, const char *action,
@@ -139,9 +142,9 @@ static struct sti_audit event_of(const struct sti_request *request, const char *
 bool brk_is_authorized(struct broker *broker, const struct sti_request *request, int operation,
                        int resource, const char *name)
 {
-    struct sti_err why;
-    request = checked(broker, request);
-    return request == NULL || decide(broker, request, operation, resource, name, &why);
+    struct sti_err cause;
+    request = request_to_check(broker, request);
+    return request == NULL || decide(broker, request, operation, resource, name, &cause);
 }
 
 bool brk_is_secured(struct broker *broker)
@@ -153,7 +156,7 @@ bool brk_is_secured(struct broker *broker)
 int brk_audit_unrestricted(struct broker *broker, const struct sti_request *request,
                            const char *action, int resource, struct sti_err *err)
 {
-    request = checked(broker, request);
+    request = request_to_check(broker, request);
     return request == NULL ? STI_OK
            : broker->limits->has_auth
                ? brk_audit(broker, event_of(request, action, resource, ""), err)
@@ -163,7 +166,7 @@ int brk_audit_unrestricted(struct broker *broker, const struct sti_request *requ
 void brk_audit_done(struct broker *broker, const struct sti_request *request, int operation,
                     int resource, const char *name)
 {
-    request = checked(broker, request);
+    request = request_to_check(broker, request);
     if (request != NULL) {
         struct sti_audit event = event_of(request, sti_operation_word(operation), resource, name);
         event.done = true;
@@ -180,8 +183,8 @@ int brk_authorize_action(struct broker *broker, const struct sti_request *reques
                                           [STI_RESOURCE_TOPIC_PREFIX] = "every topic that matches ",
                                           [STI_RESOURCE_USER] = "users: only superusers may",
                                           [STI_RESOURCE_ACL] = "ACL rules: only superusers may"};
-    struct sti_err why;
-    request = checked(broker, request);
+    struct sti_err cause;
+    request = request_to_check(broker, request);
     if (request == NULL) {
         return STI_OK;
     }
@@ -190,11 +193,11 @@ int brk_authorize_action(struct broker *broker, const struct sti_request *reques
     }
     struct sti_audit event =
         event_of(request, action == NULL ? sti_operation_word(operation) : action, resource, name);
-    if (decide(broker, request, operation, resource, name, &why)) {
+    if (decide(broker, request, operation, resource, name, &cause)) {
         return brk_audit(broker, event, err);
     }
     event.allowed = false;
-    event.reason = why.msg;
+    event.reason = cause.msg;
     (void)brk_audit(broker, event, NULL);
     sti_metric_add(broker->metrics.denied, 1);
     return sti_err_set(err, STI_E_PERMISSION_DENIED, "%.60s may not %s %s%.120s%s",

@@ -34,7 +34,7 @@ enum {
 
 /* ---- levels -------------------------------------------------------------------------------- */
 
-static uint64_t least_of(int64_t percent, int64_t bytes, uint64_t total)
+static uint64_t threshold(int64_t percent, int64_t bytes, uint64_t total)
 {
     uint64_t share = total / 100u * (uint64_t)percent + total % 100u * (uint64_t)percent / 100u;
     return MIN(share, (uint64_t)bytes);
@@ -43,8 +43,8 @@ static uint64_t least_of(int64_t percent, int64_t bytes, uint64_t total)
 void brk_disk_limits(const struct brk_disk_options *options, uint64_t total_bytes,
                      struct brk_disk_limits *out)
 {
-    uint64_t refuse = least_of(options->refuse_percent, options->refuse_bytes, total_bytes);
-    uint64_t throttle = least_of(options->throttle_percent, options->throttle_bytes, total_bytes);
+    uint64_t refuse = threshold(options->refuse_percent, options->refuse_bytes, total_bytes);
+    uint64_t throttle = threshold(options->throttle_percent, options->throttle_bytes, total_bytes);
     throttle = MAX(throttle, refuse);
     uint64_t step = throttle > refuse ? (throttle - refuse) / 4 : refuse / 8;
     *out = (struct brk_disk_limits){.throttle_below = throttle,
@@ -75,7 +75,7 @@ static void level_report(struct brk_disk *disk, int level, uint64_t free_bytes,
     static const struct {
         const char *event, *msg;
         int log_level;
-    } news[] = {
+    } events[] = {
         [BRK_DISK_NORMAL] = {"disk_room", "enough disk space again: appends are no longer limited",
                              STI_LOG_INFO},
         [BRK_DISK_THROTTLED] = {"disk_low", "disk space is low: appends are slowed", STI_LOG_WARN},
@@ -98,7 +98,7 @@ static void level_report(struct brk_disk *disk, int level, uint64_t free_bytes,
                  detail);
     host->health(host->ctx, full, level == BRK_DISK_READ_ONLY ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
                  detail);
-    sti_log(host, news[level].log_level, news[level].event, news[level].msg,
+    sti_log(host, events[level].log_level, events[level].event, events[level].msg,
             STI_F_STR("storage", name), STI_F_UINT("free_bytes", free_bytes),
             STI_F_UINT("total_bytes", atomic_load(&disk->total_bytes)),
             STI_F_UINT("until_bytes", until));
@@ -108,27 +108,27 @@ static void level_report(struct brk_disk *disk, int level, uint64_t free_bytes,
 static bool level_update(struct brk_disk *disk, const struct sti_storage_space *space)
 {
     struct brk_disk_limits limits;
-    int was = atomic_load(&disk->level);
+    int previous = atomic_load(&disk->level);
     brk_disk_limits(&disk->broker->limits->conf->disk, space->total_bytes, &limits);
-    int level = disk->enforced ? brk_disk_next_level(was, space->free_bytes, &limits)
+    int level = disk->enforced ? brk_disk_next_level(previous, space->free_bytes, &limits)
                                : (int)BRK_DISK_NORMAL;
     uint64_t next = level == BRK_DISK_NORMAL ? limits.throttle_below : limits.refuse_below;
-    uint64_t way = space->free_bytes > next ? (space->free_bytes - next) / CHECK_SHARE : 0;
+    uint64_t distance = space->free_bytes > next ? (space->free_bytes - next) / CHECK_SHARE : 0;
     atomic_store(&disk->total_bytes, space->total_bytes);
     atomic_store(&disk->free_bytes, space->free_bytes);
     atomic_store(&disk->refuse_below, limits.refuse_below);
     atomic_store(&disk->refuse_until, limits.refuse_until);
     atomic_store(&disk->gap_bytes, limits.throttle_below - limits.refuse_below);
-    atomic_store(&disk->check_after_bytes, MAX(way, CHECK_BYTES_MIN));
+    atomic_store(&disk->check_after_bytes, MAX(distance, CHECK_BYTES_MIN));
     atomic_store(&disk->appended_bytes, 0);
     atomic_store(&disk->level, level);
     sti_metric_set(disk->free_metric, space->free_bytes);
     sti_metric_set(disk->total_metric, space->total_bytes);
     sti_metric_set(disk->level_metric, (uint64_t)level);
-    if (level != was) {
+    if (level != previous) {
         level_report(disk, level, space->free_bytes, &limits);
     }
-    return level > was;
+    return level > previous;
 }
 
 static void check_once(struct brk_disk *disk, bool timer)
@@ -138,7 +138,7 @@ static void check_once(struct brk_disk *disk, bool timer)
     struct sti_err err;
     sti_err_clear(&err);
     int rc = sti_storage_of(&disk->storage)->space(disk->storage.self, &space, &err);
-    bool rose = rc == STI_OK && level_update(disk, &space);
+    bool level_rose = rc == STI_OK && level_update(disk, &space);
     if ((rc != STI_OK) != disk->check_failed) {
         disk->check_failed = rc != STI_OK;
         sti_log(broker->host, rc != STI_OK ? STI_LOG_WARN : STI_LOG_INFO,
@@ -149,12 +149,12 @@ static void check_once(struct brk_disk *disk, bool timer)
     /* Retention frees space, so it runs more often while the disk is low. */
     uint64_t now = sti_now_us(broker->host);
     bool low = atomic_load(&disk->level) != BRK_DISK_NORMAL || atomic_load(&disk->trim_failed);
-    bool retain = timer && low && (rose || now >= disk->retention_due_us);
-    if (retain) {
+    bool run_retention = timer && low && (level_rose || now >= disk->retention_due_us);
+    if (run_retention) {
         disk->retention_due_us = now + RETENTION_EVERY_US;
         atomic_store(&disk->trim_failed, false);
-        broker->limits->retain(broker, disk);
-    } else if (rose) {
+        broker->limits->run_retention(broker, disk);
+    } else if (level_rose) {
         disk->retention_due_us = 0;
         brk_ticker_schedule(&broker->limits->disk_ticker,
                             now); /* retention runs from the timer only */
@@ -168,11 +168,11 @@ static void check(struct brk_disk *disk, bool timer)
     if (!disk->measured || atomic_fetch_add(&disk->checking, 1) > 0) {
         return;
     }
-    uint32_t asked;
+    uint32_t requested;
     do {
-        asked = atomic_load(&disk->checking);
+        requested = atomic_load(&disk->checking);
         check_once(disk, timer);
-    } while (!atomic_compare_exchange_strong(&disk->checking, &asked, 0));
+    } while (!atomic_compare_exchange_strong(&disk->checking, &requested, 0));
 }
 
 /* ---- timer and lifecycle ------------------------------------------------------------------- */
@@ -278,17 +278,17 @@ struct brk_disk *brk_disk_find(struct broker *broker, const char *storage)
 static uint64_t free_now(const struct brk_disk *disk)
 {
     uint64_t free_bytes = atomic_load_explicit(&disk->free_bytes, memory_order_relaxed);
-    uint64_t gone = atomic_load_explicit(&disk->appended_bytes, memory_order_relaxed);
-    return free_bytes > gone ? free_bytes - gone : 0;
+    uint64_t appended = atomic_load_explicit(&disk->appended_bytes, memory_order_relaxed);
+    return free_bytes > appended ? free_bytes - appended : 0;
 }
 
 /* The error message of a full disk. */
-static int full(const struct brk_disk *disk, uint64_t bytes, struct sti_err *err)
+static int disk_full_error(const struct brk_disk *disk, uint64_t bytes, struct sti_err *err)
 {
     uint64_t until = atomic_load(&disk->refuse_until);
-    uint64_t room = bytes + atomic_load(&disk->refuse_below);
-    if (atomic_load(&disk->level) != BRK_DISK_READ_ONLY && until < room) {
-        until = room; /* a smaller batch may fit now; one of this size will then */
+    uint64_t needed = bytes + atomic_load(&disk->refuse_below);
+    if (atomic_load(&disk->level) != BRK_DISK_READ_ONLY && until < needed) {
+        until = needed; /* a smaller batch may fit now; one of this size will then */
     }
     return sti_err_set(err, STI_E_DISK_FULL,
                        "%" PRIu64 " bytes are needed, %" PRIu64
@@ -334,7 +334,7 @@ int brk_disk_admit(struct brk_disk *disk, uint64_t bytes, uint32_t *retry_after_
     }
     if (level == BRK_DISK_READ_ONLY) {
         sti_metric_add(disk->refused, 1);
-        return full(disk, bytes, err);
+        return disk_full_error(disk, bytes, err);
     }
     if (rate_take(disk, bytes, retry_after_ms)) {
         return STI_OK;
@@ -366,11 +366,11 @@ bool brk_disk_may_inline(const struct brk_disk *disk, uint64_t bytes)
 void brk_disk_inline_done(struct brk_disk *disk, uint64_t took_us)
 {
     _Atomic uint64_t *until = &disk->slow_until_us;
-    uint64_t was = atomic_load_explicit(until, memory_order_relaxed);
+    uint64_t previous = atomic_load_explicit(until, memory_order_relaxed);
     if (took_us > BRK_INLINE_SLOW_US) {
         atomic_store_explicit(until, sti_now_us(disk->broker->host) + BRK_INLINE_PAUSE_US,
                               memory_order_relaxed);
-    } else if (was != 0 && sti_now_us(disk->broker->host) >= was) {
+    } else if (previous != 0 && sti_now_us(disk->broker->host) >= previous) {
         /* The pause is over. An append that ends during it began earlier, and does not end it. */
         atomic_store_explicit(until, 0, memory_order_relaxed);
     }
@@ -387,7 +387,7 @@ int brk_disk_check_append(struct brk_disk *disk, uint64_t bytes, struct sti_err 
     if (atomic_load(&disk->level) != BRK_DISK_READ_ONLY) {
         return STI_OK;
     }
-    return full(disk, bytes, err); /* the caller counts it as a failed append */
+    return disk_full_error(disk, bytes, err); /* the caller counts it as a failed append */
 }
 
 /* Storage reported a full disk. Either there was too little space for this append, or something
@@ -397,7 +397,7 @@ static void refused_by_storage(const struct brk_disk *disk, uint64_t bytes, stru
     char cause[sizeof err->msg];
     if (atomic_load(&disk->level) == BRK_DISK_READ_ONLY ||
         free_now(disk) < bytes + atomic_load(&disk->refuse_below)) {
-        (void)full(disk, bytes, err);
+        (void)disk_full_error(disk, bytes, err);
         return;
     }
     memcpy(cause, err->msg, sizeof cause);

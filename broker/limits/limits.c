@@ -1,7 +1,7 @@
 /* limits.c -- creating, starting and destroying the state of this folder. */
 #include "broker/limits/limits.h"
 
-static void rooms_register(struct broker *broker)
+static void budgets_register(struct broker *broker)
 {
     static const char produce[] = "Produce requests refused by a limit on requests in flight";
     static const char fetch[] = "Fetch requests refused by a limit on requests in flight";
@@ -22,13 +22,13 @@ static void rooms_register(struct broker *broker)
         broker, STI_METRIC_COUNTER, "streamit_fetch_throttled_total", "limit=\"share\"", fetch);
 }
 
-static void note_instance(void *arg, const struct sti_binding *binding)
+static void remember_name(void *arg, const struct sti_binding *binding)
 {
     const char **name = arg;
     *name = binding->name;
 }
 
-static bool wants_auth(const struct brk_limits_conf *conf)
+static bool auth_is_configured(const struct brk_limits_conf *conf)
 {
     return conf->auth != NULL && conf->auth[0] != '\0';
 }
@@ -53,22 +53,22 @@ int brk_limits_init(struct broker *broker, const struct brk_limits_conf *conf, s
     pthread_mutex_init(&limits->admit_mu, NULL);
     quota_init(&limits->quota, broker->host);
     brk_disk_init(broker);
-    const char *there = NULL;
-    broker->host->each(broker->host->ctx, STI_AUTH_ID, note_instance, (void *)&there);
-    if (there != NULL && !wants_auth(conf)) { /* it would have no effect */
+    const char *plugin = NULL;
+    broker->host->each(broker->host->ctx, STI_AUTH_ID, remember_name, (void *)&plugin);
+    if (plugin != NULL && !auth_is_configured(conf)) { /* it would have no effect */
         return sti_err_set(err, STI_E_CONFIG,
                            "%s is an auth plugin, and broker.auth is not set: set broker.auth = "
                            "\"%s\", or remove the plugin",
-                           there, there);
+                           plugin, plugin);
     }
     return quota_set(&limits->quota, &conf->quota, err);
 }
 
 int brk_limits_start(struct broker *broker, struct sti_err *err)
 {
-    rooms_register(broker);
+    budgets_register(broker);
     quota_metrics(&broker->limits->quota);
-    return wants_auth(broker->limits->conf) ? bind_auth(broker, err) : STI_OK;
+    return auth_is_configured(broker->limits->conf) ? bind_auth(broker, err) : STI_OK;
 }
 
 void brk_limits_fini(struct broker *broker)

@@ -48,7 +48,7 @@ struct brk_limits {
     uint32_t disk_count;
     struct brk_ticker disk_ticker;
     /* Apply retention to the partitions on that disk now. No lock is held. */
-    void (*retain)(struct broker *broker, const struct brk_disk *disk);
+    void (*run_retention)(struct broker *broker, const struct brk_disk *disk);
 };
 
 /* @return STI_OK, STI_E_CONFIG (a quota), STI_E_NO_MEMORY */
@@ -60,9 +60,10 @@ int brk_limits_start(struct broker *broker, struct sti_err *err);
 /* ---- admission.c ---- */
 
 /* Add `amount`, until brk_budget_leave. @return BRK_BUDGET_TAKEN, or the limit that refused it */
-enum brk_budget_verdict brk_budget_enter(struct broker *broker, struct brk_budget *room,
+enum brk_budget_verdict brk_budget_enter(struct broker *broker, struct brk_budget *budget,
                                          const struct sti_request *request, uint64_t amount);
-void brk_budget_leave(struct brk_budget *room, const struct sti_request *request, uint64_t amount);
+void brk_budget_leave(struct brk_budget *budget, const struct sti_request *request,
+                      uint64_t amount);
 /* brk_budget_leave for produce requests. Continues transports that wait for room. */
 void brk_admission_leave(struct broker *broker, const struct sti_request *request, uint64_t bytes);
 int brk_admit(void *self, struct sti_admit *admit);

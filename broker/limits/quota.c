@@ -19,7 +19,7 @@
 #include "lib/base/option_row.h"
 #include "streamit/status.h"
 
-enum { SLOTS_MIN = 16, TELL_EVERY_S = 10 };
+enum { SLOTS_MIN = 16, LOG_INTERVAL_S = 10 };
 
 #define NS_PER_S    1000000000u
 #define DEBT_MAX_NS ((uint64_t)QUOTA_DEBT_MAX_MS * 1000000u)
@@ -111,7 +111,7 @@ struct quota_entity {
     uint64_t generation, hash;
     uint64_t full_ns[QUOTA_KINDS]; /* when the bucket is full again */
     int64_t rate[QUOTA_KINDS];     /* that full_ns is based on */
-    uint64_t told_us;              /* when a refusal was logged, 0: never */
+    uint64_t logged_us;            /* when a refusal was logged, 0: never */
     char name[];
 };
 
@@ -164,8 +164,8 @@ static struct quota_entity *entity_new(struct quota *q, struct quota_shard *shar
 }
 
 /* The rules were replaced: convert what the bucket lacks to the new rate. */
-static void entity_follow(struct quota_entity *e, const struct quota_rules *rules,
-                          const struct quota_rule *rule, uint64_t now_ns)
+static void entity_apply_rule(struct quota_entity *e, const struct quota_rules *rules,
+                              const struct quota_rule *rule, uint64_t now_ns)
 {
     e->rule = rule;
     e->generation = rules->generation;
@@ -174,8 +174,9 @@ static void entity_follow(struct quota_entity *e, const struct quota_rules *rule
         if (rate <= 0 || e->rate[k] <= 0 || e->full_ns[k] <= now_ns) {
             e->full_ns[k] = now_ns;
         } else if (rate != e->rate[k]) {
-            double lacks = (double)(e->full_ns[k] - now_ns) * (double)e->rate[k] / (double)rate;
-            e->full_ns[k] = now_ns + (lacks < (double)DEBT_MAX_NS ? (uint64_t)lacks : DEBT_MAX_NS);
+            double debt_ns = (double)(e->full_ns[k] - now_ns) * (double)e->rate[k] / (double)rate;
+            e->full_ns[k] =
+                now_ns + (debt_ns < (double)DEBT_MAX_NS ? (uint64_t)debt_ns : DEBT_MAX_NS);
         }
         e->rate[k] = rate;
     }
@@ -199,7 +200,7 @@ static struct quota_entity *entity_use(struct quota *q, const struct quota_rules
         if (e == NULL) {
             return NULL;
         }
-        entity_follow(e, rules, rule, now_ns);
+        entity_apply_rule(e, rules, rule, now_ns);
     }
     list_remove(&e->lru);
     list_push_front(&shard->lru, &e->lru);
@@ -259,9 +260,9 @@ static uint64_t cost_ns(const struct bucket *b, enum quota_kind kind, uint64_t a
 static void bucket_use(struct bucket *b, enum quota_kind kind, uint64_t amount)
 {
     uint64_t *full = &b->entity->full_ns[kind];
-    uint64_t most = b->now_ns + b->window_ns + DEBT_MAX_NS;
+    uint64_t latest_ns = b->now_ns + b->window_ns + DEBT_MAX_NS;
     *full = MAX(*full, b->now_ns) + cost_ns(b, kind, amount);
-    *full = MIN(*full, most);
+    *full = MIN(*full, latest_ns);
 }
 
 static void bucket_refuse(struct bucket *b, enum quota_by by, enum quota_kind kind, uint64_t now_us,
@@ -273,9 +274,10 @@ static void bucket_refuse(struct bucket *b, enum quota_by by, enum quota_kind ki
                                   .by = by,
                                   .rate = e->rate[kind],
                                   .retry_after_ms = (uint32_t)(wait_ns / 1000000u + 1u)};
-    out->tell = e->told_us == 0 || now_us - e->told_us >= TELL_EVERY_S * UINT64_C(1000000);
-    if (out->tell) {
-        e->told_us = now_us;
+    out->should_log =
+        e->logged_us == 0 || now_us - e->logged_us >= LOG_INTERVAL_S * UINT64_C(1000000);
+    if (out->should_log) {
+        e->logged_us = now_us;
     }
 }
 
@@ -326,7 +328,7 @@ uint64_t quota_left(struct quota *q, const struct sti_request *request, enum quo
                     uint64_t now_us)
 {
     uint32_t active = atomic_load_explicit(&q->active[kind], memory_order_relaxed);
-    uint64_t least = UINT64_MAX;
+    uint64_t smallest = UINT64_MAX;
     for (int by = 0; by < QUOTA_BYS; by++) {
         struct bucket b;
         if ((active & (1u << by)) == 0) {
@@ -339,11 +341,11 @@ uint64_t quota_left(struct quota *q, const struct sti_request *request, enum quo
                                : full <= now          ? b.window_ns
                                                       : now + b.window_ns - full;
             double left = (double)left_ns * (double)b.entity->rate[kind] / NS_PER_S;
-            least = MIN(least, (uint64_t)left);
+            smallest = MIN(smallest, (uint64_t)left);
         }
         bucket_close(&b);
     }
-    return least;
+    return smallest;
 }
 
 /* ---- the whole ----------------------------------------------------------------------------- */
@@ -394,7 +396,7 @@ void quota_fini(struct quota *q)
 }
 
 /* Wait until no thread uses the rules that were replaced. */
-static void grace(struct quota *q)
+static void wait_for_readers(struct quota *q)
 {
     for (int by = 0; by < QUOTA_BYS; by++) {
         for (int i = 0; i < QUOTA_SHARDS; i++) {
@@ -433,7 +435,7 @@ int quota_set(struct quota *q, const struct quota_conf *conf, struct sti_err *er
     for (int k = 0; k < QUOTA_KINDS; k++) {
         atomic_store(&q->active[k], active[k]);
     }
-    grace(q);
+    wait_for_readers(q);
     free(old);
     return STI_OK;
 }

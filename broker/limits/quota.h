@@ -76,7 +76,7 @@ struct quota_refusal {
     enum quota_by by;
     int64_t rate;
     uint32_t retry_after_ms; /* >= 1 */
-    bool tell;               /* should be logged: not more often than every 10 s per client */
+    bool should_log;         /* should be logged: not more often than every 10 s per client */
 };
 
 void quota_init(struct quota *q, const struct sti_host *host);

@@ -64,7 +64,7 @@ int brk_request_enter(struct broker *broker, const struct sti_request *request, 
     return STI_OK;
 }
 
-static const char *or_nothing(const char *text)
+static const char *or_empty(const char *text)
 {
     return text == NULL ? "" : text;
 }
@@ -75,9 +75,9 @@ int brk_quota_refused(struct broker *broker, const struct sti_request *request,
     const char *what = quota_kind_name(refusal->kind);
     const char *by = refusal->by == QUOTA_CLIENT_ID ? "client id" : "principal";
     const char *name = request == NULL                  ? ""
-                       : refusal->by == QUOTA_CLIENT_ID ? or_nothing(request->client_id)
-                                                        : or_nothing(request->principal);
-    if (refusal->tell && request != NULL) {
+                       : refusal->by == QUOTA_CLIENT_ID ? or_empty(request->client_id)
+                                                        : or_empty(request->principal);
+    if (refusal->should_log && request != NULL) {
         sti_log(broker->host, STI_LOG_INFO, "quota_exceeded",
                 "refused a request of a client that is over its quota", STI_F_STR("quota", what),
                 STI_F_INT("per_s", refusal->rate),

@@ -202,17 +202,17 @@ static void deletion_done(struct sti_proposal *proposal, int status, const struc
     }
 }
 
-static bool take_back(struct brk_topic *topic, struct brk_change *waiting,
+static bool roll_back(struct brk_topic *topic, struct brk_change *waiting,
                       const struct sti_err *failure);
 
 /* What these calls asked for is committed, and not all of its partitions could be opened. */
 static void changes_fail(struct brk_topic *topic, struct brk_change *waiting,
                          const struct sti_err *failure)
 {
-    if (waiting != NULL && !take_back(topic, waiting, failure)) {
-        struct sti_err told = *failure;
-        told.traits |= STI_TRAIT_INDEFINITE;
-        waiting_answer(waiting, &told);
+    if (waiting != NULL && !roll_back(topic, waiting, failure)) {
+        struct sti_err reported = *failure;
+        reported.traits |= STI_TRAIT_INDEFINITE;
+        waiting_answer(waiting, &reported);
     }
 }
 
@@ -256,7 +256,7 @@ static void change_done(struct sti_proposal *proposal, int status, const struct 
         /* Its partitions may have been opened already, and not noted yet. */
         bool unnoted = topic != NULL && topic->undone && topic->first_failure.code == STI_OK;
         if (unnoted && topic->pending == 0) {
-            brk_applied_index_note(broker);
+            brk_applied_index_schedule(broker);
         }
         if (topic != NULL && (topic->pending > 0 || unnoted)) {
             change->next = topic->waiting;
@@ -300,8 +300,8 @@ void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call, i
 /* Look at the limits once more, and keep what the change takes until it is applied: of many that
  * come at once no one passes a limit.
  * @param more  partitions that it adds */
-static int change_keep(struct broker *broker, struct brk_change *change, enum brk_change_kind kind,
-                       int32_t more, struct sti_err *err)
+static int change_reserve(struct broker *broker, struct brk_change *change,
+                          enum brk_change_kind kind, int32_t more, struct sti_err *err)
 {
     struct sti_topic_change *call = change->call;
     pthread_mutex_lock(&broker->admin_mu);
@@ -355,7 +355,7 @@ static int change_send(struct brk_change *change, enum brk_change_kind kind, int
         broker->topics->deletions = change;
         pthread_mutex_unlock(&broker->admin_mu);
     }
-    int rc = more > 0 ? change_keep(broker, change, kind, more, err) : STI_OK;
+    int rc = more > 0 ? change_reserve(broker, change, kind, more, err) : STI_OK;
     if (rc == STI_OK) {
         rc = sti_metadata_of(&broker->metadata)
                  ->propose(broker->metadata.self, &change->proposal, err);
@@ -385,7 +385,7 @@ int brk_change_propose(struct broker *broker, struct sti_topic_change *call, con
 /* If the topic was created just now: delete it again, and answer its creator then. Nobody was told
  * that it is there, but somebody may have tried: then it stays.
  * @return false: it was not created, or stays; the caller answers `waiting` */
-static bool take_back(struct brk_topic *topic, struct brk_change *waiting,
+static bool roll_back(struct brk_topic *topic, struct brk_change *waiting,
                       const struct sti_err *failure)
 {
     struct broker *broker = topic->broker;

@@ -88,17 +88,17 @@ void brk_changes_answer(struct brk_change *list);
  * for the last two */
 
 /* What was loaded is not needed any more. */
-void brk_applied_index_forget(struct broker *broker);
+void brk_applied_index_unload(struct broker *broker);
 /* Had this node, before it started, carried out the command of that index for this partition?
  * @param partition  -1: the deletion of the topic */
-bool brk_is_done(const struct broker *broker, uint64_t index, const uint8_t id[16],
-                 int32_t partition);
+bool brk_was_applied(const struct broker *broker, uint64_t index, const uint8_t id[16],
+                     int32_t partition);
 /* Files of the topic are to be created or deleted. */
-void brk_undone_add(struct brk_topic *topic);
+void brk_applied_index_track(struct brk_topic *topic);
 /* Are there still files of a deleted topic of that name? */
 bool brk_is_being_deleted(const struct broker *broker, const char *name);
 /* Files were created or deleted: write that down soon, and answer then who waits for the topics. */
-void brk_applied_index_note(struct broker *broker);
+void brk_applied_index_schedule(struct broker *broker);
 uint64_t brk_applied_index_run(void *ctx);
 /* All partitions are closed. */
 void brk_applied_index_stop(struct broker *broker);
@@ -107,7 +107,7 @@ uint64_t brk_orphans_run(void *ctx);
 
 /* Storage has a partition that other nodes have now: remove it, if it is older than that. Any
  * thread, without locks. */
-void brk_moved_purge(struct broker *broker, const struct sti_partition_id *id);
+void brk_purge_moved_replica(struct broker *broker, const struct sti_partition_id *id);
 
 /* metrics.c: a topic comes to, or leaves, the table. */
 void brk_topic_metrics_add(struct broker *broker, struct brk_topic *topic);

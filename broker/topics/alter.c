@@ -9,15 +9,15 @@ static struct cat_setting *settings_merge(const struct cat_topic *topic,
                                           const struct cat_setting *changes, uint32_t change_count,
                                           uint32_t *count)
 {
-    uint32_t had = topic == NULL ? 0 : topic->setting_count;
-    struct cat_setting *merged = calloc(had + change_count + 1u, sizeof *merged);
+    uint32_t old_count = topic == NULL ? 0 : topic->setting_count;
+    struct cat_setting *merged = calloc(old_count + change_count + 1u, sizeof *merged);
     *count = 0;
     for (uint32_t i = 0; merged != NULL && i < change_count; i++) {
         if (changes[i].value != NULL) {
             merged[(*count)++] = changes[i];
         }
     }
-    for (uint32_t i = 0; merged != NULL && i < had; i++) {
+    for (uint32_t i = 0; merged != NULL && i < old_count; i++) {
         bool changed = false;
         for (uint32_t j = 0; j < change_count; j++) {
             changed = changed || strcmp(changes[j].key, topic->settings[i].key) == 0;
@@ -31,9 +31,9 @@ static struct cat_setting *settings_merge(const struct cat_topic *topic,
 
 /* The flush policy, as it would be, must fit the topic's storage, and new partitions its disk.
  * @locks admin_mu held */
-static int alter_fits(struct broker *broker, const struct sti_topic_change *call,
-                      const struct cat_setting *settings, const struct cat_topic *cat,
-                      struct sti_err *err)
+static int alter_check_storage(struct broker *broker, const struct sti_topic_change *call,
+                               const struct cat_setting *settings, const struct cat_topic *cat,
+                               struct sti_err *err)
 {
     struct cat_topic draft = *cat;
     struct topic_config values;
@@ -57,14 +57,14 @@ static int alter_fits(struct broker *broker, const struct sti_topic_change *call
 }
 
 /* The defaults as they would be must fit the storage of every topic. @locks admin_mu held */
-static int defaults_fit(struct broker *broker, const struct sti_topic_change *call,
-                        const struct cat_setting *settings, struct sti_err *err)
+static int defaults_check_storage(struct broker *broker, const struct sti_topic_change *call,
+                                  const struct cat_setting *settings, struct sti_err *err)
 {
     const struct cat_image *image = broker->catalog->image;
     struct cat_topic defaults = {.name = ""};
     struct cat_cursor at = {0};
     const struct cat_topic *topic;
-    struct sti_err why;
+    struct sti_err cause;
     struct cat_setting *merged =
         settings_merge(image->defaults, settings, call->config_count, &defaults.setting_count);
     int rc = merged == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
@@ -79,8 +79,8 @@ static int defaults_fit(struct broker *broker, const struct sti_topic_change *ca
         draft.defaults = &defaults;
         topic_config_of(broker->defaults, &draft, &values);
         /* The instance may be one that only other nodes have. */
-        if (brk_topic_storage_check(broker->host, &values, &why) == STI_E_UNSUPPORTED) {
-            rc = sti_err_set(err, STI_E_UNSUPPORTED, "topic %s: %.180s", topic->name, why.msg);
+        if (brk_topic_storage_check(broker->host, &values, &cause) == STI_E_UNSUPPORTED) {
+            rc = sti_err_set(err, STI_E_UNSUPPORTED, "topic %s: %.180s", topic->name, cause.msg);
         }
     }
     free(merged);
@@ -96,7 +96,7 @@ static int alter_check(struct broker *broker, struct sti_topic_change *call,
     pthread_mutex_lock(&broker->admin_mu);
     const struct cat_topic *cat = cat_find(broker->catalog->image, call->name);
     if ((call->flags & STI_TOPIC_DEFAULTS) != 0) {
-        rc = defaults_fit(broker, call, settings, err);
+        rc = defaults_check_storage(broker, call, settings, err);
     } else if (cat == NULL) {
         rc = sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %s does not exist", call->name);
     } else if (call->partitions != -1 && call->partitions < cat->partition_count) {
@@ -113,7 +113,7 @@ static int alter_check(struct broker *broker, struct sti_topic_change *call,
                  ? STI_OK
                  : brk_topic_limits_check(broker, call->name, call->partitions, *more, false, err);
         if (rc == STI_OK) {
-            rc = alter_fits(broker, call, settings, cat, err);
+            rc = alter_check_storage(broker, call, settings, cat, err);
         }
     }
     pthread_mutex_unlock(&broker->admin_mu);

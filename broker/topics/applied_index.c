@@ -22,7 +22,7 @@
 #include "streamit/fault.h"
 #include "streamit/internal/cluster.pb-c.h"
 
-enum { AGAIN_MS = 10000 /* after a note that could not be written */ };
+enum { RETRY_MS = 10000 /* after a note that could not be written */ };
 
 static const char note_name[] = "done";
 
@@ -45,33 +45,33 @@ int brk_applied_index_load(struct broker *broker, struct sti_err *err)
                              note_name);
 }
 
-void brk_applied_index_forget(struct broker *broker)
+void brk_applied_index_unload(struct broker *broker)
 {
     Streamit__Internal__Done *done = broker->topics->done;
     if (done->index > broker->catalog->image->index) {
-        brk_applied_index_note(
+        brk_applied_index_schedule(
             broker); /* the metadata has lost its end, and gives its indexes again */
     }
     streamit__internal__done__free_unpacked(done, NULL);
     broker->topics->done = NULL;
 }
 
-bool brk_is_done(const struct broker *broker, uint64_t index, const uint8_t id[16],
-                 int32_t partition)
+bool brk_was_applied(const struct broker *broker, uint64_t index, const uint8_t id[16],
+                     int32_t partition)
 {
     const Streamit__Internal__Done *done = broker->topics->done;
-    bool is = done != NULL && index <= done->index;
-    for (size_t i = 0; is && i < done->n_undone; i++) {
+    bool current = done != NULL && index <= done->index;
+    for (size_t i = 0; current && i < done->n_undone; i++) {
         const Streamit__Internal__Undone *row = done->undone[i];
-        is = row->partition != partition || row->topic_id.len != 16 ||
-             memcmp(row->topic_id.data, id, 16) != 0;
+        current = row->partition != partition || row->topic_id.len != 16 ||
+                  memcmp(row->topic_id.data, id, 16) != 0;
     }
-    return is;
+    return current;
 }
 
 /* ---- what is left to do -------------------------------------------------------------------- */
 
-void brk_undone_add(struct brk_topic *topic)
+void brk_applied_index_track(struct brk_topic *topic)
 {
     struct brk_topics *topics = topic->broker->topics;
     topic->noted = false;
@@ -84,7 +84,7 @@ void brk_undone_add(struct brk_topic *topic)
 }
 
 /* @param partition  -1: the deletion of the topic */
-static bool is_left(const struct brk_topic *topic, int32_t partition)
+static bool is_unfinished(const struct brk_topic *topic, int32_t partition)
 {
     const struct brk_partition *part = partition < 0 ? NULL : topic->partitions[partition];
     return topic->deleted ? partition < 0 && topic->removal != BRK_REMOVED
@@ -94,7 +94,7 @@ static bool is_left(const struct brk_topic *topic, int32_t partition)
 bool brk_is_being_deleted(const struct broker *broker, const char *name)
 {
     const struct brk_topic *topic = broker->topics->undone;
-    while (topic != NULL && (!is_left(topic, -1) || strcmp(topic->name, name) != 0)) {
+    while (topic != NULL && (!is_unfinished(topic, -1) || strcmp(topic->name, name) != 0)) {
         topic = topic->undone_next;
     }
     return topic != NULL;
@@ -114,7 +114,7 @@ static uint8_t *note_make(struct broker *broker, size_t *len)
     for (struct brk_topic *t = broker->topics->undone; done.undone != NULL && t != NULL;
          t = t->undone_next) {
         for (int32_t i = -1; i < t->partition_count; i++) {
-            if (is_left(t, i)) {
+            if (is_unfinished(t, i)) {
                 Streamit__Internal__Undone *row = done.undone[done.n_undone++];
                 streamit__internal__undone__init(row);
                 row->topic_id = (ProtobufCBinaryData){.len = sizeof t->id, .data = t->id};
@@ -129,10 +129,10 @@ static uint8_t *note_make(struct broker *broker, size_t *len)
 
 /* ---- the note ------------------------------------------------------------------------------ */
 
-void brk_applied_index_note(struct broker *broker)
+void brk_applied_index_schedule(struct broker *broker)
 {
-    broker->topics->note_wanted = true;
-    brk_ticker_schedule(&broker->topics->noting, sti_now_us(broker->host));
+    broker->topics->note_needed = true;
+    brk_ticker_schedule(&broker->topics->note_ticker, sti_now_us(broker->host));
 }
 
 /* Answer who has waited for the note, and let go of topics of which nothing is left to do. */
@@ -144,7 +144,7 @@ static void note_ended(struct broker *broker)
         struct brk_topic *topic = *at;
         bool left = !topic->noted;
         for (int32_t i = -1; !left && i < topic->partition_count; i++) {
-            left = is_left(topic, i);
+            left = is_unfinished(topic, i);
         }
         if (topic->noted) {
             brk_changes_take(topic, &waiting);
@@ -167,8 +167,8 @@ static bool note_write(struct broker *broker)
     struct sti_err err;
     size_t len = 0;
     pthread_mutex_lock(&broker->admin_mu);
-    bool wanted = broker->topics->note_wanted;
-    broker->topics->note_wanted = false;
+    bool wanted = broker->topics->note_needed;
+    broker->topics->note_needed = false;
     uint8_t *data = wanted ? note_make(broker, &len) : NULL;
     pthread_mutex_unlock(&broker->admin_mu);
     if (!wanted) {
@@ -184,7 +184,7 @@ static bool note_write(struct broker *broker)
         sti_log(broker->host, STI_LOG_WARN, "topic_note_failed", err.msg,
                 STI_F_STR("code", sti_status_name(rc)));
         pthread_mutex_lock(&broker->admin_mu);
-        broker->topics->note_wanted = true;
+        broker->topics->note_needed = true;
         pthread_mutex_unlock(&broker->admin_mu);
     }
     note_ended(broker);
@@ -194,13 +194,13 @@ static bool note_write(struct broker *broker)
 uint64_t brk_applied_index_run(void *ctx)
 {
     struct broker *broker = ctx;
-    return note_write(broker) ? BRK_NEVER : sti_now_us(broker->host) + AGAIN_MS * UINT64_C(1000);
+    return note_write(broker) ? BRK_NEVER : sti_now_us(broker->host) + RETRY_MS * UINT64_C(1000);
 }
 
 void brk_applied_index_stop(struct broker *broker)
 {
     pthread_mutex_lock(&broker->admin_mu);
-    broker->topics->note_wanted |= broker->topics->undone != NULL;
+    broker->topics->note_needed |= broker->topics->undone != NULL;
     pthread_mutex_unlock(&broker->admin_mu);
     (void)note_write(broker);
     streamit__internal__done__free_unpacked(broker->topics->done, NULL); /* never booted */

@@ -19,12 +19,12 @@
 /* ---- making topics ------------------------------------------------------------------------- */
 
 /* Has this node a replica? */
-static bool is_here(const struct broker *broker, const struct cat_partition *from)
+static bool has_local_replica(const struct broker *broker, const struct cat_partition *from)
 {
     return cat_replica_index(from, broker->host->node->node_id) >= 0;
 }
 
-static struct brk_topic *topic_make(struct broker *broker, const struct cat_topic *from)
+static struct brk_topic *topic_new(struct broker *broker, const struct cat_topic *from)
 {
     struct brk_topic *topic = calloc(1, sizeof *topic);
     if (topic == NULL || (topic->name = strdup(from->name)) == NULL) {
@@ -44,24 +44,24 @@ static bool may_create(const struct broker *broker, const struct cat_topic *topi
     const struct cat_partition *p = &topic->partitions[i];
     int replica = cat_replica_index(p, broker->host->node->node_id);
     uint32_t relied = p->isr | p->eligible | p->doubtful;
-    return !brk_is_done(broker, p->added, topic->id, i) ||
+    return !brk_was_applied(broker, p->added, topic->id, i) ||
            (replica >= 0 && (relied >> replica & 1u) == 0);
 }
 
-static struct brk_partition *partition_make(struct brk_topic *topic, const struct cat_topic *from,
-                                            int32_t i, const struct topic_config *values)
+static struct brk_partition *partition_new(struct brk_topic *topic, const struct cat_topic *from,
+                                           int32_t i, const struct topic_config *values)
 {
     bool create = may_create(topic->broker, from, i);
-    struct brk_checkpoint_entry mark;
+    struct brk_checkpoint_entry checkpoint;
     struct brk_partition *part =
         brk_partition_new(topic, i, brk_role_new(&from->partitions[i]), values, create);
     if (part == NULL) {
         brk_fatal(topic->broker, "out of memory while applying committed partitions");
     }
     if (!create && !topic->broker->topics->booted &&
-        brk_checkpoint_find(topic->broker, topic->id, i, &mark)) {
-        atomic_store(&part->offsets.high_watermark, mark.high_watermark);
-        part->epochs.last = mark.last_epoch;
+        brk_checkpoint_find(topic->broker, topic->id, i, &checkpoint)) {
+        atomic_store(&part->offsets.high_watermark, checkpoint.high_watermark);
+        part->epochs.last = checkpoint.last_epoch;
     }
     return part;
 }
@@ -73,7 +73,7 @@ static int32_t topic_grow(struct brk_topic *topic, const struct cat_topic *from,
 {
     struct broker *broker = topic->broker;
     struct brk_table_shard *shard = brk_shard_of(broker, topic->name);
-    int32_t had = topic->partition_count, count = from->partition_count;
+    int32_t old_count = topic->partition_count, count = from->partition_count;
     struct topic_config values;
     struct brk_partition **grown = calloc((size_t)count, sizeof(*grown));
     if (grown == NULL) {
@@ -81,9 +81,9 @@ static int32_t topic_grow(struct brk_topic *topic, const struct cat_topic *from,
     }
     topic_config_of(broker->defaults, from, &values);
     for (int32_t i = 0; i < count; i++) {
-        grown[i] = i < had ? topic->partitions[i]
-                   : all || is_here(topic->broker, &from->partitions[i])
-                       ? partition_make(topic, from, i, &values)
+        grown[i] = i < old_count ? topic->partitions[i]
+                   : all || has_local_replica(topic->broker, &from->partitions[i])
+                       ? partition_new(topic, from, i, &values)
                        : NULL;
     }
     pthread_rwlock_wrlock(&shard->lock);
@@ -92,10 +92,10 @@ static int32_t topic_grow(struct brk_topic *topic, const struct cat_topic *from,
     topic->partition_count = count;
     pthread_rwlock_unlock(&shard->lock);
     free(old);
-    return count - had;
+    return count - old_count;
 }
 
-static void topic_count(struct brk_topic *topic)
+static void topic_pending_add(struct brk_topic *topic)
 {
     if (topic->pending == 0) {
         sti_err_clear(&topic->first_failure);
@@ -109,7 +109,7 @@ static void topic_open(struct brk_topic *topic, int32_t from, bool urgent)
 {
     for (int32_t i = from; i < topic->partition_count; i++) {
         if (topic->partitions[i] != NULL) {
-            topic_count(topic);
+            topic_pending_add(topic);
             brk_partition_open(topic->partitions[i], urgent);
         }
     }
@@ -120,7 +120,7 @@ static void topic_close(struct brk_topic *topic, bool remove)
     for (int32_t i = 0; i < topic->partition_count; i++) {
         struct brk_partition *part = topic->partitions[i];
         if (part != NULL && !part->leaving) { /* else it is being closed already */
-            topic_count(topic);
+            topic_pending_add(topic);
             brk_partition_close(part, remove);
         }
     }
@@ -139,10 +139,10 @@ static void partition_enter(struct brk_topic *topic, const struct cat_topic *fro
 {
     struct topic_config values;
     topic_config_of(topic->broker->defaults, from, &values);
-    struct brk_partition *part = partition_make(topic, from, i, &values);
+    struct brk_partition *part = partition_new(topic, from, i, &values);
     brk_table_put(topic, i, part);
-    brk_undone_add(topic);
-    topic_count(topic);
+    brk_applied_index_track(topic);
+    topic_pending_add(topic);
     brk_partition_open(part, true);
 }
 
@@ -154,7 +154,7 @@ static void partition_leave(struct brk_topic *topic, struct brk_partition *part,
     pthread_rwlock_wrlock(&shard->lock);
     part->leaving = true;
     pthread_rwlock_unlock(&shard->lock);
-    topic_count(topic);
+    topic_pending_add(topic);
     brk_partition_leave(part, brk_role_new(to));
 }
 
@@ -177,26 +177,26 @@ static void partition_left(struct brk_topic *topic, const struct brk_partition *
     const struct cat_topic *cat = cat_find_id(broker->catalog->image, topic->id);
     int32_t i = part->index;
     brk_topic_metrics_leave(topic, part);
-    if (broker->topics->booted && cat != NULL && is_here(broker, &cat->partitions[i])) {
+    if (broker->topics->booted && cat != NULL && has_local_replica(broker, &cat->partitions[i])) {
         partition_enter(topic, cat, i);
     }
 }
 
-void brk_moved_purge(struct broker *broker, const struct sti_partition_id *id)
+void brk_purge_moved_replica(struct broker *broker, const struct sti_partition_id *id)
 {
     struct topic_config values;
-    struct brk_checkpoint_entry mark;
+    struct brk_checkpoint_entry checkpoint;
     int32_t i = id->partition;
     pthread_mutex_lock(&broker->admin_mu);
     struct brk_topic *topic = brk_topic_get(broker, id->topic);
     const struct cat_topic *cat = cat_find_id(broker->catalog->image, id->topic_id);
     bool moved = topic != NULL && cat != NULL && broker->topics->booted &&
-                 topic->partitions[i] == NULL && !is_here(broker, &cat->partitions[i]);
-    bool older = moved && brk_checkpoint_find(broker, id->topic_id, i, &mark) &&
-                 mark.partition_epoch < cat->partitions[i].epoch;
+                 topic->partitions[i] == NULL && !has_local_replica(broker, &cat->partitions[i]);
+    bool older = moved && brk_checkpoint_find(broker, id->topic_id, i, &checkpoint) &&
+                 checkpoint.partition_epoch < cat->partitions[i].epoch;
     if (older) {
         topic_config_of(broker->defaults, cat, &values);
-        struct brk_partition *part = partition_make(topic, cat, i, &values);
+        struct brk_partition *part = partition_new(topic, cat, i, &values);
         brk_table_put(topic, i, part);
         brk_partition_adopt(part);
         partition_leave(topic, part, &cat->partitions[i]);
@@ -215,44 +215,44 @@ void brk_moved_purge(struct broker *broker, const struct sti_partition_id *id)
 
 /* Is the log missing, or damaged beyond repair, and are there enough others in sync? Then nobody
  * relies on it. */
-static bool is_spoiled(struct brk_partition *part, const struct cat_partition *is)
+static bool should_replace(struct brk_partition *part, const struct cat_partition *current)
 {
-    int replica = cat_replica_index(is, part->broker->host->node->node_id);
-    uint32_t relied = is->isr | is->eligible | is->doubtful;
-    bool spoiled = brk_partition_is_unusable(part);
-    return spoiled && is->leader >= 0 && (relied >> replica & 1u) == 0 &&
-           (uint32_t)__builtin_popcount(is->isr) >= is->min_insync;
+    int replica = cat_replica_index(current, part->broker->host->node->node_id);
+    uint32_t relied = current->isr | current->eligible | current->doubtful;
+    bool unusable = brk_partition_is_unusable(part);
+    return unusable && current->leader >= 0 && (relied >> replica & 1u) == 0 &&
+           (uint32_t)__builtin_popcount(current->isr) >= current->min_insync;
 }
 
 static void partition_alter(struct brk_topic *topic, const struct cat_topic *after, int32_t i)
 {
     struct brk_partition *part = topic->partitions[i];
-    const struct cat_partition *is = &after->partitions[i];
-    bool here = is_here(topic->broker, is);
+    const struct cat_partition *current = &after->partitions[i];
+    bool local = has_local_replica(topic->broker, current);
     if (part == NULL) {
-        if (here) {
+        if (local) {
             partition_enter(topic, after, i);
         }
     } else if (part->leaving) {
         return; /* partition_left looks again */
-    } else if (!here) {
-        partition_leave(topic, part, is);
-    } else if (is_spoiled(part, is)) {
-        partition_replace(topic, part, is);
+    } else if (!local) {
+        partition_leave(topic, part, current);
+    } else if (should_replace(part, current)) {
+        partition_replace(topic, part, current);
     } else {
-        brk_partition_update_role(part, brk_role_new(is));
+        brk_partition_update_role(part, brk_role_new(current));
     }
 }
 
 /* ---- what a command changes ---------------------------------------------------------------- */
 
-static void topic_take(struct broker *broker, const struct cat_topic *from, bool urgent)
+static void topic_add_local(struct broker *broker, const struct cat_topic *from, bool urgent)
 {
-    struct brk_topic *topic = topic_make(broker, from);
+    struct brk_topic *topic = topic_new(broker, from);
     (void)topic_grow(topic, from, false);
     for (int32_t i = 0; i < topic->partition_count; i++) {
         if (topic->partitions[i] != NULL && atomic_load(&topic->partitions[i]->create)) {
-            brk_undone_add(topic);
+            brk_applied_index_track(topic);
         }
     }
     brk_topic_metrics_add(broker, topic);
@@ -264,23 +264,24 @@ static void topic_alter(struct broker *broker, const struct cat_topic *before,
 {
     struct topic_config values;
     struct brk_topic *topic = brk_topic_get(broker, after->name);
-    int32_t had = topic->partition_count;
-    for (int32_t i = 0; i < had; i++) {
-        const struct cat_partition *was = &before->partitions[i], *is = &after->partitions[i];
-        if (was->leader_epoch != is->leader_epoch || was->epoch != is->epoch) {
+    int32_t old_count = topic->partition_count;
+    for (int32_t i = 0; i < old_count; i++) {
+        const struct cat_partition *previous = &before->partitions[i],
+                                   *current = &after->partitions[i];
+        if (previous->leader_epoch != current->leader_epoch || previous->epoch != current->epoch) {
             partition_alter(topic, after, i);
         }
     }
     if (before->altered != after->altered || before->replication != after->replication) {
         topic_config_of(broker->defaults, after, &values);
-        for (int32_t i = 0; i < had; i++) {
+        for (int32_t i = 0; i < old_count; i++) {
             if (topic->partitions[i] != NULL) {
                 brk_partition_update_config(topic->partitions[i], &values);
             }
         }
         if (topic_grow(topic, after, false) > 0) {
-            brk_undone_add(topic);
-            topic_open(topic, had, true);
+            brk_applied_index_track(topic);
+            topic_open(topic, old_count, true);
         }
     }
     brk_topic_unref(topic);
@@ -294,7 +295,7 @@ static void topic_drop(struct broker *broker, const struct cat_topic *from)
     brk_topic_metrics_remove(broker, topic);
     topic_close(topic, true);
     if (topic->pending > 0) {
-        brk_undone_add(topic);
+        brk_applied_index_track(topic);
     } else { /* this node has nothing of it */
         brk_deletion_purged(broker, topic->id);
     }
@@ -311,16 +312,17 @@ static void on_changed(void *ctx, const struct cat_topic *before, const struct c
     }
     brk_change_applied(broker, after);
     if (before == NULL) {
-        topic_take(broker, after, true);
+        topic_add_local(broker, after, true);
     } else {
         topic_alter(broker, before, after);
     }
 }
 
 /* Make an image the current one, and act on what is new in it. */
-static void image_take(struct broker *broker, struct cat_image *image)
+static void image_install(struct broker *broker, struct cat_image *image)
 {
-    brk_cluster_nodes(broker, broker->catalog->image, image); /* before roles that name them */
+    brk_cluster_before_publish(broker, broker->catalog->image,
+                               image); /* before roles that name them */
     pthread_mutex_lock(&broker->admin_mu);
     if (broker->topics->booted) {
         cat_diff(broker->catalog->image, image, on_changed, broker);
@@ -334,18 +336,18 @@ static void image_take(struct broker *broker, struct cat_image *image)
     if (!replays && brk_users_load(broker, &err) != STI_OK) {
         brk_fatal(broker, err.msg);
     }
-    brk_cluster_image(broker);
+    brk_cluster_after_publish(broker);
 }
 
 /* ---- deletions that were not finished ------------------------------------------------------- */
 
 /* Before the last stop, or because of an error. */
-static void purge_again(struct broker *broker, const struct cat_topic *from)
+static void purge_retry(struct broker *broker, const struct cat_topic *from)
 {
-    struct brk_topic *topic = topic_make(broker, from);
+    struct brk_topic *topic = topic_new(broker, from);
     (void)topic_grow(topic, from, true);
     topic->deleted = true;
-    brk_undone_add(topic);
+    brk_applied_index_track(topic);
     for (int32_t i = 0; i < topic->partition_count; i++) {
         brk_partition_adopt(topic->partitions[i]);
     }
@@ -354,7 +356,7 @@ static void purge_again(struct broker *broker, const struct cat_topic *from)
 }
 
 /* Replace what is spoiled. @locks admin_mu held */
-static void replace_spoiled(struct broker *broker)
+static void replace_unusable(struct broker *broker)
 {
     struct cat_cursor at = {0};
     const struct cat_topic *from;
@@ -362,7 +364,7 @@ static void replace_spoiled(struct broker *broker)
         struct brk_topic *topic = brk_topic_get(broker, from->name);
         for (int32_t i = 0; i < from->partition_count; i++) {
             struct brk_partition *part = topic->partitions[i];
-            if (part != NULL && !part->leaving && is_spoiled(part, &from->partitions[i])) {
+            if (part != NULL && !part->leaving && should_replace(part, &from->partitions[i])) {
                 partition_replace(topic, part, &from->partitions[i]);
             }
         }
@@ -372,12 +374,12 @@ static void replace_spoiled(struct broker *broker)
 
 /* Try again where files could not be removed, or not be opened. Those that fail again ask for the
  * next time. */
-static uint64_t purge_run(void *ctx)
+static uint64_t recheck_run(void *ctx)
 {
     struct broker *broker = ctx;
     pthread_mutex_lock(&broker->admin_mu);
     if (broker->clustered) {
-        replace_spoiled(broker);
+        replace_unusable(broker);
     }
     const struct cat_page *deleted = broker->catalog->image->deleted;
     for (struct brk_topic *topic = broker->topics->undone; topic != NULL;
@@ -386,7 +388,7 @@ static uint64_t purge_run(void *ctx)
              topic->removal == BRK_REMOVAL_FAILED && deleted != NULL && i < deleted->count; i++) {
             if (memcmp(deleted->slots[i].topic->id, topic->id, sizeof topic->id) == 0) {
                 topic->removal = BRK_REMOVED; /* another one takes its place */
-                purge_again(broker, deleted->slots[i].topic);
+                purge_retry(broker, deleted->slots[i].topic);
             }
         }
     }
@@ -404,7 +406,7 @@ static int fsm_apply(void *ctx, uint64_t index, const void *command, size_t len,
     /* Only this thread replaces the current image. */
     int rc = cat_apply(broker->catalog->image, index, command, len, &next, verdict, err);
     if (rc == STI_OK) {
-        image_take(broker, next);
+        image_install(broker, next);
     } else if (broker->topics->booted || broker->clustered) {
         brk_fatal(broker, err->msg);
     }
@@ -437,7 +439,7 @@ static int fsm_restore(void *ctx, uint64_t index, const void *data, size_t len, 
     struct cat_image *image;
     int rc = cat_restore(index, data, len, &image, err);
     if (rc == STI_OK) {
-        image_take(broker, image);
+        image_install(broker, image);
     }
     return rc;
 }
@@ -448,7 +450,7 @@ static void fsm_leadership(void *ctx, bool leader, uint64_t term)
     sti_log(broker->host, STI_LOG_INFO, "metadata_leadership",
             leader ? "this node is the controller now" : "this node is no longer the controller",
             STI_F_UINT("term", term));
-    brk_cluster_leadership(broker, leader, term);
+    brk_cluster_on_leadership(broker, leader, term);
 }
 
 const struct sti_metadata_fsm brk_fsm = {.struct_size = sizeof(struct sti_metadata_fsm),
@@ -464,7 +466,7 @@ void brk_topics_schedule_recheck(struct broker *broker)
 {
     uint64_t pause_us = (uint64_t)broker->partitions->conf->reopen_min_ms * 1000u;
     if (pause_us > 0) {
-        brk_ticker_schedule(&broker->topics->purging, sti_now_us(broker->host) + pause_us);
+        brk_ticker_schedule(&broker->topics->recheck, sti_now_us(broker->host) + pause_us);
     }
 }
 
@@ -504,7 +506,7 @@ void brk_topic_settled(struct brk_partition *part, bool closed, int status,
     }
     bool note = last && topic->undone && failure.code == STI_OK;
     if (note) {
-        brk_applied_index_note(broker);
+        brk_applied_index_schedule(broker);
     }
     bool answer = last && ((closed && !left) || !note); /* else the note does */
     if (answer) {
@@ -534,15 +536,15 @@ void brk_topics_open_all(struct broker *broker)
     const struct cat_image *image = broker->catalog->image;
     brk_open_queue_pause(broker);
     while ((topic = cat_next(image, &at)) != NULL) {
-        topic_take(broker, topic, false);
+        topic_add_local(broker, topic, false);
     }
     for (uint32_t i = 0; image->deleted != NULL && i < image->deleted->count; i++) {
         topic = image->deleted->slots[i].topic;
-        if (!brk_is_done(broker, topic->deleted, topic->id, -1)) {
-            purge_again(broker, topic);
+        if (!brk_was_applied(broker, topic->deleted, topic->id, -1)) {
+            purge_retry(broker, topic);
         }
     }
-    brk_applied_index_forget(broker);
+    brk_applied_index_unload(broker);
     broker->topics->index = image->index;
     broker->topics->booted = true;
     pthread_mutex_unlock(&broker->admin_mu);
@@ -568,9 +570,9 @@ static void drain_partitions(struct broker *broker)
 void brk_topics_drain(struct broker *broker)
 {
     brk_ticker_stop(&broker->topics->orphans.ticker);
-    brk_ticker_stop(&broker->topics->declaring);
-    brk_ticker_stop(&broker->topics->purging);
-    brk_ticker_stop(&broker->topics->noting);
+    brk_ticker_stop(&broker->topics->declared_ticker);
+    brk_ticker_stop(&broker->topics->recheck);
+    brk_ticker_stop(&broker->topics->note_ticker);
     drain_partitions(broker);
 }
 
@@ -601,16 +603,16 @@ void brk_topics_init(struct broker *broker, const struct brk_topics_conf *conf)
     topics->conf = conf;
     pthread_mutex_init(&topics->series.mu, NULL);
     brk_ticker_init(&topics->orphans.ticker, broker->host, brk_orphans_run, broker);
-    brk_ticker_init(&topics->declaring, broker->host, brk_declared_run, broker);
-    brk_ticker_init(&topics->purging, broker->host, purge_run, broker);
-    brk_ticker_init(&topics->noting, broker->host, brk_applied_index_run, broker);
+    brk_ticker_init(&topics->declared_ticker, broker->host, brk_declared_run, broker);
+    brk_ticker_init(&topics->recheck, broker->host, recheck_run, broker);
+    brk_ticker_init(&topics->note_ticker, broker->host, brk_applied_index_run, broker);
 }
 
 void brk_topics_fini(struct broker *broker)
 {
     brk_ticker_fini(&broker->topics->orphans.ticker);
-    brk_ticker_fini(&broker->topics->declaring);
-    brk_ticker_fini(&broker->topics->purging);
-    brk_ticker_fini(&broker->topics->noting);
+    brk_ticker_fini(&broker->topics->declared_ticker);
+    brk_ticker_fini(&broker->topics->recheck);
+    brk_ticker_fini(&broker->topics->note_ticker);
     pthread_mutex_destroy(&broker->topics->series.mu);
 }

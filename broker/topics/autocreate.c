@@ -17,17 +17,17 @@
 
 /* A topic that is being created. Freed by whichever ends last: the creation, or the request that
  * started it. */
-struct brk_auto {
+struct brk_auto_creation {
     struct sti_topic_change call;
-    struct brk_auto *next; /* @locks admin_mu */
+    struct brk_auto_creation *next; /* @locks admin_mu */
     struct broker *broker;
     bool ended; /* one of the two has ended. @locks admin_mu */
     char name[STI_TOPIC_NAME_MAX + 1];
 };
 
-static struct brk_auto *auto_find(struct broker *broker, const char *name)
+static struct brk_auto_creation *auto_find(struct broker *broker, const char *name)
 {
-    struct brk_auto *at = broker->topics->autos;
+    struct brk_auto_creation *at = broker->topics->auto_creations;
     while (at != NULL && strcmp(at->name, name) != 0) {
         at = at->next;
     }
@@ -36,10 +36,11 @@ static struct brk_auto *auto_find(struct broker *broker, const char *name)
 
 static void auto_done(struct sti_topic_change *call)
 {
-    struct brk_auto *entry = call->user;
+    struct brk_auto_creation *entry = call->user;
     struct broker *broker = entry->broker;
     pthread_mutex_lock(&broker->admin_mu);
-    for (struct brk_auto **at = &broker->topics->autos; *at != NULL; at = &(*at)->next) {
+    for (struct brk_auto_creation **at = &broker->topics->auto_creations; *at != NULL;
+         at = &(*at)->next) {
         if (*at == entry) {
             *at = entry->next;
             broker->topics->auto_count--;
@@ -66,10 +67,10 @@ static void auto_done(struct sti_topic_change *call)
 }
 
 /* @return a new entry; NULL: the topic is being created already, or too many others are; see *rc */
-static struct brk_auto *auto_begin(struct broker *broker, const char *name, int *rc,
-                                   struct sti_err *err)
+static struct brk_auto_creation *auto_begin(struct broker *broker, const char *name, int *rc,
+                                            struct sti_err *err)
 {
-    struct brk_auto *entry = NULL;
+    struct brk_auto_creation *entry = NULL;
     pthread_mutex_lock(&broker->admin_mu);
     if (auto_find(broker, name) != NULL || cat_find(broker->catalog->image, name) != NULL ||
         brk_is_being_deleted(broker, name)) {
@@ -90,8 +91,8 @@ static struct brk_auto *auto_begin(struct broker *broker, const char *name, int 
                                                 .name = entry->name,
                                                 .done = auto_done,
                                                 .user = entry};
-        entry->next = broker->topics->autos;
-        broker->topics->autos = entry;
+        entry->next = broker->topics->auto_creations;
+        broker->topics->auto_creations = entry;
         broker->topics->auto_count++;
     }
     pthread_mutex_unlock(&broker->admin_mu);
@@ -117,7 +118,7 @@ int brk_auto_create(struct broker *broker, const struct sti_request *request, co
     if (rc != STI_OK) {
         return rc;
     }
-    struct brk_auto *entry = auto_begin(broker, name, &rc, err);
+    struct brk_auto_creation *entry = auto_begin(broker, name, &rc, err);
     if (entry == NULL) {
         return rc;
     }

@@ -77,9 +77,9 @@ static int create_check(struct broker *broker, struct sti_topic_change *call, in
     if (rc == STI_OK) {
         pthread_mutex_lock(&broker->admin_mu);
         const struct cat_topic *cat = cat_find(broker->catalog->image, call->name);
-        bool again = cat != NULL && memcmp(cat->id, call->topic_id, sizeof cat->id) == 0;
-        *more = again ? 0 : call->partitions;
-        if (again) {
+        bool repeated = cat != NULL && memcmp(cat->id, call->topic_id, sizeof cat->id) == 0;
+        *more = repeated ? 0 : call->partitions;
+        if (repeated) {
             rc = STI_OK;
         } else if (cat != NULL) {
             rc = sti_err_set(err, STI_E_ALREADY_EXISTS, "topic %s already exists", call->name);
@@ -158,15 +158,15 @@ static int create_run(struct broker *broker, struct sti_topic_change *call, stru
 
 void brk_topic_create(struct broker *broker, struct sti_topic_change *call)
 {
-    struct sti_err why;
-    sti_err_clear(&why);
+    struct sti_err cause;
+    sti_err_clear(&cause);
     brk_topic_call_init(broker, call, STI_OP_CREATE);
-    int rc = brk_topic_name_check(call->name, &why);
+    int rc = brk_topic_name_check(call->name, &cause);
     if (rc == STI_OK) {
-        rc = create_run(broker, call, &why);
+        rc = create_run(broker, call, &cause);
     }
     if (rc != STI_OK) {
-        brk_topic_call_answer(call, rc, &why);
+        brk_topic_call_answer(call, rc, &cause);
     }
 }
 

@@ -18,7 +18,7 @@
 #include "broker/topics/admin.h"
 #include "streamit/fault.h"
 
-enum { TEXT_MAX = 96, PURGE_LOOK_MS = 5, PURGE_WAIT_MS = 10000, AGAIN_MS = 1000 };
+enum { TEXT_MAX = 96, PURGE_POLL_MS = 5, PURGE_WAIT_MS = 10000, RETRY_MS = 1000 };
 
 /* A declaration as a call, and its settings in the two forms that are needed. */
 struct declared_call {
@@ -107,11 +107,11 @@ static int row_check(const struct sti_host *host, const struct topic_config_defa
     const struct brk_declared *row = row_at(conf, i);
     struct declared_call d;
     struct topic_config values;
-    struct sti_err why;
-    sti_err_clear(&why);
-    int rc = brk_topic_name_check(row->name, &why);
+    struct sti_err cause;
+    sti_err_clear(&cause);
+    int rc = brk_topic_name_check(row->name, &cause);
     if (rc != STI_OK) {
-        return sti_err_set(err, STI_E_CONFIG, "%s.name: %s", row->where, why.msg);
+        return sti_err_set(err, STI_E_CONFIG, "%s.name: %s", row->where, cause.msg);
     }
     for (size_t k = 0; k < i; k++) {
         if (strcmp(row_at(conf, k)->name, row->name) == 0) {
@@ -126,20 +126,21 @@ static int row_check(const struct sti_host *host, const struct topic_config_defa
                            row->where, row->name, (long long)row->partitions,
                            (long long)conf->partitions_per_topic_max);
     }
-    rc = call_init(&d, row, &why);
+    rc = call_init(&d, row, &cause);
     if (rc == STI_OK) {
-        rc = brk_topic_settings_check(&d.call, false, &why);
+        rc = brk_topic_settings_check(&d.call, false, &cause);
         if (rc == STI_OK) {
             const struct cat_topic draft = {
                 .replication = 1, .setting_count = d.call.config_count, .settings = d.settings};
             topic_config_of(defaults, &draft, &values);
-            rc = brk_topic_storage_check(host, &values, &why);
+            rc = brk_topic_storage_check(host, &values, &cause);
         }
         if (rc != STI_OK) {
-            rc = sti_err_set(err, STI_E_CONFIG, "%s: topic %s: %s", row->where, row->name, why.msg);
+            rc = sti_err_set(err, STI_E_CONFIG, "%s: topic %s: %s", row->where, row->name,
+                             cause.msg);
         }
     } else if (err != NULL) {
-        *err = why;
+        *err = cause;
     }
     call_fini(&d);
     return rc;
@@ -163,23 +164,23 @@ int brk_declared_check(const struct sti_host *host, const struct topic_config_de
 
 /* ---- at the start -------------------------------------------------------------------------- */
 
-static void differs(struct broker *broker, const struct brk_declared *row, const char *what,
-                    const char *is, const char *declared)
+static void warn_differs(struct broker *broker, const struct brk_declared *row, const char *what,
+                         const char *current, const char *declared)
 {
     sti_log(broker->host, STI_LOG_WARN, "topic_differs",
             "a topic differs from its declaration in the configuration; the topic was not changed",
-            STI_F_STR("topic", row->name), STI_F_STR("setting", what), STI_F_STR("is", is),
+            STI_F_STR("topic", row->name), STI_F_STR("setting", what), STI_F_STR("is", current),
             STI_F_STR("declared", declared), STI_F_STR("where", row->where));
 }
 
-static void differs_number(struct broker *broker, const struct brk_declared *row, const char *what,
-                           int32_t is, int64_t declared)
+static void warn_if_number_differs(struct broker *broker, const struct brk_declared *row,
+                                   const char *what, int32_t current, int64_t declared)
 {
     char a[TEXT_MAX], b[TEXT_MAX];
-    if (declared != 0 && declared != is) {
-        snprintf(a, sizeof a, "%d", is);
+    if (declared != 0 && declared != current) {
+        snprintf(a, sizeof a, "%d", current);
         snprintf(b, sizeof b, "%lld", (long long)declared);
-        differs(broker, row, what, a, b);
+        warn_differs(broker, row, what, a, b);
     }
 }
 
@@ -187,20 +188,20 @@ static void differs_number(struct broker *broker, const struct brk_declared *row
 static void compare(struct broker *broker, const struct brk_declared *row,
                     const struct declared_call *d, const struct cat_topic *cat)
 {
-    struct topic_config is, declared;
-    topic_config_of(broker->defaults, cat, &is);
-    differs_number(broker, row, "partitions", cat->partition_count, row->partitions);
-    differs_number(broker, row, "replication", cat->replication, row->replication);
+    struct topic_config current, declared;
+    topic_config_of(broker->defaults, cat, &current);
+    warn_if_number_differs(broker, row, "partitions", cat->partition_count, row->partitions);
+    warn_if_number_differs(broker, row, "replication", cat->replication, row->replication);
     for (uint32_t i = 0; i < d->call.config_count; i++) {
         const char *key = d->settings[i].key;
         char a[TEXT_MAX], b[TEXT_MAX];
         const struct cat_topic draft = {
             .replication = cat->replication, .setting_count = 1, .settings = &d->settings[i]};
         topic_config_of(broker->defaults, &draft, &declared);
-        topic_config_text(key, &is, a, sizeof a);
+        topic_config_text(key, &current, a, sizeof a);
         topic_config_text(key, &declared, b, sizeof b);
         if (strcmp(a, b) != 0) {
-            differs(broker, row, key, a, b);
+            warn_differs(broker, row, key, a, b);
         }
     }
 }
@@ -209,8 +210,8 @@ static void compare(struct broker *broker, const struct brk_declared *row,
  * while waiting */
 static void await_deletion(struct broker *broker, const char *name)
 {
-    const struct timespec moment = {.tv_nsec = PURGE_LOOK_MS * 1000000L};
-    for (int i = 0; brk_is_being_deleted(broker, name) && i < PURGE_WAIT_MS / PURGE_LOOK_MS; i++) {
+    const struct timespec moment = {.tv_nsec = PURGE_POLL_MS * 1000000L};
+    for (int i = 0; brk_is_being_deleted(broker, name) && i < PURGE_WAIT_MS / PURGE_POLL_MS; i++) {
         pthread_mutex_unlock(&broker->admin_mu);
         nanosleep(&moment, NULL);
         pthread_mutex_lock(&broker->admin_mu);
@@ -218,22 +219,22 @@ static void await_deletion(struct broker *broker, const char *name)
 }
 
 /* Is the configuration the cause? */
-static bool is_fault_of_config(int status)
+static bool is_config_error(int status)
 {
     return status == STI_E_INVALID_ARGUMENT || status == STI_E_UNSUPPORTED ||
            status == STI_E_NOT_FOUND || status == STI_E_RESOURCE_EXHAUSTED;
 }
 
 /* The creation has been answered. @return STI_OK, or STI_E_CONFIG */
-static int created(struct broker *broker, const struct brk_declared *row,
-                   const struct sti_topic_change *call, struct sti_err *err)
+static int creation_result(struct broker *broker, const struct brk_declared *row,
+                           const struct sti_topic_change *call, struct sti_err *err)
 {
     if (call->status == STI_OK) {
         sti_log(broker->host, STI_LOG_INFO, "topic_declared", "created a declared topic",
                 STI_F_STR("topic", row->name), STI_F_INT("partitions", call->partition_count));
         return STI_OK;
     }
-    if (is_fault_of_config(call->status)) {
+    if (is_config_error(call->status)) {
         return sti_err_set(err, STI_E_CONFIG, "%s: %s", row->where, call->err.msg);
     }
     sti_log(broker->host, STI_LOG_ERROR, "topic_declared_failed", call->err.msg,
@@ -253,7 +254,7 @@ static int create(struct broker *broker, const struct brk_declared *row, struct 
     }
     pthread_mutex_unlock(&d->mu);
     STI_CRASH_POINT("declared.after_create");
-    return created(broker, row, &d->call, err);
+    return creation_result(broker, row, &d->call, err);
 }
 
 int brk_declared_start(struct broker *broker, struct sti_err *err)
@@ -283,29 +284,29 @@ int brk_declared_start(struct broker *broker, struct sti_err *err)
 /* ---- in a cluster -------------------------------------------------------------------------- */
 
 /* One that nobody waits for. */
-struct later_call {
+struct background_call {
     struct declared_call d;
     struct broker *broker;
     const struct brk_declared *row;
 };
 
-static void later_done(struct sti_topic_change *call)
+static void background_done(struct sti_topic_change *call)
 {
-    struct later_call *later = call->user;
-    struct broker *broker = later->broker;
+    struct background_call *background = call->user;
+    struct broker *broker = background->broker;
     struct sti_err err;
     int rc = call->status;
-    bool again = rc == STI_E_UNAVAILABLE || rc == STI_E_TIMED_OUT || rc == STI_E_NOT_CONTROLLER;
-    if (!again && rc != STI_E_ALREADY_EXISTS && /* another node was first */
-        created(broker, later->row, call, &err) != STI_OK) {
+    bool retry = rc == STI_E_UNAVAILABLE || rc == STI_E_TIMED_OUT || rc == STI_E_NOT_CONTROLLER;
+    if (!retry && rc != STI_E_ALREADY_EXISTS && /* another node was first */
+        creation_result(broker, background->row, call, &err) != STI_OK) {
         sti_log(broker->host, STI_LOG_ERROR, "topic_declared_failed", err.msg,
-                STI_F_STR("topic", later->row->name));
+                STI_F_STR("topic", background->row->name));
     }
-    broker->topics->declared += again ? 0 : 1;
-    call_fini(&later->d);
-    free(later);
-    brk_ticker_schedule(&broker->topics->declaring,
-                        sti_now_us(broker->host) + (again ? AGAIN_MS * UINT64_C(1000) : 0));
+    broker->topics->declared += retry ? 0 : 1;
+    call_fini(&background->d);
+    free(background);
+    brk_ticker_schedule(&broker->topics->declared_ticker,
+                        sti_now_us(broker->host) + (retry ? RETRY_MS * UINT64_C(1000) : 0));
 }
 
 /* The next row. Its answer asks for the one after it. */
@@ -317,33 +318,33 @@ uint64_t brk_declared_run(void *ctx)
     if (broker->topics->declared == conf->declared.count) {
         return BRK_NEVER;
     }
-    struct later_call *later = calloc(1, sizeof *later);
-    if (later == NULL) {
-        return sti_now_us(broker->host) + AGAIN_MS * UINT64_C(1000);
+    struct background_call *background = calloc(1, sizeof *background);
+    if (background == NULL) {
+        return sti_now_us(broker->host) + RETRY_MS * UINT64_C(1000);
     }
-    later->broker = broker;
-    later->row = row_at(conf, broker->topics->declared);
-    bool ok = call_init(&later->d, later->row, &err) == STI_OK;
-    later->d.call.done = later_done;
-    later->d.call.user = later;
+    background->broker = broker;
+    background->row = row_at(conf, broker->topics->declared);
+    bool ok = call_init(&background->d, background->row, &err) == STI_OK;
+    background->d.call.done = background_done;
+    background->d.call.user = background;
     pthread_mutex_lock(&broker->admin_mu);
-    const struct cat_topic *cat = cat_find(broker->catalog->image, later->row->name);
-    bool wait = cat == NULL && brk_is_being_deleted(broker, later->row->name);
+    const struct cat_topic *cat = cat_find(broker->catalog->image, background->row->name);
+    bool wait = cat == NULL && brk_is_being_deleted(broker, background->row->name);
     if (cat != NULL && ok) {
-        compare(broker, later->row, &later->d, cat);
+        compare(broker, background->row, &background->d, cat);
     }
     pthread_mutex_unlock(&broker->admin_mu);
     if (ok && cat == NULL && !wait) {
-        brk_topic_create(broker, &later->d.call);
+        brk_topic_create(broker, &background->d.call);
         return BRK_NEVER;
     }
     broker->topics->declared += cat != NULL ? 1 : 0;
-    call_fini(&later->d);
-    free(later);
-    return sti_now_us(broker->host) + (cat != NULL ? 0 : AGAIN_MS * UINT64_C(1000));
+    call_fini(&background->d);
+    free(background);
+    return sti_now_us(broker->host) + (cat != NULL ? 0 : RETRY_MS * UINT64_C(1000));
 }
 
 void brk_declared_start_background(struct broker *broker)
 {
-    brk_ticker_schedule(&broker->topics->declaring, sti_now_us(broker->host));
+    brk_ticker_schedule(&broker->topics->declared_ticker, sti_now_us(broker->host));
 }

@@ -220,7 +220,7 @@ int brk_describe_topic(void *self, const struct sti_request *request, const char
 }
 
 /* Does this node lead a partition, as far as it can know? */
-static bool leads_here(struct broker *broker, const char *name, int32_t partition)
+static bool leads_locally(struct broker *broker, const char *name, int32_t partition)
 {
     static const uint8_t any[16];
     struct brk_partition *part;
@@ -242,7 +242,7 @@ int brk_find_leader(void *self, const struct sti_request *request, const char *n
         rc = brk_authorize(broker, request, STI_OP_DESCRIBE, name, err);
     }
     if (rc == STI_OK && brk_check_metadata_current(broker, err) != STI_OK &&
-        !leads_here(broker, name, partition)) {
+        !leads_locally(broker, name, partition)) {
         rc = STI_E_UNAVAILABLE;
     }
     if (rc != STI_OK) {

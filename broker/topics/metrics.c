@@ -89,8 +89,8 @@ void brk_topic_metrics_leave(struct brk_topic *topic, const struct brk_partition
     pthread_mutex_unlock(&series->mu);
 }
 
-static void rows_tell(const struct sums *rows, size_t count,
-                      const struct sti_metrics_visitor *visitor, void *arg)
+static void rows_report(const struct sums *rows, size_t count,
+                        const struct sti_metrics_visitor *visitor, void *arg)
 {
     static const struct {
         int type;
@@ -140,7 +140,7 @@ static void collect_topics(struct broker *broker, struct brk_topic **topics, int
         }
         topic_add(row, topics[i]);
     }
-    rows_tell(rows, count, visitor, arg);
+    rows_report(rows, count, visitor, arg);
     uint64_t partitions = 0;
     for (size_t i = 0; i < count; i++) {
         partitions += rows[i].partitions;

@@ -20,8 +20,8 @@
 #include "broker/topics/admin.h"
 
 enum {
-    FIRST_MS = 10, /* between checks whether all partitions are open */
-    AGAIN_MS = 60000,
+    OPEN_POLL_MS = 10, /* between checks whether all partitions are open */
+    RETRY_MS = 60000,
     TOPICS_MAX = 1000, /* others are found when these are gone */
     NAMED_MAX = 20     /* logged by name */
 };
@@ -53,7 +53,7 @@ static bool is_known(struct broker *broker, const struct sti_partition_id *id)
         cat_replica_index(&cat->partitions[id->partition], broker->host->node->node_id) < 0;
     cat_unref(image);
     if (moved) {
-        brk_moved_purge(broker, id);
+        brk_purge_moved_replica(broker, id);
     }
     if (!known) {
         pthread_mutex_lock(&broker->admin_mu);
@@ -113,7 +113,7 @@ static void search_instance(void *arg, const struct sti_binding *binding)
         if (s->topics++ == 0) {
             snprintf(s->first, sizeof s->first, "%s", o->topic);
         }
-        if (!s->broker->topics->orphans.told && s->topics <= NAMED_MAX) {
+        if (!s->broker->topics->orphans.reported && s->topics <= NAMED_MAX) {
             sti_log(s->broker->host, STI_LOG_WARN, "topic_orphaned",
                     "storage has partitions of a topic that is not in the metadata",
                     STI_F_STR("topic", o->topic), STI_F_UINT("partitions", o->partitions),
@@ -136,14 +136,14 @@ static bool search_all(struct broker *broker)
                  "%u topics have data but are not in the metadata, for example %.40s: restore the "
                  "metadata from a backup, or remove their folders to delete the data",
                  s.topics, s.first);
-        if (!broker->topics->orphans.told) {
+        if (!broker->topics->orphans.reported) {
             sti_log(host, STI_LOG_WARN, "topics_orphaned", detail, STI_F_UINT("topics", s.topics));
         }
         pthread_mutex_lock(&broker->admin_mu);
-        broker->topics->orphans.told = true;
+        broker->topics->orphans.reported = true;
         pthread_mutex_unlock(&broker->admin_mu);
     }
-    if (broker->topics->orphans.told) {
+    if (broker->topics->orphans.reported) {
         host->health(host->ctx, "orphaned_topics",
                      s.topics > 0 ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, detail);
     }
@@ -160,7 +160,7 @@ uint64_t brk_orphans_run(void *ctx)
         pthread_mutex_unlock(&broker->admin_mu);
         return BRK_NEVER;
     }
-    return sti_now_us(broker->host) + (opening ? FIRST_MS : AGAIN_MS) * UINT64_C(1000);
+    return sti_now_us(broker->host) + (opening ? OPEN_POLL_MS : RETRY_MS) * UINT64_C(1000);
 }
 
 void brk_orphans_start(struct broker *broker)

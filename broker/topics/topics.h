@@ -41,20 +41,22 @@ struct brk_topics {
     struct brk_change *deletions; /* @locks admin_mu: calls that wait for a purge */
     struct brk_change *reserved;  /* @locks admin_mu: granted by the limits, not applied yet */
     int64_t reserved_topics, reserved_partitions; /* @locks admin_mu: of those */
-    struct brk_auto *autos; /* @locks admin_mu: topics that are being made on demand */
-    int64_t auto_count;     /* @locks admin_mu */
+    struct brk_auto_creation
+        *auto_creations; /* @locks admin_mu: topics that are being made on demand */
+    int64_t auto_count;  /* @locks admin_mu */
     struct brk_topic_series series;
     /* Which changes this node has carried out: applied_index.c. @locks admin_mu */
     void *done;               /* a Done message: as noted before the start; NULL after it */
     struct brk_topic *undone; /* whose files are not as agreed, or not noted yet; references */
-    bool note_wanted;
-    struct brk_ticker noting;
-    struct brk_ticker purging;   /* tries again to remove the files of deleted topics */
-    struct brk_ticker declaring; /* creates declared topics in a cluster: declared.c */
-    size_t declared;             /* number of rows that are finished */
+    bool note_needed;
+    struct brk_ticker note_ticker;
+    struct brk_ticker recheck;         /* tries again to remove the files of deleted topics */
+    struct brk_ticker declared_ticker; /* creates declared topics in a cluster: declared.c */
+    size_t declared;                   /* number of rows that are finished */
     struct {
         struct brk_ticker ticker;
-        bool told; /* some were found since the start: @locks admin_mu, for all but the ticker */
+        bool
+            reported; /* some were found since the start: @locks admin_mu, for all but the ticker */
     } orphans;
 };
 

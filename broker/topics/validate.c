@@ -129,7 +129,7 @@ int brk_topic_limits_check(struct broker *broker, const char *name, int32_t part
                            int32_t more, bool new_topic, struct sti_err *err)
 {
     const struct brk_topics_conf *conf = broker->topics->conf;
-    int64_t there =
+    int64_t existing =
         (int64_t)broker->catalog->image->partition_count + broker->topics->reserved_partitions;
     int64_t topics = (int64_t)broker->catalog->image->topic_count + broker->topics->reserved_topics;
     if (partitions > conf->partitions_per_topic_max) {
@@ -138,12 +138,12 @@ int brk_topic_limits_check(struct broker *broker, const char *name, int32_t part
                            "topic %s: %d partitions exceed broker.partitions_per_topic_max = %lld",
                            name, partitions, (long long)conf->partitions_per_topic_max);
     }
-    if (more > conf->partitions_max - there) {
+    if (more > conf->partitions_max - existing) {
         sti_metric_add(broker->metrics.refused_partitions, 1);
         return sti_err_set(
             err, STI_E_RESOURCE_EXHAUSTED,
             "topic %s: %d more partitions would exceed broker.partitions_max = %lld (%lld exist)",
-            name, more, (long long)conf->partitions_max, (long long)there);
+            name, more, (long long)conf->partitions_max, (long long)existing);
     }
     if (new_topic && topics >= conf->topics_max) {
         sti_metric_add(broker->metrics.refused_topics, 1);
