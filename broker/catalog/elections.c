@@ -20,6 +20,7 @@
 #include <string.h>
 
 #include "broker/catalog/internal.h"
+#include "lib/base/assert.h"
 
 static uint32_t bit(int replica)
 {
@@ -82,6 +83,7 @@ static int first_up(const struct cat_image *image, const struct cat_partition *p
 
 void cat_set_leader(struct cat_partition *p, int replica, bool loss)
 {
+    STI_ASSERT(replica < (int)p->replica_count && (replica >= 0 || !loss));
     p->leader = replica < 0 ? -1 : p->replicas[replica];
     if (p->leader_epoch < INT32_MAX) {
         p->leader_epoch++;
@@ -119,6 +121,7 @@ void cat_elect_leader(const struct cat_image *image, struct cat_partition *p, in
 void cat_demote(const struct cat_image *image, struct cat_partition *p,
                 const struct cat_rules *rules, int replica, Streamit__Internal__ReplicaState state)
 {
+    STI_ASSERT(replica >= 0 && replica < (int)p->replica_count);
     uint32_t own = bit(replica);
     bool member = (p->isr & own) != 0, known = member || (p->eligible & own) != 0;
     switch (state) {

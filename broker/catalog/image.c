@@ -4,6 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/assert.h"
 #include "lib/base/hash.h"
 
 /* ---- topics -------------------------------------------------------------------------------- */
@@ -437,6 +438,7 @@ static void count_election(struct cat_image *image, const struct cat_partition *
 void cat_image_set(struct cat_image *image, const struct cat_topic *topic, int32_t partition,
                    const struct cat_partition *value)
 {
+    STI_ASSERT(topic->image_index == image->index);
     struct cat_partition *own = (struct cat_partition *)(uintptr_t)&topic->partitions[partition];
     image->leaderless -= own->leader < 0;
     image->leaderless += value->leader < 0;

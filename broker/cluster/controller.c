@@ -130,6 +130,7 @@ static void ping_done(struct sti_peer_call *call, int status, const struct sti_e
  * @locks c->mu held @return false: there are fewer than three */
 static bool clock_median(const struct brk_controller *c, int64_t *median_ms)
 {
+    STI_ASSERT_LOCKED(&c->mu);
     uint32_t count = 0;
     for (const struct brk_member *m = c->members; m != NULL; m = m->next) {
         count += m->applied > 0;
@@ -150,6 +151,7 @@ static bool clock_median(const struct brk_controller *c, int64_t *median_ms)
 /* Without the term of a controller it is only a question. @locks c->mu held */
 static void ping(struct brk_controller *c, struct brk_member *member, uint64_t now)
 {
+    STI_ASSERT_LOCKED(&c->mu);
     struct broker *broker = member->broker;
     Streamit__Internal__Ping m = STREAMIT__INTERNAL__PING__INIT;
     uint8_t data[96];
@@ -193,6 +195,7 @@ static void decision_done(struct brk_proposal *proposal, int status, const struc
     struct brk_controller *c = &broker->cluster->controller;
     pthread_mutex_lock(&c->mu);
     bool timed_out = member->timed_out, fence = member->action == CAT_FENCE;
+    STI_ASSERT(member->deciding);
     member->deciding = false;
     pthread_mutex_unlock(&c->mu);
     if (status != STI_OK) {
@@ -214,6 +217,7 @@ static void decision_done(struct brk_proposal *proposal, int status, const struc
 /* What is to be done about a node? @locks c->mu held @return false: nothing */
 static bool needs_command(struct brk_member *member, const struct cat_node *node, uint64_t now)
 {
+    STI_ASSERT_LOCKED(&member->broker->cluster->controller.mu);
     if (member->registered != node->incarnation) { /* a new process, a new session */
         member->registered = node->incarnation;
         member->heard_us = member->registered_us = now;
@@ -235,6 +239,7 @@ static bool needs_command(struct brk_member *member, const struct cat_node *node
  * @locks c->mu held */
 static void update_self(struct brk_member *member, const struct cat_image *image, uint64_t now)
 {
+    STI_ASSERT_LOCKED(&member->broker->cluster->controller.mu);
     struct broker *broker = member->broker;
     const struct cat_node *node = cat_node(image, member->id);
     struct sti_peer_info info = {.struct_size = sizeof info, .address = ""};
@@ -253,6 +258,7 @@ static void update_self(struct brk_member *member, const struct cat_image *image
 /* Sessions begin now. @locks c->mu held */
 static void sessions_restart(struct brk_controller *c, uint64_t now)
 {
+    STI_ASSERT_LOCKED(&c->mu);
     for (struct brk_member *member = c->members; member != NULL; member = member->next) {
         member->heard_us = now;
         member->pinged_us = 0;
@@ -263,6 +269,7 @@ static void sessions_restart(struct brk_controller *c, uint64_t now)
  * @locks c->mu held */
 static bool is_stuck(const struct brk_member *member, uint64_t now)
 {
+    STI_ASSERT_LOCKED(&member->broker->cluster->controller.mu);
     return member->timed_out && member->up_us != 0 &&
            now - member->up_us > brk_session_us(member->broker);
 }
@@ -271,6 +278,7 @@ static bool is_stuck(const struct brk_member *member, uint64_t now)
 static bool member_check(struct brk_controller *c, struct brk_member *member,
                          const struct cat_image *image, uint64_t now, uint64_t *next_us)
 {
+    STI_ASSERT_LOCKED(&c->mu);
     struct broker *broker = member->broker;
     const struct cat_node *node = cat_node(image, member->id);
     uint64_t session = brk_session_us(broker), interval = session / PINGS_PER_SESSION;
@@ -294,6 +302,7 @@ static bool member_check(struct brk_controller *c, struct brk_member *member,
 static struct brk_member *members_check(struct broker *broker, const struct cat_image *image,
                                         uint64_t now, uint64_t *next_us)
 {
+    STI_ASSERT_LOCKED(&broker->cluster->controller.mu);
     struct brk_controller *c = &broker->cluster->controller;
     struct brk_member *decided = NULL;
     uint64_t answered = 0; /* by any other node */
@@ -325,6 +334,7 @@ static bool controller_is_silent(const struct broker *broker, uint64_t now)
 /* @locks c->mu held */
 static void members_probe(struct brk_controller *c, uint64_t now, uint64_t interval)
 {
+    STI_ASSERT_LOCKED(&c->mu);
     for (struct brk_member *member = c->members; member != NULL; member = member->next) {
         if (is_ping_due(member, now, interval)) {
             ping(c, member, now);
@@ -501,6 +511,7 @@ void brk_probe_peers_if_no_controller(struct broker *broker, uint64_t now_us)
 static uint64_t confirmed_us(const struct brk_controller *c, const struct cat_image *image,
                              const struct cat_node *node)
 {
+    STI_ASSERT_LOCKED(&c->mu);
     const struct brk_member *member = member_find(c, node->id);
     if (member == NULL) {
         return 0;

@@ -102,6 +102,7 @@ static void command_done(struct brk_proposal *proposal, int status, const struct
     bool stale = status == STI_E_STALE_EPOCH; /* the next image may do */
     bool quiet = status == STI_OK || stale || strcmp(m->last_error.msg, err->msg) == 0 ||
                  brk_is_leaving(broker); /* brk_cluster_leave tells how that ended */
+    STI_ASSERT(m->proposing);
     m->proposing = false;
     m->retry_us = status == STI_OK || stale ? now : now + RETRY_US;
     if (status == STI_OK) {

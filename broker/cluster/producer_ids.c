@@ -40,6 +40,7 @@ static struct call_state *state_of(struct sti_init_producer *call)
 /* @return -1: none is left. @locks ids->mu held */
 static int64_t id_take(struct brk_producer_ids *ids)
 {
+    STI_ASSERT_LOCKED(&ids->mu);
     if (ids->current.next == ids->current.end) {
         ids->current = ids->spare;
         ids->spare = (struct brk_id_range){0};
@@ -51,6 +52,7 @@ static int64_t id_take(struct brk_producer_ids *ids)
  * ids->mu held */
 static bool block_request_begin(struct brk_producer_ids *ids)
 {
+    STI_ASSERT_LOCKED(&ids->mu);
     int64_t left = ids->current.end - ids->current.next + ids->spare.end - ids->spare.next;
     bool needed = left <= ids->count / 8 && !ids->in_progress;
     ids->in_progress = ids->in_progress || needed;

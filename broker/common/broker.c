@@ -31,6 +31,7 @@ void brk_pending_add(struct brk_pending *pending, uint32_t count)
 void brk_pending_end(struct brk_pending *pending)
 {
     pthread_mutex_lock(&pending->mu);
+    STI_ASSERT(pending->count > 0);
     pending->count--;
     pthread_cond_broadcast(&pending->ended);
     pthread_mutex_unlock(&pending->mu);

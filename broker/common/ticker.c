@@ -4,11 +4,13 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "lib/base/assert.h"
 #include "streamit/engine.h"
 
 /* @locks ticker->mu held */
 static void arm(struct brk_ticker *ticker, uint64_t due_us)
 {
+    STI_ASSERT_LOCKED(&ticker->mu);
     ticker->armed = true;
     atomic_store(&ticker->due_us, due_us);
     ticker->host->timer_arm(ticker->host->ctx, &ticker->timer, due_us);
@@ -80,6 +82,7 @@ void brk_ticker_stop(struct brk_ticker *ticker)
 
 void brk_ticker_fini(struct brk_ticker *ticker)
 {
+    STI_ASSERT(!ticker->running);
     pthread_cond_destroy(&ticker->ended);
     pthread_mutex_destroy(&ticker->mu);
 }

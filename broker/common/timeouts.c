@@ -22,6 +22,8 @@ static struct brk_wheel_shard *shard_choose(struct brk_timeouts *t, struct brk_t
 /* @locks shard->mu held */
 static void slot_link(struct brk_wheel_shard *shard, struct brk_timeout *timeout)
 {
+    STI_ASSERT_LOCKED(&shard->mu);
+    STI_ASSERT(!timeout->armed && timeout->due_tick > shard->expired_tick);
     uint64_t slot = timeout->due_tick % BRK_WHEEL_SLOTS;
     list_push_front(&shard->slots[slot], &timeout->node);
     shard->used[slot / 64] |= UINT64_C(1) << (slot % 64);
@@ -32,6 +34,8 @@ static void slot_link(struct brk_wheel_shard *shard, struct brk_timeout *timeout
 /* @locks shard->mu held */
 static void slot_unlink(struct brk_wheel_shard *shard, struct brk_timeout *timeout)
 {
+    STI_ASSERT_LOCKED(&shard->mu);
+    STI_ASSERT(timeout->armed && shard->count > 0);
     uint64_t slot = timeout->due_tick % BRK_WHEEL_SLOTS;
     list_remove(&timeout->node);
     if (list_is_empty(&shard->slots[slot])) {
@@ -51,6 +55,7 @@ static bool slot_used(const struct brk_wheel_shard *shard, uint64_t tick)
  */
 static void take_due(struct brk_wheel_shard *shard, uint64_t now, struct list *due)
 {
+    STI_ASSERT_LOCKED(&shard->mu);
     uint64_t from = shard->expired_tick + 1;
     if (now >= BRK_WHEEL_SLOTS && from <= now - BRK_WHEEL_SLOTS) {
         from = now - BRK_WHEEL_SLOTS + 1; /* each slot once is enough */
@@ -74,6 +79,7 @@ static void take_due(struct brk_wheel_shard *shard, uint64_t now, struct list *d
  * @return UINT64_MAX: there are no timeouts. @locks shard->mu held */
 static uint64_t next_due(const struct brk_wheel_shard *shard)
 {
+    STI_ASSERT_LOCKED(&shard->mu);
     uint64_t last = shard->expired_tick + BRK_WHEEL_SLOTS;
     for (uint64_t tick = shard->expired_tick + 1; tick < last && shard->count > 0; tick++) {
         if (!slot_used(shard, tick)) {

@@ -126,6 +126,8 @@ static size_t slot_mask(const struct quota *q)
 
 static void entity_drop(struct quota *q, struct quota_shard *shard, struct quota_entity *e)
 {
+    STI_ASSERT_LOCKED(&shard->mu);
+    STI_ASSERT(shard->count > 0);
     struct quota_entity **at = &shard->slots[(e->hash >> 8) & slot_mask(q)];
     while (*at != e) {
         at = &(*at)->next;
@@ -188,6 +190,7 @@ static struct quota_entity *entity_use(struct quota *q, const struct quota_rules
                                        struct quota_shard *shard, enum quota_by by,
                                        const char *name, size_t len, uint64_t hash, uint64_t now_ns)
 {
+    STI_ASSERT_LOCKED(&shard->mu);
     struct quota_entity *e = shard->slots == NULL ? NULL : shard->slots[(hash >> 8) & slot_mask(q)];
     while (e != NULL && (e->hash != hash || strcmp(e->name, name) != 0)) {
         e = e->next;

@@ -52,12 +52,14 @@ static struct call_state *state_of(struct sti_topic_change *call)
 /* What a change was granted is no longer reserved for it. @locks admin_mu held */
 static void reserved_release(struct broker *broker, struct brk_change *change)
 {
+    STI_ASSERT_LOCKED(&broker->admin_mu);
     for (struct brk_change **at = &broker->topics->reserved; *at != NULL;
          at = &(*at)->reserved_next) {
         if (*at == change) {
             *at = change->reserved_next;
             broker->topics->reserved_topics -= change->reserved_topics;
             broker->topics->reserved_partitions -= change->reserved_partitions;
+            STI_ASSERT(broker->topics->reserved_partitions >= 0);
             break;
         }
     }
@@ -65,6 +67,7 @@ static void reserved_release(struct broker *broker, struct brk_change *change)
 
 void brk_change_applied(struct broker *broker, const struct cat_topic *topic)
 {
+    STI_ASSERT_LOCKED(&broker->admin_mu);
     struct brk_change *next;
     for (struct brk_change *change = broker->topics->reserved; change != NULL; change = next) {
         next = change->reserved_next;
@@ -106,6 +109,7 @@ static void waiting_answer(struct brk_change *waiting, const struct sti_err *fai
 
 void brk_changes_take(struct brk_topic *topic, struct brk_change **list)
 {
+    STI_ASSERT_LOCKED(&topic->broker->admin_mu);
     struct brk_change **end = &topic->waiting;
     while (*end != NULL) {
         end = &(*end)->next;
@@ -166,6 +170,7 @@ static void deletions_answer(struct broker *broker, const uint8_t id[16],
 
 void brk_deletion_purged(struct broker *broker, const uint8_t id[16])
 {
+    STI_ASSERT_LOCKED(&broker->admin_mu);
     for (struct brk_change *change = broker->topics->deletions; change != NULL;
          change = change->next) {
         change->purged = change->purged || memcmp(change->id, id, sizeof change->id) == 0;
@@ -175,6 +180,7 @@ void brk_deletion_purged(struct broker *broker, const uint8_t id[16])
 /* @locks admin_mu held */
 static void deletion_unlink(struct broker *broker, struct brk_change *change)
 {
+    STI_ASSERT_LOCKED(&broker->admin_mu);
     for (struct brk_change **at = &broker->topics->deletions; *at != NULL; at = &(*at)->next) {
         if (*at == change) {
             *at = change->next;

@@ -35,6 +35,7 @@ static int alter_check_storage(struct broker *broker, const struct sti_topic_cha
                                const struct cat_setting *settings, const struct cat_topic *cat,
                                struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&broker->admin_mu);
     struct cat_topic draft = *cat;
     struct topic_config values;
     struct cat_setting *merged =
@@ -60,6 +61,7 @@ static int alter_check_storage(struct broker *broker, const struct sti_topic_cha
 static int defaults_check_storage(struct broker *broker, const struct sti_topic_change *call,
                                   const struct cat_setting *settings, struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&broker->admin_mu);
     const struct cat_image *image = broker->catalog->image;
     struct cat_topic defaults = {.name = ""};
     struct cat_cursor at = {0};

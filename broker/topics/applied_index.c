@@ -47,6 +47,7 @@ int brk_applied_index_load(struct broker *broker, struct sti_err *err)
 
 void brk_applied_index_unload(struct broker *broker)
 {
+    STI_ASSERT_LOCKED(&broker->admin_mu);
     Streamit__Internal__Done *done = broker->topics->done;
     if (done->index > broker->catalog->image->index) {
         brk_applied_index_schedule(
@@ -59,6 +60,7 @@ void brk_applied_index_unload(struct broker *broker)
 bool brk_was_applied(const struct broker *broker, uint64_t index, const uint8_t id[16],
                      int32_t partition)
 {
+    STI_ASSERT_LOCKED(&broker->admin_mu);
     const Streamit__Internal__Done *done = broker->topics->done;
     bool current = done != NULL && index <= done->index;
     for (size_t i = 0; current && i < done->n_undone; i++) {
@@ -73,6 +75,7 @@ bool brk_was_applied(const struct broker *broker, uint64_t index, const uint8_t 
 
 void brk_applied_index_track(struct brk_topic *topic)
 {
+    STI_ASSERT_LOCKED(&topic->broker->admin_mu);
     struct brk_topics *topics = topic->broker->topics;
     topic->noted = false;
     if (!topic->undone) {
@@ -93,6 +96,7 @@ static bool is_unfinished(const struct brk_topic *topic, int32_t partition)
 
 bool brk_is_being_deleted(const struct broker *broker, const char *name)
 {
+    STI_ASSERT_LOCKED(&broker->admin_mu);
     const struct brk_topic *topic = broker->topics->undone;
     while (topic != NULL && (!is_unfinished(topic, -1) || strcmp(topic->name, name) != 0)) {
         topic = topic->undone_next;
@@ -103,6 +107,7 @@ bool brk_is_being_deleted(const struct broker *broker, const char *name)
 /* The note as of now, malloc'ed. @return NULL: out of memory @locks admin_mu held */
 static uint8_t *note_make(struct broker *broker, size_t *len)
 {
+    STI_ASSERT_LOCKED(&broker->admin_mu);
     Streamit__Internal__Done done = STREAMIT__INTERNAL__DONE__INIT;
     size_t most = 0;
     for (struct brk_topic *t = broker->topics->undone; t != NULL; t = t->undone_next) {
@@ -131,6 +136,7 @@ static uint8_t *note_make(struct broker *broker, size_t *len)
 
 void brk_applied_index_schedule(struct broker *broker)
 {
+    STI_ASSERT_LOCKED(&broker->admin_mu);
     broker->topics->note_needed = true;
     brk_ticker_schedule(&broker->topics->note_ticker, sti_now_us(broker->host));
 }

@@ -26,6 +26,7 @@ static bool has_local_replica(const struct broker *broker, const struct cat_part
 
 static struct brk_topic *topic_new(struct broker *broker, const struct cat_topic *from)
 {
+    STI_ASSERT_LOCKED(&broker->admin_mu);
     struct brk_topic *topic = calloc(1, sizeof *topic);
     if (topic == NULL || (topic->name = strdup(from->name)) == NULL) {
         brk_fatal(broker, "out of memory while applying a committed topic");
@@ -71,6 +72,7 @@ static struct brk_partition *partition_new(struct brk_topic *topic, const struct
  * @return how many places are new */
 static int32_t topic_grow(struct brk_topic *topic, const struct cat_topic *from, bool all)
 {
+    STI_ASSERT_LOCKED(&topic->broker->admin_mu);
     struct broker *broker = topic->broker;
     struct brk_table_shard *shard = brk_shard_of(broker, topic->name);
     int32_t old_count = topic->partition_count, count = from->partition_count;
@@ -97,6 +99,7 @@ static int32_t topic_grow(struct brk_topic *topic, const struct cat_topic *from,
 
 static void topic_pending_add(struct brk_topic *topic)
 {
+    STI_ASSERT_LOCKED(&topic->broker->admin_mu);
     if (topic->pending == 0) {
         sti_err_clear(&topic->first_failure);
     }
@@ -226,6 +229,7 @@ static bool should_replace(struct brk_partition *part, const struct cat_partitio
 
 static void partition_alter(struct brk_topic *topic, const struct cat_topic *after, int32_t i)
 {
+    STI_ASSERT_LOCKED(&topic->broker->admin_mu);
     struct brk_partition *part = topic->partitions[i];
     const struct cat_partition *current = &after->partitions[i];
     bool local = has_local_replica(topic->broker, current);
@@ -262,6 +266,7 @@ static void topic_add_local(struct broker *broker, const struct cat_topic *from,
 static void topic_alter(struct broker *broker, const struct cat_topic *before,
                         const struct cat_topic *after)
 {
+    STI_ASSERT_LOCKED(&broker->admin_mu);
     struct topic_config values;
     struct brk_topic *topic = brk_topic_get(broker, after->name);
     int32_t old_count = topic->partition_count;
@@ -289,6 +294,7 @@ static void topic_alter(struct broker *broker, const struct cat_topic *before,
 
 static void topic_drop(struct broker *broker, const struct cat_topic *from)
 {
+    STI_ASSERT_LOCKED(&broker->admin_mu);
     struct brk_topic *topic = brk_topic_get(broker, from->name);
     topic->deleted = true;
     sti_err_clear(&topic->first_failure);
@@ -358,6 +364,7 @@ static void purge_retry(struct broker *broker, const struct cat_topic *from)
 /* Replace what is spoiled. @locks admin_mu held */
 static void replace_unusable(struct broker *broker)
 {
+    STI_ASSERT_LOCKED(&broker->admin_mu);
     struct cat_cursor at = {0};
     const struct cat_topic *from;
     while (broker->topics->booted && (from = cat_next(broker->catalog->image, &at)) != NULL) {
@@ -473,6 +480,7 @@ void brk_topics_schedule_recheck(struct broker *broker)
 /* A topic has been deleted, or could not be: what is left is tried again. @locks admin_mu held */
 static void topic_removed(struct brk_topic *topic)
 {
+    STI_ASSERT_LOCKED(&topic->broker->admin_mu);
     struct broker *broker = topic->broker;
     bool failed = topic->first_failure.code != STI_OK;
     topic->removal = failed ? BRK_REMOVAL_FAILED : BRK_REMOVED;
@@ -499,6 +507,7 @@ void brk_topic_settled(struct brk_partition *part, bool closed, int status,
         topic->first_failure = *err;
         topic->first_failure.code = status;
     }
+    STI_ASSERT(topic->pending > 0);
     bool last = --topic->pending == 0, gone = closed && topic->deleted;
     struct sti_err failure = topic->first_failure;
     if (last && gone) {

@@ -27,6 +27,7 @@ struct brk_auto_creation {
 
 static struct brk_auto_creation *auto_find(struct broker *broker, const char *name)
 {
+    STI_ASSERT_LOCKED(&broker->admin_mu);
     struct brk_auto_creation *at = broker->topics->auto_creations;
     while (at != NULL && strcmp(at->name, name) != 0) {
         at = at->next;

@@ -188,6 +188,7 @@ static void warn_if_number_differs(struct broker *broker, const struct brk_decla
 static void compare(struct broker *broker, const struct brk_declared *row,
                     const struct declared_call *d, const struct cat_topic *cat)
 {
+    STI_ASSERT_LOCKED(&broker->admin_mu);
     struct topic_config current, declared;
     topic_config_of(broker->defaults, cat, &current);
     warn_if_number_differs(broker, row, "partitions", cat->partition_count, row->partitions);
@@ -210,6 +211,7 @@ static void compare(struct broker *broker, const struct brk_declared *row,
  * while waiting */
 static void await_deletion(struct broker *broker, const char *name)
 {
+    STI_ASSERT_LOCKED(&broker->admin_mu);
     const struct timespec moment = {.tv_nsec = PURGE_POLL_MS * 1000000L};
     for (int i = 0; brk_is_being_deleted(broker, name) && i < PURGE_WAIT_MS / PURGE_POLL_MS; i++) {
         pthread_mutex_unlock(&broker->admin_mu);

@@ -125,6 +125,7 @@ static void rows_report(const struct sums *rows, size_t count,
 static void collect_topics(struct broker *broker, struct brk_topic **topics, int64_t topic_count,
                            const struct sti_metrics_visitor *visitor, void *arg)
 {
+    STI_ASSERT_LOCKED(&broker->topics->series.mu);
     struct sums *rows = calloc((size_t)topic_count + 1, sizeof *rows);
     size_t count = 1;
     if (rows == NULL) {

@@ -128,6 +128,7 @@ int brk_topic_settings_rows(const struct sti_topic_change *call, struct cat_sett
 int brk_topic_limits_check(struct broker *broker, const char *name, int32_t partitions,
                            int32_t more, bool new_topic, struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&broker->admin_mu);
     const struct brk_topics_conf *conf = broker->topics->conf;
     int64_t existing =
         (int64_t)broker->catalog->image->partition_count + broker->topics->reserved_partitions;
