@@ -1,4 +1,4 @@
-/* cluster.c -- the answers about nodes and topics. */
+/* cluster.c -- the queries about nodes and topics. */
 #include "internal.h"
 
 #include <math.h>
@@ -51,7 +51,7 @@ static void first_name(void *arg, const struct sti_binding *binding)
 
 void con_cluster(struct con_question *q)
 {
-    if (!con_may_describe(q)) { /* first: the audit log gets the listener that was used */
+    if (!con_may_describe(q)) { /* before the listener is replaced: the audit log needs it */
         return;
     }
     const struct con *con = q->con;
@@ -60,7 +60,7 @@ void con_cluster(struct con_question *q)
     struct sti_err err = {0};
     json_t *out = NULL;
     con->host->each(con->host->ctx, "streamit.transport", first_name, (void *)&listener);
-    request.listener = listener == NULL ? "" : listener; /* nodes are shown as clients know them */
+    request.listener = listener == NULL ? "" : listener; /* selects the addresses that are shown */
     int rc = con_broker(q)->describe_cluster(con->broker.self, &request, on_cluster, &out, &err);
     if (rc != STI_OK) {
         con_fail(q, rc, &err);
@@ -73,7 +73,7 @@ void con_cluster(struct con_question *q)
 
 /* ---- topics -------------------------------------------------------------------------------- */
 
-/* The worst first: without a leader, with a replica that is not in sync, healthy. */
+/* Topics are sorted by severity: offline, under-replicated, healthy. */
 enum { SEVERITIES = 3 };
 
 struct topics {
@@ -198,7 +198,7 @@ static void on_condition(void *arg, const char *instance, const char *condition,
                                                NAME_OF(levels, level), con_text(detail)));
 }
 
-/* What the page draws and warns of. */
+/* True for the metrics that the page shows. */
 static bool is_shown(const char *name)
 {
     static const char *const names[] = {
@@ -249,8 +249,8 @@ static void on_event(void *arg, uint64_t number, const char *line)
     }
 }
 
-/* Events and figures tell of everybody's topics: who may not describe the cluster does not see
- * them. Who may sees them also while the node has no cluster. */
+/* Log lines and metrics can name any topic, so the caller must be allowed to describe the cluster.
+ * They are available even while the node has no cluster. */
 void con_node(struct con_question *q)
 {
     static const char *const states[] = {"starting", "ready", "draining", "stopped"};

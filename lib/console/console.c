@@ -1,4 +1,4 @@
-/* console.c -- see console.h: how questions begin and end. */
+/* console.c -- starts, authenticates, dispatches and ends the queries of the console. */
 #include "internal.h"
 
 #include <errno.h>
@@ -138,7 +138,7 @@ static struct con_question *question_of(struct sti_task *task)
     return (struct con_question *)(void *)((char *)task - offsetof(struct con_question, task));
 }
 
-/* The broker serves from when the node is ready until it drains. */
+/* Look up the broker. It is available from when the node is ready until it drains. */
 static int find_broker(struct con *con, struct sti_err *err)
 {
     const struct sti_host *host = con->host;
@@ -150,7 +150,8 @@ static int find_broker(struct con *con, struct sti_err *err)
                                                    STI_BROKER_MINOR, &con->broker, err);
 }
 
-/* Who asks? If the auth plugin has no logins, a browser's password may be a token. */
+/* Find the caller's principal. If the auth plugin has no logins, a browser's password may be a
+ * token. */
 static int authenticate(struct con_question *q, struct sti_err *err)
 {
     if (con_is_forwarded(q)) {
@@ -166,7 +167,7 @@ static int authenticate(struct con_question *q, struct sti_err *err)
     return rc == STI_E_UNSUPPORTED ? STI_E_UNAUTHENTICATED : rc;
 }
 
-/* The caller is authenticated. */
+/* Run the handler of an authenticated query. */
 static void dispatch(struct con_question *q)
 {
     const struct sti_host *host = q->con->host;
@@ -217,8 +218,8 @@ static void on_login(struct sti_login *call)
     con_continue(call->user, logged_in);
 }
 
-/* Have a password checked. That may wait, so logins get half of the places, and an address whose
- * last password was wrong gets one.
+/* Start to check a password. Logins can wait, so they may use only half of the query slots. An
+ * address whose last password was wrong gets one slot.
  * @return STI_OK: logged_in continues; STI_E_UNSUPPORTED: the auth plugin has no logins */
 static int login(struct con_question *q, struct sti_err *err)
 {
@@ -314,7 +315,7 @@ void con_continue(struct con_question *q, void (*next)(struct con_question *q))
 
 /* ---- lifecycle ----------------------------------------------------------------------------- */
 
-/* A node that has an auth plugin uses it. */
+/* Note that an auth plugin exists. A node that has one always uses it. */
 static void on_auth(void *arg, const struct sti_binding *binding)
 {
     (void)binding;

@@ -1,4 +1,4 @@
-/* groups.c -- the answers about consumer groups. */
+/* groups.c -- the queries about consumer groups. */
 #include "internal.h"
 
 #include <stdlib.h>
@@ -16,7 +16,7 @@ static const char *state_of(const struct sti_group_info *group)
                                               : "rebalancing";
 }
 
-/* The broker works out the lag of all groups every few seconds, for the metrics. */
+/* Collect the lag of a group from the metrics, where the broker updates it every few seconds. */
 static void on_lag(void *arg, int type, const char *name, const char *labels, const char *help,
                    double value)
 {
@@ -58,7 +58,7 @@ static void on_groups(struct sti_group_call *call)
     }
 }
 
-/* @param work  given; NULL: no memory */
+/* Start a group call. It takes over `work`; NULL means that memory has run out. */
 static void call(struct con_question *q, struct groups *work, int operation, const char *group,
                  void (*done)(struct sti_group_call *call))
 {

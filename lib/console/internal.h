@@ -10,29 +10,29 @@
 #include "streamit/peer.h"
 
 enum {
-    CON_ROWS_MAX = 1000,  /* of one answer */
-    CON_TIMEOUT_MS = 3000 /* of a question */
+    CON_ROWS_MAX = 1000,  /* rows of one result */
+    CON_TIMEOUT_MS = 3000 /* timeout of a query */
 };
 
 struct con_logins {
     uint8_t waiting;
-    bool failed; /* the last one */
+    bool failed; /* the last login of this address failed */
 };
 
 struct con {
     const struct sti_host *host;
     struct sti_binding broker;     /* vtable NULL: not looked up yet. @thread strand */
-    struct sti_binding peer;       /* vtable NULL: the node is alone */
+    struct sti_binding peer;       /* vtable NULL: a standalone node */
     struct con_peer *peers;        /* @thread strand */
     struct con_logins logins[256]; /* by a hash of the address. @thread strand */
-    uint32_t login_count;          /* of all addresses. @thread strand */
-    struct sti_strand strand;      /* questions begin on it */
-    struct sti_task last;          /* of the strand */
-    pthread_mutex_t mu;            /* a leaf, for what is below */
+    uint32_t login_count;          /* waiting logins of all addresses. @thread strand */
+    struct sti_strand strand;      /* every query starts here */
+    struct sti_task last;          /* ends the strand */
+    pthread_mutex_t mu;            /* a leaf; protects the fields below */
     pthread_cond_t idle;
     uint32_t active;
     bool started, closed, strand_gone;
-    bool auth; /* callers can authenticate. Constant */
+    bool auth; /* the node has an auth plugin; constant */
 };
 
 static inline const struct sti_broker *con_broker(const struct con_question *q)
@@ -40,44 +40,46 @@ static inline const struct sti_broker *con_broker(const struct con_question *q)
     return sti_broker_of(&q->con->broker);
 }
 
-/* End a question. `out` is given; NULL: memory has run out. */
+/* End a query with a JSON value, a text or an error. The first two take over `out` or `body`; NULL
+ * means that memory has run out. */
 void con_finish(struct con_question *q, json_t *out);
 void con_finish_text(struct con_question *q, char *body, size_t len);
 void con_fail(struct con_question *q, int status, const struct sti_err *err);
-/* Go on with `next` on the strand. */
+/* Run `next` on the strand. */
 void con_continue(struct con_question *q, void (*next)(struct con_question *q));
 
 /* Audit a refusal that the broker has not seen. @return err->code */
 int con_refused(const struct con_question *q, const char *action, const char *resource,
                 const char *name, const struct sti_err *err);
-/* May the caller describe the cluster? If not, the question has ended. */
+/* True if the caller may describe the cluster. Otherwise the query has been ended with an error. */
 bool con_may_describe(struct con_question *q);
 
-/* An argument; NULL: there is none. */
+/* Get an argument. @return NULL if it is missing */
 const char *con_arg(const struct con_question *q, const char *name);
-/* The same as a number, `otherwise` if it is none. */
+/* Get an argument as a number. @return `otherwise` if it is missing or not a number */
 int64_t con_number(const struct con_question *q, const char *name, int64_t otherwise);
-/* A text of a client's: bytes that are not UTF-8 become '?'. */
+/* A JSON string of a text from a client. If it is not UTF-8, its non-ASCII bytes become '?'. */
 json_t *con_text(const char *text);
 
-/* peers.c: other nodes. con_peers_hang_up is called when nothing is under way. */
+/* Start and stop serving other nodes. con_peers_hang_up closes the connections to them; call it
+ * when no query is running. */
 int con_peers_serve(struct con *con, struct sti_err *err);
 void con_peers_withdraw(struct con *con);
 void con_peers_hang_up(struct con *con);
-/* Ask the node q->node_id. @thread strand */
+/* Forward the query to the node q->node_id. @thread strand */
 void con_forward(struct con_question *q);
-/* Nobody says who asks. */
+/* True if the caller has not authenticated. */
 static inline bool con_is_anonymous(const struct con_question *q)
 {
     return strcmp(q->principal, STI_PRINCIPAL_ANONYMOUS) == 0;
 }
-/* Has another node asked this one? Then it must not ask a third. */
+/* True if another node forwarded the query. It must then not be forwarded again. */
 static inline bool con_is_forwarded(const struct con_question *q)
 {
     return q->from.mechanism == NULL;
 }
 
-/* The answers. Each ends its question, now or later. */
+/* The handlers of the queries. Each ends its query, now or later. */
 void con_cluster(struct con_question *q);
 void con_topics(struct con_question *q);
 void con_topic(struct con_question *q);

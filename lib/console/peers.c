@@ -1,14 +1,14 @@
-/* peers.c -- the consoles of other nodes.
+/* peers.c -- forwards queries to the consoles of other nodes.
  *
- * What only one node has, such as its figures, its groups and the records that it leads, is asked
- * of that node: the question goes there as JSON over "streamit.peer", and the answer comes back as
- * it is. So one console shows the whole cluster, also that of a node without partitions.
+ * Only one node has its own metrics, the groups that it coordinates and the records that it leads.
+ * A query for them goes to that node as JSON over "streamit.peer", and the result is passed on
+ * unchanged. So one console shows the whole cluster, even on a node without partitions.
  *
- *     method   what is asked
+ *     method   the name of the query
  *     request  {"args": {...}, "principal": "User:anonymous", "peer": "[::1]:4", "local": true}
  *
- * A node is connected to when it is asked for the first time. The node that the client has asked
- * authenticates it; the other one believes that and checks the rights.
+ * The connection to a node is opened on first use. The first node authenticates the client. The
+ * second node trusts that principal and checks its permissions.
  */
 #include "internal.h"
 
@@ -67,7 +67,9 @@ static void hang_up(struct con *con, struct con_peer **at)
     free(peer);
 }
 
-/* The connection to a node; dialed if there is none. NULL with the reason. @thread strand */
+/* Get the connection to a node, and dial it if there is none.
+ * @return NULL with `err` filled
+ * @thread strand */
 static struct con_peer *connect_to(struct con *con, int32_t node_id, const char *address,
                                    struct sti_err *err)
 {
@@ -78,7 +80,7 @@ static struct con_peer *connect_to(struct con *con, int32_t node_id, const char 
     if (*at != NULL && strcmp((*at)->address, address) == 0) {
         return *at;
     }
-    if (*at != NULL) { /* it has moved */
+    if (*at != NULL) { /* the node's address has changed */
         hang_up(con, at);
     }
     size_t len = strlen(address) + 1;

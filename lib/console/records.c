@@ -1,7 +1,7 @@
-/* records.c -- the newest records of a partition.
+/* records.c -- the query for the newest records of a partition.
  *
- * The leader has them, and is asked. RECORDS_MAX offsets before the end are fetched; where these
- * are more bytes than one fetch returns, fewer, so that the newest records are always among them.
+ * The partition's leader fetches the last RECORDS_MAX offsets. If they exceed the size of one
+ * fetch, it retries with fewer, so that the newest records are always included.
  */
 #include "internal.h"
 
@@ -13,27 +13,27 @@
 enum {
     RECORDS_MAX = 50,
     FETCH_BYTES = 1 << 20,     /* one batch may be larger, up to the topic's limit */
-    INFLATED_BYTES = 16 << 20, /* a compressed batch that has more records is not shown */
-    SHOWN_BYTES = 1024,        /* of a key and of a value */
+    INFLATED_BYTES = 16 << 20, /* a batch that decompresses to more is not shown */
+    SHOWN_BYTES = 1024,        /* shown of a key or a value */
     HEADERS_MAX = 20,
-    HEADER_BYTES = 256 /* of a name and of a value */
+    HEADER_BYTES = 256 /* shown of a header's name or value */
 };
 
 struct records {
     struct sti_fetch fetch;
     struct sti_fetch_row row;
     struct sti_fetch_row *rows[1];
-    int64_t start, end; /* of the log, and of what is wanted */
-    int64_t want;       /* offsets */
-    int64_t from;       /* where the answer begins */
+    int64_t start, end; /* the log start, and the end of the requested range */
+    int64_t want;       /* number of offsets to fetch */
+    int64_t from;       /* the first offset of the result */
     json_t *out;
     struct sti_err err;
 };
 
 /* ---- records as JSON ----------------------------------------------------------------------- */
 
-/* [length, text], or [length, null, hex digits] for bytes that are no text; null for null. At most
- * `max` bytes of them. */
+/* At most `max` bytes as JSON: [length, text], or [length, null, hex digits] if they are not text,
+ * or null for NULL. */
 static json_t *bytes_of(const uint8_t *data, size_t len, size_t max)
 {
     char hex[2 * HEADER_BYTES + 1];
@@ -42,7 +42,7 @@ static json_t *bytes_of(const uint8_t *data, size_t len, size_t max)
         return json_null();
     }
     while (cut < len && cut > shown - 4 && (data[cut] & 0xc0) == 0x80) {
-        cut--; /* not within a character */
+        cut--; /* do not split a UTF-8 character */
     }
     json_t *text = json_stringn((const char *)data, cut);
     if (text != NULL) {
@@ -73,7 +73,7 @@ static json_t *headers_of(const struct sti_record *record)
     return out;
 }
 
-/* The records of a batch that are wanted. */
+/* Add the requested records of one batch to the result. */
 static int batch_show(struct records *work, struct sti_batch_iter *iter, const uint8_t *data,
                       size_t len)
 {
@@ -144,7 +144,7 @@ static void finish(struct con_question *q, int rc)
 
 static void fetch(struct con_question *q);
 
-/* @thread strand: to decompress takes time */
+/* Decode the fetched batches. @thread strand, because decompression takes time */
 static void fetched(struct con_question *q)
 {
     struct records *work = q->work;
@@ -269,5 +269,5 @@ void con_records(struct con_question *q)
     work->start = ends.start;
     work->end = before < ends.start ? ends.start : before < ends.end ? before : ends.end;
     work->want = RECORDS_MAX;
-    fetch(q); /* also where there is nothing: it checks the rights */
+    fetch(q); /* even an empty range: the fetch checks permissions */
 }

@@ -16,7 +16,7 @@
 #include "stats.h"
 #include "streamit/metrics.h"
 
-enum { LINE_FIGURES = 128, LINES_MAX = 16 /* below what the log thins out */ };
+enum { LINE_FIGURES = 128, LINES_MAX = 16 /* fewer lines than the log's rate limit allows */ };
 
 struct conf {
     int64_t interval_ms, series_max;
@@ -31,13 +31,13 @@ struct exporter {
     pthread_cond_t idle;
     bool stopping, busy; /* @locks mu */
     struct sti_timer timer;
-    struct mlg_figures figures; /* of the task, and of the stop when no task runs */
+    struct mlg_figures figures; /* used by the task, and by the stop when no task runs */
     uint64_t last_us;
 };
 
 /* ---- lines --------------------------------------------------------------------------------- */
 
-/* Is it a whole number that a double holds exactly? */
+/* True if the value is a whole number that a double represents exactly. */
 static bool is_whole(double value)
 {
     return fabs(value) <= 9007199254740992.0 && fabs(value - trunc(value)) <= 0;
@@ -54,7 +54,7 @@ static struct sti_field field_of(const struct mlg_figure *figure)
     return field;
 }
 
-/* One line with some of the figures. */
+/* Log one line with `count` metrics. */
 static void line(struct exporter *exporter, const struct mlg_figure *const *list, size_t count,
                  uint64_t took_us, size_t part)
 {

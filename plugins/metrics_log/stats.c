@@ -1,4 +1,4 @@
-/* stats.c -- see stats.h for the story. */
+/* stats.c -- visits the metrics, and compares them with the previous visit. */
 #include "stats.h"
 
 #include <fnmatch.h>

@@ -1,9 +1,9 @@
 /* stats.h -- the values of all metrics, and what changed since the visit before.
  *
- * Counters change by their growth. If a counter is smaller than before, its series was created
- * again, and it grew by its whole value. Gauges have no growth: a change is their value, unless it
- * is 0 and was 0. A histogram becomes two counters, `_count` and `_sum`. Histograms whose name ends
- * with _seconds are recorded in microseconds and reported in seconds.
+ * The change of a counter is its increase. If it is smaller than before, its series was created
+ * again, and the change is its whole value. The change of a gauge is its value; a gauge that stays
+ * 0 counts as unchanged. A histogram becomes two counters, `_count` and `_sum`. Histograms whose
+ * name ends with _seconds are recorded in microseconds and reported in seconds.
  *
  * Threads. One visit at a time.
  */

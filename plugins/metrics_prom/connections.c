@@ -1,4 +1,4 @@
-/* connections.c -- see connections.h. */
+/* connections.c -- keeps the connections in the order of their last progress, and cuts them. */
 #include "connections.h"
 
 #include <netinet/in.h>
@@ -9,9 +9,9 @@
 
 struct mpr_connection {
     struct mpr_connection *next, *prev;
-    uint64_t since_us; /* without progress */
+    uint64_t since_us; /* time of its last progress */
     int fd;
-    bool cut; /* off the list */
+    bool cut; /* it was cut, and is in no list */
     uint8_t address[16];
     bool encrypted;
     char name[TLS_NAME_MAX + 1];
@@ -44,7 +44,7 @@ static void cut(struct mpr_connections *all, struct mpr_connection *connection)
     sti_metric_add(all->cut, 1);
 }
 
-/* Cut what is too much now that another one has come. */
+/* After a new connection, cut the longest idle one if a limit is exceeded. */
 static void make_room(struct mpr_connections *all, const struct mpr_connection *newest)
 {
     struct mpr_connection *oldest = NULL;
@@ -64,7 +64,7 @@ static void make_room(struct mpr_connections *all, const struct mpr_connection *
 
 /* ---- time ---------------------------------------------------------------------------------- */
 
-/* Have the timer run when the first one's time is up. @locks mu held */
+/* Arm the timer for the timeout of the first connection. @locks mu held */
 static void arm(struct mpr_connections *all)
 {
     all->armed = all->first != NULL && !all->stopping;

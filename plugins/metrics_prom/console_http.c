@@ -1,4 +1,6 @@
-/* console_http.c -- see console_http.h. */
+/* console_http.c -- turns an HTTP request into a query of the console, and its result into a
+ * response.
+ */
 #include "console_http.h"
 
 #include <arpa/inet.h>
@@ -13,7 +15,7 @@
 struct mpr_question {
     struct con_question console; /* first */
     struct MHD_Connection *connection;
-    char *user, *password; /* of libmicrohttpd */
+    char *user, *password; /* allocated by libmicrohttpd */
     char peer[INET6_ADDRSTRLEN + 8];
     char certificate_name[TLS_NAME_MAX + 1];
 };
@@ -175,7 +177,8 @@ struct MHD_Response *mpr_question_response(struct mpr_question *question, unsign
     }
     q->body = NULL; /* it belongs to the response now */
     (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CONTENT_TYPE, "application/json");
-    /* A browser asks for a password only when its user wants to log in, and then shows the page. */
+    /* Only the query `login` makes the browser ask for a password. It then redirects to the page.
+     */
     bool is_login = strcmp(q->what, "login") == 0;
     if (is_login && q->status == STI_OK) {
         *status = MHD_HTTP_SEE_OTHER;

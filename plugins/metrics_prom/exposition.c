@@ -1,4 +1,4 @@
-/* exposition.c -- see exposition.h. */
+/* exposition.c -- writes the kernel's metrics in the text format of Prometheus. */
 #include "exposition.h"
 
 #include <inttypes.h>
@@ -30,7 +30,7 @@ static const char *type_name(int type)
     }
 }
 
-/* HELP and TYPE, once for each family. */
+/* Write HELP and TYPE, once for each family. */
 static void family_begin(struct walk *walk, const char *name, const char *suffix, const char *help,
                          int type)
 {
@@ -51,7 +51,7 @@ static void family_begin(struct walk *walk, const char *name, const char *suffix
     (void)fprintf(walk->out, "# TYPE %s%s %s\n", name, suffix, type_name(type));
 }
 
-/* The beginning of a line: name, suffix, labels and perhaps `le`. */
+/* Write the beginning of a line: name, suffix, labels and an optional `le`. */
 static void line_begin(FILE *out, const char *name, const char *suffix, const char *labels,
                        const char *le)
 {

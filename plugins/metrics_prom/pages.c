@@ -1,4 +1,4 @@
-/* pages.c -- see pages.h. */
+/* pages.c -- builds /metrics, /live, /ready, /version and the files of the console. */
 #include "pages.h"
 
 #include <stdio.h>

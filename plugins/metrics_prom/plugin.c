@@ -14,7 +14,7 @@
 struct prom {
     const struct sti_host *host;
     const struct mpr_conf *conf;
-    struct con *con;           /* NULL: without console and authentication */
+    struct con *con;           /* NULL if there is neither console nor authentication */
     struct tls *tls;           /* NULL: off */
     struct mpr_server *server; /* while started */
 };
@@ -96,7 +96,7 @@ static int prom_start(void *self, struct sti_err *err)
     return rc;
 }
 
-/* While a question is under way neither its connection nor the console may go. */
+/* A running query uses its connection and the console, so wait for all queries first. */
 static int prom_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct prom *prom = self;
@@ -139,7 +139,7 @@ static const struct sti_option *const prom_options[] = {
     TLS_CLIENT_OPTION_ROWS(CONF),
     NULL};
 
-/* The console asks other nodes. */
+/* The console forwards queries to other nodes. */
 static const struct sti_requirement need_peer = {.struct_size = sizeof(struct sti_requirement),
                                                  .major = STI_PEER_MAJOR,
                                                  .minor = STI_PEER_MINOR,

@@ -9,7 +9,7 @@
 #include <sys/resource.h>
 #include <unistd.h>
 
-/* A small file of /proc, terminated. @return false when it cannot be read */
+/* Read a small file of /proc as a string. @return false if it cannot be read */
 static bool read_proc(const char *path, char *out, size_t capacity)
 {
     FILE *file = fopen(path, "re");
@@ -22,7 +22,7 @@ static bool read_proc(const char *path, char *out, size_t capacity)
     return len > 0;
 }
 
-/* The number behind `key` at the beginning of a line. */
+/* Read the number after `key`, which starts a line. */
 static bool find_number(const char *text, const char *key, double *out)
 {
     size_t key_len = strlen(key);
@@ -78,7 +78,7 @@ static void put_files(FILE *out)
             count++;
         }
         (void)closedir(dir);
-        /* Without ".", ".." and the one that reads the folder. */
+        /* The count leaves out ".", ".." and the descriptor of the folder itself. */
         put(out, "process_open_fds", "gauge", "Open file descriptors.",
             count > 3 ? (double)(count - 3) : 0.0);
     }
@@ -93,7 +93,8 @@ static double seconds_of(struct timeval time)
     return (double)time.tv_sec + (double)time.tv_usec / 1e6;
 }
 
-/* Read once: the wall clock may be corrected later. */
+/* The start time of the process. It is computed once, because the wall clock may be corrected
+ * later. */
 static double start_time(const struct sti_host *host)
 {
     static atomic_uint_fast64_t started_us;

@@ -1,4 +1,4 @@
-/* server.c -- see server.h. */
+/* server.c -- opens the listener, and serves requests with libmicrohttpd. */
 #include "server.h"
 
 #include <arpa/inet.h>
@@ -30,7 +30,7 @@ struct mpr_server {
     struct sti_metric *connections;
     const struct sti_host *host;
     struct con *con;
-    unsigned flags; /* of pages, before any right is checked */
+    unsigned flags; /* MPR_* for clients that were not authorized */
     struct MHD_Daemon *daemon;
     struct mpr_relay *relay; /* NULL: without TLS */
     struct mpr_connections all;
@@ -55,7 +55,7 @@ static int status_of_socket(int error)
     }
 }
 
-/* "0.0.0.0:9090", "[::1]:9090", of what the socket is bound to. */
+/* Format the address that a socket is bound to: "0.0.0.0:9090" or "[::1]:9090". */
 static void address_show(int fd, char out[ADDRESS_LEN], uint16_t *port)
 {
     union {
@@ -139,7 +139,7 @@ bool mpr_server_encrypted(struct MHD_Connection *connection, const char **certif
         certificate_name);
 }
 
-/* What a request stands for before it has its answer: this, or a question to the console. */
+/* The address of this variable marks a request whose headers have arrived and that has no query. */
 static char seen;
 
 static void on_completed(void *arg, struct MHD_Connection *connection, void **request,
@@ -152,12 +152,12 @@ static void on_completed(void *arg, struct MHD_Connection *connection, void **re
 
 /* ---- requests ------------------------------------------------------------------------------ */
 
-/* Pages and scripts come from here only, and nothing else may show them in a frame. */
+/* The Content-Security-Policy: load only from this server, and forbid embedding in a frame. */
 static const char policy[] =
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; "
     "base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/* Send a response, which is given. NULL: no memory for it. */
+/* Send a response and release it. NULL means that memory has run out. */
 static enum MHD_Result send_response(struct mpr_server *server, struct MHD_Connection *connection,
                                      unsigned status, struct MHD_Response *response)
 {
@@ -196,7 +196,7 @@ static enum MHD_Result answer(struct mpr_server *server, struct MHD_Connection *
     return send_response(server, connection, page.status, response);
 }
 
-/* Does this request wait for the broker: for console data, or for the right to see a page? */
+/* True if the request needs the broker: for data of the console, or to authorize a private page. */
 static bool is_question(const struct mpr_server *server, const char *method, const char *url)
 {
     static const char prefix[] = "/console/";
@@ -216,9 +216,9 @@ static bool has_body(struct MHD_Connection *connection)
                                        MHD_HTTP_HEADER_TRANSFER_ENCODING) != NULL;
 }
 
-/* Called once when the headers are there, and again when the request is complete. An answer given
- * the first time closes the connection, and so spares reading a body that nobody wants; one given
- * the second time keeps it for the next request. */
+/* libmicrohttpd calls this when the headers have arrived, and again when the request is complete. A
+ * response to the first call closes the connection without reading the body. A response to the
+ * second call keeps the connection open. */
 static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, const char *url,
                                   const char *method, const char *version, const char *upload_data,
                                   size_t *upload_data_size, void **request)
@@ -262,7 +262,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
     }
 }
 
-/* Be part of visits. Hosts before 0.2 have none: the gauge stays 0. */
+/* Register the collector. Hosts before 0.2 have no collectors, and the gauge then stays 0. */
 static void collector_join(struct mpr_server *server)
 {
     const struct sti_host *host = server->host;

@@ -1,10 +1,9 @@
-/* server.h -- the HTTP server: one listener, one thread, bounded.
+/* server.h -- the HTTP server: one listener and one thread.
  *
- * libmicrohttpd runs a single thread on epoll that sleeps while nobody asks. Connections are
- * bounded altogether and for each address, in memory and in the time that a request may take
- * (connections.h), so that a slow or faulty client affects only itself. The listener is made here
- * rather than by the library, so that a failure names the address, and so that a port of 0 is known
- * before the first request.
+ * libmicrohttpd runs one thread on epoll, which sleeps while there are no requests. The number of
+ * connections, their memory and the time of each request are limited (connections.h), so a slow or
+ * faulty client affects only itself. The plugin creates the listener itself, so that an error can
+ * name the address, and so that the port is known at once if the option is 0.
  */
 #ifndef MPR_SERVER_H
 #define MPR_SERVER_H
@@ -28,7 +27,7 @@ struct con;
 struct MHD_Connection;
 
 /* Listen and serve. Announces the address.
- * @param con  answers questions for the console and checks rights; NULL: neither is needed. It
+ * @param con  runs queries of the console and checks permissions; NULL: neither is needed. It
  * outlives the server, and is drained before mpr_server_stop
  * @param tls  NULL: plain connections only. It outlives the server
  * @return STI_OK, STI_E_IN_USE, STI_E_PERMISSION_DENIED, STI_E_INVALID_ARGUMENT (an address that
@@ -39,9 +38,10 @@ int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
                      struct sti_err *err);
 /* The port that it listens on. */
 uint16_t mpr_server_port(const struct mpr_server *server);
-/* Does the client use TLS? @thread the server's, within a request
- * @param certificate_name  out: as in struct h2_request, NULL: none. Valid while the connection is
- * open */
+/* True if the client uses TLS.
+ * @param certificate_name  out: the name in the client's certificate, or NULL. It is valid while
+ * the connection is open.
+ * @thread the server's, during a request */
 bool mpr_server_encrypted(struct MHD_Connection *connection, const char **certificate_name);
 /* Close listener and connections, end the thread, free. NULL is ignored. */
 void mpr_server_stop(struct mpr_server *server);

@@ -1,4 +1,4 @@
-/* text.c -- see text.h. */
+/* text.c -- writes JSON strings and Prometheus numbers. */
 #include "text.h"
 
 #include <math.h>
@@ -21,7 +21,7 @@ void mpr_put_json(FILE *out, const char *str)
 void mpr_put_number(FILE *out, double value)
 {
     char number[40];
-    if (fabs(value) < 1e15 && fabs(value - trunc(value)) <= 0) { /* most values, and fast */
+    if (fabs(value) < 1e15 && fabs(value - trunc(value)) <= 0) { /* a fast path for whole numbers */
         (void)snprintf(number, sizeof number, "%lld", (long long)value);
     } else if (isnan(value) || isinf(value)) {
         (void)snprintf(number, sizeof number, isnan(value) ? "NaN" : value > 0 ? "+Inf" : "-Inf");

@@ -5,9 +5,9 @@
 #include <stdbool.h>
 #include <stdio.h>
 
-/* A JSON string with quotes; NULL is written as null. */
+/* Write a JSON string with quotes. NULL is written as null. */
 void mpr_put_json(FILE *out, const char *str);
-/* As Prometheus reads it: NaN, +Inf, or the shorter of two forms that keeps the value. */
+/* Write a number for Prometheus: NaN, +Inf, or the shorter of two forms that keeps its value. */
 void mpr_put_number(FILE *out, double value);
 
 /* Close a page that was written to memory. @return false: memory ran out, and a part is missing */

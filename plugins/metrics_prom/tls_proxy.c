@@ -1,4 +1,4 @@
-/* tls_proxy.c -- see tls_proxy.h. */
+/* tls_proxy.c -- the thread that accepts connections, and decrypts those that use TLS. */
 #include "tls_proxy.h"
 
 #include <errno.h>
@@ -15,8 +15,8 @@
 #include "lib/base/address.h"
 
 enum {
-    ACCEPTS = 8,   /* in one pass */
-    PAUSE_MS = 50, /* of the listener, when descriptors are short */
+    ACCEPTS = 8,   /* connections accepted in one pass */
+    PAUSE_MS = 50, /* pause of the listener when descriptors run out */
     PIECE = 16 << 10,
     OWN_FDS = 2 /* `stop` and the listener */
 };
@@ -25,7 +25,7 @@ struct client {
     int outer, inner; /* to the client; to the server, -1 during the handshake */
     struct tls_session *session;
     struct mpr_connection *limited; /* `outer`, while the limits apply to it */
-    bool blocked;                   /* `outer` takes no more now */
+    bool blocked;                   /* a write to `outer` would block */
     bool client_ended, server_ended;
     union {
         struct sockaddr any;
@@ -33,7 +33,7 @@ struct client {
     } from;
     socklen_t from_len;
     char peer[80];
-    size_t request_pos, request_len; /* what the server has not taken yet */
+    size_t request_pos, request_len; /* decrypted bytes that the server has not read yet */
     uint8_t request[PIECE];
 };
 
@@ -63,7 +63,7 @@ static void client_free(struct mpr_relay *relay, struct client *client)
     free(client);
 }
 
-/* The server owns `fd` afterwards, also if it fails. */
+/* Pass a socket to the HTTP server, which owns `fd` afterwards, even after a failure. */
 static bool hand_over(struct mpr_relay *relay, struct client *client, int fd)
 {
     mpr_connection_close(relay->all, client->limited);
@@ -138,7 +138,8 @@ static void copy_request(struct client *client)
         if (sent < 0 && errno == EAGAIN) {
             return;
         }
-        /* If the server reads no more, its answer may still be on the way. */
+        /* The server may have stopped reading and still be sending its response, so only drop the
+         * bytes. */
         size_t done = sent < 0 ? client->request_len : (size_t)sent;
         client->request_pos += done;
         client->request_len -= done;
@@ -167,7 +168,8 @@ static bool client_run(struct mpr_relay *relay, struct client *client, const str
         return true;
     }
     if (client->inner < 0) {
-        bool cut = (fds[0].revents & (POLLHUP | POLLERR)) == POLLHUP; /* by connections.c */
+        /* connections.c has shut it down */
+        bool cut = (fds[0].revents & (POLLHUP | POLLERR)) == POLLHUP;
         return !cut && handshake(relay, client);
     }
     if ((fds[0].revents & (POLLHUP | POLLERR)) != 0) {
@@ -200,7 +202,7 @@ static void client_watch(const struct client *client, struct pollfd fds[2])
 
 /* ---- the thread ------------------------------------------------------------------------------ */
 
-/* @return 0, or why there is no new client as errno */
+/* Accept one connection. @return 0, or an errno value */
 static int accept_one(struct mpr_relay *relay)
 {
     const int on = 1;
@@ -224,7 +226,7 @@ static int accept_one(struct mpr_relay *relay)
     (void)setsockopt(client->outer, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
     (void)getnameinfo(&client->from.any, client->from_len, host, sizeof host, NULL, 0,
                       NI_NUMERICHOST);
-    /* The port is at the same place in IPv4. */
+    /* The port has the same offset in an IPv4 address. */
     address_format(client->peer, sizeof client->peer, host, ntohs(client->from.in6.sin6_port));
     client->limited = mpr_connection_open(relay->all, client->outer, &client->from.any);
     relay->clients[relay->count++] = client;
@@ -272,8 +274,8 @@ static void relay_free(struct mpr_relay *relay)
 struct mpr_relay *mpr_relay_start(int listener, struct tls *tls, struct MHD_Daemon *daemon,
                                   struct mpr_connections *all)
 {
-    /* With room for newcomers, which take the places of others. poll() takes no more entries than
-     * the process may have open files. */
+    /* Leave space for new connections, which will displace others. poll() accepts no more entries
+     * than the process may have open files. */
     size_t most = (size_t)all->conf->connections_max + ACCEPTS;
     size_t allowed = ((size_t)sysconf(_SC_OPEN_MAX) - OWN_FDS) / 2;
     struct mpr_relay *relay = malloc(sizeof *relay);

@@ -1,9 +1,10 @@
 /* tls_proxy.h -- TLS in front of the HTTP server; exists only if `tls` is not off.
  *
- * libmicrohttpd cannot serve TLS and plain connections on one port. So a thread accepts in its
- * place. It hands a plain connection over as it is. For a TLS connection it hands over one end of a
- * socket pair, and copies between the other end and the client. The first bytes in the pair are the
- * name of the client's certificate, so the two threads share no memory about a connection.
+ * libmicrohttpd cannot serve TLS and plain connections on one port. So a proxy thread accepts the
+ * connections. It hands a plain connection over as it is. For a TLS connection it hands over one
+ * end of a socket pair, and copies between the other end and the client. The first bytes in the
+ * pair are the name of the client's certificate, so the two threads share no memory about a
+ * connection.
  *
  * The limits and timeouts of connections.h always apply: to the client's socket during the
  * handshake and after the server has closed its end, and to the server's end in between.
@@ -16,14 +17,16 @@
 struct MHD_Daemon;
 struct mpr_relay;
 
-/* @param listener  given, unless this fails. The others are valid until mpr_relay_stop
- * @return NULL: no memory, descriptor or thread */
+/* Start the proxy thread. On success it owns `listener`. The other arguments must stay valid until
+ * mpr_relay_stop.
+ * @return NULL if there is no memory, descriptor or thread */
 struct mpr_relay *mpr_relay_start(int listener, struct tls *tls, struct MHD_Daemon *daemon,
                                   struct mpr_connections *all);
 /* Close listener and connections, end the thread, free. NULL is ignored. */
 void mpr_relay_stop(struct mpr_relay *relay);
-/* Call it once for a socket that the server has got, before anything is read from it.
- * @param name  of the client's certificate; "": none. @return does the client use TLS? */
+/* Find out whether a socket comes from the proxy. Call it once, before anything is read from it.
+ * @param name  out: the name in the client's certificate, or ""
+ * @return true if the client uses TLS */
 bool mpr_relay_identify(int fd, char name[TLS_NAME_MAX + 1]);
 
 #endif /* STREAMIT_METRICS_PROM_TLS_PROXY_H */
