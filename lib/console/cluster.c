@@ -49,7 +49,7 @@ static void first_name(void *arg, const struct sti_binding *binding)
     *name = *name == NULL ? binding->name : *name;
 }
 
-void con_cluster(struct con_question *q)
+void con_cluster(struct con_query *q)
 {
     if (!con_may_describe(q)) { /* before the listener is replaced: the audit log needs it */
         return;
@@ -100,7 +100,7 @@ static void on_listed(void *arg, const struct sti_topic_info *topic)
     }
 }
 
-void con_topics(struct con_question *q)
+void con_topics(struct con_query *q)
 {
     int64_t limit = con_number(q, "limit", CON_ROWS_MAX);
     struct topics topics = {.find = con_arg(q, "find"),
@@ -166,7 +166,7 @@ static void on_topic(void *arg, const struct sti_topic_info *info)
                            settings_of(info), "partitions", partitions);
 }
 
-void con_topic(struct con_question *q)
+void con_topic(struct con_query *q)
 {
     const char *name = con_arg(q, "name");
     int64_t from = con_number(q, "from", 0);
@@ -251,7 +251,7 @@ static void on_event(void *arg, uint64_t number, const char *line)
 
 /* Log lines and metrics can name any topic, so the caller must be allowed to describe the cluster.
  * They are available even while the node has no cluster. */
-void con_node(struct con_question *q)
+void con_node(struct con_query *q)
 {
     static const char *const states[] = {"starting", "ready", "draining", "stopped"};
     static const struct sti_metrics_visitor visitor = {

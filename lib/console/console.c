@@ -8,12 +8,12 @@
 
 /* ---- arguments and texts ------------------------------------------------------------------- */
 
-const char *con_arg(const struct con_question *q, const char *name)
+const char *con_arg(const struct con_query *q, const char *name)
 {
     return json_string_value(json_object_get(q->args, name));
 }
 
-int64_t con_number(const struct con_question *q, const char *name, int64_t otherwise)
+int64_t con_number(const struct con_query *q, const char *name, int64_t otherwise)
 {
     const char *text = con_arg(q, name);
     char *end = NULL;
@@ -29,14 +29,16 @@ json_t *con_text(const char *text)
     for (char *at = ascii; at != NULL && *at != '\0'; at++) {
         *at = (unsigned char)*at < 0x80 ? *at : '?';
     }
-    out = ascii == NULL ? out : json_string(ascii);
+    if (ascii != NULL) {
+        out = json_string(ascii);
+    }
     free(ascii);
     return out;
 }
 
 /* ---- the end of a question ----------------------------------------------------------------- */
 
-static void end(struct con_question *q)
+static void end(struct con_query *q)
 {
     struct con *con = q->con;
     json_decref(q->args);
@@ -48,7 +50,7 @@ static void end(struct con_question *q)
     pthread_mutex_unlock(&con->mu);
 }
 
-void con_fail(struct con_question *q, int status, const struct sti_err *err)
+void con_fail(struct con_query *q, int status, const struct sti_err *err)
 {
     q->status = status;
     q->login = q->con->auth && (status == STI_E_UNAUTHENTICATED ||
@@ -62,7 +64,7 @@ void con_fail(struct con_question *q, int status, const struct sti_err *err)
     end(q);
 }
 
-void con_finish_text(struct con_question *q, char *body, size_t len)
+void con_finish_text(struct con_query *q, char *body, size_t len)
 {
     if (body == NULL) {
         con_fail(q, STI_E_NO_MEMORY, NULL);
@@ -73,7 +75,7 @@ void con_finish_text(struct con_question *q, char *body, size_t len)
     end(q);
 }
 
-void con_finish(struct con_question *q, json_t *out)
+void con_finish(struct con_query *q, json_t *out)
 {
     char *body = out == NULL ? NULL : json_dumps(out, JSON_COMPACT | JSON_REAL_PRECISION(12));
     json_decref(out);
@@ -82,7 +84,7 @@ void con_finish(struct con_question *q, json_t *out)
 
 /* ---- its beginning ------------------------------------------------------------------------- */
 
-static void con_login(struct con_question *q)
+static void con_login(struct con_query *q)
 {
     if (con_is_anonymous(q)) {
         con_fail(q, STI_E_UNAUTHENTICATED, NULL);
@@ -91,7 +93,7 @@ static void con_login(struct con_question *q)
     }
 }
 
-int con_refused(const struct con_question *q, const char *action, const char *resource,
+int con_refused(const struct con_query *q, const char *action, const char *resource,
                 const char *name, const struct sti_err *err)
 {
     const struct sti_host *host = q->con->host;
@@ -109,7 +111,7 @@ int con_refused(const struct con_question *q, const char *action, const char *re
     return err->code;
 }
 
-bool con_may_describe(struct con_question *q)
+bool con_may_describe(struct con_query *q)
 {
     int rc = con_broker(q)->authorize(q->con->broker.self, &q->request, STI_OP_DESCRIBE,
                                       STI_RESOURCE_CLUSTER, "", &q->err);
@@ -119,7 +121,7 @@ bool con_may_describe(struct con_question *q)
     return rc == STI_OK;
 }
 
-static void con_access(struct con_question *q)
+static void con_access(struct con_query *q)
 {
     if (con_may_describe(q)) {
         con_finish(q, json_object());
@@ -128,14 +130,14 @@ static void con_access(struct con_question *q)
 
 static const struct {
     const char *what;
-    void (*answer)(struct con_question *q);
+    void (*answer)(struct con_query *q);
 } answers[] = {{"cluster", con_cluster}, {"topics", con_topics}, {"topic", con_topic},
                {"node", con_node},       {"groups", con_groups}, {"group", con_group},
                {"records", con_records}, {"login", con_login},   {"access", con_access}};
 
-static struct con_question *question_of(struct sti_task *task)
+static struct con_query *query_of(struct sti_task *task)
 {
-    return (struct con_question *)(void *)((char *)task - offsetof(struct con_question, task));
+    return STI_CONTAINER_OF(task, struct con_query, task);
 }
 
 /* Look up the broker. It is available from when the node is ready until it drains. */
@@ -152,7 +154,7 @@ static int find_broker(struct con *con, struct sti_err *err)
 
 /* Find the caller's principal. If the auth plugin has no logins, a browser's password may be a
  * token. */
-static int authenticate(struct con_question *q, struct sti_err *err)
+static int authenticate(struct con_query *q, struct sti_err *err)
 {
     if (con_is_forwarded(q)) {
         return STI_OK;
@@ -168,7 +170,7 @@ static int authenticate(struct con_question *q, struct sti_err *err)
 }
 
 /* Run the handler of an authenticated query. */
-static void dispatch(struct con_question *q)
+static void dispatch(struct con_query *q)
 {
     const struct sti_host *host = q->con->host;
     q->node_id = (int32_t)con_number(q, "node", host->node->node_id);
@@ -186,7 +188,7 @@ static void dispatch(struct con_question *q)
     con_fail(q, STI_E_NOT_FOUND, NULL);
 }
 
-static struct con_logins *logins_of(const struct con_question *q)
+static struct con_logins *logins_of(const struct con_query *q)
 {
     const char *peer = q->request.peer, *port = strrchr(peer, ':');
     uint8_t hash = 0;
@@ -196,7 +198,7 @@ static struct con_logins *logins_of(const struct con_question *q)
     return &q->con->logins[hash];
 }
 
-static void logged_in(struct con_question *q)
+static void logged_in(struct con_query *q)
 {
     struct sti_login *call = q->work;
     int status = call->status;
@@ -221,7 +223,7 @@ static void on_login(struct sti_login *call)
 /* Start to check a password. Logins can wait, so they may use only half of the query slots. An
  * address whose last password was wrong gets one slot.
  * @return STI_OK: logged_in continues; STI_E_UNSUPPORTED: the auth plugin has no logins */
-static int login(struct con_question *q, struct sti_err *err)
+static int login(struct con_query *q, struct sti_err *err)
 {
     struct con_logins *logins = logins_of(q);
     bool room = logins->waiting < (logins->failed ? 1 : CON_ACTIVE_MAX / 8) &&
@@ -249,7 +251,7 @@ static int login(struct con_question *q, struct sti_err *err)
 
 static void begin(struct sti_task *task)
 {
-    struct con_question *q = question_of(task);
+    struct con_query *q = query_of(task);
     const struct sti_host *host = q->con->host;
     struct sti_err err = {0};
     q->from.listener = host->instance;
@@ -270,7 +272,9 @@ static void begin(struct sti_task *task)
             return;
         }
     }
-    rc = rc == STI_OK || rc == STI_E_UNSUPPORTED ? authenticate(q, &err) : rc;
+    if (rc == STI_OK || rc == STI_E_UNSUPPORTED) {
+        rc = authenticate(q, &err);
+    }
     if (rc == STI_OK) {
         dispatch(q);
     } else {
@@ -278,7 +282,7 @@ static void begin(struct sti_task *task)
     }
 }
 
-void con_ask(struct con *con, struct con_question *q)
+void con_query_start(struct con *con, struct con_query *q)
 {
     q->con = con;
     q->status = STI_OK;
@@ -302,11 +306,11 @@ void con_ask(struct con *con, struct con_question *q)
 
 static void go_on(struct sti_task *task)
 {
-    struct con_question *q = question_of(task);
+    struct con_query *q = query_of(task);
     q->next(q);
 }
 
-void con_continue(struct con_question *q, void (*next)(struct con_question *q))
+void con_continue(struct con_query *q, void (*next)(struct con_query *q))
 {
     q->next = next;
     q->task.run = go_on;
@@ -384,7 +388,7 @@ static bool wait_until(struct con *con, bool (*is)(const struct con *con), uint3
 
 static void last_run(struct sti_task *task)
 {
-    struct con *con = (struct con *)(void *)((char *)task - offsetof(struct con, last));
+    struct con *con = STI_CONTAINER_OF(task, struct con, last);
     con_peers_hang_up(con);
     con->host->strand_fini(con->host->ctx, &con->strand);
     pthread_mutex_lock(&con->mu);

@@ -38,7 +38,7 @@ enum { CON_ACTIVE_MAX = 64 };
 struct con;
 
 /* One query. The caller keeps it, and everything that it points to, valid until `done`. */
-struct con_question {
+struct con_query {
     const char *what;            /* one of the names above */
     json_t *args;                /* an object of strings; freed by the console */
     struct sti_credentials from; /* mechanism NULL: `principal` is already authenticated */
@@ -50,16 +50,16 @@ struct con_question {
     bool login; /* the query was refused, and a login may help */
     char *body; /* JSON, malloc'ed: the caller frees it. NULL with an error */
     size_t len;
-    /* Runs exactly once, on any thread, possibly within con_ask. */
-    void (*done)(struct con_question *question);
+    /* Runs exactly once, on any thread, possibly within con_query_start. */
+    void (*done)(struct con_query *query);
 
     /* used by the console */
     struct con *con;
     struct sti_task task;
     struct sti_request request;
-    void (*next)(struct con_question *question); /* the next step of the query */
-    void *work;                                  /* state of the query's handler */
-    int32_t node_id;                             /* the node that has the data */
+    void (*next)(struct con_query *query); /* the next step of the query */
+    void *work;                            /* state of the query's handler */
+    int32_t node_id;                       /* the node that has the data */
 };
 
 /* True if the node has an auth plugin. Call con_has_auth only in `create`, and con_authenticates
@@ -71,7 +71,7 @@ struct con *con_new(const struct sti_host *host);
 /* Start the console. With `peers` it also serves queries of other nodes.
  * @return STI_OK, or an error of `serve` in streamit/peer.h */
 int con_start(struct con *con, bool peers, struct sti_err *err);
-void con_ask(struct con *con, struct con_question *question);
+void con_query_start(struct con *con, struct con_query *query);
 /* Refuse new queries, and wait for the running ones. @return false if some are still running */
 bool con_drain(struct con *con, uint32_t deadline_ms);
 /* Free a console that is drained or was never started. NULL is ignored. */

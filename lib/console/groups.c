@@ -38,7 +38,7 @@ static void on_lag(void *arg, int type, const char *name, const char *labels, co
 static void on_groups(struct sti_group_call *call)
 {
     struct groups *work = (struct groups *)(void *)call;
-    struct con_question *q = call->user;
+    struct con_query *q = call->user;
     json_t *lag = work->lag, *rows = json_array();
     int rc = call->status;
     struct sti_err err = call->err;
@@ -59,7 +59,7 @@ static void on_groups(struct sti_group_call *call)
 }
 
 /* Start a group call. It takes over `work`; NULL means that memory has run out. */
-static void call(struct con_question *q, struct groups *work, int operation, const char *group,
+static void call(struct con_query *q, struct groups *work, int operation, const char *group,
                  void (*done)(struct sti_group_call *call))
 {
     const struct sti_broker *broker = con_broker(q);
@@ -82,7 +82,7 @@ static void call(struct con_question *q, struct groups *work, int operation, con
     }
 }
 
-void con_groups(struct con_question *q)
+void con_groups(struct con_query *q)
 {
     static const struct sti_metrics_visitor visitor = {.struct_size = sizeof visitor,
                                                        .value = on_lag};
@@ -111,7 +111,7 @@ static json_t *members_of(const struct sti_group_info *group)
 
 static void on_group(struct sti_group_call *call)
 {
-    struct con_question *q = call->user;
+    struct con_query *q = call->user;
     struct sti_err err = call->err;
     json_t *rows = json_array(), *out = NULL;
     int rc = call->status;
@@ -140,7 +140,7 @@ static void on_group(struct sti_group_call *call)
     }
 }
 
-void con_group(struct con_question *q)
+void con_group(struct con_query *q)
 {
     const char *name = con_arg(q, "name");
     call(q, calloc(1, sizeof(struct groups)), STI_GROUP_DESCRIBE, name == NULL ? "" : name,

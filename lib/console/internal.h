@@ -4,9 +4,11 @@
 
 #include <pthread.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "console.h"
 #include "streamit/broker.h"
+#include "streamit/engine.h"
 #include "streamit/peer.h"
 
 enum {
@@ -35,29 +37,29 @@ struct con {
     bool auth; /* the node has an auth plugin; constant */
 };
 
-static inline const struct sti_broker *con_broker(const struct con_question *q)
+static inline const struct sti_broker *con_broker(const struct con_query *q)
 {
     return sti_broker_of(&q->con->broker);
 }
 
 /* End a query with a JSON value, a text or an error. The first two take over `out` or `body`; NULL
  * means that memory has run out. */
-void con_finish(struct con_question *q, json_t *out);
-void con_finish_text(struct con_question *q, char *body, size_t len);
-void con_fail(struct con_question *q, int status, const struct sti_err *err);
+void con_finish(struct con_query *q, json_t *out);
+void con_finish_text(struct con_query *q, char *body, size_t len);
+void con_fail(struct con_query *q, int status, const struct sti_err *err);
 /* Run `next` on the strand. */
-void con_continue(struct con_question *q, void (*next)(struct con_question *q));
+void con_continue(struct con_query *q, void (*next)(struct con_query *q));
 
 /* Audit a refusal that the broker has not seen. @return err->code */
-int con_refused(const struct con_question *q, const char *action, const char *resource,
+int con_refused(const struct con_query *q, const char *action, const char *resource,
                 const char *name, const struct sti_err *err);
 /* True if the caller may describe the cluster. Otherwise the query has been ended with an error. */
-bool con_may_describe(struct con_question *q);
+bool con_may_describe(struct con_query *q);
 
 /* Get an argument. @return NULL if it is missing */
-const char *con_arg(const struct con_question *q, const char *name);
+const char *con_arg(const struct con_query *q, const char *name);
 /* Get an argument as a number. @return `otherwise` if it is missing or not a number */
-int64_t con_number(const struct con_question *q, const char *name, int64_t otherwise);
+int64_t con_number(const struct con_query *q, const char *name, int64_t otherwise);
 /* A JSON string of a text from a client. If it is not UTF-8, its non-ASCII bytes become '?'. */
 json_t *con_text(const char *text);
 
@@ -67,25 +69,25 @@ int con_peers_serve(struct con *con, struct sti_err *err);
 void con_peers_withdraw(struct con *con);
 void con_peers_hang_up(struct con *con);
 /* Forward the query to the node q->node_id. @thread strand */
-void con_forward(struct con_question *q);
+void con_forward(struct con_query *q);
 /* True if the caller has not authenticated. */
-static inline bool con_is_anonymous(const struct con_question *q)
+static inline bool con_is_anonymous(const struct con_query *q)
 {
     return strcmp(q->principal, STI_PRINCIPAL_ANONYMOUS) == 0;
 }
 /* True if another node forwarded the query. It must then not be forwarded again. */
-static inline bool con_is_forwarded(const struct con_question *q)
+static inline bool con_is_forwarded(const struct con_query *q)
 {
     return q->from.mechanism == NULL;
 }
 
 /* The handlers of the queries. Each ends its query, now or later. */
-void con_cluster(struct con_question *q);
-void con_topics(struct con_question *q);
-void con_topic(struct con_question *q);
-void con_node(struct con_question *q);
-void con_groups(struct con_question *q);
-void con_group(struct con_question *q);
-void con_records(struct con_question *q);
+void con_cluster(struct con_query *q);
+void con_topics(struct con_query *q);
+void con_topic(struct con_query *q);
+void con_node(struct con_query *q);
+void con_groups(struct con_query *q);
+void con_group(struct con_query *q);
+void con_records(struct con_query *q);
 
 #endif /* STREAMIT_LIB_CONSOLE_INTERNAL_H */

@@ -11,6 +11,7 @@
  * second node trusts that principal and checks its permissions.
  */
 #include "internal.h"
+#include "lib/base/cursor.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -27,19 +28,6 @@ struct con_peer {
 static const struct sti_peer *peer_of(const struct con *con)
 {
     return sti_peer_of(&con->peer);
-}
-
-/* A message in one piece, malloc'ed; NULL: no memory. */
-static char *join(const struct sti_slice *slices, uint32_t count, size_t *len)
-{
-    size_t at = 0;
-    *len = (size_t)sti_slices_len(slices, count);
-    char *out = malloc(*len + 1);
-    for (uint32_t i = 0; out != NULL && i < count; i++) {
-        memcpy(out + at, slices[i].data, (size_t)slices[i].len);
-        at += (size_t)slices[i].len;
-    }
-    return out;
 }
 
 /* ---- asking -------------------------------------------------------------------------------- */
@@ -103,9 +91,10 @@ static struct con_peer *connect_to(struct con *con, int32_t node_id, const char 
 
 static void on_answer(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
-    struct con_question *q = call->user;
+    struct con_query *q = call->user;
     size_t len = 0;
-    char *body = status == STI_OK ? join(call->response, call->response_count, &len) : NULL;
+    char *body =
+        status == STI_OK ? (char *)slices_join(call->response, call->response_count, &len) : NULL;
     free(call);
     if (status == STI_OK) {
         con_finish_text(q, body, len);
@@ -114,7 +103,7 @@ static void on_answer(struct sti_peer_call *call, int status, const struct sti_e
     }
 }
 
-static int ask(struct con_question *q, struct con_peer *peer, struct sti_err *err)
+static int ask(struct con_query *q, struct con_peer *peer, struct sti_err *err)
 {
     struct sti_peer_call *call = malloc(sizeof *call);
     json_t *request = json_pack("{s:O,s:s,s:s,s:b}", "args", q->args, "principal", q->principal,
@@ -143,7 +132,7 @@ static int ask(struct con_question *q, struct con_peer *peer, struct sti_err *er
     return rc;
 }
 
-void con_forward(struct con_question *q)
+void con_forward(struct con_query *q)
 {
     struct con *con = q->con;
     struct search search = {.node_id = q->node_id};
@@ -166,12 +155,12 @@ void con_forward(struct con_question *q)
 /* ---- answering ----------------------------------------------------------------------------- */
 
 struct served {
-    struct con_question question; /* first */
+    struct con_query query; /* first */
     struct sti_peer_incoming *incoming;
     char peer[64]; /* of the client, for the audit log */
 };
 
-static void on_served(struct con_question *q)
+static void on_served(struct con_query *q)
 {
     struct served *served = (struct served *)(void *)q;
     const struct sti_slice slice = sti_slice_borrow(q->body, q->len);
@@ -186,7 +175,7 @@ static void on_incoming(void *ctx, struct sti_peer_incoming *incoming)
     struct con *con = ctx;
     size_t len;
     struct served *served = calloc(1, sizeof *served);
-    char *text = join(incoming->request, incoming->request_count, &len);
+    char *text = (char *)slices_join(incoming->request, incoming->request_count, &len);
     json_t *request = text == NULL ? NULL : json_loadb(text, len, 0, NULL);
     free(text);
     json_t *args = json_object_get(request, "args");
@@ -199,17 +188,17 @@ static void on_incoming(void *ctx, struct sti_peer_incoming *incoming)
         return;
     }
     served->incoming = incoming;
-    struct con_question *q = &served->question;
-    *q = (struct con_question){.what = incoming->method,
-                               .args = json_incref(args),
-                               .local = json_is_true(json_object_get(request, "local")),
-                               .done = on_served};
+    struct con_query *q = &served->query;
+    *q = (struct con_query){.what = incoming->method,
+                            .args = json_incref(args),
+                            .local = json_is_true(json_object_get(request, "local")),
+                            .done = on_served};
     (void)snprintf(q->principal, sizeof q->principal, "%s", principal);
     const char *peer = json_string_value(json_object_get(request, "peer"));
     (void)snprintf(served->peer, sizeof served->peer, "%s", peer == NULL ? "" : peer);
     q->from.peer = served->peer;
     json_decref(request);
-    con_ask(con, q);
+    con_query_start(con, q);
 }
 
 int con_peers_serve(struct con *con, struct sti_err *err)

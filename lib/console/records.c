@@ -48,7 +48,7 @@ static json_t *bytes_of(const uint8_t *data, size_t len, size_t max)
     if (text != NULL) {
         return json_pack("[I,o]", (json_int_t)len, text);
     }
-    shown = shown < sizeof hex / 2 ? shown : sizeof hex / 2;
+    shown = MIN(shown, sizeof hex / 2);
     for (size_t i = 0; i < shown; i++) {
         (void)snprintf(hex + 2 * i, 3, "%02x", data[i]);
     }
@@ -81,7 +81,7 @@ static int batch_show(struct records *work, struct sti_batch_iter *iter, const u
     int rc = sti_batch_iter_init(iter, data, len, INFLATED_BYTES, &work->err);
     while (rc == STI_OK && (rc = sti_batch_iter_next(iter, &record, &work->err)) == STI_OK) {
         if (record.offset >= work->end - RECORDS_MAX && record.offset < work->end) {
-            work->from = record.offset < work->from ? record.offset : work->from;
+            work->from = MIN(work->from, record.offset);
             json_t *row = json_pack(
                 "[I,I,o,o,o]", (json_int_t)record.offset, (json_int_t)record.timestamp,
                 bytes_of(record.key, record.key_len, SHOWN_BYTES),
@@ -124,7 +124,7 @@ static int batches_show(struct records *work)
 
 /* ---- fetching ------------------------------------------------------------------------------ */
 
-static void finish(struct con_question *q, int rc)
+static void finish(struct con_query *q, int rc)
 {
     struct records *work = q->work;
     struct sti_err err = work->err;
@@ -142,10 +142,10 @@ static void finish(struct con_question *q, int rc)
     }
 }
 
-static void fetch(struct con_question *q);
+static void fetch(struct con_query *q);
 
 /* Decode the fetched batches. @thread strand, because decompression takes time */
-static void fetched(struct con_question *q)
+static void fetched(struct con_query *q)
 {
     struct records *work = q->work;
     int rc = work->row.status;
@@ -168,11 +168,11 @@ static void on_fetched(struct sti_fetch *fetch)
     con_continue(fetch->user, fetched);
 }
 
-static void fetch(struct con_question *q)
+static void fetch(struct con_query *q)
 {
     struct records *work = q->work;
     work->from = work->end - work->want;
-    work->from = work->from < work->start ? work->start : work->from;
+    work->from = MAX(work->from, work->start);
     work->rows[0] = &work->row;
     work->row = (struct sti_fetch_row){.struct_size = sizeof work->row,
                                        .partition = (int32_t)con_number(q, "partition", 0),
@@ -215,7 +215,7 @@ static void on_topic(void *arg, const struct sti_topic_info *topic)
     }
 }
 
-static int find_ends(struct con_question *q, struct ends *ends, struct sti_err *err)
+static int find_ends(struct con_query *q, struct ends *ends, struct sti_err *err)
 {
     const char *topic = con_arg(q, "topic");
     int32_t self = q->con->host->node->node_id;
@@ -248,7 +248,7 @@ static int find_ends(struct con_question *q, struct ends *ends, struct sti_err *
                : sti_err_set(err, STI_E_NOT_LEADER, "node %d leads the partition", ends->leader);
 }
 
-void con_records(struct con_question *q)
+void con_records(struct con_query *q)
 {
     struct ends ends = {.partition = con_number(q, "partition", 0), .leader = -1};
     struct sti_err err = {0};

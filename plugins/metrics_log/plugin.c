@@ -1,6 +1,6 @@
 /* plugin.c -- metrics_log: writes the metrics of the node to the log, at intervals.
  *
- * A timer visits the metrics and logs those that changed, LINE_FIGURES per line. A stop writes the
+ * A timer visits the metrics and logs those that changed, LINE_METRICS per line. A stop writes the
  * last lines.
  *
  * Threads. `mu` guards what the timer's task and a stop share. It is not held while lines are
@@ -14,9 +14,10 @@
 
 #include "lib/base/option_row.h"
 #include "stats.h"
+#include "streamit/engine.h"
 #include "streamit/metrics.h"
 
-enum { LINE_FIGURES = 128, LINES_MAX = 16 /* fewer lines than the log's rate limit allows */ };
+enum { LINE_METRICS = 128, LINES_MAX = 16 /* fewer lines than the log's rate limit allows */ };
 
 struct conf {
     int64_t interval_ms, series_max;
@@ -31,7 +32,7 @@ struct exporter {
     pthread_cond_t idle;
     bool stopping, busy; /* @locks mu */
     struct sti_timer timer;
-    struct mlg_figures figures; /* used by the task, and by the stop when no task runs */
+    struct mlg_stats stats; /* used by the task, and by the stop when no task runs */
     uint64_t last_us;
 };
 
@@ -43,24 +44,24 @@ static bool is_whole(double value)
     return fabs(value) <= 9007199254740992.0 && fabs(value - trunc(value)) <= 0;
 }
 
-static struct sti_field field_of(const struct mlg_figure *figure)
+static struct sti_field field_of(const struct mlg_stat *entry)
 {
     struct sti_field field = {
-        .key = figure->key, .type = STI_FIELD_DOUBLE, .value.d = figure->change};
-    if (is_whole(figure->change)) {
+        .key = entry->key, .type = STI_FIELD_DOUBLE, .value.d = entry->change};
+    if (is_whole(entry->change)) {
         field.type = STI_FIELD_INT;
-        field.value.i = (int64_t)figure->change;
+        field.value.i = (int64_t)entry->change;
     }
     return field;
 }
 
 /* Log one line with `count` metrics. */
-static void line(struct exporter *exporter, const struct mlg_figure *const *list, size_t count,
+static void line(struct exporter *exporter, const struct mlg_stat *const *list, size_t count,
                  uint64_t took_us, size_t part)
 {
     const struct sti_host *host = exporter->host;
-    struct sti_field own[LINE_FIGURES + 2];
-    const struct sti_field *fields[LINE_FIGURES + 3];
+    struct sti_field own[LINE_METRICS + 2];
+    const struct sti_field *fields[LINE_METRICS + 3];
     own[0] = (struct sti_field){
         .key = "interval_s", .type = STI_FIELD_DOUBLE, .value.d = (double)took_us / 1e6};
     own[1] = (struct sti_field){.key = "part", .type = STI_FIELD_UINT, .value.u = part};
@@ -77,30 +78,29 @@ static void line(struct exporter *exporter, const struct mlg_figure *const *list
 
 static void write_lines(struct exporter *exporter)
 {
-    struct mlg_figures *figures = &exporter->figures;
-    const struct mlg_figure *list[LINE_FIGURES];
+    struct mlg_stats *stats = &exporter->stats;
+    const struct mlg_stat *list[LINE_METRICS];
     uint64_t now = sti_now_us(exporter->host), took = now - exporter->last_us;
     size_t count = 0, part = 0;
     exporter->last_us = now;
-    mlg_figures_visit(figures, exporter->host);
-    for (size_t i = 0; i < figures->now.count; i++) {
-        const struct mlg_figure *figure = &figures->now.rows[i];
-        if (figure->changed && part < LINES_MAX) {
-            list[count++] = figure;
+    mlg_stats_visit(stats, exporter->host);
+    for (size_t i = 0; i < stats->now.count; i++) {
+        const struct mlg_stat *entry = &stats->now.rows[i];
+        if (entry->changed && part < LINES_MAX) {
+            list[count++] = entry;
         }
-        figures->left_out += figure->changed && part == LINES_MAX ? 1 : 0;
-        if (count == LINE_FIGURES || (count > 0 && i + 1 == figures->now.count)) {
+        stats->left_out += entry->changed && part == LINES_MAX ? 1 : 0;
+        if (count == LINE_METRICS || (count > 0 && i + 1 == stats->now.count)) {
             line(exporter, list, count, took, ++part);
             count = 0;
         }
     }
-    sti_metric_add(exporter->left_out, figures->left_out);
+    sti_metric_add(exporter->left_out, stats->left_out);
 }
 
 static void run(struct sti_task *task)
 {
-    struct exporter *exporter =
-        (struct exporter *)(void *)((char *)task - offsetof(struct exporter, timer.task));
+    struct exporter *exporter = STI_CONTAINER_OF(task, struct exporter, timer.task);
     const struct sti_host *host = exporter->host;
     write_lines(exporter);
     pthread_mutex_lock(&exporter->mu);
@@ -121,18 +121,18 @@ static int export_now(void *self, void (*write)(void *arg, const char *text, siz
 {
     static const char *const all[] = {"*"};
     const struct exporter *exporter = self;
-    struct mlg_figures figures = {.match = all, .match_count = 1, .series_max = SIZE_MAX};
-    mlg_figures_visit(&figures, exporter->host);
-    for (size_t i = 0; i < figures.now.count; i++) {
-        const struct mlg_figure *figure = &figures.now.rows[i];
+    struct mlg_stats stats = {.match = all, .match_count = 1, .series_max = SIZE_MAX};
+    mlg_stats_visit(&stats, exporter->host);
+    for (size_t i = 0; i < stats.now.count; i++) {
+        const struct mlg_stat *entry = &stats.now.rows[i];
         char number[40];
-        int len = snprintf(number, sizeof number, is_whole(figure->value) ? " %.0f\n" : " %.17g\n",
-                           figure->value);
-        write(arg, figure->key, strlen(figure->key));
+        int len = snprintf(number, sizeof number, is_whole(entry->value) ? " %.0f\n" : " %.17g\n",
+                           entry->value);
+        write(arg, entry->key, strlen(entry->key));
         write(arg, number, (size_t)len);
     }
-    mlg_figures_fini(&figures);
-    return figures.left_out == 0
+    mlg_stats_fini(&stats);
+    return stats.left_out == 0
                ? STI_OK
                : sti_err_set(err, STI_E_NO_MEMORY, "out of memory for the export of metrics");
 }
@@ -155,9 +155,9 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     }
     exporter->host = host;
     exporter->conf = options;
-    exporter->figures = (struct mlg_figures){.match = options->match.items,
-                                             .match_count = options->match.count,
-                                             .series_max = (size_t)options->series_max};
+    exporter->stats = (struct mlg_stats){.match = options->match.items,
+                                         .match_count = options->match.count,
+                                         .series_max = (size_t)options->series_max};
     exporter->timer.task.run = run;
     pthread_mutex_init(&exporter->mu, NULL);
     pthread_cond_init(&exporter->idle, NULL);
@@ -206,7 +206,7 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 static void destroy(void *self)
 {
     struct exporter *exporter = self;
-    mlg_figures_fini(&exporter->figures);
+    mlg_stats_fini(&exporter->stats);
     pthread_cond_destroy(&exporter->idle);
     pthread_mutex_destroy(&exporter->mu);
     free(exporter);

@@ -15,23 +15,23 @@ static void list_clear(struct mlg_list *list)
     list->count = 0;
 }
 
-void mlg_figures_fini(struct mlg_figures *figures)
+void mlg_stats_fini(struct mlg_stats *stats)
 {
-    list_clear(&figures->now);
-    list_clear(&figures->before);
-    free(figures->now.rows);
-    free(figures->before.rows);
+    list_clear(&stats->now);
+    list_clear(&stats->before);
+    free(stats->now.rows);
+    free(stats->before.rows);
 }
 
 static int by_key(const void *a, const void *b)
 {
-    return strcmp(((const struct mlg_figure *)a)->key, ((const struct mlg_figure *)b)->key);
+    return strcmp(((const struct mlg_stat *)a)->key, ((const struct mlg_stat *)b)->key);
 }
 
 static bool list_grow(struct mlg_list *list)
 {
     size_t capacity = list->capacity == 0 ? 256 : list->capacity * 2;
-    struct mlg_figure *rows = realloc(list->rows, capacity * sizeof *rows);
+    struct mlg_stat *rows = realloc(list->rows, capacity * sizeof *rows);
     if (rows != NULL) {
         list->rows = rows;
         list->capacity = capacity;
@@ -39,37 +39,36 @@ static bool list_grow(struct mlg_list *list)
     return rows != NULL;
 }
 
-static void compare(const struct mlg_list *before, struct mlg_figure *figure, bool grows)
+static void compare(const struct mlg_list *before, struct mlg_stat *entry, bool grows)
 {
-    const struct mlg_figure *old =
+    const struct mlg_stat *old =
         before->count == 0 ? NULL
-                           : bsearch(figure, before->rows, before->count, sizeof *figure, by_key);
+                           : bsearch(entry, before->rows, before->count, sizeof *entry, by_key);
     double was = old == NULL ? 0 : old->value;
-    figure->change = grows && figure->value >= was ? figure->value - was : figure->value;
-    figure->changed =
-        fpclassify(figure->change) != FP_ZERO || (!grows && fpclassify(was) != FP_ZERO);
+    entry->change = grows && entry->value >= was ? entry->value - was : entry->value;
+    entry->changed = fpclassify(entry->change) != FP_ZERO || (!grows && fpclassify(was) != FP_ZERO);
 }
 
-static void add(struct mlg_figures *figures, bool grows, const char *name, const char *suffix,
+static void add(struct mlg_stats *stats, bool grows, const char *name, const char *suffix,
                 const char *labels, double value)
 {
-    struct mlg_list *list = &figures->now;
-    struct mlg_figure figure = {.value = value};
+    struct mlg_list *list = &stats->now;
+    struct mlg_stat entry = {.value = value};
     bool wanted = false, some = labels != NULL && labels[0] != '\0';
-    for (size_t i = 0; i < figures->match_count && !wanted; i++) {
-        wanted = fnmatch(figures->match[i], name, 0) == 0;
+    for (size_t i = 0; i < stats->match_count && !wanted; i++) {
+        wanted = fnmatch(stats->match[i], name, 0) == 0;
     }
     if (!wanted) {
         return;
     }
-    if (list->count == figures->series_max || (list->count == list->capacity && !list_grow(list)) ||
-        asprintf(&figure.key, "%s%s%s%s%s", name, suffix, some ? "{" : "", some ? labels : "",
+    if (list->count == stats->series_max || (list->count == list->capacity && !list_grow(list)) ||
+        asprintf(&entry.key, "%s%s%s%s%s", name, suffix, some ? "{" : "", some ? labels : "",
                  some ? "}" : "") < 0) {
-        figures->left_out++;
+        stats->left_out++;
         return;
     }
-    compare(&figures->before, &figure, grows);
-    list->rows[list->count++] = figure;
+    compare(&stats->before, &entry, grows);
+    list->rows[list->count++] = entry;
 }
 
 static void visit_value(void *arg, int type, const char *name, const char *labels, const char *help,
@@ -89,17 +88,17 @@ static void visit_histogram(void *arg, const char *name, const char *labels, con
     add(arg, true, name, "_sum", labels, (double)totals->sum / (seconds ? 1e6 : 1));
 }
 
-void mlg_figures_visit(struct mlg_figures *figures, const struct sti_host *host)
+void mlg_stats_visit(struct mlg_stats *stats, const struct sti_host *host)
 {
     const struct sti_metrics_visitor visitor = {
         .struct_size = sizeof visitor, .value = visit_value, .histogram = visit_histogram};
-    struct mlg_list spare = figures->before;
-    figures->before = figures->now;
-    figures->now = spare;
-    figures->left_out = 0;
-    if (figures->before.count > 0) {
-        qsort(figures->before.rows, figures->before.count, sizeof *figures->before.rows, by_key);
+    struct mlg_list spare = stats->before;
+    stats->before = stats->now;
+    stats->now = spare;
+    stats->left_out = 0;
+    if (stats->before.count > 0) {
+        qsort(stats->before.rows, stats->before.count, sizeof *stats->before.rows, by_key);
     }
-    host->metrics_visit(host->ctx, &visitor, figures);
-    list_clear(&figures->before);
+    host->metrics_visit(host->ctx, &visitor, stats);
+    list_clear(&stats->before);
 }

@@ -12,18 +12,18 @@
 
 #include "streamit/plugin.h"
 
-struct mlg_figure {
+struct mlg_stat {
     char *key; /* name{labels} */
     double value, change;
     bool changed;
 };
 
 struct mlg_list {
-    struct mlg_figure *rows;
+    struct mlg_stat *rows;
     size_t count, capacity;
 };
 
-struct mlg_figures {
+struct mlg_stats {
     const char *const *match; /* patterns of fnmatch(3): other metrics are skipped */
     size_t match_count, series_max;
     struct mlg_list now, before; /* `before` is sorted by key */
@@ -31,7 +31,7 @@ struct mlg_figures {
 };
 
 /* Visit the metrics of the node. `now` is valid until the next visit. */
-void mlg_figures_visit(struct mlg_figures *figures, const struct sti_host *host);
-void mlg_figures_fini(struct mlg_figures *figures);
+void mlg_stats_visit(struct mlg_stats *stats, const struct sti_host *host);
+void mlg_stats_fini(struct mlg_stats *stats);
 
 #endif /* STREAMIT_METRICS_LOG_STATS_H */

@@ -8,7 +8,7 @@
 #include "tls_proxy.h"
 
 struct mpr_connection {
-    struct mpr_connection *next, *prev;
+    struct list_node node;
     uint64_t since_us; /* time of its last progress */
     int fd;
     bool cut; /* it was cut, and is in no list */
@@ -19,46 +19,46 @@ struct mpr_connection {
 
 /* ---- the list. @locks mu held -------------------------------------------------------------- */
 
-static void list_push(struct mpr_connections *all, struct mpr_connection *connection)
+static struct mpr_connection *longest_idle(const struct mpr_connections *all)
+{
+    return LIST_OBJECT(list_first(&all->list), struct mpr_connection, node);
+}
+
+static void track(struct mpr_connections *all, struct mpr_connection *connection)
 {
     connection->since_us = sti_now_us(all->host);
-    connection->next = NULL;
-    connection->prev = all->last;
-    *(all->last != NULL ? &all->last->next : &all->first) = connection;
-    all->last = connection;
+    list_push_back(&all->list, &connection->node);
     all->count++;
 }
 
-static void list_remove(struct mpr_connections *all, struct mpr_connection *connection)
+static void untrack(struct mpr_connections *all, struct mpr_connection *connection)
 {
-    *(connection->prev != NULL ? &connection->prev->next : &all->first) = connection->next;
-    *(connection->next != NULL ? &connection->next->prev : &all->last) = connection->prev;
+    list_remove(&connection->node);
     all->count--;
 }
 
 static void cut(struct mpr_connections *all, struct mpr_connection *connection)
 {
-    list_remove(all, connection);
+    untrack(all, connection);
     connection->cut = true;
     (void)shutdown(connection->fd, SHUT_RDWR);
     sti_metric_add(all->cut, 1);
 }
 
 /* After a new connection, cut the longest idle one if a limit is exceeded. */
-static void make_room(struct mpr_connections *all, const struct mpr_connection *newest)
+static void enforce_limits(struct mpr_connections *all, const struct mpr_connection *newest)
 {
     struct mpr_connection *oldest = NULL;
     int64_t same = 0;
-    for (struct mpr_connection *at = all->last; at != NULL; at = at->prev) {
-        if (memcmp(at->address, newest->address, sizeof at->address) == 0) {
+    LIST_FOR_EACH (at, &all->list, struct mpr_connection, node) {
+        if (memcmp(at->address, newest->address, sizeof at->address) == 0 && same++ == 0) {
             oldest = at;
-            same++;
         }
     }
     if (same > all->conf->connections_per_ip_max) {
         cut(all, oldest);
     } else if (all->count > (uint64_t)all->conf->connections_max) {
-        cut(all, all->first);
+        cut(all, longest_idle(all));
     }
 }
 
@@ -67,22 +67,20 @@ static void make_room(struct mpr_connections *all, const struct mpr_connection *
 /* Arm the timer for the timeout of the first connection. @locks mu held */
 static void arm(struct mpr_connections *all)
 {
-    all->armed = all->first != NULL && !all->stopping;
+    all->armed = longest_idle(all) != NULL && !all->stopping;
     if (all->armed) {
         all->host->timer_arm(all->host->ctx, &all->timer,
-                             all->first->since_us + (uint64_t)all->conf->timeout_ms * 1000u);
+                             longest_idle(all)->since_us + (uint64_t)all->conf->timeout_ms * 1000u);
     }
 }
 
 static void timer_run(struct sti_task *task)
 {
-    struct mpr_connections *all =
-        (struct mpr_connections *)(void *)((char *)task -
-                                           offsetof(struct mpr_connections, timer.task));
+    struct mpr_connections *all = STI_CONTAINER_OF(task, struct mpr_connections, timer.task);
     pthread_mutex_lock(&all->mu);
     uint64_t now = sti_now_us(all->host), timeout_us = (uint64_t)all->conf->timeout_ms * 1000u;
-    while (all->first != NULL && all->first->since_us + timeout_us <= now) {
-        cut(all, all->first);
+    while (longest_idle(all) != NULL && longest_idle(all)->since_us + timeout_us <= now) {
+        cut(all, longest_idle(all));
     }
     arm(all);
     pthread_cond_signal(&all->idle);
@@ -100,7 +98,7 @@ struct mpr_connection *mpr_connection_open(struct mpr_connections *all, int fd,
         return NULL;
     }
     connection->fd = fd;
-    connection->encrypted = mpr_relay_identify(fd, connection->name);
+    connection->encrypted = mpr_proxy_identify(fd, connection->name);
     if (from->sa_family == AF_INET6) {
         memcpy(connection->address, &((const struct sockaddr_in6 *)(const void *)from)->sin6_addr,
                16);
@@ -108,8 +106,8 @@ struct mpr_connection *mpr_connection_open(struct mpr_connections *all, int fd,
         memcpy(connection->address, &((const struct sockaddr_in *)(const void *)from)->sin_addr, 4);
     }
     pthread_mutex_lock(&all->mu);
-    list_push(all, connection);
-    make_room(all, connection);
+    track(all, connection);
+    enforce_limits(all, connection);
     if (!all->armed) {
         arm(all);
     }
@@ -127,8 +125,8 @@ void mpr_connection_progress(struct mpr_connections *all, struct mpr_connection 
 {
     pthread_mutex_lock(&all->mu);
     if (connection != NULL && !connection->cut) {
-        list_remove(all, connection);
-        list_push(all, connection);
+        untrack(all, connection);
+        track(all, connection);
     }
     pthread_mutex_unlock(&all->mu);
 }
@@ -137,7 +135,7 @@ void mpr_connection_close(struct mpr_connections *all, struct mpr_connection *co
 {
     pthread_mutex_lock(&all->mu);
     if (connection != NULL && !connection->cut) {
-        list_remove(all, connection);
+        untrack(all, connection);
     }
     pthread_mutex_unlock(&all->mu);
     free(connection);

@@ -17,6 +17,7 @@
 #include <stdint.h>
 #include <sys/socket.h>
 
+#include "lib/base/list.h"
 #include "server.h"
 
 struct mpr_connection;
@@ -27,7 +28,7 @@ struct mpr_connections {
     struct sti_metric *cut;
     pthread_mutex_t mu; /* held while the timer is armed; otherwise a leaf */
     pthread_cond_t idle;
-    struct mpr_connection *first, *last; /* the connection that has been idle longest comes first */
+    struct list list; /* the connection that has been idle longest comes first */
     uint32_t count;
     struct sti_timer timer;
     bool armed, stopping;

@@ -12,8 +12,8 @@
 #include "pages.h"
 #include "server.h"
 
-struct mpr_question {
-    struct con_question console; /* first */
+struct mpr_query {
+    struct con_query console; /* first */
     struct MHD_Connection *connection;
     char *user, *password; /* allocated by libmicrohttpd */
     char peer[INET6_ADDRSTRLEN + 8];
@@ -66,7 +66,7 @@ static void peer_show(const struct sockaddr *from, char *out, size_t size)
     }
 }
 
-static void credentials_fill(struct mpr_question *q, const char *url)
+static void credentials_fill(struct mpr_query *q, const char *url)
 {
     static const char scheme[] = "Bearer ";
     const char *header = header_of(q->connection, MHD_HTTP_HEADER_AUTHORIZATION);
@@ -105,15 +105,15 @@ static enum MHD_Result on_argument(void *arg, enum MHD_ValueKind kind, const cha
     return MHD_YES;
 }
 
-static void on_done(struct con_question *console)
+static void on_done(struct con_query *console)
 {
-    MHD_resume_connection(((struct mpr_question *)(void *)console)->connection);
+    MHD_resume_connection(((struct mpr_query *)(void *)console)->connection);
 }
 
-struct mpr_question *mpr_question_ask(struct con *con, struct MHD_Connection *connection,
-                                      const char *url)
+struct mpr_query *mpr_query_start(struct con *con, struct MHD_Connection *connection,
+                                  const char *url)
 {
-    struct mpr_question *q = calloc(1, sizeof *q);
+    struct mpr_query *q = calloc(1, sizeof *q);
     if (q == NULL) {
         return NULL;
     }
@@ -131,13 +131,13 @@ struct mpr_question *mpr_question_ask(struct con *con, struct MHD_Connection *co
     (void)MHD_get_connection_values(connection, MHD_GET_ARGUMENT_KIND, on_argument,
                                     q->console.args);
     MHD_suspend_connection(connection);
-    con_ask(con, &q->console);
+    con_query_start(con, &q->console);
     return q;
 }
 
-bool mpr_question_succeeded(const struct mpr_question *question)
+bool mpr_query_succeeded(const struct mpr_query *query)
 {
-    return question->console.status == STI_OK;
+    return query->console.status == STI_OK;
 }
 
 static unsigned http_status(int status)
@@ -160,9 +160,9 @@ static unsigned http_status(int status)
     }
 }
 
-struct MHD_Response *mpr_question_response(struct mpr_question *question, unsigned *status)
+struct MHD_Response *mpr_query_response(struct mpr_query *query, unsigned *status)
 {
-    struct con_question *q = &question->console;
+    struct con_query *q = &query->console;
     *status = http_status(q->status);
     if (q->status != STI_OK) {
         json_t *error = json_pack("{s:s,s:b}", "error", q->err.msg, "login", (int)q->login);
@@ -190,7 +190,7 @@ struct MHD_Response *mpr_question_response(struct mpr_question *question, unsign
     return response;
 }
 
-void mpr_question_free(struct mpr_question *q)
+void mpr_query_free(struct mpr_query *q)
 {
     if (q != NULL) {
         MHD_free(q->user);

@@ -10,18 +10,18 @@
 
 #include "lib/console/console.h"
 
-struct mpr_question;
+struct mpr_query;
 
 /* Suspend the connection and start a query. The connection resumes when the result is ready.
  * @param url  begins with `/console/`, or is a private page
  * @return NULL if memory has run out; the connection is then not suspended */
-struct mpr_question *mpr_question_ask(struct con *con, struct MHD_Connection *connection,
-                                      const char *url);
-bool mpr_question_succeeded(const struct mpr_question *question);
+struct mpr_query *mpr_query_start(struct con *con, struct MHD_Connection *connection,
+                                  const char *url);
+bool mpr_query_succeeded(const struct mpr_query *query);
 /* Turn the result into an HTTP response. @return NULL if memory has run out */
-struct MHD_Response *mpr_question_response(struct mpr_question *question, unsigned *status);
+struct MHD_Response *mpr_query_response(struct mpr_query *query, unsigned *status);
 /* Free a query whose HTTP request is complete. */
-void mpr_question_free(struct mpr_question *question);
+void mpr_query_free(struct mpr_query *query);
 
 /* True if a request comes from this machine. It does not count as local if a proxy forwarded it, or
  * if its Host header names another host, as in a DNS rebinding attack. */

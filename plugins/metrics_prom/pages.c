@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "exposition.h"
 
@@ -66,7 +67,7 @@ static void visit_condition(void *arg, const char *instance, const char *conditi
     if (level <= STI_HEALTH_OK) {
         return;
     }
-    conditions->worst = level > conditions->worst ? level : conditions->worst;
+    conditions->worst = MAX(conditions->worst, level);
     (void)fputs(conditions->count++ > 0 ? ",{\"instance\":" : "{\"instance\":", out);
     mpr_put_json(out, instance);
     (void)fputs(",\"condition\":", out);
@@ -167,7 +168,7 @@ void mpr_page_make(struct mpr_page *page, const struct sti_host *host, const cha
     size_t i = 0;
     FILE *out;
     *page = (struct mpr_page){
-        .status = 200, .content_type = type_text, .brief = (flags & MPR_STRANGER) != 0};
+        .status = 200, .content_type = type_text, .brief = (flags & MPR_UNAUTHORIZED) != 0};
     if ((out = open_memstream(&page->body, &page->len)) == NULL) {
         page->status = 500;
         return;

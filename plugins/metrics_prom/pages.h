@@ -13,8 +13,8 @@ struct mpr_page {
     bool brief; /* leave out details, which may name topics */
 };
 
-#define MPR_CONSOLE  0x1u /* also serve the page of the console */
-#define MPR_STRANGER 0x2u /* the node has auth, and the client was not authorized */
+#define MPR_CONSOLE      0x1u /* also serve the page of the console */
+#define MPR_UNAUTHORIZED 0x2u /* the node has auth, and the client was not authorized */
 
 /* Build the response to `method` on `path`, which has no query string. The caller frees page->body.
  * If memory runs out, the status is 500 and the body is NULL. Any thread.

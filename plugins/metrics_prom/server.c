@@ -32,7 +32,7 @@ struct mpr_server {
     struct con *con;
     unsigned flags; /* MPR_* for clients that were not authorized */
     struct MHD_Daemon *daemon;
-    struct mpr_relay *relay; /* NULL: without TLS */
+    struct mpr_proxy *proxy; /* NULL: without TLS */
     struct mpr_connections all;
     struct sti_metric *requests, *errors;
     uint16_t port;
@@ -147,7 +147,7 @@ static void on_completed(void *arg, struct MHD_Connection *connection, void **re
 {
     (void)how;
     progress(arg, connection);
-    mpr_question_free(*request == &seen ? NULL : *request);
+    mpr_query_free(*request == &seen ? NULL : *request);
 }
 
 /* ---- requests ------------------------------------------------------------------------------ */
@@ -197,11 +197,11 @@ static enum MHD_Result answer(struct mpr_server *server, struct MHD_Connection *
 }
 
 /* True if the request needs the broker: for data of the console, or to authorize a private page. */
-static bool is_question(const struct mpr_server *server, const char *method, const char *url)
+static bool needs_broker(const struct mpr_server *server, const char *method, const char *url)
 {
     static const char prefix[] = "/console/";
     unsigned needs = strncmp(url, prefix, sizeof prefix - 1) == 0 ? MPR_CONSOLE
-                     : mpr_page_is_private(url)                   ? MPR_STRANGER
+                     : mpr_page_is_private(url)                   ? MPR_UNAUTHORIZED
                                                                   : 0;
     return (server->flags & needs) != 0 &&
            (strcmp(method, "GET") == 0 || strcmp(method, "HEAD") == 0);
@@ -232,17 +232,17 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
         return MHD_YES;
     }
     if (*request != NULL && *request != &seen) {
-        if (mpr_page_is_private(url) && mpr_question_succeeded(*request)) {
+        if (mpr_page_is_private(url) && mpr_query_succeeded(*request)) {
             return answer(server, connection, method, url, 0);
         }
         unsigned status;
-        struct MHD_Response *response = mpr_question_response(*request, &status);
+        struct MHD_Response *response = mpr_query_response(*request, &status);
         return send_response(server, connection, status, response);
     }
-    if (*request == &seen && is_question(server, method, url)) {
-        struct mpr_question *question = mpr_question_ask(server->con, connection, url);
-        if (question != NULL) {
-            *request = question;
+    if (*request == &seen && needs_broker(server, method, url)) {
+        struct mpr_query *query = mpr_query_start(server->con, connection, url);
+        if (query != NULL) {
+            *request = query;
             return MHD_YES;
         }
     }
@@ -294,7 +294,7 @@ int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
     server->con = con;
     if (con != NULL) {
         server->flags =
-            (conf->console ? MPR_CONSOLE : 0) | (con_authenticates(con) ? MPR_STRANGER : 0);
+            (conf->console ? MPR_CONSOLE : 0) | (con_authenticates(con) ? MPR_UNAUTHORIZED : 0);
     }
     server->requests = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_http_requests_total",
                                     NULL, "Requests answered by the HTTP server.");
@@ -314,7 +314,7 @@ int mpr_server_start(struct mpr_server **out, const struct sti_host *host,
                          MHD_OPTION_CONNECTION_MEMORY_LIMIT, (size_t)MEMORY_PER_CONNECTION,
                          MHD_OPTION_THREAD_STACK_SIZE, (size_t)STACK_BYTES, MHD_OPTION_END);
     if (server->daemon != NULL && tls != NULL &&
-        (server->relay = mpr_relay_start(fd, tls, server->daemon, &server->all)) == NULL) {
+        (server->proxy = mpr_proxy_start(fd, tls, server->daemon, &server->all)) == NULL) {
         MHD_stop_daemon(server->daemon);
         server->daemon = NULL;
     }
@@ -342,7 +342,7 @@ void mpr_server_stop(struct mpr_server *server)
         if (STI_HAS(server->host, collector_remove)) {
             server->host->collector_remove(server->host->ctx, &server->collector);
         }
-        mpr_relay_stop(server->relay);
+        mpr_proxy_stop(server->proxy);
         MHD_stop_daemon(server->daemon);
         mpr_connections_fini(&server->all);
         free(server);

@@ -37,7 +37,7 @@ struct client {
     uint8_t request[PIECE];
 };
 
-struct mpr_relay {
+struct mpr_proxy {
     int listener, stop;
     struct tls *tls;
     struct MHD_Daemon *daemon;
@@ -50,9 +50,9 @@ struct mpr_relay {
 
 /* ---- a client. Functions return false when it is to be freed --------------------------------- */
 
-static void client_free(struct mpr_relay *relay, struct client *client)
+static void client_free(struct mpr_proxy *proxy, struct client *client)
 {
-    mpr_connection_close(relay->all, client->limited);
+    mpr_connection_close(proxy->all, client->limited);
     tls_session_free(client->session);
     if (client->outer >= 0) {
         (void)close(client->outer);
@@ -64,14 +64,14 @@ static void client_free(struct mpr_relay *relay, struct client *client)
 }
 
 /* Pass a socket to the HTTP server, which owns `fd` afterwards, even after a failure. */
-static bool hand_over(struct mpr_relay *relay, struct client *client, int fd)
+static bool hand_over(struct mpr_proxy *proxy, struct client *client, int fd)
 {
-    mpr_connection_close(relay->all, client->limited);
+    mpr_connection_close(proxy->all, client->limited);
     client->limited = NULL;
-    return MHD_add_connection(relay->daemon, fd, &client->from.any, client->from_len) == MHD_YES;
+    return MHD_add_connection(proxy->daemon, fd, &client->from.any, client->from_len) == MHD_YES;
 }
 
-static bool pair_open(struct mpr_relay *relay, struct client *client)
+static bool pair_open(struct mpr_proxy *proxy, struct client *client)
 {
     char name[TLS_NAME_MAX + 1] = "";
     int pair[2];
@@ -86,10 +86,10 @@ static bool pair_open(struct mpr_relay *relay, struct client *client)
         (void)close(pair[1]);
         return false;
     }
-    return hand_over(relay, client, pair[1]);
+    return hand_over(proxy, client, pair[1]);
 }
 
-bool mpr_relay_identify(int fd, char name[TLS_NAME_MAX + 1])
+bool mpr_proxy_identify(int fd, char name[TLS_NAME_MAX + 1])
 {
     int domain = AF_UNSPEC;
     socklen_t len = sizeof domain;
@@ -99,22 +99,22 @@ bool mpr_relay_identify(int fd, char name[TLS_NAME_MAX + 1])
     return relayed;
 }
 
-static bool handshake(struct mpr_relay *relay, struct client *client)
+static bool handshake(struct mpr_proxy *proxy, struct client *client)
 {
     static const char refusal[] = "HTTP/1.1 400 Bad Request\r\nConnection: close\r\n"
                                   "Content-Type: text/plain\r\nContent-Length: 37\r\n\r\n"
                                   "this port requires TLS: use https://\n";
     enum tls_step step = tls_handshake(client->session);
     client->blocked = step == TLS_WANTS_WRITE;
-    if (step == TLS_PLAIN && tls_required(relay->tls)) {
+    if (step == TLS_PLAIN && tls_required(proxy->tls)) {
         /* Closing with unread bytes would reset the connection. */
         (void)recv(client->outer, client->request, sizeof client->request, 0);
         (void)send(client->outer, refusal, sizeof refusal - 1, MSG_NOSIGNAL);
     } else if (step == TLS_PLAIN) {
-        (void)hand_over(relay, client, client->outer);
+        (void)hand_over(proxy, client, client->outer);
         client->outer = -1;
     }
-    return step == TLS_DONE ? pair_open(relay, client)
+    return step == TLS_DONE ? pair_open(proxy, client)
                             : step == TLS_WANTS_READ || step == TLS_WANTS_WRITE;
 }
 
@@ -162,7 +162,7 @@ static bool copy_answer(struct client *client)
     return sent >= 0 || errno == EAGAIN;
 }
 
-static bool client_run(struct mpr_relay *relay, struct client *client, const struct pollfd fds[2])
+static bool client_run(struct mpr_proxy *proxy, struct client *client, const struct pollfd fds[2])
 {
     if (fds[0].revents == 0 && fds[1].revents == 0) {
         return true;
@@ -170,7 +170,7 @@ static bool client_run(struct mpr_relay *relay, struct client *client, const str
     if (client->inner < 0) {
         /* connections.c has shut it down */
         bool cut = (fds[0].revents & (POLLHUP | POLLERR)) == POLLHUP;
-        return !cut && handshake(relay, client);
+        return !cut && handshake(proxy, client);
     }
     if ((fds[0].revents & (POLLHUP | POLLERR)) != 0) {
         return false;
@@ -183,7 +183,7 @@ static bool client_run(struct mpr_relay *relay, struct client *client, const str
     }
     if ((fds[1].revents & (POLLHUP | POLLERR)) != 0 && client->blocked && !client->server_ended) {
         client->server_ended = true;
-        client->limited = mpr_connection_open(relay->all, client->outer, &client->from.any);
+        client->limited = mpr_connection_open(proxy->all, client->outer, &client->from.any);
     }
     return true;
 }
@@ -203,7 +203,7 @@ static void client_watch(const struct client *client, struct pollfd fds[2])
 /* ---- the thread ------------------------------------------------------------------------------ */
 
 /* Accept one connection. @return 0, or an errno value */
-static int accept_one(struct mpr_relay *relay)
+static int accept_one(struct mpr_proxy *proxy)
 {
     const int on = 1;
     char host[64] = "?";
@@ -213,14 +213,14 @@ static int accept_one(struct mpr_relay *relay)
     }
     client->inner = -1;
     client->from_len = sizeof client->from;
-    client->outer = accept4(relay->listener, &client->from.any, &client->from_len,
+    client->outer = accept4(proxy->listener, &client->from.any, &client->from_len,
                             SOCK_NONBLOCK | SOCK_CLOEXEC);
     if (client->outer >= 0) {
-        client->session = tls_session_new(relay->tls, client->outer, client->peer, false);
+        client->session = tls_session_new(proxy->tls, client->outer, client->peer, false);
     }
     if (client->session == NULL) {
         int why = errno;
-        client_free(relay, client);
+        client_free(proxy, client);
         return why;
     }
     (void)setsockopt(client->outer, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
@@ -228,61 +228,61 @@ static int accept_one(struct mpr_relay *relay)
                       NI_NUMERICHOST);
     /* The port has the same offset in an IPv4 address. */
     address_format(client->peer, sizeof client->peer, host, ntohs(client->from.in6.sin6_port));
-    client->limited = mpr_connection_open(relay->all, client->outer, &client->from.any);
-    relay->clients[relay->count++] = client;
+    client->limited = mpr_connection_open(proxy->all, client->outer, &client->from.any);
+    proxy->clients[proxy->count++] = client;
     return 0;
 }
 
 static void *run(void *arg)
 {
-    struct mpr_relay *relay = arg;
-    struct pollfd *fds = relay->fds;
+    struct mpr_proxy *proxy = arg;
+    struct pollfd *fds = proxy->fds;
     int why = 0;
     do {
         bool paused =
-            (why != 0 && why != EAGAIN && why != ECONNABORTED) || relay->count == relay->count_max;
-        fds[0] = (struct pollfd){.fd = relay->stop, .events = POLLIN};
-        fds[1] = (struct pollfd){.fd = paused ? -1 : relay->listener, .events = POLLIN};
-        for (size_t i = 0; i < relay->count; i++) {
-            client_watch(relay->clients[i], &fds[OWN_FDS + 2 * i]);
+            (why != 0 && why != EAGAIN && why != ECONNABORTED) || proxy->count == proxy->count_max;
+        fds[0] = (struct pollfd){.fd = proxy->stop, .events = POLLIN};
+        fds[1] = (struct pollfd){.fd = paused ? -1 : proxy->listener, .events = POLLIN};
+        for (size_t i = 0; i < proxy->count; i++) {
+            client_watch(proxy->clients[i], &fds[OWN_FDS + 2 * i]);
         }
-        (void)poll(fds, OWN_FDS + 2 * relay->count, paused ? PAUSE_MS : -1);
-        for (size_t i = relay->count; i-- > 0;) {
-            if (!client_run(relay, relay->clients[i], &fds[OWN_FDS + 2 * i])) {
-                client_free(relay, relay->clients[i]);
-                relay->clients[i] = relay->clients[--relay->count];
+        (void)poll(fds, OWN_FDS + 2 * proxy->count, paused ? PAUSE_MS : -1);
+        for (size_t i = proxy->count; i-- > 0;) {
+            if (!client_run(proxy, proxy->clients[i], &fds[OWN_FDS + 2 * i])) {
+                client_free(proxy, proxy->clients[i]);
+                proxy->clients[i] = proxy->clients[--proxy->count];
             }
         }
         why = fds[1].revents != 0 ? 0 : EAGAIN;
-        for (int i = 0; i < ACCEPTS && why == 0 && relay->count < relay->count_max; i++) {
-            why = accept_one(relay);
+        for (int i = 0; i < ACCEPTS && why == 0 && proxy->count < proxy->count_max; i++) {
+            why = accept_one(proxy);
         }
     } while (fds[0].revents == 0);
     return NULL;
 }
 
-static void relay_free(struct mpr_relay *relay)
+static void relay_free(struct mpr_proxy *proxy)
 {
-    if (relay->stop >= 0) {
-        (void)close(relay->stop);
+    if (proxy->stop >= 0) {
+        (void)close(proxy->stop);
     }
-    free(relay->clients);
-    free(relay->fds);
-    free(relay);
+    free(proxy->clients);
+    free(proxy->fds);
+    free(proxy);
 }
 
-struct mpr_relay *mpr_relay_start(int listener, struct tls *tls, struct MHD_Daemon *daemon,
+struct mpr_proxy *mpr_proxy_start(int listener, struct tls *tls, struct MHD_Daemon *daemon,
                                   struct mpr_connections *all)
 {
     /* Leave space for new connections, which will displace others. poll() accepts no more entries
      * than the process may have open files. */
     size_t most = (size_t)all->conf->connections_max + ACCEPTS;
     size_t allowed = ((size_t)sysconf(_SC_OPEN_MAX) - OWN_FDS) / 2;
-    struct mpr_relay *relay = malloc(sizeof *relay);
-    if (relay == NULL) {
+    struct mpr_proxy *proxy = malloc(sizeof *proxy);
+    if (proxy == NULL) {
         return NULL;
     }
-    *relay = (struct mpr_relay){.listener = listener,
+    *proxy = (struct mpr_proxy){.listener = listener,
                                 .stop = eventfd(0, EFD_CLOEXEC),
                                 .tls = tls,
                                 .daemon = daemon,
@@ -290,25 +290,25 @@ struct mpr_relay *mpr_relay_start(int listener, struct tls *tls, struct MHD_Daem
                                 .count_max = most < allowed ? most : allowed,
                                 .clients = calloc(most, sizeof(struct client *)),
                                 .fds = calloc(OWN_FDS + 2 * most, sizeof(struct pollfd))};
-    if (relay->stop < 0 || relay->clients == NULL || relay->fds == NULL ||
-        pthread_create(&relay->thread, NULL, run, relay) != 0) {
-        relay_free(relay);
+    if (proxy->stop < 0 || proxy->clients == NULL || proxy->fds == NULL ||
+        pthread_create(&proxy->thread, NULL, run, proxy) != 0) {
+        relay_free(proxy);
         return NULL;
     }
-    (void)pthread_setname_np(relay->thread, "http-tls");
-    return relay;
+    (void)pthread_setname_np(proxy->thread, "http-tls");
+    return proxy;
 }
 
-void mpr_relay_stop(struct mpr_relay *relay)
+void mpr_proxy_stop(struct mpr_proxy *proxy)
 {
-    if (relay == NULL) {
+    if (proxy == NULL) {
         return;
     }
-    (void)eventfd_write(relay->stop, 1);
-    (void)pthread_join(relay->thread, NULL);
-    (void)close(relay->listener);
-    for (size_t i = 0; i < relay->count; i++) {
-        client_free(relay, relay->clients[i]);
+    (void)eventfd_write(proxy->stop, 1);
+    (void)pthread_join(proxy->thread, NULL);
+    (void)close(proxy->listener);
+    for (size_t i = 0; i < proxy->count; i++) {
+        client_free(proxy, proxy->clients[i]);
     }
-    relay_free(relay);
+    relay_free(proxy);
 }

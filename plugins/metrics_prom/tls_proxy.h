@@ -15,18 +15,18 @@
 #include "connections.h"
 
 struct MHD_Daemon;
-struct mpr_relay;
+struct mpr_proxy;
 
 /* Start the proxy thread. On success it owns `listener`. The other arguments must stay valid until
- * mpr_relay_stop.
+ * mpr_proxy_stop.
  * @return NULL if there is no memory, descriptor or thread */
-struct mpr_relay *mpr_relay_start(int listener, struct tls *tls, struct MHD_Daemon *daemon,
+struct mpr_proxy *mpr_proxy_start(int listener, struct tls *tls, struct MHD_Daemon *daemon,
                                   struct mpr_connections *all);
 /* Close listener and connections, end the thread, free. NULL is ignored. */
-void mpr_relay_stop(struct mpr_relay *relay);
+void mpr_proxy_stop(struct mpr_proxy *proxy);
 /* Find out whether a socket comes from the proxy. Call it once, before anything is read from it.
  * @param name  out: the name in the client's certificate, or ""
  * @return true if the client uses TLS */
-bool mpr_relay_identify(int fd, char name[TLS_NAME_MAX + 1]);
+bool mpr_proxy_identify(int fd, char name[TLS_NAME_MAX + 1]);
 
 #endif /* STREAMIT_METRICS_PROM_TLS_PROXY_H */

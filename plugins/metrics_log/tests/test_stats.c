@@ -35,16 +35,16 @@ static void fake_visit(void *ctx, const struct sti_metrics_visitor *visitor, voi
 static const struct sti_host host = {.struct_size = sizeof host, .metrics_visit = fake_visit};
 
 /* The changes that a visit finds, as one text. */
-static const char *told(struct mlg_figures *figures)
+static const char *told(struct mlg_stats *stats)
 {
     static char out[4096];
     out[0] = '\0';
-    mlg_figures_visit(figures, &host);
-    for (size_t i = 0; i < figures->now.count; i++) {
-        const struct mlg_figure *figure = &figures->now.rows[i];
+    mlg_stats_visit(stats, &host);
+    for (size_t i = 0; i < stats->now.count; i++) {
+        const struct mlg_stat *entry = &stats->now.rows[i];
         size_t used = strlen(out);
-        if (figure->changed) {
-            snprintf(out + used, sizeof out - used, "%s=%g ", figure->key, figure->change);
+        if (entry->changed) {
+            snprintf(out + used, sizeof out - used, "%s=%g ", entry->key, entry->change);
         }
     }
     return out;
@@ -60,20 +60,20 @@ static void test_what_is_told(void **state)
                            {STI_METRIC_GAUGE, "zero", NULL, 0},
                            {STI_METRIC_HISTOGRAM, "h_seconds", NULL, 0},
                            {0, NULL, NULL, 0}};
-    struct mlg_figures figures = {.match = all, .match_count = 1, .series_max = 100};
+    struct mlg_stats stats = {.match = all, .match_count = 1, .series_max = 100};
     (void)state;
     series = now;
     totals = (struct sti_histogram_totals){.count = 2, .sum = 1500000};
-    assert_string_equal(told(&figures),
+    assert_string_equal(told(&stats),
                         "c_total{t=\"a\"}=5 g=-3 h_seconds_count=2 h_seconds_sum=1.5 ");
     now[0].value = 12;
     now[2].value = 0; /* that it fell to 0 is told once */
     totals.count = 3;
-    assert_string_equal(told(&figures), "c_total{t=\"a\"}=7 g=0 h_seconds_count=1 ");
-    assert_string_equal(told(&figures), "");
+    assert_string_equal(told(&stats), "c_total{t=\"a\"}=7 g=0 h_seconds_count=1 ");
+    assert_string_equal(told(&stats), "");
     now[0].value = 4; /* created again */
-    assert_string_equal(told(&figures), "c_total{t=\"a\"}=4 ");
-    mlg_figures_fini(&figures);
+    assert_string_equal(told(&stats), "c_total{t=\"a\"}=4 ");
+    mlg_stats_fini(&stats);
 }
 
 static void test_bounds(void **state)
@@ -82,16 +82,16 @@ static void test_bounds(void **state)
                            {STI_METRIC_COUNTER, "b_total", NULL, 1},
                            {STI_METRIC_COUNTER, "c_total", NULL, 1},
                            {0, NULL, NULL, 0}};
-    struct mlg_figures figures = {.match = all, .match_count = 1, .series_max = 2};
+    struct mlg_stats stats = {.match = all, .match_count = 1, .series_max = 2};
     (void)state;
     series = now;
-    assert_string_equal(told(&figures), "a_total=1 b_total=1 ");
-    assert_int_equal(figures.left_out, 1);
+    assert_string_equal(told(&stats), "a_total=1 b_total=1 ");
+    assert_int_equal(stats.left_out, 1);
     /* A series that is gone leaves its place to another one. */
     series = now + 1;
-    assert_string_equal(told(&figures), "c_total=1 ");
-    assert_int_equal(figures.left_out, 0);
-    mlg_figures_fini(&figures);
+    assert_string_equal(told(&stats), "c_total=1 ");
+    assert_int_equal(stats.left_out, 0);
+    mlg_stats_fini(&stats);
 }
 
 static void test_match(void **state)
@@ -101,11 +101,11 @@ static void test_match(void **state)
                            {STI_METRIC_GAUGE, "queue_depth", NULL, 2},
                            {STI_METRIC_GAUGE, "queue_depth_max", NULL, 3},
                            {0, NULL, NULL, 0}};
-    struct mlg_figures figures = {.match = two, .match_count = 2, .series_max = 100};
+    struct mlg_stats stats = {.match = two, .match_count = 2, .series_max = 100};
     (void)state;
     series = now;
-    assert_string_equal(told(&figures), "streamit_produce_x_total=1 queue_depth=2 ");
-    mlg_figures_fini(&figures);
+    assert_string_equal(told(&stats), "streamit_produce_x_total=1 queue_depth=2 ");
+    mlg_stats_fini(&stats);
 }
 
 int main(void)

@@ -106,24 +106,24 @@ static int teardown(void **state)
 }
 
 struct asked {
-    struct con_question question; /* first */
+    struct con_query query; /* first */
     bool answered;
 };
 
-static void on_done(struct con_question *question)
+static void on_done(struct con_query *query)
 {
-    __atomic_store_n(&((struct asked *)(void *)question)->answered, true, __ATOMIC_RELEASE);
+    __atomic_store_n(&((struct asked *)(void *)query)->answered, true, __ATOMIC_RELEASE);
 }
 
 static void ask(struct asked *asked, const char *what, const char *mechanism)
 {
-    *asked = (struct asked){.question = {.what = what,
-                                         .args = json_object(),
-                                         .from = {.struct_size = sizeof asked->question.from,
-                                                  .mechanism = mechanism,
-                                                  .identity = ""},
-                                         .done = on_done}};
-    con_ask(con, &asked->question);
+    *asked = (struct asked){.query = {.what = what,
+                                      .args = json_object(),
+                                      .from = {.struct_size = sizeof asked->query.from,
+                                               .mechanism = mechanism,
+                                               .identity = ""},
+                                      .done = on_done}};
+    con_query_start(con, &asked->query);
 }
 
 /* @return the status of the answer */
@@ -132,8 +132,8 @@ static int wait_for(struct asked *asked)
     while (!__atomic_load_n(&asked->answered, __ATOMIC_ACQUIRE)) {
         test_host_settle(host, NULL);
     }
-    free(asked->question.body);
-    return asked->question.status;
+    free(asked->query.body);
+    return asked->query.status;
 }
 
 static void wait_held(void)
@@ -160,7 +160,7 @@ static void test_rights(void **state)
     assert_int_equal(wait_for(&asked), STI_E_PERMISSION_DENIED);
     ask(&asked, "records", "plain"); /* a token in place of the password */
     assert_int_equal(wait_for(&asked), STI_E_INVALID_ARGUMENT);
-    assert_string_equal(asked.question.principal, "User:alice");
+    assert_string_equal(asked.query.principal, "User:alice");
     denied = true;
     ask(&asked, "node", "none"); /* events and figures are about everybody */
     assert_int_equal(wait_for(&asked), STI_E_PERMISSION_DENIED);
@@ -206,10 +206,10 @@ static void test_drain(void **state)
     assert_false(asked.answered);
     ask(&late, "node", "none");
     assert_true(late.answered);
-    assert_int_equal(late.question.status, STI_E_UNAVAILABLE);
+    assert_int_equal(late.query.status, STI_E_UNAVAILABLE);
     release();
     assert_int_equal(wait_for(&asked), STI_E_UNAVAILABLE);
-    assert_string_equal(asked.question.err.msg, "the shard is being loaded");
+    assert_string_equal(asked.query.err.msg, "the shard is being loaded");
 }
 
 /* ---- who is local --------------------------------------------------------------------------- */
