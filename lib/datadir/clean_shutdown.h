@@ -2,8 +2,7 @@
  *
  * The file `last-end` says whether a node is running on the folder or has stopped cleanly:
  *
- *     running
- * stopped <boot id of the machine, 36 characters> <inode number of this file>
+ *     running|stopped <boot id of the machine, 36 characters> <inode number of this file>
  *
  * "running" with the id of an earlier boot means that the machine went down before a clean stop, so
  * data that was not synced may be lost. Both texts are synced, but a start does not wait for that:

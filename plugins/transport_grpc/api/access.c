@@ -4,7 +4,7 @@
 #include "rpc.h"
 #include "streamit/v1/streamit.pb-c.h"
 
-/* The broker has not taken the call. */
+/* Finish a call that the broker has refused. */
 static void refuse(struct gsv_rpc *rpc, int code, const struct sti_err *err)
 {
     gsv_rpc_finish(rpc, code, err);
@@ -63,12 +63,12 @@ struct access {
     struct sti_access call; /* first */
     struct sti_access_command command;
     struct gsv_rpc *rpc;
-    void **rows; /* of a list */
+    void **rows; /* the rows of a list */
     size_t count, room;
     bool no_memory;
 };
 
-/* NULL: no memory. */
+/* Add a zeroed row to the list. @return NULL if memory has run out */
 static void *row_new(struct access *access, size_t size)
 {
     struct net_arena *arena = &access->rpc->arena;
@@ -138,7 +138,7 @@ static void on_done(struct sti_access *call)
     gsv_rpc_unref(access->rpc);
 }
 
-/* @return false: no memory */
+/* Convert the rules of a request. @return false if memory has run out */
 static bool acls_read(struct net_arena *arena, const Streamit__V1__AclsRequest *request,
                       struct sti_access_command *command)
 {
@@ -159,7 +159,7 @@ static bool acls_read(struct net_arena *arena, const Streamit__V1__AclsRequest *
     return command->acl_count == request->n_acls;
 }
 
-/* @return false: no memory */
+/* Convert a request to a command for the broker. @return false if memory has run out */
 static bool command_read(struct access *access, int operation, const void *request)
 {
     struct sti_access_command *command = &access->command;

@@ -1,9 +1,9 @@
-/* batches.c -- see batches.h.
+/* batches.c -- encodes the records of fetched batches as protobuf messages.
  *
  *     FetchedRecord { 1 offset | 2 timestamp_ms | 3 key | 4 value | 5 repeated Header { 1 | 2 } }
  *
- * Records are written one behind the other into one block of memory that grows with what comes
- * out, up to the limit. The block begins with its owner, so that the slice of the records holds it.
+ * The records are written into one block that grows up to the limit. The block begins with its
+ * slice owner, so the resulting slice keeps it alive.
  */
 #include "batches.h"
 
@@ -17,7 +17,7 @@ enum { KEY_RECORDS = (14 << 3) | 2, FIRST_BYTES = 4096 };
 
 /* ---- headers only ---- */
 
-/* The header of the batch at the reader's place, which stays. */
+/* Decode the header of the next batch, without consuming it. */
 static int peek_header(const struct gsv_reader *reader, uint64_t end, struct sti_batch_header *out,
                        struct sti_err *err)
 {
@@ -135,7 +135,7 @@ static size_t record_len(const struct sti_record *record)
     return len;
 }
 
-/* There is room. @param len  of the message, from record_len() */
+/* Encode one record; the block must have space for it. @param len  the result of record_len() */
 static void put_record(struct writer *w, const struct sti_record *record, size_t len)
 {
     const uint8_t *pos = record->headers, *end = record->headers + record->headers_len;
@@ -155,8 +155,8 @@ static void put_record(struct writer *w, const struct sti_record *record, size_t
     while (sti_record_header_next(&pos, end, &name, &name_len, &value, &value_len) == STI_OK) {
         put_head(w, 5 << 3 | GSV_WIRE_BYTES, header_len(name_len, value_len));
         put_bytes(w, 1, name, name_len);
-        /* Clients of other wires may send any bytes. As a string that is no UTF-8 they would keep a
-         * client from reading the whole message. */
+        /* A header name may be any bytes. Invalid UTF-8 in a string field would make the whole
+         * message unreadable for the client. */
         gsv_text_repair(w->bytes + w->len - name_len, name_len);
         if (value_len >= 0) {
             put_bytes(w, 2, value, (uint64_t)value_len);
@@ -166,7 +166,8 @@ static void put_record(struct writer *w, const struct sti_record *record, size_t
 
 /* ---- decoding ---- */
 
-/* One batch. @return STI_OK; STI_E_END: no room for the next record; else as gsv_batches_decode */
+/* Decode one batch. @return STI_OK; STI_E_END if the next record does not fit; else as
+ * gsv_batches_decode */
 static int decode_batch(struct gsv_decoding *d, struct writer *w, struct sti_batch_iter *iter,
                         const uint8_t *data, size_t len, struct sti_err *err)
 {
@@ -194,8 +195,9 @@ static int decode_batch(struct gsv_decoding *d, struct writer *w, struct sti_bat
     return rc == STI_E_END ? STI_OK : rc;
 }
 
-/* The next `len` bytes in one piece: where they are, or gathered. NULL: they are not there, or no
- * memory. @param owned  out: to be freed */
+/* Get the next `len` bytes in one piece. They are copied only if they straddle slices.
+ * @param owned  out: the copy, which the caller frees
+ * @return NULL if they are missing, or if memory has run out */
 static const uint8_t *one_piece(struct gsv_reader *reader, uint64_t end, uint64_t len,
                                 uint8_t **owned)
 {
@@ -248,7 +250,7 @@ static int next_batch(struct gsv_decoding *d, struct writer *w, struct sti_batch
         rc = decode_batch(d, w, iter, data, (size_t)header.total_len, err);
     }
     free(owned);
-    /* A header whose checksum fails is believed only where it agrees with itself. */
+    /* After a checksum error, use the header only if its fields are consistent. */
     bool told = rc != STI_E_DATA_LOSS || agrees;
     bool passed = rc == STI_OK || (w->len == 0 && rc != STI_E_END && rc != STI_E_NO_MEMORY && told);
     if (passed) {

@@ -1,4 +1,4 @@
-/* calls.c -- the methods, and the events of their calls. */
+/* calls.c -- the table of methods, and the events of their calls. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -22,7 +22,7 @@
         .closed = gsv_reflection_closed, .drain = gsv_reflection_drain                             \
     }
 
-/* The last one is for whatever else a client calls. */
+/* The last row serves all unknown methods. */
 const struct gsv_method gsv_methods[GSV_METHODS] = {
     UNARY(API "Produce", "Produce", gsv_produce_handle, .broker = true, .changes = true),
     UNARY(API "Fetch", "Fetch", gsv_fetch_handle, .broker = true, .closed = gsv_fetch_drain,
@@ -109,7 +109,7 @@ int gsv_shutting_down(const struct gsv *gsv, struct sti_err *err)
                        (int)gsv->host->node->node_id);
 }
 
-/* Refuse what the node does not take now. @return STI_OK, or the code of the answer */
+/* Check drain, limits and credentials of a new call. @return STI_OK, or the error for the client */
 static int admit(struct gsv_rpc *rpc, const struct h2_request *request, struct sti_err *err)
 {
     struct gsv *gsv = rpc->gsv;
@@ -166,7 +166,7 @@ void gsv_begin(struct gsv *gsv, struct gsv_rpc *rpc, const struct h2_request *re
     }
 }
 
-/* @return false: no memory; the references are gone */
+/* Take over the slices of a message. @return false if memory has run out; they are then released */
 static bool payload_take(struct gsv_payload *payload, const struct sti_slice *slices, size_t count)
 {
     *payload = (struct gsv_payload){.count = count};
@@ -231,7 +231,7 @@ void gsv_closed(struct gsv_rpc *rpc)
     pthread_mutex_lock(&rpc->mu);
     rpc->closed = true;
     __atomic_store_n(&rpc->request.cancelled, 1, __ATOMIC_RELAXED);
-    if (!rpc->finished && !rpc->handled && method->payload) { /* its message never came */
+    if (!rpc->finished && !rpc->handled && method->payload) { /* its message never arrived */
         gsv_metrics_count(rpc, STI_E_CANCELLED, 0);
     } else if (rpc->answered_us != 0) {
         sti_histogram_record(gsv_metrics_of(rpc)->send_us,

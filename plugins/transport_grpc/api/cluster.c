@@ -58,7 +58,7 @@ struct condition_list {
     size_t count, room;
 };
 
-/* Without memory a condition is left out. */
+/* Add a health condition to the response. It is left out if memory has run out. */
 static void on_condition(void *arg, const char *instance, const char *name, int level,
                          const char *detail)
 {
@@ -88,7 +88,7 @@ static void on_condition(void *arg, const char *instance, const char *name, int 
     }
 }
 
-/* What only this node can say: its conditions, and the time of its clock. */
+/* Add what only this node knows: its health conditions and its clock. */
 static void self_fill(struct gsv_rpc *rpc, Streamit__V1__DescribeClusterResponse *response)
 {
     const struct sti_host *host = rpc->gsv->host;
@@ -100,7 +100,7 @@ static void self_fill(struct gsv_rpc *rpc, Streamit__V1__DescribeClusterResponse
     response->time_us = (int64_t)host->clock_us(host->ctx, STI_CLOCK_REALTIME);
 }
 
-/* Answers the call: what `info` points to is borrowed. */
+/* Send the response during the visit, because `info` is borrowed. */
 static void on_described(void *arg, const struct sti_cluster_info *info)
 {
     struct gsv_rpc *rpc = arg;

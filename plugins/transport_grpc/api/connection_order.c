@@ -1,10 +1,9 @@
-/* connection_order.c -- the produce calls of one connection reach the broker in the order of their
- * messages.
+/* connection_order.c -- keeps the produce calls of one connection in the order of their messages.
  *
- * The transport brings them one after another, so most are handled at once. One whose records are
- * encoded by the executor, or whose batch is decompressed there, holds its connection's lane: the
- * calls behind it are queued. When it has reached the broker they are handled in their order, on
- * the same thread, until one of them has to wait itself, which then holds the lane.
+ * The transport delivers them one after another, so most are handled at once. A call that continues
+ * on the executor, to encode records or to decompress a batch, holds its connection's lane, and
+ * later calls are queued. When it has reached the broker, the same thread handles the queued calls
+ * in order, until one of them has to wait and takes over the lane.
  *
  * A call is in at most one of a shard's two lists, through lane_next.
  */
@@ -13,7 +12,8 @@
 bool gsv_lane_enter(struct gsv_rpc *rpc)
 {
     struct gsv_shard *shard = gsv_shard_of(rpc);
-    /* A holder of this connection was listed before its next message came. */
+    /* No lock is needed: a holder of this connection was counted before the next message arrived.
+     */
     if (atomic_load_explicit(&shard->holder_count, memory_order_acquire) == 0) {
         return true;
     }
@@ -45,8 +45,8 @@ void gsv_lane_suspend(struct gsv_rpc *rpc)
     pthread_mutex_unlock(&shard->mu);
 }
 
-/* Hand the lane on to the next call of its connection. @return NULL: nobody waits, the lane is free
- */
+/* Pass the lane to the next queued call of the connection. @return that call; NULL if the lane is
+ * free now */
 static struct gsv_rpc *hand_on(struct gsv_shard *shard, struct gsv_rpc *holder)
 {
     struct gsv_rpc *before = NULL;
@@ -86,7 +86,7 @@ void gsv_lane_resume(struct gsv_rpc *rpc)
         gsv_rpc_unref(rpc);
         rpc = next;
         rpc->method->handle(rpc);
-        if (rpc->lane_suspended) { /* it hands the lane on itself */
+        if (rpc->lane_suspended) { /* this call will pass the lane on */
             break;
         }
     }

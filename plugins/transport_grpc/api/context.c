@@ -2,8 +2,8 @@
  *
  * All strings are copied into the call, cut to their maximum, and hold printable ASCII only: they
  * end up in logs. Credentials are the token of an `authorization: Bearer` header, or else a client
- * certificate; the broker says whose they are, before a method is run and again while it lasts. A
- * trace id is taken from `x-trace-id`, else from a valid W3C `traceparent`, else made here, so that
+ * certificate; the broker authenticates them before a method runs, and again while it lasts. A
+ * trace id is taken from `x-trace-id`, else from a valid W3C `traceparent`, else generated, so that
  * every call has one; it goes back in the trailing metadata.
  */
 #include <string.h>
@@ -20,7 +20,7 @@ static void copy_text(char *out, size_t out_max, const uint8_t *data, size_t len
     out[n] = '\0';
 }
 
-/* `len` lower-case hex digits, and not all of them 0 where that is said to be invalid. */
+/* True if these are `len` lower-case hex digits, and, unless `zero_allowed`, not all are 0. */
 static bool is_hex(const uint8_t *data, size_t len, bool zero_allowed)
 {
     bool zero = true;
@@ -33,9 +33,9 @@ static bool is_hex(const uint8_t *data, size_t len, bool zero_allowed)
     return zero_allowed || !zero;
 }
 
-/* W3C Trace Context: version "00", trace-id 32, parent-id 16, flags 2 hex digits, joined by '-'.
- * Later versions may append to it; version ff is invalid, and so is an id of zeros. What is not
- * valid is as if it were not there. */
+/* Copy the trace id of a W3C traceparent header: version "00", trace-id 32, parent-id 16, flags 2
+ * hex digits, joined by '-'. Later versions may append to it; version ff is invalid, and so is an
+ * id of zeros. An invalid header is ignored. */
 static void copy_traceparent(char *out, size_t out_max, const uint8_t *data, size_t len)
 {
     enum { TRACE = 3, TRACE_LEN = 32, PARENT = 36, PARENT_LEN = 16, FLAGS = 53, LEN = 55 };
@@ -51,7 +51,7 @@ static void copy_traceparent(char *out, size_t out_max, const uint8_t *data, siz
     copy_text(out, out_max, data + TRACE, TRACE_LEN);
 }
 
-/* An id that no other call has: a random part of the instance, and a number. */
+/* Generate a unique trace id from a random value of the instance and a counter. */
 static void make_trace_id(struct gsv *gsv, char out[GSV_TRACE_ID_MAX + 1])
 {
     uint64_t number = atomic_fetch_add_explicit(&gsv->trace_number, 1, memory_order_relaxed);
@@ -77,7 +77,7 @@ static const struct h2_header *header_of(const struct h2_request *from, const ch
     return i == 0 ? NULL : &from->headers[i - 1];
 }
 
-/* @return "" without memory */
+/* Copy a text to the call's arena. @return "" if memory has run out; *complete is then false */
 static const char *keep(struct gsv_rpc *rpc, const char *text, bool *complete)
 {
     const char *copy = net_arena_strndup(&rpc->arena, text, strlen(text));

@@ -1,7 +1,8 @@
-/* descriptors.c -- see descriptors.h.
+/* descriptors.c -- finds the descriptors of .proto files, for reflection.
  *
- * The build writes a FileDescriptorSet with protoc and this file takes it in as bytes. It is walked
- * in the wire format on each question: there are few files, and questions are rare. Numbers used:
+ * The build writes a FileDescriptorSet with protoc and this file embeds its bytes. Each lookup
+ * parses them again, because there are few files and lookups are rare. These field numbers are
+ * used:
  *
  *     FileDescriptorSet    1 file
  *     FileDescriptorProto  1 name  2 package  4 message  5 enum  6 service
@@ -33,7 +34,7 @@ enum { NAME_MAX_LEN = 512 };
 
 enum kind { KIND_FILE, KIND_MESSAGE, KIND_ENUM, KIND_SERVICE, KIND_LEAF };
 
-/* What a field of a descriptor holds; KIND_FILE: nothing of interest. */
+/* The kind of descriptor in a field; KIND_FILE if the field is not needed. */
 static enum kind child_kind(enum kind kind, uint32_t number)
 {
     switch (kind) {
@@ -55,7 +56,7 @@ static enum kind child_kind(enum kind kind, uint32_t number)
     }
 }
 
-/* Take the next length-delimited field of `span`; others are stepped over. */
+/* Read the next length-delimited field, and skip fields of other types. */
 static bool next_bytes(struct gsv_reader *reader, const struct sti_slice *span, uint32_t *number,
                        struct sti_slice *out)
 {
@@ -77,7 +78,7 @@ static bool next_bytes(struct gsv_reader *reader, const struct sti_slice *span, 
     return false;
 }
 
-/* The first field of that number as text; "" when it has none. */
+/* Copy the first field with that number as a string; "" if there is none. */
 static void text_of(const struct sti_slice *message, uint32_t wanted, char out[NAME_MAX_LEN])
 {
     struct gsv_reader reader;
@@ -94,7 +95,7 @@ static void text_of(const struct sti_slice *message, uint32_t wanted, char out[N
     }
 }
 
-/* Is `symbol`, relative to `scope`, defined in it? */
+/* True if the descriptor `scope` defines `symbol`, which is relative to it. */
 static bool defines(enum kind kind, const struct sti_slice *scope, const char *symbol)
 {
     struct gsv_reader reader;

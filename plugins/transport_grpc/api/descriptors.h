@@ -7,9 +7,11 @@
 
 #include "streamit/slice.h"
 
-/* The serialized FileDescriptorProto of a file ("streamit/v1/streamit.proto"); static storage. */
+/* Find the serialized FileDescriptorProto of a file ("streamit/v1/streamit.proto"). The bytes are
+ * static. @return false if there is none */
 bool gsv_descriptor_by_name(const char *file, struct sti_slice *out);
-/* The one that defines a message, enum, value, field, service or method, by its full name. */
+/* Find the file that defines a message, enum, value, field, service or method, by its full name.
+ * @return false if there is none */
 bool gsv_descriptor_by_symbol(const char *symbol, struct sti_slice *out);
 /* Call `visit` with the full name of every service; the name is borrowed for the visit. */
 void gsv_descriptor_services(void (*visit)(void *arg, const char *name), void *arg);

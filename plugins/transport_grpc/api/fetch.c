@@ -1,11 +1,11 @@
-/* fetch.c -- Fetch: a long poll that ends with data, time, the client's departure, or drain.
+/* fetch.c -- Fetch: a long poll that ends with data, a timeout, a closed call, or a drain.
  *
- * A fetch that may wait is listed in its shard. The broker may be asked to cancel only between a
- * successful return of fetch and the run of `done`; rpc->mu makes sure of that: `done` begins with
- * it, and fetch_cancel is called under it. It is recursive because the broker may run `done` from
- * within fetch_cancel.
+ * A fetch that may wait is parked in its shard. It may be cancelled at the broker only after fetch
+ * has returned and before `done` runs. rpc->mu ensures that: `done` takes it first, and
+ * fetch_cancel is called under it. The lock is recursive, because the broker may run `done` inside
+ * fetch_cancel.
  *
- * Many bytes to decode are work for the executor, not for the thread that runs `done`.
+ * Large results are decoded on the executor, not on the thread that runs `done`.
  */
 #include "fetch.h"
 
@@ -15,9 +15,9 @@
 #include "status_map.h"
 
 enum {
-    RESPONSE_BYTES_DEFAULT = 3 << 20, /* of a whole message: stock clients take 4 MiB */
+    RESPONSE_BYTES_DEFAULT = 3 << 20, /* for a whole message; standard clients accept 4 MiB */
     RESPONSE_BYTES_MIN = 64 << 10,
-    ROW_BYTES = 96,   /* of a row without its topic, as a message */
+    ROW_BYTES = 96,   /* encoded size of a row, without its topic name */
     DECODED_TIMES = 4 /* the most that small records grow by when they are decoded */
 };
 
@@ -61,7 +61,7 @@ static uint32_t bytes_max(const struct gsv_conf *conf, const Streamit__V1__Fetch
                           uint32_t bytes_default)
 {
     uint64_t bytes = request->max_bytes;
-    if (bytes == 0) { /* the default is of the whole message */
+    if (bytes == 0) { /* the default limits the whole message */
         uint64_t rows = 0;
         for (size_t i = 0; i < request->n_partitions; i++) {
             rows += ROW_BYTES + strlen(request->partitions[i]->topic);
@@ -155,7 +155,7 @@ static bool in_memory(const struct sti_fetch_row *row)
     return all;
 }
 
-/* Also when nobody can say. */
+/* True if a row has a compressed batch, or if its bytes are not in memory. */
 static bool is_compressed(const struct sti_fetch_row *row)
 {
     return !in_memory(row) || gsv_batches_compressed(row->slices, row->slice_count);
@@ -184,7 +184,7 @@ int gsv_fetch_take(struct gsv_fetch *fetch, struct sti_err *err)
         bytes += sti_slices_len(row->slices, row->slice_count);
         compressed = compressed || (fetch->decode && is_compressed(row));
     }
-    if (fetch->decode) { /* that much at most; what is not used is given back */
+    if (fetch->decode) { /* charge the maximum; the unused part is returned later */
         bytes = compressed || bytes > call->max_bytes / DECODED_TIMES ? call->max_bytes
                                                                       : bytes * DECODED_TIMES;
     }
@@ -199,7 +199,7 @@ static void row_release(struct sti_fetch_row *row)
     row->slice_count = 0;
 }
 
-/* Bytes that cannot be sent are an error of the row. */
+/* Fail a row whose slices the transport cannot send. */
 static void row_check(const struct gsv_fetch *fetch, struct sti_fetch_row *row)
 {
     uint64_t copied = 0;
@@ -235,7 +235,8 @@ static void row_decode(const struct gsv *gsv, struct sti_fetch_row *row, uint64_
     row_release(row);
 }
 
-/* Where to go on. The batches are not looked into: they may not be in memory. */
+/* Set the offset of the next fetch. The batches are not parsed, because they may not be in memory.
+ */
 static void row_end(const struct gsv_fetch *fetch, struct sti_fetch_row *row,
                     struct gsv_fetch_out *out)
 {
@@ -244,7 +245,8 @@ static void row_end(const struct gsv_fetch *fetch, struct sti_fetch_row *row,
     }
     out->result.next_offset = row->next_offset;
     out->last_epoch = row->next_last_epoch;
-    if (fetch->streamed && row->next_offset <= row->offset) { /* it would come for ever */
+    /* The stream would send the same batches again and again. */
+    if (fetch->streamed && row->next_offset <= row->offset) {
         row->status = sti_err_set(&row->err, STI_E_DATA_LOSS,
                                   "topic %s, partition %d: corrupted batches at offset %lld",
                                   row->topic, (int)row->partition, (long long)row->offset);
@@ -328,7 +330,8 @@ void gsv_fetch_drain(struct gsv_rpc *rpc)
     pthread_mutex_unlock(&rpc->mu);
 }
 
-/* The answer is sent, or an error comes back. */
+/* Encode and send the response. @return STI_OK, or the error with which the caller finishes the
+ * call */
 static int answer(struct gsv_rpc *rpc, struct gsv_fetch *fetch, struct sti_err *err)
 {
     size_t slice_count = 0;
@@ -361,7 +364,7 @@ static int answer(struct gsv_rpc *rpc, struct gsv_fetch *fetch, struct sti_err *
     return rc != STI_OK ? rc : sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
 }
 
-/* The broker is done with the call: answer it. */
+/* Finish the call after the broker has completed the fetch. */
 static void finish(struct gsv_fetch *fetch)
 {
     struct gsv_rpc *rpc = fetch->rpc;
@@ -370,7 +373,7 @@ static void finish(struct gsv_fetch *fetch)
     pthread_mutex_lock(&rpc->mu);
     bool closed = rpc->closed;
     pthread_mutex_unlock(&rpc->mu);
-    if (closed) { /* nobody listens */
+    if (closed) { /* the client is gone */
         gsv_metrics_count(rpc, STI_E_CANCELLED, 0);
     } else {
         int rc = gsv_context_recheck(rpc, &err);
@@ -416,7 +419,7 @@ static void fetch_begin(struct gsv_rpc *rpc, struct gsv_fetch *fetch)
         gsv_park(rpc);
         rc = gsv_client_wait(rpc, &err);
     }
-    gsv_rpc_ref(rpc); /* the broker's */
+    gsv_rpc_ref(rpc); /* for the broker */
     rc = rc != STI_OK ? rc : gsv_broker(gsv)->fetch(gsv->broker.self, &fetch->call, &err);
     if (rc != STI_OK) {
         gsv_unpark(rpc);

@@ -1,12 +1,12 @@
-/* fetch_encode.c -- see fetch.h.
+/* fetch_encode.c -- encodes a FetchResponse without copying the batches.
  *
  *     FetchResponse: { 7a | length of what follows | FetchResult }...      field 15, bytes
  *     FetchResult:   fields 1..9 | 7a | length | batches                   field 15, bytes
  *              or    fields 1..9 | { 72 | length | FetchedRecord }...      field 14, repeated
  *
- * What is long has the highest number of its message, so all that is ours comes before it: headers
- * lie in one block of memory, of which each run between two payloads is a slice, and payloads are
- * what storage handed out, or the block that holds decoded records. They are sent in place.
+ * The payload has the highest field number of its message, so all other fields come before it. The
+ * message alternates between slices of one block of headers and the payloads, which are slices of
+ * storage or the block of decoded records.
  */
 #include <string.h>
 
@@ -81,13 +81,14 @@ struct sti_slice *gsv_fetch_encode(struct net_arena *arena, struct gsv_fetch_out
     }
     for (size_t r = 0; r < count; r++) {
         pos += header_put(bytes + pos, &outs[r]);
-        if (payload_len(&outs[r]) > 0 || r + 1 == count) { /* else the next header joins this run */
+        /* Without a payload, the next header extends this slice. */
+        if (payload_len(&outs[r]) > 0 || r + 1 == count) {
             slices[n++] = sti_slice_borrow(bytes + begin, pos - begin);
             begin = pos;
             n += payload_len(&outs[r]) > 0 ? payloads_take(&outs[r], slices + n) : 0;
         }
     }
-    if (n == 0) { /* an empty message is one as well */
+    if (n == 0) { /* an empty message still needs one slice */
         slices[n++] = sti_slice_borrow("", 0);
     }
     *slice_count = n;

@@ -1,16 +1,15 @@
-/* fetch_stream.c -- FetchStream: one fetch after the other, each a message of the stream.
+/* fetch_stream.c -- FetchStream: repeated fetches, each of which becomes one message.
  *
  *     fetch -> done -> [decode] -> message -> written -> fetch ...
  *
- * Everything happens one step after the other: while a message is on its way nothing is read, so a
- * client that does not read pins one message. A row is news when it has batches (or records), an
- * error, or says that the log differs from what was read; after max_wait_ms without news an empty
- * message says that the stream lives. A row with an error is the last of its partition. Rows take
- * turns at being the first that the broker reads, so that a partition with much to read does not
- * keep the others waiting. THROTTLED is no end: the stream itself waits as it is told, but no
- * longer than max_wait_ms: a longer wait is news.
+ * The steps never overlap, so a client that does not read pins only one message. A row is sent if
+ * it has records, an error, or a diverging offset. After max_wait_ms without such a row, an empty
+ * message shows that the stream is alive. An error ends the fetching of its partition. The rows
+ * rotate, so that a partition with much data does not starve the others. After THROTTLED the stream
+ * waits and retries by itself, unless the wait is longer than max_wait_ms; then the client gets the
+ * error.
  *
- * `round` counts calls to the broker: what comes back late from one round must not cancel the next.
+ * `round` counts the calls to the broker, so that a late event of one round cannot cancel the next.
  */
 #include <string.h>
 
@@ -21,8 +20,8 @@ enum { MESSAGE_BYTES_DEFAULT = 1 << 20, WAIT_MS_DEFAULT = 30000 };
 
 static void begin(struct gsv_fetch *fetch);
 
-/* The broker asks for patience: no news of the row yet. For longer than a stream may be silent it
- * is news, and the row leaves with it: a client that has to wait so long is told why. */
+/* Turn a THROTTLED row into a pause of the stream. If the pause is longer than the stream may be
+ * silent, the row keeps its error, so that the client learns the reason. */
 static void throttle(struct gsv_fetch *fetch, struct sti_fetch_row *row)
 {
     uint32_t ms = row->retry_after_ms == 0 ? GSV_RETRY_AFTER_MS : row->retry_after_ms;
@@ -52,7 +51,7 @@ static void on_pause_over(struct sti_task *task)
     }
 }
 
-/* The next round, after the pause that was asked for. */
+/* Start the next round, after the pause if there is one. */
 static void begin_later(struct gsv_fetch *fetch)
 {
     struct gsv_rpc *rpc = fetch->rpc;
@@ -62,13 +61,13 @@ static void begin_later(struct gsv_fetch *fetch)
     pthread_mutex_lock(&rpc->mu);
     fetch->pausing = true;
     fetch->pause = (struct sti_timer){.task.run = on_pause_over};
-    /* Who closes the call or drains from now on finds it pausing; who did before is found here. */
+    /* A later close or drain sees `pausing`. An earlier one is noticed here. */
     bool over = rpc->closed || atomic_load(&rpc->gsv->draining);
     host->timer_arm(host->ctx, &fetch->pause, over ? 0 : due_us);
     pthread_mutex_unlock(&rpc->mu);
 }
 
-/* Have a pause end now. @locks rpc->mu held */
+/* End the current pause now. @locks rpc->mu held */
 static void pause_cut(struct gsv_fetch *fetch)
 {
     const struct sti_host *host = fetch->rpc->gsv->host;
@@ -80,7 +79,7 @@ static void pause_cut(struct gsv_fetch *fetch)
 
 /* ---- a message ---- */
 
-/* What was handed out of a row is not read again; a row with an error leaves. */
+/* Advance each row past what was sent, and remove the rows that have an error. */
 static void move_on(struct sti_fetch *call, struct gsv_fetch *fetch,
                     const struct gsv_fetch_out *outs, size_t count)
 {
@@ -99,7 +98,7 @@ static void move_on(struct sti_fetch *call, struct gsv_fetch *fetch,
             fetch->row_pointers[kept++] = row;
         }
     }
-    if (kept > 1) { /* the next is the first now */
+    if (kept > 1) { /* rotate the rows */
         struct sti_fetch_row *first = fetch->row_pointers[0];
         memmove((void *)fetch->row_pointers, (void *)(fetch->row_pointers + 1),
                 (kept - 1) * sizeof(void *));
@@ -108,7 +107,7 @@ static void move_on(struct sti_fetch *call, struct gsv_fetch *fetch,
     call->row_count = kept;
 }
 
-/* The rows with news, in front. @return how many */
+/* Move the rows that must be sent to the front. @return their number */
 static size_t sift(const struct gsv_fetch *fetch, struct gsv_fetch_out *outs,
                    struct gsv_fetch_out *news, size_t count)
 {
@@ -133,13 +132,13 @@ static int send_response(struct gsv_fetch *fetch, struct sti_slice *slices, size
     fetch->writing = !rpc->closed;
     int rc = gsv_rpc_send(rpc, slices, count);
     fetch->writing = fetch->writing && rc == STI_OK;
-    bool closed = rpc->closed; /* nothing comes when it has left */
+    bool closed = rpc->closed; /* a closed call gets no gsv_sent */
     pthread_mutex_unlock(&rpc->mu);
     return closed ? STI_E_CANCELLED : rc;
 }
 
-/* Make a message of what the broker has answered. @param sent  out: false when there is nothing to
- * say yet */
+/* Send a message with the broker's results.
+ * @param sent  out: false if there is nothing to send yet */
 static int answer(struct gsv_fetch *fetch, bool *sent, struct sti_err *err)
 {
     struct sti_fetch *call = &fetch->call;
@@ -155,7 +154,7 @@ static int answer(struct gsv_fetch *fetch, bool *sent, struct sti_err *err)
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
     }
     if (gsv_fetch_take(fetch, err) !=
-        STI_OK) { /* read it again when the client has read the others */
+        STI_OK) { /* fetch it again after the client has read other responses */
         sti_fetch_release(call);
         fetch->pause_ms =
             fetch->pause_ms > GSV_RETRY_AFTER_MS ? fetch->pause_ms : GSV_RETRY_AFTER_MS;
@@ -172,7 +171,7 @@ static int answer(struct gsv_fetch *fetch, bool *sent, struct sti_err *err)
     size_t n = rc == STI_OK ? sift(fetch, outs, news, count) : 0;
     uint64_t silent_ms = fetch->silent_ms + fetch->pause_ms;
     *sent = n > 0 || (!progress && fetch->pause_ms == 0) || silent_ms > fetch->wait_ms;
-    fetch->silent_ms = *sent ? 0 : silent_ms; /* not sent: go on reading */
+    fetch->silent_ms = *sent ? 0 : silent_ms; /* nothing was sent: continue to fetch */
     fetch->epochs_wanted = fetch->epochs_wanted && !*sent;
     struct sti_slice *slices =
         rc == STI_OK && *sent ? gsv_fetch_encode(&arena, news, n, &slice_count) : NULL;
@@ -185,7 +184,7 @@ static int answer(struct gsv_fetch *fetch, bool *sent, struct sti_err *err)
     gsv_fetch_out_free(outs, count);
     gsv_fetch_out_free(news, n);
     sti_fetch_release(call);
-    /* What was taken and is not sent comes back in any case. */
+    /* Release the part of the charge that is not sent. */
     gsv_client_give(fetch->rpc, slices == NULL ? 0 : sti_slices_len(slices, slice_count));
     if (rc == STI_OK && *sent) { /* the next round may begin at once */
         rc = send_response(fetch, slices, slice_count);
@@ -199,7 +198,7 @@ static void on_begin_task(struct sti_task *task)
     begin((struct gsv_fetch *)(void *)task);
 }
 
-/* The broker is done with this round. */
+/* Continue after the broker has completed a round. */
 static void step(struct gsv_fetch *fetch)
 {
     struct gsv_rpc *rpc = fetch->rpc;
@@ -218,7 +217,8 @@ static void step(struct gsv_fetch *fetch)
     } else if (!sent && fetch->pause_ms > 0) {
         begin_later(fetch);
     } else if (!sent) {
-        fetch->task.run = on_begin_task; /* not from here: the broker may answer at once again */
+        /* Post it, to avoid recursion if the broker completes at once. */
+        fetch->task.run = on_begin_task;
         host->post(host->ctx, &fetch->task);
     }
 }
@@ -278,7 +278,7 @@ static void begin(struct gsv_fetch *fetch)
     pthread_mutex_unlock(&rpc->mu);
     fetch->call.state[0] = fetch->call.state[1] = NULL;
     fetch->call.max_wait_ms = fetch->epochs_wanted ? 0 : fetch->wait_ms;
-    /* Of this round: the stream may be old. */
+    /* The arrival time is that of this round, not of the stream. */
     rpc->request.received_us = sti_now_us(gsv->host);
     gsv_rpc_ref(rpc); /* the stream may end within the call */
     int rc = gsv_broker(gsv)->fetch(gsv->broker.self, &fetch->call, &err);
@@ -308,7 +308,7 @@ void gsv_fetch_stream_closed(struct gsv_rpc *rpc)
     bool writing = fetch->writing;
     fetch->writing = false;
     pthread_mutex_unlock(&rpc->mu);
-    if (writing) { /* nobody tells that it has left */
+    if (writing) { /* gsv_sent will not come any more */
         gsv_stream_end(fetch->rpc, STI_E_CANCELLED, NULL);
     }
 }

@@ -1,11 +1,11 @@
 /* groups.c -- consumer groups: PollAssignment, which waits, and the calls about offsets and groups.
  *
- * A member that waits is parked like a fetch. When its call is closed, the broker is told with
- * group_poll_cancel, and the member has a moment to come back. A node that drains answers all of
- * them with UNAVAILABLE, so that they go to the group's next owner.
+ * A waiting poll is parked like a fetch. If its call is closed, group_poll_cancel notifies the
+ * broker, and the member has a moment to poll again. A draining node fails all polls with
+ * UNAVAILABLE, so that the members find the next coordinator.
  *
- * A member that was answered calls again at once. Until it does, nothing waits that a closed
- * connection could end, so those members are kept in a list, and the broker is told when their
+ * A member polls again right after each response. In between it has no call that a closed
+ * connection could end. So those members are kept in a list, and the broker is notified when their
  * connection closes.
  */
 #include <stdlib.h>
@@ -19,7 +19,7 @@ static int unsupported(struct sti_err *err)
     return sti_err_set(err, STI_E_UNSUPPORTED, "this node does not support consumer groups");
 }
 
-/* End a call with its error, and with the address of the group's owner where that is known. */
+/* Finish a call with an error, and with the address of the group's coordinator if it is known. */
 static void fail(struct gsv_rpc *rpc, int status, const struct sti_err *err, int32_t leader_hint,
                  uint32_t retry_after_ms)
 {
@@ -58,8 +58,8 @@ static int row_in(const Streamit__V1__GroupPartition *from, struct sti_group_row
     return STI_OK;
 }
 
-/* The number of rows is bounded by the size of the message: a member with many partitions must be
- * able to say so. @return NULL, see err */
+/* Convert the partitions of a request. Only the size of the message limits their number, because a
+ * member must be able to list all of its partitions. @return NULL after an error; see `err` */
 static struct sti_group_row **rows_in(struct gsv_rpc *rpc, size_t count,
                                       Streamit__V1__GroupPartition *const *from,
                                       struct sti_err *err)
@@ -80,7 +80,7 @@ static struct sti_group_row **rows_in(struct gsv_rpc *rpc, size_t count,
     return pointers;
 }
 
-/* @return false: no memory */
+/* Convert a row to a message. @return false if memory has run out */
 static bool row_out(struct gsv_rpc *rpc, const struct sti_group_row *row,
                     Streamit__V1__GroupPartition *out)
 {
@@ -112,7 +112,7 @@ static bool row_out(struct gsv_rpc *rpc, const struct sti_group_row *row,
     return true;
 }
 
-/* @return NULL: no memory */
+/* Convert rows to messages. @return NULL if memory has run out */
 static Streamit__V1__GroupPartition **rows_out(struct gsv_rpc *rpc, uint32_t count,
                                                const struct sti_group_row *const *rows)
 {
@@ -139,7 +139,7 @@ struct gsv_member {
     char texts[]; /* group, member id, principal, peer */
 };
 
-/* @return where the next one begins */
+/* Copy a string to `at`. @return the position after it */
 static char *text_put(char *at, const char *text, const char **out)
 {
     size_t len = strlen(text) + 1;
@@ -147,7 +147,7 @@ static char *text_put(char *at, const char *text, const char **out)
     return at + len;
 }
 
-/* Take the first member of the connection, with that id unless it is NULL, out of the list.
+/* Remove the first member of a connection from the list. If `id` is not NULL, it must match.
  * @locks shard->mu held */
 static struct gsv_member *member_take(struct gsv_shard *shard, uint64_t connection,
                                       const char *group, const char *id)
@@ -166,7 +166,7 @@ static struct gsv_member *member_take(struct gsv_shard *shard, uint64_t connecti
     return member;
 }
 
-/* It calls again, or leaves. */
+/* Forget a member that polls again or leaves the group. */
 static void member_returns(struct gsv_rpc *rpc, const char *group, const char *id)
 {
     struct gsv_shard *shard = gsv_shard_of(rpc);
@@ -177,7 +177,8 @@ static void member_returns(struct gsv_rpc *rpc, const char *group, const char *i
     free(member);
 }
 
-/* It is about to be answered. Without memory only its session tells that it has gone. */
+/* Remember a member that is about to get its response. If memory runs out, only its session timeout
+ * detects that it is gone. */
 static void member_answered(struct gsv_rpc *rpc, const struct sti_group_poll *call)
 {
     const struct sti_request *request = &rpc->request;
@@ -223,7 +224,7 @@ static void on_gone(struct sti_group_call *call)
     (void)atomic_fetch_sub(&gsv->active, 1);
 }
 
-/* Tell the broker. */
+/* Notify the broker that a member's connection has closed. */
 static void member_gone(struct gsv_member *member)
 {
     struct gsv *gsv = member->gsv;
@@ -238,7 +239,7 @@ static void member_gone(struct gsv_member *member)
     }
 }
 
-/* Take out of the list and tell. @return false: there is none */
+/* Remove a member from the list and notify the broker. @return false if there is none */
 static bool member_lost(struct gsv *gsv, uint64_t connection, const char *group, const char *id)
 {
     struct gsv_shard *shard = gsv_shard_at(gsv, connection);
@@ -286,8 +287,8 @@ static void poll_reply(struct gsv_rpc *rpc, const struct sti_group_poll *call)
     response.n_assigned = call->assigned_count;
     response.assigned = rows_out(rpc, call->assigned_count, call->assigned);
     if (response.assigned != NULL && gsv_rpc_take(rpc, &response.base, &err) != STI_OK) {
-        /* As if the answer had been lost: the next poll gets it. But a member has to learn its id,
-         * or it would join a second time. */
+        /* Act as if the response had been lost, so the next poll gets it. The member still needs
+         * its id, or it would join a second time. */
         response.member_epoch = call->member_epoch;
         response.unchanged = true;
         response.n_assigned = 0;
@@ -303,7 +304,7 @@ static void on_polled(struct sti_group_poll *call)
 {
     struct gsv_rpc *rpc = call->user;
     struct waiting_member *member = rpc->state;
-    if (call->status == STI_OK) { /* before it is known whether the call is closed */
+    if (call->status == STI_OK) { /* before the check of `closed`, so no close is missed */
         member_answered(rpc, call);
     }
     pthread_mutex_lock(&rpc->mu);
@@ -311,7 +312,7 @@ static void on_polled(struct sti_group_poll *call)
     bool closed = rpc->closed;
     pthread_mutex_unlock(&rpc->mu);
     gsv_unpark(rpc);
-    if (closed) { /* nobody listens */
+    if (closed) { /* the client is gone */
         gsv_metrics_count(rpc, STI_E_CANCELLED, 0);
         if (call->status == STI_OK) {
             (void)member_lost(rpc->gsv, rpc->request.connection, call->group, call->member);
@@ -391,7 +392,7 @@ void gsv_poll_assignment_handle(struct gsv_rpc *rpc)
     int rc = member == NULL ? err.code : STI_OK;
     gsv_park(rpc);
     rc = rc != STI_OK ? rc : gsv_client_wait(rpc, &err);
-    gsv_rpc_ref(rpc); /* the broker's */
+    gsv_rpc_ref(rpc); /* for the broker */
     if (rc == STI_OK) {
         rc = STI_IFACE_HAS(broker, group_poll)
                  ? broker->group_poll(gsv->broker.self, &member->call, &err)
@@ -545,7 +546,7 @@ static void on_called(struct sti_group_call *call)
 
 /* ---- requests of the other calls ---- */
 
-/* Give the broker a call like `given`, with these partitions. */
+/* Start a group call like `given`, with these partitions. */
 static void call_begin(struct gsv_rpc *rpc, const struct sti_group_call *given, size_t count,
                        Streamit__V1__GroupPartition *const *partitions)
 {

@@ -2,8 +2,8 @@
  *
  * SERVING while the node is ready and this listener does not drain. A plugin is not notified when
  * the state of the node changes, so with watchers a timer checks it four times a second. Without
- * watchers there is no timer. A watcher has at most one message under way; what changed meanwhile
- * is sent when that has left.
+ * watchers there is no timer. A watcher has at most one message in flight; later changes are sent
+ * after it.
  *
  * Lock order: the list's lock, then the call's.
  */
@@ -24,10 +24,10 @@ typedef Grpc__Health__V1__HealthCheckResponse__ServingStatus serving_status;
 struct watch {
     struct gsv_rpc *rpc; /* holds a reference while listed */
     struct watch *prev, *next;
-    bool listed;  /* the list's lock */
-    bool known;   /* the service is ours */
-    bool writing; /* rpc->mu */
-    int sent;     /* status sent last, or -1; rpc->mu */
+    bool listed;  /* @locks list->mu */
+    bool known;   /* this node has the service that is watched */
+    bool writing; /* @locks rpc->mu */
+    int sent;     /* the status sent last, or -1. @locks rpc->mu */
 };
 
 struct gsv_watch_list {
@@ -94,8 +94,9 @@ void gsv_health_watch_sent(struct gsv_rpc *rpc)
     watch_send(watch);
 }
 
-/* @locks list->mu held. @return whether it was listed: the caller then drops the list's reference
- */
+/* Remove a watch from the list.
+ * @return true if it was listed; the caller then drops the list's reference
+ * @locks list->mu held */
 static bool unlist(struct gsv_watch_list *list, struct watch *watch)
 {
     if (!watch->listed) {

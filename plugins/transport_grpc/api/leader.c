@@ -1,10 +1,8 @@
-/* leader.c -- where clients reach a node: FindLeader, the address behind NOT_LEADER, and those that
- * come with a topic.
+/* leader.c -- the addresses of nodes, for FindLeader, for NOT_LEADER and for described topics.
  *
- * The broker returns node ids. Other nodes have registered the address of the listener that this
- * client uses. For this node it is the advertised address. If none is configured, and the listener
- * is on all addresses, it is the address that the client has connected to, which works behind
- * address translation too.
+ * The broker returns node ids. Each other node has registered the address of the listener that this
+ * client uses. For this node the advertised address is used. If none is configured and the listener
+ * is on all addresses, it is the address that the client connected to, which also works behind NAT.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -23,8 +21,8 @@ void gsv_advertised_init(struct gsv *gsv)
         gsv->advertised_host, sizeof gsv->advertised_host, conf->advertised_host, conf->host);
 }
 
-/* The address that the client dialed, "host:port", "[::1]:port" or "host". @return false: the
- * client did not say */
+/* Parse the address that the client dialed: "host:port", "[::1]:port" or "host".
+ * @return false if the client sent none */
 static bool dialed_address(const struct gsv_rpc *rpc, char host[GSV_HOST_SIZE], int32_t *port)
 {
     size_t len = strlen(rpc->authority);

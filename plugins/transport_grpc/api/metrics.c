@@ -1,4 +1,4 @@
-/* metrics.c -- figures of this listener, each labelled with its instance. */
+/* metrics.c -- the metrics of this listener, each labelled with its instance. */
 #include <stdio.h>
 
 #include "rpc.h"
@@ -48,7 +48,7 @@ static void method_init(struct gsv *gsv, const struct gsv_method *method,
                               "Time to send a response, or until the client disconnects.");
 }
 
-/* Calls beyond a share. */
+/* The counter of calls that were refused because of this option. */
 static struct sti_metric *share_metric(struct gsv *gsv, const char *option)
 {
     char labels[GSV_LABELS_MAX + 64];
@@ -91,7 +91,8 @@ struct gsv_method_metrics *gsv_metrics_of(const struct gsv_rpc *rpc)
     return &rpc->gsv->metrics[rpc->method - gsv_methods];
 }
 
-/* The counter of one method and code is made when the pair is first met: most never are. */
+/* The counter of one method and code. It is created on first use, because most pairs never occur.
+ */
 static struct sti_metric *requests_of(struct gsv_rpc *rpc, unsigned number)
 {
     struct gsv *gsv = rpc->gsv;

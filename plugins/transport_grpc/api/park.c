@@ -1,5 +1,6 @@
-/* park.c -- calls that stay for a while: fetches that wait, reflection streams. Drain and stop find
- * them here. Lists are split by connection, so that no lock is shared by all fetches. */
+/* park.c -- the lists of waiting fetches, polls and streams, in which drain and stop find them. The
+ * lists are sharded by connection, so that no lock is shared by all fetches.
+ */
 #include <stdlib.h>
 
 #include "rpc.h"
@@ -43,7 +44,7 @@ static void shard_each(struct gsv_shard *shard, void (*visit)(struct gsv_rpc *rp
     for (struct gsv_rpc *rpc = shard->parked; rpc != NULL; rpc = rpc->park_next) {
         count++;
     }
-    /* Without memory nobody is told: fetches then end by their own max_wait. */
+    /* Without memory no call is visited. Fetches then end by their own max_wait. */
     struct gsv_rpc **rpcs = (struct gsv_rpc **)calloc(count + 1, sizeof(void *));
     for (struct gsv_rpc *rpc = shard->parked; rpcs != NULL && rpc != NULL; rpc = rpc->park_next) {
         gsv_rpc_ref(rpc);

@@ -1,10 +1,7 @@
-/* plugin.h -- what the descriptor of every gRPC transport holds: for the one file that has it.
+/* plugin.h -- the parts of the plugin descriptor that both gRPC transports share.
  *
- *     options[] = {GSV_OPTION_ROWS, &opt_its_own, NULL}, .provides = gsv_provides, .needs =
- * gsv_needs
- *
- * Names and defaults of the options are the same for all, so that a configuration changes its
- * `file` and nothing else.
+ * Both have the same option names and defaults, so a configuration can switch between them by
+ * changing only `file`.
  */
 #ifndef STREAMIT_TRANSPORT_GRPC_API_PLUGIN_H
 #define STREAMIT_TRANSPORT_GRPC_API_PLUGIN_H
@@ -14,7 +11,7 @@
 
 /* The interface "streamit.transport". The plugin's instance begins with `struct gsv *`. */
 extern const struct sti_iface *const gsv_provides[];
-/* The broker. */
+/* The requirement of the broker. */
 extern const struct sti_requirement *const gsv_needs[];
 
 /* The option rows of both transports. `conf` is struct gsv_conf. */

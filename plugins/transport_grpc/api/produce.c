@@ -1,12 +1,11 @@
 /* produce.c -- Produce: the batches stay in the receive buffer from the socket to the broker.
  *
- * Records are made batches first; many of them by the executor. Meanwhile the calls behind it on
- * the same connection wait in their lane, so that the order stays.
+ * Plain records are first encoded as batches, on the executor if there are many. Meanwhile later
+ * calls of the same connection wait (connection_order.c).
  *
- * Compressed batches. The broker decompresses them to check their records, and a few kilobytes may
- * become STI_BATCH_INFLATED_MAX. So such a request is work for the executor too, however small it
- * is, and only GSV_INFLATING_MAX of them are checked at a time: their senders wait for each other,
- * and nobody else waits for them.
+ * The broker decompresses a compressed batch to check its records, and a few kilobytes can grow to
+ * STI_BATCH_INFLATED_MAX. So such a request always runs on the executor, and only GSV_INFLATING_MAX
+ * of them run at a time. Their senders wait for each other, and other clients do not wait for them.
  */
 #include "produce.h"
 
@@ -158,12 +157,13 @@ static void on_produced(struct sti_produce *call)
     struct unary *unary = call->user;
     struct gsv_rpc *rpc = unary->rpc;
     Streamit__V1__ProduceResponse response = STREAMIT__V1__PRODUCE_RESPONSE__INIT;
-    /* The broker has let go of the batches: the receive buffer need not wait for the client. */
+    /* The broker no longer needs the batches, so free the receive buffer before the client reads
+     * the response. */
     gsv_payload_release(&rpc->payload);
     gsv_batches_free(&unary->batches);
     response.n_partitions = call->row_count;
     response.partitions = gsv_produce_results(rpc, &rpc->arena, call);
-    if (response.partitions == NULL) { /* the batches may be stored: no code says "nothing done" */
+    if (response.partitions == NULL) { /* the batches may be stored, so report an unknown outcome */
         gsv_rpc_finish(rpc, STI_E_INTERNAL, NULL);
     } else {
         gsv_rpc_reply(rpc, &response.base);
@@ -171,7 +171,7 @@ static void on_produced(struct sti_produce *call)
     gsv_rpc_unref(rpc);
 }
 
-/* Encode what is to be encoded, and call the broker. */
+/* Encode the plain records, if there are any, and call the broker. */
 static void submit(struct gsv_rpc *rpc, struct unary *unary)
 {
     struct gsv *gsv = rpc->gsv;

@@ -1,9 +1,8 @@
-/* produce_decode.c -- see produce_decode.h.
+/* produce_decode.c -- parses produce requests in place.
  *
- * Two passes over the keys of the message. The first steps over partitions by their length and
- * counts them, which bounds all memory: a row each, and one slice for every span and every row,
- * since the batches are disjoint ranges of the spans. The second fills the rows. Records are only
- * counted: making a batch of them may be work for another thread.
+ * It makes two passes over the fields. The first only counts the partitions, which bounds all
+ * memory: one row for each, and one slice for every span and every row. The second fills the rows.
+ * Plain records are only counted, because another thread may have to encode them.
  */
 #include "produce_decode.h"
 
@@ -26,7 +25,7 @@ enum scalar { ID, ACKS, TIMEOUT_MS, REPLICAS_MIN, REPLICAS_SYNCED_MIN, ANSWERED,
 
 struct layout {
     const char *name;
-    uint8_t numbers[SCALARS]; /* of the fields; 0: it has none */
+    uint8_t numbers[SCALARS]; /* their field numbers; 0: the message has no such field */
 };
 
 static const struct layout layouts[] = {
@@ -139,7 +138,7 @@ static int read_number(struct gsv_reader *reader, uint64_t end, uint32_t number,
     return STI_OK;
 }
 
-/* What a field of a partition is called; NULL for one that is not known. */
+/* The name of a partition's field, for errors; NULL if it is unknown. */
 static const char *field_name(uint32_t number)
 {
     static const char *const names[] = {
@@ -149,7 +148,8 @@ static const char *field_name(uint32_t number)
     return number < sizeof names / sizeof names[0] ? names[number] : NULL;
 }
 
-/* Fill one row. `slices` has room for `slices_max`; the row's batch takes the first of them. */
+/* Decode one partition into a row. Its batch takes the first entries of `slices`, which has
+ * `slices_max`. */
 static int read_row(struct gsv_reader *reader, uint64_t end, struct gsv_produce_row *row,
                     struct sti_slice *slices, size_t slices_max, struct sti_err *err)
 {

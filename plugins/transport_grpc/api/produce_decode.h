@@ -1,5 +1,5 @@
-/* produce_decode.h -- a ProduceRequest or ProduceStreamRequest from the receive buffer, without
- * copying its batches. */
+/* produce_decode.h -- decodes a ProduceRequest or ProduceStreamRequest without copying its batches.
+ */
 #ifndef STREAMIT_TRANSPORT_GRPC_API_PRODUCE_DECODE_H
 #define STREAMIT_TRANSPORT_GRPC_API_PRODUCE_DECODE_H
 
@@ -10,30 +10,30 @@
 struct gsv_produce_row {
     struct sti_produce_row row;
     char topic[STI_TOPIC_NAME_MAX + 1];
-    /* Records that are still to be made a batch of: see records.h. Their fields lie between
-     * `body.pos` and `body_end`, among the partition's others. */
+    /* The fields of this partition, among which are the records that records.h turns into a batch.
+     */
     struct gsv_reader body;
     uint64_t body_end;
     uint32_t record_count; /* 0: the row carries a batch */
     int32_t codec;         /* enum sti_codec, for the records */
 };
 
-/* The broker's call and all that it points to, except the batches' bytes. */
+/* The call to the broker and everything that it points to, except the bytes of the batches. */
 struct gsv_produce {
     struct sti_produce call;
     struct sti_produce_row **row_pointers;
     struct gsv_produce_row *rows;
     uint64_t id, answered; /* of a ProduceStreamRequest */
-    uint64_t record_bytes; /* of all partitions with records: what is to be encoded; 0: nothing */
-    bool compressed;       /* a batch is, and the broker will decompress it */
+    uint64_t record_bytes; /* bytes of all partitions that have plain records */
+    bool compressed;       /* a batch is compressed, and the broker will decompress it */
 };
 
-/* Which of the two messages it is: they differ in their scalars only. */
+/* The type of the message. The two differ only in their scalar fields. */
 enum gsv_produce_kind { GSV_PRODUCE_UNARY, GSV_PRODUCE_STREAMED };
 
-/* Decode the message that lies scattered over `spans`. Rows point into the spans, which must stay
- * until the broker has answered; the rest comes from the arena. As in every proto3 reader the last
- * of several equal fields counts, and unknown fields are stepped over.
+/* Decode a message that is scattered over `spans`. The rows point into the spans, which must stay
+ * valid until the broker is done. Everything else is allocated from the arena. As in every proto3
+ * reader the last of several equal fields counts, and unknown fields are skipped.
  * @return STI_OK; STI_E_INVALID_ARGUMENT (malformed, no partition, a name that is too long or not
  * UTF-8, a topic id of another length, unknown acks or compression, records beside a batch), with
  * the field's name; STI_E_RESOURCE_EXHAUSTED (more than rows_max partitions); STI_E_NO_MEMORY */

@@ -1,24 +1,24 @@
-/* produce_stream.c -- ProduceStream: many requests under way on one call, answered cumulatively.
+/* produce_stream.c -- ProduceStream: many requests in flight on one call, with cumulative
+ * responses.
  *
- *     received -> queued -> [one runner: decode, encode records, admission, numbers] -> with the
- *     broker -> done (any thread) -> answered -> one message at a time -> written
+ *     received -> queued -> runner: decode, encode records, admission, sequence numbers
+ *              -> broker -> done (any thread) -> answered -> written, one message at a time
  *
- * Order. Messages are queued in the order in which they were read, and one runner at a time takes
- * them from the queue, so they reach the broker in that order, whichever threads run it. A runner
- * that would have to wait (for room in the broker) or to work for long (encoding many records,
- * having a compressed batch checked) hands its role to the executor and leaves; `busy` stays set.
+ * Order. Messages are queued as they are read. Only one thread at a time, the runner, takes them
+ * from the queue, so they reach the broker in that order. If the runner would have to wait for
+ * admission or do long work, it passes its role to the executor and returns; `busy` stays set.
  *
- * Answers. While a message is being written the answers that come are only gathered; the next one
- * carries all of them. Those that come on a thread of the transport, because the broker answered at
- * once, wait for gsv_later: requests that have arrived together are answered together.
+ * Responses. While a message is being written, further results are collected for the next one.
+ * Results that arrive on a network thread wait for gsv_later, so requests that arrived together are
+ * answered together.
  *
- * Backpressure. A request counts from when it was read until its answer has been written, so a
- * client that does not read its answers is not read from. With as many as the option allows, with
- * two that wait for the runner, or while the broker has no room, nothing more is read.
+ * Backpressure. A request counts from when it is read until its response is written. Reading stops
+ * at stream_requests_max, when two requests wait for the runner, or while the broker admits
+ * nothing. So a client that does not read its responses cannot send more.
  *
- * The end. `ended` is set by the client's half-close, a message that is not valid, drain, or the
- * loss of the call. What is with the broker is waited for, in any case; then `settle` sends the
- * status, once, and drops the stream's reference.
+ * The end. `ended` is set by the client's half-close, an invalid message, a drain, or the loss of
+ * the call. The stream always waits for the requests that the broker has. It then sends its status
+ * once, and drops its reference.
  */
 #include <string.h>
 
@@ -36,7 +36,7 @@ struct item {
     struct gsv_produce *produce;
     struct gsv_batches batches;
     struct sti_request request;
-    uint32_t retry_after_ms; /* the broker's word when it refuses the whole call */
+    uint32_t retry_after_ms; /* set by the broker if it refuses the whole call */
     bool opened, encoded;
 };
 
@@ -48,12 +48,12 @@ struct stream {
     struct sti_task task; /* first: the runner, on the executor */
     struct gsv_rpc *rpc;
     struct sti_admit admit;
-    struct item *current; /* that the runner left; only the runner looks */
-    /* What follows: rpc->mu. */
+    struct item *current; /* the item that the runner has started; only the runner uses it */
+    /* This and the next fields: @locks rpc->mu */
     struct item_list queued, open, answered;
     uint32_t queued_count, answered_count;
-    uint32_t count;         /* read, and answer not written */
-    uint32_t writing_count; /* of them in the message under way */
+    uint32_t count;         /* requests whose response is not written yet */
+    uint32_t writing_count; /* those of them in the message that is being written */
     bool reading, busy, writing, ended, settled;
     int end_code;
     struct sti_err end_err;
@@ -61,11 +61,11 @@ struct stream {
     struct gsv_orders orders;
 };
 
-/* Where the runner is, and what it may do there. */
+/* Where the runner runs, which decides how much work it may do. */
 enum place {
-    ON_ARRIVAL,  /* what takes no time */
-    ON_EXECUTOR, /* encode many records */
-    AT_TURN      /* there too, and have one compressed request checked: see produce.h */
+    ON_ARRIVAL,  /* on a network thread: only quick work */
+    ON_EXECUTOR, /* may also encode many records */
+    AT_TURN      /* may also submit one compressed request; see produce.h */
 };
 
 static void run_from(struct stream *stream, enum place place);
@@ -106,7 +106,7 @@ static struct item *item_new(struct stream *stream)
         return NULL;
     }
     item->stream = stream;
-    item->arena = arena; /* which holds the item itself */
+    item->arena = arena; /* the arena contains the item itself */
     item->payload = rpc->payload;
     rpc->payload = (struct gsv_payload){.count = 0};
     item->request = rpc->request;
@@ -115,7 +115,7 @@ static struct item *item_new(struct stream *stream)
     return item;
 }
 
-/* The broker has let go of the bytes. */
+/* Release the bytes of a request, which the broker no longer needs. */
 static void item_release(struct item *item)
 {
     gsv_payload_release(&item->payload);
@@ -131,7 +131,7 @@ static void item_free(struct item *item)
 
 /* ---- the end ---- */
 
-/* Requests that no longer count. @locks rpc->mu held */
+/* Stop counting `count` requests. @locks rpc->mu held */
 static void forget(struct stream *stream, uint32_t count)
 {
     stream->count -= count;
@@ -149,7 +149,7 @@ static void drop_all(struct stream *stream, struct item_list *list, uint32_t *co
     *count = 0;
 }
 
-/* Read nothing more; end with `code` once all is answered. The first reason counts.
+/* Stop reading, and end with `code` once all requests are answered. The first reason counts.
  * @locks rpc->mu held */
 static void end_locked(struct stream *stream, int code, const struct sti_err *err)
 {
@@ -172,7 +172,7 @@ static void settle_unlock(struct stream *stream)
     if (settled) {
         stream->settled = true;
         gsv_orders_fini(&stream->orders);
-        if (rpc->closed) { /* nobody listens */
+        if (rpc->closed) { /* the client is gone */
             gsv_metrics_count(rpc, STI_E_CANCELLED, 0);
         } else {
             gsv_rpc_finish(rpc, stream->end_code, &stream->end_err);
@@ -237,8 +237,8 @@ void gsv_produce_stream_received(struct gsv_rpc *rpc)
 
 /* ---- answering ---- */
 
-/* Results of the answered items, as many as fit in one message; at least one.
- * @return false: no memory */
+/* Encode the results of as many completed requests as fit into one message, and at least one.
+ * @return false if memory has run out */
 static bool pack_answers(struct stream *stream, struct net_arena *arena, uint64_t through,
                          size_t *count, struct sti_slice *out)
 {
@@ -264,7 +264,8 @@ static bool pack_answers(struct stream *stream, struct net_arena *arena, uint64_
         bytes += streamit__v1__produce_stream_result__get_packed_size(result);
         response.results[response.n_results++] = result;
     }
-    for (; item != NULL; item = item->next) { /* what does not fit is not answered yet */
+    /* Requests that do not fit are not reported as answered yet. */
+    for (; item != NULL; item = item->next) {
         through = item->produce->id - 1 < through ? item->produce->id - 1 : through;
     }
     *count = response.n_results;
@@ -272,7 +273,7 @@ static bool pack_answers(struct stream *stream, struct net_arena *arena, uint64_
     return gsv_pack(arena, &response.base, out);
 }
 
-/* Write what has been answered, unless a message is under way. @locks rpc->mu held */
+/* Send the completed results, unless a message is being written. @locks rpc->mu held */
 static void write_start(struct stream *stream)
 {
     struct gsv_rpc *rpc = stream->rpc;
@@ -290,10 +291,11 @@ static void write_start(struct stream *stream)
         stream->open.head != NULL ? stream->open.head->produce->id - 1 : stream->last_id;
     if (!pack_answers(stream, &arena, through, &count, &message) ||
         gsv_rpc_send(rpc, &message, 1) != STI_OK) {
-        /* The client must not take for answered what it does not hear of. */
+        /* End the stream: the client must not count a request as answered whose result it never
+         * gets. */
         net_arena_fini(&arena);
         drop_all(stream, &stream->answered, &stream->answered_count);
-        stream->ended = false; /* UNAUTHENTICATED would say that they had no effect */
+        stream->ended = false; /* UNAUTHENTICATED would imply that they had no effect */
         end_locked(stream, STI_E_NO_MEMORY, NULL);
         return;
     }
@@ -309,7 +311,7 @@ static void write_start(struct stream *stream)
     stream->writing = true;
 }
 
-/* The message under way has left, or never will. @locks rpc->mu held */
+/* The current message has been written, or never will be. @locks rpc->mu held */
 static void written(struct stream *stream)
 {
     if (stream->writing) {
@@ -369,7 +371,7 @@ void gsv_later(struct gsv_rpc *rpc)
 
 /* ---- the runner ---- */
 
-/* What a request must be beyond a message that can be decoded. @locks rpc->mu held */
+/* Check the ids of a decoded request against those before it. @locks rpc->mu held */
 static int check_numbers(const struct stream *stream, const struct gsv_produce *produce,
                          struct sti_err *err)
 {
@@ -421,7 +423,7 @@ static int decode(struct stream *stream, struct item *item, struct sti_err *err)
     return rc;
 }
 
-/* The message ends the stream; it is not answered, nor is what was read behind it. */
+/* End the stream because of an invalid message. Neither it nor later messages are answered. */
 static void refuse(struct stream *stream, struct item *item, int rc, const struct sti_err *err)
 {
     struct gsv_rpc *rpc = stream->rpc;
@@ -457,7 +459,7 @@ static void submit(struct stream *stream, struct item *item)
     on_produced(call);
 }
 
-/* Runs again on the executor, with the role of the runner. */
+/* Continue as the runner, on the executor. */
 static void on_task(struct sti_task *task)
 {
     run_from((struct stream *)(void *)task, ON_EXECUTOR);
@@ -471,7 +473,7 @@ static void on_turn(struct sti_task *task)
     struct gsv_rpc *rpc = stream->rpc;
     struct item *item = stream->current;
     stream->current = NULL;
-    gsv_rpc_ref(rpc); /* when the role is handed on, the stream may end at once */
+    gsv_rpc_ref(rpc); /* once the role is passed on, the stream may end at any time */
     bool runs = advance(stream, item, AT_TURN);
     gsv_inflate_done(rpc->gsv);
     if (runs) {
@@ -480,7 +482,7 @@ static void on_turn(struct sti_task *task)
     gsv_rpc_unref(rpc);
 }
 
-/* Hand the role of the runner on, with `item`. */
+/* Pass the role of the runner to the executor, which continues with `item`. */
 static void hand_on(struct stream *stream, struct item *item, enum place place)
 {
     const struct sti_host *host = stream->rpc->gsv->host;
@@ -497,10 +499,11 @@ static void on_room(struct sti_admit *admit)
 {
     struct stream *stream =
         (struct stream *)(void *)((char *)admit - offsetof(struct stream, admit));
-    hand_on(stream, stream->current, ON_EXECUTOR); /* not from within the broker's own answer */
+    /* Post it: this runs inside a callback of the broker. */
+    hand_on(stream, stream->current, ON_EXECUTOR);
 }
 
-/* Take one item as far as it goes. @return false: the role has been handed on */
+/* Process one request as far as possible. @return false if the runner's role was passed on */
 static bool advance(struct stream *stream, struct item *item, enum place place)
 {
     struct gsv *gsv = stream->rpc->gsv;
@@ -540,7 +543,7 @@ static bool advance(struct stream *stream, struct item *item, enum place place)
     return true;
 }
 
-/* @param stream  its `busy` is the caller's */
+/* Run queued requests. The caller has set stream->busy. */
 static void run_from(struct stream *stream, enum place place)
 {
     struct gsv_rpc *rpc = stream->rpc;
@@ -606,7 +609,7 @@ void gsv_produce_stream_handle(struct gsv_rpc *rpc)
     pthread_mutex_lock(&rpc->mu);
     read_start(stream);
     pthread_mutex_unlock(&rpc->mu);
-    if (atomic_load(&rpc->gsv->draining)) { /* too late to be found in the list */
+    if (atomic_load(&rpc->gsv->draining)) { /* a drain may have missed this stream in the list */
         gsv_produce_stream_drain(rpc);
     }
 }

@@ -1,9 +1,9 @@
-/* records.c -- see records.h.
+/* records.c -- parses plain records, and appends them to batch builders.
  *
  *     Record { 1 key | 2 value | 3 timestamp_ms | 4 repeated Header { 1 key | 2 value } }
  *
- * A record that lies in one span of the receive buffer is read where it is; one that straddles
- * spans is gathered in a scratch buffer first. The batch builder then copies keys and values once.
+ * A record that lies in one span of the receive buffer is read in place. One that straddles spans
+ * is first copied to a scratch buffer. The batch builder then copies keys and values once.
  */
 #include "records.h"
 
@@ -25,7 +25,7 @@ struct encoder {
 };
 
 struct record {
-    struct sti_slice key, value; /* data NULL: null */
+    struct sti_slice key, value; /* data NULL: a null key or value */
     int64_t timestamp_ms;
     size_t header_count;
 };
@@ -51,7 +51,7 @@ static bool reserve(void **array, size_t *capacity, size_t wanted, size_t size)
     return true;
 }
 
-/* The next `len` bytes in one piece: where they are, or gathered. */
+/* Get the next `len` bytes in one piece. They are copied only if they straddle spans. */
 static int gather(struct encoder *enc, struct gsv_reader *reader, uint64_t end, uint64_t len,
                   struct sti_slice *out, struct sti_err *err)
 {
@@ -75,7 +75,7 @@ static int gather(struct encoder *enc, struct gsv_reader *reader, uint64_t end, 
     return STI_OK;
 }
 
-/* A length-delimited value of a message in one piece. */
+/* Read a length-delimited value from a message that is in one piece. */
 static bool read_value(struct gsv_reader *reader, const struct sti_slice *message, uint32_t type,
                        struct sti_slice *out)
 {

@@ -1,17 +1,17 @@
-/* records.h -- decoded records of a request, made into the record batches that the broker takes. */
+/* records.h -- builds record batches from the plain records of a produce request. */
 #ifndef STREAMIT_TRANSPORT_GRPC_API_RECORDS_H
 #define STREAMIT_TRANSPORT_GRPC_API_RECORDS_H
 
 #include "produce_decode.h"
 
-/* Batches under construction or waiting for their answer. All zero is an empty list. */
+/* The builders that own the batches of one request. All zero is an empty list. */
 struct gsv_batches {
     struct sti_batch_builder **builders;
     size_t count;
 };
 
-/* Make one batch of each row's records; the row then carries it, borrowed from `batches`, which
- * must stay until the broker has answered. Rows that came with a batch are left alone.
+/* Build one batch from the records of each row. The row borrows it from `batches`, which must stay
+ * valid until the broker is done. Rows that already have a batch are not changed.
  * @param bytes_max  of one batch before compression
  * @param now_ms  timestamp of records without one
  * @param copied  out: payload bytes that were copied

@@ -133,7 +133,7 @@ void gsv_reflection_received(struct gsv_rpc *rpc)
     struct answer answer = {.rpc = rpc};
     struct sti_err err;
     sti_err_clear(&err);
-    if (rpc->payload.count == 0) { /* the client has asked all it wanted */
+    if (rpc->payload.count == 0) { /* the client has finished sending */
         gsv_stream_end(rpc, STI_OK, NULL);
         return;
     }
@@ -171,6 +171,6 @@ void gsv_reflection_drain(struct gsv_rpc *rpc)
 void gsv_reflection_handle(struct gsv_rpc *rpc)
 {
     gsv_park(rpc);
-    gsv_reflection_drain(rpc); /* perhaps too late to be found in the list */
+    gsv_reflection_drain(rpc); /* gsv_end may have missed this stream */
     rpc->gsv->wire->read(rpc);
 }

@@ -9,7 +9,7 @@
 enum {
     SMALL_REQUEST_BYTES_MAX = 1 << 20, /* of every message that is unpacked rather than streamed */
     REQUEST_FIELDS_MAX = 65536,
-    SMALL_REPLY_BYTES = 64 << 10, /* no part of the client's share of the memory */
+    SMALL_REPLY_BYTES = 64 << 10, /* smaller responses are not charged to the client's share */
     TEXT_MAX = 320
 };
 
@@ -44,7 +44,7 @@ void gsv_payload_release(struct gsv_payload *payload)
 
 /* ---- answers ---- */
 
-/* How a call ends, with the memory that h2_status points to. */
+/* The final status of a call, and the memory that h2_status points to. */
 struct ending {
     struct h2_status status;
     struct h2_header trailers[2];
@@ -52,7 +52,7 @@ struct ending {
     struct net_arena arena;
 };
 
-/* Free `arena` when the transport has copied it. */
+/* Build the final status. The caller frees `arena` after the transport has copied the status. */
 static void ending_init(struct ending *e, struct gsv_rpc *rpc, int code, const struct sti_err *err)
 {
     const char *trace_id = rpc->request.trace_id;
@@ -68,7 +68,7 @@ static void ending_init(struct ending *e, struct gsv_rpc *rpc, int code, const s
         if (error != NULL && rpc->leader_hint != NULL) {
             error->leader_hint = (char *)rpc->leader_hint;
         }
-        /* Without memory the status goes alone. */
+        /* Without memory the status is sent without its trailer. */
         if (error != NULL && gsv_pack(&e->arena, &error->base, &packed)) {
             e->trailers[n++] =
                 (struct h2_header){"streamit-error-bin", packed.data, (size_t)packed.len};
@@ -122,7 +122,6 @@ void gsv_rpc_answer(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
     finish(rpc, slices, count, STI_OK, NULL);
 }
 
-/* It stays in memory, with all that it is made of, until then. */
 int gsv_rpc_take(struct gsv_rpc *rpc, const ProtobufCMessage *message, struct sti_err *err)
 {
     size_t len = protobuf_c_message_get_packed_size(message);
@@ -135,7 +134,7 @@ void gsv_rpc_reply(struct gsv_rpc *rpc, const ProtobufCMessage *message)
 {
     struct sti_slice packed;
     struct sti_err err;
-    int rc = rpc->method->changes ? STI_OK /* that is told in any case */
+    int rc = rpc->method->changes ? STI_OK /* the outcome of a change is always reported */
                                   : gsv_rpc_take(rpc, message, &err);
     if (rc != STI_OK) {
         gsv_rpc_finish(rpc, rc, &err);
@@ -151,7 +150,7 @@ void gsv_stream_end(struct gsv_rpc *rpc, int code, const struct sti_err *err)
     gsv_unpark(rpc);
     pthread_mutex_lock(&rpc->mu);
     bool open = !rpc->finished;
-    if (open && rpc->closed) { /* nobody listens */
+    if (open && rpc->closed) { /* the client is gone */
         rpc->finished = true;
         gsv_metrics_count(rpc, STI_E_CANCELLED, 0);
     } else if (open) {

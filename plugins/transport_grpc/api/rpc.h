@@ -1,9 +1,10 @@
 /* rpc.h -- what the files of this folder share: the services of a listener, their methods, and the
  * helpers for a call.
  *
- * How a call is served: gsv_begin fills the request context and admits it -> its message arrives
- * and the method's `handle` decodes it and calls the broker -> the broker's `done`, on any thread,
- * encodes the answer and finishes the call -> gsv_closed, and the last reference frees it.
+ * A call is served in these steps. gsv_begin fills the request context and admits the call. When
+ * its message arrives, the method's `handle` decodes it and calls the broker. The broker's `done`,
+ * on any thread, encodes the response and finishes the call. After gsv_closed, the last reference
+ * frees it.
  */
 #ifndef STREAMIT_TRANSPORT_GRPC_API_RPC_H
 #define STREAMIT_TRANSPORT_GRPC_API_RPC_H
@@ -17,48 +18,47 @@
 #define GSV_SHARDS        16u
 #define GSV_CODES         45u /* STI_STATUS_LIST and OK */
 #define GSV_CLIENT_ID_MAX 255u
-#define GSV_HOST_SIZE     256u /* of the host of an address, with its end */
+#define GSV_HOST_SIZE     256u /* bytes for a host name, with the terminating zero */
 #define GSV_TRACE_ID_MAX  127u
 
-/* Records of more bytes than this are encoded and decoded by the executor, not by a thread of the
- * transport; compressed ones are decoded there in any case. */
+/* Records of more bytes than this are encoded and decoded on the executor, not on a network thread.
+ * Compressed records are always decoded there. */
 #define GSV_INLINE_BYTES (32u << 10)
 /* Compressed requests that are checked at a time. Each may need STI_BATCH_INFLATED_MAX bytes. */
 #define GSV_INFLATING_MAX 4u
 
-/* Calls that need no credentials: bytes and fields of a message, and on a node with authentication
- * the part of calls_in_flight_max that all of them together may use. */
+/* Limits for calls that need no credentials: the bytes and fields of a message, and, on a node with
+ * authentication, their common fraction of calls_in_flight_max. */
 enum { GSV_PUBLIC_BYTES_MAX = 4096, GSV_PUBLIC_FIELDS_MAX = 32, GSV_PUBLIC_CALLS_PART = 16 };
 
 /* How long a call lasts. */
 enum gsv_kind {
     GSV_UNARY,
-    GSV_RECORD_STREAM, /* its latency is that of each message, and drain ends it */
-    GSV_LONG_STREAM    /* as long as the client likes; drain leaves it open */
+    GSV_RECORD_STREAM, /* latency is measured for each message; drain ends it */
+    GSV_LONG_STREAM    /* lasts as long as the client wants; drain leaves it open */
 };
 
 struct gsv_method {
     const char *path;  /* "/streamit.v1.StreamIt/Produce" */
-    const char *label; /* of metrics */
+    const char *label; /* the method's name in metrics */
     enum gsv_kind kind;
-    bool payload; /* `handle` runs with the request message, else at once */
-    bool changes; /* the broker may have changed something before it answers */
+    bool payload; /* `handle` waits for the request message */
+    bool changes; /* the call can change state, so its outcome must be reported */
     bool broker;  /* needs the broker: authenticated, and refused while draining */
     int access;   /* for gsv_access_handle: enum sti_access_operation */
-    /* Takes over a reference. */
+    /* Start to serve the call. Takes over a reference. */
     void (*handle)(struct gsv_rpc *rpc);
-    /* What happens later, each NULL where it does not matter. `received` takes rpc->payload over.
-     */
+    /* Later events; each may be NULL. `received` takes over rpc->payload. */
     void (*received)(struct gsv_rpc *rpc);
     void (*sent)(struct gsv_rpc *rpc);
     void (*closed)(struct gsv_rpc *rpc);
-    void (*drain)(struct gsv_rpc *rpc); /* of a parked call */
+    void (*drain)(struct gsv_rpc *rpc); /* called for a parked call */
 };
 
 enum { GSV_METHODS = 35 };
 extern const struct gsv_method gsv_methods[GSV_METHODS];
 
-/* Figures of one method. `requests` are registered when a code is first met. */
+/* The metrics of one method. A counter of `requests` is registered when its code first occurs. */
 struct gsv_method_metrics {
     struct sti_metric *_Atomic requests[GSV_CODES];
     struct sti_metric *received_bytes, *sent_bytes;
@@ -67,22 +67,22 @@ struct gsv_method_metrics {
     struct sti_histogram *latency_us, *send_us;
 };
 
-/* Calls of some connections: those that wait for data, and produce calls on their way to the
- * broker. */
+/* The state of the connections that hash to one shard: their waiting calls, and the order of their
+ * produce calls. */
 struct gsv_shard {
     pthread_mutex_t mu;
     struct gsv_rpc *parked;                  /* doubly linked through park_prev, park_next */
     struct gsv_rpc *holders;                 /* through lane_next: see connection_order.c */
     struct gsv_rpc *queue_head, *queue_tail; /* through lane_next */
     atomic_uint holder_count;
-    struct gsv_member *members; /* answered, and expected to call again: groups.c; oldest first */
+    struct gsv_member *members; /* members between two polls, oldest first (groups.c) */
     uint32_t member_count;
 };
 
-/* Tasks that take turns: produce.h. */
+/* The queue of produce requests with compressed batches; see gsv_inflate_post. */
 struct gsv_inflating {
     pthread_mutex_t mu;
-    struct sti_task *head, *tail; /* wait. @locks mu */
+    struct sti_task *head, *tail; /* waiting tasks. @locks mu */
     uint32_t running;             /* @locks mu */
 };
 
@@ -95,28 +95,28 @@ struct gsv {
     struct sti_binding broker;
     char advertised_host[GSV_HOST_SIZE];
     atomic_int advertised_port; /* 0: it does not listen yet */
-    bool advertise_dialed;      /* clients that ask are told the address that they dialed */
+    bool advertise_dialed;      /* advertise the address that the client connected to */
 
-    uint64_t trace_random; /* first half of the trace ids that are made here */
+    uint64_t trace_random; /* first half of the trace ids that this node generates */
     _Atomic uint64_t trace_number;
     atomic_bool draining; /* answer broker calls with UNAVAILABLE */
     atomic_bool ended;    /* end every stream */
-    atomic_uint active;   /* calls under way */
-    atomic_uint streams;  /* of them: health watches and reflection streams */
+    atomic_uint active;   /* calls in progress */
+    atomic_uint streams;  /* health watches and reflection streams among them */
     struct gsv_inflating inflating;
     pthread_mutex_t wait_mu;
-    pthread_cond_t wait_cond; /* active fell */
-    atomic_bool waiting;      /* somebody waits on wait_cond */
+    pthread_cond_t wait_cond; /* signalled when `active` falls */
+    atomic_bool waiting;      /* a thread waits on wait_cond */
 
     bool auth;                 /* the node has an auth plugin. Constant from gsv_start on */
-    struct sti_timer sweep;    /* looks for parked calls whose credentials have ended */
+    struct sti_timer sweep;    /* ends parked calls whose credentials have expired */
     struct sti_work *sweeping; /* counts that timer */
 
     struct gsv_shard shards[GSV_SHARDS];
     struct net_shares shares;
     struct gsv_watch_list *watches;
 
-    char labels[GSV_LABELS_MAX]; /* of metrics: the listener */
+    char labels[GSV_LABELS_MAX]; /* the metric labels of this listener */
     struct gsv_method_metrics metrics[GSV_METHODS];
     struct sti_metric *calls_in_flight, *malformed, *stream_requests, *copied_bytes, *unread_bytes;
     struct sti_metric *refused_calls, *refused_waits, *refused_bytes; /* beyond a client's share */
@@ -125,31 +125,32 @@ struct gsv {
 /* ---- rpc.c: the call object ---- */
 void gsv_rpc_ref(struct gsv_rpc *rpc);
 void gsv_rpc_unref(struct gsv_rpc *rpc);
-/* End the call, with the gRPC status of `code`, "CODE: sentence" and the trailer streamit-error-bin
- * unless it is STI_OK. Exactly once per call. Any thread. */
+/* Finish the call with the gRPC status of `code`. An error also sends "CODE: sentence" and the
+ * trailer streamit-error-bin. Call it exactly once for each call. Any thread. */
 void gsv_rpc_finish(struct gsv_rpc *rpc, int code, const struct sti_err *err);
-/* The same with NO_MEMORY. */
+/* Finish the call with STI_E_NO_MEMORY. */
 void gsv_rpc_no_memory(struct gsv_rpc *rpc);
-/* End the call with its answer. Takes over the references of the slices. */
+/* Finish the call with a response, as slices or as a message. Takes over the references of the
+ * slices. */
 void gsv_rpc_answer(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count);
 void gsv_rpc_reply(struct gsv_rpc *rpc, const ProtobufCMessage *message);
-/* Have a long answer count as unread until the client has read it.
- * @return STI_OK, STI_E_THROTTLED (the client has read too little of others) */
+/* Charge a long response to the client's unread bytes until it has been sent.
+ * @return STI_OK, STI_E_THROTTLED (the client has too many unread bytes) */
 int gsv_rpc_take(struct gsv_rpc *rpc, const ProtobufCMessage *message, struct sti_err *err);
-/* End the call now, whatever is on its way. */
+/* End the call at once, and drop what has not been sent. */
 void gsv_rpc_cut(struct gsv_rpc *rpc, int code, const struct sti_err *err);
-/* End a stream and drop its reference; only the first time. When its client has gone it counts as
- * CANCELLED. */
+/* Finish a stream and drop its reference. Only the first call has an effect. If the client is gone,
+ * the stream counts as CANCELLED. */
 void gsv_stream_end(struct gsv_rpc *rpc, int code, const struct sti_err *err);
 /* Send a message of a stream. Takes over the references of the slices. @return as wire->send */
 int gsv_rpc_send(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count);
-/* One message as one slice in the arena. @return false: no memory */
+/* Encode a message as one slice in the arena. @return false if memory has run out */
 bool gsv_pack(struct net_arena *arena, const ProtobufCMessage *message, struct sti_slice *out);
-/* A payload as a message, both in memory of the arena or of the payload.
- * @return NULL: it is not valid, see err */
+/* Check and decode a payload. The result is in the arena. @return NULL if it is invalid; see `err`
+ */
 void *gsv_unpack(struct net_arena *arena, const struct gsv_payload *payload,
                  const ProtobufCMessageDescriptor *type, struct sti_err *err);
-/* The request of a call; answers it itself when it is not valid. */
+/* Decode the request of a call. @return NULL if it is invalid; the call has then been finished */
 void *gsv_rpc_unpack(struct gsv_rpc *rpc, const ProtobufCMessageDescriptor *type);
 /* The bytes of a message. */
 static inline const struct sti_slice *gsv_payload_slices(const struct gsv_payload *payload)
@@ -158,49 +159,52 @@ static inline const struct sti_slice *gsv_payload_slices(const struct gsv_payloa
 }
 void gsv_payload_release(struct gsv_payload *payload);
 
-/* ---- context.c: who asks ---- */
-/* @return false: no memory */
+/* ---- context.c: the client of a call */
+/* Fill rpc->request and rpc->credentials. @return false if memory has run out */
 bool gsv_context_fill(struct gsv_rpc *rpc, const struct h2_request *from);
-/* Find out the principal. @return STI_OK, or as sti_broker.authenticate */
+/* Find the client's principal. @return STI_OK, or as sti_broker.authenticate */
 int gsv_context_authenticate(struct gsv_rpc *rpc, struct sti_err *err);
-/* Are the credentials still valid? Any thread. @return STI_OK, STI_E_UNAUTHENTICATED */
+/* Check that the credentials are still valid. Any thread. @return STI_OK, STI_E_UNAUTHENTICATED */
 int gsv_context_recheck(struct gsv_rpc *rpc, struct sti_err *err);
-/* May a call that was admitted go on? Not while the node drains, or its credentials have ended.
- * @return STI_OK, STI_E_UNAVAILABLE, STI_E_UNAUTHENTICATED */
+/* Check that an admitted call may continue.
+ * @return STI_OK, STI_E_UNAVAILABLE (the node is draining), STI_E_UNAUTHENTICATED (its credentials
+ * have expired) */
 int gsv_context_continues(struct gsv_rpc *rpc, struct sti_err *err);
 struct gsv_shard *gsv_shard_of(struct gsv_rpc *rpc);
 struct gsv_shard *gsv_shard_at(struct gsv *gsv, uint64_t connection);
 
-/* ---- clients.c: what one client may have under way ---- */
-/* A call begins. @param address  of its connection
- * @return STI_OK; STI_E_THROTTLED: its client has too many, and none that can be ended for it */
+/* ---- clients.c: limits for each client */
+/* Count a new call for its client.
+ * @param address  a hash of the client's address
+ * @return STI_OK; STI_E_THROTTLED (the client has too many calls, and none can be cancelled) */
 int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err);
-/* It is closed. Harmless when it has not entered. */
+/* Stop counting a closed call. Has no effect if it was not counted. */
 void gsv_client_leave(struct gsv_rpc *rpc);
-/* It is a fetch that may wait, until it is closed. @return STI_OK, STI_E_THROTTLED */
+/* Count the call as a waiting fetch until it is closed. @return STI_OK, STI_E_THROTTLED */
 int gsv_client_wait(struct gsv_rpc *rpc, struct sti_err *err);
-/* Count an answer of `bytes` against the client's share until it has been sent; one for each call
- * at a time. A first answer is always taken. @param made  it is made here, in memory of the
- * transport
+/* Charge a response of `bytes` to the client's share until it has been sent. A call has one such
+ * response at a time. A client's first response is always accepted.
+ * @param made  the response is built in memory, so it also counts towards the memory budget
  * @return STI_OK, STI_E_THROTTLED */
 int gsv_client_take(struct gsv_rpc *rpc, uint64_t bytes, bool made, struct sti_err *err);
-/* Only `left` of them still count. */
+/* Reduce the charge of the current response to `left` bytes. */
 void gsv_client_give(struct gsv_rpc *rpc, uint64_t left);
 
 /* ---- connection_order.c: the order of the produce calls of one connection ---- */
-/* @return false: a call before it makes it wait, and it is handled later */
+/* Check that a produce call is next on its connection. @return false if it was queued behind
+ * another call and will be handled later */
 bool gsv_lane_enter(struct gsv_rpc *rpc);
-/* The calls behind `rpc` on its connection wait until gsv_lane_resume. @thread the handler of a
- * produce call */
+/* Make later produce calls of this connection wait until gsv_lane_resume.
+ * @thread the handler of a produce call */
 void gsv_lane_suspend(struct gsv_rpc *rpc);
-/* Handle them. The caller holds a reference. Any thread */
+/* Handle the calls that have waited. The caller holds a reference. Any thread. */
 void gsv_lane_resume(struct gsv_rpc *rpc);
 
-/* ---- park.c: calls that stay, so that drain and stop find them ---- */
+/* ---- park.c: the list of waiting calls, for drain and stop */
 void gsv_park(struct gsv_rpc *rpc);
-/* Harmless when it was not parked. */
+/* Remove a call from the list. Has no effect if it is not parked. */
 void gsv_unpark(struct gsv_rpc *rpc);
-/* Call `visit` with each parked call, a reference and no lock held. */
+/* Call `visit` for each parked call. A reference is held during the visit, and no lock. */
 void gsv_parked_each(struct gsv *gsv, void (*visit)(struct gsv_rpc *rpc));
 
 /* ---- metrics.c ---- */
@@ -233,32 +237,33 @@ void gsv_access_handle(struct gsv_rpc *rpc);
 void gsv_health_check_handle(struct gsv_rpc *rpc);
 
 void gsv_poll_assignment_handle(struct gsv_rpc *rpc);
-/* Cancel a member's call that waits; also when the call is closed. */
+/* Cancel a member's waiting poll. Also used when the call is closed. */
 void gsv_poll_assignment_drain(struct gsv_rpc *rpc);
 void gsv_members_free(struct gsv *gsv);
 
 void gsv_fetch_handle(struct gsv_rpc *rpc);
-/* Cancel a fetch that waits; also when the call is closed. */
+/* Cancel a waiting fetch. Also used when the call is closed. */
 void gsv_fetch_drain(struct gsv_rpc *rpc);
 
 void gsv_fetch_stream_handle(struct gsv_rpc *rpc);
 void gsv_fetch_stream_sent(struct gsv_rpc *rpc);
 void gsv_fetch_stream_closed(struct gsv_rpc *rpc);
-/* End the stream as gsv_context_continues says, behind the message under way. */
+/* End the stream after the current message, with the error of gsv_context_continues. */
 void gsv_fetch_stream_drain(struct gsv_rpc *rpc);
 
 void gsv_produce_stream_handle(struct gsv_rpc *rpc);
 void gsv_produce_stream_received(struct gsv_rpc *rpc);
 void gsv_produce_stream_sent(struct gsv_rpc *rpc);
 void gsv_produce_stream_closed(struct gsv_rpc *rpc);
-/* Read no more, answer what is under way, end as gsv_context_continues says. */
+/* Stop reading, answer the requests in progress, and end with the error of gsv_context_continues.
+ */
 void gsv_produce_stream_drain(struct gsv_rpc *rpc);
 
 void gsv_reflection_handle(struct gsv_rpc *rpc);
 void gsv_reflection_received(struct gsv_rpc *rpc);
 void gsv_reflection_sent(struct gsv_rpc *rpc);
 void gsv_reflection_closed(struct gsv_rpc *rpc);
-/* Cut it off once the listener ends; drain leaves it open. */
+/* Cut the stream when the listener ends. A drain leaves it open. */
 void gsv_reflection_drain(struct gsv_rpc *rpc);
 
 void gsv_health_watch_handle(struct gsv_rpc *rpc);
@@ -266,12 +271,12 @@ void gsv_health_watch_sent(struct gsv_rpc *rpc);
 void gsv_health_watch_closed(struct gsv_rpc *rpc);
 
 /* ---- leader.c ---- */
-/* Where the client of a call reaches a node. @return false: it is not known */
+/* Get the address at which the client of a call can reach a node. @return false if it is unknown */
 bool gsv_node_address(const struct gsv_rpc *rpc, int32_t node_id, char host[GSV_HOST_SIZE],
                       int32_t *port);
-/* The same as "host:port", in `arena`; NULL: it is not known. */
+/* Get that address as "host:port", in `arena`. @return NULL if it is unknown */
 char *gsv_leader_hint(const struct gsv_rpc *rpc, struct net_arena *arena, int32_t node_id);
-/* What is advertised when the listener has this host. */
+/* Choose the advertised host of this listener. */
 void gsv_advertised_init(struct gsv *gsv);
 
 /* ---- health.c: watches ---- */
@@ -282,7 +287,7 @@ void gsv_watches_tell(struct gsv *gsv);
 void gsv_watches_end(struct gsv *gsv);
 void gsv_watches_free(struct gsv *gsv);
 
-/* Login, health and reflection need no credentials. */
+/* True for login, health and reflection, which need no credentials. */
 static inline bool gsv_is_public(const struct gsv_rpc *rpc)
 {
     return !rpc->method->broker || rpc->method->handle == gsv_login_handle;
@@ -294,9 +299,9 @@ static inline const struct sti_broker *gsv_broker(const struct gsv *gsv)
 }
 
 /* ---- services.c, calls.c ---- */
-/* A call ended: `active` falls. The last thing that a call does to the services. */
+/* Count the end of a call. The call must not use `gsv` afterwards. */
 void gsv_active_drop(struct gsv *gsv, const struct gsv_method *method);
-/* STI_E_UNAVAILABLE, with the sentence. */
+/* Fill `err` with the message of a node that is shutting down. @return STI_E_UNAVAILABLE */
 int gsv_shutting_down(const struct gsv *gsv, struct sti_err *err);
 
 #endif /* STREAMIT_TRANSPORT_GRPC_API_RPC_H */

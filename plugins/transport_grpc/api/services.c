@@ -11,7 +11,7 @@
 enum {
     SWEEP_US = 1000000,
     WAIT_SLICE_MS = 20,
-    FILES_PERCENT = 75 /* of those that the process may open */
+    FILES_PERCENT = 75 /* of the file descriptors that the process may open */
 };
 
 int gsv_new(const struct sti_host *host, const struct gsv_conf *conf, const struct gsv_wire *wire,
@@ -58,7 +58,8 @@ void gsv_free(struct gsv *gsv)
     free(gsv);
 }
 
-/* A member's call is left alone: it ends soon, and to cancel it would shorten the session. */
+/* End a parked call whose credentials have expired. A member's poll is skipped: it ends soon, and
+ * cancelling it would shorten the session. */
 static void end_if_revoked(struct gsv_rpc *rpc)
 {
     if (rpc->method->handle != gsv_poll_assignment_handle &&
@@ -157,7 +158,7 @@ uint32_t gsv_connections_max(const struct gsv *gsv)
     return fit;
 }
 
-/* @param self  the instance of the plugin */
+/* Implements sti_transport.endpoint. @param self  the instance of the plugin */
 static int endpoint(void *self, struct sti_endpoint *out, struct sti_err *err)
 {
     const struct gsv *gsv = *(struct gsv **)self;
@@ -202,8 +203,8 @@ void gsv_active_drop(struct gsv *gsv, const struct gsv_method *method)
     pthread_mutex_unlock(&gsv->wait_mu);
 }
 
-/* Wait until no call is left, or none but long streams, at most until `until_us` of the host's
- * clock. Looks again every slice: a call that ended just as the waiting began wakes nobody. */
+/* Wait until no call is left, at most until `until_us`. Long streams count only with `streams_too`.
+ * The wait polls, because a call that ends just as it begins does not signal. */
 static bool wait_for(struct gsv *gsv, bool streams_too, uint64_t until_us)
 {
     bool ok = false;
@@ -235,7 +236,7 @@ static void drain(struct gsv_rpc *rpc)
     }
 }
 
-/* The client of a stream does not read, so it does not end behind its last message. */
+/* Cut a stream whose client does not read, and which therefore cannot end normally. */
 static void cut(struct gsv_rpc *rpc)
 {
     struct sti_err err;

@@ -1,4 +1,4 @@
-/* status_map.c -- see status_map.h. */
+/* status_map.c -- the table from status codes to gRPC statuses. */
 #include "status_map.h"
 
 #include <stdbool.h>
@@ -60,7 +60,7 @@ static const uint8_t table[GSV_STATUS_NUMBER_MAX + 1] = {
 
 enum gsv_grpc_code gsv_grpc_status(int code)
 {
-    /* INT_MIN has no positive twin; as unsigned it is just another unknown code. */
+    /* INT_MIN cannot be negated as an int; as unsigned it is just another unknown code. */
     unsigned number = code < 0 ? 0u - (unsigned)code : (unsigned)code;
     if (number > GSV_STATUS_NUMBER_MAX || table[number] == 0) {
         return GSV_GRPC_UNKNOWN;
@@ -88,7 +88,8 @@ Streamit__V1__Error *gsv_error_new(struct net_arena *arena, int code, const stru
     if (out->message == NULL) {
         return NULL;
     }
-    gsv_text_repair((uint8_t *)out->message, strlen(text)); /* a name may be cut in a character */
+    /* A truncated name may end inside a character. */
+    gsv_text_repair((uint8_t *)out->message, strlen(text));
     out->retriable = (traits & STI_TRAIT_RETRIABLE) != 0;
     out->refresh = (traits & STI_TRAIT_REFRESH) != 0;
     out->outcome_unknown = (traits & STI_TRAIT_INDEFINITE) != 0;

@@ -1,4 +1,6 @@
-/* status_map.h -- public status codes as gRPC statuses and Error messages: the only such table. */
+/* status_map.h -- maps status codes to gRPC statuses and Error messages. There is no other such
+ * table.
+ */
 #ifndef STREAMIT_TRANSPORT_GRPC_API_STATUS_MAP_H
 #define STREAMIT_TRANSPORT_GRPC_API_STATUS_MAP_H
 
@@ -35,15 +37,15 @@ enum gsv_grpc_code {
 #define GSV_STATUS_NUMBER_MAX 44 /* the highest number of STI_STATUS_LIST; a test compares */
 
 /* The gRPC status of a code (negative or positive). Codes whose outcome is unknown never become
- * UNAVAILABLE, which gRPC libraries repeat by themselves. Unknown codes become UNKNOWN. */
+ * UNAVAILABLE, which gRPC libraries retry automatically. Unknown codes become UNKNOWN. */
 enum gsv_grpc_code gsv_grpc_status(int code);
 
-/* An Error for `code`, in the arena; its message is that of `err` when it speaks of the same code,
- * else the code's text. Traits come from `err` in that case too. NULL when memory ran out. */
+/* Build an Error for `code` in the arena. If `err` has the same code, it provides the message and
+ * the traits; otherwise the code's defaults are used. @return NULL if memory has run out */
 Streamit__V1__Error *gsv_error_new(struct net_arena *arena, int code, const struct sti_err *err);
 
-/* When to try again. With THROTTLED and UNAVAILABLE an Error says it in any case: 0 leaves what it
- * has from the beginning. NULL is ignored. */
+/* Set the time to wait before a retry. With 0, a THROTTLED or UNAVAILABLE error keeps its default.
+ * NULL is ignored. */
 void gsv_error_retry(Streamit__V1__Error *error, uint32_t retry_after_ms);
 
 /* Write "CODE: sentence" to out, always terminated. */

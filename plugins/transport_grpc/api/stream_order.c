@@ -1,4 +1,4 @@
-/* stream_order.c -- see stream_order.h. */
+/* stream_order.c -- a hash table of the partitions of one produce stream. */
 #include "stream_order.h"
 
 #include <stdlib.h>
@@ -9,11 +9,11 @@ enum { BUCKETS_FIRST = 16 };
 struct gsv_order {
     struct sti_produce_order order; /* first: a row points to it */
     int32_t epoch, sequence;        /* of the next row */
-    uint64_t began;                 /* the request with which the epoch began */
-    uint64_t failed;                /* the first one since then that was not appended; 0: none */
+    uint64_t began;                 /* id of the request that started the epoch */
+    uint64_t failed;                /* id of the epoch's first failed request; 0: none */
     struct gsv_order *next;
     uint64_t hash;
-    uint32_t rows; /* in progress */
+    uint32_t rows; /* rows in progress */
     int32_t partition;
     uint8_t topic_id[16]; /* zero when there is a name */
     char topic[];
@@ -44,7 +44,8 @@ static bool matches(const struct gsv_order *order, const struct sti_produce_row 
             memcmp(order->topic_id, row->topic_id, sizeof row->topic_id) == 0);
 }
 
-/* Drop what no row needs any more, of a client that has read all answers up to `answered`. */
+/* Remove the entries that have no rows in progress and no failure after `answered`, the last
+ * response that the client has read. */
 static void sweep(struct gsv_orders *orders, uint64_t answered)
 {
     for (size_t b = 0; b < orders->bucket_count; b++) {

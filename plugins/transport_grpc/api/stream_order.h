@@ -1,9 +1,9 @@
-/* stream_order.h -- the order of a produce stream: the numbers of its rows, one count for each
- * partition.
+/* stream_order.h -- numbers the rows of a produce stream for each partition, so that the broker
+ * keeps their order (struct sti_produce_order).
  *
- * A partition is found by topic name (or by topic id, where the request gives no name) and number.
- * It is kept while rows of it are in progress, and after a failure until the client has read of it.
- * One thread at a time.
+ * A partition is found by its number and its topic's name, or the topic's id if the request has no
+ * name. Its entry is kept while it has rows in progress, and after a failure until the client has
+ * read that failure. One thread at a time.
  */
 #ifndef STREAMIT_TRANSPORT_GRPC_API_STREAM_ORDER_H
 #define STREAMIT_TRANSPORT_GRPC_API_STREAM_ORDER_H
@@ -19,14 +19,14 @@ struct gsv_orders {
     size_t count;
 };
 
-/* Number each row, and keep its partition until gsv_orders_drop.
- * @param count_max  partitions that a table may hold
- * @return STI_OK; STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY: no row holds one */
+/* Number each row of a request, and keep its partition's entry until gsv_orders_drop.
+ * @param count_max  the most partitions that the table may hold
+ * @return STI_OK; STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY: no row holds an entry */
 int gsv_orders_take(struct gsv_orders *orders, struct gsv_produce *produce, size_t count_max,
                     struct sti_err *err);
-/* The request has its answer, or will get none. */
+/* Release the entries of a request that is complete or abandoned. */
 void gsv_orders_drop(struct gsv_produce *produce);
-/* No row may be in progress. */
+/* Free the table. No row may be in progress. */
 void gsv_orders_fini(struct gsv_orders *orders);
 
 #endif /* STREAMIT_TRANSPORT_GRPC_API_STREAM_ORDER_H */

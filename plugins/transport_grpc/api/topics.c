@@ -40,7 +40,7 @@ static void on_offsets(struct sti_list_offsets *call)
     gsv_rpc_unref(rpc);
 }
 
-/* A call with rows for `count` partitions, which row_set fills. */
+/* Allocate a call with `count` rows, which row_set fills. */
 static int offsets_new(struct gsv_rpc *rpc, size_t count, struct sti_list_offsets **out,
                        struct sti_err *err)
 {
@@ -92,7 +92,7 @@ static int row_set(struct gsv_rpc *rpc, struct sti_list_offsets_row *row, const 
     return STI_OK;
 }
 
-/* The call was refused: `done` never runs. */
+/* Finish a call that the broker has refused; its `done` never runs. */
 static void offsets_refused(struct gsv_rpc *rpc, int status, const struct sti_err *err)
 {
     gsv_rpc_finish(rpc, status, err);
@@ -205,7 +205,7 @@ static void change_begin(struct gsv_rpc *rpc, struct sti_topic_change *change, c
     }
 }
 
-/* Answer a change that failed. @return whether it did */
+/* Finish the call if the change has failed. @return true if it has */
 static bool change_failed(struct gsv_rpc *rpc, const struct sti_topic_change *change)
 {
     if (change->status == STI_OK) {
@@ -313,7 +313,7 @@ void gsv_delete_topic_handle(struct gsv_rpc *rpc)
 
 /* ---- list, describe ---- */
 
-/* What the visits of one call gather. */
+/* The response that the visits of one call build. */
 struct gather {
     struct gsv_rpc *rpc;
     bool failed; /* memory ran out */
@@ -415,7 +415,7 @@ static int32_t *keep_nodes(struct gather *g, const int32_t *nodes, size_t count)
     return out;
 }
 
-/* Tell where a node is, once. One whose address is not known is left out. */
+/* Add a node's address to the response, once. It is left out if it is unknown. */
 static void gather_node(struct gather *g, int32_t node_id)
 {
     char host[GSV_HOST_SIZE];
@@ -427,7 +427,7 @@ static void gather_node(struct gather *g, int32_t node_id)
     if (i < g->node_count || node_id < 0 || !gsv_node_address(g->rpc, node_id, host, &port)) {
         return;
     }
-    if ((g->node_count & (g->node_count - 1)) == 0) { /* a power of two: all places are taken */
+    if ((g->node_count & (g->node_count - 1)) == 0) { /* the array is full at each power of two */
         Streamit__V1__NodeAddress **larger =
             (Streamit__V1__NodeAddress **)room(g, 2 * g->node_count + 1, sizeof(void *));
         if (larger != NULL && g->node_count > 0) {
@@ -461,7 +461,7 @@ static Streamit__V1__PartitionDescription *describe_partition(struct gather *g, 
     out->n_isr = info->isr_count;
     out->isr = keep_nodes(g, info->isr, info->isr_count);
     out->n_target = info->target_count;
-    out->target = out->replicas; /* they come first */
+    out->target = out->replicas; /* the target replicas are the first ones */
     out->log_start = info->log_start;
     out->high_watermark = info->high_watermark;
     out->log_end = info->log_end;
@@ -544,8 +544,7 @@ static void on_awaited(struct sti_await *await)
     describe_topic(await->user, await->topic);
 }
 
-/* Offsets are known once the topic's partitions are open: right after a start that takes a moment.
- */
+/* Wait for the topic's partitions first. Their offsets are unknown until they are open. */
 void gsv_describe_topic_handle(struct gsv_rpc *rpc)
 {
     struct gsv *gsv = rpc->gsv;
@@ -572,6 +571,6 @@ void gsv_describe_topic_handle(struct gsv_rpc *rpc)
     bool can_wait = broker->iface.struct_size > offsetof(struct sti_broker, await_topic) &&
                     broker->await_topic != NULL;
     if (!can_wait || broker->await_topic(gsv->broker.self, await, &err) != STI_OK) {
-        describe_topic(rpc, request->name); /* says why, if it cannot */
+        describe_topic(rpc, request->name); /* reports the error, if there is one */
     }
 }

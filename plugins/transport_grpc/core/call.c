@@ -1,9 +1,8 @@
-/* call.c -- what the services ask for, as batches of gRPC core; and their ends as events.
+/* call.c -- runs the operations of the services as gRPC batches, and reports their completion.
  *
- * gRPC gives back the tag of every batch that it accepted exactly once. `pending` counts them, and
- * when gRPC has said that the call has ended and no batch is left, the services are told:
- * gsv_closed is the last event. A thread checker, which cannot see into the library, learns of the
- * hand-over between the starting thread and the poller from tgr_thread_release.
+ * gRPC returns the tag of every accepted batch exactly once, and `pending` counts them. When gRPC
+ * has reported the end of the call and no batch is left, gsv_closed is called. ThreadSanitizer
+ * cannot see into the library, so tgr_thread_release marks the handover to the poller.
  */
 #include <grpc/byte_buffer.h>
 #include <grpc/byte_buffer_reader.h>
@@ -83,7 +82,7 @@ static void on_done(struct tgr_tag *tag, bool ok)
     tgr_call_settle(call);
 }
 
-/* For the batch of `tag`. @locks call->mu held */
+/* The operation that reports the end of the call, for the batch of `tag`. @locks call->mu held */
 static grpc_op close_op(struct tgr_call *call, const struct tgr_tag *tag)
 {
     grpc_op op;
@@ -110,7 +109,8 @@ static void message_last(struct sti_shared *shared)
     free(message);
 }
 
-/* Takes the buffer over. NULL: the client sends no more. */
+/* Pass a message to the services, and take over its buffer. NULL means that the client has finished
+ * sending. */
 static void deliver(struct tgr_call *call, grpc_byte_buffer *buffer)
 {
     grpc_byte_buffer_reader reader;
@@ -196,7 +196,7 @@ static void slice_unref(void *owner)
     ((struct sti_slice_owner *)owner)->unref(owner);
 }
 
-/* NULL: no memory, and nothing was taken. */
+/* Build a gRPC buffer from slices. @return NULL if memory has run out; nothing was taken over */
 static grpc_byte_buffer *buffer_of(struct sti_slice *slices, size_t count)
 {
     grpc_slice some[SLICES_INLINE], *all = some;

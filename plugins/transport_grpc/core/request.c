@@ -1,4 +1,4 @@
-/* request.c -- a call that gRPC core has taken, as the request that the services are told of. */
+/* request.c -- converts a call of gRPC's C core to a request for the services. */
 #include <grpc/slice.h>
 #include <grpc/support/alloc.h>
 #include <grpc/support/time.h>

@@ -11,7 +11,7 @@ static void config_make(void *arg, char *const texts[TLS_FILES])
     *config = grpc_ssl_server_certificate_config_create(texts[TLS_CA], &pair, 1);
 }
 
-/* gRPC calls it before each handshake. */
+/* Give gRPC the current certificate. It calls this before each handshake. */
 static grpc_ssl_certificate_config_reload_status fetch(void *arg,
                                                        grpc_ssl_server_certificate_config **config)
 {

@@ -1,10 +1,10 @@
-/* server.c -- the gRPC server of one instance: open and stop.
+/* server.c -- starts and stops the gRPC server of one instance.
  *
- * Start: completion queue, pollers, port, server start, slots; whatever fails is undone in reverse.
- * Stop: the services end their streams, gRPC closes its ports and tells when the last call and
- * connection have left; past half of the deadline, or soon after the last call, whatever is left is
- * cut off. Only when no call is left is the queue shut down, because a broker that answers late
- * would otherwise start a batch on a dead queue.
+ * A start creates the completion queue, the pollers, the port, the server and the slots. A failure
+ * undoes them in reverse order. At a stop the services end their streams, and gRPC closes its ports
+ * and waits for calls and connections. What is left after half of the deadline, or soon after the
+ * last call, is cut off. The queue is shut down only when no call is left, because a late response
+ * of the broker would start a batch on it.
  */
 #include <errno.h>
 #include <grpc/grpc_security.h>
@@ -20,7 +20,8 @@
 
 enum {
     FRAME_BYTES = 1 << 20,
-    /* So far beyond what is taken, a request is still read, and refused with our own error. */
+    /* A request that exceeds the limit by less than this is still read, and refused with our own
+     * error. */
     REFUSED_BYTES = 8 << 20,
     ARGS_MAX = 20,
     LOOK_NS = 1000000,
@@ -82,7 +83,7 @@ static grpc_server *server_new(const struct tgr_transport *t)
     return server;
 }
 
-/* gRPC does not report why it cannot listen: try it, for the reason. */
+/* gRPC does not report why it cannot listen, so bind the port here to get the reason. */
 static int port_refused(const struct gsv_conf *conf, const char *address, struct sti_err *err)
 {
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE}, *found = NULL;
@@ -126,7 +127,7 @@ static int pollers_start(struct tgr_transport *t, struct sti_err *err)
     return STI_OK;
 }
 
-/* What is left when the server has shut down or was never started. */
+/* Free the queue and the pollers of a server that has shut down or was never started. */
 static void core_close(struct tgr_transport *t)
 {
     grpc_completion_queue_shutdown(t->cq);
@@ -207,7 +208,7 @@ int tgr_server_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
         sti_log(t->host, STI_LOG_WARN, "calls_cancelled",
                 "calls did not end in time and were cancelled", STI_F_STR("reason", late.msg));
     }
-    /* A client that does not look at its socket would hold the shutdown up. */
+    /* A client that does not read its socket would delay the shutdown. */
     if (!shut_down_within(t, POLITE_MS)) {
         grpc_server_cancel_all_calls(t->server);
     }

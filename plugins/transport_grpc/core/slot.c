@@ -1,7 +1,7 @@
 /* slot.c -- slots that wait for calls, and the threads that take events.
  *
  * One completion queue serves everything. A poller takes one event at a time with poll_mu held, so
- * that the order of events is known, and lets go of it before the event is handled: with several
+ * that the order of events is known, and releases it before the event is handled: with several
  * pollers one polls while the others work. For a produce call it takes the lock of its connection
  * first, so the produce calls of one connection reach the services in the order of their arrival.
  *
@@ -14,7 +14,7 @@
 #include "thread_check.h"
 #include "transport.h"
 
-enum { LATER_EVENTS_MAX = 32 }; /* that may come before answers which were put off */
+enum { LATER_EVENTS_MAX = 32 }; /* most events before deferred responses are sent */
 
 static const unsigned slot_counts[TGR_SLOTS] = {128, 16, 64};
 
@@ -75,7 +75,7 @@ static void on_new(struct tgr_tag *tag, bool ok)
 
 /* ---- pollers ---- */
 
-/* Calls whose answers this thread puts off. Only pollers have a list. */
+/* The calls whose responses this thread has deferred. Only pollers have such a list. */
 struct later_list {
     struct tgr_call *head;
     unsigned events; /* handled since the first was listed */
@@ -113,7 +113,7 @@ static void flush(struct later_list *list)
     }
 }
 
-/* Tell the services of a new call. @locks t->poll_mu held; let go of */
+/* Pass a new call to the services. @locks t->poll_mu held, and released here */
 static void arrive(struct tgr_transport *t, struct tgr_call *call)
 {
     char peer[TGR_PEER_MAX + 1];
@@ -145,12 +145,12 @@ static bool poll_once(struct tgr_transport *t, struct later_list *list)
     if (list->head == NULL) {
         pthread_mutex_lock(&t->poll_mu);
     } else if (pthread_mutex_trylock(&t->poll_mu) != 0) {
-        flush(list); /* somebody else polls, perhaps for long */
+        flush(list); /* another thread polls, perhaps for a long time */
         return true;
     }
     grpc_event event = grpc_completion_queue_next(t->cq, until, NULL);
     struct tgr_tag *tag = event.tag;
-    if (event.type != GRPC_OP_COMPLETE) { /* nothing else to do now, or for ever */
+    if (event.type != GRPC_OP_COMPLETE) { /* no event is ready, or the queue is shut down */
         pthread_mutex_unlock(&t->poll_mu);
         flush(list);
         return event.type != GRPC_QUEUE_SHUTDOWN;

@@ -1,9 +1,9 @@
-/* transport.h -- what the files of this folder share: the listener on gRPC core, and its calls.
+/* transport.h -- what the files of this folder share: the listener on gRPC's C core, and its calls.
  *
- * The services (../api) decide what is done with a call; here it is received and
- * answered. A posted slot (struct tgr_call) completes on a poller thread -> slot.c posts the next
- * one and tells the services of the call -> what they ask for starts a batch (call.c) -> its tag
- * comes back on a poller thread, which tells the services -> after the last tag comes gsv_closed.
+ * The services (../api) decide what a call does; this folder receives and answers it. A slot
+ * (struct tgr_call) is posted to gRPC and completes on a poller thread when a call arrives. slot.c
+ * then posts the next slot, and passes the call to the services. Each of their operations starts a
+ * gRPC batch (call.c), whose tag comes back on a poller thread. gsv_closed follows the last tag.
  */
 #ifndef STREAMIT_TRANSPORT_GRPC_CORE_TRANSPORT_H
 #define STREAMIT_TRANSPORT_GRPC_CORE_TRANSPORT_H
@@ -18,13 +18,13 @@ enum { TGR_ORDERS = 16, TGR_PEER_MAX = 127 };
 
 struct tgr_call;
 
-/* Slots that are posted for one method each, with its request message, and for all the others. */
+/* The kinds of slots. Produce and Fetch have their own, which include the request message. */
 enum tgr_slot { TGR_SLOT_PRODUCE, TGR_SLOT_FETCH, TGR_SLOT_ANY, TGR_SLOTS };
 
-/* The methods of the first two. */
+/* The method paths of the first two kinds. */
 extern const char *const tgr_paths[TGR_SLOT_ANY];
 
-/* What grpc_completion_queue_next gives back. */
+/* A tag, as grpc_completion_queue_next returns it. */
 struct tgr_tag {
     void (*fn)(struct tgr_tag *tag, bool ok);
     struct tgr_call *call;
@@ -35,19 +35,19 @@ struct tgr_transport {
     const struct sti_host *host;
     const struct gsv_conf *conf;
     struct tls *tls;      /* NULL: off */
-    uint64_t tls_version; /* of the files that gRPC has */
+    uint64_t tls_version; /* version of the TLS files that gRPC uses */
     grpc_server *server;
     grpc_completion_queue *cq;
     void *registered[TGR_SLOTS];
     pthread_t pollers[GSV_POLLERS_MAX];
     unsigned poller_count;
     int port;
-    /* Who polls; before one of `orders`, which are taken under it and held while produce calls of
-     * some connections are handled: they reach the services in the order of their arrival. */
+    /* poll_mu selects the thread that polls. One of `orders` is taken under it and held while a
+     * produce call is handled, so the calls of a connection reach the services in their order. */
     pthread_mutex_t poll_mu, orders[TGR_ORDERS];
     atomic_bool stopping; /* post no slots */
     atomic_bool shut_down;
-    struct tgr_tag shutdown_tag; /* without a function: sets shut_down */
+    struct tgr_tag shutdown_tag; /* has no function; its arrival sets shut_down */
     bool shutdown_begun;         /* main thread */
     struct sti_metric *poller_events;
 };
@@ -62,18 +62,19 @@ struct tgr_call {
     gpr_timespec deadline;
     grpc_metadata_array metadata;
     grpc_call_details details;  /* of TGR_SLOT_ANY */
-    grpc_byte_buffer *received; /* the message under way, or the one that came with the call */
+    grpc_byte_buffer *received; /* the message being read, or the one that came with the call */
     grpc_byte_buffer *sending, *last;
-    int cancelled; /* gRPC wants a place for it */
+    int cancelled; /* an output that gRPC requires */
 
-    pthread_mutex_t mu; /* what follows, and the start of batches */
-    unsigned pending;   /* batches under way, and a place on a poller's list */
-    bool read_wanted;   /* of the message that came with the call */
+    pthread_mutex_t mu; /* protects the fields below, and the start of batches */
+    unsigned pending;   /* batches in flight, plus 1 while it is in a poller's list */
+    bool read_wanted;   /* the services asked for the message that came with the call */
     bool metadata_sent, finished;
-    const struct tgr_tag *close_tag; /* of the batch that ends with the call; NULL: none yet */
-    bool gone;                       /* gRPC has said that the call has ended */
-    bool closed;                     /* the services have been told */
-    struct tgr_call *later_next;     /* of a poller */
+    /* The batch that completes when the call ends; NULL: none yet. */
+    const struct tgr_tag *close_tag;
+    bool gone;                   /* gRPC has reported the end of the call */
+    bool closed;                 /* gsv_closed has been called */
+    struct tgr_call *later_next; /* in a poller's list */
 };
 
 /* ---- slot.c: slots and pollers ---- */
@@ -87,24 +88,24 @@ bool tgr_later(struct gsv_rpc *rpc);
 extern const struct gsv_wire tgr_wire;
 
 struct tgr_call *tgr_call_new(struct tgr_transport *t, enum tgr_slot slot);
-/* Of a slot that no call came for. */
+/* Free a slot for which no call arrived. */
 void tgr_call_free(struct tgr_call *call);
-/* Behind tgr_call_begin: give the services the message that came with the call, if they want it,
- * and have gRPC tell when the call ends, if it is not answered yet. */
+/* Call this after tgr_call_begin. It delivers the message that came with the call, if the services
+ * asked for it. If the call is not finished yet, it asks gRPC to report its end. */
 void tgr_call_arrived(struct tgr_call *call);
-/* One thing less is under way: tell the services of the end, if this was the last. */
+/* Decrease `pending`, and call gsv_closed if the call has ended and nothing else is pending. */
 void tgr_call_settle(struct tgr_call *call);
 
 /* ---- request.c ---- */
-/* "127.0.0.1:6083", "[::1]:6083" */
+/* Write the client's address: "127.0.0.1:6083" or "[::1]:6083". */
 void tgr_peer_of(grpc_call *call, char out[TGR_PEER_MAX + 1]);
-/* The number of a connection. */
+/* The id of the connection with this client address. */
 uint64_t tgr_connection_id(const struct tgr_transport *t, const char *peer);
-/* Tell the services of the call. @return false: it is refused; free it */
+/* Pass a new call to the services. @return false if it was refused; the caller then frees it */
 bool tgr_call_begin(struct tgr_call *call, const char *peer, uint64_t connection);
 
 /* ---- secure.c ---- */
-/* For the port; the caller releases them. */
+/* Create the credentials of the port. The caller releases them. */
 grpc_server_credentials *tgr_credentials(struct tgr_transport *t);
 /* The name in the client's certificate; "": it has no certificate.
  * @return false: the name is invalid, and the call has been cancelled */
