@@ -76,6 +76,10 @@ uint64_t cursor_get64(struct cursor *cur)
 
 uint64_t cursor_get_uvarint(struct cursor *cur)
 {
+    if (cur->at != cur->end && cur->left > 0 && !cur->failed && *cur->at < 0x80) {
+        cur->left--; /* most varints have one byte */
+        return *cur->at++;
+    }
     uint64_t value = 0;
     for (unsigned shift = 0; shift < 64; shift += 7) {
         uint8_t byte = cursor_get8(cur);

@@ -18,12 +18,11 @@ enum { KEY_RECORDS = (14 << 3) | 2, FIRST_BYTES = 4096 };
 /* ---- headers only ---- */
 
 /* Decode the header of the next batch, without consuming it. */
-static int peek_header(const struct gsv_reader *reader, uint64_t end, struct sti_batch_header *out,
-                       struct sti_err *err)
+static int peek_header(const struct cursor *cur, struct sti_batch_header *out, struct sti_err *err)
 {
-    struct gsv_reader at = *reader;
+    struct cursor at = *cur;
     uint8_t head[STI_BATCH_HEADER_LEN];
-    if (!gsv_read_bytes(&at, end, sizeof head, head)) {
+    if (!cursor_copy(&at, head, sizeof head)) {
         return sti_err_set(err, STI_E_DATA_LOSS, "a batch header is truncated");
     }
     int rc = sti_batch_header_decode(head, sizeof head, out, err);
@@ -35,13 +34,11 @@ static int peek_header(const struct gsv_reader *reader, uint64_t end, struct sti
 
 bool gsv_batches_compressed(const struct sti_slice *slices, size_t count)
 {
-    uint64_t end = sti_slices_len(slices, count);
-    struct gsv_reader reader;
     struct sti_batch_header header = {0};
     bool compressed = false;
-    gsv_reader_init(&reader, slices, count);
-    while (!compressed && reader.pos < end && peek_header(&reader, end, &header, NULL) == STI_OK &&
-           gsv_read_bytes(&reader, end, header.total_len, NULL)) {
+    struct cursor cur = cursor_of_slices(slices, count);
+    while (!compressed && cur.left > 0 && peek_header(&cur, &header, NULL) == STI_OK &&
+           cursor_copy(&cur, NULL, header.total_len)) {
         compressed = (header.attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE;
     }
     return compressed;
@@ -89,19 +86,19 @@ static bool reserve(struct writer *w, size_t more)
 
 static size_t bytes_len(uint64_t len)
 {
-    return 1 + gsv_varint_len(len) + (size_t)len;
+    return 1 + uvarint_len(len) + (size_t)len;
 }
 
 static void put_varint(struct writer *w, unsigned number, uint64_t value)
 {
     w->bytes[w->len++] = (uint8_t)(number << 3);
-    w->len += gsv_varint_put(w->bytes + w->len, value);
+    w->len += store_uvarint(w->bytes + w->len, value);
 }
 
 static void put_head(struct writer *w, unsigned key, uint64_t len)
 {
     w->bytes[w->len++] = (uint8_t)key;
-    w->len += gsv_varint_put(w->bytes + w->len, len);
+    w->len += store_uvarint(w->bytes + w->len, len);
 }
 
 static void put_bytes(struct writer *w, unsigned number, const void *data, uint64_t len)
@@ -125,8 +122,8 @@ static size_t record_len(const struct sti_record *record)
     const char *name;
     uint32_t name_len;
     int64_t value_len;
-    size_t len = 1 + gsv_varint_len((uint64_t)record->offset) + 1 +
-                 gsv_varint_len((uint64_t)record->timestamp);
+    size_t len =
+        1 + uvarint_len((uint64_t)record->offset) + 1 + uvarint_len((uint64_t)record->timestamp);
     len += record->key == NULL ? 0 : bytes_len(record->key_len);
     len += record->value == NULL ? 0 : bytes_len(record->value_len);
     while (sti_record_header_next(&pos, end, &name, &name_len, &value, &value_len) == STI_OK) {
@@ -179,7 +176,7 @@ static int decode_batch(struct gsv_decoding *d, struct writer *w, struct sti_bat
         }
         size_t size = record_len(&record);
         size_t whole = bytes_len(size);
-        bool must = w->len == 0 && d->one_at_least;
+        bool must = w->len == 0 && d->allow_oversized;
         if (!must && w->len + whole > d->bytes_max) {
             d->next_offset = record.offset;
             return STI_E_END;
@@ -195,50 +192,43 @@ static int decode_batch(struct gsv_decoding *d, struct writer *w, struct sti_bat
     return rc == STI_E_END ? STI_OK : rc;
 }
 
-/* Get the next `len` bytes in one piece. They are copied only if they straddle slices.
+/* Get the next `len` bytes, which must exist, in one piece. They are copied only if they straddle
+ * slices.
  * @param owned  out: the copy, which the caller frees
- * @return NULL if they are missing, or if memory has run out */
-static const uint8_t *one_piece(struct gsv_reader *reader, uint64_t end, uint64_t len,
-                                uint8_t **owned)
+ * @return NULL if memory has run out */
+static const uint8_t *one_piece(struct cursor *cur, size_t len, uint8_t **owned)
 {
-    struct gsv_reader before = *reader;
-    struct sti_slice piece;
-    size_t pieces;
     *owned = NULL;
-    if (gsv_read_slices(reader, end, len, &piece, 1, &pieces)) {
-        return piece.data;
+    if (cursor_count_slices(cur, len) == 1) {
+        return cursor_get_bytes(cur, len);
     }
-    *reader = before;
-    if (len > end - before.pos) {
-        return NULL;
-    }
-    *owned = malloc((size_t)len);
+    *owned = malloc(len);
     if (*owned != NULL) {
-        (void)gsv_read_bytes(reader, end, len, *owned);
+        (void)cursor_copy(cur, *owned, len);
     }
     return *owned;
 }
 
 static int next_batch(struct gsv_decoding *d, struct writer *w, struct sti_batch_iter *iter,
-                      struct gsv_reader *reader, uint64_t end, struct sti_err *err)
+                      struct cursor *cur, struct sti_err *err)
 {
     struct sti_batch_header header = {0};
     uint8_t *owned;
     int64_t begin = d->next_offset;
-    int rc = peek_header(reader, end, &header, err);
+    int rc = peek_header(cur, &header, err);
     if (rc != STI_OK) {
         return rc;
     }
-    if (header.total_len > end - reader->pos) {
+    if (header.total_len > cur->left) {
         return sti_err_set(err, STI_E_DATA_LOSS, "a batch is truncated");
     }
-    const uint8_t *data = one_piece(reader, end, header.total_len, &owned);
+    const uint8_t *data = one_piece(cur, header.total_len, &owned);
     if (data == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a batch of %llu bytes",
                            (unsigned long long)header.total_len);
     }
-    int64_t base = header.base_offset, behind = sti_batch_last_offset(&header) + 1;
-    bool agrees = header.record_count == (int64_t)header.last_offset_delta + 1;
+    int64_t base = header.base_offset, after = sti_batch_last_offset(&header) + 1;
+    bool consistent = header.record_count == (int64_t)header.last_offset_delta + 1;
     struct sti_slice batch = sti_slice_borrow(data, (size_t)header.total_len);
     d->copied += owned == NULL ? 0 : header.total_len;
     rc = sti_batch_check(&batch, 1, STI_CHECK_CRC, header.total_len, &header, err);
@@ -251,29 +241,28 @@ static int next_batch(struct gsv_decoding *d, struct writer *w, struct sti_batch
     }
     free(owned);
     /* After a checksum error, use the header only if its fields are consistent. */
-    bool told = rc != STI_E_DATA_LOSS || agrees;
-    bool passed = rc == STI_OK || (w->len == 0 && rc != STI_E_END && rc != STI_E_NO_MEMORY && told);
+    bool plausible = rc != STI_E_DATA_LOSS || consistent;
+    bool passed =
+        rc == STI_OK || (w->len == 0 && rc != STI_E_END && rc != STI_E_NO_MEMORY && plausible);
     if (passed) {
-        d->next_offset = behind > begin ? behind : begin;
+        d->next_offset = after > begin ? after : begin;
     }
     return rc;
 }
 
 int gsv_batches_decode(struct gsv_decoding *d, struct sti_err *err)
 {
-    uint64_t end = sti_slices_len(d->slices, d->slice_count);
     struct writer writer = {.bytes = NULL};
     struct sti_batch_iter iter;
-    struct gsv_reader reader;
     int rc = STI_OK;
     memset(&iter, 0, sizeof iter);
-    gsv_reader_init(&reader, d->slices, d->slice_count);
+    struct cursor cur = cursor_of_slices(d->slices, d->slice_count);
     d->records = sti_slice_borrow(NULL, 0);
     d->next_offset = d->offset;
     d->last_epoch = -1;
     d->copied = 0;
-    while (rc == STI_OK && reader.pos < end) {
-        rc = next_batch(d, &writer, &iter, &reader, end, err);
+    while (rc == STI_OK && cur.left > 0) {
+        rc = next_batch(d, &writer, &iter, &cur, err);
     }
     sti_batch_iter_fini(&iter);
     if (writer.len == 0) {

@@ -16,9 +16,9 @@ bool gsv_batches_compressed(const struct sti_slice *slices, size_t count);
 struct gsv_decoding {
     const struct sti_slice *slices;
     size_t slice_count;
-    int64_t offset;     /* records before it are left out */
-    uint64_t bytes_max; /* limit on the encoded FetchResult.records */
-    bool one_at_least;  /* return the first record even if it is larger */
+    int64_t offset;       /* records before it are left out */
+    uint64_t bytes_max;   /* limit on the encoded FetchResult.records */
+    bool allow_oversized; /* return the first record even if it is larger */
     /* out */
     /* Field 14 of a FetchResult, which the caller releases; empty on failure. */
     struct sti_slice records;

@@ -221,7 +221,7 @@ void gsv_received(struct gsv_rpc *rpc, const struct sti_slice *slices, size_t co
 void gsv_sent(struct gsv_rpc *rpc)
 {
     net_share_touch(&rpc->share);
-    gsv_client_give(rpc, 0);
+    gsv_client_reduce_charge(rpc, 0);
     rpc->method->sent(rpc);
 }
 

@@ -50,7 +50,7 @@ int gsv_client_enter(struct gsv_rpc *rpc, uint64_t address, struct sti_err *err)
 void gsv_client_leave(struct gsv_rpc *rpc)
 {
     if (rpc->share.client != NULL) {
-        gsv_client_give(rpc, 0);
+        gsv_client_reduce_charge(rpc, 0);
         net_share_leave(&rpc->share);
     }
 }
@@ -81,7 +81,7 @@ int gsv_client_wait(struct gsv_rpc *rpc, struct sti_err *err)
                          "waiting_fetches_per_client_max", limit);
 }
 
-int gsv_client_take(struct gsv_rpc *rpc, uint64_t bytes, bool made, struct sti_err *err)
+int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, bool made, struct sti_err *err)
 {
     struct gsv *gsv = rpc->gsv;
     int64_t limit = gsv->conf->unread_bytes_per_client_max;
@@ -94,7 +94,7 @@ int gsv_client_take(struct gsv_rpc *rpc, uint64_t bytes, bool made, struct sti_e
     bool has_memory = !rpc->made || gsv->wire->take(rpc, bytes);
     if (!has_memory) {
         rpc->made = false;
-        gsv_client_give(rpc, 0);
+        gsv_client_reduce_charge(rpc, 0);
     }
     pthread_mutex_unlock(&rpc->mu);
     if (!has_memory) {
@@ -108,7 +108,7 @@ int gsv_client_take(struct gsv_rpc *rpc, uint64_t bytes, bool made, struct sti_e
                          "unread_bytes_per_client_max", limit);
 }
 
-void gsv_client_give(struct gsv_rpc *rpc, uint64_t left)
+void gsv_client_reduce_charge(struct gsv_rpc *rpc, uint64_t left)
 {
     pthread_mutex_lock(&rpc->mu);
     uint64_t bytes = net_share_release(&rpc->share, left);

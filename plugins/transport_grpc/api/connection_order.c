@@ -47,7 +47,7 @@ void gsv_lane_suspend(struct gsv_rpc *rpc)
 
 /* Pass the lane to the next queued call of the connection. @return that call; NULL if the lane is
  * free now */
-static struct gsv_rpc *hand_on(struct gsv_shard *shard, struct gsv_rpc *holder)
+static struct gsv_rpc *pass_on(struct gsv_shard *shard, struct gsv_rpc *holder)
 {
     struct gsv_rpc *before = NULL;
     pthread_mutex_lock(&shard->mu);
@@ -82,7 +82,7 @@ void gsv_lane_resume(struct gsv_rpc *rpc)
     struct gsv_shard *shard = gsv_shard_of(rpc);
     struct gsv_rpc *next;
     gsv_rpc_ref(rpc);
-    while ((next = hand_on(shard, rpc)) != NULL) {
+    while ((next = pass_on(shard, rpc)) != NULL) {
         gsv_rpc_unref(rpc);
         rpc = next;
         rpc->method->handle(rpc);

@@ -57,23 +57,14 @@ static enum kind child_kind(enum kind kind, uint32_t number)
 }
 
 /* Read the next length-delimited field, and skip fields of other types. */
-static bool next_bytes(struct gsv_reader *reader, const struct sti_slice *span, uint32_t *number,
-                       struct sti_slice *out)
+static bool next_bytes(struct cursor *cur, uint32_t *number, struct sti_slice *out)
 {
     uint32_t type;
-    while (reader->pos < span->len && gsv_read_key(reader, span->len, number, &type)) {
-        uint64_t len;
-        if (type != GSV_WIRE_BYTES) {
-            if (!gsv_skip_field(reader, span->len, type)) {
-                return false;
-            }
-            continue;
+    while (gsv_read_key(cur, number, &type)) {
+        if (type == GSV_WIRE_BYTES) {
+            return gsv_read_bytes(cur, out);
         }
-        if (!gsv_read_len(reader, span->len, &len)) {
-            return false;
-        }
-        *out = sti_slice_borrow(span->data + reader->pos, (size_t)len);
-        return gsv_read_bytes(reader, span->len, len, NULL);
+        (void)gsv_skip_field(cur, type); /* a failure ends the loop */
     }
     return false;
 }
@@ -81,12 +72,11 @@ static bool next_bytes(struct gsv_reader *reader, const struct sti_slice *span, 
 /* Copy the first field with that number as a string; "" if there is none. */
 static void text_of(const struct sti_slice *message, uint32_t wanted, char out[NAME_MAX_LEN])
 {
-    struct gsv_reader reader;
     struct sti_slice field;
     uint32_t number;
     out[0] = '\0';
-    gsv_reader_init(&reader, message, 1);
-    while (next_bytes(&reader, message, &number, &field)) {
+    struct cursor cur = cursor_of_slices(message, 1);
+    while (next_bytes(&cur, &number, &field)) {
         if (number == wanted && field.len < NAME_MAX_LEN) {
             memcpy(out, field.data, (size_t)field.len);
             out[field.len] = '\0';
@@ -98,11 +88,10 @@ static void text_of(const struct sti_slice *message, uint32_t wanted, char out[N
 /* True if the descriptor `scope` defines `symbol`, which is relative to it. */
 static bool defines(enum kind kind, const struct sti_slice *scope, const char *symbol)
 {
-    struct gsv_reader reader;
     struct sti_slice child;
     uint32_t number;
-    gsv_reader_init(&reader, scope, 1);
-    while (next_bytes(&reader, scope, &number, &child)) {
+    struct cursor cur = cursor_of_slices(scope, 1);
+    while (next_bytes(&cur, &number, &child)) {
         enum kind what = child_kind(kind, number);
         char name[NAME_MAX_LEN];
         if (what == KIND_FILE) {
@@ -134,11 +123,10 @@ static struct sti_slice descriptor_set(void)
 bool gsv_descriptor_by_name(const char *file, struct sti_slice *out)
 {
     struct sti_slice set = descriptor_set();
-    struct gsv_reader reader;
     uint32_t number;
     char name[NAME_MAX_LEN];
-    gsv_reader_init(&reader, &set, 1);
-    while (next_bytes(&reader, &set, &number, out)) {
+    struct cursor cur = cursor_of_slices(&set, 1);
+    while (next_bytes(&cur, &number, out)) {
         text_of(out, 1, name);
         if (strcmp(name, file) == 0) {
             return true;
@@ -150,11 +138,10 @@ bool gsv_descriptor_by_name(const char *file, struct sti_slice *out)
 bool gsv_descriptor_by_symbol(const char *symbol, struct sti_slice *out)
 {
     struct sti_slice set = descriptor_set();
-    struct gsv_reader reader;
     uint32_t number;
     char package[NAME_MAX_LEN];
-    gsv_reader_init(&reader, &set, 1);
-    while (next_bytes(&reader, &set, &number, out)) {
+    struct cursor cur = cursor_of_slices(&set, 1);
+    while (next_bytes(&cur, &number, out)) {
         text_of(out, 2, package);
         size_t len = strlen(package);
         if (strncmp(symbol, package, len) == 0 && symbol[len] == '.' &&
@@ -168,13 +155,12 @@ bool gsv_descriptor_by_symbol(const char *symbol, struct sti_slice *out)
 static void services_of(const struct sti_slice *file, void (*visit)(void *arg, const char *name),
                         void *arg)
 {
-    struct gsv_reader reader;
     struct sti_slice child;
     uint32_t number;
     char package[NAME_MAX_LEN], name[NAME_MAX_LEN], full[2 * NAME_MAX_LEN];
     text_of(file, 2, package);
-    gsv_reader_init(&reader, file, 1);
-    while (next_bytes(&reader, file, &number, &child)) {
+    struct cursor cur = cursor_of_slices(file, 1);
+    while (next_bytes(&cur, &number, &child)) {
         if (child_kind(KIND_FILE, number) == KIND_SERVICE) {
             text_of(&child, 1, name);
             (void)snprintf(full, sizeof full, "%s.%s", package, name);
@@ -187,10 +173,9 @@ void gsv_descriptor_services(void (*visit)(void *arg, const char *name), void *a
 {
     struct sti_slice set = descriptor_set();
     struct sti_slice file;
-    struct gsv_reader reader;
     uint32_t number;
-    gsv_reader_init(&reader, &set, 1);
-    while (next_bytes(&reader, &set, &number, &file)) {
+    struct cursor cur = cursor_of_slices(&set, 1);
+    while (next_bytes(&cur, &number, &file)) {
         services_of(&file, visit, arg);
     }
 }

@@ -161,7 +161,7 @@ static bool is_compressed(const struct sti_fetch_row *row)
     return !in_memory(row) || gsv_batches_compressed(row->slices, row->slice_count);
 }
 
-bool gsv_fetch_is_work(const struct gsv_fetch *fetch)
+bool gsv_fetch_needs_executor(const struct gsv_fetch *fetch)
 {
     const struct sti_fetch *call = &fetch->call;
     uint64_t bytes = 0;
@@ -174,7 +174,7 @@ bool gsv_fetch_is_work(const struct gsv_fetch *fetch)
     return work;
 }
 
-int gsv_fetch_take(struct gsv_fetch *fetch, struct sti_err *err)
+int gsv_fetch_charge(struct gsv_fetch *fetch, struct sti_err *err)
 {
     const struct sti_fetch *call = &fetch->call;
     uint64_t bytes = 0;
@@ -188,7 +188,7 @@ int gsv_fetch_take(struct gsv_fetch *fetch, struct sti_err *err)
         bytes = compressed || bytes > call->max_bytes / DECODED_TIMES ? call->max_bytes
                                                                       : bytes * DECODED_TIMES;
     }
-    return bytes == 0 ? STI_OK : gsv_client_take(fetch->rpc, bytes, fetch->decode, err);
+    return bytes == 0 ? STI_OK : gsv_client_charge(fetch->rpc, bytes, fetch->decode, err);
 }
 
 static void row_release(struct sti_fetch_row *row)
@@ -222,7 +222,7 @@ static void row_decode(const struct gsv *gsv, struct sti_fetch_row *row, uint64_
                              .slice_count = row->slice_count,
                              .offset = row->offset,
                              .bytes_max = row->max_bytes < left ? row->max_bytes : left,
-                             .one_at_least = first};
+                             .allow_oversized = first};
     int rc = gsv_batches_decode(&d, &row->err);
     if (rc != STI_OK) {
         row->status =
@@ -258,7 +258,9 @@ static int error_fill(struct gsv_rpc *rpc, struct net_arena *arena, struct sti_f
                       Streamit__V1__FetchResult *result, struct sti_err *err)
 {
     row_release(row);
-    result->high_watermark = row->status == STI_E_OFFSET_OUT_OF_RANGE ? result->high_watermark : -1;
+    if (row->status != STI_E_OFFSET_OUT_OF_RANGE) {
+        result->high_watermark = -1;
+    }
     result->error = gsv_error_new(arena, row->status, &row->err);
     if (result->error == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
@@ -343,7 +345,7 @@ static int answer(struct gsv_rpc *rpc, struct gsv_fetch *fetch, struct sti_err *
     if (outs == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
     }
-    int rc = gsv_fetch_take(fetch, err);
+    int rc = gsv_fetch_charge(fetch, err);
     for (; rc == STI_OK && count < call->row_count; count++) {
         struct sti_fetch_row *row = call->rows[count];
         if (row->status == STI_E_CANCELLED && atomic_load(&rpc->gsv->draining)) {
@@ -357,7 +359,7 @@ static int answer(struct gsv_rpc *rpc, struct gsv_fetch *fetch, struct sti_err *
         rc == STI_OK ? gsv_fetch_encode(&rpc->arena, outs, count, &slice_count) : NULL;
     gsv_fetch_out_free(outs, count);
     if (slices != NULL) {
-        gsv_client_give(rpc, sti_slices_len(slices, slice_count));
+        gsv_client_reduce_charge(rpc, sti_slices_len(slices, slice_count));
         gsv_rpc_answer(rpc, slices, slice_count);
         return STI_OK;
     }
@@ -377,7 +379,9 @@ static void finish(struct gsv_fetch *fetch)
         gsv_metrics_count(rpc, STI_E_CANCELLED, 0);
     } else {
         int rc = gsv_context_recheck(rpc, &err);
-        rc = rc == STI_OK ? answer(rpc, fetch, &err) : rc;
+        if (rc == STI_OK) {
+            rc = answer(rpc, fetch, &err);
+        }
         if (rc != STI_OK) {
             gsv_rpc_finish(rpc, rc, &err);
         }
@@ -400,7 +404,7 @@ static void on_fetched(struct sti_fetch *call)
     fetch->answered = true;
     pthread_mutex_unlock(&rpc->mu);
     gsv_unpark(rpc);
-    if (gsv_fetch_is_work(fetch)) {
+    if (gsv_fetch_needs_executor(fetch)) {
         fetch->task.run = on_task;
         host->post(host->ctx, &fetch->task);
     } else {
@@ -420,7 +424,9 @@ static void fetch_begin(struct gsv_rpc *rpc, struct gsv_fetch *fetch)
         rc = gsv_client_wait(rpc, &err);
     }
     gsv_rpc_ref(rpc); /* for the broker */
-    rc = rc != STI_OK ? rc : gsv_broker(gsv)->fetch(gsv->broker.self, &fetch->call, &err);
+    if (rc == STI_OK) {
+        rc = gsv_broker(gsv)->fetch(gsv->broker.self, &fetch->call, &err);
+    }
     if (rc != STI_OK) {
         gsv_unpark(rpc);
         gsv_rpc_finish(rpc, rc, &err);

@@ -46,9 +46,9 @@ struct gsv_fetch *gsv_fetch_new(struct gsv_rpc *rpc, uint32_t bytes_default,
 void gsv_fetch_cancel(struct gsv_rpc *rpc);
 /* True if decoding the result is too much work for a network thread. That is always so for
  * compressed batches, which can grow to any size. */
-bool gsv_fetch_is_work(const struct gsv_fetch *fetch);
-/* Charge the bytes of the response to the client's share. @return as gsv_client_take */
-int gsv_fetch_take(struct gsv_fetch *fetch, struct sti_err *err);
+bool gsv_fetch_needs_executor(const struct gsv_fetch *fetch);
+/* Charge the bytes of the response to the client's share. @return as gsv_client_charge */
+int gsv_fetch_charge(struct gsv_fetch *fetch, struct sti_err *err);
 /* Fill `out` from a completed row, and decode it if the client asked for that. The slices of a row
  * with an error are released.
  * @param left   in and out: the bytes that the message may still take

@@ -31,7 +31,7 @@ static uint64_t body_len(const struct gsv_fetch_out *out)
 {
     uint64_t len = streamit__v1__fetch_result__get_packed_size(&out->result);
     uint64_t batches = batches_len(out);
-    return batches == 0 ? len : len + 1 + gsv_varint_len(batches);
+    return batches == 0 ? len : len + 1 + uvarint_len(batches);
 }
 
 static size_t header_put(uint8_t *bytes, const struct gsv_fetch_out *out)
@@ -39,11 +39,11 @@ static size_t header_put(uint8_t *bytes, const struct gsv_fetch_out *out)
     size_t n = 0;
     uint64_t batches = batches_len(out);
     bytes[n++] = KEY_FIELD_15;
-    n += gsv_varint_put(bytes + n, body_len(out) + payload_len(out));
+    n += store_uvarint(bytes + n, body_len(out) + payload_len(out));
     n += streamit__v1__fetch_result__pack(&out->result, bytes + n);
     if (batches > 0) {
         bytes[n++] = KEY_FIELD_15;
-        n += gsv_varint_put(bytes + n, batches);
+        n += store_uvarint(bytes + n, batches);
     }
     return n;
 }
@@ -70,7 +70,7 @@ struct sti_slice *gsv_fetch_encode(struct net_arena *arena, struct gsv_fetch_out
     size_t slices_max = 1;
     for (size_t r = 0; r < count; r++) {
         uint64_t body = body_len(&outs[r]);
-        header_len += 1 + gsv_varint_len(body + payload_len(&outs[r])) + body;
+        header_len += 1 + uvarint_len(body + payload_len(&outs[r])) + body;
         slices_max += 2u + outs[r].row->slice_count;
     }
     struct sti_slice *slices = net_arena_alloc(arena, slices_max, sizeof *slices);

@@ -28,15 +28,14 @@ static void throttle(struct gsv_fetch *fetch, struct sti_fetch_row *row)
     if (ms > fetch->wait_ms) {
         return;
     }
-    fetch->pause_ms = ms > fetch->pause_ms ? ms : fetch->pause_ms;
+    fetch->pause_ms = MAX(fetch->pause_ms, ms);
     row->status = STI_OK;
     row->high_watermark = -1;
 }
 
 static void on_pause_over(struct sti_task *task)
 {
-    struct gsv_fetch *fetch =
-        (struct gsv_fetch *)(void *)((char *)task - offsetof(struct gsv_fetch, pause.task));
+    struct gsv_fetch *fetch = STI_CONTAINER_OF(task, struct gsv_fetch, pause.task);
     struct gsv_rpc *rpc = fetch->rpc;
     struct sti_err err;
     sti_err_clear(&err);
@@ -80,8 +79,8 @@ static void pause_cut(struct gsv_fetch *fetch)
 /* ---- a message ---- */
 
 /* Advance each row past what was sent, and remove the rows that have an error. */
-static void move_on(struct sti_fetch *call, struct gsv_fetch *fetch,
-                    const struct gsv_fetch_out *outs, size_t count)
+static void advance_rows(struct sti_fetch *call, struct gsv_fetch *fetch,
+                         const struct gsv_fetch_out *outs, size_t count)
 {
     uint32_t kept = 0;
     for (size_t i = 0; i < count; i++) {
@@ -108,8 +107,8 @@ static void move_on(struct sti_fetch *call, struct gsv_fetch *fetch,
 }
 
 /* Move the rows that must be sent to the front. @return their number */
-static size_t sift(const struct gsv_fetch *fetch, struct gsv_fetch_out *outs,
-                   struct gsv_fetch_out *news, size_t count)
+static size_t collect_updates(const struct gsv_fetch *fetch, struct gsv_fetch_out *outs,
+                              struct gsv_fetch_out *news, size_t count)
 {
     size_t n = 0;
     for (size_t i = 0; i < count; i++) {
@@ -153,7 +152,7 @@ static int answer(struct gsv_fetch *fetch, bool *sent, struct sti_err *err)
         net_arena_fini(&arena);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
     }
-    if (gsv_fetch_take(fetch, err) !=
+    if (gsv_fetch_charge(fetch, err) !=
         STI_OK) { /* fetch it again after the client has read other responses */
         sti_fetch_release(call);
         fetch->pause_ms =
@@ -168,7 +167,7 @@ static int answer(struct gsv_fetch *fetch, bool *sent, struct sti_err *err)
         first = first && outs[count].records.len == 0;
         progress = progress || outs[count].result.next_offset != row->offset;
     }
-    size_t n = rc == STI_OK ? sift(fetch, outs, news, count) : 0;
+    size_t n = rc == STI_OK ? collect_updates(fetch, outs, news, count) : 0;
     uint64_t silent_ms = fetch->silent_ms + fetch->pause_ms;
     *sent = n > 0 || (!progress && fetch->pause_ms == 0) || silent_ms > fetch->wait_ms;
     fetch->silent_ms = *sent ? 0 : silent_ms; /* nothing was sent: continue to fetch */
@@ -179,13 +178,13 @@ static int answer(struct gsv_fetch *fetch, bool *sent, struct sti_err *err)
         rc = sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
     }
     if (rc == STI_OK) {
-        move_on(call, fetch, outs, count);
+        advance_rows(call, fetch, outs, count);
     }
     gsv_fetch_out_free(outs, count);
     gsv_fetch_out_free(news, n);
     sti_fetch_release(call);
     /* Release the part of the charge that is not sent. */
-    gsv_client_give(fetch->rpc, slices == NULL ? 0 : sti_slices_len(slices, slice_count));
+    gsv_client_reduce_charge(fetch->rpc, slices == NULL ? 0 : sti_slices_len(slices, slice_count));
     if (rc == STI_OK && *sent) { /* the next round may begin at once */
         rc = send_response(fetch, slices, slice_count);
     }
@@ -210,7 +209,9 @@ static void step(struct gsv_fetch *fetch)
     bool closed = rpc->closed;
     pthread_mutex_unlock(&rpc->mu);
     int rc = closed ? STI_E_CANCELLED : gsv_context_continues(rpc, &err);
-    rc = rc == STI_OK ? answer(fetch, &sent, &err) : rc;
+    if (rc == STI_OK) {
+        rc = answer(fetch, &sent, &err);
+    }
     if (rc != STI_OK) {
         sti_fetch_release(&fetch->call);
         gsv_stream_end(fetch->rpc, rc, &err);
@@ -236,7 +237,7 @@ static void on_fetched(struct sti_fetch *call)
     pthread_mutex_lock(&rpc->mu);
     fetch->answered = true;
     pthread_mutex_unlock(&rpc->mu);
-    if (gsv_fetch_is_work(fetch)) {
+    if (gsv_fetch_needs_executor(fetch)) {
         fetch->task.run = on_step_task;
         host->post(host->ctx, &fetch->task);
     } else {

@@ -185,7 +185,7 @@ static void member_answered(struct gsv_rpc *rpc, const struct sti_group_poll *ca
     struct gsv_shard *shard = gsv_shard_of(rpc);
     struct gsv_member *oldest = NULL, **end = &shard->members;
     struct gsv_member *member =
-        !rpc->gsv->wire->tells_gone
+        !rpc->gsv->wire->reports_disconnect
             ? NULL
             : malloc(sizeof *member + strlen(call->group) + strlen(call->member) +
                      strlen(request->principal) + strlen(request->peer) + 4);
@@ -252,7 +252,7 @@ static bool member_lost(struct gsv *gsv, uint64_t connection, const char *group,
     return member != NULL;
 }
 
-void gsv_gone(struct gsv *gsv, uint64_t connection)
+void gsv_connection_closed(struct gsv *gsv, uint64_t connection)
 {
     while (member_lost(gsv, connection, NULL, NULL)) {
     }
@@ -286,7 +286,7 @@ static void poll_reply(struct gsv_rpc *rpc, const struct sti_group_poll *call)
     response.unchanged = call->unchanged;
     response.n_assigned = call->assigned_count;
     response.assigned = rows_out(rpc, call->assigned_count, call->assigned);
-    if (response.assigned != NULL && gsv_rpc_take(rpc, &response.base, &err) != STI_OK) {
+    if (response.assigned != NULL && gsv_rpc_charge(rpc, &response.base, &err) != STI_OK) {
         /* Act as if the response had been lost, so the next poll gets it. The member still needs
          * its id, or it would join a second time. */
         response.member_epoch = call->member_epoch;
@@ -391,7 +391,9 @@ void gsv_poll_assignment_handle(struct gsv_rpc *rpc)
     member_returns(rpc, request->group, request->member_id);
     int rc = member == NULL ? err.code : STI_OK;
     gsv_park(rpc);
-    rc = rc != STI_OK ? rc : gsv_client_wait(rpc, &err);
+    if (rc == STI_OK) {
+        rc = gsv_client_wait(rpc, &err);
+    }
     gsv_rpc_ref(rpc); /* for the broker */
     if (rc == STI_OK) {
         rc = STI_IFACE_HAS(broker, group_poll)

@@ -80,7 +80,9 @@ static void watch_send(struct watch *watch)
         struct sti_slice message =
             sti_slice_borrow(bytes, protobuf_c_message_pack(&response.base, bytes));
         watch->writing = gsv_rpc_send(rpc, &message, 1) == STI_OK;
-        watch->sent = watch->writing ? (int)response.status : watch->sent;
+        if (watch->writing) {
+            watch->sent = (int)response.status;
+        }
     }
     pthread_mutex_unlock(&rpc->mu);
 }
@@ -148,7 +150,7 @@ static void look(struct sti_task *task)
     pthread_mutex_unlock(&list->mu);
 }
 
-void gsv_watches_tell(struct gsv *gsv)
+void gsv_watches_notify(struct gsv *gsv)
 {
     pthread_mutex_lock(&gsv->watches->mu);
     for (struct watch *watch = gsv->watches->first; watch != NULL; watch = watch->next) {

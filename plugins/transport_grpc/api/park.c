@@ -9,13 +9,7 @@ void gsv_park(struct gsv_rpc *rpc)
 {
     struct gsv_shard *shard = gsv_shard_of(rpc);
     pthread_mutex_lock(&shard->mu);
-    rpc->parked = true;
-    rpc->park_prev = NULL;
-    rpc->park_next = shard->parked;
-    if (shard->parked != NULL) {
-        shard->parked->park_prev = rpc;
-    }
-    shard->parked = rpc;
+    list_push_front(&shard->parked, &rpc->parked);
     pthread_mutex_unlock(&shard->mu);
 }
 
@@ -23,17 +17,7 @@ void gsv_unpark(struct gsv_rpc *rpc)
 {
     struct gsv_shard *shard = gsv_shard_of(rpc);
     pthread_mutex_lock(&shard->mu);
-    if (rpc->parked) {
-        rpc->parked = false;
-        if (rpc->park_prev != NULL) {
-            rpc->park_prev->park_next = rpc->park_next;
-        } else {
-            shard->parked = rpc->park_next;
-        }
-        if (rpc->park_next != NULL) {
-            rpc->park_next->park_prev = rpc->park_prev;
-        }
-    }
+    list_remove(&rpc->parked);
     pthread_mutex_unlock(&shard->mu);
 }
 
@@ -41,14 +25,16 @@ static void shard_each(struct gsv_shard *shard, void (*visit)(struct gsv_rpc *rp
 {
     size_t count = 0, n = 0;
     pthread_mutex_lock(&shard->mu);
-    for (struct gsv_rpc *rpc = shard->parked; rpc != NULL; rpc = rpc->park_next) {
+    LIST_FOR_EACH (rpc, &shard->parked, struct gsv_rpc, parked) {
         count++;
     }
     /* Without memory no call is visited. Fetches then end by their own max_wait. */
     struct gsv_rpc **rpcs = (struct gsv_rpc **)calloc(count + 1, sizeof(void *));
-    for (struct gsv_rpc *rpc = shard->parked; rpcs != NULL && rpc != NULL; rpc = rpc->park_next) {
-        gsv_rpc_ref(rpc);
-        rpcs[n++] = rpc;
+    LIST_FOR_EACH (rpc, &shard->parked, struct gsv_rpc, parked) {
+        if (rpcs != NULL) {
+            gsv_rpc_ref(rpc);
+            rpcs[n++] = rpc;
+        }
     }
     pthread_mutex_unlock(&shard->mu);
     for (size_t i = 0; i < n; i++) {

@@ -42,17 +42,16 @@ static int malformed(struct sti_err *err, const char *message, const char *field
 }
 
 static int count_rows(const struct layout *layout, const struct sti_slice *spans, size_t count,
-                      uint64_t len, size_t *out, struct sti_err *err)
+                      size_t *out, struct sti_err *err)
 {
-    struct gsv_reader reader;
-    gsv_reader_init(&reader, spans, count);
+    struct cursor cur = cursor_of_slices(spans, count);
     *out = 0;
-    while (reader.pos < len) {
+    while (cur.left > 0) {
         uint32_t number, type;
-        if (!gsv_read_key(&reader, len, &number, &type)) {
+        if (!gsv_read_key(&cur, &number, &type)) {
             return malformed(err, layout->name, NULL);
         }
-        if (!gsv_skip_field(&reader, len, type)) {
+        if (!gsv_skip_field(&cur, type)) {
             return malformed(err, layout->name, number == REQUEST_PARTITIONS ? "partitions" : NULL);
         }
         *out += number == REQUEST_PARTITIONS;
@@ -86,17 +85,15 @@ static int cut(struct sti_err *err, const char *field)
     return malformed(err, "ProducePartition", field);
 }
 
-static int read_name(struct gsv_reader *reader, uint64_t len, uint64_t end,
-                     struct gsv_produce_row *row, struct sti_err *err)
+static int read_name(struct cursor *value, struct gsv_produce_row *row, struct sti_err *err)
 {
+    uint64_t len = value->left;
     if (len > STI_TOPIC_NAME_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "ProducePartition.topic: %llu bytes, at most %u",
                            (unsigned long long)len, STI_TOPIC_NAME_MAX);
     }
-    if (!gsv_read_bytes(reader, end, len, row->topic)) {
-        return cut(err, "topic");
-    }
+    (void)cursor_copy(value, row->topic, len);
     row->topic[len] = '\0';
     if (!gsv_text_valid((const uint8_t *)row->topic, (size_t)len)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -105,24 +102,24 @@ static int read_name(struct gsv_reader *reader, uint64_t len, uint64_t end,
     return STI_OK;
 }
 
-static int read_topic_id(struct gsv_reader *reader, uint64_t len, uint64_t end,
-                         struct gsv_produce_row *row, struct sti_err *err)
+static int read_topic_id(struct cursor *value, struct gsv_produce_row *row, struct sti_err *err)
 {
-    if (len != 0 && len != sizeof row->row.topic_id) {
+    if (value->left != 0 && value->left != sizeof row->row.topic_id) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "ProducePartition.topic_id: %llu bytes, expected 16",
-                           (unsigned long long)len);
+                           (unsigned long long)value->left);
     }
     memset(row->row.topic_id, 0, sizeof row->row.topic_id);
-    return gsv_read_bytes(reader, end, len, row->row.topic_id) ? STI_OK : cut(err, "topic_id");
+    (void)cursor_copy(value, row->row.topic_id, value->left);
+    return STI_OK;
 }
 
-static int read_number(struct gsv_reader *reader, uint64_t end, uint32_t number,
-                       struct gsv_produce_row *row, struct sti_err *err)
+static int read_number(struct cursor *cur, uint32_t number, struct gsv_produce_row *row,
+                       struct sti_err *err)
 {
     uint64_t value = 0;
     bool compression = number == PARTITION_COMPRESSION;
-    if (!gsv_read_varint(reader, end, &value)) {
+    if (!gsv_read_varint(cur, &value)) {
         return cut(err, compression ? "compression" : "partition");
     }
     if (!compression) {
@@ -150,38 +147,37 @@ static const char *field_name(uint32_t number)
 
 /* Decode one partition into a row. Its batch takes the first entries of `slices`, which has
  * `slices_max`. */
-static int read_row(struct gsv_reader *reader, uint64_t end, struct gsv_produce_row *row,
-                    struct sti_slice *slices, size_t slices_max, struct sti_err *err)
+static int read_row(struct cursor *cur, struct gsv_produce_row *row, struct sti_slice *slices,
+                    size_t slices_max, struct sti_err *err)
 {
     int rc = STI_OK;
     size_t slice_count = 0;
-    row->body = *reader;
-    row->body_end = end;
-    while (rc == STI_OK && reader->pos < end) {
+    row->body = *cur;
+    while (rc == STI_OK && cur->left > 0) {
         uint32_t number, type;
-        uint64_t len = 0;
-        if (!gsv_read_key(reader, end, &number, &type)) {
+        struct cursor value;
+        if (!gsv_read_key(cur, &number, &type)) {
             return cut(err, NULL);
         }
         const char *name = field_name(number);
         bool scalar = number == PARTITION_NUMBER || number == PARTITION_COMPRESSION;
         if (name == NULL) {
-            rc = gsv_skip_field(reader, end, type) ? STI_OK : cut(err, NULL);
+            rc = gsv_skip_field(cur, type) ? STI_OK : cut(err, NULL);
         } else if (type != (scalar ? GSV_WIRE_VARINT : GSV_WIRE_BYTES)) {
             rc = cut(err, name);
         } else if (scalar) {
-            rc = read_number(reader, end, number, row, err);
-        } else if (!gsv_read_len(reader, end, &len)) {
+            rc = read_number(cur, number, row, err);
+        } else if (!gsv_read_nested(cur, &value)) {
             rc = cut(err, name);
         } else if (number == PARTITION_TOPIC) {
-            rc = read_name(reader, len, end, row, err);
+            rc = read_name(&value, row, err);
         } else if (number == PARTITION_TOPIC_ID) {
-            rc = read_topic_id(reader, len, end, row, err);
+            rc = read_topic_id(&value, row, err);
         } else if (number == PARTITION_RECORDS) {
             row->record_count++;
-            rc = gsv_read_bytes(reader, end, len, NULL) ? STI_OK : cut(err, name);
-        } else if (!gsv_read_slices(reader, end, len, slices, slices_max, &slice_count)) {
-            rc = cut(err, name);
+        } else {
+            slice_count = cursor_get_slices(&value, value.left, false, slices, slices_max);
+            rc = value.failed ? cut(err, name) : STI_OK;
         }
     }
     if (rc == STI_OK && row->record_count > 0 && slice_count > 0) {
@@ -196,9 +192,8 @@ static int read_row(struct gsv_reader *reader, uint64_t end, struct gsv_produce_
 
 /* ---- the message ---- */
 
-static int read_scalar(const struct layout *layout, struct gsv_reader *reader, uint64_t end,
-                       uint32_t number, uint32_t type, struct gsv_produce *produce,
-                       struct sti_err *err)
+static int read_scalar(const struct layout *layout, struct cursor *cur, uint32_t number,
+                       uint32_t type, struct gsv_produce *produce, struct sti_err *err)
 {
     uint64_t value = 0;
     unsigned which = 0;
@@ -206,9 +201,9 @@ static int read_scalar(const struct layout *layout, struct gsv_reader *reader, u
         which++;
     }
     if (which == SCALARS) {
-        return gsv_skip_field(reader, end, type) ? STI_OK : malformed(err, layout->name, NULL);
+        return gsv_skip_field(cur, type) ? STI_OK : malformed(err, layout->name, NULL);
     }
-    if (type != GSV_WIRE_VARINT || !gsv_read_varint(reader, end, &value)) {
+    if (type != GSV_WIRE_VARINT || !gsv_read_varint(cur, &value)) {
         return malformed(err, layout->name, scalar_names[which]);
     }
     switch (which) {
@@ -260,30 +255,30 @@ static struct gsv_produce *produce_new(struct net_arena *arena, size_t row_count
     return produce;
 }
 
-static int read_request(const struct layout *layout, struct gsv_reader *reader, uint64_t len,
+static int read_request(const struct layout *layout, struct cursor *cur,
                         struct gsv_produce *produce, struct sti_slice *slices, size_t slices_max,
                         struct sti_err *err)
 {
     size_t i = 0;
     int rc = STI_OK;
-    while (rc == STI_OK && reader->pos < len) {
+    while (rc == STI_OK && cur->left > 0) {
         uint32_t number, type;
-        uint64_t row_len;
-        if (!gsv_read_key(reader, len, &number, &type)) {
+        struct cursor body;
+        if (!gsv_read_key(cur, &number, &type)) {
             return malformed(err, layout->name, NULL);
         }
         if (number != REQUEST_PARTITIONS) {
-            rc = read_scalar(layout, reader, len, number, type, produce, err);
+            rc = read_scalar(layout, cur, number, type, produce, err);
             continue;
         }
-        if (type != GSV_WIRE_BYTES || !gsv_read_len(reader, len, &row_len)) {
+        if (type != GSV_WIRE_BYTES || !gsv_read_nested(cur, &body)) {
             return malformed(err, layout->name, "partitions");
         }
         struct gsv_produce_row *row = &produce->rows[i++];
-        rc = read_row(reader, reader->pos + row_len, row, slices, slices_max, err);
+        rc = read_row(&body, row, slices, slices_max, err);
         slices += row->row.slice_count;
         slices_max -= row->row.slice_count;
-        produce->record_bytes += row->record_count > 0 ? row_len : 0;
+        produce->record_bytes += row->record_count > 0 ? row->body.left : 0;
     }
     return rc;
 }
@@ -293,11 +288,9 @@ int gsv_produce_decode(struct net_arena *arena, enum gsv_produce_kind kind,
                        struct gsv_produce **out, struct sti_err *err)
 {
     const struct layout *layout = &layouts[kind];
-    uint64_t len = sti_slices_len(spans, count);
     size_t row_count;
-    struct gsv_reader reader;
     *out = NULL;
-    int rc = count_rows(layout, spans, count, len, &row_count, err);
+    int rc = count_rows(layout, spans, count, &row_count, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -316,8 +309,8 @@ int gsv_produce_decode(struct net_arena *arena, enum gsv_produce_kind kind,
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request of %zu partitions",
                            row_count);
     }
-    gsv_reader_init(&reader, spans, count);
-    rc = read_request(layout, &reader, len, produce, slices, count + row_count, err);
+    struct cursor cur = cursor_of_slices(spans, count);
+    rc = read_request(layout, &cur, produce, slices, count + row_count, err);
     if (rc == STI_OK) {
         *out = produce;
     }

@@ -12,8 +12,7 @@ struct gsv_produce_row {
     char topic[STI_TOPIC_NAME_MAX + 1];
     /* The fields of this partition, among which are the records that records.h turns into a batch.
      */
-    struct gsv_reader body;
-    uint64_t body_end;
+    struct cursor body;
     uint32_t record_count; /* 0: the row carries a batch */
     int32_t codec;         /* enum sti_codec, for the records */
 };

@@ -30,7 +30,7 @@ enum { QUEUED_MAX = 2, RESPONSE_BYTES_MAX = 1 << 20 };
 /* One request. */
 struct item {
     struct stream *stream;
-    struct item *next, *prev; /* of the list that it is on */
+    struct list_node node; /* in `queued`, `open` or `answered` */
     struct net_arena arena;
     struct gsv_payload payload; /* until answered */
     struct gsv_produce *produce;
@@ -40,17 +40,13 @@ struct item {
     bool opened, encoded;
 };
 
-struct item_list {
-    struct item *head, *tail;
-};
-
 struct stream {
     struct sti_task task; /* first: the runner, on the executor */
     struct gsv_rpc *rpc;
     struct sti_admit admit;
     struct item *current; /* the item that the runner has started; only the runner uses it */
     /* This and the next fields: @locks rpc->mu */
-    struct item_list queued, open, answered;
+    struct list queued, open, answered;
     uint32_t queued_count, answered_count;
     uint32_t count;         /* requests whose response is not written yet */
     uint32_t writing_count; /* those of them in the message that is being written */
@@ -63,36 +59,18 @@ struct stream {
 
 /* Where the runner runs, which decides how much work it may do. */
 enum place {
-    ON_ARRIVAL,  /* on a network thread: only quick work */
-    ON_EXECUTOR, /* may also encode many records */
-    AT_TURN      /* may also submit one compressed request; see produce.h */
+    ON_ARRIVAL,     /* on a network thread: only quick work */
+    ON_EXECUTOR,    /* may also encode many records */
+    IN_INFLATE_SLOT /* may also submit one compressed request; see produce.h */
 };
 
 static void run_from(struct stream *stream, enum place place);
 
 /* ---- items ---- */
 
-static void item_list_push(struct item_list *list, struct item *item)
+static struct item *item_of(struct list_node *node)
 {
-    item->next = NULL;
-    item->prev = list->tail;
-    *(list->tail == NULL ? &list->head : &list->tail->next) = item;
-    list->tail = item;
-}
-
-static void item_list_remove(struct item_list *list, struct item *item)
-{
-    *(item->prev == NULL ? &list->head : &item->prev->next) = item->next;
-    *(item->next == NULL ? &list->tail : &item->next->prev) = item->prev;
-}
-
-static struct item *item_list_pop(struct item_list *list)
-{
-    struct item *item = list->head;
-    if (item != NULL) {
-        item_list_remove(list, item);
-    }
-    return item;
+    return LIST_OBJECT(node, struct item, node);
 }
 
 /* Takes the call's payload over. NULL when memory ran out; the payload is then gone. */
@@ -139,10 +117,10 @@ static void forget(struct stream *stream, uint32_t count)
 }
 
 /* @locks rpc->mu held */
-static void drop_all(struct stream *stream, struct item_list *list, uint32_t *count)
+static void drop_all(struct stream *stream, struct list *list, uint32_t *count)
 {
     struct item *item;
-    while ((item = item_list_pop(list)) != NULL) {
+    while ((item = item_of(list_pop_front(list))) != NULL) {
         item_free(item);
     }
     forget(stream, *count);
@@ -167,8 +145,8 @@ static void settle_unlock(struct stream *stream)
 {
     struct gsv_rpc *rpc = stream->rpc;
     bool settled = stream->ended && !stream->busy && !stream->writing && !stream->settled &&
-                   stream->queued.head == NULL && stream->open.head == NULL &&
-                   stream->answered.head == NULL;
+                   list_is_empty(&stream->queued) && list_is_empty(&stream->open) &&
+                   list_is_empty(&stream->answered);
     if (settled) {
         stream->settled = true;
         gsv_orders_fini(&stream->orders);
@@ -219,7 +197,7 @@ void gsv_produce_stream_received(struct gsv_rpc *rpc)
     if (item == NULL) {
         end_locked(stream, STI_E_NO_MEMORY, NULL);
     } else {
-        item_list_push(&stream->queued, item);
+        list_push_back(&stream->queued, &item->node);
         stream->queued_count++;
         stream->count++;
         sti_metric_add(rpc->gsv->stream_requests, 1);
@@ -250,9 +228,9 @@ static bool pack_answers(struct stream *stream, struct net_arena *arena, uint64_
         return false;
     }
     size_t bytes = 0;
-    struct item *item = stream->answered.head;
+    struct item *item = item_of(list_first(&stream->answered));
     for (; item != NULL && (response.n_results == 0 || bytes < RESPONSE_BYTES_MAX);
-         item = item->next) {
+         item = item_of(list_next(&stream->answered, &item->node))) {
         Streamit__V1__ProduceStreamResult *result = &results[response.n_results];
         streamit__v1__produce_stream_result__init(result);
         result->id = item->produce->id;
@@ -265,11 +243,11 @@ static bool pack_answers(struct stream *stream, struct net_arena *arena, uint64_
         response.results[response.n_results++] = result;
     }
     /* Requests that do not fit are not reported as answered yet. */
-    for (; item != NULL; item = item->next) {
-        through = item->produce->id - 1 < through ? item->produce->id - 1 : through;
+    for (; item != NULL; item = item_of(list_next(&stream->answered, &item->node))) {
+        through = MIN(through, item->produce->id - 1);
     }
     *count = response.n_results;
-    response.through = stream->through = through > stream->through ? through : stream->through;
+    response.through = stream->through = MAX(stream->through, through);
     return gsv_pack(arena, &response.base, out);
 }
 
@@ -279,7 +257,7 @@ static void write_start(struct stream *stream)
     struct gsv_rpc *rpc = stream->rpc;
     struct net_arena arena = {.blocks = NULL};
     struct sti_slice message;
-    if (stream->writing || rpc->flush_listed || stream->answered.head == NULL) {
+    if (stream->writing || rpc->flush_listed || list_is_empty(&stream->answered)) {
         return;
     }
     if (rpc->closed) {
@@ -287,8 +265,9 @@ static void write_start(struct stream *stream)
         return;
     }
     size_t count = stream->answered_count;
-    uint64_t through =
-        stream->open.head != NULL ? stream->open.head->produce->id - 1 : stream->last_id;
+    uint64_t through = !list_is_empty(&stream->open)
+                           ? item_of(list_first(&stream->open))->produce->id - 1
+                           : stream->last_id;
     if (!pack_answers(stream, &arena, through, &count, &message) ||
         gsv_rpc_send(rpc, &message, 1) != STI_OK) {
         /* End the stream: the client must not count a request as answered whose result it never
@@ -302,7 +281,7 @@ static void write_start(struct stream *stream)
     net_arena_fini(&arena);
     uint64_t now_us = sti_now_us(rpc->gsv->host);
     for (size_t i = 0; i < count; i++) {
-        struct item *item = item_list_pop(&stream->answered);
+        struct item *item = item_of(list_pop_front(&stream->answered));
         sti_histogram_record(gsv_metrics_of(rpc)->latency_us, now_us - item->request.received_us);
         item_free(item);
     }
@@ -349,8 +328,8 @@ static void on_produced(struct sti_produce *call)
     gsv_rpc_ref(rpc); /* another thread may settle the stream as soon as the lock is free */
     pthread_mutex_lock(&rpc->mu);
     gsv_orders_drop(item->produce);
-    item_list_remove(&stream->open, item);
-    item_list_push(&stream->answered, item);
+    list_remove(&item->node);
+    list_push_back(&stream->answered, &item->node);
     stream->answered_count++;
     if (stream->writing || rpc->flush_listed || !flush_later(rpc)) {
         write_start(stream);
@@ -416,7 +395,7 @@ static int decode(struct stream *stream, struct item *item, struct sti_err *err)
     if (rc == STI_OK) {
         stream->last_id = item->produce->id;
         stream->last_answered = item->produce->answered;
-        item_list_push(&stream->open, item);
+        list_push_back(&stream->open, &item->node);
         item->opened = true;
     }
     pthread_mutex_unlock(&rpc->mu);
@@ -432,7 +411,7 @@ static void refuse(struct stream *stream, struct item *item, int rc, const struc
     end_locked(stream, rc, err);
     if (item->opened) {
         gsv_orders_drop(item->produce);
-        item_list_remove(&stream->open, item);
+        list_remove(&item->node);
     }
     item_free(item);
     forget(stream, 1);
@@ -474,7 +453,7 @@ static void on_turn(struct sti_task *task)
     struct item *item = stream->current;
     stream->current = NULL;
     gsv_rpc_ref(rpc); /* once the role is passed on, the stream may end at any time */
-    bool runs = advance(stream, item, AT_TURN);
+    bool runs = advance(stream, item, IN_INFLATE_SLOT);
     gsv_inflate_done(rpc->gsv);
     if (runs) {
         run_from(stream, ON_EXECUTOR);
@@ -483,24 +462,23 @@ static void on_turn(struct sti_task *task)
 }
 
 /* Pass the role of the runner to the executor, which continues with `item`. */
-static void hand_on(struct stream *stream, struct item *item, enum place place)
+static void pass_on(struct stream *stream, struct item *item, enum place place)
 {
     const struct sti_host *host = stream->rpc->gsv->host;
     stream->current = item;
-    stream->task.run = place == AT_TURN ? on_turn : on_task;
-    if (place == AT_TURN) {
+    stream->task.run = place == IN_INFLATE_SLOT ? on_turn : on_task;
+    if (place == IN_INFLATE_SLOT) {
         gsv_inflate_post(stream->rpc->gsv, &stream->task);
     } else {
         host->post(host->ctx, &stream->task);
     }
 }
 
-static void on_room(struct sti_admit *admit)
+static void on_admitted(struct sti_admit *admit)
 {
-    struct stream *stream =
-        (struct stream *)(void *)((char *)admit - offsetof(struct stream, admit));
+    struct stream *stream = STI_CONTAINER_OF(admit, struct stream, admit);
     /* Post it: this runs inside a callback of the broker. */
-    hand_on(stream, stream->current, ON_EXECUTOR);
+    pass_on(stream, stream->current, ON_EXECUTOR);
 }
 
 /* Process one request as far as possible. @return false if the runner's role was passed on */
@@ -516,10 +494,10 @@ static bool advance(struct stream *stream, struct item *item, enum place place)
     }
     if (rc == STI_OK) {
         bool encodes = item->produce->record_bytes > GSV_INLINE_BYTES && !item->encoded;
-        needed = item->produce->compressed ? AT_TURN : encodes ? ON_EXECUTOR : ON_ARRIVAL;
+        needed = item->produce->compressed ? IN_INFLATE_SLOT : encodes ? ON_EXECUTOR : ON_ARRIVAL;
     }
     if (place < needed) {
-        hand_on(stream, item, needed);
+        pass_on(stream, item, needed);
         return false;
     }
     if (rc == STI_OK && item->produce->record_bytes > 0 && !item->encoded) {
@@ -532,9 +510,9 @@ static bool advance(struct stream *stream, struct item *item, enum place place)
         return true;
     }
     stream->admit.bytes = sti_produce_cost(&item->produce->call);
-    stream->admit.resume = on_room;
+    stream->admit.resume = on_admitted;
     stream->admit.request = &item->request;
-    stream->current = item; /* on_room may come before admit returns */
+    stream->current = item; /* on_admitted may come before admit returns */
     if (gsv_broker(gsv)->admit(gsv->broker.self, &stream->admit) != STI_OK) {
         return false;
     }
@@ -557,7 +535,7 @@ static void run_from(struct stream *stream, enum place place)
         if (rpc->closed) {
             drop_all(stream, &stream->queued, &stream->queued_count);
         }
-        item = item_list_pop(&stream->queued);
+        item = item_of(list_pop_front(&stream->queued));
         if (item == NULL) {
             break;
         }

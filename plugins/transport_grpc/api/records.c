@@ -51,60 +51,47 @@ static bool reserve(void **array, size_t *capacity, size_t wanted, size_t size)
     return true;
 }
 
-/* Get the next `len` bytes in one piece. They are copied only if they straddle spans. */
-static int gather(struct encoder *enc, struct gsv_reader *reader, uint64_t end, uint64_t len,
-                  struct sti_slice *out, struct sti_err *err)
+/* Get the bytes of a record in one piece. They are copied only if they straddle spans. */
+static int gather(struct encoder *enc, struct cursor *record, struct sti_slice *out,
+                  struct sti_err *err)
 {
-    struct sti_slice piece[1];
-    struct gsv_reader before = *reader;
-    size_t pieces;
-    if (gsv_read_slices(reader, end, len, piece, 1, &pieces)) {
-        *out = pieces == 1 ? piece[0] : sti_slice_borrow("", 0);
+    size_t len = (size_t)record->left;
+    if (cursor_count_slices(record, len) <= 1) {
+        *out = sti_slice_borrow(cursor_get_bytes(record, len), len);
         return STI_OK;
     }
-    *reader = before;
-    if (!reserve((void **)&enc->scratch, &enc->scratch_capacity, (size_t)len, 1)) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a record of %llu bytes",
-                           (unsigned long long)len);
+    if (!reserve((void **)&enc->scratch, &enc->scratch_capacity, len, 1)) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a record of %zu bytes", len);
     }
-    if (!gsv_read_bytes(reader, end, len, enc->scratch)) {
-        return cut(err, "ProducePartition.records");
-    }
+    (void)cursor_copy(record, enc->scratch, len);
     enc->copied += len;
-    *out = sti_slice_borrow(enc->scratch, (size_t)len);
+    *out = sti_slice_borrow(enc->scratch, len);
     return STI_OK;
 }
 
 /* Read a length-delimited value from a message that is in one piece. */
-static bool read_value(struct gsv_reader *reader, const struct sti_slice *message, uint32_t type,
-                       struct sti_slice *out)
+static bool read_value(struct cursor *cur, uint32_t type, struct sti_slice *out)
 {
-    uint64_t len;
-    if (type != GSV_WIRE_BYTES || !gsv_read_len(reader, message->len, &len)) {
-        return false;
-    }
-    *out = sti_slice_borrow(message->data + reader->pos, (size_t)len);
-    return gsv_read_bytes(reader, message->len, len, NULL);
+    return type == GSV_WIRE_BYTES && gsv_read_bytes(cur, out);
 }
 
 static int read_header(const struct sti_slice *message, struct sti_record_header *out,
                        struct sti_err *err)
 {
-    struct gsv_reader reader;
     struct sti_slice name = sti_slice_borrow("", 0), value = sti_slice_borrow(NULL, 0);
-    gsv_reader_init(&reader, message, 1);
-    while (reader.pos < message->len) {
+    struct cursor cur = cursor_of_slices(message, 1);
+    while (cur.left > 0) {
         uint32_t number, type;
-        if (!gsv_read_key(&reader, message->len, &number, &type)) {
+        if (!gsv_read_key(&cur, &number, &type)) {
             return cut(err, "Header");
         }
-        if (number == 1 && !read_value(&reader, message, type, &name)) {
+        if (number == 1 && !read_value(&cur, type, &name)) {
             return cut(err, "Header.key");
         }
-        if (number == 2 && !read_value(&reader, message, type, &value)) {
+        if (number == 2 && !read_value(&cur, type, &value)) {
             return cut(err, "Header.value");
         }
-        if (number > 2 && !gsv_skip_field(&reader, message->len, type)) {
+        if (number > 2 && !gsv_skip_field(&cur, type)) {
             return cut(err, "Header");
         }
     }
@@ -119,12 +106,11 @@ static int read_header(const struct sti_slice *message, struct sti_record_header
     return STI_OK;
 }
 
-static int add_header(struct encoder *enc, struct gsv_reader *reader,
-                      const struct sti_slice *message, uint32_t type, struct record *record,
+static int add_header(struct encoder *enc, struct cursor *cur, uint32_t type, struct record *record,
                       struct sti_err *err)
 {
     struct sti_slice header;
-    if (!read_value(reader, message, type, &header)) {
+    if (!read_value(cur, type, &header)) {
         return cut(err, "Record.headers");
     }
     if (!reserve((void **)&enc->headers, &enc->headers_capacity,
@@ -138,44 +124,41 @@ static int add_header(struct encoder *enc, struct gsv_reader *reader,
 static int read_record(struct encoder *enc, const struct sti_slice *message, struct record *record,
                        struct sti_err *err)
 {
-    struct gsv_reader reader;
     int rc = STI_OK;
     *record = (struct record){.timestamp_ms = 0};
-    gsv_reader_init(&reader, message, 1);
-    while (rc == STI_OK && reader.pos < message->len) {
+    struct cursor cur = cursor_of_slices(message, 1);
+    while (rc == STI_OK && cur.left > 0) {
         uint32_t number, type;
         uint64_t value = 0;
-        if (!gsv_read_key(&reader, message->len, &number, &type)) {
+        if (!gsv_read_key(&cur, &number, &type)) {
             return cut(err, "Record");
         }
         if (number == 1) {
-            rc = read_value(&reader, message, type, &record->key) ? STI_OK : cut(err, "Record.key");
+            rc = read_value(&cur, type, &record->key) ? STI_OK : cut(err, "Record.key");
         } else if (number == 2) {
-            rc = read_value(&reader, message, type, &record->value) ? STI_OK
-                                                                    : cut(err, "Record.value");
+            rc = read_value(&cur, type, &record->value) ? STI_OK : cut(err, "Record.value");
         } else if (number == 3) {
-            bool ok = type == GSV_WIRE_VARINT && gsv_read_varint(&reader, message->len, &value);
+            bool ok = type == GSV_WIRE_VARINT && gsv_read_varint(&cur, &value);
             rc = ok ? STI_OK : cut(err, "Record.timestamp_ms");
             record->timestamp_ms = (int64_t)value;
         } else if (number == 4) {
-            rc = add_header(enc, &reader, message, type, record, err);
+            rc = add_header(enc, &cur, type, record, err);
         } else {
-            rc = gsv_skip_field(&reader, message->len, type) ? STI_OK : cut(err, "Record");
+            rc = gsv_skip_field(&cur, type) ? STI_OK : cut(err, "Record");
         }
     }
     return rc;
 }
 
-static int encode_record(struct encoder *enc, struct gsv_reader *reader, uint64_t end,
-                         struct sti_err *err)
+static int encode_record(struct encoder *enc, struct cursor *cur, struct sti_err *err)
 {
     struct sti_slice message = sti_slice_borrow("", 0);
     struct record record = {.timestamp_ms = 0};
-    uint64_t len;
-    if (!gsv_read_len(reader, end, &len)) {
+    struct cursor bytes;
+    if (!gsv_read_nested(cur, &bytes)) {
         return cut(err, "ProducePartition.records");
     }
-    int rc = gather(enc, reader, end, len, &message, err);
+    int rc = gather(enc, &bytes, &message, err);
     if (rc == STI_OK) {
         rc = read_record(enc, &message, &record, err);
     }
@@ -201,16 +184,16 @@ static int encode_record(struct encoder *enc, struct gsv_reader *reader, uint64_
 static int encode_row(struct encoder *enc, struct gsv_produce_row *row, struct sti_slice *out,
                       struct sti_err *err)
 {
-    struct gsv_reader reader = row->body;
+    struct cursor cur = row->body;
     const uint8_t *data;
     size_t len;
     int rc = STI_OK;
-    while (rc == STI_OK && reader.pos < row->body_end) {
+    while (rc == STI_OK && cur.left > 0) {
         uint32_t number, type;
-        bool ok = gsv_read_key(&reader, row->body_end, &number, &type);
+        bool ok = gsv_read_key(&cur, &number, &type);
         if (ok && number == PARTITION_RECORDS) {
-            rc = encode_record(enc, &reader, row->body_end, err);
-        } else if (!ok || !gsv_skip_field(&reader, row->body_end, type)) {
+            rc = encode_record(enc, &cur, err);
+        } else if (!ok || !gsv_skip_field(&cur, type)) {
             return cut(err, "ProducePartition");
         }
     }

@@ -122,12 +122,12 @@ void gsv_rpc_answer(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
     finish(rpc, slices, count, STI_OK, NULL);
 }
 
-int gsv_rpc_take(struct gsv_rpc *rpc, const ProtobufCMessage *message, struct sti_err *err)
+int gsv_rpc_charge(struct gsv_rpc *rpc, const ProtobufCMessage *message, struct sti_err *err)
 {
     size_t len = protobuf_c_message_get_packed_size(message);
     return len <= SMALL_REPLY_BYTES || rpc->share.client == NULL
                ? STI_OK
-               : gsv_client_take(rpc, 2 * (uint64_t)len, true, err);
+               : gsv_client_charge(rpc, 2 * (uint64_t)len, true, err);
 }
 
 void gsv_rpc_reply(struct gsv_rpc *rpc, const ProtobufCMessage *message)
@@ -135,7 +135,7 @@ void gsv_rpc_reply(struct gsv_rpc *rpc, const ProtobufCMessage *message)
     struct sti_slice packed;
     struct sti_err err;
     int rc = rpc->method->changes ? STI_OK /* the outcome of a change is always reported */
-                                  : gsv_rpc_take(rpc, message, &err);
+                                  : gsv_rpc_charge(rpc, message, &err);
     if (rc != STI_OK) {
         gsv_rpc_finish(rpc, rc, &err);
     } else if (gsv_pack(&rpc->arena, message, &packed)) {
@@ -210,9 +210,8 @@ static void *unpack(struct net_arena *arena, const struct gsv_payload *payload,
     const uint8_t *data = spans[0].data;
     if (count != 1) {
         uint8_t *copy = net_arena_alloc_raw(arena, (size_t)len);
-        struct gsv_reader reader;
-        gsv_reader_init(&reader, spans, count);
-        if (copy == NULL || !gsv_read_bytes(&reader, len, len, copy)) {
+        struct cursor cur = cursor_of_slices(spans, count);
+        if (copy == NULL || !cursor_copy(&cur, copy, len)) {
             (void)sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request");
             return NULL;
         }

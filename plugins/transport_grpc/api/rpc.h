@@ -11,6 +11,8 @@
 
 #include <protobuf-c/protobuf-c.h>
 
+#include <sys/param.h>
+
 #include "services.h"
 #include "streamit/broker.h"
 #include "streamit/engine.h"
@@ -71,7 +73,7 @@ struct gsv_method_metrics {
  * produce calls. */
 struct gsv_shard {
     pthread_mutex_t mu;
-    struct gsv_rpc *parked;                  /* doubly linked through park_prev, park_next */
+    struct list parked;                      /* of struct gsv_rpc */
     struct gsv_rpc *holders;                 /* through lane_next: see connection_order.c */
     struct gsv_rpc *queue_head, *queue_tail; /* through lane_next */
     atomic_uint holder_count;
@@ -136,7 +138,7 @@ void gsv_rpc_answer(struct gsv_rpc *rpc, struct sti_slice *slices, size_t count)
 void gsv_rpc_reply(struct gsv_rpc *rpc, const ProtobufCMessage *message);
 /* Charge a long response to the client's unread bytes until it has been sent.
  * @return STI_OK, STI_E_THROTTLED (the client has too many unread bytes) */
-int gsv_rpc_take(struct gsv_rpc *rpc, const ProtobufCMessage *message, struct sti_err *err);
+int gsv_rpc_charge(struct gsv_rpc *rpc, const ProtobufCMessage *message, struct sti_err *err);
 /* End the call at once, and drop what has not been sent. */
 void gsv_rpc_cut(struct gsv_rpc *rpc, int code, const struct sti_err *err);
 /* Finish a stream and drop its reference. Only the first call has an effect. If the client is gone,
@@ -186,9 +188,9 @@ int gsv_client_wait(struct gsv_rpc *rpc, struct sti_err *err);
  * response at a time. A client's first response is always accepted.
  * @param made  the response is built in memory, so it also counts towards the memory budget
  * @return STI_OK, STI_E_THROTTLED */
-int gsv_client_take(struct gsv_rpc *rpc, uint64_t bytes, bool made, struct sti_err *err);
+int gsv_client_charge(struct gsv_rpc *rpc, uint64_t bytes, bool made, struct sti_err *err);
 /* Reduce the charge of the current response to `left` bytes. */
-void gsv_client_give(struct gsv_rpc *rpc, uint64_t left);
+void gsv_client_reduce_charge(struct gsv_rpc *rpc, uint64_t left);
 
 /* ---- connection_order.c: the order of the produce calls of one connection ---- */
 /* Check that a produce call is next on its connection. @return false if it was queued behind
@@ -282,7 +284,7 @@ void gsv_advertised_init(struct gsv *gsv);
 /* ---- health.c: watches ---- */
 int gsv_watches_new(struct gsv *gsv, struct sti_err *err);
 /* Send the present state to all watchers. */
-void gsv_watches_tell(struct gsv *gsv);
+void gsv_watches_notify(struct gsv *gsv);
 /* End all watches and the timer. */
 void gsv_watches_end(struct gsv *gsv);
 void gsv_watches_free(struct gsv *gsv);

@@ -250,7 +250,7 @@ int gsv_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
     struct gsv *gsv = *(struct gsv **)self;
     uint64_t now_us = sti_now_us(gsv->host);
     atomic_store(&gsv->draining, true);
-    gsv_watches_tell(gsv);
+    gsv_watches_notify(gsv);
     gsv_parked_each(gsv, drain);
     if (!wait_for(gsv, false, now_us + (uint64_t)deadline_ms * 500u)) {
         gsv_parked_each(gsv, cut);

@@ -20,6 +20,7 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
+#include "lib/base/list.h"
 #include "lib/http2/http2.h"
 #include "lib/net/arena.h"
 #include "lib/net/shares.h"
@@ -61,8 +62,8 @@ struct gsv_wire {
     void (*give)(struct gsv_rpc *rpc, uint64_t bytes);
     /* Free the call. Its last reference is gone. */
     void (*free)(struct gsv_rpc *rpc);
-    bool files;      /* slices may be ranges of a file that are not in memory */
-    bool tells_gone; /* the transport calls gsv_gone */
+    bool files;              /* slices may be ranges of a file that are not in memory */
+    bool reports_disconnect; /* the transport calls gsv_connection_closed */
     /* Refuse longer messages on this call before they take memory. NULL if the transport cannot.
      * @thread within gsv_begin */
     void (*limit)(struct gsv_rpc *rpc, uint64_t bytes);
@@ -128,13 +129,12 @@ struct gsv_rpc {
 
     /* Recursive: fetch_cancel runs under it, and may run `done` on the same thread. */
     pthread_mutex_t mu;
-    bool handled;      /* the method has its message */
-    bool closed;       /* the transport has ended it */
-    bool finished;     /* a final status has been sent */
-    bool with_broker;  /* the broker has a fetch that may be cancelled */
-    bool flush_listed; /* gsv_later was requested */
-    bool parked;       /* this and the next fields: @locks the shard's mu */
-    struct gsv_rpc *park_prev, *park_next;
+    bool handled;            /* the method has its message */
+    bool closed;             /* the transport has ended it */
+    bool finished;           /* a final status has been sent */
+    bool with_broker;        /* the broker has a fetch that may be cancelled */
+    bool flush_listed;       /* gsv_later was requested */
+    struct list_node parked; /* this and the next fields: @locks the shard's mu */
     struct gsv_rpc *lane_next;
     bool lane_holds;
     bool lane_suspended; /* @thread the handler's */
@@ -159,7 +159,7 @@ void gsv_later(struct gsv_rpc *rpc);
 void gsv_closed(struct gsv_rpc *rpc);
 
 /* A connection has closed. This comes after the gsv_closed of its calls. */
-void gsv_gone(struct gsv *gsv, uint64_t connection);
+void gsv_connection_closed(struct gsv *gsv, uint64_t connection);
 
 /* The headers that the services read, NULL-terminated: a transport may leave out the others. */
 extern const char *const gsv_header_names[];

@@ -4,6 +4,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/hash.h"
+
 enum { BUCKETS_FIRST = 16 };
 
 struct gsv_order {
@@ -19,20 +21,11 @@ struct gsv_order {
     char topic[];
 };
 
-static uint64_t hash_bytes(uint64_t h, const void *data, size_t len)
-{
-    const uint8_t *bytes = data;
-    for (size_t i = 0; i < len; i++) {
-        h = (h ^ bytes[i]) * 1099511628211u; /* FNV-1a */
-    }
-    return h;
-}
-
 static uint64_t row_hash(const struct sti_produce_row *row)
 {
-    uint64_t h = hash_bytes(14695981039346656037u, &row->partition, sizeof row->partition);
-    h = row->topic[0] != '\0' ? hash_bytes(h, row->topic, strlen(row->topic))
-                              : hash_bytes(h, row->topic_id, sizeof row->topic_id);
+    uint64_t h = hash64_bytes(HASH64_INIT, &row->partition, sizeof row->partition);
+    h = row->topic[0] != '\0' ? hash64_bytes(h, row->topic, strlen(row->topic))
+                              : hash64_bytes(h, row->topic_id, sizeof row->topic_id);
     return h ^ (h >> 32);
 }
 

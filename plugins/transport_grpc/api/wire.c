@@ -1,4 +1,4 @@
-/* wire.c -- see wire.h. */
+/* wire.c -- reads protobuf fields, checks UTF-8, and checks whole messages. */
 #include "wire.h"
 
 #include <string.h>
@@ -7,147 +7,53 @@ enum { DEPTH_MAX = 16 };
 
 #define FIELD_NUMBER_MAX 0x1fffffffu
 
-void gsv_reader_init(struct gsv_reader *reader, const struct sti_slice *spans, size_t count)
+bool gsv_read_varint(struct cursor *cur, uint64_t *out)
 {
-    *reader = (struct gsv_reader){.spans = spans, .count = count};
+    *out = cursor_get_uvarint(cur);
+    return !cur->failed;
 }
 
-/* Make the current span one that has bytes left. */
-static bool settle(struct gsv_reader *reader)
+bool gsv_read_key(struct cursor *cur, uint32_t *number, uint32_t *type)
 {
-    while (reader->index < reader->count && reader->inner >= reader->spans[reader->index].len) {
-        reader->index++;
-        reader->inner = 0;
-    }
-    return reader->index < reader->count;
-}
-
-bool gsv_read_varint(struct gsv_reader *reader, uint64_t end, uint64_t *out)
-{
-    uint64_t value = 0;
-    for (unsigned shift = 0; shift < 64; shift += 7) {
-        if (reader->pos >= end || !settle(reader)) {
-            return false;
-        }
-        uint8_t byte = reader->spans[reader->index].data[reader->inner];
-        reader->inner++;
-        reader->pos++;
-        if (shift == 63 && byte > 1) {
-            return false;
-        }
-        value |= (uint64_t)(byte & 0x7fu) << shift;
-        if ((byte & 0x80u) == 0) {
-            *out = value;
-            return true;
-        }
-    }
-    return false;
-}
-
-static bool key_split(uint64_t key, uint32_t *number, uint32_t *type)
-{
-    uint64_t n = key >> 3;
+    uint64_t key = cursor_get_uvarint(cur); /* 0 after a failure */
+    *number = (uint32_t)(key >> 3);
     *type = (uint32_t)(key & 7u);
-    *number = (uint32_t)n;
-    return n >= 1 && n <= FIELD_NUMBER_MAX &&
+    return key >> 3 >= 1 && key >> 3 <= FIELD_NUMBER_MAX &&
            (*type == GSV_WIRE_VARINT || *type == GSV_WIRE_FIXED64 || *type == GSV_WIRE_BYTES ||
             *type == GSV_WIRE_FIXED32);
 }
 
-bool gsv_read_key(struct gsv_reader *reader, uint64_t end, uint32_t *number, uint32_t *type)
+bool gsv_read_nested(struct cursor *cur, struct cursor *value)
 {
-    uint64_t key;
-    return gsv_read_varint(reader, end, &key) && key_split(key, number, type);
+    *value = cursor_split(cur, cursor_get_uvarint(cur));
+    return !cur->failed;
 }
 
-bool gsv_read_len(struct gsv_reader *reader, uint64_t end, uint64_t *len)
+bool gsv_read_bytes(struct cursor *cur, struct sti_slice *value)
 {
-    return gsv_read_varint(reader, end, len) && *len <= end - reader->pos;
+    size_t len = (size_t)cursor_get_uvarint(cur);
+    *value = sti_slice_borrow(cursor_get_bytes(cur, len), len);
+    return !cur->failed;
 }
 
-bool gsv_read_bytes(struct gsv_reader *reader, uint64_t end, uint64_t len, void *out)
-{
-    uint8_t *to = out;
-    if (reader->pos > end || len > end - reader->pos) {
-        return false;
-    }
-    while (len > 0) {
-        if (!settle(reader)) {
-            return false;
-        }
-        const struct sti_slice *span = &reader->spans[reader->index];
-        uint64_t n = span->len - reader->inner < len ? span->len - reader->inner : len;
-        if (to != NULL) {
-            memcpy(to, span->data + reader->inner, (size_t)n);
-            to += n;
-        }
-        reader->inner += n;
-        reader->pos += n;
-        len -= n;
-    }
-    return true;
-}
-
-bool gsv_read_slices(struct gsv_reader *reader, uint64_t end, uint64_t len, struct sti_slice *out,
-                     size_t out_max, size_t *out_count)
-{
-    *out_count = 0;
-    if (reader->pos > end || len > end - reader->pos) {
-        return false;
-    }
-    while (len > 0) {
-        if (!settle(reader) || *out_count == out_max) {
-            return false;
-        }
-        const struct sti_slice *span = &reader->spans[reader->index];
-        uint64_t n = span->len - reader->inner < len ? span->len - reader->inner : len;
-        out[(*out_count)++] = sti_slice_borrow(span->data + reader->inner, (size_t)n);
-        reader->inner += n;
-        reader->pos += n;
-        len -= n;
-    }
-    return true;
-}
-
-bool gsv_skip_field(struct gsv_reader *reader, uint64_t end, uint32_t type)
+bool gsv_skip_field(struct cursor *cur, uint32_t type)
 {
     uint64_t value;
     switch (type) {
     case GSV_WIRE_VARINT:
-        return gsv_read_varint(reader, end, &value);
+        return gsv_read_varint(cur, &value);
     case GSV_WIRE_FIXED64:
-        return gsv_read_bytes(reader, end, 8, NULL);
+        return cursor_copy(cur, NULL, 8);
     case GSV_WIRE_BYTES:
-        return gsv_read_len(reader, end, &value) && gsv_read_bytes(reader, end, value, NULL);
+        return cursor_copy(cur, NULL, cursor_get_uvarint(cur));
     case GSV_WIRE_FIXED32:
-        return gsv_read_bytes(reader, end, 4, NULL);
+        return cursor_copy(cur, NULL, 4);
     default:
         return false;
     }
 }
 
-size_t gsv_varint_len(uint64_t value)
-{
-    size_t len = 1;
-    while (value >= 0x80) {
-        value >>= 7;
-        len++;
-    }
-    return len;
-}
-
-size_t gsv_varint_put(uint8_t *out, uint64_t value)
-{
-    size_t len = 0;
-    while (value >= 0x80) {
-        out[len++] = (uint8_t)(value | 0x80u);
-        value >>= 7;
-    }
-    out[len++] = (uint8_t)value;
-    return len;
-}
-
-/* Bytes of the UTF-8 sequence at `data`, or 0 when it is not one (or a zero byte). */
+/* The length of the UTF-8 sequence at `data`; 0 if it is invalid or a zero byte. */
 static size_t utf8_step(const uint8_t *data, size_t len)
 {
     uint8_t b = data[0];
@@ -241,16 +147,15 @@ static bool walk_value(struct walk *walk, const ProtobufCFieldDescriptor *field,
 static bool walk_message(struct walk *walk, const ProtobufCMessageDescriptor *type,
                          const struct sti_slice *span, unsigned depth)
 {
-    struct gsv_reader reader;
-    gsv_reader_init(&reader, span, 1);
+    struct cursor cur = cursor_of_slices(span, 1);
     walk->why = "it is truncated or malformed";
     if (depth > DEPTH_MAX) {
         walk->why = "it is nested too deeply";
         return false;
     }
-    while (reader.pos < span->len) {
+    while (cur.left > 0) {
         uint32_t number, wire_type;
-        if (!gsv_read_key(&reader, span->len, &number, &wire_type)) {
+        if (!gsv_read_key(&cur, &number, &wire_type)) {
             return false;
         }
         if (walk->fields_left == 0) {
@@ -266,23 +171,16 @@ static bool walk_message(struct walk *walk, const ProtobufCMessageDescriptor *ty
             return false;
         }
         if (field == NULL || wire_type != GSV_WIRE_BYTES) {
-            if (!gsv_skip_field(&reader, span->len, wire_type)) {
+            if (!gsv_skip_field(&cur, wire_type)) {
                 return false;
             }
             continue;
         }
-        uint64_t len;
-        if (!gsv_read_len(&reader, span->len, &len)) {
-            return false;
-        }
-        struct sti_slice value = sti_slice_borrow(span->data + reader.pos, (size_t)len);
-        if (!walk_value(walk, field, &value, depth)) {
+        struct sti_slice value;
+        if (!gsv_read_bytes(&cur, &value) || !walk_value(walk, field, &value, depth)) {
             return false;
         }
         walk->why = "it is truncated or malformed";
-        if (!gsv_read_bytes(&reader, span->len, len, NULL)) {
-            return false;
-        }
     }
     return true;
 }

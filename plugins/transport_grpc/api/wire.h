@@ -1,15 +1,14 @@
-/* wire.h -- reading the protobuf wire format with every length checked.
+/* wire.h -- reads the protobuf wire format, with every length checked.
  *
- * Two readers. `struct gsv_reader` walks a message that lies scattered over spans of memory, copies
- * small fields together and hands large ones out as sub-ranges of the spans; Produce uses it, so
- * that a batch is never copied. gsv_wire_check() walks a whole message in one piece by its
- * descriptor before protobuf-c may unpack it: it bounds how much memory unpacking can take, and
- * refuses what protobuf-c accepts in silence (strings with a zero byte, invalid UTF-8).
+ * The gsv_read_* functions walk a message through a cursor. Produce uses them, so that a batch is
+ * never copied. gsv_wire_check walks a whole message by its descriptor before protobuf-c unpacks
+ * it. That bounds the memory of unpacking, and refuses strings that protobuf-c would accept: those
+ * with a zero byte or invalid UTF-8.
  *
  *     field: key varint (number << 3 | type) | value
  *     type 0 varint | 1 eight bytes | 2 length varint, bytes | 5 four bytes | 3, 4 groups: refused
  *
- * Nothing here allocates, keeps state between calls or depends on gRPC.
+ * Nothing here keeps state between calls or depends on gRPC.
  */
 #ifndef STREAMIT_TRANSPORT_GRPC_API_WIRE_H
 #define STREAMIT_TRANSPORT_GRPC_API_WIRE_H
@@ -19,8 +18,9 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "lib/base/cursor.h"
+#include "lib/base/encoding.h"
 #include "lib/net/arena.h"
-#include "streamit/slice.h"
 #include "streamit/status.h"
 
 enum gsv_wire_type {
@@ -30,43 +30,26 @@ enum gsv_wire_type {
     GSV_WIRE_FIXED32 = 5
 };
 
-/* A position in a scattered message. `pos` counts bytes from the start of the message; every read
- * takes the end that it must not pass, as such a count. A failed read leaves the reader anywhere;
- * the message is then dropped. */
-struct gsv_reader {
-    const struct sti_slice *spans;
-    size_t count;   /* spans */
-    size_t index;   /* subscript of the current span */
-    uint64_t inner; /* bytes consumed of the current span */
-    uint64_t pos;
-};
+/* Each of these reads one element, and returns false if it is truncated or malformed. */
 
-void gsv_reader_init(struct gsv_reader *reader, const struct sti_slice *spans, size_t count);
-bool gsv_read_varint(struct gsv_reader *reader, uint64_t end, uint64_t *out);
-/* A field's key; false also for number 0, numbers over 2^29 - 1 and groups. */
-bool gsv_read_key(struct gsv_reader *reader, uint64_t end, uint32_t *number, uint32_t *type);
-/* The length of a GSV_WIRE_BYTES field; false when it passes `end`. */
-bool gsv_read_len(struct gsv_reader *reader, uint64_t end, uint64_t *len);
-/* Copy `len` bytes to `out`, or skip them when out is NULL. */
-bool gsv_read_bytes(struct gsv_reader *reader, uint64_t end, uint64_t len, void *out);
-/* Append the next `len` bytes as borrowed slices of the spans, at most `out_max`. */
-bool gsv_read_slices(struct gsv_reader *reader, uint64_t end, uint64_t len, struct sti_slice *out,
-                     size_t out_max, size_t *out_count);
-/* Step over a field of any type. */
-bool gsv_skip_field(struct gsv_reader *reader, uint64_t end, uint32_t type);
+/* Read a field's key. Number 0, numbers above 2^29 - 1, and groups are malformed. */
+bool gsv_read_key(struct cursor *cur, uint32_t *number, uint32_t *type);
+/* Read the value of a GSV_WIRE_VARINT field. */
+bool gsv_read_varint(struct cursor *cur, uint64_t *out);
+/* Read the value of a GSV_WIRE_BYTES field, as a cursor over its bytes. */
+bool gsv_read_nested(struct cursor *cur, struct cursor *value);
+/* Read the value of a GSV_WIRE_BYTES field in place. The message must be in one piece. */
+bool gsv_read_bytes(struct cursor *cur, struct sti_slice *value);
+/* Skip the value of a field of any type. */
+bool gsv_skip_field(struct cursor *cur, uint32_t type);
 
-/* Bytes that `value` takes as a varint, 1..10. */
-size_t gsv_varint_len(uint64_t value);
-/* Write a varint. @return bytes written */
-size_t gsv_varint_put(uint8_t *out, uint64_t value);
-
-/* Valid UTF-8 without a zero byte? */
+/* True if the bytes are valid UTF-8 without a zero byte. */
 bool gsv_text_valid(const uint8_t *data, size_t len);
-/* Make it UTF-8: a question mark stands for each byte that is none. */
+/* Replace each byte that is not valid UTF-8 by a question mark. */
 void gsv_text_repair(uint8_t *data, size_t len);
 
-/* Is `data` a message of that type, with at most `fields_max` fields in it and its sub-messages?
- * Fields that the descriptor does not know are stepped over.
+/* Check that `data` is a message of that type, with at most `fields_max` fields in it and its
+ * sub-messages. Unknown fields are skipped.
  * @return STI_OK, STI_E_INVALID_ARGUMENT with the message's name and the reason */
 int gsv_wire_check(const ProtobufCMessageDescriptor *type, const uint8_t *data, size_t len,
                    size_t fields_max, struct sti_err *err);

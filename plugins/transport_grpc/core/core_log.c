@@ -34,8 +34,12 @@ static void core_log(gpr_log_func_args *args)
 void tgr_log_attach(const struct tgr_transport *t)
 {
     pthread_mutex_lock(&mu);
-    log_host = log_host == NULL ? t->host : log_host;
-    log_tls = log_tls == NULL ? t->tls : log_tls;
+    if (log_host == NULL) {
+        log_host = t->host;
+    }
+    if (log_tls == NULL) {
+        log_tls = t->tls;
+    }
     pthread_mutex_unlock(&mu);
     gpr_set_log_function(core_log);
 }
@@ -43,7 +47,11 @@ void tgr_log_attach(const struct tgr_transport *t)
 void tgr_log_detach(const struct tgr_transport *t)
 {
     pthread_mutex_lock(&mu);
-    log_host = log_host == t->host ? NULL : log_host;
-    log_tls = log_tls == t->tls ? NULL : log_tls;
+    if (log_host == t->host) {
+        log_host = NULL;
+    }
+    if (log_tls == t->tls) {
+        log_tls = NULL;
+    }
     pthread_mutex_unlock(&mu);
 }

@@ -24,7 +24,9 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     t->host = host;
     t->conf = conf;
     int rc = tls_new(host, tls, TLS_PORT_GRPC, &t->tls, err);
-    rc = rc == STI_OK ? gsv_new(host, conf, &tgr_wire, &t->gsv, err) : rc;
+    if (rc == STI_OK) {
+        rc = gsv_new(host, conf, &tgr_wire, &t->gsv, err);
+    }
     if (rc != STI_OK) {
         tls_free(t->tls);
         free(t);

@@ -4,6 +4,7 @@
 #include <grpc/support/time.h>
 #include <string.h>
 
+#include "lib/base/hash.h"
 #include "transport.h"
 
 enum { HEADERS_MAX = 16, TEXT_MAX = 256 };
@@ -29,25 +30,17 @@ void tgr_peer_of(grpc_call *call, char out[TGR_PEER_MAX + 1])
     gpr_free(peer);
 }
 
-static uint64_t hash(const char *text, size_t len)
-{
-    uint64_t h = 14695981039346656037u; /* FNV-1a */
-    for (size_t i = 0; i < len; i++) {
-        h = (h ^ (uint8_t)text[i]) * 1099511628211u;
-    }
-    return h;
-}
-
 uint64_t tgr_connection_id(const struct tgr_transport *t, const char *peer)
 {
-    return hash(peer, strlen(peer)) ^ hash(t->host->instance, strlen(t->host->instance));
+    return hash64_text(HASH64_INIT, peer) ^ hash64_text(HASH64_INIT, t->host->instance);
 }
 
 /* A hash of the peer's address without the port. */
 static uint64_t address_id(const char *peer)
 {
     const char *colon = strrchr(peer, ':');
-    uint64_t h = hash(peer, colon == NULL ? strlen(peer) : (size_t)(colon - peer));
+    uint64_t h =
+        hash64_bytes(HASH64_INIT, peer, colon == NULL ? strlen(peer) : (size_t)(colon - peer));
     return h ^ (h >> 29);
 }
 

@@ -108,7 +108,7 @@ static const struct gsv_wire wire = {.read = wire_read,
                                      .give = wire_give,
                                      .free = wire_free,
                                      .files = true,
-                                     .tells_gone = true};
+                                     .reports_disconnect = true};
 
 /* ---- callbacks of lib/http2 ------------------------------------------------------------------ */
 
@@ -147,7 +147,7 @@ static void on_closed(struct h2_call *h2, const struct h2_status *status)
 
 static void on_disconnected(void *ctx, uint64_t connection)
 {
-    gsv_gone(((struct listener *)ctx)->gsv, connection);
+    gsv_connection_closed(((struct listener *)ctx)->gsv, connection);
 }
 
 static const struct h2_events events = {.begin = on_begin,

@@ -60,11 +60,11 @@ static size_t request_slices(const uint8_t *head, size_t head_len, const char *t
     memcpy(part + n, topic, topic_len);
     n += topic_len;
     part[n++] = 0x7a;
-    n += gsv_varint_put(part + n, batch_len);
+    n += store_uvarint(part + n, batch_len);
     memcpy(all, head, head_len);
     len = head_len;
     all[len++] = 0x7a;
-    len += gsv_varint_put(all + len, n + batch_len);
+    len += store_uvarint(all + len, n + batch_len);
     memcpy(all + len, part, n);
     len += n;
     slices[0] = grpc_slice_from_copied_buffer((const char *)all, len);

@@ -172,7 +172,7 @@ static void test_limits(void **state)
                                      .slice_count = 1,
                                      .offset = offset,
                                      .bytes_max = max,
-                                     .one_at_least = true};
+                                     .allow_oversized = true};
             assert_int_equal(gsv_batches_decode(&d, &err), STI_OK);
             Streamit__V1__FetchResult *result = result_of(&d);
             assert_true(result->n_records == 1 || d.records.len <= max);
@@ -210,7 +210,7 @@ static void test_damage(void **state)
                                      .slice_count = 1,
                                      .offset = from,
                                      .bytes_max = BYTES_MAX * 4,
-                                     .one_at_least = true};
+                                     .allow_oversized = true};
             int rc = gsv_batches_decode(&d, &err);
             bool outside_crc = i < 16; /* offset, length, epoch: not covered by the checksum */
             if (from == 0) {

@@ -14,10 +14,8 @@
 
 static bool varint(const uint8_t *bytes, size_t len, uint64_t *out)
 {
-    struct sti_slice span = sti_slice_borrow(bytes, len);
-    struct gsv_reader reader;
-    gsv_reader_init(&reader, &span, 1);
-    return gsv_read_varint(&reader, len, out) && reader.pos == len;
+    struct cursor cur = cursor_of_bytes(bytes, len);
+    return gsv_read_varint(&cur, out) && cur.left == 0;
 }
 
 static void test_varint(void **state)
@@ -28,8 +26,8 @@ static void test_varint(void **state)
     for (size_t i = 0; i < sizeof values / sizeof values[0]; i++) {
         uint8_t bytes[10];
         uint64_t out = 7;
-        size_t len = gsv_varint_put(bytes, values[i]);
-        assert_int_equal(len, gsv_varint_len(values[i]));
+        size_t len = store_uvarint(bytes, values[i]);
+        assert_int_equal(len, uvarint_len(values[i]));
         assert_true(varint(bytes, len, &out));
         assert_int_equal(out, values[i]);
         for (size_t cut = 0; cut < len; cut++) {
@@ -50,39 +48,29 @@ static void test_keys(void **state)
         {0x00}, {0x0b}, {0x0c}, {0x0e}, {0x80, 0x80, 0x80, 0x80, 0x80, 0x01}};
     static const size_t lens[] = {1, 1, 1, 1, 6};
     for (size_t i = 0; i < sizeof lens / sizeof lens[0]; i++) {
-        struct sti_slice span = sti_slice_borrow(bad[i], lens[i]);
-        struct gsv_reader reader;
+        struct cursor cur = cursor_of_bytes(bad[i], lens[i]);
         uint32_t number, type;
-        gsv_reader_init(&reader, &span, 1);
-        assert_false(gsv_read_key(&reader, lens[i], &number, &type));
+        assert_false(gsv_read_key(&cur, &number, &type));
     }
 }
 
 static void test_bytes_over_spans(void **state)
 {
-    static const char text[] = "0123456789";
+    static const char text[] = "\007"
+                               "3456789"
+                               "\002x"; /* the second value is truncated */
     (void)state;
     for (size_t split = 0; split <= 10; split++) {
         struct sti_slice spans[3] = {sti_slice_borrow(text, split), sti_slice_borrow(text, 0),
                                      sti_slice_borrow(text + split, 10 - split)};
-        struct gsv_reader reader;
-        char out[10];
-        gsv_reader_init(&reader, spans, 3);
-        assert_true(gsv_read_bytes(&reader, 10, 3, NULL));
-        assert_true(gsv_read_bytes(&reader, 10, 7, out));
+        struct cursor cur = cursor_of_slices(spans, 3), value;
+        char out[7];
+        assert_true(gsv_read_nested(&cur, &value));
+        assert_int_equal(cursor_count_slices(&value, 7), split > 1 && split < 8 ? 2 : 1);
+        assert_true(cursor_copy(&value, out, 7));
         assert_memory_equal(out, "3456789", 7);
-        assert_false(gsv_read_bytes(&reader, 10, 1, out));
-        assert_false(gsv_read_bytes(&reader, 11, 1, out)); /* an end beyond the spans */
-
-        struct sti_slice slices[4];
-        size_t count;
-        gsv_reader_init(&reader, spans, 3);
-        assert_true(gsv_read_slices(&reader, 10, 10, slices, 4, &count));
-        assert_int_equal(count, split == 0 || split == 10 ? 1 : 2);
-        assert_int_equal(sti_slices_len(slices, count), 10);
-        gsv_reader_init(&reader, spans, 3);
-        assert_false(gsv_read_slices(&reader, 10, 11, slices, 4, &count));
-        assert_false(gsv_read_slices(&reader, 10, UINT64_MAX, slices, 4, &count));
+        assert_false(cursor_copy(&value, out, 1));
+        assert_false(gsv_read_nested(&cur, &value));
     }
 }
 
