@@ -1,22 +1,18 @@
-/* cleaner.c -- one partition is compacted once.
+/* cleaner.c -- one compaction run over one partition.
  *
- *   1. How far have the other replicas been compacted? (tombstone_horizon.c)
- *   2. Learn: read the headers of what was compacted before, for its producers; then everything
- * that is new, for its keys. When the memory for keys is full, the run ends there, and the next one
- *      goes on.
- *   3. Look through the segments, from the oldest on. One of which everything stays is left alone.
- *      At the first one that has less to keep, write what stays of it and of the segments behind it
- *      to a staged log, and put that in their place. Small segments are merged by that.
- *   4. Note how far the partition was compacted.
+ *   1. Ask the other replicas how far they are compacted (tombstone_horizon.c).
+ *   2. Rebuild the producer state from the headers of the clean part. Then read the dirty part to
+ *      build the offset map. If the map fills up, the run compacts only up to that offset.
+ *   3. Scan the segments, the oldest first. When one has records to remove, filter it and the
+ *      following segments into a staged log, which replaces them. This also merges small segments.
+ *   4. Save the checkpoint.
  *
- * Older segments are replaced first. So a tombstone never goes before the records that it deletes.
+ * Older segments are replaced first, so a tombstone never disappears before the records it deletes.
  *
- * A run is a chain of short tasks on the executor, each for one read or write. It holds the
- * partition's storage open, and ends early when the partition is closed, or when its log was cut or
- * repaired: what was read before may not be written back then. Damage ends it too. Reads and writes
- * are spread over time by compaction_bytes_per_s.
- *
- * Threads: one task at a time, so nothing here needs a lock but what the partition shares.
+ * A run is a chain of short tasks on the executor, one at a time, throttled by
+ * compaction_bytes_per_s. It keeps the storage of the partition open. It ends early when the
+ * partition closes, when it finds corruption, or when the log was truncated or repaired, because
+ * the data that it has read is then stale.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -26,31 +22,31 @@
 #include "lib/base/assert.h"
 
 enum {
-    READ_BYTES = 256 << 10,  /* of one task */
-    HEADERS = 2000,          /* of one task */
-    GROUP_BYTES = 512 << 20, /* of segments that are rewritten together, unless one is larger */
-    RETRY_CANCELLED_US = 1000000, /* until the next one, */
-    RETRY_FAILED_US = 600000000   /* and after a failure */
+    READ_BYTES = 256 << 10,       /* bytes that one task reads */
+    HEADERS = 2000,               /* batch headers that one task reads */
+    GROUP_BYTES = 512 << 20,      /* limit on segments that are rewritten together */
+    RETRY_CANCELLED_US = 1000000, /* delay before the next run, after a cancellation */
+    RETRY_FAILED_US = 600000000   /* delay before the next run, after a failure */
 };
 
 struct run {
-    struct sti_timer timer;      /* posts the next task; first */
-    struct sti_task strand_task; /* runs `held`, and `step` is next */
+    struct sti_timer timer;      /* its task runs the next step */
+    struct sti_task strand_task; /* runs `exclusive`, before `step` */
     int (*exclusive)(struct run *run);
     void (*step)(struct run *run);
     struct broker *broker;
     struct brk_partition *part;
     const struct sti_storage *vt;
     struct sti_storage_partition *store, *staged;
-    struct brk_compacted checkpoint; /* the partition, when the run began */
+    struct brk_compacted checkpoint; /* read at the start; the run updates and saves it */
     struct brk_horizon horizon;
     struct filter filter;
     struct output output;
     int64_t offset;               /* the next offset to read */
-    int64_t segment, segment_end; /* where the one that is looked at begins, and ends */
+    int64_t segment, segment_end; /* offsets of the current segment */
     uint64_t segment_bytes;
     uint32_t headers;
-    int status; /* of the last step */
+    int status; /* result of the last step */
     struct sti_err err;
     struct sti_storage_read read;
     struct sti_slice slice;
@@ -66,7 +62,7 @@ static void run_end(struct run *run);
 static void run_task(struct sti_task *task)
 {
     struct run *run = STI_CONTAINER_OF(task, struct run, timer.task);
-    if (run->status == STI_E_OFFSET_OUT_OF_RANGE || /* retention has taken what was to be read */
+    if (run->status == STI_E_OFFSET_OUT_OF_RANGE || /* retention has deleted the offset */
         (run->status == STI_OK && brk_partition_snapshot(run->part).closing)) {
         run->status = STI_E_CANCELLED;
     }
@@ -77,8 +73,7 @@ static void run_task(struct sti_task *task)
     }
 }
 
-/* Go on with a task of its own, when the rate allows it. Any thread; the caller uses `run` no more.
- */
+/* Schedule the next step, delayed by the rate limit. The caller must not use `run` afterwards. */
 static void resume(struct run *run)
 {
     const struct sti_host *host = run->broker->host;
@@ -92,7 +87,7 @@ static void resume(struct run *run)
     }
 }
 
-/* The step has ended with this status. */
+/* Finish a step. If `status` is STI_OK, continue with `step`; otherwise end the run. */
 static void step_done(struct run *run, int status, void (*step)(struct run *run))
 {
     run->status = status;
@@ -116,8 +111,8 @@ static void read_done(struct sti_storage_read *read, int status, const struct st
     io_done(run, status, err);
 }
 
-/* Read batches from `at` on that begin below `end`. `step` gets them in `slice`: none is the end.
- */
+/* Read the batches from `offset` up to `end`, and continue with `step`. At `end` it gets no
+ * slice. */
 static void read_next(struct run *run, int64_t end, void (*step)(struct run *run))
 {
     run->step = step;
@@ -135,8 +130,7 @@ static void read_next(struct run *run, int64_t end, void (*step)(struct run *run
     }
 }
 
-/* Show each batch that was read to `visit`, until that returns anything but STI_OK, and release
- * them. */
+/* Check each batch of the last read and pass it to `visit`, until one fails. Releases the slice. */
 static int each_batch(struct run *run, int (*visit)(struct run *run, const uint8_t *data,
                                                     const struct sti_batch_header *header))
 {
@@ -180,7 +174,7 @@ static void report(struct run *run)
     sti_metric_add(m->compaction_removed, run->removed_bytes);
     sti_metric_add(m->compaction_records, run->filter.removed);
     if (run->status == STI_E_CANCELLED) {
-        return; /* the next one begins again */
+        return; /* a later run starts over */
     }
     if (run->status != STI_OK) {
         if (run->err.msg[0] == '\0') {
@@ -216,13 +210,14 @@ static void run_end(struct run *run)
                                              : run->status == STI_E_CANCELLED
                                                  ? now + RETRY_CANCELLED_US
                                                  : now + RETRY_FAILED_US);
-    atomic_store(&part->compaction.running, false); /* last: the ticker reads it first */
+    /* Clear `running` after retry_us is set: the ticker reads them in the opposite order. */
+    atomic_store(&part->compaction.running, false);
     atomic_fetch_sub(&broker->compaction->running, 1);
-    brk_ticker_schedule(&broker->compaction->ticker, now); /* who is next? */
+    brk_ticker_schedule(&broker->compaction->ticker, now); /* start the next run */
     filter_fini(&run->filter);
     output_fini(&run->output);
     free(run);
-    brk_partition_read_end(part); /* the broker may be gone after it */
+    brk_partition_read_end(part); /* after this call the broker may be freed */
     brk_partition_unref(part);
 }
 
@@ -240,8 +235,8 @@ static void strand_run(struct sti_task *task)
     step_done(run, rc, run->step);
 }
 
-/* Run `held` on the strand, without an append under way, unless the log was cut or repaired since
- * the run began. */
+/* Run `exclusive` on the partition's strand while no append is in progress; then continue with
+ * `step`. The run is cancelled instead if the log was truncated or repaired since its start. */
 static void run_exclusive(struct run *run, int (*exclusive)(struct run *run),
                           void (*step)(struct run *run))
 {
@@ -254,7 +249,7 @@ static void run_exclusive(struct run *run, int (*exclusive)(struct run *run),
     }
 }
 
-/* Everything below the end was compacted. */
+/* Record that the log is compacted up to the end of the filter. */
 static int save_checkpoint(struct run *run)
 {
     STI_ASSERT_ON_STRAND(&run->part->strand);
@@ -275,7 +270,8 @@ static int swap_segments(struct run *run)
     int64_t end = run->output.next;
     int rc = STI_OK;
     run->vt->state(run->store, &before);
-    if (run->checkpoint.changed_end < run->filter.end) { /* from now on */
+    /* must be durable before a segment changes */
+    if (run->checkpoint.changed_end < run->filter.end) {
         run->checkpoint.changed_end = run->filter.end;
         rc = brk_compacted_save(run->part, &run->checkpoint, &run->err);
     }
@@ -289,10 +285,11 @@ static int swap_segments(struct run *run)
         run->vt->state(run->store, &after);
         run->removed_bytes += before.bytes > after.bytes ? before.bytes - after.bytes : 0;
     }
-    return rc == STI_E_PRECONDITION ? STI_E_CANCELLED : rc; /* retention was faster */
+    /* A failed precondition means that retention has deleted the segments meanwhile. */
+    return rc == STI_E_PRECONDITION ? STI_E_CANCELLED : rc;
 }
 
-/* The staged log is complete and synced, so the strand does not wait long. */
+/* Swap the staged log in. It is already synced, so appends are blocked only briefly. */
 static void replace(struct run *run)
 {
     run_exclusive(run, swap_segments, next_segment);
@@ -318,7 +315,7 @@ static void append_done(struct sti_storage_append *append, int status, const str
     io_done(STI_CONTAINER_OF(append, struct run, output.append), status, err);
 }
 
-/* Append what was collected, and go on with `step`. */
+/* Append the collected batches to the staged log, and continue with `step`. */
 static void append(struct run *run, void (*step)(struct run *run))
 {
     run->step = step;
@@ -362,7 +359,7 @@ static void write_batches(struct run *run)
     }
 }
 
-/* Rewrite the segment that is looked at, and some behind it. */
+/* Start to rewrite the current segment, and as many following ones as the limits allow. */
 static void stage(struct run *run)
 {
     struct sti_storage_space space = {.struct_size = sizeof space, .free_bytes = UINT64_MAX};
@@ -372,7 +369,7 @@ static void stage(struct run *run)
     if (STI_IFACE_HAS(run->vt, space)) {
         (void)run->vt->space(storage->self, &space, NULL);
     }
-    if (sum > space.free_bytes / 2) { /* the rest is for producers */
+    if (sum > space.free_bytes / 2) { /* leave half of the free space to producers */
         step_done(run,
                   sti_err_set(&run->err, STI_E_DISK_FULL,
                               "rewriting a segment needs %llu bytes, but only %llu are free",
@@ -397,7 +394,7 @@ static void stage(struct run *run)
     read_to_write(run);
 }
 
-/* @return STI_E_END: not all of it stays */
+/* Check one batch. @return STI_E_END if the segment must be rewritten */
 static int scan_batch(struct run *run, const uint8_t *data, const struct sti_batch_header *header)
 {
     int rc = filter_batch(&run->filter, header, data, NULL, NULL, &run->err);
@@ -433,7 +430,7 @@ static void next_segment(struct run *run)
     run->segment = run->offset;
     int rc = run->vt->segment(run->store, run->offset, &run->segment_end, &run->segment_bytes,
                               &newest_ms);
-    if (rc != STI_OK) { /* it was closed when the run began: the log has begun again elsewhere */
+    if (rc != STI_OK) { /* the segment has disappeared, so the log was reset */
         step_done(run, STI_E_CANCELLED, NULL);
         return;
     }
@@ -442,7 +439,7 @@ static void next_segment(struct run *run)
 
 /* ---- 2. keys and producers ----------------------------------------------------------------- */
 
-/* Only the number of producers is bounded here: no time has passed since they wrote. */
+/* Add a batch to the producer state. Only the number of producers is limited; none expires. */
 static int track_producer(struct run *run, const struct sti_batch_header *header)
 {
     const struct producers_limits limits = {.max = atomic_load(&run->part->config.producers_max)};
@@ -505,7 +502,7 @@ static void load_producers(struct run *run)
         step_done(run, rc, NULL);
     } else {
         run->offset = MAX(run->offset, run->checkpoint.end);
-        run->segment = run->offset; /* what is new begins here */
+        run->segment = run->offset; /* the dirty part starts here */
         read_next(run, run->filter.end, build_map);
     }
 }
@@ -549,7 +546,7 @@ bool brk_compact_begin(const struct brk_compact_plan *plan)
     run->offset = atomic_load(&part->offsets.log_start);
     run->checkpoint = brk_partition_snapshot(part).compacted;
     int64_t first = MAX(run->offset, run->checkpoint.end);
-    /* The first batch may begin before the log does. */
+    /* The base leaves a margin, because the first batch may begin before the log start offset. */
     if (!offset_map_init(&run->filter.map, (size_t)(conf->memory_bytes / conf->parallel),
                          first > INT32_MAX ? first - INT32_MAX : 0, secret)) {
         free(run);

@@ -1,15 +1,13 @@
-/* compaction.c -- which partition is compacted next?
+/* compaction.c -- chooses the partitions to compact.
  *
- * A ticker looks at all partitions of compacted topics. Of those that are due it takes the one with
- * the largest new part, until compaction_parallel are under way. When one has ended, it looks
- * again.
- *
- * A partition is due when
- *   - its new part is at least min.cleanable.dirty.ratio of it, or
- *   - a record of that part is older than max.compaction.lag.ms, or
+ * A ticker checks all partitions of compacted topics, and starts the due one with the highest dirty
+ * ratio, until compaction_parallel runs are in progress. It also runs when a run ends. The dirty
+ * part of a log is the part that was never compacted. A partition is due when
+ *   - its dirty ratio is at least min.cleanable.dirty.ratio, or
+ *   - its first dirty batch is older than max.compaction.lag.ms, or
  *   - a tombstone may be removed.
- * Only closed segments count that lie below the high watermark, are synced, and have no record that
- * is younger than min.compaction.lag.ms.
+ * A segment counts only if it is closed, synced and below the high watermark, and has no record
+ * younger than min.compaction.lag.ms.
  */
 #include "broker/compaction/compaction.h"
 
@@ -18,13 +16,13 @@
 
 #include "broker/catalog/catalog.h"
 
-enum { RATIO_ONE = 1000000 /* as in the settings */ };
+enum { RATIO_ONE = 1000000 /* topic settings store ratios in millionths */ };
 
-/* What a look at a partition has found. */
+/* The part of a partition that can be compacted. */
 struct usage {
-    int64_t end;           /* of the segments that can be compacted */
-    uint64_t clean, dirty; /* their bytes: compacted before, and new */
-    int64_t dirty_start;   /* where the new part begins */
+    int64_t end;           /* end offset of the segments that count */
+    uint64_t clean, dirty; /* bytes compacted before, and bytes never compacted */
+    int64_t dirty_start;   /* first offset of the dirty part */
     struct brk_compacted compacted;
 };
 
@@ -58,7 +56,7 @@ static int first_time(void *arg, const struct sti_batch_header *header)
     return 1;
 }
 
-/* How urgent is it? 0: not at all. */
+/* Return the priority of a partition: higher is more urgent, and 0 means that it is not due. */
 static uint64_t urgency(struct brk_partition *part, struct sti_storage_partition *store,
                         const struct topic_config *values, int64_t now_ms,
                         const struct usage *usage)
@@ -78,7 +76,7 @@ static uint64_t urgency(struct brk_partition *part, struct sti_storage_partition
     return first_ms < now_ms - values->max_compaction_lag_ms || expired ? 1 : 0;
 }
 
-/* The most urgent partition so far. */
+/* The most urgent partition so far, and the dirty bytes of all partitions that were checked. */
 struct candidate {
     struct brk_compact_plan plan;
     uint64_t urgency, dirty;
@@ -95,7 +93,7 @@ static void plan_release(struct brk_compact_plan *plan)
     }
 }
 
-/* @param part  with a reference, which is given */
+/* Make a partition the candidate if it is more urgent. Takes over the caller's reference. */
 static void consider(struct candidate *candidate, struct brk_partition *part,
                      const struct topic_config *values)
 {
@@ -165,7 +163,7 @@ static uint64_t tick(void *ctx)
     atomic_store(&part->compaction.running, true);
     atomic_fetch_add(&all->running, 1);
     if (brk_compact_begin(&candidate.plan)) {
-        return sti_now_us(broker->host); /* is there another one? */
+        return sti_now_us(broker->host); /* look for another partition at once */
     }
     atomic_fetch_sub(&all->running, 1);
     atomic_store(&part->compaction.running, false);

@@ -1,8 +1,5 @@
-/* compaction.h -- topics with cleanup.policy=compact keep the last record of each key.
- *
- * README.md has the rules. Each replica compacts its own copy of a partition, whether it leads or
- * not.
- */
+/* compaction.h -- log compaction: topics with cleanup.policy=compact keep the last record of each
+ * key. Every replica, leader or follower, compacts its own copy. README.md has the rules. */
 #ifndef STREAMIT_BROKER_COMPACTION_COMPACTION_H
 #define STREAMIT_BROKER_COMPACTION_COMPACTION_H
 
@@ -23,19 +20,23 @@ struct brk_compaction {
     _Atomic uint32_t running;
 };
 
+/* Initialize and free broker->compaction. `conf` is borrowed until brk_compaction_fini. */
 void brk_compaction_init(struct broker *broker, const struct brk_compaction_conf *conf);
 void brk_compaction_fini(struct broker *broker);
+/* Start the ticker that chooses partitions to compact. */
 void brk_compaction_start(struct broker *broker);
-/* Begin no more runs. Those that are under way end before their partitions are closed. */
+/* Start no more runs. A run in progress ends before its partition is closed. */
 void brk_compaction_stop(struct broker *broker);
 
-/* ---- tombstone_horizon.c: how far have all replicas been compacted? ---- */
+/* ---- tombstone_horizon.c -------------------------------------------------------------------- */
 
 struct brk_horizon {
-    void (*done)(struct brk_horizon *horizon); /* any thread, once */
+    void (*done)(struct brk_horizon *horizon); /* runs once, on any thread */
     _Atomic int64_t
-        end; /* every other replica was compacted up to there; INT64_MAX: there is none */
-    _Atomic uint32_t pending; /* questions, and one for who asks them */
+        /* All other replicas are compacted up to this offset. 0: unknown; INT64_MAX: there are
+         * none. */
+        end;
+    _Atomic uint32_t pending; /* open requests, plus one while they are being sent */
     int32_t partition_epoch;
     uint32_t count;
     struct brk_horizon_request {
@@ -43,18 +44,20 @@ struct brk_horizon {
         struct brk_horizon *horizon;
     } requests[CAT_REPLICATION_MAX];
 };
+/* Ask the other replicas how far they are compacted. Sets `end`, and then calls `done`. */
 void brk_horizon_query(struct brk_partition *part, struct brk_horizon *horizon);
 
-/* ---- cleaner.c: one partition is compacted once ---- */
+/* ---- cleaner.c ------------------------------------------------------------------------------ */
 
-/* What a run shall do. */
+/* The input of one compaction run. */
 struct brk_compact_plan {
-    struct brk_partition *part;          /* with a reference, and marked as `compacting` */
-    struct sti_storage_partition *store; /* of a read that has begun: the run ends it */
-    int64_t end;                         /* the end of a closed segment that may be compacted */
+    struct brk_partition *part;          /* holds a reference; `compaction.running` is set */
+    struct sti_storage_partition *store; /* from brk_partition_read_begin */
+    int64_t end;                         /* compact up to this segment boundary */
     int64_t now_ms, delete_retention_ms;
 };
-/* @return false: no memory; the plan is still the caller's */
+/* Start a run, which takes over the reference and the read of the plan.
+ * @return false if memory has run out; the caller then releases both */
 bool brk_compact_begin(const struct brk_compact_plan *plan);
 
 #endif /* STREAMIT_BROKER_COMPACTION_COMPACTION_H */

@@ -1,4 +1,4 @@
-/* filter.c -- see filter.h. */
+/* filter.c -- filters the records of batches. filter.h lists what is kept. */
 #include "broker/compaction/filter.h"
 
 #include <string.h>
@@ -30,7 +30,7 @@ int filter_map_batch(struct filter *filter, const uint8_t *data, size_t len, str
     return rc == STI_E_END ? STI_OK : rc;
 }
 
-/* When the tombstones of a batch may be removed. The first compaction decides that. */
+/* The time from which the tombstones of a batch may be removed. The first compaction sets it. */
 static int64_t horizon_of(const struct filter *filter, const struct sti_batch_header *header)
 {
     if ((header->attributes & STI_BATCH_DELETE_HORIZON) != 0) {
@@ -125,7 +125,7 @@ int filter_batch(struct filter *filter, const struct sti_batch_header *header, c
         }
     }
     int64_t horizon_ms = horizon_of(filter, header);
-    if (horizon_ms <= filter->now_ms) { /* another replica is behind: it will take a while */
+    if (horizon_ms <= filter->now_ms) { /* overdue because another replica lags: retry later */
         horizon_ms = filter->now_ms + MAX(filter->delete_retention_ms, RETRY_MS);
     }
     if (tombstones > 0 && (filter->horizon_ms == 0 || horizon_ms < filter->horizon_ms)) {

@@ -1,17 +1,15 @@
-/* offset_map.c -- see offset_map.h. Open addressing with linear probing; the hash is SipHash-2-4
- * with 128 bits.
- */
+/* offset_map.c -- a hash table with linear probing. The hash is SipHash-2-4 with 128 bits. */
 #include "broker/compaction/offset_map.h"
 
 #include <stdlib.h>
 #include <string.h>
 
-/* Slots in use: of 1000. Above that, a search for a key that is not there takes long. */
+/* Above this load, the search for a missing key becomes slow. */
 enum { LOAD_MAX_PERMILLE = 800 };
 
 struct __attribute__((packed)) offset_map_slot {
     uint64_t hash[2];
-    uint32_t distance; /* of the offset from the base, plus 1; 0: the slot is free */
+    uint32_t distance; /* offset - base + 1; 0: the slot is free */
 };
 
 struct sip {
@@ -88,7 +86,7 @@ void offset_map_fini(struct offset_map *map)
     map->slots = NULL;
 }
 
-/* The slot of a key, or the free one where it would be. */
+/* The slot of a key, or the free slot in which to insert it. */
 static struct offset_map_slot *find(const struct offset_map *map, const uint64_t hash[2])
 {
     uint64_t i = (uint64_t)((unsigned __int128)hash[0] * map->capacity >> 64);

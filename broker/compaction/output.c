@@ -1,4 +1,4 @@
-/* output.c -- see output.h. */
+/* output.c -- builds the appends of a compaction run from batches and gaps. */
 #include "broker/compaction/output.h"
 
 #include <stdlib.h>
@@ -26,7 +26,7 @@ void output_fini(struct output *out)
     *out = (struct output){.rows = NULL};
 }
 
-/* Make room for another batch. */
+/* Grow the arrays so that they can take one more batch. */
 static int reserve(struct output *out)
 {
     if (out->count == out->row_capacity) {
@@ -94,7 +94,7 @@ int output_add(struct output *out, const uint8_t *data, size_t len)
 {
     struct sti_batch_header header;
     int rc = sti_batch_header_decode(data, len, &header, NULL);
-    if (rc == STI_OK && header.base_offset > out->gap_end) { /* the log begins within a segment */
+    if (rc == STI_OK && header.base_offset > out->gap_end) { /* the log starts inside a segment */
         rc = output_skip(out, header.base_offset, header.leader_epoch);
     }
     if (rc == STI_OK) {

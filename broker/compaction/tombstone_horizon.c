@@ -1,12 +1,11 @@
-/* tombstone_horizon.c -- up to which offset has every replica of a partition been compacted?
+/* tombstone_horizon.c -- finds the offset up to which all replicas of a partition are compacted.
  *
- * Below that, no replica has an older record of a key that a tombstone deletes. So the
- * tombstone can be removed, and the key stays deleted, whatever replicas copy from each other
- * afterwards: after an absence, as a new replica, or to repair damage.
+ * Below that offset no replica has an older record for the key of a tombstone. So the tombstone can
+ * be removed, and replication or repair cannot bring the key back.
  *
- * The answers count only if all nodes know the partition in the same epoch. Otherwise a replica may
- * have joined meanwhile, and have copied older records from one that had not been compacted yet.
- * Without all answers nothing is agreed, and the tombstones stay until the next time.
+ * A response counts only if it has the same partition epoch as this node. Otherwise a new replica
+ * may have copied old records from an uncompacted one. If a response is missing, the horizon is 0
+ * and all tombstones stay until the next run.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -32,7 +31,7 @@ static void lower_end(struct brk_horizon *horizon, int64_t end)
     }
 }
 
-/* @thread the peer plugin's */
+/* @thread any thread of the peer plugin */
 static void on_response(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
     struct brk_horizon *horizon = STI_CONTAINER_OF(call, struct brk_horizon_request, call)->horizon;
@@ -90,7 +89,7 @@ void brk_horizon_query(struct brk_partition *part, struct brk_horizon *horizon)
         atomic_fetch_add(&horizon->pending, 1);
         if (brk_controller_call(broker, others[i], &request->call) != STI_OK) {
             lower_end(horizon, 0);
-            request_end(horizon); /* not the last one: who asks has one */
+            request_end(horizon); /* this function still holds a count */
         }
     }
     request_end(horizon);

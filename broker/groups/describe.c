@@ -1,7 +1,7 @@
-/* describe.c -- describes a group, and lists all groups.
+/* describe.c -- describes one group, and lists the groups of this node.
  *
- * A description asks the leaders first, so that the lag is that of now. The list goes from shard to
- * shard, since each has a strand of its own.
+ * A description queries the leaders first, so that the lag is current. A listing visits the shards
+ * one after another, each on its own strand.
  */
 #include "broker/groups/shard.h"
 
@@ -143,11 +143,11 @@ struct listing {
     struct sti_task task;
     struct broker *broker;
     struct sti_group_call *call;
-    struct grp_shard *shard; /* the one that it is on */
-    int32_t next;            /* partition to look at */
+    struct grp_shard *shard; /* the shard being visited */
+    int32_t next;            /* index of the next shard */
     int status;
     struct sti_err err;
-    struct sti_group_info *groups; /* malloc'ed, as are their names */
+    struct sti_group_info *groups; /* the listing owns the array and the names */
     uint32_t count, capacity;
 };
 
@@ -157,8 +157,9 @@ static int by_name(const void *a, const void *b)
     return strcmp(one->name, other->name);
 }
 
-/* Among the nodes that can own groups, the one with the next higher id, or else with the lowest.
- * -1: not known. Clients follow this ring, so that they need no right to describe the cluster. */
+/* Return the coordinator with the next higher node id, or else the lowest; -1 if it is not known.
+ * Clients follow this ring to list all groups, so they need no permission to describe the
+ * cluster. */
 static int32_t next_coordinator(struct broker *broker)
 {
     const struct cat_image *image = cat_get(broker->catalog);
@@ -230,7 +231,7 @@ static void list_add(struct listing *list, const struct grp_group *group)
                                                           .name = name};
 }
 
-/* Go on with the next shard, or answer. */
+/* Post the listing to the next shard, or complete the call after the last one. */
 static void listing_next(struct listing *list)
 {
     const struct sti_host *host = list->broker->host;
@@ -241,7 +242,7 @@ static void listing_next(struct listing *list)
         shard = groups->shards[list->next++];
     }
     list->shard = shard;
-    if (shard != NULL) { /* the list is the other strand's from here on */
+    if (shard != NULL) { /* after the post, the other strand owns the listing */
         host->strand_post(host->ctx, &shard->strand, &list->task);
     }
     pthread_mutex_unlock(&groups->mu);

@@ -1,4 +1,4 @@
-/* group.c -- see group.h. */
+/* group.c -- the state machine of a group: members, subscriptions, topics and assignment. */
 #include "broker/groups/group.h"
 
 #include <stdlib.h>
@@ -35,7 +35,7 @@ static bool table_grow(struct grp_table *table)
     grown.size = table->size == 0 ? SLOTS_FIRST : table->size * 2;
     grown.slots = calloc(grown.size, sizeof(*grown.slots));
     if (grown.slots == NULL) {
-        return table->size > 0; /* it only gets slower */
+        return table->size > 0; /* a full table still works, with longer chains */
     }
     for (uint32_t i = 0; i < table->size; i++) {
         struct grp_group *next;
@@ -169,7 +169,7 @@ static bool has_topics(const struct grp_subscription *subscription, const char *
     return same;
 }
 
-/* The subscription to these names, made if need be. NULL: no memory */
+/* Find or create the subscription with these names. @return NULL if memory has run out */
 static struct grp_subscription *subscription_get(struct grp_group *group, const char *const *topics,
                                                  uint32_t count)
 {
@@ -220,7 +220,7 @@ void grp_subscriptions_trim(struct grp_group *group)
     }
 }
 
-/* The member has another subscription, or none. */
+/* Move a member to another subscription, or to none. */
 static void subscription_set(struct grp_group *group, struct grp_member *member,
                              struct grp_subscription *subscription)
 {
@@ -231,7 +231,7 @@ static void subscription_set(struct grp_group *group, struct grp_member *member,
         subscription->members++;
     }
     if (old != NULL && --old->members == 0) {
-        old->checked_index = 0; /* it follows no topics meanwhile */
+        old->checked_index = 0; /* a past subscription tracks no topics */
         old->match_count = 0;
         grp_subscriptions_trim(group);
     }
@@ -298,7 +298,7 @@ struct grp_member *grp_add_member(struct grp_group *group, const char *id, const
     return member;
 }
 
-/* Nobody reads the partition any more. */
+/* Take a partition from its assignee. */
 static void release(struct grp_partition *p)
 {
     struct grp_member *member = p->assignee;
@@ -310,7 +310,7 @@ static void release(struct grp_partition *p)
     p->revoke_epoch = 0;
 }
 
-/* Mark what a member says that it reads. */
+/* Set or clear `reported` in the partitions that a poll lists as owned. */
 static void mark_reported(struct grp_group *group, const struct sti_group_poll *call, bool reported)
 {
     for (uint32_t i = 0; i < call->owned_count; i++) {
@@ -322,7 +322,7 @@ static void mark_reported(struct grp_group *group, const struct sti_group_poll *
     }
 }
 
-/* The member acts on the answer of `epoch`: what that left out, and it does not name, is free. */
+/* Release the member's partitions that were revoked up to `epoch` and are not `reported`. */
 static void release_revoked(struct grp_group *group, const struct grp_member *member, int32_t epoch)
 {
     for (uint32_t t = 0; t < group->topic_count; t++) {
@@ -336,7 +336,7 @@ static void release_revoked(struct grp_group *group, const struct grp_member *me
     }
 }
 
-/* A static member has been started again. Its predecessor reads nothing that it may keep. */
+/* Give a restarted static member a new id. Its revoked partitions are released at once. */
 static int replace_static_member(struct grp_group *group, struct grp_member *member,
                                  const struct sti_group_poll *call, const char *new_id,
                                  struct sti_err *err)
@@ -361,7 +361,7 @@ static int replace_static_member(struct grp_group *group, struct grp_member *mem
     return STI_OK;
 }
 
-/* @return the member that a call without a known id is of, in *out */
+/* Set *out to the member for a join request: a new one, or the existing static member. */
 static int join(struct grp_group *group, const struct sti_group_poll *call, const char *new_id,
                 struct grp_member **out, struct sti_err *err)
 {
@@ -379,7 +379,7 @@ static int join(struct grp_group *group, const struct sti_group_poll *call, cons
     return STI_OK;
 }
 
-/* @return the member that a call names, in *out */
+/* Set *out to the member with the id in the poll. Fails if it was removed or replaced. */
 static int find_caller(const struct grp_group *group, const struct sti_group_poll *call,
                        struct grp_member **out, struct sti_err *err)
 {
@@ -412,7 +412,7 @@ int grp_poll(struct grp_group *group, const struct sti_group_poll *call,
     if (member->subscription == NULL ||
         !has_topics(member->subscription, call->topics, call->topic_count)) {
         if (grp_subscribe(group, member, call->topics, call->topic_count) == NULL) {
-            if (member->subscription == NULL) { /* it has just joined */
+            if (member->subscription == NULL) { /* undo the join */
                 grp_remove_member(group, member);
             }
             *out = NULL;
@@ -626,7 +626,7 @@ bool grp_matches(const char *subscription, const char *topic)
         } else if (*subscription == *topic || *subscription == '?') {
             subscription++;
             topic++;
-        } else if (star != NULL) { /* let the star take one character more */
+        } else if (star != NULL) { /* backtrack: the star matches one more character */
             subscription = star;
             topic = ++resume;
         } else {
@@ -657,15 +657,15 @@ bool grp_mark_subscribed(struct grp_group *group)
 
 /* ---- the assignment ------------------------------------------------------------------------ */
 
-/* The input of the assignment plugin, in one block. */
+/* The input of the assignment plugin, the arrays that it points to, and the output. */
 struct assignor_input {
     struct sti_assignment_input input;
     struct sti_assignment_topic *topics;
     struct sti_assignment_member *members;
     const struct sti_assignment_topic **topic_rows;
     const struct sti_assignment_member **member_rows;
-    struct grp_topic **from; /* the topics of the group that are wanted */
-    uint32_t *topic_indexes; /* of the topics of each subscription */
+    struct grp_topic **from; /* the subscribed topics */
+    uint32_t *topic_indexes; /* the topic lists of all subscriptions */
     uint32_t *current, *assignees;
 };
 
@@ -791,20 +791,20 @@ int grp_assign(struct grp_group *group, const struct sti_binding *assignment, st
 
 /* ---- moving partitions --------------------------------------------------------------------- */
 
-/* Take a partition away from its owner, or leave it there after all.
- * @return whether the owner may read something else now than before */
+/* Revoke a partition whose target is another member, or cancel a revocation that was not sent.
+ * @return true if the assignment of the assignee has changed */
 static bool reconcile_assignee(struct grp_partition *p, int32_t epoch, uint64_t now_us)
 {
     struct grp_member *assignee = p->assignee;
     bool stays = p->target == assignee;
     if (stays == (p->revoke_epoch == 0) || (stays && p->revoke_epoch <= assignee->notified_epoch)) {
-        return false; /* as it is, or it has to come back first */
+        return false; /* no change, or the revocation was sent and must complete first */
     }
     assignee->epoch = epoch;
-    if (stays) { /* the owner was not told yet that it was to go */
+    if (stays) { /* the revocation was not sent yet */
         p->revoke_epoch = 0;
         assignee->revoking--;
-    } else if (p->assign_epoch > assignee->notified_epoch) { /* nor that it had it */
+    } else if (p->assign_epoch > assignee->notified_epoch) { /* the assignment was never sent */
         release(p);
     } else {
         p->revoke_epoch = epoch;

@@ -1,4 +1,4 @@
-/* groups.c -- the beginning and the end of what this folder keeps. */
+/* groups.c -- starts and stops the group coordinator, and passes role changes to the shards. */
 #include "broker/groups/shard.h"
 
 #include <string.h>
@@ -31,7 +31,7 @@ int brk_groups_bind(struct broker *broker, struct sti_err *err)
     int rc = host->bind(host->ctx, STI_ASSIGNMENT_ID, groups->conf->assignment,
                         STI_ASSIGNMENT_MAJOR, STI_ASSIGNMENT_MINOR, &groups->assignment, err);
     if (rc == STI_E_NOT_FOUND && groups->conf->assignment == NULL) {
-        groups->assignment.vtable = NULL; /* the node has no members of groups */
+        groups->assignment.vtable = NULL; /* polls then fail with STI_E_UNSUPPORTED */
         sti_err_clear(err);
         rc = STI_OK;
     }
@@ -52,6 +52,7 @@ void brk_groups_on_role(struct brk_partition *part)
     pthread_mutex_unlock(&groups->mu);
 }
 
+/* Post the drain task, or with `end` the end task, to every shard. Each is posted only once. */
 static void post_all(struct broker *broker, bool end)
 {
     const struct sti_host *host = broker->host;

@@ -1,5 +1,4 @@
-/* groups.h -- consumer groups: what the broker's interface offers of them, and the state of this
- * folder. */
+/* groups.h -- the group coordinator: its node-wide state, lifecycle and entry points. */
 #ifndef STREAMIT_BROKER_GROUPS_GROUPS_H
 #define STREAMIT_BROKER_GROUPS_GROUPS_H
 
@@ -13,54 +12,56 @@ enum { BRK_OFFSETS_PARTITIONS_MAX = 1000 };
 struct grp_shard;
 
 struct brk_groups_conf {
-    const char *assignment; /* instance; NULL: the only one */
-    int64_t partitions;     /* of the offsets topic, when it is created */
-    int64_t retention_ms;   /* of offsets */
+    const char *assignment; /* name of the plugin instance; NULL: the only one */
+    int64_t partitions;     /* partition count for a new offsets topic */
+    int64_t retention_ms;   /* how long an unused group keeps its offsets */
     int64_t session_timeout_ms, session_timeout_min_ms, session_timeout_max_ms;
     int64_t rebalance_timeout_ms;
-    int64_t members_max; /* of a group */
-    int64_t groups_max;  /* of one partition of the offsets topic */
+    int64_t members_max; /* per group */
+    int64_t groups_max;  /* per partition of the offsets topic */
 };
 
 struct brk_groups {
     const struct brk_groups_conf *conf;
-    struct sti_binding assignment;                        /* vtable NULL: there is none */
-    pthread_mutex_t mu;                                   /* a leaf, for all below */
-    struct grp_shard *shards[BRK_OFFSETS_PARTITIONS_MAX]; /* made when this node leads one first */
+    struct sti_binding assignment; /* the vtable is NULL if no plugin is loaded */
+    /* Protects `shards`, the flags, `create_us`, and the `lags` of each shard. */
+    pthread_mutex_t mu;
+    struct grp_shard *shards[BRK_OFFSETS_PARTITIONS_MAX]; /* created on first use */
     bool draining, stopping;
-    struct brk_pending pending;    /* shards that have not ended */
-    bool creating;                 /* the offsets topic */
-    bool minimal_config;           /* its storage cannot honour all settings */
-    uint64_t create_us;            /* not before */
-    struct brk_ticker maintenance; /* offsets_topic.c */
-    struct brk_proposal proposal;  /* the command under way while `keeping` */
+    struct brk_pending pending;    /* running shards, listings and peer queries */
+    bool creating;                 /* the offsets topic is being created */
+    bool minimal_config;           /* the storage has refused the full topic configuration */
+    uint64_t create_us;            /* earliest time of the next attempt to create the topic */
+    struct brk_ticker maintenance; /* runs grp_maintain_topic */
+    struct brk_proposal proposal;  /* in use while `proposing` is set */
     _Atomic bool proposing;
     struct broker *broker;
-    struct sti_collector collector; /* lag.c, as are the metrics */
+    struct sti_collector collector; /* exports the lag */
     struct sti_metric *rebalances, *commits, *skipped;
     struct sti_histogram *rebalance_us;
 };
 
+/* Initialize and free broker->groups. `conf` is borrowed until brk_groups_fini. */
 void brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf);
 void brk_groups_fini(struct broker *broker);
-/* Find the assignment plugin. @return STI_OK, STI_E_NOT_FOUND (the one that is configured),
- * STI_E_PRECONDITION (there are several) */
+/* Bind the assignment plugin. It is optional, unless the configuration names one.
+ * @return STI_OK, STI_E_NOT_FOUND, STI_E_PRECONDITION (there are several), STI_E_ABI_MISMATCH */
 int brk_groups_bind(struct broker *broker, struct sti_err *err);
-/* A partition was opened or has another role: struct brk_partitions_callbacks. */
+/* The callback for a partition that was opened or has a new role. Ignores other topics. */
 void brk_groups_on_role(struct brk_partition *part);
-/* See struct brk_cluster_callbacks. */
+/* Answer the offset query of another coordinator. */
 void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incoming *incoming);
-/* Work that repeats, and metrics. */
+/* Register the metrics and, in a cluster, start the maintenance of the offsets topic. */
 void brk_groups_start(struct broker *broker);
-/* Answer all calls that wait, and take no more. */
+/* Unload all shards. Waiting and later calls fail with STI_E_UNAVAILABLE. */
 void brk_groups_drain(struct broker *broker);
-/* Let go of everything, and end the metrics: before the partitions are closed, and wait for that
- * after it.
- * @return false: not within the deadline */
+/* Start to stop all shards, and unregister the metrics. Call it before the partitions are
+ * closed. */
 void brk_groups_stop(struct broker *broker);
+/* Wait for the shards, after the partitions are closed. @return false on timeout */
 bool brk_groups_stopped(struct broker *broker, uint32_t deadline_ms);
 
-/* ---- calls of the broker interface: see struct sti_broker ---- */
+/* ---- struct sti_broker documents these calls and their errors ------------------------------- */
 
 int brk_group_poll(void *self, struct sti_group_poll *call, struct sti_err *err);
 void brk_group_poll_cancel(void *self, struct sti_group_poll *call);

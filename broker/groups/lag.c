@@ -1,11 +1,10 @@
-/* lag.c -- how far groups are behind, for the metrics.
+/* lag.c -- the metrics of groups: lag, rebalances and skipped records.
  *
- * Every few seconds a shard asks the leaders of all partitions that its groups have offsets for.
- * The result is one block, which replaces the one before. What is not known is left out: a series
- * that ends says so, and a 0 would be wrong.
+ * Every five seconds a shard queries the leaders of all partitions with committed offsets. The
+ * result replaces the previous one. An unknown lag has no series, because 0 would be wrong.
  *
- * At most broker.metrics_topics_max pairs of group and topic have series of their own; the others
- * are together under group="*", topic="*".
+ * At most broker.metrics_topics_max pairs of group and topic have their own series. The others are
+ * combined under group="*", topic="*".
  */
 #include "broker/groups/shard.h"
 
@@ -41,7 +40,7 @@ int64_t grp_lag_ms(const struct grp_log_offset *row, int64_t now_ms)
     return row->time_ms < 0 ? -1 : now_ms > row->time_ms ? now_ms - row->time_ms : 0;
 }
 
-/* The log of a partition begins behind what was committed: retention was faster than the group. */
+/* Count and log the records that retention has deleted before the group committed them. */
 static void report_skipped(struct grp_shard *shard, const struct grp_log_offset *row)
 {
     const struct grp_group *group = grp_find(&shard->groups, row->group);
@@ -61,7 +60,8 @@ static void report_skipped(struct grp_shard *shard, const struct grp_log_offset 
             STI_F_INT("partition", row->partition), STI_F_INT("records", skipped));
 }
 
-/* Add a partition to the row of its group and topic; rows of a pair follow each other. */
+/* Add a partition to the row of its group and topic. The partitions of a row must be consecutive.
+ * A row is dropped if the lag of one of its partitions is unknown; `known` tracks that. */
 static void add_partition(struct grp_lags *lags, const struct grp_log_offset *from, int64_t now_ms,
                           bool *known)
 {
@@ -100,7 +100,7 @@ static void lag_resolved(struct grp_offset_query *query)
     if (lags != NULL) {
         lags->count -= lags->count > 0 && !known;
         char *at = (char *)(lags->rows + query->count + 1);
-        for (uint32_t i = 0; i < lags->count; i++) { /* the names go with the ask */
+        for (uint32_t i = 0; i < lags->count; i++) { /* copy the names out of the query */
             size_t group_len = strlen(lags->rows[i].group) + 1;
             size_t topic_len = strlen(lags->rows[i].topic) + 1;
             lags->rows[i].group = memcpy(at, lags->rows[i].group, group_len);
@@ -116,7 +116,7 @@ static void lag_resolved(struct grp_offset_query *query)
     free(query);
 }
 
-/* Count, or put into the ask, all partitions that have an offset. */
+/* Count the partitions with an offset and the bytes of the names. Add them to `query`, if given. */
 static size_t gather(const struct grp_shard *shard, struct grp_offset_query *query, size_t *text)
 {
     size_t rows = 0;
@@ -194,7 +194,7 @@ static char *label(char *at, const char *name, const char *value)
     return at;
 }
 
-/* One figure of all rows. @locks groups->mu held */
+/* Export one field of struct grp_lag for all rows. @locks groups->mu held */
 static void report_gauge(const struct brk_groups *groups, size_t field, bool sum, double scale,
                          const char *name, const char *help,
                          const struct sti_metrics_visitor *visitor, void *arg)

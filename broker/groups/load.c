@@ -1,8 +1,7 @@
-/* load.c -- a new owner reads its partition of the offsets topic, from the start of the log to its
- * end, before it answers anything.
+/* load.c -- a new coordinator replays its partition of the offsets topic before it serves.
  *
- * Everything in the log was written by earlier owners. A new leader waits until its high watermark
- * has reached the end of the log: what is below it can never be lost.
+ * The replay starts when the high watermark has reached the end of the log. From then on, none of
+ * the records that earlier coordinators have written can be lost.
  */
 #include "broker/groups/shard.h"
 #include "lib/base/cursor.h"
@@ -27,7 +26,7 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     host->strand_post(host->ctx, &shard->strand, &shard->read_task);
 }
 
-/* Read on, or serve. */
+/* Start the next read, or finish the load at the end of the log. */
 static void load_next(struct grp_shard *shard)
 {
     struct sti_err err;
@@ -78,7 +77,7 @@ void grp_load(struct grp_shard *shard)
     load_next(shard);
 }
 
-/* Take over the records of one batch. */
+/* Apply the records of one batch. Unknown and malformed records are logged and skipped. */
 static int replay_batch(struct grp_shard *shard, const uint8_t *data, size_t len,
                         struct sti_err *err)
 {
@@ -104,7 +103,7 @@ static int replay_batch(struct grp_shard *shard, const uint8_t *data, size_t len
     return rc == STI_E_END ? STI_OK : rc;
 }
 
-/* Take over what was read. */
+/* Apply the batches of the last read. */
 static int replay_slices(struct grp_shard *shard, struct sti_err *err)
 {
     size_t len, at = 0;

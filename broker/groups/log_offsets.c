@@ -1,9 +1,8 @@
-/* log_offsets.c -- where offsets and times lie in the logs of partitions, which their leaders know.
+/* log_offsets.c -- queries the leaders of partitions for offsets and timestamps.
  *
- *     ask   on the strand of a shard: one question to each node that leads some of the partitions,
- *           over the peer service "cluster", or to this node
- *     here  what this node leads: rows that name a time are looked for as in a request of a client
- *           (requests/list_offsets.c), the others are answered from memory
+ * A query starts on the strand of a shard. It sends one request to each remote leader, over the
+ * peer service "cluster". Each leader, including this node, runs a lookup: it searches timestamps
+ * with requests/list_offsets.c, and takes the other offsets from the state of the partition.
  */
 #include "broker/cluster/cluster.h"
 #include "broker/groups/shard.h"
@@ -17,17 +16,17 @@
 
 enum { TIMEOUT_MS = 2000 };
 
-/* ---- what this node leads ------------------------------------------------------------------ */
+/* ---- lookups on the leader ------------------------------------------------------------------ */
 
-/* Rows that this node answers, in one block. */
+/* A lookup of partitions that this node leads. It shares one allocation with its arrays. */
 struct lookup {
     struct sti_task task;
     struct broker *broker;
-    void (*done)(struct lookup *lookup); /* on the executor; frees it */
+    void (*done)(struct lookup *lookup); /* runs on the executor, and frees the lookup */
     void *user;
     struct grp_log_offset **rows;
     uint32_t count;
-    struct sti_list_offsets list; /* those that name a time */
+    struct sti_list_offsets list; /* the search for the rows that have a timestamp */
     struct sti_list_offsets_row *searches, **search_rows;
 };
 
@@ -37,7 +36,7 @@ static int on_header(void *arg, const struct sti_batch_header *header)
     return 1;
 }
 
-/* The header of the batch that holds an offset. @return false: it cannot be read */
+/* Read the header of the batch that holds an offset. @return false if it cannot be read */
 static bool header_at(struct brk_partition *part, int64_t offset, struct sti_batch_header *header)
 {
     struct sti_storage_partition *store = brk_partition_read_begin(part);
@@ -51,7 +50,7 @@ static bool header_at(struct brk_partition *part, int64_t offset, struct sti_bat
     return found;
 }
 
-/* @param found  what a search has found; NULL: the row names no time */
+/* Fill in the answer of a row. @param found  the result of its timestamp search, or NULL */
 static void resolve_row(struct broker *broker, struct grp_log_offset *row,
                         const struct sti_list_offsets_row *found)
 {
@@ -119,7 +118,8 @@ static void lookup_searched(struct sti_list_offsets *list)
     lookup->broker->host->post(lookup->broker->host->ctx, &lookup->task);
 }
 
-/* Answer `count` rows; the caller fills them before lookup_start. NULL: no memory */
+/* Allocate a lookup; the caller sets `rows` before lookup_start. @return NULL if memory has run
+ * out */
 static struct lookup *lookup_new(struct broker *broker, uint32_t count,
                                  void (*done)(struct lookup *lookup))
 {
@@ -165,9 +165,9 @@ static void lookup_start(struct lookup *lookup)
     }
 }
 
-/* ---- for another node ---------------------------------------------------------------------- */
+/* ---- requests from other nodes -------------------------------------------------------------- */
 
-/* Its question, with the image that has the names of the topics. */
+/* The request of another node. The rows borrow their topic names from `image`. */
 struct peer_query {
     struct sti_peer_incoming *incoming;
     const struct cat_image *image;
@@ -180,7 +180,7 @@ static void peer_query_done(struct lookup *lookup)
     struct broker *broker = lookup->broker;
     Streamit__Internal__PositionsAnswer m = STREAMIT__INTERNAL__POSITIONS_ANSWER__INIT;
     m.rows = cat_alloc_rows(lookup->count, sizeof **m.rows);
-    m.n_rows = m.rows == NULL ? 0 : lookup->count; /* without memory it is a wrong answer */
+    m.n_rows = m.rows == NULL ? 0 : lookup->count; /* the sender ignores a response without rows */
     for (uint32_t i = 0; i < m.n_rows; i++) {
         const struct grp_log_offset *row = lookup->rows[i];
         streamit__internal__position__init(m.rows[i]);
@@ -240,9 +240,9 @@ void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incomin
     lookup_start(lookup);
 }
 
-/* ---- asking -------------------------------------------------------------------------------- */
+/* ---- queries of this node ------------------------------------------------------------------- */
 
-/* A request to one node. */
+/* The part of a query that goes to one remote leader. */
 struct peer_request {
     struct sti_peer_call call;
     struct grp_offset_query *query;
@@ -250,7 +250,7 @@ struct peer_request {
     struct grp_log_offset *rows[];
 };
 
-/* A question has ended: the last one continues on the strand. */
+/* Count one part of a query as complete. The last part posts the query to its strand. */
 static void query_part_done(struct grp_offset_query *query)
 {
     const struct sti_host *host = query->shard->broker->host;
@@ -302,7 +302,7 @@ static void peer_request_done(struct sti_peer_call *call, int status, const stru
     query_part_done(query);
 }
 
-/* Send a question to another node. @return false: its rows keep their status, UNAVAILABLE */
+/* Send a request to another node. @return false on failure; the rows keep STI_E_UNAVAILABLE */
 static bool peer_request_send(struct peer_request *req, int32_t node)
 {
     Streamit__Internal__PositionsRequest m = STREAMIT__INTERNAL__POSITIONS_REQUEST__INIT;
@@ -372,7 +372,7 @@ struct grp_log_offset *grp_query_add(struct grp_offset_query *query, const char 
     return row;
 }
 
-/* Ask a node for all of its rows. @param leaders  of each row; those that were asked become -1 */
+/* Query a node for all rows that it leads, and set their entries in `leaders` to -1. */
 static void query_node(struct grp_offset_query *query, int32_t *leaders, int32_t node)
 {
     struct broker *broker = query->shard->broker;
@@ -402,7 +402,7 @@ static void query_node(struct grp_offset_query *query, int32_t *leaders, int32_t
         atomic_fetch_add(&query->pending, 1);
         if (!peer_request_send(req, node)) {
             free(req);
-            atomic_fetch_sub(&query->pending, 1); /* never the last: the sender has one */
+            atomic_fetch_sub(&query->pending, 1); /* grp_query_send still holds a count */
         }
     }
 }

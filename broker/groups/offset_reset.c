@@ -1,15 +1,13 @@
-/* offset_reset.c -- where a group begins in a topic that is new to it, and offsets that an operator
- * sets.
+/* offset_reset.c -- sets the start offsets of a group in a new topic, and resets offsets.
  *
- * Both ask the leaders first, since the answer depends on the logs. What they say is stored like
- * any commit.
+ * Both operations query the leaders for the offsets, and then store them like a commit.
  */
 #include "broker/groups/shard.h"
 
 #include <stdlib.h>
 #include <string.h>
 
-/* A call that stores what an ask has found, for a group; the ask stays until it has ended. */
+/* Build a commit from the results of a query. The query must live until the commit completes. */
 static struct sti_group_call *commit_of(struct grp_offset_query *query, const char *group,
                                         void (*done)(struct sti_group_call *call))
 {
@@ -53,7 +51,7 @@ static void init_stored(struct sti_group_call *call)
     struct grp_topic *topic = topic_of(query, &group);
     bool stored = call->status == STI_OK;
     free(call);
-    if (topic != NULL && !stored) { /* again, and not where the log ends by then */
+    if (topic != NULL && !stored) { /* retry with the same offsets: the log end may have moved */
         init_resolved(query);
         return;
     }
@@ -65,7 +63,7 @@ static void init_stored(struct sti_group_call *call)
     free(query);
 }
 
-/* If a leader has not answered, the timer of the shard asks again. */
+/* Store the start offsets. If a leader has not answered, the timer of the shard retries. */
 static void init_resolved(struct grp_offset_query *query)
 {
     struct grp_shard *shard = query->shard;
@@ -76,7 +74,8 @@ static void init_resolved(struct grp_offset_query *query)
         known = known && query->rows[i].status == STI_OK;
     }
     struct sti_group_call *call = known ? commit_of(query, group->name, init_stored) : NULL;
-    for (uint32_t i = 0; call != NULL && i < query->count; i++) { /* a member was faster */
+    /* skip partitions with a newer commit */
+    for (uint32_t i = 0; call != NULL && i < query->count; i++) {
         const struct grp_partition *p = &topic->partitions[query->rows[i].partition];
         call->rows[i]->status = p->offset >= 0 || p->commits_pending > 0 ? STI_E_NOT_FOUND : STI_OK;
     }
@@ -97,13 +96,14 @@ void grp_init_offsets(struct grp_shard *shard, struct grp_group *group, struct g
     struct grp_offset_query *query = grp_query_new(
         shard, (size_t)topic->count, strlen(group->name) + strlen(topic->name) + 2, init_resolved);
     if (query == NULL) {
-        return; /* the timer tries again */
+        return; /* the timer retries */
     }
     const char *group_name = grp_query_text(query, group->name);
     const char *topic_name = grp_query_text(query, topic->name);
     struct sti_group_start start = *from;
     if (subscribed_before && start.offset < 0 && start.timestamp_ms == STI_OFFSET_LATEST) {
-        start.timestamp_ms = STI_OFFSET_EARLIEST; /* when the group subscribed, that was the end */
+        /* the topic had no records at subscription time */
+        start.timestamp_ms = STI_OFFSET_EARLIEST;
     }
     for (int32_t i = 0; i < topic->count; i++) {
         if (topic->partitions[i].offset < 0) {
@@ -141,7 +141,7 @@ static void reset_stored(struct sti_group_call *call)
     free(call);
 }
 
-/* May the offsets of the group be set? */
+/* Check that the group, if it exists, has no members and is not being deleted. */
 static int reset_check(const struct grp_shard *shard, const char *name, struct grp_group **group,
                        struct sti_err *err)
 {
@@ -185,13 +185,14 @@ static void reset_resolved(struct grp_offset_query *query)
         free(stored);
         return;
     }
-    group->active_ms = sti_now_ms(shard->broker->host); /* else it may expire before it is stored */
+    /* Keep the group from expiring before the offsets are stored. */
+    group->active_ms = sti_now_ms(shard->broker->host);
     grp_refresh(shard, group);
     for (uint32_t i = 0; i < query->count; i++) {
         (void)grp_topic_put(group, query->rows[i].topic, query->rows[i].topic_id,
                             query->rows[i].partition + 1);
     }
-    grp_call_state(stored)->shard = shard; /* a client waits */
+    grp_call_state(stored)->shard = shard; /* a client waits for this commit */
     grp_commit(shard, stored);
 }
 

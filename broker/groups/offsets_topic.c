@@ -1,9 +1,9 @@
-/* offsets_topic.c -- the offsets topic: created when the first group needs it, and kept safe.
+/* offsets_topic.c -- creates the offsets topic on first use, and raises its replication.
  *
- * It gets three replicas as soon as there are three nodes: when it is created, or later from the
- * controller. A single replica is synced before a commit is acknowledged, since nothing else has a
- * copy. The settings are set one by one, so that no default for other topics applies. A storage
- * that keeps nothing over a restart cannot do all of them, and gets the last one.
+ * The topic gets three replicas once there are three nodes: at creation, or later from the
+ * controller. A single replica is synced before a commit is acknowledged. The topic has explicit
+ * settings, so the defaults for other topics do not apply. A storage engine that refuses some of
+ * them gets only the last one.
  */
 #include "broker/cluster/cluster.h"
 #include "broker/groups/shard.h"
@@ -14,12 +14,13 @@
 
 enum { REPLICAS = 3, SETTINGS = 5, CHECK_US = 5000000 };
 
-/* Those that depend on the replicas come first, and what every storage can do comes last. */
+/* The first two settings depend on the replication. Every storage engine supports the last one. */
 static const struct sti_config_entry unreplicated[SETTINGS] = {
     {.key = "flush.policy", .value = "commit"},
     {.key = "min.insync.replicas", .value = "1"},
     {.key = "cleanup.policy", .value = "compact"},
-    {.key = "segment.bytes", .value = "16777216"}, /* a new owner reads at least one */
+    /* Segments are small, because a new coordinator replays at least one. */
+    {.key = "segment.bytes", .value = "16777216"},
     {.key = "retention.ms", .value = "-1"}};
 static const struct cat_setting replicated[] = {{.key = "flush.policy", .value = "onroll"},
                                                 {.key = "min.insync.replicas", .value = "2"}};
@@ -50,7 +51,7 @@ static void created(struct sti_topic_change *call)
     free(creation);
 }
 
-/* Nodes that can have replicas; 1 on a node alone. */
+/* The number of nodes that can hold replicas; 1 on a standalone node. */
 static int32_t nodes_up(const struct cat_image *image)
 {
     int32_t count = 0;
@@ -96,7 +97,8 @@ void grp_create_topic(struct broker *broker)
         .config_count = minimal_config ? 1 : SETTINGS,
         .done = created,
         .user = creation};
-    /* A stop does not wait for it: without a quorum it ends only when the metadata is closed. */
+    /* Shutdown does not wait for this call: without a quorum it ends only when the metadata
+     * closes. */
     brk_topic_create(broker, &creation->call);
 }
 
@@ -111,7 +113,8 @@ static void on_proposed(struct brk_proposal *commit, int status, const struct st
     atomic_store(&broker->groups->proposing, false);
 }
 
-/* What has to change now, as a command; NULL: nothing. */
+/* Return the next metadata command: first more replicas, then their settings. NULL if none is
+ * due. */
 static uint8_t *next_command(const struct cat_image *image, const struct cat_topic *topic,
                              size_t *len)
 {

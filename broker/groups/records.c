@@ -1,4 +1,4 @@
-/* records.c -- see records.h. */
+/* records.c -- encodes and decodes the records of the offsets topic. records.h has the layout. */
 #include "broker/groups/records.h"
 
 #include <stdlib.h>
@@ -17,12 +17,12 @@ enum {
     OFFSET_VERSION = 4,
     GROUP_VERSION = 3,
     DATA_VERSION = 1,
-    PARTITIONS_MAX = 1000000 /* of a topic: more than any has */
+    PARTITIONS_MAX = 1000000 /* default limit on partition numbers */
 };
 
 /* ---- writing ------------------------------------------------------------------------------- */
 
-/* NULL: a null string. */
+/* Write a string with a 16-bit length. NULL becomes a null string. */
 static void put_text(struct buffer *out, const char *text)
 {
     size_t len = text == NULL ? 0 : strlen(text);
@@ -30,7 +30,7 @@ static void put_text(struct buffer *out, const char *text)
     buffer_put(out, text, len);
 }
 
-/* Leave room for a length of 32 bits. @return where */
+/* Reserve a 32-bit length, which block_end fills in. @return the position after the length */
 static size_t block_begin(struct buffer *out)
 {
     buffer_put32(out, 0);
@@ -93,7 +93,8 @@ static void put_subscription(struct buffer *out, const struct grp_subscription *
     block_end(out, from);
 }
 
-/* The partitions of a topic that a member reads: their numbers, or what is known of them. */
+/* Write the numbers of a member's partitions in a topic, or else their epochs. With `out` NULL,
+ * write nothing. @return the number of these partitions */
 static int32_t put_partitions(struct buffer *out, const struct grp_topic *topic,
                               const struct grp_member *member, bool numbers)
 {
@@ -204,7 +205,7 @@ static uint32_t get_varint(struct cursor *in)
     return (uint32_t)value;
 }
 
-/* Copy a string of `len` bytes. A negative length is a null string, and reads as "". */
+/* Copy a string of `len` bytes. A negative length marks a null string, which reads as "". */
 static void get_text(struct cursor *in, int64_t len, char *text, size_t room)
 {
     const uint8_t *at = len <= 0 ? NULL : cursor_get_bytes(in, (size_t)len);
@@ -222,7 +223,7 @@ static void get_name(struct cursor *in, char name[GRP_NAME_MAX + 1])
     get_text(in, (int16_t)cursor_get16(in), name, GRP_NAME_MAX + 1);
 }
 
-/* The bytes behind a length of 32 bits. */
+/* Read a 32-bit length, and return a cursor over that many bytes. */
 static struct cursor get_block(struct cursor *in)
 {
     int32_t len = (int32_t)cursor_get32(in);
@@ -240,7 +241,7 @@ static bool is_partition(const struct grp_table *table, int32_t i)
     return i >= 0 && i < (table->partitions_max == 0 ? PARTITIONS_MAX : table->partitions_max);
 }
 
-/* The topic with at least `count` partitions. One of another id is replaced. */
+/* Find or create a topic with at least `count` partitions. A topic with another id is replaced. */
 static struct grp_topic *topic_of(struct grp_group *group, const char *name, const uint8_t id[16],
                                   int32_t count)
 {
@@ -301,7 +302,7 @@ static int read_offset(struct grp_table *table, const char *name, struct cursor 
     return STI_OK;
 }
 
-/* What a member reads: `data` says more of each partition that `in` names. */
+/* Read the assignment of a member: its partitions, and their epochs from the user data. */
 static int read_assignment(const struct grp_table *table, struct grp_group *group,
                            struct grp_member *member, struct cursor in, struct sti_err *err)
 {
@@ -309,7 +310,7 @@ static int read_assignment(const struct grp_table *table, struct grp_group *grou
     (void)cursor_get16(&in);
     struct cursor topics = in;
     int64_t count = (int32_t)cursor_get32(&in);
-    for (int64_t t = 0; t < count && !in.failed; t++) { /* the data lies behind them */
+    for (int64_t t = 0; t < count && !in.failed; t++) { /* skip to the user data */
         get_name(&in, name);
         int64_t partitions = (int32_t)cursor_get32(&in);
         (void)cursor_get_bytes(&in, partitions < 0 ? SIZE_MAX : (size_t)partitions * 4);
@@ -348,7 +349,7 @@ static int read_assignment(const struct grp_table *table, struct grp_group *grou
     return topics.failed || data.failed ? malformed(err, "an assignment") : STI_OK;
 }
 
-/* @param member  NULL: a past one */
+/* Read the subscription of a member, or a past subscription if `member` is NULL. */
 static int read_subscription(struct grp_group *group, struct grp_member *member, struct cursor in,
                              struct sti_err *err)
 {
@@ -435,7 +436,7 @@ static int read_group(struct grp_table *table, const char *name, struct cursor *
         grp_remove_member(group, group->members[0]);
     }
     for (struct grp_subscription *s = group->subscriptions; s != NULL; s = s->next) {
-        s->since_index = 0; /* the record has all that count */
+        s->since_index = 0; /* the record lists all subscriptions to keep */
     }
     grp_subscriptions_trim(group);
     int rc = value->failed || epoch < 0 || count < 0 ? malformed(err, "a group") : STI_OK;
@@ -447,7 +448,7 @@ static int read_group(struct grp_table *table, const char *name, struct cursor *
         rc = read_subscription(group, NULL, get_block(value), err);
     }
     grp_subscriptions_trim(group);
-    while (rc != STI_OK && group->member_count > 0) { /* they join again */
+    while (rc != STI_OK && group->member_count > 0) { /* the members must join again */
         grp_remove_member(group, group->members[0]);
     }
     if (rc == STI_OK || epoch > group->epoch) {

@@ -11,15 +11,15 @@
  *     member          str id, str instance id or null, str client id, str host,
  *                     int32 rebalance timeout, int32 session timeout, subscription, assignment
  *
- * Subscription and assignment are those of Kafka's consumer protocol, version 0, each behind a
- * length of 32 bits. User data of the subscription: int64 since, see struct grp_subscription. User
- * data of the assignment:
+ * Subscription and assignment are those of Kafka's consumer protocol, version 0, each after a
+ * length of 32 bits. User data of the subscription: int64 since_index of grp_subscription.
+ * User data of the assignment:
  *
  *     int16 1, int32 epoch of the member,
- *     for each topic: its id, and for each partition int32 since, int32 taken
+ *     for each topic: its id, and for each partition int32 assign_epoch, int32 revoke_epoch
  *
- * A record without a value deletes what its key names. Versions 0 to 4 of offsets are read; what is
- * of another kind or protocol is left alone.
+ * A record without a value is a tombstone. The reader accepts offset values of versions 0 to 4,
+ * and skips records of other kinds or protocols.
  */
 #ifndef STREAMIT_BROKER_GROUPS_RECORDS_H
 #define STREAMIT_BROKER_GROUPS_RECORDS_H
@@ -27,20 +27,19 @@
 #include "broker/groups/group.h"
 #include "streamit/record_batch.h"
 
-/* @param row  offset -1: delete what is stored
- * @return STI_OK, what sti_batch_builder_append returns */
+/* Append the record of a committed offset, or a tombstone if the offset of the row is -1.
+ * @return STI_OK, STI_E_NO_MEMORY, or an error of sti_batch_builder_append */
 int grp_write_offset(struct sti_batch_builder *builder, const char *group,
                      const struct sti_group_row *row, int64_t now_ms, struct sti_err *err);
-/* The members and what they read. */
+/* Append the record of a group and its members. @return as grp_write_offset */
 int grp_write_group(struct sti_batch_builder *builder, const struct grp_group *group,
                     int64_t now_ms, struct sti_err *err);
-/* The group is deleted. */
+/* Append the tombstone of a group. @return as grp_write_offset */
 int grp_write_tombstone(struct sti_batch_builder *builder, const char *group, int64_t now_ms,
                         struct sti_err *err);
-/* Take a record over. An offset of a topic that is not in its group yet makes the topic, with as
- * many partitions as it needs.
- * @return STI_OK; STI_E_UNSUPPORTED (not ours: nothing has changed); STI_E_CORRUPT_BATCH (it is
- * malformed: an offset stays as it was, a group is left without members); STI_E_NO_MEMORY */
+/* Apply a record to the table. Groups, topics and partitions are created as needed.
+ * @return STI_OK; STI_E_UNSUPPORTED (unknown kind or version; nothing changes); STI_E_CORRUPT_BATCH
+ * (an offset keeps its value, a group loses its members); STI_E_NO_MEMORY */
 int grp_read_record(struct grp_table *table, const struct sti_record *record, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_GROUPS_RECORDS_H */

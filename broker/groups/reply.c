@@ -4,7 +4,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* From here on it cannot be cancelled. */
 void grp_poll_complete(struct broker *broker, struct sti_group_poll *call, int status,
                        const struct sti_err *err)
 {
@@ -31,7 +30,7 @@ void grp_poll_end(struct grp_shard *shard, struct grp_member *member, int status
     grp_poll_complete(shard->broker, call, status, err);
 }
 
-/* Say everything that the member may read. */
+/* Answer the waiting poll of a member with its complete assignment. */
 static void send_assignment(struct grp_shard *shard, const struct grp_group *group,
                             struct grp_member *member)
 {
@@ -56,7 +55,7 @@ static void send_assignment(struct grp_shard *shard, const struct grp_group *gro
     count = 0;
     for (uint32_t t = 0; t < group->topic_count; t++) {
         const struct grp_topic *topic = group->topics[t];
-        /* The caller may have taken the place of a member with other rights. */
+        /* A static member may have replaced one with other permissions. */
         bool authorized = brk_is_authorized(shard->broker, call->request, STI_OP_READ,
                                             STI_RESOURCE_TOPIC, topic->name);
         for (int32_t i = 0; authorized && i < topic->count; i++) {

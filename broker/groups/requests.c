@@ -1,8 +1,7 @@
-/* requests.c -- the calls of clients about groups: from the transport to the strand of the shard,
- * and their answers.
+/* requests.c -- the group requests of clients.
  *
- *     any thread   checks and rights, then to the shard that owns the group (dispatch)
- *     strand       everything else; `done` runs there
+ * The calling thread validates and authorizes a request, and dispatches it to the shard of the
+ * group. The rest runs on the strand of that shard, including the `done` callback.
  */
 #include "broker/groups/shard.h"
 
@@ -11,16 +10,17 @@
 #include <sys/param.h>
 
 enum {
-    FINISHING_MS = 100,     /* answer early while a member still finishes what it has to give up */
-    PATTERNS_LEN_MAX = 500, /* of a member: when it joins, they are compared with every topic */
-    /* Bytes of what all members of a group subscribe to. The record of the group has to fit into
-     * one message between nodes, or the partition with all its groups stands still. */
+    FINISHING_MS = 100,     /* longest wait of a poll while its member has revoked partitions */
+    PATTERNS_LEN_MAX = 500, /* per member; a join compares the patterns with every topic */
+    /* Bytes of the subscriptions of all members of a group. The group record must fit into one
+     * message between nodes, or replication of its partition stops. */
     TOPICS_LEN_MAX = 8 << 20
 };
 
-/* ---- which shard --------------------------------------------------------------------------- */
+/* ---- routing -------------------------------------------------------------------------------- */
 
-/* As Kafka finds the partition of a group: Java's hash code of the name. */
+/* The partition of the offsets topic for a group. As in Kafka, it follows Java's
+ * String.hashCode. */
 static int32_t partition_of(const char *group, int32_t count)
 {
     uint32_t hash = 0;
@@ -31,8 +31,8 @@ static int32_t partition_of(const char *group, int32_t count)
     return (code == INT32_MIN ? 0 : code < 0 ? -code : code) % count;
 }
 
-/* Post a task to the shard that owns the group. With `now` it may run on this thread.
- * @return STI_OK: it runs, or has run; STI_E_COORDINATOR_MOVED, STI_E_UNAVAILABLE */
+/* Run a task on the strand of the group's shard: on this thread if the strand is idle.
+ * @return STI_OK (the task is posted or has run), STI_E_COORDINATOR_MOVED, STI_E_UNAVAILABLE */
 static int dispatch(struct broker *broker, const char *group, struct sti_task *task,
                     struct grp_shard **shard_out, int32_t *leader, struct sti_err *err)
 {
@@ -98,15 +98,15 @@ static uint32_t timeout_of(uint32_t requested, int64_t normal, int64_t min, int6
     return (uint32_t)(timeout < min ? min : MIN(timeout, max));
 }
 
-/* The member is known, and waits for news. A call of it, or of its predecessor, that still waits is
- * answered. */
+/* Park a poll until the assignment changes or the wait ends. An earlier poll of the member, or of
+ * its predecessor, is answered first. */
 static void poll_wait(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
                       struct sti_group_poll *call, uint64_t now)
 {
     struct sti_err err;
     if (member->poll != NULL && call->member_id[0] != '\0') {
         grp_poll_end(shard, member, STI_OK, NULL);
-    } else if (member->poll != NULL) { /* of another process */
+    } else if (member->poll != NULL) { /* the poll of the replaced static member */
         sti_err_set(&err, STI_E_FENCED, "group %s: another member has taken over the instance id",
                     group->name);
         grp_poll_end(shard, member, STI_E_FENCED, &err);
@@ -116,7 +116,7 @@ static void poll_wait(struct grp_shard *shard, struct grp_group *group, struct g
         wait_ms = FINISHING_MS;
     }
     uint64_t due = now + wait_ms * UINT64_C(1000), deadline = brk_deadline_us(call->request);
-    if (due > deadline) { /* the answer needs some time, too */
+    if (due > deadline) { /* leave time to send the response */
         due = deadline > now ? deadline - (deadline - now) / 8 : now;
     }
     member->poll = call;
@@ -137,7 +137,7 @@ static void new_id(const struct broker *broker, char id[33])
     }
 }
 
-/* Find or make a group, within the limit. */
+/* Find a group, or create it unless the shard has reached groups_max. */
 static int group_get(struct grp_shard *shard, const char *name, struct grp_group **group,
                      struct sti_err *err)
 {
@@ -154,7 +154,7 @@ static int group_get(struct grp_shard *shard, const char *name, struct grp_group
     return *group != NULL ? STI_OK : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
 }
 
-/* May the group have one member more, or one that subscribes to this? */
+/* Check the limits on the number of members and on the size of their subscriptions. */
 static int check_limits(const struct grp_group *group, const struct sti_group_poll *call,
                         int64_t members_max, struct sti_err *err)
 {
@@ -162,7 +162,7 @@ static int check_limits(const struct grp_group *group, const struct sti_group_po
     const struct grp_member *member = joins ? grp_find_instance(group, call->instance_id)
                                             : grp_find_member(group, call->member_id);
     if (member == NULL && !joins) {
-        return STI_OK; /* it is refused for that */
+        return STI_OK; /* grp_poll rejects the unknown member */
     }
     if (member == NULL && group->member_count >= members_max) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
@@ -229,7 +229,7 @@ static int topics_check(struct broker *broker, const struct sti_group_poll *call
                         struct sti_err *err)
 {
     int rc = STI_OK;
-    size_t len = 0; /* of the patterns */
+    size_t len = 0; /* total length of the patterns */
     for (uint32_t i = 0; rc == STI_OK && i < call->topic_count; i++) {
         if (!is_text(call->topics[i], STI_TOPIC_NAME_MAX) || call->topics[i][0] == '\0') {
             rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -242,7 +242,7 @@ static int topics_check(struct broker *broker, const struct sti_group_poll *call
             rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
                              "the patterns of a member have at most %d characters together",
                              PATTERNS_LEN_MAX);
-        } else { /* for every topic that the pattern can ever match */
+        } else { /* authorize all topics with the prefix before the first wildcard */
             char prefix[STI_TOPIC_NAME_MAX + 1] = "";
             memcpy(prefix, call->topics[i], strcspn(call->topics[i], "*?"));
             rc = brk_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX,
@@ -328,7 +328,8 @@ static void row_fail(struct sti_group_row *row, int status, const char *reason)
     row->message = reason;
 }
 
-/* The partition that a row means, in the cluster and in the group. NULL: the row has its status. */
+/* Validate a row against the cluster metadata, and return its partition in the group.
+ * @return NULL on failure; the row then holds the error */
 static struct grp_partition *row_find(struct grp_group *group, const struct cat_image *image,
                                       struct sti_group_row *row)
 {
@@ -360,7 +361,7 @@ static struct grp_partition *row_find(struct grp_group *group, const struct cat_
     return &topic->partitions[row->partition];
 }
 
-/* @return STI_OK: it ends when the offsets are stored */
+/* Validate a commit and queue it. After STI_OK the call completes when the batch is written. */
 static int commit_begin(struct grp_shard *shard, struct sti_group_call *call, struct sti_err *err)
 {
     bool of_member = call->member_id != NULL && call->member_id[0] != '\0';
@@ -437,7 +438,8 @@ static int leave(struct grp_shard *shard, const struct sti_group_call *call, str
     return STI_OK;
 }
 
-/* The last response to the member was lost: the member has a second to call again. */
+/* The last response to a member was lost. Unless it is static, it must poll again within a
+ * second. */
 static void connection_lost(struct grp_shard *shard, const struct sti_group_call *call)
 {
     struct grp_group *group = grp_find(&shard->groups, call->group);
@@ -477,7 +479,7 @@ static void call_run(struct sti_task *task)
     int32_t leader;
     int rc = grp_check_serving(shard, &leader, &err);
     int operation = rc == STI_OK ? call->operation : 0;
-    bool ends = operation == 0; /* else the operation ends the call, unless it fails */
+    bool ends = operation == 0; /* otherwise a successful operation completes the call itself */
     if (operation == STI_GROUP_COMMIT) {
         rc = commit_begin(shard, call, &err);
     } else if (operation == STI_GROUP_DELETE) {

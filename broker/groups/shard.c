@@ -1,11 +1,10 @@
-/* shard.c -- a shard comes and goes with the leadership of its partition; sessions of members.
+/* shard.c -- loads and unloads a shard as leadership changes, and expires sessions and groups.
  *
- * One timer for each shard, which fires when the next member's time is over, and at least once a
- * second while there are groups. Then the shard also looks at its role and at the topics.
+ * Each shard has one timer. It fires at the next deadline of a member, and at least once a second
+ * while there are groups. Each tick also checks the leadership and the topics.
  *
- * Sessions. The owner must be able to hear its members before it takes one for dead. After a pause
- * of this process, or while the node is cut off from the cluster, all of them get a full session
- * more.
+ * A session must not expire while its member cannot reach the coordinator. So all sessions restart
+ * after a pause of this process, and while the node is cut off from the cluster.
  */
 #include "broker/groups/shard.h"
 
@@ -13,11 +12,11 @@
 #include <string.h>
 #include <sys/param.h>
 
-enum { LATE_US = 500000 /* a timer that fires so late proves a pause */ };
+enum { LATE_US = 500000 /* a timer that is this late indicates a pause of the process */ };
 
 /* ---- roles --------------------------------------------------------------------------------- */
 
-/* Forget the groups: another node owns them, or will read them again. */
+/* Fail all waiting polls and queued commits, and free the groups. */
 static void unload(struct grp_shard *shard)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
@@ -42,7 +41,7 @@ static void unload(struct grp_shard *shard)
     shard->part = NULL;
 }
 
-/* Does this node still lead the partition, or lead it now? */
+/* Unload the shard if leadership was lost or its epoch has changed. Load it if this node leads. */
 static void check_role(struct grp_shard *shard)
 {
     static const uint8_t any[16];
@@ -83,7 +82,7 @@ void grp_shard_loaded(struct grp_shard *shard, int status, const struct sti_err 
         return;
     }
     shard->state = GRP_SERVING;
-    shard->image_index = 0; /* the tick looks at all topics */
+    shard->image_index = 0; /* the next tick refreshes all groups */
     GRP_FOR_EACH (group, &shard->groups) {
         for (uint32_t k = 0; k < group->member_count; k++) {
             struct grp_member *member = group->members[k];
@@ -107,13 +106,13 @@ void grp_shard_loaded(struct grp_shard *shard, int status, const struct sti_err 
 
 /* ---- topics -------------------------------------------------------------------------------- */
 
-/* The index of the command that created a topic. */
+/* The metadata index at which a topic was created. */
 static uint64_t created_index(const struct cat_topic *cat)
 {
     return cat->partitions[0].added;
 }
 
-/* When was the last topic created? Most changes of the cluster state create none. */
+/* The metadata index at which the newest topic was created. The result is cached for each image. */
 static uint64_t last_created_index(struct grp_shard *shard, const struct cat_image *image)
 {
     struct cat_cursor at = {0};
@@ -132,7 +131,7 @@ static bool add_match(struct grp_group *group, struct grp_subscription *s,
     return topic != NULL && grp_match_add(s, topic);
 }
 
-/* Find the topics that a subscription means, by a pattern among those that are new to it. */
+/* Add the matching topics to a subscription. Patterns are compared with new topics only. */
 static void match_topics(struct grp_shard *shard, struct grp_group *group,
                          struct grp_subscription *s, const struct cat_image *image)
 {
@@ -157,7 +156,8 @@ static void match_topics(struct grp_shard *shard, struct grp_group *group,
     }
 }
 
-/* A topic that has any offset, or is read, has begun. @param all  out: each partition has one */
+/* True if a partition of the topic has an offset or an assignee.
+ * @param all  out: true if every partition has an offset */
 static bool is_started(const struct grp_topic *topic, bool *all)
 {
     bool any = false;
@@ -169,7 +169,7 @@ static bool is_started(const struct grp_topic *topic, bool *all)
     return any;
 }
 
-/* Where members want to begin that subscribe to a topic; NULL: not known yet. */
+/* The start position of a member that subscribes to the topic. NULL if none has polled yet. */
 static const struct sti_group_start *start_position(const struct grp_group *group,
                                                     const struct grp_topic *topic)
 {
@@ -182,6 +182,8 @@ static const struct sti_group_start *start_position(const struct grp_group *grou
     return NULL;
 }
 
+/* Look up missing start offsets. Partitions that are added to a started topic start at
+ * "earliest". */
 static void init_offsets(struct grp_shard *shard, struct grp_group *group,
                          const struct cat_image *image)
 {
@@ -213,7 +215,8 @@ void grp_refresh(struct grp_shard *shard, struct grp_group *group)
         if (cat != NULL && brk_id_is_zero(topic->id)) {
             memcpy(topic->id, cat->id, sizeof topic->id);
         }
-        if (cat == NULL || memcmp(cat->id, topic->id, sizeof topic->id) != 0) { /* deleted */
+        /* the topic was deleted */
+        if (cat == NULL || memcmp(cat->id, topic->id, sizeof topic->id) != 0) {
             grp_delete_topic(shard, group, topic);
             t--;
         } else {
@@ -259,10 +262,10 @@ void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_memb
     grp_mark_dirty(shard, group);
 }
 
-/* Members whose time is over go; calls that have waited for long enough are answered.
- * @param grace  members could not reach this node: all sessions begin again
- * @param away  this node may not own the group any more: why it answers nothing; or NULL
- * @return when to look again */
+/* Evict the members that have missed a deadline, and answer the polls that have timed out.
+ * @param grace  members could not reach this node: restart all sessions
+ * @param not_serving  the error for polls if the shard cannot serve, else NULL
+ * @return the next deadline in the group */
 static uint64_t check_timeouts(struct grp_shard *shard, struct grp_group *group, uint64_t now,
                                bool grace, const struct sti_err *not_serving)
 {
@@ -297,7 +300,7 @@ static uint64_t check_timeouts(struct grp_shard *shard, struct grp_group *group,
     return due;
 }
 
-/* Does the group hold anything that has to be kept? */
+/* True if the group never had a change to store, and has no offsets or pending commits. */
 static bool is_empty(const struct grp_group *group)
 {
     bool empty = group->epoch == 0;
@@ -310,7 +313,7 @@ static bool is_empty(const struct grp_group *group)
     return empty;
 }
 
-/* Forget groups that nobody has used for long, and what calls that failed have left. */
+/* Delete the groups that were unused for the retention time. Free empty ones from failed calls. */
 static void expire(struct grp_shard *shard)
 {
     static const uint8_t any[16];
@@ -387,7 +390,6 @@ static void timer_run(struct sti_task *task)
     grp_shard_finish_stop(shard);
 }
 
-/* Calls that nobody waits for any more. The member may come back. */
 void grp_end_cancelled_polls(struct grp_shard *shard)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
@@ -409,7 +411,7 @@ void grp_end_cancelled_polls(struct grp_shard *shard)
     grp_shard_schedule(shard, soon);
 }
 
-/* ---- coming and going ---------------------------------------------------------------------- */
+/* ---- lifecycle ------------------------------------------------------------------------------ */
 
 static void check_run(struct sti_task *task)
 {
@@ -418,7 +420,7 @@ static void check_run(struct sti_task *task)
     if (!shard->ending) {
         grp_end_cancelled_polls(shard);
         check_role(shard);
-        grp_flush(shard); /* perhaps fewer replicas are in sync now */
+        grp_flush(shard); /* fails waiting commits if too few replicas are in sync */
     }
     grp_shard_finish_stop(shard);
 }
@@ -452,7 +454,7 @@ static void end_run(struct sti_task *task)
     grp_shard_finish_stop(shard);
 }
 
-/* @locks mu held */
+/* @locks groups->mu held */
 static struct grp_shard *shard_new(struct broker *broker, int32_t index)
 {
     STI_ASSERT_LOCKED(&broker->groups->mu);

@@ -1,17 +1,15 @@
 /* shard.h -- the groups of one partition of the offsets topic, while this node leads it.
  *
- * Everything of a shard runs on its strand, so nothing here has a lock.
+ * A shard is UNLOADED, LOADING while a new leader replays the log, or SERVING. Its fields and
+ * functions belong to its strand, unless a comment names a lock or another thread.
  *
- *     AWAY --this node leads--> LOADING --all of the log is read--> SERVING --another leads--> AWAY
+ * Commits and changed groups wait in two lists. The shard writes one batch at a time, with
+ * acks=quorum, and the next batch takes what has gathered meanwhile. So several changes of a group
+ * can result in a single record.
  *
- * The journal. What has to be stored waits in two lists: commits, and groups that have changed. One
- * record batch is on its way to the log at a time, with acks=quorum; the next one takes all that
- * has gathered meanwhile. A group that changes often is written as it is then, not once for each
- * change.
- *
- * While fewer replicas are in sync than min.insync.replicas asks for, nothing can be stored. Calls
- * that wait for that get NOT_ENOUGH_REPLICAS; offsets can be read. A batch that was already on its
- * way stays there: copies of its calls wait for the outcome.
+ * With fewer in-sync replicas than min.insync.replicas, calls that must write fail with
+ * NOT_ENOUGH_REPLICAS; offsets can still be read. A batch that was already appended stays in the
+ * log, so copies of its calls wait for the outcome.
  */
 #ifndef STREAMIT_BROKER_GROUPS_SHARD_H
 #define STREAMIT_BROKER_GROUPS_SHARD_H
@@ -21,11 +19,11 @@
 #include "lib/base/assert.h"
 
 enum {
-    GRP_TICK_US = 1000000,            /* at the longest, while there are groups */
-    GRP_RECONNECT_US = 1000000,       /* for a member whose connection has closed to come back */
-    GRP_RETRY_US = 100000,            /* after a failure */
-    GRP_METADATA_MAX = 4096,          /* bytes of what a consumer notes beside an offset */
-    GRP_SHARD_METADATA_MAX = 16 << 20 /* of all these notes in a shard */
+    GRP_TICK_US = 1000000,            /* longest timer period while there are groups */
+    GRP_RECONNECT_US = 1000000,       /* time for a disconnected member to poll again */
+    GRP_RETRY_US = 100000,            /* delay after a failure */
+    GRP_METADATA_MAX = 4096,          /* bytes of metadata for one committed offset */
+    GRP_SHARD_METADATA_MAX = 16 << 20 /* bytes of commit metadata in one shard */
 };
 
 enum grp_shard_state { GRP_UNLOADED = 0, GRP_LOADING = 1, GRP_SERVING = 2 };
@@ -63,28 +61,29 @@ struct grp_lags;
 
 struct grp_shard {
     struct broker *broker;
-    int32_t index; /* of the partition */
+    int32_t index; /* the partition of the offsets topic */
     struct sti_strand strand;
     struct sti_task check_task, drain_task, end_task, read_task, write_done_task;
     _Atomic bool check_posted;
     struct sti_timer timer;
-    uint64_t timer_us; /* it is armed, or its task posted; GRP_NEVER: neither */
+    uint64_t timer_us; /* due time of the timer until its task runs, else GRP_NEVER */
     uint64_t tick_due_us;
     enum grp_shard_state state;
     bool draining, ending;
-    uint32_t generation;        /* of `groups`: grows when they are forgotten */
-    struct brk_partition *part; /* with a reference; NULL while AWAY */
+    uint32_t generation;        /* grows with each unload; detects stale completions */
+    struct brk_partition *part; /* holds a reference; NULL while UNLOADED */
     int32_t leader_epoch;
-    uint64_t image_index; /* of the cluster state that the topics of the groups follow */
-    uint64_t topics_index, topics_added; /* when the last topic was created, as of that index */
+    uint64_t image_index; /* the metadata index at the last tick */
+    /* At metadata index `topics_index`, the newest topic was created at `topics_added`. */
+    uint64_t topics_index, topics_added;
     struct grp_table groups;
-    uint32_t queries; /* questions to leaders that are under way */
-    uint64_t lag_us;  /* when to ask how far groups are behind */
+    uint32_t queries; /* number of offset queries in progress */
+    uint64_t lag_us;  /* time of the next lag query */
     bool lag_querying;
     struct grp_lags *lags; /* @locks groups->mu */
     /* load.c */
-    int64_t load_offset, load_end;   /* load_end -1: it has not begun */
-    struct brk_partition *load_part; /* with a reference, while a read is under way */
+    int64_t load_offset, load_end;   /* load_end is -1 until the replay starts */
+    struct brk_partition *load_part; /* holds a reference during a read */
     uint64_t load_us, load_records, load_skipped;
     uint32_t load_generation;
     struct sti_storage_read read;
@@ -92,176 +91,188 @@ struct grp_shard {
     int read_status;
     struct sti_err read_err;
     /* writer.c */
-    struct sti_group_call *commits, **commits_end; /* those that wait */
-    struct sti_group_call *sent;                   /* those under way */
-    struct grp_group *dirty;                       /* groups that have to be looked at */
-    struct grp_group *sent_groups;                 /* whose state is under way */
+    struct sti_group_call *commits, **commits_end; /* calls for the next batch */
+    struct sti_group_call *sent;                   /* calls in the batch being written */
+    struct grp_group *dirty;                       /* groups to reconcile and store */
+    struct grp_group *sent_groups;                 /* groups in the batch being written */
     struct sti_batch_builder *builder;
     struct brk_batch batch;
     struct sti_slice batch_slices[2];
     bool writing;
     uint32_t write_generation;
-    uint64_t retry_us;         /* after a failure: write nothing before */
-    _Atomic int write_handoff; /* the append and its completion: the later one goes on */
+    uint64_t retry_us; /* after a failed write, the time of the next attempt */
+    /* The appending thread and the completion both set this; the later one handles the result. */
+    _Atomic int write_handoff;
     int write_status;
     struct sti_err write_err;
 };
 
 /* ---- state.c ---- */
 
-/* Run the timer's task then or earlier. */
+/* Make the timer fire at `due_us` or earlier. */
 void grp_shard_schedule(struct grp_shard *shard, uint64_t due_us);
-/* May the shard answer? @param leader  out: with COORDINATOR_MOVED, or -1
+/* Check that this node is the coordinator and has loaded the groups.
+ * @param leader  out: the coordinator with STI_E_COORDINATOR_MOVED, else -1
  * @return STI_OK, STI_E_COORDINATOR_MOVED, STI_E_UNAVAILABLE */
 int grp_check_serving(struct grp_shard *shard, int32_t *leader, struct sti_err *err);
-/* The last piece of work that a stop waits for may have ended. */
+/* If the shard is stopping and idle, end its strand. The shard may be freed afterwards. */
 void grp_shard_finish_stop(struct grp_shard *shard);
-/* Something of the group may have to be decided or stored. */
+/* Queue a group, so that the next grp_flush reconciles it and stores any change. */
 void grp_mark_dirty(struct grp_shard *shard, struct grp_group *group);
 
 /* ---- reply.c ---- */
 
-/* Answer the members that have to know something newer, as far as it is stored. */
+/* Answer the waiting polls of members whose assignment has changed and is stored. */
 void grp_notify(struct grp_shard *shard, struct grp_group *group);
-/* Answer the call of a member that waits. */
+/* Answer the waiting poll of a member with an error, or with STI_OK for "unchanged". */
 void grp_poll_end(struct grp_shard *shard, struct grp_member *member, int status,
                   const struct sti_err *err);
+/* Complete a poll, which can then no longer be cancelled. @thread any */
 void grp_poll_complete(struct broker *broker, struct sti_group_poll *call, int status,
                        const struct sti_err *err);
+/* Complete a call. `leader` is the node that the client should try next, or -1. @thread any */
 void grp_call_end(struct sti_group_call *call, int status, int32_t leader,
                   const struct sti_err *err);
 
 /* ---- shard.c ---- */
 
-/* The shard of a partition, made if need be. NULL: the node stops, or no memory.
- * @locks groups->mu held */
+/* Find or create a shard. @return NULL if the node is stopping or memory has run out
+ * @thread any @locks groups->mu held */
 struct grp_shard *grp_shard_get(struct broker *broker, int32_t index);
+/* Free a stopped shard; NULL is allowed. @thread any */
 void grp_shard_free(struct grp_shard *shard);
-/* Have the shard look at its role, and at calls that were cancelled. @locks groups->mu held */
+/* Post a task that checks leadership and cancelled polls. @thread any @locks groups->mu held */
 void grp_shard_post_check(struct grp_shard *shard);
-/* Answer the polls that were cancelled. */
+/* Answer the cancelled polls. Their members, unless static, must poll again within a second. */
 void grp_end_cancelled_polls(struct grp_shard *shard);
-/* A member leaves. @param why  it is removed for that; NULL: it has said so */
+/* Remove a member, and log it. @param reason  NULL if the member has asked to leave */
 void grp_evict(struct grp_shard *shard, struct grp_group *group, struct grp_member *member,
                const char *reason);
-/* The log was read to its end: serve, or give up with a reason. */
+/* Start serving after the replay. If `status` is an error, unload and retry later. */
 void grp_shard_loaded(struct grp_shard *shard, int status, const struct sti_err *err);
-/* Bring the topics of a group up to the cluster state, and decide who reads what. */
+/* Update the topics of a group from the cluster metadata, and compute a new assignment if
+ * needed. */
 void grp_refresh(struct grp_shard *shard, struct grp_group *group);
 
 /* ---- load.c ---- */
 
+/* Start to replay the log. If the high watermark is not at its end yet, the timer retries. */
 void grp_load(struct grp_shard *shard);
+/* The task that processes a completed read. */
 void grp_load_run(struct sti_task *task);
 
 /* ---- writer.c ---- */
 
-/* Store the rows of a call whose status is STI_OK; `done` of the call runs then. */
+/* Queue a call for the next batch. Rows with status STI_OK are written; then `done` runs. */
 void grp_commit(struct grp_shard *shard, struct sti_group_call *call);
-/* A call of the node's own: a row for each partition of the topic, without offsets, which deletes
- * what is stored. `done` frees it; without `done` it is freed when it completes. NULL: no memory
- * @param text_len  size of `user` in bytes */
+/* Allocate a commit for partitions 0 to `count` - 1. Its offsets are -1, which deletes the stored
+ * ones. `done` must free the call, and may be NULL. `user` points to `text_len` spare bytes.
+ * @return NULL if memory has run out */
 struct sti_group_call *grp_internal_call(const char *group, const char *topic, const uint8_t id[16],
                                          int32_t count, size_t text_len,
                                          void (*done)(struct sti_group_call *call));
-/* Delete the group, which has no members, with its offsets; then end the call. */
+/* Queue the deletion of a group without members, and of its offsets. The call completes
+ * afterwards. */
 void grp_delete(struct grp_shard *shard, struct grp_group *group, struct sti_group_call *call);
-/* Write what waits, unless a write is under way. */
+/* Write the dirty groups and the queued commits, unless a write is in progress. */
 void grp_flush(struct grp_shard *shard);
+/* The task that processes a completed write. */
 void grp_write_done_run(struct sti_task *task);
-/* Answer the commits that wait; those under way get their answer from the log. */
+/* Fail the queued commits. Commits that are being written get the result of that write. */
 void grp_fail_commits(struct grp_shard *shard, int status, int32_t leader,
                       const struct sti_err *err);
-/* The topic was deleted: forget it and what was committed for it. */
+/* Remove a deleted topic from the group, and queue tombstones for its offsets. */
 void grp_delete_topic(struct grp_shard *shard, struct grp_group *group, struct grp_topic *topic);
 
 /* ---- log_offsets.c ---- */
 
-/* Where something lies in the log of a partition, as its leader says. */
+/* One row of an offset query: a partition, a wanted position, and the answer of the leader. */
 struct grp_log_offset {
-    const char *group, *topic; /* as the ask has them; NULL where another node asks */
+    const char *group, *topic; /* borrowed; `group` may be NULL */
     uint8_t topic_id[16];
     int32_t partition;
     bool with_time;
     struct sti_group_start from;
-    int status;         /* out, like the rest */
-    int64_t start, end; /* of the log, as far as consumers see it */
-    int64_t offset;     /* where `from` is, between the two */
-    int64_t time_ms;    /* timestamp of the batch there; -1: there is none */
-    int32_t last_epoch; /* leader epoch of the record before it; -1: not known */
+    int status;         /* this and the following fields are the answer */
+    int64_t start, end; /* log start offset and high watermark */
+    int64_t offset;     /* the offset of `from`, clamped to start and end */
+    int64_t time_ms;    /* with `with_time`, the timestamp of the batch at `offset`, or -1 */
+    int32_t last_epoch; /* leader epoch of the record before `offset`, or -1 */
 };
 
-/* A question to the leaders of partitions. Each node is asked once. */
+/* A query to the leaders of partitions. It sends one request to each node. */
 struct grp_offset_query {
     struct sti_task task;
     struct grp_shard *shard;
-    uint32_t generation; /* of the shard */
+    uint32_t generation; /* of the shard when the query was created */
     _Atomic uint32_t pending;
-    void (*done)(struct grp_offset_query *query); /* on the strand; frees it */
+    void (*done)(struct grp_offset_query *query); /* runs on the strand, frees the query */
     void *user;
-    char *text; /* room for names */
+    char *text; /* free space for grp_query_text */
     uint32_t count;
     struct grp_log_offset rows[];
 };
-/* @param text_len  of the names of groups and topics with their ends. NULL: no memory */
+/* Allocate a query for up to `rows` rows, and `text_len` bytes of names with their terminators.
+ * @return NULL if memory has run out */
 struct grp_offset_query *grp_query_new(struct grp_shard *shard, size_t rows, size_t text_len,
                                        void (*done)(struct grp_offset_query *query));
-/* Keep a name for as long as the ask. */
+/* Copy a name into the query, and return the copy. */
 const char *grp_query_text(struct grp_offset_query *query, const char *text);
-/* Add a row for a partition. @param topic  the name, from grp_query_text */
+/* Add a row, and return it. `topic` must come from grp_query_text. */
 struct grp_log_offset *grp_query_add(struct grp_offset_query *query, const char *topic,
                                      const uint8_t topic_id[16], int32_t partition,
                                      struct sti_group_start from);
+/* Send the query. `done` always runs; each row then has its own status. */
 void grp_query_send(struct grp_offset_query *query);
 
 /* ---- offset_reset.c ---- */
 
-/* Find out where the group begins in the partitions of a topic that have no offset, store that, and
- * have them assigned.
- * @param expected  the group subscribed before the topic was created: it skips nothing */
+/* Look up and store the start offsets of those partitions of a topic that have no offset.
+ * @param subscribed_before  the subscription is older than the topic: "latest" means "earliest" */
 void grp_init_offsets(struct grp_shard *shard, struct grp_group *group, struct grp_topic *topic,
                       const struct sti_group_start *from, bool subscribed_before);
-/* Set the offsets of a group without members: STI_GROUP_RESET. Ends the call. */
+/* Run STI_GROUP_RESET on a group without members, and complete the call. */
 void grp_reset(struct grp_shard *shard, struct sti_group_call *call);
 
 /* ---- lag.c ---- */
 
-/* How far a group is behind in a topic. */
+/* The lag of a group in one topic. */
 struct grp_lag {
     const char *group, *topic;
-    int64_t records, records_max; /* of all partitions, and of the one that is furthest behind */
+    int64_t records, records_max; /* the sum and the maximum over the partitions */
     int64_t ms;                   /* age of the oldest record that is not committed */
 };
 
-/* What the metrics say of a shard. Replaced as a whole, under groups->mu. */
+/* The values that a shard exports as metrics. Replaced as a whole, under groups->mu. */
 struct grp_lags {
     uint32_t groups, members, count;
     struct grp_lag rows[];
 };
-/* Ask the leaders how far all groups are behind, if it is time for that. */
+/* Start a query for the lag of all groups, if one is due. */
 void grp_lag_refresh(struct grp_shard *shard, uint64_t now_us);
-/* Replace what the metrics say; given. */
+/* Replace the exported values. The shard takes ownership of `lags`, which may be NULL. */
 void grp_lags_set(struct grp_shard *shard, struct grp_lags *lags);
-/* Lag of a partition in records and ms; -1: not known */
+/* Return the lag of a partition in records or in milliseconds; -1 if it is not known. */
 int64_t grp_lag_records(const struct grp_log_offset *row);
 int64_t grp_lag_ms(const struct grp_log_offset *row, int64_t now_ms);
-/* Take part in visits of the metrics, and no more. */
+/* Register and unregister the metrics of groups. @thread main */
 void grp_metrics_start(struct broker *broker);
 void grp_metrics_stop(struct broker *broker);
-/* A rebalance may have begun or ended. */
+/* Count and log the start or the end of a rebalance, after grp_reconcile. */
 void grp_track_rebalance(struct grp_shard *shard, struct grp_group *group, uint64_t now_us);
 
 /* ---- describe.c ---- */
 
-/* Both end the call. */
+/* Run STI_GROUP_DESCRIBE, and complete the call. */
 void grp_describe(struct grp_shard *shard, struct sti_group_call *call);
+/* Run STI_GROUP_LIST over all shards, and complete the call. @thread any */
 void grp_list(struct broker *broker, struct sti_group_call *call);
 
 /* ---- offsets_topic.c ---- */
 
-/* The work of the ticker in a cluster: give the offsets topic its replicas. */
+/* The ticker that raises the replication of the offsets topic. @return the time of its next run */
 uint64_t grp_maintain_topic(void *ctx);
-/* Create the offsets topic, unless that is under way. */
+/* Start to create the offsets topic, unless that is in progress or has just failed. @thread any */
 void grp_create_topic(struct broker *broker);
 
 #endif /* STREAMIT_BROKER_GROUPS_SHARD_H */

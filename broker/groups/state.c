@@ -1,6 +1,7 @@
 /* state.c -- the basic operations on a shard: leadership check, timer, work list and shutdown. */
 #include "broker/groups/shard.h"
 
+/* Return the error for a group that another node coordinates, and set *leader. */
 static int not_coordinator(struct grp_shard *shard, int32_t *leader, struct sti_err *err)
 {
     int32_t epoch;
@@ -38,7 +39,7 @@ void grp_shard_schedule(struct grp_shard *shard, uint64_t due_us)
         return;
     }
     if (shard->timer_us != GRP_NEVER && !host->timer_cancel(host->ctx, &shard->timer)) {
-        return; /* it runs soon, and looks at everything */
+        return; /* the task is already posted, and schedules the next run itself */
     }
     shard->timer_us = due_us;
     host->timer_arm(host->ctx, &shard->timer, due_us);

@@ -1,14 +1,14 @@
-/* writer.c -- writes the changes of groups to the log: see shard.h.
+/* writer.c -- writes groups and commits to the offsets topic, one batch at a time.
  *
- * Nobody is told of anything that is not stored with acks=quorum. If a batch is refused, its
- * commits fail, and its groups are written again as they are then.
+ * Clients see a change only after it is stored with acks=quorum. If a write fails, its commits
+ * fail, and its groups are written again in their current state.
  */
 #include "broker/groups/shard.h"
 
 #include <stdlib.h>
 #include <string.h>
 
-enum { BATCH_BYTES = 1 << 20 /* of a batch, unless a single call or group needs more */ };
+enum { BATCH_BYTES = 1 << 20 /* a batch is closed when it exceeds this size */ };
 
 /* The partition of a row. NULL if the row has failed, or if its topic was deleted. */
 static struct grp_partition *row_partition(const struct grp_group *group,
@@ -38,7 +38,7 @@ void grp_commit(struct grp_shard *shard, struct sti_group_call *call)
         }
     }
     enqueue(&shard->commits_end, call);
-    /* It may be of the first group, and of one without members. */
+    /* The timer is not running yet if this is the first group of the shard and has no members. */
     grp_shard_schedule(shard, sti_now_us(shard->broker->host) + GRP_TICK_US);
 }
 
@@ -97,8 +97,8 @@ struct sti_group_call *grp_internal_call(const char *group, const char *topic, c
     return &internal->call;
 }
 
-/* Delete the offsets of a topic in the log, also those that are still on their way there. Nothing
- * is lost without memory: they are found again. */
+/* Queue tombstones for the stored and pending offsets of a topic. If memory runs out, the next load
+ * finds the offsets again and deletes them. */
 static void delete_offsets(struct grp_shard *shard, const struct grp_group *group,
                            const struct grp_topic *topic)
 {
@@ -119,7 +119,8 @@ void grp_delete_topic(struct grp_shard *shard, struct grp_group *group, struct g
             "a topic was deleted, and with it the offsets of the group",
             STI_F_STR("group", group->name), STI_F_STR("topic", topic->name));
     delete_offsets(shard, group, topic);
-    /* Nothing is skipped of the next topic of that name, also if only commits have named this. */
+    /* Keep a past subscription, so that a new topic with this name is read from its start. This
+     * also covers a topic that the group only committed offsets for. */
     const char *name = topic->name;
     struct grp_subscription *subscription = grp_subscribed_before(group, name, UINT64_MAX)
                                                 ? NULL
@@ -143,7 +144,7 @@ void grp_delete(struct grp_shard *shard, struct grp_group *group, struct sti_gro
 
 /* ---- writing ------------------------------------------------------------------------------- */
 
-/* Put the groups into the batch that have to be stored, and tell the members of the others. */
+/* Reconcile the dirty groups. Add the changed ones to the batch; notify the members of the rest. */
 static int fill_groups(struct grp_shard *shard, int64_t now_ms, struct sti_err *err)
 {
     uint64_t now = sti_now_us(shard->broker->host);
@@ -211,14 +212,14 @@ static void append_done(struct brk_batch *batch, int status, const struct sti_er
     if (status != STI_OK) {
         shard->write_err = *err;
     }
-    /* Often on this thread: waking another one would cost more. */
+    /* Run the task on this thread if possible, to save a thread switch. */
     if (atomic_exchange(&shard->write_handoff, 1) == 1 &&
         !host->strand_try_run(host->ctx, &shard->strand, &shard->write_done_task)) {
         host->strand_post(host->ctx, &shard->strand, &shard->write_done_task);
     }
 }
 
-/* Append the batch. @return whether it has ended already, with write_status */
+/* Append the batch. @return true if the write has already finished; see write_status */
 static bool append_batch(struct grp_shard *shard)
 {
     const uint8_t *data;
@@ -252,7 +253,7 @@ static bool append_batch(struct grp_shard *shard)
 
 /* ---- the outcome of a call ----------------------------------------------------------------- */
 
-/* Forget a group that is not under way itself. */
+/* Unlink a group from the dirty list and free it. It must not be in the batch being written. */
 static void drop_group(struct grp_shard *shard, struct grp_group *group)
 {
     struct grp_group **at = &shard->dirty;
@@ -265,7 +266,7 @@ static void drop_group(struct grp_shard *shard, struct grp_group *group)
     grp_drop(&shard->groups, group);
 }
 
-/* The offsets of a call are stored, or could not be. */
+/* Update the group after a commit or deletion has been stored or has failed. */
 static void apply_call(struct grp_shard *shard, const struct sti_group_call *call, bool stored)
 {
     struct grp_group *group = grp_find(&shard->groups, call->group);
@@ -291,7 +292,7 @@ static void apply_call(struct grp_shard *shard, const struct sti_group_call *cal
             group->active_ms = sti_now_ms(shard->broker->host);
         }
         if (p->commits_pending == 0 && p->assignee != p->target) {
-            grp_mark_dirty(shard, group); /* the next member may have waited for it */
+            grp_mark_dirty(shard, group); /* the target may be waiting for this commit */
         }
     }
 }
@@ -306,7 +307,8 @@ static const char *copy_text(char **at, const char *text)
     return copy;
 }
 
-/* A copy of a call that is under way, to wait for the outcome in its place. NULL: no memory */
+/* Copy a call that is being written, so that the client's call can complete before the write.
+ * @return NULL if memory has run out */
 static struct sti_group_call *call_copy(struct sti_group_call *call)
 {
     static const uint8_t any[16];
@@ -336,7 +338,7 @@ static struct sti_group_call *call_copy(struct sti_group_call *call)
     return copy;
 }
 
-/* Does the batch under way wait for replicas that are not in sync? */
+/* True if a write is in progress and fewer than min.insync.replicas replicas are in sync. */
 static bool is_stuck(const struct grp_shard *shard, struct sti_err *err)
 {
     struct brk_partition *part = shard->part;
@@ -355,15 +357,15 @@ static bool is_stuck(const struct grp_shard *shard, struct sti_err *err)
     return true;
 }
 
-/* Is a call behind the batch under way refused? What the node writes by itself waits. But the
- * offsets of a group stay if its deletion, which comes behind them, is refused. */
+/* True if a queued call must fail while the write is stuck. Internal calls keep waiting, except for
+ * those of a group that is being deleted: if the deletion fails, the offsets must stay. */
 static bool is_refused(const struct grp_shard *shard, struct sti_group_call *call)
 {
     const struct grp_group *group = grp_find(&shard->groups, call->group);
     return grp_call_state(call)->shard != NULL || (group != NULL && group->deleting);
 }
 
-/* Answer the clients that wait for the batch under way, and those behind it. */
+/* Fail the calls of clients, both in the stuck batch and in the queue. */
 static void fail_stuck_calls(struct grp_shard *shard, const struct sti_err *err)
 {
     for (struct sti_group_call **at = &shard->sent; *at != NULL; at = &grp_call_state(*at)->next) {
@@ -424,7 +426,7 @@ static void write_done(struct grp_shard *shard)
         }
         grp_call_end(call, rc, leader, &err);
     }
-    for (; groups != NULL; groups = next_group) { /* none after an unload */
+    for (; groups != NULL; groups = next_group) { /* the list is empty after an unload */
         next_group = groups->sent_next;
         if (stored) {
             groups->stored_epoch = groups->sent_epoch;

@@ -1,9 +1,8 @@
-/* test_compaction.c -- a compacted topic against a model in memory, on a real storage engine.
+/* test_compaction.c -- compares a compacted topic on a real storage engine with a model in memory.
  *
- * Random producers, some of them idempotent, write and delete keys while the partition is compacted
- * all the time. Then a reader must know exactly what the model does, no offset is used twice, and
- * every batch that a producer may send again is recognised. The program is built once for each
- * engine.
+ * Random producers, some of them idempotent, write and delete keys during continuous compaction.
+ * Afterwards a reader must see the same keys as the model, no offset may occur twice, and every
+ * possible retry must be recognized. The program is built once for each engine.
  */
 #include <stdlib.h>
 #include <string.h>

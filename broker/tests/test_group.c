@@ -1,13 +1,13 @@
-/* test_group.c -- one group as a state machine: long random histories, and records that are read
- * back. With a seed as its argument it prints one history step by step.
+/* test_group.c -- random histories of one group's state machine, including the replay of its
+ * records. With a seed as its argument, the program prints one history step by step.
  *
- * Clients join, poll, lose answers, finish late, crash, come back and commit. The owner of the
- * group dies and is replaced by one that knows only what was stored. After each step:
+ * Clients join, poll, lose responses, release partitions late, crash, restart and commit. The
+ * coordinator fails over to one that has only the stored state. After each step:
  *
  *   - no two members read the same partition;
- *   - a member may commit what it reads, and nothing that another one reads.
+ *   - a member may commit its own partitions, and none that another member reads.
  *
- * When the clients are left in peace every partition is read by one of them.
+ * After the faults stop, every partition must have exactly one reader.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -23,13 +23,13 @@
 enum { CLIENTS = 6, TOPICS = 3, PARTITIONS = 5, STEPS = 400, SEEDS = 60, LOG_MAX = 4096 };
 
 struct client {
-    bool alive, fixed; /* fixed: it has an instance id */
+    bool alive, fixed; /* a fixed client is a static member */
     char id[16], instance[16];
     int32_t epoch;
     const char *topics[2];
     uint32_t topic_count;
     bool reads[TOPICS][PARTITIONS];
-    bool late[TOPICS][PARTITIONS]; /* has to give it up, and still reads it */
+    bool late[TOPICS][PARTITIONS]; /* revoked, but still being read */
 };
 
 struct world {
@@ -106,9 +106,9 @@ static void log_read(struct world *w)
     sti_batch_iter_fini(&iter);
 }
 
-/* ---- what happens */
+/* ---- events --------------------------------------------------------------------------------- */
 
-/* Bring the group up to the topics and members that there are. */
+/* Update the topics of the group, assign its partitions and reconcile. */
 static void work(struct world *w)
 {
     static const uint8_t id[16] = {1};
@@ -139,7 +139,7 @@ static void forget(struct client *c)
     memset(c->late, 0, sizeof c->late);
 }
 
-/* The client learns what it may read. What it has to give up it may go on reading for a while. */
+/* Deliver an assignment. The client may keep reading revoked partitions for a while. */
 static void learn(struct world *w, struct client *c, const struct grp_group *group,
                   struct grp_member *member)
 {
@@ -231,7 +231,7 @@ static void commit(struct world *w, const struct client *c)
     }
 }
 
-/* Another node takes over, and knows what is in the log. */
+/* Replace the state in memory by a replay of the log, and check the offsets. */
 static void fail_over(struct world *w)
 {
     grp_clear(&w->table);
@@ -275,9 +275,9 @@ static void step(struct world *w)
         poll(w, c, false);
     } else if (what < 80) {
         commit(w, c);
-    } else if (what < 84) { /* its process ends, and perhaps another one begins */
+    } else if (what < 84) { /* the client crashes; a later poll restarts it */
         forget(c);
-    } else if (what < 90 && group->member_count > 0) { /* a session is over */
+    } else if (what < 90 && group->member_count > 0) { /* a session expires */
         grp_remove_member(group, group->members[any(w, group->member_count)]);
         work(w);
     } else if (what < 94) {
@@ -318,7 +318,7 @@ static void history(uint64_t seed, bool verbose)
         w->clients[k].topic_count = 1;
     }
     struct grp_group *group = group_of(w);
-    while (group->member_count > 0) { /* those that nobody is any more */
+    while (group->member_count > 0) { /* this includes the members of crashed clients */
         grp_remove_member(group, group->members[0]);
     }
     for (int i = 0; i < 8 * CLIENTS; i++) {

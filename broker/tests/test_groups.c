@@ -251,7 +251,7 @@ static void one_member_reads_everything_and_a_restart_keeps_its_offsets(void **s
     assert_int_equal(committed(fix, 0), 0);
     fix_restart(fix);
     assert_int_equal(committed(fix, 1), 7);
-    /* The member is known, and has what it had. */
+    /* The member and its partitions survive the restart. */
     assert_int_equal(commit(fix, &r, 1, 8), STI_OK);
     r.call.session_timeout_ms = 1000;
     assert_int_equal(reader_poll(fix, &r), STI_OK);
@@ -277,7 +277,7 @@ static void a_second_member_gets_partitions_after_the_first_releases_them(void *
     fix->vt->group_poll_cancel(fix->self, &a.call);
     flag_wait(&a.done, a.polls);
     assert_int_equal(a.call.status, STI_E_CANCELLED);
-    reader_await(fix, &b, 4); /* the other does not come back */
+    reader_await(fix, &b, 4); /* a's session expires */
     assert_int_equal(reader_poll(fix, &a), STI_E_UNKNOWN_MEMBER);
 }
 
@@ -285,7 +285,7 @@ static void a_static_member_keeps_its_partitions_over_a_restart(void **state)
 {
     struct fixture *fix = *state;
     struct reader a, b, again;
-    fix->conf.groups.members_max = 2; /* it comes back into a full group */
+    fix->conf.groups.members_max = 2; /* the static member rejoins a full group */
     assert_int_equal(fix_create(fix, "t", 4, NULL, NULL), STI_OK);
     reader_init(&a, "g", "t");
     a.call.instance_id = "one";
@@ -303,7 +303,7 @@ static void a_static_member_keeps_its_partitions_over_a_restart(void **state)
     flag_wait(&a.done, a.polls);
     assert_int_equal(a.call.status, STI_E_FENCED);
     assert_int_equal(reader_poll(fix, &a), STI_E_FENCED);
-    reader_send(fix, &b); /* nothing changes for it */
+    reader_send(fix, &b); /* the assignment of b does not change */
     fix->vt->group_poll_cancel(fix->self, &b.call);
     flag_wait(&b.done, b.polls);
     assert_int_equal(b.epoch, epoch);
@@ -327,7 +327,7 @@ static void the_patterns_of_a_member_have_a_limited_length(void **state)
     reader_await(fix, &r, 1);
 }
 
-/* Their names are in the record of the group, which has to fit into one message between nodes. */
+/* The topic names are in the group record, which must fit into one message between nodes. */
 static void the_members_of_a_group_subscribe_to_a_limited_number_of_topics(void **state)
 {
     enum { LONG = 40000 };
@@ -349,7 +349,7 @@ static void the_members_of_a_group_subscribe_to_a_limited_number_of_topics(void 
     assert_int_equal(reader_poll(fix, &r), STI_E_RESOURCE_EXHAUSTED);
     r.call.topic_count = LONG / 2;
     reader_await(fix, &r, 1);
-    r.call.topic_count = LONG + 1; /* nor can it change to them */
+    r.call.topic_count = LONG + 1; /* the limit also applies to a changed subscription */
     assert_int_equal(reader_poll(fix, &r), STI_E_RESOURCE_EXHAUSTED);
     r.call.topic_count = 1;
     assert_int_equal(reader_poll(fix, &r), STI_OK);
@@ -390,7 +390,7 @@ static void offsets_are_set_only_while_nobody_reads(void **state)
     o.done.raised = 0;
     assert_int_equal(offsets_run(fix, &o), STI_OK);
     assert_int_equal(committed(fix, 0), 6);
-    /* To a time, which is that of all records. */
+    /* Reset to a timestamp. All records have this timestamp. */
     o.call.start = (struct sti_group_start){.timestamp_ms = 1000, .offset = -1};
     o.done.raised = 0;
     assert_int_equal(offsets_run(fix, &o), STI_OK);
@@ -449,7 +449,7 @@ static void a_group_follows_its_topics(void **state)
     assert_int_equal(o.rows[0].status, STI_E_UNKNOWN_TOPIC);
 }
 
-/* @return where a member of the group begins that reads `count` partitions; it leaves again */
+/* Join with "latest", wait for `count` partitions and leave. @return the offset of one partition */
 static int64_t start_offset(struct fixture *fix, const char *topics, uint32_t count,
                             const char *topic, int32_t partition)
 {
@@ -466,8 +466,7 @@ static int64_t start_offset(struct fixture *fix, const char *topics, uint32_t co
     return offset;
 }
 
-/* It begins at the end of what is new to it, but it is not new to a topic that it has waited for.
- */
+/* "Latest" applies only to topics that existed before the group subscribed to them. */
 static void a_group_skips_nothing_while_it_has_no_members(void **state)
 {
     struct fixture *fix = *state;
@@ -512,7 +511,7 @@ static void only_the_coordinator_answers(void **state)
     assert_true(r.call.status == STI_E_COORDINATOR_MOVED || r.call.status == STI_E_UNAVAILABLE);
     fix_role(fix, BRK_OFFSETS_TOPIC, 0, 1, 1);
     fix_role(fix, BRK_OFFSETS_TOPIC, 1, 1, 1);
-    /* It has read its log again, and nothing moves. */
+    /* The coordinator has reloaded the group, and the member keeps its partitions. */
     assert_int_equal(commit(fix, &r, 1, 8), STI_OK);
     assert_int_equal(committed(fix, 1), 8);
 }
@@ -567,7 +566,7 @@ static void offsets_do_not_expire_while_they_are_stored(void **state)
     assert_int_equal(expired_groups, 0);
 }
 
-/* A group without members is looked after, too, if it is the first one after a while. */
+/* The timer must also start for a group without members in a shard that was idle. */
 static void deleting_a_topic_deletes_its_offsets(void **state)
 {
     struct fixture *fix = *state;
@@ -613,7 +612,7 @@ static void one_send(struct one *o)
     assert_int_equal(o->many->fix->vt->group_poll(o->many->fix->self, &o->call, &err), STI_OK);
 }
 
-/* As a client that stops and begins at once. */
+/* Poll again at once, like a client that releases revoked partitions immediately. */
 static void one_polled(struct sti_group_poll *call)
 {
     struct one *o = call->user;
@@ -638,8 +637,7 @@ static void one_polled(struct sti_group_poll *call)
     }
 }
 
-/* Without the stored records. Sanitizers have an allocator of their own, of which this says
- * nothing. */
+/* The heap in use, without the stored records. The allocators of sanitizers are not counted. */
 static int64_t memory_used(struct fixture *fix)
 {
     return (int64_t)mallinfo2().uordblks - fs_get(fix->fs, &fix->fs->memory);
@@ -682,12 +680,12 @@ static void a_hundred_members_settle(void **state)
     print_message("%lld bytes for each of them, without its connection\n", (long long)memory);
     assert_true(memory <= MEMORY_MAX);
     many->over = true;
-    fix_stop(fix); /* answers the others */
+    fix_stop(fix); /* answers the waiting polls */
     assert_int_equal(many->ended, MANY);
     free(many);
 }
 
-/* As without a quorum: the creation of the offsets topic is never decided. */
+/* The creation of the offsets topic never commits, as in a cluster without a quorum. */
 static void a_stop_does_not_wait_for_the_offsets_topic(void **state)
 {
     struct fixture *fix = *state;

@@ -1,10 +1,9 @@
-/* logins.c -- passwords are checked one at a time, because each check is slow and anybody can ask
- * for one.
+/* logins.c -- checks passwords one at a time, because a check is slow and any client can cause one.
  *
- * After a wrong password the queue pauses, so guessing uses at most a fifth of a core. Attempts are
- * counted by address and by connection, until they succeed or are old. The login with the fewest is
- * next, and the one with the most is refused when the queue is full. So a client that guesses
- * delays only its own address. They are not counted by user: anybody could lock a user out.
+ * The queue pauses after a wrong password, so guessing uses at most a fifth of a core. Waiting and
+ * failed attempts are counted by address and by connection, and the counts decay. The login with
+ * the lowest count runs next; a full queue rejects the one with the highest. So an attacker delays
+ * only its own address. There is no count by user, which would let anybody lock a user out.
  */
 #include <string.h>
 #include <sys/param.h>
@@ -15,7 +14,7 @@
 
 enum {
     KEYS = 2,
-    PAUSE_FACTOR = 4, /* times the duration of a check that failed */
+    PAUSE_FACTOR = 4, /* the pause is this multiple of the duration of the failed check */
     PAUSE_MAX_US = 1000000,
     HALF_LIFE_US = 10000000,
     OPEN_TOKEN_MS = 3600000
@@ -39,7 +38,7 @@ static uint32_t *counter_of(struct brk_logins *logins, const char *text, size_t 
     return &logins->attempts[hash32_bytes(HASH32_INIT, text, len) % BRK_LOGIN_COUNTERS];
 }
 
-/* Take the login with the fewest attempts and of those the oldest, or the opposite.
+/* Dequeue the oldest login with the fewest attempts or, with `worst`, the newest with the most.
  * @locks logins->mu held */
 static struct sti_login *dequeue(struct brk_logins *logins, bool worst)
 {
@@ -70,7 +69,8 @@ static struct sti_login *dequeue(struct brk_logins *logins, bool worst)
 static void complete(struct broker *broker, struct sti_login *call, int status)
 {
     bool ok = status == STI_OK;
-    /* A name ends at its first unusual character: people enter tokens there by mistake. */
+    /* Cut the name at the first unusual character: it may be a token that was entered by
+     * mistake. */
     char name[STI_PRINCIPAL_MAX + 1] = "";
     const char *given = call->credentials->identity;
     for (size_t i = 0; i < STI_PRINCIPAL_MAX && given[i] > ' ' && given[i] < '~'; i++) {
@@ -120,7 +120,8 @@ uint64_t brk_logins_run(void *ctx)
     return now_us;
 }
 
-/* @return the login for which there is no room, or NULL. @locks logins->mu held */
+/* Queue a login. @return the login to reject if the queue is full, else NULL
+ * @locks logins->mu held */
 static struct sti_login *enqueue(struct broker *broker, struct sti_login *call, uint64_t now_us)
 {
     STI_ASSERT_LOCKED(&broker->users->logins.mu);
@@ -152,7 +153,7 @@ int brk_login(void *self, struct sti_login *call, struct sti_err *err)
     if (brk_check_auth_plugin(broker, err) != STI_OK) {
         return STI_E_UNAVAILABLE;
     }
-    if (!broker->limits->has_auth) { /* a rolling change has not reached this node yet */
+    if (!broker->limits->has_auth) { /* authentication is not yet enabled on this node */
         call->token = (struct sti_token){OPEN_TOKEN_MS, STI_PRINCIPAL_ANONYMOUS, "anonymous"};
         call->status = STI_OK;
         call->done(call);
@@ -163,7 +164,8 @@ int brk_login(void *self, struct sti_login *call, struct sti_err *err)
                            broker->limits->auth.name);
     }
     pthread_mutex_lock(&logins->mu);
-    int rc = brk_check_serving(broker, err); /* under the lock: a stop finds all that were queued */
+    /* Check under the lock, so that brk_logins_stop finds every queued login. */
+    int rc = brk_check_serving(broker, err);
     struct sti_login *refused = rc == STI_OK ? enqueue(broker, call, now_us) : NULL;
     pthread_mutex_unlock(&logins->mu);
     brk_ticker_schedule(&logins->ticker, now_us);

@@ -1,10 +1,10 @@
-/* users.c -- commands about users and rules, one at a time.
+/* users.c -- runs commands on users and ACL rules, one at a time.
  *
- *     authorize -> queue -> the plugin's `manage` -> commit -> the plugin's `load` -> answer
+ *     authorize -> queue -> the plugin's `manage` -> commit -> the plugin's `load` -> response
  *
- * A commit names the version of the entries that the plugin saw. If another node has changed them
- * meanwhile, it is refused and the command is queued again. "Not found" and "already exists" are
- * confirmed by an empty commit, since this node may lag.
+ * A proposal carries the version of the entries that the plugin saw. If another node has changed
+ * them meanwhile, the proposal is rejected and the command is queued again. An empty proposal
+ * confirms "not found" and "already exists", because the metadata of this node may be stale.
  */
 #include "broker/users/users.h"
 
@@ -28,9 +28,9 @@ static struct access_state *state_of(struct sti_access *call)
     return (struct access_state *)(void *)call->state;
 }
 
-/* What the plugin reports of a command. */
+/* The entries that the plugin wants to remove and add for a command. */
 struct change {
-    struct sti_auth_change out; /* first */
+    struct sti_auth_change out;
     struct cat_strings remove, add;
     bool no_memory;
 };
@@ -69,9 +69,9 @@ static void on_remove(struct sti_auth_change *out, const char *prefix)
     strings_add(change, &change->remove, prefix);
 }
 
-/* ---- rights -------------------------------------------------------------------------------- */
+/* ---- authorization -------------------------------------------------------------------------- */
 
-/* Authorize a command, or audit that it was `done`. Each rule gets its own line. */
+/* Authorize a command or, with `done`, audit its success. Each rule is handled separately. */
 static int authorize_or_audit(struct broker *broker, const struct sti_access *call, bool done,
                               struct sti_err *err)
 {
@@ -116,7 +116,8 @@ static int stopping(struct sti_err *err)
     return sti_err_set(err, STI_E_UNAVAILABLE, "the node is stopping");
 }
 
-/* @return STI_OK, STI_E_UNAVAILABLE */
+/* Queue a call, and schedule the ticker. @return STI_OK, STI_E_UNAVAILABLE (the node is
+ * stopping) */
 static int enqueue(struct broker *broker, struct sti_access *call, uint64_t delay_us,
                    struct sti_err *err)
 {
@@ -137,7 +138,7 @@ static int enqueue(struct broker *broker, struct sti_access *call, uint64_t dela
     return stopped ? stopping(err) : STI_OK;
 }
 
-/* Answer the current call with its status, or queue it again. */
+/* Complete the current call with its status or, with `retry`, queue it again. */
 static void current_end(struct broker *broker, bool retry)
 {
     struct brk_users *users = broker->users;
@@ -191,7 +192,7 @@ static void current_run(struct broker *broker, struct sti_access *call)
         uint8_t *command = change.no_memory ? NULL
                                             : cat_encode_access(change.out.version, &change.remove,
                                                                 &change.add, &len);
-        /* Rights can be taken away on a full disk too. */
+        /* Revoking permissions must also work on a full disk. */
         brk_propose(broker, &broker->users->proposal,
                     change.remove.count > 0 ? STI_PROPOSAL_FREES_SPACE : 0, command, len);
     } else {
@@ -262,7 +263,7 @@ int brk_users_load(struct broker *broker, struct sti_err *err)
         return STI_OK;
     }
     if (!broker->limits->has_auth && broker->users->loaded == 0) {
-        /* This is also a step of a rolling change. See brk_set_secured_node for its end. */
+        /* This also happens while authentication is being enabled node by node. */
         static const char open[] = "there are users and rules, but this node has no auth plugin: "
                                    "it applies no rules, and audits nothing";
         broker->host->health(broker->host->ctx, "users_ignored", STI_HEALTH_ADVICE, open);
@@ -297,7 +298,7 @@ void brk_users_start(struct broker *broker)
     if (brk_managed_auth(broker) != NULL) {
         broker->users->bootstrap =
             (struct sti_access){.command = &command, .done = on_bootstrapped, .user = broker};
-        brk_logins_pause(broker, BRK_NEVER); /* the first one is that of the superuser */
+        brk_logins_pause(broker, BRK_NEVER); /* logins wait until the superuser exists */
         (void)enqueue(broker, &broker->users->bootstrap, 0, NULL);
     }
 }

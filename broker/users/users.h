@@ -1,5 +1,5 @@
-/* users.h -- logins, and commands about users and rules, for an auth plugin with STI_AUTH_MANAGED.
- */
+/* users.h -- logins, and commands on users and ACL rules, for auth plugins with
+ * STI_AUTH_MANAGED. */
 #ifndef STREAMIT_BROKER_USERS_USERS_H
 #define STREAMIT_BROKER_USERS_USERS_H
 
@@ -8,32 +8,32 @@
 
 enum { BRK_LOGIN_COUNTERS = 4096 };
 
-/* logins.c */
+/* The queue of logins. */
 struct brk_logins {
     struct brk_ticker ticker;
-    pthread_mutex_t mu;        /* a leaf, for all below */
-    struct sti_login *waiting; /* the newest first */
+    pthread_mutex_t mu;        /* a leaf; protects the fields below */
+    struct sti_login *waiting; /* the queue, the newest login first */
     int64_t count;
-    uint64_t resume_us;                    /* no password is checked before */
-    uint64_t halved_us;                    /* `attempts`, for the last time */
-    uint32_t attempts[BRK_LOGIN_COUNTERS]; /* that wait or have failed, by hash */
+    uint64_t resume_us;                    /* no password is checked before this time */
+    uint64_t halved_us;                    /* when `attempts` was last halved */
+    uint32_t attempts[BRK_LOGIN_COUNTERS]; /* waiting and failed logins, by hash of the peer */
 };
 
 struct brk_users {
     struct brk_logins logins;
-    uint64_t loaded; /* version that the plugin has. @thread state machine */
-    uint32_t transports,
-        offers; /* that have not called `offer`; what the others offer. @thread main */
+    uint64_t loaded;     /* the version of the entries in the plugin. @thread state machine */
+    uint32_t transports; /* transports that have not called `offer` yet. @thread main */
+    uint32_t offers;     /* STI_OFFERS_* of the transports so far. @thread main */
     struct brk_ticker ticker;
-    struct brk_proposal proposal; /* of the current call */
+    struct brk_proposal proposal; /* the proposal of the current call */
     struct sti_access bootstrap;
-    pthread_mutex_t mu;             /* a leaf, for all below */
-    struct sti_access *current;     /* it is with the plugin, or being committed */
-    struct sti_access *head, *tail; /* calls that wait */
+    pthread_mutex_t mu;             /* a leaf; protects the fields below */
+    struct sti_access *current;     /* the call that is being checked or committed */
+    struct sti_access *head, *tail; /* the queue */
     bool stopped;
 };
 
-/* The auth plugin, if it has users and rules; else NULL. */
+/* Return the auth plugin if it manages users and rules, else NULL. */
 static inline const struct sti_auth *brk_managed_auth(const struct broker *broker)
 {
     const struct sti_auth *auth = sti_auth_of(&broker->limits->auth);
@@ -45,25 +45,29 @@ static inline const struct sti_auth *brk_managed_auth(const struct broker *broke
 
 /* ---- users.c ---- */
 
+/* Initialize and free broker->users. */
 void brk_users_init(struct broker *broker);
 void brk_users_fini(struct broker *broker);
-/* Give the plugin the entries of the current image, if they have changed. @thread state machine */
+/* Load the users and rules of the current image into the plugin, if they have changed.
+ * @return STI_OK, or the error of the plugin's `load`  @thread state machine */
 int brk_users_load(struct broker *broker, struct sti_err *err);
-/* The node has the state of the cluster: let the plugin create its first user. */
+/* Let the plugin create its first superuser. Call it once the cluster metadata is loaded. */
 void brk_users_start(struct broker *broker);
-/* Refuse what waits. A command that is being committed ends with the metadata. */
+/* Fail the queued logins and commands. A proposed command ends when the metadata plugin closes. */
 void brk_users_stop(struct broker *broker);
-/* See struct sti_broker. */
+/* struct sti_broker documents `access` and `offer`, and their errors. */
 int brk_access(void *self, struct sti_access *call, struct sti_err *err);
 int brk_offer(void *self, uint32_t offers, struct sti_err *err);
 
 /* ---- logins.c ---- */
 
+/* The ticker that checks one login. @return the time of its next run */
 uint64_t brk_logins_run(void *ctx);
-/* Logins wait until `resume_us`; BRK_NEVER: until this is called again. */
+/* Check no login before `resume_us`. With BRK_NEVER, logins wait until the next call. */
 void brk_logins_pause(struct broker *broker, uint64_t resume_us);
+/* Stop the ticker, and fail the queued logins. */
 void brk_logins_stop(struct broker *broker);
-/* See struct sti_broker. */
+/* struct sti_broker documents `login` and its errors. */
 int brk_login(void *self, struct sti_login *call, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_USERS_USERS_H */

@@ -1,4 +1,4 @@
-/* manage.c -- from a command about users or rules to the entries that it adds and removes. */
+/* manage.c -- turns a command on users or rules into the entries to add and to remove. */
 #include "auth_acl.h"
 
 /* A command that is being checked. */

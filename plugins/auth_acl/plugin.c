@@ -26,7 +26,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     }
     acl->host = host;
     acl->conf = conf;
-    acl->offers = STI_OFFERS_TLS | STI_OFFERS_CERTIFICATES; /* until the listeners have started */
+    acl->offers = STI_OFFERS_TLS | STI_OFFERS_CERTIFICATES; /* assumed until `reachable` runs */
     acl->users = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_auth_users", NULL,
                               "Users with a password.");
     acl->rules =

@@ -1,14 +1,15 @@
-/* rules.c -- which rules apply to a request.
+/* rules.c -- validates and indexes ACL rules, and authorizes requests.
  *
- * Rules are in a hash table, by principal and name. A decision looks up the name, and each of its
- * prefixes whose length any rule has. So it takes the same time with 10 rules as with 10,000.
+ * The rules are hashed by principal and name. A decision looks up the name, and those of its
+ * prefixes whose length occurs in a rule. So it takes the same time with 10 rules as with
+ * 10,000.
  */
 #include "auth_acl.h"
 #include "lib/base/hash.h"
 
 #define BIT(operation) (1u << STI_OP_##operation)
 
-/* Operations as bits. */
+/* The operations that the matching rules allow and deny, one bit for each. */
 struct verdict {
     uint32_t allowed, denied;
 };
@@ -106,7 +107,7 @@ static const struct acl_rule **bucket_of(const struct acl_state *state, const st
     return &state->buckets[hash & state->bucket_mask];
 }
 
-/* The number, at most `last`, that has this word; 0: none has. */
+/* Return the number from 1 to `last` whose name is `word`, or 0 if there is none. */
 static int32_t number_of(const char *(*word_of)(int number), int32_t last, const char *word)
 {
     while (last > 0 && strcmp(word_of(last), word) != 0) {
@@ -172,8 +173,8 @@ static void apply_rule(const struct acl_rule *rule, struct verdict *verdict)
     }
 }
 
-/* Add the rules of one principal to the verdict. A prefix of topics is allowed by a rule that
- * covers all of them, and denied by a rule that covers any. */
+/* Add the rules of one principal to the verdict. For a topic prefix, an allow rule must cover all
+ * topics with that prefix, while a deny rule needs to cover only one. */
 static void collect(const struct acl_state *state, const char *principal, int resource,
                     const char *name, struct verdict *verdict)
 {

@@ -16,7 +16,7 @@ static void state_free(struct sti_shared *shared)
     free(state);
 }
 
-/* With room for these entries. NULL: no memory. */
+/* Allocate a state that can hold these entries. @return NULL if memory has run out */
 static struct acl_state *state_new(const char *const *entries, uint32_t count)
 {
     struct acl_state *state = calloc(1, sizeof *state);
@@ -69,7 +69,7 @@ int acl_load(void *self, uint64_t version, const char *const *entries, uint32_t 
     state->version = version;
     for (size_t i = 0, at = 0; i < count; i++) {
         size_t size = strlen(entries[i]) + 1;
-        /* An entry that is skipped could be a rule that denies something. */
+        /* Never skip a bad entry: it could be a deny rule. */
         if (!entry_parse(state, memcpy(state->text + at, entries[i], size))) {
             state_free(&state->shared);
             return sti_err_set(err, STI_E_DATA_LOSS,

@@ -1,8 +1,8 @@
-/* superuser.c -- there is always a superuser who can log in.
+/* superuser.c -- makes sure that a superuser can always log in.
  *
- * A node of a cluster has the users only after it has joined, which is too late to refuse a start.
- * So the name of a superuser that is known to exist is noted in the data folder. A node without
- * that note needs the password file, or a superuser with a certificate.
+ * A cluster node gets the users only after it has joined, which is too late to refuse the start. So
+ * a marker file in the data folder names a superuser that is known to exist. A node without the
+ * marker needs the password file, or a superuser with a certificate.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -13,7 +13,7 @@
 
 #include "auth_acl.h"
 
-/* "alice" for "User:alice" and "alice"; "Cert:app" stays. */
+/* Strip "User:" from a principal. Other names, such as "Cert:app", stay unchanged. */
 static const char *short_name(const char *principal)
 {
     return acl_is(principal, ACL_USER) ? principal + ACL_KIND_LEN : principal;
@@ -29,7 +29,8 @@ bool acl_is_superuser(const struct acl_conf *conf, const char *principal)
     return false;
 }
 
-/* The first superuser with a password, or with `state` the first of them that exists; or NULL. */
+/* Return the first superuser that logs in by password, or NULL. With `state`, the user must
+ * exist. */
 static const char *first_user(const struct acl_conf *conf, const struct acl_state *state)
 {
     for (size_t i = 0; i < conf->superusers.count; i++) {
@@ -50,7 +51,8 @@ static bool has_certificate(const struct acl_conf *conf)
     return found;
 }
 
-/* A small file without its last newline; it may be a symbolic link. @return 0 or an errno value */
+/* Read a small file without its last newline. Follows symbolic links. @return 0 or an errno
+ * value */
 static int line_read(const char *path, char *out, size_t size)
 {
     int fd = open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
@@ -66,7 +68,7 @@ static int line_read(const char *path, char *out, size_t size)
     return error;
 }
 
-/* @param entry  out: that of the first superuser; NULL: only check the file */
+/* Read the password file, and format the entry of the first superuser unless `entry` is NULL. */
 static int from_password_file(struct acl *acl, const struct acl_conf *conf, char *entry,
                               struct sti_err *err)
 {
@@ -84,7 +86,7 @@ static int from_password_file(struct acl *acl, const struct acl_conf *conf, char
         acl_user_entry(acl, name, password, entry);
     }
     explicit_bzero(password, sizeof password);
-    /* Without the path: it may be a password that was put there by mistake. */
+    /* The message omits the path: the option may hold the password itself by mistake. */
     return rc == STI_OK ? rc
                         : sti_err_wrap(err, STI_E_CONFIG,
                                        "superuser %.60s needs a password at the first start of a "
@@ -100,7 +102,7 @@ static bool has_marker(const struct acl *acl, const struct acl_conf *conf)
     return line_read(path, name, sizeof name) == 0 && acl_is_superuser(conf, name);
 }
 
-/* If this fails, the next start needs the password file. */
+/* Write the marker file. If this fails, the next start needs the password file. */
 static void write_marker(const struct acl *acl, const struct acl_conf *conf, const char *name)
 {
     char path[PATH_MAX];

@@ -2,7 +2,7 @@
  *
  * A password is stored as a SCRAM-SHA-256 verifier (RFC 5802 section 3, RFC 7677; without SASLprep,
  * as in Kafka). A token is signed with a random key that is stored with its user. So every node can
- * check a token with one HMAC, and a new password or a deletion ends all tokens of the user.
+ * check a token with one HMAC, and a new password or a deletion voids all tokens of the user.
  */
 #include <inttypes.h>
 #include <stdlib.h>
@@ -118,8 +118,8 @@ bool acl_user_parse(char *const *fields, struct acl_user *out)
     return true;
 }
 
-/* Browsers and Prometheus send their password with each request, so one that was right is
- * recognised without the slow hash. A wrong one always pays for it. */
+/* Check a password. Browsers and Prometheus send it with each request, so correct passwords are
+ * cached. A wrong password always costs the slow hash. */
 static bool password_matches(struct acl *acl, const struct acl_user *user,
                              const struct sti_credentials *from)
 {
@@ -186,7 +186,7 @@ int acl_login(void *self, const struct sti_credentials *from, struct sti_token *
     return rc;
 }
 
-/* @param name  out: of the user */
+/* Verify the signature and the expiry of a token. @param name  out: the name of its user */
 static int token_check(struct acl *acl, const struct sti_credentials *from,
                        char name[ACL_USER_MAX + 1], struct sti_err *err)
 {
@@ -219,7 +219,7 @@ static int token_check(struct acl *acl, const struct sti_credentials *from,
                              "the token of %s has expired: log in again", name);
 }
 
-/* A name is never cut: it could become that of somebody else. */
+/* Format a principal. A long name is an error: a truncated one could match another client. */
 static int principal_set(char *out, size_t max, const char *kind, const char *name,
                          struct sti_err *err)
 {

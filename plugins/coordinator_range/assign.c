@@ -1,9 +1,8 @@
-/* assign.c -- who reads which partition, as Kafka's range assignor does it.
+/* assign.c -- assigns partitions like Kafka's range assignor.
  *
- * Each topic by itself: its partitions are cut into ranges of consecutive numbers, one for each
- * subscriber in the order of sti_assignment_compare. If the numbers do not work out, the first
- * subscribers get one partition more. So topics with the same subscribers and the same number of
- * partitions are cut alike.
+ * Each topic is divided into ranges of consecutive partitions, one for each subscriber, in the
+ * order of sti_assignment_compare. The first subscribers get the remainder, one partition each. So
+ * topics with the same subscribers and the same partition count are divided in the same way.
  */
 #include "assign.h"
 
@@ -17,7 +16,7 @@ static int compare(const void *a, const void *b, void *input)
                                   in->members[*(const uint32_t *)b]);
 }
 
-/* Give the member its range of the topic, of which `before` subscribers have theirs. */
+/* Assign a member its range of a topic. `before` subscribers already have their ranges. */
 static void give_range(const struct sti_assignment_topic *topic, uint32_t subscribers,
                        uint32_t before, uint32_t member, uint32_t *assignees)
 {

@@ -1,9 +1,10 @@
-/* assign.h -- who reads which partition: the whole work of coordinator_range. */
+/* assign.h -- the range assignor. */
 #ifndef STREAMIT_COORDINATOR_RANGE_ASSIGN_H
 #define STREAMIT_COORDINATOR_RANGE_ASSIGN_H
 
 #include "streamit/assignment.h"
 
+/* The `assign` function of struct sti_assignment. @return STI_OK, STI_E_NO_MEMORY */
 int crg_assign(void *self, const struct sti_assignment_input *input, uint32_t *assignees,
                struct sti_err *err);
 

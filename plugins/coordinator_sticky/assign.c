@@ -1,18 +1,15 @@
-/* assign.c -- who reads which partition, in three steps.
+/* assign.c -- a balanced assignment that moves few partitions, in three steps.
  *
- * 1. Each partition stays where it is, if that member still subscribes to its topic.
- * 2. The other partitions are dealt out, one at a time, to the member that has the fewest and may
- *    have it.
- * 3. While a member can get a partition from one that has at least two more, it gets it. With equal
- *    subscriptions that is a single move. With different ones it may take a chain: A hands a
- *    partition to B, and B another one to C.
+ *   1. Each partition stays with its member, if that member still subscribes to the topic.
+ *   2. Each free partition goes to the subscriber with the fewest partitions.
+ *   3. A partition moves from a donor to a receiver while the donor has at least two more. With
+ *      different subscriptions this may take a chain of moves: from A to B, and from B to C.
  *
- * Step 3 begins with the member that has the fewest partitions and looks for a giver, breadth
- * first, so that chains are short. If there is none, then nobody outside the members that were
- * found can hand anything to them, and none of them has two more than another. They are settled,
- * and neither they nor their topics are looked at again. When no chain is left, no other assignment
- * has a smaller largest load, or a smaller sum of squares (Harvey, Ladner, Lovasz, Tamir:
- * "Semi-matchings for bipartite graphs and load balancing", 2003).
+ * Step 3 searches breadth first from the member with the fewest partitions, so chains are short. If
+ * it finds no donor, no visited member can gain from any chain. These members and their topics are
+ * marked SETTLED, and later searches skip them. In the end the largest load and the sum of the
+ * squared loads are minimal (Harvey, Ladner, Lovasz, Tamir: "Semi-matchings for bipartite graphs
+ * and load balancing", 2003).
  */
 #include "assign.h"
 
@@ -23,22 +20,22 @@
 #define NOBODY  STI_ASSIGNMENT_NOBODY
 #define SETTLED UINT32_MAX
 
-/* Arrays of members and topics have the subscripts of the input. */
+/* The working memory. Arrays are indexed like the members or the topics of the input. */
 struct work {
     const struct sti_assignment_input *in;
     uint32_t *assignees;
-    uint32_t *order; /* members in the order in which they take turns */
-    uint32_t *load;  /* partitions of a member */
+    uint32_t *order; /* the members, sorted by sti_assignment_compare */
+    uint32_t *load;  /* number of partitions of each member */
 
-    uint32_t *topic_at;     /* where to look next among the topics of a member, */
-    uint32_t *partition_at; /* and among the partitions of a topic */
+    uint32_t *topic_at;     /* for each member, the next of its topics to try */
+    uint32_t *partition_at; /* for each topic, the next partition to try */
 
-    uint32_t search;       /* number of this search for a giver */
-    uint32_t *member_seen; /* by which search, or SETTLED */
-    uint32_t *topic_seen;  /* the same */
-    uint32_t *found;       /* members in the order in which they were found */
-    uint32_t *moves_to;    /* of each member that was found: who would get a partition from it */
-    uint32_t *moves_partition; /* and which */
+    uint32_t search;           /* number of the current search for a donor */
+    uint32_t *member_seen;     /* the last search that visited each member, or SETTLED */
+    uint32_t *topic_seen;      /* the last search that visited each topic, or SETTLED */
+    uint32_t *found;           /* the queue of the breadth-first search */
+    uint32_t *moves_to;        /* for each visited member, the next member of the chain */
+    uint32_t *moves_partition; /* for each visited member, the partition that it would pass on */
 };
 
 static int compare(const void *a, const void *b, void *input)
@@ -60,7 +57,7 @@ static bool subscribes(const struct sti_assignment_member *member, uint32_t topi
            NULL;
 }
 
-/* Step 1. */
+/* Step 1: keep the current assignments that are still valid. */
 static void keep_current(struct work *w)
 {
     for (uint32_t t = 0; t < w->in->topic_count; t++) {
@@ -78,7 +75,7 @@ static void keep_current(struct work *w)
     }
 }
 
-/* Give a free partition to the member. @return false if there is none for it */
+/* Assign a free partition to a member. @return false if its topics have none */
 static bool take_free(struct work *w, uint32_t m)
 {
     const struct sti_assignment_member *member = w->in->members[m];
@@ -117,8 +114,8 @@ static void assign_free(struct work *w)
     }
 }
 
-/* The members that could hand a partition to `m` are found, if they were not before.
- * @return the one with the most partitions, of these and `best` */
+/* Visit the unvisited members that could pass a partition to `m`.
+ * @return the member with the highest load among them and `best` */
 static uint32_t find_donors(struct work *w, uint32_t m, uint32_t *count, uint32_t best,
                             uint32_t most)
 {
@@ -164,8 +161,8 @@ static void settle(struct work *w, uint32_t count)
     }
 }
 
-/* Give one more partition to the member, which has the fewest of all that are not settled, or
- * settle it and those that were found. @param most  what any of them has */
+/* Move one partition to the receiver, or settle all visited members if there is no donor.
+ * @param most  the highest load of any unsettled member */
 static void balance_member(struct work *w, uint32_t receiver, uint32_t most)
 {
     uint32_t count = 1, best = receiver;
@@ -189,7 +186,7 @@ static void balance_member(struct work *w, uint32_t receiver, uint32_t most)
     }
 }
 
-/* Step 3. */
+/* Step 3: move partitions to the least loaded member until all members are balanced or settled. */
 static void balance(struct work *w)
 {
     for (;;) {
