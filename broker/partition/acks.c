@@ -1,15 +1,12 @@
-/* acks.c -- decides when produced batches are acknowledged.
+/* acks.c -- acknowledges produced batches, and moves the high watermark.
  *
- * Items that are written wait in the order of their offsets until they are as safe as their
- * producers asked. With durable acks the leader's ack goes by the synced end; the high watermark
- * comes from the replication plugin, which was told to go by synced ends. written_end, synced_end
- * and the high watermark only grow while the partition is open.
+ * Written batches wait in one queue until they are as safe as their producers requested. With
+ * flush.policy=commit an acknowledgement also waits for the local sync, and the replication plugin
+ * computes the high watermark from synced offsets.
  */
 #include "broker/partition/internal.h"
 
-/* ---- acknowledgements ---------------------------------------------------------------------- */
-
-/* Is the item as safe as its producer asked? @locks part->mu held */
+/* True if the batch has reached the acks level of its request. @locks part->mu held */
 static bool is_acknowledged(const struct brk_partition *part, const struct brk_batch *batch)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -17,12 +14,13 @@ static bool is_acknowledged(const struct brk_partition *part, const struct brk_b
     int acks = batch->acks;
     if (acks != STI_ACKS_NONE && atomic_load(&part->config.durable) &&
         atomic_load(&part->offsets.synced_end) < end) {
-        return false; /* whatever the watermark says: it may have moved under another policy */
+        return false; /* the watermark may have moved under an earlier flush policy */
     }
     return acks != STI_ACKS_QUORUM || atomic_load(&part->offsets.high_watermark) >= end;
 }
 
-/* The floor that the producer asked for; 0 when it is reached. */
+/* Check the minimum numbers of replicas that the producer requested.
+ * @return STI_OK, STI_E_REPLICAS_LOST */
 static int check_min_replicas(struct brk_batch *batch, struct sti_err *err)
 {
     if (batch->row != NULL && (batch->row->replicas < batch->replicas_min ||
@@ -38,7 +36,7 @@ static int check_min_replicas(struct brk_batch *batch, struct sti_err *err)
     return STI_OK;
 }
 
-/* Fill what an ack says. @locks part->mu held */
+/* Write the result of a batch into its row of the request. @locks part->mu held */
 static void fill_result(struct brk_partition *part, struct brk_batch *batch)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -56,7 +54,7 @@ static void fill_result(struct brk_partition *part, struct brk_batch *batch)
     batch->row->replicas_synced = synced ? (quorum ? MAX(part->acks.replicas_synced, 1) : 1) : 0;
 }
 
-/* The time, read the first time only. */
+/* Return the time, reading the clock only if *now is still 0. */
 static uint64_t cached_now_us(const struct brk_partition *part, uint64_t *now)
 {
     if (*now == 0) {
@@ -65,7 +63,7 @@ static uint64_t cached_now_us(const struct brk_partition *part, uint64_t *now)
     return *now;
 }
 
-/* Note when an item that waits for it was synced. @locks part->mu held */
+/* Record the time of the sync, for a batch that waits for one. @locks part->mu held */
 static void stamp_synced(const struct brk_partition *part, struct brk_batch *batch, uint64_t *now)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -84,7 +82,7 @@ void brk_acks_add(struct brk_partition *part, struct brk_batch *batches)
     for (struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
         batch->state = BRK_BATCH_WAITING;
         part->acks.queue.tail = batch;
-        if (batch->row != NULL) { /* also if its acks never come: it is in the log */
+        if (batch->row != NULL) { /* the offset is reported even if the acks time out */
             batch->row->base_offset = batch->entry.base_offset;
         }
     }
@@ -93,7 +91,7 @@ void brk_acks_add(struct brk_partition *part, struct brk_batch *batches)
 void brk_acks_resolve(struct brk_partition *part)
 {
     struct brk_batch *ready = NULL, **ready_tail = &ready;
-    uint64_t now = 0; /* read once, when the first item needs it */
+    uint64_t now = 0;
     pthread_mutex_lock(&part->mu);
     struct brk_batch **at = &part->acks.queue.head;
     part->acks.queue.tail = NULL;
@@ -137,9 +135,8 @@ void brk_acks_resolve(struct brk_partition *part)
     }
 }
 
-/* Count what can be read up to a new high watermark. Where that is between two appends, the bytes
- * up to there are not known: they are counted when it has passed the end that the log had then.
- * @locks part->mu held */
+/* Update readable_bytes for a new high watermark. Byte counts are known only at the log end, so a
+ * count is saved at `mark` and takes effect when the watermark passes it. @locks part->mu held */
 static void count_readable(struct brk_partition *part, int64_t high)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -158,7 +155,7 @@ void brk_set_high_watermark(void *ctx, uint32_t generation, int64_t offset, int3
 {
     struct brk_partition *part = ctx;
     int64_t end = atomic_load(&part->offsets.written_end);
-    offset = MIN(offset, end); /* a follower's log may not reach it yet */
+    offset = MIN(offset, end); /* a follower's log may be shorter than the watermark */
     if (offset <= atomic_load(&part->offsets.high_watermark) &&
         atomic_load(&part->offsets.high_known)) {
         return;
@@ -178,7 +175,7 @@ void brk_set_high_watermark(void *ctx, uint32_t generation, int64_t offset, int3
     bool waiting = part->acks.queue.head != NULL;
     bool fetches = moved && !list_is_empty(&part->fetch.waiters);
     if (fetches && part->append.is_inline) {
-        part->append.wake_pending = true; /* once the append is over: append_ended */
+        part->append.wake_pending = true; /* append_finish wakes the fetches */
         fetches = false;
     }
     pthread_mutex_unlock(&part->mu);
@@ -216,13 +213,13 @@ void brk_partition_fail_poisoned(struct brk_partition *part)
                             "stored: see the node's log");
 }
 
-/* What replication is told now. `role` stays while the strand is busy with the caller. */
 struct sti_replication_role brk_replication_role(struct brk_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     const struct brk_role *role = part->role;
     pthread_mutex_lock(&part->mu);
-    bool idle = !part->leads && part->state == BRK_PART_OFFLINE; /* replica_failure.c says why */
+    /* An offline follower must not fetch: see replica_failure.c. */
+    bool idle = !part->leads && part->state == BRK_PART_OFFLINE;
     struct sti_replication_role out = {.struct_size = sizeof out,
                                        .generation = part->offsets.generation,
                                        .node = part->broker->host->node->node_id,

@@ -1,24 +1,22 @@
 /* append.c -- appends the queued batches of a partition to its log.
  *
- * Items that were checked wait in a queue. The strand takes all that waits, bounded in number and
- * bytes, gives each batch its offsets, and hands them to storage in one call; meanwhile the next
- * ones gather. That combines many small producers into few large writes. Written items wait for
- * their acks: acks.c.
+ * Validated batches wait in a queue. The strand takes as many as the limits allow, assigns their
+ * offsets, and passes them to storage in one call. New batches collect in the meantime, so many
+ * small requests become few large writes. Written batches wait for acknowledgement in acks.c.
  *
- *     QUEUED --strand--> APPENDING --storage done--> WAITING --ends move--> DONE
+ *     QUEUED --strand--> APPENDING --storage done--> WAITING --offsets move--> DONE
  *
- * Tasks are posted to the strand under part->mu, so that none can follow the one that closes the
- * partition. What must not meet an append (a change of the role, a truncation, the close) holds the
- * log: no append begins from then on, and its task runs when the one under way is over.
+ * Tasks are posted to the strand under part->mu, so that none can follow the task that closes the
+ * partition. A role change, a truncation and the close must not overlap an append. They hold the
+ * log (brk_log_hold): no new append starts, and their task runs when the active one has ended.
  *
- * Inline. A small item is appended and answered on the thread of its request if the queue is empty,
- * the strand is idle and storage need not wait: waking another thread costs more than such a write.
- * `appending` is set before the strand is entered, so a task that holds the log waits for this
- * append like for any other. An append that would have to wait is left to the strand
- * (append_again).
+ * Inline appends. A small batch is appended on the thread of its request if the queue is empty, the
+ * strand is idle and storage does not block. Waking another thread would cost more than the write.
+ * append.active is set before the strand is entered, so a task that holds the log waits for an
+ * inline append too. An inline append that would block is deferred to the strand.
  *
- * An item can be withdrawn (timeout, deletion) while it is QUEUED or WAITING; while APPENDING its
- * bytes belong to storage.
+ * A timeout can cancel a batch that is QUEUED or WAITING. While it is APPENDING, storage uses its
+ * bytes.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -26,14 +24,14 @@
 #include "broker/partition/internal.h"
 
 enum {
-    APPEND_BATCHES_MAX = 512,  /* batches of one storage append */
-    APPEND_BYTES_MAX = 8 << 20 /* and their bytes, unless one is larger */
+    APPEND_BATCHES_MAX = 512,  /* the most batches in one storage append */
+    APPEND_BYTES_MAX = 8 << 20 /* the most bytes, unless a single batch is larger */
 };
 
 void brk_batch_set_payload(struct brk_batch *batch, const struct sti_slice *slices,
                            uint32_t slice_count)
 {
-    struct sti_slice *out = batch->slices + 1; /* the first is kept free for a stamp */
+    struct sti_slice *out = batch->slices + 1; /* slice 0 is reserved for a new header */
     uint64_t skip = STI_BATCH_PATCH_LEN;
     uint32_t count = 0;
     for (uint32_t i = 0; i < slice_count; i++) {
@@ -54,9 +52,7 @@ void brk_batch_set_payload(struct brk_batch *batch, const struct sti_slice *slic
     batch->entry.max_timestamp = batch->header.max_timestamp;
 }
 
-/* ---- appending ----------------------------------------------------------------------------- */
-
-/* Take from the queue what one append may hold. @locks part->mu held */
+/* Remove from the queue as many batches as one append may contain. @locks part->mu held */
 static struct brk_batch *queue_take(struct brk_partition *part, uint32_t *count)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -89,8 +85,8 @@ static void append_finish(struct brk_partition *part, bool appended);
 static void append_failed(struct brk_partition *part, struct brk_batch *batches, int status,
                           const struct sti_err *err);
 
-/* Is this batch of a leader's log, whose offsets this log has, the one that is here? It is not if
- * its epoch ended before, as far as that is known. */
+/* True if this log already contains a replicated batch that lies below its end. The batch differs
+ * from the local one if its epoch is known to have ended earlier in this log. */
 static bool log_contains(struct brk_partition *part, const struct sti_append_batch *entry)
 {
     int32_t epoch = entry->leader_epoch, found = epoch;
@@ -114,7 +110,8 @@ void brk_gap_shorten(struct brk_batch *batch, int64_t from, int64_t last)
     entry->last_offset = last;
 }
 
-/* Give an item its place in the log, behind `offset`. @return as brk_sequence_check */
+/* Assign offsets to a batch, starting at `offset`. A replicated batch must already start there.
+ * @return STI_E_PRECONDITION if it does not, or the result of brk_sequence_check */
 static int assign_offsets(struct brk_partition *part, struct brk_batch *batch, int64_t offset,
                           int32_t epoch, struct sti_err *err)
 {
@@ -145,7 +142,7 @@ static int assign_offsets(struct brk_partition *part, struct brk_batch *batch, i
     return brk_sequence_check(part, batch, err);
 }
 
-/* Items whose batches the log has already wait for their acks. No lock is held. */
+/* Let duplicates wait for the acknowledgement of their originals. @locks none */
 static void duplicates_wait(struct brk_partition *part, struct brk_batch *batches)
 {
     uint32_t count = brk_batches_count(batches);
@@ -159,7 +156,7 @@ static void duplicates_wait(struct brk_partition *part, struct brk_batch *batche
     }
 }
 
-/* An item that was taken, but will not be appended. */
+/* Handle a batch that is left out of the append, because it is a duplicate or was refused. */
 static void skip_batch(struct brk_partition *part, struct brk_batch *batch, int status,
                        const struct sti_err *err)
 {
@@ -171,14 +168,15 @@ static void skip_batch(struct brk_partition *part, struct brk_batch *batch, int 
     batch->duplicate = true;
     if (batch->entry.last_offset < part->append.next_offset) {
         duplicates_wait(part, batch);
-    } else { /* its batch is in the append that is being made, which may fail */
+    } else { /* the original is in the current append, which may still fail */
         batch->next = part->append.duplicates;
         part->append.duplicates = batch;
     }
 }
 
-/* Place all items that were taken, in the order of the queue. Those that are not to be appended
- * leave. @return STI_OK; STI_E_NO_MEMORY, STI_E_WOULD_BLOCK: nothing was placed @thread strand */
+/* Assign offsets to the batches of the append, and remove duplicates and refused batches.
+ * @return STI_OK; STI_E_NO_MEMORY, STI_E_WOULD_BLOCK: nothing was assigned
+ * @thread strand */
 static int append_assign_offsets(struct brk_partition *part, struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
@@ -218,7 +216,7 @@ static int append_assign_offsets(struct brk_partition *part, struct sti_err *err
     return STI_OK;
 }
 
-/* Hand the items that were taken to storage. @thread strand */
+/* Pass the batches of the active append to storage. @thread strand */
 static void append_start(struct brk_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
@@ -250,14 +248,14 @@ static void append_start(struct brk_partition *part)
     }
 }
 
-/* Move appended items to those that wait for their acks. */
+/* Advance the log end offset, and move the written batches to the acknowledgement queue. */
 static void append_succeeded(struct brk_partition *part, struct brk_batch *batches)
 {
     struct brk_metrics *m = &part->broker->metrics;
     uint64_t now = sti_now_us(part->broker->host), records = 0;
     uint32_t count = 0;
     int32_t epoch = -1;
-    bool replicated = false; /* read now: an answered item is freed */
+    bool replicated = false; /* copied here, because an acknowledged batch is freed */
     pthread_mutex_lock(&part->mu);
     brk_acks_add(part, batches);
     for (struct brk_batch *batch = batches; batch != NULL; batch = batch->next) {
@@ -279,8 +277,8 @@ static void append_succeeded(struct brk_partition *part, struct brk_batch *batch
     atomic_store(&part->offsets.written_end, part->append.next_offset);
     int64_t synced = atomic_load(&part->offsets.synced_end);
     uint32_t generation = part->offsets.generation;
-    bool poisoned =
-        part->health.poisoned; /* the sync may have failed before this item could wait for it */
+    /* A sync may have failed before these batches were in the queue. */
+    bool poisoned = part->health.poisoned;
     pthread_mutex_unlock(&part->mu);
     if (!replicated) {
         sti_metric_add(m->produce_batches, count);
@@ -294,8 +292,9 @@ static void append_succeeded(struct brk_partition *part, struct brk_batch *batch
     }
 }
 
-/* Why storage takes no append: what was queued when damage was found is refused for that, also when
- * the event that tells of it is still under way. The append keeps `store` open. */
+/* Find out why storage answered STI_E_POISONED. Corruption is reported as such, even if its event
+ * has not arrived yet. The active append keeps `store` open.
+ * @return the offline reason or STI_E_DATA_LOSS if the log is corrupted, else STI_E_POISONED */
 static int refusal_reason(struct brk_partition *part, struct sti_err *err)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
@@ -338,8 +337,8 @@ static void append_failed(struct brk_partition *part, struct brk_batch *batches,
     brk_batches_complete(batches, status, err);
 }
 
-/* End an append. `appending` becomes false last: until then no other append and no task that holds
- * the log begins. @return whether fetches wait for the new records */
+/* Clear append.active, and post the tasks that waited for that.
+ * @return true if fetches must be woken */
 static bool append_end(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
@@ -356,8 +355,9 @@ static bool append_end(struct brk_partition *part)
     return wake;
 }
 
-/* The items that were taken have been appended, or have left.
- * @param appended  else the repeated ones among them have not been looked at yet */
+/* End the active append.
+ * @param appended  false if nothing was written; duplicates may then be ready for
+ * acknowledgement */
 static void append_finish(struct brk_partition *part, bool appended)
 {
     if (part->append.op.batches != part->append.few) {
@@ -371,7 +371,7 @@ static void append_finish(struct brk_partition *part, bool appended)
     }
 }
 
-/* Any thread; often the strand itself, inside the call of append. */
+/* The completion callback of storage. It runs on any thread, often inside the call of append. */
 static void append_done(struct sti_storage_append *op, int status, const struct sti_err *err)
 {
     struct brk_partition *part = STI_CONTAINER_OF(op, struct brk_partition, append.op);
@@ -430,12 +430,12 @@ void brk_append_run(struct sti_task *task)
     }
 }
 
-/* Leave the items that were taken to the strand. The append stays under way. */
+/* Pass an inline append on to the strand. The append stays active. */
 static void append_defer(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    bool wake =
-        part->append.wake_pending; /* by another thread meanwhile: not to wait for this append */
+    /* If another thread has moved the watermark, its fetches must not wait for this append. */
+    bool wake = part->append.wake_pending;
     part->append.is_inline = part->append.wake_pending = false;
     part->append.deferred = part->append.posted = true;
     brk_strand_post(part, &part->append.task);
@@ -471,11 +471,11 @@ void brk_inline_run(struct sti_task *task)
     }
     if (rc != STI_OK) {
         part->append.assigned = true;
-        append_defer(part); /* there it is told what is wrong */
+        append_defer(part); /* the strand tries again, and reports any error */
     }
 }
 
-/* May the queue, which begins with these items, be appended on this thread? @locks part->mu held */
+/* True if these batches are first in the queue and may be appended inline. @locks part->mu held */
 static bool can_inline(const struct brk_partition *part, const struct brk_batch *batches)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -484,8 +484,9 @@ static bool can_inline(const struct brk_partition *part, const struct brk_batch 
            !atomic_load_explicit(&part->config.durable, memory_order_relaxed);
 }
 
-/* Put items at the end of the queue, and have them appended. @return whether they are to be
- * appended on this thread. @locks part->mu held */
+/* Add batches to the queue, and start an append if possible.
+ * @return true if the caller must run the append inline
+ * @locks part->mu held */
 static bool queue_add(struct brk_partition *part, struct brk_batch *batches,
                       enum brk_append_mode mode)
 {
@@ -498,7 +499,7 @@ static bool queue_add(struct brk_partition *part, struct brk_batch *batches,
         part->append.queue.tail = batch;
     }
     if (part->state != BRK_PART_ONLINE) {
-        brk_open_queue_prioritize(part); /* open_finish goes on */
+        brk_open_queue_prioritize(part); /* the append starts when the partition is open */
         return false;
     }
     bool run_inline = (mode & BRK_APPEND_INLINE) != 0 && can_inline(part, batches);
@@ -511,7 +512,7 @@ static bool queue_add(struct brk_partition *part, struct brk_batch *batches,
     return run_inline;
 }
 
-/* May these items be appended, as far as the role goes? @locks part->mu held */
+/* Check that the role and the size of the ISR allow the append. @locks part->mu held */
 static int check_role(const struct brk_partition *part, const struct brk_batch *batches,
                       enum brk_append_mode mode, struct sti_err *err)
 {
@@ -545,7 +546,7 @@ int brk_log_append(struct brk_partition *part, struct brk_batch *batches, enum b
     pthread_mutex_lock(&part->mu);
     int rc = check_role(part, batches, mode, err);
     if (rc != STI_OK) {
-        /* nothing was done */
+        /* The role does not allow the append. */
     } else if (part->state == BRK_PART_ONLINE || part->state == BRK_PART_OPENING) {
         run_inline = queue_add(part, batches, mode);
     } else if (part->state == BRK_PART_CLOSED) {
@@ -561,7 +562,7 @@ int brk_log_append(struct brk_partition *part, struct brk_batch *batches, enum b
     return rc;
 }
 
-/* Unlink an item from a list. @locks part->mu held */
+/* Remove a batch from a queue. Returns false if it is not there. @locks part->mu held */
 static bool queue_remove(struct brk_batch_queue *queue, const struct brk_batch *batch)
 {
     struct brk_batch *before = NULL;

@@ -1,11 +1,10 @@
-/* cleaner_checkpoint.c -- how far the log of this replica was compacted.
+/* cleaner_checkpoint.c -- stores how far the log of this replica has been compacted.
  *
- * The blob `compaction-point` has it (docs/FORMAT.md). It is written after the log was changed, so
- * after a crash some of the log is compacted once more.
+ * The checkpoint is the blob `compaction-point` (docs/FORMAT.md). It is written after the log has
+ * changed, so a crash only causes a part of the log to be compacted again.
  *
- * What it promises, `end`, is relied on by the other replicas: they remove tombstones (records that
- * delete a key) below it. So code that puts older records back below it, or cuts the log there,
- * lowers it first.
+ * Other replicas rely on its field `end`: they remove tombstones below that offset. Code that
+ * truncates the log below `end`, or restores older records there, must lower `end` first.
  */
 #include <inttypes.h>
 #include <stdlib.h>
@@ -19,7 +18,7 @@ static bool has_blobs(const struct brk_partition *part)
     return (part->storage.vtable->caps & STI_STORAGE_BLOBS) != 0;
 }
 
-/* Read the lines of the file. @return false: it is not whole */
+/* Parse the four lines of the checkpoint. Returns false if it is invalid. */
 static bool parse(const char *text, struct brk_compacted *out)
 {
     int64_t numbers[4] = {-1};
@@ -54,7 +53,7 @@ void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition
     }
     free(data);
     if (rc != STI_OK && rc != STI_E_NOT_FOUND) {
-        return; /* the next look tries again */
+        return; /* the next call tries again */
     }
     if (!parse(text, &found)) {
         found = (struct brk_compacted){.known = true};
@@ -91,7 +90,7 @@ int brk_compacted_truncate(struct brk_partition *part, int64_t offset, struct st
     STI_ASSERT_ON_STRAND(&part->strand);
     brk_compacted_load(part, part->store);
     pthread_mutex_lock(&part->mu);
-    part->compaction.progress.cuts++; /* a compaction that is under way changes nothing any more */
+    part->compaction.progress.cuts++; /* this cancels a running compaction */
     struct brk_compacted progress = part->compaction.progress;
     pthread_mutex_unlock(&part->mu);
     if (progress.end <= offset) {

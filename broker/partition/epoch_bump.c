@@ -1,21 +1,17 @@
-/* epoch_bump.c -- raises leader epochs where records may have been lost.
+/* epoch_bump.c -- raises leader epochs at startup if records may have been lost.
  *
- * The offsets of lost records are given to new ones. From an offset alone, a consumer that had read
- * further cannot see that; the leader epochs tell it where the logs part (epochs.c, fetch.c). So
- * the epochs are raised before anything is appended:
+ * New records reuse the offsets of lost ones. A consumer that had read the lost records can detect
+ * this only by the leader epoch (epochs.c). So the epochs are raised before the first append:
  *
- *   - of all partitions, after the node has ended without an orderly stop;
- *   - of partitions on storage that is not durable, at every start: their logs are empty again;
- *   - of one topic, when the log of a partition that is opened again while the node runs (reopen.c)
- *     ends below what could be read before, or when a log is newer than the metadata (open.c).
+ *   - for all partitions, after an unclean shutdown;
+ *   - for partitions on storage that is not durable, at every start, because their logs are empty.
  *
- * Each is one command of the metadata log. A start does not wait for it: the node is ready, and the
- * partitions are opened once the command is committed.
+ * One command of the metadata log does this. The node becomes ready without waiting for it, and
+ * partitions are opened when the command has ended. In a cluster the registration of the node
+ * raises the epochs instead. open.c raises the epochs of single topics.
  *
- * Where several nodes keep the metadata, a start raises nothing: the registration of the node does.
- *
- * Failure. Without the command nothing may be appended; reading goes on. The timer of reopen.c
- * tries again. The command is small, and may use what metadata keeps in reserve for a full disk.
+ * If the command fails, the partitions serve reads but no appends, and reopen.c retries it. The
+ * command may use the space that the metadata log reserves for a full disk.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -23,9 +19,10 @@
 #include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
 
-enum { IDS_MAX = 10000 /* of one command; for more topics all are raised */ };
+/* Topics in one command; with more, all epochs are raised. */
+enum { IDS_MAX = 10000 };
 
-/* Does the topic lie on an instance that is there and not durable? */
+/* True if the storage instance of the topic exists and is not durable. */
 static bool is_volatile(struct broker *broker, const struct cat_topic *topic)
 {
     const struct sti_host *host = broker->host;
@@ -59,7 +56,7 @@ static void start_done(struct brk_proposal *proposal, int status, const struct s
     pthread_mutex_lock(&bump->mu);
     bool first = !bump->tried;
     uint32_t topics = bump->topics;
-    bool logged = strcmp(bump->err.msg, err->msg) == 0; /* by the last try */
+    bool logged = strcmp(bump->err.msg, err->msg) == 0; /* the last attempt failed the same way */
     bump->tried = true;
     bump->running = false;
     bump->err = *err;
@@ -85,7 +82,8 @@ static void start_done(struct brk_proposal *proposal, int status, const struct s
     }
 }
 
-/* The command for the topics that there are now. @return NULL with *topics 0: there are none */
+/* Encode the command for the current topics.
+ * @return NULL if *topics is 0, or if memory has run out */
 static uint8_t *start_command(struct broker *broker, uint32_t *topics, size_t *len)
 {
     uint32_t count = 0;
@@ -93,7 +91,7 @@ static uint8_t *start_command(struct broker *broker, uint32_t *topics, size_t *l
     const struct cat_image *image = cat_get(broker->catalog);
     const uint8_t **ids =
         broker->partitions->epoch_bump.all ? NULL : brk_volatile_topics(broker, image, &count);
-    /* Without memory for a list, or with one that is too long for a command, all are raised. */
+    /* Raise all epochs if the list could not be allocated, or is too long for a command. */
     bool all = ids == NULL || count > IDS_MAX;
     *topics = all ? image->topic_count : count;
     if (*topics > 0) {
@@ -104,7 +102,7 @@ static uint8_t *start_command(struct broker *broker, uint32_t *topics, size_t *l
     return command;
 }
 
-/* @return false: there is nothing to raise */
+/* Propose the command. Returns false if no topic needs it. */
 static bool start_propose(struct broker *broker)
 {
     uint32_t topics;

@@ -1,33 +1,32 @@
-/* epochs.c -- where the leader epochs of a log begin and end.
+/* epochs.c -- finds where the leader epochs of a log start and end.
  *
- * A consumer or a replica says in which epoch it has read last. Where that epoch ended earlier in
- * this log than they have read, the two logs part: records were lost, and others have their
- * offsets.
+ * A consumer or follower sends the epoch of the last batch that it has read. If that epoch ends in
+ * this log before the reader's offset, the logs diverge: records were lost, and their offsets were
+ * reused.
  *
- * The log itself has the answer. Each batch has its epoch, and epochs never decrease, so the start
- * of an epoch is found by binary search: some 30 headers are read for each epoch, however large the
- * log is. The result is kept until the next epoch begins. Most partitions keep nothing, because a
- * consumer that has read the newest epoch does not need it. An append waits for none of this. Where
- * the log is damaged, an epoch counts as going on up to the next batch that can be read.
+ * Each batch contains its epoch, and epochs never decrease. So a binary search finds the start of
+ * an epoch by reading about 30 headers. The table is cached until the next epoch starts. Most
+ * partitions never load it, because a reader in the newest epoch does not need it, and neither does
+ * an append. A corrupted range counts as part of the epoch before it.
  *
- * The file `leader-epoch-checkpoint` (Kafka's layout, log_files.h) is a copy. Storage recognises a
- * damaged epoch by it, and tools read it. It is written some time after an epoch has begun, or when
- * the partition is closed; if that fails, for example since the disk is full, it is tried again.
+ * The file `leader-epoch-checkpoint` (Kafka's format, log_files.h) is a copy of the table. Storage
+ * uses it to detect a corrupted epoch, and tools read it. The retention task and the close write
+ * it; after a failure the next retention task tries again.
  */
 #include <stdlib.h>
 
 #include "broker/partition/internal.h"
 
 enum {
-    EPOCHS_LINE_MAX = 32, /* characters of an entry in the file */
-    TRIES = 10            /* while the log changes */
+    EPOCHS_LINE_MAX = 32, /* the longest line of the checkpoint file */
+    TRIES = 10            /* searches, if the log changes during each */
 };
 
-void brk_epochs_changed(struct brk_partition *part, int32_t stored_epoch)
+void brk_epochs_changed(struct brk_partition *part, int32_t last_epoch)
 {
     STI_ASSERT_LOCKED(&part->mu);
     part->epochs.unsaved = part->epochs.unsaved || part->epochs.last >= 0;
-    part->epochs.last = stored_epoch;
+    part->epochs.last = last_epoch;
     free(part->epochs.table);
     part->epochs.table = NULL;
 }
@@ -48,7 +47,7 @@ int64_t brk_epochs_end(const struct brk_partition *part, int32_t epoch, int32_t 
         *found = part->epochs.last;
         return atomic_load(&part->offsets.written_end);
     }
-    while (epochs->rows[i].epoch <= epoch) { /* the last one is stored_epoch */
+    while (epochs->rows[i].epoch <= epoch) { /* the last row is above `epoch` */
         i++;
     }
     *found = i == 0 ? -1 : epochs->rows[i - 1].epoch;
@@ -66,11 +65,11 @@ bool brk_epochs_diverge(const struct brk_partition *part, int64_t offset, int32_
     return *end < offset;
 }
 
-/* ---- from the log -------------------------------------------------------------------------- */
+/* ---- searching the log ----------------------------------------------------------------------- */
 
 struct search {
     struct brk_partition *part;
-    struct sti_storage_partition *store; /* stays open meanwhile */
+    struct sti_storage_partition *store; /* the caller keeps it open */
     struct sti_batch_header found;
     struct brk_epochs *epochs;
 };
@@ -81,8 +80,8 @@ static int search_visit(void *arg, const struct sti_batch_header *header)
     return 1;
 }
 
-/* Read the header of the batch that contains an offset. A damaged one has the epoch that was found
- * before. */
+/* Read the header of the batch that contains an offset into s->found. A corrupted batch counts as
+ * part of the last epoch that was found. */
 static int search_read(struct search *s, int64_t offset, struct sti_err *err)
 {
     int rc = sti_storage_of(&s->part->storage)
@@ -95,7 +94,7 @@ static int search_read(struct search *s, int64_t offset, struct sti_err *err)
     return rc == 1 ? STI_OK : rc == STI_OK ? STI_E_OFFSET_OUT_OF_RANGE : rc;
 }
 
-/* Note that an epoch begins with the batch that was found last. */
+/* Add the epoch that starts with s->found to the table. */
 static int search_add(struct search *s, struct sti_err *err)
 {
     uint32_t count = s->epochs == NULL ? 0 : s->epochs->count;
@@ -112,7 +111,7 @@ static int search_add(struct search *s, struct sti_err *err)
     return STI_OK;
 }
 
-/* Find the begin of every epoch. */
+/* Find the start offset of every epoch. */
 static int search_all(struct search *s, const struct sti_storage_state *state, struct sti_err *err)
 {
     const struct sti_batch_header end = {.base_offset = state->written_end,
@@ -126,7 +125,7 @@ static int search_all(struct search *s, const struct sti_storage_state *state, s
            s->found.leader_epoch < state->last_epoch) {
         int32_t epoch = s->found.leader_epoch;
         int64_t low = sti_batch_last_offset(&s->found) + 1, high = state->written_end;
-        struct sti_batch_header first = end; /* of a later epoch, as far as is known */
+        struct sti_batch_header first = end; /* the earliest known batch of a later epoch */
         while (rc == STI_OK && low < high) {
             rc = search_read(s, low + (high - low) / 2, err);
             if (s->found.leader_epoch > epoch) {
@@ -163,7 +162,7 @@ int brk_epochs_load(struct brk_partition *part, struct sti_storage_partition *st
                 part->epochs.table = s.epochs;
                 s.epochs = NULL;
             } else {
-                rc = STI_E_OFFSET_OUT_OF_RANGE; /* it has changed meanwhile */
+                rc = STI_E_OFFSET_OUT_OF_RANGE; /* the log has changed during the search */
             }
         }
         pthread_mutex_unlock(&part->mu);
@@ -175,7 +174,7 @@ int brk_epochs_load(struct brk_partition *part, struct sti_storage_partition *st
                : rc;
 }
 
-/* ---- the copy ------------------------------------------------------------------------------ */
+/* ---- the checkpoint file --------------------------------------------------------------------- */
 
 void brk_epochs_save(struct brk_partition *part, struct sti_storage_partition *store)
 {
@@ -190,7 +189,7 @@ void brk_epochs_save(struct brk_partition *part, struct sti_storage_partition *s
         return;
     }
     pthread_mutex_lock(&part->mu);
-    if (part->epochs.table != NULL) { /* else one has begun just now */
+    if (part->epochs.table != NULL) { /* NULL if a new epoch has just started */
         size_t size = ((size_t)part->epochs.table->count + 1) * EPOCHS_LINE_MAX;
         text = malloc(size);
         len = text == NULL ? 0

@@ -1,25 +1,25 @@
-/* idempotence.c -- may a batch be appended now, or is one missing before it?
+/* idempotence.c -- detects duplicate batches and gaps in sequences.
  *
- * Two things are numbered: the records of an idempotent producer (producer_state.h), and the rows
- * of a stream of requests (struct sti_produce_order). Both are checked on the strand, in the order
- * of the log, when a batch gets its offsets.
+ * There are two kinds of sequence numbers: those of an idempotent producer (producer_state.h), and
+ * those of the rows in a stream of requests (struct sti_produce_order). The strand checks both when
+ * it assigns offsets to a batch.
  *
- * The state of the producers follows from the log. Code that changes the log in another way than by
- * appending forgets the state, and the next batch of a producer reads it again: the newest snapshot
- * that this log confirms, then the headers of the batches behind it.
+ * The producer state is derived from the log. Any change of the log other than an append
+ * invalidates the state. The next batch of an idempotent producer loads it again, from the newest
+ * snapshot that matches the log and from the batch headers after that snapshot.
  *
- * Snapshots are written in the background once reading the headers behind the last one would take
- * several milliseconds, and when the partition is closed. There are two files. The newest snapshot
- * that a truncation or a loss of power cannot make useless is never overwritten.
+ * A snapshot is written in the background when reading those headers would take several
+ * milliseconds, and also at the close. There are two snapshot files. The newest snapshot that can
+ * survive both a truncation and a power failure is never overwritten.
  */
 #include <stdlib.h>
 
 #include "broker/partition/internal.h"
 
 enum {
-    SAVE_AFTER = 128 << 20,         /* bytes behind a snapshot: 8,000 small batches */
-    SAVE_AT_CLOSE = SAVE_AFTER / 8, /* fewer are read as fast as a snapshot, which is synced */
-    PRODUCER_COST = 128 << 10,      /* more bytes for each producer: the snapshot grows */
+    SAVE_AFTER = 128 << 20,         /* bytes between snapshots: 8,000 small batches */
+    SAVE_AT_CLOSE = SAVE_AFTER / 8, /* below this, a snapshot costs more than it saves */
+    PRODUCER_COST = 128 << 10,      /* added to SAVE_AFTER for each producer */
     US_PER_S = 1000000
 };
 
@@ -41,7 +41,7 @@ static bool has_blobs(const struct brk_partition *part)
     return (part->storage.vtable->caps & STI_STORAGE_BLOBS) != 0;
 }
 
-/* Bring the metrics up to date. @param before  producers that were counted */
+/* Update the producer metrics. `before` is the number of producers that they include so far. */
 static void update_metrics(struct brk_partition *part, uint32_t before)
 {
     struct brk_metrics *m = &part->broker->metrics;
@@ -70,7 +70,7 @@ void brk_producers_opened(struct brk_partition *part, const struct sti_storage_s
     brk_producers_invalidate(part);
     part->producers.complete = state->written_end == state->log_start;
     part->producers.saved_end = -1;
-    part->producers.behind = state->bytes; /* until somebody looks for a snapshot */
+    part->producers.behind = state->bytes; /* an upper bound, until a snapshot is loaded */
 }
 
 void brk_producers_compacted(struct brk_partition *part, int64_t end)
@@ -80,7 +80,7 @@ void brk_producers_compacted(struct brk_partition *part, int64_t end)
     if (part->producers.saved_end < 0 || part->producers.saved_end > end) {
         return;
     }
-    /* The batch that proves the newest snapshot may have changed: the log has to be read. */
+    /* Compaction may have changed the batch that validates the newest snapshot. */
     sti_storage_of(&part->storage)->state(part->store, &state);
     part->producers.saved_end = -1;
     part->producers.behind = state.bytes;
@@ -95,8 +95,7 @@ void brk_producers_expire(struct brk_partition *part)
     update_metrics(part, before);
 }
 
-/* ---- reading the state ------------------------------------------------------------------------
- */
+/* ---- loading the state ----------------------------------------------------------------------- */
 
 struct load {
     struct brk_partition *part;
@@ -119,7 +118,7 @@ static int copy_header(void *arg, const struct sti_batch_header *header)
     return 0;
 }
 
-/* The batch that has the record at `offset`. */
+/* Read the header of the batch that contains `offset`. */
 static int batch_at(struct brk_partition *part, struct sti_storage_partition *store, int64_t offset,
                     struct sti_batch_header *out, struct sti_err *err)
 {
@@ -127,7 +126,8 @@ static int batch_at(struct brk_partition *part, struct sti_storage_partition *st
         ->headers(store, offset, offset + 1, copy_header, out, err);
 }
 
-/* Read a snapshot, if it is newer than *end. Whatever is wrong with it, there is the log. */
+/* Load a snapshot if it matches the log and ends after *end, and advance *end. Errors are ignored,
+ * because the state can also be rebuilt from the log. */
 static void load_snapshot(struct load *load, int file, int64_t *end)
 {
     struct brk_partition *part = load->part;
@@ -172,19 +172,18 @@ static int load_state(struct brk_partition *part, struct sti_err *err)
         (void)sti_err_wrap(err, rc, "%.80s-%d: read the state of producers", part->topic,
                            part->index);
     }
-    producers->evicted = 0; /* counted when it happened */
+    producers->evicted = 0; /* these evictions were counted before */
     part->producers.complete = rc == STI_OK;
     part->producers.behind = load.cost;
     update_metrics(part, before);
     return rc;
 }
 
-/* ---- snapshots --------------------------------------------------------------------------------
- */
+/* ---- snapshots ------------------------------------------------------------------------------- */
 
-/* A snapshot on its way to the disk, beside appends. */
+/* A snapshot that is written while appends continue. */
 struct snapshot_job {
-    struct sti_task task; /* first */
+    struct sti_task task; /* must be first */
     struct brk_partition *part;
     struct sti_storage_partition *store;
     const char *file;
@@ -197,7 +196,7 @@ static void write_snapshot(const struct snapshot_job *s)
     struct brk_partition *part = s->part;
     struct sti_err err;
     int rc = sti_storage_of(&part->storage)->blob_put(s->store, s->file, s->data, s->len, &err);
-    if (rc != STI_OK) { /* the next start reads more of the log */
+    if (rc != STI_OK) { /* the next load reads more of the log instead */
         sti_log(part->broker->host, STI_LOG_WARN, "producer_snapshot_failed", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
     }
@@ -211,11 +210,11 @@ static void snapshot_run(struct sti_task *task)
     write_snapshot(s);
     free(s);
     atomic_store(&part->producers.saving, false);
-    brk_partition_read_end(part); /* the broker may be gone after it */
+    brk_partition_read_end(part); /* the broker may be freed after this */
     brk_partition_unref(part);
 }
 
-/* Make a snapshot of the whole log. @return false: it is not possible now */
+/* Encode a snapshot for the current log end, and choose its file. Returns false on failure. */
 static bool make_snapshot(struct brk_partition *part, struct sti_storage_partition *store,
                           struct snapshot_job *out)
 {
@@ -235,7 +234,7 @@ static bool make_snapshot(struct brk_partition *part, struct sti_storage_partiti
     }
     if (part->producers.saved_end >= 0 && part->producers.saved_end <= synced &&
         part->producers.saved_end <= high) {
-        part->producers.file ^= 1; /* nothing can happen to the batches of that one: keep it */
+        part->producers.file ^= 1; /* the previous snapshot is synced and committed: keep it */
     }
     out->file = files[part->producers.file];
     part->producers.saved_end = end.offset;
@@ -259,7 +258,7 @@ void brk_producers_save(struct brk_partition *part)
         part->producers.behind = 0;
     } else if (!part->producers.complete) {
         sti_err_clear(&err);
-        (void)load_state(part, &err); /* it may find a snapshot that is new enough */
+        (void)load_state(part, &err); /* this may find a recent snapshot */
     }
     if (!brk_producers_snapshot_is_due(part) || atomic_load(&part->producers.saving)) {
         return;
@@ -267,7 +266,7 @@ void brk_producers_save(struct brk_partition *part)
     struct snapshot_job *s = malloc(sizeof *s);
     if (s == NULL || !part->producers.complete || !make_snapshot(part, part->store, &snapshot)) {
         free(s);
-        part->producers.behind = 0; /* not again at each append */
+        part->producers.behind = 0; /* do not retry at every append */
         return;
     }
     *s = snapshot;
@@ -289,10 +288,10 @@ void brk_producers_close(struct brk_partition *part)
     brk_producers_invalidate(part);
 }
 
-/* ---- batches ----------------------------------------------------------------------------------
- */
+/* ---- batches --------------------------------------------------------------------------------- */
 
-/* The log has the batch already. Its row is answered with what the log says of it. */
+/* Give a duplicate the offsets, epoch and timestamp of its original, which starts at `first`.
+ * @return STI_E_IDEMPOTENT_REPLAY; STI_E_WOULD_BLOCK if an inline append would have to read */
 static int answer_duplicate(struct brk_partition *part, struct brk_batch *batch, int64_t first)
 {
     struct sti_append_batch *entry = &batch->entry;
@@ -302,7 +301,7 @@ static int answer_duplicate(struct brk_partition *part, struct brk_batch *batch,
     }
     entry->base_offset = first;
     entry->last_offset = first + batch->header.last_offset_delta;
-    /* One that is in the same append has the same epoch and time. */
+    /* An original in the current append has the same epoch and time as the duplicate. */
     if (first < part->append.next_offset &&
         batch_at(part, part->store, first, &found, NULL) == STI_OK) {
         entry->leader_epoch = found.leader_epoch;
@@ -349,7 +348,7 @@ static int check_producer(struct brk_partition *part, struct brk_batch *batch, s
         return sequence_error(part, batch, rc, err);
     }
     const struct producers_limits limits = limits_of(part);
-    uint32_t before = producers->count; /* load_state has counted those that it found */
+    uint32_t before = producers->count; /* load_state has updated the metrics itself */
     rc = producers_note(producers, &limits, header, batch->entry.base_offset,
                         (uint32_t)(part->append.started_us / US_PER_S));
     update_metrics(part, before);
@@ -357,10 +356,9 @@ static int check_producer(struct brk_partition *part, struct brk_batch *batch, s
                         : sti_err_set(err, rc, "%.80s-%d: out of memory", part->topic, part->index);
 }
 
-/* ---- rows of a stream -------------------------------------------------------------------------
- */
+/* ---- rows of a stream ------------------------------------------------------------------------ */
 
-/* NULL: the row stands alone. */
+/* Return the order of the stream to which the batch belongs, or NULL if there is none. */
 static struct sti_produce_order *order_of(const struct brk_batch *batch)
 {
     return batch->row == NULL || batch->row->struct_size < sizeof *batch->row ? NULL
@@ -375,7 +373,7 @@ int brk_sequence_check(struct brk_partition *part, struct brk_batch *batch, stru
     bool follows = order == NULL || producers_follows(order->epoch, order->next, row->order_epoch,
                                                       row->order_sequence) == STI_OK;
     int rc = STI_OK;
-    if (batch->header.producer_id >= 0) { /* which has an order of its own */
+    if (batch->header.producer_id >= 0) { /* the producer's sequence takes precedence */
         rc = check_producer(part, batch, err);
     } else if (!follows) {
         rc = sti_err_set(err, STI_E_PRECONDITION,
@@ -390,7 +388,7 @@ int brk_sequence_check(struct brk_partition *part, struct brk_batch *batch, stru
     return rc;
 }
 
-/* Was the row of this number already counted as appended? Numbers wrap. */
+/* True if the stream has already advanced past this sequence number. The numbers wrap around. */
 static bool is_counted(const struct sti_produce_order *order, int32_t sequence)
 {
     return producers_sequence(order->next, -1 - (int64_t)sequence) < INT32_MAX / 2;
@@ -404,7 +402,7 @@ void brk_sequence_failed(struct brk_partition *part, const struct brk_batch *bat
         has_producer = has_producer || batch->header.producer_id >= 0;
         if (order != NULL && order->epoch == batch->row->order_epoch &&
             is_counted(order, batch->row->order_sequence)) {
-            order->next = batch->row->order_sequence; /* which will not come again */
+            order->next = batch->row->order_sequence; /* this makes the later rows fail too */
         }
     }
     if (has_producer) {

@@ -1,29 +1,30 @@
-/* isr.c -- changes of the in-sync replicas, proposed by the leaders of this node.
+/* isr.c -- proposes changes of the in-sync replicas (ISR) for the partitions that this node leads.
  *
- * When another node dies or returns, all partitions that it shares with this one change at the same
- * moment. So changes that come while a command is under way wait, and are the next command
- * together.
+ * When another node fails or returns, all partitions that it shares with this node change at once.
+ * So only one command is in flight, and the changes that arrive meanwhile form the next command.
  *
- * The verdict of such a command is that of one row. What has become of each follows from the
- * cluster state: in a newer partition epoch the change was made, or another one was before it, and
- * the role tells which. In the same epoch it was refused, or its outcome is unknown.
+ * A command returns only one status. The result of each row is derived from the cluster state. If
+ * the partition epoch has advanced, this change or another one was applied, and the new role shows
+ * which. Otherwise the change was refused, or its outcome is unknown.
  */
 #include <stdlib.h>
 
 #include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
 
-enum { ROWS_MAX = 4000 /* of one command */ };
+/* The most changes in one command. */
+enum { ROWS_MAX = 4000 };
 
 struct brk_isr_change {
     struct brk_isr_change *next;
-    struct sti_isr_change *op;  /* the plugin's, until `done` */
-    struct brk_partition *part; /* with a reference */
+    struct sti_isr_change *op;  /* borrowed from the plugin until `done` */
+    struct brk_partition *part; /* holds a reference */
     int32_t leader_epoch;
 };
 
-/* From now on the new ISR may be in force, until a newer role says which one is.
- * @return STI_OK, or why it cannot come into force */
+/* Validate a change. The proposed ISR may take effect at any time from now on, so it counts for
+ * isr_count_min until the next role arrives.
+ * @return STI_OK, STI_E_STALE_EPOCH, STI_E_NOT_LEADER, STI_E_INVALID_ARGUMENT */
 static int change_begin(struct brk_partition *part, const struct sti_isr_change *op,
                         int32_t *leader_epoch)
 {
@@ -43,7 +44,7 @@ static int change_begin(struct brk_partition *part, const struct sti_isr_change 
     return rc;
 }
 
-/* What has become of a row of a command that was not applied in full. */
+/* Return the status of one row of a command that has failed with `status`. */
 static int change_status(const struct cat_image *image, const struct brk_isr_change *change,
                          int status)
 {
@@ -54,12 +55,12 @@ static int change_status(const struct cat_image *image, const struct brk_isr_cha
     if (topic->partitions[change->part->index].epoch != change->op->partition_epoch) {
         return STI_E_STALE_EPOCH;
     }
-    /* The verdict may be that of another row. */
+    /* These two errors belong to another row. */
     return status == STI_E_STALE_EPOCH || status == STI_E_UNKNOWN_TOPIC ? STI_E_PRECONDITION
                                                                         : status;
 }
 
-/* A refused change does not come into force: the ISR of the role alone counts again. */
+/* Reset isr_count_min after a change was refused. */
 static void change_refused(struct brk_partition *part, int32_t partition_epoch)
 {
     pthread_mutex_lock(&part->mu);
@@ -117,7 +118,7 @@ static uint8_t *changes_encode(const struct brk_isr_change *first, uint32_t coun
     return command;
 }
 
-/* The command under way has ended: propose what has come meanwhile. */
+/* Propose the waiting changes, if there are any. No other command is in flight. */
 static void changes_send(struct broker *broker)
 {
     struct brk_isr_changes *all = &broker->partitions->isr;

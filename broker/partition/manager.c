@@ -1,4 +1,4 @@
-/* manager.c -- the beginning and the end of what this folder keeps. */
+/* manager.c -- initializes and destroys the state of this folder. */
 #include "broker/partition/internal.h"
 
 void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf *conf,

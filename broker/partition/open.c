@@ -1,19 +1,19 @@
-/* open.c -- opens and closes one partition, on its strand.
+/* open.c -- opens, reconfigures and closes a partition on its strand, and handles storage events.
  *
- * Opening, when open_queue.c gives it a place: storage recovers the log, then replication takes
- * charge of it. A partition that cannot be opened is *offline*: it keeps its reason, refuses
- * appends with it, is counted and listed, and never stops the node. If storage could open it for
- * reading (damage), it is read outside the damage.
+ * To open a partition, storage recovers the log, and then replication is opened. If that fails, the
+ * partition is offline: it refuses appends with the reason, and it is counted and listed in /ready.
+ * The node keeps running. A corrupted log can still be read outside the corrupted range.
  *
- * Missing storage. `create` says that the partition's storage may not have been created yet,
- * because no note says so (topics/applied_index.c). Then it is created, and what an earlier topic
- * has left under that name is set aside. Otherwise a durable storage that has no such partition has
- * lost it, and the partition is offline with DATA_LOSS. A storage that is not durable begins empty
- * after every start.
+ * part->create means that the log may not exist yet (topics/applied_index.c). It is then created,
+ * and files of an earlier topic with the same name are set aside. Without that flag, a missing log
+ * on durable storage makes the partition offline with DATA_LOSS. Storage that is not durable starts
+ * empty.
  *
- * Closing: the task runs after all others of the strand, with no append under way; if reads are,
- * the last of them posts it once more. It is the strand's last, so it may drop the strand's
- * reference.
+ * The leader epoch is raised before the partition goes online in two cases: a reopened log has lost
+ * records, or the log is newer than the metadata.
+ *
+ * The close is the last task of the strand, and drops the strand's reference. It runs when no
+ * append is active. If reads are still active, the last of them posts the task again.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -21,14 +21,14 @@
 #include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
 
-/* An offline partition, and why it is offline. /ready shows the first one. */
+/* An entry in the list of offline partitions. /ready shows the first one. */
 struct brk_offline {
     struct brk_offline *next;
-    const struct brk_partition *part; /* to find it again, never looked into */
+    const struct brk_partition *part; /* only a key; never dereferenced */
     char text[144];
 };
 
-/* @locks part->mu held */
+/* Add a partition to the list of offline partitions. @locks part->mu held */
 static void offline_add(struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -37,7 +37,7 @@ static void offline_add(struct brk_partition *part)
     struct sti_err reason;
     atomic_fetch_add(&broker->partitions->offline, 1);
     if (node == NULL) {
-        return; /* counted, if not explained */
+        return; /* the partition is counted, but its reason is not shown */
     }
     brk_partition_offline_reason(part, &reason);
     node->part = part;
@@ -45,7 +45,7 @@ static void offline_add(struct brk_partition *part)
     pthread_mutex_lock(&broker->partitions->offline_mu);
     if (broker->partitions->offline_list == NULL) {
         broker->partitions->offline_list = node;
-    } else { /* the first stays the first */
+    } else { /* keep the earliest failure at the front */
         node->next = broker->partitions->offline_list->next;
         broker->partitions->offline_list->next = node;
     }
@@ -73,8 +73,7 @@ void brk_offline_report(struct broker *broker)
 {
     char detail[320];
     uint32_t offline;
-    /* Several threads may report at once: the thread that reported an old number reports the new
-     * one too. */
+    /* Another thread may report at the same time. Repeat until the reported count is current. */
     do {
         offline = atomic_load(&broker->partitions->offline);
         pthread_mutex_lock(&broker->partitions->offline_mu);
@@ -105,10 +104,10 @@ void brk_partition_set_state(struct brk_partition *part, int state, const struct
     }
 }
 
-/* ---- what storage tells -------------------------------------------------------------------- */
+/* ---- storage events -------------------------------------------------------------------------- */
 
-/* The event may be an old one that a truncation has overtaken, and its end may have been given to
- * other records since: storage is asked what is synced now. */
+/* A sync has completed. The event may be older than a truncation, after which its offset belongs to
+ * other records. So the synced offset is read from storage again. */
 static void on_synced(void *ctx, int64_t synced_end)
 {
     struct brk_partition *part = ctx;
@@ -120,7 +119,7 @@ static void on_synced(void *ctx, int64_t synced_end)
         struct sti_storage_partition *store = part->store != NULL ? part->store : part->close.store;
         generation = part->offsets.generation;
         pthread_mutex_unlock(&part->mu);
-        if (store != NULL) { /* else it is being opened */
+        if (store != NULL) { /* NULL while the log is being opened */
             sti_storage_of(&part->storage)->state(store, &state);
         }
         synced_end = state.synced_end;
@@ -148,7 +147,7 @@ static void on_failed(void *ctx, const struct sti_err *err)
     if (part->state == BRK_PART_ONLINE) {
         brk_partition_set_state(part, BRK_PART_OFFLINE, &reason);
     } else if (part->state == BRK_PART_OPENING && !part->health.damaged) {
-        brk_partition_set_offline_reason(part, &reason); /* open_finish goes by it */
+        brk_partition_set_offline_reason(part, &reason); /* open_finish reads it */
     }
     pthread_mutex_unlock(&part->mu);
     sti_log(part->broker->host, STI_LOG_ERROR, "partition_poisoned", reason.msg,
@@ -158,9 +157,8 @@ static void on_failed(void *ctx, const struct sti_err *err)
     brk_reopen_schedule(part->broker);
 }
 
-/* Damage that was found while the partition is open: from here on it is what it would be had it
- * been found at the start. What was written before goes on to its acks, and reads go around the
- * range. */
+/* Storage has found corruption in an open log. The partition goes offline, as it would at startup.
+ * Written batches are still acknowledged, and reads outside the corrupted range still succeed. */
 static void on_damaged(void *ctx, const struct sti_err *err)
 {
     struct brk_partition *part = ctx;
@@ -173,18 +171,18 @@ static void on_damaged(void *ctx, const struct sti_err *err)
     if (first && part->state == BRK_PART_ONLINE) {
         brk_partition_set_state(part, BRK_PART_OFFLINE, &reason);
     } else if (first && part->state == BRK_PART_OPENING) {
-        brk_partition_set_offline_reason(part, &reason); /* open_finish goes by it */
+        brk_partition_set_offline_reason(part, &reason); /* open_finish reads it */
     }
     pthread_mutex_unlock(&part->mu);
     sti_log(part->broker->host, STI_LOG_ERROR, "partition_offline", reason.msg,
             STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
             STI_F_STR("code", sti_status_name(STI_E_DATA_LOSS)));
     brk_offline_report(part->broker);
-    brk_reopen_schedule(part->broker); /* in a cluster it can be repaired */
+    brk_reopen_schedule(part->broker); /* in a cluster this starts a repair */
 }
 
-/* Recovery goes on, unless the partition is closed meanwhile: a stop, or a deletion, does not wait
- * for a long log to be read. */
+/* Recovery reports progress. Returning 1 aborts it, so that a close does not wait for a long
+ * log. */
 static int on_recovering(void *ctx, uint64_t bytes)
 {
     struct brk_partition *part = ctx;
@@ -205,9 +203,9 @@ static const struct sti_storage_events events = {
 
 /* ---- opening ------------------------------------------------------------------------------- */
 
-/* A batch with this leader epoch, or a higher one, is damaged. The metadata of a standalone node
- * may be an older copy than the log, so its batches may be ahead. In a cluster, `cluster recover`
- * raises the epochs of restored metadata by as much. */
+/* Return the lowest leader epoch that marks a batch as corrupted. The metadata of a standalone node
+ * may come from a backup, so its log may be some epochs ahead. In a cluster, `cluster recover`
+ * raises the epochs of restored metadata by the same amount. */
 static int32_t epoch_limit(const struct brk_partition *part)
 {
     int32_t ahead = part->broker->clustered ? 1 : CAT_RECOVERED_EPOCHS;
@@ -257,7 +255,7 @@ static int open_storage(struct brk_partition *part, struct sti_storage_partition
     if (rc != STI_E_NOT_FOUND) {
         return rc;
     }
-    if (part->create) { /* there is one, and it is another topic's */
+    if (part->create) { /* the existing log belongs to another topic */
         *err = reason;
         return STI_E_ALREADY_EXISTS;
     }
@@ -272,17 +270,16 @@ static int open_storage(struct brk_partition *part, struct sti_storage_partition
         reason.msg);
 }
 
-/* From here on the partition can be read. One that is opened again in the same run, or after a
- * start of a clustered node, keeps its high watermark, as far as the log still reaches: nobody is
- * told that less is safe than before. Where it reaches less far, records are lost that may have
- * been read. */
+/* Publish the opened log and its offsets to readers. A high watermark from before a reopen, or from
+ * the checkpoint, is kept so that it does not move back. If the log now ends below it, readable
+ * records were lost. */
 static void load_offsets(struct brk_partition *part, struct sti_storage_partition *store,
                          const struct sti_storage_state *state)
 {
     pthread_mutex_lock(&part->mu);
     int32_t loss = part->role->loss_epoch;
-    bool loss_applied =
-        state->last_epoch >= loss && part->epochs.last < loss; /* since it was known */
+    /* The old watermark is invalid if the log has passed an accepted data loss since then. */
+    bool loss_applied = state->last_epoch >= loss && part->epochs.last < loss;
     int64_t high = loss_applied ? 0 : atomic_load(&part->offsets.high_watermark);
     bool shorter =
         state->written_end < high || state->written_end < atomic_load(&part->offsets.written_end);
@@ -308,10 +305,9 @@ static void load_offsets(struct brk_partition *part, struct sti_storage_partitio
     brk_producers_opened(part, state);
 }
 
-/* Is the log of a standalone node newer than its metadata? Epochs that the log has used count as
- * lost then, so that new records get a higher one.
- * @param unused  the current epoch was raised at this start, and nothing was appended since
- * @return whether the epoch has to be raised */
+/* True if the log of a standalone node is newer than its metadata. The epochs of the log are then
+ * marked as lost, so that new records get a higher one.
+ * @param unused  the current epoch was raised at this start, so no batch should have it */
 static bool metadata_is_outdated(struct brk_partition *part, bool unused)
 {
     int64_t ahead = (int64_t)part->epochs.last - part->role->leader_epoch;
@@ -328,8 +324,8 @@ static bool metadata_is_outdated(struct brk_partition *part, bool unused)
     return outdated;
 }
 
-/* Is there nothing to open any more? Storage that has to be made for a topic that was created is
- * made, also while the node stops: its creator waits for it. */
+/* True if the partition was closed before its open has run. The log of a new topic is created even
+ * during a shutdown, because a client waits for it. */
 static bool open_is_cancelled(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
@@ -365,7 +361,7 @@ static int open_all(struct brk_partition *part, struct sti_storage_state *state,
         if (rc == STI_OK) {
             rc = repl_rc;
         }
-        part->create = false; /* what is missing from now on was lost */
+        part->create = false; /* from now on a missing log means data loss */
     }
     if (rc == STI_OK) {
         bool durable = (part->storage.vtable->caps & STI_STORAGE_DURABLE) != 0;
@@ -377,6 +373,8 @@ static int open_all(struct brk_partition *part, struct sti_storage_state *state,
     return rc;
 }
 
+/* End an open with the state ONLINE or OFFLINE. Queued batches are appended, or fail with `reason`.
+ * @thread strand; after an epoch bump, that of the metadata plugin */
 static void open_finish(struct brk_partition *part, int state, const struct sti_err *reason)
 {
     struct brk_batch *failed = NULL;
@@ -392,7 +390,8 @@ static void open_finish(struct brk_partition *part, int state, const struct sti_
         brk_append_post(part);
         poisoned = part->health.poisoned;
         if (state == BRK_PART_ONLINE && (part->health.damaged || poisoned)) {
-            /* Found between the two; the queue gets it. */
+            /* Storage failed during the open. The queued batches get the error from their
+             * append. */
             brk_partition_set_state(part, BRK_PART_OFFLINE, &found);
         }
         if (part->health.records_lost) {
@@ -419,7 +418,7 @@ void brk_reopen_free(struct brk_reopen *job)
     brk_partition_unref(part);
 }
 
-/* It was opened, or not: what waits for it goes on. The job ends. */
+/* Finish a reopen or an epoch bump with the status `rc`, and free the job. */
 static void reopen_end(struct brk_reopen *job, int rc, const struct sti_err *err)
 {
     struct brk_partition *part = job->part;
@@ -438,19 +437,19 @@ static void reopen_end(struct brk_reopen *job, int rc, const struct sti_err *err
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_INT("end", atomic_load(&part->offsets.written_end)));
     } else if (rc == STI_E_DATA_LOSS && broker->clustered) {
-        broker->partitions->callbacks->unusable(broker); /* its files may be gone */
+        broker->partitions->callbacks->unusable(broker); /* the log may be missing */
     }
     brk_reopen_free(job);
 }
 
-/* @thread of the metadata plugin */
+/* The result of bump_begin. @thread of the metadata plugin */
 static void bump_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
 {
     struct brk_reopen *job = STI_CONTAINER_OF(proposal, struct brk_reopen, proposal);
     struct sti_err reason = *err;
     if (status == STI_OK) {
         pthread_mutex_lock(&job->part->mu);
-        job->part->health.records_lost = false; /* the cluster knows */
+        job->part->health.records_lost = false; /* the loss is reported */
         pthread_mutex_unlock(&job->part->mu);
     } else {
         (void)sti_err_wrap(&reason, status, "%s-%d: its leader epoch could not be raised",
@@ -459,8 +458,8 @@ static void bump_done(struct brk_proposal *proposal, int status, const struct st
     reopen_end(job, status, &reason);
 }
 
-/* Records are lost that could be read, or that replicas may have: new ones need another epoch. In a
- * cluster another replica may lead it. */
+/* Propose a new leader epoch, because records were lost that consumers or followers may have read.
+ * In a cluster, the controller may elect another leader. */
 static void bump_begin(struct brk_reopen *job)
 {
     struct brk_partition *part = job->part;
@@ -473,6 +472,8 @@ static void bump_begin(struct brk_reopen *job)
     brk_propose(part->broker, &job->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }
 
+/* Raise the leader epoch above epochs.lost, and then finish the open.
+ * @return STI_OK, STI_E_NO_MEMORY (the caller must finish the open) */
 static int open_bump_epoch(struct brk_partition *part, struct sti_err *err)
 {
     struct brk_reopen *job = calloc(1, sizeof *job);
@@ -484,7 +485,7 @@ static int open_bump_epoch(struct brk_partition *part, struct sti_err *err)
     pthread_mutex_lock(&part->mu);
     part->health.reopen_posted = true;
     pthread_mutex_unlock(&part->mu);
-    brk_reopen_schedule(part->broker); /* in case the command fails */
+    brk_reopen_schedule(part->broker); /* the ticker retries if the command fails */
     bump_begin(job);
     return STI_OK;
 }
@@ -533,7 +534,7 @@ void brk_open_run(struct sti_task *task)
     }
     if (rc != STI_OK && rc != STI_E_CANCELLED) {
         brk_reopen_schedule(broker);
-        brk_offline_report(broker); /* before it counts as opened: /ready never knows of neither */
+        brk_offline_report(broker); /* first, so that /ready always lists the partition */
     }
     brk_open_queue_finish(part, rc != STI_OK && rc != STI_E_CANCELLED, state.truncated_bytes);
     broker->partitions->callbacks->settled(part, false, rc, &err);
@@ -541,6 +542,7 @@ void brk_open_run(struct sti_task *task)
 
 /* ---- closing ------------------------------------------------------------------------------- */
 
+/* Take the log away from readers. Returns false if reads are still active. */
 static bool stop_reads(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
@@ -562,7 +564,7 @@ void brk_partition_fail_all(struct brk_partition *part, bool closed)
     struct brk_batch *queued = brk_batches_take(&part->append.queue);
     bool moved = part->close.moved, remove = part->close.remove && !moved;
     pthread_mutex_unlock(&part->mu);
-    if (closed || remove) { /* with a move the new role has answered them */
+    if (closed || remove) { /* after a reassignment, the role change has failed them */
         brk_partition_fail_acks(part, remove ? STI_E_UNKNOWN_TOPIC : STI_E_TIMED_OUT,
                                 remove ? "is being deleted"
                                        : "was closed before the acknowledgement, since this node "
@@ -623,7 +625,7 @@ void brk_close_run(struct sti_task *task)
         part->close.store = NULL;
         log_close_result(part, rc, &err);
     }
-    /* Only now: until storage was closed its events could still reach replication. */
+    /* Close replication after storage, because storage events call into replication. */
     pthread_mutex_lock(&part->mu);
     struct sti_replication_partition *repl = part->repl;
     part->repl = NULL;
@@ -634,20 +636,20 @@ void brk_close_run(struct sti_task *task)
     if (repl != NULL) {
         brk_replication(part->broker)->close(repl);
     }
-    brk_partition_fail_all(part, true); /* what the last append left waiting */
+    brk_partition_fail_all(part, true); /* fail the batches that still wait for acks */
     if (part->close.remove) {
-        /* Also when the close has failed: what it could not save is not wanted any more. */
+        /* An error of the close does not matter, because the log is deleted. */
         sti_err_clear(&err);
         rc = remove_storage(part, &err);
         log_close_result(part, rc, &err);
     }
-    part->broker->partitions->callbacks->settled(part, true, rc,
-                                                 &err); /* the broker may be gone after it */
+    /* The broker may be freed after this call. */
+    part->broker->partitions->callbacks->settled(part, true, rc, &err);
     host->strand_fini(host->ctx, &part->strand);
-    brk_partition_unref(part); /* the strand's: the memory may go with it */
+    brk_partition_unref(part); /* the strand's reference */
 }
 
-/* ---- changed settings ---------------------------------------------------------------------- */
+/* ---- configuration changes ------------------------------------------------------------------- */
 
 void brk_settings_run(struct sti_task *task)
 {
@@ -665,8 +667,8 @@ void brk_settings_run(struct sti_task *task)
     pthread_mutex_unlock(&part->mu);
     bool durable = part->config.values.flush_policy == STI_FLUSH_COMMIT;
     if (store == NULL) {
-        atomic_store(&part->config.durable,
-                     durable); /* nothing is written, so nothing waits for a sync */
+        /* Nothing can be written, so nothing waits for a sync. */
+        atomic_store(&part->config.durable, durable);
         return;
     }
     topic_config_for_storage(&part->config.values, &settings);
@@ -678,10 +680,10 @@ void brk_settings_run(struct sti_task *task)
     }
     brk_retention_post(part);
     pthread_mutex_lock(&part->mu);
-    /* Unless the next change, which was confirmed meanwhile, asks for it again. */
+    /* Keep `durable` set if a newer change has requested it in the meantime. */
     durable = durable ||
               (part->config.next != NULL && part->config.next->flush_policy == STI_FLUSH_COMMIT);
     atomic_store(&part->config.durable, durable);
     pthread_mutex_unlock(&part->mu);
-    brk_replication_notify(part); /* what waits for a sync may now be safe without */
+    brk_replication_notify(part); /* batches may no longer need to wait for a sync */
 }

@@ -1,20 +1,17 @@
-/* open_queue.c -- which partition is opened when, after a start.
+/* open_queue.c -- decides in which order partitions are opened.
  *
- * A node is ready before its partitions are open: opening one recovers its log, and many of them,
- * or one with a long tail, take longer than clients want to wait. Partitions that have to be opened
- * are in two queues. Those that no client has requested are in the background queue and are opened
- * in turn, a few at a time. A request for a partition moves it to the urgent queue, which goes
- * first and has a reserved place, so that it never waits behind a long recovery in the background.
- * New topics are urgent from the beginning, because a client waits for them.
+ * A node is ready before its partitions are open, because recovering all logs can take a long time.
+ * Partitions wait in the background queue and are opened a few at a time. A request moves its
+ * partition to the urgent queue, which has priority and one reserved slot. So a client never waits
+ * behind a long background recovery. Partitions of new topics are urgent from the start.
  *
- *     BACKGROUND --touched--> URGENT --a place is free--> POSTED to its strand --> open or offline
+ *     BACKGROUND --request--> URGENT --free slot--> POSTED to the strand --> online or offline
  *
- * At most `parallel` partitions are opened at a time, which bounds the memory of recovery, and the
- * background leaves one place, and threads of the executor, to everything else. A partition that is
- * closed while it waits is posted at once, and its task finds that nothing is to be done.
+ * At most `parallel` partitions are opened at a time. That limits the memory and the executor
+ * threads that recovery uses.
  *
- * What recovery does is told at most once a second (recovery_progress), and once when all that a
- * start had to open is through (recovery_done); /ready lists how many are still to come.
+ * Progress is logged at most once per second (recovery_progress), and once at the end
+ * (recovery_done). /ready shows how many partitions are left.
  */
 #include <sched.h>
 #include <unistd.h>
@@ -29,7 +26,7 @@ void brk_open_queue_init(struct broker *broker)
     long cores = sysconf(_SC_NPROCESSORS_ONLN);
     int64_t parallel = broker->partitions->conf->opening_parallel;
     if (parallel == 0) {
-        parallel = MIN(MAX(cores, PARALLEL_MIN), PARALLEL_MAX) + 1; /* the urgent place */
+        parallel = MIN(MAX(cores, PARALLEL_MIN), PARALLEL_MAX) + 1; /* one more for urgent ones */
     }
     pthread_mutex_init(&queue->mu, NULL);
     queue->parallel = (uint32_t)parallel;
@@ -40,8 +37,6 @@ void brk_open_queue_fini(struct broker *broker)
     pthread_mutex_destroy(&broker->partitions->open_queue.mu);
 }
 
-/* ---- the queues: @locks opening.mu held ---------------------------------------------------- */
-
 static void start_open(struct brk_open_queue *queue, struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&queue->mu);
@@ -51,7 +46,7 @@ static void start_open(struct brk_open_queue *queue, struct brk_partition *part)
     brk_strand_post(part, &part->open.task);
 }
 
-/* Post what has a place. */
+/* Start to open as many partitions as there are free slots. @locks queue->mu held */
 static void start_next(struct brk_open_queue *queue)
 {
     STI_ASSERT_LOCKED(&queue->mu);
@@ -67,9 +62,9 @@ static void start_next(struct brk_open_queue *queue)
     }
 }
 
-/* ---- telling ------------------------------------------------------------------------------- */
+/* ---- progress reports ------------------------------------------------------------------------ */
 
-/* Is it that long since `last`? True for one caller only. */
+/* True if `period` has passed since *last. Only one of several concurrent callers gets true. */
 static bool is_due(_Atomic uint64_t *last, uint64_t now, uint64_t period)
 {
     uint64_t seen = atomic_load_explicit(last, memory_order_relaxed);
@@ -82,8 +77,7 @@ static void health_report(struct broker *broker)
     const struct sti_host *host = broker->host;
     char detail[128];
     uint32_t pending;
-    /* Several threads may report at once: the thread that reported an old number reports the new
-     * one too. */
+    /* Another thread may report at the same time. Repeat until the reported count is current. */
     do {
         pending = atomic_load(&queue->pending);
         snprintf(detail, sizeof detail,
@@ -116,7 +110,7 @@ static void done_report(struct broker *broker)
             STI_F_UINT("ms", (sti_now_us(broker->host) - queue->started_us) / 1000u));
 }
 
-/* ---- the way of a partition ---------------------------------------------------------------- */
+/* ---- the queue ------------------------------------------------------------------------------- */
 
 void brk_open_queue_pause(struct broker *broker)
 {
@@ -217,6 +211,6 @@ void brk_open_queue_finish(struct brk_partition *part, bool failed, uint64_t cut
     } else if (!last && is_due(&queue->progress_us, now, PROGRESS_US)) {
         progress_report(broker);
     }
-    /* Whoever touches a partition now need not wait for this thread's turn to end. */
+    /* Yield the CPU, so that requests are served between two background opens. */
     (void)sched_yield();
 }

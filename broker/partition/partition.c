@@ -1,6 +1,6 @@
-/* partition.c -- creates, uses and closes a partition.
+/* partition.c -- creates a partition, and requests its open, reconfiguration and close.
  *
- * The work itself runs on the strand: append.c, open.c.
+ * The work itself runs on the strand, in open.c.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -24,7 +24,7 @@ static void fail_run(struct sti_task *task)
     brk_partition_fail_all(STI_CONTAINER_OF(task, struct brk_partition, close.fail_task), false);
 }
 
-/* What any thread looks at. */
+/* Copy the settings that any thread may read. */
 static void publish_config(struct brk_partition *part, const struct topic_config *values)
 {
     atomic_store(&part->config.max_message_bytes, values->max_message_bytes);
@@ -81,7 +81,7 @@ void brk_partition_adopt(struct brk_partition *part)
 
 void brk_partition_open(struct brk_partition *part, bool urgent)
 {
-    brk_partition_adopt(part); /* until the close has run */
+    brk_partition_adopt(part); /* the close drops these references */
     brk_open_queue_add(part, urgent);
 }
 
@@ -93,7 +93,7 @@ void brk_partition_close(struct brk_partition *part, bool remove)
     brk_partition_set_state(part, BRK_PART_CLOSED, NULL);
     brk_open_queue_post_now(part);
     if (!part->close.moved) {
-        /* Those who wait are answered on the strand: the caller holds admin_mu. */
+        /* Fail waiting requests on the strand, because the caller holds admin_mu. */
         brk_strand_post(part, &part->close.fail_task);
     }
     brk_log_hold(part, &part->close.task); /* never released */
@@ -102,7 +102,8 @@ void brk_partition_close(struct brk_partition *part, bool remove)
 
 void brk_partition_leave(struct brk_partition *part, struct brk_role *role)
 {
-    brk_partition_update_role(part, role); /* runs before the close, and answers who waits */
+    /* The role change runs first, and fails waiting requests. */
+    brk_partition_update_role(part, role);
     pthread_mutex_lock(&part->mu);
     part->close.moved = true;
     pthread_mutex_unlock(&part->mu);
@@ -131,11 +132,11 @@ void brk_partition_update_config(struct brk_partition *part, const struct topic_
         }
     }
     *part->config.next = *values;
-    /* What the broker checks by itself counts from now on, the rest from the next append on. */
+    /* The broker's own checks use the new values at once; storage gets them on the strand. */
     publish_config(part, values);
     if (values->flush_policy == STI_FLUSH_COMMIT) {
-        /* Also what is appended before the strand has come to the rest is acknowledged when it is
-         * synced. */
+        /* Batches that are appended before the strand applies the change must wait for a sync
+         * too. */
         atomic_store(&part->config.durable, true);
     }
     if (!part->config.posted && !part->close.requested) {

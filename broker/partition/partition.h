@@ -1,9 +1,8 @@
-/* partition.h -- partitions of this node: their logs, the table of topics, opening, closing and
- * retention. What later folders may use; the files here share internal.h besides.
+/* partition.h -- the partitions of this node and the table of topics, for use by later folders.
  *
- * A topic has partitions. A partition owns a strand, a storage handle and a replication handle;
- * everything that changes its log runs on the strand. Topics and partitions have reference
- * counts: code that uses one without the lock of the table holds a reference.
+ * A partition owns a strand, a storage handle and a replication handle. Everything that changes its
+ * log runs on the strand. Topics and partitions are reference counted: code that uses one without
+ * the table lock must hold a reference.
  */
 #ifndef STREAMIT_BROKER_PARTITION_PARTITION_H
 #define STREAMIT_BROKER_PARTITION_PARTITION_H
@@ -22,12 +21,11 @@
 #include "streamit/storage.h"
 
 enum {
-    BRK_APPEND_FEW = 8,       /* batches of an append without an allocation */
-    BRK_WARNED_CLIENTS = 256, /* clients with topics that a warning remembers: timestamp.c */
+    BRK_APPEND_FEW = 8,       /* an append with up to this many batches does not allocate */
+    BRK_WARNED_CLIENTS = 256, /* hash slots for clients that were warned about timestamps */
     BRK_STAMP_LEN = STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN,
-    BRK_BATCH_COST = 16 << 10, /* bytes that could be read in the time that a batch takes beside its
-                              own: idempotence.c */
-    BRK_STORAGE_MINOR_MIN = 7  /* of the storage interface: it tells of every segment */
+    BRK_BATCH_COST = 16 << 10, /* the fixed cost of reading a batch, expressed in bytes */
+    BRK_STORAGE_MINOR_MIN = 7  /* the oldest supported minor version of the storage interface */
 };
 
 struct brk_change;
@@ -42,40 +40,40 @@ struct brk_partitions_conf {
     int64_t inline_append_bytes_max;
 };
 
-/* What the partitions of a topic count. */
+/* Traffic counters for the metrics of a topic. Any thread may read them. */
 struct brk_counts {
-    uint64_t records, bytes; /* appended: @thread strand writes, any reads */
-    uint64_t fetched;        /* bytes handed out: any thread */
+    uint64_t records, bytes; /* appended records and bytes; only the active append writes them */
+    uint64_t fetched;        /* bytes returned to consumers */
 };
 
-/* Changes of in-sync replicas: isr.c. */
+/* The proposed changes of in-sync replicas: isr.c. */
 struct brk_isr_changes {
     pthread_mutex_t mu;                                   /* a leaf */
-    bool busy;                                            /* a command is under way. @locks mu */
+    bool busy;                                            /* a command is in flight. @locks mu */
     struct brk_isr_change *waiting, **waiting_end, *sent; /* @locks mu */
     struct brk_proposal proposal;
 };
 
-/* What is remembered of the partitions of a clustered node: watermark_checkpoint.c. */
+/* The checkpoint of high watermarks: watermark_checkpoint.c. */
 struct brk_checkpoint {
     struct brk_ticker ticker;
-    _Atomic bool scheduled; /* the note will be written; always, where there is none */
+    _Atomic bool scheduled; /* a write is scheduled; always true on a standalone node */
     bool enabled, failed;
-    void *loaded; /* a Marks message, as noted before the start; NULL: none. @locks admin_mu */
+    void *loaded; /* the Marks message that was read at startup, or NULL. @locks admin_mu */
 };
 
-/* The comparison of the replicas that follow with their leaders: replica_verify.c. @thread the
- * ticker's, or that of an answer, which the ticker waits for */
+/* The comparison of followers with their leaders: replica_verify.c. It needs no lock, because the
+ * ticker does not run while a request to a leader is in flight. */
 struct brk_verify {
     struct brk_ticker ticker;
-    struct brk_topic **topics; /* of the round, each with a reference; NULL: none is under way */
+    struct brk_topic **topics; /* the topics of this round, with references; or NULL */
     int64_t topic_count, topic;
-    int32_t next;               /* partition of that topic */
-    struct brk_partition *part; /* being compared, with a reference, or NULL */
-    int64_t offset;             /* up to which it was */
-    uint32_t digest;            /* of the piece that the leader is asked for */
-    uint32_t tries;             /* that have failed */
-    bool rechecking;            /* the piece has differed, and is looked at again */
+    int32_t next;               /* the next partition of topics[topic] */
+    struct brk_partition *part; /* the current partition, with a reference; or NULL */
+    int64_t offset;             /* the start of the next range */
+    uint32_t digest;            /* the local checksum of the requested range */
+    uint32_t tries;             /* consecutive failed requests */
+    bool rechecking;            /* the range has differed once, and is being checked again */
     uint64_t started_us, difference_count;
     struct sti_replica_part request;
 };
@@ -89,54 +87,55 @@ struct brk_table_shard {
 struct brk_open_queue {
     pthread_mutex_t mu;
     struct list urgent, background; /* @locks mu */
-    uint32_t running;               /* posted, not ended. @locks mu */
-    uint32_t parallel;              /* of those at the most */
-    uint32_t pauses;                /* holds: while there is one, nothing is posted. @locks mu */
+    uint32_t running;               /* opens in progress. @locks mu */
+    uint32_t parallel;              /* the limit of `running` */
+    uint32_t pauses;                /* no open starts while this is above 0. @locks mu */
     uint64_t started_us;
-    _Atomic uint32_t total, pending, failed; /* of those that a start had to open */
-    _Atomic uint64_t bytes, cut_bytes;       /* read and cut by recovery */
-    _Atomic uint64_t progress_us, health_us; /* when they were last told of */
+    _Atomic uint32_t total, pending, failed; /* counts of the partitions found at startup */
+    _Atomic uint64_t bytes, cut_bytes;       /* bytes that recovery has read and truncated */
+    _Atomic uint64_t progress_us, health_us; /* the times of the last reports */
 };
 
 /* A reading of both clocks, to recognise a jump of the wall clock: retention.c. */
 struct brk_clock {
     pthread_mutex_t mu; /* a leaf */
     int64_t wall_ms;
-    uint64_t monotonic_us; /* at the same moment */
-    uint64_t settled_us;   /* monotonic: when the last jump is forgotten */
-    bool paused;           /* retention by time does, as /ready says */
+    uint64_t monotonic_us; /* read together with wall_ms */
+    uint64_t settled_us;   /* the monotonic time at which the pause after a jump ends */
+    bool paused;           /* retention by time is paused */
 };
 
 /* Why fetches that wait at a partition are woken. */
 enum brk_wake {
-    BRK_WAKE_RECORDS = 0, /* records below the high watermark have come */
-    BRK_WAKE_INLINE = 1,  /* the same, and one of the calls may go on on this thread */
+    BRK_WAKE_RECORDS = 0, /* the high watermark has advanced */
+    BRK_WAKE_INLINE = 1,  /* likewise, and one fetch may be served on this thread */
     BRK_WAKE_ALL = 2      /* the state of the partition has changed */
 };
 
-/* What this folder tells later ones. No lock is held. */
+/* Callbacks into later folders. They run without a lock, except for confirm_leadership. */
 struct brk_partitions_callbacks {
     void (*wake)(struct brk_partition *part, enum brk_wake reason);
-    /* A partition has finished opening or closing. After a close its reference on the topic is
-     * gone. When it returns the broker may be gone too. */
+    /* An open or a close has ended. After a close, the callback drops the partition's reference to
+     * its topic, and the broker may be freed as soon as the callback returns. */
     void (*settled)(struct brk_partition *part, bool closed, int status, const struct sti_err *err);
-    /* The log of a replica of a cluster cannot be opened any more: it may have to be copied again.
-     */
+    /* A reopen has failed with data loss in a cluster, so a replica may have to be copied again. */
     void (*unusable)(struct broker *broker);
-    /* A partition was opened, or has another role. @thread strand */
+    /* An open has ended, or the role has changed.
+     * @thread strand; after an epoch bump, that of the metadata plugin */
     void (*role_changed)(struct brk_partition *part);
-    /* No controller has asked for this node for a session. Is it certain that none of these nodes
-     * has begun to lead what this one leads? part->mu is held. */
+    /* Called after contact with the controller is lost. Returns true if it is certain that none of
+     * these nodes has taken over a partition from this node. @locks part->mu held */
     bool (*confirm_leadership)(struct broker *broker, const int32_t *nodes, uint32_t count);
 };
 
+/* The bump of leader epochs at startup: epoch_bump.c. */
 struct brk_epoch_bump {
     struct brk_proposal proposal;
-    bool all;           /* epochs of all topics, not only of those on storage that is not durable */
-    pthread_mutex_t mu; /* a leaf, for all below */
+    bool all;           /* the bump is for all topics, not only for volatile ones */
+    pthread_mutex_t mu; /* a leaf; protects the fields below */
     bool running, tried;
     uint32_t topics;
-    struct sti_err err; /* why the epochs were not raised, or STI_OK */
+    struct sti_err err; /* the result of the last attempt */
 };
 
 /* The state of this folder. */
@@ -153,88 +152,86 @@ struct brk_partitions {
     struct brk_clock clock;
     _Atomic uint32_t offline;
     pthread_mutex_t offline_mu;
-    struct brk_offline *offline_list; /* @locks offline_mu: why; the first one failed first */
+    struct brk_offline *offline_list; /* starts with the earliest failure. @locks offline_mu */
     struct brk_epoch_bump epoch_bump;
-    _Atomic bool unsaved; /* a partition was closed whose last records may be lost */
+    _Atomic bool unsaved; /* the last records of a closed partition may be lost */
     _Atomic uint64_t warned_clients[BRK_WARNED_CLIENTS];
 };
 
 enum brk_part_state {
     BRK_PART_OPENING = 0,
     BRK_PART_ONLINE = 1,
-    BRK_PART_OFFLINE = 2, /* takes no appends: `why`; readable if a storage handle is there */
-    BRK_PART_CLOSED = 3   /* of a topic that is deleted, or of a node that stops */
+    BRK_PART_OFFLINE = 2, /* refuses appends; can be read if `store` is set */
+    BRK_PART_CLOSED = 3   /* by a deletion, a reassignment or a shutdown */
 };
 
 enum brk_open_state {
     BRK_OPEN_NONE = 0,
-    BRK_OPEN_BACKGROUND = 1, /* waits for its turn */
-    BRK_OPEN_URGENT = 2,     /* somebody waits for it */
-    BRK_OPEN_POSTED = 3      /* its task runs, or will */
+    BRK_OPEN_BACKGROUND = 1, /* no client waits for the partition */
+    BRK_OPEN_URGENT = 2,     /* a client waits for the partition */
+    BRK_OPEN_POSTED = 3      /* the open is posted or running */
 };
 
 enum brk_batch_state {
     BRK_BATCH_IDLE = 0,
     BRK_BATCH_QUEUED,
     BRK_BATCH_APPENDING,
-    BRK_BATCH_WAITING, /* written, and waits for its acks */
+    BRK_BATCH_WAITING, /* written, but not yet acknowledged */
     BRK_BATCH_DONE
 };
 
-/* Whose batches are appended, and where: bits for brk_log_append. */
+/* Flags of brk_log_append. */
 enum brk_append_mode {
-    BRK_APPEND_NEW = 0,    /* producers' or the broker's own: they get the next offsets */
-    BRK_APPEND_INLINE = 1, /* the caller can afford a write into memory of the operating system */
-    BRK_APPEND_REPLICATED = 2, /* of the leader's log: offsets and epochs stay as they are, and what
-                              this log has already is left out */
+    BRK_APPEND_NEW = 0,        /* new batches, which get the next offsets */
+    BRK_APPEND_INLINE = 1,     /* the caller's thread may do a write that does not block */
+    BRK_APPEND_REPLICATED = 2, /* the leader's batches: offsets are kept, duplicates skipped */
 };
 
-/* One batch on its way into the log of a partition. Memory of the caller until `done`. */
+/* A batch to append. The caller keeps its memory until `done` runs, which is without locks. */
 struct brk_batch {
     struct brk_batch *next;
-    struct brk_partition *part;  /* with a reference */
-    struct sti_produce_row *row; /* takes the results; NULL: nobody asks for more than `batch` */
-    void (*done)(struct brk_batch *batch, int status,
-                 const struct sti_err *err);   /* without locks */
+    struct brk_partition *part;  /* the caller holds a reference */
+    struct sti_produce_row *row; /* receives the results; may be NULL */
+    void (*done)(struct brk_batch *batch, int status, const struct sti_err *err);
     int acks;                                  /* enum sti_acks */
-    int32_t replicas_min, replicas_synced_min; /* floors: see struct sti_produce */
+    int32_t replicas_min, replicas_synced_min; /* as in struct sti_produce */
     uint64_t started_us;
     int state;                /* enum brk_batch_state: @locks part->mu */
-    bool restamped;           /* its header was changed: timestamp.c */
-    bool timed_out;           /* its time was over while it was written: @locks part->mu */
-    bool replicated;          /* BRK_APPEND_REPLICATED */
-    bool duplicate;           /* the log had it already */
-    int32_t replicated_epoch; /* the leader epoch in which copies were read */
+    bool restamped;           /* timestamp.c has rewritten the header into `stamp` */
+    bool timed_out;           /* the request timed out during the write. @locks part->mu */
+    bool replicated;          /* the batch comes from the leader */
+    bool duplicate;           /* the log already contains the batch */
+    int32_t replicated_epoch; /* the leader epoch in which a replicated batch was fetched */
     uint8_t stamp[BRK_STAMP_LEN];
     struct sti_batch_header header;
     struct sti_append_batch entry;
-    struct sti_slice *slices; /* of the batch; the first is free, the payload begins behind it */
-    struct brk_stamps stamps; /* of its owner: the caller, then the strand, then who resolves it */
+    struct sti_slice *slices; /* slice 0 is reserved for `stamp`; the payload follows */
+    struct brk_stamps stamps; /* the end of each stage, for metrics */
 };
 
 struct brk_batch_queue {
     struct brk_batch *head, *tail;
 };
 
-/* Who leads a partition and who copies it, as the cluster has agreed: role.c. Never changed. */
+/* The leader and the replicas of a partition, copied from the cluster state. Immutable. */
 struct brk_role {
-    int32_t leader; /* node id, -1: none */
+    int32_t leader; /* a node ID, or -1 */
     int32_t leader_epoch, partition_epoch;
-    int32_t loss_epoch; /* the last leader epoch that began with an accepted loss; -1: none */
+    int32_t loss_epoch; /* the last leader epoch that began with an accepted data loss, or -1 */
     int32_t min_insync; /* in-sync replicas needed to acknowledge */
-    uint32_t complete;  /* bits of the replicas that are in sync or eligible */
+    uint32_t complete;  /* bit i: replicas[i] is in sync or eligible */
     uint32_t replica_count, isr_count;
-    const int32_t *isr; /* in-sync replicas */
-    int32_t replicas[]; /* the rest of the block */
+    const int32_t *isr; /* points behind `replicas`, into the same allocation */
+    int32_t replicas[];
 };
 
 /* How far the log of a replica was compacted: cleaner_checkpoint.c. */
 struct brk_compacted {
-    int64_t end; /* no key has two records below it, nor one that the last of them deletes */
-    int64_t changed_end; /* below it the log may differ from those of other replicas */
+    int64_t end;         /* the log is fully compacted below this offset */
+    int64_t changed_end; /* below this offset the log may differ from other replicas */
     int64_t horizon_ms;  /* when the next tombstone may be removed; 0: there is none */
-    uint32_t cuts;       /* grows when the log is cut or repaired below the high watermark */
-    bool known;          /* it was read */
+    uint32_t cuts;       /* counts truncations and repairs below the high watermark */
+    bool known;          /* the checkpoint has been loaded */
 };
 
 /* The local replica of a partition. `mu` protects every field that is not constant or atomic and
@@ -420,217 +417,214 @@ struct brk_topic {
     struct brk_topic *undone_next;
 };
 
-/* ---- the folder as a whole ---- */
+/* A request to delete the oldest records of a partition. */
+struct brk_deletion {
+    struct sti_task task;
+    struct brk_partition *part;
+    /* In: the first offset to keep, or STI_OFFSET_LATEST for the high watermark. Out: the new log
+     * start offset. */
+    int64_t offset;
+    void (*done)(struct brk_deletion *deletion, int status, const struct sti_err *err);
+};
 
+/* What the watermark checkpoint stores for one partition. */
+struct brk_checkpoint_entry {
+    int64_t high_watermark;
+    int32_t partition_epoch;
+    int32_t last_epoch; /* the leader epoch of the last batch */
+};
+
+/* ---- startup and shutdown -------------------------------------------------------------------- */
+
+/* Initialize and destroy the state of this folder. Both arguments of init must outlive it. */
 void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf *conf,
                          const struct brk_partitions_callbacks *callbacks);
 void brk_partitions_fini(struct broker *broker);
+/* Pause and resume the opening of partitions while startup loads the topics. Pauses nest. */
+void brk_open_queue_pause(struct broker *broker);
+void brk_open_queue_resume(struct broker *broker);
+/* Raise the leader epochs if records may have been lost. Opens are paused until that has ended. */
+void brk_epoch_bump_start(struct broker *broker);
+/* Return the error of the startup epoch bump, or STI_OK. With `durable`, a bump that concerns only
+ * volatile topics is ignored. */
+int brk_epoch_bump_check(struct broker *broker, bool durable, struct sti_err *err);
+/* Return the IDs of the topics whose storage on this node is not durable, or NULL if memory has run
+ * out. The caller frees the array; the IDs point into the image. */
+const uint8_t **brk_volatile_topics(struct broker *broker, const struct cat_image *image,
+                                    uint32_t *count);
+/* Load the watermark checkpoint at startup, and free it when it is no longer needed. */
+void brk_checkpoint_load(struct broker *broker);
+void brk_checkpoint_unload(struct broker *broker);
+/* Look up a partition in the loaded checkpoint. Returns false if it is not there.
+ * @locks admin_mu held */
+bool brk_checkpoint_find(const struct broker *broker, const uint8_t id[16], int32_t partition,
+                         struct brk_checkpoint_entry *out);
+/* Write the final checkpoint, after all partitions are closed. */
+void brk_checkpoint_stop(struct broker *broker);
+/* Start or stop a periodic task. A stop waits for the current run. */
+void brk_retention_start(struct broker *broker);
+void brk_retention_stop(struct broker *broker);
+void brk_verify_start(struct broker *broker);
+void brk_verify_stop(struct broker *broker);
+void brk_reopen_stop(struct broker *broker);
 
-/* ---- topics and partitions ---- */
+/* ---- the table of topics --------------------------------------------------------------------- */
 
-/* Find a partition and take a reference. topic_id all zero: by name alone.
+/* Find a partition and take a reference. If topic_id is all zero, only the name must match.
  * @return STI_OK, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION, STI_E_NOT_LEADER (this node has no
- * replica: brk_not_leader_error tells who leads) */
+ * replica; see brk_not_leader_error) */
 int brk_lookup(struct broker *broker, const char *name, const uint8_t topic_id[16],
                int32_t partition, struct brk_partition **out, struct sti_err *err);
-/* With a reference, or NULL. */
+/* Find the leader of a partition that has no replica on this node. *leader and *epoch are -1 if
+ * they are unknown. @return STI_E_NOT_LEADER */
+int brk_not_leader_error(struct broker *broker, const char *topic, int32_t partition,
+                         int32_t *leader, int32_t *epoch, struct sti_err *err);
+/* Return a topic with a reference, or NULL if it does not exist. */
 struct brk_topic *brk_topic_get(struct broker *broker, const char *name);
+/* Drop a reference; the last one frees the topic. `topic` may be NULL. */
 void brk_topic_unref(struct brk_topic *topic);
-/* The next partition that this node has, with a reference, or NULL behind the last.
- * @param at  where to look, from 0 on; moves on */
+/* Return the next local partition with a reference, or NULL at the end. Start with *at = 0. */
 struct brk_partition *brk_partition_next(struct brk_topic *topic, int32_t *at);
-/* Put a partition, which is given, or NULL at its place. */
+/* Store a partition or NULL in a slot of the topic. The slot takes over the caller's reference. */
 void brk_table_put(struct brk_topic *topic, int32_t partition, struct brk_partition *part);
+/* Add a topic to the table, or remove it. Neither changes its reference count. */
 void brk_table_add(struct broker *broker, struct brk_topic *topic);
 void brk_table_remove(struct broker *broker, struct brk_topic *topic);
+/* Return the table shard for a topic name. */
 struct brk_table_shard *brk_shard_of(struct broker *broker, const char *name);
-/* All topics with a reference each, sorted by name; *out is malloc'ed, NULL when there are none.
- * @return their count */
+/* List all topics, sorted by name, each with a reference. The caller frees *out, which may be NULL.
+ * If memory runs out, the list is incomplete. @return the number of topics */
 int64_t brk_table_all(struct broker *broker, struct brk_topic ***out);
-/* @param role  given; NULL: out of memory @return NULL: out of memory */
+
+/* ---- the life of a partition ----------------------------------------------------------------- */
+
+/* Copy a role from the cluster state. Returns NULL if memory has run out. */
+struct brk_role *brk_role_new(const struct cat_partition *from);
+/* Create a partition with one reference. Returns NULL if memory has run out, or if `role` is NULL.
+ * @param role  given */
 struct brk_partition *brk_partition_new(struct brk_topic *parent, int32_t index,
                                         struct brk_role *role, const struct topic_config *values,
                                         bool create);
+/* Take or drop a reference; the last one frees the partition. */
 void brk_partition_ref(struct brk_partition *part);
 void brk_partition_unref(struct brk_partition *part);
+/* Queue a partition to be opened. The callback `settled` reports the result. */
+void brk_partition_open(struct brk_partition *part, bool urgent);
+/* Open this partition before those for which no client waits. Has no effect once the open runs. */
+void brk_open_queue_prioritize(struct brk_partition *part);
+/* Take the references that the close drops, for a partition that is closed without an open. */
+void brk_partition_adopt(struct brk_partition *part);
+/* Apply a new role on the strand. A role that is not newer is ignored.
+ * @param role  given; NULL (out of memory) aborts the process */
+void brk_partition_update_role(struct brk_partition *part, struct brk_role *role);
+/* Apply a new topic configuration. Aborts the process if memory has run out. */
+void brk_partition_update_config(struct brk_partition *part, const struct topic_config *values);
+/* Take a partition offline if it was never written to, because its topic is about to be deleted. If
+ * the deletion fails, reopen.c brings it back. Returns false if it was written to. */
+bool brk_partition_suspend_if_empty(struct brk_partition *part, const struct sti_err *reason);
+/* At shutdown, fail the batches that wait for the open, and wake all fetches. */
+void brk_partition_drain(struct brk_partition *part);
+/* Stop serving and close the partition; `remove` also deletes its log. The callback `settled`
+ * reports the result. */
+void brk_partition_close(struct brk_partition *part, bool remove);
+/* Close a partition and delete its log, because the replica was reassigned. `role` is given. */
+void brk_partition_leave(struct brk_partition *part, struct brk_role *role);
+
+/* ---- reading the state ----------------------------------------------------------------------- */
+
 /* Return the role and the offsets, read in one critical section. @locks takes part->mu */
 struct brk_partition_snapshot brk_partition_snapshot(struct brk_partition *part);
+/* Check that this node may serve clients as the leader.
+ * @param known_epoch  the leader epoch of the request, or -1
+ * @return STI_OK, STI_E_NOT_LEADER, STI_E_STALE_EPOCH, STI_E_UNKNOWN_EPOCH, STI_E_UNAVAILABLE (the
+ * controller is unreachable, and another node may be the leader)
+ * @locks part->mu held */
+int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch,
+                           struct sti_err *err);
 /* brk_role_check_serving for a caller that does not hold part->mu.
  * @param out  receives a snapshot from the same critical section; may be NULL */
 int brk_partition_check_serving(struct brk_partition *part, int32_t known_epoch,
                                 struct brk_partition_snapshot *out, struct sti_err *err);
-/* Queue it to be opened on its strand; `settled` of struct brk_partitions_callbacks is called when
- * done.
- */
-void brk_partition_open(struct brk_partition *part, bool urgent);
-/* Take the strand's references of a partition that is only closed, never opened. */
-void brk_partition_adopt(struct brk_partition *part);
-/* Stop serving and close on the strand, deleting the data if asked; `settled` is called when done.
- */
-void brk_partition_close(struct brk_partition *part, bool remove);
-/* The cluster has given the replica of this node to others, as the role says, which is given. The
- * same as a close that deletes the data. */
-void brk_partition_leave(struct brk_partition *part, struct brk_role *role);
-void brk_partition_update_config(struct brk_partition *part, const struct topic_config *values);
-/* Take no appends any more, if there was none yet: the partition's topic will be deleted. If it is
- * not, reopen.c brings the partition back. @return false: it was written to, and serves on */
-bool brk_partition_suspend_if_empty(struct brk_partition *part, const struct sti_err *reason);
-/* Take over the batch of an item, whose header was decoded: it lies in these slices, whole. The
- * item has room for one slice more. */
-void brk_batch_set_payload(struct brk_batch *batch, const struct sti_slice *slices,
-                           uint32_t slice_count);
-/* Append checked batches, linked by `next`, in their order. `done` of each is called later, or
- * before this returns when a single one may be appended on this thread and nothing is before it.
- * @return STI_OK, or why the partition takes none of them */
-int brk_log_append(struct brk_partition *part, struct brk_batch *batches, enum brk_append_mode mode,
-                   struct sti_err *err);
-/* The time of an item is over: take it out, unless it has its answer or storage writes it just now.
- * In the latter case it is answered once it is written, whether it has its acks or not.
- * @return false: `done` has run, or will */
-bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *batch);
-/* Use the storage handle outside the strand: it stays open until the read ends. NULL: there is
- * none. */
+/* Return the error for a request to a closed partition: STI_E_UNKNOWN_TOPIC (deleted),
+ * STI_E_NOT_LEADER (reassigned while it led) or STI_E_UNAVAILABLE. @locks part->mu held */
+int brk_partition_closed_error(const struct brk_partition *part, struct sti_err *err);
+/* Copy the reason why the partition is offline; STI_OK if there is none. @locks part->mu held */
+void brk_partition_offline_reason(const struct brk_partition *part, struct sti_err *out);
+/* True if the log is missing, or is corrupted and cannot be repaired in place. The whole replica
+ * must then be copied again. @locks takes part->mu */
+bool brk_partition_is_unusable(struct brk_partition *part);
+/* Publish the number of offline partitions to /ready and to the metrics. */
+void brk_offline_report(struct broker *broker);
+
+/* ---- reading the log ------------------------------------------------------------------------- */
+
+/* Use the log outside the strand; it stays open until the read ends. brk_partition_read_begin
+ * returns NULL if the log is not open, and no read has then begun. */
 struct sti_storage_partition *brk_partition_read_begin(struct brk_partition *part);
 void brk_partition_read_end(struct brk_partition *part);
-/* The node stops: rows that wait for the partition to be opened are not done, and fetches that wait
- * for records are answered. */
-void brk_partition_drain(struct brk_partition *part);
-/* Post none between the two: while the topics of a start are taken over. @thread main */
-void brk_open_queue_pause(struct broker *broker);
-void brk_open_queue_resume(struct broker *broker);
-/* A client waits for it: open it before partitions that no client waits for. No effect if it is
- * being opened. */
-void brk_open_queue_prioritize(struct brk_partition *part);
-/* Why a closed partition does nothing more: its topic goes, the node does, or other nodes have it.
- * @locks part->mu held
- * @return STI_E_UNKNOWN_TOPIC, STI_E_UNAVAILABLE, STI_E_NOT_LEADER (it has led until now) */
-int brk_partition_closed_error(const struct brk_partition *part, struct sti_err *err);
-/* Why it takes no appends; code STI_OK when nothing was kept. @locks part->mu held */
-void brk_partition_offline_reason(const struct brk_partition *part, struct sti_err *out);
-void brk_offline_report(struct broker *broker);
-void brk_reopen_stop(struct broker *broker);
-/* Compare replicas with their leaders from now on, from time to time. */
-void brk_verify_start(struct broker *broker);
-void brk_verify_stop(struct broker *broker);
-/* True if the log is missing, or is corrupted and cannot be repaired in place. The whole replica must
- * then be copied again. @locks takes part->mu */
-bool brk_partition_is_unusable(struct brk_partition *part);
-/* Raise what has to be raised after a start. Partitions are opened when that has ended. */
-void brk_epoch_bump_start(struct broker *broker);
-/* The ids of the topics on storage of this node that is not durable, malloc'ed; they point into the
- * image. @return NULL: out of memory */
-const uint8_t **brk_volatile_topics(struct broker *broker, const struct cat_image *image,
-                                    uint32_t *count);
-/* May a partition take appends, as far as that goes? @return STI_OK, or why it failed */
-int brk_epoch_bump_check(struct broker *broker, bool durable, struct sti_err *err);
-void brk_retention_start(struct broker *broker);
-void brk_retention_stop(struct broker *broker);
-/* Records to delete at the wish of a client. */
-struct brk_deletion {
-    struct sti_task task;
-    struct brk_partition *part;
-    int64_t offset; /* the first that stays, STI_OFFSET_LATEST: the high watermark; then the new
-                       start of the log */
-    /* Runs once, possibly before brk_records_delete returns. */
-    void (*done)(struct brk_deletion *deletion, int status, const struct sti_err *err);
-};
-/* @param part  with a reference, which is given */
-void brk_records_delete(struct brk_partition *part, struct brk_deletion *deletion);
-/* Look for old segments now, of the partitions on that disk. No lock is held. */
-void brk_retention_check_now(struct broker *broker, const struct brk_disk *disk);
-/* Do the producer's timestamps lie in the topic's bounds? Warns of those that are taken and cannot
- * be meant. @param request  NULL: nobody in particular @return STI_OK, STI_E_INVALID_TIMESTAMP */
-int brk_timestamp_check(struct brk_partition *part, const struct sti_request *request,
-                        const struct sti_batch_header *header, struct sti_err *err);
-
-/* ---- role.c: who leads, and what happens when that changes ---- */
-
-/* The role of a partition in the cluster state, malloc'ed. @return NULL: out of memory */
-struct brk_role *brk_role_new(const struct cat_partition *from);
-/* The cluster has agreed on a role, which is given. It takes effect on the strand; an older one is
- * ignored. */
-void brk_partition_update_role(struct brk_partition *part, struct brk_role *role);
-/* May this node answer for the partition? @locks part->mu held
- * @param known_epoch  leader epoch that the caller knows, -1: none
- * @return STI_OK, STI_E_NOT_LEADER, STI_E_STALE_EPOCH, STI_E_UNKNOWN_EPOCH */
-int brk_role_check_leader(const struct brk_partition *part, int32_t known_epoch,
-                          struct sti_err *err);
-/* The same for clients: also STI_E_UNAVAILABLE while others may lead without this node's knowledge,
- * so that clients look for them. */
-int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch,
-                           struct sti_err *err);
-/* Who leads a partition of which this node has no replica? @param leader, epoch  out; -1: unknown
- * @return STI_E_NOT_LEADER, with the sentence for it */
-int brk_not_leader_error(struct broker *broker, const char *topic, int32_t partition,
-                         int32_t *leader, int32_t *epoch, struct sti_err *err);
-
-/* ---- cleaner_checkpoint.c: how far the log was compacted ---- */
-
-/* Read it, unless that was done. `store` stays open meanwhile. Waits for the disk. */
-void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition *store);
-/* It is as `now` says. Waits for the disk. @thread strand @return as blob_put */
-int brk_compacted_save(struct brk_partition *part, const struct brk_compacted *now,
-                       struct sti_err *err);
-/* The log is about to be cut at `offset`, or records from there on are about to be replaced by
- * those of another replica. Before each such change below the high watermark. @thread strand, which
- * holds the log @return STI_OK, as blob_put: the log must not be changed */
-int brk_compacted_truncate(struct brk_partition *part, int64_t offset, struct sti_err *err);
-
-/* ---- what the compaction needs besides ---- */
-
-/* Run a task on the strand while no append is under way; none begins until brk_log_release. Several
- * run in their order. @locks part->mu held */
-void brk_log_hold(struct brk_partition *part, struct sti_task *task);
-/* brk_log_hold for a caller that does not hold part->mu.
- * @return false if the partition is closing; the task then does not run */
-bool brk_log_try_hold(struct brk_partition *part, struct sti_task *task);
-void brk_log_release(struct brk_partition *part);
-/* Batches below `end` have changed without any effect on the state of the producers.
- * @thread strand */
-void brk_producers_compacted(struct brk_partition *part, int64_t end);
-/* Read the wall clock. @return false: it has jumped lately, or differs from those of other nodes,
- * and must not decide a deletion */
-bool brk_clock_read(struct broker *broker, int64_t *now_ms);
-
-/* ---- replica_failure.c: a replica that cannot lead says so ---- */
-
-/* A leader's disk takes no appends. No lock is held. */
-void brk_replica_report_disk_full(struct brk_partition *part);
-
-/* ---- watermark_checkpoint.c: what is remembered of the partitions of a node in a cluster ---- */
-
-struct brk_checkpoint_entry {
-    int64_t high_watermark;
-    int32_t partition_epoch;
-    int32_t last_epoch; /* leader epoch of the last batch */
-};
-
-/* Read what was noted before the start. @thread of the boot */
-void brk_checkpoint_load(struct broker *broker);
-/* @return false: nothing was noted of the partition. @locks admin_mu held; as brk_checkpoint_unload
- */
-bool brk_checkpoint_find(const struct broker *broker, const uint8_t id[16], int32_t partition,
-                         struct brk_checkpoint_entry *out);
-void brk_checkpoint_unload(struct broker *broker);
-/* All partitions are closed: write the note a last time. */
-void brk_checkpoint_stop(struct broker *broker);
-
-/* ---- epochs.c: where the leader epochs of a log begin and end ---- */
-
-/* Can brk_epochs_end answer, or is brk_epochs_load needed first? @locks part->mu held */
+/* True if brk_epochs_end can answer for this epoch without brk_epochs_load. @locks part->mu held */
 bool brk_epochs_known(const struct brk_partition *part, int32_t epoch);
-/* Read where the epochs begin; `store` stays open meanwhile. No lock is held, and it waits for the
- * disk. @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE, what storage says of its headers */
+/* Load the start offsets of all leader epochs. Blocks on the disk; the caller keeps `store` open.
+ * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE, or an error of storage's `headers`
+ * @locks none */
 int brk_epochs_load(struct brk_partition *part, struct sti_storage_partition *store,
                     struct sti_err *err);
-/* Does this log differ from one that was read up to `offset`, in `last_epoch` (-1: not known)? At
- * the log start there is nothing before the offset that could. @locks part->mu held
- * @param end, epoch  out: where it begins to, and the epoch that ended there */
+/* True if this log diverges from a log that was read up to `offset` in `last_epoch`. Always false
+ * if last_epoch is -1, or if the offset is not above the log start.
+ * @param end, epoch  out: the result of brk_epochs_end for last_epoch
+ * @locks part->mu held, and brk_epochs_known is true */
 bool brk_epochs_diverge(const struct brk_partition *part, int64_t offset, int32_t last_epoch,
                         int64_t *end, int32_t *epoch);
-/* Where does an epoch end in this log? As Kafka's OffsetForLeaderEpoch: the largest epoch that is
- * not above `epoch`, and the offset behind its last record. Before everything that is known: epoch
- * -1, which ends at the log start. @locks part->mu held */
-int64_t brk_epochs_end(const struct brk_partition *part, int32_t epoch, int32_t *found);
+
+/* ---- changing the log ------------------------------------------------------------------------ */
+
+/* Check the timestamps of a batch against the topic's limits, and warn about implausible ones.
+ * @param request  identifies the client in the warning; may be NULL
+ * @return STI_OK, STI_E_INVALID_TIMESTAMP */
+int brk_timestamp_check(struct brk_partition *part, const struct sti_request *request,
+                        const struct sti_batch_header *header, struct sti_err *err);
+/* Point a batch at its bytes. batch->header must be decoded, and batch->slices must have room for
+ * slice_count + 1 slices. */
+void brk_batch_set_payload(struct brk_batch *batch, const struct sti_slice *slices,
+                           uint32_t slice_count);
+/* Append a list of validated batches in order. On success, `done` of each batch runs once, possibly
+ * before this function returns.
+ * @return STI_OK, STI_E_NOT_ENOUGH_REPLICAS, an error of brk_role_check_serving or (for replicated
+ * batches) brk_role_check_follower, brk_partition_closed_error, or the offline reason */
+int brk_log_append(struct brk_partition *part, struct brk_batch *batches, enum brk_append_mode mode,
+                   struct sti_err *err);
+/* Remove a batch whose request has timed out. A batch that storage is writing cannot be removed; it
+ * completes after the write, without waiting for acknowledgements.
+ * @return true if the batch was removed; false if `done` has run or will run */
+bool brk_batch_cancel(struct brk_partition *part, struct brk_batch *batch);
+/* Report to the cluster that the disk is full, if this node is the leader. @locks none */
+void brk_replica_report_disk_full(struct brk_partition *part);
+/* Run a task on the strand while no append is active. No append starts until brk_log_release.
+ * @return false if the partition is closing; the task then does not run */
+bool brk_log_try_hold(struct brk_partition *part, struct sti_task *task);
+/* End a hold, so that appends can start again. */
+void brk_log_release(struct brk_partition *part);
+/* Delete the oldest records. Takes over a reference to `part`. `done` runs once, possibly before
+ * this function returns, with STI_OK, STI_E_NOT_LEADER, STI_E_PRECONDITION (a compacted topic),
+ * STI_E_OFFSET_OUT_OF_RANGE, STI_E_UNAVAILABLE, the offline reason, or an error of storage's
+ * `trim`. */
+void brk_records_delete(struct brk_partition *part, struct brk_deletion *deletion);
+/* Run retention now for the partitions on a disk, or for all if `disk` is NULL. @locks none */
+void brk_retention_check_now(struct broker *broker, const struct brk_disk *disk);
+/* Read the wall clock. Returns false if it must not decide a deletion, because it has jumped
+ * recently or differs from the clocks of other nodes. */
+bool brk_clock_read(struct broker *broker, int64_t *now_ms);
+
+/* ---- compaction ------------------------------------------------------------------------------ */
+
+/* Load the cleaner checkpoint, unless it is loaded. Blocks; the caller keeps `store` open. */
+void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition *store);
+/* Write the cleaner checkpoint. @return STI_OK, or an error of storage's `blob_put`
+ * @thread strand */
+int brk_compacted_save(struct brk_partition *part, const struct brk_compacted *progress,
+                       struct sti_err *err);
+/* Report that compaction has rewritten batches below `end`. That keeps the producer state, but may
+ * invalidate its snapshot. @thread strand */
+void brk_producers_compacted(struct brk_partition *part, int64_t end);
 
 #endif /* STREAMIT_BROKER_PARTITION_PARTITION_H */

@@ -1,8 +1,8 @@
-/* producer_state.c -- see producer_state.h.
+/* producer_state.c -- the table of idempotent producers, and its snapshot format.
  *
- * Producers are in a hash table by id, and in a list in the order of their last batches. The
- * batches that are remembered of a producer follow each other without a gap, so the sequence that
- * is due next and their lengths give the sequence of each.
+ * Producers are in a hash table by ID, and in a list ordered by their last batches. The remembered
+ * batches of a producer have no gaps, so their sequences follow from next_sequence and their record
+ * counts.
  */
 #include "broker/partition/producer_state.h"
 
@@ -15,19 +15,19 @@
 #include "lib/base/encoding.h"
 
 struct producer {
-    struct producer *next; /* in its bucket */
+    struct producer *next; /* the next producer in the bucket */
     struct list_node age;  /* in by_age */
     int64_t id;
     uint32_t used_s;
     int16_t epoch;
-    uint8_t batches;       /* that are remembered, >= 1 */
-    uint8_t last;          /* place of the newest */
-    int32_t next_sequence; /* that is due */
+    uint8_t batches;       /* the number of remembered batches, at least 1 */
+    uint8_t last;          /* the index of the newest batch in the arrays */
+    int32_t next_sequence; /* the sequence that the next batch must have */
     int32_t records[PRODUCERS_BATCHES];
-    int64_t offsets[PRODUCERS_BATCHES]; /* of the first record */
+    int64_t offsets[PRODUCERS_BATCHES]; /* the base offset of each batch */
 };
 
-/* One that was forgotten. */
+/* What remains of an evicted or expired producer. */
 struct producer_tombstone {
     int64_t id;
     uint32_t since_s;
@@ -93,7 +93,7 @@ static struct producer *add(struct producers *producers, int64_t id)
     return p;
 }
 
-/* ---- those that are forgotten -------------------------------------------------------------- */
+/* ---- tombstones ------------------------------------------------------------------------------ */
 
 static void tombstones_remove(struct producers *producers, uint32_t at, uint32_t count)
 {
@@ -102,7 +102,7 @@ static void tombstones_remove(struct producers *producers, uint32_t at, uint32_t
             (producers->tombstone_count - at) * sizeof *producers->tombstones);
 }
 
-/* @return its place, or tombstone_count */
+/* Return the index of a producer's tombstone, or tombstone_count if it has none. */
 static uint32_t tombstone_find(const struct producers *producers, int64_t id)
 {
     uint32_t at = 0;
@@ -112,7 +112,7 @@ static uint32_t tombstone_find(const struct producers *producers, int64_t id)
     return at;
 }
 
-/* Keep id and epoch. Without memory they are not kept, as if there were too many. */
+/* Add a tombstone, and drop the oldest ones beyond `max`. Does nothing if memory has run out. */
 static void tombstone_add(struct producers *producers, const struct producer_tombstone *tombstone,
                           uint32_t max)
 {
@@ -200,7 +200,7 @@ int producers_follows(int32_t epoch, int32_t next, int32_t batch_epoch, int32_t 
                                                                : STI_E_OUT_OF_ORDER_SEQUENCE;
 }
 
-/* Of a producer that is not in the table. */
+/* producers_check for a producer that is not in the table. */
 static int check_unknown(const struct producers *producers, const struct sti_batch_header *header)
 {
     uint32_t at = tombstone_find(producers, header->producer_id);
@@ -263,7 +263,7 @@ int producers_note(struct producers *producers, const struct producers_limits *l
         if (at < producers->tombstone_count) {
             tombstones_remove(producers, at, 1);
         }
-        /* Several, if the limit was lowered. */
+        /* More than one producer is evicted if the limit was lowered. */
         while (producers->count > limits->max) {
             producers->evicted += now_s - oldest(producers)->used_s <= limits->idle_max_s;
             evict_oldest(producers, limits->max, now_s);
@@ -273,7 +273,7 @@ int producers_note(struct producers *producers, const struct producers_limits *l
         list_push_back(&producers->by_age, &p->age);
     }
     if (p->epoch != header->producer_epoch || p->next_sequence != header->base_sequence) {
-        p->batches = 0; /* a new epoch, or the batches between are not in the log any more */
+        p->batches = 0; /* the epoch is new, or compaction has removed batches in between */
     }
     p->used_s = now_s;
     p->epoch = (int16_t)header->producer_epoch;
@@ -288,8 +288,8 @@ int producers_note(struct producers *producers, const struct producers_limits *l
 
 /* ---- snapshots ----------------------------------------------------------------------------- */
 
-/* docs/FORMAT.md has the layout. There is a row for each batch, so reading a snapshot is noting its
- * rows as if they were batches of the log. */
+/* docs/FORMAT.md describes the layout. There is one row for each batch, so a snapshot is loaded by
+ * passing its rows to producers_note. */
 enum { SNAP_VERSION = 1, SNAP_HEAD = 10, SNAP_CRC_FROM = 6, SNAP_ROW = 46, SNAP_TAIL = 16 };
 
 static void put_row(struct buffer *buf, int64_t id, int32_t epoch, int32_t last_sequence,

@@ -1,22 +1,18 @@
-/* producer_state.h -- what one partition remembers of its idempotent producers.
+/* producer_state.h -- the state that one partition keeps about its idempotent producers.
  *
- * A producer numbers its records; each batch carries the producer's id and epoch and the sequence
- * of its first record (bytes 43-56 of a batch, record_batch.h). From the last batches of each
- * producer the leader tells a retry from a new batch, and a gap from both.
+ * Each batch contains the producer's ID and epoch, and the sequence of its first record (bytes
+ * 43-56, record_batch.h). The leader compares these with the producer's last batches to detect
+ * retries and gaps.
  *
- * The state follows from the log: it is what producers_note makes of all its batches, in order. The
- * leader notes a batch before it is written, so that several batches of one producer can be in one
- * append. When an append fails or the log is truncated, the state is dropped and read from the log
- * again: a snapshot, and the headers of the batches behind it (idempotence.c).
+ * The state is the result of calling producers_note for every batch of the log, in order. The
+ * leader notes a batch before it is written, so that one append can contain several batches of a
+ * producer. After a failed append or a truncation, idempotence.c rebuilds the state.
  *
- * Bounds. At most `max` producers are remembered: the one whose last batch is the oldest in the log
- * is forgotten first, so all replicas forget the same ones. Producers that were idle for too long
- * are forgotten too. Id and epoch of as many forgotten ones are kept, so that a retry of their
- * first batch is not taken for a new producer.
+ * At most `max` producers are kept. The one whose last batch is the oldest is evicted first, so all
+ * replicas evict the same ones. Idle producers expire. A tombstone keeps the ID and epoch of a
+ * removed producer, so that a retry of its first batch is not taken for a new producer.
  *
- * Memory: 128 bytes a producer; nothing before the first one.
- *
- * Threads: the caller serialises. No I/O, no clock, no locks.
+ * A producer takes 128 bytes. The caller serializes all calls; nothing here locks or does I/O.
  */
 #ifndef STREAMIT_BROKER_PARTITION_PRODUCER_STATE_H
 #define STREAMIT_BROKER_PARTITION_PRODUCER_STATE_H
@@ -24,72 +20,74 @@
 #include "lib/base/list.h"
 #include "streamit/record_batch.h"
 
-enum { PRODUCERS_BATCHES = 5 }; /* remembered of each; clients have at most as many in flight */
+/* Per producer; clients keep no more in flight. */
+enum { PRODUCERS_BATCHES = 5 };
 
 struct producer;
 struct producer_tombstone;
 
 /* All zero is the empty state. Do not copy the struct: use producers_move. */
 struct producers {
-    struct producer **buckets;             /* by id; a power of two of them, or NULL */
+    struct producer **buckets;             /* a hash table by ID; its size is 0 or a power of two */
     struct list by_age;                    /* ordered by their last batches, the oldest first */
-    struct producer_tombstone *tombstones; /* forgotten ones, the oldest first */
+    struct producer_tombstone *tombstones; /* the oldest first */
     uint32_t bucket_count, count;
     uint32_t tombstone_count, tombstone_capacity;
-    uint32_t evicted; /* forgotten for lack of room, before they had expired: the owner counts them
-                         and sets it to 0 */
+    uint32_t evicted; /* producers evicted before their expiry; the caller resets it */
 };
 
 struct producers_limits {
-    uint32_t max;        /* producers, >= 1, and as many forgotten ones */
-    uint32_t idle_max_s; /* after which they are forgotten */
+    uint32_t max;        /* the most producers, and the most tombstones; at least 1 */
+    uint32_t idle_max_s; /* a producer expires after this idle time */
 };
 
-/* The end of the log that a snapshot is of, and its last batch, which proves that the log is still
- * the same up to there. */
+/* The log end offset of a snapshot. The epoch and CRC of the last batch show whether the log still
+ * matches the snapshot. */
 struct producers_end {
     int64_t offset;
     int32_t leader_epoch;
     uint32_t crc;
 };
 
-/* Add a number of records, which may be negative, to a sequence. After 2^31 - 1 follows 0. */
+/* Add a number of records, which may be negative, to a sequence. 2^31 - 1 wraps around to 0. */
 int32_t producers_sequence(int32_t sequence, int64_t records);
-/* Does a batch follow the one before it? `next` is the sequence that is due in `epoch`.
- * @return STI_OK; STI_E_OUT_OF_ORDER_SEQUENCE; STI_E_FENCED: a newer epoch has begun */
+/* Check that a batch continues a sequence. `next` is the expected sequence in `epoch`; a newer
+ * epoch must start at 0.
+ * @return STI_OK, STI_E_OUT_OF_ORDER_SEQUENCE, STI_E_FENCED (the batch has an older epoch) */
 int producers_follows(int32_t epoch, int32_t next, int32_t batch_epoch, int32_t batch_sequence);
 
-/* What is to be done with a batch of a producer?
- * @param first_offset  out, with STI_E_IDEMPOTENT_REPLAY: the offset that it has in the log
- * @return STI_OK: append and note it; STI_E_IDEMPOTENT_REPLAY: it is in the log already;
- * STI_E_OUT_OF_ORDER_SEQUENCE; STI_E_FENCED; STI_E_UNKNOWN_PRODUCER */
+/* Check a batch against the state of its producer.
+ * @param first_offset  out: the base offset of the original, if the batch is a duplicate
+ * @return STI_OK, STI_E_IDEMPOTENT_REPLAY (a duplicate), STI_E_OUT_OF_ORDER_SEQUENCE, STI_E_FENCED,
+ * STI_E_UNKNOWN_PRODUCER */
 int producers_check(const struct producers *producers, const struct sti_batch_header *header,
                     int64_t *first_offset);
 
-/* Is the batch at `offset` among the last ones of its producer? Only those are needed to make this
- * state again. */
+/* True if the batch at `offset` is one of the producer's remembered batches. Compaction must keep
+ * those, so that the state can be rebuilt. */
 bool producers_needs(const struct producers *producers, int64_t producer_id, int64_t offset);
 
-/* The log has this batch, or is about to get it. Batches without a producer change nothing.
- * @param offset  of its first record  @param now_s  of a monotonic clock
+/* Record a batch that is in the log or is about to be appended. A batch without a producer ID is
+ * ignored.
+ * @param offset  the base offset of the batch
+ * @param now_s   monotonic time
  * @return STI_OK, STI_E_NO_MEMORY (nothing has changed) */
 int producers_note(struct producers *producers, const struct producers_limits *limits,
                    const struct sti_batch_header *header, int64_t offset, uint32_t now_s);
 
-/* Forget producers that were idle for too long, and what was kept of forgotten ones for as long. */
+/* Remove the producers and tombstones that are older than idle_max_s. */
 void producers_expire(struct producers *producers, const struct producers_limits *limits,
                       uint32_t now_s);
 /* Replace the state in `to` by the state in `from`, which becomes empty. */
 void producers_move(struct producers *to, struct producers *from);
-/* Forget everything, and free the memory. */
+/* Remove all producers and tombstones, and free their memory. */
 void producers_clear(struct producers *producers);
 
-/* Write a snapshot: docs/FORMAT.md. @return malloc'ed, NULL: out of memory */
+/* Encode a snapshot (docs/FORMAT.md). The caller frees it. Returns NULL if memory has run out. */
 uint8_t *producers_save(const struct producers *producers, const struct producers_end *end,
                         size_t *len);
-/* Read one into an empty state.
- * @return STI_OK; STI_E_DATA_LOSS (it is damaged, or of another version), STI_E_NO_MEMORY: the
- * state is empty */
+/* Load a snapshot into an empty state. After an error the state is empty again.
+ * @return STI_OK, STI_E_DATA_LOSS (corrupted, or an unknown version), STI_E_NO_MEMORY */
 int producers_load(struct producers *producers, const struct producers_limits *limits,
                    const uint8_t *data, size_t len, uint32_t now_s, struct producers_end *end);
 

@@ -1,22 +1,19 @@
-/* reopen.c -- opens partitions again that went offline after an error of the disk, while the node
- * runs.
+/* reopen.c -- brings offline partitions back online while the node runs.
  *
- * A write or sync that fails poisons a partition: what its files hold is not known until they have
- * been read again. An open that fails for want of descriptors or memory, or by a read error, leaves
- * one offline. Both may be over soon, and a restart of the node for one partition costs all others.
- * So such a partition is closed and opened again, which reads its log as a start does; it then
- * serves what the log holds. Damage is not tried again: reading does not mend it. In a cluster
- * repair.c does.
+ * A failed write or sync poisons a partition: the content of its files is unknown until they are
+ * read again. An open can also fail, for lack of file descriptors or memory, or with a read error.
+ * These conditions may be temporary, so the partition is closed and opened again, which recovers
+ * its log as at startup. A corrupted log is not reopened; in a cluster, repair.c repairs it.
  *
- * One ticker for the node runs while there is such a partition. Each time every one of them gets a
- * task on its strand, unless its own pause, which doubles from `reopen_min_ms` to `reopen_max_ms`
- * with each failure, is not over.
+ * One ticker runs while any partition needs attention. Each round starts the reopens, repairs and
+ * failure reports that are due. The delay of a partition doubles with each failure, from
+ * reopen_min_ms up to reopen_max_ms.
  */
 #include <stdlib.h>
 
 #include "broker/partition/internal.h"
 
-/* Is it one that reading again may bring back? @locks part->mu held */
+/* True if the partition is offline for a reason that a reopen may fix. @locks part->mu held */
 static bool can_reopen(const struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -32,21 +29,21 @@ static bool can_reopen(const struct brk_partition *part)
     case STI_E_RESOURCE_EXHAUSTED:
     case STI_E_NO_MEMORY:
     case STI_E_DISK_FULL:
-    case STI_E_STALE_EPOCH: /* these are of raise_done, in a cluster */
+    /* These three come from a failed epoch bump in a cluster. */
+    case STI_E_STALE_EPOCH:
     case STI_E_UNAVAILABLE:
     case STI_E_TIMED_OUT:
-    case STI_E_IN_USE: /* files of an earlier topic of that name are still being closed */
+    /* Files of an earlier topic with this name are still being closed. */
+    case STI_E_IN_USE:
         return true;
     default:
         return false;
     }
 }
 
-/* ---- one partition ------------------------------------------------------------------------- */
-
-/* Take the partition out of service for the time of its opening.
- * @return false: it is closed, serves again, is appended to, or is read (the next round asks again)
- */
+/* Change the state to OPENING, and take the log away from readers.
+ * @return false if no reopen is needed, or if an append or read is active; the next round
+ * retries */
 static bool reopen_begin(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
@@ -65,7 +62,7 @@ static void close_handles(struct brk_partition *part)
     STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_err err;
     if (part->close.store != NULL) {
-        /* Its events still come while it is closed. That it could not save everything is known. */
+        /* Storage may still send events during the close. An error is expected, and ignored. */
         (void)sti_storage_of(&part->storage)->close(part->close.store, &err);
         part->close.store = NULL;
     }
@@ -92,16 +89,17 @@ static void reopen_run(struct sti_task *task)
 }
 
 struct round {
-    bool epochs_bumped;
-    bool again;
+    bool epochs_bumped; /* the startup epoch bump has not failed */
+    bool again;         /* a partition needs another round */
 };
 
+/* Start the reopen, failure report or repair that is due for a partition. */
 static void check_partition(struct brk_partition *part, void *arg)
 {
     struct round *round = arg;
     pthread_mutex_lock(&part->mu);
     bool reopen = can_reopen(part);
-    /* One that is open lacks only its new epoch, if that is what all wait for. */
+    /* While the startup epoch bump still fails, reopening a readable log does not help. */
     bool useful = round->epochs_bumped || part->store == NULL;
     bool due = reopen && useful && !part->health.reopen_posted &&
                sti_now_us(part->broker->host) >= part->health.retry_us;
@@ -111,7 +109,7 @@ static void check_partition(struct brk_partition *part, void *arg)
         job->part = part;
         part->health.reopen_posted = true;
         brk_partition_ref(part);
-        /* Under the lock: a close that follows is posted behind this task. */
+        /* Post under the lock, so that a later close runs after this task. */
         brk_strand_post(part, &job->task);
     }
     bool report = part->broker->clustered && brk_failure_is_unreported(part);

@@ -1,37 +1,38 @@
-/* repair.c -- repairs a damaged log with records of the leader, while the node runs.
+/* repair.c -- repairs a corrupted log with records from the leader, while the node runs.
  *
- * The cluster has taken the replica out of the in-sync replicas, and another node leads
- * (replica_failure.c). So nobody relies on this log, and it can be changed. For each damaged range:
+ * A repair starts when the replica has left the ISR and another node leads (replica_failure.c). The
+ * cluster then does not depend on this log, so it may be changed. For each corrupted range:
  *
- *     stage the closed segments that hold it --fetch from the leader--> full --replace--> next
+ *     stage the closed segments that contain it -> fetch their records -> replace the segments
  *
- * What is fetched lies below the high watermark that this node knows, so it is what these segments
- * had before. Readers and a crash see the old segments or the new ones. Where that is not possible
- * (the newest segment is damaged, its records were not acknowledged, or the leader has other
- * batches there) the log is cut where the damage begins, if enough replicas are in sync, and the
- * replica catches up from there as any other.
+ * Only records below the local high watermark are fetched, so they equal the original ones.
+ * Readers, and recovery after a crash, see either the old segments or the new ones.
  *
- * In the end reopen.c opens the partition again. It also begins a repair, and begins it again after
- * one that could not go on: the leader has changed, or could not be reached.
+ * Replacing is impossible if the active segment is corrupted, if the records were not committed, or
+ * if the leader has different batches. The log is then truncated at the corruption, provided that
+ * enough replicas are in sync, and the replica catches up by normal replication.
+ *
+ * reopen.c starts a repair, retries a failed one, and reopens the partition afterwards.
  */
 #include <stdlib.h>
 #include <string.h>
 
 #include "broker/partition/internal.h"
 
-enum { FETCH_BYTES = 1 << 20 /* asked for at once */ };
+/* The most bytes in one request to the leader. */
+enum { FETCH_BYTES = 1 << 20 };
 
 struct repair {
     struct sti_task task;
-    struct brk_partition *part;          /* with a reference */
-    struct sti_storage_partition *store; /* its log, which stays open */
+    struct brk_partition *part;          /* holds a reference */
+    struct sti_storage_partition *store; /* the corrupted log; a read keeps it open */
     struct sti_storage_partition *staged;
-    int64_t damage;   /* where it begins */
-    int64_t from, to; /* the segments that hold it */
-    int64_t next;     /* up to where they are staged */
-    uint64_t bytes;   /* that were fetched for that */
+    int64_t damage;   /* the first corrupted offset */
+    int64_t from, to; /* the offsets of the segments that contain the corruption */
+    int64_t next;     /* the end offset of the staged log */
+    uint64_t bytes;   /* bytes fetched for these segments */
     struct sti_replica_part request;
-    struct sti_slice *slices; /* being appended, with a reference each */
+    struct sti_slice *slices; /* the response that is being appended; holds references */
     uint32_t slice_count;
     struct brk_replicated_set *set;
     struct sti_append_batch **entries;
@@ -43,7 +44,7 @@ static const struct sti_storage *storage_of(const struct repair *job)
     return sti_storage_of(&job->part->storage);
 }
 
-/* ---- when ---------------------------------------------------------------------------------- */
+/* ---- conditions ------------------------------------------------------------------------------ */
 
 static bool can_repair(const struct brk_partition *part)
 {
@@ -64,7 +65,7 @@ bool brk_partition_is_unusable(struct brk_partition *part)
     return unusable;
 }
 
-/* Does another node lead, and nobody rely on this log? @locks part->mu held */
+/* True if another node leads and this offline replica cannot be elected. @locks part->mu held */
 static bool repair_is_allowed(const struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -80,7 +81,7 @@ static bool is_still_allowed(const struct repair *job)
     return allowed;
 }
 
-/* ---- the end ------------------------------------------------------------------------------- */
+/* ---- ending a repair ------------------------------------------------------------------------- */
 
 static void staged_close(struct repair *job)
 {
@@ -90,7 +91,7 @@ static void staged_close(struct repair *job)
     }
 }
 
-/* @param repaired  no damage is left; else the next round of reopen.c begins again */
+/* Free the job. reopen.c then reopens the partition if it is `repaired`, or else retries. */
 static void repair_end(struct repair *job, bool repaired)
 {
     struct brk_partition *part = job->part;
@@ -109,7 +110,7 @@ static void repair_end(struct repair *job, bool repaired)
     }
     pthread_mutex_unlock(&part->mu);
     brk_reopen_schedule(part->broker);
-    brk_partition_read_end(part); /* the broker may be gone after it */
+    brk_partition_read_end(part); /* the broker may be freed after this */
     brk_partition_unref(part);
 }
 
@@ -124,11 +125,11 @@ static void repair_failed(struct repair *job, int rc, const struct sti_err *err)
     repair_end(job, false);
 }
 
-/* ---- the log is changed -------------------------------------------------------------------- */
+/* ---- changing the log ------------------------------------------------------------------------ */
 
 static void range_next(struct sti_task *task);
 
-/* Run a task of the job on the strand, without an append under way. */
+/* Run the next step on the strand, while no append is active. */
 static void run_with_log_held(struct repair *job, void (*run)(struct sti_task *task))
 {
     job->task.run = run;
@@ -137,7 +138,7 @@ static void run_with_log_held(struct repair *job, void (*run)(struct sti_task *t
     pthread_mutex_unlock(&job->part->mu);
 }
 
-/* The log was changed, or could not be: go on with the next range, or later. */
+/* Release the log after a change, and continue with the next range if the change succeeded. */
 static void change_done(struct repair *job, int rc, const struct sti_err *err)
 {
     const struct sti_host *host = job->part->broker->host;
@@ -171,7 +172,8 @@ static void replace_run(struct sti_task *task)
     change_done(job, rc, &err);
 }
 
-/* Records behind the damage go as well: others must have them. */
+/* Truncate the log at the corruption. Intact records are deleted too, so enough other replicas must
+ * be in sync. */
 static void truncate_run(struct sti_task *task)
 {
     struct repair *job = STI_CONTAINER_OF(task, struct repair, task);
@@ -197,11 +199,11 @@ static void truncate_run(struct sti_task *task)
     change_done(job, rc, &err);
 }
 
-/* ---- what the leader has ------------------------------------------------------------------- */
+/* ---- fetching from the leader ---------------------------------------------------------------- */
 
 static void fetch_next(struct repair *job);
 
-/* Let go of what has come. */
+/* Free the leader's last response. */
 static void response_free(struct repair *job)
 {
     for (uint32_t i = 0; i < job->slice_count; i++) {
@@ -229,8 +231,8 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
     }
 }
 
-/* Find the batches that go on where the staged log ends.
- * @return STI_OK; STI_E_PRECONDITION: the leader has other ones there, so they do not fit */
+/* Prepare the append of the fetched batches to the staged log.
+ * @return STI_OK; STI_E_PRECONDITION if the leader's batches do not fit the staged range */
 static int collect_batches(struct repair *job)
 {
     uint32_t count = 0;
@@ -259,7 +261,8 @@ static int collect_batches(struct repair *job)
     return count > 0 ? STI_OK : STI_E_PRECONDITION;
 }
 
-/* Take over what has come. @return STI_OK, or why it cannot be appended */
+/* Keep the slices of a response, and prepare their append.
+ * @return STI_OK, STI_E_NO_MEMORY, STI_E_CORRUPT_BATCH, STI_E_PRECONDITION */
 static int response_take(struct repair *job, const struct sti_replica_part *op)
 {
     job->slices = calloc(op->slice_count + 1u, sizeof(*job->slices));
@@ -284,7 +287,7 @@ static void fetch_done(struct sti_replica_part *op, int status, const struct sti
     struct repair *job = op->user;
     struct brk_partition *part = job->part;
     if (status == STI_E_OFFSET_OUT_OF_RANGE && op->log_start >= job->to) {
-        /* The leader has dropped these segments, and so does this node, in its next round. */
+        /* The leader has deleted these segments. Let retention delete them here too. */
         pthread_mutex_lock(&part->mu);
         part->offsets.leader_start = MAX(op->log_start, part->offsets.leader_start);
         pthread_mutex_unlock(&part->mu);
@@ -329,17 +332,18 @@ static void fetch_next(struct repair *job)
     }
 }
 
-/* Is everything in the segments acknowledged, and therefore on the leader? */
+/* True if all records of the staged range are committed, so that the leader has them. */
 static bool range_is_committed(const struct repair *job)
 {
     struct brk_partition *part = job->part;
     pthread_mutex_lock(&part->mu);
-    bool loss = part->role->loss_epoch > part->epochs.last; /* accepted after this log's end */
+    /* A data loss that was accepted after the last batch invalidates the watermark. */
+    bool loss = part->role->loss_epoch > part->epochs.last;
     pthread_mutex_unlock(&part->mu);
     return !loss && job->to <= atomic_load(&part->offsets.high_watermark);
 }
 
-/* Repair the first damaged range that is left. */
+/* Start to repair the first remaining corrupted range, or end the repair if there is none. */
 static void range_next(struct sti_task *task)
 {
     struct repair *job = STI_CONTAINER_OF(task, struct repair, task);
@@ -354,7 +358,7 @@ static void range_next(struct sti_task *task)
     if (rc == STI_OK && range_is_committed(job)) {
         job->next = job->from;
         fetch_next(job);
-    } else if (rc == STI_OK || rc == STI_E_NOT_FOUND) { /* NOT_FOUND: it is in the newest segment */
+    } else if (rc == STI_OK || rc == STI_E_NOT_FOUND) { /* NOT_FOUND: the active segment */
         run_with_log_held(job, truncate_run);
     } else {
         repair_failed(job, rc, &err);
@@ -377,7 +381,7 @@ bool brk_repair_post(struct brk_partition *part)
         job->part = part;
         job->store = part->store;
         part->health.repairing = true;
-        part->reads++; /* as brk_partition_read_begin */
+        part->reads++; /* repair_end calls brk_partition_read_end */
         brk_partition_ref(part);
         host->post(host->ctx, &job->task);
     }

@@ -1,13 +1,11 @@
-/* replica.c -- connects a partition with its replication plugin (replication.h).
+/* replica.c -- the operations that a partition offers to its replication plugin (replication.h).
  *
- * The plugin is told of the role, and of the ends of the log as they move. It reads for the
- * replicas of other nodes, and where this node follows, it appends what the leader has, cuts what
- * the leader has not, and moves the high watermark and the start of the log. Where this node leads,
- * it proposes who is in sync: isr.c.
+ * On a leader, the plugin reads batches for the followers and proposes ISR changes (isr.c). On a
+ * follower, it appends the leader's batches, truncates a diverging log, and moves the high
+ * watermark and the log start offset.
  *
- * Whatever changes the log of a follower names the leader epoch or the generation that it belongs
- * to, and has no effect in another one. That is looked at again on the strand, where the role
- * cannot change meanwhile.
+ * Each change of a follower's log names its leader epoch or generation, and has no effect in
+ * another one. The strand checks this, because the role cannot change while it runs.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -16,11 +14,10 @@
 #include "broker/partition/internal.h"
 #include "lib/base/cursor.h"
 
-/* Copies may be so much longer than produce calls and still be appended on the thread of their
- * connection: several calls come in one message, and to receive it took that thread as long. */
+/* Replicated batches are appended inline up to this multiple of inline_append_bytes_max. One
+ * message carries several produce requests, and receiving it has already taken a similar time. */
 enum { INLINE_BYTES_FACTOR = 4 };
 
-/* The replication plugin works on a partition only while that is open. */
 static int not_open(const struct brk_partition *part, struct sti_err *err)
 {
     return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic, part->index);
@@ -35,8 +32,8 @@ static void read_done(struct sti_storage_read *read, int status, const struct st
     op->done(op, status, err);
 }
 
-/* Answer as much as is known without the records. @return STI_E_WOULD_BLOCK: the epochs of the log
- * have to be read first */
+/* Check the role, and fill in the offsets and the divergence point of a follower's read.
+ * @return STI_E_WOULD_BLOCK if the epochs must be loaded first, else as brk_role_check_leader */
 static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
 {
     struct sti_err err;
@@ -49,8 +46,8 @@ static int read_prepare(struct brk_partition *part, struct sti_replica_read *op)
     if (rc == STI_OK && op->last_epoch >= 0 && !brk_epochs_known(part, op->last_epoch)) {
         rc = STI_E_WOULD_BLOCK;
     } else if (rc == STI_OK) {
-        /* An epoch that this log lacks began behind a point that only the replica knows, also if
-         * an older one goes on here beyond its end. */
+        /* The logs also diverge if this log lacks the follower's last epoch. Only the follower
+         * knows where that epoch starts. */
         diverges = brk_epochs_diverge(part, op->read.offset, op->last_epoch, &op->diverging_offset,
                                       &op->diverging_epoch) ||
                    (op->diverging_offset >= 0 && op->diverging_epoch != op->last_epoch);
@@ -98,7 +95,7 @@ static int replica_read(void *ctx, struct sti_replica_read *op)
 
 /* ---- append -------------------------------------------------------------------------------- */
 
-/* The length of the batch at a position, 0: there is none. */
+/* Return the length of the batch at the cursor, or 0 if there is no valid header. */
 static uint64_t batch_len(struct cursor c)
 {
     uint8_t head[STI_BATCH_HEADER_LEN];
@@ -118,7 +115,7 @@ static void replicated_done(struct brk_batch *batch, int status, const struct st
     bool stored = status == STI_OK || status == STI_E_IDEMPOTENT_REPLAY;
     if (!stored && !atomic_exchange(&set->failed, true)) {
         set->err = *err;
-        set->err.code = status; /* storage may give no sentence */
+        set->err.code = status; /* storage may leave `err` empty */
     }
     if (atomic_fetch_sub(&set->pending, 1) > 1) {
         return;
@@ -137,9 +134,8 @@ static void replicated_done(struct brk_batch *batch, int status, const struct st
     brk_partition_unref(part);
 }
 
-/* Make an item of the batch at a position.
- * @param room  for its slices; moves on behind them @return STI_OK, or what is wrong with the batch
- */
+/* Initialize a batch from the bytes at the cursor, and check its CRC. Advances the cursor and
+ * *free_slices. @return the result of sti_batch_check */
 static int replicated_init(struct brk_replicated_batch *copy, struct cursor *c,
                            struct sti_slice **free_slices)
 {
@@ -160,14 +156,15 @@ static int replicated_init(struct brk_replicated_batch *copy, struct cursor *c,
     return rc;
 }
 
-/* Count batches, and the slices that they take. @return false: there is something else */
+/* Count the batches, and the slices that they need. Returns false unless the bytes consist of one
+ * or more whole batches. */
 static bool count_batches(struct cursor c, uint32_t *count, size_t *slices)
 {
     uint64_t len;
     *count = 0;
     *slices = 0;
     while (c.left > 0 && (len = batch_len(c)) > 0 && len <= c.left) {
-        *slices += cursor_count_slices(&c, len) + 1; /* the first is kept free */
+        *slices += cursor_count_slices(&c, len) + 1; /* slice 0 of a batch is reserved */
         (void)cursor_copy(&c, NULL, len);
         (*count)++;
     }
@@ -206,8 +203,8 @@ int brk_replicated_set_parse(const struct sti_slice *from, uint32_t from_count,
     return STI_OK;
 }
 
-/* Does this log have nothing yet, and begin within the first of these batches? It does where a
- * client has deleted records up to the middle of a batch on the leader. */
+/* True if the log is empty and starts in the middle of the given batch. This happens when a client
+ * has deleted records on the leader up to the middle of a batch. */
 static bool log_starts_within(const struct brk_partition *part, const struct brk_batch *first)
 {
     int64_t end = atomic_load(&part->offsets.written_end);
@@ -251,20 +248,20 @@ static int replica_append(void *ctx, struct sti_replica_append *op)
     return rc;
 }
 
-/* ---- truncate, begin a new log ------------------------------------------------------------- */
+/* ---- truncation and reset -------------------------------------------------------------------- */
 
-/* A change of a follower's log other than a plain append. */
+/* A change of a follower's log that must not overlap an append. */
 struct log_change {
     struct sti_task task;
-    struct brk_partition *part;      /* with a reference */
-    struct sti_replica_truncate *op; /* NULL: begin a new log at `start` */
-    struct brk_replicated_set *set;  /* or where these do */
-    int64_t start;                   /* of the leader's log, */
-    uint32_t generation;             /* and when that was told */
+    struct brk_partition *part;      /* holds a reference */
+    struct sti_replica_truncate *op; /* for truncate_run */
+    struct brk_replicated_set *set;  /* for lower_start_run */
+    int64_t start;                   /* for reset_run: the leader's log start offset */
+    uint32_t generation; /* for reset_run: the generation in which `start` was received */
 };
 
-/* Run a cut, which is copied, on the strand without an append under way.
- * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE */
+/* Copy a change, and run it on the strand with the log held.
+ * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE (the partition is closing) */
 static int log_change_post(const struct log_change *log_change)
 {
     struct log_change *job = malloc(sizeof *job);
@@ -281,7 +278,9 @@ static int log_change_post(const struct log_change *log_change)
     return STI_E_UNAVAILABLE;
 }
 
-/* Where is the log to be cut? @thread strand, which holds the log */
+/* Find the offset at which the log must be truncated. Fails with STI_E_DATA_LOSS if that would
+ * delete committed records without an accepted data loss.
+ * @thread strand, with the log held */
 static int find_truncation_offset(struct brk_partition *part, const struct sti_replica_truncate *op,
                                   int64_t *end, struct sti_err *err)
 {
@@ -303,7 +302,8 @@ static int find_truncation_offset(struct brk_partition *part, const struct sti_r
     pthread_mutex_lock(&part->mu);
     *end = brk_epochs_end(part, op->diverging_epoch, &epoch);
     *end = MIN(*end, op->diverging_offset);
-    bool loss = part->role->loss_epoch > part->epochs.last; /* accepted after this log's end */
+    /* True if the cluster has accepted a data loss after the last batch of this log. */
+    bool loss = part->role->loss_epoch > part->epochs.last;
     pthread_mutex_unlock(&part->mu);
     int64_t high = atomic_load(&part->offsets.high_watermark);
     if (*end < high && !loss) {
@@ -322,7 +322,7 @@ static int find_truncation_offset(struct brk_partition *part, const struct sti_r
     return STI_OK;
 }
 
-/* The log ends elsewhere now: a new generation begins. What is below its start was acknowledged. */
+/* Read the offsets from storage after a truncation or reset, and start a new generation. */
 static void reload_offsets(struct brk_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
@@ -351,8 +351,8 @@ static int store_base_offset(void *arg, const struct sti_batch_header *header)
     return 0;
 }
 
-/* Records below the high watermark go. Compaction may have put one batch in the place of several
- * there: the log is cut where a batch begins. @thread strand, which holds the log */
+/* Prepare a truncation below the high watermark. Compaction may have merged batches there, so *end
+ * is rounded down to the start of a batch. @thread strand, with the log held */
 static int truncate_committed(struct brk_partition *part, int64_t *end, struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
@@ -391,8 +391,8 @@ static int replica_truncate(void *ctx, struct sti_replica_truncate *op)
     return log_change_post(&(struct log_change){.task.run = truncate_run, .part = ctx, .op = op});
 }
 
-/* The leader no longer has what would follow in this log: begin a new one where the leader's does.
- */
+/* Start an empty log at the leader's log start offset, because the leader has deleted the records
+ * that this follower needs next. */
 static void reset_run(struct sti_task *task)
 {
     struct log_change *job = STI_CONTAINER_OF(task, struct log_change, task);
@@ -405,7 +405,7 @@ static void reset_run(struct sti_task *task)
     pthread_mutex_unlock(&part->mu);
     free(job);
     int rc = needed ? sti_storage_of(&part->storage)->reset(part->store, start, &err) : STI_OK;
-    if (rc != STI_OK) { /* the leader's next answer tries again */
+    if (rc != STI_OK) { /* the leader's next response causes a retry */
         sti_log(part->broker->host, STI_LOG_ERROR, "log_not_renewed", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
     } else if (needed) {
@@ -417,15 +417,15 @@ static void reset_run(struct sti_task *task)
                 STI_F_INT("log_end", end), STI_F_INT("log_start", start));
     }
     brk_log_release(part);
-    if (rc == STI_OK && !needed) { /* an append that ended meanwhile has reached the start */
+    if (rc == STI_OK && !needed) { /* an append may have reached the leader's start meanwhile */
         brk_retention_post(part);
     }
     brk_partition_unref(part);
 }
 
-/* Begin the log where the first batch does, and append. Only storage hears of that start:
- * replicated_done has it moved to the leader's again. The replication plugin would ask for records that
- * the leader has deleted. */
+/* Restart the empty log at the base offset of the first batch, and append the batches. The lower
+ * start is hidden from the replication plugin, which would otherwise fetch deleted records.
+ * replicated_done posts the retention task, which moves the start forward again. */
 static void lower_start_run(struct sti_task *task)
 {
     struct log_change *job = STI_CONTAINER_OF(task, struct log_change, task);
@@ -470,7 +470,7 @@ static int lower_start(struct brk_partition *part, struct brk_replicated_set *se
         &(struct log_change){.task.run = lower_start_run, .part = part, .set = set});
 }
 
-/* ---- ends and role ------------------------------------------------------------------------- */
+/* ---- the interface --------------------------------------------------------------------------- */
 
 static void set_log_start(void *ctx, uint32_t generation, int64_t offset)
 {
@@ -485,7 +485,7 @@ static void set_log_start(void *ctx, uint32_t generation, int64_t offset)
     }
     pthread_mutex_unlock(&part->mu);
     if (behind) {
-        /* Without memory the leader's next answer tries again. */
+        /* If memory has run out, the leader's next response causes a retry. */
         (void)log_change_post(&(struct log_change){
             .task.run = reset_run, .part = part, .start = offset, .generation = generation});
     } else if (trims) {
@@ -522,7 +522,7 @@ int brk_replication_open(struct brk_partition *part, struct sti_err *err)
     part->repl = repl;
     pthread_mutex_unlock(&part->mu);
     if (rc == STI_OK) {
-        brk_replication_notify(part); /* what was synced meanwhile */
+        brk_replication_notify(part); /* a sync may have completed during the open */
     }
     return rc;
 }

@@ -1,15 +1,15 @@
-/* replica_failure.c -- reports replicas of this node that are damaged or may lack records.
+/* replica_failure.c -- reports failed replicas of this node to the cluster.
  *
- * A replica is faulty when it takes no appends: its log is damaged or missing, a write or sync has
- * failed, or its disk is full while it leads. It is doubtful when complete records are gone from
- * the end of its log. The node says so at once, and the cluster elects another leader. If there is
- * no other, it stays leader and serves what can be read.
+ * A replica is faulty if it accepts no appends: its log is corrupted or missing, a write or sync
+ * has failed, or its disk is full while it leads. A replica is doubtful if complete records are
+ * missing from the end of its log. After a report the cluster elects another leader. If there is
+ * none, this replica stays leader and serves what it can read.
  *
- * A follower that takes no appends is told to replication as one without a leader. Otherwise it
- * would state the end that its log has, and join the in-sync replicas again while nobody writes.
+ * The replication plugin sees an offline follower as a replica without a leader. Otherwise the
+ * follower would report its log end offset, and rejoin the ISR of an idle partition.
  *
- * A replica that nobody relies on any more is repaired if its log is damaged (repair.c), or removed
- * and copied again if the log is missing (topics/apply.c).
+ * Once the replica cannot be elected, a corrupted log is repaired (repair.c), and a missing log is
+ * created and replicated again (topics/apply.c).
  */
 #include <stdlib.h>
 
@@ -19,8 +19,8 @@
 struct report {
     struct sti_task task;
     struct brk_proposal proposal;
-    struct brk_partition *part; /* with a reference */
-    int32_t epoch;              /* partition epoch that it names */
+    struct brk_partition *part; /* holds a reference */
+    int32_t epoch;              /* the partition epoch of the report */
     bool lost;
 };
 
@@ -59,7 +59,7 @@ static void report_done(struct brk_proposal *proposal, int status, const struct 
         part->health.reported_epoch = report->epoch;
         part->health.records_lost = part->health.records_lost && !report->lost;
     } else if (newer) {
-        brk_failure_report(part); /* it may still be needed */
+        brk_failure_report(part); /* check again with the new role */
     }
     pthread_mutex_unlock(&part->mu);
     if (status == STI_OK) {
@@ -74,7 +74,7 @@ static void report_done(struct brk_proposal *proposal, int status, const struct 
         sti_log(broker->host, STI_LOG_WARN, "replica_not_reported", err->msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_STR("code", sti_status_name(status)));
-        brk_reopen_schedule(broker); /* which tries again */
+        brk_reopen_schedule(broker); /* the ticker retries the report */
     }
     report_free(report);
 }
@@ -86,13 +86,13 @@ static void report_run(struct sti_task *task)
     pthread_mutex_lock(&part->mu);
     bool faulty = part->state == BRK_PART_OFFLINE || (part->health.disk_full && part->leads);
     report->epoch = part->role->partition_epoch;
-    part->health.records_lost =
-        part->health.records_lost && part->electable; /* else nobody needs to know */
+    /* A loss matters only if this replica can be elected. */
+    part->health.records_lost = part->health.records_lost && part->electable;
     report->lost = part->health.records_lost;
     part->health.disk_full = false;
     bool send = part->health.records_lost ||
                 (faulty && part->health.reported_epoch != report->epoch && part->electable);
-    if (faulty && !send) { /* nobody need know */
+    if (faulty && !send) { /* the failure is already reported, or does not matter */
         part->health.reported_epoch = report->epoch;
     }
     part->health.report_posted = send;

@@ -1,19 +1,15 @@
-/* replica_verify.c -- replicas are compared with their leaders, so that a difference is found while
- * there are copies to go by.
+/* replica_verify.c -- compares followers with their leaders, to find differences early.
  *
- * Below the high watermark the logs of all replicas are the same, for ever. So a follower computes
- * a checksum over the headers of some batches, asks its leader for the checksum of the same
- * offsets, and goes on behind them. A header has the checksum of its batch; that the batch agrees
- * with it is what the scrub of storage looks at. Segments do not matter: replicas may have
- * different ones. Compacted topics are left out: each replica compacts its log by itself, and a new
- * one copies what others have left.
+ * Below the high watermark, all replicas must be equal. A follower computes a checksum over the
+ * batch headers of a range, and asks the leader for its checksum of the same range. A header
+ * contains the CRC of its batch, which the scrub of storage verifies. Segment boundaries do not
+ * matter. Compacted topics are skipped, because each replica compacts its log independently.
  *
- * A difference between two intact logs says that something has gone wrong which should be
- * impossible, and not which of the two is right. It is told, and nothing is changed.
+ * A difference between two intact logs indicates a bug, but does not show which log is right. So it
+ * is only reported.
  *
- * One ticker goes over all partitions that follow, then pauses for compare_interval_ms. One piece
- * at a time is compared. After it the ticker pauses nine times as long as it took, on both sides,
- * so that a slow disk is left alone for most of the time.
+ * One ticker checks all followers, one range at a time, and then pauses for compare_interval_ms.
+ * After each range it pauses nine times as long as the range took, to limit the load on the disks.
  */
 #include <stdlib.h>
 
@@ -21,19 +17,19 @@
 
 enum {
     RANGE_BATCHES = 1024,
-    FIRST_DELAY_US = 60000000, /* after a start, replicas have other work for a while */
+    FIRST_DELAY_US = 60000000, /* the longest delay of the first round after startup */
     PAUSE_MIN_US = 10000,
-    PAUSE_FACTOR = 9, /* the pause, measured in the time that a piece has taken */
+    PAUSE_FACTOR = 9, /* the pause after a range, as a multiple of its duration */
     RETRY_US = 1000000,
-    TRIES_MAX = 10 /* then the next round has to do */
+    TRIES_MAX = 10 /* failures after which a partition is skipped for this round */
 };
 
 /* ---- the checksum -------------------------------------------------------------------------- */
 
 struct digest {
     uint32_t crc;
-    uint32_t left;   /* batches still to come */
-    int64_t end, to; /* behind the last batch, and where it has to end at the latest */
+    uint32_t left;   /* the number of batches that may still be added */
+    int64_t end, to; /* the end of the added batches, and the limit for that end */
     uint64_t bytes;
 };
 
@@ -65,8 +61,8 @@ static int digest_compute(const struct brk_partition *part, struct sti_storage_p
     return rc == 1 ? STI_OK : rc;
 }
 
-/* The first offset from which on this log is the same as others. What is below it was dropped, or
- * compacted before the topic got another cleanup.policy. */
+/* Return the first offset that can be compared. Records below it were deleted, or were compacted
+ * under an earlier cleanup.policy. */
 static int64_t first_offset(struct brk_partition *part, struct sti_storage_partition *store)
 {
     brk_compacted_load(part, store);
@@ -117,7 +113,8 @@ static void partition_end(struct brk_verify *verify)
     verify->part = NULL;
 }
 
-/* Go on with the next partition. @return false: the round has seen all */
+/* Select the next partition, starting a round if necessary. Returns false at the end of the
+ * round. */
 static bool partition_next(struct broker *broker, struct brk_verify *verify)
 {
     if (verify->topics == NULL) {
@@ -149,14 +146,14 @@ static void round_end(struct brk_verify *verify)
     verify->topic_count = verify->topic = 0;
 }
 
-/* The leader has answered, or has not. @return how long to pause, without an answer */
+/* Evaluate the leader's response. A range that differs is checked twice before it is reported. */
 static void range_check(struct broker *broker, struct brk_verify *verify, int status)
 {
     const struct sti_replica_part *request = &verify->request;
     bool equal = status == STI_OK && request->digest == verify->digest;
     if (status == STI_E_OFFSET_OUT_OF_RANGE && request->log_start > verify->offset) {
-        verify->offset = request->log_start;         /* retention goes ahead on the leader */
-    } else if (equal || status == STI_E_DATA_LOSS) { /* which the leader knows of */
+        verify->offset = request->log_start;         /* the leader has deleted the range */
+    } else if (equal || status == STI_E_DATA_LOSS) { /* the leader reports its own corruption */
         verify->offset = request->end_offset;
         verify->tries = 0;
     } else if (status != STI_OK) {
@@ -186,12 +183,12 @@ static void range_done(struct sti_replica_part *op, int status, const struct sti
     range_check(broker, verify, status);
     pause_us = MAX(pause_us, PAUSE_MIN_US);
     brk_ticker_schedule(&verify->ticker, now_us + (verify->tries > 0 ? RETRY_US : pause_us));
-    brk_partition_read_end(part); /* the broker may be gone after it */
+    brk_partition_read_end(part); /* the broker may be freed after this */
     brk_partition_unref(part);
 }
 
-/* Ask the leader about the next piece.
- * @return STI_OK: range_done follows; STI_E_END: there is none; STI_E_UNAVAILABLE: not now */
+/* Compute the checksum of the next range, and request the leader's checksum.
+ * @return STI_OK (range_done will run), STI_E_END (nothing is left), or an error of fetch_part */
 static int range_begin(struct broker *broker, struct brk_verify *verify)
 {
     struct brk_partition *part = verify->part;

@@ -1,28 +1,25 @@
-/* retention.c -- dropping old segments: by the size of a partition, and by the age of their newest
- * record; and deleting records up to an offset, when a client wants it.
+/* retention.c -- deletes old segments by size and by age, and deletes records on request.
  *
- * A task on the partition's strand looks at the oldest segment, and trims the log if that segment
- * is no longer wanted. After a trim it posts itself again: there may be more, and appends get their
- * turn in between. It is posted first when the partition has been opened, when its settings change,
- * every retention_check_interval_ms, and more often while the disk is low (limits/diskspace.c).
+ * A task on the strand checks the oldest segment, and deletes it if it has expired. The task then
+ * posts itself again, so that appends can run in between. It is posted after the open, after a
+ * configuration change, every retention_check_interval_ms, and more often while disk space is low
+ * (limits/diskspace.c).
  *
- * Only the leader decides that; the log of a follower begins where its leader's does. Records at or
- * above the high watermark are never dropped. By size the newest segment is never
- * dropped either. By time it is, because expired records have to go even if nobody writes to the
- * topic any more: a trim to the end of the log closes that segment and drops it.
+ * Only the leader applies the retention settings; a follower adopts the leader's log start offset.
+ * Records at or above the high watermark are never deleted. The active segment is deleted only by
+ * age, so that records expire even if the topic is idle.
  *
- * The clock. Retention by time compares timestamps with the wall clock, and what it deletes is
- * lost. If the wall clock jumps, it waits until wall clock and monotonic clock have agreed for
- * retention_clock_settle_ms. The two are compared at each reading that may decide a deletion. A
- * clock that was wrong before the process started is recognised in a cluster only, by the clocks of
- * the other nodes (cluster/peer_service.c).
+ * Retention by time depends on the wall clock, and a deletion cannot be undone. If the wall clock
+ * jumps relative to the monotonic clock, retention by time pauses for retention_clock_settle_ms. A
+ * clock that was already wrong at startup is detected only in a cluster, by comparison with the
+ * other nodes (cluster/peer_service.c).
  */
 #include <stdlib.h>
 
 #include "broker/partition/internal.h"
 
-/* Between two readings the clocks may drift apart by a second and by 1 % of the time in between. A
- * reading is replaced after a minute, so that the second part stays small. */
+/* Between two readings the clocks may drift apart by one second plus 1 % of the elapsed time. The
+ * reference reading is renewed every minute, so that the second term stays small. */
 enum { DRIFT_MS = 1000, DRIFT_DIVISOR = 100, READING_MS = 60000 };
 
 /* ---- the clock ----------------------------------------------------------------------------- */
@@ -76,9 +73,8 @@ bool brk_clock_read(struct broker *broker, int64_t *now_ms)
 
 /* ---- one partition ------------------------------------------------------------------------- */
 
-/* Is the oldest segment no longer wanted? *end is then where a trim drops exactly that one.
- * @param state  read before the segments are looked at, so that an append that completes meanwhile
- * lies behind its end
+/* True if the oldest segment must be deleted. *end receives its end offset.
+ * @param state  must be read before this call, so that it excludes a concurrent append
  * @thread strand */
 static bool oldest_is_expired(struct brk_partition *part, struct sti_storage_partition *store,
                               const struct sti_storage_state *state, int64_t *end)
@@ -88,7 +84,7 @@ static bool oldest_is_expired(struct brk_partition *part, struct sti_storage_par
     int64_t newest_ms, now_ms;
     uint64_t bytes;
     int rc = sti_storage_of(&part->storage)->segment(store, 0, end, &bytes, &newest_ms);
-    bool is_active = rc != STI_OK; /* it is the newest segment, too */
+    bool is_active = rc != STI_OK; /* the log has only one segment */
     if (is_active) {
         *end = state->written_end;
         newest_ms = state->max_timestamp;
@@ -101,12 +97,12 @@ static bool oldest_is_expired(struct brk_partition *part, struct sti_storage_par
         state->bytes - bytes >= (uint64_t)values->retention_bytes) {
         return true;
     }
-    /* Storage before 0.4 may give a time that nobody can mean: such a segment is kept. */
+    /* Storage plugins before 0.4 may return an implausible timestamp. Keep such a segment. */
     return values->retention_ms >= 0 && newest_ms >= STI_TIMESTAMP_MS_MIN &&
            brk_clock_read(part->broker, &now_ms) && now_ms - newest_ms > values->retention_ms;
 }
 
-/* Let the log begin at `start`. @thread strand */
+/* Move the log start offset forward to `start`. @thread strand */
 static int move_start(struct brk_partition *part, struct sti_storage_partition *store,
                       int64_t start, struct sti_err *err)
 {
@@ -119,24 +115,25 @@ static int move_start(struct brk_partition *part, struct sti_storage_partition *
     if (rc == STI_OK) {
         sti_storage_of(&part->storage)->state(store, &state);
         atomic_store(&part->offsets.log_start, state.log_start);
-        brk_replication_notify(part); /* or the replicas of a log without new records keep theirs */
+        brk_replication_notify(part); /* followers of an idle partition need the new start too */
     }
     return rc;
 }
 
-/* Where the log of a follower should begin: where the leader's does, one segment after another. */
+/* Return a follower's next log start offset, or -1 if it stays. The start moves towards the
+ * leader's by one segment at a time. */
 static int64_t follower_start(struct brk_partition *part, struct sti_storage_partition *store,
                               const struct sti_storage_state *state)
 {
     int64_t high = atomic_load(&part->offsets.high_watermark), newest_ms, end;
     int64_t start = MIN(part->offsets.leader_start, high);
     uint64_t bytes;
-    start = MIN(start, state->written_end); /* it may just begin */
+    start = MIN(start, state->written_end); /* the log may be restarting below the watermark */
     int rc = sti_storage_of(&part->storage)->segment(store, 0, &end, &bytes, &newest_ms);
     return start <= state->log_start ? -1 : rc == STI_OK ? MIN(end, start) : start;
 }
 
-/* Drop the oldest segment if it is no longer wanted. @return true: look again. @thread strand */
+/* Delete the oldest segment if it has expired. Returns true if it was deleted. @thread strand */
 static bool drop_oldest(struct brk_partition *part, struct sti_storage_partition *store)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
@@ -162,7 +159,7 @@ static bool drop_oldest(struct brk_partition *part, struct sti_storage_partition
     }
     vt->state(store, &after);
     if (after.bytes >= before.bytes) {
-        return false; /* storage could not drop it yet: the next round tries again */
+        return false; /* storage has freed nothing yet; the next check retries */
     }
     sti_metric_add(part->broker->metrics.trimmed_segments, 1);
     sti_log(host, STI_LOG_INFO, "segment_expired", "deleted the oldest segment",
@@ -179,7 +176,7 @@ void brk_retention_run(struct sti_task *task)
     struct sti_storage_partition *store = part->health.poisoned ? NULL : part->store;
     bool appending = part->append.active;
     pthread_mutex_unlock(&part->mu);
-    if (!appending) { /* and none begins while the strand is here */
+    if (!appending) { /* no append can start while this task runs */
         brk_producers_expire(part);
     }
     if (store != NULL) {
@@ -191,9 +188,9 @@ void brk_retention_run(struct sti_task *task)
     brk_partition_unref(part);
 }
 
-/* ---- at the wish of a client --------------------------------------------------------------- */
+/* ---- deletion on request --------------------------------------------------------------------- */
 
-/* @param offset  as in struct brk_deletion. @thread strand */
+/* Delete the records below *offset, as described in struct brk_deletion. @thread strand */
 static int records_delete(struct brk_partition *part, int64_t *offset, struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
@@ -243,7 +240,7 @@ void brk_records_delete(struct brk_partition *part, struct brk_deletion *deletio
     deletion->task.run = deletion_run;
     pthread_mutex_lock(&part->mu);
     bool post = part->store != NULL && !part->health.poisoned && !part->close.requested;
-    if (post) { /* under the lock: a close that follows is posted behind this task */
+    if (post) { /* post under the lock, so that a later close runs after this task */
         brk_strand_post(part, &deletion->task);
     } else {
         brk_partition_offline_reason(part, &err);
@@ -263,10 +260,10 @@ void brk_records_delete(struct brk_partition *part, struct brk_deletion *deletio
 void brk_retention_post(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);
-    /* Also while it takes no appends because of damage: expired records go even so. */
+    /* Retention also applies to a corrupted log that is offline. */
     if (part->store != NULL && !part->retention.posted && !part->close.requested) {
         part->retention.posted = true;
-        /* Under the lock: a close that follows is posted behind this task. */
+        /* Post under the lock, so that a later close runs after this task. */
         brk_partition_ref(part);
         brk_strand_post(part, &part->retention.task);
     }
@@ -285,7 +282,7 @@ void brk_retention_check_now(struct broker *broker, const struct brk_disk *disk)
     brk_table_visit(broker, post_if_on_disk, (void *)(uintptr_t)disk);
 }
 
-/* When to look the next time. */
+/* Return the time of the next periodic check. */
 static uint64_t next_us(const struct broker *broker)
 {
     return sti_now_us(broker->host) +
@@ -296,8 +293,8 @@ uint64_t brk_retention_tick(void *ctx)
 {
     struct broker *broker = ctx;
     int64_t now_ms;
-    (void)brk_clock_read(broker,
-                         &now_ms); /* tells of a jump, and of its end, without any partition */
+    /* Report the start and the end of a clock jump, even if no partition reads the clock. */
+    (void)brk_clock_read(broker, &now_ms);
     brk_retention_check_now(broker, NULL);
     return next_us(broker);
 }

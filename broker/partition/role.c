@@ -1,19 +1,17 @@
-/* role.c -- who leads a partition, and what happens when that changes.
+/* role.c -- applies changes of a partition's leader, epochs and in-sync replicas.
  *
- * The cluster state says who leads a partition, in which epoch, and which replicas are in sync.
- * That is one struct, which is never changed but replaced, by one task on the partition's strand
- * while no append is under way. So an append, and everything that the strand does, meets one role
- * only; others look at it under part->mu.
+ * A role is immutable. One task on the strand replaces it while no append is active. So every
+ * append and every strand task sees a single role; other threads read it under part->mu.
  *
- * When leadership is lost:
+ * When this node loses leadership:
  *
- *   - queued requests get NOT_LEADER: nothing was appended;
- *   - requests that are written and wait for their acks get the same code, marked INDEFINITE: the
- *     new leader may have their records, or may not;
- *   - waiting fetches are woken, and get NOT_LEADER.
+ *   - queued batches fail with NOT_LEADER, and were not appended;
+ *   - written batches that wait for acknowledgement fail with NOT_LEADER and the trait INDEFINITE,
+ *     because the new leader may have them;
+ *   - parked fetches are woken, and fail with NOT_LEADER.
  *
- * All of them name the new leader. With a new epoch a new generation of the log's ends begins, so
- * that nothing that replication has found out in an older one moves the high watermark.
+ * Each error names the new leader. A new leader epoch also starts a new generation, so that a late
+ * result of replication from an older epoch cannot move the high watermark.
  */
 #include <stdlib.h>
 
@@ -47,7 +45,7 @@ void brk_role_set(struct brk_partition *part, struct brk_role *role)
     int32_t self = part->broker->host->node->node_id;
     part->role = role;
     part->isr_count_min = role->isr_count;
-    atomic_store(&part->min_insync, role->min_insync); /* with the ISR: elections count on it */
+    atomic_store(&part->min_insync, role->min_insync); /* elections assume the same value */
     part->leads = role->leader == self;
     part->electable = false;
     for (uint32_t i = 0; i < role->replica_count; i++) {
@@ -56,9 +54,7 @@ void brk_role_set(struct brk_partition *part, struct brk_role *role)
     }
 }
 
-/* ---- a change ------------------------------------------------------------------------------ */
-
-/* Answer requests that a leader took which leads no more. No lock is held. */
+/* Fail batches, and name the new leader in their results. @locks none */
 static void fail_with_leader_hint(struct brk_batch *batches, const struct brk_role *role,
                                   const struct sti_err *err)
 {
@@ -73,9 +69,8 @@ static void fail_with_leader_hint(struct brk_batch *batches, const struct brk_ro
     }
 }
 
-/* Leadership is lost: see above.
- * @param led  else the node has followed, and what is queued are copies of a log that may have
- * changed */
+/* Fail the batches that were accepted in the previous leader epoch, and wake all fetches.
+ * @param was_leader  false if this node was a follower, and the batches came from the old leader */
 static void fail_pending(struct brk_partition *part, bool was_leader, struct brk_batch *queued,
                          struct brk_batch *written)
 {
@@ -109,7 +104,7 @@ void brk_role_run(struct sti_task *task)
     bool must_fail = new_epoch && (!was_leader || !part->leads);
     if (new_epoch) {
         part->offsets.generation++;
-        part->offsets.leader_start = 0; /* the new leader says where it begins */
+        part->offsets.leader_start = 0; /* the new leader will send its own */
     }
     if (new_epoch && part->role->replica_count > 1) {
         atomic_store(&part->offsets.high_known, false);

@@ -76,8 +76,8 @@ void brk_partition_set_offline_reason(struct brk_partition *part, const struct s
     STI_ASSERT_LOCKED(&part->mu);
     part->health.offline_code = reason->code;
     if (part->health.offline_reason == NULL && reason->code != STI_OK) {
-        part->health.offline_reason =
-            malloc(sizeof *part->health.offline_reason); /* without memory the code has to do */
+        /* If this allocation fails, only the code is kept. */
+        part->health.offline_reason = malloc(sizeof *part->health.offline_reason);
     }
     if (part->health.offline_reason != NULL) {
         *part->health.offline_reason = *reason;
@@ -118,7 +118,7 @@ int brk_not_leader_error(struct broker *broker, const char *topic, int32_t parti
     }
     cat_unref(image);
     if (*leader == broker->host->node->node_id) {
-        *leader = -1; /* the table and the cluster state are not one moment */
+        *leader = -1; /* the table lags behind the cluster state */
     }
     return not_leader(topic, partition, *leader, err);
 }
@@ -139,8 +139,8 @@ int brk_role_check_leader(const struct brk_partition *part, int32_t known_epoch,
                        part->index, known_epoch, epoch);
 }
 
-/* Without contact to the controller a leader goes on as long as nobody else can lead: the other
- * in-sync replicas know of no other leader, and no replica is eligible. */
+/* True if no other node can be the leader: no replica outside the ISR is eligible, and the ISR
+ * members know of no other leader. A leader then keeps serving without a controller. */
 static bool is_sole_possible_leader(const struct brk_partition *part)
 {
     const struct brk_role *role = part->role;

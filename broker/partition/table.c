@@ -1,10 +1,10 @@
-/* table.c -- topics by name, in shards, so that looking one up takes no lock that all calls share.
+/* table.c -- the table of topics by name. It is sharded, so that lookups share no lock.
  *
- * A topic has a place for each of its partitions. It is empty where this node has no replica: such
- * a partition costs nothing here, and who leads it is read from the cluster state.
+ * A topic has a slot for each partition. The slot is NULL if this node has no replica; the leader
+ * is then read from the cluster state.
  *
- * A lookup holds its shard's lock for reading while it finds the partition and counts a reference;
- * changes hold it for writing while pointers move. Nothing else happens under it.
+ * A lookup holds the shard's lock for reading until it has taken a reference. Changes hold the lock
+ * for writing.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -29,7 +29,7 @@ struct brk_table_shard *brk_shard_of(struct broker *broker, const char *name)
     return &broker->partitions->table[hash32_text(HASH32_INIT, name) % BRK_SHARDS];
 }
 
-/* @locks shard lock held */
+/* Return the topic with this name, or NULL. @locks shard lock held */
 static struct brk_topic *shard_find(struct brk_table_shard *shard, const char *name)
 {
     struct brk_topic *topic = shard->topics;
@@ -171,7 +171,7 @@ int64_t brk_table_all(struct broker *broker, struct brk_topic ***out)
                 size_t grown = capacity == 0 ? 64 : capacity * 2;
                 struct brk_topic **more = realloc(all, grown * sizeof(*all));
                 if (more == NULL) {
-                    break; /* what was collected is given back below */
+                    break; /* out of memory: the result is incomplete */
                 }
                 all = more;
                 capacity = grown;

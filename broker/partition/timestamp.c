@@ -1,23 +1,16 @@
-/* timestamp.c -- whose clock a topic goes by: the bounds of producers' timestamps, and the node's
- * own.
+/* timestamp.c -- validates the timestamps of producers, and sets the append time of batches.
  *
- * message.timestamp.type=CreateTime: the newest timestamp of a batch's records, and the first one
- * that its header says, must not be further from the node's clock than the topic allows. -1 stands
- * for no timestamp and is accepted. So is a time before 1973, which is usually one in seconds:
- * storage then keeps the records for the retention time from their arrival, and a warning names the
- * client. Time index, seek by time and retention go by the max timestamp of the header. Some
- * clients set it wrong, so it is corrected where it is not that of the newest record, as Kafka's
- * brokers do.
+ * With message.timestamp.type=CreateTime, the first and the newest timestamp of a batch must be
+ * within the topic's limits around the node's clock. -1 means no timestamp, and is accepted. A time
+ * before 1973 is usually in seconds by mistake. It is accepted with a warning, and retention counts
+ * from the arrival of the batch. The time index and retention use the max timestamp of the header.
+ * Some clients set it wrongly, so it is corrected, as in Kafka.
  *
- * LogAppendTime: a batch gets the time of its append, as Kafka's brokers do: attribute bit 3, the
- * largest timestamp, and the checksum that covers both. The producer's own times are then ignored,
- * so no bounds apply to them.
+ * With LogAppendTime, the max timestamp becomes the time of the append, and attribute bit 3 is set,
+ * as in Kafka. The producer's timestamps are ignored, so no limits apply.
  *
- * Both change the first 61 bytes only. Bytes 16-60 are copied beside the payload, the records are
- * stored from where they are, and the new checksum follows from the old one.
- *
- * @thread brk_timestamp_check: the caller's; brk_timestamp_append: the thread that runs the appends
- * of the partition
+ * Both changes affect only the 61-byte header. Bytes 16-60 are copied and changed, the records are
+ * not copied, and the new CRC is derived from the old one.
  */
 #include <string.h>
 
@@ -29,8 +22,8 @@ static uint64_t hash_field(uint64_t hash, const char *text, size_t len)
     return hash64_step(hash64_bytes(hash, text, len), 0xffu);
 }
 
-/* Warn once for each client and topic. Two that share a slot are warned of again and again; the log
- * bounds that. */
+/* Log one warning for each client and topic. Two clients with the same hash slot cause repeated
+ * warnings, which the rate limit of the log bounds. */
 static void warn_early_timestamp(struct brk_partition *part, const struct sti_request *request,
                                  int64_t timestamp_ms)
 {
@@ -38,7 +31,7 @@ static void warn_early_timestamp(struct brk_partition *part, const struct sti_re
     const char *principal = request == NULL ? "" : request->principal;
     const char *client_id = request == NULL ? "" : request->client_id;
     const char *peer = request == NULL ? "" : request->peer;
-    const char *port = strrchr(peer, ':'); /* another one for each connection */
+    const char *port = strrchr(peer, ':'); /* the port differs for each connection */
     uint64_t hash = hash_field(HASH64_INIT, part->topic, strlen(part->topic));
     hash = hash_field(hash, principal, strlen(principal));
     hash = hash_field(hash, client_id, strlen(client_id));
@@ -84,8 +77,8 @@ int brk_timestamp_check(struct brk_partition *part, const struct sti_request *re
                        late ? "after" : "before", (long long)(late ? after : before));
 }
 
-/* Take the first bytes behind the patched ones out of the slices. @return index of the first slice
- * that has any left */
+/* Move header bytes 16-60 from the front of the slices to `out`.
+ * @return the index of the first slice that still has bytes */
 static uint32_t take_header(struct sti_slice *slices, uint8_t out[BRK_STAMP_LEN])
 {
     size_t got = 0;
@@ -106,12 +99,11 @@ void brk_timestamp_append(struct brk_partition *part, struct brk_batch *batch)
     struct sti_slice *slices = batch->slices;
     bool append_time = atomic_load_explicit(&part->config.timestamp_type, memory_order_relaxed) ==
                        TOPIC_LOG_APPEND_TIME;
-    if (batch
-            ->restamped || /* an append that was left to the strand: it keeps the time that it has */
-        (!append_time && batch->header.restamp == 0)) {
+    /* A deferred append keeps its first timestamp. */
+    if (batch->restamped || (!append_time && batch->header.restamp == 0)) {
         return;
     }
-    uint32_t at = take_header(slices + 1, batch->stamp); /* slices[0] is kept free for this */
+    uint32_t at = take_header(slices + 1, batch->stamp); /* slices[0] is reserved */
     if (append_time) {
         batch->entry.max_timestamp = sti_now_ms(part->broker->host);
         batch->header.attributes |= STI_BATCH_LOG_APPEND_TIME;
@@ -121,7 +113,7 @@ void brk_timestamp_append(struct brk_partition *part, struct brk_batch *batch)
     }
     slices[at] = sti_slice_borrow(batch->stamp, sizeof batch->stamp);
     batch->entry.slices = slices + at;
-    batch->entry.slice_count -= at; /* those that are used up, */
-    batch->entry.slice_count++;     /* and the stamp */
+    batch->entry.slice_count -= at; /* remove the slices that became empty */
+    batch->entry.slice_count++;     /* add the slice with the new header */
     batch->restamped = true;
 }

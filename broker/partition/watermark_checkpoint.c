@@ -1,16 +1,15 @@
-/* watermark_checkpoint.c -- stores the high watermark and the partition epoch of each partition on
- * a node of a cluster.
+/* watermark_checkpoint.c -- stores the high watermark and the epochs of each replica in a cluster.
  *
- * A follower learns the high watermark from its leader. After a restart it may be elected, and
- * would begin at the start of the log without this. The partition epoch allows it to remove the
- * files of a partition that other nodes have got meanwhile (topics/orphans.c): a cluster state that
- * is older than these files, from a backup, removes nothing.
+ * A follower learns the high watermark from its leader. If it is elected right after a restart, it
+ * would have no watermark without this checkpoint. The stored partition epoch protects the files of
+ * a replica: a cluster state that is older, for example from a backup, does not delete them
+ * (topics/orphans.c).
  *
- * A watermark from before an accepted loss is not valid for the log that the loss has left. The
- * leader epoch in which the log ended tells them apart (open_ends in open.c).
+ * A watermark from before an accepted data loss is invalid afterwards. load_offsets in open.c
+ * detects this by the stored epoch of the last batch.
  *
- * One note has all partitions. It is written some seconds after something has changed, and when the
- * node stops, so it may be old: a watermark in it is only a lower bound.
+ * The checkpoint is one note of the metadata plugin. It is written a few seconds after a change,
+ * and at shutdown. So a stored watermark is only a lower bound.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -20,7 +19,7 @@
 
 static const char note_name[] = "watermarks";
 
-/* ---- after a start ------------------------------------------------------------------------- */
+/* ---- loading --------------------------------------------------------------------------------- */
 
 static int compare_marks(const void *a, const void *b)
 {
@@ -49,7 +48,7 @@ void brk_checkpoint_load(struct broker *broker)
     void *data = NULL;
     size_t len = 0;
     if (!broker->clustered) {
-        return; /* it stays `wanted`, so that it is never asked for */
+        return; /* `scheduled` stays true, so no write is ever scheduled */
     }
     all->enabled = true;
     atomic_store(&all->scheduled, false);
@@ -97,14 +96,14 @@ void brk_checkpoint_unload(struct broker *broker)
     broker->partitions->checkpoint.loaded = NULL;
 }
 
-/* ---- the note ------------------------------------------------------------------------------ */
+/* ---- writing --------------------------------------------------------------------------------- */
 
 struct mark {
     Streamit__Internal__Mark row;
     uint8_t id[16];
 };
 
-/* All partitions of this node. */
+/* The rows of a checkpoint, one for each local partition. */
 struct marks {
     struct mark *all;
     size_t count, capacity;
@@ -169,9 +168,9 @@ uint64_t brk_checkpoint_run(void *ctx)
     struct broker *broker = ctx;
     struct brk_checkpoint *all = &broker->partitions->checkpoint;
     struct sti_err err;
-    atomic_store(&all->scheduled, false); /* what changes from here on asks again */
+    atomic_store(&all->scheduled, false); /* a change from now on schedules another write */
     int rc = checkpoint_write(broker, &err);
-    if (rc != STI_OK && !all->failed) { /* the next change tries again */
+    if (rc != STI_OK && !all->failed) { /* log once; the next change retries */
         sti_log(broker->host, STI_LOG_WARN, "watermarks_not_noted", err.msg,
                 STI_F_STR("code", sti_status_name(rc)));
     }

@@ -57,8 +57,8 @@ bool brk_await_partition(struct brk_await *await, struct brk_partition *part, bo
 struct topic_await {
     struct brk_await await;
     struct sti_await *call;
-    struct brk_topic *topic; /* with a reference */
-    int32_t next;            /* partitions before it need no more waiting */
+    struct brk_topic *topic; /* holds a reference */
+    int32_t next;            /* the first partition that may still be opening */
 };
 
 static void topic_resume(struct brk_await *await)
@@ -87,7 +87,7 @@ int brk_await_topic(void *self, struct sti_await *call, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
-    /* Without permission there is nothing to wait for; the next request will report it. */
+    /* An unauthorized client does not wait. Its next request reports the error. */
     bool authorized =
         brk_is_authorized(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, call->topic);
     struct brk_topic *topic = authorized ? brk_topic_get(broker, call->topic) : NULL;
@@ -105,7 +105,7 @@ int brk_await_topic(void *self, struct sti_await *call, struct sti_err *err)
     t->topic = topic;
     struct brk_partition *part;
     for (int32_t at = 0; (part = brk_partition_next(topic, &at)) != NULL;) {
-        brk_open_queue_prioritize(part); /* all of them at once */
+        brk_open_queue_prioritize(part); /* prioritize all partitions before the first wait */
         brk_partition_unref(part);
     }
     topic_resume(&t->await);

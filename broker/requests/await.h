@@ -1,4 +1,4 @@
-/* await.h -- requests that wait until a partition can answer them, without a thread. */
+/* await.h -- lets a request wait for a partition without blocking a thread. */
 #ifndef STREAMIT_BROKER_REQUESTS_AWAIT_H
 #define STREAMIT_BROKER_REQUESTS_AWAIT_H
 
@@ -7,14 +7,15 @@
 struct brk_await {
     struct sti_timer timer;
     struct broker *broker;
-    uint64_t due_us, pause_us;               /* when waiting ends; time until the next check */
-    void (*resume)(struct brk_await *await); /* check again. @thread executor */
+    uint64_t due_us, pause_us;               /* the end of the wait; the delay of the next check */
+    void (*resume)(struct brk_await *await); /* the next check. @thread executor */
 };
-/* @param due_us  when waiting ends; or after opening_wait_max_ms, if that is earlier */
+/* Prepare a wait that ends at `due_us`, or after opening_wait_max_ms if that is earlier. */
 void brk_await_init(struct brk_await *await, struct broker *broker, uint64_t due_us,
                     void (*resume)(struct brk_await *await));
-/* @param watermark  wait also while this node leads, and does not know yet what is safe
- * @return true: the partition is being opened, and resume will be called; false: do not wait */
+/* Start or continue a wait while the partition is being opened.
+ * @param watermark  also wait while a new leader does not know its high watermark
+ * @return true if `resume` will be called; false if the wait is over or has timed out */
 bool brk_await_partition(struct brk_await *await, struct brk_partition *part, bool watermark);
 
 #endif /* STREAMIT_BROKER_REQUESTS_AWAIT_H */

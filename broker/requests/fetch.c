@@ -1,4 +1,4 @@
-/* fetch.c -- a fetch request: read what is there, or wait for more.
+/* fetch.c -- serves fetch requests: reads the available records, or waits for more.
  *
  *     check rows -> read row by row -> enough bytes, an error, or timeout? -- yes --> answer
  *                        ^                          |
@@ -28,7 +28,7 @@
  * it reads no more than is left of the quota, except for its first batch, and is charged for what
  * it returns.
  *
- * Lifetime. `refs`: one for the owner, one for the timeout, one for each wake in progress.
+ * Lifetime. `refs` counts the owner, the timeout, and each call of fetch_park in progress.
  */
 #include <stdlib.h>
 
@@ -37,26 +37,26 @@
 
 enum fetch_state { FETCH_RUNNING = 0, FETCH_PARKED = 1 };
 
-enum { INLINE_ROWS_MAX = 16 }; /* of a fetch that may continue on the thread of an append */
+enum { INLINE_ROWS_MAX = 16 }; /* the most rows of a fetch that an appending thread may serve */
 
 struct brk_fetch_row {
     struct list_node node; /* in part->fetch.waiters while the fetch is parked. @locks part->mu */
     struct brk_fetch *fetch;
     struct sti_fetch_row *row;
     struct brk_partition *part; /* holds a reference, or NULL */
-    bool opening;               /* its partition was being opened when it was last read */
-    int64_t seen;               /* while parked: read up to this watermark. @locks part->mu */
-    uint64_t counted;           /* of part->fetch.readable_bytes. @locks part->mu */
+    bool opening;               /* the partition was being opened at the last read */
+    int64_t seen;               /* the offset up to which a parked row has read. @locks part->mu */
+    uint64_t counted;           /* readable_bytes at the last check. @locks part->mu */
 };
 
 struct brk_fetch {
     struct broker *broker;
     struct sti_fetch *call;
-    struct sti_task task; /* continues on the executor */
+    struct sti_task task; /* continues the fetch on the executor */
     struct brk_timeout timeout;
     _Atomic uint32_t refs;
     _Atomic int state;
-    _Atomic int read_step; /* see read_rows */
+    _Atomic int read_step; /* decides which thread continues after a read: see read_done */
     _Atomic bool cancelled;
     _Atomic bool timer_armed;
     _Atomic int64_t bytes_needed; /* while parked: bytes still needed; 0: any record is enough */
@@ -64,9 +64,9 @@ struct brk_fetch {
     uint32_t row_count, next_row;
     uint64_t started_us, due_us, open_due_us, bytes;
     struct brk_fetch_times times;
-    uint64_t quota_left;                 /* when reading began */
-    struct sti_storage_read read;        /* of row next_row */
-    struct sti_storage_partition *store; /* that it reads from */
+    uint64_t quota_left;                 /* the client's remaining quota when reading began */
+    struct sti_storage_read read;        /* the read of row next_row */
+    struct sti_storage_partition *store; /* the log of that row */
     struct brk_fetch_row rows[];
 };
 
@@ -98,9 +98,9 @@ static void fetch_unref(struct brk_fetch *f)
     }
 }
 
-/* ---- answering ----------------------------------------------------------------------------- */
+/* ---- responding ------------------------------------------------------------------------------ */
 
-/* Update the metrics with what is returned. */
+/* Add the returned rows and bytes to the metrics. */
 static void fetch_count(struct brk_fetch *f)
 {
     sti_metric_add(f->broker->metrics.fetch_bytes, f->bytes);
@@ -188,15 +188,14 @@ static void parked_set(struct brk_fetch *f, struct brk_fetch *parked)
     pthread_mutex_unlock(mu);
 }
 
-/* Must the call of this row be woken? Subtracts the bytes that became readable since the last
- * check.
+/* Subtract the newly readable bytes from bytes_needed. Returns true if the fetch must be woken.
  * @locks part->mu held */
 static bool row_should_wake(struct brk_fetch_row *row)
 {
     const struct brk_partition *part = row->part;
     STI_ASSERT_LOCKED(&part->mu);
     if (!list_is_linked(&row->node)) {
-        return false; /* already woken */
+        return false; /* the fetch was already woken */
     }
     if (row->opening || part->state == BRK_PART_CLOSED) {
         return part->state != BRK_PART_OPENING;
@@ -212,7 +211,7 @@ static bool row_should_wake(struct brk_fetch_row *row)
     return atomic_fetch_sub(&row->fetch->bytes_needed, grown) <= grown;
 }
 
-/* Does any row wait for its partition to be opened? */
+/* True if any row waits for its partition to be opened. */
 static bool fetch_opening(const struct brk_fetch *f)
 {
     bool opening = false;
@@ -222,7 +221,7 @@ static bool fetch_opening(const struct brk_fetch *f)
     return opening;
 }
 
-/* When waiting ends. */
+/* Return the time at which the fetch stops waiting. */
 static uint64_t fetch_due(const struct brk_fetch *f)
 {
     return fetch_opening(f) ? MAX(f->open_due_us, f->due_us) : f->due_us;
@@ -246,14 +245,14 @@ static void row_unlink(struct brk_fetch_row *row)
     pthread_mutex_unlock(&part->mu);
 }
 
-/* Try to become the owner of a parked call. Only one caller succeeds. */
+/* Try to become the owner of a parked fetch. Only one caller succeeds. */
 static bool fetch_claim(struct brk_fetch *f)
 {
     int expected = FETCH_PARKED;
     return atomic_compare_exchange_strong(&f->state, &expected, FETCH_RUNNING);
 }
 
-/* Continue a claimed call on the executor. */
+/* Continue a claimed fetch on the executor. */
 static void fetch_resume(struct brk_fetch *f)
 {
     const struct sti_host *host = f->broker->host;
@@ -263,8 +262,8 @@ static void fetch_resume(struct brk_fetch *f)
 static void on_timeout(struct brk_timeout *timeout)
 {
     struct brk_fetch *f = STI_CONTAINER_OF(timeout, struct brk_fetch, timeout);
-    atomic_store(&f->timer_armed,
-                 false); /* before the claim, so that the next park starts it again */
+    /* Clear the flag before the claim, so that the next park starts the timeout again. */
+    atomic_store(&f->timer_armed, false);
     if (fetch_claim(f)) {
         fetch_resume(f);
     }
@@ -280,7 +279,7 @@ static void fetch_park(struct brk_fetch *f, uint64_t bytes_needed)
     const struct sti_host *host = f->broker->host;
     bool ready = false;
     uint64_t now = sti_now_us(host);
-    atomic_fetch_add(&f->refs, 1); /* this function's */
+    atomic_fetch_add(&f->refs, 1); /* held until this function returns */
     f->parked = true;
     f->times.read_us += now - f->times.mark_us;
     f->times.mark_us = now;
@@ -294,7 +293,7 @@ static void fetch_park(struct brk_fetch *f, uint64_t bytes_needed)
     if (!atomic_load(&f->timer_armed)) {
         atomic_fetch_add(&f->refs, 1);
         atomic_store(&f->timer_armed, true);
-        /* First the timeout of waiting for records, then that of opening. */
+        /* The timeout for records comes first; the longer one for opening follows it. */
         brk_timeout_start(&f->broker->timeouts, &f->timeout, now < f->due_us ? f->due_us : due);
     }
     bool cancelled = fetch_cancelled(f);
@@ -316,7 +315,7 @@ static void fetch_park(struct brk_fetch *f, uint64_t bytes_needed)
 void brk_fetch_wake(struct brk_partition *part, enum brk_wake reason)
 {
     struct brk_fetch *inline_fetch = NULL;
-    /* Claimed calls stay in the list until they unlink themselves, so one pass finds all. */
+    /* A claimed fetch stays in the list until its owner unlinks it. */
     pthread_mutex_lock(&part->mu);
     LIST_FOR_EACH (row, &part->fetch.waiters, struct brk_fetch_row, node) {
         if ((reason != BRK_WAKE_ALL && !row_should_wake(row)) || !fetch_claim(row->fetch)) {
@@ -353,14 +352,14 @@ void brk_fetch_cancel(void *self, struct sti_fetch *call)
 
 /* ---- reading ------------------------------------------------------------------------------- */
 
-/* The limit of returned bytes, without the first batch. At least 1. */
+/* Return the byte limit of the response, at least 1. The first batch may exceed it. */
 static uint64_t fetch_limit(const struct brk_fetch *f)
 {
     uint64_t limit = MIN(f->call->max_bytes, (uint64_t)f->broker->requests->conf->fetch_bytes_max);
     return MAX(MIN(limit, f->quota_left), 1);
 }
 
-/* The call ends: fail rows whose partition is still being opened. */
+/* Fail the rows whose partitions are still being opened. */
 static void fetch_fail_opening(struct brk_fetch *f)
 {
     for (uint32_t i = 0; i < f->row_count; i++) {
@@ -374,11 +373,11 @@ static void fetch_fail_opening(struct brk_fetch *f)
     }
 }
 
-/* Everything is read: answer, or wait for more. */
+/* All rows have been read. Respond, or park the fetch until there are more records. */
 static void fetch_finish(struct brk_fetch *f)
 {
-    uint64_t limit = fetch_limit(f),
-             min = MIN(MAX(f->call->min_bytes, 1), limit); /* more is never returned */
+    /* A response never exceeds its limit, so min_bytes is capped. */
+    uint64_t limit = fetch_limit(f), min = MIN(MAX(f->call->min_bytes, 1), limit);
     bool serving = atomic_load(&f->broker->state) == BRK_SERVING;
     bool may_wait = f->may_wait || fetch_opening(f);
     if (fetch_cancelled(f)) {
@@ -407,15 +406,15 @@ static void row_fail_out_of_range(struct brk_fetch_row *row, int64_t log_start, 
     row->row->high_watermark = atomic_load(&row->part->offsets.high_known) ? end : -1;
 }
 
-/* The leader epoch that the caller read last, or -1. */
+/* Return the leader epoch that the client read last, or -1. */
 static int32_t row_last_epoch(const struct sti_fetch_row *row)
 {
     bool present = row->struct_size >= offsetof(struct sti_fetch_row, last_epoch) + sizeof(int32_t);
     return present ? row->last_epoch : -1;
 }
 
-/* Report where the log diverges from what the caller has read; -1: it does not.
- * @return false: the caller's struct is older than that */
+/* Report where the log diverges from what the client has read; -1 means that it does not.
+ * @return false if the transport's struct is too old to have these fields */
 static bool row_diverging(struct sti_fetch_row *row, int64_t offset, int32_t epoch)
 {
     bool present = row->struct_size >= offsetof(struct sti_fetch_row, next_last_epoch);
@@ -438,7 +437,7 @@ static void row_next(struct sti_fetch_row *row, int64_t offset, int32_t last_epo
 enum row_step {
     ROW_ANSWERED, /* there is nothing to read */
     ROW_READ,
-    ROW_EPOCHS /* unknown: brk_epochs_load is needed first */
+    ROW_EPOCHS /* brk_epochs_load must run first */
 };
 
 /* Fill the row with the state of its partition, and decide what to do with it.
@@ -459,7 +458,7 @@ static enum row_step row_prepare(struct brk_fetch_row *row, int64_t *end)
     bool readable = part->store != NULL;
     bool known = atomic_load(&part->offsets.high_known);
     row->counted = part->fetch.readable_bytes;
-    row->opening = state == BRK_PART_OPENING; /* its ends are not known yet */
+    row->opening = state == BRK_PART_OPENING; /* the offsets are not known yet */
     out->current_leader_epoch = part->role->leader_epoch;
     int rc = brk_role_check_serving(part, out->leader_epoch, &err);
     if (rc == STI_E_NOT_LEADER) {
@@ -502,7 +501,7 @@ static enum row_step row_prepare(struct brk_fetch_row *row, int64_t *end)
     return out->offset < high ? ROW_READ : ROW_ANSWERED;
 }
 
-/* Read what is noted of the partition's epochs. @return false: the row has its error */
+/* Load the leader epochs of the partition. Returns false if the row has failed. */
 static bool row_load_epochs(struct brk_fetch_row *row)
 {
     struct sti_storage_partition *store = brk_partition_read_begin(row->part);
@@ -518,9 +517,9 @@ static bool row_load_epochs(struct brk_fetch_row *row)
     return rc == STI_OK;
 }
 
-/* Update the log start from storage. Retention may have deleted segments, and the strand sets the
- * new start only when that is done. Otherwise a consumer that restarts at the log start would be
- * refused again. A read is in progress, which keeps `store` open. */
+/* Update the log start offset from storage. Retention publishes a new start only after it has
+ * deleted the segments. Without this, a consumer that restarts at the reported offset could fail
+ * again. The caller's read keeps `store` open. */
 static void refresh_log_start(struct brk_partition *part, struct sti_storage_partition *store)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
@@ -532,8 +531,8 @@ static void refresh_log_start(struct brk_partition *part, struct sti_storage_par
     pthread_mutex_unlock(&part->mu);
 }
 
-/* The log is damaged where a client reads. If other replicas are in sync, one of them is about to
- * lead, and has these records: the client is to ask again. */
+/* Return the status for a read of corrupted data. If another replica is in sync, it is about to
+ * become the leader, so the error is retriable. */
 static int corruption_status(struct brk_partition *part, int64_t offset, struct sti_err *err)
 {
     pthread_mutex_lock(&part->mu);
@@ -587,14 +586,14 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     }
     f->would_block = status == STI_E_WOULD_BLOCK;
     f->next_row += f->would_block ? 0 : 1;
-    /* The loop that started the read, or this completion: the later one continues. */
+    /* Both read_rows and this callback set read_step. The second one to do so continues. */
     if (atomic_exchange(&f->read_step, 1) == 1) {
         read_rows(f);
     }
 }
 
-/* Start the read of row next_row. @return false: the row has its result without a read; or, if
- * would_block is set, it must be tried again on the executor */
+/* Start the read of row next_row.
+ * @return false if no read was started: the row has its result, or would_block is set */
 static bool read_start(struct brk_fetch *f, uint32_t flags)
 {
     struct brk_fetch_row *row = &f->rows[f->next_row];
@@ -639,7 +638,7 @@ static bool read_start(struct brk_fetch *f, uint32_t flags)
     return true;
 }
 
-/* Read the remaining rows: on a transport's thread without waiting, else on the executor. */
+/* Read the remaining rows. Reads do not block unless the fetch runs on the executor. */
 static void read_rows(struct brk_fetch *f)
 {
     uint32_t memory = (f->call->flags & STI_FETCH_MEMORY) != 0 ? STI_READ_MEMORY : 0u;
@@ -653,13 +652,13 @@ static void read_rows(struct brk_fetch *f)
         if (!read_start(f, memory | (f->on_executor ? 0u : STI_READ_NO_WAIT))) {
             f->next_row += f->would_block ? 0 : 1;
         } else if (atomic_exchange(&f->read_step, 1) == 0) {
-            return; /* the completion continues */
+            return; /* read_done continues */
         }
     }
     fetch_finish(f);
 }
 
-/* Read all rows. */
+/* Start to read from the first row. */
 static void read_begin(struct brk_fetch *f)
 {
     struct quota *quota = &f->broker->limits->quota;
@@ -672,7 +671,7 @@ static void read_begin(struct brk_fetch *f)
     read_rows(f);
 }
 
-/* The right may have been taken away while the call waited. */
+/* Check the permission again, because it may have been revoked while the fetch was parked. */
 static void row_authorize_again(struct brk_fetch *f, struct brk_fetch_row *row)
 {
     struct sti_err err;
@@ -683,8 +682,8 @@ static void row_authorize_again(struct brk_fetch *f, struct brk_fetch_row *row)
     }
 }
 
-/* Continue a call: from its first row if it has waited for records, else at the row that had to
- * wait for the disk. */
+/* Continue a fetch: from its first row if it was parked, else at the row that would have
+ * blocked. */
 static void fetch_continue(struct brk_fetch *f)
 {
     if (f->parked) {
@@ -748,8 +747,8 @@ static void row_open(struct brk_fetch *f, struct brk_fetch_row *row)
     }
 }
 
-/* Check that no partition is named twice. @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_NO_MEMORY
- */
+/* Check that no partition is listed twice.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_NO_MEMORY */
 static int check_unique_rows(const struct brk_fetch *f, struct sti_err *err)
 {
     const struct brk_partition *few[2 * INLINE_ROWS_MAX] = {NULL}, **seen = few;
@@ -774,7 +773,7 @@ static int check_unique_rows(const struct brk_fetch *f, struct sti_err *err)
             rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "fetch: %s-%d is listed twice",
                              part->topic, part->index);
         }
-        seen[at & (size - 1)] = part; /* NULL, of a row with an error, goes to a free place */
+        seen[at & (size - 1)] = part; /* a failed row stores NULL in a free slot */
     }
     if (seen != few) {
         free((void *)seen);
@@ -782,7 +781,7 @@ static int check_unique_rows(const struct brk_fetch *f, struct sti_err *err)
     return rc;
 }
 
-/* Refuse the call: every row gets the same error. */
+/* Fail every row with STI_E_THROTTLED, and respond. */
 static void fetch_throttle(struct broker *broker, struct sti_fetch *call, const char *reason,
                            uint32_t retry_after_ms)
 {
@@ -813,8 +812,8 @@ static int fetch_reserve(struct broker *broker, const struct sti_fetch *call,
                              "its share of fetch_partitions_max");
 }
 
-/* The checks before the rows are read. Reserves room in flight.
- * @return STI_E_THROTTLED: to be reported in the rows */
+/* Check the request against the quotas and limits, and reserve its rows in the fetch budget. The
+ * caller reports STI_E_THROTTLED in the rows, and returns other errors. */
 static int fetch_enter(struct broker *broker, const struct sti_fetch *call, uint64_t now_us,
                        uint32_t *retry_after_ms, struct sti_err *err)
 {

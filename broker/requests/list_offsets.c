@@ -1,5 +1,5 @@
-/* list_offsets.c -- list offsets: the start and the end of a log, and search by timestamp; and
- * moving the start, which deletes records.
+/* list_offsets.c -- returns the start or end offset of a log, searches by timestamp, and deletes
+ * records.
  *
  * A search reads files, so it runs on the executor. If a partition is still being opened, the
  * request waits for it without a thread.
@@ -29,24 +29,24 @@ struct brk_list_offsets {
     struct brk_await await;
     struct broker *broker;
     struct sti_list_offsets *call;
-    uint32_t next;       /* row */
-    uint32_t authorized; /* rows before this one passed authorization */
+    uint32_t next;       /* the index of the current row */
+    uint32_t authorized; /* rows below this index have been checked for authorization */
     /* The search of row `next`. */
-    struct brk_partition *part; /* with a reference and an open read; NULL: no search */
+    struct brk_partition *part; /* holds a reference and a read; NULL without a search */
     struct sti_storage_partition *store;
-    struct sti_storage_read read; /* of one batch */
+    struct sti_storage_read read; /* reads one batch at a time */
     struct sti_slice slices[STI_FETCH_SLICES_MAX];
     struct sti_err read_err;
     int read_status;
     bool searched;         /* the last batch that was read has been searched */
-    _Atomic int read_step; /* the call of read and its completion: the later one continues */
-    bool deletes, deleted; /* the call deletes records; it has deleted those of row `next` */
+    _Atomic int read_step; /* decides whether search_read or its callback continues */
+    bool deletes, deleted; /* the request is a deletion; the current row's has completed */
     struct brk_deletion deletion;
 };
 
-/* ---- turns --------------------------------------------------------------------------------- */
+/* ---- lanes ----------------------------------------------------------------------------------- */
 
-/* Continue a request on the executor, when it is its turn. The caller must not use it any more. */
+/* Continue a request on the executor when its lane is free. The caller must not use it any more. */
 static void lane_enter(struct brk_list_offsets *o)
 {
     struct broker *broker = o->broker;
@@ -66,7 +66,7 @@ static void lane_enter(struct brk_list_offsets *o)
     }
 }
 
-/* The turn of a request is over: continue the next one of its lane. */
+/* End the turn of a request, and continue the next request of its lane. */
 static void lane_leave(struct broker *broker, struct brk_lane *lane)
 {
     if (lane == NULL) {
@@ -82,7 +82,7 @@ static void lane_leave(struct broker *broker, struct brk_lane *lane)
     }
 }
 
-/* @return true: the turn is over. The request continues later, and the caller must not use it. */
+/* Give up the lane if the turn is over. Returns true if so; the caller must then not use `o`. */
 static bool lane_yield(struct brk_list_offsets *o)
 {
     if (o->lane == NULL || sti_now_us(o->broker->host) < o->turn_ends_us) {
@@ -139,7 +139,7 @@ static void search_begin(struct brk_list_offsets *o, struct brk_partition *part,
     int rc = sti_storage_of(&part->storage)
                  ->offset_for_time(store, row->timestamp_ms, &offset, &found_ms, &row->err);
     if (rc == STI_E_NOT_FOUND || (rc == STI_OK && offset >= end)) {
-        sti_err_clear(&row->err); /* no record that consumers may read */
+        sti_err_clear(&row->err); /* consumers may not read any such record yet */
         search_end(o, STI_OK, -1, -1);
         return;
     }
@@ -151,7 +151,7 @@ static void search_begin(struct brk_list_offsets *o, struct brk_partition *part,
                                         .flags = STI_READ_MEMORY,
                                         .offset = offset,
                                         .end_offset = end,
-                                        .max_bytes = 1, /* the first batch comes whole */
+                                        .max_bytes = 1, /* storage always returns one whole batch */
                                         .slices = o->slices,
                                         .slice_max = STI_FETCH_SLICES_MAX,
                                         .done = search_read_done};
@@ -171,7 +171,7 @@ static void search_read_done(struct sti_storage_read *op, int status, const stru
     }
 }
 
-/* Read one batch. @return false: not yet complete; the task continues when it is */
+/* Read one batch. Returns false if the read is still running; its callback then posts the task. */
 static bool search_read(struct brk_list_offsets *o)
 {
     atomic_store(&o->read_step, 0);
@@ -186,7 +186,7 @@ static bool search_read(struct brk_list_offsets *o)
 }
 
 /* Find the first record in the batch with that timestamp or a later one.
- * @return STI_OK; STI_E_END: none; STI_E_DATA_LOSS, STI_E_NO_MEMORY */
+ * @return STI_OK, STI_E_END (there is none), STI_E_DATA_LOSS, STI_E_NO_MEMORY */
 static int batch_find(const struct sti_storage_read *read, int64_t timestamp_ms,
                       struct sti_record *record, int64_t *next_offset, struct sti_err *err)
 {
@@ -213,7 +213,8 @@ static int batch_find(const struct sti_storage_read *read, int64_t timestamp_ms,
     return rc == STI_OK || rc == STI_E_END || rc == STI_E_NO_MEMORY ? rc : STI_E_DATA_LOSS;
 }
 
-/* If retention has deleted the batch meanwhile, continue at the new start of the log. */
+/* If retention has deleted the batch meanwhile, move the search to the log start and return
+ * true. */
 static bool search_skip_deleted(struct brk_list_offsets *o)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
@@ -226,8 +227,7 @@ static bool search_skip_deleted(struct brk_list_offsets *o)
     return true;
 }
 
-/* Search the batch that was read. If o->part is still set afterwards, the next batch must be read.
- */
+/* Search the batch that was read. If o->part stays set, the next batch must be read. */
 static void search_batch(struct brk_list_offsets *o)
 {
     struct sti_list_offsets_row *row = o->call->rows[o->next];
@@ -289,15 +289,16 @@ static void row_clear(struct sti_list_offsets_row *row)
     row_retry_after(row, 0);
 }
 
-/* @return the partition with a reference, or NULL: the row has its result */
+/* Authorize a row and return its partition, with a reference. Returns NULL if the row has
+ * failed. */
 static struct brk_partition *row_partition(struct brk_list_offsets *o,
                                            struct sti_list_offsets_row *row)
 {
     struct brk_partition *part = NULL;
     int64_t before = row->offset;
     row_clear(row);
-    row->offset = o->deletes ? before : -1; /* what a deletion asks for */
-    if (o->authorized <= o->next) {         /* once, although this runs again after a wait */
+    row->offset = o->deletes ? before : -1; /* for a deletion the offset is an input */
+    if (o->authorized <= o->next) {         /* a wait repeats this function, but not the check */
         row->status = brk_authorize_action(
             o->broker, o->call->request, o->deletes ? STI_OP_DELETE : STI_OP_DESCRIBE,
             STI_RESOURCE_TOPIC, row->topic, o->deletes ? "delete records" : NULL, &row->err);
@@ -318,15 +319,14 @@ static struct brk_partition *row_partition(struct brk_list_offsets *o,
     return part;
 }
 
-/* Only the start of the log is known without the high watermark. */
+/* True unless the row asks only for the log start offset. */
 static bool needs_watermark(const struct brk_list_offsets *o,
                             const struct sti_list_offsets_row *row)
 {
     return o->deletes || row->timestamp_ms != STI_OFFSET_EARLIEST;
 }
 
-/* If o->part is set afterwards, a search was started, or the partition shall delete records. Else
- * the row has its result. */
+/* Process a row. It has its result afterwards, unless o->part is set for a search or deletion. */
 static void row_answer(struct brk_list_offsets *o, struct brk_partition *part,
                        struct sti_list_offsets_row *row)
 {
@@ -366,7 +366,7 @@ static void row_answer(struct brk_list_offsets *o, struct brk_partition *part,
     }
 }
 
-/* The records of row `next` are deleted, or not. */
+/* Store the result of a deletion in the current row, and continue the request. */
 static void deletion_done(struct brk_deletion *deletion, int status, const struct sti_err *err)
 {
     struct brk_list_offsets *o = STI_CONTAINER_OF(deletion, struct brk_list_offsets, deletion);
@@ -381,7 +381,7 @@ static void deletion_done(struct brk_deletion *deletion, int status, const struc
     lane_enter(o);
 }
 
-/* Start row `next`. @return false: it waits for its partition, and `o` must not be used any more */
+/* Start the current row. Returns false if it waits for its partition; `o` must then not be used. */
 static bool row_begin(struct brk_list_offsets *o, struct sti_list_offsets_row *row)
 {
     struct broker *broker = o->broker;
@@ -400,7 +400,7 @@ static bool row_begin(struct brk_list_offsets *o, struct sti_list_offsets_row *r
     return !waits;
 }
 
-/* Continue row `next`. @return false: it waits for something, which will continue it */
+/* Continue the current row. Returns false if it has to wait; a callback then continues it. */
 static bool row_continue(struct brk_list_offsets *o)
 {
     struct sti_list_offsets_row *row = o->call->rows[o->next];
@@ -430,7 +430,7 @@ static bool row_continue(struct brk_list_offsets *o)
 
 /* ---- the call ------------------------------------------------------------------------------ */
 
-/* The client cancelled, or the deadline has passed: end the remaining rows. */
+/* Fail the remaining rows, because the client has disconnected or the deadline has passed. */
 static void fail_remaining_rows(struct brk_list_offsets *o, int status)
 {
     for (; o->next < o->call->row_count; o->next++) {
@@ -470,7 +470,7 @@ static void offsets_resume(struct brk_await *await)
     lane_enter(STI_CONTAINER_OF(await, struct brk_list_offsets, await));
 }
 
-/* The lane of a request; NULL if no row needs a search. */
+/* Return the lane of a request, or NULL if no row needs a search. */
 static struct brk_lane *lane_of(struct broker *broker, const struct sti_list_offsets *call)
 {
     uint64_t connection = call->request == NULL ? 0 : call->request->connection;

@@ -33,7 +33,7 @@ static void produce_unref(struct brk_produce *p)
     }
 }
 
-/* One row has its result, or all rows are queued. */
+/* Decrement `pending`, and respond to the request when it reaches zero. */
 static void produce_row_finished(struct brk_produce *p)
 {
     struct broker *broker = p->broker;
@@ -49,13 +49,13 @@ static void produce_row_finished(struct brk_produce *p)
     brk_timings_produced(p, now);
     struct sti_produce *call = p->call;
     uint64_t cost = p->cost;
-    /* Before the answer: after its last answer the broker may be stopped and freed. */
+    /* Release the budget first, because the broker may be freed after its last response. */
     brk_admission_leave(broker, call->request, cost);
     call->done(call);
     produce_unref(p);
 }
 
-/* A row has its result. Called without locks. */
+/* Store the result of a row. @locks none */
 static void row_done(struct brk_batch *batch, int status, const struct sti_err *err)
 {
     struct brk_produce *p = STI_CONTAINER_OF(batch, struct brk_produce_row, batch)->produce;
@@ -79,7 +79,7 @@ static void row_done(struct brk_batch *batch, int status, const struct sti_err *
     produce_row_finished(p);
 }
 
-/* When the request times out: after timeout_ms, or at its deadline. */
+/* Return the time at which the request times out: after timeout_ms, or at its deadline. */
 static uint64_t produce_due_us(const struct brk_produce *p)
 {
     uint64_t due = p->started_us + (uint64_t)p->call->timeout_ms * 1000u;
@@ -166,7 +166,7 @@ static int batch_submit(struct brk_produce *p, struct brk_batch *batch, bool may
         rc = brk_lookup(broker, in->topic, in->topic_id, in->partition, &batch->part, err);
     }
     if (rc == STI_E_UNKNOWN_TOPIC && brk_id_is_zero(in->topic_id)) {
-        return brk_auto_create(broker, call->request, in->topic, err); /* it is not there yet */
+        return brk_auto_create(broker, call->request, in->topic, err); /* the topic is missing */
     }
     if (rc == STI_E_NOT_LEADER) {
         return brk_not_leader_error(broker, in->topic, in->partition, &batch->row->leader_hint,
@@ -237,7 +237,7 @@ static struct brk_produce *produce_new(struct broker *broker, struct sti_produce
     return p;
 }
 
-/* Refuse the request: every row gets the same error. */
+/* Fail every row with STI_E_THROTTLED, and respond. */
 static void produce_throttle(struct broker *broker, struct sti_produce *call, const char *reason,
                              uint32_t retry_after_ms)
 {
@@ -251,7 +251,7 @@ static void produce_throttle(struct broker *broker, struct sti_produce *call, co
     call->done(call);
 }
 
-/* Check the limits on bytes. @return false: the request was refused and answered */
+/* Check the produce budget and the quota. Returns false if the request was throttled and freed. */
 static bool produce_admit(struct broker *broker, struct brk_produce *p, struct sti_err *err)
 {
     const struct sti_request *request = p->call->request;
@@ -339,7 +339,7 @@ int brk_produce(void *self, struct sti_produce *call, struct sti_err *err)
         }
     }
     if (atomic_load(&p->pending) > 1) {
-        atomic_fetch_add(&p->refs, 1); /* the timer's */
+        atomic_fetch_add(&p->refs, 1); /* the reference of the timeout */
         p->timer_armed = true;
         brk_timeout_start(&broker->timeouts, &p->timeout, produce_due_us(p));
     }

@@ -1,4 +1,4 @@
-/* requests.c -- creating and destroying the state of this folder. */
+/* requests.c -- initializes and destroys the state of this folder. */
 #include "broker/requests/requests.h"
 
 void brk_requests_init(struct broker *broker, const struct brk_requests_conf *conf)

@@ -1,4 +1,4 @@
-/* requests.h -- produce, fetch and list offsets: from the transport's call to its answer. */
+/* requests.h -- the produce, fetch and list offsets requests that transports call. */
 #ifndef STREAMIT_BROKER_REQUESTS_REQUESTS_H
 #define STREAMIT_BROKER_REQUESTS_REQUESTS_H
 
@@ -6,8 +6,8 @@
 #include "broker/topics/topics.h"
 
 enum {
-    BRK_INLINE_ROWS = 4, /* of a request whose appends may run on its thread */
-    BRK_LANES = 4        /* threads that searches by timestamp may use */
+    BRK_INLINE_ROWS = 4, /* the most rows of a produce request that is appended inline */
+    BRK_LANES = 4        /* the most threads that searches by timestamp may use */
 };
 
 struct brk_requests_conf {
@@ -18,25 +18,26 @@ struct brk_requests_conf {
 
 struct brk_list_offsets;
 
-/* Searches by timestamp that take turns: list_offsets.c. @locks lanes_mu */
+/* A queue of searches by timestamp that share one thread: list_offsets.c. @locks lanes_mu */
 struct brk_lane {
-    struct brk_list_offsets *head, *tail; /* waiting */
-    bool busy;                            /* with another one */
+    struct brk_list_offsets *head, *tail; /* the requests that wait for their turn */
+    bool busy;                            /* a request has its turn now */
 };
 
 struct brk_requests {
     const struct brk_requests_conf *conf;
-    pthread_mutex_t parked_mu[BRK_SHARDS]; /* of waiting fetches, by the address of their call */
-    pthread_mutex_t lanes_mu;              /* a leaf */
+    /* For cancelling fetches; chosen by the call's address. */
+    pthread_mutex_t parked_mu[BRK_SHARDS];
+    pthread_mutex_t lanes_mu; /* a leaf */
     struct brk_lane lanes[BRK_LANES];
 };
 
 void brk_requests_init(struct broker *broker, const struct brk_requests_conf *conf);
 void brk_requests_fini(struct broker *broker);
-/* Wake the fetches that wait at a partition: struct brk_partitions_callbacks. */
+/* Wake the fetches that are parked at a partition. This is a callback of broker/partition. */
 void brk_fetch_wake(struct brk_partition *part, enum brk_wake reason);
 
-/* ---- calls of the broker interface: see struct sti_broker ---- */
+/* ---- the broker interface: struct sti_broker documents these calls and their errors ---------- */
 
 int brk_produce(void *self, struct sti_produce *call, struct sti_err *err);
 int brk_fetch(void *self, struct sti_fetch *call, struct sti_err *err);

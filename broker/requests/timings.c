@@ -1,4 +1,4 @@
-/* timings.c -- see timings.h for the story. */
+/* timings.c -- records the time that requests spend in each stage, and logs slow requests. */
 #include "broker/requests/timings.h"
 
 #include <string.h>
@@ -9,8 +9,7 @@ static bool is_slow(const struct broker *broker, uint64_t took_us)
     return limit_ms > 0 && took_us >= (uint64_t)limit_ms * 1000u;
 }
 
-/* Time from the arrival of a request to the broker. 0 if the transport does not tell its arrival.
- */
+/* Return the time from the arrival of a request until the broker got it, or 0 if it is unknown. */
 static uint64_t receive_us(const struct sti_request *request, uint64_t started_us)
 {
     bool known = request != NULL && request->received_us != 0 && request->received_us < started_us;
@@ -22,17 +21,17 @@ static const char *text(const char *maybe)
     return maybe == NULL ? "" : maybe;
 }
 
-enum { STAMPS = 5 }; /* per row: the end of each stage, from ADMIT on */
+enum { STAMPS = 5 }; /* the stages of a row from ADMIT to ACK */
 
-/* The time of each stage of a row. If the row was not acknowledged, its last stage lasted until the
- * end of the request. @return when the row was done */
+/* Compute the time of each stage of a row. If the row was not acknowledged, its last stage lasted
+ * until the end of the request. @return the stamp at which the row was finished */
 static uint32_t row_times(const struct brk_produce_row *row, uint32_t end,
                           uint64_t us[BRK_PRODUCE_STAGES])
 {
     const uint32_t stamps[STAMPS] = {row->batch.stamps.queued, row->batch.stamps.taken,
                                      row->batch.stamps.written, row->batch.stamps.synced,
                                      row->batch.stamps.acked};
-    uint32_t last = 1; /* when the call was taken */
+    uint32_t last = 1; /* the stamp of the start of the request */
     int stage = BRK_PRODUCE_ADMIT;
     memset(us, 0, BRK_PRODUCE_STAGES * sizeof us[0]);
     for (int i = 0; i < STAMPS; i++) {

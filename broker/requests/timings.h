@@ -9,9 +9,9 @@
 
 #include "broker/requests/produce.h"
 
-/* All rows have their results, and `done` has not run yet. */
+/* Record the timings of a produce request. Call it when all rows have results, before `done`. */
 void brk_timings_produced(const struct brk_produce *produce, uint64_t now_us);
-/* The same of a fetch. */
+/* Record the timings of a fetch request, before `done`. */
 void brk_timings_fetched(struct broker *broker, const struct sti_fetch *call, uint64_t started_us,
                          const struct brk_fetch_times *times, uint64_t bytes, uint64_t now_us);
 
