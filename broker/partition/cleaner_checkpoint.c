@@ -13,11 +13,6 @@
 
 static const char file[] = "compaction-point";
 
-static bool has_blobs(const struct brk_partition *part)
-{
-    return (part->storage.vtable->caps & STI_STORAGE_BLOBS) != 0;
-}
-
 /* Parse the four lines of the checkpoint. Returns false if it is invalid. */
 static bool parse(const char *text, struct brk_compacted *out)
 {
@@ -41,10 +36,7 @@ void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition
     void *data = NULL;
     size_t len = 0;
     char text[80] = "";
-    pthread_mutex_lock(&part->mu);
-    bool known = part->compaction.progress.known;
-    pthread_mutex_unlock(&part->mu);
-    if (known || !has_blobs(part)) {
+    if (brk_partition_snapshot(part).compacted.known || !brk_has_blobs(part)) {
         return;
     }
     int rc = sti_storage_of(&part->storage)->blob_get(store, file, &data, &len, NULL);
@@ -74,7 +66,7 @@ int brk_compacted_save(struct brk_partition *part, const struct brk_compacted *p
     int len = snprintf(text, sizeof text, "0\n%" PRId64 "\n%" PRId64 "\n%" PRId64 "\n",
                        progress->end, progress->changed_end, progress->horizon_ms);
     int rc = STI_OK;
-    if (has_blobs(part)) {
+    if (brk_has_blobs(part)) {
         rc = sti_storage_of(&part->storage)->blob_put(part->store, file, text, (size_t)len, err);
     }
     if (rc == STI_OK) {

@@ -67,6 +67,19 @@ bool brk_epochs_diverge(const struct brk_partition *part, int64_t offset, int32_
 
 /* ---- searching the log ----------------------------------------------------------------------- */
 
+static int copy_header(void *arg, const struct sti_batch_header *header)
+{
+    *(struct sti_batch_header *)arg = *header;
+    return 0;
+}
+
+int brk_read_header(struct brk_partition *part, struct sti_storage_partition *store, int64_t offset,
+                    struct sti_batch_header *out, struct sti_err *err)
+{
+    return sti_storage_of(&part->storage)
+        ->headers(store, offset, offset + 1, copy_header, out, err);
+}
+
 struct search {
     struct brk_partition *part;
     struct sti_storage_partition *store; /* the caller keeps it open */
@@ -184,8 +197,7 @@ void brk_epochs_save(struct brk_partition *part, struct sti_storage_partition *s
     pthread_mutex_lock(&part->mu);
     bool unsaved = part->epochs.unsaved;
     pthread_mutex_unlock(&part->mu);
-    if (!unsaved || (part->storage.vtable->caps & STI_STORAGE_BLOBS) == 0 ||
-        brk_epochs_load(part, store, &err) != STI_OK) {
+    if (!unsaved || !brk_has_blobs(part) || brk_epochs_load(part, store, &err) != STI_OK) {
         return;
     }
     pthread_mutex_lock(&part->mu);

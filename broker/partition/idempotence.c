@@ -36,11 +36,6 @@ static uint32_t now_s(const struct brk_partition *part)
     return (uint32_t)(sti_now_us(part->broker->host) / US_PER_S);
 }
 
-static bool has_blobs(const struct brk_partition *part)
-{
-    return (part->storage.vtable->caps & STI_STORAGE_BLOBS) != 0;
-}
-
 /* Update the producer metrics. `before` is the number of producers that they include so far. */
 static void update_metrics(struct brk_partition *part, uint32_t before)
 {
@@ -112,20 +107,6 @@ static int replay_header(void *arg, const struct sti_batch_header *header)
     return producers_note(load->producers, &load->limits, header, header->base_offset, load->now_s);
 }
 
-static int copy_header(void *arg, const struct sti_batch_header *header)
-{
-    *(struct sti_batch_header *)arg = *header;
-    return 0;
-}
-
-/* Read the header of the batch that contains `offset`. */
-static int batch_at(struct brk_partition *part, struct sti_storage_partition *store, int64_t offset,
-                    struct sti_batch_header *out, struct sti_err *err)
-{
-    return sti_storage_of(&part->storage)
-        ->headers(store, offset, offset + 1, copy_header, out, err);
-}
-
 /* Load a snapshot if it matches the log and ends after *end, and advance *end. Errors are ignored,
  * because the state can also be rebuilt from the log. */
 static void load_snapshot(struct load *load, int file, int64_t *end)
@@ -142,7 +123,7 @@ static void load_snapshot(struct load *load, int file, int64_t *end)
     }
     free(data);
     if (rc == STI_OK && to.offset > *end && to.offset <= part->append.next_offset &&
-        batch_at(part, part->store, to.offset - 1, &last, NULL) == STI_OK &&
+        brk_read_header(part, part->store, to.offset - 1, &last, NULL) == STI_OK &&
         sti_batch_last_offset(&last) == to.offset - 1 && last.leader_epoch == to.leader_epoch &&
         last.crc == to.crc) {
         producers_move(load->producers, &found);
@@ -161,7 +142,7 @@ static int load_state(struct brk_partition *part, struct sti_err *err)
     uint32_t before = producers->count;
     producers_clear(producers);
     part->producers.saved_end = -1;
-    if (has_blobs(part)) {
+    if (brk_has_blobs(part)) {
         load_snapshot(&load, 0, &end);
         load_snapshot(&load, 1, &end);
     }
@@ -222,7 +203,7 @@ static bool make_snapshot(struct brk_partition *part, struct sti_storage_partiti
     struct sti_batch_header last;
     int64_t synced = atomic_load(&part->offsets.synced_end),
             high = atomic_load(&part->offsets.high_watermark);
-    if (batch_at(part, store, end.offset - 1, &last, NULL) != STI_OK) {
+    if (brk_read_header(part, store, end.offset - 1, &last, NULL) != STI_OK) {
         return false;
     }
     end.leader_epoch = last.leader_epoch;
@@ -254,7 +235,7 @@ void brk_producers_save(struct brk_partition *part)
     const struct sti_host *host = part->broker->host;
     struct snapshot_job snapshot;
     struct sti_err err;
-    if (!has_blobs(part)) {
+    if (!brk_has_blobs(part)) {
         part->producers.behind = 0;
     } else if (!part->producers.complete) {
         sti_err_clear(&err);
@@ -282,7 +263,7 @@ void brk_producers_close(struct brk_partition *part)
     struct snapshot_job snapshot;
     if (part->close.store != NULL && !part->close.remove && part->producers.complete &&
         part->producers.known.count > 0 && part->producers.behind >= SAVE_AT_CLOSE &&
-        has_blobs(part) && make_snapshot(part, part->close.store, &snapshot)) {
+        brk_has_blobs(part) && make_snapshot(part, part->close.store, &snapshot)) {
         write_snapshot(&snapshot);
     }
     brk_producers_invalidate(part);
@@ -303,7 +284,7 @@ static int answer_duplicate(struct brk_partition *part, struct brk_batch *batch,
     entry->last_offset = first + batch->header.last_offset_delta;
     /* An original in the current append has the same epoch and time as the duplicate. */
     if (first < part->append.next_offset &&
-        batch_at(part, part->store, first, &found, NULL) == STI_OK) {
+        brk_read_header(part, part->store, first, &found, NULL) == STI_OK) {
         entry->leader_epoch = found.leader_epoch;
         entry->max_timestamp = found.max_timestamp;
         batch->header.attributes = found.attributes;

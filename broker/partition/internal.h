@@ -48,6 +48,12 @@ static inline void brk_wake_fetches(struct brk_partition *part, enum brk_wake re
     part->broker->partitions->callbacks->wake(part, reason);
 }
 
+/* True if storage can keep small files beside the log. */
+static inline bool brk_has_blobs(const struct brk_partition *part)
+{
+    return (part->storage.vtable->caps & STI_STORAGE_BLOBS) != 0;
+}
+
 /* Return the vtable of the replication plugin. */
 static inline const struct sti_replication *brk_replication(const struct broker *broker)
 {
@@ -102,6 +108,9 @@ void brk_epochs_changed(struct brk_partition *part, int32_t last_epoch);
  * *found, like Kafka's OffsetForLeaderEpoch. If there is none, return the log start and store -1.
  * @locks part->mu held, and brk_epochs_known is true */
 int64_t brk_epochs_end(const struct brk_partition *part, int32_t epoch, int32_t *found);
+/* Read the header of the batch that contains `offset`. @return as storage's `headers` */
+int brk_read_header(struct brk_partition *part, struct sti_storage_partition *store, int64_t offset,
+                    struct sti_batch_header *out, struct sti_err *err);
 /* Write the epoch checkpoint if it is out of date. Blocks; the caller keeps `store` open. */
 void brk_epochs_save(struct brk_partition *part, struct sti_storage_partition *store);
 /* Lower the cleaner checkpoint to `offset`, and cancel a running compaction. Call it before
@@ -205,8 +214,6 @@ uint64_t brk_retention_tick(void *ctx);
 
 /* ---- isr.c, replica_verify.c, replica.c, repair.c -------------------------------------------- */
 
-/* Initialize the queue of ISR changes. */
-void brk_isr_init(struct brk_isr_changes *all);
 /* Implements change_isr of struct sti_replication_ops. */
 int brk_isr_change(void *ctx, struct sti_isr_change *op);
 /* Implements digest of struct sti_replication_ops. */

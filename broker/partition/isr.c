@@ -16,7 +16,7 @@
 enum { ROWS_MAX = 4000 };
 
 struct brk_isr_change {
-    struct brk_isr_change *next;
+    struct list_node node;
     struct sti_isr_change *op;  /* borrowed from the plugin until `done` */
     struct brk_partition *part; /* holds a reference */
     int32_t leader_epoch;
@@ -77,13 +77,11 @@ static void changes_done(struct brk_proposal *proposal, int status, const struct
     struct broker *broker = proposal->broker;
     struct brk_isr_changes *all = &broker->partitions->isr;
     const struct cat_image *image = cat_get(broker->catalog);
-    struct brk_isr_change *sent = all->sent;
-    bool single = sent->next == NULL;
-    while (sent != NULL) {
-        struct brk_isr_change *change = sent;
+    bool single = list_first(&all->sent) == list_last(&all->sent);
+    LIST_FOR_EACH_SAFE (change, &all->sent, struct brk_isr_change, node) {
         struct sti_err reason = *err;
         int rc = status == STI_OK || single ? status : change_status(image, change, status);
-        sent = change->next;
+        list_remove(&change->node);
         if (rc != status) {
             sti_err_set(&reason, rc, "the in-sync replicas were not changed: %s",
                         sti_status_text(rc));
@@ -99,10 +97,13 @@ static void changes_done(struct brk_proposal *proposal, int status, const struct
     changes_send(broker);
 }
 
-static uint8_t *changes_encode(const struct brk_isr_change *first, uint32_t count, size_t *len)
+static uint8_t *changes_encode(const struct list *changes, uint32_t count, size_t *len)
 {
     struct cat_isr *rows = calloc(count, sizeof *rows), *row = rows;
-    for (const struct brk_isr_change *c = first; rows != NULL && c != NULL; c = c->next) {
+    if (rows == NULL) {
+        return NULL;
+    }
+    LIST_FOR_EACH (c, changes, struct brk_isr_change, node) {
         *row++ = (struct cat_isr){.id = c->part->topic_id,
                                   .partition = c->part->index,
                                   .partition_epoch = c->op->partition_epoch,
@@ -113,7 +114,7 @@ static uint8_t *changes_encode(const struct brk_isr_change *first, uint32_t coun
                                   .lost = c->op->lost,
                                   .lost_count = c->op->lost_count};
     }
-    uint8_t *command = rows == NULL ? NULL : cat_encode_isr(rows, count, len);
+    uint8_t *command = cat_encode_isr(rows, count, len);
     free(rows);
     return command;
 }
@@ -124,22 +125,14 @@ static void changes_send(struct broker *broker)
     struct brk_isr_changes *all = &broker->partitions->isr;
     uint32_t count = 0;
     pthread_mutex_lock(&all->mu);
-    struct brk_isr_change **end = &all->waiting;
-    while (*end != NULL && count < ROWS_MAX) {
-        end = &(*end)->next;
-        count++;
-    }
-    all->sent = all->waiting;
-    all->waiting = *end;
-    *end = NULL;
-    if (all->waiting == NULL) {
-        all->waiting_end = &all->waiting;
+    for (; !list_is_empty(&all->waiting) && count < ROWS_MAX; count++) {
+        list_push_back(&all->sent, list_pop_front(&all->waiting));
     }
     all->busy = count > 0;
     pthread_mutex_unlock(&all->mu);
     if (count > 0) {
         size_t len = 0;
-        uint8_t *command = changes_encode(all->sent, count, &len);
+        uint8_t *command = changes_encode(&all->sent, count, &len);
         all->proposal.done = changes_done;
         brk_propose(broker, &all->proposal, 0, command, len);
     }
@@ -162,17 +155,10 @@ int brk_isr_change(void *ctx, struct sti_isr_change *op)
     pthread_mutex_lock(&all->mu);
     bool send = !all->busy;
     all->busy = true;
-    *all->waiting_end = change;
-    all->waiting_end = &change->next;
+    list_push_back(&all->waiting, &change->node);
     pthread_mutex_unlock(&all->mu);
     if (send) {
         changes_send(broker);
     }
     return STI_OK;
-}
-
-void brk_isr_init(struct brk_isr_changes *all)
-{
-    pthread_mutex_init(&all->mu, NULL);
-    all->waiting_end = &all->waiting;
 }

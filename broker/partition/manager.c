@@ -12,7 +12,7 @@ void brk_partitions_init(struct broker *broker, const struct brk_partitions_conf
     }
     pthread_mutex_init(&parts->offline_mu, NULL);
     pthread_mutex_init(&parts->epoch_bump.mu, NULL);
-    brk_isr_init(&parts->isr);
+    pthread_mutex_init(&parts->isr.mu, NULL);
     brk_open_queue_init(broker);
     brk_clock_init(broker);
     brk_ticker_init(&parts->reopening, broker->host, brk_reopen_run, broker);

@@ -23,8 +23,7 @@
 
 /* An entry in the list of offline partitions. /ready shows the first one. */
 struct brk_offline {
-    struct brk_offline *next;
-    const struct brk_partition *part; /* only a key; never dereferenced */
+    struct list_node node;
     char text[144];
 };
 
@@ -32,60 +31,52 @@ struct brk_offline {
 static void offline_add(struct brk_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    struct broker *broker = part->broker;
-    struct brk_offline *node = calloc(1, sizeof *node);
+    struct brk_partitions *parts = part->broker->partitions;
+    struct brk_offline *entry = part->health.listed = calloc(1, sizeof *entry);
     struct sti_err reason;
-    atomic_fetch_add(&broker->partitions->offline, 1);
-    if (node == NULL) {
+    atomic_fetch_add(&parts->offline, 1);
+    if (entry == NULL) {
         return; /* the partition is counted, but its reason is not shown */
     }
     brk_partition_offline_reason(part, &reason);
-    node->part = part;
-    snprintf(node->text, sizeof node->text, "%.143s", reason.msg);
-    pthread_mutex_lock(&broker->partitions->offline_mu);
-    if (broker->partitions->offline_list == NULL) {
-        broker->partitions->offline_list = node;
-    } else { /* keep the earliest failure at the front */
-        node->next = broker->partitions->offline_list->next;
-        broker->partitions->offline_list->next = node;
-    }
-    pthread_mutex_unlock(&broker->partitions->offline_mu);
+    snprintf(entry->text, sizeof entry->text, "%.143s", reason.msg);
+    pthread_mutex_lock(&parts->offline_mu);
+    struct list_node *first = list_first(&parts->offline_list); /* stays first */
+    list_insert_after(first != NULL ? first : list_sentinel(&parts->offline_list), &entry->node);
+    pthread_mutex_unlock(&parts->offline_mu);
 }
 
-static void offline_remove(const struct brk_partition *part)
+static void offline_remove(struct brk_partition *part)
 {
-    struct broker *broker = part->broker;
-    struct brk_offline *removed = NULL, **at = &broker->partitions->offline_list;
-    pthread_mutex_lock(&broker->partitions->offline_mu);
-    while (*at != NULL && (*at)->part != part) {
-        at = &(*at)->next;
+    struct brk_partitions *parts = part->broker->partitions;
+    if (part->health.listed != NULL) {
+        pthread_mutex_lock(&parts->offline_mu);
+        list_remove(&part->health.listed->node);
+        pthread_mutex_unlock(&parts->offline_mu);
+        free(part->health.listed);
+        part->health.listed = NULL;
     }
-    if (*at != NULL) {
-        removed = *at;
-        *at = removed->next;
-    }
-    pthread_mutex_unlock(&broker->partitions->offline_mu);
-    free(removed);
-    atomic_fetch_sub(&broker->partitions->offline, 1);
+    atomic_fetch_sub(&parts->offline, 1);
 }
 
 void brk_offline_report(struct broker *broker)
 {
+    struct brk_partitions *parts = broker->partitions;
     char detail[320];
     uint32_t offline;
     /* Another thread may report at the same time. Repeat until the reported count is current. */
     do {
-        offline = atomic_load(&broker->partitions->offline);
-        pthread_mutex_lock(&broker->partitions->offline_mu);
+        offline = atomic_load(&parts->offline);
+        pthread_mutex_lock(&parts->offline_mu);
+        const struct brk_offline *first =
+            LIST_OBJECT(list_first(&parts->offline_list), struct brk_offline, node);
         snprintf(detail, sizeof detail, "%u partitions are offline and take no appends: %s",
-                 offline,
-                 broker->partitions->offline_list == NULL ? "see the log"
-                                                          : broker->partitions->offline_list->text);
-        pthread_mutex_unlock(&broker->partitions->offline_mu);
+                 offline, first == NULL ? "see the log" : first->text);
+        pthread_mutex_unlock(&parts->offline_mu);
         broker->host->health(broker->host->ctx, "offline_partitions",
                              offline == 0 ? STI_HEALTH_OK : STI_HEALTH_DEGRADED, detail);
         sti_metric_set(broker->metrics.partitions_offline, offline);
-    } while (offline != atomic_load(&broker->partitions->offline));
+    } while (offline != atomic_load(&parts->offline));
 }
 
 void brk_partition_set_state(struct brk_partition *part, int state, const struct sti_err *reason)
@@ -186,9 +177,7 @@ static void on_damaged(void *ctx, const struct sti_err *err)
 static int on_recovering(void *ctx, uint64_t bytes)
 {
     struct brk_partition *part = ctx;
-    pthread_mutex_lock(&part->mu);
-    bool closed = part->close.requested;
-    pthread_mutex_unlock(&part->mu);
+    bool closed = brk_partition_snapshot(part).closing;
     brk_open_queue_add_bytes(part, bytes);
     return closed ? 1 : 0;
 }

@@ -48,9 +48,10 @@ struct brk_counts {
 
 /* The proposed changes of in-sync replicas: isr.c. */
 struct brk_isr_changes {
-    pthread_mutex_t mu;                                   /* a leaf */
-    bool busy;                                            /* a command is in flight. @locks mu */
-    struct brk_isr_change *waiting, **waiting_end, *sent; /* @locks mu */
+    pthread_mutex_t mu;  /* a leaf */
+    bool busy;           /* a command is in flight. @locks mu */
+    struct list waiting; /* changes for the next command. @locks mu */
+    struct list sent;    /* changes in the command that is in flight */
     struct brk_proposal proposal;
 };
 
@@ -152,7 +153,7 @@ struct brk_partitions {
     struct brk_clock clock;
     _Atomic uint32_t offline;
     pthread_mutex_t offline_mu;
-    struct brk_offline *offline_list; /* starts with the earliest failure. @locks offline_mu */
+    struct list offline_list; /* starts with the earliest failure. @locks offline_mu */
     struct brk_epoch_bump epoch_bump;
     _Atomic bool unsaved; /* the last records of a closed partition may be lost */
     _Atomic uint64_t warned_clients[BRK_WARNED_CLIENTS];
@@ -348,6 +349,7 @@ struct brk_partition {
 
     struct {
         struct sti_err *offline_reason; /* allocated when the partition first goes offline */
+        struct brk_offline *listed;     /* the entry in offline_list, or NULL */
         int offline_code;               /* the code of the reason, even if that allocation fails */
         int32_t reported_epoch; /* the partition epoch in which a failure was last reported */
         uint64_t retry_us;      /* no reopen or repair starts before this time */

@@ -345,21 +345,14 @@ static void reload_offsets(struct brk_partition *part)
     brk_replication_notify(part);
 }
 
-static int store_base_offset(void *arg, const struct sti_batch_header *header)
-{
-    *(int64_t *)arg = header->base_offset;
-    return 0;
-}
-
 /* Prepare a truncation below the high watermark. Compaction may have merged batches there, so *end
  * is rounded down to the start of a batch. @thread strand, with the log held */
 static int truncate_committed(struct brk_partition *part, int64_t *end, struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    int64_t start = *end;
-    int rc = sti_storage_of(&part->storage)
-                 ->headers(part->store, *end, *end + 1, store_base_offset, &start, err);
-    *end = MIN(start, *end);
+    struct sti_batch_header header = {.base_offset = *end};
+    int rc = brk_read_header(part, part->store, *end, &header, err);
+    *end = MIN(header.base_offset, *end);
     return rc == STI_OK || rc == STI_E_DATA_LOSS ? brk_compacted_truncate(part, *end, err) : rc;
 }
 

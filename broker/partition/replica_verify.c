@@ -66,11 +66,8 @@ static int digest_compute(const struct brk_partition *part, struct sti_storage_p
 static int64_t first_offset(struct brk_partition *part, struct sti_storage_partition *store)
 {
     brk_compacted_load(part, store);
-    pthread_mutex_lock(&part->mu);
-    int64_t start = atomic_load(&part->offsets.log_start),
-            changed = part->compaction.progress.changed_end;
-    pthread_mutex_unlock(&part->mu);
-    return MAX(start, changed);
+    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    return MAX(snapshot.log_start, snapshot.compacted.changed_end);
 }
 
 int brk_verify_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part *op)

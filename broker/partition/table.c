@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "broker/partition/internal.h"
+#include "lib/base/buffer.h"
 #include "lib/base/hash.h"
 
 void brk_table_clear(struct broker *broker)
@@ -161,30 +162,21 @@ static int compare_names(const void *a, const void *b)
 
 int64_t brk_table_all(struct broker *broker, struct brk_topic ***out)
 {
-    size_t count = 0, capacity = 0;
-    struct brk_topic **all = NULL;
+    struct buffer all = {0};
     for (int i = 0; i < BRK_SHARDS; i++) {
         struct brk_table_shard *shard = &broker->partitions->table[i];
         pthread_rwlock_rdlock(&shard->lock);
         for (struct brk_topic *topic = shard->topics; topic != NULL; topic = topic->next) {
-            if (count == capacity) {
-                size_t grown = capacity == 0 ? 64 : capacity * 2;
-                struct brk_topic **more = realloc(all, grown * sizeof(*all));
-                if (more == NULL) {
-                    break; /* out of memory: the result is incomplete */
-                }
-                all = more;
-                capacity = grown;
-            }
-            atomic_fetch_add_explicit(&topic->refs, 1, memory_order_relaxed);
-            all[count++] = topic;
+            buffer_put(&all, (void *)&topic, sizeof(struct brk_topic *));
+            atomic_fetch_add_explicit(&topic->refs, all.failed ? 0 : 1, memory_order_relaxed);
         }
         pthread_rwlock_unlock(&shard->lock);
     }
-    if (all != NULL) {
-        qsort(all, count, sizeof(*all), compare_names);
+    size_t count = all.len / sizeof(struct brk_topic *);
+    if (count > 0) {
+        qsort(all.data, count, sizeof(struct brk_topic *), compare_names);
     }
-    *out = all;
+    *out = (struct brk_topic **)(void *)all.data;
     return (int64_t)count;
 }
 

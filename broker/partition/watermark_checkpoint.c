@@ -15,6 +15,7 @@
 #include <string.h>
 
 #include "broker/partition/internal.h"
+#include "lib/base/buffer.h"
 #include "streamit/internal/cluster.pb-c.h"
 
 static const char note_name[] = "watermarks";
@@ -103,47 +104,30 @@ struct mark {
     uint8_t id[16];
 };
 
-/* The rows of a checkpoint, one for each local partition. */
-struct marks {
-    struct mark *all;
-    size_t count, capacity;
-    bool failed;
-};
-
-static void mark_add(struct brk_partition *part, void *arg)
+/* Append the struct mark of a partition to a buffer. */
+static void mark_add(struct brk_partition *part, void *marks)
 {
-    struct marks *marks = arg;
-    if (marks->count == marks->capacity) {
-        size_t capacity = marks->capacity * 2 + 64;
-        struct mark *grown = realloc(marks->all, capacity * sizeof *grown);
-        if (grown == NULL) {
-            marks->failed = true;
-            return;
-        }
-        marks->all = grown;
-        marks->capacity = capacity;
-    }
-    struct mark *mark = &marks->all[marks->count++];
-    streamit__internal__mark__init(&mark->row);
-    memcpy(mark->id, part->topic_id, sizeof mark->id);
-    mark->row.partition = part->index;
-    mark->row.high_watermark = atomic_load(&part->offsets.high_watermark);
-    pthread_mutex_lock(&part->mu);
-    mark->row.partition_epoch = part->role->partition_epoch;
-    mark->row.last_epoch = part->epochs.last;
-    pthread_mutex_unlock(&part->mu);
+    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    struct mark mark = {.row = STREAMIT__INTERNAL__MARK__INIT};
+    memcpy(mark.id, part->topic_id, sizeof mark.id);
+    mark.row.partition = part->index;
+    mark.row.high_watermark = snapshot.high_watermark;
+    mark.row.partition_epoch = snapshot.partition_epoch;
+    mark.row.last_epoch = snapshot.last_epoch;
+    buffer_put(marks, &mark, sizeof mark);
 }
 
 static int checkpoint_write(struct broker *broker, struct sti_err *err)
 {
     Streamit__Internal__Marks note = STREAMIT__INTERNAL__MARKS__INIT;
-    struct marks marks = {.all = NULL};
+    struct buffer marks = {0};
     uint8_t *data = NULL;
     size_t len = 0;
     brk_table_visit(broker, mark_add, &marks);
-    note.rows = marks.failed ? NULL : calloc(marks.count + 1, sizeof(void *));
-    for (; note.rows != NULL && note.n_rows < marks.count; note.n_rows++) {
-        struct mark *mark = &marks.all[note.n_rows];
+    size_t count = marks.len / sizeof(struct mark);
+    note.rows = marks.failed ? NULL : calloc(count + 1, sizeof(void *));
+    for (; note.rows != NULL && note.n_rows < count; note.n_rows++) {
+        struct mark *mark = (struct mark *)(void *)marks.data + note.n_rows;
         mark->row.topic_id = (ProtobufCBinaryData){.len = sizeof mark->id, .data = mark->id};
         note.rows[note.n_rows] = &mark->row;
     }
@@ -159,7 +143,7 @@ static int checkpoint_write(struct broker *broker, struct sti_err *err)
     }
     free(data);
     free(note.rows);
-    free(marks.all);
+    free(marks.data);
     return rc;
 }
 

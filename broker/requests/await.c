@@ -33,11 +33,10 @@ void brk_await_init(struct brk_await *await, struct broker *broker, uint64_t due
 bool brk_await_partition(struct brk_await *await, struct brk_partition *part, bool watermark)
 {
     const struct sti_host *host = await->broker->host;
-    pthread_mutex_lock(&part->mu);
-    bool opening = part->state == BRK_PART_OPENING;
-    bool unknown = watermark && part->state == BRK_PART_ONLINE && part->leads &&
-                   !atomic_load(&part->offsets.high_known);
-    pthread_mutex_unlock(&part->mu);
+    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    bool opening = snapshot.state == BRK_PART_OPENING;
+    bool unknown =
+        watermark && snapshot.state == BRK_PART_ONLINE && snapshot.leads && !snapshot.high_known;
     if (!opening && !unknown) {
         return false;
     }

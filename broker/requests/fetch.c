@@ -535,15 +535,14 @@ static void refresh_log_start(struct brk_partition *part, struct sti_storage_par
  * become the leader, so the error is retriable. */
 static int corruption_status(struct brk_partition *part, int64_t offset, struct sti_err *err)
 {
-    pthread_mutex_lock(&part->mu);
-    bool has_followers = part->leads && part->role->isr_count > 1;
-    pthread_mutex_unlock(&part->mu);
-    return has_followers
-               ? sti_err_set(
-                     err, STI_E_UNAVAILABLE,
-                     "%s-%d is corrupted at offset %lld on this node: another replica takes over",
-                     part->topic, part->index, (long long)offset)
-               : STI_E_DATA_LOSS;
+    struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
+    if (snapshot.leads && snapshot.isr_count > 1) {
+        return sti_err_set(
+            err, STI_E_UNAVAILABLE,
+            "%s-%d is corrupted at offset %lld on this node: another replica takes over",
+            part->topic, part->index, (long long)offset);
+    }
+    return STI_E_DATA_LOSS;
 }
 
 static void read_done(struct sti_storage_read *op, int status, const struct sti_err *err)

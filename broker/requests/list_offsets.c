@@ -23,8 +23,8 @@ enum { LANE_TURN_US = 1000 };
 
 struct brk_list_offsets {
     struct sti_task task;
-    struct brk_lane *lane;              /* NULL: no row needs a search */
-    struct brk_list_offsets *lane_next; /* in the queue of the lane. @locks lanes_mu */
+    struct brk_lane *lane; /* NULL: no row needs a search */
+    struct list_node node; /* in the queue of the lane. @locks lanes_mu */
     uint64_t turn_ends_us;
     struct brk_await await;
     struct broker *broker;
@@ -56,9 +56,7 @@ static void lane_enter(struct brk_list_offsets *o)
     if (lane != NULL && !lane->busy) {
         lane->busy = now = true;
     } else if (lane != NULL) {
-        o->lane_next = NULL;
-        *(lane->head != NULL ? &lane->tail->lane_next : &lane->head) = o;
-        lane->tail = o;
+        list_push_back(&lane->waiting, &o->node);
     }
     pthread_mutex_unlock(&broker->requests->lanes_mu);
     if (now) {
@@ -73,12 +71,12 @@ static void lane_leave(struct broker *broker, struct brk_lane *lane)
         return;
     }
     pthread_mutex_lock(&broker->requests->lanes_mu);
-    struct brk_list_offsets *next = lane->head;
+    struct list_node *next = list_pop_front(&lane->waiting);
     lane->busy = next != NULL;
-    lane->head = next != NULL ? next->lane_next : NULL;
     pthread_mutex_unlock(&broker->requests->lanes_mu);
     if (next != NULL) {
-        broker->host->post(broker->host->ctx, &next->task);
+        broker->host->post(broker->host->ctx,
+                           &STI_CONTAINER_OF(next, struct brk_list_offsets, node)->task);
     }
 }
 
@@ -330,32 +328,26 @@ static bool needs_watermark(const struct brk_list_offsets *o,
 static void row_answer(struct brk_list_offsets *o, struct brk_partition *part,
                        struct sti_list_offsets_row *row)
 {
-    pthread_mutex_lock(&part->mu);
-    row->leader_epoch = part->role->leader_epoch;
-    row->status = brk_role_check_serving(part, -1, &row->err);
-    if (row->status == STI_OK && part->store != NULL && needs_watermark(o, row) &&
-        !atomic_load(&part->offsets.high_known)) {
+    struct brk_partition_snapshot snapshot;
+    row->status = brk_partition_check_serving(part, -1, &snapshot, &row->err);
+    row->leader_epoch = snapshot.leader_epoch;
+    if (row->status != STI_OK) {
+        return;
+    }
+    if (snapshot.readable && needs_watermark(o, row) && !snapshot.high_known) {
         row->status =
             sti_err_set(&row->err, STI_E_UNAVAILABLE,
                         "%s-%d: the new leader does not know the high watermark yet; try again",
                         part->topic, part->index);
-    }
-    pthread_mutex_unlock(&part->mu);
-    if (row->status != STI_OK) {
-        return;
-    }
-    if (o->deletes) {
+    } else if (o->deletes) {
         brk_partition_ref(part);
         o->part = part;
     } else if (row->timestamp_ms >= 0) {
         search_begin(o, part, row);
     } else if (row->timestamp_ms == STI_OFFSET_LATEST || row->timestamp_ms == STI_OFFSET_EARLIEST) {
-        struct sti_storage_partition *store = brk_partition_read_begin(part);
-        if (store != NULL) {
-            row->offset = row->timestamp_ms == STI_OFFSET_LATEST
-                              ? atomic_load(&part->offsets.high_watermark)
-                              : atomic_load(&part->offsets.log_start);
-            brk_partition_read_end(part);
+        if (snapshot.readable) {
+            bool latest = row->timestamp_ms == STI_OFFSET_LATEST;
+            row->offset = latest ? snapshot.high_watermark : snapshot.log_start;
         } else {
             row_not_open(part, row);
         }

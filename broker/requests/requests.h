@@ -16,12 +16,10 @@ struct brk_requests_conf {
     int64_t fetch_bytes_max, fetch_wait_max_ms;
 };
 
-struct brk_list_offsets;
-
 /* A queue of searches by timestamp that share one thread: list_offsets.c. @locks lanes_mu */
 struct brk_lane {
-    struct brk_list_offsets *head, *tail; /* the requests that wait for their turn */
-    bool busy;                            /* a request has its turn now */
+    struct list waiting; /* the requests that wait for their turn */
+    bool busy;           /* a request has its turn now */
 };
 
 struct brk_requests {

@@ -16,10 +16,9 @@ static uint64_t receive_us(const struct sti_request *request, uint64_t started_u
     return known ? started_us - request->received_us : 0;
 }
 
-static const char *text(const char *maybe)
-{
-    return maybe == NULL ? "" : maybe;
-}
+/* A text field of a request for the log; empty if the request or the field is NULL. */
+#define REQUEST_TEXT(request, field)                                                               \
+    ((request) == NULL || (request)->field == NULL ? "" : (request)->field)
 
 enum { STAMPS = 5 }; /* the stages of a row from ADMIT to ACK */
 
@@ -75,15 +74,14 @@ static void log_produce(const struct brk_produce *p, const struct brk_produce_ro
     const struct sti_request *request = p->call->request;
     const struct sti_produce_row *row = slowest->batch.row;
     sti_log(host, STI_LOG_WARN, "slow_request", "slow produce request",
-            STI_F_STR("trace_id", request == NULL ? "" : text(request->trace_id)),
-            STI_F_STR("call", "produce"),
-            STI_F_STR("client_id", request == NULL ? "" : text(request->client_id)),
-            STI_F_STR("principal", request == NULL ? "" : text(request->principal)),
-            STI_F_STR("peer", request == NULL ? "" : text(request->peer)),
-            STI_F_STR("listener", request == NULL ? "" : text(request->listener)),
-            STI_F_STR("topic", row->topic), STI_F_INT("partition", row->partition),
-            STI_F_UINT("partitions", p->row_count), STI_F_UINT("bytes", p->bytes),
-            STI_F_INT("acks", p->call->acks), STI_F_STR("status", sti_status_name(row->status)),
+            STI_F_STR("trace_id", REQUEST_TEXT(request, trace_id)), STI_F_STR("call", "produce"),
+            STI_F_STR("client_id", REQUEST_TEXT(request, client_id)),
+            STI_F_STR("principal", REQUEST_TEXT(request, principal)),
+            STI_F_STR("peer", REQUEST_TEXT(request, peer)),
+            STI_F_STR("listener", REQUEST_TEXT(request, listener)), STI_F_STR("topic", row->topic),
+            STI_F_INT("partition", row->partition), STI_F_UINT("partitions", p->row_count),
+            STI_F_UINT("bytes", p->bytes), STI_F_INT("acks", p->call->acks),
+            STI_F_STR("status", sti_status_name(row->status)),
             STI_F_DOUBLE("total_ms", ms(took_us)),
             STI_F_DOUBLE("receive_ms", ms(us[BRK_PRODUCE_RECEIVE])),
             STI_F_DOUBLE("admit_ms", ms(us[BRK_PRODUCE_ADMIT])),
@@ -131,15 +129,13 @@ static void log_fetch(const struct broker *broker, const struct sti_fetch *call,
         }
     }
     sti_log(broker->host, STI_LOG_WARN, "slow_request", "slow fetch request",
-            STI_F_STR("trace_id", request == NULL ? "" : text(request->trace_id)),
-            STI_F_STR("call", "fetch"),
-            STI_F_STR("client_id", request == NULL ? "" : text(request->client_id)),
-            STI_F_STR("principal", request == NULL ? "" : text(request->principal)),
-            STI_F_STR("peer", request == NULL ? "" : text(request->peer)),
-            STI_F_STR("listener", request == NULL ? "" : text(request->listener)),
-            STI_F_STR("topic", row->topic), STI_F_INT("partition", row->partition),
-            STI_F_UINT("partitions", call->row_count), STI_F_UINT("bytes", bytes),
-            STI_F_STR("status", sti_status_name(row->status)),
+            STI_F_STR("trace_id", REQUEST_TEXT(request, trace_id)), STI_F_STR("call", "fetch"),
+            STI_F_STR("client_id", REQUEST_TEXT(request, client_id)),
+            STI_F_STR("principal", REQUEST_TEXT(request, principal)),
+            STI_F_STR("peer", REQUEST_TEXT(request, peer)),
+            STI_F_STR("listener", REQUEST_TEXT(request, listener)), STI_F_STR("topic", row->topic),
+            STI_F_INT("partition", row->partition), STI_F_UINT("partitions", call->row_count),
+            STI_F_UINT("bytes", bytes), STI_F_STR("status", sti_status_name(row->status)),
             STI_F_DOUBLE("total_ms", ms(received + read + times->wait_us)),
             STI_F_DOUBLE("receive_ms", ms(received)), STI_F_DOUBLE("read_ms", ms(read)),
             STI_F_DOUBLE("wait_ms", ms(times->wait_us)));
