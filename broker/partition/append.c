@@ -15,8 +15,7 @@
  * append.active is set before the strand is entered, so a task that holds the log waits for an
  * inline append too. An inline append that would block is deferred to the strand.
  *
- * A timeout can cancel a batch that is QUEUED or WAITING. While it is APPENDING, storage uses its
- * bytes.
+ * A timeout can cancel a batch that is QUEUED or WAITING. Storage uses an APPENDING batch.
  */
 #include <stdlib.h>
 #include <string.h>

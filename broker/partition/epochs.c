@@ -1,8 +1,7 @@
 /* epochs.c -- finds where the leader epochs of a log start and end.
  *
  * A consumer or follower sends the epoch of the last batch that it has read. If that epoch ends in
- * this log before the reader's offset, the logs diverge: records were lost, and their offsets were
- * reused.
+ * this log before the reader's offset, the logs diverge: offsets of lost records were reused.
  *
  * Each batch contains its epoch, and epochs never decrease. So a binary search finds the start of
  * an epoch by reading about 30 headers. The table is cached until the next epoch starts. Most
@@ -64,8 +63,6 @@ bool brk_epochs_diverge(const struct brk_partition *part, int64_t offset, int32_
     *end = brk_epochs_end(part, last_epoch, epoch);
     return *end < offset;
 }
-
-/* ---- searching the log ----------------------------------------------------------------------- */
 
 static int copy_header(void *arg, const struct sti_batch_header *header)
 {
@@ -186,8 +183,6 @@ int brk_epochs_load(struct brk_partition *part, struct sti_storage_partition *st
                              part->topic, part->index)
                : rc;
 }
-
-/* ---- the checkpoint file --------------------------------------------------------------------- */
 
 void brk_epochs_save(struct brk_partition *part, struct sti_storage_partition *store)
 {

@@ -74,8 +74,7 @@ int brk_role_check_leader(const struct brk_partition *part, int32_t known_epoch,
 int brk_role_check_follower(const struct brk_partition *part, int32_t epoch, struct sti_err *err);
 /* Post the append task if batches are queued and an append may start. @locks part->mu held */
 void brk_append_post(struct brk_partition *part);
-/* brk_log_try_hold without its check. Tasks run in the order of their calls. @locks part->mu
- * held */
+/* brk_log_try_hold without its check. Tasks run in order. @locks part->mu held */
 void brk_log_hold(struct brk_partition *part, struct sti_task *task);
 /* Empty a queue, and return its batches as a list. @locks part->mu held */
 struct brk_batch *brk_batches_take(struct brk_batch_queue *queue);
@@ -185,8 +184,7 @@ bool brk_failure_is_unreported(const struct brk_partition *part);
 /* Post a task that reports a failure of this replica, if necessary. @locks part->mu held */
 void brk_failure_report(struct brk_partition *part);
 /* Encode the command that reports a failure. Returns NULL if memory has run out.
- * @param lost  true: records are missing (doubtful); false: the replica accepts no appends
- * (faulty) */
+ * @param lost  true: records are missing (doubtful); false: appends are refused (faulty) */
 uint8_t *brk_failure_encode(const struct brk_partition *part, int32_t epoch, bool lost,
                             size_t *len);
 

@@ -6,8 +6,7 @@
  *
  * part->create means that the log may not exist yet (topics/applied_index.c). It is then created,
  * and files of an earlier topic with the same name are set aside. Without that flag, a missing log
- * on durable storage makes the partition offline with DATA_LOSS. Storage that is not durable starts
- * empty.
+ * on durable storage makes the partition offline with DATA_LOSS. Volatile storage starts empty.
  *
  * The leader epoch is raised before the partition goes online in two cases: a reopened log has lost
  * records, or the log is newer than the metadata.
@@ -172,8 +171,7 @@ static void on_damaged(void *ctx, const struct sti_err *err)
     brk_reopen_schedule(part->broker); /* in a cluster this starts a repair */
 }
 
-/* Recovery reports progress. Returning 1 aborts it, so that a close does not wait for a long
- * log. */
+/* Recovery reports progress. Returning 1 aborts it, so that a close need not wait for it. */
 static int on_recovering(void *ctx, uint64_t bytes)
 {
     struct brk_partition *part = ctx;
@@ -379,8 +377,7 @@ static void open_finish(struct brk_partition *part, int state, const struct sti_
         brk_append_post(part);
         poisoned = part->health.poisoned;
         if (state == BRK_PART_ONLINE && (part->health.damaged || poisoned)) {
-            /* Storage failed during the open. The queued batches get the error from their
-             * append. */
+            /* Storage failed during the open. The append reports that to the queued batches. */
             brk_partition_set_state(part, BRK_PART_OFFLINE, &found);
         }
         if (part->health.records_lost) {

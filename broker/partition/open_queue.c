@@ -62,8 +62,6 @@ static void start_next(struct brk_open_queue *queue)
     }
 }
 
-/* ---- progress reports ------------------------------------------------------------------------ */
-
 /* True if `period` has passed since *last. Only one of several concurrent callers gets true. */
 static bool is_due(_Atomic uint64_t *last, uint64_t now, uint64_t period)
 {
@@ -109,8 +107,6 @@ static void done_report(struct broker *broker)
             STI_F_UINT("cut_bytes", atomic_load(&queue->cut_bytes)),
             STI_F_UINT("ms", (sti_now_us(broker->host) - queue->started_us) / 1000u));
 }
-
-/* ---- the queue ------------------------------------------------------------------------------- */
 
 void brk_open_queue_pause(struct broker *broker)
 {

@@ -135,8 +135,7 @@ void brk_partition_update_config(struct brk_partition *part, const struct topic_
     /* The broker's own checks use the new values at once; storage gets them on the strand. */
     publish_config(part, values);
     if (values->flush_policy == STI_FLUSH_COMMIT) {
-        /* Batches that are appended before the strand applies the change must wait for a sync
-         * too. */
+        /* This also covers batches that are appended before the strand applies the change. */
         atomic_store(&part->config.durable, true);
     }
     if (!part->config.posted && !part->close.requested) {

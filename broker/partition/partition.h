@@ -322,8 +322,7 @@ struct brk_partition {
     struct {                      /* epochs.c */
         struct brk_epochs *table; /* the start offset of each epoch; NULL if it is not loaded */
         int32_t last;             /* the leader epoch of the last batch */
-        int32_t
-            lost; /* the last epoch in which readable records were lost, or -1. @thread strand */
+        int32_t lost; /* the last epoch that lost readable records, or -1. @thread strand */
         bool unsaved; /* the checkpoint file is out of date */
     } epochs;
 
@@ -395,27 +394,28 @@ struct brk_partition_snapshot {
     struct brk_compacted compacted;
 };
 
-/* The files of a deleted topic. */
+/* The progress of deleting the files of a topic. */
 enum brk_removal { BRK_REMOVING = 0, BRK_REMOVED = 1, BRK_REMOVAL_FAILED = 2 };
 
+/* A topic in the table. broker/topics creates it, and owns the fields from `deleted` on. */
 struct brk_topic {
-    struct brk_topic *next; /* in its shard */
+    struct brk_topic *next; /* the next topic in the shard */
     _Atomic uint32_t refs;
     char *name;
     uint8_t id[16];
     int32_t replication;
     int32_t partition_count;           /* @locks shard lock */
     struct brk_partition **partitions; /* NULL where this node has no replica. @locks shard lock */
-    struct brk_counts moved;           /* of partitions that have left. @locks topic_series.mu */
+    struct brk_counts moved;           /* counts of reassigned partitions. @locks topic_series.mu */
     struct broker *broker;
     bool deleted;                 /* @locks admin_mu */
     bool own_series;              /* @locks topic_series.mu */
-    struct brk_change *waiting;   /* @locks admin_mu: calls that wait for opens or closes */
-    uint32_t pending;             /* @locks admin_mu: opens or closes of this topic */
-    struct sti_err first_failure; /* @locks admin_mu: of those */
+    struct brk_change *waiting;   /* requests that wait for opens or closes. @locks admin_mu */
+    uint32_t pending;             /* opens or closes in progress. @locks admin_mu */
+    struct sti_err first_failure; /* the first failed open or close. @locks admin_mu */
     int removal;                  /* enum brk_removal, once `deleted`. @locks admin_mu */
     bool undone;                  /* in the list of topics/applied_index.c. @locks admin_mu */
-    bool noted;                   /* as it is, in the note that is being written: the same */
+    bool noted; /* the note that is being written is up to date. @locks admin_mu */
     struct brk_topic *undone_next;
 };
 
@@ -608,8 +608,7 @@ bool brk_log_try_hold(struct brk_partition *part, struct sti_task *task);
 void brk_log_release(struct brk_partition *part);
 /* Delete the oldest records. Takes over a reference to `part`. `done` runs once, possibly before
  * this function returns, with STI_OK, STI_E_NOT_LEADER, STI_E_PRECONDITION (a compacted topic),
- * STI_E_OFFSET_OUT_OF_RANGE, STI_E_UNAVAILABLE, the offline reason, or an error of storage's
- * `trim`. */
+ * STI_E_OFFSET_OUT_OF_RANGE, STI_E_UNAVAILABLE, the offline reason, or a storage error. */
 void brk_records_delete(struct brk_partition *part, struct brk_deletion *deletion);
 /* Run retention now for the partitions on a disk, or for all if `disk` is NULL. @locks none */
 void brk_retention_check_now(struct broker *broker, const struct brk_disk *disk);

@@ -1,8 +1,7 @@
 /* producer_state.c -- the table of idempotent producers, and its snapshot format.
  *
  * Producers are in a hash table by ID, and in a list ordered by their last batches. The remembered
- * batches of a producer have no gaps, so their sequences follow from next_sequence and their record
- * counts.
+ * batches of a producer have no gaps, so next_sequence and the record counts give their sequences.
  */
 #include "broker/partition/producer_state.h"
 

@@ -67,8 +67,7 @@ int producers_check(const struct producers *producers, const struct sti_batch_he
  * those, so that the state can be rebuilt. */
 bool producers_needs(const struct producers *producers, int64_t producer_id, int64_t offset);
 
-/* Record a batch that is in the log or is about to be appended. A batch without a producer ID is
- * ignored.
+/* Record a batch that is in the log or is about to be appended. Ignores batches without a producer.
  * @param offset  the base offset of the batch
  * @param now_s   monotonic time
  * @return STI_OK, STI_E_NO_MEMORY (nothing has changed) */

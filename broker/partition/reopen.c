@@ -42,8 +42,7 @@ static bool can_reopen(const struct brk_partition *part)
 }
 
 /* Change the state to OPENING, and take the log away from readers.
- * @return false if no reopen is needed, or if an append or read is active; the next round
- * retries */
+ * @return false if no reopen is needed, or if an append or read is active (retried later) */
 static bool reopen_begin(struct brk_partition *part)
 {
     pthread_mutex_lock(&part->mu);

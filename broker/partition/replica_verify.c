@@ -24,8 +24,6 @@ enum {
     TRIES_MAX = 10 /* failures after which a partition is skipped for this round */
 };
 
-/* ---- the checksum -------------------------------------------------------------------------- */
-
 struct digest {
     uint32_t crc;
     uint32_t left;   /* the number of batches that may still be added */
@@ -95,8 +93,6 @@ int brk_verify_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part *
     return rc;
 }
 
-/* ---- a round ------------------------------------------------------------------------------- */
-
 static void health_report(struct broker *broker, uint64_t difference_count)
 {
     broker->host->health(broker->host->ctx, "replicas_different",
@@ -110,8 +106,7 @@ static void partition_end(struct brk_verify *verify)
     verify->part = NULL;
 }
 
-/* Select the next partition, starting a round if necessary. Returns false at the end of the
- * round. */
+/* Select the next partition, starting a round if necessary. Returns false at its end. */
 static bool partition_next(struct broker *broker, struct brk_verify *verify)
 {
     if (verify->topics == NULL) {

@@ -3,8 +3,7 @@
  * A topic has a slot for each partition. The slot is NULL if this node has no replica; the leader
  * is then read from the cluster state.
  *
- * A lookup holds the shard's lock for reading until it has taken a reference. Changes hold the lock
- * for writing.
+ * A lookup holds the shard's lock for reading until it has taken a reference.
  */
 #include <stdlib.h>
 #include <string.h>

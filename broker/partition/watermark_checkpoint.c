@@ -20,8 +20,6 @@
 
 static const char note_name[] = "watermarks";
 
-/* ---- loading --------------------------------------------------------------------------------- */
-
 static int compare_marks(const void *a, const void *b)
 {
     const Streamit__Internal__Mark *left = *(Streamit__Internal__Mark *const *)a;
@@ -96,8 +94,6 @@ void brk_checkpoint_unload(struct broker *broker)
     streamit__internal__marks__free_unpacked(broker->partitions->checkpoint.loaded, NULL);
     broker->partitions->checkpoint.loaded = NULL;
 }
-
-/* ---- writing --------------------------------------------------------------------------------- */
 
 struct mark {
     Streamit__Internal__Mark row;

@@ -1,5 +1,4 @@
-/* await.c -- requests that wait until a partition is open, or its new leader knows the high
- * watermark.
+/* await.c -- waits until a partition is open, or until its new leader knows the high watermark.
  *
  * After a start, requests may arrive for partitions that are not open yet. Such a request moves its
  * partition to the front of the queue (partition/open_queue.c). A timer then checks the partition
@@ -50,8 +49,6 @@ bool brk_await_partition(struct brk_await *await, struct brk_partition *part, bo
     host->timer_arm(host->ctx, &await->timer, now + pause);
     return true;
 }
-
-/* ---- a whole topic ------------------------------------------------------------------------- */
 
 struct topic_await {
     struct brk_await await;

@@ -681,8 +681,7 @@ static void row_authorize_again(struct brk_fetch *f, struct brk_fetch_row *row)
     }
 }
 
-/* Continue a fetch: from its first row if it was parked, else at the row that would have
- * blocked. */
+/* Continue a fetch: from its first row if it was parked, else at the row that would block. */
 static void fetch_continue(struct brk_fetch *f)
 {
     if (f->parked) {

@@ -1,5 +1,4 @@
-/* list_offsets.c -- returns the start or end offset of a log, searches by timestamp, and deletes
- * records.
+/* list_offsets.c -- lists the start and end of a log, searches by timestamp, and deletes records.
  *
  * A search reads files, so it runs on the executor. If a partition is still being opened, the
  * request waits for it without a thread.
@@ -211,8 +210,7 @@ static int batch_find(const struct sti_storage_read *read, int64_t timestamp_ms,
     return rc == STI_OK || rc == STI_E_END || rc == STI_E_NO_MEMORY ? rc : STI_E_DATA_LOSS;
 }
 
-/* If retention has deleted the batch meanwhile, move the search to the log start and return
- * true. */
+/* If retention has deleted the batch, move the search to the log start and return true. */
 static bool search_skip_deleted(struct brk_list_offsets *o)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
@@ -287,8 +285,7 @@ static void row_clear(struct sti_list_offsets_row *row)
     row_retry_after(row, 0);
 }
 
-/* Authorize a row and return its partition, with a reference. Returns NULL if the row has
- * failed. */
+/* Authorize a row and return its partition, with a reference. Returns NULL if the row fails. */
 static struct brk_partition *row_partition(struct brk_list_offsets *o,
                                            struct sti_list_offsets_row *row)
 {

@@ -1,4 +1,4 @@
-/* fake_replication.c -- as replication_none, unless it is told to hold the watermark back. */
+/* fake_replication.c -- behaves like replication_none, but a test can hold back the watermark. */
 #include <stdlib.h>
 #include <string.h>
 

@@ -1,8 +1,9 @@
-/* fakes.h -- the plugins that the broker needs, plain and in memory, with knobs that a test turns.
+/* fakes.h -- in-memory fakes of the plugins that the broker needs.
  *
- * They keep the contracts of their headers and count what the broker does to them. `violations`
- * counts what the broker must never do (two appends at once, a close under an append, a use after
- * close): every test ends with a look at it. Knobs may be turned at any time with FAKE_SET.
+ * They keep the contracts of their interfaces, and count the broker's calls. `violations` counts
+ * what the broker must never do: two appends at once, a close during an append, a use after close.
+ * Every test checks it at the end. A test may change the settings of a fake at any time with
+ * FAKE_SET.
  */
 #ifndef STREAMIT_BROKER_TESTS_FAKES_H
 #define STREAMIT_BROKER_TESTS_FAKES_H
@@ -15,7 +16,7 @@
 #include "streamit/replication.h"
 #include "streamit/storage.h"
 
-/* Turn a knob. */
+/* Change a setting of a fake under its lock. */
 #define FAKE_SET(fake, knob, to)                                                                   \
     do {                                                                                           \
         pthread_mutex_lock(&(fake)->mu);                                                           \
@@ -38,7 +39,7 @@ struct fake_blobs {
 };
 
 void blobs_set(struct fake_blobs *blobs, const char *name, const void *data, size_t len);
-/* A copy with a null behind it, which the caller frees; NULL: there is none. */
+/* Return a null-terminated copy of a blob, which the caller frees, or NULL if it does not exist. */
 char *blobs_get(const struct fake_blobs *blobs, const char *name, size_t *len);
 void blobs_clear(struct fake_blobs *blobs);
 
@@ -51,16 +52,16 @@ struct fake_storage {
     struct fs_log *logs; /* survive a restart of the broker */
     /* knobs, @locks mu */
     bool hold_appends, hold_reads, auto_sync;
-    bool hold_opens; /* opens wait; they end early when the broker does not want them any more */
+    bool hold_opens;          /* opens block until the broker cancels them */
     const char *hold_topic;   /* only those of this topic; NULL: all */
-    bool sync_on_close;       /* close tells a last synced end */
+    bool sync_on_close;       /* close reports a final sync */
     bool fail_on_open;        /* the next open is poisoned before it returns */
     bool hold_configures;     /* configure waits */
-    bool damage_untold;       /* the log is damaged, and the event is still under way */
-    bool unsynced_on_open;    /* open knows of nothing that it was synced */
+    bool damage_untold;       /* the log is corrupted, but no event has been sent yet */
+    bool unsynced_on_open;    /* open reports no records as synced */
     int append_status;        /* of the next appends */
     int append_refuse;        /* returned by append itself */
-    bool would_block_appends; /* those that may not wait are refused */
+    bool would_block_appends; /* appends with NO_WAIT are refused */
     int read_status, blob_status;
     const char *open_topic; /* open_status is for this topic only; NULL: for all */
     int open_status, close_status, remove_status, configure_status, trim_status;
@@ -70,8 +71,8 @@ struct fake_storage {
     uint32_t segment_batches;         /* a segment holds so many; 0: all */
     unsigned append_slow_us;          /* the call of append takes so long */
     unsigned append_delay_us;         /* with hold_appends false: complete on a thread of its own */
-    uint64_t space_total, space_free; /* what `space` tells; */
-    bool space_shrinks;               /* by what is appended */
+    uint64_t space_total, space_free; /* the result of `space` */
+    bool space_shrinks;               /* appends reduce space_free */
     int space_status;
     bool lose_between_lists; /* a removal is under way while `list` is called */
     /* what happened, @locks mu */
@@ -79,7 +80,7 @@ struct fake_storage {
         violations;
     unsigned opens_begun, opens_cancelled, configures_begun;
     char opened[32][16]; /* the first opens that began: topics */
-    unsigned headers;    /* shown */
+    unsigned headers;    /* headers that were visited */
     unsigned memory;     /* bytes of all batches that were stored */
     unsigned opens, creates, closes, removes, trims, configures, spaces, discards;
     uint64_t batches_last;                /* of the newest append */
@@ -97,25 +98,24 @@ unsigned fs_release_reads(struct fake_storage *fs);
 /* Wait until a counter of `fs` has reached a value; fails the test after ten seconds. */
 void fs_wait(struct fake_storage *fs, const unsigned *counter, unsigned at_least);
 unsigned fs_get(struct fake_storage *fs, const unsigned *counter);
-/* Everything written of a partition is synced: tell the broker. */
+/* Sync everything that was written to a partition, and send the event. */
 void fs_sync(struct fake_storage *fs, const char *topic, int32_t partition);
-/* Tell the broker of a synced end that storage knows nothing of: an event that comes late. */
+/* Send a sync event without changing the log, like an event that arrives late. */
 void fs_sync_late(struct fake_storage *fs, const char *topic, int32_t partition, int64_t end);
-/* Poison a partition and tell the broker. */
+/* Poison a partition, and send the event. */
 void fs_fail(struct fake_storage *fs, const char *topic, int32_t partition);
-/* The log begins at `start` from now on, which the broker has not been told yet: a trim is under
- * way. */
+/* Move the log start without the broker's knowledge, like a trim that is still in progress. */
 void fs_move_start(struct fake_storage *fs, const char *topic, int32_t partition, int64_t start);
-/* Tell of a damaged range, as a scrub would; appends are refused from then on, syncs go on. */
+/* Report corruption, as a scrub would. Appends are refused from then on; syncs continue. */
 void fs_damage(struct fake_storage *fs, const char *topic, int32_t partition);
-/* Forget a partition, as if somebody had removed its folder. */
+/* Remove a partition, as if its folder had been deleted. */
 void fs_lose(struct fake_storage *fs, const char *topic, int32_t partition);
-/* Forget the records from `end` on, which lies between two batches, as a loss of power would. */
+/* Remove the records from the batch boundary `end` on, as a power failure would. */
 void fs_cut(struct fake_storage *fs, const char *topic, int32_t partition, int64_t end);
 bool fs_has(struct fake_storage *fs, const char *topic, int32_t partition);
-/* Offsets are dense from the log's start? @return the written end, -1 without such a partition */
+/* Assert that the offsets have no gaps. Returns the log end, or -1 if there is no such log. */
 int64_t fs_check_dense(struct fake_storage *fs, const char *topic, int32_t partition);
-/* Do two partitions hold the same batches? */
+/* True if two partitions contain the same batches. */
 bool fs_same(struct fake_storage *fs, const char *topic, int32_t a, int32_t b);
 /* A copy of a text blob, NULL without; the caller frees. */
 char *fs_blob(struct fake_storage *fs, const char *topic, int32_t partition, const char *name);
@@ -144,7 +144,7 @@ struct fake_metadata {
     int note_status;         /* of note_put */
     bool hold;
     int propose_status; /* returned by propose */
-    int commit_status;  /* told to done, nothing applied */
+    int commit_status;  /* passed to `done`; nothing is applied */
     int open_status;
     unsigned proposals;
     bool opened;
@@ -188,7 +188,7 @@ struct fake_peer {
 
 struct fake_peer *fp_new(void);
 void fp_free(struct fake_peer *fp);
-/* Tell the broker what has become of a connection: enum sti_peer_state. It has been dialed. */
+/* Report the state of a dialed connection to the broker: enum sti_peer_state. */
 void fp_state(struct fake_peer *fp, int32_t id, int state, uint64_t incarnation);
 /* End the ping, or the other call, that is held for a node. @return false: there is none */
 bool fp_answer(struct fake_peer *fp, int32_t id, bool ping, int status, const void *data,
@@ -207,7 +207,7 @@ struct fake_replication {
     int32_t replicas, replicas_synced;
     int open_status;
     unsigned opens, closes;
-    uint32_t nodes; /* of the cluster, as told last */
+    uint32_t nodes; /* the last reported number of cluster nodes */
 };
 
 struct fake_replication *fr_new(void);
@@ -215,7 +215,7 @@ void fr_free(struct fake_replication *fr);
 /* Move the watermark of every partition to its local end (durable: synced end). */
 void fr_release(struct fake_replication *fr);
 
-/* What the plugin has of an open partition; `role` as it was told last, without the lists. */
+/* The plugin's view of an open partition. `role` is the last one received, without its lists. */
 struct fr_partition {
     const struct sti_replication_ops *ops;
     void *ctx;

@@ -1,4 +1,4 @@
-/* fixture.c -- see fixture.h. */
+/* fixture.c -- runs a broker over the fake plugins, and makes calls for the tests. */
 #include "fixture.h"
 
 #include <stdlib.h>

@@ -46,11 +46,11 @@ struct fixture *fix_new(void);
  * NULL, so fix_wait_metric and fix_wait_parked are not available. */
 struct fixture *fix_new_on(const struct sti_host *host);
 void fix_start(struct fixture *fix);
-/* Stop and destroy the broker; storage and metadata stay as they are. */
-/* A node of a cluster has registered, and its partitions are open. */
+/* Wait until a cluster node has registered and its partitions are open. */
 void fix_wait_serving(struct fixture *fix);
+/* Stop and destroy the broker; storage and metadata stay as they are. */
 void fix_stop(struct fixture *fix);
-/* The same after a disk error: the stop says that records may be lost. */
+/* Like fix_stop after a disk error: the stop must report that records may be lost. */
 void fix_stop_unsaved(struct fixture *fix);
 void fix_restart(struct fixture *fix);
 void fix_free(struct fixture *fix);
@@ -128,18 +128,18 @@ void fix_wait_parked(struct fixture *fix, uint64_t count);
 void fix_wait_metric(struct fixture *fix, const char *name, uint64_t value);
 /* Wait until no partition is being opened or closed. */
 void fix_wait_idle(struct fixture *fix);
-/* The partition's own strand has run what was posted before. */
+/* Wait until the partition's strand has run all tasks that were posted before. */
 void fix_settle(struct fixture *fix, const char *topic, int32_t partition);
-/* The leader epoch that the partition goes by. @param leader  out, or NULL */
+/* Return the current leader epoch of a partition. @param leader  out, or NULL */
 int32_t fix_leader(struct fixture *fix, const char *topic, int32_t partition, int32_t *leader);
-/* The cluster agrees that `leader` leads a partition, in its next epoch, and that it has so many
- * replicas, all in sync: this node, 2, 3 ... Returns when that is in effect. */
+/* Make `leader` the leader of a partition in its next epoch, and wait for the change. The replicas
+ * are this node, 2, 3 and so on, all in sync. */
 void fix_role(struct fixture *fix, const char *topic, int32_t partition, int32_t leader,
               int32_t replicas);
 /* The same without waiting. @return the epoch */
 int32_t fix_role_begin(struct fixture *fix, const char *topic, int32_t partition, int32_t leader,
                        int32_t replicas);
-/* What describe says of one partition. */
+/* Return the description of one partition. */
 struct sti_partition_info fix_partition(struct fixture *fix, const char *topic, int32_t partition);
 
 #endif /* STREAMIT_BROKER_TESTS_FIXTURE_H */

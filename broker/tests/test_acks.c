@@ -1,4 +1,4 @@
-/* test_acks.c -- when an append is acknowledged, and what becomes of it when it cannot be. */
+/* test_acks.c -- when an append is acknowledged, and how it fails if that is impossible. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -242,7 +242,7 @@ static void test_timeout_while_waiting(void **state)
     produce_wait(&p);
     assert_true((p.rows[0].err.traits & STI_TRAIT_INDEFINITE) != 0);
     ends(&p, STI_E_TIMED_OUT);
-    fs_sync(fix->fs, "t", 0); /* nobody waits any more */
+    fs_sync(fix->fs, "t", 0); /* no request waits any more */
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_acks_waiting", NULL), 0);
 }
 
@@ -300,7 +300,7 @@ static void test_poison(void **state)
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 0);
 }
 
-/* A sync may fail before the append whose bytes it was to sync has been told of. */
+/* A sync may fail before the completion of the append that it covers. */
 static void test_poison_before_the_append_is_done(void **state)
 {
     struct fixture *fix = with_topic(state, "flush.policy", "commit");

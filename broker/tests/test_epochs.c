@@ -1,4 +1,4 @@
-/* test_epochs.c -- lost records are told from those that have their offsets now. */
+/* test_epochs.c -- leader epochs distinguish lost records from new records at the same offsets. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -42,7 +42,7 @@ static void diverges(struct fixture *fix, int64_t offset, int32_t last_epoch, in
     assert_int_equal(answer.diverging_offset, at);
     assert_int_equal(answer.diverging_epoch, epoch);
     assert_int_equal(answer.slices, 0);
-    goes_on(fix, at, epoch); /* who does as told is not told again */
+    goes_on(fix, at, epoch); /* a fetch from the diverging offset succeeds */
     goes_on(fix, at, last_epoch);
 }
 
@@ -102,7 +102,7 @@ static void test_an_older_caller(void **state)
     fetch_fini(&f);
 }
 
-/* Nothing is lost, and nobody is told anything. */
+/* No record is lost, so no divergence is reported. */
 static void test_a_crash_without_loss(void **state)
 {
     struct fixture *fix = *state;
@@ -166,7 +166,7 @@ static void test_several_losses(void **state)
     goes_on(fix, 0, 2);
 }
 
-/* Below the log start there is nothing to compare; the start is where to go on. */
+/* Records below the log start cannot be compared, so a consumer continues at the start. */
 static void test_a_trimmed_log(void **state)
 {
     struct fixture *fix = *state;

@@ -1,5 +1,4 @@
-/* test_faults.c -- replicas of a cluster that cannot lead: what the cluster is told of them, and
- * how they come back. */
+/* test_faults.c -- failed replicas are reported to the cluster, and recover. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -69,7 +68,7 @@ static void test_damage_without_another(void **state)
     fetch_fini(&f);
 }
 
-/* Who reads where the log is damaged is sent to another replica, unless there is none. */
+/* A read of corrupted data gets a retriable error if another replica can take over. */
 static int read_damage(struct fixture *fix)
 {
     struct fetch_call f;

@@ -1,4 +1,4 @@
-/* test_fetch.c -- fetch calls: at once, waiting, bounded, cancelled. */
+/* test_fetch.c -- fetch requests: immediate responses, waiting, limits and cancellation. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -403,8 +403,8 @@ static void test_storage_errors(void **state)
     fetch_fini(&f);
 }
 
-/* A trim under way has moved the log's start, and the broker has not heard of it yet: the answer
- * says where the log begins now, and who asks for the earliest offset gets the same. */
+/* Storage has moved the log start, but the broker has not seen that yet. Both the fetch error and
+ * list offsets must report the new start. */
 static void test_beside_a_trim(void **state)
 {
     struct fixture *fix = with_topic(state, 1);

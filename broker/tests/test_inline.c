@@ -1,4 +1,4 @@
-/* test_inline.c -- appends on the thread of their call, and when they are left to the strand. */
+/* test_inline.c -- appends on the thread of their request, and their deferral to the strand. */
 #include <sched.h>
 #include <stdlib.h>
 #include <string.h>
@@ -168,7 +168,7 @@ static void test_stamped_once(void **state)
     fetch_fini(&f);
 }
 
-/* Nobody who serves others waits for a sync. */
+/* A transport's thread never waits for a sync. */
 static void test_commit_is_not_inline(void **state)
 {
     struct fixture *fix = with_topic(state, "flush.policy", "commit");

@@ -50,7 +50,7 @@ static void on_timer_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
 static int setup(void **state)
 {
     struct fixture *fix = fix_new();
-    fix->conf.partitions.opening_parallel = 2; /* one in the background, one place for who asks */
+    fix->conf.partitions.opening_parallel = 2; /* one slot for the background, one for requests */
     fix->host.health = on_health;
     timer_arm = fix->host.timer_arm;
     fix->host.timer_arm = on_timer_arm;
@@ -186,7 +186,7 @@ static void test_a_touch_goes_first(void **state)
     produce_fini(&h);
 }
 
-/* A long recovery in the background holds up nobody who asks for something else. */
+/* A long recovery in the background does not delay requests for other partitions. */
 static void test_a_long_recovery_holds_up_nobody(void **state)
 {
     struct fixture *fix = *state;
@@ -260,7 +260,7 @@ static void test_fetches_and_looks_wait(void **state)
     flag_wait(&a.done, 1);
 }
 
-/* Woken by the opening, a fetch at the end of the log goes on waiting for records. */
+/* After the open has woken it, a fetch at the end of the log still waits for records. */
 static void test_a_fetch_waits_for_both(void **state)
 {
     struct fixture *fix = restarted(state, "d", NULL, NULL);
@@ -468,8 +468,8 @@ static void test_stopped_while_they_wait(void **state)
 
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, fix_teardown)
 
-/* The timer may run, and free what waits, before timer_arm returns. Only AddressSanitizer notices
- * who touches it afterwards. */
+/* The timer may run and free the request before timer_arm returns. Only AddressSanitizer detects a
+ * later use. */
 static void test_the_timer_is_faster(void **state)
 {
     struct fixture *fix = restarted(state, NULL, NULL, NULL);

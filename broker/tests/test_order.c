@@ -200,7 +200,7 @@ static void test_failed_append(void **state)
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_inflight_bytes", NULL), 0);
 }
 
-/* Other partitions of the stream, and others at the partition, go on. */
+/* Other partitions of the stream, and other producers of the partition, are not affected. */
 static void test_others_are_unharmed(void **state)
 {
     struct stream stream = with_topic(state);

@@ -1,5 +1,4 @@
-/* test_producers.c -- what a partition remembers of its producers: retries, gaps, bounds,
- * snapshots. */
+/* test_producers.c -- the producer state: retries, gaps, limits and snapshots. */
 #include <malloc.h>
 #include <setjmp.h>
 #include <stdarg.h>
@@ -173,7 +172,7 @@ static void load(struct producers *p, const struct producers *from)
     free(data);
 }
 
-/* Do both know the same, in the same order? */
+/* Assert that two states contain the same producers in the same order. */
 static void check_same(const struct producers *a, const struct producers *b)
 {
     size_t a_len, b_len;

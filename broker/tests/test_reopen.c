@@ -1,5 +1,4 @@
-/* test_reopen.c -- partitions that were taken out of service come back by themselves, and those
- * that may not do not. */
+/* test_reopen.c -- offline partitions are reopened after temporary errors, and only then. */
 #include <string.h>
 
 #include "fixture.h"
@@ -61,7 +60,7 @@ static void test_damage_is_not_tried_again(void **state)
     assert_int_equal(fix_partition(fix, "t", 0).status, STI_E_DATA_LOSS);
 }
 
-/* While the log is read again, nobody is told that less of it is safe than before. */
+/* The high watermark does not move back while the log is reopened. */
 static void test_the_high_watermark_does_not_move_back(void **state)
 {
     struct fixture *fix = *state;

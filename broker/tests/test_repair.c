@@ -1,7 +1,8 @@
-/* test_repair.c -- damaged logs that are repaired in their place, and replicas that are compared.
+/* test_repair.c -- the repair of corrupted logs, and the comparison of replicas.
  *
- * This node has a replica of t-0, and node 2 leads it or soon will. What node 2 has is a copy that
- * was taken before the damage. Staging is made of what the fake storage can do anyway. */
+ * This node has a replica of t-0, and node 2 leads it or soon will. The log of node 2 is a copy
+ * from before the corruption. Staging is built from the operations of the fake storage.
+ */
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
@@ -399,7 +400,7 @@ static void test_compared(void **state)
     assert_int_equal(test_host_logged(fix->th, "replica_differs"), 0);
 }
 
-/* It is told after a second look. Nothing is changed. */
+/* A difference is reported after a second check. The log is not changed. */
 static void test_different(void **state)
 {
     struct fixture *fix = *state;

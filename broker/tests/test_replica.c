@@ -301,7 +301,7 @@ static void test_failed_appends(void **state)
     }
 }
 
-/* The leader had records that nobody else had. It follows now, and loses them. */
+/* The old leader had records that were not replicated. As a follower it truncates them. */
 static void test_logs_part(void **state)
 {
     struct fixture *fix = *state;
@@ -322,8 +322,8 @@ static void test_logs_part(void **state)
     same(fix);
 }
 
-/* The follower led for a while, with a shorter log. The epoch of that time is nowhere else, and an
- * older one goes on at the leader beyond the follower's end. */
+/* The follower was leader for a while, with a shorter log. No other replica has that epoch, and on
+ * the leader an older epoch extends beyond the follower's end. */
 static void test_an_epoch_of_its_own(void **state)
 {
     struct fixture *fix = *state;
@@ -594,7 +594,7 @@ static int change_isr(struct fixture *fix, struct sti_isr_change *op, struct out
     return fix->fm->held_count > 0 ? rc : outcome_wait(outcome, rc);
 }
 
-/* How many are in sync in this partition epoch? */
+/* Return the size of the ISR in this partition epoch. */
 static uint32_t isr_count(struct fixture *fix, int32_t partition_epoch)
 {
     do { /* it may wait for an append that ends */

@@ -1,5 +1,4 @@
-/* test_retention.c -- old segments go, by bytes and by age, unless the clock jumps; and what
- * list-offsets says of it. */
+/* test_retention.c -- retention by size and by age, clock jumps, and the resulting log start. */
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
@@ -107,7 +106,7 @@ static void test_by_age(void **state)
     fix_settle(fix, "t", 0);
     assert_int_equal(fix_partition(fix, "t", 0).log_start, 2);
     assert_int_equal(fr_partition(fix->fr, "t", 0).role.log_start, 2);
-    /* The newest segment goes too, and who has read all goes on from there. */
+    /* The active segment is deleted too. A consumer at the log end continues there. */
     assert_int_equal(fix_alter(fix, "t", -1, "retention.ms", "0"), STI_OK);
     fix_wait_metric(fix, "streamit_retention_segments_total", 3);
     fix_settle(fix, "t", 0);
@@ -201,7 +200,7 @@ static void test_clock_jumps(void **state)
     for (int i = 0; i < 3; i++) {
         assert_int_equal(fix_produce(fix, "large", 0, 1), i);
     }
-    fix_wait_metric(fix, "streamit_retention_segments_total", 1); /* by size it goes on */
+    fix_wait_metric(fix, "streamit_retention_segments_total", 1); /* retention by size continues */
     assert_int_equal(fix_partition(fix, "t", 0).log_start, 0);
     assert_int_equal(test_host_logged(fix->th, "clock_settled"), 0);
 }

@@ -1,5 +1,4 @@
-/* test_role.c -- who leads a partition: what callers are told, and what becomes of their requests
- * when leadership moves. */
+/* test_role.c -- leader hints, and the results of pending requests when leadership moves. */
 #include <string.h>
 
 #include "fixture.h"
@@ -76,7 +75,7 @@ static void test_it_leads_again(void **state)
     assert_int_equal(part.high_watermark, 6);
 }
 
-/* A newer epoch of the same leader changes nothing for those who wait. */
+/* A new epoch of the same leader does not affect waiting requests. */
 static void test_the_epoch_is_raised(void **state)
 {
     struct fixture *fix = with_topic(state, "flush.policy", "commit");
@@ -218,9 +217,9 @@ static void latest(struct fixture *fix, struct list_call *l, int64_t timestamp_m
     assert_int_equal(fix->vt->list_offsets(fix->self, &l->call, &err), STI_OK);
 }
 
-/* A follower has 10 records, and knows that 5 are safe. Consumers have read all 10, since the old
- * leader knew more. As the new leader it must not tell anybody of 5: a new consumer would begin
- * there, and an old one would be sent back. */
+/* A follower has 10 records and a high watermark of 5. Consumers have read all 10 from the old
+ * leader. As the new leader it must not report 5: a new consumer would start there, and an old one
+ * would be reset. */
 static void test_a_new_leader_waits(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
@@ -263,7 +262,8 @@ static void test_a_new_leader_waits(void **state)
     fetch_fini(&beyond);
 }
 
-/* It is known also when it does not move. Who cannot wait as long is told to try again. */
+/* The watermark becomes known even if it does not move. A request that cannot wait gets a retriable
+ * error. */
 static void test_a_watermark_that_stays(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);

@@ -1,4 +1,4 @@
-/* test_seek.c -- list-offsets by time: the first record at or after it, wherever its batch lies. */
+/* test_seek.c -- list offsets by timestamp finds the first record at or after that time. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -135,7 +135,7 @@ static struct fixture *with_times(void **state)
     return fix;
 }
 
-/* What nobody waits for ends with the row that it is at. */
+/* A cancelled request ends after its current row. */
 static void test_nobody_waits(void **state)
 {
     struct fixture *fix = with_times(state);

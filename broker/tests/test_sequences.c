@@ -314,7 +314,7 @@ static void test_evictions(void **state)
         assert_int_equal(test_host_metric(fix->th, "streamit_producers_evicted_total", NULL), 1);
         fix_restart(fix);
     }
-    assert_int_equal(produce(fix, 1, 1, 0, 1), 3); /* a new epoch goes on */
+    assert_int_equal(produce(fix, 1, 1, 0, 1), 3); /* a new epoch is accepted */
     /* A limit of the cluster replaces that of the node, also for producers that are there. */
     struct topic_call t;
     topic_call_init(&t, "", -1);

@@ -1,6 +1,7 @@
-/* test_threads.c -- producers, fetchers, topics that come and go, all at once, over storage that
- * completes on threads of its own. Meant for the sanitizers; what it asserts is that every call is
- * answered once, that offsets are dense, and that nothing acknowledged is missing. */
+/* test_threads.c -- concurrent producers, fetches and topic changes, over storage that completes on
+ * its own threads. Meant for the sanitizers. It asserts that every call completes once, that
+ * offsets have no gaps, and that no acknowledged record is missing.
+ */
 #include <stdlib.h>
 #include <string.h>
 

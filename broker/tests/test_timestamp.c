@@ -1,6 +1,4 @@
-/* test_timestamp.c -- whose clock a topic goes by: stamps on append, and bounds for producers'
- * times.
- */
+/* test_timestamp.c -- the log append time, and the limits on the timestamps of producers. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -43,7 +41,8 @@ static void test_log_append_time(void **state)
     struct produce_call p;
     assert_int_equal(fix_create(fix, "t", 1, "message.timestamp.type", "LogAppendTime"), STI_OK);
     produce_init(&p, STI_ACKS_LEADER);
-    produce_add(&p, "t", 0, 3, 100, INT64_MAX / 2); /* no bounds on what nobody looks at */
+    /* The limits do not apply to ignored timestamps. */
+    produce_add(&p, "t", 0, 3, 100, INT64_MAX / 2);
     produce_send(fix, &p);
     produce_wait(&p);
     int64_t after = sti_now_ms(&fix->host);
