@@ -71,7 +71,7 @@ struct brk_fetch {
 };
 
 /* The broker's part of a struct sti_fetch. It lets a cancellation find the fetch. */
-struct __attribute__((may_alias)) fetch_call_state {
+struct fetch_call_state {
     struct brk_fetch *parked; /* the fetch while it is parked, else NULL. @locks parked_mu */
     _Atomic bool cancelled;
 };
