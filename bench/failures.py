@@ -57,9 +57,9 @@ class Failures:
     def ready(self):
         """Preferred replicas lead, all are in sync."""
         self.cluster.wait_formed()
-        self.cluster.wait_in_sync(TOPIC, 60)
+        self.cluster.wait_in_sync(TOPIC)
         self.cluster.ask("elect-leaders", "--topic", TOPIC)
-        return self.cluster.wait("preferred replicas lead", lambda: (rows := self.cluster.wait_in_sync(TOPIC)) and all(
+        return harness.until("preferred replicas lead", lambda: (rows := self.cluster.wait_in_sync(TOPIC)) and all(
             row["leader"] == row["replicas"][0] for row in rows) and rows)
 
     def probed(self, partition, seconds, play):
@@ -113,7 +113,7 @@ class Failures:
         def restart():
             for node in self.cluster.nodes.values():
                 node.restart()
-                self.cluster.wait_in_sync(TOPIC, 60)
+                self.cluster.wait_in_sync(TOPIC)
         return self.probed(0, 20, restart)
 
     def end(self):

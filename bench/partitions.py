@@ -68,7 +68,7 @@ def leaderless(node, before, begin):
 
 def in_sync(cluster):
     begin = time.monotonic()
-    cluster.wait("all replicas are in sync", lambda: (cluster.ask("cluster") or {"partitions": {"under_replicated": 1}})
+    harness.until("all replicas are in sync", lambda: (cluster.ask("cluster") or {"partitions": {"under_replicated": 1}})
                  ["partitions"]["under_replicated"] == 0, LIMIT_S)
     return time.monotonic() - begin
 

@@ -15,7 +15,6 @@ import shutil
 import signal
 import subprocess
 import time
-import urllib.request
 
 import measure
 import peers
@@ -305,8 +304,7 @@ def bare_sync(bench):
 
 def rolls(node):
     """Segments that the node has filled and closed so far."""
-    with urllib.request.urlopen(f"http://{node.http}/metrics", timeout=10) as answer:
-        return harness.metric_sum(answer.read().decode(), "streamit_storage_rolls_total")
+    return node.metric("streamit_storage_rolls_total")
 
 
 def latency(bench):

@@ -82,7 +82,7 @@ class Demo:
 
     def group(self):
         """committed offset and lag of each partition, as `streamit describe-group` shows them"""
-        rows = self.cluster.wait("describe-group answers", lambda: self.cluster.ask("describe-group", "--name", GROUP))["partitions"]
+        rows = harness.until("describe-group answers", lambda: self.cluster.ask("describe-group", "--name", GROUP))["partitions"]
         return [row["committed"] or 0 for row in rows], sum(row["lag"] or 0 for row in rows)
 
     def kill_a_consumer(self):
@@ -153,7 +153,7 @@ class Demo:
         self.say(f"{summary['records']} records acknowledged; latency p50 {latency['p50']:.1f} ms, p99 {latency['p99']:.1f} ms")
         self.say(f"no record waited longer than {latency['max']:.0f} ms for its acknowledgement")
         assert summary["records"] == len(self.seen), "the producer has not sent everything"
-        self.cluster.wait("every record is processed, and the lag is 0", lambda: 0 not in self.seen and self.group()[1] == 0, 60)
+        harness.until("every record is processed, and the lag is 0", lambda: 0 not in self.seen and self.group()[1] == 0)
         self.say("the lag of the group is 0: every record was processed")
 
     def check(self, dead, committed):

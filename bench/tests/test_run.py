@@ -361,13 +361,10 @@ class Whole(unittest.TestCase):
 
     def test_a_node_that_dies_ends_it_with_an_error(self):
         process = self.start("--rows", "end-to-end")
-        end, found = time.monotonic() + 20, []
-        while not found and time.monotonic() < end:
-            out = subprocess.run(["pgrep", "-f", f"end-to-end.*{self.folder}"], capture_output=True, text=True, check=False)
-            nodes = subprocess.run(["pgrep", "-f", f"^{measure.harness.DAEMON}.*{self.folder}"], capture_output=True, text=True,
-                                   check=False)
-            found = nodes.stdout.split() if out.stdout else []
-            time.sleep(0.02)
+
+        def pids(pattern):
+            return subprocess.run(["pgrep", "-f", f"{pattern}.*{self.folder}"], capture_output=True, text=True, check=False).stdout.split()
+        found = measure.harness.until("the node is under load", lambda: pids("end-to-end") and pids(f"^{measure.harness.DAEMON}"))
         os.kill(int(found[0]), signal.SIGKILL)
         _, err = process.communicate(timeout=60)
         self.assertEqual(process.returncode, 1, err)

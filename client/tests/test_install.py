@@ -6,7 +6,6 @@ import os
 import re
 import subprocess
 import sys
-import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "tests", "lib"))
 
@@ -74,12 +73,10 @@ class Install(harness.TestCase):
 
     def wait_read(self, node):
         """Until the group has a member and has committed all three records."""
-        for _ in range(600):
+        def committed():
             out = self.cli(node, "describe-group", "adders", options=["--json"], status=None)
-            if out.status == 0 and out.json["members"] and [p["committed"] for p in out.json["partitions"]] == [3]:
-                return
-            time.sleep(0.1)
-        self.fail(f"not within a minute: {out}")
+            return out.status == 0 and out.json["members"] and [p["committed"] for p in out.json["partitions"]] == [3]
+        harness.until("three records are committed", committed)
 
     def test_each_header_stands_alone_in_c_and_cpp(self):
         folder = os.path.dirname(self.find("client.h"))

@@ -18,12 +18,12 @@ import time
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import grpc_client  # noqa: E402
+import harness  # noqa: E402
 import record_batch  # noqa: E402
 
 pb = grpc_client.pb
 RpcError = grpc_client.grpc.RpcError
 PATCHED = 16  # bytes of a batch that the broker writes: base offset, length, leader epoch
-CALL_S = 20
 
 
 def split(data):
@@ -75,7 +75,7 @@ class Partition:
         for batch in batches:
             request = pb.ProduceRequest(acks=self.acks)
             request.partitions.add(topic=self.topic, partition=self.index, batch=batch)
-            calls.append(client.api.Produce.future(request, timeout=CALL_S))
+            calls.append(client.api.Produce.future(request, timeout=harness.WAIT_S))
         for batch, call in zip(batches, calls):
             try:
                 row = call.result().partitions[0]
@@ -181,7 +181,7 @@ class Topics:
     def step(self, client, rng):
         """Create and fill, change or delete one topic. @return errors of rows; raises RpcError when the connection is gone."""
         if self.pending is not None:
-            self._resolve(client, {t.name for t in client.api.ListTopics(pb.ListTopicsRequest(), timeout=CALL_S).topics})
+            self._resolve(client, {t.name for t in client.api.ListTopics(pb.ListTopicsRequest(), timeout=harness.WAIT_S).topics})
         kind = rng.choice(["create", "create", "alter", "grow", "delete"])
         names = sorted(self.there)
         if kind == "create" and len(names) < 12 or len(names) < 3:
@@ -194,16 +194,16 @@ class Topics:
         if kind == "alter":
             retention_ms = str(9000000 + rng.randrange(1000))
             request = pb.AlterTopicRequest(name=name, config=[pb.ConfigEntry(key="retention.ms", value=retention_ms)])
-            self._change(name, (count, retention_ms), lambda: client.api.AlterTopic(request, timeout=CALL_S))
+            self._change(name, (count, retention_ms), lambda: client.api.AlterTopic(request, timeout=harness.WAIT_S))
         elif kind == "grow" and count < 3:
             request = pb.AlterTopicRequest(name=name, partitions=count + 1)
-            self._change(name, (count + 1, retention_ms), lambda: client.api.AlterTopic(request, timeout=CALL_S))
+            self._change(name, (count + 1, retention_ms), lambda: client.api.AlterTopic(request, timeout=harness.WAIT_S))
         else:
-            self._change(name, None, lambda: client.api.DeleteTopic(pb.DeleteTopicRequest(name=name), timeout=CALL_S))
+            self._change(name, None, lambda: client.api.DeleteTopic(pb.DeleteTopicRequest(name=name), timeout=harness.WAIT_S))
         return []
 
     def _look(self, client, name):
-        topic = client.api.DescribeTopic(pb.DescribeTopicRequest(name=name), timeout=CALL_S).topic
+        topic = client.api.DescribeTopic(pb.DescribeTopicRequest(name=name), timeout=harness.WAIT_S).topic
         return len(topic.partitions), next(c.value for c in topic.config if c.key == "retention.ms")
 
     def _resolve(self, client, listed):
@@ -216,7 +216,7 @@ class Topics:
 
     def check(self, test, client, also):
         """also: names of topics that are always there."""
-        listed = {t.name: t.partitions for t in client.api.ListTopics(pb.ListTopicsRequest(), timeout=CALL_S).topics}
+        listed = {t.name: t.partitions for t in client.api.ListTopics(pb.ListTopicsRequest(), timeout=harness.WAIT_S).topics}
         for name in also:
             test.assertIn(name, listed)
         if self.pending is not None:

@@ -46,7 +46,7 @@ class Chaos(LoadCase):
             for kind in kinds:
                 getattr(player, kind)()
                 time.sleep(rng.choice([0, 0.5, 2]))
-            cluster.wait_in_sync("t", faults.HEAL_S)
+            cluster.wait_in_sync("t")
             gap = load.longest_gap(since)
             self.settle(cluster, load)
         except BaseException as error:

@@ -21,7 +21,6 @@ import sys
 import tempfile
 import time
 import unittest
-import urllib.request
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
@@ -118,26 +117,12 @@ class Case(harness.TestCase):
             file.seek(pos)
             file.write(bytes([byte ^ mask]))
 
-    def get(self, node, path):
-        with urllib.request.urlopen(f"http://{node.http}{path}", timeout=20) as answer:
-            return answer.status, answer.read().decode()
-
     def settled(self, node):
         """The body of /ready once every partition is open or offline."""
-        end = time.monotonic() + 20
-        while True:
-            status, body = self.get(node, "/ready")
-            self.assertEqual(status, 200, body)
-            if "opening_partitions" not in body:
-                return body
-            self.assertLess(time.monotonic(), end, body)
-            time.sleep(0.02)
-
-    def gauge(self, node, name):
-        for line in self.get(node, "/metrics")[1].splitlines():
-            if line.startswith(name + " "):
-                return float(line.split()[-1])
-        raise AssertionError(f"no {name}")
+        harness.until("all partitions are opened", lambda: "opening_partitions" not in node.get("/ready")[1])
+        status, body = node.get("/ready")
+        self.assertEqual(status, 200, body)
+        return body
 
     def others_are_served(self, node, client):
         for topic in TOPICS[1:]:
@@ -189,7 +174,7 @@ class Case(harness.TestCase):
         self.assertIn("1 partitions are offline", body)
         self.assertIn("victim-0", body)
         self.assertIn(where, body)
-        self.assertEqual(self.gauge(node, "streamit_partitions_offline"), 1)
+        self.assertEqual(node.metric("streamit_partitions_offline"), 1)
         with grpc_client.Client(node) as client:
             self.others_are_served(node, client)
             refused = client.produce("victim", 0, [b"x"])
@@ -301,12 +286,8 @@ class Log(Case):
                     self.others_are_served(node, client)
                     self.consumer_is_told(node, batch.base_offset)
                     self.reads_around(node, client, batch.base_offset, batch.next_offset)
-                    answer = client.produce("victim", 0, [b"more"])
-                    for _ in range(200):
-                        if answer.error.code != pb.POISONED:
-                            break
-                        time.sleep(0.02)  # storage knows, and the broker is being told
-                        answer = client.produce("victim", 0, [b"more"])
+                    # POISONED: storage has found the damage, and has not reported it to the broker yet.
+                    answer = harness.until("a final answer", lambda: (row := client.produce("victim", 0, [b"more"])).error.code != pb.POISONED and row)
                     if answer.error.code:  # a flip outside the checksum: storage has seen it by then, and looked again
                         self.assertEqual(answer.error.code, pb.DATA_LOSS)
                         self.assertEqual(node.wait_log("log_damaged")["from_offset"], batch.base_offset)
@@ -538,7 +519,7 @@ class NodeFiles(Case):
 
     def refused(self, node, *words, status=1, code="DATA_LOSS", failure="the metadata log was damaged"):
         before = self.tree(node)
-        out = self.daemon(*node.args()[1:], timeout=harness.READY_S)
+        out = self.daemon(*node.args()[1:], timeout=harness.WAIT_S)
         self.assertEqual(out.status, status, repr(out))
         lines = [json.loads(line) for line in out.err.splitlines()]
         told = [line for line in lines if line.get("event") in ("start_failed", "refused")]

@@ -15,7 +15,6 @@ import subprocess
 import sys
 import time
 import unittest
-import urllib.request
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 import harness  # noqa: E402
@@ -24,7 +23,6 @@ ROUNDS = 100 if harness.FULL else 8
 ROUNDS_EXT4 = 100 if harness.FULL else 2
 MIB = 1 << 20
 LINE = 1000
-PATIENCE_S = 60
 # Before the write, or by the file system itself, when what was measured went to others meanwhile.
 REFUSED = re.compile(r"(\d+) bytes are needed, (\d+) are free(?: on storage storage_mmap; writes resume at (\d+) free|: .*No space left)")
 
@@ -98,20 +96,12 @@ class DiskTest(harness.TestCase):
     # ---- the node
 
     def page(self, node, path):
-        with urllib.request.urlopen(f"http://{node.http}{path}", timeout=10) as answer:
-            self.assertEqual(answer.status, 200)
-            return answer.read().decode()
+        status, body = node.get(path)
+        self.assertEqual(status, 200)
+        return body
 
     def level(self, node):
-        return int(re.search(r'^streamit_disk_level\{storage="storage_mmap"\} (\d)', self.page(node, "/metrics"), re.M).group(1))
-
-    def until(self, what, happened, patience=PATIENCE_S):
-        """Wait for something; returns the seconds that it took."""
-        begun = time.monotonic()
-        while not happened():
-            self.assertLess(time.monotonic() - begun, patience, f"{what} does not happen")
-            time.sleep(0.02)
-        return time.monotonic() - begun
+        return node.metric('streamit_disk_level{storage="storage_mmap"}')
 
     def create(self, node, topic, *config):
         self.cli(node, "create-topic", "--name", topic, *[a for c in config for a in ("--config", c)])
@@ -143,7 +133,7 @@ class DiskTest(harness.TestCase):
                                                      stderr=subprocess.PIPE)))
         acked = []
         for command, process in processes:
-            out, err = process.communicate(timeout=PATIENCE_S * 2)
+            out, err = process.communicate(timeout=harness.WAIT_S)
             result = harness.Result(command, process.returncode, out, err)
             self.assert_refused(result)
             acked.append(result.summary()["records"])
@@ -163,9 +153,7 @@ class DiskTest(harness.TestCase):
                 self.cli(node, "delete-topic", "--name", "more")
             return creation if creation.status else None
 
-        found = []
-        self.until("the disk is full", lambda: found.append(refused()) or found[-1])
-        self.error(found[-1], "DISK_FULL")
+        self.error(harness.until("the disk is full", refused), "DISK_FULL")
 
     def assert_kept(self, node, topics, acked, lines):
         """Each topic holds exactly a beginning of the source, and all of it that was acknowledged."""
@@ -205,7 +193,7 @@ class Rounds(DiskTest):
                 self.create(node, topic, *(["segment.bytes=1048576"] if topic.endswith("c") else []))
             acked = self.fill_up(node, topics, path)
             self.top_up(node, f"r{i}-rest")
-            self.until("/ready says so", lambda: "disk_full:storage_mmap" in self.page(node, "/ready"))
+            harness.until("/ready says so", lambda: "disk_full:storage_mmap" in self.page(node, "/ready"))
             ends = self.assert_kept(node, topics, acked, lines)
             if i % 2 == 1:
                 if i % 4 == 3:
@@ -219,7 +207,9 @@ class Rounds(DiskTest):
             back.append(self.free_space(node, topics, i))
             more = lines[len(kept) : len(kept) + LINE + 1]
             # What is refused is not stored: the one that passes is there once.
-            resumed.append(self.until("writing", lambda line=more: self.produce(node, "keep", line, status=None).status == 0))
+            begun = time.monotonic()
+            harness.until("writing", lambda line=more: self.produce(node, "keep", line, status=None).status == 0)
+            resumed.append(time.monotonic() - begun)
             kept += more
             for topic in [*topics, f"r{i}-rest"]:
                 self.cli(node, "delete-topic", "--name", topic, status=None)
@@ -238,7 +228,7 @@ class Rounds(DiskTest):
         else:
             for topic in topics:
                 self.cli(node, "delete-topic", "--name", topic)
-        self.until("space", lambda: self.total() - self.free() < enough)
+        harness.until("space", lambda: self.total() - self.free() < enough)
         return time.monotonic() - begun
 
     def test_tmpfs(self):
@@ -263,7 +253,7 @@ class SmallDisk(DiskTest):
         self.assertGreater(acked[0] * LINE, 30 * MIB)
         self.assert_kept(node, ["t"], acked, lines)
         self.cli(node, "delete-topic", "--name", "t")
-        self.until("space", lambda: self.level(node) == 0)
+        harness.until("space", lambda: self.level(node) == 0)
         self.create(node, "t")
         self.produce(node, "t", lines[: 1000 * (LINE + 1)])
         self.assertEqual(self.consume(node, "t"), lines[: 1000 * (LINE + 1)])
@@ -292,8 +282,8 @@ class SlowConsumer(DiskTest):
             first = consumer.stdout.read(LINE + 1)
             consumer.send_signal(signal.SIGSTOP)
             self.cli(node, "delete-topic", "--name", "t")
-            self.until("space", lambda: self.level(node) == 0)
-            self.until("space", lambda: self.total() - self.free() < acked[0] * LINE // 2)
+            harness.until("space", lambda: self.level(node) == 0)
+            harness.until("space", lambda: self.total() - self.free() < acked[0] * LINE // 2)
             self.create(node, "u")
             self.produce(node, "u", lines[: LINE + 1])
             consumer.send_signal(signal.SIGCONT)
@@ -307,7 +297,7 @@ class SlowConsumer(DiskTest):
             consumer.kill()
             consumer.wait()
             consumer.stdout.close()
-        self.until("all the space", lambda: self.total() - self.free() < 8 * MIB)
+        harness.until("all the space", lambda: self.total() - self.free() < 8 * MIB)
 
 
 class OtherWriters(DiskTest):
@@ -321,18 +311,18 @@ class OtherWriters(DiskTest):
         self.assertEqual(self.level(node), 0)
         throttle, refuse = self.total() // 10, self.total() // 20
         self.fill("other", leave=throttle - 100000)
-        self.until("the throttle", lambda: self.level(node) == 1)
+        harness.until("the throttle", lambda: self.level(node) == 1)
         self.visible(node, "the disk is low")
         self.produce(node, "t", b"two\n")  # slower, and taken
         self.fill("other", leave=refuse - 100000)
-        self.until("the refusal", lambda: self.level(node) == 2)
+        harness.until("the refusal", lambda: self.level(node) == 2)
         self.assert_refused(self.produce(node, "t", b"not this\n", status=1))
         self.visible(node, "the disk is full")
         ready = self.page(node, "/ready")
         self.assertNotIn("disk_low", ready)
         self.assertEqual(self.consume(node, "t"), b"one\ntwo\n")
         self.unfill("other")
-        self.until("room", lambda: self.level(node) == 0)
+        harness.until("room", lambda: self.level(node) == 0)
         self.visible(node, "the disk has room again")
         self.produce(node, "t", b"three\n")
         self.assertEqual(self.consume(node, "t"), b"one\ntwo\nthree\n")
@@ -349,7 +339,7 @@ class OtherWriters(DiskTest):
             self.create(node, topic, "segment.bytes=65536")
             self.produce(node, topic, data)
         self.fill("other")
-        self.until("the refusal", lambda: self.level(node) == 2)
+        harness.until("the refusal", lambda: self.level(node) == 2)
         for i, topic in enumerate(topics[:12]):
             if i == 4:
                 self.assertEqual(node.stop(), 0)
@@ -369,13 +359,13 @@ class OtherWriters(DiskTest):
             self.assertFalse(os.path.exists(folder))
         self.fill("last")
         self.cli(node, "alter-topic", "--name", topics[12], "--config", "retention.bytes=65536")
-        self.until("retention", lambda: len(node.segments(topics[12], 0)) <= 2)
+        harness.until("retention", lambda: len(node.segments(topics[12], 0)) <= 2)
         for topic in topics[13:]:
             self.assertEqual(self.consume(node, topic), data)
         for name in os.listdir(self.mount):
             if name != "data" and os.path.isfile(os.path.join(self.mount, name)):
                 self.unfill(name)
-        self.until("room", lambda: self.level(node) == 0)
+        harness.until("room", lambda: self.level(node) == 0)
         self.produce(node, topics[13], b"more\n")
         self.assertEqual(self.consume(node, topics[13]), data + b"more\n")
         poisoned = [line for line in node.logs() if line["event"] in ("partition_poisoned", "partition_offline", "metadata_broken")]

@@ -52,7 +52,7 @@ class Faults:
         self.workers.append(self.case.worker(self.cluster))
 
     def kill_node(self):
-        self.cluster.wait_in_sync("t", 60)
+        self.cluster.wait_in_sync("t")
         node = self.rng.choice(self.cluster.running)
         node.kill()
         time.sleep(self.rng.uniform(0, 2))
@@ -105,7 +105,7 @@ class Chaos(ClusterCase):
         finally:
             self.stopping.set()
             producer.join()
-        cluster.wait_in_sync("t", 60)
+        cluster.wait_in_sync("t")
         wait_settled(faults.workers, PARTITIONS)
         self.check(cluster)
 
@@ -115,7 +115,7 @@ class Chaos(ClusterCase):
             return [int(value) for worker in self.workers for *_, value in list(worker.seen)]
         expected = set(range(self.produced))
         try:
-            cluster.wait("everything is processed", lambda: set(values()) == expected, 60)
+            harness.until("everything is processed", lambda: set(values()) == expected)
         except AssertionError:
             missing = sorted(expected - set(values()))
             self.fail(f"{len(missing)} of {len(expected)} records were not processed: {missing[:10]}")

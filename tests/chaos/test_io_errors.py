@@ -20,7 +20,6 @@ import sys
 import threading
 import time
 import unittest
-import urllib.request
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
@@ -35,15 +34,6 @@ RpcError = grpc_client.grpc.RpcError
 TYPED = {pb.IO, pb.POISONED, pb.RESOURCE_EXHAUSTED, pb.NO_MEMORY, pb.UNAVAILABLE, pb.DATA_LOSS, pb.DISK_FULL}
 TOPICS = {"t": "commit", "r": "onroll", "other": "commit"}
 SAMPLE = 3  # values of n for each call and error in the quick run
-
-
-def metric(node, name):
-    """The sum of a metric over its labels."""
-    with urllib.request.urlopen(f"http://{node.http}/metrics", timeout=10) as page:
-        lines = page.read().decode().splitlines()
-    values = [float(line.split()[-1]) for line in lines if line.split("{")[0].split(" ")[0] == name]
-    assert values, f"no metric {name}"
-    return sum(values)
 
 
 def batch(topic, number):
@@ -119,7 +109,7 @@ class Case(harness.TestCase):
         with grpc_client.Client(node) as client:
             for name in TOPICS:
                 self.verify(client, name)
-        self.assertEqual(metric(node, "streamit_partitions_offline"), 0)
+        self.assertEqual(node.metric("streamit_partitions_offline"), 0)
 
 
 @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
@@ -250,7 +240,7 @@ class Poison(Case):
             self.assertEqual(error.code, pb.IO)
             self.assertEqual(rule.hits, 1)
             syncs = layer.rule("sync", path="storage_mmap/t-0/*.log")
-            self.assertEqual(metric(node, "streamit_storage_poisoned_total"), 1)
+            self.assertEqual(node.metric("streamit_storage_poisoned_total"), 1)
             self.visible(node, "a write failed" if call == "write" else "a sync failed")
             for name in ("other", "r"):
                 self.assertIsNone(self.produce(client, name), "the others go on")
@@ -281,7 +271,7 @@ class Poison(Case):
             node.wait_log("partition_reopened")
             self.visible(node, "a partition was opened again")
             self.assertIsNone(self.produce(client, "t"))
-        self.assertEqual(metric(node, "streamit_partitions_reopened_total"), 1)
+        self.assertEqual(node.metric("streamit_partitions_reopened_total"), 1)
         self.verify_all(node)
 
     def test_a_failed_sync_is_never_called_success_later(self):
@@ -307,7 +297,7 @@ class Exhaustion(Case):
             rows = client.produce_rows([("many", p, record_batch.encode([b"x"])) for p in range(40)])
             refused = {row.error.code for row in rows if row.HasField("error")}
             self.assertEqual(refused, {pb.RESOURCE_EXHAUSTED}, "some were refused, each for that")
-            self.assertEqual(metric_or_none(node, "streamit_storage_poisoned_total"), 0, "nothing is broken")
+            self.assertEqual(node.metric("streamit_storage_poisoned_total", 0), 0, "nothing is broken")
             self.assertIsNone(self.produce(client, "other"), "open files serve on")
             resource.prlimit(pid, resource.RLIMIT_NOFILE, (soft, hard))
             self.visible(node, "no descriptors are left")
@@ -331,9 +321,7 @@ class Exhaustion(Case):
             self.assertEqual((kept, row.error.code), (3, pb.DISK_FULL), row.error.message)
             self.assertIsNone(node.process.poll())
             resource.prlimit(pid, resource.RLIMIT_FSIZE, (soft, hard))
-            end = time.monotonic() + 30
-            while (row := client.produce("t", 0, [b"y"])).HasField("error") and time.monotonic() < end:
-                time.sleep(0.1)
+            row = harness.until("appends resume", lambda: not (row := client.produce("t", 0, [b"y"])).HasField("error") and row)
             self.assertEqual(row.base_offset, kept)
             self.assertEqual([record.value[:1] for record in client.read("t", 0)], [b"x"] * kept + [b"y"])
 
@@ -363,12 +351,10 @@ class Exhaustion(Case):
                     with self.subTest(free=free, settled=settled, error=error):
                         if error is not None:
                             refused += 1
-                            again = self.create_error(client, 1)
-                            end = time.monotonic() + 20
-                            while again is not None and error.outcome_unknown and time.monotonic() < end:
-                                time.sleep(0.1)  # what could not be removed is tried again
-                                again = self.create_error(client, 1)
-                            self.assertIsNone(again, "the name is free")
+                            if error.outcome_unknown:  # the node retries the removal
+                                harness.until("the name is free", lambda: self.create_error(client, 1) is None)
+                            else:
+                                self.assertIsNone(self.create_error(client, 1), "the name is free")
                         client.api.DeleteTopic(pb.DeleteTopicRequest(name="t"), timeout=20)
         self.assertGreater(refused, 4)
 
@@ -393,13 +379,6 @@ class Exhaustion(Case):
             resource.prlimit(pid, resource.RLIMIT_AS, limits)
             self.assertEqual([r.value for r in client.read("t0", 0)], [b"before", b"meanwhile"])
 
-    def until_held(self, node, wanted, go_on=lambda: None):
-        end = time.monotonic() + 20
-        while not wanted(metric_or_none(node, "streamit_storage_held_segments")):
-            self.assertLess(time.monotonic(), end, "segments that readers hold")
-            go_on()
-            time.sleep(0.05)
-
     def test_slow_readers_hold_too_many_segments(self):
         node = self.node(sets=["plugins.storage_mmap.max_open_files=8"])
         self.acked, self.numbers = {"small": {}}, {"small": 0}
@@ -417,14 +396,14 @@ class Exhaustion(Case):
                 slow.headers(stream, http2.request("/streamit.v1.StreamIt/Fetch"))
                 slow.data(stream, http2.message(request.SerializeToString()), end=True)
 
-            self.until_held(node, lambda held: held >= 8, ask)
+            harness.until("the reader holds 8 segments", lambda: node.metric("streamit_storage_held_segments") >= 8 or ask())
             errors = [client.fetch("small", 0, offset, max_bytes=1).error for offset in range(38)]
             self.assertEqual([error for error in errors if error.message], [], "others are served with copies")
             self.assertFalse(client.produce("small", 0, [b"v"]).HasField("error"), "appends go on")
             self.assertFalse(client.fetch("small", 0, 40).HasField("error"), "and reads of what is open")
             self.visible(node, "slow readers hold too many segments, others read copies")
             slow.close()
-            self.until_held(node, lambda held: held == 0)
+            node.wait_metric("streamit_storage_held_segments", 0)
             self.assertEqual(len(client.read("small", 0)), 41)
 
     @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
@@ -445,13 +424,6 @@ class Exhaustion(Case):
             rule.clear()
         self.visible(node, "no maps are left")
         self.verify_all(node)
-
-
-def metric_or_none(node, name):
-    try:
-        return metric(node, name)
-    except AssertionError:
-        return 0
 
 
 class ReadOnly(Case):
@@ -561,7 +533,7 @@ class SlowDisk(Case):
                 for number in range(200):
                     self.assertEqual(client.produce("quick", 0, [b"%d" % number]).base_offset, number)
                     if number % 20 == 0:
-                        most = max(most, metric(node, "streamit_produce_inflight_bytes"))
+                        most = max(most, node.metric("streamit_produce_inflight_bytes"))
                         with open(f"/proc/{node.process.pid}/status", encoding="ascii") as file:
                             rss = max(rss, next(int(line.split()[1]) for line in file if line.startswith("VmRSS:")))
                         time.sleep(0.1)

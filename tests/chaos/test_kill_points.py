@@ -14,6 +14,7 @@ import collections
 import os
 import random
 import shutil
+import subprocess
 import sys
 import threading
 import time
@@ -128,16 +129,13 @@ class KillPoints(harness.TestCase):
 
     # ---- deaths -------------------------------------------------------------------------------
 
-    def _wait(self, node, seconds, ready=False):
-        """Until the node is dead, or ready where that is asked for. @return is it dead?"""
-        end = time.monotonic() + seconds
-        while node.process.poll() is None and time.monotonic() < end:
-            if ready and node._ready.is_set():
-                return False
-            time.sleep(0.002)
-        if ready and node.process.poll() is None:
-            node.wait_ready()
-        return node.process.poll() is not None
+    def _dies(self, node, seconds):
+        """True if the node dies within this time."""
+        try:
+            node.process.wait(seconds)
+        except subprocess.TimeoutExpired:
+            return False
+        return True
 
     def _arm(self, node, point, nth):
         rules = [f"{point}:kill@{nth}"]
@@ -164,13 +162,13 @@ class KillPoints(harness.TestCase):
         """One life with `point` armed. @return was it met?"""
         self._arm(node, point, nth)
         node.start(wait=False)
-        if not self._wait(node, harness.READY_S, ready=True):
+        if node.wait_started():
             with grpc_client.Client(node) as client:
                 end = self._load(client, TYPED if point in FAILS_BEFORE else {"UNAVAILABLE"} if point.startswith(STOPPING) else set())
                 if point.startswith(STOPPING):
                     time.sleep(0.05 + self.rng.random() * 0.1)
                     node.process.terminate()
-                dead = self._wait(node, REACH_S)
+                dead = self._dies(node, REACH_S)
                 if not dead:
                     node.process.kill()
                     node.process.wait()
@@ -251,7 +249,7 @@ class KillPoints(harness.TestCase):
         node = self.node(f"fresh-{point}")
         self._arm(node, point, 1)
         node.start(wait=False)
-        self.assertTrue(self._wait(node, harness.READY_S), f"nobody died at {point}")
+        self.assertTrue(self._dies(node, harness.WAIT_S), f"nobody died at {point}")
         self._died(node, point)
         node.daemon, node.prefix = harness.DAEMON, []
         node.start()
@@ -311,10 +309,10 @@ class KillPoints(harness.TestCase):
         storage = os.path.join(node.data_dir, "storage_mmap")
         expected = {f"{name}-{i}" for name, (count, _) in self.topics.there.items() for i in range(count)}
         expected |= {part.name for part in self.partitions}
-        end = time.monotonic() + 20
-        while set(os.listdir(storage)) != expected and time.monotonic() < end:
-            time.sleep(0.05)
-        self.assertEqual(sorted(n for n in os.listdir(storage) if os.path.isdir(os.path.join(storage, n))), sorted(expected))
+
+        def folders():
+            return {entry.name for entry in os.scandir(storage) if entry.is_dir()}
+        harness.until(lambda: f"no folder is missing or left over: {folders() ^ expected}", lambda: folders() == expected)
         self.assertEqual(node.stop(), 0)
 
 

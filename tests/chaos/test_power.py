@@ -19,7 +19,6 @@ import copy
 import os
 import random
 import sys
-import threading
 import time
 import unittest
 import uuid
@@ -60,7 +59,7 @@ class Life:
         checker = Checker(chain.test, chain.node, clients, chain.history, chain.image, chain.floor, chain.power)
         try:
             checker.check(self.rng)
-            chain.test.assertEqual(chain.offline(), 0, "partitions are offline")
+            chain.test.assertEqual(chain.node.metric("streamit_partitions_offline"), 0, "partitions are offline")
         finally:
             clients.close()
         chain.lost += checker.lost
@@ -115,14 +114,6 @@ class Chain:
         self.power = True
         self.lost = self.cut_bytes = 0
         os.makedirs(self.node.data_dir)
-
-    def offline(self):
-        import urllib.request
-        with urllib.request.urlopen(f"http://{self.node.http}/metrics", timeout=10) as page:
-            text = page.read().decode()
-        values = [float(line.split()[-1]) for line in text.splitlines() if line.startswith("streamit_") and "partitions_offline" in line.split()[0]]
-        assert values, "no metric of offline partitions"
-        return values[0]
 
     def moment(self, life, how, records):
         """At which record does the power go?"""
@@ -220,12 +211,8 @@ class Power(harness.TestCase):
         for _ in range(20):
             clients.produce(part, part.batch(rng))
         acked = [(base, batch) for _, base, batch, _ in part.acked]
-        deadline = time.monotonic() + 30
-        end, tree = self.synced(layer, part)
-        while end <= acked[-1][0] and time.monotonic() < deadline:
-            time.sleep(0.02)
-            end, tree = self.synced(layer, part)
-        self.assertGreater(end, acked[-1][0], "the timer has synced everything")
+        harness.until("the timer has synced everything", lambda: self.synced(layer, part)[0] > acked[-1][0])
+        _, tree = self.synced(layer, part)
         clients.close()
         node.kill()
         powerloss.write_tree(tree, node.data_dir)

@@ -38,7 +38,7 @@ class Compacted(ClusterCase):
                         return False
                     del left[0]
             return True
-        cluster.wait("the batches are written", written)
+        harness.until("the batches are written", written)
 
     def fill(self, cluster):
         """New segments, so that the older ones are closed and can be compacted."""
@@ -77,13 +77,13 @@ class Compacted(ClusterCase):
         cluster = self.begin()
         self.write(cluster, [(key, b"x" * 300) for key in KEYS[:20]])
         away = next(node for node in cluster.running if node is not cluster.leader("t", 0))
-        cluster.wait("it has 20 keys", lambda: len(self.stored(away)) == 20)
+        harness.until("it has 20 keys", lambda: len(self.stored(away)) == 20)
         away.kill()
         self.write(cluster, [(key, b"x" * 300) for key in KEYS[20:]])
         self.write(cluster, [(key, None) for key in GONE])
         self.fill(cluster)
         leader = cluster.leader("t", 0)
-        cluster.wait("the leader has removed the records of the deleted keys",
+        harness.until("the leader has removed the records of the deleted keys",
                      lambda: not [r for r in self.stored(leader) if r.key in GONE and r.value])
         time.sleep(1)  # delete.retention.ms is long over
         self.fill(cluster)
@@ -95,7 +95,7 @@ class Compacted(ClusterCase):
         def clean():
             self.fill(cluster)
             return all(self.tombstones(node) == 0 for node in cluster.running)
-        cluster.wait("all replicas have removed the tombstones", clean)
+        harness.until("all replicas have removed the tombstones", clean)
         for node in cluster.running:
             self.assertEqual({r.key for r in self.stored(node)} & GONE, set())
         for _ in range(2):  # whoever leads
@@ -115,7 +115,7 @@ class Compacted(ClusterCase):
         node.start()
         cluster.wait_in_sync("t")
         self.fill(cluster)
-        cluster.wait("it has compacted its copy", lambda: not [r for r in self.stored(node) if r.key in GONE and r.value])
+        harness.until("it has compacted its copy", lambda: not [r for r in self.stored(node) if r.key in GONE and r.value])
         for other in cluster.running:
             if other is not node:
                 other.stop()

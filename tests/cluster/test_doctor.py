@@ -5,7 +5,6 @@ import glob
 import os
 import subprocess
 import sys
-import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
@@ -47,7 +46,7 @@ class Doctor(ClusterCase):
         self.assertEqual(found["open_files"]["what"], "the process may open only 600 files")
         self.assertEqual((found["open_files"]["node"], found["open_files"]["severity"]), (1, "problem"))
         self.assertIn("0.0.0.0:", found["no_authentication"]["what"])
-        self.assertNotIn("open_files", self.http_get(node, "/ready")[1], "the node is ready all the same")
+        self.assertNotIn("open_files", node.get("/ready")[1], "the node is ready all the same")
 
     def test_small_disk_in_memory(self):
         if not harness.own_mounts():
@@ -99,11 +98,11 @@ class Doctor(ClusterCase):
             self.assertAlmostEqual(clocks[3]["ahead_ms"], -3000, delta=clocks[3]["uncertainty_ms"] + clocks[1]["uncertainty_ms"] + 50)
         cluster[2].kill()
         # Node 3 must know it, before it is the only one left to ask.
-        found = cluster.wait("the node is down", lambda: (lambda f: "node_down" in f and f)(self.doctor(cluster[3].server)))
+        found = harness.until("the node is down", lambda: (lambda f: "node_down" in f and f)(self.doctor(cluster[3].server)))
         self.assertEqual(found["node_down"]["node"], 2)
         self.assertLessEqual({"under_replicated", "below_min_insync"}, set(found))
         cluster[1].kill()
-        found = cluster.wait("there is no controller", lambda: (lambda f: "no_controller" in f and f)(self.doctor(cluster.servers)))
+        found = harness.until("there is no controller", lambda: (lambda f: "no_controller" in f and f)(self.doctor(cluster.servers)))
         self.assertEqual(found["node_unreachable"]["node"], 1)
 
 

@@ -43,7 +43,7 @@ class Failover(LoadCase):
         follower = cluster[cluster.partitions("t")[0]["replicas"][1]]
         follower.kill()
         servers = ",".join(node.server for node in cluster.running)
-        cluster.wait("the follower has left", lambda: len(cluster.partitions("t")[0]["isr"]) == 1)
+        harness.until("the follower has left", lambda: len(cluster.partitions("t")[0]["isr"]) == 1)
         refused = self.cli(servers, "produce", "--topic", "t", "--partition", 0, data=b"no\n", status=1, options=["--timeout-ms", "2000"])
         self.error(refused, "NOT_ENOUGH_REPLICAS")
         self.visible(cluster.leader("t", 0), "replicas are missing or lag")

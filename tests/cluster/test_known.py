@@ -15,7 +15,6 @@ import faults  # noqa: E402
 import harness  # noqa: E402
 from cluster_load import LoadCase  # noqa: E402
 
-HEAL_S = faults.HEAL_S
 SESSION_S = 3  # and a little more
 POWER = unittest.skipUnless(faultfs.available(), "no fault layer in this build")
 
@@ -38,7 +37,7 @@ class Known(LoadCase):
             node.machine.lose_power(self.rng)
 
     def end(self, cluster, load):
-        cluster.wait_in_sync("t", HEAL_S)
+        cluster.wait_in_sync("t")
         self.settle(cluster, load)
 
     def test_nothing_fails(self):
@@ -68,7 +67,7 @@ class Known(LoadCase):
         last = cluster.leader("t", 0)
         first, second = (node for node in cluster.running if node is not last)
         first.kill()
-        cluster.wait("the first has left", lambda: all(first.id not in row["isr"] for row in cluster.partitions("t") or [{"isr": [first.id]}]))
+        harness.until("the first has left", lambda: all(first.id not in row["isr"] for row in cluster.partitions("t") or [{"isr": [first.id]}]))
         time.sleep(1)
         second.kill()
         self.cut_power(last)
@@ -97,7 +96,7 @@ class Known(LoadCase):
             self.cut_power(*nodes)
             for node in nodes:
                 node.start(wait=False)
-            cluster.wait_in_sync("t", HEAL_S)
+            cluster.wait_in_sync("t")
             time.sleep(1)
         self.end(cluster, load)
 
@@ -128,7 +127,7 @@ class Known(LoadCase):
         for number in range(12):
             name = f"topic{number}"
             if number % 3 == 2:
-                node = cluster[cluster.wait_formed(HEAL_S)["controller"]]
+                node = cluster[cluster.wait_formed()["controller"]]
                 node.kill()
                 node.start(wait=False)
             if cluster.ask("create-topic", "--name", name, "--replication", 3):
@@ -137,7 +136,7 @@ class Known(LoadCase):
                     there.remove(name)
                     gone.add(name)
         self.assertGreater(len(there), 3)
-        cluster.wait_formed(HEAL_S)
+        cluster.wait_formed()
         for node in cluster.running:
             names = {topic["name"] for topic in cluster.ask("list-topics", server=node.server)["topics"]}
             self.assertEqual((there - names, gone & names), (set(), set()), f"node {node.id}")
@@ -161,12 +160,12 @@ class Known(LoadCase):
             for name in names:
                 self.assertIsNotNone(cluster.ask("create-topic", "--name", name, "--replication", 1))
             late.start(wait=False)
-            node = cluster[cluster.wait_formed(HEAL_S)["controller"]]
+            node = cluster[cluster.wait_formed()["controller"]]
             node.kill()
             node.start(wait=False)
-            cluster.wait_formed(HEAL_S)
-            cluster.wait("the node that was late has every topic", lambda: names <= {  # pylint: disable=cell-var-from-loop
-                topic["name"] for topic in (cluster.ask("list-topics", server=late.server) or {"topics": []})["topics"]}, HEAL_S)
+            cluster.wait_formed()
+            harness.until("the node that was late has every topic", lambda: names <= {  # pylint: disable=cell-var-from-loop
+                topic["name"] for topic in (cluster.ask("list-topics", server=late.server) or {"topics": []})["topics"]})
 
     def test_leaders_die_in_a_row(self):
         cluster, load, player = self.begin()

@@ -45,11 +45,11 @@ class Maintenance(LoadCase):
         cluster.add(4).start()
         cluster.wait_formed()
         self.cli(cluster.servers, "remove-broker", 1)
-        cluster.wait("node 1 has left", lambda: 1 not in [n["id"] for n in cluster.ask("cluster", server=cluster[2].server)["nodes"]])
+        harness.until("node 1 has left", lambda: 1 not in [n["id"] for n in cluster.ask("cluster", server=cluster[2].server)["nodes"]])
         self.assertEqual({i for row in cluster.wait_in_sync("t") for i in row["replicas"]}, {2, 3, 4})
         self.assertEqual(cluster[1].stop(), 0)
         self.cli(cluster.servers, "drain", 2)
-        cluster.wait("node 2 leads nothing", lambda: 2 not in [row["leader"] for row in cluster.partitions("t")])
+        harness.until("node 2 leads nothing", lambda: 2 not in [row["leader"] for row in cluster.partitions("t")])
         self.cli(cluster.servers, "undrain", 2)
         self.settle(cluster, load)
         self.assertEqual((load.history.refused, load.history.unknown), ({}, {}))
@@ -74,7 +74,7 @@ class Maintenance(LoadCase):
         old = cluster.leader("d", 0).id
         new = old % 3 + 1
         self.cli(cluster.servers, "reassign", "--topic", "d", "--replicas", new)
-        cluster.wait("the replica has moved", lambda: [row["replicas"] for row in cluster.partitions("d")] == [[new]])
+        harness.until("the replica has moved", lambda: [row["replicas"] for row in cluster.partitions("d")] == [[new]])
         read = self.cli(cluster.servers, "consume", "d", "--from", "beginning", "--until-end", "--format", "%o").out.split()
         self.assertEqual(read, [str(offset) for offset in range(40, 100)])
 
@@ -84,9 +84,7 @@ class Maintenance(LoadCase):
         leader = cluster.leader("t", 0)
         since = time.monotonic()
         begin(cluster, leader)
-        while not [at for at, partition in load.acked() if partition == 0 and at > since + 1]:
-            self.assertLess(time.monotonic(), since + 60, "nobody has taken over")
-            time.sleep(0.5)
+        harness.until("another node takes over", lambda: [at for at, partition in load.acked() if partition == 0 and at > since + 1])
         print(f"longest time without an acknowledgement: {load.longest_gap(since, partition=0) * 1000:.0f} ms", file=sys.stderr)
         end(cluster, leader)
         self.settle(cluster, load)

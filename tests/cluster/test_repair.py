@@ -15,7 +15,6 @@ from cluster_load import LoadCase  # noqa: E402
 
 SEGMENT_BYTES = 128 * 1024
 SETS = ("plugins.storage_mmap.scrub_delay_ms=0", "plugins.storage_mmap.scrub_interval_ms=200", "broker.replica_compare_interval_ms=500")
-WAIT_S = 60 if not harness.SANITIZED else 300
 
 
 def used(path):
@@ -41,7 +40,7 @@ class Repair(LoadCase):
         """A closed segment of each partition of a node, below the high watermark, with others before and behind it."""
         def enough():
             return all(len(node.segments("t", partition)) >= 4 for partition in range(3))
-        cluster.wait("there are closed segments", enough, WAIT_S)
+        harness.until("there are closed segments", enough)
         return [node.segments("t", partition)[1] for partition in range(3)]
 
     def damage(self, spoil):
@@ -52,18 +51,14 @@ class Repair(LoadCase):
         sizes = [os.path.getsize(path) for path in paths]
         for path in paths:
             spoil(path)
-        cluster.wait("the damaged segments are repaired", lambda: len(self.events(node, "segments_repaired")) >= 3, WAIT_S)
+        harness.until("the damaged segments are repaired", lambda: len(node.events("segments_repaired")) >= 3)
         self.visible(node, "a replica was damaged, and others are in sync")
         self.settle(cluster, load)
-        repaired = sorted((line["partition"], line["bytes"]) for line in self.events(node, "segments_repaired"))
+        repaired = sorted((line["partition"], line["bytes"]) for line in node.events("segments_repaired"))
         self.assertEqual(repaired, list(enumerate(sizes)), "no more than the damaged segments was fetched")
         for other in cluster.nodes.values():
             for event in ("log_cut_at_damage", "replica_replaced", "replica_stopped", "replica_differs"):
-                self.assertEqual(self.events(other, event), [])
-
-    @staticmethod
-    def events(node, event):
-        return [line for line in node.logs() if line["event"] == event]
+                self.assertEqual(other.events(event), [])
 
     def test_flipped_bits(self):
         self.damage(flip)
@@ -80,7 +75,7 @@ class Repair(LoadCase):
         node = cluster.leader("t", 0)
         self.closed(cluster, node)
         shutil.rmtree(node.partition_dir("t", 0))
-        self.visible(node, "the files of a replica are gone", WAIT_S)
+        self.visible(node, "the files of a replica are gone")
         self.settle(cluster, load)
 
     def test_different_replicas(self):
@@ -99,10 +94,10 @@ class Repair(LoadCase):
             file.seek(0)
             file.write(log)
         node.start()
-        self.visible(node, "a replica differs from its leader", WAIT_S)
+        self.visible(node, "a replica differs from its leader")
         time.sleep(1)
         load.close()
-        self.assertEqual(self.events(node, "log_damaged"), [])
+        self.assertEqual(node.events("log_damaged"), [])
         self.assertEqual(len(cluster.partitions("t")[0]["isr"]), 3, "it is told, and nothing is changed")
 
 
@@ -121,7 +116,7 @@ class Metadata(LoadCase):
         node.start()
         self.visible(node, "the metadata of one node of a cluster was damaged")
         cluster.wait_in_sync("t")
-        fetched = harness.metric_sum(self.http_get(node, "/metrics")[1], "streamit_replication_fetched_bytes_total")
+        fetched = node.metric("streamit_replication_fetched_bytes_total")
         ends = sum(os.path.getsize(path) for partition in range(3) for path in node.segments("t", partition))
         self.assertLess(fetched, ends - stored / 2, "what the node has was not copied again")
         self.assertEqual(len(cluster.ask("list-topics")["topics"]), 21)

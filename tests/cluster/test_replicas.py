@@ -16,10 +16,10 @@ class Replicas(LoadCase):
     def move(self, cluster, *nodes):
         """All partitions go to these nodes. Others have no files of them afterwards."""
         self.assertIsNotNone(cluster.ask("reassign", "--topic", "t", "--replicas", ",".join(map(str, nodes))))
-        cluster.wait(f"partitions are on {nodes}", lambda: all(
+        harness.until(f"partitions are on {nodes}", lambda: all(
             row["replicas"] == list(nodes) and len(row["isr"]) == len(nodes) for row in cluster.partitions("t") or [{"replicas": []}]))
         for node in cluster.running:
-            cluster.wait(f"node {node.id} has files of its replicas only", lambda node=node: all(
+            harness.until(f"node {node.id} has files of its replicas only", lambda node=node: all(
                 os.path.isdir(node.partition_dir("t", p)) == (node.id in nodes) for p in range(3)))
 
     def test_moved(self):
@@ -45,7 +45,7 @@ class Replicas(LoadCase):
         time.sleep(3)
         self.assertEqual(len(cluster.partitions("old")[0]["replicas"]), 2)
         self.cli(cluster.servers, "reassign", "--rate", 0)
-        cluster.wait("the replica has moved", lambda: [row["replicas"] for row in cluster.partitions("old")] == [[target]])
+        harness.until("the replica has moved", lambda: [row["replicas"] for row in cluster.partitions("old")] == [[target]])
 
     def spoil(self, spoil, failure=None):
         """The files of a replica are changed while its node is down. What is missing is copied again."""

@@ -13,8 +13,6 @@ import faultfs  # noqa: E402
 import harness  # noqa: E402
 from cluster import ClusterCase  # noqa: E402
 
-WAIT_S = 60 if not harness.SANITIZED else 240
-
 
 class Visible(ClusterCase):
     def formed(self, **kwargs):
@@ -25,14 +23,14 @@ class Visible(ClusterCase):
     def back(self, cluster, node):
         """The node takes part again, and says so."""
         cluster.wait_formed()
-        cluster.wait(f"node {node.id} is ready", lambda: self.http_get(node, "/ready")[0] == 200)
+        harness.until(f"node {node.id} is ready", lambda: node.get("/ready")[0] == 200)
 
     def test_a_node_is_cut_off(self):
         cluster = self.formed(proxied=True)
         node = next(node for node in cluster.running if node.id != cluster.wait_formed()["controller"])
         cluster.cut(node.id)
-        self.visible(cluster[cluster.wait_formed()["controller"]], "a node does not answer", WAIT_S)
-        self.visible(node, "this node is cut off from the others", WAIT_S)
+        self.visible(cluster[cluster.wait_formed()["controller"]], "a node does not answer")
+        self.visible(node, "this node is cut off from the others")
         cluster.heal()
         self.back(cluster, node)
 
@@ -40,8 +38,8 @@ class Visible(ClusterCase):
         cluster = self.formed()
         second = cluster.add(4, sets=["node.node_id=2"]).start(wait=False)
         second.wait_ready()
-        self.visible(second, "another node has the id of this one", WAIT_S)
-        self.assertEqual(self.http_get(cluster[2], "/ready")[0], 200)
+        self.visible(second, "another node has the id of this one")
+        self.assertEqual(cluster[2].get("/ready")[0], 200)
 
     @unittest.skipIf(harness.SANITIZED, "a sanitizer wants to be the first library")
     def test_the_clock_differs(self):
@@ -50,13 +48,13 @@ class Visible(ClusterCase):
         cluster = self.cluster()
         cluster[3].prefix = ["env", f"LD_PRELOAD={library[0]}", "FAKETIME=+1h", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
         cluster.start()
-        self.visible(cluster[3], "the clock differs from those of most nodes", WAIT_S)
+        self.visible(cluster[3], "the clock differs from those of most nodes")
 
     def test_the_cluster_is_not_formed(self):
         cluster = self.cluster()
         for node_id in (1, 2):
             cluster[node_id].start()
-        self.visible(cluster[1], "a node of `node.cluster` does not answer, and no cluster is known", WAIT_S)
+        self.visible(cluster[1], "a node of `node.cluster` does not answer, and no cluster is known")
         self.back(cluster.start(3), cluster[1])
 
     def test_a_node_was_removed(self):
@@ -64,7 +62,7 @@ class Visible(ClusterCase):
         cluster.add(4).start()
         cluster.wait_formed()
         self.cli(cluster.servers, "remove-broker", 3)
-        self.visible(cluster[3], "this node was removed", WAIT_S)
+        self.visible(cluster[3], "this node was removed")
 
     @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
     def test_the_metadata_cannot_be_written(self):
@@ -78,8 +76,8 @@ class Visible(ClusterCase):
         cluster.wait_formed()
         rule = layer.rule("write", "sync", path="metadata_raft/*", error=errno.EIO)
         self.assertIsNotNone(cluster.ask("create-topic", "--name", "t", "--replication", 3))
-        self.visible(node, "a node cannot write the cluster's metadata", WAIT_S)
-        self.assertNotEqual(node.process.wait(WAIT_S), 0)
+        self.visible(node, "a node cannot write the cluster's metadata")
+        self.assertNotEqual(node.process.wait(harness.WAIT_S), 0)
         node._ended()
         rule.clear()
         self.back(cluster, node.start())

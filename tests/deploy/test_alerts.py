@@ -19,7 +19,6 @@ import prometheus  # noqa: E402
 
 RULES = os.path.join(harness.ROOT, "deploy", "prometheus", "alerts.yml")
 TESTS = os.path.join(harness.ROOT, "tests", "deploy", "alerts.yml")
-WAIT_S = 120
 
 
 def load(path):
@@ -62,12 +61,6 @@ class Rules(unittest.TestCase):
 
 @unittest.skipUnless(prometheus.INSTALLED, prometheus.MISSING)
 class Live(cluster.ClusterCase):
-    def wait(self, what, condition):
-        end = time.monotonic() + WAIT_S
-        while not condition():
-            self.assertLess(time.monotonic(), end, what)
-            time.sleep(0.2)
-
     def firing(self):
         return {row["metric"]["alertname"] for row in self.server.query('ALERTS{alertstate="firing"}')}
 
@@ -83,7 +76,7 @@ class Live(cluster.ClusterCase):
             yaml.safe_dump(rules, file)
         self.server = prometheus.Prometheus(self.folder, [node.http for node in self.brokers.running], rule_files=["alerts.yml"])
         self.addCleanup(self.server.close)
-        self.wait("all nodes are scraped", lambda: len(self.server.query("up == 1")) == 3)
+        harness.until("all nodes are scraped", lambda: len(self.server.query("up == 1")) == 3)
         self.cli(self.brokers.servers, "create-topic", "--name", "orders", "--partitions", "6", "--replication", "3")
 
     def test_queries_have_data_and_a_dead_node_is_reported(self):
@@ -92,18 +85,18 @@ class Live(cluster.ClusterCase):
             self.cli(self.brokers.servers, "consume", "--topic", "orders", "--group", "g", "--from", "beginning", "--until-end", "--quiet")
             time.sleep(0.6)
         for title, query, legend in prometheus.dashboard():
-            self.wait(f"{title}: {query}", lambda text=query: self.server.query(text))
+            harness.until(f"{title}: {query}", lambda text=query: self.server.query(text))
             for label in re.findall(r"{{(\w+)}}", legend):
                 self.assertIn(label, self.server.query(query)[0]["metric"], title)
         for alert in alerts():
             for selector in re.findall(r"\b(?:up|streamit_\w+)\b(?:{.*?})?", alert["expr"]):
-                self.wait(f"{alert['alert']}: {selector}", lambda text=selector: self.server.query(text))
+                harness.until(f"{alert['alert']}: {selector}", lambda text=selector: self.server.query(text))
         down = {"StreamItNodeDown", "StreamItPartitionsUnderReplicated"}
-        self.wait("no alert fires", lambda: not self.firing() & down)
+        harness.until("no alert fires", lambda: not self.firing() & down)
         self.brokers[2].kill()
-        self.wait("the alerts fire", lambda: down <= self.firing())
+        harness.until("the alerts fire", lambda: down <= self.firing())
         self.brokers[2].start()
-        self.wait("the alerts end", lambda: not self.firing() & down)
+        harness.until("the alerts end", lambda: not self.firing() & down)
 
 
 if __name__ == "__main__":

@@ -25,7 +25,6 @@ FILE = os.path.join(harness.ROOT, "docker-compose.yml")
 BROKERS = ["broker1", "broker2", "broker3"]
 NODES = [*BROKERS, "controller1"]
 LOAD_S = 12
-WAIT_S = 120
 os.environ["STREAMIT_SERVER"] = "localhost:8080,localhost:8081,localhost:8082"
 
 
@@ -61,15 +60,6 @@ class Case(harness.TestCase):
             if container.process:
                 print(f"---- log of {container.name}\n{container.log_text()[-5000:]}", file=sys.stderr)
 
-    def wait(self, what, condition):
-        end = time.monotonic() + WAIT_S
-        while True:
-            value = condition()
-            if value:
-                return value
-            self.assertLess(time.monotonic(), end, what)
-            time.sleep(0.2)
-
 
 class Single(Case):
     def test_docker_run(self):
@@ -96,7 +86,7 @@ class Kubernetes(Case):
             "volumes": [f"data{i}:{container['volumeMounts'][0]['mountPath']}"]} for i in range(pods["replicas"])})
         for pod in self.project.containers.values():
             pod.start()
-        self.wait("a pod is healthy", pod.is_healthy)
+        harness.until("a pod is healthy", pod.is_healthy)
         self.assertEqual(pod.run("streamit", "create-topic", "--name", "t", "--partitions", "6", "--replication", "3")[0], 0)
         self.assertEqual(pod.run("streamit", "produce", "--topic", "t", "--size", "100", "--count", "1000")[0], 0)
 
@@ -112,7 +102,7 @@ class Compose(Case):
             return harness.spawn([os.path.join(harness.BUILD, "streamit_cli"), *words], stdin=subprocess.DEVNULL, stdout=out, stderr=out)
 
     def end(self, process):
-        status = process.wait(WAIT_S)
+        status = process.wait(harness.WAIT_S)
         harness._running.pop(process.pid, None)
         return status
 
@@ -135,7 +125,7 @@ class Compose(Case):
         order = rng.sample(BROKERS, 1)
         order += rng.sample([name for name in NODES if name not in order], len(NODES) - 1)
         first = self.project[order[0]].start()
-        self.wait(f"{first.name} is healthy alone", first.is_healthy)
+        harness.until(f"{first.name} is healthy alone", first.is_healthy)
         creation = self.start_client("create", "create-topic", "--name", "orders", "--partitions", "6", "--replication", "3")
         for name in order[1:]:
             self.project[name].start()
@@ -143,7 +133,7 @@ class Compose(Case):
 
     def come_back(self, container):
         container.start()
-        self.wait(f"{container.name} is in sync", lambda: self.ask("cluster").get("partitions", {}).get("under_replicated") == 0)
+        harness.until(f"{container.name} is in sync", lambda: self.ask("cluster").get("partitions", {}).get("under_replicated") == 0)
 
     def test_the_guide(self):
         self.start_project(services())
@@ -160,7 +150,7 @@ class Compose(Case):
         self.assertEqual(self.end(producer), 0, harness.read(self.path("produce")))
         produced = self.summary("produce")
         self.assertEqual(produced["errors"], 0)
-        self.wait("the lag recovers", lambda: self.lag() == 0)
+        harness.until("the lag recovers", lambda: self.lag() == 0)
         consumer.send_signal(signal.SIGINT)
         self.end(consumer)
         self.assertGreaterEqual(self.summary("consume")["records"], produced["records"])
@@ -181,9 +171,9 @@ class Compose(Case):
 
     def dashboard(self):
         """Prometheus has data for every panel."""
-        self.wait("four nodes are scraped", lambda: [row["value"][1] for row in self.query('sum(up{job="streamit"})')] == ["4"])
+        harness.until("four nodes are scraped", lambda: [row["value"][1] for row in self.query('sum(up{job="streamit"})')] == ["4"])
         for title, query, _ in prometheus.dashboard():
-            self.wait(f"data for {title}: {query}", lambda text=query: self.query(text))
+            harness.until(f"data for {title}: {query}", lambda text=query: self.query(text))
 
 
 if __name__ == "__main__":

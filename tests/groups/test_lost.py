@@ -38,7 +38,7 @@ class Lost(harness.TestCase):
             self.assertFalse(call("CommitOffsets", request).partitions[0].HasField("error"))
             for _ in range(100):
                 client.produce("t", 0, [b"x" * 2000])
-        self.visible(node, "retention has deleted records that a consumer group had not read", timeout=60)
+        self.visible(node, "retention has deleted records that a consumer group had not read")
 
 
 class Offsets(harness.TestCase):

@@ -300,21 +300,15 @@ class Offsets(GroupCase):
 
         def row():
             return self.describe().partitions[0]
-        self.eventually("the end is seen", lambda: row().end == 3 and row().lag_ms > 0)
+        harness.until("the end is seen", lambda: row().end == 3 and row().lag_ms > 0)
         self.assertEqual((row().committed.offset, row().member_id), (0, member.id))
         member.read()
         member.commit()
-        self.eventually("no lag", lambda: row().committed.offset == row().end == 3 and row().lag_ms == 0)
+        harness.until("no lag", lambda: row().committed.offset == row().end == 3 and row().lag_ms == 0)
         member.crash()
-        self.eventually("nobody reads it", lambda: self.describe().state == pb.GROUP_EMPTY and row().member_id == "")
+        harness.until("nobody reads it", lambda: self.describe().state == pb.GROUP_EMPTY and row().member_id == "")
         groups = self.ask("ListGroups", pb.ListGroupsRequest()).groups
         self.assertEqual([(g.group, g.state, g.members) for g in groups], [("g", pb.GROUP_EMPTY, 0)])
-
-    def eventually(self, what, condition, timeout=60):
-        end = time.monotonic() + timeout
-        while not condition():
-            self.assertLess(time.monotonic(), end, f"{what}: {self.describe()}")
-            time.sleep(0.05)
 
     def test_everything_is_processed(self):
         """Members crash, hang, leave and join while records come: none is missed, and offsets never move back."""
@@ -333,7 +327,7 @@ class Offsets(GroupCase):
             workers.append(self.member("g", ["t"], kind=Worker, session_ms=1500))
         wait_settled(workers, 6)
         ends = [self.api.end("t", partition) for partition in range(6)]
-        self.eventually("everything is committed", lambda: self.offsets("g", "t", 6) == ends)
+        harness.until("everything is committed", lambda: self.offsets("g", "t", 6) == ends)
         seen = {value for member in self.members for *_, value in member.seen}
         self.assertEqual(seen, {b"%d" % i for i in range(6000)})
         self.assertEqual(wrong(self.members), [])

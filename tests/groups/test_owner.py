@@ -53,7 +53,7 @@ class Owner(ClusterCase):
                     except grpc_client.grpc.RpcError:
                         pass
             return None
-        return self.servers.wait("a node owns the group", find)
+        return harness.until("a node owns the group", find)
 
     def offsets(self):
         request = pb.FetchOffsetsRequest(group="g")
@@ -118,7 +118,7 @@ class Owner(ClusterCase):
             wait_settled(workers, PARTITIONS)
             self.servers.wait_in_sync("__consumer_offsets")
         expected = {b"%d" % i for i in range(ROUNDS * 300)}
-        self.servers.wait("everything is processed", lambda: {v for m in self.members for *_, v in m.seen} == expected, 60)
+        harness.until("everything is processed", lambda: {v for m in self.members for *_, v in m.seen} == expected)
         self.assertEqual(wrong(self.members), [])
 
 

@@ -114,7 +114,7 @@ class WithoutServer(harness.TestCase):
         open(self.path("00000000000000000000.log"), "wb").close()
         with open("/dev/full", "wb") as full:
             result = subprocess.run([harness.CLI, "dump", self.path("00000000000000000000.log")], stdout=full,
-                                    stderr=subprocess.PIPE, check=False, timeout=harness.CALL_S)
+                                    stderr=subprocess.PIPE, check=False, timeout=harness.WAIT_S)
         self.assertEqual(result.returncode, 1, result)
         self.assertIn(b"error: IO: standard output", result.stderr)
 

@@ -34,7 +34,7 @@ class Edge(harness.TestCase):
         """Run a line of bash with `streamit` on the path; returns standard output and error."""
         env = {**os.environ, "PATH": f"{os.path.dirname(harness.CLI)}:{os.environ['PATH']}", "STREAMIT_SERVER": server}
         done = subprocess.run(["bash", "-c", script], cwd=self.folder, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True,
-                              timeout=harness.CALL_S, check=False)
+                              timeout=harness.WAIT_S, check=False)
         self.assertEqual(done.returncode, status, f"{script}\n{done.stdout}{done.stderr}")
         return done.stdout, done.stderr
 
@@ -54,7 +54,7 @@ class Edge(harness.TestCase):
         """Wait for its end; returns status, output, errors."""
         if how is not None:
             process.send_signal(how)
-        out, err = process.communicate(timeout=harness.STOP_S)
+        out, err = process.communicate(timeout=harness.WAIT_S)
         harness._running.pop(process.pid, None)
         return process.returncode, out, err
 
@@ -64,18 +64,16 @@ class Edge(harness.TestCase):
         fcntl.ioctl(leader, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
         process = harness.spawn([harness.CLI, *args], stdin=subprocess.DEVNULL, stdout=follower, stderr=follower)
         os.close(follower)
-        seen, until = b"", time.monotonic() + 60
+        seen = b""
         while not enough(seen):
-            if not select.select([leader], [], [], 1)[0]:
-                self.assertLess(time.monotonic(), until, seen)
-                continue
+            self.assertTrue(select.select([leader], [], [], harness.WAIT_S)[0], seen)
             try:
                 got = os.read(leader, 65536)
             except OSError:  # how a terminal says that nobody has it open any more
                 break
             seen += got
         process.send_signal(signal.SIGINT)
-        process.wait(harness.STOP_S)
+        process.wait(harness.WAIT_S)
         harness._running.pop(process.pid, None)
         os.close(leader)
         return seen
@@ -98,11 +96,9 @@ class Streams(Edge):
         for setting in (f"node.data_dir={data}", "plugins.transport_grpc.port=0", "plugins.metrics_prom.port=0"):
             args += ["--set", setting]
         process = harness.spawn(["bash", "-c", f"exec {shlex.join(args)} <&- >&- 2>&-"])
-        until = time.monotonic() + harness.READY_S
-        while not os.path.exists(os.path.join(data, "metadata_local", "engine")):  # written once it is ready
-            self.assertLess(time.monotonic(), until)
-            self.assertIsNone(process.poll())
-            time.sleep(0.05)
+        marker = os.path.join(data, "metadata_local", "engine")  # written once the daemon is ready
+        harness.until("the daemon is ready", lambda: os.path.exists(marker) or process.poll() is not None)
+        self.assertIsNone(process.poll())
         for fd in range(3):
             self.assertEqual(os.readlink(f"/proc/{process.pid}/fd/{fd}"), "/dev/null")
         self.assertEqual(self.end(process, signal.SIGTERM)[0], 0)
@@ -135,7 +131,7 @@ class Moments(Edge):
         try:
             producer.stdin.write("zwei\n".encode())
             producer.stdin.flush()
-            self.assertEqual(producer.wait(harness.STOP_S), 1)
+            self.assertEqual(producer.wait(harness.WAIT_S), 1)
         finally:
             node.process.send_signal(signal.SIGCONT)
         _, _, err = self.end(producer)
@@ -145,9 +141,7 @@ class Moments(Edge):
         self.assertIn((summary["records"], summary["bytes"], summary["errors"]), [(1, 3, 1), (0, 0, 2)], "what was acknowledged, exactly")
 
     def wait_records(self, node, count):
-        until = time.monotonic() + 20
-        while self.cli(node, "describe-topic", "--name", "t", options=["--json"]).json["partitions"][0]["high_watermark"] < count:
-            self.assertLess(time.monotonic(), until)
+        harness.until(f"{count} records are stored", lambda: node.metric("streamit_produce_records_total") >= count)
 
     def test_an_interrupt_before_anything_was_done_ends_at_once_with_a_summary(self):
         cases = [[*options, *args] for args in (["produce", "--topic", "t", "--size", "1"], ["consume", "--topic", "t"])

@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
@@ -46,13 +45,6 @@ class Groups(harness.TestCase):
         command = [harness.CLI, "--server", self.server.server, "consume", "--topic", "t", "--group", "g", *args]
         return harness.spawn(command, stdout=out, stderr=subprocess.PIPE, stdin=subprocess.DEVNULL), out.name
 
-    def until(self, condition, what):
-        for _ in range(1200):
-            if condition():
-                return
-            time.sleep(0.05)
-        self.fail(f"not within a minute: {what}")
-
     def test_members_share_the_records(self):
         self.produce(0, 4000)
         self.assertEqual(self.read("--parallel", 3), list(range(4000)))
@@ -75,8 +67,8 @@ class Groups(harness.TestCase):
     def test_members_of_a_running_group(self):
         self.produce(0, 8)
         member, out = self.start("--from", "beginning", "--parallel", "2")
-        self.until(lambda: len(harness.read(out).split()) == 8, "all is read")
-        self.until(lambda: all(p["lag"] == 0 for p in self.describe()["partitions"]), "it is committed while nothing comes")
+        harness.until("all is read", lambda: len(harness.read(out).split()) == 8)
+        harness.until("it is committed while nothing comes", lambda: all(p["lag"] == 0 for p in self.describe()["partitions"]))
         state = self.describe()
         self.assertEqual(len(state["members"]), 2)
         self.assertEqual(sorted(p["partition"] for m in state["members"] for p in m["partitions"]), [0, 1, 2, 3])
@@ -96,7 +88,7 @@ class Groups(harness.TestCase):
         self.produce(0, 100000)
         for _ in range(4):
             member, out = self.start("--from", "beginning")
-            self.until(lambda: harness.read(out) or member.poll() is not None, "it prints")
+            harness.until("it prints", lambda: harness.read(out) or member.poll() is not None)
             member.kill()
             member.communicate()
             self.printed = getattr(self, "printed", b"") + harness.read(out)
@@ -138,8 +130,8 @@ class Groups(harness.TestCase):
         self.assertEqual(self.cli(self.server, *read).out, "first\n")
         for _ in range(60):
             self.cli(self.server, "produce", "--topic", "short", "--compression", "none", data=b"x" * 1000 + b"\n")
-        self.until(lambda: self.cli(self.server, "describe-topic", "--name", "short", options=["--json"]).json["partitions"][0]["log_start"] > 1,
-                   "retention has deleted something")
+        harness.until("retention has deleted something",
+                      lambda: self.cli(self.server, "describe-topic", "--name", "short", options=["--json"]).json["partitions"][0]["log_start"] > 1)
         out = self.cli(self.server, *read)
         self.assertRegex(out.err, r"warning: short-0: the group has not read records 1 to \d+, which were deleted meanwhile")
         self.assertLess(len(out.out.split()), 60)
@@ -166,13 +158,13 @@ class KilledOwner(ClusterCase):
         for round_ in range(3):
             lines = numbers(round_ * 1000, round_ * 1000 + 1000)
             self.cli(cluster.servers, "produce", "--topic", "t", data=lines.encode())
-            cluster.wait("the new records are read", lambda n=round_: len(harness.read(self.path("out")).split()) >= 1000 * n + 1000)
+            harness.until("the new records are read", lambda n=round_: len(harness.read(self.path("out")).split()) >= 1000 * n + 1000)
             if round_ < 2:
                 owner = cluster.leader("__consumer_offsets", ord("g") % 16)
                 owner.kill()
                 lines = numbers(10000 + round_ * 100, 10100 + round_ * 100)
                 self.cli(cluster.servers, "produce", "--topic", "t", data=lines.encode())
-                cluster.wait("a new owner answers", lambda: cluster.ask("describe-group", "g"))
+                harness.until("a new owner answers", lambda: cluster.ask("describe-group", "g"))
                 owner.start()
                 cluster.wait_in_sync("__consumer_offsets")
         members.send_signal(signal.SIGTERM)

@@ -128,12 +128,12 @@ class Mistakes(Produce):
             pipe.write(b"a\nb")
             while not self.rows():
                 pass
-        _, err = process.communicate(timeout=harness.CALL_S)
+        _, err = process.communicate(timeout=harness.WAIT_S)
         self.assertEqual((process.returncode, json.loads(err)["records"]), (0, 2))
         process = harness.spawn(command, stderr=subprocess.PIPE)
         time.sleep(0.5)
         process.send_signal(signal.SIGINT)
-        _, err = process.communicate(timeout=harness.CALL_S)
+        _, err = process.communicate(timeout=harness.WAIT_S)
         self.assertEqual(process.returncode, 130)
         self.assertNotIn(b"error:", err)
 
@@ -145,7 +145,7 @@ class Mistakes(Produce):
         while not self.rows():
             pass
         process.send_signal(signal.SIGINT)
-        self.assertEqual(process.wait(harness.CALL_S), 130, "standard input is still open")
+        self.assertEqual(process.wait(harness.WAIT_S), 130, "standard input is still open")
         _, err = process.communicate()
         self.assertEqual(json.loads(err)["records"], 1)
 
@@ -176,7 +176,7 @@ class Time(Produce):
                 pass
             harm()
             time.sleep(0.3)
-            _, err = process.communicate(b"w\n", timeout=harness.CALL_S)
+            _, err = process.communicate(b"w\n", timeout=harness.WAIT_S)
             self.assertEqual(process.returncode, 1)
             self.assertNotIn(b"CANCELLED", err)
             self.assertRegex(err.decode().splitlines()[0], f"TIMED_OUT|{expected}")

@@ -310,10 +310,7 @@ class Producing(Case):
         driver = self.producer(server, {"refresh_ms": 50}, spread=1)
         self.assertEqual(driver("send", 3, -1, "v"), "UNKNOWN_PARTITION")
         server.count = 3
-        deadline = time.monotonic() + 30
-        while driver("send", 3, -1, "v") != "ok":
-            self.assertLess(time.monotonic(), deadline)
-            time.sleep(0.05)
+        harness.until("the new partitions are known", lambda: driver("send", 3, -1, "v") == "ok")
         driver.ok("flush", 30000)
         self.assertEqual(server.values(2), ["v2"])
         driver.end()

@@ -42,12 +42,6 @@ class Groups(unittest.TestCase):
         driver.ok("subscribe", "t", **options)
         return driver
 
-    def until(self, condition, what):
-        end = time.monotonic() + 60
-        while not condition():
-            self.assertLess(time.monotonic(), end, what)
-            time.sleep(0.01)
-
     def reads(self, driver):
         """The partitions that the application was told to read, and was not told to stop."""
         with driver.changed:
@@ -71,7 +65,7 @@ class Groups(unittest.TestCase):
         stored = {p: offset for p, offset, _ in cluster.groups.commits}
         self.assertEqual(len(stored), 3, "the records of the last poll may not be processed yet")
         driver("poll", 1)
-        self.until(lambda: len(cluster.groups.offsets) == 4, "the last commit")
+        harness.until("the last commit", lambda: len(cluster.groups.offsets) == 4)
         self.assertEqual(cluster.groups.offsets, {p: (10, 1) for p in range(4)})
         count = len(cluster.groups.commits)
         time.sleep(0.3)
@@ -141,7 +135,7 @@ class Groups(unittest.TestCase):
         first = self.member(cluster, session_timeout_ms=2000)
         first.poll_until(lambda d: len(self.reads(d)) == 2, "it has joined")
         second = self.member(cluster, session_timeout_ms=2000)
-        self.until(lambda: len(cluster.groups.members) == 2, "another one joins")
+        harness.until("another one joins", lambda: len(cluster.groups.members) == 2)
         cluster.groups.lose_answers = 3
         first.poll_until(lambda d: len(self.reads(d)) == 1, "it gives one up")
         second.poll_until(lambda d: len(self.reads(d)) == 1, "the other one gets it")
@@ -158,7 +152,7 @@ class Groups(unittest.TestCase):
         driver.poll_until(lambda d: len(d.values()) == 4, "the records")
         cluster.groups.offsets[0] = (2, 1)
         cluster.groups.remove(next(iter(cluster.groups.members)))
-        self.until(lambda: len(cluster.groups.members) == 1, "it joins again")
+        harness.until("it joins again", lambda: len(cluster.groups.members) == 1)
         self.assertEqual(driver("commit", "t", 0, 1), "UNKNOWN_MEMBER")
         driver.poll_until(lambda d: len(d.values()) == 6, "the last two records again")
         self.assertEqual([line[0] for line in driver.lines if line[0] in ("assigned", "removed")],

@@ -39,11 +39,7 @@ class Time(Case):
             server.on_row = lambda row, verdict=verdict: verdict if row.partition == 1 else None
             driver = self.producer(server, {"backoff_min_ms": 1, "backoff_max_ms": 4}, delivery_timeout_ms=1000)
             driver.ok("send", 1, 1, "stuck")
-            deadline = time.monotonic() + 60
-            while 0 not in driver.reports():
-                driver.ok("send", 1, 0, "v")
-                self.assertLess(time.monotonic(), deadline)
-                time.sleep(0.02)
+            harness.until("the stuck record fails", lambda driver=driver: 0 in driver.reports() or driver.ok("send", 1, 0, "v"))
             self.assertLessEqual({driver.reports()[0][0]}, codes)
             driver.kill()
 
@@ -69,8 +65,7 @@ class Time(Case):
         server.on_row = lambda row: "drop"
         driver = self.producer(server, acks=0, idempotence=1, delivery_timeout_ms=2000)
         driver.ok("send", 1, 0, "v")
-        while not server.requests:
-            time.sleep(0.01)
+        harness.until("the batch arrives", lambda: server.requests)
         server.stop()
         driver.ok("flush", 60000)
         code, traits, *_ = driver.reports()[0]

@@ -96,13 +96,7 @@ class Compaction(harness.TestCase):
 
     def settle(self, client, keys):
         """Wait until at most `keys` records are left, beside those of the newest segments."""
-        end = time.monotonic() + 200
-        while True:
-            records = client.read("t", 0, sparse=True)
-            if len(records) <= keys:
-                return records
-            self.assertLess(time.monotonic(), end, f"{len(records)} records are left")
-            time.sleep(0.1)
+        return harness.until(f"at most {keys} records are left", lambda: len(records := client.read("t", 0, sparse=True)) <= keys and records)
 
     def test_the_last_value_of_each_key_stays(self):
         node, client = self.begin()

@@ -153,7 +153,7 @@ class Data(harness.TestCase):
     def test_it_can_be_turned_off(self):
         node = self.node(sets=["plugins.metrics_prom.console=false"]).start()
         for path in ("/", "/console.js", "/console/topics"):
-            self.assertEqual(self.http_get(node, path)[0], 404)
+            self.assertEqual(node.get(path)[0], 404)
 
 
 class InBrowser:
@@ -263,7 +263,7 @@ class OfACluster(InBrowser, ClusterCase):
         page.wait(f"{rows('#nodes')}.some(row => row[0] === '3' && row[1] === 'down')")
         page.wait("document.querySelector('#topics a').innerText === 'single'")  # without a leader: the worst comes first
         cluster[3].start()
-        page.wait("document.querySelector('#state').innerText === 'healthy'", 2 * browser.WAIT_S)
+        page.wait("document.querySelector('#state').innerText === 'healthy'")
         # The page may ask for the dead node before the cluster has noticed.
         self.assertEqual([c for c in page.complaints() if not ("status of 503" in c.get("text", "") and "node=3" in c.get("url", ""))], [])
 

@@ -211,10 +211,7 @@ class Running(harness.TestCase):
         node = self.node().start()
         pid = node.process.pid
         node.process.send_signal(signal.SIGHUP)
-        deadline = time.monotonic() + 10
-        while "reload" not in node.log_text() and time.monotonic() < deadline:
-            time.sleep(0.02)
-        self.assertIn("reload", node.log_text())
+        node.wait_log("reloaded")
         self.cli(node, "create-topic", "--name", "t")
         self.assertEqual(node.process.pid, pid)
         self.assertEqual(node.stop(), 0)
@@ -229,10 +226,7 @@ class Running(harness.TestCase):
         with open(path, "w", encoding="utf-8") as file:
             file.write("node: {\n")
         node.process.send_signal(signal.SIGHUP)
-        deadline = time.monotonic() + 10
-        while "reload" not in node.log_text() and time.monotonic() < deadline:
-            time.sleep(0.02)
-        self.assertTrue([line for line in node.logs() if line["level"] in ("error", "warn")])
+        self.assertEqual(node.wait_log("reload_failed")["level"], "error")
         self.cli(node, "create-topic", "--name", "t")
 
     def test_port_in_use(self):

@@ -9,7 +9,6 @@ import struct
 import sys
 import threading
 import time
-import urllib.request
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
@@ -47,11 +46,6 @@ class Flow(harness.TestCase):
             call(*args, timeout=30, **kwargs)
         name, sentence, error = status_error(caught.exception)
         return name, sentence, error
-
-    def scrape(self, node):
-        with urllib.request.urlopen(f"http://{node.http}/metrics", timeout=30) as page:
-            lines = page.read().decode().splitlines()
-        return {line.rpartition(" ")[0]: float(line.rpartition(" ")[2]) for line in lines if not line.startswith("#")}
 
 
 class Rights(Flow):
@@ -130,8 +124,8 @@ class Quotas(Flow):
             self.assertIsNone(self.put(client, 1000000, "fast"))
             self.assertIsNone(self.put(client, 10, "fast"))
             name = 'streamit_quota_throttled_total{quota="produce_bytes_per_s",by="client_id"}'
-            self.assertEqual(self.scrape(node)[name], 1)
-            self.assertEqual(self.scrape(node)["streamit_quota_entities"], 1)
+            self.assertEqual(node.metric(name), 1)
+            self.assertEqual(node.metric("streamit_quota_entities"), 1)
             # A thousand times the rate: who waits, waits a thousandth of what is left.
             self.config('quotas: ( { client_id = "slow"; produce_bytes_per_s = "1M"; } );')
             node.process.send_signal(signal.SIGHUP)
@@ -205,7 +199,7 @@ class Quotas(Flow):
                          for i in range(begin, begin + 500)]
                 for call in calls:
                     call.result()
-        scraped = self.scrape(node)
+        scraped = node.metrics()
         self.assertLessEqual(scraped["streamit_quota_entities"], 128)
         self.assertGreaterEqual(scraped["streamit_quota_evictions_total"], 3000 - 128)
 
@@ -242,7 +236,7 @@ class Flood(Flow):
                 stop.set()
                 thread.join(60)
         self.assertGreater(put_off[0], 0)
-        self.assertEqual(self.scrape(node)['streamit_produce_throttled_total{limit="share"}'], put_off[0])
+        self.assertEqual(node.metric('streamit_produce_throttled_total{limit="share"}'), put_off[0])
 
 
 class Slow(http2.Wire):
@@ -338,7 +332,7 @@ class Memory(Flow):
                 time.sleep(0.05)
             if not harness.SANITIZED:
                 self.assertLess(most, 400 << 20)
-            self.assertGreater(self.scrape(node)['streamit_grpc_unread_bytes{listener="transport_grpc"}'], 0)
+            self.assertGreater(node.metric('streamit_grpc_unread_bytes{listener="transport_grpc"}'), 0)
 
 
 if __name__ == "__main__":

@@ -136,9 +136,7 @@ class Api(harness.TestCase):
     def test_acks_none(self):
         row = self.client.produce("t", 0, [b"x"], acks=pb.ACKS_NONE)
         self.assertFalse(row.HasField("error"), row)
-        end = time.monotonic() + 10
-        while self.client.end("t", 0) < 1 and time.monotonic() < end:
-            time.sleep(0.01)
+        harness.until("the record is stored", lambda: self.client.end("t", 0) == 1)
         self.assertEqual(self.client.read("t", 0)[0].value, b"x")
 
     def test_long_poll(self):

@@ -10,15 +10,12 @@ import subprocess
 import sys
 import threading
 import time
-import urllib.request
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness  # noqa: E402
 import record_batch  # noqa: E402
 from grpc_client import Client, grpc, pb, status_error  # noqa: E402
-
-LIMIT_S = 60  # of a whole stream: generous, since nothing is measured
 
 
 class Sender:
@@ -27,7 +24,7 @@ class Sender:
     def __init__(self, client, **kwargs):
         self.queue = queue.Queue()
         self.number = 0
-        self.answers = client.api.ProduceStream(iter(self.queue.get, None), timeout=LIMIT_S, **kwargs)
+        self.answers = client.api.ProduceStream(iter(self.queue.get, None), timeout=harness.WAIT_S, **kwargs)
 
     def send(self, rows, answered=0, number=None, acks=pb.ACKS_LEADER):
         """rows: (topic, partition, batch or list of values)"""
@@ -82,29 +79,19 @@ class Streams(harness.TestCase):
         self.client = Client(self.host)
         self.addCleanup(self.client.close)
 
-    def gauge(self, name):
-        text = urllib.request.urlopen(f"http://{self.host.http}/metrics", timeout=20).read().decode()
-        return sum(float(value) for value in re.findall(rf"^{name}(?:{{.*}})? (\S+)$", text, re.M))
-
-    def wait_gauge(self, name, value):
-        until = time.monotonic() + 30
-        while self.gauge(name) != value:
-            self.assertLess(time.monotonic(), until, f"{name} is {self.gauge(name)}, expected {value}")
-            time.sleep(0.05)
-
     def produce_large(self, topic, count, partition=0, size=1000000):
         """Encoded by the node: the oracle is no fast encoder."""
         for _ in range(count):
             request = pb.ProduceRequest(acks=pb.ACKS_LEADER)
             request.partitions.add(topic=topic, partition=partition, records=[pb.Record(value=os.urandom(size))])
-            self.assertEqual(code(self.client.api.Produce(request, timeout=LIMIT_S).partitions[0]), "OK")
+            self.assertEqual(code(self.client.api.Produce(request, timeout=harness.WAIT_S).partitions[0]), "OK")
 
     def read_all(self, topic, partition, offset=0, **kwargs):
         """Decoded records by unary fetches until the high watermark."""
         out = []
         while True:
             row = self.client.api.Fetch(fetch_request([(topic, partition, offset)], decode=True, **kwargs),
-                                        timeout=LIMIT_S).partitions[0]
+                                        timeout=harness.WAIT_S).partitions[0]
             self.assertFalse(row.HasField("error"), row)
             self.assertEqual(row.batches, b"")
             out += row.records
@@ -122,7 +109,7 @@ class Decoded(Streams):
     def produce(self, topic, records, **kwargs):
         request = pb.ProduceRequest(acks=pb.ACKS_QUORUM)
         request.partitions.add(topic=topic, records=records, **kwargs)
-        return self.client.api.Produce(request, timeout=LIMIT_S).partitions[0]
+        return self.client.api.Produce(request, timeout=harness.WAIT_S).partitions[0]
 
     def test_round_trip_in_every_codec(self):
         self.client.create("t")
@@ -158,10 +145,10 @@ class Decoded(Streams):
         self.client.create("t", partitions=2)
         for partition in range(2):
             self.produce("t", [pb.Record(value=b"%03d" % i + b"x" * 1000) for i in range(300)], partition=partition)
-        row = self.client.api.Fetch(fetch_request([("t", 0, 7)], decode=True, max_bytes=1), timeout=LIMIT_S).partitions[0]
+        row = self.client.api.Fetch(fetch_request([("t", 0, 7)], decode=True, max_bytes=1), timeout=harness.WAIT_S).partitions[0]
         self.assertEqual(([r.offset for r in row.records], row.next_offset), ([7], 8), "one at least")
         response = self.client.api.Fetch(fetch_request([("t", 0, 5), ("t", 1, 0)], decode=True, max_bytes=50000),
-                                         timeout=LIMIT_S)
+                                         timeout=harness.WAIT_S)
         self.assertLess(response.ByteSize(), 51000)
         self.assertGreater(response.ByteSize(), 48000)
         self.assertEqual(response.partitions[0].next_offset, 5 + len(response.partitions[0].records))
@@ -178,7 +165,7 @@ class Decoded(Streams):
         with grpc.insecure_channel(self.host.server) as channel:  # takes 4 MiB
             api = type(self.client.api)(channel)
             for decode in (False, True):
-                response = api.Fetch(fetch_request([("t", p, 0) for p in range(3)], decode=decode), timeout=LIMIT_S)
+                response = api.Fetch(fetch_request([("t", p, 0) for p in range(3)], decode=decode), timeout=harness.WAIT_S)
                 self.assertLess(response.ByteSize(), (3 << 20) + 1)
 
     def test_refusals(self):
@@ -200,7 +187,7 @@ class Decoded(Streams):
         rows = self.client.api.Produce(pb.ProduceRequest(partitions=[
             pb.ProducePartition(topic="t", records=[pb.Record(value=b"1")]),
             pb.ProducePartition(topic="none", records=[pb.Record(value=b"2")]),
-            pb.ProducePartition(topic="t", batch=record_batch.encode([b"3"]))]), timeout=LIMIT_S).partitions
+            pb.ProducePartition(topic="t", batch=record_batch.encode([b"3"]))]), timeout=harness.WAIT_S).partitions
         self.assertEqual([code(r) for r in rows], ["OK", "UNKNOWN_TOPIC", "OK"])
         self.assertEqual([len(r.value) for r in self.read_all("t", 0)], [150000, 1, 1])
 
@@ -212,7 +199,7 @@ class Decoded(Streams):
             size = 300000 if i % 4 == 0 else 10
             request = pb.ProduceRequest(acks=pb.ACKS_LEADER)
             request.partitions.add(topic="t", records=[pb.Record(value=b"%d " % i + os.urandom(size))])
-            calls.append(self.client.api.Produce.future(request, timeout=LIMIT_S))
+            calls.append(self.client.api.Produce.future(request, timeout=harness.WAIT_S))
         self.assertEqual([code(c.result().partitions[0]) for c in calls], ["OK"] * 40)
         self.assertEqual([int(r.value.split(b" ")[0]) for r in self.read_all("t", 0)], list(range(40)))
 
@@ -234,13 +221,13 @@ class Decoded(Streams):
         self.host.start()
         self.client = Client(self.host)
         self.addCleanup(self.client.close)
-        ask = lambda offset: self.client.api.Fetch(fetch_request([("t", 0, offset)], decode=True), timeout=LIMIT_S).partitions[0]  # noqa: E731
+        ask = lambda offset: self.client.api.Fetch(fetch_request([("t", 0, offset)], decode=True), timeout=harness.WAIT_S).partitions[0]  # noqa: E731
         row = ask(0)
         self.assertEqual(([r.value for r in row.records], row.next_offset), ([b"before"], 1))
         row = ask(1)
         self.assertEqual((code(row), row.next_offset), ("CORRUPT_BATCH", 2))
         self.assertEqual([r.value for r in ask(2).records], [b"behind"])
-        rows = [r for response in self.client.api.FetchStream(fetch_request([("t", 0, 0)], decode=True), timeout=LIMIT_S)
+        rows = [r for response in self.client.api.FetchStream(fetch_request([("t", 0, 0)], decode=True), timeout=harness.WAIT_S)
                 for r in response.partitions]
         self.assertEqual([(code(r), len(r.records)) for r in rows], [("OK", 1), ("CORRUPT_BATCH", 0)])
 
@@ -259,7 +246,7 @@ class Produce(Streams):
         self.assertEqual([results[i + 1][0].base_offset for i in range(1000)], [i // 4 for i in range(1000)])
         for partition in range(4):
             self.assertEqual([int(r.value) for r in self.read_all("t", partition)], list(range(partition, 1000, 4)))
-        self.wait_gauge("streamit_grpc_stream_requests_in_flight", 0)
+        self.host.wait_metric("streamit_grpc_stream_requests_in_flight", 0)
 
     def test_order_of_large_and_small(self):
         self.client.create("t")
@@ -327,19 +314,13 @@ class Produce(Streams):
         with grpc.insecure_channel(self.host.server, options=[("grpc.http2.lookahead_bytes", 65535),
                                                               ("grpc.use_local_subchannel_pool", 1)]) as channel:
             silent = threading.Event()
-            call = channel.stream_stream("/streamit.v1.StreamIt/ProduceStream")(self._endless(silent), timeout=LIMIT_S)
-            self.wait_gauge_at_least("streamit_grpc_stream_requests_in_flight", 64)
-            self.assertLessEqual(self.gauge("streamit_grpc_stream_requests_in_flight"), 64)
+            call = channel.stream_stream("/streamit.v1.StreamIt/ProduceStream")(self._endless(silent), timeout=harness.WAIT_S)
+            harness.until("the stream is full", lambda: self.host.metric("streamit_grpc_stream_requests_in_flight") >= 64)
+            self.assertLessEqual(self.host.metric("streamit_grpc_stream_requests_in_flight"), 64)
             self.assertEqual(code(self.client.produce("t", 0, [b"others go on"])), "OK")
             silent.set()
             call.cancel()
-        self.wait_gauge("streamit_grpc_stream_requests_in_flight", 0)
-
-    def wait_gauge_at_least(self, name, value):
-        until = time.monotonic() + 30
-        while self.gauge(name) < value:
-            self.assertLess(time.monotonic(), until, f"{name} is {self.gauge(name)}, expected {value} at least")
-            time.sleep(0.05)
+        self.host.wait_metric("streamit_grpc_stream_requests_in_flight", 0)
 
     @staticmethod
     def _endless(silent):
@@ -395,7 +376,7 @@ class Produce(Streams):
     def test_the_client_dies(self):
         self.client.create("t")
         program = ("import sys; sys.path[:0] = %r; from test_grpc_streams import *; c = Client(sys.argv[1]); s = Sender(c);\n"
-                   "f = c.api.FetchStream(fetch_request([('t', 0, 0)]), timeout=LIMIT_S)\n"
+                   "f = c.api.FetchStream(fetch_request([('t', 0, 0)]), timeout=harness.WAIT_S)\n"
                    "s.send([('t', 0, [b'x' * 1000])] * 50); next(s.answers); next(f); print('up', flush=True)\n"
                    "while True: s.send([('t', 0, [b'x' * 1000])] * 50)\n") % (
                        [os.path.dirname(os.path.abspath(__file__)), os.path.join(harness.ROOT, "tests", "lib")],)
@@ -404,8 +385,8 @@ class Produce(Streams):
         child.send_signal(signal.SIGKILL)
         child.wait()
         child.stdout.close()
-        self.wait_gauge("streamit_grpc_stream_requests_in_flight", 0)
-        self.wait_gauge("streamit_grpc_calls_in_flight", 0)
+        self.host.wait_metric("streamit_grpc_stream_requests_in_flight", 0)
+        self.host.wait_metric("streamit_grpc_calls_in_flight", 0)
         self.assertEqual(code(self.client.produce("t", 0, [b"others go on"])), "OK")
 
 
@@ -415,7 +396,7 @@ class Fetch(Streams):
         for decode in (False, True):
             first = self.client.end("t", 1)
             stream = self.client.api.FetchStream(
-                fetch_request([("t", p, first) for p in range(3)], decode=decode), timeout=LIMIT_S)
+                fetch_request([("t", p, first) for p in range(3)], decode=decode), timeout=harness.WAIT_S)
             want = {p: [b"%d %d" % (p, i) for i in range(30)] for p in range(3)}
             got = {p: [] for p in range(3)}
 
@@ -440,7 +421,7 @@ class Fetch(Streams):
             thread.join()
             self.assertEqual(got, want)
             stream.cancel()
-        self.wait_gauge("streamit_grpc_calls_in_flight", 0)
+        self.host.wait_metric("streamit_grpc_calls_in_flight", 0)
 
     def test_messages_are_bounded_and_partitions_take_turns(self):
         self.client.create("t", partitions=2)
@@ -448,7 +429,7 @@ class Fetch(Streams):
             self.produce_large("t", 20, partition, 100000)
         seen, order = [0, 0], []
         for response in self.client.api.FetchStream(fetch_request([("t", 0, 0), ("t", 1, 0)], max_bytes=250000),
-                                                    timeout=LIMIT_S):
+                                                    timeout=harness.WAIT_S):
             self.assertLess(response.ByteSize(), 350000)
             for row in response.partitions:
                 seen[row.partition] = row.next_offset
@@ -459,7 +440,7 @@ class Fetch(Streams):
 
     def test_heartbeat(self):
         self.client.create("t")
-        stream = self.client.api.FetchStream(fetch_request([("t", 0, 0)], max_wait_ms=50), timeout=LIMIT_S)
+        stream = self.client.api.FetchStream(fetch_request([("t", 0, 0)], max_wait_ms=50), timeout=harness.WAIT_S)
         for _ in range(3):
             self.assertEqual(len(next(stream).partitions), 0)
         self.client.produce("t", 0, [b"x"])
@@ -472,19 +453,19 @@ class Fetch(Streams):
         self.client.create("t")
         self.client.produce("t", 0, [b"x"])
         stream = self.client.api.FetchStream(
-            fetch_request([("none", 0, 0), ("t", 0, 0), ("t", 7, 0)]), timeout=LIMIT_S)
+            fetch_request([("none", 0, 0), ("t", 0, 0), ("t", 7, 0)]), timeout=harness.WAIT_S)
         rows = []
         while len(rows) < 3:
             rows += next(stream).partitions
         self.assertEqual(sorted((r.topic, r.partition, code(r)) for r in rows),
                          [("none", 0, "UNKNOWN_TOPIC"), ("t", 0, "OK"), ("t", 7, "UNKNOWN_PARTITION")])
-        self.client.api.DeleteTopic(pb.DeleteTopicRequest(name="t"), timeout=LIMIT_S)
+        self.client.api.DeleteTopic(pb.DeleteTopicRequest(name="t"), timeout=harness.WAIT_S)
         row, = next(stream).partitions
         self.assertTrue(row.HasField("error"))
         with self.assertRaises(StopIteration):
             next(stream)
         self.assertEqual(stream.code(), grpc.StatusCode.OK)
-        out_of_range = self.client.api.FetchStream(fetch_request([("none", 0, 0)]), timeout=LIMIT_S)
+        out_of_range = self.client.api.FetchStream(fetch_request([("none", 0, 0)]), timeout=harness.WAIT_S)
         self.assertEqual([len(r.partitions) for r in out_of_range], [1])
 
     def test_a_client_that_never_reads(self):
@@ -495,13 +476,13 @@ class Fetch(Streams):
                                                               ("grpc.http2.bdp_probe", 0),
                                                               ("grpc.use_local_subchannel_pool", 1)]) as channel:
             stream = channel.unary_stream("/streamit.v1.StreamIt/FetchStream")(
-                fetch_request([("t", 0, 0)]).SerializeToString(), timeout=LIMIT_S)
+                fetch_request([("t", 0, 0)]).SerializeToString(), timeout=harness.WAIT_S)
             stream.initial_metadata()
             time.sleep(0.3)
-            self.assertLess(self.gauge("streamit_grpc_sent_messages_total"), 20)
+            self.assertLess(self.host.metric("streamit_grpc_sent_messages_total"), 20)
             self.assertEqual(code(self.client.produce("t", 0, [b"others go on"])), "OK")
             stream.cancel()
-        self.wait_gauge("streamit_grpc_calls_in_flight", 0)
+        self.host.wait_metric("streamit_grpc_calls_in_flight", 0)
 
 
 class End(Streams):
@@ -511,9 +492,9 @@ class End(Streams):
         sender = Sender(self.client)
         sender.send([("t", 0, [b"x"])])
         self.assertEqual(code(sender.results(1)[1][0]), "OK")
-        follow = self.client.api.FetchStream(fetch_request([("t", 0, 0)]), timeout=LIMIT_S)
+        follow = self.client.api.FetchStream(fetch_request([("t", 0, 0)]), timeout=harness.WAIT_S)
         self.assertEqual(next(follow).partitions[0].next_offset, 1)
-        waiting = self.client.api.Fetch.future(fetch_request([("t", 0, 1)], max_wait_ms=50000), timeout=LIMIT_S)
+        waiting = self.client.api.Fetch.future(fetch_request([("t", 0, 1)], max_wait_ms=50000), timeout=harness.WAIT_S)
         self.assertEqual(self.host.stop(), 0)
         for stream in (sender.answers, follow):
             with self.assertRaises(grpc.RpcError) as caught:
@@ -537,7 +518,7 @@ class End(Streams):
         options = [("grpc.http2.lookahead_bytes", 65535), ("grpc.http2.bdp_probe", 0), ("grpc.use_local_subchannel_pool", 1)]
         with grpc.insecure_channel(self.host.server, options=options) as channel:
             stream = channel.unary_stream("/streamit.v1.StreamIt/FetchStream")(
-                fetch_request([("t", 0, 0)]).SerializeToString(), timeout=LIMIT_S)
+                fetch_request([("t", 0, 0)]).SerializeToString(), timeout=harness.WAIT_S)
             stream.initial_metadata()
             self.assertEqual(self.host.stop(), 0)
             with self.assertRaises(grpc.RpcError):
@@ -560,7 +541,7 @@ class Attacks(Streams):
                 for _ in range(rng.randrange(4)):
                     bad[rng.randrange(len(bad))] = rng.randrange(256)
                 bad = bytes(bad[:rng.randrange(len(bad) + 1)])
-                stream = call(iter([bad]) if many else bad, timeout=LIMIT_S)
+                stream = call(iter([bad]) if many else bad, timeout=harness.WAIT_S)
                 try:
                     for _ in stream:
                         if not many:
@@ -569,14 +550,14 @@ class Attacks(Streams):
                     pass
                 self.assertIn(stream.code(), (grpc.StatusCode.OK, grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.CANCELLED))
         self.assertEqual(code(self.client.produce("t", 0, [b"others go on"])), "OK")
-        self.wait_gauge("streamit_grpc_stream_requests_in_flight", 0)
-        self.wait_gauge("streamit_grpc_streams_open", 0)
+        self.host.wait_metric("streamit_grpc_stream_requests_in_flight", 0)
+        self.host.wait_metric("streamit_grpc_streams_open", 0)
 
     def test_records_without_end(self):
         self.client.create("t")
         many = pb.ProduceRequest(partitions=[pb.ProducePartition(topic="t", records=[pb.Record()] * 2000000)])
         with self.assertRaises(grpc.RpcError) as caught:
-            self.client.api.Produce(many, timeout=LIMIT_S)
+            self.client.api.Produce(many, timeout=harness.WAIT_S)
         self.assertEqual(status_error(caught.exception)[0], "MESSAGE_TOO_LARGE")
 
     def test_topics_come_and_go(self):
@@ -588,10 +569,10 @@ class Attacks(Streams):
         for i in (1, 20):
             self.assertEqual([code(r) for r in results[i]], ["OK", "UNKNOWN_TOPIC", "UNKNOWN_PARTITION"])
         self.client.create("u")
-        self.client.api.AlterTopic(pb.AlterTopicRequest(name="t", partitions=2), timeout=LIMIT_S)
+        self.client.api.AlterTopic(pb.AlterTopicRequest(name="t", partitions=2), timeout=harness.WAIT_S)
         sender.send([("t", 0, [b"a"]), ("u", 0, [b"x"]), ("t", 1, [b"y"])], answered=20)
         self.assertEqual([code(r) for r in sender.results(21)[21]], ["OK"] * 3)
-        self.client.api.DeleteTopic(pb.DeleteTopicRequest(name="t"), timeout=LIMIT_S)
+        self.client.api.DeleteTopic(pb.DeleteTopicRequest(name="t"), timeout=harness.WAIT_S)
         sender.send([("t", 0, [b"a"]), ("u", 0, [b"x"])], answered=21)
         self.assertEqual([code(r) for r in sender.results(22)[22]], ["UNKNOWN_TOPIC", "OK"])
         sender.close()
@@ -618,7 +599,7 @@ class Listeners(harness.TestCase):
         with grpc.insecure_channel(target, options=list(options)) as channel:
             call = channel.unary_unary("/streamit.v1.StreamIt/FindLeader", pb.FindLeaderRequest.SerializeToString,
                                        pb.FindLeaderResponse.FromString)
-            response = call(pb.FindLeaderRequest(topic="t"), timeout=LIMIT_S)
+            response = call(pb.FindLeaderRequest(topic="t"), timeout=harness.WAIT_S)
             return response.host, response.port
 
     def test_several(self):
@@ -649,7 +630,7 @@ class Listeners(harness.TestCase):
             with grpc.insecure_channel(node.server) as channel:
                 ids = []
                 for name in ("ListTopics", "Nothing", "DeleteTopic"):  # answers, is unknown, fails
-                    call = channel.unary_unary(f"/streamit.v1.StreamIt/{name}").future(b"", metadata=metadata, timeout=LIMIT_S)
+                    call = channel.unary_unary(f"/streamit.v1.StreamIt/{name}").future(b"", metadata=metadata, timeout=harness.WAIT_S)
                     ids.append(dict(call.trailing_metadata())["x-trace-id"])
                 self.assertEqual(len(set(ids)), 1 if metadata else 3)
                 return ids[0]
@@ -663,7 +644,7 @@ class Listeners(harness.TestCase):
                     parent.replace("00f067aa0ba902b7", "0" * 16), parent.replace("-", "_"), ""):
             with grpc.insecure_channel(node.server) as channel:
                 call = channel.unary_unary("/streamit.v1.StreamIt/ListTopics").future(
-                    b"", metadata=(("traceparent", bad),), timeout=LIMIT_S)
+                    b"", metadata=(("traceparent", bad),), timeout=harness.WAIT_S)
                 made.add(dict(call.trailing_metadata())["x-trace-id"])
         self.assertEqual(len(made), 9, "each its own")
         self.assertTrue(all(re.fullmatch("[0-9a-f]{32}", m) for m in made), made)

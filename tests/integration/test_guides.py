@@ -82,10 +82,7 @@ class Guides(harness.TestCase):
             return sorted(int(line) for name in names for line in harness.read(self.path(name)).split())
 
         def wait(names, numbers):
-            end = time.monotonic() + 60
-            while set(lines(*names)) != set(numbers):
-                self.assertLess(time.monotonic(), end, {name: len(lines(name)) for name in names})
-                time.sleep(0.1)
+            harness.until(lambda: f"all records are printed: {[len(lines(name)) for name in names]}", lambda: set(lines(*names)) == set(numbers))
 
         def produce(numbers):
             for partition in range(6):

@@ -5,7 +5,6 @@ import contextlib
 import os
 import random
 import resource
-import socket
 import struct
 import sys
 import threading
@@ -18,7 +17,6 @@ import http2  # noqa: E402
 from grpc_client import Client, grpc, pb  # noqa: E402
 
 SERVICE = "/streamit.v1.StreamIt/"
-WAIT_S = 60
 # What may stay behind: gRPC keeps some threads and buffers, and the heap the holes between them.
 FILES_SLACK = 12
 MEMORY_SLACK = 48 << 20
@@ -61,7 +59,7 @@ class Hostile(harness.TestCase):
     def round(self):
         """What a good client does: append, and read it back."""
         value = b"%d" % self.rounds
-        row = self.good.produce("good", 0, [value], timeout=WAIT_S)
+        row = self.good.produce("good", 0, [value], timeout=harness.WAIT_S)
         self.assertFalse(row.HasField("error"), row.error)
         back = self.good.read("good", 0, row.base_offset)
         self.assertEqual(back[0].value, value)
@@ -106,16 +104,10 @@ class Hostile(harness.TestCase):
               "the most", file=sys.stderr)
         if not harness.SANITIZED:  # a sanitizer keeps what is freed, and shadows the rest
             self.assertLess(max(seen), memory + memory_most, "memory of the node")
-        self.until(lambda: self.files() <= files + FILES_SLACK, lambda: f"{files} files became {self.files()}")
+        harness.until(lambda: f"{files} files became {self.files()}", lambda: self.files() <= files + FILES_SLACK)
         if not harness.SANITIZED:
-            self.until(lambda: self.memory() <= memory + memory_slack, lambda: f"{memory} bytes became {self.memory()}")
+            harness.until(lambda: f"{memory} bytes became {self.memory()}", lambda: self.memory() <= memory + memory_slack)
         self.round()
-
-    def until(self, condition, text):
-        end = time.monotonic() + WAIT_S
-        while not condition():
-            self.assertLess(time.monotonic(), end, text())
-            time.sleep(0.05)
 
     def parts(self, *parts):
         for part in parts:
@@ -314,7 +306,7 @@ class Calls(Hostile):
                 call = client.channel.unary_unary(SERVICE + method)
                 for _ in range(20):
                     try:
-                        call(rng.randbytes(rng.randrange(200)), timeout=WAIT_S)
+                        call(rng.randbytes(rng.randrange(200)), timeout=harness.WAIT_S)
                     except grpc.RpcError as error:
                         self.assertNotIn(error.code(), (grpc.StatusCode.INTERNAL, grpc.StatusCode.UNAVAILABLE), method)
 
@@ -355,7 +347,7 @@ class Waits(Hostile):
         for _ in range(4096):
             request.partitions.add(topic="good", offset=self.rounds)
         with self.assertRaises(grpc.RpcError) as caught:
-            self.good.api.Fetch(request, timeout=WAIT_S)
+            self.good.api.Fetch(request, timeout=harness.WAIT_S)
         self.assertEqual(caught.exception.code(), grpc.StatusCode.INVALID_ARGUMENT)
         self.assertIn("good-0 is listed twice", caught.exception.details())
 
@@ -383,7 +375,7 @@ class Connections(Hostile):
                 self.skipTest(f"needs {count + 100} open files")
             resource.setrlimit(resource.RLIMIT_NOFILE, (count + 100, hard))
         with self.attack(memory_most=1 << 30, memory_slack=MEMORY_SLACK + count * CONNECTION_SLACK):
-            stack, wires = self.wires(count, timeout=WAIT_S)
+            stack, wires = self.wires(count, timeout=harness.WAIT_S)
             with stack:
                 for wire in wires:
                     wire.begin()

@@ -28,14 +28,6 @@ class Http(harness.TestCase):
         except urllib.error.HTTPError as error:
             return error.code, error.headers, error.read().decode()
 
-    def samples(self):
-        out = {}
-        for line in self.get("/metrics")[2].splitlines():
-            if line and not line.startswith("#"):
-                name, _, value = line.rpartition(" ")
-                out[name] = float(value)
-        return out
-
     def test_live_ready_version(self):
         self.assertEqual(self.get("/live")[0], 200)
         self.assertEqual(self.get("/ready")[0], 200)
@@ -69,11 +61,11 @@ class Http(harness.TestCase):
                 self.assertTrue(name.endswith("_total"), name)
 
     def test_produce_and_consume_are_counted(self):
-        before = self.samples()
+        before = self.host.metrics()
         self.cli(self.host, "create-topic", "--name", "t")
         self.cli(self.host, "produce", "--topic", "t", "--size", "100", "--count", "1234")
         self.cli(self.host, "consume", "--topic", "t", "--from", "beginning", "--until-end", "--quiet")
-        after = self.samples()
+        after = self.host.metrics()
         grown = {k: after[k] - before.get(k, 0) for k in after if after[k] != before.get(k, 0)}
         self.assertIn(1234.0, grown.values(), f"no counter of the records produced: {json.dumps(grown, indent=1)}")
         for word in ("produce", "fetch"):

@@ -4,6 +4,7 @@
     tests/integration/test_metrics.py --write      rewrites the table of docs/METRICS.md
 """
 
+import contextlib
 import http.client
 import json
 import os
@@ -22,20 +23,12 @@ import certificates  # noqa: E402
 import faultfs  # noqa: E402
 import grpc_client  # noqa: E402
 import harness  # noqa: E402
+from group_member import Caller  # noqa: E402
 
 DOC = os.path.join(harness.ROOT, "docs", "METRICS.md")
 BEGIN, END = "<!-- table of metrics: begin -->\n", "<!-- table of metrics: end -->\n"
 SERIES = re.compile(r"^([a-zA-Z_:][a-zA-Z0-9_:]*)(?:\{(.*)\})? (\S+)$")
 LABEL = re.compile(r'([a-zA-Z_][a-zA-Z0-9_]*)="((?:[^"\\]|\\.)*)"')
-
-
-def scrape(node, path="/metrics"):
-    connection = http.client.HTTPConnection(node.http, timeout=30)
-    connection.request("GET", path)
-    answer = connection.getresponse()
-    body = answer.read().decode()
-    connection.close()
-    return answer.status, body
 
 
 def families(text):
@@ -57,15 +50,9 @@ def families(text):
 def commit(node):
     """An offset of a group, so that there is a lag. At first the node has to create a topic for that."""
     request = grpc_client.pb.CommitOffsetsRequest(group="g", partitions=[{"topic": "t", "offset": 0}])
-    end = time.monotonic() + 30
-    with grpc_client.Client(node) as client:
-        while "streamit_group_lag_records{" not in scrape(node)[1]:
-            assert time.monotonic() < end, "no lag of a group"
-            try:
-                client.api.CommitOffsets(request, timeout=30)
-            except grpc_client.grpc.RpcError:
-                pass
-            time.sleep(0.1)
+    with contextlib.closing(Caller(node)) as call:
+        call("CommitOffsets", request)
+    harness.until("the group has a lag", lambda: node.metric("streamit_group_lag_records", -1) >= 0)
 
 
 def table(found):
@@ -86,12 +73,6 @@ class Case(harness.TestCase):
             file.write(text.replace("plugins: {\n", "plugins: {\n" + extra, 1))
         return path
 
-    def sample(self, node, series):
-        for line in scrape(node)[1].splitlines():
-            if line.startswith(series + " "):
-                return float(line.rpartition(" ")[2])
-        raise AssertionError(f"no {series}")
-
 
 def live_families(case):
     config = case.config("  metrics_log: { };\n  peer_sim: { };\n  metadata_raft: { };\n  replication_isr: { };\n"
@@ -102,7 +83,7 @@ def live_families(case):
     case.cli(node, "produce", "--topic", "t", data=b"x\n")
     case.cli(node, "consume", "--topic", "t", "--from", "beginning", "--until-end")
     commit(node)
-    return families(scrape(node)[1])
+    return families(node.get("/metrics")[1])
 
 
 class Doc(Case):
@@ -140,7 +121,7 @@ class Topics(Case):
             for number in range(30):
                 client.create(f"topic.{number}-with_all.KINDS", partitions=2)
                 client.produce(f"topic.{number}-with_all.KINDS", number % 2, [b"x"])
-        text = scrape(node)[1]
+        text = node.get("/metrics")[1]
         rows = re.findall(r'^streamit_topic_produced_records_total\{topic="([^"]*)"\} (\d+)$', text, re.M)
         self.assertEqual(len(rows), 4, rows)
         self.assertEqual(dict(rows)["*"], "27")
@@ -153,15 +134,15 @@ class Topics(Case):
             for name in ('a"b', "a\\b", "a\nb", "a{b", "a}b", "a,b", "a=b", "*", "é", ""):
                 with self.assertRaises(grpc_client.grpc.RpcError):
                     client.create(name)
-        for line in scrape(node)[1].splitlines():
+        for line in node.get("/metrics")[1].splitlines():
             self.assertTrue(line.startswith("# ") or SERIES.match(line), line)
 
     def test_a_full_registry_is_told_and_stops_nothing(self):
         node = self.node(sets=["node.metrics_max=100"]).start()
         self.cli(node, "create-topic", "--name", "t")
         self.cli(node, "produce", "--topic", "t", data=b"x\n")
-        self.assertGreater(self.sample(node, "streamit_metrics_refused_total"), 0)
-        self.assertEqual(self.sample(node, "streamit_metrics_values"), 100)
+        self.assertGreater(node.metric("streamit_metrics_refused_total"), 0)
+        self.assertEqual(node.metric("streamit_metrics_values"), 100)
         self.assertEqual(self.cli(node, "consume", "--topic", "t", "--from", "beginning", "--until-end").out, "x\n")
 
 
@@ -177,15 +158,6 @@ class SlowRequests(Case):
         node.prefix = self.layer.prefix()
         return node.start()
 
-    def slow_line(self, node, trace):
-        end = time.monotonic() + 20
-        while time.monotonic() < end:
-            for line in node.logs():
-                if line["event"] == "slow_request" and line["trace_id"] == trace:
-                    return line
-            time.sleep(0.02)
-        self.fail(f"no slow_request of {trace}:\n{node.log_text()}")
-
     def test_a_slow_sync_is_found_by_the_trace_id(self):
         node = self.slow_node()
         self.cli(node, "create-topic", "--name", "t", "--config", "flush.policy=commit")
@@ -193,14 +165,14 @@ class SlowRequests(Case):
         rule = self.layer.rule("sync", path="storage_mmap/t-0/*.log", delay_us=400000)
         self.cli(node, "produce", "--topic", "t", data=b"slow\n", options=["--trace-id", "req-4711"])
         rule.clear()
-        line = self.slow_line(node, "req-4711")
+        line = node.wait_log("slow_request", trace_id="req-4711")
         self.assertEqual((line["component"], line["level"], line["call"]), ("broker", "warn", "produce"))
         self.assertEqual((line["topic"], line["partition"], line["status"]), ("t", 0, "OK"))
         self.assertGreater(line["bytes"], 0)
         self.assertTrue(line["peer"] and line["listener"] and line["principal"], line)
         self.assertGreaterEqual(line["sync_ms"] + line["append_ms"], 390, line)
         self.assertAlmostEqual(sum(line[s] for s in self.STAGES), line["total_ms"], delta=5)
-        self.assertEqual(self.sample(node, 'streamit_slow_requests_total{call="produce"}'), 1)
+        self.assertEqual(node.metric('streamit_slow_requests_total{call="produce"}'), 1)
 
     def test_a_slow_read(self):
         node = self.slow_node()
@@ -210,10 +182,10 @@ class SlowRequests(Case):
         rule = self.layer.rule("read", "open", path="storage_mmap/t-0/*.log", delay_us=400000, times=2)
         self.cli(node, "consume", "--topic", "t", "--from", "50", "--count", "1", options=["--trace-id", "read-1"])
         rule.clear()
-        line = self.slow_line(node, "read-1")
+        line = node.wait_log("slow_request", trace_id="read-1")
         self.assertEqual((line["call"], line["topic"], line["partition"]), ("fetch", "t", 0))
         self.assertGreaterEqual(line["read_ms"], 390, line)
-        self.assertGreaterEqual(self.sample(node, 'streamit_slow_requests_total{call="fetch"}'), 1)
+        self.assertGreaterEqual(node.metric('streamit_slow_requests_total{call="fetch"}'), 1)
 
     def test_waiting_for_records_is_not_slow(self):
         node = self.slow_node()
@@ -230,7 +202,7 @@ class SlowRequests(Case):
                 while not next(stream).partitions[0].batches:
                     pass
             stream.cancel()
-        self.assertEqual(self.sample(node, 'streamit_slow_requests_total{call="fetch"}'), 0)
+        self.assertEqual(node.metric('streamit_slow_requests_total{call="fetch"}'), 0)
 
 
 class Logs(Case):
@@ -238,9 +210,7 @@ class Logs(Case):
         path = self.config("")
         node = self.node(config=path, sets=["node.log_levels=[\"kernel=error\"]"])
         node.start(wait=False)  # nobody hears of ready
-        end = time.monotonic() + 20
-        while not os.path.exists(os.path.join(node.data_dir, "identity")) and time.monotonic() < end:
-            time.sleep(0.05)
+        harness.until("the node has started", lambda: os.path.exists(os.path.join(node.data_dir, "identity")))
         node.stop()
         self.assertEqual([line for line in node.logs() if line["component"] == "kernel"], [])
         wrong = self.daemon("--config", path, "--set", "node.log_levels=[\"nobody=info\"]", "--check")
@@ -293,10 +263,14 @@ class Logs(Case):
                 else:
                     with open(target, "wb") as full:
                         process = harness.spawn(args, stderr=full, stdin=subprocess.DEVNULL)
-                port = args[-1].rpartition("=")[2]
-                text = self.wait_metrics(port)
-                dropped = re.search(r"^streamit_log_lines_dropped_total (\d+)$", text, re.M)
-                self.assertGreater(int(dropped.group(1)), 0)
+                silent = harness.Node(self.folder)
+                silent.listeners["metrics_prom"] = f"127.0.0.1:{args[-1].rpartition('=')[2]}"
+
+                def ready(silent=silent):
+                    with contextlib.suppress(OSError):
+                        return silent.get("/ready")[0] == 200
+                harness.until("the node is ready", ready)
+                harness.until("lines are dropped", lambda silent=silent: silent.metric("streamit_log_lines_dropped_total"))
                 process.terminate()
                 self.assertEqual(process.wait(30), 0)
                 harness._running.pop(process.pid, None)
@@ -305,21 +279,6 @@ class Logs(Case):
         with socket.socket() as probe:
             probe.bind(("127.0.0.1", 0))
             return probe.getsockname()[1]
-
-    def wait_metrics(self, port):
-        end = time.monotonic() + 30
-        while time.monotonic() < end:
-            try:
-                connection = http.client.HTTPConnection("127.0.0.1", int(port), timeout=5)
-                connection.request("GET", "/ready")
-                if connection.getresponse().status == 200:
-                    connection = http.client.HTTPConnection("127.0.0.1", int(port), timeout=5)
-                    connection.request("GET", "/metrics")
-                    return connection.getresponse().read().decode()
-            except OSError:
-                pass
-            time.sleep(0.05)
-        self.fail("no node")
 
 
 class Pressure(Case):
@@ -352,10 +311,10 @@ class Pressure(Case):
         threads = [threading.Thread(target=reader) for _ in range(100)]
         for thread in threads:
             thread.start()
-        end = time.monotonic() + 30
-        while len(good) < 120 and not bad and time.monotonic() < end:
-            time.sleep(0.05)
-        stopping.set()
+        try:
+            harness.until("120 scrapes", lambda: len(good) >= 120 or bad)
+        finally:
+            stopping.set()
         status = node.stop()
         stop.set()
         for thread in threads:
@@ -377,10 +336,10 @@ class Pressure(Case):
             connection.sendall(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n" * 20)
             lazy.append(connection)
         for _ in range(5):
-            self.assertEqual(scrape(node)[0], 200)
+            self.assertEqual(node.get("/metrics")[0], 200)
         for connection in lazy:
             connection.close()
-        self.assertEqual(scrape(node, "/ready")[0], 200)
+        self.assertEqual(node.get("/ready")[0], 200)
 
     def test_head_unknown_paths_and_methods(self):
         node = self.node().start()
@@ -398,8 +357,8 @@ class Pressure(Case):
         with socket.create_connection((host, int(port)), 10) as idle:
             idle.sendall(b"GET /live HTTP/1.1\r\nHost: x\r\n\r\n")
             self.assertTrue(idle.recv(100))
-            self.assertGreaterEqual(self.sample(node, "streamit_http_connections"), 2, "this one and the scrape")
-        version = json.loads(scrape(node, "/version")[1])
+            self.assertGreaterEqual(node.metric("streamit_http_connections"), 2, "this one and the scrape")
+        version = json.loads(node.get("/version")[1])
         self.assertEqual(set(version), {"name", "version", "commit", "abi", "node_id", "cluster_id", "uptime_seconds"})
         self.assertRegex(version["commit"], r"^([0-9a-f]{12})?$")
         self.assertGreater(version["uptime_seconds"], 0)

@@ -7,7 +7,6 @@ import subprocess
 import sys
 import time
 import unittest
-import urllib.request
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
@@ -27,14 +26,7 @@ class Prometheus(harness.TestCase):
         return float(result[0]["value"][1]) if result else None
 
     def wait_query(self, text, expected):
-        deadline = time.monotonic() + prometheus.READY_S
-        value = None
-        while time.monotonic() < deadline:
-            value = self.query(text)
-            if value is not None and expected(value):
-                return value
-            time.sleep(0.2)
-        self.fail(f"{text} is {value}")
+        harness.until(lambda: f"{text} is {self.query(text)}", lambda: (value := self.query(text)) is not None and expected(value))
 
     def test_it_scrapes_and_answers(self):
         self.prometheus = prometheus.Prometheus(self.folder, [self.host.http])
@@ -72,8 +64,7 @@ class Prometheus(harness.TestCase):
     def test_promtool_finds_nothing(self):
         self.cli(self.host, "create-topic", "--name", "t", "--partitions", "3")
         self.cli(self.host, "produce", "--topic", "t", data=b"x\n")
-        with urllib.request.urlopen(f"http://{self.host.http}/metrics", timeout=10) as answer:
-            metrics = answer.read().decode()
+        metrics = self.host.get("/metrics")[1]
         done = subprocess.run(["promtool", "check", "metrics"], input=metrics, capture_output=True, text=True, timeout=60, check=False)
         self.assertEqual((done.returncode, done.stdout + done.stderr), (0, ""))
 

@@ -79,14 +79,14 @@ class Recover(cluster.ClusterCase):
         self.assertEqual({row["replicas"][0] for row in nodes.wait_in_sync("t")}, {1, 2, 3})
         for partition in range(3):
             self.cli(nodes[1], "produce", "--topic", "t", "--partition", partition, "--acks", "quorum", data=b"%d\n" % partition)
-        nodes.wait("all nodes vote", lambda: all(node["voter"] for node in nodes.wait_formed()["nodes"]))
+        harness.until("all nodes vote", lambda: all(node["voter"] for node in nodes.wait_formed()["nodes"]))
         self.assertEqual(nodes[1].stop(), 0)  # it is no longer in sync
         for node in list(nodes.running):
             node.kill()
             node.wipe()
         self.offline(nodes[1], "recover")
         nodes.start(1)
-        nodes.wait("t is offline", lambda: [row["leader"] for row in nodes.partitions("t")] == [-1] * 3)
+        harness.until("t is offline", lambda: [row["leader"] for row in nodes.partitions("t")] == [-1] * 3)
         nodes.start(2, 3).wait_formed()
         self.cli(nodes[2], *accept_loss)
         nodes.wait_in_sync("t")
@@ -100,7 +100,7 @@ class Recover(cluster.ClusterCase):
 
     def test_a_replica_names_the_records_that_an_unclean_election_has_lost(self):
         nodes = self.cluster().start()
-        nodes.wait("all nodes vote", lambda: all(node["voter"] for node in nodes.wait_formed()["nodes"]))
+        harness.until("all nodes vote", lambda: all(node["voter"] for node in nodes.wait_formed()["nodes"]))
         self.cli(nodes[1], "create-topic", "t", "--replication", "2", "--config", "unclean.leader.election.enable=true")
         ahead, behind = (nodes[i] for i in nodes.wait_in_sync("t")[0]["replicas"])
         self.cli(ahead, "produce", "t", data=b"a\n")
@@ -108,7 +108,7 @@ class Recover(cluster.ClusterCase):
         self.cli(ahead, "produce", "t", data=b"b\nc\n")
         ahead.kill()
         behind.start()
-        nodes.wait("the other replica leads", lambda: [row["leader"] for row in nodes.partitions("t")] == [behind.id])
+        harness.until("the other replica leads", lambda: [row["leader"] for row in nodes.partitions("t")] == [behind.id])
         line = ahead.start().wait_log("records_discarded")
         self.assertEqual([line[key] for key in ("topic", "partition", "offset", "end_offset")], ["t", 0, 1, 3])
         nodes.wait_in_sync("t")
@@ -116,7 +116,7 @@ class Recover(cluster.ClusterCase):
 
     def test_a_backup_of_the_metadata(self):
         nodes = self.cluster().start()
-        nodes.wait("all nodes vote", lambda: all(node["voter"] for node in nodes.wait_formed()["nodes"]))
+        harness.until("all nodes vote", lambda: all(node["voter"] for node in nodes.wait_formed()["nodes"]))
         self.cli(nodes[1], "create-topic", "--name", "t", "--replication", "3")
         nodes.wait_in_sync("t")
         self.cli(nodes[1], "produce", "--topic", "t", "--acks", "quorum", data=b"a\n")
@@ -130,7 +130,7 @@ class Recover(cluster.ClusterCase):
         shutil.copytree(self.path("backup"), nodes[1].data_dir, dirs_exist_ok=True)
         self.offline(nodes[1], "recover")
         nodes.start(1)
-        nodes.wait("t is offline", lambda: [row["leader"] for row in nodes.partitions("t")] == [-1])
+        harness.until("t is offline", lambda: [row["leader"] for row in nodes.partitions("t")] == [-1])
         for node_id in (2, 3):
             self.offline(nodes[node_id], "recover", "--join", nodes[1].server)
         nodes.start(2, 3).wait_formed()

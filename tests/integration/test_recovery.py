@@ -8,7 +8,6 @@ import os
 import random
 import sys
 import time
-import urllib.request
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
@@ -83,13 +82,7 @@ class ManyPartitions(harness.TestCase):
 
     def done(self):
         """What this life said when the last partition was open, or offline."""
-        end = time.monotonic() + 60
-        while time.monotonic() < end:
-            for line in self.host.logs()[self.mark :]:
-                if line["event"] == "recovery_done":
-                    return line
-            time.sleep(0.02)
-        raise AssertionError(f"recovery does not end:\n{self.host.log_text()}")
+        return self.host.wait_log("recovery_done", since=self.mark)
 
     def killed_while_they_are_opened(self):
         for _ in range(6):
@@ -117,8 +110,7 @@ class ManyPartitions(harness.TestCase):
             self.check_all(client)
         done = self.done()
         self.assertEqual((done["partitions"], done["offline"]), (TOPICS * PARTITIONS, 0))
-        with urllib.request.urlopen(f"http://{self.host.http}/ready", timeout=10) as answer:
-            self.assertNotIn("opening_partitions", answer.read().decode())
+        harness.until("/ready lists no opening partitions", lambda: "opening_partitions" not in self.host.get("/ready")[1])
 
     def stopped_before_all_are_open(self):
         for _ in range(2):
@@ -155,8 +147,7 @@ class ManyPartitions(harness.TestCase):
             self.done()
         self.assertEqual(self.done()["offline"], 2)
         self.assertGreaterEqual(self.done()["cut_bytes"], 40)
-        with urllib.request.urlopen(f"http://{self.host.http}/ready", timeout=10) as answer:
-            conditions = {c["condition"]: c["detail"] for c in json.load(answer)["conditions"]}
+        conditions = {c["condition"]: c["detail"] for c in json.loads(self.host.get("/ready")[1])["conditions"]}
         self.assertTrue(conditions["offline_partitions"].startswith("2 "), conditions)
 
 

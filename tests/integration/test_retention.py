@@ -37,18 +37,15 @@ class Retention(harness.TestCase):
         part = client.api.DescribeTopic(pb.DescribeTopicRequest(name="t")).topic.partitions[0]
         return part.log_start, part.high_watermark
 
-    def until(self, client, start):
-        end = time.monotonic() + 30
-        while self.bounds(client)[0] != start and time.monotonic() < end:
-            time.sleep(0.05)
-        self.assertEqual(self.bounds(client)[0], start)
+    def wait_start(self, client, start):
+        harness.until(lambda: f"the log starts at {start}: {self.bounds(client)}", lambda: self.bounds(client)[0] == start)
 
     def test_an_idle_topic_is_emptied(self):
         node, client = self.start()
         client.create("t", config={"retention.ms": "1000"})
         for _ in range(3):
             client.produce("t", 0, batch(now_ms()))
-        self.until(client, 3)
+        self.wait_start(client, 3)
         self.assertEqual(sum(os.path.getsize(path) for path in node.segments("t", 0)), 0)
         node.kill()
         node.start()
@@ -78,7 +75,7 @@ class Retention(harness.TestCase):
         node.kill()
         node.start()
         with Client(node) as again:
-            self.until(again, 5)
+            self.wait_start(again, 5)
 
     def test_a_damaged_log_expires_too(self):
         node, client = self.start()
@@ -92,7 +89,7 @@ class Retention(harness.TestCase):
         with Client(node) as again:
             self.cli(node, "alter-topic", "--name", "t", "--config", "retention.ms=1000")
             end = self.bounds(again)[1]
-            self.until(again, end)
+            self.wait_start(again, end)
             self.assertEqual(again.read("t", 0, offset=end), [])
 
     def test_seconds_instead_of_milliseconds(self):
@@ -107,7 +104,7 @@ class Retention(harness.TestCase):
         lines = [line for line in node.logs() if line["event"] == "timestamp_too_early"]
         self.assertEqual([line["topic"] for line in lines], ["t"])
         self.cli(node, "alter-topic", "--name", "t", "--config", "retention.ms=1000")
-        self.until(client, 12)  # their time is over, too
+        self.wait_start(client, 12)  # their time is over, too
 
     @unittest.skipIf(harness.SANITIZED, "a sanitizer wants to be the first library")
     def test_a_jump_of_the_clock(self):
@@ -133,9 +130,9 @@ class Retention(harness.TestCase):
             jump("+0")
             node.wait_log("clock_settled")
             self.assertEqual(self.bounds(client), (0, 1))
-            self.assertEqual(self.http_get(node, "/ready")[0], 200)
+            self.assertEqual(node.get("/ready")[0], 200)
             jump("+8d")  # and it stays there
-            self.until(client, 1)
+            self.wait_start(client, 1)
 
 
 if __name__ == "__main__":

@@ -4,7 +4,6 @@
 import os
 import sys
 import time
-import urllib.request
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
@@ -29,23 +28,11 @@ class Scrub(harness.TestCase):
             client.produce("other", 0, [b"fine"])
         self.assertGreater(len(self.host.segments("t", 0)), 2)
 
-    def get(self, path):
-        with urllib.request.urlopen(f"http://{self.host.http}{path}", timeout=10) as answer:
-            return answer.status, answer.read().decode()
-
-    def sample(self, name):
-        for line in self.get("/metrics")[1].splitlines():
-            if line.startswith(name) and "storage_memory" not in line:
-                return float(line.rpartition(" ")[2])
-        raise AssertionError(f"no sample of {name}")
-
     def passes(self, count):
         """Wait until so many more passes have ended: the first of them may be under way already."""
-        until = self.sample("streamit_storage_scrub_passes_total") + count + 1
-        end = time.monotonic() + 20
-        while self.sample("streamit_storage_scrub_passes_total") < until:
-            self.assertLess(time.monotonic(), end, "passes go on")
-            time.sleep(0.05)
+        series = "streamit_storage_scrub_passes_total"
+        wanted = self.host.metric(series) + count + 1
+        harness.until(f"{wanted} passes", lambda: self.host.metric(series) >= wanted)
 
     def flip(self, path, pos):
         with open(path, "r+b") as file:
@@ -56,11 +43,8 @@ class Scrub(harness.TestCase):
 
     def damaged(self):
         """All that holds of the partition once record BAD is known to be bad."""
-        status, body = self.get("/ready")
-        end = time.monotonic() + 20
-        while "opening_partitions" in body and time.monotonic() < end:
-            time.sleep(0.02)
-            status, body = self.get("/ready")
+        harness.until("all partitions are opened", lambda: "opening_partitions" not in self.host.get("/ready")[1])
+        status, body = self.host.get("/ready")
         self.assertEqual(status, 200, "the node serves")
         self.assertIn("1 partitions are offline", body)
         with grpc_client.Client(self.host) as client:
@@ -76,8 +60,8 @@ class Scrub(harness.TestCase):
 
     def test_a_flipped_bit_under_a_running_node(self):
         self.passes(1)
-        self.assertEqual(self.sample("streamit_storage_scrub_damaged_total"), 0)
-        self.assertLess(abs(self.sample("streamit_storage_scrub_progress_timestamp_seconds") - time.time()), 10)
+        self.assertEqual(self.host.metric("streamit_storage_scrub_damaged_total"), 0)
+        self.assertLess(abs(self.host.metric("streamit_storage_scrub_progress_timestamp_seconds") - time.time()), 10)
         path = self.host.segments("t", 0)[0]
         place = harness.read(path).index(b"%d." % BAD) + 100
         self.flip(path, place)
@@ -85,7 +69,7 @@ class Scrub(harness.TestCase):
         self.assertEqual((line["partition"], line["from_offset"], line["to_offset"]), ("t-0", BAD, BAD + 1))
         self.host.wait_log("partition_offline")
         self.passes(1)
-        self.assertEqual(self.sample("streamit_storage_scrub_damaged_total"), 1, "told once")
+        self.assertEqual(self.host.metric("streamit_storage_scrub_damaged_total"), 1, "told once")
         self.visible(self.host, "damage was found by the scrub")
         self.damaged()
         self.assertEqual(self.host.stop(), 0)
@@ -106,7 +90,7 @@ class Scrub(harness.TestCase):
         self.host.wait_log("index_damaged")
         self.passes(1)
         self.assertEqual(harness.read(path), before)
-        self.assertEqual(self.sample("streamit_storage_scrub_indexes_total"), 1)
+        self.assertEqual(self.host.metric("streamit_storage_scrub_indexes_total"), 1)
         self.visible(self.host, "an index was damaged")
         with grpc_client.Client(self.host) as client:
             self.assertEqual(client.produce("t", 0, [b"x"]).base_offset, RECORDS, "no damage")

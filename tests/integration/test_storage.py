@@ -4,7 +4,6 @@
 import os
 import subprocess
 import sys
-import urllib.request
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
@@ -235,10 +234,7 @@ class Stop(harness.TestCase):
                     records = client.read(policy, 0)
                     self.assertEqual([r.value for r in records], values)
                     self.assertEqual([r.offset for r in records], list(range(len(values))))
-            with urllib.request.urlopen(f"http://{node.http}/metrics", timeout=20) as answer:
-                lines = answer.read().decode().splitlines()
-            read = [line for line in lines if line.startswith("streamit_storage_recovered_bytes_total") and "mmap" in line]
-            self.assertEqual([line.split()[-1] for line in read], ["0"])
+            self.assertEqual(node.metric('streamit_storage_recovered_bytes_total{storage="storage_mmap"}'), 0)
 
 
 class Engine(harness.TestCase):
@@ -320,8 +316,7 @@ class Engine(harness.TestCase):
         self.first.start()
         with grpc_client.Client(self.first) as client:
             self.assertEqual([r.value for r in client.read("t2", 0)], [b"precious"])
-        with urllib.request.urlopen(f"http://{self.first.http}/ready", timeout=20) as answer:
-            self.assertEqual(answer.status, 200)
+        self.assertEqual(self.first.get("/ready")[0], 200)
 
 
 if __name__ == "__main__":

@@ -7,21 +7,12 @@ import signal
 import sys
 import threading
 import time
-import urllib.request
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness  # noqa: E402
 import record_batch  # noqa: E402
 from grpc_client import Client, grpc, pb, status_error  # noqa: E402
-
-
-def metric(node, name, labels=""):
-    with urllib.request.urlopen(f"http://{node.http}/metrics", timeout=10) as page:
-        for line in page.read().decode().splitlines():
-            if line.startswith(name + labels + " "):
-                return float(line.rsplit(" ", 1)[1])
-    return None
 
 
 def settings(client, topic):
@@ -42,12 +33,6 @@ class TestCase(harness.TestCase):
         with open(path, "w", encoding="utf-8") as file:
             file.write(original + "\n" + text)
         return path, original.count("\n") + 2
-
-    def until(self, what):
-        end = time.monotonic() + 30
-        while not what() and time.monotonic() < end:
-            time.sleep(0.02)
-        self.assertTrue(what())
 
     def refused(self, code, call, *args, **kwargs):
         with self.assertRaises(grpc.RpcError) as caught:
@@ -162,7 +147,7 @@ class Altered(TestCase):
             self.client.produce("t", 0, [b"x" * 10000])
         self.assertGreater(len(self.host.segments("t", 0)), 3)
         self.alter(retention_bytes="20000")
-        self.until(lambda: self.client.list_offset("t", 0, -2).offset > 0)
+        harness.until("retention has deleted records", lambda: self.client.list_offset("t", 0, -2).offset > 0)
         self.alter(retention_bytes=None, segment_bytes=None)
         self.assertEqual(settings(self.client, "t")["segment.bytes"], ("134217728", pb.CONFIG_DEFAULT))
         self.alter(max_message_bytes="1024")
@@ -284,7 +269,7 @@ class OnDemand(TestCase):
         for thread in threads:
             thread.join(60)
         self.assertEqual(sorted(done), list(range(8)))
-        self.until(lambda: metric(node, "streamit_topics_auto_created_total") == 1)
+        node.wait_metric("streamit_topics_auto_created_total", 1)
         self.assertEqual(sum(line["event"] == "topic_auto_created" for line in node.logs()), 1)
         self.assertIn("127.0.0.1", node.wait_log("topic_auto_create")["peer"])
 
@@ -302,7 +287,7 @@ class Limits(TestCase):
             client.api.DeleteTopic(pb.DeleteTopicRequest(name="a"))
             client.create("c", partitions=10)  # room again
         for limit in ("topics_max", "partitions_max", "partitions_per_topic_max", "max.message.bytes"):
-            self.assertEqual(metric(node, "streamit_limit_refusals_total", f'{{limit="{limit}"}}'), 1, limit)
+            self.assertEqual(node.metric(f'streamit_limit_refusals_total{{limit="{limit}"}}'), 1, limit)
 
     def test_many_at_once_stop_at_the_limit(self):
         node = self.node(sets=["broker.topics_max=40"]).start()
@@ -323,7 +308,7 @@ class Limits(TestCase):
         for thread in threads:
             thread.join(120)
         self.assertEqual({code: codes.count(code) for code in codes}, {"OK": 40, "RESOURCE_EXHAUSTED": 40})
-        self.assertEqual(metric(node, "streamit_topics"), 40)
+        self.assertEqual(node.metric("streamit_topics"), 40)
 
 
 class Names(TestCase):
@@ -438,7 +423,7 @@ class Storm(TestCase):
         self.assertLessEqual(sum(topics.values()), self.PARTITIONS)
         folders = sorted(f"{name}-{i}" for name, count in topics.items() for i in range(count))
         storage = os.path.join(node.data_dir, "storage_mmap")
-        self.until(lambda: sorted(f for f in os.listdir(storage) if f.startswith("n")) == folders)
+        harness.until("the folders are those of the topics", lambda: sorted(f for f in os.listdir(storage) if f.startswith("n")) == folders)
         node.kill()
         node.start()
         with Client(node) as client:

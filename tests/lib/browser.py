@@ -16,12 +16,10 @@ import os
 import shutil
 import subprocess
 import threading
-import time
 
 import harness
 
 PROGRAM = shutil.which("chromium-headless-shell") or shutil.which("chromium")
-WAIT_S = 30 if not harness.SANITIZED else 120
 
 
 class Browser:
@@ -68,7 +66,7 @@ class Browser:
         while data:
             data = data[os.write(self.to, data):]
         with self.changed:
-            if not self.changed.wait_for(lambda: number in self.answers or self.over, WAIT_S) or self.over:
+            if not self.changed.wait_for(lambda: number in self.answers or self.over, harness.WAIT_S) or self.over:
                 raise AssertionError(f"Chromium does not answer {method}")
             answer = self.answers.pop(number)
         if "error" in answer:
@@ -111,13 +109,9 @@ class Page:
             raise AssertionError(f"{script}: {result['exceptionDetails']['exception'].get('description')}")
         return result["result"].get("value")
 
-    def wait(self, script, timeout=WAIT_S):
+    def wait(self, script):
         """Wait until an expression is true."""
-        end = time.monotonic() + timeout
-        while not self.run(f"!!({script})"):
-            if time.monotonic() > end:
-                raise AssertionError(f"not within {timeout} s: {script}\n{self.run('document.body.innerText')}\n{self.complaints()}")
-            time.sleep(0.05)
+        harness.until(lambda: f"{script}\n{self.run('document.body.innerText')}\n{self.complaints()}", lambda: self.run(f"!!({script})"))
 
     def press(self, key, **more):
         """Press a key, as "Tab" or "Enter"."""

@@ -8,7 +8,6 @@ import time
 import harness
 
 DRIVER = os.path.join(harness.BUILD, "tests", "client_driver")
-WAIT_S = 60
 
 
 class Driver:
@@ -43,12 +42,9 @@ class Driver:
         self.process.stdin.write(text + "\n")
         self.process.stdin.flush()
 
-    def answer(self, timeout=WAIT_S):
-        end = time.monotonic() + timeout
-        with self.changed:
-            while not self.answers:
-                assert self.changed.wait(end - time.monotonic()), f"no answer within {timeout} s; last: {self.lines[-3:]}"
-            return self.answers.pop(0)
+    def answer(self):
+        self.wait(lambda _: self.answers, "an answer")
+        return self.answers.pop(0)
 
     def __call__(self, *words, **options):
         """Give a command; its answer: "ok" or the name of a code."""
@@ -75,17 +71,15 @@ class Driver:
     def values(self, partition=None):
         return [" ".join(r[3:]) for r in self.of("record") if partition is None or int(r[1]) == partition]
 
-    def wait(self, condition, what, timeout=WAIT_S):
-        end = time.monotonic() + timeout
+    def wait(self, condition, what):
         with self.changed:
-            while not condition(self):
-                assert self.changed.wait(end - time.monotonic()), f"not within {timeout} s: {what}; {self.lines[-5:]}"
+            assert self.changed.wait_for(lambda: condition(self), harness.WAIT_S), f"not within {harness.WAIT_S} s: {what}; {self.lines[-5:]}"
 
     def poll_until(self, condition, what, also=None):
         """Have the application poll until something is seen. `also`: an error that may come meanwhile"""
-        end = time.monotonic() + WAIT_S
+        end = time.monotonic() + harness.WAIT_S
         while not condition(self):
-            assert time.monotonic() < end, f"not within {WAIT_S} s: {what}; {self.lines[-5:]}"
+            assert time.monotonic() < end, f"not within {harness.WAIT_S} s: {what}; {self.lines[-5:]}"
             answer = self("poll", 50)
             assert answer in ("ok", "WOULD_BLOCK", also), answer
 
@@ -93,8 +87,8 @@ class Driver:
         if self.process.poll() is None:
             self.start("end")
             self.process.stdin.close()
-            status = self.process.wait(WAIT_S)
-            self.reader.join(WAIT_S)
+            status = self.process.wait(harness.WAIT_S)
+            self.reader.join(harness.WAIT_S)
             self.process.stdout.close()
             assert status == 0, f"the driver ended with {status}"
 
@@ -102,6 +96,6 @@ class Driver:
         if self.process.poll() is None:
             self.process.kill()
             self.process.wait()
-        self.reader.join(WAIT_S)
+        self.reader.join(harness.WAIT_S)
         self.process.stdin.close()
         self.process.stdout.close()

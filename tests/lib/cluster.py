@@ -22,7 +22,6 @@ import time
 import harness
 
 CLIENTS, PEERS, DIRECT, HTTP = 7080, 7081, 7082, 7090
-FORM_S = 60 if not harness.SANITIZED else 120
 PIECE = 1 << 18
 _hosts = itertools.cycle(range(1, 255))
 
@@ -271,25 +270,14 @@ class Cluster:
         result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False)
         return json.loads(result.stdout) if result.returncode == 0 else None
 
-    def wait(self, what, condition, timeout=FORM_S):
-        """Wait until condition() is true, and return its value."""
-        end = time.monotonic() + timeout
-        while True:
-            value = condition()
-            if value:
-                return value
-            if time.monotonic() > end:
-                raise AssertionError(f"not within {timeout} s: {what}")
-            time.sleep(0.02)
-
-    def wait_formed(self, timeout=FORM_S):
+    def wait_formed(self):
         """Until the cluster says that every running node is up. @return that description"""
         ids = {node.id for node in self.running}
 
         def formed():
             state = self.ask("cluster", timeout_ms=2000)
             return state and state["controller"] > 0 and ids <= {n["id"] for n in state["nodes"] if n["state"] == "up"} and state
-        return self.wait(f"nodes {sorted(ids)} are up", formed, timeout)
+        return harness.until(f"nodes {sorted(ids)} are up", formed)
 
     def partitions(self, topic):
         """Rows of describe-topic; none while nobody answers."""
@@ -301,14 +289,14 @@ class Cluster:
             rows = self.partitions(topic)
             node = self.nodes.get(rows[partition]["leader"]) if rows else None
             return node if node and node.process else None
-        return self.wait(f"{topic}-{partition} has a leader", lead)
+        return harness.until(f"{topic}-{partition} has a leader", lead)
 
-    def wait_in_sync(self, topic, timeout=FORM_S):
+    def wait_in_sync(self, topic):
         """Until every partition has a leader and all its replicas are in sync."""
         def in_sync():
             rows = self.partitions(topic)
             return rows and all(row["leader"] > 0 and set(row["isr"]) == set(row["replicas"]) for row in rows) and rows
-        return self.wait(f"all replicas of {topic} are in sync", in_sync, timeout)
+        return harness.until(f"all replicas of {topic} are in sync", in_sync)
 
     def different_replicas(self, topic, partitions):
         """Partitions whose stored batches are not the same bytes on every node that has them. All nodes must have stopped."""

@@ -15,7 +15,6 @@ from client_driver import Driver
 from cluster import ClusterCase
 from history import History
 
-WAIT_S = 90
 ENDLESS = 1000000000  # records
 LATE_S = 60 if harness.SANITIZED else 10  # no target: tests run beside each other, on slow machines too
 
@@ -33,19 +32,19 @@ class Load:
         self.producers = {name: self._producer() for name in "abcdefgh"[:producers]}
         self.values = {name: [] for name in self.producers}  # in the order of the sends
         self.reader = self._reader()
-        self.reader.start("drain", WAIT_S * 1000, ENDLESS)
+        self.reader.start("drain", harness.WAIT_S * 1000, ENDLESS)
         self.threads = [threading.Thread(target=self._guard, args=(self._produce, name)) for name in self.producers]
         self.threads += [threading.Thread(target=self._guard, args=(run,)) for run in (self._watch, self._watch_self)]
 
     def _producer(self):
         driver = Driver(self.cluster.servers, **self.credentials)
-        driver.ok("producer", acks=0, delivery_timeout_ms=WAIT_S * 1000)
+        driver.ok("producer", acks=0, delivery_timeout_ms=harness.WAIT_S * 1000)
         driver.ok("topic", self.topic)
         return driver
 
     def _reader(self):
         driver = Driver(self.cluster.servers, **self.credentials)
-        driver.ok("consumer", timeout_ms=WAIT_S * 1000)
+        driver.ok("consumer", timeout_ms=harness.WAIT_S * 1000)
         for partition in range(self.partitions):
             driver.ok("assign", self.topic, partition, -2)
         return driver
@@ -120,9 +119,9 @@ class Load:
         @return what is wrong, as sentences"""
         self.stopping.set()
         for thread in self.threads:
-            thread.join(WAIT_S)
+            thread.join(harness.WAIT_S)
         for name, driver in self.producers.items():
-            driver.ok("flush", WAIT_S * 1000)
+            driver.ok("flush", harness.WAIT_S * 1000)
             reports = driver.reports()
             for sequence, (partition, value) in enumerate(self.values[name]):
                 self.history.send(name, partition, value)
@@ -185,7 +184,7 @@ class LoadCase(ClusterCase):
         """Kill a node, go on without it, and start it again. Others notice that the process has ended; they do not wait for a session."""
         since = time.monotonic()
         node.kill()
-        cluster.wait("others take over at once", lambda: any(
+        harness.until("others take over at once", lambda: any(
             line["event"] == "node_fenced" and line["node_id"] == node.id and "has ended" in line["message"]
             for other in cluster.running for line in other.logs()))
         time.sleep(1)

@@ -11,8 +11,6 @@ import time
 import harness
 from machine import Machine
 
-HEAL_S = 60 if not harness.SANITIZED else 240
-
 
 class Faults:
     """Each method does its harm and ends it. Returning does not mean that the cluster has recovered: faults may meet."""
@@ -28,8 +26,8 @@ class Faults:
         """Wait until all replicas are in sync and all nodes have a vote: only then can the cluster bear the loss of what a node has stored,
         or of two nodes."""
         members = [(node.id, "up", True) for node in self.cluster.running]
-        self.cluster.wait_in_sync("t", HEAL_S)
-        self.cluster.wait(f"{members} are up and have votes", lambda: sorted(self._nodes()) == members, HEAL_S)
+        self.cluster.wait_in_sync("t")
+        harness.until(f"{members} are up and have votes", lambda: sorted(self._nodes()) == members)
 
     def _any(self, *but):
         return self.rng.choice([node for node in self.cluster.running if node not in but])
@@ -82,7 +80,7 @@ class Faults:
         self.whole()
         first = self.cluster.leader("t", 0)
         first.kill()
-        second = self.cluster.wait("another leader", lambda: next(
+        second = harness.until("another leader", lambda: next(
             (self.cluster[row["leader"]] for row in self.cluster.partitions("t")[:1] if row["leader"] not in (-1, first.id)), None))
         second.kill()
         self._wait(1)
@@ -186,8 +184,8 @@ class Faults:
             file.write(data)
         before = len(node.logs())
         self._start(node)
-        self.cluster.wait(f"node {node.id} has found the damage in {path}", lambda: any(
-            line["event"] in ("log_damaged", "tail_cut") for line in node.logs()[before:]), HEAL_S)
+        harness.until(f"node {node.id} has found the damage in {path}", lambda: any(
+            line["event"] in ("log_damaged", "tail_cut") for line in node.logs()[before:]))
 
     # ---- maintenance
 
@@ -195,7 +193,7 @@ class Faults:
         for node in self.rng.sample(self.cluster.running, 3):
             node.stop()
             node.start()
-            self.cluster.wait_in_sync("t", HEAL_S)
+            self.cluster.wait_in_sync("t")
 
     def replace_node(self):
         """A new node joins, and one of the others is removed; meanwhile a node may die."""
@@ -203,12 +201,12 @@ class Faults:
         new = next(node for node in self.cluster.nodes.values() if node.process is None)
         old = self._any()
         new.start()
-        self.cluster.wait(f"node {new.id} is up", lambda: (new.id, "up") in [row[:2] for row in self._nodes()], HEAL_S)
-        self.cluster.wait(f"node {old.id} is being removed", lambda: self.cluster.ask("remove-broker", old.id), HEAL_S)
+        harness.until(f"node {new.id} is up", lambda: (new.id, "up") in [row[:2] for row in self._nodes()])
+        harness.until(f"node {old.id} is being removed", lambda: self.cluster.ask("remove-broker", old.id))
         if self.rng.random() < 0.5:
             self._wait(1)
             self._kill(self._any())
-        self.cluster.wait(f"node {old.id} has left", lambda: old.id not in [row[0] for row in self._nodes() or [(old.id,)]], HEAL_S)
+        harness.until(f"node {old.id} has left", lambda: old.id not in [row[0] for row in self._nodes() or [(old.id,)]])
         old.stop()
         old.wipe()
 

@@ -16,9 +16,7 @@ import grpc_client
 import harness
 from grpc_client import grpc, pb
 
-CALL_S = 30
 FETCH_S = 3
-WAIT_S = 120 if not harness.SANITIZED else 240
 LOST = ("UNKNOWN_MEMBER", "FENCED")  # the member is out of the group: nothing that it reads is its own any more
 
 
@@ -60,7 +58,7 @@ class Caller:
         status = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
         return code, sentence, detail, detail is None and error.code() in status
 
-    def __call__(self, method, request, timeout=CALL_S, patience=WAIT_S):
+    def __call__(self, method, request, timeout=harness.WAIT_S, patience=harness.WAIT_S):
         end = time.monotonic() + patience
         while True:
             client = self.client
@@ -82,7 +80,7 @@ class Caller:
 class Once(Caller):
     """Tries nothing again."""
 
-    def __call__(self, method, request, timeout=CALL_S, patience=0):
+    def __call__(self, method, request, timeout=harness.WAIT_S, patience=0):
         return super().__call__(method, request, timeout, patience)
 
 
@@ -271,7 +269,7 @@ class Member:
             self._end_spans(lost=True)
             self.changed.notify_all()
         self.call.close()
-        self.thread.join(WAIT_S)
+        self.thread.join(harness.WAIT_S)
         for client in self.readers.values():
             client.close()
 
@@ -285,13 +283,13 @@ class Member:
                 self.call("LeaveGroup", pb.LeaveGroupRequest(group=self.request.group, member_id=self.id))
         self.crash()
 
-    def wait(self, what, condition, timeout=WAIT_S):
+    def wait(self, what, condition, timeout=harness.WAIT_S):
         with self.changed:
             done = self.changed.wait_for(lambda: self.error or condition(self), timeout)
             assert done and not self.error, f"{what}: {self.error or f'not within {timeout} s'}; it has {sorted(self.rows)}"
         return self
 
-    def wait_assigned(self, count, timeout=WAIT_S):
+    def wait_assigned(self, count, timeout=harness.WAIT_S):
         return self.wait(f"{count} partitions", lambda _: len(self.rows) == count, timeout)
 
 
@@ -323,21 +321,21 @@ class Worker(Member):
 
     def crash(self):
         super().crash()
-        self.reader.join(WAIT_S)
+        self.reader.join(harness.WAIT_S)
 
 
-def wait_settled(members, partitions, timeout=WAIT_S):
+def wait_settled(members, partitions, timeout=harness.WAIT_S):
     """Until these members have all partitions between them, in equal numbers. @return seconds"""
     begin = time.monotonic()
-    while True:
-        keys = [key for member in members for key in list(member.rows)]
-        sizes = sorted(len(member.rows) for member in members)
-        if len(keys) == len(set(keys)) == partitions and sizes[-1] - sizes[0] <= 1 and not any(m.kept for m in members):
-            return time.monotonic() - begin
+
+    def settled():
         errors = [member.error for member in members if member.error]
         assert not errors, errors[0]
-        assert time.monotonic() < begin + timeout, f"not settled within {timeout} s: {sizes}, {len(set(keys))} of {partitions}"
-        time.sleep(0.005)
+        keys = [key for member in members for key in list(member.rows)]
+        sizes = sorted(len(member.rows) for member in members)
+        return len(keys) == len(set(keys)) == partitions and sizes[-1] - sizes[0] <= 1 and not any(m.kept for m in members)
+    harness.until(lambda: f"{partitions} partitions are shared equally: {[len(m.rows) for m in members]}", settled, timeout)
+    return time.monotonic() - begin
 
 
 def wrong(members):

@@ -37,7 +37,6 @@ from streamit.v1 import streamit_pb2_grpc  # noqa: E402
 
 UNLIMITED = [("grpc.max_receive_message_length", -1), ("grpc.max_send_message_length", -1)]
 OWN_CONNECTION = [("grpc.use_local_subchannel_pool", 1)]  # else the clients of a program share one
-CALL_S = 30
 
 
 class Client:
@@ -63,9 +62,9 @@ class Client:
     def create(self, name, partitions=1, replication=1, config=None, **kwargs):
         entries = [pb.ConfigEntry(key=k, value=v) for k, v in (config or {}).items()]
         return self.api.CreateTopic(pb.CreateTopicRequest(name=name, partitions=partitions, replication=replication,
-                                                          config=entries, **kwargs), timeout=CALL_S)
+                                                          config=entries, **kwargs), timeout=harness.WAIT_S)
 
-    def produce_rows(self, rows, acks=pb.ACKS_LEADER, timeout=CALL_S, **kwargs):
+    def produce_rows(self, rows, acks=pb.ACKS_LEADER, timeout=harness.WAIT_S, **kwargs):
         """rows: (topic, partition, batch bytes). Returns the results of the rows."""
         request = pb.ProduceRequest(acks=acks, **kwargs)
         for topic, partition, batch in rows:
@@ -77,7 +76,7 @@ class Client:
         batch = records if isinstance(records, bytes) else record_batch.encode(records)
         return self.produce_rows([(topic, partition, batch)], acks, **kwargs)[0]
 
-    def fetch(self, topic, partition, offset, max_wait_ms=0, max_bytes=1 << 20, min_bytes=1, timeout=CALL_S, decode=False,
+    def fetch(self, topic, partition, offset, max_wait_ms=0, max_bytes=1 << 20, min_bytes=1, timeout=harness.WAIT_S, decode=False,
               **kwargs):
         request = pb.FetchRequest(max_wait_ms=max_wait_ms, min_bytes=min_bytes, max_bytes=max_bytes, decode=decode)
         request.partitions.add(topic=topic, partition=partition, offset=offset, **kwargs)
@@ -106,7 +105,7 @@ class Client:
     def list_offset(self, topic, partition, timestamp_ms):
         request = pb.ListOffsetsRequest()
         request.partitions.add(topic=topic, partition=partition, timestamp_ms=timestamp_ms)
-        return self.api.ListOffsets(request, timeout=CALL_S).partitions[0]
+        return self.api.ListOffsets(request, timeout=harness.WAIT_S).partitions[0]
 
 
 def status_error(error):

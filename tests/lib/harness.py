@@ -5,13 +5,15 @@
             node = self.node()
             node.start()
             self.cli(node, "create-topic", "--name", "t")
+            harness.until("the topic is counted", lambda: node.metric("streamit_topics") == 1)
             node.kill()
 
 Every daemon gets a data folder and ports of its own, so tests run in parallel and beside a daemon of the user. A daemon
 dies with the test, even when the test itself is killed; teardown checks that no process, port or file has stayed.
 
 Environment: STREAMIT_BUILD (the build folder), STREAMIT_KEEP=1 (keep data folders and logs of every test; "failed": of those that failed),
-STREAMIT_SEED (repeat the random choices of a run), STREAMIT_TEST_FULL=1 (the long versions).
+STREAMIT_SEED (repeat the random choices of a run), STREAMIT_TEST_FULL=1 (the long versions), STREAMIT_SANITIZED (1 or 0; default: from
+the CMake cache of the build).
 """
 
 import atexit
@@ -41,10 +43,20 @@ FAULT_BUILD = os.path.abspath(os.environ.get("STREAMIT_FAULT_BUILD") or BUILD + 
 FAULT_DAEMON = os.path.join(FAULT_BUILD, "bin", "streamitd")
 CONFIG = os.path.join(ROOT, "etc", "standalone.cfg")
 FULL = os.environ.get("STREAMIT_TEST_FULL") == "1"
-SANITIZED = os.path.basename(BUILD) != "build" and "san" in os.path.basename(BUILD)
-READY_S = 60 if SANITIZED else 20
-STOP_S = 30
-CALL_S = 120
+
+
+def _sanitized():
+    if "STREAMIT_SANITIZED" in os.environ:
+        return os.environ["STREAMIT_SANITIZED"] == "1"
+    try:
+        with open(os.path.join(BUILD, "CMakeCache.txt"), encoding="utf-8") as file:
+            return bool(re.search(r"^STREAMIT_\w+SAN:BOOL=(ON|TRUE|YES|1)$", file.read(), re.M | re.I))
+    except FileNotFoundError:
+        return False
+
+
+SANITIZED = _sanitized()
+WAIT_S = 240 if SANITIZED else 120  # a wait that takes this long is a hang
 
 _running = {}
 
@@ -63,6 +75,17 @@ def seed():
     """The seed of this run; printed, so that a failure can be repeated."""
     value = int(os.environ.get("STREAMIT_SEED") or random.SystemRandom().randrange(1 << 32))
     print(f"STREAMIT_SEED={value}", file=sys.stderr, flush=True)
+    return value
+
+
+def until(what, condition, timeout=WAIT_S):
+    """Poll until condition() is true, and return its value. `what` is the text for a failure, or a function that returns the text."""
+    begin = time.monotonic()
+    while not (value := condition()):
+        waited = time.monotonic() - begin
+        if waited > timeout:
+            raise AssertionError(f"not within {timeout} s: {what() if callable(what) else what}")
+        time.sleep(min(0.005 + waited / 10, 0.2))
     return value
 
 
@@ -144,16 +167,14 @@ class Node:
                     self._ready.set()
         stream.close()
 
-    def wait_ready(self, timeout=READY_S):
-        end = time.monotonic() + timeout
-        while not self._ready.wait(0.02):
-            if self.process.poll() is not None:
-                self._reader.join(5)
-                if self._ready.is_set():
-                    return
-                raise AssertionError(f"{self.name} ended with {self.process.returncode} before it was ready:\n{self.log_text()}")
-            if time.monotonic() > end:
-                raise AssertionError(f"{self.name} is not ready after {timeout} s:\n{self.log_text()}")
+    def wait_started(self):
+        """Wait until the daemon is ready or has ended. Returns True if it became ready."""
+        until(lambda: f"{self.name} is ready:\n{self.log_text()}", lambda: self._ready.wait(0.2) or not self._reader.is_alive())
+        return self._ready.is_set()
+
+    def wait_ready(self):
+        if not self.wait_started():
+            raise AssertionError(f"{self.name} ended with {self.process.wait(WAIT_S)} before it was ready:\n{self.log_text()}")
 
     @property
     def server(self):
@@ -170,7 +191,7 @@ class Node:
 
     def _ended(self):
         status = self.process.wait()
-        self._reader.join(5)
+        self._reader.join(WAIT_S)
         _running.pop(self.process.pid, None)
         self.process = None
         return 0 if self._leak_check_died() else status
@@ -192,7 +213,7 @@ class Node:
         self.process.kill()
         return self._ended()
 
-    def stop(self, timeout=STOP_S, how=signal.SIGTERM):
+    def stop(self, timeout=WAIT_S, how=signal.SIGTERM):
         """Ask it to stop. Returns the exit status."""
         self.process.send_signal(how)
         try:
@@ -226,15 +247,40 @@ class Node:
         """The log as objects. A line that is no JSON object is an error of the daemon, so it fails here."""
         return [json.loads(line) for line in list(self._lines)]
 
-    def wait_log(self, event, timeout=20):
-        """The first line with this event; fails with the log when it does not come."""
-        end = time.monotonic() + timeout
-        while time.monotonic() < end:
-            for line in list(self._lines):
-                if json.loads(line).get("event") == event:
-                    return json.loads(line)
-            time.sleep(0.02)
-        raise AssertionError(f"no event {event!r} within {timeout} s:\n{self.log_text()}")
+    def events(self, event, since=0, **fields):
+        """The log lines with this event and these fields, from line number `since` on."""
+        lines = [json.loads(line) for line in self._lines[since:] if event.encode() in line]
+        return [line for line in lines if {"event": event, **fields}.items() <= line.items()]
+
+    def wait_log(self, event, since=0, **fields):
+        """Wait for such a log line, and return the first one."""
+        return until(lambda: f"event {event} {fields or ''}:\n{self.log_text()}", lambda: self.events(event, since, **fields))[0]
+
+    def get(self, path):
+        """Status and body of an HTTP request, whatever the status."""
+        try:
+            with urllib.request.urlopen(f"http://{self.http}{path}", timeout=WAIT_S) as answer:
+                return answer.status, answer.read().decode()
+        except urllib.error.HTTPError as error:
+            return error.code, error.read().decode()
+
+    def metrics(self):
+        """One scrape, as {series: value}."""
+        status, text = self.get("/metrics")
+        assert status == 200, text
+        rows = (line.rpartition(" ") for line in text.splitlines() if line and not line.startswith("#"))
+        return {series: float(value) for series, _, value in rows}
+
+    def metric(self, series, absent=None):
+        """The sum of the series that match `name` or `name{label="value"}`. If none matches, returns `absent`, or fails without it."""
+        name, _, labels = series.rstrip("}").partition("{")
+        values = [value for found, value in self.metrics().items()
+                  if found.partition("{")[0] == name and all(label in found for label in labels.split(","))]
+        assert values or absent is not None, f"no metric {series}"
+        return sum(values) if values else absent
+
+    def wait_metric(self, series, value):
+        until(lambda: f"{series} is {value}, not {self.metric(series, 0)}", lambda: self.metric(series, 0) == value)
 
     def partition_dir(self, topic, partition, storage="storage_mmap"):
         return os.path.join(self.data_dir, storage, f"{topic}-{partition}")
@@ -249,17 +295,6 @@ def failures():
     with open(os.path.join(ROOT, "docs", "OPERATIONS.md"), encoding="utf-8") as file:
         rows = [line.strip().strip("|").split(" | ") for line in file if line.startswith("| ") and "test_" in line]
     return {cells[0].strip(): [cell.strip() for cell in cells[1:]] for cells in rows}
-
-
-def metric_sum(text, series):
-    """The sum over what a scrape has of a series, `name` or `name{label="value"}`; 0 when there is nothing."""
-    name, _, labels = series.rstrip("}").partition("{")
-    total = 0.0
-    for line in text.splitlines():
-        head, _, value = line.rpartition(" ")
-        if head.partition("{")[0] == name and all(label in head for label in filter(None, labels.split(","))):
-            total += float(value)
-    return total
 
 
 class Result:
@@ -364,7 +399,7 @@ class TestCase(unittest.TestCase):
         self.nodes.append(node)
         return node
 
-    def cli(self, server, *args, data=None, status=0, timeout=CALL_S, options=(), env=None):
+    def cli(self, server, *args, data=None, status=0, timeout=WAIT_S, options=(), env=None):
         """Run the command line against a node (or HOST:PORT, or None for no --server) and check its exit status."""
         address = server.server if isinstance(server, Node) else server
         command = [CLI] + (["--server", address] if address else []) + list(options) + [str(a) for a in args]
@@ -383,36 +418,25 @@ class TestCase(unittest.TestCase):
             self.assertEqual(process.returncode, status, repr(result))
         return result
 
-    def http_get(self, node, path):
-        """Status and body, whatever the status."""
-        try:
-            with urllib.request.urlopen(f"http://{node.http}{path}", timeout=20) as answer:
-                return answer.status, answer.read().decode()
-        except urllib.error.HTTPError as error:
-            return error.code, error.read().decode()
-
-    def visible(self, node, failure, timeout=20):
+    def visible(self, node, failure):
         """The failure shows in metrics, log and /ready as its row of docs/OPERATIONS.md says."""
         metrics, events, ready, _ = failures()[failure]
         for event in re.findall(r"`(\w+)`", events):
-            node.wait_log(event, timeout)
+            node.wait_log(event)
         if ready == "none":
             return
         status, condition = ready.partition(", ")[::2]
-        end, wrong = time.monotonic() + timeout, []
-        while True:
-            text = self.http_get(node, "/metrics")[1]
-            wrong = [f"{name} is {metric_sum(text, name)}" for name, zero in re.findall(r"`([^`]+)`( = 0)?", metrics)
-                     if (metric_sum(text, name) > 0) == bool(zero)]
-            code, body = self.http_get(node, "/ready")
-            listed = [c["condition"] for c in json.loads(body)["conditions"]]
-            expected = [] if condition == "nothing" else [condition.strip("`")]
-            if code != int(status) or not set(expected) <= set(listed) or (not expected and listed):
-                wrong.append(f"/ready is {code}, {body}")
-            if not wrong:
-                return
-            self.assertLess(time.monotonic(), end, f"{failure}: {wrong}")
-            time.sleep(0.05)
+        expected = set() if condition == "nothing" else {condition.strip("`")}
+
+        def wrong():
+            found = [f"{name} is {value}" for name, zero in re.findall(r"`([^`]+)`( = 0)?", metrics)
+                     if ((value := node.metric(name, 0)) > 0) == bool(zero)]
+            code, body = node.get("/ready")
+            listed = {c["condition"] for c in json.loads(body)["conditions"]}
+            if code != int(status) or not expected <= listed or (listed and not expected):
+                found.append(f"/ready is {code}, {body}")
+            return found
+        until(lambda: f"{failure}: {wrong()}", lambda: not wrong())
 
     def error(self, result, code):
         """`error: CODE: sentence` on standard error; returns the sentence."""
@@ -423,7 +447,7 @@ class TestCase(unittest.TestCase):
         self.assertTrue(sentence.strip(), repr(result))
         return sentence
 
-    def daemon(self, *args, timeout=60):
+    def daemon(self, *args, timeout=WAIT_S):
         """Run the daemon with other arguments than a node's, to its end."""
         process = spawn([DAEMON, *args], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         try:

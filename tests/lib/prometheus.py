@@ -10,7 +10,6 @@ import os
 import shutil
 import socket
 import subprocess
-import time
 import urllib.parse
 import urllib.request
 
@@ -18,7 +17,6 @@ import harness
 
 INSTALLED = shutil.which("prometheus") and shutil.which("promtool")
 MISSING = "no Prometheus here: tools/install-deps.sh test"
-READY_S = 60
 
 
 def dashboard():
@@ -43,12 +41,7 @@ class Prometheus:
             self.process = harness.spawn(["prometheus", f"--config.file={path}", f"--web.listen-address={self.address}",
                                           f"--storage.tsdb.path={os.path.join(folder, 'tsdb')}", "--log.level=warn"],
                                          stdin=subprocess.DEVNULL, stdout=log, stderr=log, env={**os.environ, "GOMAXPROCS": "1"})
-        deadline = time.monotonic() + READY_S
-        while not self._ready():
-            if time.monotonic() > deadline or self.process.poll() is not None:
-                self.close()
-                raise AssertionError("Prometheus is not ready: " + harness.read(self.log).decode(errors="replace"))
-            time.sleep(0.1)
+        harness.until(lambda: "Prometheus is ready: " + harness.read(self.log).decode(errors="replace"), self._ready)
 
     def _ready(self):
         try:

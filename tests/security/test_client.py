@@ -260,7 +260,7 @@ class Applications(Case):
         self.prepare(cluster.servers, "--partitions", 3, "--replication", 3)
         cluster.wait_in_sync("t")
         for node in cluster.running:
-            cluster.wait("the last rule is known", lambda node=node: cluster.ask("describe-topic", "t", "--user", "reader", server=node.server))
+            harness.until("the last rule is known", lambda node=node: cluster.ask("describe-topic", "t", "--user", "reader", server=node.server))
         groups = ["g", *(f"g{i}" for i in range(6))]
         for group in *groups[1:], "hidden":
             self.cli(cluster.servers, "reset-offsets", "--group", group, "--topic", "t", "--to", "end")

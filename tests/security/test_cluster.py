@@ -23,27 +23,27 @@ class Cluster(Case, cluster.ClusterCase):
                           *self.ca.sets("transport_grpc", "metrics_prom", "peer_grpc", pair=self.ca.node(node.id, node.host))]
         admins = [self.caller(node) for node in nodes.start().running]
         for admin in admins:
-            self.until(lambda: admin.code("Login", user="admin", password=PASSWORD) == "OK")
+            harness.until("the superuser can log in", lambda: admin.code("Login", user="admin", password=PASSWORD) == "OK")
             admin.token = admins[0].login("admin").token
         with concurrent.futures.ThreadPoolExecutor(9) as pool:
             codes = list(pool.map(lambda i: admins[i % 3].code("CreateUser", name=f"u{i // 3}", password=PASSWORD), range(30)))
         for i in range(10):  # an election may have failed some calls
             self.assertLessEqual(codes[3 * i:3 * i + 3].count("OK"), 1)
-            self.until(lambda: admins[0].code("CreateUser", name=f"u{i}", password=PASSWORD) == "ALREADY_EXISTS")
+            harness.until("the user exists", lambda: admins[0].code("CreateUser", name=f"u{i}", password=PASSWORD) == "ALREADY_EXISTS")
         self.assertIn("OK", codes)
         tokens = [self.caller(nodes[1]).login(name).token for name in ("u0", "u1")]
         nodes[3].kill()
-        self.until(lambda: admins[0].code("DeleteUser", name="u0") in ("OK", "NOT_FOUND"))
-        self.until(lambda: admins[1].code("AddAcls", acls=[rule("User:u1", "describe", "cluster")]) == "OK")
+        harness.until("the user is deleted", lambda: admins[0].code("DeleteUser", name="u0") in ("OK", "NOT_FOUND"))
+        harness.until("the rule is added", lambda: admins[1].code("AddAcls", acls=[rule("User:u1", "describe", "cluster")]) == "OK")
         nodes[3].wipe()
         late = self.caller(nodes[3].start())
         late.token = tokens[1]
-        self.until(lambda: late.code("DescribeCluster") == "OK")
+        harness.until("the new node knows the rule", lambda: late.code("DescribeCluster") == "OK")
         self.assertEqual(late.code("DescribeTopic", name="t"), DENIED)
         late.token = tokens[0]
         self.assertEqual(late.code("ListTopics"), STRANGER)
         # The console of another node checks the rights of the same user.
-        self.until(lambda: self.get(nodes[1], "/console/topic?name=t&node=2", "u1")[0] == 403)
+        harness.until("the console refuses the user", lambda: self.get(nodes[1], "/console/topic?name=t&node=2", "u1")[0] == 403)
         self.assertTrue(self.audit(nodes[2], result="denied", principal="User:u1", name="t", address="127.0.0.1"))
 
     def shell(self, nodes, script):
@@ -65,7 +65,7 @@ class Cluster(Case, cluster.ClusterCase):
             node.start()
             nodes.wait_in_sync(load.topic)
             acked = len(load.acked())
-            self.until(lambda: len(load.acked()) > acked + 200)
+            harness.until("200 more records are acknowledged", lambda: len(load.acked()) > acked + 200)
         self.assertEqual(load.finish(), [])
         self.assertEqual(len(load.acked()), sum(map(len, load.values.values())), "an error has reached the application")
 

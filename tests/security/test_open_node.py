@@ -20,9 +20,9 @@ class OpenNode(Case, cluster.ClusterCase):
         nodes.start().wait_formed()
         self.cli(nodes[1], "create-topic", "secret", "--partitions", 3, "--replication", 3)
         nodes.wait_in_sync("secret")
-        led = nodes.wait("node 3 leads", lambda: [row for row in nodes.partitions("secret") if row["leader"] == 3])[0]["partition"]
+        led = harness.until("node 3 leads", lambda: [row for row in nodes.partitions("secret") if row["leader"] == 3])[0]["partition"]
         admin, stranger = self.caller(nodes[1]), self.caller(nodes[3])
-        self.until(lambda: admin.code("Login", user="admin", password=PASSWORD) == "OK")
+        harness.until("the superuser can log in", lambda: admin.code("Login", user="admin", password=PASSWORD) == "OK")
         admin.login("admin").call("CreateUser", name="eve", password=PASSWORD)
         admin.call("AddAcls", acls=[rule("User:eve", "describe", "cluster")])
         requests = queue.Queue()
@@ -45,7 +45,7 @@ class OpenNode(Case, cluster.ClusterCase):
             for node, user in (nodes[3], None), (nodes[1], "eve"):
                 for page in "topic?name=secret&", "topics?":
                     self.assertEqual(self.get(node, f"/console/{page}node=3", user)[0], 503)
-            self.until(lambda: {row.leader for row in admin.call("DescribeTopic", name="secret").topic.partitions} <= {1, 2})
+            harness.until("node 3 leads nothing", lambda: {row.leader for row in admin.call("DescribeTopic", name="secret").topic.partitions} <= {1, 2})
 
         self.assertEqual(produce(1), "OK")
         anonymous("refuse")
@@ -56,12 +56,12 @@ class OpenNode(Case, cluster.ClusterCase):
         self.assertEqual(nodes[3].stop(), 0)
         nodes[3].wipe()
         nodes[3].start()
-        self.until(lambda: nodes[3].log_text().count('"node_joined"') == 2)
+        harness.until("node 3 has joined again", lambda: nodes[3].log_text().count('"node_joined"') == 2)
         stranger = self.caller(nodes[3])
         all_is_refused()
         anonymous("allow")
-        self.until(lambda: stranger.code("DescribeTopic", name="secret") == "OK")
-        self.until(lambda: self.get(nodes[3], "/ready")[0] == 200)
+        harness.until("node 3 serves", lambda: stranger.code("DescribeTopic", name="secret") == "OK")
+        harness.until("node 3 is ready", lambda: self.get(nodes[3], "/ready")[0] == 200)
 
 
 if __name__ == "__main__":

@@ -83,7 +83,7 @@ class Caller(grpc_client.Client):
 
     @property
     def options(self):
-        return {"timeout": grpc_client.CALL_S, "metadata": [("authorization", f"Bearer {self.token}")] if self.token else []}
+        return {"timeout": harness.WAIT_S, "metadata": [("authorization", f"Bearer {self.token}")] if self.token else []}
 
     def call(self, method, /, **fields):
         """The first answer."""
@@ -140,14 +140,8 @@ class Case(harness.TestCase):
     def with_groups(self, admin):
         rows = [{"topic": topic, "offset": 0} for topic in ("own", "secret")]
         for group in ("own", "theirs"):
-            self.until(lambda: admin.code("CommitOffsets", group=group, partitions=rows) == "OK")
-        self.until(lambda: admin.code("ListGroups") == "OK")
-
-    def until(self, condition):
-        end = time.monotonic() + 60
-        while not condition():
-            self.assertLess(time.monotonic(), end)
-            time.sleep(0.05)
+            harness.until("the offsets are committed", lambda: admin.code("CommitOffsets", group=group, partitions=rows) == "OK")
+        harness.until("the groups are loaded", lambda: admin.code("ListGroups") == "OK")
 
     def audit(self, node, **match):
         """Stop the node. @return the matching lines of its audit log"""
@@ -275,7 +269,7 @@ class Rights(Case):
     def reload(self, node, condition, **kwargs):
         self.config(**kwargs)
         node.process.send_signal(signal.SIGHUP)
-        self.until(condition)
+        harness.until("the reload takes effect", condition)
 
     def test_secrets_need_tls(self):
         node, admin, _ = self.populated("node.log_level=debug")
@@ -308,7 +302,7 @@ class Rights(Case):
         node = self.secured("broker.logins_waiting_max=40", options="password_iterations = 100000;").start()
         attacker, admin = self.caller(node), self.caller(node).login("admin")
         guesses = [attacker.api.Login.future(pb.LoginRequest(user="admin" if i >= 40 else f"u{i}", password="guess")) for i in range(90)]
-        self.until(lambda: sum(guess.done() for guess in guesses) >= 50)
+        harness.until("50 guesses are answered", lambda: sum(guess.done() for guess in guesses) >= 50)
         self.assertEqual(admin.login("admin").code("ListUsers"), "OK")
         self.assertGreater(sum(not guess.done() for guess in guesses), 5)
         self.assertIn("THROTTLED", [outcome(guess.result) for guess in guesses if guess.done()])
@@ -356,7 +350,7 @@ class Rights(Case):
         admin.call("DeleteUser", name="eve")
         admin.call("CreateUser", name="eve", password=PASSWORD)
         path = os.path.join(node.data_dir, "audit.log")
-        self.until(lambda: sum(json.loads(line)["count"] for line in harness.read(path).split(b"\n")[:-1]
+        harness.until("three changes are audited", lambda: sum(json.loads(line)["count"] for line in harness.read(path).split(b"\n")[:-1]
                                if b'"done"' in line and b'"user"' in line) == 3)
         node.kill()
         self.assertEqual({line["name"] for line in self.audit(node, result="done", resource="user")}, {"eve"})

@@ -58,15 +58,9 @@ class Case(harness.TestCase):
                 self.assertIn(error.code().name, ("UNAVAILABLE", "UNAUTHENTICATED"))
                 return False
 
-    def until(self, what, condition):
-        end = time.monotonic() + 30
-        while not condition():
-            self.assertLess(time.monotonic(), end, what)
-            time.sleep(0.05)
-
     def refused(self, node, reason):
         path = os.path.join(node.data_dir, "audit.log")
-        self.until(f"not in the audit log: {reason}", lambda: os.path.exists(path) and reason.encode() in harness.read(path))
+        harness.until(f"the audit log has: {reason}", lambda: os.path.exists(path) and reason.encode() in harness.read(path))
 
     def check(self, *sets):
         """The error of --check with these options."""
@@ -94,7 +88,7 @@ class Case(harness.TestCase):
 
         if not harness.SANITIZED:
             self.assertLess(usage(node)[1] - before_mb, 50)
-            self.until("the node is busy while it waits", quiet_second)  # handshakes may still be queued
+            harness.until("the node is idle while it waits", quiet_second)  # handshakes may still be queued
         self.assertTrue(all(wire.ended() for wire in wires))
         self.refused(node, "did not finish in time")
         wire = self.enterContext(http2.Wire(node.listeners[self.instance]))
@@ -169,7 +163,7 @@ class Port:
         self.assertTrue(self.serves(node, other, bob))
         self.assertFalse(self.serves(node, other, alice))
         shutil.copytree(self.ca.folder, live.folder, dirs_exist_ok=True)
-        self.until("no reload", lambda: self.serves(node, self.ca, alice))
+        harness.until("the files are reloaded", lambda: self.serves(node, self.ca, alice))
 
 
 class Grpc(Port):
@@ -303,7 +297,7 @@ class Http(Port, Case):
         folder = f"/proc/{node.process.pid}/fd"
         before = len(os.listdir(folder))
         self.ask_much(node)
-        self.until("its sockets stay open", lambda: len(os.listdir(folder)) <= before)
+        harness.until("its sockets are closed", lambda: len(os.listdir(folder)) <= before)
         self.assertTrue(self.serves(node, self.ca))
 
 
@@ -314,7 +308,7 @@ class Reports(Case):
         with http2.Wire(node.server, timeout=30, tls=self.ca.context()) as wire:
             self.assertTrue(wire.ended())
         self.visible(node, "a TLS handshake failed")
-        self.assertEqual(harness.metric_sum(self.http_get(node, "/metrics")[1], "streamit_tls_refused_total"), 1)
+        self.assertEqual(node.metric("streamit_tls_refused_total"), 1)
 
     def test_a_bad_replacement(self):
         pair = self.ca.node()
@@ -327,9 +321,9 @@ class Reports(Case):
             self.assertIn("does not match", node.wait_log("reload_refused")["error"])
             self.assertTrue(self.serves(node, self.ca))
             self.ca.node()
-            self.until("still degraded", lambda: "tls" not in self.http_get(node, "/ready")[1])
+            harness.until("the node is healthy again", lambda: "tls" not in node.get("/ready")[1])
             client.create("u")
-        handshakes = harness.metric_sum(self.http_get(node, "/metrics")[1], "streamit_tls_handshakes_total")
+        handshakes = node.metric("streamit_tls_handshakes_total")
         self.assertEqual(handshakes, 2, "the first connection stayed open")
 
     def test_expiry(self):
@@ -337,15 +331,15 @@ class Reports(Case):
         for seconds in 4, 12, 25:  # a slow node refuses a certificate that expires before it is loaded
             self.ca.node(expires_in_s=seconds)
             end = time.monotonic() + seconds + 1
-            self.until("not loaded", lambda end=end: "tls_reloaded" in node.log_text() or time.monotonic() > end)
+            harness.until("the certificate is loaded", lambda end=end: "tls_reloaded" in node.log_text() or time.monotonic() > end)
             if "tls_reloaded" in node.log_text():
                 break
-        self.visible(node, "the certificate of the node has expired", timeout=60)
+        self.visible(node, "the certificate of the node has expired")
         self.assertFalse(self.serves(node, self.ca))
         self.ca.node()
-        self.until("still degraded", lambda: "tls" not in self.http_get(node, "/ready")[1])
+        harness.until("the node is healthy again", lambda: "tls" not in node.get("/ready")[1])
         self.assertTrue(self.serves(node, self.ca))
-        expiry = harness.metric_sum(self.http_get(node, "/metrics")[1], "streamit_tls_expiry_timestamp_seconds")
+        expiry = node.metric("streamit_tls_expiry_timestamp_seconds")
         self.assertAlmostEqual(expiry, time.time() + 365 * certificates.DAY_S, delta=600)
 
     def test_doctor_names_the_listener_and_a_fix(self):
@@ -358,9 +352,9 @@ class Reports(Case):
 
         os.chmod(pair.key, 0o644)
         os.remove(pair.certificate)
-        self.until("findings are missing", lambda: found() == {"tls", "tls_expires", "tls_key_readable"})
+        harness.until("three findings", lambda: found() == {"tls", "tls_expires", "tls_key_readable"})
         self.ca.node()
-        self.until("findings remain", lambda: not found())
+        harness.until("no findings", lambda: not found())
 
     def test_one_warning_names_the_open_listeners(self):
         self.assertNotIn("no_authentication", self.node("local").start().log_text())

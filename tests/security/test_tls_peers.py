@@ -154,7 +154,7 @@ class Peers(Case, cluster_load.LoadCase):
         self.assertTrue(self.greets(node, old, 2) and self.greets(node, new.node(3), 3))
         new.node(1, node.host)
         shutil.copytree(new.folder, self.ca.folder, dirs_exist_ok=True)
-        self.until("no reload", lambda: self.greets(node, new.node(3), 3))
+        harness.until("the files are reloaded", lambda: self.greets(node, new.node(3), 3))
         self.assertFalse(self.greets(node, old, 2))
 
     def test_half_open_handshakes(self):

@@ -93,8 +93,7 @@ class Folders(ClusterCase):
         create("compacted", 1, *(word for setting in COMPACT for word in ("--config", setting)))
         for round_ in range(10):
             self.lines(servers, "compacted", [{"key": f"k{i}", "value": None if round_ == i else f"{round_} {i} ".ljust(900, "v")} for i in range(20)])
-        while len(self.everything(servers, "compacted")) > 100:
-            pass
+        harness.until("the topic is compacted", lambda: len(self.everything(servers, "compacted")) <= 100)
         create("exact", 1)
         with grpc_client.Client(leader("exact")) as client:
             producer, batches = client.api.InitProducer(pb.InitProducerRequest()).producer_id, []
@@ -194,7 +193,7 @@ class Open(Folders):
         nodes.start(1)
         nodes.wait_formed()
         for topic in [*written["settings"], "__consumer_offsets"]:
-            nodes.wait(f"node 1 leads {topic}", lambda topic=topic: self.led_by_force(nodes, topic), 60)
+            harness.until(f"node 1 leads {topic}", lambda topic=topic: self.led_by_force(nodes, topic))
         nodes.start(2, 3)
         nodes.wait_formed()
         for topic in written["settings"]:

@@ -37,7 +37,7 @@ class Upgrade(LoadCase):
     def too_old(self, node, old):
         """The old version ends, and says why."""
         self.install(node, None).start(wait=False)
-        node.process.wait(harness.READY_S + harness.STOP_S)
+        node.process.wait(harness.WAIT_S)
         self.assertNotEqual(node.kill(), 0)
         self.assertIn(f"the cluster uses feature level {old + 1}, but this version supports only levels up to {old}: upgrade StreamIt", node.log_text())
 
@@ -81,7 +81,7 @@ class Upgrade(LoadCase):
         self.assertEqual(self.servers.ask("cluster")["feature_level"], old)
         self.finalize(one)
         self.finalize(two)  # again: as it is
-        self.servers.wait("every node has the new level", lambda: all(
+        harness.until("every node has the new level", lambda: all(
             self.servers.ask("cluster", server=node.server)["feature_level"] == self.new for node in self.servers.running))
         self.too_old(two, old)
         self.replace(two, self.new)
