@@ -27,7 +27,7 @@ def percentile(histogram, q):
 class Bench(harness.TestCase):
     def setUp(self):
         super().setUp()
-        self.server = self.node().start()
+        self.server = self.node(sets=[harness.fixed_port()]).start()
         self.cli(self.server, "create-topic", "--name", "t", "--partitions", "4")
 
     def bench(self, kind, *args, **kwargs):

@@ -91,9 +91,7 @@ class LostAcknowledgements(harness.TestCase):
     def setUp(self):
         super().setUp()
         self.rng = random.Random(harness.seed())
-        with socket.socket() as s:
-            s.bind(("127.0.0.1", 0))
-            port = s.getsockname()[1]
+        port = harness.reserve_port()
         self.proxy = Proxy(port, self.rng)
         self.addCleanup(self.proxy.close)
         self.host = self.node(sets=[f"plugins.transport_grpc.port={port}",

@@ -46,8 +46,7 @@ class Offsets(harness.TestCase):
 
     def setUp(self):
         super().setUp()
-        self.server = self.node().start()
-        self.server.sets.append(f"plugins.transport_grpc.port={self.server.server.rpartition(':')[2]}")
+        self.server = self.node(sets=[harness.fixed_port()]).start()
         with grpc_client.Client(self.server) as client:
             client.create("t")
         self.produce(0, 40)

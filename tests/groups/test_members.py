@@ -19,7 +19,7 @@ SLOW_S = 10 if not harness.SANITIZED else 60  # no target: tests run beside each
 class GroupCase(harness.TestCase):
     def setUp(self):
         super().setUp()
-        self.server = self.node().start()
+        self.server = self.node(sets=[harness.fixed_port()]).start()
         self.api = grpc_client.Client(self.server)
         self.addCleanup(self.api.close)
         self.members = []
@@ -258,9 +258,7 @@ class Offsets(GroupCase):
         for member in members:
             self.assertEqual(set(member.commit({key: 7 for key in member.rows})), {"OK"})
         before = self.reading(members)
-        address = self.server.server
         self.server.kill()
-        self.server.sets.append(f"plugins.transport_grpc.port={address.rpartition(':')[2]}")
         self.server.start()
         self.assertEqual(self.offsets("g", "t", 12), [7] * 12)
         for member in members:

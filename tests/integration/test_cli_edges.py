@@ -277,16 +277,14 @@ class Terminal(Edge):
             self.assertTrue(table[0].startswith("TOPIC") and table[-1].startswith("10 topics"), table)
 
     def test_watch_lives_through_a_restart_and_a_topic_created_again(self):
-        node = self.node().start()
+        node = self.node(sets=[harness.fixed_port()]).start()
         self.cli(node, "create-topic", "--name", "t")
         self.cli(node, "produce", "--topic", "t", "--size", "10", "--count", "1000")
         watch = self.start(node.server, "--json", "--timeout-ms", "300", "watch", "--topic", "t", "--interval-ms", "50")
         try:
             self.assertEqual(json.loads(watch.stdout.readline())["total"]["records"], 1000)
-            port = node.server.rpartition(":")[2]
             node.kill()
             self.assertRegex(watch.stderr.readline(), rb"^error: [A-Z_]+: ")
-            node.sets.append(f"plugins.transport_grpc.port={port}")
             node.start()
             while json.loads(watch.stdout.readline())["total"]["records"] != 1000:
                 pass

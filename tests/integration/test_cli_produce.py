@@ -18,7 +18,7 @@ from record_batch import Record  # noqa: E402
 class Produce(harness.TestCase):
     def setUp(self):
         super().setUp()
-        self.host = self.node().start()
+        self.host = self.node(sets=[harness.fixed_port()]).start()
         self.cli(self.host, "create-topic", "--name", "t")
 
     def read(self, topic="t", *args):

@@ -24,12 +24,6 @@ NOT_LEADER = (pb.NOT_LEADER, {"retriable": True, "refresh": True, "message": "no
 TIMED_OUT = (pb.TIMED_OUT, {"retriable": True, "outcome_unknown": True, "message": "no acks"})
 
 
-def closed_port():
-    with socket.socket() as s:
-        s.bind(("127.0.0.1", 0))
-        return s.getsockname()[1]
-
-
 class Case(unittest.TestCase):
     def server(self, **kwargs):
         server = FakeServer(**kwargs)
@@ -129,7 +123,7 @@ class Producing(Case):
 
     def test_one_server_of_two_is_dead(self):
         server = self.server()
-        driver = self.producer(f"127.0.0.1:{closed_port()},{server.address}")
+        driver = self.producer(f"127.0.0.1:{harness.reserve_port()},{server.address}")
         driver.ok("send", 10, 0, "v")
         driver.ok("flush", 30000)
         self.assertEqual(server.values(), [f"v{i}" for i in range(10)])
@@ -754,7 +748,7 @@ class Real(harness.TestCase):
 
     def setUp(self):
         super().setUp()
-        self.host = self.node(sets=[f"plugins.transport_grpc.port={closed_port()}"]).start()
+        self.host = self.node(sets=[harness.fixed_port()]).start()
         self.driver = Driver(self.host.server, backoff_min_ms=5, backoff_max_ms=100)
         self.addCleanup(self.driver.kill)
         self.driver.ok("create", "t", 2)

@@ -12,7 +12,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 import harness  # noqa: E402
 from fake_server import FakeServer  # noqa: E402
 from grpc_client import pb  # noqa: E402
-from test_client import INDEFINITE, NOT_LEADER, Case, closed_port  # noqa: E402
+from test_client import INDEFINITE, NOT_LEADER, Case  # noqa: E402
 
 
 class Time(Case):
@@ -85,7 +85,7 @@ class Nobody(Case):
         return answer, time.monotonic() - began
 
     def test_a_wrong_address_is_told_at_once(self):
-        port = closed_port()
+        port = harness.reserve_port()
         for servers, expected in (
                 (f"127.0.0.1:{port}", f"UNAVAILABLE 127.0.0.1:{port}: connection refused"),
                 (f"[::1]:{port}", f"UNAVAILABLE [::1]:{port}: "),
@@ -136,7 +136,7 @@ class Nobody(Case):
         driver.end()
 
     def test_a_member_of_a_group_is_told_and_goes_on(self):
-        port = closed_port()
+        port = harness.reserve_port()
         driver = self.driver(f"127.0.0.1:{port}", backoff_min_ms=1)
         driver.ok("consumer")
         driver.ok("subscribe", "g", "t")

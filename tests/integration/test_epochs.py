@@ -28,8 +28,7 @@ NEW = [b"new %d" % i for i in range(KEPT, END)]
 class Epochs(harness.TestCase):
     def setUp(self):
         super().setUp()
-        self.server = self.node().start()
-        self.server.sets.append(f"plugins.transport_grpc.port={self.server.server.rpartition(':')[2]}")
+        self.server = self.node(sets=[harness.fixed_port()]).start()
 
     def produce(self, values, topic="t"):
         with grpc_client.Client(self.server) as client:

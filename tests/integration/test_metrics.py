@@ -256,7 +256,7 @@ class Logs(Case):
             with self.subTest(target):
                 data = self.path(f"data-{target.strip('/').replace('/', '-')}")
                 args = [harness.DAEMON, "--config", harness.CONFIG, "--set", f"node.data_dir={data}", "--set",
-                        "plugins.transport_grpc.port=0", "--set", f"plugins.metrics_prom.port={self.free_port()}"]
+                        "plugins.transport_grpc.port=0", "--set", f"plugins.metrics_prom.port={harness.reserve_port()}"]
                 if target == "pipe":
                     process = harness.spawn(args, stderr=subprocess.PIPE, stdin=subprocess.DEVNULL)
                     process.stderr.close()
@@ -274,11 +274,6 @@ class Logs(Case):
                 process.terminate()
                 self.assertEqual(process.wait(30), 0)
                 harness._running.pop(process.pid, None)
-
-    def free_port(self):
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            return probe.getsockname()[1]
 
 
 class Pressure(Case):

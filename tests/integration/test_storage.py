@@ -24,7 +24,7 @@ def config(case, name, plugins, broker=""):
 class Memory(harness.TestCase):
     def setUp(self):
         super().setUp()
-        self.server = self.node(sets=["plugins.storage_memory.bytes_max=4194304"])
+        self.server = self.node(sets=["plugins.storage_memory.bytes_max=4194304", harness.fixed_port()])
         self.server.start()
 
     def restart(self, how):
@@ -119,9 +119,7 @@ class Memory(harness.TestCase):
 
     def test_a_consumer_that_was_reading_is_told(self):
         """It has read to offset 50, the log is empty and grows past 50: it must not take the new 50 for the next."""
-        port = self.server.server.rpartition(":")[2]
         self.create()
-        self.server.sets.append(f"plugins.transport_grpc.port={port}")
         with grpc_client.Client(self.server) as client:
             client.produce("m", 0, [b"old %d" % i for i in range(50)])
         reader = harness.spawn([harness.CLI, "--server", self.server.server, "consume", "--topic", "m", "--from", "beginning",

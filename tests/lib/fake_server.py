@@ -9,6 +9,7 @@ import threading
 import time
 from concurrent import futures
 
+import harness
 import record_batch
 from fake_groups import GroupCalls, Groups
 from grpc_client import UNLIMITED, grpc, pb, streamit_pb2_grpc
@@ -71,7 +72,7 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
         self.lock = threading.Condition()
         self.server = grpc.server(futures.ThreadPoolExecutor(max_workers=64), options=[*UNLIMITED, ("grpc.so_reuseport", 0)])
         streamit_pb2_grpc.add_StreamItServicer_to_server(self, self.server)
-        self.port = self.server.add_insecure_port(f"127.0.0.1:{port}")
+        self.port = self.server.add_insecure_port(f"127.0.0.1:{port or harness.reserve_port()}")
         assert self.port, f"port {port} is taken"
         self.server.start()
 

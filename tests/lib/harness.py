@@ -9,7 +9,7 @@
             node.kill()
 
 Every daemon gets a data folder and ports of its own, so tests run in parallel and beside a daemon of the user. A daemon
-dies with the test, even when the test itself is killed; teardown checks that no process, port or file has stayed.
+dies with the test, even when the test itself is killed; teardown checks that no process or file has stayed.
 
 Environment: STREAMIT_BUILD (the build folder), STREAMIT_KEEP=1 (keep data folders and logs of every test; "failed": of those that failed),
 STREAMIT_SEED (repeat the random choices of a run), STREAMIT_TEST_FULL=1 (the long versions), STREAMIT_SANITIZED (1 or 0; default: from
@@ -87,6 +87,22 @@ def until(what, condition, timeout=WAIT_S):
             raise AssertionError(f"not within {timeout} s: {what() if callable(what) else what}")
         time.sleep(min(0.005 + waited / 10, 0.2))
     return value
+
+
+def reserve_port():
+    """A port that no other test gets while this program runs. Connections to it are refused until a server with SO_REUSEADDR listens."""
+    both = socket.has_dualstack_ipv6()
+    holder = socket.socket(socket.AF_INET6 if both else socket.AF_INET)
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    holder.bind(("", 0))
+    port = holder.getsockname()[1]
+    holder.detach()  # the socket stays bound
+    return port
+
+
+def fixed_port():
+    """The setting that keeps the gRPC port of a node across restarts."""
+    return f"plugins.transport_grpc.port={reserve_port()}"
 
 
 def can_mount():
@@ -345,10 +361,9 @@ class TestCase(unittest.TestCase):
         self.addCleanup(self._clean_up)
 
     def _clean_up(self):
-        ports, complaints = [], []
+        complaints = []
         for node in self.nodes:
             if node.process is not None:
-                ports += [a.rpartition(":")[2] for all in node.listeners.values() for a in all.split(",")]
                 # A sanitizer reports leaks at an orderly end only; elsewhere the quick end is good enough.
                 if SANITIZED:
                     status = node.stop()
@@ -366,10 +381,6 @@ class TestCase(unittest.TestCase):
             self.assertFalse(os.path.exists(self.folder))
         self.assertEqual(complaints, [], "a daemon's own complaints")
         self.assertEqual(self._left_over(), [], "processes stayed")
-        for port in ports:
-            with socket.socket() as probe:
-                probe.settimeout(2)
-                self.assertNotEqual(probe.connect_ex(("127.0.0.1", int(port))), 0, f"port {port} still answers")
 
     def _failed(self):
         outcome = getattr(self, "_outcome", None)

@@ -27,7 +27,7 @@ class Tls(harness.TestCase):
         self.trust = ["--tls-ca", self.ca.file]
 
     def start(self, **options):
-        return self.node(sets=self.ca.sets("transport_grpc", **options)).start()
+        return self.node(sets=[*self.ca.sets("transport_grpc", **options), harness.fixed_port()]).start()
 
     def fails(self, server, *options, code="UNAVAILABLE"):
         """The error, which must come long before the timeout and without lines of gRPC."""
@@ -109,7 +109,6 @@ class Tls(harness.TestCase):
         other = certificates.Authority(self.path("other"))
         other.node()
         other.client("alice")
-        node.sets.append(f"plugins.transport_grpc.port={node.server.rpartition(':')[2]}")
         node.stop()
         shutil.copytree(other.folder, self.ca.folder, dirs_exist_ok=True)
         node.start()
