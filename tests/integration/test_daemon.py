@@ -3,6 +3,7 @@
 
 import glob
 import json
+import random
 import re
 import signal
 import socket
@@ -355,10 +356,11 @@ class Running(harness.TestCase):
 
 class Unreachable(harness.TestCase):
     def test_bytes_that_are_no_grpc_cost_the_sender_only(self):
+        rng = random.Random(harness.seed())
         node = self.node().start()
         with grpc_client.Client(node) as client:
             client.create("t")
-            for noise in (b"GET / HTTP/1.1\r\n\r\n", os.urandom(4096), b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + os.urandom(500)):
+            for noise in (b"GET / HTTP/1.1\r\n\r\n", rng.randbytes(4096), b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + rng.randbytes(500)):
                 with socket.create_connection(node.server.rsplit(":", 1), 5) as raw:
                     raw.sendall(noise)
                     raw.settimeout(5)

@@ -1,6 +1,7 @@
 #!/usr/bin/python3
 """The public gRPC API, called by a client that was generated from the .proto, with batches of the oracle."""
 
+import random
 import threading
 import time
 import os
@@ -102,7 +103,7 @@ class Api(harness.TestCase):
             "codec 7": (record(two, attributes=7), None),
             "control bit": (record(two, attributes=0x20), None),
             "base offset": (record(two, base_offset=9), "INVALID_ARGUMENT"),
-            "noise": (os.urandom(500), None),
+            "noise": (random.Random(harness.seed()).randbytes(500), None),
         }
         for name, (data, code) in cases.items():
             with self.subTest(name=name):
@@ -268,7 +269,7 @@ class Api(harness.TestCase):
 
     def test_malformed_messages_and_unknown_methods(self):
         call = self.client.channel.unary_unary("/streamit.v1.StreamIt/Produce")
-        for noise in (b"\xff" * 20, b"\x7a\xff\xff\xff\xff\x7f", os.urandom(300)):
+        for noise in (b"\xff" * 20, b"\x7a\xff\xff\xff\xff\x7f", random.Random(harness.seed()).randbytes(300)):
             with self.assertRaises(grpc.RpcError) as caught:
                 call(noise, timeout=10)
             self.assertIn(caught.exception.code(), [grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.INTERNAL])

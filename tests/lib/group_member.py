@@ -8,7 +8,7 @@ Worker reads and commits by itself. crash() closes the connection without a word
 open. Members remember when they might read which partition, and what they committed; wrong() checks that of all members together.
 """
 
-import random
+import itertools
 import threading
 import time
 
@@ -115,6 +115,7 @@ class Member:
         self.error = None
         self.readers = {}  # clients by address
         self.leaders = {}
+        self.any_server = itertools.cycle(self.call.servers)
         self.thread = threading.Thread(target=self._run, daemon=True)
         self.thread.start()
 
@@ -234,7 +235,7 @@ class Member:
 
     def _fetch(self, topic, partition, offset, most):
         """From the partition's leader. @return None: not now"""
-        server = self.leaders.pop((topic, partition), None) or random.choice(self.call.servers)
+        server = self.leaders.pop((topic, partition), None) or next(self.any_server)
         if server not in self.readers:
             self.readers[server] = grpc_client.Client(server)
         try:
