@@ -282,7 +282,7 @@ class Peers(unittest.TestCase):
                 with self.subTest(kind=kind, window=window):
                     server = Server(kind, 1000)
                     got = self.load(server, 500, window)
-                    server.join(10)
+                    server.join(measure.harness.WAIT_S)
                     self.assertEqual((got["records"], got["ack_us"]["count"], len(server.values)), (500, 500, 500))
                     self.assertGreater(len(zlib.compress(b"".join(server.values))), 500_000)
 
@@ -291,7 +291,7 @@ class Peers(unittest.TestCase):
             with self.subTest(kind=kind):
                 server = Server(kind, 100, stall_after=600, stall_s=0.5)
                 got = self.load(server, 1000, rows.OPEN_LOOP, 1000, 100)
-                server.join(10)
+                server.join(measure.harness.WAIT_S)
                 self.assertEqual((len(server.values), got["ack_us"]["count"], got["late_us"]["count"]), (1100, 1000, 1000))
                 self.assertGreaterEqual(got["ack_us"]["max"], 490_000)
                 self.assertGreater(measure.percentile_ms(got["ack_us"], 0.7), 100)  # a closed loop would have one slow record

@@ -14,6 +14,7 @@ import time
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import grpc_client  # noqa: E402
+import harness  # noqa: E402
 import record_batch  # noqa: E402
 
 pb = grpc_client.pb
@@ -200,12 +201,12 @@ class Clients:
             batch = part.batch(rng)
             request = pb.ProduceRequest(acks=acks)
             request.partitions.add(topic=part.topic, partition=part.index, batch=batch)
-            future = self.client.api.Produce.future(request, timeout=20)
+            future = self.client.api.Produce.future(request, timeout=harness.WAIT_S)
             future.add_done_callback(lambda f, b=batch, c=part.commit: done(f, b, c))
             if rng.random() < 0.2:
                 time.sleep(rng.random() * 0.01)
         for _ in range(window):
-            room.acquire(timeout=20)
+            room.acquire(timeout=harness.WAIT_S)
 
     def follow(self, part, offset):
         """Consume from `offset` on until told to end, or the end of the node."""

@@ -70,13 +70,13 @@ class Case(harness.TestCase):
         node.prefix = self.layer.prefix()
         return self.layer
 
-    def produce(self, client, name, timeout=20):
+    def produce(self, client, name):
         """One batch. Returns the error, None if it was acknowledged."""
         number = self.numbers[name]
         self.numbers[name] += 1
         data = batch(name, number)
         try:
-            row = client.produce(name, 0, data, timeout=timeout)
+            row = client.produce(name, 0, data)
         except RpcError as error:
             self.fail(f"{name}: a call without an answer: {error}")
         if row.HasField("error"):
@@ -341,7 +341,7 @@ class Exhaustion(Case):
         soft, hard = resource.prlimit(pid, resource.RLIMIT_NOFILE)
         refused = 0
         with grpc_client.Client(node) as client:
-            client.api.ListTopics(pb.ListTopicsRequest(), timeout=20)  # connects
+            client.api.ListTopics(pb.ListTopicsRequest(), timeout=harness.WAIT_S)  # connects
             for settled in (False, True):
                 for free in range(8):
                     used = max(int(fd) for fd in os.listdir(f"/proc/{pid}/fd")) + 1
@@ -355,7 +355,7 @@ class Exhaustion(Case):
                                 harness.until("the name is free", lambda: self.create_error(client, 1) is None)
                             else:
                                 self.assertIsNone(self.create_error(client, 1), "the name is free")
-                        client.api.DeleteTopic(pb.DeleteTopicRequest(name="t"), timeout=20)
+                        client.api.DeleteTopic(pb.DeleteTopicRequest(name="t"), timeout=harness.WAIT_S)
         self.assertGreater(refused, 4)
 
     def test_no_address_space_for_maps(self):

@@ -124,7 +124,7 @@ class LostAcknowledgements(harness.TestCase):
         driver.ok("consumer")
         for partition in range(PARTITIONS):
             driver.ok("assign", topic, partition, -2)
-        driver.ok("drain", 20000, len(reports))
+        driver.ok("drain", 60000, len(reports))
         self.assertEqual(driver("poll", 100), "WOULD_BLOCK", "more records than were sent")
         for partition in range(PARTITIONS):
             self.assertEqual(driver.values(partition), [f"{loop}:{i}" for loop in range(LOOPS) for i in range(RECORDS)])

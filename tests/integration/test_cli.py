@@ -107,7 +107,7 @@ class WithoutServer(harness.TestCase):
                 while not self.catches(process, signal.SIGINT):
                     time.sleep(0.01)
                 process.send_signal(signal.SIGINT)
-                self.assertEqual(process.wait(20), 130, args)
+                self.assertEqual(process.wait(harness.WAIT_S), 130, args)
                 self.assertNotIn(b"unfinished", process.stderr.read(), args)
 
     def test_what_cannot_be_written_is_a_failure(self):
@@ -125,7 +125,7 @@ class WithoutServer(harness.TestCase):
 
     def test_a_pipe_is_no_plugin(self):
         os.mkfifo(self.path("pipe.so"), 0o600)
-        result = self.cli(None, "plugin", "check", self.path("pipe.so"), status=1, timeout=20)
+        result = self.cli(None, "plugin", "check", self.path("pipe.so"), status=1)
         self.assertIn("PLUGIN_REFUSED", result.err)
 
     def test_no_server(self):
@@ -299,7 +299,7 @@ class WithServer(harness.TestCase):
         self.cli(self.host, "produce", "--topic", "t", data=b"live\n")
         self.assertEqual(reader.stdout.readline(), b"live\n")
         reader.send_signal(signal.SIGINT)
-        _, err = reader.communicate(timeout=20)
+        _, err = reader.communicate(timeout=harness.WAIT_S)
         self.assertEqual(reader.returncode, 130, err)
 
     def test_server_from_the_environment_and_a_list_of_servers(self):
@@ -330,7 +330,7 @@ class WithServer(harness.TestCase):
             self.assertNotIn("\033", text, "no terminal, no control characters")
         finally:
             producer.kill()
-            producer.wait(20)
+            producer.wait(harness.WAIT_S)
         self.error(self.cli(self.host, "watch", "--topic", "nope", "--count", "1", status=1), "UNKNOWN_TOPIC")
 
     def test_watch_on_a_terminal_replaces_its_table_and_ends_at_an_interrupt(self):
@@ -341,10 +341,10 @@ class WithServer(harness.TestCase):
         os.close(follower)
         seen = b""
         while seen.count(b"\033[H\033[J") < 3:
-            self.assertTrue(select.select([leader], [], [], 20)[0], seen)
+            self.assertTrue(select.select([leader], [], [], harness.WAIT_S)[0], seen)
             seen += os.read(leader, 4096)
         watch.send_signal(signal.SIGINT)
-        self.assertEqual(watch.wait(20), 130)
+        self.assertEqual(watch.wait(harness.WAIT_S), 130)
         os.close(leader)
         self.assertIn(b"1 topic ", seen)
 

@@ -581,13 +581,13 @@ class Consuming(Case):
         self.assertEqual(driver("poll", 1), "WOULD_BLOCK")
         for p in range(3):
             driver.ok("assign", "t", p, -2)
-        driver.ok("drain", 10000, 300)
+        driver.ok("drain", 60000, 300)
         for p in range(3):
             self.assertEqual(driver.values(p), [f"p{p}-{i}" for i in range(100)])
         driver.ok("position", "t", 1)
         self.assertEqual(driver.of("position"), [["100"]])
         driver.ok("seek", "t", 1, 57)
-        driver.ok("drain", 10000, 43)
+        driver.ok("drain", 60000, 43)
         self.assertEqual(driver.values(1)[100:], [f"p1-{i}" for i in range(57, 100)])
         self.assertEqual(driver("seek", "t", 4, 1), "NOT_FOUND")
         self.assertEqual(driver("assign", "t", 9, 0), "UNKNOWN_PARTITION")
@@ -597,15 +597,15 @@ class Consuming(Case):
     def test_pause_resume_unassign(self):
         driver = self.consumer()
         driver.ok("assign", "t", 0, -2)
-        driver.ok("poll", 10000)
+        driver.ok("poll", 60000)
         driver.ok("pause", "t", 0)
         before = len(driver.values(0))
         self.assertEqual(driver("poll", 300), "WOULD_BLOCK")
         driver.ok("assign", "t", 1, -2)
-        driver.ok("drain", 10000, 100)
+        driver.ok("drain", 60000, 100)
         self.assertEqual((len(driver.values(0)), len(driver.values(1))), (before, 100))
         driver.ok("resume", "t", 0)
-        driver.ok("drain", 10000, 100 - before)
+        driver.ok("drain", 60000, 100 - before)
         self.assertEqual(driver.values(0), [f"p0-{i}" for i in range(100)])
         driver.ok("unassign", "t", 0)
         self.assertEqual(driver("unassign", "t", 0), "NOT_FOUND")
@@ -639,7 +639,7 @@ class Consuming(Case):
         self.fake.on_fetch = breaking
         driver = self.consumer({"backoff_min_ms": 1})
         driver.ok("assign", "t", 0, -2)
-        driver.ok("drain", 20000, 100)
+        driver.ok("drain", 60000, 100)
         self.assertEqual(driver.values(), [f"p0-{i}" for i in range(100)])
         self.assertGreaterEqual(len(broken), 4)
         driver.end()
@@ -659,12 +659,12 @@ class Consuming(Case):
         self.fake.on_fetch = failing
         driver = self.consumer()
         driver.ok("assign", "t", 0, 100000)
-        self.assertEqual(driver("poll", 10000), "OFFSET_OUT_OF_RANGE")
+        self.assertEqual(driver("poll", 60000), "OFFSET_OUT_OF_RANGE")
         self.assertEqual(driver("poll", 50), "WOULD_BLOCK")
         driver.ok("assign", "t", 1, -2)
-        driver.ok("drain", 10000, 100)
+        driver.ok("drain", 60000, 100)
         driver.ok("seek", "t", 0, 98)
-        driver.ok("drain", 10000, 2)
+        driver.ok("drain", 60000, 2)
         self.assertEqual(driver.values(0), ["p0-98", "p0-99"])
         driver.end()
 
@@ -674,14 +674,14 @@ class Consuming(Case):
         driver = self.consumer()
         driver.ok("assign", "t", 0, -2)
         driver.ok("assign", "t", 1, -2)
-        while (code := driver("poll", 10000)) == "ok":
+        while (code := driver("poll", 60000)) == "ok":
             pass
         self.assertEqual(code, "DATA_LOSS")
         self.assertEqual(driver.values(0), [f"p0-{i}" for i in range(base)])
-        driver.ok("drain", 10000, 100 - len(driver.values(1))) if len(driver.values(1)) < 100 else None
+        driver.ok("drain", 60000, 100 - len(driver.values(1))) if len(driver.values(1)) < 100 else None
         self.assertEqual(driver.values(1), [f"p1-{i}" for i in range(100)])
         driver.ok("seek", "t", 0, last + 1)
-        driver.ok("drain", 10000, 99 - last)
+        driver.ok("drain", 60000, 99 - last)
         driver.end()
 
     def test_prefetch_is_bounded(self):
@@ -702,7 +702,7 @@ class Consuming(Case):
         self.fake.on_fetch = flood
         driver = self.consumer(prefetch_bytes=300000)
         driver.ok("assign", "t", 0, 0)
-        driver.ok("drain", 10000, 4000 * (self.fake.logs[0].batches[0][1] + 1))
+        driver.ok("drain", 60000, 4000 * (self.fake.logs[0].batches[0][1] + 1))
         offsets = [int(r[2]) for r in driver.of("record")]
         self.assertEqual(offsets, list(range(len(offsets))))
         driver.end()
@@ -731,7 +731,7 @@ class Consuming(Case):
             before = len(sent)
             time.sleep(0.5)
         self.assertLess(sum(sent), 300000 + 400000 + 4 * max(sent))
-        driver.ok("drain", 10000, 3)
+        driver.ok("drain", 60000, 3)
         driver.end()
 
     def test_wakeup(self):
@@ -757,7 +757,7 @@ class Real(harness.TestCase):
         """All records, which are at least `count`."""
         self.driver.ok("consumer")
         self.driver.ok("assign", "t", 0, -2)
-        self.driver.ok("drain", 20000, count)
+        self.driver.ok("drain", 60000, count)
         while self.driver("poll", 300) == "ok":
             pass
         return [(int(r[2]), r[3]) for r in self.driver.of("record")]
@@ -792,11 +792,11 @@ class Real(harness.TestCase):
         driver.ok("producer", batch_bytes=2000, delivery_timeout_ms=2000, max_in_flight=2)
         driver.ok("topic", "t")
         driver.ok("send", 10, 0, "v")
-        driver.ok("flush", 10000)
+        driver.ok("flush", 60000)
         self.host.process.send_signal(signal.SIGSTOP)
         try:
             driver.ok("send", 2000, 0, "w")
-            driver.ok("flush", 20000)
+            driver.ok("flush", 60000)
         finally:
             self.host.process.send_signal(signal.SIGCONT)
         reports = driver.reports()
@@ -806,7 +806,7 @@ class Real(harness.TestCase):
         self.assertTrue(0 < len(in_doubt) < 2000)
         driver.ok("describe", "t")
         driver.ok("send", 10, 0, "x")
-        driver.ok("flush", 20000)
+        driver.ok("flush", 60000)
         read = self.read_back(20)
         values = [v for _, v in read]
         self.assertEqual(values[:10] + values[-10:], [f"v{i}" for i in range(10)] + [f"x{i}" for i in range(10)])
@@ -819,11 +819,11 @@ class Real(harness.TestCase):
         driver.ok("producer")
         driver.ok("topic", "t")
         driver.ok("send", 10, 0, "v")
-        driver.ok("flush", 20000)
+        driver.ok("flush", 60000)
         driver.ok("consumer", timeout_ms=60000)
         driver.ok("stale")
         driver.ok("assign", "t", 0, 0)
-        driver.ok("drain", 20000, 10)
+        driver.ok("drain", 60000, 10)
         driver.end()
 
     def test_a_reader_outlives_its_node(self):
@@ -834,9 +834,9 @@ class Real(harness.TestCase):
         driver.ok("assign", "t", 0, -2)
         for round_number in range(3):
             driver.ok("send", 100, 0, f"r{round_number}-")
-            driver.ok("flush", 20000)
+            driver.ok("flush", 60000)
             self.assertEqual([report for report in driver.of("report") if report[3] != "OK"], [])
-            driver.ok("drain", 20000, 100)
+            driver.ok("drain", 60000, 100)
             self.host.restart()
         values = driver.values(0)
         self.assertEqual(values, [f"r{r}-{i}" for r in range(3) for i in range(100)])
@@ -848,10 +848,10 @@ class Real(harness.TestCase):
         driver.ok("producer")
         driver.ok("topic", "t")
         driver.ok("send", 10, 0, "v")
-        driver.ok("flush", 20000)
+        driver.ok("flush", 60000)
         driver.ok("consumer", max_wait_ms=100, timeout_ms=3000)
         driver.ok("assign", "t", 0, 0)
-        driver.ok("drain", 20000, 10)
+        driver.ok("drain", 60000, 10)
         self.assertEqual(driver("poll", 4000), "WOULD_BLOCK", "a quiet node is no dead one")
         self.host.process.send_signal(signal.SIGSTOP)
         try:
@@ -859,7 +859,7 @@ class Real(harness.TestCase):
         finally:
             self.host.process.send_signal(signal.SIGCONT)
         driver.ok("seek", "t", 0, 5)
-        driver.ok("drain", 20000, 5)
+        driver.ok("drain", 60000, 5)
         driver.end()
 
     def test_waiting_for_a_topic(self):

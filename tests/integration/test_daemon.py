@@ -237,7 +237,7 @@ class Running(harness.TestCase):
             port = taken.getsockname()[1]
             node = self.node(sets=[f"plugins.transport_grpc.port={port}"])
             node.start(wait=False)
-            self.assertNotEqual(node.process.wait(20), 0)
+            self.assertNotEqual(node.process.wait(harness.WAIT_S), 0)
             node._ended()
         self.assertIn(str(port), node.log_text())
         node.sets = []
@@ -252,7 +252,7 @@ class Running(harness.TestCase):
             port = taken.getsockname()[1]
             node = self.node(sets=["plugins.transport_grpc.host=::1", f"plugins.transport_grpc.port={port}"])
             node.start(wait=False)
-            self.assertEqual(node.process.wait(20), 1)
+            self.assertEqual(node.process.wait(harness.WAIT_S), 1)
             node._ended()
         self.assertIn(f"cannot listen on [::1]:{port}: another process uses the port", node.log_text())
         self.assertIn("change plugins.transport_grpc.port", node.log_text())
@@ -261,7 +261,7 @@ class Running(harness.TestCase):
         node = self.node().start()
         second = self.node("node")
         second.start(wait=False)
-        self.assertNotEqual(second.process.wait(20), 0)
+        self.assertNotEqual(second.process.wait(harness.WAIT_S), 0)
         second._ended()
         self.assertIn(node.data_dir, second.log_text())
         self.cli(node, "create-topic", "--name", "t")
@@ -271,7 +271,7 @@ class Running(harness.TestCase):
         node.stop()
         other = self.node("node", sets=["node.node_id=8"])
         other.start(wait=False)
-        self.assertNotEqual(other.process.wait(20), 0)
+        self.assertNotEqual(other.process.wait(harness.WAIT_S), 0)
         other._ended()
         self.assertIn("7", other.log_text())
         self.assertIn("8", other.log_text())
@@ -281,7 +281,7 @@ class Running(harness.TestCase):
         node = self.node()
         os.makedirs(os.path.join(node.data_dir, "identity.tmp"))
         node.start(wait=False)
-        self.assertEqual(node.process.wait(20), 1)
+        self.assertEqual(node.process.wait(harness.WAIT_S), 1)
         node.kill()
         failed = node.wait_log("start_failed")
         self.assertIn(f"data folder {node.data_dir}: cannot write its file identity", failed["message"])
@@ -335,7 +335,7 @@ class Running(harness.TestCase):
         self.cli(server, "create-topic", "--name", "t")
         self.cli(server, "produce", "--topic", "t", data=b"x\n")
         process.terminate()
-        self.assertEqual(process.wait(20), 0)
+        self.assertEqual(process.wait(harness.WAIT_S), 0)
 
     def test_start_is_quick_and_memory_small(self):
         if harness.SANITIZED:

@@ -153,7 +153,7 @@ class Api(harness.TestCase):
         time.sleep(0.2)
         sent = time.monotonic()
         self.client.produce("t", 0, [b"wake up"])
-        reader.join(15)
+        reader.join(harness.WAIT_S)
         self.assertEqual(record_batch.decode_one(got[0][0].batches).records[0].value, b"wake up")
         self.assertLess(got[0][1] - sent, 2)
 
@@ -271,29 +271,29 @@ class Api(harness.TestCase):
         call = self.client.channel.unary_unary("/streamit.v1.StreamIt/Produce")
         for noise in (b"\xff" * 20, b"\x7a\xff\xff\xff\xff\x7f", random.Random(harness.seed()).randbytes(300)):
             with self.assertRaises(grpc.RpcError) as caught:
-                call(noise, timeout=10)
+                call(noise, timeout=harness.WAIT_S)
             self.assertIn(caught.exception.code(), [grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.INTERNAL])
         for method in ("/streamit.v1.StreamIt/NoSuch", "/no.such.Service/Call"):
             with self.assertRaises(grpc.RpcError) as caught:
-                self.client.channel.unary_unary(method)(b"", timeout=10)
+                self.client.channel.unary_unary(method)(b"", timeout=harness.WAIT_S)
             self.assertEqual(caught.exception.code(), grpc.StatusCode.UNIMPLEMENTED)
         with self.assertRaises(grpc.RpcError) as caught:
-            self.client.api.Produce(pb.ProduceRequest(), timeout=10)
+            self.client.api.Produce(pb.ProduceRequest(), timeout=harness.WAIT_S)
         self.assertEqual(status_error(caught.exception)[0], "INVALID_ARGUMENT")
         self.assertEqual(self.client.produce("t", 0, [b"x"]).base_offset, 0)
 
     def test_health(self):
         for service in ("", "streamit.v1.StreamIt"):
-            self.assertEqual(self.client.health.Check(health.HealthCheckRequest(service=service), timeout=10).status, 1)
+            self.assertEqual(self.client.health.Check(health.HealthCheckRequest(service=service), timeout=harness.WAIT_S).status, 1)
         with self.assertRaises(grpc.RpcError) as caught:
-            self.client.health.Check(health.HealthCheckRequest(service="no.such"), timeout=10)
+            self.client.health.Check(health.HealthCheckRequest(service="no.such"), timeout=harness.WAIT_S)
         self.assertEqual(caught.exception.code(), grpc.StatusCode.NOT_FOUND)
 
     def test_reflection(self):
         ask = reflection.ServerReflectionRequest
         answers = list(self.client.reflection.ServerReflectionInfo(iter([
             ask(list_services="*"), ask(file_containing_symbol="streamit.v1.StreamIt"),
-            ask(file_by_filename="streamit/v1/streamit.proto"), ask(file_containing_symbol="no.such")]), timeout=10))
+            ask(file_by_filename="streamit/v1/streamit.proto"), ask(file_containing_symbol="no.such")]), timeout=harness.WAIT_S))
         self.assertEqual(len(answers), 4)
         self.assertIn("streamit.v1.StreamIt", [s.name for s in answers[0].list_services_response.service])
         for answer in answers[1:3]:

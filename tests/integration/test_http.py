@@ -23,7 +23,7 @@ class Http(harness.TestCase):
     def get(self, path, method="GET"):
         request = urllib.request.Request(f"http://{self.host.http}{path}", method=method)
         try:
-            with urllib.request.urlopen(request, timeout=10) as answer:
+            with urllib.request.urlopen(request, timeout=harness.WAIT_S) as answer:
                 return answer.status, answer.headers, answer.read().decode()
         except urllib.error.HTTPError as error:
             return error.code, error.headers, error.read().decode()

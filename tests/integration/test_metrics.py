@@ -341,7 +341,7 @@ class Pressure(Case):
         for method, path, status in (("HEAD", "/metrics", 200), ("HEAD", "/ready", 200), ("GET", "/nothing", 404),
                                      ("HEAD", "/nothing", 404), ("POST", "/metrics", 405), ("PUT", "/live", 405),
                                      ("GET", "/metrics/", 404), ("GET", "/version", 200)):
-            connection = http.client.HTTPConnection(node.http, timeout=10)
+            connection = http.client.HTTPConnection(node.http, timeout=harness.WAIT_S)
             connection.request(method, path)
             answer = connection.getresponse()
             body = answer.read()

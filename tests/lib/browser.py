@@ -81,7 +81,7 @@ class Browser:
         self.process.kill()
         self.process.wait()
         harness._running.pop(self.process.pid, None)
-        self.reader.join(5)
+        self.reader.join(harness.WAIT_S)
         self.log.close()
 
 

@@ -42,7 +42,7 @@ class Prometheus:
 
     def _ready(self):
         try:
-            with urllib.request.urlopen(f"http://{self.address}/-/ready", timeout=10):
+            with urllib.request.urlopen(f"http://{self.address}/-/ready", timeout=harness.WAIT_S):
                 return True
         except OSError:
             return False

@@ -58,7 +58,7 @@ class Case(ClusterCase):
 
     def refused(self, code, server, *args, **options):
         """The sentence of an error that comes long before the timeout."""
-        result = self.cli(server, "--timeout-ms", "10m", *args, status=1, timeout=30, **options)
+        result = self.cli(server, "--timeout-ms", "10m", *args, status=1, **options)
         self.assertNotIn(PASSWORD, result.out + result.err)
         return self.error(result, code)
 

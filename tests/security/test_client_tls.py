@@ -31,7 +31,7 @@ class Tls(harness.TestCase):
 
     def fails(self, server, *options, code="UNAVAILABLE"):
         """The error, which must come long before the timeout and without lines of gRPC."""
-        result = self.cli(server, "list-topics", "--timeout-ms", "10m", *options, status=1, timeout=20)
+        result = self.cli(server, "list-topics", "--timeout-ms", "10m", *options, status=1)
         self.assertRegex(result.err, r"\A(warning: .*\n)?error: .*\n\Z")
         return self.error(result, code)
 

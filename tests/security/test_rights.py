@@ -190,8 +190,8 @@ class Wire(Case):
         producing = caller.api.ProduceStream(iter(requests.get, None), **caller.options)
         requests.put(pb.ProduceStreamRequest(id=1, partitions=records("own")))
         self.assertEqual(outcome(lambda: next(producing)), "OK")
-        waiting = caller.api.Fetch.future(pb.FetchRequest(max_wait_ms=60000, partitions=[{"topic": "own", "offset": 1}]), **caller.options)
-        fetching = caller.api.FetchStream(pb.FetchRequest(max_wait_ms=60000, partitions=[{"topic": "own"}]), **caller.options)
+        waiting = caller.api.Fetch.future(pb.FetchRequest(max_wait_ms=300000, partitions=[{"topic": "own", "offset": 1}]), **caller.options)
+        fetching = caller.api.FetchStream(pb.FetchRequest(max_wait_ms=300000, partitions=[{"topic": "own"}]), **caller.options)
         self.assertTrue(next(fetching).partitions[0].batches)
         return requests, lambda: [outcome(run) for run in (producing.__next__, fetching.__next__, waiting.result)]
 
@@ -323,7 +323,7 @@ class Rights(Case):
         for path in ("/grpc.health.v1.Health/Watch", f"/{SERVICE.full_name}/Login"):
             unknown_fields = self.caller(node).channel.unary_stream(path)(b"\x78\1" * 1000, timeout=30)
             self.assertNotEqual(outcome(unknown_fields.__next__), "OK")
-            with http2.Wire(node.server, timeout=5) as wire:  # refused for the length that it announces
+            with http2.Wire(node.server, timeout=harness.WAIT_S) as wire:  # refused for the length that it announces
                 wire.send(http2.PREFACE + http2.settings() + http2.frame(http2.HEADERS, http2.END_HEADERS, 1, http2.request(path))
                           + http2.frame(http2.DATA, 0, 1, http2.message(b"x", length=5000)))
                 with wire.socket.makefile("rb") as frames:

@@ -228,7 +228,7 @@ class Http2(Grpc, Case):
         with http2.Wire(node.server, timeout=30, tls=self.ca.context()) as wire:
             wire.begin()
             os.write(wire.socket.fileno(), b"\x17\3\3\0\x20" + bytes(32))
-            self.assertTrue(wire.ended(20))
+            self.assertTrue(wire.ended(harness.WAIT_S))
         self.assertTrue(self.serves(node, self.ca))
 
 

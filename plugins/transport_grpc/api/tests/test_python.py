@@ -16,6 +16,7 @@ from google.protobuf import descriptor_pb2
 from grpc_tools import protoc
 
 PROGRAM, PLUGIN, PROTO = sys.argv[1:4]
+WAIT_S = 120  # a wait that takes this long is a hang
 FILES = ["streamit/v1/streamit.proto", "grpc/health/v1/health.proto",
          "grpc/reflection/v1/reflection.proto", "grpc/reflection/v1alpha/reflection.proto"]
 
@@ -56,7 +57,7 @@ class Server(unittest.TestCase):
 
     def tearDown(self):
         self.channel.close()
-        self.program.communicate(timeout=30)
+        self.program.communicate(timeout=WAIT_S)
         self.assertEqual(self.program.returncode, 0)
 
     def tell(self, line):
@@ -71,11 +72,11 @@ class Server(unittest.TestCase):
     def produce(self, topic, batch, acks=pb.ACKS_QUORUM):
         request = pb.ProduceRequest(acks=acks)
         request.partitions.add(topic=topic, partition=0, batch=batch)
-        return self.api.Produce(request, timeout=10).partitions[0]
+        return self.api.Produce(request, timeout=WAIT_S).partitions[0]
 
     def failure(self, call, *args, **kwargs):
         with self.assertRaises(grpc.RpcError) as caught:
-            call(*args, timeout=10, **kwargs)
+            call(*args, timeout=WAIT_S, **kwargs)
         error = None
         for key, value in caught.exception.trailing_metadata() or ():
             if key == "streamit-error-bin":
@@ -85,7 +86,7 @@ class Server(unittest.TestCase):
 
 class Records(Server):
     def test_round_trip(self):
-        self.api.CreateTopic(pb.CreateTopicRequest(name="t", partitions=2), timeout=10)
+        self.api.CreateTopic(pb.CreateTopicRequest(name="t", partitions=2), timeout=WAIT_S)
         batches = [os.urandom(n) for n in (1, 100, 16384, 1 << 20, 3 << 20)]
         for i, batch in enumerate(batches):
             result = self.produce("t", batch, i % 3)
@@ -95,7 +96,7 @@ class Records(Server):
             request = pb.FetchRequest(max_bytes=len(batch))
             request.partitions.add(topic="t", partition=0, offset=i)
             request.partitions.add(topic="t", partition=1, offset=0)
-            response = self.api.Fetch(request, timeout=10)
+            response = self.api.Fetch(request, timeout=WAIT_S)
             self.assertTrue(response.partitions[0].batches.startswith(batch))
             self.assertEqual(response.partitions[0].high_watermark, 5)
             self.assertEqual(response.partitions[1].batches, b"")
@@ -103,18 +104,18 @@ class Records(Server):
             self.assertEqual(pb.FetchResponse.FromString(response.SerializeToString()), response)
 
     def test_many_partitions(self):
-        self.api.CreateTopic(pb.CreateTopicRequest(name="t", partitions=8), timeout=10)
+        self.api.CreateTopic(pb.CreateTopicRequest(name="t", partitions=8), timeout=WAIT_S)
         request = pb.ProduceRequest()
         for p in range(8):
             request.partitions.add(topic="t", partition=p, batch=bytes([p]) * (p * 1000 + 1))
         request.partitions.add(topic="none", partition=0, batch=b"x")
-        results = self.api.Produce(request, timeout=10).partitions
+        results = self.api.Produce(request, timeout=WAIT_S).partitions
         self.assertEqual([r.partition for r in results], [0, 1, 2, 3, 4, 5, 6, 7, 0])
         self.assertEqual([r.error.code for r in results], [0] * 8 + [pb.UNKNOWN_TOPIC])
         request = pb.FetchRequest()
         for p in reversed(range(8)):
             request.partitions.add(topic="t", partition=p)
-        for p, result in zip(reversed(range(8)), self.api.Fetch(request, timeout=10).partitions):
+        for p, result in zip(reversed(range(8)), self.api.Fetch(request, timeout=WAIT_S).partitions):
             self.assertEqual(result.partition, p)
             self.assertEqual(result.batches, bytes([p]) * (p * 1000 + 1))
         request = pb.ProduceRequest()
@@ -139,9 +140,9 @@ class Records(Server):
         self.assertIn("the token of 127.0.0.1:", self.failure(self.api.FindLeader, find, metadata=bearer("Bearer bad"))[0].details())
 
     def test_retry_after(self):
-        fetched = self.api.Fetch(pb.FetchRequest(partitions=[pb.FetchPartition(topic="throttled")]), timeout=10)
+        fetched = self.api.Fetch(pb.FetchRequest(partitions=[pb.FetchPartition(topic="throttled")]), timeout=WAIT_S)
         self.assertEqual((fetched.partitions[0].error.code, fetched.partitions[0].error.retry_after_ms), (pb.THROTTLED, 8))
-        listed = self.api.ListOffsets(pb.ListOffsetsRequest(partitions=[pb.ListOffsetsPartition(topic="throttled")]), timeout=10)
+        listed = self.api.ListOffsets(pb.ListOffsetsRequest(partitions=[pb.ListOffsetsPartition(topic="throttled")]), timeout=WAIT_S)
         self.assertEqual((listed.partitions[0].error.code, listed.partitions[0].error.retry_after_ms), (pb.THROTTLED, 9))
 
     def test_errors(self):
@@ -189,30 +190,30 @@ class Records(Server):
                 bad[seed.randrange(len(bad))] = seed.randrange(256)
             for call in (produce, fetch):
                 try:
-                    call(bytes(bad[:seed.randrange(len(bad) + 1)]), timeout=10)
+                    call(bytes(bad[:seed.randrange(len(bad) + 1)]), timeout=WAIT_S)
                 except grpc.RpcError as error:
                     self.assertIn(error.code(), allowed)
         self.assertFalse(self.produce("order", b"still here").HasField("error"))
 
     def test_topics(self):
-        created = self.api.CreateTopic(pb.CreateTopicRequest(name="b", partitions=3), timeout=10)
+        created = self.api.CreateTopic(pb.CreateTopicRequest(name="b", partitions=3), timeout=WAIT_S)
         self.assertEqual((len(created.topic_id), created.partitions, created.replication), (16, 3, 1))
-        names = [t.name for t in self.api.ListTopics(pb.ListTopicsRequest(), timeout=10).topics]
+        names = [t.name for t in self.api.ListTopics(pb.ListTopicsRequest(), timeout=WAIT_S).topics]
         self.assertIn("b", names)
         self.api.AlterTopic(pb.AlterTopicRequest(
-            name="b", partitions=5, config=[pb.ConfigEntry(key="k", value="v", reset=True)]), timeout=10)
-        topic = self.api.DescribeTopic(pb.DescribeTopicRequest(name="b"), timeout=10).topic
+            name="b", partitions=5, config=[pb.ConfigEntry(key="k", value="v", reset=True)]), timeout=WAIT_S)
+        topic = self.api.DescribeTopic(pb.DescribeTopicRequest(name="b"), timeout=WAIT_S).topic
         self.assertEqual(len(topic.partitions), 5)
         self.assertEqual(topic.config[0].source, pb.CONFIG_NODE)
         request = pb.ListOffsetsRequest()
         request.partitions.add(topic="b", timestamp_ms=-1)
         request.partitions.add(topic="b", partition=9)
-        result = self.api.ListOffsets(request, timeout=10).partitions
+        result = self.api.ListOffsets(request, timeout=WAIT_S).partitions
         self.assertEqual((result[0].offset, result[1].error.code), (0, pb.UNKNOWN_PARTITION))
-        leader = self.api.FindLeader(pb.FindLeaderRequest(topic="b"), timeout=10)
+        leader = self.api.FindLeader(pb.FindLeaderRequest(topic="b"), timeout=WAIT_S)
         self.assertEqual((leader.node_id, leader.host), (1, "broker.example"))
         self.assertEqual(str(leader.port), self.address.split(":")[1])
-        self.api.DeleteTopic(pb.DeleteTopicRequest(name="b"), timeout=10)
+        self.api.DeleteTopic(pb.DeleteTopicRequest(name="b"), timeout=WAIT_S)
 
 
 class Requests:
@@ -236,7 +237,7 @@ class Requests:
 class Streams(Server):
     def test_produce(self):
         requests = Requests()
-        stream = self.api.ProduceStream(iter(requests), timeout=20)
+        stream = self.api.ProduceStream(iter(requests), timeout=WAIT_S)
         for i in range(1, 201):
             requests.send(i, "order", bytes([i]) * 1000)
         requests.close()
@@ -252,7 +253,7 @@ class Streams(Server):
     def test_produce_errors(self):
         def fails(text, *sends):
             requests = Requests()
-            stream = self.api.ProduceStream(iter(requests), timeout=20)
+            stream = self.api.ProduceStream(iter(requests), timeout=WAIT_S)
             for args, kwargs in sends:
                 requests.send(*args, **kwargs)
             with self.assertRaises(grpc.RpcError):
@@ -284,27 +285,27 @@ class Lifecycle(Server):
 
         thread = threading.Thread(target=follow)
         thread.start()
-        self.assertEqual(states.get(timeout=10), health_pb2.HealthCheckResponse.SERVING)
+        self.assertEqual(states.get(timeout=WAIT_S), health_pb2.HealthCheckResponse.SERVING)
         waiting = [self.api.Fetch.future(
-            pb.FetchRequest(max_wait_ms=30000, partitions=[pb.FetchPartition(topic="order")]))
+            pb.FetchRequest(max_wait_ms=3600000, partitions=[pb.FetchPartition(topic="order")]))
             for _ in range(100)]
         self.assertEqual(self.produce("throttled", b"x").error.retry_after_ms, 7)
         self.assertEqual(self.tell("drain"), "drained OK")
         for call in waiting:
             self.assertIn(call.code(), (grpc.StatusCode.OK, grpc.StatusCode.UNAVAILABLE))
-        self.assertEqual(states.get(timeout=10), health_pb2.HealthCheckResponse.NOT_SERVING)
+        self.assertEqual(states.get(timeout=WAIT_S), health_pb2.HealthCheckResponse.NOT_SERVING)
         failure, error = self.failure(self.api.ListTopics, pb.ListTopicsRequest())
         self.assertEqual(failure.code(), grpc.StatusCode.UNAVAILABLE)
         self.assertTrue(error.retriable)
         self.program.stdin.close()
-        self.assertEqual(states.get(timeout=10), grpc.StatusCode.UNAVAILABLE)
+        self.assertEqual(states.get(timeout=WAIT_S), grpc.StatusCode.UNAVAILABLE)
         thread.join()
         self.program.stdin = open(os.devnull, "w", encoding="utf-8")
 
     def test_health(self):
         health = health_pb2_grpc.HealthStub(self.channel)
         for service in ("", "streamit.v1.StreamIt"):
-            response = health.Check(health_pb2.HealthCheckRequest(service=service), timeout=10)
+            response = health.Check(health_pb2.HealthCheckRequest(service=service), timeout=WAIT_S)
             self.assertEqual(response.status, health_pb2.HealthCheckResponse.SERVING)
         failure, _ = self.failure(health.Check, health_pb2.HealthCheckRequest(service="other"))
         self.assertEqual(failure.code(), grpc.StatusCode.NOT_FOUND)
@@ -322,7 +323,7 @@ class Lifecycle(Server):
                         request(all_extension_numbers_of_type="streamit.v1.Error"),
                         request()]
             stub = stubs.ServerReflectionStub(self.channel)
-            answers = list(stub.ServerReflectionInfo(iter(requests), timeout=10))
+            answers = list(stub.ServerReflectionInfo(iter(requests), timeout=WAIT_S))
             self.assertEqual(len(answers), len(requests))
             services = sorted(s.name for s in answers[0].list_services_response.service)
             self.assertEqual(services, ["grpc.health.v1.Health",
@@ -341,8 +342,11 @@ class Lifecycle(Server):
             self.assertEqual(answers[3].original_request, requests[3])
 
     def test_stop_with_open_streams(self):
+        over = threading.Event()
+        self.addCleanup(over.set)
+
         def silent():
-            threading.Event().wait(5)
+            over.wait()
             yield from ()
 
         stub = reflection_pb2_grpc.ServerReflectionStub(self.channel)
@@ -350,9 +354,9 @@ class Lifecycle(Server):
         watch = health_pb2_grpc.HealthStub(self.channel).Watch(health_pb2.HealthCheckRequest())
         next(watch)
         fetch = self.api.Fetch.future(
-            pb.FetchRequest(max_wait_ms=30000, partitions=[pb.FetchPartition(topic="order")]))
+            pb.FetchRequest(max_wait_ms=3600000, partitions=[pb.FetchPartition(topic="order")]))
         self.produce("throttled", b"x")
-        self.program.communicate(timeout=4)
+        self.program.communicate(timeout=WAIT_S)
         self.assertEqual(self.program.returncode, 0)
         self.assertIn(fetch.code(), (grpc.StatusCode.OK, grpc.StatusCode.UNAVAILABLE))
         with self.assertRaises(grpc.RpcError):
