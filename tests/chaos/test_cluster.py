@@ -35,7 +35,7 @@ class Chaos(LoadCase):
     def test_seed(self):
         rng = random.Random(self.seed)
         policy = rng.choice(["onroll", "interval", "commit"])
-        cluster = self.cluster(proxied=True, sets=faults.SETS)
+        cluster = self.cluster(patient=False, proxied=True, sets=faults.SETS)
         kinds = rng.choices(faults.machines(self, cluster), k=FAULTS)
         story = f"seed {self.seed}: {policy}; {', '.join(kinds)}"
         print(f"\n{story}", file=sys.stderr, flush=True)

@@ -91,7 +91,7 @@ class Chaos(ClusterCase):
         kinds = rng.choices(KINDS, k=STEPS)
         print(f"seed {seed}: {', '.join(kinds)}", file=sys.stderr, flush=True)
         self.workers, self.errors, self.produced, self.stopping = [], [], 0, threading.Event()
-        cluster = self.cluster().start()
+        cluster = self.cluster(patient=False).start()
         cluster.wait_formed()
         self.assertIsNotNone(cluster.ask("create-topic", "--name", "t", "--partitions", PARTITIONS, "--replication", 3))
         cluster.wait_in_sync("t")

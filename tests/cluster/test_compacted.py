@@ -85,9 +85,9 @@ class Compacted(ClusterCase):
         leader = cluster.leader("t", 0)
         harness.until("the leader has removed the records of the deleted keys",
                      lambda: not [r for r in self.stored(leader) if r.key in GONE and r.value])
-        time.sleep(1)  # delete.retention.ms is long over
-        self.fill(cluster)
-        time.sleep(1)
+        for _ in range(3):  # delete.retention.ms is over for each of these compactions
+            runs = leader.metric("streamit_compaction_seconds_count")
+            harness.until("another compaction", lambda runs=runs: self.fill(cluster) or leader.metric("streamit_compaction_seconds_count") > runs)
         self.assertEqual(self.tombstones(leader), len(GONE))
         away.start()
         cluster.wait_in_sync("t")

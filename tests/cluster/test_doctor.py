@@ -84,6 +84,7 @@ class Doctor(ClusterCase):
                                           ("unclean", 2, "unclean.leader.election.enable=true"), ("weak", 3, "min.insync.replicas=1"),
                                           ("stops", 3, "min.insync.replicas=3")):
             self.cli(cluster.servers, "create-topic", name, "--replication", replication, "--config", config)
+            cluster.wait_in_sync(name)
         found = self.doctor(cluster.servers)
         topics = {name: f["topics"] for name, f in found.items() if "topics" in f}
         self.assertEqual(topics.pop("one_replica"), ["one"])

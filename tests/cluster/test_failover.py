@@ -44,7 +44,8 @@ class Failover(LoadCase):
         follower.kill()
         servers = ",".join(node.server for node in cluster.running)
         harness.until("the follower has left", lambda: len(cluster.partitions("t")[0]["isr"]) == 1)
-        refused = self.cli(servers, "produce", "--topic", "t", "--partition", 0, data=b"no\n", status=1, options=["--timeout-ms", "2000"])
+        refused = self.cli(servers, "produce", "--topic", "t", "--partition", 0, data=b"no\n", status=1,
+                           options=["--timeout-ms", str(harness.EXPIRY_MS)])
         self.error(refused, "NOT_ENOUGH_REPLICAS")
         self.visible(cluster.leader("t", 0), "replicas are missing or lag")
         few = [row["partition"] for row in cluster.partitions("t") if len(row["isr"]) < 2]

@@ -5,7 +5,6 @@ import itertools
 import os
 import random
 import sys
-import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
 
@@ -19,8 +18,7 @@ class Formation(ClusterCase):
         for order in orders if harness.FULL else random.Random(harness.seed()).sample(orders, 1):
             cluster = self.cluster()
             for node_id in order:
-                cluster[node_id].start(wait=False)
-                time.sleep(0.3)
+                cluster[node_id].start()
             state = cluster.wait_formed()
             for node in cluster.running:
                 self.assertEqual(cluster.ask("cluster", server=node.server)["cluster_id"], state["cluster_id"], order)
@@ -38,7 +36,7 @@ class Formation(ClusterCase):
         cluster = self.cluster()
         for node_id in (1, 2):
             cluster[node_id].start(wait=False)
-        time.sleep(2)
+        cluster[1].wait_log("cluster_not_formed")
         self.assertIsNone(cluster.ask("cluster", timeout_ms=500))
         cluster[3].start(wait=False)
         cluster.wait_formed()
@@ -52,7 +50,7 @@ class Formation(ClusterCase):
         self.assertIsNotNone(cluster.ask("create-topic", "--name", "t", "--partitions", 10, "--replication", 4))
         replicas = {i for row in cluster.wait_in_sync("t") for i in row["replicas"]}
         self.assertEqual(replicas, {1, 2, 3, 5}, "a controller has no partitions")
-        self.assertIsNone(cluster.ask("create-topic", "--name", "u", "--replication", 5))
+        self.assertIsNone(cluster.ask("create-topic", "--name", "u", "--replication", 5, timeout_ms=harness.EXPIRY_MS))
 
 
 if __name__ == "__main__":

@@ -23,7 +23,7 @@ class Known(LoadCase):
     def begin(self, policy="onroll", **kwargs):
         """A cluster whose machines can be harmed, under load, with all replicas in sync."""
         self.rng = random.Random(harness.seed())
-        cluster = self.cluster(proxied=True, **kwargs)
+        cluster = self.cluster(patient=False, proxied=True, **kwargs)
         faults.machines(self, cluster)
         load = self.load(cluster.start(1, 2, 3), "--config", f"flush.policy={policy}")
         player = faults.Faults(cluster, policy, self.rng)
@@ -67,7 +67,7 @@ class Known(LoadCase):
         last = cluster.leader("t", 0)
         first, second = (node for node in cluster.running if node is not last)
         first.kill()
-        harness.until("the first has left", lambda: all(first.id not in row["isr"] for row in cluster.partitions("t") or [{"isr": [first.id]}]))
+        harness.until("the first has left", lambda: all(first.id not in row["isr"] for row in cluster.partitions("t")))
         time.sleep(1)
         second.kill()
         self.cut_power(last)

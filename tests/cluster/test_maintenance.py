@@ -80,7 +80,7 @@ class Maintenance(LoadCase):
 
     def suspend(self, begin, end, **kwargs):
         """The leader of a partition is there and does not answer; others take over, and it comes back."""
-        cluster, load = self.loaded(**kwargs)
+        cluster, load = self.loaded(patient=False, **kwargs)
         leader = cluster.leader("t", 0)
         since = time.monotonic()
         begin(cluster, leader)

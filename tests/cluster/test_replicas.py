@@ -17,7 +17,7 @@ class Replicas(LoadCase):
         """All partitions go to these nodes. Others have no files of them afterwards."""
         self.assertIsNotNone(cluster.ask("reassign", "--topic", "t", "--replicas", ",".join(map(str, nodes))))
         harness.until(f"partitions are on {nodes}", lambda: all(
-            row["replicas"] == list(nodes) and len(row["isr"]) == len(nodes) for row in cluster.partitions("t") or [{"replicas": []}]))
+            row["replicas"] == list(nodes) and len(row["isr"]) == len(nodes) for row in cluster.partitions("t")))
         for node in cluster.running:
             harness.until(f"node {node.id} has files of its replicas only", lambda node=node: all(
                 os.path.isdir(node.partition_dir("t", p)) == (node.id in nodes) for p in range(3)))

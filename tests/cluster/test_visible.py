@@ -26,10 +26,12 @@ class Visible(ClusterCase):
         harness.until(f"node {node.id} is ready", lambda: node.get("/ready")[0] == 200)
 
     def test_a_node_is_cut_off(self):
-        cluster = self.formed(proxied=True)
-        node = next(node for node in cluster.running if node.id != cluster.wait_formed()["controller"])
+        cluster = self.formed(patient=False, proxied=True)
+        controller = cluster.wait_formed()["controller"]
+        node = next(node for node in cluster.running if node.id != controller)
         cluster.cut(node.id)
-        self.visible(cluster[cluster.wait_formed()["controller"]], "a node does not answer")
+        fencer = harness.until("the node is fenced", lambda: [other for other in cluster.running if other.events("node_fenced", node_id=node.id)])[0]
+        self.visible(fencer, "a node does not answer")
         self.visible(node, "this node is cut off from the others")
         cluster.heal()
         self.back(cluster, node)

@@ -5,7 +5,6 @@ import os
 import re
 import subprocess
 import sys
-import time
 import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
@@ -79,15 +78,15 @@ class Live(cluster.ClusterCase):
         harness.until("all nodes are scraped", lambda: len(self.server.query("up == 1")) == 3)
         self.cli(self.brokers.servers, "create-topic", "--name", "orders", "--partitions", "6", "--replication", "3")
 
+    def traffic(self):
+        self.cli(self.brokers.servers, "produce", "--topic", "orders", "--size", "100", "--count", "1000")
+        self.cli(self.brokers.servers, "consume", "--topic", "orders", "--group", "g", "--from", "beginning", "--until-end", "--quiet")
+
     def test_queries_have_data_and_a_dead_node_is_reported(self):
-        for _ in range(3):  # rates need several samples
-            self.cli(self.brokers.servers, "produce", "--topic", "orders", "--size", "100", "--count", "1000")
-            self.cli(self.brokers.servers, "consume", "--topic", "orders", "--group", "g", "--from", "beginning", "--until-end", "--quiet")
-            time.sleep(0.6)
         for title, query, legend in prometheus.dashboard():
-            harness.until(f"{title}: {query}", lambda text=query: self.server.query(text))
+            series = harness.until(f"{title}: {query}", lambda text=query: self.server.query(text) or self.traffic())
             for label in re.findall(r"{{(\w+)}}", legend):
-                self.assertIn(label, self.server.query(query)[0]["metric"], title)
+                self.assertIn(label, series[0]["metric"], title)
         for alert in alerts():
             for selector in re.findall(r"\b(?:up|streamit_\w+)\b(?:{.*?})?", alert["expr"]):
                 harness.until(f"{alert['alert']}: {selector}", lambda text=selector: self.server.query(text))

@@ -9,7 +9,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 import unittest
 import urllib.parse
 
@@ -24,7 +23,6 @@ import prometheus  # noqa: E402
 FILE = os.path.join(harness.ROOT, "docker-compose.yml")
 BROKERS = ["broker1", "broker2", "broker3"]
 NODES = [*BROKERS, "controller1"]
-LOAD_S = 12
 os.environ["STREAMIT_SERVER"] = "localhost:8080,localhost:8081,localhost:8082"
 
 
@@ -67,12 +65,13 @@ class Single(Case):
         service = {"hostname": "4c01db0b339c", "ports": ["8080:8080"], "volumes": ["streamit:/var/lib/streamit"]}
         self.start_project({"node": service})
         node = self.project["node"].start()
+        harness.until("the node is healthy", node.is_healthy)
         self.cli("localhost:8080", "create-topic", "--name", "t")
         self.cli("localhost:8080", "produce", "--topic", "t", data=b"hello\n")
         node.signal(signal.SIGTERM)
         self.assertEqual(node.wait(), 0)
         service["hostname"] = "d1a5ca2fe3d8"
-        node.start()
+        harness.until("the node is healthy again", node.start().is_healthy)
         self.assertEqual(self.cli("localhost:8080", "consume", "--topic", "t", "--from", "beginning", "--until-end").out, "hello\n")
 
 
@@ -114,6 +113,14 @@ class Compose(Case):
         rows = self.ask("describe-group", "--name", "g1").get("partitions", [])
         return sum(row["lag"] for row in rows) if len(rows) == 6 and None not in [row["lag"] for row in rows] else None
 
+    def wait_produced(self):
+        """Wait until each partition has 1,000 more records."""
+        def ends():
+            found = [row["high_watermark"] for row in self.ask("describe-topic", "orders").get("partitions", [])]
+            return found if min(found, default=-1) >= 0 else []
+        before = harness.until("each partition has a leader", ends)
+        harness.until("records are produced", lambda: sum(end >= old + 1000 for end, old in zip(ends(), before)) == 6)
+
     def query(self, text):
         out = subprocess.run(["curl", "-sS", "http://localhost:9091/api/v1/query?" + urllib.parse.urlencode({"query": text})],
                              capture_output=True, text=True, check=False)
@@ -141,13 +148,15 @@ class Compose(Case):
         if shutil.which("prometheus"):
             self.project["prometheus"].start()
         producer = self.start_client("produce", "produce", "--topic", "orders", "--rate", "20000", "--size", "1024", "--acks", "quorum",
-                                     "--duration-s", str(LOAD_S))
+                                     "--duration-s", "3600")
         consumer = self.start_client("consume", "consume", "--topic", "orders", "--group", "g1", "--parallel", "4", "--from", "beginning", "--quiet")
-        time.sleep(LOAD_S / 3)
+        self.wait_produced()
         killed = self.project["broker1"]
         killed.signal(signal.SIGKILL)
         self.assertNotEqual(killed.wait(), 0)
-        self.assertEqual(self.end(producer), 0, harness.read(self.path("produce")))
+        self.wait_produced()
+        producer.send_signal(signal.SIGINT)
+        self.assertEqual(self.end(producer), 130, harness.read(self.path("produce")))
         produced = self.summary("produce")
         self.assertEqual(produced["errors"], 0)
         harness.until("the lag recovers", lambda: self.lag() == 0)

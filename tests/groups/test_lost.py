@@ -12,14 +12,14 @@ import harness  # noqa: E402
 import record_batch  # noqa: E402
 from client_driver import Driver  # noqa: E402
 from grpc_client import pb  # noqa: E402
-from group_member import Caller, Member  # noqa: E402
+from group_member import SESSION_MS, Caller, Member  # noqa: E402
 
 
 class Lost(harness.TestCase):
     def test_a_member_is_removed(self):
         node = self.node().start()
         self.cli(node, "create-topic", "--name", "t", "--partitions", 2)
-        members = [Member(node, "g", ["t"], session_ms=1000) for _ in range(2)]
+        members = [Member(node, "g", ["t"], session_ms=session_ms) for session_ms in (1000, SESSION_MS)]
         for member in members:
             self.addCleanup(member.crash)
             member.wait_assigned(1)

@@ -11,15 +11,13 @@ import grpc_client  # noqa: E402
 import harness  # noqa: E402
 from client_driver import Driver  # noqa: E402
 from grpc_client import pb  # noqa: E402
-from group_member import Caller, Member, Refused, Worker, wait_settled, wrong  # noqa: E402
-
-SLOW_S = 10 if not harness.SANITIZED else 60  # no target: tests run beside each other, on slow machines too
+from group_member import SESSION_MS, Caller, Member, Refused, Worker, wait_settled, wrong  # noqa: E402
 
 
 class GroupCase(harness.TestCase):
     def setUp(self):
         super().setUp()
-        self.server = self.node(sets=[harness.fixed_port()]).start()
+        self.server = self.node(sets=[harness.fixed_port(), f"broker.group_session_timeout_ms={SESSION_MS}"]).start()
         self.api = grpc_client.Client(self.server)
         self.addCleanup(self.api.close)
         self.members = []
@@ -90,25 +88,28 @@ class Members(GroupCase):
 
     def test_crash(self):
         """The connection closes: others take over long before the session would end."""
-        members = self.group(3, session_ms=60000)
+        members = self.group(3)
         before = self.reading(members)
         members.pop().crash()
         seconds = wait_settled(members, 12)
         print(f"kill -9 of a member: reassigned after {seconds * 1000:.0f} ms", file=sys.stderr)
-        self.assertLess(seconds, 1.5 + SLOW_S)
+        if harness.FULL:
+            self.assertLess(seconds, 11.5)
         self.unmoved(members, before)
 
     def test_hang(self):
         """A member that stands still loses its partitions, cannot commit any more, and joins again."""
-        members = self.group(3, session_ms=2000)
-        hung = members.pop()
+        members = self.group(2)
+        hung = self.member("g", ["t"], session_ms=harness.EXPIRY_MS)
+        wait_settled([*members, hung], 12)
         key = min(hung.rows)
         self.assertEqual(hung.commit({key: 5}), ["OK"])
         old = {"member_id": hung.id, "member_epoch": hung.epoch}
         hung.hang()
         seconds = wait_settled(members, 12)
-        print(f"a member hangs: reassigned after {seconds * 1000:.0f} ms, with a session of 2000 ms", file=sys.stderr)
-        self.assertLess(seconds, 2.5 + SLOW_S)
+        print(f"a member hangs: reassigned after {seconds * 1000:.0f} ms, with a session of {harness.EXPIRY_MS} ms", file=sys.stderr)
+        if harness.FULL:
+            self.assertLess(seconds, 12.5)
         owner = next(m for m in members if key in m.rows)
         self.assertEqual(owner.assigned[key], 5)
         owner.assigned[key] = 9
@@ -124,9 +125,10 @@ class Members(GroupCase):
         first = self.group(1, auto=False)[0]
         second = self.member("g", ["t"])
         first.wait("six are taken away", lambda m: len(m.rows) == 6)
-        time.sleep(0.5)
-        self.assertEqual(second.rows, {})
+        second.wait("it has joined", lambda m: m.id)
         self.assertEqual(set(first.commit({key: 3 for key in first.kept})), {"OK"})
+        self.assertEqual({row.member_id for row in self.describe().partitions}, {first.id})
+        self.assertEqual(second.rows, {})
         first.give_back()
         second.wait_assigned(6)
         self.assertEqual(set(second.assigned.values()), {3})
@@ -144,21 +146,25 @@ class Members(GroupCase):
     def test_static_members(self):
         """Within its session a static member can restart, and nothing moves. A second one with its id takes its place."""
         self.api.create("t", 12)
-        members = [self.member("g", ["t"], instance=f"i{i}", session_ms=20000) for i in range(3)]
+        members = [self.member("g", ["t"], instance=f"i{i}") for i in range(3)]
         wait_settled(members, 12)
         before = self.reading(members)
         old = members.pop()
+        witness = self.member("other", ["t"]).wait_assigned(12)
+        epoch = self.describe().epoch
         old.crash()
-        time.sleep(1.5)  # others would have its partitions by now
-        new = self.member("g", ["t"], instance="i2", session_ms=20000)
+        witness.crash()
+        harness.until("a member that is not static, and crashed later, is removed", lambda: self.describe("other").state == pb.GROUP_EMPTY)
+        self.assertEqual(self.describe().epoch, epoch)
+        new = self.member("g", ["t"], instance="i2")
         new.wait_assigned(4)
         self.assertEqual(set(new.rows), {span.key for span in before[old]})
         self.unmoved(members, before)
-        third = self.member("g", ["t"], instance="i2", session_ms=20000)
+        third = self.member("g", ["t"], instance="i2")
         third.wait_assigned(4)
         self.assertEqual(set(third.rows), {span.key for span in before[old]})
         with new.changed:
-            self.assertTrue(new.changed.wait_for(lambda: new.error, 60))
+            self.assertTrue(new.changed.wait_for(lambda: new.error, harness.WAIT_S))
         self.assertEqual(new.error.code, "FENCED")
         self.unmoved(members, before)
 
@@ -254,16 +260,19 @@ class Topics(GroupCase):
 class Offsets(GroupCase):
     def test_restart(self):
         """kill -9 of the node: offsets stay, members go on, and nothing moves."""
-        members = self.group(3, session_ms=20000)
+        members = self.group(3)
         for member in members:
             self.assertEqual(set(member.commit({key: 7 for key in member.rows})), {"OK"})
         before = self.reading(members)
+        epoch = self.describe().epoch
         self.server.kill()
         self.server.start()
         self.assertEqual(self.offsets("g", "t", 12), [7] * 12)
         for member in members:
             self.assertEqual(set(member.commit({key: 8 for key in member.rows})), {"OK"})
-        time.sleep(2)  # a rebalance would show
+        self.assertEqual(self.describe().epoch, epoch)
+        self.api.api.AlterTopic(pb.AlterTopicRequest(name="t", partitions=15), wait_for_ready=True)
+        wait_settled(members, 15)  # each member has got an assignment from the restarted node
         self.assertEqual([m.lost for m in members], [[], [], []])
         self.unmoved(members, before)
 
@@ -317,7 +326,7 @@ class Offsets(GroupCase):
             worker = workers.pop(0)
             if step % 4 == 3:
                 worker.hang()
-                time.sleep(2)
+                harness.until("it is removed", lambda w=worker: w.id not in [member.member_id for member in self.describe().members])
                 worker.resume()
                 workers.append(worker)
                 continue

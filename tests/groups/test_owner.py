@@ -11,7 +11,7 @@ import grpc_client  # noqa: E402
 import harness  # noqa: E402
 from cluster import ClusterCase  # noqa: E402
 from grpc_client import pb  # noqa: E402
-from group_member import Caller, Member, Once, Refused, Worker, wait_settled, wrong  # noqa: E402
+from group_member import SESSION_MS, Caller, Member, Once, Refused, Worker, wait_settled, wrong  # noqa: E402
 
 ROUNDS = 100 if harness.FULL else 5
 PARTITIONS = 12
@@ -36,7 +36,7 @@ class Owner(ClusterCase):
         self.addCleanup(self.call.close)
         self.members = []
 
-    def member(self, kind=Member, session_ms=20000):
+    def member(self, kind=Member, session_ms=SESSION_MS):
         member = kind(self.servers, "g", ["t"], session_ms=session_ms)
         self.members.append(member)
         self.addCleanup(member.crash)
@@ -67,7 +67,7 @@ class Owner(ClusterCase):
         """No partition moves, no offset is lost, and the members go on with the next owner."""
         members = [self.member() for _ in range(4)]
         wait_settled(members, PARTITIONS)
-        spans = [len(member.spans) for member in members]
+        spans = [span for member in members for span in member.spans if span.end is None]
         for round_ in range(3):
             owner = self.owner()
             for member in members:
@@ -78,11 +78,13 @@ class Owner(ClusterCase):
             print(f"kill -9 of the owner: offsets are there after {(time.monotonic() - begin) * 1000:.0f} ms", file=sys.stderr)
             for member in members:
                 self.assertEqual(set(member.commit({key: round_ * 10 + 6 for key in member.rows})), {"OK"})
-            time.sleep(2)  # a rebalance would show
-            self.assertEqual([len(member.spans) for member in members], spans, "partitions moved")
-            self.assertEqual([member.lost for member in members], [[]] * 4)
             owner.start()
             self.servers.wait_in_sync("__consumer_offsets")
+            count = PARTITIONS + 4 * (round_ + 1)
+            self.cli(self.servers.servers, "alter-topic", "t", "--partitions", count)
+            wait_settled(members, count)  # each member has got an assignment from the new owner
+            self.assertEqual([span.key for span in spans if span.end is not None], [], "partitions moved")
+            self.assertEqual([member.lost for member in members], [[]] * 4)
         self.assertEqual(wrong(self.members), [])
 
     def test_all_killed(self):
@@ -125,7 +127,7 @@ class Owner(ClusterCase):
 class TooFewReplicas(ClusterCase):
     def test_commits_are_refused_and_go_on(self):
         """Offsets that wait for a replica which hangs end with an error that says why. Other groups go on, and so does this one."""
-        cluster = self.cluster(brokers=5).start()  # 4 and 5 are no controllers
+        cluster = self.cluster(brokers=5, patient=False).start()  # 4 and 5 are no controllers
         cluster.wait_formed()
         self.assertIsNotNone(cluster.ask("create-topic", "--name", "t", "--replication", 3))
         call = Caller(cluster)
@@ -147,7 +149,7 @@ class TooFewReplicas(ClusterCase):
         few = next(r for r in rows if {4, 5} < set(r["replicas"]) and r["leader"] < 4)
         well = next(r for r in rows if not {4, 5} & set(r["replicas"]) or (len({4, 5} & set(r["replicas"])) == 1 and r["leader"] < 4))
         names = [f"g{i}" for i in range(1000)]
-        stuck = next(name for name in names if partition_of(name, len(rows)) == few["partition"])
+        stuck, neighbor, *_ = (name for name in names if partition_of(name, len(rows)) == few["partition"])
         other = next(name for name in names if partition_of(name, len(rows)) == well["partition"])
         self.assertFalse(commit(stuck, 5))
         for node_id in (4, 5):
@@ -167,7 +169,7 @@ class TooFewReplicas(ClusterCase):
         for node_id in (4, 5):
             cluster[node_id].resume()
         cluster.wait_in_sync("__consumer_offsets")
-        time.sleep(1)
+        self.assertFalse(commit(neighbor, 1))  # written behind all that was queued for this partition
         self.assertIn(committed(stuck), (5, 6), "the group was deleted in spite of the error")
         self.assertFalse(commit(stuck, 8))
         self.assertEqual(committed(stuck), 8)

@@ -33,20 +33,19 @@ class Prometheus(harness.TestCase):
         self.addCleanup(self.prometheus.close)
         self.wait_query("up", lambda v: v == 1)
         self.cli(self.host, "create-topic", "--name", "t")
-        for _ in range(3):
+        for round_ in (1, 2, 3):  # rates need several samples
             self.cli(self.host, "produce", "--topic", "t", "--size", "100", "--count", "1000")
-            time.sleep(0.55)
+            self.wait_query("sum(streamit_produce_records_total)", lambda v, count=1000 * round_: v == count)
         self.cli(self.host, "consume", "--topic", "t", "--from", "beginning", "--until-end", "--quiet")
-        self.wait_query("sum(streamit_produce_records_total)", lambda v: v == 3000)
-        self.wait_query("sum(rate(streamit_produce_records_total[30s]))", lambda v: v > 0)
+        self.wait_query("sum(rate(streamit_produce_records_total[10m]))", lambda v: v > 0)
         self.wait_query('streamit_topic_fetched_bytes_total{topic="t"}', lambda v: v > 300000)
-        self.wait_query("histogram_quantile(0.99, sum by (le) (rate(streamit_produce_seconds_bucket[30s])))",
+        self.wait_query("histogram_quantile(0.99, sum by (le) (rate(streamit_produce_seconds_bucket[10m])))",
                         lambda v: 0 < v < 60)
-        self.wait_query('histogram_quantile(0.5, rate(streamit_produce_stage_seconds_bucket{stage="append"}[30s]))',
+        self.wait_query('histogram_quantile(0.5, rate(streamit_produce_stage_seconds_bucket{stage="append"}[10m]))',
                         lambda v: 0 <= v < 60)
         self.wait_query('sum(streamit_grpc_requests_total{code="OK"})', lambda v: v >= 4)
         self.wait_query("process_start_time_seconds", lambda v: abs(v - time.time()) < 600)
-        self.assertEqual([t["lastError"] for t in self.prometheus.get("targets")["activeTargets"]], [""])
+        harness.until("a scrape without an error", lambda: [t["lastError"] for t in self.prometheus.get("targets")["activeTargets"]] == [""])
 
     def test_every_alert_of_the_document_is_a_query(self):
         with open(os.path.join(harness.ROOT, "docs", "METRICS.md"), encoding="utf-8") as file:

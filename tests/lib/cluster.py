@@ -22,6 +22,9 @@ import time
 import harness
 
 CLIENTS, PEERS, DIRECT, HTTP = 7080, 7081, 7082, 7090
+# A starved node is not taken for a failed one. The end of a process is detected at once all the same.
+PATIENT = [f"broker.session_timeout_ms={2 * harness.EXPIRY_MS}", "plugins.replication_isr.replica_lag_max_ms=30s",
+           "plugins.metadata_raft.election_timeout_ms=1500"]
 PIECE = 1 << 18
 _hosts = itertools.cycle(range(1, 255))
 
@@ -264,7 +267,7 @@ class Cluster:
     def heal(self):
         self.network.heal()
 
-    def ask(self, *words, server=None, timeout_ms=10000):
+    def ask(self, *words, server=None, timeout_ms=60000):
         """The JSON answer of a command of the command line; None: it failed."""
         command = [harness.CLI, *self.options, "--server", server or self.servers, "--timeout-ms", str(timeout_ms), "--json", *map(str, words)]
         result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False)
@@ -280,14 +283,13 @@ class Cluster:
         return harness.until(f"nodes {sorted(ids)} are up", formed)
 
     def partitions(self, topic):
-        """Rows of describe-topic; none while nobody answers."""
-        return (self.ask("describe-topic", "--name", topic, timeout_ms=2000) or {"partitions": []})["partitions"]
+        """Rows of describe-topic; waits until a node answers."""
+        return harness.until(f"a node describes {topic}", lambda: self.ask("describe-topic", "--name", topic, timeout_ms=2000))["partitions"]
 
     def leader(self, topic, partition):
         """The node that leads a partition; waits for one that runs."""
         def lead():
-            rows = self.partitions(topic)
-            node = self.nodes.get(rows[partition]["leader"]) if rows else None
+            node = self.nodes.get(self.partitions(topic)[partition]["leader"])
             return node if node and node.process else None
         return harness.until(f"{topic}-{partition} has a leader", lead)
 
@@ -295,7 +297,7 @@ class Cluster:
         """Until every partition has a leader and all its replicas are in sync."""
         def in_sync():
             rows = self.partitions(topic)
-            return rows and all(row["leader"] > 0 and set(row["isr"]) == set(row["replicas"]) for row in rows) and rows
+            return all(row["leader"] > 0 and set(row["isr"]) == set(row["replicas"]) for row in rows) and rows
         return harness.until(f"all replicas of {topic} are in sync", in_sync)
 
     def different_replicas(self, topic, partitions):
@@ -318,9 +320,9 @@ class Cluster:
 
 
 class ClusterCase(harness.TestCase):
-    def cluster(self, **kwargs):
-        """A cluster that is not started yet."""
-        cluster = Cluster(self.folder, **kwargs)
+    def cluster(self, sets=(), patient=True, **kwargs):
+        """A cluster that is not started yet. patient=False: with the default timeouts, for tests that pause nodes or cut them off."""
+        cluster = Cluster(self.folder, sets=[*(PATIENT if patient else []), *sets], **kwargs)
         self.nodes = cluster.nodes.values()  # a view: nodes that are added later are in it
         self.addCleanup(cluster.network.close)
         return cluster

@@ -16,7 +16,6 @@ from cluster import ClusterCase
 from history import History
 
 ENDLESS = 1000000000  # records
-LATE_S = 60 if harness.SANITIZED else 10  # no target: tests run beside each other, on slow machines too
 
 
 class Load:
@@ -108,6 +107,15 @@ class Load:
         return sorted((at, int(line[2])) for driver in self.producers.values()
                       for line, at in zip(list(driver.lines), list(driver.times)) if line[0] == "report" and line[4] == "OK")
 
+    def wait_acked(self, count=300):
+        """Wait until each partition has acknowledged this many more records."""
+        since = time.monotonic()
+
+        def fewest():
+            partitions = [partition for at, partition in self.acked() if at > since]
+            return min(partitions.count(partition) for partition in range(self.partitions))
+        harness.until(lambda: f"{count} more records are acknowledged; {self.errors}", lambda: fewest() >= count)
+
     def longest_gap(self, since, partition=None):
         """Seconds without an acknowledgement after `since`, at the longest, and up to now. Times when nobody looked do not count."""
         times = [at for at, p in self.acked() if at >= since and (partition is None or p == partition)]
@@ -130,20 +138,22 @@ class Load:
                 else:
                     self.errors.append(f"no report of {value}")
             driver.end()
-        final = self._records(self._reader(), 2000)
-        count = sum(map(len, final.values()))
+        count = harness.until("all stored records are committed", self._committed)
+        again = self._reader()
+        again.ok("drain", harness.WAIT_S * 1000, count)
+        final = self._records(again)
         self.reader.wait(lambda reader: len(reader.of("record")) >= count, "the reader has everything")
         for partition, records in self._records(self.reader).items():
             self.history.read["reader", partition] = records
         return self.errors + self.history.check(final)
 
-    def _records(self, driver, quiet_ms=None):
-        """partition -> [(offset, value)] of what a reader got; with quiet_ms, it reads until nothing more comes for so long."""
-        if quiet_ms:
-            driver.start("drain", quiet_ms, ENDLESS)
-            answer = driver.answer()
-            if answer[0] != "WOULD_BLOCK":
-                self.errors.append(f"reading everything ended with {' '.join(answer)}")
+    def _committed(self):
+        """The number of records in the topic; 0 while a leader is missing or has records above its high watermark."""
+        rows = self.cluster.partitions(self.topic)
+        return sum(row["log_end"] for row in rows) if all(0 <= row["high_watermark"] == row["log_end"] for row in rows) else 0
+
+    def _records(self, driver):
+        """partition -> [(offset, value)] of what a reader got."""
         driver.kill()
         records = {partition: [] for partition in range(self.partitions)}
         for _, partition, offset, value in driver.of("record"):
@@ -169,7 +179,7 @@ class LoadCase(ClusterCase):
         cluster.wait_in_sync("t")
         load = Load(cluster, "t", 3).start()
         self.addCleanup(load.close)
-        time.sleep(1)
+        load.wait_acked()
         return load
 
     def settle(self, cluster, load):
@@ -187,9 +197,10 @@ class LoadCase(ClusterCase):
         harness.until("others take over at once", lambda: any(
             line["event"] == "node_fenced" and line["node_id"] == node.id and "has ended" in line["message"]
             for other in cluster.running for line in other.logs()))
-        time.sleep(1)
+        load.wait_acked()
         gap = load.longest_gap(since)
         print(f"longest time without an acknowledgement: {gap * 1000:.0f} ms", file=sys.stderr)
-        self.assertLess(gap, LATE_S)
+        if harness.FULL:
+            self.assertLess(gap, 10)
         node.start()
         self.settle(cluster, load)

@@ -17,6 +17,7 @@ import harness
 from grpc_client import grpc, pb
 
 FETCH_S = 3
+SESSION_MS = 300000  # longer than harness.WAIT_S: no wait of a test ends because this session does
 LOST = ("UNKNOWN_MEMBER", "FENCED")  # the member is out of the group: nothing that it reads is its own any more
 
 
@@ -277,11 +278,15 @@ class Member:
     def leave(self):
         """Commit how far it has read, and go."""
         with self.changed:
-            self._commit(dict(self.assigned))
+            lost = not set(self._commit(dict(self.assigned))).isdisjoint(LOST)
             self.ended = True
-            self._end_spans()
-            if self.id:
-                self.call("LeaveGroup", pb.LeaveGroupRequest(group=self.request.group, member_id=self.id))
+            self._end_spans(lost=lost)
+            try:
+                if self.id:
+                    self.call("LeaveGroup", pb.LeaveGroupRequest(group=self.request.group, member_id=self.id))
+            except Refused as error:  # its session has ended, or this was a retry
+                if error.code not in LOST:
+                    raise
         self.crash()
 
     def wait(self, what, condition, timeout=harness.WAIT_S):

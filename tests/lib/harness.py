@@ -57,6 +57,8 @@ def _sanitized():
 
 SANITIZED = _sanitized()
 WAIT_S = 240 if SANITIZED else 120  # a wait that takes this long is a hang
+# A timeout that a test lets expire, and that must not expire in the steps before, even on an overloaded machine.
+EXPIRY_MS = 8000 if SANITIZED else 3000
 
 _running = {}
 
@@ -243,6 +245,7 @@ class Node:
     def pause(self):
         """The process stands still, and its connections stay open."""
         self.process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)  # threads run on until each has got the signal
 
     def resume(self):
         self.process.send_signal(signal.SIGCONT)
