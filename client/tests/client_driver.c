@@ -12,7 +12,7 @@
  *     flush MS | purge WHAT | close MS
  *     sequence PARTITION N                 the next record has this sequence number
  *     threads N COUNT PARTITION            N threads send COUNT records each, values THREAD:NUMBER
- *     blocked N PARTITION MS               N threads send until they wait for room; then close
+ *     blocked N PARTITION                  N threads send until they wait for room; then close
  *     consumer [KEY=N ...]                 prefetch_bytes fetch_bytes max_wait_ms timeout_ms
  *     assign|seek TOPIC PARTITION OFFSET [EPOCH] | unassign|pause|resume|position TOPIC PARTITION
  *     poll MS | drain MS COUNT | wakeup | closec
@@ -52,6 +52,8 @@ static struct {
     uint32_t epoch; /* of the latest records */
     struct sti_records records;
     _Atomic bool stale;
+    _Atomic bool cancelling; /* until the command after `cancel` has ended */
+    pthread_t canceller;
 } d;
 
 /* Replaces gRPC's function for the library. A thread that is preempted after this call acts on a
@@ -413,8 +415,11 @@ static void *cancel_main(void *arg)
     usleep((useconds_t)(uintptr_t)arg * 1000u);
     if (d.consumer != NULL) {
         sti_consumer_wakeup(d.consumer);
-    } else {
+        return NULL;
+    }
+    while (d.cancelling) { /* a cancel has no effect on a call that has not begun */
         sti_client_cancel(d.client);
+        usleep(10000);
     }
     return NULL;
 }
@@ -448,7 +453,11 @@ static void close_blocked(char **words)
         senders[i] = (struct sender){.partition = num(words[2]), .rc = STI_OK};
         pthread_create(&senders[i].thread, NULL, blocked_main, &senders[i]);
     }
-    usleep((useconds_t)num(words[3]) * 1000u); /* until the window is full and all of them wait */
+    for (uint32_t waiting = 0; waiting < (uint32_t)n; usleep(1000)) {
+        pthread_mutex_lock(&d.producer->mu);
+        waiting = d.producer->waiting;
+        pthread_mutex_unlock(&d.producer->mu);
+    }
     sti_producer_close(d.producer, 0);
     d.producer = NULL;
     for (int i = 0; i < n; i++) {
@@ -523,9 +532,8 @@ static int command(char **words, struct sti_err *err)
     } else if (strcmp(what, "stale") == 0) {
         d.stale = true;
     } else if (strcmp(what, "cancel") == 0) {
-        pthread_t thread;
-        pthread_create(&thread, NULL, cancel_main, (void *)(uintptr_t)num(words[1]));
-        pthread_detach(thread);
+        d.cancelling = true;
+        pthread_create(&d.canceller, NULL, cancel_main, (void *)(uintptr_t)num(words[1]));
     } else {
         rc = consume(words, err);
     }
@@ -549,7 +557,11 @@ int main(void)
         if (strcmp(words[0], "end") == 0) {
             break;
         }
-        answer(command(words, &err), &err);
+        int rc = command(words, &err);
+        if (strcmp(words[0], "cancel") != 0 && atomic_exchange(&d.cancelling, false)) {
+            pthread_join(d.canceller, NULL);
+        }
+        answer(rc, &err);
     }
     sti_producer_close(d.producer, 0);
     sti_consumer_close(d.consumer);

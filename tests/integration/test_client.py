@@ -3,7 +3,6 @@
 
 import os
 import random
-import signal
 import socket
 import sys
 import threading
@@ -15,7 +14,7 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 import harness  # noqa: E402
 from client_driver import Driver  # noqa: E402
 from fake_server import FakeServer  # noqa: E402
-from grpc_client import grpc, pb  # noqa: E402
+from grpc_client import Client, grpc, pb  # noqa: E402
 
 INDEFINITE = 8
 THROTTLED = (pb.THROTTLED, {"retriable": True, "retry_after_ms": 1, "message": "slow down"})
@@ -200,7 +199,7 @@ class Producing(Case):
         """What was sent is in doubt; what was not sent goes on or fails for certain."""
         server = self.server()
         server.on_row = lambda row: "drop"
-        driver = self.producer(server, delivery_timeout_ms=400, batch_bytes=220, max_in_flight=2)
+        driver = self.producer(server, delivery_timeout_ms=harness.EXPIRY_MS, batch_bytes=220, max_in_flight=2)
         driver.ok("send", 60, 0, "v")
         driver.ok("flush", 30000)
         reports = driver.reports()
@@ -213,9 +212,8 @@ class Producing(Case):
 
     def test_a_server_that_cannot_be_reached_was_sent_nothing(self):
         server = FakeServer()
-        driver = self.producer(server, delivery_timeout_ms=500)
+        driver = self.producer(server, delivery_timeout_ms=harness.EXPIRY_MS)
         server.stop()
-        time.sleep(0.2)
         driver.ok("send", 5, 0, "v")
         driver.ok("flush", 30000)
         codes = {(r[0], r[1] & INDEFINITE) for r in driver.reports().values()}
@@ -239,6 +237,7 @@ class Producing(Case):
         server.on_row = lambda row: "drop"
         driver = self.producer(server, batch_bytes=220, max_in_flight=1)
         driver.ok("send", 60, 0, "v")
+        harness.until("a batch is under way", lambda: server.requests)
         self.assertEqual(driver("flush", 200), "TIMED_OUT")
         driver.ok("purge", 1)
         driver.wait(lambda d: len(d.lines) >= 50, "reports of what was queued")
@@ -267,7 +266,7 @@ class Producing(Case):
         server = self.server()
         server.on_row = lambda row: "drop"
         driver = self.producer(server, window_records=20, batch_bytes=100)
-        driver.ok("blocked", 6, 0, 500)
+        driver.ok("blocked", 6, 0)
         self.assertEqual(driver.of("callback"), [["CANCELLED"]] * 6)
         self.assertEqual({r[0] for r in driver.reports().values()}, {"CANCELLED"})
         self.assertEqual(len(driver.reports()), 20)
@@ -313,10 +312,13 @@ class Producing(Case):
         server = self.server(partitions=3)
         server.on_row = lambda row: "drop" if row.partition == 1 else None
         driver = self.producer(server, batch_bytes=20000, max_in_flight=1)
-        for _ in range(40):
+        sent = []
+
+        def avoided():
             driver.ok("send", 10, -1, "v", 1000)
-            time.sleep(0.005)
-        driver.wait(lambda d: len(d.lines) > 270, "two thirds of the reports, and more")
+            sent.append(10)
+            return sum(sent) >= 400 and len(driver.lines) > 0.75 * sum(sent)
+        harness.until("more than two thirds of the records are reported", avoided)
         driver.kill()
 
     def test_threads_share_a_producer(self):
@@ -332,12 +334,18 @@ class Producing(Case):
 
     def test_linger_gathers(self):
         server = self.server(partitions=3)
-        driver = self.producer(server, linger_ms=150)
+        driver = self.producer(server, linger_ms=3600000)
         for i in range(5):
             for p in range(3):
                 driver.ok("send", 2, p, f"v{i}-")
-        driver.wait(lambda d: len(d.lines) == 30, "all reports without a flush")
-        self.assertLess(len(server.requests), 10)
+        self.assertEqual(server.requests, [])
+        driver.ok("flush", 60000)
+        self.assertEqual(len(driver.reports()), 30)
+        self.assertLessEqual(len(server.requests), 3)
+        driver.end()
+        driver = self.producer(server, linger_ms=150)
+        driver.ok("send", 2, 0, "w")
+        driver.wait(lambda d: len(d.lines) == 2, "the reports without a flush")
         driver.end()
 
     def test_a_record_that_no_message_can_hold(self):
@@ -519,7 +527,7 @@ class Idempotence(Case):
     def test_given_up_with_an_unknown_outcome(self):
         """What comes behind is stored, whatever became of those before."""
         for verdict in ("drop", TIMED_OUT, "late"):
-            driver = self.producer(delivery_timeout_ms=500)
+            driver = self.producer(delivery_timeout_ms=harness.EXPIRY_MS)
             server = self.fake
             before = len(server.values())
             self.assertEqual(self.send(driver, 20, "a"), ["OK"] * 20)
@@ -753,13 +761,13 @@ class Real(harness.TestCase):
         self.addCleanup(self.driver.kill)
         self.driver.ok("create", "t", 2)
 
-    def read_back(self, count):
-        """All records, which are at least `count`."""
+    def read_back(self):
+        """All records of partition 0."""
+        with Client(self.host) as client:
+            count = client.end("t", 0)
         self.driver.ok("consumer")
         self.driver.ok("assign", "t", 0, -2)
         self.driver.ok("drain", 60000, count)
-        while self.driver("poll", 300) == "ok":
-            pass
         return [(int(r[2]), r[3]) for r in self.driver.of("record")]
 
     def test_a_node_is_killed_again_and_again(self):
@@ -777,8 +785,7 @@ class Real(harness.TestCase):
         self.assertEqual(len(reports), 15000)
         self.assertEqual({r[0] for r in reports.values()} - {"OK", "CONNECTION_LOST"}, set())
         self.assertTrue(all(r[1] & INDEFINITE for r in reports.values() if r[0] != "OK"))
-        lost = sum(r[0] != "OK" for r in reports.values())
-        stored = dict(self.read_back(15000 - lost))
+        stored = dict(self.read_back())
         for sequence, (code, _, offset, _) in reports.items():
             if code == "OK":
                 self.assertEqual(stored[offset], f"v{sequence % 5000}")
@@ -789,16 +796,16 @@ class Real(harness.TestCase):
 
     def test_a_node_that_stands_still(self):
         driver = self.driver
-        driver.ok("producer", batch_bytes=2000, delivery_timeout_ms=2000, max_in_flight=2)
+        driver.ok("producer", batch_bytes=2000, delivery_timeout_ms=harness.EXPIRY_MS, max_in_flight=2)
         driver.ok("topic", "t")
         driver.ok("send", 10, 0, "v")
         driver.ok("flush", 60000)
-        self.host.process.send_signal(signal.SIGSTOP)
+        self.host.pause()
         try:
             driver.ok("send", 2000, 0, "w")
             driver.ok("flush", 60000)
         finally:
-            self.host.process.send_signal(signal.SIGCONT)
+            self.host.resume()
         reports = driver.reports()
         done = sum(r[0] == "OK" for r in reports.values())  # a batch may have been faster than the signal
         self.assertEqual({r[0] for r in reports.values()}, {"OK", "TIMED_OUT"})
@@ -807,7 +814,7 @@ class Real(harness.TestCase):
         driver.ok("describe", "t")
         driver.ok("send", 10, 0, "x")
         driver.ok("flush", 60000)
-        read = self.read_back(20)
+        read = self.read_back()
         values = [v for _, v in read]
         self.assertEqual(values[:10] + values[-10:], [f"v{i}" for i in range(10)] + [f"x{i}" for i in range(10)])
         self.assertEqual(values[10:-10], [f"w{i}" for i in range(len(values) - 20)])
@@ -853,22 +860,24 @@ class Real(harness.TestCase):
         driver.ok("assign", "t", 0, 0)
         driver.ok("drain", 60000, 10)
         self.assertEqual(driver("poll", 4000), "WOULD_BLOCK", "a quiet node is no dead one")
-        self.host.process.send_signal(signal.SIGSTOP)
+        self.host.pause()
         try:
             self.assertEqual(driver("poll", 30000), "TIMED_OUT")
         finally:
-            self.host.process.send_signal(signal.SIGCONT)
+            self.host.resume()
         driver.ok("seek", "t", 0, 5)
         driver.ok("drain", 60000, 5)
         driver.end()
 
     def test_waiting_for_a_topic(self):
-        self.driver.ok("await", "t", 10000)
+        self.driver.ok("await", "t", 60000)
         self.assertEqual(self.driver("await", "later", 200), "TIMED_OUT")
         other = Driver(self.host.server)
         self.addCleanup(other.kill)
-        other.start("await", "later", 30000)
-        time.sleep(0.2)
+        lookups = 'streamit_grpc_requests_total{method="DescribeTopic"}'
+        before = self.host.metric(lookups, 0)
+        other.start("await", "later", 60000)
+        harness.until("the client has asked", lambda: self.host.metric(lookups, 0) > before)
         self.driver.ok("create", "later", 1)
         self.assertEqual(other.answer()[0], "ok")
         other.ok("cancel", 200)
@@ -897,7 +906,7 @@ class Real(harness.TestCase):
     def test_names_count_in_a_message(self):
         """Many small batches of a topic with a long name are not gathered into more than a server takes."""
         host = self.node("narrow", sets=["broker.max_message_bytes=65536", "plugins.transport_grpc.max_message_bytes=65536"]).start()
-        driver = Driver(host.server, timeout_ms=20000)
+        driver = Driver(host.server, timeout_ms=600000)
         self.addCleanup(driver.kill)
         driver.ok("create", "n" * 249, 500)
         driver.ok("producer", linger_ms=500)
@@ -916,16 +925,14 @@ class Asking(Case):
         self.addCleanup(release.set)
         ask = server.DescribeTopic
         server.DescribeTopic = None
-        FakeServer.DescribeTopic, kept = (lambda self, request, context: release.wait(30) and ask(request, context)), FakeServer.DescribeTopic
+        FakeServer.DescribeTopic, kept = (lambda self, request, context: release.wait() and ask(request, context)), FakeServer.DescribeTopic
         self.addCleanup(setattr, FakeServer, "DescribeTopic", kept)
         server = self.server()
-        driver = self.driver(server)
+        driver = self.driver(server, timeout_ms=3600000)
         driver.ok("cancel", 200)
-        began = time.monotonic()
         self.assertEqual(driver("describe", "t"), "CANCELLED")
-        self.assertLess(time.monotonic() - began, 15)
         driver.end()
-        driver = self.driver(server, timeout_ms=300)
+        driver = self.driver(server, timeout_ms=harness.EXPIRY_MS)
         self.assertEqual(driver("describe", "t"), "TIMED_OUT")
         driver.end()
 

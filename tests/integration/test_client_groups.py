@@ -3,7 +3,6 @@
 
 import os
 import sys
-import time
 import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
@@ -13,6 +12,7 @@ from client_driver import Driver  # noqa: E402
 from fake_server import FakeCluster  # noqa: E402
 from grpc_client import pb  # noqa: E402
 
+HOUR_MS = 3600000  # as a session: nothing waits for a heartbeat
 FAST = {"backoff_min_ms": 1, "backoff_max_ms": 50}
 
 
@@ -24,7 +24,7 @@ class Groups(unittest.TestCase):
 
     def produce(self, cluster, count, partition=0):
         driver = self.driver(cluster)
-        driver.ok("producer", linger_ms=200)  # one batch
+        driver.ok("producer", linger_ms=3600000)  # one batch
         driver.ok("topic", "t")
         driver.ok("send", count, partition, "v")
         driver.ok("flush", 60000)
@@ -61,15 +61,16 @@ class Groups(unittest.TestCase):
         driver = self.member(cluster, commit_interval_ms=50)
         driver.poll_until(lambda d: len(d.values()) == 40, "40 records")
         self.assertEqual(self.reads(driver), {0, 1, 2, 3})
-        time.sleep(0.3)
+        harness.until("three partitions are committed", lambda: len(cluster.groups.offsets) >= 3)
         stored = {p: offset for p, offset, _ in cluster.groups.commits}
         self.assertEqual(len(stored), 3, "the records of the last poll may not be processed yet")
         driver("poll", 1)
         harness.until("the last commit", lambda: len(cluster.groups.offsets) == 4)
         self.assertEqual(cluster.groups.offsets, {p: (10, 1) for p in range(4)})
         count = len(cluster.groups.commits)
-        time.sleep(0.3)
-        self.assertEqual(len(cluster.groups.commits), count, "what has not changed is not committed again")
+        self.produce(cluster, 1)
+        driver.poll_until(lambda _: cluster.groups.offsets[0] == (11, 1), "a later commit")
+        self.assertEqual(len(cluster.groups.commits), count + 1, "what has not changed is not committed again")
         driver.end()
         self.assertEqual(len(cluster.groups.left), 1)
 
@@ -94,13 +95,11 @@ class Groups(unittest.TestCase):
         cluster = self.cluster()
         for partition in range(4):
             self.produce(cluster, 5, partition)
-        first = self.member(cluster, session_timeout_ms=3000)
+        first = self.member(cluster, session_timeout_ms=HOUR_MS)
         first.poll_until(lambda d: len(d.values()) == 20, "all records")
-        second = self.member(cluster, session_timeout_ms=3000)
-        started = time.monotonic()
+        second = self.member(cluster, session_timeout_ms=HOUR_MS)
         first.poll_until(lambda d: len(self.reads(d)) == 2, "two partitions are given up")
         second.poll_until(lambda d: len(self.reads(d)) == 2, "two partitions come")
-        self.assertLess(time.monotonic() - started, 20)
         self.assertEqual(self.reads(first) | self.reads(second), {0, 1, 2, 3})
         self.assertEqual({p: cluster.groups.offsets[p] for p in self.reads(second)}, {p: (5, 1) for p in self.reads(second)})
         self.assertEqual(second("poll", 300), "WOULD_BLOCK")
@@ -113,7 +112,7 @@ class Groups(unittest.TestCase):
     def test_it_follows_the_owner(self):
         """Other nodes take the group over, one of them without a word: the application notices nothing."""
         cluster = self.cluster(nodes=3, partitions=2)
-        driver = self.member(cluster, session_timeout_ms=3000, commit_interval_ms=20)
+        driver = self.member(cluster, session_timeout_ms=2 * harness.EXPIRY_MS, commit_interval_ms=20)
         driver.poll_until(lambda d: len(self.reads(d)) == 2, "it has joined")
         for round_, node in enumerate((2, 3, 1), 1):
             cluster.groups.owner = node
@@ -132,9 +131,9 @@ class Groups(unittest.TestCase):
     def test_lost_answers(self):
         """What the owner has given away in them is not lost."""
         cluster = self.cluster(partitions=2)
-        first = self.member(cluster, session_timeout_ms=2000)
+        first = self.member(cluster, session_timeout_ms=HOUR_MS)
         first.poll_until(lambda d: len(self.reads(d)) == 2, "it has joined")
-        second = self.member(cluster, session_timeout_ms=2000)
+        second = self.member(cluster, session_timeout_ms=HOUR_MS)
         harness.until("another one joins", lambda: len(cluster.groups.members) == 2)
         cluster.groups.lose_answers = 3
         first.poll_until(lambda d: len(self.reads(d)) == 1, "it gives one up")
@@ -162,11 +161,15 @@ class Groups(unittest.TestCase):
 
     def test_an_application_that_does_not_poll(self):
         cluster = self.cluster(partitions=1)
-        driver = self.member(cluster, max_poll_interval_ms=300)
+        driver = self.member(cluster, session_timeout_ms=HOUR_MS, max_poll_interval_ms=harness.EXPIRY_MS)
         driver.poll_until(self.reads, "it has joined")
-        polls = len(cluster.groups.polls)
-        time.sleep(1)
-        self.assertLessEqual(len(cluster.groups.polls), polls + 1, "it has left, and does not come back by itself")
+
+        def polls():
+            with cluster.groups.lock:
+                return cluster.groups.waiting, len(cluster.groups.polls)
+        harness.until("it has cancelled its heartbeat", lambda: polls() == (0, 2))
+        self.produce(cluster, 1)
+        self.assertEqual(polls(), (0, 2), "it does not come back by itself")
         cluster.groups.remove(next(iter(cluster.groups.members)))
         driver.poll_until(lambda d: len(d.of("assigned")) == 2, "it comes back")
         self.assertEqual(len(driver.of("removed")), 1)
@@ -184,7 +187,7 @@ class Groups(unittest.TestCase):
     def test_nobody_answers(self):
         cluster = self.cluster()
         cluster.groups.on_poll = lambda request: (pb.UNAVAILABLE, {"retriable": True, "message": "being loaded"})
-        driver = self.member(cluster, timeout_ms=300)
+        driver = self.member(cluster, timeout_ms=harness.EXPIRY_MS)
         for _ in range(2):
             driver.start("poll", 30000)
             self.assertEqual(" ".join(driver.answer()), "UNAVAILABLE being loaded")

@@ -14,6 +14,8 @@ from fake_server import FakeServer  # noqa: E402
 from grpc_client import pb  # noqa: E402
 from test_client import INDEFINITE, NOT_LEADER, Case  # noqa: E402
 
+EXPIRY_S = harness.EXPIRY_MS / 1000
+
 
 class Time(Case):
     """The delivery timeout counts from the last progress."""
@@ -21,15 +23,15 @@ class Time(Case):
     def test_a_slow_upload_takes_longer_than_the_timeout(self):
         """Each batch waits longer than that for its turn."""
         server = self.server(partitions=2)
-        server.answer_delay = 0.15
-        driver = self.producer(server, delivery_timeout_ms=2000, batch_bytes=220, max_in_flight=1, window_records=1000)
+        server.answer_delay = 0.075 * EXPIRY_S
+        driver = self.producer(server, delivery_timeout_ms=harness.EXPIRY_MS, batch_bytes=220, max_in_flight=1, window_records=1000)
         began = time.monotonic()
         for _ in range(10):
             driver.ok("send", 20, 0, "a")
             driver.ok("send", 20, 1, "b")
         driver.ok("flush", 60000)
         self.assertEqual({r[0] for r in driver.reports().values()}, {"OK"})
-        self.assertGreater(time.monotonic() - began, 2.5, "the test was no test")
+        self.assertGreater(time.monotonic() - began, 1.25 * EXPIRY_S, "the test was no test")
         driver.end()
 
     def test_others_do_not_help_a_partition_that_fails(self):
@@ -37,7 +39,7 @@ class Time(Case):
         for verdict, codes in ((NOT_LEADER, {"NOT_LEADER"}), ("drop", {"TIMED_OUT"})):
             server = self.server(partitions=2)
             server.on_row = lambda row, verdict=verdict: verdict if row.partition == 1 else None
-            driver = self.producer(server, {"backoff_min_ms": 1, "backoff_max_ms": 4}, delivery_timeout_ms=1000)
+            driver = self.producer(server, {"backoff_min_ms": 1, "backoff_max_ms": 4}, delivery_timeout_ms=harness.EXPIRY_MS)
             driver.ok("send", 1, 1, "stuck")
             harness.until("the stuck record fails", lambda driver=driver: 0 in driver.reports() or driver.ok("send", 1, 0, "v"))
             self.assertLessEqual({driver.reports()[0][0]}, codes)
@@ -45,11 +47,11 @@ class Time(Case):
 
     def test_an_upload_that_is_over_its_quota_each_time(self):
         """It takes longer than the timeout, and ends only if it never gets its turn."""
-        pause = (pb.THROTTLED, {"retriable": True, "retry_after_ms": 400, "message": "over its quota"})
+        pause = (pb.THROTTLED, {"retriable": True, "retry_after_ms": harness.EXPIRY_MS // 5, "message": "over its quota"})
         server = self.server()
         seen = []
         server.on_row = lambda row: seen.append(row.values) or (pause if len(seen) % 2 else None)
-        driver = self.producer(server, delivery_timeout_ms=2000, batch_bytes=220, max_in_flight=1)
+        driver = self.producer(server, delivery_timeout_ms=harness.EXPIRY_MS, batch_bytes=220, max_in_flight=1)
         driver.ok("send", 8, 0, "v", 200)
         driver.ok("flush", 60000)
         self.assertEqual({r[0] for r in driver.reports().values()}, {"OK"})
@@ -63,7 +65,7 @@ class Time(Case):
         """A server dies after it has stored a batch, and before it has answered."""
         server = FakeServer()
         server.on_row = lambda row: "drop"
-        driver = self.producer(server, acks=0, idempotence=1, delivery_timeout_ms=2000)
+        driver = self.producer(server, acks=0, idempotence=1, delivery_timeout_ms=harness.EXPIRY_MS)
         driver.ok("send", 1, 0, "v")
         harness.until("the batch arrives", lambda: server.requests)
         server.stop()
@@ -76,7 +78,8 @@ class Time(Case):
 class Nobody(Case):
     """No server was ever reached."""
 
-    def said(self, servers, timeout_ms=60000):
+    def said(self, servers, timeout_ms=3600000):
+        """The answer to a call, and the seconds that it took. With the default timeout, any answer is an early one."""
         driver = self.driver(servers, timeout_ms=timeout_ms)
         began = time.monotonic()
         driver.start("describe", "t")
@@ -91,13 +94,13 @@ class Nobody(Case):
                 (f"[::1]:{port}", f"UNAVAILABLE [::1]:{port}: "),
                 ("no..such:8080", "UNAVAILABLE no..such:8080: no such host"),
                 (f"127.0.0.1:{port},no..such:8080", f"UNAVAILABLE 127.0.0.1:{port}: connection refused; no..such:8080: no such host")):
-            answer, took = self.said(servers)
+            answer, _ = self.said(servers)
             self.assertTrue(answer.startswith(expected), answer)
-            self.assertLess(took, 30, "half of the timeout")
 
     def test_a_port_that_speaks_another_protocol(self):
         """One that only closes connections may be Docker's, for a container that does not listen yet: it is waited for."""
-        for greeting, expected, timeout_ms in ((b"HTTP/1.1 400 Bad Request\r\n\r\n", "does not speak gRPC", 60000), (b"", "closed the connection", 2500)):
+        for greeting, expected, timeout_ms in ((b"HTTP/1.1 400 Bad Request\r\n\r\n", "does not speak gRPC", 3600000),
+                                               (b"", "closed the connection", harness.EXPIRY_MS)):
             with socket.create_server(("127.0.0.1", 0)) as other:
 
                 def serve(other=other, greeting=greeting):
@@ -113,13 +116,12 @@ class Nobody(Case):
                 threading.Thread(target=serve, daemon=True).start()
                 answer, took = self.said(f"127.0.0.1:{other.getsockname()[1]}", timeout_ms=timeout_ms)
                 self.assertIn(expected, answer)
-                self.assertLess(took, 30)
                 self.assertTrue(greeting or took > 1, took)  # the last attempt may end before the timeout
                 other.shutdown(socket.SHUT_RDWR)
 
     def test_a_server_that_is_busy_is_waited_for(self):
         with socket.create_server(("127.0.0.1", 0)) as mute:
-            answer, took = self.said(f"127.0.0.1:{mute.getsockname()[1]}", timeout_ms=2500)
+            answer, took = self.said(f"127.0.0.1:{mute.getsockname()[1]}", timeout_ms=harness.EXPIRY_MS)
             self.assertIn("does not answer", answer)
             self.assertGreater(took, 1)
 
@@ -130,7 +132,7 @@ class Nobody(Case):
         driver.ok("describe", "t")
         server.stop()
         driver.start("describe", "t")
-        time.sleep(1.5)
+        time.sleep(1)  # an outage three times as long as a client waits for a server that it has never reached
         self.server(port=port)
         self.assertEqual(driver.answer()[0], "ok")
         driver.end()

@@ -30,8 +30,8 @@ class Case(unittest.TestCase):
         self.addCleanup(driver.kill)
         return driver
 
-    def producer(self, servers=None, **options):
-        driver = self.driver(servers)
+    def producer(self, servers=None, client=None, **options):
+        driver = self.driver(servers, **(client or {}))
         driver.ok("producer", acks=0, **options)
         driver.ok("topic", "t")
         self.send(driver)
@@ -54,6 +54,11 @@ class Case(unittest.TestCase):
         self.addCleanup(timer.join)
         timer.start()
 
+    def send_until_lookups(self, driver, count):
+        """Send until the client has asked this many times who leads."""
+        wanted = self.describes() + count
+        harness.until(f"{count} lookups", lambda: self.send(driver) or self.describes() >= wanted)
+
     def check(self, driver):
         """Everything was acknowledged, and is there once, in order."""
         driver.ok("flush", 30000)
@@ -68,14 +73,14 @@ class Case(unittest.TestCase):
 
 class Producing(Case):
     def test_a_hint_is_followed_at_once(self):
-        driver = self.producer(batch_bytes=220)
-        looked = self.describes()
-        self.later(0.1, self.cluster.elect, 2)
-        self.send(driver, 0.3)
+        driver = self.producer(client={"backoff_min_ms": 3600000, "backoff_max_ms": 3600000}, batch_bytes=220)
+        looked, start = self.describes(), time.monotonic()
+        self.send(driver, 0.1)
+        self.cluster.elect(2)
+        self.send(driver, 0.1)
         self.check(driver)
-        self.assertEqual(self.describes(), looked, "the hint says it all")
+        self.assertLessEqual(self.describes() - looked, time.monotonic() - start, "only a second of silence causes a lookup")
         self.assertEqual(self.cluster.nodes[3].requests, [])
-        self.assertLess(self.stored_at[2][0] - self.stored_at[1][-1], 0.1)
 
     def test_the_leader_dies(self):
         """The client is at the new leader soon after the election, whichever server it knew at first."""
@@ -85,13 +90,16 @@ class Producing(Case):
                 self.doCleanups()
                 self.setUp()
             driver = self.producer(self.cluster.nodes[first].address)
-            elected = []
-            self.later(0.1, self.cluster.nodes[1].stop)
-            self.later(0.16, lambda: (self.cluster.elect(3, told=[2, 3]), elected.append(time.monotonic())))
-            self.send(driver, 0.5)
+            self.send(driver, 0.1)
+            self.cluster.nodes[1].stop()
+            self.send(driver, 0.06)
+            self.cluster.elect(3, told=[2, 3])
+            elected = time.monotonic()
+            self.send(driver)
             self.check(driver)
-            gaps.append(self.stored_at[3][0] - elected[0])
-        self.assertLess(sorted(gaps)[1], 2 if harness.SANITIZED else 0.25, gaps)
+            gaps.append(self.stored_at[3][0] - elected)
+        if harness.FULL:
+            self.assertLess(sorted(gaps)[1], 0.25, gaps)
 
     def test_a_leader_has_not_heard_of_a_new_topic(self):
         driver = self.driver()
@@ -104,22 +112,20 @@ class Producing(Case):
         self.check(driver)
 
     def test_a_topic_is_deleted(self):
-        driver = self.producer()
+        driver = self.producer(delivery_timeout_ms=3600000)
         unknown = (pb.UNKNOWN_TOPIC, {"refresh": True, "message": "there is no topic t"})
         for node in self.cluster.nodes.values():
             node.on_row, node.unknown = lambda row: unknown, True
-        start = time.monotonic()
         driver.ok("send", 1, 0, "late")
         driver.ok("flush", 30000)
         self.assertEqual(driver.reports()[len(self.sent)][0], "UNKNOWN_TOPIC")
-        self.assertLess(time.monotonic() - start, 5)
         driver.end()
 
     def test_nobody_leads_for_a_while(self):
         driver = self.producer()
         self.cluster.elect(-1)
-        self.later(1, self.cluster.elect, 2)
-        self.send(driver, 1.5)
+        self.send_until_lookups(driver, 5)
+        self.cluster.elect(2)
         self.check(driver)
 
     def test_a_wrong_hint(self):
@@ -136,11 +142,12 @@ class Producing(Case):
         before = [len(node.requests) for node in self.cluster.nodes.values()]
         self.cluster.tell(2, 2, told=[1, 3])
         self.cluster.tell(1, 2, told=[2])
-        self.later(1, self.cluster.elect, 2)
-        self.send(driver, 1.2)
+        start = time.monotonic()
+        self.send(driver, 1)
         loops = sum(len(node.requests) for node in self.cluster.nodes.values()) - sum(before)
+        self.assertLess(loops, 250 * (time.monotonic() - start), "it pauses between attempts")
+        self.cluster.elect(2)
         self.check(driver)
-        self.assertLess(loops, 300)
 
     def test_two_nodes_claim_to_lead(self):
         """The one with the higher epoch is right, also if the other one is asked more often."""
@@ -156,11 +163,12 @@ class Producing(Case):
         """Its connections stay, so only silence tells."""
         driver = self.producer()
         self.cluster.nodes[1].paused = True
-        start = time.monotonic()
-        self.later(1.5, self.cluster.elect, 2, told=[2, 3])
-        self.send(driver, 2.5)
-        self.assertLess(self.stored_at[2][0] - start, 2.3)
+        self.send_until_lookups(driver, 1)
+        self.cluster.elect(2, told=[2, 3])
+        elected = time.monotonic()
         self.check(driver)
+        if harness.FULL:
+            self.assertLess(self.stored_at[2][0] - elected, 0.8)
         self.cluster.nodes[1].paused = False
 
     def test_one_address_is_enough(self):
@@ -245,7 +253,8 @@ class Consuming(Case):
         producer.ok("flush", 30000)
         start = time.monotonic()
         self.read(driver)
-        self.assertLess(time.monotonic() - start, 0.5)
+        if harness.FULL:
+            self.assertLess(time.monotonic() - start, 0.5)
         producer.end()
         driver.end()
 

@@ -24,6 +24,7 @@ class Groups:
         self.offsets = {}       # partition: (offset, last epoch)
         self.commits = []       # (partition, offset, last epoch) as they were stored
         self.polls = []         # requests
+        self.waiting = 0        # polls that wait for a change
         self.left = []          # ids of members that have said so
         self.on_poll = None     # (request) -> None: as usual; (code, {fields of Error})
         self.on_commit = None   # the same
@@ -65,7 +66,9 @@ class Groups:
             while name in self.members and self.may_read(name) == member.told and request.member_epoch == member.epoch:
                 if time.monotonic() > end or not context.is_active():
                     return pb.PollAssignmentResponse(member_id=name, member_epoch=member.epoch, unchanged=True)
+                self.waiting += 1
                 self.lock.wait(0.05)
+                self.waiting -= 1
             if name not in self.members:
                 return pb.UNKNOWN_MEMBER, {"refresh": True, "message": f"member {name} was removed"}
             if self.may_read(name) != member.told:

@@ -205,7 +205,7 @@ class Applications(Case):
         self.prepare(node, "--partitions", 3)
         kinds = [{}, {"idempotence": 2}, {"acks": 1, "max_in_flight": 50}]
         producers = [self.producer(node.server, batch_bytes=100, window_records=200, **kind) for kind in kinds]
-        member, sent, end = self.member(node.server, timeout_ms=3000), [], time.monotonic() + 5
+        member, sent, end = self.member(node.server, timeout_ms=harness.EXPIRY_MS), [], time.monotonic() + harness.EXPIRY_MS / 1000 + 2
         while time.monotonic() < end:
             for partition, producer in enumerate(producers):
                 producer.start("send", 500, partition, f"{len(sent)}.")
