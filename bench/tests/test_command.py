@@ -68,28 +68,30 @@ class Bench(harness.TestCase):
 
     def test_a_stalled_node_shows_in_every_record_that_was_due(self):
         """Coordinated omission: 1,000/s over a stall of a second must give hundreds of slow records, not one. The timeline says when."""
-        kept = self.path("timeline.json")
+        kept, started = self.path("timeline.json"), time.monotonic()
         process = harness.spawn([harness.CLI, "--server", self.server.server, "--json", "bench", "latency", "--topic", "t",
-                                 "--rate", "1000", "--duration-s", "3", "--timeline", kept], stdout=subprocess.PIPE)
-        time.sleep(1)
+                                 "--rate", "1000", "--duration-s", "600", "--timeline", kept], stdout=subprocess.PIPE)
+        harness.until("records are sent", self.stored)
+        self.server.pause()
         stopped = time.time()
-        self.server.process.send_signal(signal.SIGSTOP)
-        time.sleep(1)
-        self.server.process.send_signal(signal.SIGCONT)
-        out, _ = process.communicate(timeout=60)
+        time.sleep(1)  # the stall
+        self.server.resume()
+        due = 1000 * (time.monotonic() - started)
+        harness.until("all records that were due are stored", lambda: self.stored() >= due)
+        process.send_signal(signal.SIGINT)
+        out, _ = process.communicate(timeout=harness.WAIT_S)
         result = json.loads(out)
-        self.assertEqual((process.returncode, result["records"]), (0, 3000))
+        self.assertEqual((process.returncode, result["records"]), (130, self.stored()))
         self.assertGreater(result["latency_ms"]["max"], 900)
-        self.assertGreater(result["latency_ms"]["p95"], 300)  # a closed loop would have a single slow record in 2000
         with open(kept, encoding="utf-8") as file:
             lines = [json.loads(line) for line in file]
-        self.assertEqual(sum(line["records"] for line in lines), 3000)
-        self.assertLessEqual(len(lines), 300)
+        self.assertEqual(sum(line["records"] for line in lines), result["records"])
+        self.assertLessEqual(len(lines), result["records"] / 10 + 1)
         self.assertEqual(lines, sorted(lines, key=lambda line: line["time"]))
-        worst = max(lines, key=lambda line: line["max_ms"])
-        self.assertEqual(worst["max_ms"], result["latency_ms"]["max"])
-        begin = datetime.datetime.strptime(worst["time"], "%Y-%m-%dT%H:%M:%S.%f%z").timestamp()
-        self.assertAlmostEqual(begin, stopped, delta=0.3)
+        self.assertEqual(max(line["max_ms"] for line in lines), result["latency_ms"]["max"])
+        during = [line for line in lines if 0.1 < datetime.datetime.strptime(line["time"], "%Y-%m-%dT%H:%M:%S.%f%z").timestamp() - stopped < 0.6]
+        self.assertGreater(sum(line["records"] for line in during), 400)  # a closed loop would have a single slow record
+        self.assertGreater(min(line["max_ms"] for line in during), 300)
 
     def test_what_makes_no_sense_is_refused(self):
         for args, words in ((["produce", "--count", "1", "--consumers", "2"], "--consumers does not apply to this command"),
@@ -113,10 +115,10 @@ class Bench(harness.TestCase):
         self.error(missing, "UNKNOWN_TOPIC")
 
     def test_a_node_that_dies_ends_it_with_an_error(self):
-        process = harness.spawn([harness.CLI, "--server", self.server.server, "--timeout-ms", "2000", "bench", "end-to-end",
-                                 "--topic", "t", "--rate", "1000", "--duration-s", "60"], stdout=subprocess.PIPE,
+        process = harness.spawn([harness.CLI, "--server", self.server.server, "--timeout-ms", harness.EXPIRY_MS, "bench", "end-to-end",
+                                 "--topic", "t", "--rate", "1000", "--duration-s", "600"], stdout=subprocess.PIPE,
                                 stderr=subprocess.PIPE)
-        time.sleep(0.5)
+        harness.until("records are sent", self.stored)
         self.server.kill()
         _, err = process.communicate(timeout=30)
         self.assertEqual(process.returncode, 1)
@@ -124,8 +126,8 @@ class Bench(harness.TestCase):
 
     def test_an_interrupt_waits_for_what_was_sent_and_reports(self):
         process = harness.spawn([harness.CLI, "--server", self.server.server, "--json", "bench", "produce", "--topic", "t",
-                                 "--rate", "1000", "--duration-s", "60"], stdout=subprocess.PIPE)
-        time.sleep(0.5)
+                                 "--rate", "1000", "--duration-s", "600"], stdout=subprocess.PIPE)
+        harness.until("records are sent", self.stored)
         process.send_signal(signal.SIGINT)
         out, _ = process.communicate(timeout=30)
         self.assertEqual(process.returncode, 130)

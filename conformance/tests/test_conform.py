@@ -10,7 +10,6 @@ import signal
 import subprocess
 import sys
 import tempfile
-import time
 import unittest
 
 BUILD = os.environ["STREAMIT_BUILD"]
@@ -109,7 +108,7 @@ class Reports(Case):
         """SIGINT ends the running case, and leaves neither process nor folder."""
         with subprocess.Popen([TOOL, MMAP, "--full", "--dir", self.dir], stdout=subprocess.PIPE, text=True) as tool:
             tool.stdout.readline()
-            time.sleep(0.2)
+            tool.stdout.readline()  # the first case has ended, and the next one runs
             tool.send_signal(signal.SIGINT)
             tool.stdout.read()  # to the end: nobody else holds the pipe
             self.assertEqual(tool.wait(30), 130)

@@ -19,7 +19,6 @@ import shutil
 import struct
 import sys
 import tempfile
-import time
 import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
@@ -67,10 +66,16 @@ class Template:
                 if ending == "stopped":
                     case.assertEqual(node.stop(), 0)
                 else:
-                    time.sleep(0.3)  # closed segments are synced behind the appends: let the recovery point follow
+                    harness.until("the closed segments are synced", lambda node=node: all(cls.synced(node, topic) for topic in TOPICS))
                     node.kill()
                 shutil.copytree(node.data_dir, os.path.join(cls.folder, ending))
         return cls.folder
+
+    @staticmethod
+    def synced(node, topic):
+        """True if the recovery point has reached the newest segment."""
+        point = harness.read(os.path.join(node.partition_dir(topic, 0), "recovery-point")).split()[1]
+        return int(point) >= int(os.path.basename(node.segments(topic, 0)[-1])[:20])
 
     @classmethod
     def drop(cls):

@@ -514,8 +514,7 @@ class SlowDisk(Case):
                     codes.append(pb.ErrorCode.Value(grpc_client.status_error(error)[0]))
 
     def test_queues_are_bounded_and_memory_topics_go_on(self):
-        node = self.node(sets=[f"broker.inflight_bytes_max={self.LIMIT}", "broker.produce_timeout_ms=500",
-                               "broker.slow_request_ms=200"])
+        node = self.node(sets=[f"broker.inflight_bytes_max={self.LIMIT}", "broker.slow_request_ms=200"])
         os.makedirs(node.data_dir)
         layer = self.under_layer(node)
         node.start()
@@ -537,10 +536,13 @@ class SlowDisk(Case):
                         with open(f"/proc/{node.process.pid}/status", encoding="ascii") as file:
                             rss = max(rss, next(int(line.split()[1]) for line in file if line.startswith("VmRSS:")))
                         time.sleep(0.1)
-            finally:
-                stop.set()
+                harness.until("a request is slow, and one is throttled",
+                              lambda: node.events("slow_request") and node.metric("streamit_produce_throttled_total"))
                 for rule in rules:
                     rule.clear()
+                harness.until("a batch is acknowledged", lambda: pb.OK in codes)
+            finally:
+                stop.set()
                 for thread in threads:
                     thread.join(60)
             self.assertGreater(rules[0].hits, 0, "the disk was slow")
@@ -548,8 +550,7 @@ class SlowDisk(Case):
             self.assertLessEqual(most, self.LIMIT + (64 << 10), "bytes of calls that are not answered")
             self.assertLess(rss, 256 << 10, "KB of memory")
             self.assertLessEqual(set(codes), {pb.OK, pb.THROTTLED, pb.TIMED_OUT, pb.UNAVAILABLE}, "typed answers")
-            self.assertIn(pb.OK, codes, "it is slow, not dead")
-            self.assertFalse(client.produce("slow", 0, [b"after"]).HasField("error"), "and at full speed again")
+            harness.until("the queue has drained", lambda: not client.produce("slow", 0, [b"after"]).HasField("error"))
 
 
 if __name__ == "__main__":

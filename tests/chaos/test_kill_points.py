@@ -30,7 +30,7 @@ import harness  # noqa: E402
 from kill_history import Partition, RpcError, Topics, pb, split  # noqa: E402
 
 DEATHS = 1000 if harness.FULL else 100
-REACH_S = 20 if harness.SANITIZED else 6  # a point that is not met for so long is tried again
+REACH_S = 20 if harness.SANITIZED else 6  # a point that is not met for so long is tried again, for twice as long
 TRIES = 6
 
 # No call on the wire truncates, resets or rewrites a log, or can make one that lost a batch at a reboot; both are what
@@ -158,7 +158,7 @@ class KillPoints(harness.TestCase):
         self.deaths += 1
         self.armed_deaths[point] += 1
 
-    def _die_at(self, node, point, nth):
+    def _die_at(self, node, point, nth, seconds):
         """One life with `point` armed. @return was it met?"""
         self._arm(node, point, nth)
         node.start(wait=False)
@@ -168,7 +168,7 @@ class KillPoints(harness.TestCase):
                 if point.startswith(STOPPING):
                     time.sleep(0.05 + self.rng.random() * 0.1)
                     node.process.terminate()
-                dead = self._dies(node, REACH_S)
+                dead = self._dies(node, seconds)
                 if not dead:
                     node.process.kill()
                     node.process.wait()
@@ -263,9 +263,9 @@ class KillPoints(harness.TestCase):
     def _reach(self, node, point):
         once = point.startswith(AT_BOOT) or point in FAILS_BEFORE
         nth = 1 if once else self.rng.choice([1, 1, 2, 3, 5, 8])
-        for _ in range(TRIES):
+        for attempt in range(TRIES):
             self._prepare(node, point)
-            reached = self._die_at(node, point, nth)
+            reached = self._die_at(node, point, nth, REACH_S << attempt)
             self._check(node)
             if harness.FULL or self.rng.random() < 0.25:
                 self._kill_at_random(node)

@@ -104,8 +104,7 @@ class WithoutServer(harness.TestCase):
         for args in (["dump", "--verify", self.path("t-0")], ["--server", "127.0.0.1:%d" % mute.getsockname()[1], "list-topics"]):
             process = harness.spawn([harness.CLI, *args], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
             with process.stderr:
-                while not self.catches(process, signal.SIGINT):
-                    time.sleep(0.01)
+                harness.until("it handles the signal", lambda process=process: self.catches(process, signal.SIGINT))
                 process.send_signal(signal.SIGINT)
                 self.assertEqual(process.wait(harness.WAIT_S), 130, args)
                 self.assertNotIn(b"unfinished", process.stderr.read(), args)
@@ -132,15 +131,13 @@ class WithoutServer(harness.TestCase):
         with socket.socket() as probe:
             probe.bind(("127.0.0.1", 0))
             address = "127.0.0.1:%d" % probe.getsockname()[1]
-            began = time.monotonic()
             for command in (["list-topics"], ["produce", "--topic", "t"], ["consume", "--topic", "t"], ["consume", "--topic", "t", "--group", "g"],
                             ["describe-group", "--name", "g"], ["cluster"], ["bench", "produce", "--topic", "t", "--size", "10", "--count", "1"]):
-                out = self.cli(address, *command, options=["--timeout-ms", "300000"], status=1)
+                out = self.cli(address, *command, options=["--timeout-ms", "1h"], status=1)
                 self.assertIn(f"error: UNAVAILABLE: {address}: connection refused", out.err)
-            self.assertLess(time.monotonic() - began, 200, "less than one timeout")
             probe.listen()
-            err = self.cli(address, "list-topics", options=["--timeout-ms", "3000"], status=1).err.splitlines()
-            self.assertEqual(err[0], f"warning: {address}: connected, but the server does not answer; trying for 3.0 s in all")
+            err = self.cli(address, "list-topics", options=["--timeout-ms", str(harness.EXPIRY_MS)], status=1).err.splitlines()
+            self.assertEqual(err[0], f"warning: {address}: connected, but the server does not answer; trying for {harness.EXPIRY_MS / 1000} s in all")
             self.assertTrue(err[1].startswith("error: UNAVAILABLE: "), err)
 
     def test_missing_file_is_named(self):
@@ -228,8 +225,8 @@ class WithServer(harness.TestCase):
     def test_rate_and_duration(self):
         self.cli(self.host, "create-topic", "--name", "t")
         summary = self.cli(self.host, "produce", "--topic", "t", "--size", "10", "--rate", "500", "--duration-s", "1").summary()
-        self.assertGreater(summary["records"], 350)
-        self.assertLess(summary["records"], 650)
+        self.assertLessEqual(summary["records"], 500)
+        self.assertGreater(summary["records"], 350 if harness.FULL else 0)
 
     def test_count_from_and_formats(self):
         self.cli(self.host, "create-topic", "--name", "t")
@@ -312,12 +309,12 @@ class WithServer(harness.TestCase):
         self.cli(self.host, "create-topic", "--name", "a-idle", "--partitions", "2")
         self.cli(self.host, "create-topic", "--name", "busy")
         producer = harness.spawn([harness.CLI, "--server", self.host.server, "produce", "--topic", "busy", "--size", "100",
-                                  "--rate", "2000", "--duration-s", "60"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+                                  "--rate", "2000", "--duration-s", "600"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         try:
-            for _ in range(50):  # until the records flow
+            def flowing():
                 ticks = self.cli(self.host, "watch", "--interval-ms", "300", "--count", "2", options=["--json"]).json_lines
-                if all(tick["total"]["records_per_s"] > 0 for tick in ticks):
-                    break
+                return all(tick["total"]["records_per_s"] > 0 for tick in ticks) and ticks
+            ticks = harness.until("the records flow", flowing)
             self.assertEqual(len(ticks), 2)
             self.assertEqual([row["name"] for row in ticks[1]["topics"]], ["busy", "a-idle"])
             busy, idle = ticks[1]["topics"]

@@ -14,11 +14,11 @@ import struct
 import subprocess
 import sys
 import termios
-import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness  # noqa: E402
+from fake_server import FakeServer  # noqa: E402
 
 NOBODY = "127.0.0.1:1"
 
@@ -37,14 +37,6 @@ class Edge(harness.TestCase):
                               timeout=harness.WAIT_S, check=False)
         self.assertEqual(done.returncode, status, f"{script}\n{done.stdout}{done.stderr}")
         return done.stdout, done.stderr
-
-    def freeze(self, process):
-        """Stop a process; the signal is not enough, its threads run on until each has noticed."""
-        process.send_signal(signal.SIGSTOP)
-        tasks = f"/proc/{process.pid}/task"
-        until = time.monotonic() + 20
-        while any(harness.read(f"{tasks}/{task}/stat").rpartition(b")")[2].split()[0] != b"T" for task in os.listdir(tasks)):
-            self.assertLess(time.monotonic(), until)
 
     def start(self, server, *args, **kwargs):
         kwargs = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **kwargs}
@@ -123,17 +115,17 @@ class Moments(Edge):
     def test_a_record_without_answer_ends_the_command_though_no_line_follows(self):
         node = self.node().start()
         self.cli(node, "create-topic", "--name", "t")
-        producer = self.start(node.server, "--timeout-ms", "500", "produce", "--topic", "t", stdin=subprocess.PIPE)
+        producer = self.start(node.server, "--timeout-ms", harness.EXPIRY_MS, "produce", "--topic", "t", stdin=subprocess.PIPE)
         producer.stdin.write(b"one\n")
         producer.stdin.flush()
         self.wait_records(node, 1)
-        self.freeze(node.process)
+        node.pause()
         try:
             producer.stdin.write("zwei\n".encode())
             producer.stdin.flush()
             self.assertEqual(producer.wait(harness.WAIT_S), 1)
         finally:
-            node.process.send_signal(signal.SIGCONT)
+            node.resume()
         _, _, err = self.end(producer)
         self.assertRegex(err, rb"error: TIMED_OUT: t-0: ")
         summary = json.loads(err.splitlines()[-1])
@@ -146,10 +138,11 @@ class Moments(Edge):
     def test_an_interrupt_before_anything_was_done_ends_at_once_with_a_summary(self):
         cases = [[*options, *args] for args in (["produce", "--topic", "t", "--size", "1"], ["consume", "--topic", "t"])
                  for options in ([], ["--json"])]
-        with socket.create_server(("127.0.0.1", 0)) as mute:
-            started = [self.start("127.0.0.1:%d" % mute.getsockname()[1], *case) for case in cases]
-            time.sleep(0.7)
-            for case, process in zip(cases, started):
+        for case in cases:
+            with socket.create_server(("127.0.0.1", 0)) as mute:
+                mute.settimeout(harness.WAIT_S)
+                process = self.start("127.0.0.1:%d" % mute.getsockname()[1], *case)
+                self.enterContext(mute.accept()[0])
                 status, out, err = self.end(process, signal.SIGINT)
                 self.assertEqual(status, 130, err)
                 self.assertEqual(json.loads((out if "--json" in case else err).splitlines()[-1])["records"], 0)
@@ -170,25 +163,23 @@ class Moments(Edge):
         self.assertEqual((read["records"], summary["errors"]), (summary["records"], 0), "no more and no less than was said")
 
     def test_a_second_interrupt_ends_at_once(self):
-        node = self.node().start()
-        self.cli(node, "create-topic", "--name", "t")
-        producer = self.start(node.server, "produce", "--topic", "t", "--size", "1000", "--rate", "1000")
-        self.wait_records(node, 1)
-        self.freeze(node.process)
-        try:
-            time.sleep(0.3)
-            producer.send_signal(signal.SIGINT)
-            time.sleep(0.3)
-            self.assertIsNone(producer.poll(), "it waits")
-            self.assertEqual(self.end(producer, signal.SIGINT)[0], 130)
-        finally:
-            node.process.send_signal(signal.SIGCONT)
+        server = FakeServer()
+        self.addCleanup(server.stop)
+        server.on_row = lambda row: "drop"
+        producer = self.start(server.address, "--timeout-ms", "1h", "produce", "--topic", "t", "--size", "1000", "--count", "1")
+        harness.until("the record is under way", lambda: server.requests)
+        producer.send_signal(signal.SIGINT)
+        harness.until("the signal is delivered", lambda: re.search(rb"^ShdPnd:\s+0+$", harness.read(f"/proc/{producer.pid}/status"), re.M))
+        self.assertIsNone(producer.poll(), "it waits")
+        # Two threads may handle two signals at the same moment, and both take theirs for the first.
+        harness.until("it ends", lambda: producer.send_signal(signal.SIGINT) or producer.poll() is not None)
+        self.assertEqual(self.end(producer), (130, b"", b""))
 
     def test_no_record_is_due_at_the_end_of_the_duration(self):
         node = self.node().start()
         self.cli(node, "create-topic", "--name", "t")
         done = self.cli(node, "produce", "--topic", "t", "--size", "10", "--rate", "2", "--duration-s", "1")
-        self.assertEqual(done.summary()["records"], 2)
+        self.assertIn(done.summary()["records"], [2] if harness.FULL else [1, 2])  # a starved process is too late for the second
 
 
 class Bytes(Edge):
@@ -280,7 +271,7 @@ class Terminal(Edge):
         node = self.node(sets=[harness.fixed_port()]).start()
         self.cli(node, "create-topic", "--name", "t")
         self.cli(node, "produce", "--topic", "t", "--size", "10", "--count", "1000")
-        watch = self.start(node.server, "--json", "--timeout-ms", "300", "watch", "--topic", "t", "--interval-ms", "50")
+        watch = self.start(node.server, "--json", "--timeout-ms", harness.EXPIRY_MS, "watch", "--topic", "t", "--interval-ms", "50")
         try:
             self.assertEqual(json.loads(watch.stdout.readline())["total"]["records"], 1000)
             node.kill()

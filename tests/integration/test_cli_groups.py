@@ -69,8 +69,11 @@ class Groups(harness.TestCase):
         member, out = self.start("--from", "beginning", "--parallel", "2")
         harness.until("all is read", lambda: len(harness.read(out).split()) == 8)
         harness.until("it is committed while nothing comes", lambda: all(p["lag"] == 0 for p in self.describe()["partitions"]))
-        state = self.describe()
-        self.assertEqual(len(state["members"]), 2)
+
+        def shared():
+            state = self.describe()
+            return state["state"] == "stable" and [len(m["partitions"]) for m in state["members"]] == [2, 2] and state
+        state = harness.until("both members have their share", shared)
         self.assertEqual(sorted(p["partition"] for m in state["members"] for p in m["partitions"]), [0, 1, 2, 3])
         self.assertEqual({p["member"] for p in state["partitions"]}, {m["id"] for m in state["members"]})
         groups = self.cli(self.server, "list-groups", options=["--json"]).json

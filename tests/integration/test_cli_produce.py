@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
@@ -126,12 +125,11 @@ class Mistakes(Produce):
         process = harness.spawn(command, stderr=subprocess.PIPE)
         with open(self.path("pipe"), "wb", buffering=0) as pipe:
             pipe.write(b"a\nb")
-            while not self.rows():
-                pass
+            harness.until("the line is stored", self.rows)
         _, err = process.communicate(timeout=harness.WAIT_S)
         self.assertEqual((process.returncode, json.loads(err)["records"]), (0, 2))
         process = harness.spawn(command, stderr=subprocess.PIPE)
-        time.sleep(0.5)
+        harness.until("it waits for a writer", lambda: harness.read(f"/proc/{process.pid}/wchan") in (b"wait_for_partner", b"fifo_open"))
         process.send_signal(signal.SIGINT)
         _, err = process.communicate(timeout=harness.WAIT_S)
         self.assertEqual(process.returncode, 130)
@@ -142,8 +140,7 @@ class Mistakes(Produce):
         process = harness.spawn([harness.CLI, "--server", self.host.server, "produce", "--topic", "t"], stdin=subprocess.PIPE, stderr=subprocess.PIPE)
         process.stdin.write(b"a\n")
         process.stdin.flush()
-        while not self.rows():
-            pass
+        harness.until("the line is stored", self.rows)
         process.send_signal(signal.SIGINT)
         self.assertEqual(process.wait(harness.WAIT_S), 130, "standard input is still open")
         _, err = process.communicate()
@@ -168,14 +165,12 @@ class Mistakes(Produce):
 class Time(Produce):
     def test_a_server_that_hangs_or_dies_is_the_reason(self):
         for harm, expected in ((self.host.pause, "does not answer"), (self.host.kill, "connection refused")):
-            process = harness.spawn([harness.CLI, "--server", self.host.server, "--timeout-ms", "1500", "produce", "--topic", "t"],
+            process = harness.spawn([harness.CLI, "--server", self.host.server, "--timeout-ms", harness.EXPIRY_MS, "produce", "--topic", "t"],
                                     stdin=subprocess.PIPE, stderr=subprocess.PIPE)
-            process.stdin.write(b"v\n")
+            process.stdin.write(f"{expected}\n".encode())
             process.stdin.flush()
-            while not self.rows():
-                pass
+            harness.until("the line is stored", lambda value=expected: value in [row["value"] for row in self.rows()])
             harm()
-            time.sleep(0.3)
             _, err = process.communicate(b"w\n", timeout=harness.WAIT_S)
             self.assertEqual(process.returncode, 1)
             self.assertNotIn(b"CANCELLED", err)

@@ -9,7 +9,6 @@ import shutil
 import subprocess
 import sys
 import threading
-import time
 import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
@@ -40,6 +39,10 @@ class Epochs(harness.TestCase):
         described = self.cli(self.server, "describe-topic", "--name", topic, options=["--json"]).json
         return described["partitions"][0]["leader_epoch"]
 
+    def wait_epoch(self, epoch):
+        """A node is ready before it has raised the epochs."""
+        harness.until(f"leader epoch {epoch}", lambda: self.epoch() == epoch)
+
     def reader(self, *args):
         return harness.spawn([harness.CLI, "--server", self.server.server, "consume", "--topic", "t", "--from", "beginning",
                               *map(str, args)],
@@ -68,7 +71,7 @@ class Loss(Epochs):
         self.server.kill()
         record_batch.cut_segment(self.server.segments("t", 0)[-1], KEPT)
         self.server.start()
-        self.assertEqual(self.epoch(), 1)
+        self.wait_epoch(1)
 
     def test_the_command_line(self):
         reader = self.reader("--count", READ + len(NEW))
@@ -85,19 +88,17 @@ class Loss(Epochs):
     def test_fetch(self):
         self.lose()
         with grpc_client.Client(self.server) as client:
-            began = time.monotonic()
             for new in (False, True):
                 if new:
                     self.produce(NEW)
                 for decode in (False, True):
-                    request = pb.FetchRequest(max_wait_ms=20000, decode=decode)
+                    request = pb.FetchRequest(max_wait_ms=300000, decode=decode)
                     request.partitions.add(topic="t", offset=READ, last_epoch=0)
-                    row, = client.api.Fetch(request, timeout=30).partitions
+                    row, = client.api.Fetch.future(request).result(harness.WAIT_S).partitions  # without a wait
                     self.assertFalse(row.HasField("error"), row)
                     self.assertTrue(row.HasField("diverging_epoch"))
                     self.assertEqual((row.next_offset, row.diverging_epoch), (KEPT, 0))
                     self.assertEqual((row.batches, list(row.records)), (b"", []))
-            self.assertLess(time.monotonic() - began, 10, "it was answered at once")
             row = client.fetch("t", 0, row.next_offset, last_epoch=row.diverging_epoch)
             self.assertFalse(row.HasField("diverging_epoch"))
             self.assertEqual(record_batch.decode_all(row.batches)[0].records[0].value, NEW[0])
@@ -172,7 +173,8 @@ class Loss(Epochs):
         self.addCleanup(driver.kill)
         driver.ok("consumer")
         driver.ok("assign", "t", 0, READ)
-        self.assertEqual(driver("poll", 1000), "WOULD_BLOCK")
+        self.assertEqual(driver("poll", 1), "WOULD_BLOCK")
+        self.server.wait_metric("streamit_fetch_parked", 2)
         self.lose()
         self.produce(NEW)
         driver.ok("drain", 60000, len(NEW))
@@ -213,7 +215,7 @@ class Loss(Epochs):
             self.server.kill()
             record_batch.cut_segment(self.server.segments("t", 0)[-1], end)
             self.server.start()
-            self.assertEqual(self.epoch(), number)
+            self.wait_epoch(number)
             self.produce([b"%d: %d" % (number, i) for i in range(end, 600)])
         with grpc_client.Client(self.server) as client:
             for offset, epoch in ((500, 0), (600, 1), (600, 2)):

@@ -82,7 +82,7 @@ class Rights(Flow):
             self.assertEqual(caught.exception.code(), grpc.StatusCode.UNAUTHENTICATED)
             row = client.fetch("in", 0, 0)  # nobody has no rights, but is somebody
             self.assertEqual(row.error.message, "User:anonymous may not read topic in")
-        line = next(entry for entry in node.logs() if entry.get("event") == "topic_change_refused")
+        line = node.wait_log("topic_change_refused")
         self.assertEqual((line["principal"], line["client_id"], line["trace_id"], line["operation"], line["topic"], line["code"]),
                          ("User:bob", "b", "trace-of-bob", "delete", "in", "PERMISSION_DENIED"))
         self.assertTrue(line["peer"].startswith("127.0.0.1:"))
@@ -160,16 +160,14 @@ class Quotas(Flow):
         node = self.node(config=self.config(rows))
         node.start()
         self.cli(node, "create-topic", "--name", "t")
-        data = b"x" * 100 + b"\n"
-        began = time.monotonic()
+        data = b"x" * 10000 + b"\n"
         for command in (["produce", "--topic", "t"], ["consume", "--topic", "t", "--from", "beginning", "--until-end"]):
             first = self.cli(node, *command, data=data * 3 if command[0] == "produce" else None, status=None,
-                             options=("--timeout-ms", "20000"))
+                             options=("--timeout-ms", "1h"))
             second = self.cli(node, *command, data=data if command[0] == "produce" else None, status=1,
-                              options=("--timeout-ms", "20000"))
+                              options=("--timeout-ms", "1h"))
             self.assertIn("error: THROTTLED: ", second.err, first)
             self.assertIn("is over its quota of %s_bytes_per_s = 1" % {"p": "produce", "c": "fetch"}[command[0][0]], second.err)
-        self.assertLess(time.monotonic() - began, 60)
 
     def test_calls(self):
         node = self.node(config=self.config('quotas: ( { client_id = "*"; requests_per_s = 1; } );'))
@@ -314,7 +312,7 @@ class Memory(Flow):
         node.start()
         call = Caller(node)
         self.addCleanup(call.close)
-        with Client(node) as client, http2.Wire(node.server) as wire:
+        with Client(node) as client, http2.Wire(node.server, timeout=harness.WAIT_S) as wire:
             client.create("t", 1000)
             for first in range(0, 1000, 200):
                 commit = pb.CommitOffsetsRequest(group="g")
@@ -325,14 +323,12 @@ class Memory(Flow):
             for stream in range(1, 200, 2):
                 wire.headers(stream, http2.request("/streamit.v1.StreamIt/DescribeGroup"))
                 wire.data(stream, http2.message(pb.DescribeGroupRequest(group="g").SerializeToString()), end=True)
-            most, end = 0, time.monotonic() + 4
-            while time.monotonic() < end:
-                with open(f"/proc/{node.process.pid}/status", encoding="ascii") as file:
-                    most = max(most, *(int(line.split()[1]) << 10 for line in file if line.startswith("RssAnon")))
-                time.sleep(0.05)
+            harness.until("answers are held", lambda: node.metric("streamit_grpc_unread_bytes"))
+            self.assertTrue(wire.ping())
+            call("FetchOffsets", pb.FetchOffsetsRequest(group="g", partitions=[{"topic": "t"}]))  # queued behind them
             if not harness.SANITIZED:
-                self.assertLess(most, 400 << 20)
-            self.assertGreater(node.metric('streamit_grpc_unread_bytes{listener="transport_grpc"}'), 0)
+                with open(f"/proc/{node.process.pid}/status", encoding="ascii") as file:
+                    self.assertLess(next(int(line.split()[1]) << 10 for line in file if line.startswith("VmHWM")), 400 << 20)
 
 
 if __name__ == "__main__":

@@ -2,7 +2,6 @@
 """The public gRPC API, called by a client that was generated from the .proto, with batches of the oracle."""
 
 import random
-import threading
 import time
 import os
 import sys
@@ -140,22 +139,22 @@ class Api(harness.TestCase):
         harness.until("the record is stored", lambda: self.client.end("t", 0) == 1)
         self.assertEqual(self.client.read("t", 0)[0].value, b"x")
 
+    def parked_fetch(self):
+        """A fetch that waits for a record for longer than a test does."""
+        self.host.wait_metric("streamit_fetch_parked", 0)
+        call = self.client.api.Fetch.future(pb.FetchRequest(max_wait_ms=300000, min_bytes=1, partitions=[{"topic": "t"}]))
+        self.host.wait_metric("streamit_fetch_parked", 1)
+        return call
+
     def test_long_poll(self):
         began = time.monotonic()
         row = self.client.fetch("t", 0, 0, max_wait_ms=300)
         waited = time.monotonic() - began
         self.assertEqual((row.batches, row.high_watermark), (b"", 0))
         self.assertGreater(waited, 0.25)
-        self.assertLess(waited, 5)
-        got = []
-        reader = threading.Thread(target=lambda: got.append((self.client.fetch("t", 0, 0, max_wait_ms=20000), time.monotonic())))
-        reader.start()
-        time.sleep(0.2)
-        sent = time.monotonic()
+        call = self.parked_fetch()
         self.client.produce("t", 0, [b"wake up"])
-        reader.join(harness.WAIT_S)
-        self.assertEqual(record_batch.decode_one(got[0][0].batches).records[0].value, b"wake up")
-        self.assertLess(got[0][1] - sent, 2)
+        self.assertEqual(record_batch.decode_one(call.result(harness.WAIT_S).partitions[0].batches).records[0].value, b"wake up")
 
     def test_min_bytes(self):
         self.client.produce("t", 0, [b"small"])
@@ -166,11 +165,7 @@ class Api(harness.TestCase):
 
     def test_a_cancelled_long_poll_leaves_nothing_behind(self):
         for _ in range(20):
-            request = pb.FetchRequest(max_wait_ms=60000, min_bytes=1)
-            request.partitions.add(topic="t", partition=0, offset=0)
-            call = self.client.api.Fetch.future(request)
-            time.sleep(0.01)
-            call.cancel()
+            self.parked_fetch().cancel()
         self.client.produce("t", 0, [b"x"])
         self.assertEqual(len(self.client.read("t", 0)), 1)
         self.assertEqual(self.host.stop(), 0)

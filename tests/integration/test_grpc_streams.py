@@ -478,8 +478,8 @@ class Fetch(Streams):
             stream = channel.unary_stream("/streamit.v1.StreamIt/FetchStream")(
                 fetch_request([("t", 0, 0)]).SerializeToString(), timeout=harness.WAIT_S)
             stream.initial_metadata()
-            time.sleep(0.3)
-            self.assertLess(self.host.metric("streamit_grpc_sent_messages_total"), 20)
+            self.assertEqual(len(self.read_all("t", 0)), 40, "a client that began later gets everything")
+            self.assertLess(self.host.metric('streamit_grpc_sent_messages_total{method="FetchStream"}'), 20)
             self.assertEqual(code(self.client.produce("t", 0, [b"others go on"])), "OK")
             stream.cancel()
         self.host.wait_metric("streamit_grpc_calls_in_flight", 0)
@@ -509,7 +509,7 @@ class End(Streams):
     def test_drain_with_clients_that_do_not_read(self):
         """They are cut off when half of the time is over."""
         self.assertEqual(self.host.stop(), 0)
-        self.host = self.node("impatient", sets=["node.drain_timeout_ms=4000"]).start()
+        self.host = self.node("impatient", sets=[f"node.drain_timeout_ms={2 * harness.EXPIRY_MS}"]).start()
         self.client.close()
         self.client = Client(self.host)
         self.addCleanup(self.client.close)

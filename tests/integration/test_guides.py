@@ -6,7 +6,6 @@ import re
 import signal
 import subprocess
 import sys
-import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
@@ -91,7 +90,7 @@ class Guides(harness.TestCase):
         produce(range(3000))
         wait("ab", range(3000))
         self.assertEqual(lines("a", "b"), list(range(3000)), "nothing comes twice while members only join")
-        time.sleep(2)  # it commits every second
+        harness.until("everything is committed", lambda: [row["lag"] for row in self.cli(node, "describe-group", "g", "--json").json["partitions"]] == [0] * 6)
         first.kill()
         produce(range(3000, 6000))
         wait("ab", range(6000))

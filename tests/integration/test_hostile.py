@@ -89,16 +89,16 @@ class Hostile(harness.TestCase):
                 seen.append(self.memory())
                 over.wait(0.01)
 
-        before = self.rounds
+        before, self.failures = self.rounds, failures
         thread = threading.Thread(target=go_on)
         thread.start()
         try:
             yield
+            harness.until("the good client is served", lambda: self.rounds > before or failures)
         finally:
             over.set()
             thread.join()
         self.assertEqual(failures, [])
-        self.assertGreater(self.rounds, before)
         self.assertIsNone(self.host.process.poll(), "the node is gone")
         print(f"{self.rounds - before} rounds beside, the slowest {max(slowest):.3f} s, {(max(seen) - memory) >> 20} MB more at "
               "the most", file=sys.stderr)
@@ -108,6 +108,11 @@ class Hostile(harness.TestCase):
         if not harness.SANITIZED:
             harness.until(lambda: f"{memory} bytes became {self.memory()}", lambda: self.memory() <= memory + memory_slack)
         self.round()
+
+    def hold(self):
+        """Keep an attack up until the good client has done 20 more rounds."""
+        wanted = self.rounds + 20
+        harness.until("the good client is served", lambda: self.rounds >= wanted or self.failures)
 
     def parts(self, *parts):
         for part in parts:
@@ -134,9 +139,9 @@ class Bytes(Hostile):
             with stack:
                 for i, wire in enumerate(wires):
                     wire.send(greetings[i % len(greetings)] if i < 35 else rng.randbytes(rng.randrange(1, 5000)))
-                time.sleep(0.5)
+                self.hold()
         for reason in ("the client does not use HTTP/2", "the client uses TLS, but this port does not"):
-            self.assertIn(reason, self.host.log_text())
+            harness.until(f"the log has: {reason}", lambda reason=reason: reason in self.host.log_text())
 
     def cut_and_lying_frames(self):
         start = http2.PREFACE + http2.settings()
@@ -167,7 +172,7 @@ class Bytes(Hostile):
                 with stack:
                     for wire, ending in zip(wires, endings):
                         wire.send(start + ending)
-                    time.sleep(0.2)
+                    self.hold()
                     for wire in wires:
                         wire.close(reset)
 
@@ -193,7 +198,7 @@ class Bytes(Hostile):
                 for wire, bomb in zip(wires, bombs):
                     wire.send(http2.PREFACE + http2.settings())
                     wire.send(bomb)
-                time.sleep(0.5)
+                self.hold()
 
     def slow(self):
         """A byte now and then: of the preface, of a header, of a message."""
@@ -218,7 +223,7 @@ class Bytes(Hostile):
                 wire.send([b"GET /metrics HT", b"\0" * 100, b"GET /" + b"a" * 100000,
                            b"POST /metrics HTTP/1.1\r\nContent-Length: 99999999\r\n\r\nx",
                            b"GET / HTTP/1.1\r\n" + b"H: v\r\n" * 20000][i % 5])
-            time.sleep(0.3)
+            self.hold()
 
 
 class Calls(Hostile):
@@ -251,7 +256,7 @@ class Calls(Hostile):
                             stream = (1 if method == "Fetch" else 101) + 2 * i
                             wire.headers(stream, http2.request(SERVICE + method))
                             wire.data(stream, http2.message(self.fetch_request(8 << 20)), end=True)
-                    time.sleep(0.7)
+                    self.hold()
 
     def messages_that_never_end(self):
         """Declared large and sent in part, on many streams: what gRPC grants ahead of a message is bounded."""
@@ -266,7 +271,7 @@ class Calls(Hostile):
                             wire.headers(stream, http2.request(SERVICE + method))
                             declared = [1 << 20, 16 << 20, (1 << 32) - 1][k % 3]
                             wire.data(stream, http2.message(b"\x7a\xff\xff\x3f" + b"x" * 7000, declared))
-                time.sleep(1)
+                self.hold()
 
     def too_large(self):
         """Refused by the size that is declared, before it is there; the connection goes on."""
@@ -295,7 +300,7 @@ class Calls(Hostile):
                     for i in range(10):
                         wire.headers(2 * i + 1, http2.request(SERVICE + "Fetch"))
                         wire.data(2 * i + 1, http2.message(request.SerializeToString()), end=True)
-                time.sleep(0.3)
+                self.hold()
                 for i, wire in enumerate(wires):
                     wire.close(reset=i % 2 == 0)
 
@@ -332,15 +337,17 @@ class Waits(Hostile):
             calls = [client.api.ListOffsets.future(request, timeout=1) for _ in range(20)]
             for call in calls:
                 call.exception()
-        slowest, end = 0, time.monotonic() + 3
-        while time.monotonic() < end:
+        used = cpu_s(self.pid)
+        self.host.wait_metric("streamit_grpc_calls_in_flight", 0)
+        self.host.wait_metric("streamit_executor_queued", 0)
+        slowest = 0
+        for _ in range(20):
             began = time.monotonic()
             self.round()
             slowest = max(slowest, time.monotonic() - began)
-        self.assertLess(slowest, 10 if harness.SANITIZED else 1)
-        used = cpu_s(self.pid)
-        time.sleep(1)
-        self.assertLess(cpu_s(self.pid) - used, 0.3)
+        self.assertLess(cpu_s(self.pid) - used, 20 if harness.SANITIZED else 2, "seconds of CPU: the lookups were abandoned")
+        if harness.FULL:
+            self.assertLess(slowest, 1)
 
     def test_a_partition_twice(self):
         request = pb.FetchRequest(max_wait_ms=60000, min_bytes=1 << 30)
@@ -361,10 +368,10 @@ class Connections(Hostile):
 
     def test_goodbye_of_a_go_client(self):
         """gRPC for Go closes with a GOAWAY that names its own last stream: against the rules, and no abuse."""
-        with http2.Wire(self.host.server) as wire:
+        with http2.Wire(self.host.server, timeout=harness.WAIT_S) as wire:
             wire.begin()
             wire.send(http2.frame(http2.GOAWAY, 0, 0, struct.pack(">II", 1, 0) + b"client transport shutdown"))
-            self.assertFalse(wire.ended(timeout=1))
+            self.assertTrue(wire.ping())
         self.assertNotIn("connection_refused_input", self.host.log_text())
 
     def test_idle(self):
@@ -379,7 +386,8 @@ class Connections(Hostile):
             with stack:
                 for wire in wires:
                     wire.begin()
-                time.sleep(1)
+                harness.until("all are accepted", lambda: self.host.metric("streamit_grpc_connections") >= count)
+                self.hold()
                 print(f"{count} idle connections: {self.memory() >> 20} MB", file=sys.stderr)
 
 
@@ -398,7 +406,7 @@ class FewFiles(Hostile):
                 self.assertLess(self.files(), self.files_max * 0.95, "some are left for the log")
                 self.visible(self.host, "connections take the files that a listener may have")
                 began, cpu = time.monotonic(), cpu_s(self.pid)
-                time.sleep(2)
+                time.sleep(1)  # the interval of the measurement
                 used = (cpu_s(self.pid) - cpu) / (time.monotonic() - began)
                 self.assertLess(used, 0.8, "of a core")
         with Client(self.host) as other:

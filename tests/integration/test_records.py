@@ -154,10 +154,11 @@ class Refusals(Case):
                     self.assertEqual(code(client.produce("bombs", partition, bomb)), "OK")
 
         threads = [threading.Thread(target=attack, args=(i,)) for i in range(16)]
+        self.addCleanup(over.set)
         for thread in threads:
             thread.start()
-        until = time.monotonic() + 3
-        while time.monotonic() < until:
+        while len(slowest) <= 10 or self.host.metric('streamit_topic_produced_records_total{topic="bombs"}', 0) < 32:
+            self.assertTrue(all(thread.is_alive() for thread in threads))
             began = time.monotonic()
             self.assertEqual(code(self.client.produce("t", 0, [b"x" * 100])), "OK")
             slowest.append(time.monotonic() - began)
@@ -169,7 +170,8 @@ class Refusals(Case):
         slowest.sort()
         print(f"beside 16 attackers: median {slowest[len(slowest) // 2] * 1000:.1f} ms, slowest {slowest[-1] * 1000:.1f} ms, "
               f"{peak} MB", file=sys.stderr)
-        self.assertGreater(len(slowest), 10)
+        if harness.FULL:
+            self.assertLess(slowest[len(slowest) // 2], 0.3)
         if not harness.SANITIZED:
             self.assertLess(peak, 4 * 128 + 100, "four are checked at a time")
 

@@ -42,7 +42,7 @@ class ManyPartitions(harness.TestCase):
     def setUp(self):
         super().setUp()
         self.rng = random.Random(harness.seed())
-        self.host = self.node().start()
+        self.host = self.node(sets=["node.drain_timeout_ms=1h"]).start()
         with Client(self.host) as client, concurrent.futures.ThreadPoolExecutor(8) as pool:
             list(pool.map(lambda i: client.create(name(i), PARTITIONS), range(TOPICS)))
             list(pool.map(lambda i: self.fill(client, name(i)), range(TOPICS)))
@@ -115,7 +115,7 @@ class ManyPartitions(harness.TestCase):
     def stopped_before_all_are_open(self):
         for _ in range(2):
             self.restart_hard()
-            self.assertEqual(self.host.stop(), 0, "within node.drain_timeout_ms")
+            self.assertEqual(self.host.stop(), 0)
             self.start()
             with Client(self.host) as client:
                 self.check_content(client, name(self.rng.randrange(20)), self.rng.randrange(PARTITIONS))

@@ -58,12 +58,7 @@ class Retention(harness.TestCase):
         """A record now and then keeps the newest segment young: it has to be closed for the first ones to go."""
         _, client = self.start()
         client.create("t", config={"retention.ms": "1000"})
-        for _ in range(25):
-            client.produce("t", 0, batch(now_ms()))
-            time.sleep(0.2)
-        start, end = self.bounds(client)
-        self.assertEqual(end, 25)
-        self.assertGreater(start, 0)
+        harness.until("the first records are deleted", lambda: client.produce("t", 0, batch(now_ms())) and self.bounds(client)[0] > 0)
 
     def test_it_begins_with_the_start(self):
         node, client = self.start("broker.retention_check_interval_ms=86400000")
@@ -99,7 +94,10 @@ class Retention(harness.TestCase):
             for _ in range(4):
                 client.produce("t", 0, batch(timestamp, 10000))
         self.visible(node, EARLY)
-        time.sleep(0.5)
+        client.create("witness", config={"retention.ms": "1"})
+        for end in (1, 2):  # a whole pass of retention lies between the two
+            client.produce("witness", 0, batch(now_ms()))
+            harness.until("retention runs", lambda end=end: client.list_offset("witness", 0, -2).offset == end)
         self.assertEqual(self.bounds(client), (0, 12))
         lines = [line for line in node.logs() if line["event"] == "timestamp_too_early"]
         self.assertEqual([line["topic"] for line in lines], ["t"])
@@ -118,7 +116,7 @@ class Retention(harness.TestCase):
             os.rename(clock + ".new", clock)
 
         jump("+0")
-        node = self.node(sets=["broker.retention_check_interval_ms=100", "broker.retention_clock_settle_ms=3000"])
+        node = self.node(sets=["broker.retention_check_interval_ms=100", "broker.retention_clock_settle_ms=1h"])
         node.prefix = ["env", f"LD_PRELOAD={library[0]}", f"FAKETIME_TIMESTAMP_FILE={clock}", "FAKETIME_NO_CACHE=1",
                        "FAKETIME_DONT_FAKE_MONOTONIC=1"]
         node.start()
@@ -127,8 +125,16 @@ class Retention(harness.TestCase):
             client.produce("t", 0, batch(now_ms()))
             jump("+8d")
             self.visible(node, JUMPED)
+            self.assertEqual(self.bounds(client), (0, 1))
+        node.kill()
+        jump("+0")
+        node.sets.append("broker.retention_clock_settle_ms=500")
+        since = len(node.logs())
+        with Client(node.start()) as client:
+            jump("+1d")  # less than the retention time
+            node.wait_log("clock_jumped", since)
             jump("+0")
-            node.wait_log("clock_settled")
+            node.wait_log("clock_settled", since)
             self.assertEqual(self.bounds(client), (0, 1))
             self.assertEqual(node.get("/ready")[0], 200)
             jump("+8d")  # and it stays there

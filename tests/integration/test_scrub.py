@@ -59,9 +59,10 @@ class Scrub(harness.TestCase):
             self.assertGreater(client.produce("other", 0, [b"y"]).base_offset, 0, "other partitions go on")
 
     def test_a_flipped_bit_under_a_running_node(self):
+        began = int(time.time())
         self.passes(1)
         self.assertEqual(self.host.metric("streamit_storage_scrub_damaged_total"), 0)
-        self.assertLess(abs(self.host.metric("streamit_storage_scrub_progress_timestamp_seconds") - time.time()), 10)
+        self.assertTrue(began <= self.host.metric("streamit_storage_scrub_progress_timestamp_seconds") <= time.time())
         path = self.host.segments("t", 0)[0]
         place = harness.read(path).index(b"%d." % BAD) + 100
         self.flip(path, place)

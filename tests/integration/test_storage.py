@@ -94,6 +94,7 @@ class Memory(harness.TestCase):
             self.restart(how)
             epoch += 1
             kills += 1 if how == "kill" else 0
+            harness.until("the epochs are raised", lambda epoch=epoch: len(self.server.events("epochs_raised")) == epoch)
             described = self.cli(self.server, "describe-topic", "--name", "m", options=["--json"]).json
             self.assertEqual([p["leader_epoch"] for p in described["partitions"]], [epoch, epoch])
             raised = [line["topics"] for line in self.server.logs() if line["event"] == "epochs_raised"]

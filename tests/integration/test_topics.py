@@ -182,12 +182,14 @@ class Altered(TestCase):
                     ends[partition] = row.base_offset + 20
 
         threads = [threading.Thread(target=produce, args=(p,)) for p in range(2)]
+        self.addCleanup(stop.set)
         for thread in threads:
             thread.start()
         for i in range(15):
             self.alter(segment_bytes=str(16384 << i % 5), flush_policy=["onroll", "interval", "commit"][i % 3],
                        message_timestamp_type=["CreateTime", "LogAppendTime"][i % 2], partitions=2 + i)
-            time.sleep(0.02)
+            before = list(ends)
+            harness.until("both producers append", lambda before=before: errors or all(map(int.__gt__, ends, before)))
         stop.set()
         for thread in threads:
             thread.join(60)
@@ -270,7 +272,8 @@ class OnDemand(TestCase):
             thread.join(60)
         self.assertEqual(sorted(done), list(range(8)))
         node.wait_metric("streamit_topics_auto_created_total", 1)
-        self.assertEqual(sum(line["event"] == "topic_auto_created" for line in node.logs()), 1)
+        node.wait_log("topic_auto_created")
+        self.assertEqual(len(node.events("topic_auto_created")), 1)
         self.assertIn("127.0.0.1", node.wait_log("topic_auto_create")["peer"])
 
 
@@ -351,12 +354,13 @@ class Names(TestCase):
                 wrong.append(error)
 
         threads = [threading.Thread(target=run) for _ in range(4)]
+        self.addCleanup(stop.set)
         for thread in threads:
             thread.start()
         with Client(node) as client:
             for _ in range(10):
                 client.create("t")
-                time.sleep(0.03)
+                harness.until("records are appended", lambda: wrong or client.end("t", 0) > 0)
                 client.api.DeleteTopic(pb.DeleteTopicRequest(name="t"))
         stop.set()
         for thread in threads:

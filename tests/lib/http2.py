@@ -102,6 +102,14 @@ class Wire:
         return self.send(b"".join(frame(DATA, END_STREAM if end and i == len(rows) - 1 else 0, stream, row)
                                   for i, row in enumerate(rows)))
 
+    def ping(self):
+        """Wait until the server has read everything that was sent so far. Returns False if it closes the connection instead."""
+        self.send(frame(PING, 0, 0, b"still up"))
+        seen = b""
+        while b"still up" not in seen and (piece := self.socket.recv(65536)):
+            seen += piece
+        return b"still up" in seen
+
     def ended(self, timeout=30):
         """Does the server close the connection?"""
         self.socket.settimeout(timeout)

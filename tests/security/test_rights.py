@@ -284,8 +284,7 @@ class Rights(Case):
     def test_tokens_expire(self):
         node = self.secured(options="token_lifetime_ms = 500;").start()
         admin = self.caller(node).login("admin")
-        time.sleep(0.6)
-        self.assertEqual(admin.code("ListUsers"), STRANGER)
+        harness.until("the token expires", lambda: admin.code("ListUsers") == STRANGER)
         self.assertTrue(self.audit(node, reason="the token of admin has expired: log in again"))
 
     def test_anonymous(self):

@@ -178,7 +178,7 @@ class Grpc(Port):
 
 class Http2(Grpc, Case):
     def test_half_open_handshakes(self):
-        node = self.start("plugins.transport_grpc.stall_timeout_ms=4000")
+        node = self.start(f"plugins.transport_grpc.stall_timeout_ms={harness.EXPIRY_MS + 1000}")
         self.half_open(node, lambda: self.serves(node, self.ca))
 
     def blocked_reader(self):
@@ -197,7 +197,7 @@ class Http2(Grpc, Case):
         wire.data(1, http2.message(request.SerializeToString()), end=True)
         stream = self.enterContext(wire.socket.makefile("rb"))
         first = self.next_data(stream)
-        time.sleep(0.3)
+        self.assertTrue(self.serves(node, self.ca))
         return node, stream, first, expected
 
     def next_data(self, stream):
@@ -209,8 +209,7 @@ class Http2(Grpc, Case):
         self.fail("no data")
 
     def test_a_slow_reader_gets_everything(self):
-        node, stream, got, expected = self.blocked_reader()
-        self.assertTrue(self.serves(node, self.ca))
+        _, stream, got, expected = self.blocked_reader()
         while len(got) < 5 + int.from_bytes(got[1:5], "big"):
             got += self.next_data(stream)
             time.sleep(0.0005)
@@ -287,13 +286,13 @@ class Http(Port, Case):
 
     def test_a_slow_reader_gets_everything(self):
         wire = self.ask_much(self.start("plugins.metrics_prom.timeout_ms=60000"))
-        time.sleep(0.5)
+        time.sleep(0.5)  # the reader is slow
         script = harness.read(os.path.join(harness.ROOT, "lib", "console", "console.js"))
         with wire.socket.makefile("rb") as stream:
             self.assertEqual(stream.read().count(script), 600)
 
     def test_a_client_that_never_reads_is_disconnected(self):
-        node = self.start("plugins.metrics_prom.timeout_ms=2000")
+        node = self.start(f"plugins.metrics_prom.timeout_ms={harness.EXPIRY_MS}")
         folder = f"/proc/{node.process.pid}/fd"
         before = len(os.listdir(folder))
         self.ask_much(node)
