@@ -5,6 +5,7 @@
 #include <string.h>
 #include <time.h>
 
+#include "kernel/services/executor.h"
 #include "lib/base/units.h"
 
 /* ---- the broker ---------------------------------------------------------------------------------
@@ -31,6 +32,25 @@ void fix_conf_defaults(struct brk_conf *conf)
     }
 }
 
+static _Atomic uint64_t stopped_us; /* 0: the clock runs */
+
+static uint64_t clock_read(void *ctx, int clock_id)
+{
+    uint64_t stopped = atomic_load(&stopped_us);
+    (void)ctx;
+    return clock_id == STI_CLOCK_MONOTONIC && stopped != 0 ? stopped : krn_clock_us(clock_id);
+}
+
+void fix_clock_stop(void)
+{
+    atomic_store(&stopped_us, krn_clock_us(STI_CLOCK_MONOTONIC));
+}
+
+void fix_clock_resume(void)
+{
+    atomic_store(&stopped_us, 0);
+}
+
 struct fixture *fix_new_on(const struct sti_host *host)
 {
     struct fixture *fix = calloc(1, sizeof *fix);
@@ -52,6 +72,8 @@ struct fixture *fix_new(void)
     struct test_host *th = test_host_new("/nonexistent", 4);
     struct fixture *fix = fix_new_on(test_host_for(th, "broker"));
     fix->th = th;
+    fix->host.clock_us = clock_read;
+    fix_clock_resume();
     return fix;
 }
 

@@ -124,6 +124,9 @@ void fetch_wait(struct fetch_call *f);
 void fetch_fini(struct fetch_call *f);
 /* Wait until so many fetches are parked. */
 void fix_wait_parked(struct fixture *fix, uint64_t count);
+/* Stop the broker's monotonic clock, so that no timeout expires until the test resumes it. */
+void fix_clock_stop(void);
+void fix_clock_resume(void);
 /* Wait until a metric has this value. */
 void fix_wait_metric(struct fixture *fix, const char *name, uint64_t value);
 /* Wait until no partition is being opened or closed. */

@@ -186,8 +186,10 @@ static void test_timeout_while_queued_and_appending(void **state)
     produce_init(&appending, STI_ACKS_LEADER);
     produce_add(&appending, "t", 0, 1, 10, 0);
     appending.call.timeout_ms = 1;
+    fix_clock_stop();
     produce_send(fix, &appending);
     fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fix_clock_resume();
     produce_init(&queued, STI_ACKS_LEADER);
     produce_add(&queued, "t", 0, 1, 10, 0);
     queued.call.timeout_ms = 2;
@@ -215,8 +217,10 @@ static void test_timeout_while_appending_for_a_quorum(void **state)
     produce_init(&p, STI_ACKS_QUORUM);
     produce_add(&p, "t", 0, 1, 10, 0);
     p.call.timeout_ms = 1;
+    fix_clock_stop();
     produce_send(fix, &p);
     fs_wait(fix->fs, &fix->fs->appends_held, 1);
+    fix_clock_resume();
     produce_init(&queued, STI_ACKS_QUORUM);
     produce_add(&queued, "t", 0, 1, 10, 0);
     queued.call.timeout_ms = 20; /* so the time of the first is over, too */
@@ -238,7 +242,10 @@ static void test_timeout_while_waiting(void **state)
     produce_init(&p, STI_ACKS_QUORUM);
     produce_add(&p, "t", 0, 1, 10, 0);
     p.call.timeout_ms = 1;
+    fix_clock_stop();
     produce_send(fix, &p);
+    fix_wait_metric(fix, "streamit_produce_acks_waiting", 1);
+    fix_clock_resume();
     produce_wait(&p);
     assert_true((p.rows[0].err.traits & STI_TRAIT_INDEFINITE) != 0);
     ends(&p, STI_E_TIMED_OUT);

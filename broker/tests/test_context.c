@@ -88,6 +88,7 @@ static void test_deadline_bounds_waits(void **state)
     struct fixture *fix = with_topic(state);
     struct sti_request r = from(1);
     FAKE_SET(fix->fr, hold, true);
+    fix_clock_stop();
     r.deadline_us = sti_now_us(&fix->host) + 30000;
     struct produce_call p;
     produce_init(&p, STI_ACKS_QUORUM);
@@ -95,15 +96,20 @@ static void test_deadline_bounds_waits(void **state)
     p.call.timeout_ms = 3600000;
     p.call.request = &r;
     produce_send(fix, &p);
+    fix_wait_metric(fix, "streamit_produce_acks_waiting", 1);
+    fix_clock_resume();
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_E_TIMED_OUT);
     produce_fini(&p);
     struct fetch_call f;
+    fix_clock_stop();
     r.deadline_us = sti_now_us(&fix->host) + 30000;
     fetch_init(&f, 300000);
     fetch_add(&f, "t", 0, 0);
     f.call.request = &r;
     fetch_send(fix, &f);
+    fix_wait_parked(fix, 1);
+    fix_clock_resume();
     fetch_wait(&f);
     assert_int_equal(f.rows[0].status, STI_OK);
     assert_int_equal(f.rows[0].bytes, 0);

@@ -192,7 +192,7 @@ static void done_looks_for_locks(struct sti_produce *call)
     struct broker *broker = NULL;
     struct timespec until;
     clock_gettime(CLOCK_REALTIME, &until);
-    until.tv_sec += 2;
+    until.tv_sec += FIX_PATIENCE_S;
     memcpy(&broker, p->rows[7].topic_id, sizeof broker);
     admin_free = pthread_mutex_timedlock(&broker->admin_mu, &until) == 0;
     if (admin_free) {

@@ -6,35 +6,13 @@
 #include <time.h>
 
 #include "fixture.h"
-#include "kernel/services/executor.h"
-
-/* The broker's clock. While it stands still no append is a slow one, however busy the machine. */
-static _Atomic uint64_t still_us;
-
-static uint64_t clock_read(void *ctx, int clock_id)
-{
-    uint64_t still = atomic_load(&still_us);
-    (void)ctx;
-    return clock_id == STI_CLOCK_MONOTONIC && still != 0 ? still : krn_clock_us(clock_id);
-}
-
-static void clock_stop(void)
-{
-    atomic_store(&still_us, krn_clock_us(STI_CLOCK_MONOTONIC));
-}
-
-static void clock_go(void)
-{
-    atomic_store(&still_us, 0);
-}
 
 static struct fixture *begin(void **state, uint64_t caps_off)
 {
     struct fixture *fix = fix_new();
     *state = fix;
-    fix->host.clock_us = clock_read;
     fix->fs->vtable.iface.caps &= ~caps_off;
-    clock_stop();
+    fix_clock_stop(); /* so no append is a slow one, however busy the machine */
     fix_start(fix);
     return fix;
 }
@@ -194,9 +172,9 @@ static void test_slow_disk(void **state)
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct produce_call p;
     FAKE_SET(fix->fs, append_slow_us, 2 * BRK_INLINE_SLOW_US);
-    clock_go();
+    fix_clock_resume();
     start(fix, &p, 10);
-    clock_stop();
+    fix_clock_stop();
     assert_int_equal(flag_get(&p.done), 1);
     ends_at(&p, 1);
     assert_int_equal(inlined(fix), 1);

@@ -254,8 +254,10 @@ static void test_timeouts(void **state)
     produce_init(&timed, STI_ACKS_LEADER);
     add(&stream, &timed, "t");
     timed.call.timeout_ms = 1;
+    fix_clock_stop();
     produce_send(fix, &timed);
     start(&stream, &behind); /* 3 */
+    fix_clock_resume();
     check_ends(&timed, STI_E_TIMED_OUT);
     fs_release_appends(fix->fs);
     check_at(&first, 0);
@@ -268,7 +270,10 @@ static void test_timeouts(void **state)
     add(&stream, &timed, "t");
     timed.call.acks = STI_ACKS_QUORUM;
     timed.call.timeout_ms = 1;
+    fix_clock_stop();
     produce_send(fix, &timed);
+    fix_wait_metric(fix, "streamit_produce_acks_waiting", 1);
+    fix_clock_resume();
     produce_wait(&timed);
     assert_int_equal(timed.rows[0].base_offset, 1); /* it is there */
     check_ends(&timed, STI_E_TIMED_OUT);

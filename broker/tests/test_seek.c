@@ -142,11 +142,13 @@ static void test_nobody_waits(void **state)
     for (int late = 0; late <= 1; late++) {
         struct sti_request request = {.struct_size = sizeof request, .principal = "User:anonymous"};
         struct seek s;
+        fix_clock_stop();
         request.deadline_us = late == 1 ? sti_now_us(&fix->host) + 50000 : 0;
         FAKE_SET(fix->fs, hold_reads, true);
         unsigned held = fs_get(fix->fs, &fix->fs->reads_held);
         seek_from(fix, &s, &request, 150, 250);
         fs_wait(fix->fs, &fix->fs->reads_held, held + 1);
+        fix_clock_resume();
         while (late == 1 && sti_now_us(&fix->host) < request.deadline_us) {
         }
         __atomic_store_n(&request.cancelled, late == 0 ? 1 : 0, __ATOMIC_RELAXED);

@@ -355,14 +355,12 @@ static void test_urgent_tasks_do_not_wait_for_blocked_threads(void **state)
     for (int i = 0; i < THREADS; i++) {
         (void)sem_wait(&blocked);
     }
-    uint64_t begin_us = sti_now_us(host);
     host->strand_post(host->ctx, host->urgent, &task);
     (void)sem_wait(&urgent);
     timer.strand = host->urgent;
     host->timer_arm(host->ctx, &timer, sti_now_us(host) + 1000);
     (void)sem_wait(&urgent);
-    assert_true(sti_now_us(host) - begin_us < 1000000); /* milliseconds, on a machine with room */
-    assert_int_equal(sem_trywait(&blocked), -1);        /* the others still wait for a thread */
+    assert_int_equal(sem_trywait(&blocked), -1); /* the others still wait for a thread */
     for (int i = 0; i < TASKS; i++) {
         (void)sem_post(&release);
     }

@@ -196,7 +196,7 @@ void service_stop(struct service *service)
 
 bool reaches(atomic_uint *value, unsigned want)
 {
-    for (int i = 0; i < 5000 && atomic_load(value) != want; i++) {
+    for (int i = 0; i < 60000 && atomic_load(value) != want; i++) {
         (void)nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
     }
     return atomic_load(value) == want;

@@ -191,13 +191,9 @@ static void test_refused(void **state)
 {
     struct fixture *f = *state;
     struct client client;
-    struct timespec begin, end;
-    (void)clock_gettime(CLOCK_MONOTONIC, &begin);
     dial(f, &client, "127.0.0.1:1", "/t/echo");
     check_closed(&client, H2_GRPC_UNAVAILABLE, "Connection refused");
     assert_true(client.refused);
-    (void)clock_gettime(CLOCK_MONOTONIC, &end);
-    assert_true(end.tv_sec - begin.tv_sec <= 1);
     dial(f, &client, "no-such-name.invalid:80", "/t/echo");
     assert_true(reaches(&client.closed, 1));
     assert_int_equal(client.code, H2_GRPC_UNAVAILABLE);

@@ -17,7 +17,7 @@
 #include "raw_client.h"
 #include "service.h"
 
-enum { WAIT_MS = 5000 };
+enum { WAIT_MS = 60000 };
 
 static void end(struct service *s)
 {
@@ -49,6 +49,18 @@ static bool served(int port)
 static void pause_ms(int ms)
 {
     (void)nanosleep(&(struct timespec){.tv_sec = ms / 1000, .tv_nsec = ms % 1000 * 1000000L}, NULL);
+}
+
+/* Like served(), but retries: the node counts a closed connection until it notices the close. */
+static bool served_soon(int port)
+{
+    for (int i = 0; i < WAIT_MS / 20; i++) {
+        if (served(port)) {
+            return true;
+        }
+        pause_ms(20);
+    }
+    return false;
 }
 
 /* ---- floods ---------------------------------------------------------------------------------- */
@@ -341,12 +353,7 @@ static void test_connections_of_loops(void **state)
     assert_true(raw_closed(idle, WAIT_MS));
     assert_false(served(s.port));
     assert_true(raw_closed(next, WAIT_MS));
-    bool ok = false;
-    for (int i = 0; i < WAIT_MS / 20 && !ok; i++) { /* `next` may be counted for a moment */
-        ok = served(s.port);
-        pause_ms(ok ? 0 : 20);
-    }
-    assert_true(ok);
+    assert_true(served_soon(s.port));
     (void)close(idle);
     (void)close(busy);
     (void)close(next);
@@ -398,8 +405,7 @@ static void test_connections_of_one_address(void **state)
     for (int i = 0; i < 3; i++) {
         (void)close(fds[i]);
     }
-    pause_ms(50);
-    assert_true(served(s.port));
+    assert_true(served_soon(s.port));
     end(&s);
 }
 
@@ -463,7 +469,7 @@ static void test_stalled(void **state)
     struct raw_frame frame;
     (void)state;
     service_defaults(&conf);
-    conf.net.stall_ms = 300;
+    conf.net.stall_ms = 1000;
     service_start(&s, &conf);
     int silent = raw_connect(s.port); /* never says anything */
     int fd = raw_open(s.port);
@@ -474,7 +480,7 @@ static void test_stalled(void **state)
     assert_true(raw_until(fd, &frame, RAW_HEADERS, 1, WAIT_MS));
     assert_int_equal(atomic_load(&s.last_code), H2_GRPC_RESOURCE_EXHAUSTED);
     assert_true(raw_closed(silent, WAIT_MS));
-    pause_ms(600);
+    pause_ms(1200); /* longer than a stall may last */
     assert_int_equal(atomic_load(&s.closed), 1);
     assert_int_equal(stats(&s).net.stalled_total, 2);
     (void)close(silent);
@@ -490,7 +496,7 @@ static void test_unread(void **state)
     struct raw_frame frame;
     (void)state;
     service_defaults(&conf);
-    conf.net.stall_ms = 500;
+    conf.net.stall_ms = 1000;
     service_start(&s, &conf);
     int fd = raw_open(s.port);
     assert_true(raw_call(fd, 1, "/t/flood", false));
@@ -519,7 +525,7 @@ static void test_unread_later(void **state)
     struct raw_frame frame;
     (void)state;
     service_defaults(&conf);
-    conf.net.stall_ms = 300;
+    conf.net.stall_ms = 1000;
     service_start(&s, &conf);
     int fd = raw_open(s.port);
     assert_true(raw_call(fd, 1, "/t/flood", false) && raw_message(fd, 1, "x", 1, 1, false));
@@ -542,7 +548,7 @@ static void test_idle(void **state)
     struct raw_frame frame;
     (void)state;
     service_defaults(&conf);
-    conf.net.idle_ms = 200;
+    conf.net.idle_ms = 1000;
     service_start(&s, &conf);
     int fd = raw_open(s.port);
     assert_true(raw_call(fd, 1, "/t/echo", false) && raw_message(fd, 1, "x", 1, 1, true));

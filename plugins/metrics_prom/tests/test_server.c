@@ -26,7 +26,7 @@ static const struct mpr_conf conf = {.address = "127.0.0.1",
                                      .port = 0,
                                      .connections_max = 16,
                                      .connections_per_ip_max = 8,
-                                     .timeout_ms = 400};
+                                     .timeout_ms = 1500};
 
 static int setup(void **state)
 {
@@ -280,7 +280,7 @@ static void test_a_request_takes_no_longer(void **state)
     for (int i = 0; i < 4; i++) {
         char answer[512];
         send_all(fd, "GET /live HTTP/1.1\r\nHost: x\r\n", 29);
-        (void)usleep(200000);
+        (void)usleep(400000);
         send_all(fd, "\r\n", 2);
         assert_true(recv(fd, answer, sizeof answer, 0) > 0);
         assert_memory_equal(answer, "HTTP/1.1 200 ", 13);

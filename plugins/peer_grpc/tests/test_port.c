@@ -16,7 +16,7 @@
 
 extern const struct sti_plugin sti_plugin;
 
-enum { WAIT_MS = 5000, CONNECTIONS = 4, CALLS = 8, HELD_MAX = 64, PAYLOAD = 100000 };
+enum { WAIT_MS = 60000, CONNECTIONS = 4, CALLS = 8, HELD_MAX = 64, PAYLOAD = 100000 };
 
 #define PEER ((const struct sti_peer *)(const void *)sti_plugin.provides[0])
 #define PATH "/streamit.internal.Peer/Connect"

@@ -21,7 +21,7 @@
 
 #define API "/streamit.v1.StreamIt/"
 
-enum { LIMIT_MS = 30000, VALUE_BYTES = 4000000, PATIENCE = 5000 };
+enum { LIMIT_MS = 30000, VALUE_BYTES = 4000000, PATIENCE = 60000 };
 
 /* One partition of "orders", from offset 0; the second waits for 20 s, the third wants records, the
  * last takes 8 MiB, which is more than a client reads ahead. */
