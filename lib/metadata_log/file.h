@@ -19,7 +19,7 @@ int mdc_write_all(int fd, const void *data, size_t len, uint64_t pos);
 int mdc_read_upto(int fd, void *data, size_t len, uint64_t pos, size_t *got);
 
 /* The end of a path that is too long for an error message; the path itself when it is not. */
-const char *mdc_shown(const char *path);
+const char *mdc_path_tail(const char *path);
 
 /* Set `err` to "<path>: <what>: <text of the errno value `error`>".
  * @return sti_errno_status(error) */
@@ -29,6 +29,6 @@ int mdc_io_error(const char *path, struct sti_err *err, const char *what, int er
 int mdc_corruption(const char *path, struct sti_err *err, uint64_t pos, const char *what);
 
 /* "<a>/<b>" on the heap; the caller frees. NULL: no memory. */
-char *mdc_join(const char *a, const char *b);
+char *mdc_path_join(const char *a, const char *b);
 
 #endif /* STREAMIT_LIB_METADATA_LOG_FILE_H */

@@ -22,16 +22,16 @@ static const char snapshot_prefix[] = "snapshot-";
 
 int mdc_folder_open(const char *path, int *dir_fd, struct sti_err *err)
 {
-    bool made = mkdir(path, 0750) == 0;
+    bool created = mkdir(path, 0750) == 0;
     *dir_fd = -1;
-    if (!made && errno != EEXIST) {
+    if (!created && errno != EEXIST) {
         return mdc_io_error(path, err, "creating the folder", errno);
     }
     int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0) {
         return mdc_io_error(path, err, "opening the folder", errno);
     }
-    if (made) {
+    if (created) {
         STI_CRASH_POINT("metadata.open.after_mkdir");
     }
     /* The kernel has locked the data folder, but this one may be a link or a mount. */
@@ -46,24 +46,24 @@ int mdc_folder_open(const char *path, int *dir_fd, struct sti_err *err)
     return STI_OK;
 }
 
-int mdc_folder_sync_name(const char *path, struct sti_err *err)
+int mdc_folder_sync_parent(const char *path, struct sti_err *err)
 {
-    char *above = strdup(path);
-    if (above == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory to begin %s", mdc_shown(path));
+    char *parent = strdup(path);
+    if (parent == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "no memory to begin %s", mdc_path_tail(path));
     }
-    *strrchr(above, '/') = '\0';
-    int fd = open(above, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    *strrchr(parent, '/') = '\0';
+    int fd = open(parent, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     int error = fd < 0 || fsync(fd) != 0 ? errno : 0;
     if (fd >= 0) {
         (void)close(fd);
     }
-    free(above);
+    free(parent);
     return error == 0 ? STI_OK : mdc_io_error(path, err, "syncing the folder above it", error);
 }
 
 /* Is `name` the prefix, 20 digits and nothing more (or ".tmp": *tmp)? */
-static bool name_index(const char *name, const char *prefix, uint64_t *index, bool *tmp)
+static bool parse_file_name(const char *name, const char *prefix, uint64_t *index, bool *tmp)
 {
     size_t prefix_len = strlen(prefix);
     uint64_t value = 0;
@@ -82,7 +82,7 @@ static bool name_index(const char *name, const char *prefix, uint64_t *index, bo
     return *tmp || *at == '\0';
 }
 
-static int by_index(const void *a, const void *b)
+static int compare_indexes(const void *a, const void *b)
 {
     uint64_t x, y;
     memcpy(&x, a, sizeof x);
@@ -93,11 +93,11 @@ static int by_index(const void *a, const void *b)
 static void sort(struct mdc_indexes *list)
 {
     if (list->count > 0) {
-        qsort(list->items, list->count, sizeof(uint64_t), by_index);
+        qsort(list->items, list->count, sizeof(uint64_t), compare_indexes);
     }
 }
 
-static bool list_add(struct mdc_indexes *list, uint64_t index)
+static bool indexes_add(struct mdc_indexes *list, uint64_t index)
 {
     if (list->count == list->capacity) {
         size_t capacity = list->capacity == 0 ? 8 : 2 * list->capacity;
@@ -141,14 +141,14 @@ int mdc_folder_list(int dir_fd, const char *path, struct mdc_listing *out, struc
             rc = errno != 0 ? mdc_io_error(path, err, "listing it", errno) : STI_OK;
             break;
         }
-        is_log = name_index(entry->d_name, log_prefix, &index, &tmp);
-        if (!is_log && !name_index(entry->d_name, snapshot_prefix, &index, &tmp)) {
+        is_log = parse_file_name(entry->d_name, log_prefix, &index, &tmp);
+        if (!is_log && !parse_file_name(entry->d_name, snapshot_prefix, &index, &tmp)) {
             continue;
         }
         if (tmp) {
             (void)unlinkat(dir_fd, entry->d_name, 0);
-        } else if (!list_add(is_log ? &out->logs : &out->snapshots, index)) {
-            rc = sti_err_set(err, STI_E_NO_MEMORY, "no memory to list %s", mdc_shown(path));
+        } else if (!indexes_add(is_log ? &out->logs : &out->snapshots, index)) {
+            rc = sti_err_set(err, STI_E_NO_MEMORY, "no memory to list %s", mdc_path_tail(path));
             break;
         }
     }

@@ -23,7 +23,7 @@ struct mdc_listing {
 int mdc_folder_open(const char *path, int *dir_fd, struct sti_err *err);
 /* Make the name of the folder itself durable.
  * @return STI_OK, STI_E_IO, STI_E_NO_MEMORY */
-int mdc_folder_sync_name(const char *path, struct sti_err *err);
+int mdc_folder_sync_parent(const char *path, struct sti_err *err);
 /* Find logs and snapshots, and remove those that a crash left unfinished. Foreign files are left
  * alone. On failure *out is empty.
  * @return STI_OK, STI_E_IO, STI_E_NO_MEMORY */

@@ -31,7 +31,7 @@ static uint64_t round_up(uint64_t pos)
 }
 
 /* Make the scratch buffer at least `len` bytes. */
-static int frame_room(struct mdc_log *log, size_t len, struct sti_err *err)
+static int grow_frame_buffer(struct mdc_log *log, size_t len, struct sti_err *err)
 {
     if (len <= log->frame_capacity) {
         return STI_OK;
@@ -39,7 +39,7 @@ static int frame_room(struct mdc_log *log, size_t len, struct sti_err *err)
     uint8_t *frame = realloc(log->frame, len);
     if (frame == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: no memory for a frame of %zu bytes",
-                           mdc_shown(log->path), len);
+                           mdc_path_tail(log->path), len);
     }
     log->frame = frame;
     log->frame_capacity = len;
@@ -51,7 +51,7 @@ static int frame_room(struct mdc_log *log, size_t len, struct sti_err *err)
 void mdc_log_reserve(struct mdc_log *log)
 {
     uint64_t ahead = log->reserved_pos > log->pos ? log->reserved_pos - log->pos : 0;
-    log->low = false;
+    log->space_low = false;
     if (ahead > log->reserve_bytes / 2) {
         return;
     }
@@ -63,14 +63,14 @@ void mdc_log_reserve(struct mdc_log *log)
         if (sti_errno_status(errno) != STI_E_DISK_FULL) {
             return;
         }
-        log->low = true;
+        log->space_low = true;
     }
 }
 
 /* Is there room for a frame of `len` bytes? Asked before it is written, since a frame that fits
  * only in part has to be cut off again, and the reserve behind it with it.
  * @return 0, or the errno of a full disk */
-static int log_room(struct mdc_log *log, uint64_t len)
+static int allocate_frame_space(struct mdc_log *log, uint64_t len)
 {
     if (log->pos + len <= log->reserved_pos ||
         fallocate(log->fd, FALLOC_FL_KEEP_SIZE, (off_t)log->pos, (off_t)len) == 0) {
@@ -90,7 +90,7 @@ static int log_init(struct mdc_log *log, const char *dir_path, uint64_t base,
                             .pos = MDC_LOG_HEADER_LEN,
                             .reserved_pos = MDC_LOG_HEADER_LEN,
                             .reserve_bytes = reserve_bytes};
-    log->path = mdc_join(dir_path, name);
+    log->path = mdc_path_join(dir_path, name);
     if (log->path == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open %s", name);
     }
@@ -162,15 +162,15 @@ static int log_check_header(const struct mdc_log *log, struct sti_err *err)
     if (error != 0) {
         return mdc_io_error(log->path, err, "reading its header", error);
     }
-    struct sti_err why;
+    struct sti_err cause;
     uint64_t base;
     size_t pos;
-    int rc = sti_command_log_header_get(header, got, &base, &pos, &why);
+    int rc = sti_command_log_header_get(header, got, &base, &pos, &cause);
     if (rc == STI_E_UNSUPPORTED) {
-        return sti_err_set(err, rc, "%s: %s", mdc_shown(log->path), why.msg);
+        return sti_err_set(err, rc, "%s: %s", mdc_path_tail(log->path), cause.msg);
     }
     if (rc != STI_OK) {
-        return mdc_corruption(log->path, err, pos, why.msg);
+        return mdc_corruption(log->path, err, pos, cause.msg);
     }
     return base == log->base
                ? STI_OK
@@ -215,7 +215,7 @@ static int frame_read(struct mdc_log *log, uint64_t pos, struct sti_command_fram
     size_t got;
     *state = STI_FRAME_BAD;
     *header = (struct sti_command_frame){0};
-    int rc = frame_room(log, MDC_SECTOR, err);
+    int rc = grow_frame_buffer(log, MDC_SECTOR, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -227,7 +227,7 @@ static int frame_read(struct mdc_log *log, uint64_t pos, struct sti_command_fram
     if (*state != STI_FRAME_SOUND) {
         return STI_OK;
     }
-    rc = frame_room(log, header->len, err);
+    rc = grow_frame_buffer(log, header->len, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -241,8 +241,8 @@ static int frame_read(struct mdc_log *log, uint64_t pos, struct sti_command_fram
 
 /* Is there anything but zeros from `pos` to the end, and is there a sound frame behind `pos`?
  * @return STI_OK, STI_E_IO, STI_E_NO_MEMORY */
-static int scan_behind(struct mdc_log *log, uint64_t pos, uint64_t size, bool *data_found,
-                       bool *frame_found, struct sti_err *err)
+static int scan_tail(struct mdc_log *log, uint64_t pos, uint64_t size, bool *data_found,
+                     bool *frame_found, struct sti_err *err)
 {
     struct sti_command_frame header;
     int state;
@@ -275,7 +275,7 @@ static int scan_behind(struct mdc_log *log, uint64_t pos, uint64_t size, bool *d
 }
 
 /* The frame at log->pos is not sound: end of the log, unfinished tail, or damage? */
-static int judge_end(struct mdc_log *log, int state, struct sti_err *err)
+static int classify_tail(struct mdc_log *log, int state, struct sti_err *err)
 {
     struct stat st;
     bool data_found, frame_found;
@@ -283,7 +283,7 @@ static int judge_end(struct mdc_log *log, int state, struct sti_err *err)
         return mdc_io_error(log->path, err, "asking its size", errno);
     }
     uint64_t size = (uint64_t)st.st_size;
-    int rc = scan_behind(log, log->pos, size, &data_found, &frame_found, err);
+    int rc = scan_tail(log, log->pos, size, &data_found, &frame_found, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -329,7 +329,7 @@ int mdc_log_replay(struct mdc_log *log, uint64_t after, mdc_visit_fn *visit, voi
             return rc;
         }
         if (state != STI_FRAME_SOUND) {
-            return judge_end(log, state, err);
+            return classify_tail(log, state, err);
         }
         if (header.first != log->end_index + 1) {
             return mdc_corruption(log->path, err, log->pos, "the frame's index does not follow");
@@ -346,14 +346,14 @@ int mdc_log_replay(struct mdc_log *log, uint64_t after, mdc_visit_fn *visit, voi
 
 /* How far the file is allocated, at least: a life before may have reserved space, which is there
  * also when the disk is full by now. Nothing but zeros stands in it, since the size ends at pos. */
-static uint64_t reserve_found(const struct mdc_log *log)
+static uint64_t existing_reserve_end(const struct mdc_log *log)
 {
     struct stat st;
     uint64_t blocks = fstat(log->fd, &st) == 0 ? (uint64_t)st.st_blocks * 512u : 0;
     return blocks > log->pos + RESERVE_SLACK ? blocks - RESERVE_SLACK : log->pos;
 }
 
-int mdc_log_finish_tail(struct mdc_log *log, struct sti_err *err)
+int mdc_log_recover_tail(struct mdc_log *log, struct sti_err *err)
 {
     struct stat st;
     if (fstat(log->fd, &st) != 0) {
@@ -365,7 +365,7 @@ int mdc_log_finish_tail(struct mdc_log *log, struct sti_err *err)
         return mdc_io_error(log->path, err, "cutting its tail", errno);
     }
     STI_CRASH_POINT("metadata.tail.after_cut");
-    log->reserved_pos = reserve_found(log);
+    log->reserved_pos = existing_reserve_end(log);
     mdc_log_reserve(log);
     if (log->last_pos > 0) {
         struct sti_command_frame header;
@@ -431,13 +431,13 @@ int mdc_log_append(struct mdc_log *log, const struct mdc_command *commands, size
         return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE, "%zu commands of %zu bytes in one frame",
                            count, len);
     }
-    int rc = frame_room(log, (size_t)round_up(len), err);
+    int rc = grow_frame_buffer(log, (size_t)round_up(len), err);
     if (rc != STI_OK) {
         return rc;
     }
     size_t padded = frame_build(log, commands, count, len);
     mdc_log_reserve(log);
-    int error = log_room(log, padded);
+    int error = allocate_frame_space(log, padded);
     if (error != 0) {
         return mdc_io_error(log->path, err, "appending to it", error); /* nothing was written */
     }
@@ -467,7 +467,7 @@ int mdc_log_append(struct mdc_log *log, const struct mdc_command *commands, size
         *uncertain = true;
         log->ready = false;
         return sti_err_set(err, STI_E_IO, "%s: position %" PRIu64 ": syncing it: %s",
-                           mdc_shown(log->path), log->pos, strerror(error));
+                           mdc_path_tail(log->path), log->pos, strerror(error));
     }
     log->last_pos = log->pos;
     log->pos += padded;
@@ -475,7 +475,7 @@ int mdc_log_append(struct mdc_log *log, const struct mdc_command *commands, size
     return STI_OK;
 }
 
-void mdc_log_give_back(struct mdc_log *log)
+void mdc_log_release_reserve(struct mdc_log *log)
 {
     if (log->fd >= 0 && log->ready) {
         /* Frees what is allocated behind the end; a failure costs space, nothing else. */

@@ -53,8 +53,8 @@ struct mdc_log {
     uint64_t cut_bytes;     /* of the unfinished tail that the replay found; 0: none */
     uint8_t *frame;         /* owned; scratch for one frame */
     size_t frame_capacity;
-    bool low;   /* the reserve could not be refilled */
-    bool ready; /* pos is the end for certain: created, or replayed with its tail finished */
+    bool space_low; /* the reserve could not be refilled */
+    bool ready;     /* pos is the end for certain: created, or replayed with its tail finished */
 };
 
 /* Create an empty log that follows index `base`: written aside, synced, renamed, folder synced.
@@ -69,7 +69,7 @@ int mdc_log_create(struct mdc_log *log, int dir_fd, const char *dir_path, uint64
 int mdc_log_open(struct mdc_log *log, int dir_fd, const char *dir_path, uint64_t base,
                  uint64_t reserve_bytes, struct sti_err *err);
 /* Read the log from its beginning, check every frame, visit every command with an index above
- * `after`, and find its end. Changes nothing on disk: see mdc_log_finish_tail.
+ * `after`, and find its end. Changes nothing on disk: see mdc_log_recover_tail.
  * @return STI_OK, STI_E_DATA_LOSS (naming file and position), STI_E_IO, STI_E_NO_MEMORY, what visit
  * returned */
 int mdc_log_replay(struct mdc_log *log, uint64_t after, mdc_visit_fn *visit, void *arg,
@@ -77,7 +77,7 @@ int mdc_log_replay(struct mdc_log *log, uint64_t after, mdc_visit_fn *visit, voi
 /* Make a replayed log ready for appends: cut the unfinished tail, make the last frame durable once
  * more (a process whose sync failed may have left it in the page cache alone), reserve space.
  * @return STI_OK, STI_E_IO, STI_E_NO_MEMORY */
-int mdc_log_finish_tail(struct mdc_log *log, struct sti_err *err);
+int mdc_log_recover_tail(struct mdc_log *log, struct sti_err *err);
 /* Append `count` commands as one frame and sync it; they get the indexes from end_index + 1.
  * @param uncertain  out: the sync failed, or a partial frame could not be taken back; nothing more
  * may be appended until a replay has read the file again
@@ -88,7 +88,7 @@ int mdc_log_append(struct mdc_log *log, const struct mdc_command *commands, size
 void mdc_log_reserve(struct mdc_log *log);
 /* Give reserved space back: another log follows. Nothing on a log that is not ready, since what
  * lies behind its position may be wanted yet. */
-void mdc_log_give_back(struct mdc_log *log);
+void mdc_log_release_reserve(struct mdc_log *log);
 /* Close, and leave the file byte for byte as it is. Safe on a log that is not open. */
 void mdc_log_close(struct mdc_log *log);
 /* "log-<20 digits>" */

@@ -95,7 +95,7 @@ static int file_write(int dir_fd, const char *dir_path, const char *name, uint64
 {
     char tmp[STI_METADATA_NOTE_MAX + 16];
     (void)snprintf(tmp, sizeof tmp, "%s.tmp", name);
-    char *path = mdc_join(dir_path, name);
+    char *path = mdc_path_join(dir_path, name);
     struct writer w = {
         .fd = -1, .pos = MDC_SNAPSHOT_HEADER_LEN, .buffer = malloc(BUFFER_LEN), .path = path};
     int rc = STI_OK;
@@ -133,14 +133,14 @@ static int snapshot_check(const char *path, const uint8_t *file, uint64_t len, u
                           struct sti_err *err)
 {
     struct sti_command_snapshot header;
-    struct sti_err why;
+    struct sti_err cause;
     size_t pos;
-    int rc = sti_command_snapshot_get(file, (size_t)len, &header, &pos, &why);
+    int rc = sti_command_snapshot_get(file, (size_t)len, &header, &pos, &cause);
     if (rc == STI_E_UNSUPPORTED) {
-        return sti_err_set(err, rc, "%s: %s", mdc_shown(path), why.msg);
+        return sti_err_set(err, rc, "%s: %s", mdc_path_tail(path), cause.msg);
     }
     if (rc != STI_OK) {
-        return mdc_corruption(path, err, pos, why.msg);
+        return mdc_corruption(path, err, pos, cause.msg);
     }
     if (header.index != index) {
         return mdc_corruption(path, err, 16, "the header belongs to another file");
@@ -165,7 +165,7 @@ static int file_read(int dir_fd, const char *dir_path, const char *name, uint64_
     int rc;
     *file = NULL;
     *len = 0;
-    char *path = mdc_join(dir_path, name);
+    char *path = mdc_path_join(dir_path, name);
     if (path == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to read %s", name);
     }
@@ -177,7 +177,7 @@ static int file_read(int dir_fd, const char *dir_path, const char *name, uint64_
     bytes = malloc((size_t)st.st_size + 1);
     if (bytes == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "%s: no memory for its %" PRIu64 " bytes",
-                         mdc_shown(path), (uint64_t)st.st_size);
+                         mdc_path_tail(path), (uint64_t)st.st_size);
         goto close_fd;
     }
     int error = mdc_read_upto(fd, bytes, (size_t)st.st_size, 0, &got);

@@ -32,13 +32,13 @@ struct mdl_engine {
     struct mdl_conf conf;
     struct engine_metrics metrics;
     struct sti_strand strand;
-    struct sti_task commit_task, last_task;
+    struct sti_task commit_task, strand_end_task;
 
     pthread_mutex_t mu;
     pthread_cond_t idle; /* the commit task has ended, or the strand has */
     enum engine_state state;
-    bool scheduled;   /* the commit task is posted or runs */
-    bool strand_gone; /* its last task has run */
+    bool scheduled;    /* the commit task is posted or runs */
+    bool strand_ended; /* its last task has run */
     struct sti_proposal **ring;
     size_t ring_first, ring_count;
     struct sti_err cause; /* why it is broken */
@@ -55,7 +55,7 @@ struct mdl_engine {
 };
 
 static void commit_run(struct sti_task *task);
-static void last_run(struct sti_task *task);
+static void strand_end_run(struct sti_task *task);
 
 static void metrics_init(struct mdl_engine *engine)
 {
@@ -104,7 +104,7 @@ int mdl_engine_new(struct mdl_engine **out, const struct sti_host *host,
     engine->host = host;
     engine->conf = *conf;
     engine->commit_task.run = commit_run;
-    engine->last_task.run = last_run;
+    engine->strand_end_task.run = strand_end_run;
     engine->store.dir_fd = -1;
     engine->store.log.fd = -1;
     (void)pthread_mutex_init(&engine->mu, NULL);
@@ -126,20 +126,21 @@ void mdl_engine_free(void *self)
 static void report_log(struct mdl_engine *engine)
 {
     const struct sti_host *host = engine->host;
-    bool low = engine->store.log.low;
+    bool space_low = engine->store.log.space_low;
     sti_metric_set(engine->metrics.log_bytes, engine->store.log.pos);
     sti_metric_set(engine->metrics.index, engine->store.log.end_index);
-    if (low != engine->disk_low) {
-        engine->disk_low = low;
-        host->health(host->ctx, "disk", low ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
-                     low ? "the disk is full: only cluster commands that free space are accepted, "
+    if (space_low != engine->disk_low) {
+        engine->disk_low = space_low;
+        host->health(host->ctx, "disk", space_low ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
+                     space_low
+                         ? "the disk is full: only cluster commands that free space are accepted, "
                            "in reserved space"
                          : "");
     }
 }
 
 /* Refuse everything from now on. `err` says why. */
-static void engine_break(struct mdl_engine *engine, const struct sti_err *err)
+static void engine_set_broken(struct mdl_engine *engine, const struct sti_err *err)
 {
     const struct sti_host *host = engine->host;
     engine->broken = true;
@@ -159,7 +160,7 @@ static void engine_break(struct mdl_engine *engine, const struct sti_err *err)
 
 /* Store a snapshot when the log has grown past its limits, or at once when `now`. The limit in
  * bytes follows the size of the state, so that snapshots stay cheap beside what they replace. */
-static void engine_snapshot(struct mdl_engine *engine, bool now)
+static void engine_snapshot(struct mdl_engine *engine, bool force)
 {
     const struct sti_host *host = engine->host;
     struct mdl_store *store = &engine->store;
@@ -171,7 +172,7 @@ static void engine_snapshot(struct mdl_engine *engine, bool now)
     }
     bool grown = store->log.pos > bytes_max || store->log.end_index - store->log.base >=
                                                    (uint64_t)engine->conf.snapshot_log_commands;
-    if (!now && (!grown || store->log.pos < engine->snapshot_retry_pos)) {
+    if (!force && (!grown || store->log.pos < engine->snapshot_retry_pos)) {
         return;
     }
     sti_err_clear(&err);
@@ -190,7 +191,7 @@ static void engine_snapshot(struct mdl_engine *engine, bool now)
             "no snapshot of the cluster state could be stored; the command log keeps growing",
             STI_F_STR("code", sti_status_name(rc)), STI_F_STR("cause", err.msg));
     if (uncertain) {
-        engine_break(engine, &err);
+        engine_set_broken(engine, &err);
     }
 }
 
@@ -223,9 +224,9 @@ int mdl_engine_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ct
     struct mdl_engine *engine = self;
     const struct sti_host *host = engine->host;
     pthread_mutex_lock(&engine->mu);
-    bool again = engine->state != ENGINE_NEW;
+    bool was_opened = engine->state != ENGINE_NEW;
     pthread_mutex_unlock(&engine->mu);
-    if (again) {
+    if (was_opened) {
         return sti_err_set(err, STI_E_PRECONDITION, "%s: it is open already", host->instance);
     }
     struct sti_err local;
@@ -248,9 +249,9 @@ int mdl_engine_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ct
     report_log(engine);
     pthread_mutex_lock(&engine->mu);
     engine->state = engine->broken ? ENGINE_BROKEN : ENGINE_OPEN;
-    engine->scheduled = engine->store.unborn;
+    engine->scheduled = engine->store.needs_log;
     pthread_mutex_unlock(&engine->mu);
-    if (engine->store.unborn) {
+    if (engine->store.needs_log) {
         host->strand_post(host->ctx, &engine->strand, &engine->commit_task); /* makes the log */
     }
     if (fsm->leadership != NULL) {
@@ -333,14 +334,14 @@ static void group_refuse(struct mdl_engine *engine, size_t from, size_t count, i
 
 /* While the disk is full, what is left of the reserve is for commands that free space: refuse the
  * others. @return how many stay, at the front of the group */
-static size_t group_spare(struct mdl_engine *engine, size_t count)
+static size_t group_filter_on_full_disk(struct mdl_engine *engine, size_t count)
 {
     size_t kept = 0;
     struct sti_err err;
     if (!engine->broken) {
         mdc_log_reserve(&engine->store.log);
     }
-    if (!engine->store.log.low) {
+    if (!engine->store.log.space_low) {
         return count;
     }
     sti_err_set(&err, STI_E_DISK_FULL,
@@ -393,7 +394,7 @@ static int group_append(struct mdl_engine *engine, size_t from, size_t count, st
         return STI_OK;
     }
     if (uncertain) {
-        engine_break(engine, err);
+        engine_set_broken(engine, err);
         return sti_err_wrap(err, STI_E_IO, "the outcome of the command is unknown");
     }
     return rc;
@@ -418,20 +419,20 @@ static int group_commit(struct mdl_engine *engine, size_t from, size_t count, bo
 }
 
 /* The first log of a folder that this start has made. @return STI_OK, or what a command must get */
-static int engine_begin(struct mdl_engine *engine, struct sti_err *err)
+static int ensure_log(struct mdl_engine *engine, struct sti_err *err)
 {
     bool uncertain;
-    if (engine->broken || !engine->store.unborn) {
+    if (engine->broken || !engine->store.needs_log) {
         return STI_OK;
     }
-    int rc = mdl_store_begin(&engine->store, &uncertain, err);
+    int rc = mdl_store_create_log(&engine->store, &uncertain, err);
     if (rc != STI_OK) {
         sti_log(engine->host, STI_LOG_WARN, "metadata_log_not_begun",
                 "the first command log could not be created; the next cluster command tries again",
                 STI_F_STR("code", sti_status_name(rc)), STI_F_STR("cause", err->msg));
     }
     if (uncertain) {
-        engine_break(engine, err);
+        engine_set_broken(engine, err);
     }
     if (rc == STI_OK) {
         sti_log(engine->host, STI_LOG_DEBUG, "metadata_log_begun", "created the first command log");
@@ -446,12 +447,12 @@ static void commit_run(struct sti_task *task)
     struct sti_err err;
     sti_err_clear(&err);
     size_t count = group_take(engine);
-    int begun = engine_begin(engine, &err);
-    if (begun != STI_OK) {
-        group_refuse(engine, 0, count, begun, &err);
+    int rc = ensure_log(engine, &err);
+    if (rc != STI_OK) {
+        group_refuse(engine, 0, count, rc, &err);
         count = 0;
     } else {
-        count = group_spare(engine, count);
+        count = group_filter_on_full_disk(engine, count);
     }
     if (count > 0 && group_commit(engine, 0, count, count > 1) == STI_E_DISK_FULL && count > 1) {
         /* Together they do not fit; some may by themselves. */
@@ -504,12 +505,12 @@ int mdl_engine_note_get(void *self, const char *name, void **data, size_t *len, 
     return mdc_note_read(engine->store.dir_fd, engine->store.path, name, data, len, err);
 }
 
-static void last_run(struct sti_task *task)
+static void strand_end_run(struct sti_task *task)
 {
-    struct mdl_engine *engine = STI_CONTAINER_OF(task, struct mdl_engine, last_task);
+    struct mdl_engine *engine = STI_CONTAINER_OF(task, struct mdl_engine, strand_end_task);
     engine->host->strand_fini(engine->host->ctx, &engine->strand);
     pthread_mutex_lock(&engine->mu);
-    engine->strand_gone = true;
+    engine->strand_ended = true;
     pthread_cond_broadcast(&engine->idle);
     pthread_mutex_unlock(&engine->mu);
 }
@@ -530,9 +531,9 @@ void mdl_engine_close(void *self)
     if (!was_open) {
         return;
     }
-    host->strand_post(host->ctx, &engine->strand, &engine->last_task);
+    host->strand_post(host->ctx, &engine->strand, &engine->strand_end_task);
     pthread_mutex_lock(&engine->mu);
-    while (!engine->strand_gone) {
+    while (!engine->strand_ended) {
         pthread_cond_wait(&engine->idle, &engine->mu);
     }
     engine->state = ENGINE_CLOSED;

@@ -49,14 +49,14 @@ static int replay_apply(void *arg, uint64_t index, const void *command, size_t l
     int rc = store->fsm->apply(store->fsm_ctx, index, command, len, &verdict, err);
     store->recovery.commands++;
     if (rc != STI_OK) {
-        return sti_err_wrap(err, rc, "%s: command %" PRIu64, mdc_shown(store->log.path), index);
+        return sti_err_wrap(err, rc, "%s: command %" PRIu64, mdc_path_tail(store->log.path), index);
     }
     sti_err_clear(err);
     return STI_OK;
 }
 
 /* No log holds the command that must come first: name the damage that led here, or the gap. */
-static int store_gap(const struct mdl_store *store, struct sti_err *err)
+static int store_gap_error(const struct mdl_store *store, struct sti_err *err)
 {
     if (store->recovery.snapshots_damaged > 0 && err != NULL) {
         *err = store->recovery.damage;
@@ -64,7 +64,7 @@ static int store_gap(const struct mdl_store *store, struct sti_err *err)
     }
     return sti_err_set(err, STI_E_DATA_LOSS,
                        "%s: position 0: no log holds the commands behind index %" PRIu64,
-                       mdc_shown(store->path), store->snapshot_index);
+                       mdc_path_tail(store->path), store->snapshot_index);
 }
 
 /* Replay every log from the one that follows the snapshot; the last one stays open in store->log.
@@ -78,7 +78,7 @@ static int store_replay(struct mdl_store *store, const struct mdc_listing *files
         first++;
     }
     if (logs->count == 0 || logs->items[first] > store->snapshot_index) {
-        return store_gap(store, err);
+        return store_gap_error(store, err);
     }
     for (size_t i = first; i < logs->count; i++) {
         struct mdc_log *log = &store->log;
@@ -97,7 +97,8 @@ static int store_replay(struct mdl_store *store, const struct mdc_listing *files
             return sti_err_set(err, STI_E_DATA_LOSS,
                                "%s: position %" PRIu64 ": ends with command %" PRIu64
                                ", the next log follows %" PRIu64,
-                               mdc_shown(log->path), log->pos, log->end_index, logs->items[i + 1]);
+                               mdc_path_tail(log->path), log->pos, log->end_index,
+                               logs->items[i + 1]);
         }
         mdc_log_close(log);
     }
@@ -113,7 +114,7 @@ static int store_new_log(struct mdl_store *store, uint64_t base, bool *uncertain
                             err);
     STI_CRASH_POINT("metadata.log.before_switch");
     if (rc == STI_OK) {
-        mdc_log_give_back(&store->log);
+        mdc_log_release_reserve(&store->log);
         mdc_log_close(&store->log);
         store->log = log;
         mdc_log_reserve(&store->log); /* what the old one held may have been lacking */
@@ -121,15 +122,15 @@ static int store_new_log(struct mdl_store *store, uint64_t base, bool *uncertain
     return rc;
 }
 
-int mdl_store_begin(struct mdl_store *store, bool *uncertain, struct sti_err *err)
+int mdl_store_create_log(struct mdl_store *store, bool *uncertain, struct sti_err *err)
 {
     *uncertain = false;
-    int rc = mdc_folder_sync_name(store->path, err);
+    int rc = mdc_folder_sync_parent(store->path, err);
     if (rc != STI_OK) {
         return rc;
     }
     rc = store_new_log(store, 0, uncertain, err);
-    store->unborn = rc != STI_OK;
+    store->needs_log = rc != STI_OK;
     return rc;
 }
 
@@ -140,7 +141,7 @@ static int store_recover(struct mdl_store *store, const struct mdc_listing *file
     bool uncertain;
     int rc;
     if (files->logs.count == 0 && files->snapshots.count == 0) {
-        store->unborn = true;
+        store->needs_log = true;
         return STI_OK;
     }
     rc = store_restore(store, files, err);
@@ -157,7 +158,7 @@ static int store_recover(struct mdl_store *store, const struct mdc_listing *file
         /* The snapshot came out whole, the tail of the log before it did not. */
         return store_new_log(store, store->snapshot_index, &uncertain, err);
     }
-    return mdc_log_finish_tail(&store->log, err);
+    return mdc_log_recover_tail(&store->log, err);
 }
 
 int mdl_store_open(struct mdl_store *store, const char *data_dir, const char *instance,
@@ -170,7 +171,7 @@ int mdl_store_open(struct mdl_store *store, const char *data_dir, const char *in
                                 .fsm = fsm,
                                 .fsm_ctx = fsm_ctx,
                                 .reserve_bytes = reserve_bytes,
-                                .path = mdc_join(data_dir, instance)};
+                                .path = mdc_path_join(data_dir, instance)};
     if (store->path == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open %s", instance);
     }
@@ -190,7 +191,7 @@ int mdl_store_open(struct mdl_store *store, const char *data_dir, const char *in
 
 /* Remove all snapshots but the two given, and the logs that end before the older of them. What
  * cannot be removed now is removed with the next snapshot. */
-static void store_drop_old(struct mdl_store *store, uint64_t newest, uint64_t older)
+static void store_delete_old(struct mdl_store *store, uint64_t newest, uint64_t older)
 {
     struct mdc_listing files;
     char name[32];
@@ -231,7 +232,7 @@ int mdl_store_snapshot(struct mdl_store *store, bool *uncertain, struct sti_err 
         rc = store_new_log(store, index, uncertain, err);
     }
     if (rc == STI_OK && older < index) {
-        store_drop_old(store, index, older);
+        store_delete_old(store, index, older);
     }
     return rc;
 }

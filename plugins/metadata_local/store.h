@@ -33,7 +33,7 @@ struct mdl_store {
     uint64_t snapshot_index; /* of the newest sound snapshot; 0: none */
     uint64_t snapshot_len;   /* bytes of its file */
     uint64_t reserve_bytes;
-    bool unborn; /* no command was ever taken: there is no log yet */
+    bool needs_log; /* no command was ever taken: there is no log yet */
     struct mdl_recovery recovery;
 };
 
@@ -50,7 +50,7 @@ int mdl_store_open(struct mdl_store *store, const char *data_dir, const char *in
  * nobody waits for it. After a failure the store is as before.
  * @param uncertain  out: as mdc_log_create
  * @return STI_OK, STI_E_DISK_FULL, STI_E_IO, STI_E_NO_MEMORY */
-int mdl_store_begin(struct mdl_store *store, bool *uncertain, struct sti_err *err);
+int mdl_store_create_log(struct mdl_store *store, bool *uncertain, struct sti_err *err);
 /* Store the state after the last command, begin a new log, drop what is no longer needed.
  * A failure leaves the present log in use.
  * @param uncertain  out: as mdc_log_create

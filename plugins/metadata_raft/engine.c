@@ -318,7 +318,7 @@ static int set_aside(const struct mra *mra, struct sti_err *err)
     if (host->node->cluster_count < 2 || cluster_id[0] == '\0') {
         return STI_E_DATA_LOSS;
     }
-    char *from = mdc_join(host->node->data_dir, host->instance);
+    char *from = mdc_path_join(host->node->data_dir, host->instance);
     if (from == NULL || asprintf(&to, "%s.damaged-%" PRId64, from, (int64_t)sti_now_ms(host)) < 0) {
         free(from);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open %s", host->instance);

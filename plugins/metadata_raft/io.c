@@ -135,7 +135,7 @@ static void op_run(struct sti_task *task)
             mra_journal_read_snapshot(io->journal, &op->index, &op->file, &op->len, &op->err);
     }
     bool full = op->status == STI_E_DISK_FULL && !uncertain;
-    io->disk_low = full || io->journal->log.low;
+    io->disk_low = full || io->journal->log.space_low;
     io->log_bytes = io->journal->log.pos;
     if (full && (op->kind == OP_WRITE || op->trailing == 0)) {
         io->host->timer_arm(io->host->ctx, &io->retry, sti_now_us(io->host) + RETRY_US);

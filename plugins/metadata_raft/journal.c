@@ -204,7 +204,7 @@ static int files_add(struct mra_journal *journal, uint64_t base, struct sti_err 
         struct mra_log_file *files = realloc(journal->files, capacity * sizeof *files);
         if (files == NULL) {
             return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open %s",
-                               mdc_shown(journal->path));
+                               mdc_path_tail(journal->path));
         }
         journal->files = files;
         journal->file_capacity = capacity;
@@ -239,7 +239,7 @@ static int roll(struct mra_journal *journal, bool *uncertain, struct sti_err *er
             return rc;
         }
         STI_CRASH_POINT("metadata.roll.after_create");
-        mdc_log_give_back(&journal->log);
+        mdc_log_release_reserve(&journal->log);
         mdc_log_close(&journal->log);
         journal->log = log;
     }
@@ -254,7 +254,7 @@ int mra_journal_begin(struct mra_journal *journal, const char *cluster_id, uint6
     int rc = STI_OK;
     *uncertain = false;
     if (journal->log.fd < 0) {
-        rc = mdc_folder_sync_name(journal->path, err);
+        rc = mdc_folder_sync_parent(journal->path, err);
         if (rc == STI_OK) {
             rc = mdc_log_create(&journal->log, journal->dir_fd, journal->path, 0,
                                 journal->reserve_bytes, uncertain, err);
@@ -358,7 +358,7 @@ static int replay_record(void *arg, uint64_t index, const void *record, size_t l
     const char *wrong = len == 0 ? "a record is empty" : found_record(replay->found, record, len);
     if (wrong != NULL) {
         return sti_err_set(err, STI_E_DATA_LOSS, "%s: record %" PRIu64 ": %s",
-                           mdc_shown(replay->journal->log.path), index, wrong);
+                           mdc_path_tail(replay->journal->log.path), index, wrong);
     }
     head_note(replay->journal, record, len);
     return STI_OK;
@@ -370,12 +370,13 @@ static int replay_files(struct mra_journal *journal, const struct mdc_indexes *l
     struct replay replay = {.journal = journal, .found = found};
     for (size_t i = 0; i < logs->count; i++) {
         struct mdc_log *log = &journal->log;
-        int rc = i > 0 && log->end_index != logs->items[i]
-                     ? sti_err_set(err, STI_E_DATA_LOSS,
-                                   "%s: position %" PRIu64 ": ends with record %" PRIu64
-                                   ", the next file follows %" PRIu64,
-                                   mdc_shown(log->path), log->pos, log->end_index, logs->items[i])
-                     : STI_OK;
+        int rc =
+            i > 0 && log->end_index != logs->items[i]
+                ? sti_err_set(err, STI_E_DATA_LOSS,
+                              "%s: position %" PRIu64 ": ends with record %" PRIu64
+                              ", the next file follows %" PRIu64,
+                              mdc_path_tail(log->path), log->pos, log->end_index, logs->items[i])
+                : STI_OK;
         mdc_log_close(log);
         if (rc == STI_OK) {
             rc = files_add(journal, logs->items[i], err);
@@ -391,7 +392,7 @@ static int replay_files(struct mra_journal *journal, const struct mdc_indexes *l
             return rc;
         }
     }
-    return logs->count == 0 ? STI_OK : mdc_log_finish_tail(&journal->log, err);
+    return logs->count == 0 ? STI_OK : mdc_log_recover_tail(&journal->log, err);
 }
 
 /* Do the entries follow the snapshot? Those that it has replaced are dropped: a crash came between
@@ -404,7 +405,7 @@ static int match(const struct mra_journal *journal, struct mra_found *found, boo
     if (found->count > 0 && first > at + 1) {
         return sti_err_set(err, STI_E_DATA_LOSS,
                            "%s: entries %" PRIu64 " to %" PRIu64 " are missing",
-                           mdc_shown(journal->path), at + 1, first - 1);
+                           mdc_path_tail(journal->path), at + 1, first - 1);
     }
     if (at > 0 && found->count > 0 &&
         (last < at || (first <= at && found->entries[at - first].term != found->snapshot_term))) {
@@ -432,7 +433,7 @@ static int recover(struct mra_journal *journal, const struct mdc_indexes *logs,
     }
     if (rc == STI_OK && found->raft_id == 0 && found->snapshot != NULL) {
         rc = sti_err_set(err, STI_E_DATA_LOSS, "%s: there is a snapshot, but no log",
-                         mdc_shown(journal->path));
+                         mdc_path_tail(journal->path));
     }
     if (rc == STI_OK) {
         rc = match(journal, found, &dropped, err);
@@ -453,7 +454,7 @@ int mra_journal_open(struct mra_journal *journal, const char *data_dir, const ch
     *journal = (struct mra_journal){.dir_fd = -1,
                                     .log = {.fd = -1},
                                     .reserve_bytes = reserve_bytes,
-                                    .path = mdc_join(data_dir, instance)};
+                                    .path = mdc_path_join(data_dir, instance)};
     if (journal->path == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open %s", instance);
     }

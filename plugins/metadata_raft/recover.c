@@ -52,8 +52,9 @@ static int read_recover(const struct mra *mra, char id[STI_CLUSTER_ID_LEN + 1], 
         (void)close(fd);
     }
     if (error != 0 || got < STI_CLUSTER_ID_LEN) {
-        return sti_err_set(err, STI_E_IO, "%s/%s cannot be read: %s", mdc_shown(mra->journal.path),
-                           recover_file, error != 0 ? strerror(error) : "it is too short");
+        return sti_err_set(err, STI_E_IO, "%s/%s cannot be read: %s",
+                           mdc_path_tail(mra->journal.path), recover_file,
+                           error != 0 ? strerror(error) : "it is too short");
     }
     memcpy(id, text, STI_CLUSTER_ID_LEN);
     id[STI_CLUSTER_ID_LEN] = '\0';
@@ -100,7 +101,7 @@ static int recover(struct mra *mra, struct sti_err *err)
     if (mra->found.raft_id == 0) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "%s contains nothing to recover: remove the file %s",
-                           mdc_shown(mra->journal.path), recover_file);
+                           mdc_path_tail(mra->journal.path), recover_file);
     }
     if (strcmp(id, mra->found.cluster_id) != 0) { /* else a crash came after it */
         rc = become_only_voter(mra, id, err);
@@ -182,7 +183,7 @@ static int import_logs(struct import *im, int dir_fd, const char *path,
         rc = mdc_log_open(&log, dir_fd, path, logs->items[i], 0, err);
         if (rc == STI_OK && log.base > im->index) {
             rc = sti_err_set(err, STI_E_DATA_LOSS, "%s: commands are missing before it",
-                             mdc_shown(log.path));
+                             mdc_path_tail(log.path));
         }
         if (rc == STI_OK) {
             rc = mdc_log_replay(&log, im->index, import_command, im, err);
@@ -278,7 +279,7 @@ static int init(struct mra *mra, struct sti_err *err)
     if (dir_fd < 0) {
         return STI_OK;
     }
-    char *path = mdc_join(mra->journal.path, standalone);
+    char *path = mdc_path_join(mra->journal.path, standalone);
     int rc = path == NULL ? STI_E_NO_MEMORY : forget_attempt(mra, err);
     if (rc == STI_OK) {
         rc = reopen(mra, err);
@@ -291,8 +292,8 @@ static int init(struct mra *mra, struct sti_err *err)
         if (renameat(mra->journal.dir_fd, standalone, mra->journal.dir_fd, "standalone.done") !=
                 0 ||
             fsync(mra->journal.dir_fd) != 0) {
-            rc =
-                sti_err_set(err, STI_E_IO, "%s: renaming it: %s", mdc_shown(path), strerror(errno));
+            rc = sti_err_set(err, STI_E_IO, "%s: renaming it: %s", mdc_path_tail(path),
+                             strerror(errno));
         }
     }
     (void)close(dir_fd);

@@ -73,7 +73,7 @@ const struct sti_metadata_fsm model_fsm = {.struct_size = sizeof(struct sti_meta
 
 static int open_in(const char *dir, const char *name, int flags)
 {
-    char *path = mdc_join(dir, name);
+    char *path = mdc_path_join(dir, name);
     int fd = path == NULL ? -1 : open(path, flags | O_CLOEXEC, 0600);
     if (fd < 0) {
         perror(name);

@@ -120,7 +120,7 @@ static void test_round_trip(void **state)
     assert_int_equal(log.cut_bytes, 0);
     assert_int_equal(log.pos % MDC_SECTOR, 0);
     bool uncertain;
-    assert_int_equal(mdc_log_finish_tail(&log, &err), STI_OK);
+    assert_int_equal(mdc_log_recover_tail(&log, &err), STI_OK);
     assert_int_equal(append(&log, 2, 10, &uncertain), STI_OK);
     mdc_log_close(&log);
     assert_int_equal(replay(f, &log, &model, &err), STI_OK);
@@ -152,7 +152,7 @@ static void check_torn(struct fixture *f, const uint8_t *bytes, size_t len, uint
     model_store(f->dir, log_0, bytes, len);
     assert_int_equal(replay(f, &log, &model, &err), STI_OK);
     assert_int_equal(model.count, expected);
-    assert_int_equal(mdc_log_finish_tail(&log, &err), STI_OK);
+    assert_int_equal(mdc_log_recover_tail(&log, &err), STI_OK);
     assert_int_equal(append(&log, 1, 30, &uncertain), STI_OK);
     mdc_log_close(&log);
     assert_int_equal(replay(f, &log, &model, &err), STI_OK);
@@ -253,7 +253,7 @@ static void test_full_disk_changes_nothing(void **state)
     bool uncertain;
     make_log(f, 700);
     assert_int_equal(replay(f, &log, &model, &err), STI_OK);
-    assert_int_equal(mdc_log_finish_tail(&log, &err), STI_OK);
+    assert_int_equal(mdc_log_recover_tail(&log, &err), STI_OK);
     for (size_t partial = 0; partial < 600; partial += 37) {
         fault_partial(partial);
         fault_set(FAULT_PWRITE, 1, 1, ENOSPC);
@@ -297,11 +297,11 @@ static void test_last_frame_is_written_again(void **state)
     make_log(f, 70);
     assert_int_equal(replay(f, &log, &model, &err), STI_OK);
     unsigned writes = fault_count(FAULT_PWRITE), syncs = fault_count(FAULT_FDATASYNC);
-    assert_int_equal(mdc_log_finish_tail(&log, &err), STI_OK);
+    assert_int_equal(mdc_log_recover_tail(&log, &err), STI_OK);
     assert_int_equal(fault_count(FAULT_PWRITE), writes + 1);
     assert_int_equal(fault_count(FAULT_FDATASYNC), syncs + 1);
     fault_set(FAULT_FDATASYNC, 1, 1, EIO);
-    assert_int_equal(mdc_log_finish_tail(&log, &err), STI_E_IO);
+    assert_int_equal(mdc_log_recover_tail(&log, &err), STI_E_IO);
     mdc_log_close(&log);
 }
 
@@ -317,15 +317,15 @@ static void test_reserve(void **state)
     for (int i = 0; i < 20; i++) {
         assert_int_equal(append(&log, 1, 100, &uncertain), STI_OK);
     }
-    assert_true(log.low);
+    assert_true(log.space_low);
     fault_reset();
     assert_int_equal(append(&log, 1, 100, &uncertain), STI_OK);
-    assert_false(log.low);
+    assert_false(log.space_low);
     fault_set(FAULT_FALLOCATE, 1, -1, EOPNOTSUPP);
     for (int i = 0; i < 40; i++) {
         assert_int_equal(append(&log, 1, 100, &uncertain), STI_OK);
     }
-    assert_false(log.low);
+    assert_false(log.space_low);
     mdc_log_close(&log);
 }
 

@@ -393,7 +393,7 @@ static void test_snapshots_come_by_themselves(void **state)
     }
     end();
     assert_int_equal(fx.model.snapshots, 3);
-    char *folder = mdc_join(fx.dir, "metadata_local");
+    char *folder = mdc_path_join(fx.dir, "metadata_local");
     assert_int_equal(model_files(folder, "snapshot-"), 2);
     assert_int_equal(model_files(folder, "log-"), 2);
     free(folder);
@@ -625,7 +625,7 @@ static void test_damage_at_open(void **state)
         assert_int_equal(commit(i), STI_OK);
     }
     end();
-    char *folder = mdc_join(fx.dir, "metadata_local");
+    char *folder = mdc_path_join(fx.dir, "metadata_local");
     uint8_t *bytes = model_load(folder, "log-00000000000000000000", &len);
     bytes[1024 + 30] ^= 1;
     model_store(folder, "log-00000000000000000000", bytes, len);

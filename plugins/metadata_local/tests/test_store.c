@@ -35,7 +35,7 @@ static int setup(void **state)
     memset(&fx, 0, sizeof fx);
     fault_reset();
     fx.data_dir = test_dir_new("mdl-store");
-    fx.dir = mdc_join(fx.data_dir, "local");
+    fx.dir = mdc_path_join(fx.data_dir, "local");
     return fx.dir == NULL;
 }
 
@@ -55,9 +55,9 @@ static int start(void)
     bool uncertain;
     int rc =
         mdl_store_open(&fx.store, fx.data_dir, "local", RESERVE, &model_fsm, &fx.model, &fx.err);
-    if (rc == STI_OK && fx.store.unborn) {
+    if (rc == STI_OK && fx.store.needs_log) {
         assert_int_equal(fx.store.log.fd, -1);
-        rc = mdl_store_begin(&fx.store, &uncertain, &fx.err);
+        rc = mdl_store_create_log(&fx.store, &uncertain, &fx.err);
         if (rc != STI_OK) {
             mdl_store_close(&fx.store);
         }
@@ -126,7 +126,7 @@ static void flip(const char *name, size_t pos)
 
 static void drop(const char *name)
 {
-    char *path = mdc_join(fx.dir, name);
+    char *path = mdc_path_join(fx.dir, name);
     assert_int_equal(unlink(path), 0);
     free(path);
 }
@@ -366,7 +366,7 @@ static void test_death_at_every_call(void **state)
         test_dir_remove(fx.data_dir);
         free(fx.dir);
         fx.data_dir = test_dir_new("mdl-store");
-        fx.dir = mdc_join(fx.data_dir, "local");
+        fx.dir = mdc_path_join(fx.data_dir, "local");
         fault_reset();
         fault_die_at(nth);
         uint64_t acked = live(&proposed);
