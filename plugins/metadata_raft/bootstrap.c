@@ -14,13 +14,18 @@
 
 #include "internal.h"
 
-enum { JOIN_AGAIN_US = 500000, WAITS_US = 10000000, SOON_FOR_US = 1000000, ALONE_MS = 3000 };
+enum {
+    JOIN_RETRY_US = 500000,
+    WARN_INTERVAL_US = 10000000,
+    FAST_JOIN_US = 1000000,
+    LEADER_LOST_MS = 3000
+};
 
-struct beginning {
+struct creation {
     struct sti_task task; /* on the disk strand */
     struct mra_event event;
     char cluster_id[STI_CLUSTER_ID_LEN + 1];
-    bool founds;
+    bool new_cluster;
     int status;
     struct sti_err err;
 };
@@ -36,17 +41,18 @@ uint64_t mra_new_raft_id(const struct sti_host *host)
 }
 
 /* Make the folder of a member. @thread one that may wait for the disk */
-static int begin(struct mra *mra, const char *cluster_id, bool founds, struct sti_err *err)
+static int create_journal(struct mra *mra, const char *cluster_id, bool new_cluster,
+                          struct sti_err *err)
 {
     const struct sti_host *host = mra->host;
     struct mra_records records = {.bytes = MRA_BUFFER};
     uint64_t raft_id = mra_new_raft_id(host);
     bool uncertain;
-    if (founds) {
+    if (new_cluster) {
         mra_record_vote(&records, 1, 0);
         mra_record_only_voter(&records, 1, 1, raft_id);
     }
-    int rc = mra_journal_begin(&mra->journal, cluster_id, raft_id, false, &records, &mra->found,
+    int rc = mra_journal_begin(&mra->journal, cluster_id, raft_id, false, &records, &mra->stored,
                                &uncertain, err);
     if (rc == STI_OK) {
         rc = host->cluster_join(host->ctx, cluster_id, err);
@@ -55,173 +61,175 @@ static int begin(struct mra *mra, const char *cluster_id, bool founds, struct st
     return rc;
 }
 
-int mra_form_alone(struct mra *mra, const char *cluster_id, struct sti_err *err)
+int mra_bootstrap_single(struct mra *mra, const char *cluster_id, struct sti_err *err)
 {
-    return begin(mra, cluster_id, true, err);
+    return create_journal(mra, cluster_id, true, err);
 }
 
-static void begun(struct mra *mra, struct mra_event *event)
+static void on_journal_created(struct mra *mra, struct mra_event *event)
 {
-    struct beginning *beginning = STI_CONTAINER_OF(event, struct beginning, event);
+    struct creation *creation = STI_CONTAINER_OF(event, struct creation, event);
     const struct sti_host *host = mra->host;
-    if (beginning->status == STI_OK && !mra->closing) {
-        beginning->status = mra_run(mra, &beginning->err);
+    if (creation->status == STI_OK && !mra->closing) {
+        creation->status = mra_start_raft(mra, &creation->err);
     }
-    mra->beginning = false;
-    if (beginning->status != STI_OK) {
+    mra->creating = false;
+    if (creation->status != STI_OK) {
         sti_log(host, STI_LOG_ERROR, "metadata_not_begun",
                 "the node could not join the cluster; it tries again",
-                STI_F_STR("cause", beginning->err.msg));
+                STI_F_STR("cause", creation->err.msg));
     } else {
-        sti_log(host, STI_LOG_INFO, beginning->founds ? "cluster_founded" : "cluster_joined",
-                beginning->founds ? "this node created a new cluster"
-                                  : "this node is now a member of the cluster",
-                STI_F_STR("cluster_id", beginning->cluster_id),
+        sti_log(host, STI_LOG_INFO, creation->new_cluster ? "cluster_founded" : "cluster_joined",
+                creation->new_cluster ? "this node created a new cluster"
+                                      : "this node is now a member of the cluster",
+                STI_F_STR("cluster_id", creation->cluster_id),
                 STI_F_UINT("raft_id", mra->self.raft_id));
-        mra_links_greet(mra);
-        mra->soon_us = sti_now_us(host) + SOON_FOR_US;
+        mra_links_announce(mra);
+        mra->fast_join_us = sti_now_us(host) + FAST_JOIN_US;
     }
-    free(beginning);
+    free(creation);
 }
 
-static void begin_run(struct sti_task *task)
+static void create_journal_run(struct sti_task *task)
 {
-    struct beginning *beginning = (struct beginning *)(void *)task;
-    struct mra *mra = beginning->event.mra;
-    sti_err_clear(&beginning->err);
-    beginning->status = begin(mra, beginning->cluster_id, beginning->founds, &beginning->err);
-    mra_post(mra, &beginning->event, begun);
-    mra_leave(mra);
+    struct creation *creation = (struct creation *)(void *)task;
+    struct mra *mra = creation->event.mra;
+    sti_err_clear(&creation->err);
+    creation->status =
+        create_journal(mra, creation->cluster_id, creation->new_cluster, &creation->err);
+    mra_post(mra, &creation->event, on_journal_created);
+    mra_work_end(mra);
 }
 
-static void begin_later(struct mra *mra, const char *cluster_id, bool founds)
+static void schedule_creation(struct mra *mra, const char *cluster_id, bool new_cluster)
 {
-    struct beginning *beginning = calloc(1, sizeof *beginning);
-    if (beginning == NULL) {
+    struct creation *creation = calloc(1, sizeof *creation);
+    if (creation == NULL) {
         return;
     }
-    beginning->task.run = begin_run;
-    beginning->event.mra = mra;
-    beginning->founds = founds;
-    (void)snprintf(beginning->cluster_id, sizeof beginning->cluster_id, "%s", cluster_id);
-    mra->beginning = true;
-    mra_enter(mra);
-    mra->host->strand_post(mra->host->ctx, &mra->disk, &beginning->task);
+    creation->task.run = create_journal_run;
+    creation->event.mra = mra;
+    creation->new_cluster = new_cluster;
+    (void)snprintf(creation->cluster_id, sizeof creation->cluster_id, "%s", cluster_id);
+    mra->creating = true;
+    mra_work_begin(mra);
+    mra->host->strand_post(mra->host->ctx, &mra->disk, &creation->task);
 }
 
 /* Have all listed nodes said that they are empty, and is this the smallest of them?
  * @param silent  out: the address of one that has not answered, or NULL */
-static bool may_found(const struct mra *mra, const char **silent)
+static bool can_create_cluster(const struct mra *mra, const char **missing)
 {
-    bool may = mra->listed;
-    *silent = NULL;
+    bool allowed = mra->listed;
+    *missing = NULL;
     for (const struct mra_link *link = mra->links; link != NULL; link = link->next) {
-        if (link->configured && (link->state != STI_PEER_UP || !link->greeted)) {
-            *silent = link->address;
+        if (link->configured && (link->state != STI_PEER_UP || !link->identified)) {
+            *missing = link->address;
         }
-        may = may && (!link->configured || link->card.node_id >= mra->self.node_id);
+        allowed = allowed && (!link->configured || link->identity.node_id >= mra->self.node_id);
     }
-    return may && *silent == NULL;
+    return allowed && *missing == NULL;
 }
 
-static void tell_who_is_missing(struct mra *mra, const char *silent)
+static void log_missing_node(struct mra *mra, const char *missing)
 {
     uint64_t now_us = sti_now_us(mra->host);
-    if (silent != NULL && now_us >= mra->waits_us) {
-        if (mra->waits_us != 0) {
+    if (missing != NULL && now_us >= mra->warn_us) {
+        if (mra->warn_us != 0) {
             sti_log(mra->host, STI_LOG_WARN, "cluster_not_formed",
                     "waiting for all nodes of node.cluster, because one of them may belong to a "
                     "cluster already; start the others, or correct the list",
-                    STI_F_STR("no_answer_from", silent));
+                    STI_F_STR("no_answer_from", missing));
         }
-        mra->waits_us = now_us + WAITS_US;
+        mra->warn_us = now_us + WARN_INTERVAL_US;
     }
 }
 
-static void look_for_cluster(struct mra *mra)
+static void discover_cluster(struct mra *mra)
 {
-    const char *silent;
+    const char *missing;
     char cluster_id[STI_CLUSTER_ID_LEN + 1];
     for (const struct mra_link *link = mra->links; link != NULL; link = link->next) {
-        if (link->greeted && link->card.raft_id != 0) {
-            begin_later(mra, link->card.cluster_id, false);
+        if (link->identified && link->identity.raft_id != 0) {
+            schedule_creation(mra, link->identity.cluster_id, false);
             return;
         }
     }
     mra->host->cluster_id(mra->host->ctx, cluster_id);
     /* A node that had a cluster, and has lost the metadata, finds it again or waits. */
-    bool may = may_found(mra, &silent);
-    tell_who_is_missing(mra, silent);
-    if (cluster_id[0] == '\0' && may) {
+    bool allowed = can_create_cluster(mra, &missing);
+    log_missing_node(mra, missing);
+    if (cluster_id[0] == '\0' && allowed) {
         uint8_t bytes[STI_CLUSTER_ID_LEN / 2];
         mra->host->random(mra->host->ctx, bytes, sizeof bytes);
         for (size_t i = 0; i < sizeof bytes; i++) {
             (void)snprintf(cluster_id + 2 * i, 3, "%02x", bytes[i]);
         }
-        begin_later(mra, cluster_id, true);
+        schedule_creation(mra, cluster_id, true);
     }
 }
 
-static void asked_to_join(struct mra *mra, struct mra_event *event)
+static void on_join_response(struct mra *mra, struct mra_event *event)
 {
     struct mra_call *call = mra_call_of(event);
     if (call->status == STI_E_PRECONDITION && !mra->closing && !mra->removed) {
         mra->removed = true;
-        const char *why =
+        const char *reason =
             "this node was removed from the cluster; to add it again, stop it, remove "
             "its data folder and start it";
-        mra->host->health(mra->host->ctx, "membership", STI_HEALTH_NOT_READY, why);
-        sti_log(mra->host, STI_LOG_ERROR, "metadata_removed", why);
+        mra->host->health(mra->host->ctx, "membership", STI_HEALTH_NOT_READY, reason);
+        sti_log(mra->host, STI_LOG_ERROR, "metadata_removed", reason);
     }
     mra_call_free(call);
 }
 
 /* Has no leader spoken for long? A node that was removed is told nothing, not even that it was. */
-static bool is_left_alone(struct mra *mra, uint64_t now_us)
+static bool has_lost_leader(struct mra *mra, uint64_t now_us)
 {
     int state = (int)raft_state(&mra->raft);
     return state == RAFT_CANDIDATE ||
-           (state == RAFT_FOLLOWER && now_us / 1000u >= mra->raft.election_timer_start + ALONE_MS);
+           (state == RAFT_FOLLOWER &&
+            now_us / 1000u >= mra->raft.election_timer_start + LEADER_LOST_MS);
 }
 
 /* See that the cluster knows this node, and under its present address. */
-static void keep_member(struct mra *mra, uint64_t now_us)
+static void ensure_membership(struct mra *mra, uint64_t now_us)
 {
     const struct mra_member *member = mra_member_of(&mra->members, mra->self.raft_id);
-    bool alone = is_left_alone(mra, now_us);
-    if ((!alone && member != NULL && member->card.node_id == mra->self.node_id &&
-         strcmp(member->card.address, mra->self.address) == 0) ||
+    bool leaderless = has_lost_leader(mra, now_us);
+    if ((!leaderless && member != NULL && member->identity.node_id == mra->self.node_id &&
+         strcmp(member->identity.address, mra->self.address) == 0) ||
         now_us < mra->join_us || mra->removed) {
         return;
     }
-    mra->join_us = now_us + JOIN_AGAIN_US;
+    mra->join_us = now_us + JOIN_RETRY_US;
     struct buffer out = MRA_BUFFER;
-    mra_card_put(&out, &mra->self);
-    if ((member != NULL && !alone) || mra_leads(mra)) {
-        mra_propose_own(mra, MRA_JOIN, out.data, out.len);
+    mra_identity_put(&out, &mra->self);
+    if ((member != NULL && !leaderless) || mra_leads(mra)) {
+        mra_propose_internal(mra, MRA_JOIN, out.data, out.len);
         mra_buffer_fini(&out);
         return;
     }
     for (struct mra_link *link = mra->links; link != NULL; link = link->next) {
-        if (link->state == STI_PEER_UP && link->greeted && link->card.raft_id != 0 &&
-            link->card.raft_id != mra->self.raft_id) {
+        if (link->state == STI_PEER_UP && link->identified && link->identity.raft_id != 0 &&
+            link->identity.raft_id != mra->self.raft_id) {
             struct buffer copy = MRA_BUFFER;
             buffer_put(&copy, out.data, out.len);
             (void)mra_call(mra, link, "join", &copy, mra_alloc(sizeof(struct mra_call)),
-                           asked_to_join);
+                           on_join_response);
         }
     }
     mra_buffer_fini(&out);
     /* Whoever was asked may be no member itself yet. */
-    mra->join_us = now_us + (now_us < mra->soon_us ? MRA_SOON_US : JOIN_AGAIN_US);
+    mra->join_us = now_us + (now_us < mra->fast_join_us ? MRA_FAST_STEP_US : JOIN_RETRY_US);
     mra->step_us = MIN(mra->step_us, mra->join_us);
 }
 
-void mra_form_step(struct mra *mra, uint64_t now_us)
+void mra_bootstrap_step(struct mra *mra, uint64_t now_us)
 {
     if (mra->running) {
-        keep_member(mra, now_us);
-    } else if (!mra->beginning) {
-        look_for_cluster(mra);
+        ensure_membership(mra, now_us);
+    } else if (!mra->creating) {
+        discover_cluster(mra);
     }
 }

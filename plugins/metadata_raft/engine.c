@@ -13,17 +13,17 @@ enum { CLOSE_MS = 10000, INFLIGHT_MAX = 1024 };
 
 /* ---- events ---------------------------------------------------------------------------------- */
 
-void mra_enter(struct mra *mra)
+void mra_work_begin(struct mra *mra)
 {
     pthread_mutex_lock(&mra->mu);
-    mra->under_way++;
+    mra->in_flight++;
     pthread_mutex_unlock(&mra->mu);
 }
 
-void mra_leave(struct mra *mra)
+void mra_work_end(struct mra *mra)
 {
     pthread_mutex_lock(&mra->mu);
-    mra->under_way--;
+    mra->in_flight--;
     if (mra->phase == MRA_CLOSING) {
         pthread_cond_broadcast(&mra->changed);
     }
@@ -35,15 +35,15 @@ static void event_run(struct sti_task *task)
     struct mra_event *event = (struct mra_event *)(void *)task;
     struct mra *mra = event->mra;
     event->run(mra, event);
-    mra_settle(mra);
-    mra_leave(mra);
+    mra_run_due_work(mra);
+    mra_work_end(mra);
 }
 
 void mra_post(struct mra *mra, struct mra_event *event,
               void (*run)(struct mra *mra, struct mra_event *event))
 {
     *event = (struct mra_event){.task = {.run = event_run}, .mra = mra, .run = run};
-    mra_enter(mra);
+    mra_work_begin(mra);
     mra->host->strand_post(mra->host->ctx, mra->host->urgent, &event->task);
 }
 
@@ -54,35 +54,35 @@ bool mra_leads(struct mra *mra)
     return mra->running && raft_state(&mra->raft) == RAFT_LEADER;
 }
 
-struct appended {
+struct append_request {
     struct raft_apply req;
     struct mra *mra;
-    uint64_t begun_us;
+    uint64_t start_us;
 };
 
 /* The proposal is answered when it is applied. */
-static void committed(struct raft_apply *req, int status, void *result)
+static void on_committed(struct raft_apply *req, int status, void *result)
 {
-    struct appended *appended = (struct appended *)(void *)req;
+    struct append_request *append_request = (struct append_request *)(void *)req;
     (void)result;
     if (status == 0) {
-        sti_histogram_record(appended->mra->figures.commit_us,
-                             sti_now_us(appended->mra->host) - appended->begun_us);
+        sti_histogram_record(append_request->mra->metrics.commit_us,
+                             sti_now_us(append_request->mra->host) - append_request->start_us);
     }
-    raft_free(appended);
+    raft_free(append_request);
 }
 
 int mra_append(struct mra *mra, struct buffer *entry)
 {
-    struct appended *appended = mra_alloc(sizeof *appended);
+    struct append_request *append_request = mra_alloc(sizeof *append_request);
     struct raft_buffer buf = {.base = entry->data, .len = entry->len};
-    appended->mra = mra;
-    appended->begun_us = sti_now_us(mra->host);
+    append_request->mra = mra;
+    append_request->start_us = sti_now_us(mra->host);
     *entry = MRA_BUFFER;
-    int rv = raft_apply(&mra->raft, &appended->req, &buf, 1, committed);
+    int rv = raft_apply(&mra->raft, &append_request->req, &buf, 1, on_committed);
     if (rv != 0) {
         raft_free(buf.base);
-        raft_free(appended);
+        raft_free(append_request);
         return rv == RAFT_NOTLEADER ? STI_E_NOT_CONTROLLER : STI_E_UNAVAILABLE;
     }
     return STI_OK;
@@ -102,31 +102,31 @@ static void propose_lead(struct mra *mra, uint64_t term)
     }
 }
 
-static void look_who_leads(struct mra *mra)
+static void check_leadership(struct mra *mra)
 {
     const struct sti_metadata_fsm *fsm = mra->fsm;
-    uint64_t term = raft_current_term(&mra->raft), told = mra->told_term;
+    uint64_t term = raft_current_term(&mra->raft), reported = mra->reported_term;
     bool leads = mra_leads(mra);
     raft_id leader;
     const char *address;
-    if (told != 0 && (!leads || told != term)) {
-        mra->told_term = 0;
+    if (reported != 0 && (!leads || reported != term)) {
+        mra->reported_term = 0;
         mra->changing = false; /* C-Raft has ended its change */
         mra_publish(mra);
         sti_log(mra->host, STI_LOG_INFO, "metadata_leader_lost",
                 "this node is no longer the leader of the cluster's metadata",
-                STI_F_UINT("term", told));
+                STI_F_UINT("term", reported));
         if (fsm->leadership != NULL) {
-            fsm->leadership(mra->fsm_ctx, false, told);
+            fsm->leadership(mra->fsm_ctx, false, reported);
         }
     }
     if (leads && mra->lead_term != term) {
         propose_lead(mra, term);
     }
-    if (leads && mra->told_term == 0 && mra->ready_term == term) {
-        mra->told_term = term;
+    if (leads && mra->reported_term == 0 && mra->ready_term == term) {
+        mra->reported_term = term;
         mra_publish(mra);
-        sti_metric_add(mra->figures.elections, 1);
+        sti_metric_add(mra->metrics.elections, 1);
         sti_log(mra->host, STI_LOG_INFO, "metadata_leader",
                 "this node is now the leader of the cluster's metadata", STI_F_UINT("term", term));
         if (fsm->leadership != NULL) {
@@ -146,16 +146,16 @@ static void step(struct mra *mra, uint64_t now_us)
 {
     mra->step_us = now_us + MRA_STEP_US;
     mra_links_step(mra, now_us);
-    mra_form_step(mra, now_us);
+    mra_bootstrap_step(mra, now_us);
     mra_proposals_step(mra, now_us);
     if (mra->running) {
-        mra_votes_step(mra);
-        sti_metric_set(mra->figures.term, raft_current_term(&mra->raft));
-        sti_metric_set(mra->figures.log_bytes, mra->io.log_bytes);
+        mra_voters_step(mra);
+        sti_metric_set(mra->metrics.term, raft_current_term(&mra->raft));
+        sti_metric_set(mra->metrics.log_bytes, mra->io.log_bytes);
     }
 }
 
-static void arm(struct mra *mra)
+static void arm_timer(struct mra *mra)
 {
     const struct sti_host *host = mra->host;
     uint64_t due_us = mra->step_us;
@@ -163,8 +163,8 @@ static void arm(struct mra *mra)
         uint64_t raft_us = mra_io_due_ms(&mra->io) * 1000u;
         due_us = MIN(due_us, raft_us);
     }
-    if (mra->hint_us != 0 && mra->hint_us < due_us) {
-        due_us = mra->hint_us;
+    if (mra->election_us != 0 && mra->election_us < due_us) {
+        due_us = mra->election_us;
     }
     if (mra->armed &&
         (mra->timer.due_us <= due_us || !host->timer_cancel(host->ctx, &mra->timer))) {
@@ -172,7 +172,7 @@ static void arm(struct mra *mra)
     }
     if (!mra->armed) {
         mra->armed = true;
-        mra_enter(mra);
+        mra_work_begin(mra);
     }
     host->timer_arm(host->ctx, &mra->timer, due_us);
 }
@@ -183,9 +183,9 @@ static void on_timer(struct sti_task *task)
     uint64_t now_us = sti_now_us(mra->host);
     mra->armed = false;
     if (!mra->closing) {
-        if (mra->hint_us != 0 && mra->hint_us <= now_us) {
-            mra->hint_us = 0;
-            mra_io_leader_gone(&mra->io, mra->hint_leader);
+        if (mra->election_us != 0 && mra->election_us <= now_us) {
+            mra->election_us = 0;
+            mra_io_leader_gone(&mra->io, mra->lost_leader);
         }
         if (mra->running && now_us / 1000u >= mra_io_due_ms(&mra->io)) {
             mra_io_tick(&mra->io);
@@ -194,24 +194,24 @@ static void on_timer(struct sti_task *task)
             step(mra, now_us);
         }
     }
-    mra_settle(mra);
-    mra_leave(mra);
+    mra_run_due_work(mra);
+    mra_work_end(mra);
 }
 
-void mra_settle(struct mra *mra)
+void mra_run_due_work(struct mra *mra)
 {
     if (mra->running) {
-        mra_io_fire(&mra->raft);
+        mra_io_run_callbacks(&mra->raft);
     }
     if (mra->running && !mra->closing) {
-        look_who_leads(mra);
+        check_leadership(mra);
         mra_proposals_flush(mra, sti_now_us(mra->host));
     }
     if (mra->running) {
         mra_io_start(&mra->io);
     }
     if (!mra->closing) {
-        arm(mra);
+        arm_timer(mra);
     }
 }
 
@@ -230,19 +230,19 @@ static void io_done(void *ctx)
     mra_post(mra, &mra->io_event, io_event_run);
 }
 
-int mra_run(struct mra *mra, struct sti_err *err)
+int mra_start_raft(struct mra *mra, struct sti_err *err)
 {
     const struct mra_conf *conf = mra->conf;
     char address[24];
-    mra->self.raft_id = mra->found.raft_id;
-    memcpy(mra->self.cluster_id, mra->found.cluster_id, sizeof mra->self.cluster_id);
-    mra_io_init(&mra->io, mra->host, &mra->journal, &mra->disk, &mra->found);
+    mra->self.raft_id = mra->stored.raft_id;
+    memcpy(mra->self.cluster_id, mra->stored.cluster_id, sizeof mra->self.cluster_id);
+    mra_io_init(&mra->io, mra->host, &mra->journal, &mra->disk, &mra->stored);
     mra->io.send = mra_send;
     mra->io.done = io_done;
     mra->io.ctx = mra;
-    mra_machine_init(mra);
+    mra_fsm_init(mra);
     (void)snprintf(address, sizeof address, "%" PRIu64, mra->self.raft_id);
-    int rv = raft_init(&mra->raft, &mra->io.base, &mra->machine, mra->self.raft_id, address);
+    int rv = raft_init(&mra->raft, &mra->io.base, &mra->raft_fsm, mra->self.raft_id, address);
     if (rv == 0) {
         raft_set_election_timeout(&mra->raft, (unsigned)conf->election_timeout_ms);
         raft_set_heartbeat_timeout(&mra->raft, (unsigned)conf->heartbeat_ms);
@@ -254,8 +254,8 @@ int mra_run(struct mra *mra, struct sti_err *err)
         raft_set_snapshot_trailing(&mra->raft, INFLIGHT_MAX);
         rv = raft_start(&mra->raft);
     }
-    mra_found_fini(&mra->found);
-    mra->io.found = NULL;
+    mra_stored_fini(&mra->stored);
+    mra->io.stored = NULL;
     if (rv == 0) {
         mra->running = true;
         mra_publish(mra);
@@ -269,34 +269,35 @@ int mra_run(struct mra *mra, struct sti_err *err)
                        "%s: cannot start C-Raft: %s", mra->host->instance, raft_errmsg(&mra->raft));
 }
 
-static void opened(struct mra *mra, struct mra_event *event)
+static void on_opened(struct mra *mra, struct mra_event *event)
 {
     const struct sti_node *node = mra->host->node;
     (void)event;
     for (uint32_t i = 0; i < node->cluster_count; i++) {
-        mra_link_to(mra, node->cluster[i], true);
+        mra_link_connect(mra, node->cluster[i], true);
     }
     mra->step_us = sti_now_us(mra->host);
 }
 
 /* Who this node is, by its folder; or alone, if it has no others to ask. */
-static int begin(struct mra *mra, struct sti_err *err)
+static int start_member(struct mra *mra, struct sti_err *err)
 {
     const struct sti_host *host = mra->host;
     char cluster_id[STI_CLUSTER_ID_LEN + 1];
-    if (mra->found.raft_id == 0) {
+    if (mra->stored.raft_id == 0) {
         host->cluster_id(host->ctx, cluster_id);
-        int rc = host->node->cluster_count > 0 ? STI_OK : mra_form_alone(mra, cluster_id, err);
+        int rc =
+            host->node->cluster_count > 0 ? STI_OK : mra_bootstrap_single(mra, cluster_id, err);
         if (rc != STI_OK || host->node->cluster_count > 0) {
             return rc;
         }
     }
-    int rc = host->cluster_join(host->ctx, mra->found.cluster_id, err);
+    int rc = host->cluster_join(host->ctx, mra->stored.cluster_id, err);
     if (rc != STI_OK) {
         return rc;
     }
-    uint64_t entries = mra->found.count;
-    rc = mra_run(mra, err);
+    uint64_t entries = mra->stored.count;
+    rc = mra_start_raft(mra, err);
     if (rc == STI_OK) {
         sti_log(host, STI_LOG_INFO, "metadata_open", "read the cluster's metadata",
                 STI_F_STR("cluster_id", mra->self.cluster_id),
@@ -310,7 +311,7 @@ static int begin(struct mra *mra, struct sti_err *err)
  * as one whose disk was replaced: it joins with a new Raft id, since it does not know how it has
  * voted. Its identity names the cluster, so it never founds another one.
  * @param err  in: what is damaged */
-static int set_aside(const struct mra *mra, struct sti_err *err)
+static int quarantine_folder(const struct mra *mra, struct sti_err *err)
 {
     const struct sti_host *host = mra->host;
     char cluster_id[STI_CLUSTER_ID_LEN + 1], *to = NULL;
@@ -339,7 +340,7 @@ int mra_open_journal(struct mra *mra, struct sti_err *err)
 {
     const struct sti_host *host = mra->host;
     return mra_journal_open(&mra->journal, host->node->data_dir, host->instance,
-                            (uint64_t)mra->conf->log_reserve_bytes, &mra->found, err);
+                            (uint64_t)mra->conf->log_reserve_bytes, &mra->stored, err);
 }
 
 static int open_folder(struct mra *mra, struct sti_err *err)
@@ -355,7 +356,7 @@ static int open_folder(struct mra *mra, struct sti_err *err)
     (void)snprintf(mra->self.disk_id, sizeof mra->self.disk_id, "%s", host->node->disk_id);
     (void)snprintf(mra->self.address, sizeof mra->self.address, "%s", info.address);
     rc = mra_open_journal(mra, err);
-    if (rc == STI_E_DATA_LOSS && (rc = set_aside(mra, err)) == STI_OK) {
+    if (rc == STI_E_DATA_LOSS && (rc = quarantine_folder(mra, err)) == STI_OK) {
         rc = mra_open_journal(mra, err);
     }
     if (rc == STI_OK) {
@@ -377,9 +378,9 @@ int mra_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx, stru
     struct sti_err local;
     sti_err_clear(&local);
     pthread_mutex_lock(&mra->mu);
-    bool again = mra->phase != MRA_NEW;
+    bool was_opened = mra->phase != MRA_NEW;
     pthread_mutex_unlock(&mra->mu);
-    if (again) {
+    if (was_opened) {
         return sti_err_set(err, STI_E_PRECONDITION, "%s: it is open already", host->instance);
     }
     mra->fsm = fsm;
@@ -388,13 +389,13 @@ int mra_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx, stru
     if (rc == STI_OK) {
         host->strand_init(host->ctx, &mra->disk);
         mra->timer.strand = host->urgent;
-        rc = begin(mra, &local);
+        rc = start_member(mra, &local);
     }
     if (rc == STI_OK) {
         rc = mra_serve(mra, &local);
     }
     if (rc != STI_OK) {
-        mra_found_fini(&mra->found);
+        mra_stored_fini(&mra->stored);
         mra_journal_close(&mra->journal);
         if (err != NULL) {
             *err = local;
@@ -404,7 +405,7 @@ int mra_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx, stru
     pthread_mutex_lock(&mra->mu);
     mra->phase = MRA_OPEN;
     pthread_mutex_unlock(&mra->mu);
-    mra_post(mra, &mra->opened_event, opened);
+    mra_post(mra, &mra->opened_event, on_opened);
     return STI_OK;
 }
 
@@ -430,14 +431,14 @@ void mra_resign(void *self)
     struct request *request = malloc(sizeof *request);
     pthread_mutex_lock(&mra->mu);
     bool leads = mra->phase == MRA_OPEN && mra->leads;
-    mra->under_way += leads;
+    mra->in_flight += leads;
     pthread_mutex_unlock(&mra->mu);
     if (leads && request != NULL) {
         mra_post(mra, &request->event, resign_run);
         request = NULL;
     }
     if (leads) {
-        mra_leave(mra);
+        mra_work_end(mra);
     }
     free(request);
 }
@@ -448,7 +449,7 @@ static void remove_run(struct mra *mra, struct mra_event *event)
     struct buffer out = MRA_BUFFER;
     buffer_put64(&out, request->raft_id);
     if (!mra->closing) {
-        mra_propose_own(mra, MRA_LEAVE, out.data, out.len);
+        mra_propose_internal(mra, MRA_LEAVE, out.data, out.len);
     }
     mra_buffer_fini(&out);
     free(request);
@@ -459,7 +460,7 @@ int mra_remove(void *self, int32_t node_id, struct sti_err *err)
     struct mra *mra = self;
     struct request *request = malloc(sizeof *request);
     unsigned voters = 0;
-    const struct mra_member *found = NULL;
+    const struct mra_member *target = NULL;
     int rc = STI_OK;
     if (request == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to remove node %d", (int)node_id);
@@ -467,31 +468,31 @@ int mra_remove(void *self, int32_t node_id, struct sti_err *err)
     pthread_mutex_lock(&mra->mu);
     for (size_t i = 0; i < mra->view.count; i++) {
         const struct mra_member *member = &mra->view.items[i];
-        voters += member->role == RAFT_VOTER && member->card.node_id != node_id;
-        if (member->card.node_id == node_id) {
-            found = member;
+        voters += member->role == RAFT_VOTER && member->identity.node_id != node_id;
+        if (member->identity.node_id == node_id) {
+            target = member;
         }
     }
     if (mra->phase != MRA_OPEN || !mra->leads) {
         rc = sti_err_set(err, STI_E_NOT_CONTROLLER, "this node does not lead the metadata");
-    } else if (found == NULL) {
+    } else if (target == NULL) {
         rc = sti_err_set(err, STI_E_NOT_FOUND, "node %d is not a member of the cluster",
                          (int)node_id);
-    } else if (found->card.raft_id == mra->self.raft_id) {
+    } else if (target->identity.raft_id == mra->self.raft_id) {
         rc = sti_err_set(err, STI_E_PRECONDITION,
                          "node %d leads the metadata; transfer the leadership first", (int)node_id);
-    } else if (found->role == RAFT_VOTER && voters < 2) {
+    } else if (target->role == RAFT_VOTER && voters < 2) {
         rc = sti_err_set(err, STI_E_PRECONDITION,
                          "without node %d, fewer than two nodes would vote on metadata",
                          (int)node_id);
     } else {
-        request->raft_id = found->card.raft_id;
-        mra->under_way++;
+        request->raft_id = target->identity.raft_id;
+        mra->in_flight++;
     }
     pthread_mutex_unlock(&mra->mu);
     if (rc == STI_OK) {
         mra_post(mra, &request->event, remove_run);
-        mra_leave(mra);
+        mra_work_end(mra);
     } else {
         free(request);
     }
@@ -500,7 +501,7 @@ int mra_remove(void *self, int32_t node_id, struct sti_err *err)
 
 /* ---- closing --------------------------------------------------------------------------------- */
 
-static void raft_closed(struct raft *raft)
+static void on_raft_closed(struct raft *raft)
 {
     struct mra *mra = STI_CONTAINER_OF(raft, struct mra, raft);
     mra->running = false;
@@ -517,21 +518,21 @@ static void close_run(struct mra *mra, struct mra_event *event)
     mra->closing = true;
     if (mra->armed && host->timer_cancel(host->ctx, &mra->timer)) {
         mra->armed = false;
-        mra_leave(mra);
+        mra_work_end(mra);
     }
-    mra_proposals_end(mra);
+    mra_proposals_fail_all(mra);
     if (mra->running) {
-        raft_close(&mra->raft, raft_closed);
+        raft_close(&mra->raft, on_raft_closed);
     } else {
-        raft_closed(&mra->raft);
+        on_raft_closed(&mra->raft);
     }
 }
 
-static void last_run(struct sti_task *task)
+static void strand_end_run(struct sti_task *task)
 {
-    struct mra *mra = STI_CONTAINER_OF(task, struct mra, last_task);
+    struct mra *mra = STI_CONTAINER_OF(task, struct mra, strand_end_task);
     mra->host->strand_fini(mra->host->ctx, &mra->disk);
-    mra_leave(mra);
+    mra_work_end(mra);
 }
 
 static bool has_ended(const struct mra *mra)
@@ -541,7 +542,7 @@ static bool has_ended(const struct mra *mra)
 
 static bool is_idle(const struct mra *mra)
 {
-    return mra->under_way == 0;
+    return mra->in_flight == 0;
 }
 
 /* @return false: it has taken too long */
@@ -585,8 +586,8 @@ void mra_close(void *self)
     for (struct mra_link *link = mra->links; link != NULL; link = link->next) {
         peer->hang_up(link->connection);
     }
-    mra_enter(mra);
-    host->strand_post(host->ctx, &mra->disk, &mra->last_task);
+    mra_work_begin(mra);
+    host->strand_post(host->ctx, &mra->disk, &mra->strand_end_task);
     if (!wait_for(mra, is_idle)) {
         abort(); /* a task of a strand that belongs to us has not run */
     }
@@ -603,10 +604,10 @@ void mra_close(void *self)
 
 /* ---- memory ---------------------------------------------------------------------------------- */
 
-static void figures_init(struct mra *mra)
+static void metrics_init(struct mra *mra)
 {
     const struct sti_host *host = mra->host;
-    struct mra_figures *f = &mra->figures;
+    struct mra_metrics *f = &mra->metrics;
     f->commands = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_metadata_commands_total",
                                NULL, "Cluster commands committed.");
     f->refused = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_metadata_refused_total",
@@ -640,11 +641,11 @@ int mra_new(struct mra **out, const struct sti_host *host, const struct mra_conf
     mra->parts = MRA_BUFFER;
     mra->journal = (struct mra_journal){.dir_fd = -1, .log = {.fd = -1}};
     mra->timer.task.run = on_timer;
-    mra->last_task.run = last_run;
+    mra->strand_end_task.run = strand_end_run;
     (void)pthread_mutex_init(&mra->mu, NULL);
     (void)pthread_cond_init(&mra->changed, NULL);
     host->random(host->ctx, &mra->proposals.session, sizeof mra->proposals.session);
-    figures_init(mra);
+    metrics_init(mra);
     return STI_OK;
 }
 

@@ -18,9 +18,9 @@ enum {
     TRAILING_BYTES = 4 * 1024 * 1024 /* entries kept for followers that are a little behind */
 };
 
-static struct mra *mra_of(const struct raft_fsm *machine)
+static struct mra *mra_of(const struct raft_fsm *raft_fsm)
 {
-    return machine->data;
+    return raft_fsm->data;
 }
 
 /* The state would no longer be that of the log. */
@@ -42,25 +42,25 @@ void mra_publish(struct mra *mra)
         struct mra_member *member = &mra->members.items[i];
         member->role = -1;
         for (unsigned k = 0; mra->running && k < mra->raft.configuration.n; k++) {
-            if (mra->raft.configuration.servers[k].id == member->card.raft_id) {
+            if (mra->raft.configuration.servers[k].id == member->identity.raft_id) {
                 member->role = mra->raft.configuration.servers[k].role;
             }
         }
     }
     const struct mra_member *leads = mra_member_of(&mra->members, leader);
     pthread_mutex_lock(&mra->mu);
-    mra->leads = mra->told_term != 0;
+    mra->leads = mra->reported_term != 0;
     mra->term = mra->running ? raft_current_term(&mra->raft) : 0;
     mra->leader = leader != 0 && leader == mra->self.raft_id ? mra->self.node_id
                   : leads == NULL                            ? -1
-                                                             : leads->card.node_id;
+                                                             : leads->identity.node_id;
     mra_members_copy(&mra->view, &mra->members);
     pthread_mutex_unlock(&mra->mu);
 }
 
 /* ---- entries --------------------------------------------------------------------------------- */
 
-static void tell_recovered(struct mra *mra)
+static void notify_recovered(struct mra *mra)
 {
     struct sti_err err;
     mra->index++;
@@ -70,9 +70,10 @@ static void tell_recovered(struct mra *mra)
     }
 }
 
-static void apply_own(struct mra *mra, enum mra_item_kind kind, struct cursor *in, uint64_t term)
+static void apply_internal(struct mra *mra, enum mra_item_kind kind, struct cursor *in,
+                           uint64_t term)
 {
-    struct mra_card card;
+    struct mra_identity identity;
     struct mra_member *member;
     switch (kind) {
     case MRA_LEAD:
@@ -81,9 +82,9 @@ static void apply_own(struct mra *mra, enum mra_item_kind kind, struct cursor *i
         }
         return;
     case MRA_JOIN:
-        mra_card_get(in, &card);
+        mra_identity_get(in, &identity);
         if (!in->failed) {
-            mra_members_join(&mra->members, &card);
+            mra_members_join(&mra->members, &identity);
         }
         break;
     case MRA_LEAVE:
@@ -92,14 +93,14 @@ static void apply_own(struct mra *mra, enum mra_item_kind kind, struct cursor *i
             member->leaving = true;
         }
         break;
-    case MRA_FORGET:
-        mra_members_forget(&mra->members, cursor_get64(in));
+    case MRA_REMOVE:
+        mra_members_remove(&mra->members, cursor_get64(in));
         break;
-    case MRA_ALONE:
-        mra_card_get(in, &card);
+    case MRA_SOLE_MEMBER:
+        mra_identity_get(in, &identity);
         mra->members.count = 0;
-        mra_members_join(&mra->members, &card);
-        tell_recovered(mra);
+        mra_members_join(&mra->members, &identity);
+        notify_recovered(mra);
         break;
     default: {
         struct sti_err err;
@@ -125,7 +126,7 @@ static void apply_item(struct mra *mra, struct cursor *in, uint64_t term, uint64
     sti_err_clear(&err);
     if (kind != MRA_COMMAND) {
         struct cursor own = cursor_of_bytes(data, len);
-        apply_own(mra, kind, &own, term);
+        apply_internal(mra, kind, &own, term);
     } else if (mra->fsm->apply(mra->fsm_ctx, ++mra->index, data, len, &verdict, &err) != STI_OK) {
         die(mra, "the broker could not apply a command of the cluster", &err);
     }
@@ -134,9 +135,9 @@ static void apply_item(struct mra *mra, struct cursor *in, uint64_t term, uint64
     }
 }
 
-static int machine_apply(struct raft_fsm *machine, const struct raft_buffer *buf, void **result)
+static int fsm_apply(struct raft_fsm *raft_fsm, const struct raft_buffer *buf, void **result)
 {
-    struct mra *mra = mra_of(machine);
+    struct mra *mra = mra_of(raft_fsm);
     struct cursor in = cursor_of_bytes(buf->base, buf->len);
     uint8_t version = cursor_get8(&in);
     uint64_t term = cursor_get64(&in), session = cursor_get64(&in);
@@ -154,8 +155,8 @@ static int machine_apply(struct raft_fsm *machine, const struct raft_buffer *buf
         (void)sti_err_set(&err, STI_E_DATA_LOSS, "an entry of version %u is malformed", version);
         die(mra, "an entry of the cluster's log cannot be read", &err);
     }
-    sti_metric_add(mra->figures.commands, count);
-    sti_metric_set(mra->figures.index, mra->index);
+    sti_metric_add(mra->metrics.commands, count);
+    sti_metric_set(mra->metrics.index, mra->index);
     mra->applied_bytes += buf->len;
     if (mra->applied_bytes > (uint64_t)mra->conf->snapshot_log_bytes) {
         raft_set_snapshot_threshold(&mra->raft, 1); /* at once */
@@ -182,7 +183,7 @@ void mra_state_put(struct buffer *out, uint64_t index, uint64_t term,
 }
 
 /* How many entries stay for followers: fewer when they are large. */
-static unsigned trailing(const struct mra *mra)
+static unsigned trailing_count(const struct mra *mra)
 {
     const struct raft *raft = &mra->raft;
     uint64_t count = raft->last_applied - raft->trail.snapshot.index + 1;
@@ -190,9 +191,9 @@ static unsigned trailing(const struct mra *mra)
     return (unsigned)MIN(MAX(fit, TRAILING_MIN), TRAILING_MAX);
 }
 
-static int machine_snapshot(struct raft_fsm *machine, struct raft_buffer **bufs, unsigned *count)
+static int fsm_snapshot(struct raft_fsm *raft_fsm, struct raft_buffer **bufs, unsigned *count)
 {
-    struct mra *mra = mra_of(machine);
+    struct mra *mra = mra_of(raft_fsm);
     const struct sti_host *host = mra->host;
     struct buffer out = MRA_BUFFER;
     const struct sti_metadata_sink sink = {.write = sink_write, .ctx = &out};
@@ -216,19 +217,19 @@ static int machine_snapshot(struct raft_fsm *machine, struct raft_buffer **bufs,
         mra_buffer_fini(&out);
         return RAFT_INVALID;
     }
-    raft_set_snapshot_trailing(&mra->raft, trailing(mra));
+    raft_set_snapshot_trailing(&mra->raft, trailing_count(mra));
     raft_set_snapshot_threshold(&mra->raft, (unsigned)mra->conf->snapshot_log_entries);
     mra->applied_bytes = 0;
-    sti_metric_add(mra->figures.snapshots, 1);
+    sti_metric_add(mra->metrics.snapshots, 1);
     *count = 1;
     *bufs = mra_alloc(sizeof **bufs);
     **bufs = (struct raft_buffer){.base = out.data, .len = out.len};
     return 0;
 }
 
-static int machine_restore(struct raft_fsm *machine, struct raft_buffer *buf)
+static int fsm_restore(struct raft_fsm *raft_fsm, struct raft_buffer *buf)
 {
-    struct mra *mra = mra_of(machine);
+    struct mra *mra = mra_of(raft_fsm);
     struct cursor in = cursor_of_bytes(buf->base, buf->len);
     struct sti_err err;
     sti_err_clear(&err);
@@ -253,11 +254,11 @@ static int machine_restore(struct raft_fsm *machine, struct raft_buffer *buf)
     return 0;
 }
 
-void mra_machine_init(struct mra *mra)
+void mra_fsm_init(struct mra *mra)
 {
-    mra->machine = (struct raft_fsm){.version = 1,
-                                     .data = mra,
-                                     .apply = machine_apply,
-                                     .snapshot = machine_snapshot,
-                                     .restore = machine_restore};
+    mra->raft_fsm = (struct raft_fsm){.version = 1,
+                                      .data = mra,
+                                      .apply = fsm_apply,
+                                      .snapshot = fsm_snapshot,
+                                      .restore = fsm_restore};
 }

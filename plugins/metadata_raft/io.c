@@ -83,7 +83,7 @@ static void op_request(struct mra_op *op, void *req, void (*callback)(void))
 }
 
 /* Term and vote are written before whatever follows them. */
-static void vote_write(struct mra_io *io)
+static void queue_vote(struct mra_io *io)
 {
     if (io->vote_changed) {
         struct mra_op *op = op_write(io);
@@ -155,7 +155,7 @@ static void op_retry(struct sti_task *task)
 
 void mra_io_start(struct mra_io *io)
 {
-    vote_write(io);
+    queue_vote(io);
     if (io->current == NULL && io->waiting != NULL) {
         io->current = io->waiting;
         io->waiting = io->current->next;
@@ -193,7 +193,7 @@ static void op_finish(struct mra_io *io, struct mra_op *op, int status)
         ((raft_io_append_cb)op->requests[i].callback)(op->requests[i].req, status);
     }
     if (op->kind == OP_PUT) {
-        io->putting = false;
+        io->writing_snapshot = false;
         ((raft_io_snapshot_put_cb)op->requests[0].callback)(
             op->requests[0].req, status != 0 || op->status == STI_OK ? status : RAFT_NOSPACE);
     }
@@ -201,8 +201,8 @@ static void op_finish(struct mra_io *io, struct mra_op *op, int status)
                                   ? snapshot_parse(op->file, op->len, op->index)
                                   : NULL;
     if (s != NULL) { /* else never tell: the library would free what it has not set */
-        io->got_index = s->index;
-        io->got_term = s->term;
+        io->read_index = s->index;
+        io->read_term = s->term;
         ((raft_io_snapshot_get_cb)op->requests[0].callback)(op->requests[0].req, s, 0);
     }
     raft_free(op->requests);
@@ -224,10 +224,10 @@ static void restart_election_timer(struct mra_io *io)
 
 static void release_held(struct mra_io *io)
 {
-    if (io->held != NULL && io->held->vote <= io->votes_kept && !io->closing) {
+    if (io->held != NULL && io->held->vote <= io->votes_durable && !io->closing) {
         restart_election_timer(io);
     }
-    while (io->held != NULL && io->held->vote <= io->votes_kept) {
+    while (io->held != NULL && io->held->vote <= io->votes_durable) {
         struct mra_held *held = io->held;
         io->held = held->next;
         if (io->held == NULL) {
@@ -239,14 +239,14 @@ static void release_held(struct mra_io *io)
     }
 }
 
-static void end(struct mra_io *io)
+static void finish_close(struct mra_io *io)
 {
     while (io->waiting != NULL) {
         struct mra_op *op = io->waiting;
         io->waiting = op->next;
         op_finish(io, op, RAFT_CANCELED);
     }
-    io->votes_kept = UINT64_MAX;
+    io->votes_durable = UINT64_MAX;
     release_held(io);
     raft_io_close_cb closed = io->closed;
     io->closed = NULL;
@@ -258,12 +258,12 @@ void mra_io_done(struct mra_io *io)
     struct mra_op *op = io->current;
     io->current = NULL;
     if (op->vote > 0) {
-        io->votes_kept = op->vote;
+        io->votes_durable = op->vote;
         release_held(io);
     }
     op_finish(io, op, io->closing ? RAFT_CANCELED : 0);
     if (io->closing) {
-        end(io);
+        finish_close(io);
     }
 }
 
@@ -274,8 +274,8 @@ static int io_init(struct raft_io *base, raft_id id, const char *address)
     struct mra_io *io = io_of(base);
     (void)address;
     io->id = id;
-    io->term = io->found->term;
-    io->vote = io->found->vote;
+    io->term = io->stored->term;
+    io->vote = io->stored->vote;
     return 0;
 }
 
@@ -285,11 +285,11 @@ static void io_close(struct raft_io *base, raft_io_close_cb callback)
     io->closing = true;
     io->closed = callback;
     if (io->current == NULL) {
-        end(io);
+        finish_close(io);
     }
 }
 
-static bool is_alone(const struct raft_configuration *conf, raft_id id)
+static bool is_sole_voter(const struct raft_configuration *conf, raft_id id)
 {
     unsigned voters = 0;
     bool self = false;
@@ -303,42 +303,42 @@ static bool is_alone(const struct raft_configuration *conf, raft_id id)
 }
 
 /* Is this node the only voter, by the last configuration in the folder? */
-static bool found_alone(const struct mra_found *found, const struct raft_snapshot *snapshot,
-                        raft_id id)
+static bool stored_is_sole_voter(const struct mra_stored *stored,
+                                 const struct raft_snapshot *snapshot, raft_id id)
 {
-    for (size_t i = found->count; i-- > 0;) {
+    for (size_t i = stored->count; i-- > 0;) {
         struct raft_configuration conf;
-        struct raft_buffer buf = {.base = found->bytes.data + found->entries[i].at,
-                                  .len = found->entries[i].len};
-        if (found->entries[i].type == RAFT_CHANGE && raft_configuration_decode(&buf, &conf) == 0) {
-            bool alone = is_alone(&conf, id);
+        struct raft_buffer buf = {.base = stored->bytes.data + stored->entries[i].at,
+                                  .len = stored->entries[i].len};
+        if (stored->entries[i].type == RAFT_CHANGE && raft_configuration_decode(&buf, &conf) == 0) {
+            bool alone = is_sole_voter(&conf, id);
             raft_configuration_close(&conf);
             return alone;
         }
     }
-    return snapshot != NULL && is_alone(&snapshot->configuration, id);
+    return snapshot != NULL && is_sole_voter(&snapshot->configuration, id);
 }
 
 /* The library frees a piece of memory when it needs none of its entries any more. */
-static struct raft_entry *found_entries(const struct mra_found *found)
+static struct raft_entry *load_entries(const struct mra_stored *stored)
 {
-    struct raft_entry *entries = mra_alloc(found->count * sizeof *entries);
-    for (size_t i = 0, end = 0; i < found->count; i = end) {
+    struct raft_entry *entries = mra_alloc(stored->count * sizeof *entries);
+    for (size_t i = 0, end = 0; i < stored->count; i = end) {
         size_t size = 0;
-        for (; end < found->count && (end == i || size < BATCH_BYTES); end++) {
-            size += found->entries[end].len;
+        for (; end < stored->count && (end == i || size < BATCH_BYTES); end++) {
+            size += stored->entries[end].len;
         }
         uint8_t *batch = mra_alloc(size), *at = batch;
         for (size_t k = i; k < end; k++) {
-            const struct mra_kept *kept = &found->entries[k];
-            entries[k] = (struct raft_entry){.term = kept->term,
-                                             .type = (enum raft_entry_type)kept->type,
-                                             .buf = {.base = at, .len = kept->len},
+            const struct mra_stored_entry *entry = &stored->entries[k];
+            entries[k] = (struct raft_entry){.term = entry->term,
+                                             .type = (enum raft_entry_type)entry->type,
+                                             .buf = {.base = at, .len = entry->len},
                                              .batch = batch};
-            if (kept->len > 0) {
-                memcpy(at, found->bytes.data + kept->at, kept->len);
+            if (entry->len > 0) {
+                memcpy(at, stored->bytes.data + entry->at, entry->len);
             }
-            at += kept->len;
+            at += entry->len;
         }
     }
     return entries;
@@ -349,10 +349,10 @@ static int io_load(struct raft_io *base, raft_term *term, raft_id *vote,
                    struct raft_entry **entries, size_t *count)
 {
     struct mra_io *io = io_of(base);
-    const struct mra_found *found = io->found;
+    const struct mra_stored *stored = io->stored;
     *snapshot = NULL;
-    if (found->snapshot != NULL) {
-        *snapshot = snapshot_parse(found->snapshot, found->snapshot_len, found->snapshot_index);
+    if (stored->snapshot != NULL) {
+        *snapshot = snapshot_parse(stored->snapshot, stored->snapshot_len, stored->snapshot_index);
         if (*snapshot == NULL) {
             (void)snprintf(base->errmsg, sizeof base->errmsg, "the snapshot is malformed");
             return RAFT_CORRUPT;
@@ -360,18 +360,19 @@ static int io_load(struct raft_io *base, raft_term *term, raft_id *vote,
     }
     /* Guard: the only voter becomes leader without a new term. If others have entries of this term
      * that it has lost, two entries have the same index and term. */
-    if (found_alone(found, *snapshot, io->id)) {
+    if (stored_is_sole_voter(stored, *snapshot, io->id)) {
         io->term++;
         io->vote = io->id;
         io->vote_changed = true;
     }
     *term = io->term;
     *vote = io->vote;
-    *count = found->count;
-    *start_index = found->count > 0 ? found->first : found->snapshot_index + 1;
-    *entries = found->count > 0 ? found_entries(found) : NULL;
-    io->next = *start_index + found->count;
-    io->last_term = found->count > 0 ? found->entries[found->count - 1].term : found->snapshot_term;
+    *count = stored->count;
+    *start_index = stored->count > 0 ? stored->first : stored->snapshot_index + 1;
+    *entries = stored->count > 0 ? load_entries(stored) : NULL;
+    io->next = *start_index + stored->count;
+    io->last_term =
+        stored->count > 0 ? stored->entries[stored->count - 1].term : stored->snapshot_term;
     return 0;
 }
 
@@ -386,7 +387,7 @@ static int io_start(struct raft_io *base, unsigned msecs, raft_io_tick_cb tick,
 }
 
 /* The folder is prepared by journal.c before the library starts. */
-static int io_never(struct raft_io *base, const struct raft_configuration *conf)
+static int io_unsupported(struct raft_io *base, const struct raft_configuration *conf)
 {
     (void)base;
     (void)conf;
@@ -414,11 +415,11 @@ static int io_send(struct raft_io *base, struct raft_io_send *req,
                    const struct raft_message *message, raft_io_send_cb callback)
 {
     struct mra_io *io = io_of(base);
-    vote_write(io);
+    queue_vote(io);
     if (message->server_id != io->id) { /* else the answer to mra_io_tick */
         struct buffer out = MRA_BUFFER;
         mra_message_put(io, message, &out);
-        if (io->votes_kept >= io->votes_queued) {
+        if (io->votes_durable >= io->votes_queued) {
             io->send(io->ctx, message->server_id, &out);
             mra_buffer_fini(&out);
         } else {
@@ -437,7 +438,7 @@ static int io_append(struct raft_io *base, struct raft_io_append *req,
                      const struct raft_entry entries[], unsigned count, raft_io_append_cb callback)
 {
     struct mra_io *io = io_of(base);
-    vote_write(io);
+    queue_vote(io);
     struct mra_op *op = op_write(io);
     op_request(op, req, (void (*)(void))callback);
     for (unsigned i = 0; i < count; i++) {
@@ -460,7 +461,7 @@ static int io_snapshot_put(struct raft_io *base, unsigned trailing,
                            raft_io_snapshot_put_cb callback)
 {
     struct mra_io *io = io_of(base);
-    vote_write(io);
+    queue_vote(io);
     struct mra_op *op = op_add(io, OP_PUT);
     op_request(op, req, (void (*)(void))callback);
     op->snapshot = snapshot;
@@ -469,7 +470,7 @@ static int io_snapshot_put(struct raft_io *base, unsigned trailing,
         io->next = snapshot->index + 1;
         io->last_term = snapshot->term;
     }
-    io->putting = true;
+    io->writing_snapshot = true;
     return 0;
 }
 
@@ -495,12 +496,12 @@ static int io_random(struct raft_io *base, int min, int max)
 }
 
 void mra_io_init(struct mra_io *io, const struct sti_host *host, struct mra_journal *journal,
-                 struct sti_strand *disk, struct mra_found *found)
+                 struct sti_strand *disk, struct mra_stored *stored)
 {
     *io = (struct mra_io){.host = host,
                           .journal = journal,
                           .disk = disk,
-                          .found = found,
+                          .stored = stored,
                           .held_end = &io->held,
                           .task = {.run = op_run},
                           .retry = {.task = {.run = op_retry}, .strand = disk}};
@@ -511,8 +512,8 @@ void mra_io_init(struct mra_io *io, const struct sti_host *host, struct mra_jour
                                 .close = io_close,
                                 .load = io_load,
                                 .start = io_start,
-                                .bootstrap = io_never,
-                                .recover = io_never,
+                                .bootstrap = io_unsupported,
+                                .recover = io_unsupported,
                                 .set_term = io_set_term,
                                 .set_vote = io_set_vote,
                                 .send = io_send,
@@ -530,7 +531,7 @@ void mra_io_init(struct mra_io *io, const struct sti_host *host, struct mra_jour
 void mra_io_tick(struct mra_io *io)
 {
     const struct raft *raft = io->base.data;
-    if (raft->state == RAFT_FOLLOWER && is_alone(&raft->configuration, io->id)) {
+    if (raft->state == RAFT_FOLLOWER && is_sole_voter(&raft->configuration, io->id)) {
         /* Guard: as in io_load. This node asks itself for a vote that it must refuse, and the
          * library takes over the new term. */
         struct raft_message m = {
@@ -551,8 +552,8 @@ raft_time mra_io_due_ms(const struct mra_io *io)
     }
     raft_time due = raft_timeout(raft);
     /* A leader that ticks more often than it sends heartbeats takes its followers for dead. */
-    raft_time least = io->last_tick + (raft->state == RAFT_LEADER ? raft->heartbeat_timeout : 1);
-    return MAX(due, least);
+    raft_time earliest = io->last_tick + (raft->state == RAFT_LEADER ? raft->heartbeat_timeout : 1);
+    return MAX(due, earliest);
 }
 
 /* What a leader says that hands over. It is ignored unless this node is a voter, follows that
@@ -568,7 +569,7 @@ void mra_io_leader_gone(struct mra_io *io, raft_id leader)
 }
 
 /* The library's own loop does this with a function that it does not export. */
-void mra_io_fire(struct raft *raft)
+void mra_io_run_callbacks(struct raft *raft)
 {
     void **queue = raft->legacy.requests;
     while (queue[0] != (void *)queue) {

@@ -72,64 +72,64 @@ static void record_reset(struct mra_records *records, uint64_t next)
 
 /* ---- what is found -------------------------------------------------------------------------- */
 
-void mra_found_fini(struct mra_found *found)
+void mra_stored_fini(struct mra_stored *stored)
 {
-    raft_free(found->entries);
-    mra_buffer_fini(&found->bytes);
-    free(found->snapshot);
-    *found = (struct mra_found){.bytes = MRA_BUFFER};
+    raft_free(stored->entries);
+    mra_buffer_fini(&stored->bytes);
+    free(stored->snapshot);
+    *stored = (struct mra_stored){.bytes = MRA_BUFFER};
 }
 
 /* @return NULL, or what is wrong with the entry */
-static const char *found_entry(struct mra_found *found, struct cursor *in)
+static const char *load_entry(struct mra_stored *stored, struct cursor *in)
 {
     int type = cursor_get8(in);
     uint64_t index = cursor_get64(in), term = cursor_get64(in);
     if (in->failed || index == 0 || term == 0) {
         return "a record of an entry is malformed";
     }
-    if (found->count == 0 || index < found->first) {
-        found->first = index;
-        found->count = 0;
-        found->bytes.len = 0;
-    } else if (index > found->first + found->count) {
+    if (stored->count == 0 || index < stored->first) {
+        stored->first = index;
+        stored->count = 0;
+        stored->bytes.len = 0;
+    } else if (index > stored->first + stored->count) {
         return "entries are missing before it";
     }
-    found->count = (size_t)(index - found->first);
-    if (found->count == found->capacity) {
-        found->capacity = 2 * found->capacity + 64;
-        struct mra_kept *entries =
-            raft_realloc(found->entries, found->capacity * sizeof *found->entries);
+    stored->count = (size_t)(index - stored->first);
+    if (stored->count == stored->capacity) {
+        stored->capacity = 2 * stored->capacity + 64;
+        struct mra_stored_entry *entries =
+            raft_realloc(stored->entries, stored->capacity * sizeof *stored->entries);
         if (entries == NULL) {
             return "there is no memory for its entries";
         }
-        found->entries = entries;
+        stored->entries = entries;
     }
-    found->entries[found->count++] =
-        (struct mra_kept){.term = term, .at = found->bytes.len, .len = in->left, .type = type};
-    buffer_put(&found->bytes, in->at, in->left);
+    stored->entries[stored->count++] = (struct mra_stored_entry){
+        .term = term, .at = stored->bytes.len, .len = in->left, .type = type};
+    buffer_put(&stored->bytes, in->at, in->left);
     return NULL;
 }
 
 /* Take a record into account. @return NULL, or what is wrong with it */
-static const char *found_record(struct mra_found *found, const uint8_t *record, size_t len)
+static const char *load_record(struct mra_stored *stored, const uint8_t *record, size_t len)
 {
     struct cursor in = cursor_of_bytes(record, len);
     switch (cursor_get8(&in)) {
     case RECORD_MEMBER:
-        (void)cursor_copy(&in, found->cluster_id, STI_CLUSTER_ID_LEN);
-        found->raft_id = cursor_get64(&in);
+        (void)cursor_copy(&in, stored->cluster_id, STI_CLUSTER_ID_LEN);
+        stored->raft_id = cursor_get64(&in);
         break;
     case RECORD_VOTE:
-        found->term = cursor_get64(&in);
-        found->vote = cursor_get64(&in);
+        stored->term = cursor_get64(&in);
+        stored->vote = cursor_get64(&in);
         break;
     case RECORD_ENTRY:
-        return found_entry(found, &in);
+        return load_entry(stored, &in);
     case RECORD_RESET:
         (void)cursor_get64(&in);
-        found->count = 0;
-        found->bytes.len = 0;
+        stored->count = 0;
+        stored->bytes.len = 0;
         break;
     default:
         return "a record of an unknown kind, perhaps of a newer version";
@@ -138,10 +138,10 @@ static const char *found_record(struct mra_found *found, const uint8_t *record, 
 }
 
 /* What later files begin with. */
-static void head_note(struct mra_journal *journal, const uint8_t *record, size_t len)
+static void track_record(struct mra_journal *journal, const uint8_t *record, size_t len)
 {
     if (record[0] == RECORD_MEMBER || record[0] == RECORD_VOTE) {
-        (void)found_record(&journal->head, record, len);
+        (void)load_record(&journal->head, record, len);
     } else if (record[0] == RECORD_ENTRY) {
 
         struct mra_log_file *file = &journal->files[journal->file_count - 1];
@@ -175,7 +175,7 @@ static int write_all(struct mra_journal *journal, struct mra_records *records, b
             return rc;
         }
         for (size_t i = 0; i < count; i++) {
-            head_note(journal, commands[i].data, commands[i].len);
+            track_record(journal, commands[i].data, commands[i].len);
         }
         records->written += taken;
     }
@@ -247,7 +247,7 @@ static int roll(struct mra_journal *journal, bool *uncertain, struct sti_err *er
 }
 
 int mra_journal_begin(struct mra_journal *journal, const char *cluster_id, uint64_t raft_id,
-                      bool goes_on, struct mra_records *records, struct mra_found *found,
+                      bool keep_entries, struct mra_records *records, struct mra_stored *stored,
                       bool *uncertain, struct sti_err *err)
 {
     struct mra_records all = {.bytes = MRA_BUFFER};
@@ -267,15 +267,15 @@ int mra_journal_begin(struct mra_journal *journal, const char *cluster_id, uint6
         return rc;
     }
     record_member(&all, cluster_id, raft_id);
-    if (!goes_on) {
+    if (!keep_entries) {
         record_reset(&all, 1); /* of an attempt that failed half-way */
-        mra_found_fini(found);
+        mra_stored_fini(stored);
     }
     buffer_put(&all.bytes, records->bytes.data, records->bytes.len);
     rc = mra_journal_write(journal, &all, uncertain, err);
     for (struct cursor in = cursor_of_bytes(all.bytes.data, all.bytes.len); in.left > 0;) {
         size_t len = cursor_get32(&in);
-        (void)found_record(found, cursor_get_bytes(&in, len), len);
+        (void)load_record(stored, cursor_get_bytes(&in, len), len);
     }
     mra_buffer_fini(&all.bytes);
     return rc;
@@ -284,11 +284,11 @@ int mra_journal_begin(struct mra_journal *journal, const char *cluster_id, uint6
 /* ---- snapshots ------------------------------------------------------------------------------ */
 
 /* Remove what the newest snapshot makes superfluous. What stays by a failure goes the next time. */
-static void drop_old(struct mra_journal *journal, uint64_t snapshot_index, uint64_t keep)
+static void delete_old_files(struct mra_journal *journal, uint64_t snapshot_index, uint64_t keep)
 {
     struct mdc_listing listing;
     char name[32];
-    size_t gone = 0;
+    size_t deleted = 0;
     if (mdc_folder_list(journal->dir_fd, journal->path, &listing, NULL) == STI_OK) {
         for (size_t i = 0; i < listing.snapshots.count; i++) {
             if (listing.snapshots.items[i] < snapshot_index) {
@@ -298,15 +298,16 @@ static void drop_old(struct mra_journal *journal, uint64_t snapshot_index, uint6
         }
         mdc_listing_fini(&listing);
     }
-    while (gone + 1 < journal->file_count && (keep == 0 || journal->files[gone].last < keep)) {
-        mdc_log_name(name, journal->files[gone].base);
+    while (deleted + 1 < journal->file_count &&
+           (keep == 0 || journal->files[deleted].last < keep)) {
+        mdc_log_name(name, journal->files[deleted].base);
         if (unlinkat(journal->dir_fd, name, 0) != 0) {
             break;
         }
-        gone++;
+        deleted++;
     }
-    journal->file_count -= gone;
-    memmove(journal->files, journal->files + gone, journal->file_count * sizeof *journal->files);
+    journal->file_count -= deleted;
+    memmove(journal->files, journal->files + deleted, journal->file_count * sizeof *journal->files);
 }
 
 int mra_journal_snapshot(struct mra_journal *journal, uint64_t index, uint64_t keep,
@@ -323,7 +324,7 @@ int mra_journal_snapshot(struct mra_journal *journal, uint64_t index, uint64_t k
         rc = reset(journal, index + 1, uncertain, err);
     }
     if (rc == STI_OK) {
-        drop_old(journal, index, keep);
+        delete_old_files(journal, index, keep);
     }
     return rc;
 }
@@ -348,26 +349,26 @@ int mra_journal_read_snapshot(const struct mra_journal *journal, uint64_t *index
 
 struct replay {
     struct mra_journal *journal;
-    struct mra_found *found;
+    struct mra_stored *stored;
 };
 
 static int replay_record(void *arg, uint64_t index, const void *record, size_t len,
                          struct sti_err *err)
 {
     struct replay *replay = arg;
-    const char *wrong = len == 0 ? "a record is empty" : found_record(replay->found, record, len);
-    if (wrong != NULL) {
+    const char *problem = len == 0 ? "a record is empty" : load_record(replay->stored, record, len);
+    if (problem != NULL) {
         return sti_err_set(err, STI_E_DATA_LOSS, "%s: record %" PRIu64 ": %s",
-                           mdc_path_tail(replay->journal->log.path), index, wrong);
+                           mdc_path_tail(replay->journal->log.path), index, problem);
     }
-    head_note(replay->journal, record, len);
+    track_record(replay->journal, record, len);
     return STI_OK;
 }
 
 static int replay_files(struct mra_journal *journal, const struct mdc_indexes *logs,
-                        struct mra_found *found, struct sti_err *err)
+                        struct mra_stored *stored, struct sti_err *err)
 {
-    struct replay replay = {.journal = journal, .found = found};
+    struct replay replay = {.journal = journal, .stored = stored};
     for (size_t i = 0; i < logs->count; i++) {
         struct mdc_log *log = &journal->log;
         int rc =
@@ -397,60 +398,60 @@ static int replay_files(struct mra_journal *journal, const struct mdc_indexes *l
 
 /* Do the entries follow the snapshot? Those that it has replaced are dropped: a crash came between
  * a snapshot from another node and the new log. @param dropped  out: that must be written down */
-static int match(const struct mra_journal *journal, struct mra_found *found, bool *dropped,
-                 struct sti_err *err)
+static int reconcile_with_snapshot(const struct mra_journal *journal, struct mra_stored *stored,
+                                   bool *dropped, struct sti_err *err)
 {
-    uint64_t at = found->snapshot_index, first = found->first, last = first + found->count - 1;
+    uint64_t at = stored->snapshot_index, first = stored->first, last = first + stored->count - 1;
     *dropped = false;
-    if (found->count > 0 && first > at + 1) {
+    if (stored->count > 0 && first > at + 1) {
         return sti_err_set(err, STI_E_DATA_LOSS,
                            "%s: entries %" PRIu64 " to %" PRIu64 " are missing",
                            mdc_path_tail(journal->path), at + 1, first - 1);
     }
-    if (at > 0 && found->count > 0 &&
-        (last < at || (first <= at && found->entries[at - first].term != found->snapshot_term))) {
-        found->count = 0;
+    if (at > 0 && stored->count > 0 &&
+        (last < at || (first <= at && stored->entries[at - first].term != stored->snapshot_term))) {
+        stored->count = 0;
         *dropped = true;
     }
     return STI_OK;
 }
 
 static int recover(struct mra_journal *journal, const struct mdc_indexes *logs,
-                   struct mra_found *found, struct sti_err *err)
+                   struct mra_stored *stored, struct sti_err *err)
 {
     struct mra_records none = {.bytes = MRA_BUFFER};
     bool dropped = false, uncertain;
-    int rc = mra_journal_read_snapshot(journal, &found->snapshot_index, &found->snapshot,
-                                       &found->snapshot_len, err);
-    if (rc == STI_OK && found->snapshot != NULL) {
-        struct cursor in = cursor_of_bytes(found->snapshot + MDC_SNAPSHOT_HEADER_LEN,
-                                           (size_t)found->snapshot_len - MDC_SNAPSHOT_HEADER_LEN);
-        found->snapshot_term = cursor_get64(&in);
-        journal->snapshot_len = found->snapshot_len;
+    int rc = mra_journal_read_snapshot(journal, &stored->snapshot_index, &stored->snapshot,
+                                       &stored->snapshot_len, err);
+    if (rc == STI_OK && stored->snapshot != NULL) {
+        struct cursor in = cursor_of_bytes(stored->snapshot + MDC_SNAPSHOT_HEADER_LEN,
+                                           (size_t)stored->snapshot_len - MDC_SNAPSHOT_HEADER_LEN);
+        stored->snapshot_term = cursor_get64(&in);
+        journal->snapshot_len = stored->snapshot_len;
     }
     if (rc == STI_OK) {
-        rc = replay_files(journal, logs, found, err);
+        rc = replay_files(journal, logs, stored, err);
     }
-    if (rc == STI_OK && found->raft_id == 0 && found->snapshot != NULL) {
+    if (rc == STI_OK && stored->raft_id == 0 && stored->snapshot != NULL) {
         rc = sti_err_set(err, STI_E_DATA_LOSS, "%s: there is a snapshot, but no log",
                          mdc_path_tail(journal->path));
     }
     if (rc == STI_OK) {
-        rc = match(journal, found, &dropped, err);
+        rc = reconcile_with_snapshot(journal, stored, &dropped, err);
     }
-    if (rc != STI_OK || found->raft_id == 0) {
+    if (rc != STI_OK || stored->raft_id == 0) {
         return rc;
     }
     /* A file whose beginning a crash has taken gets it again. */
-    return dropped ? reset(journal, found->snapshot_index + 1, &uncertain, err)
+    return dropped ? reset(journal, stored->snapshot_index + 1, &uncertain, err)
                    : mra_journal_write(journal, &none, &uncertain, err);
 }
 
 int mra_journal_open(struct mra_journal *journal, const char *data_dir, const char *instance,
-                     uint64_t reserve_bytes, struct mra_found *found, struct sti_err *err)
+                     uint64_t reserve_bytes, struct mra_stored *stored, struct sti_err *err)
 {
     struct mdc_listing listing = {0};
-    *found = (struct mra_found){.bytes = MRA_BUFFER};
+    *stored = (struct mra_stored){.bytes = MRA_BUFFER};
     *journal = (struct mra_journal){.dir_fd = -1,
                                     .log = {.fd = -1},
                                     .reserve_bytes = reserve_bytes,
@@ -463,11 +464,11 @@ int mra_journal_open(struct mra_journal *journal, const char *data_dir, const ch
         rc = mdc_folder_list(journal->dir_fd, journal->path, &listing, err);
     }
     if (rc == STI_OK) {
-        rc = recover(journal, &listing.logs, found, err);
+        rc = recover(journal, &listing.logs, stored, err);
     }
     mdc_listing_fini(&listing);
     if (rc != STI_OK) {
-        mra_found_fini(found);
+        mra_stored_fini(stored);
         mra_journal_close(journal);
     }
     return rc;
@@ -481,6 +482,6 @@ void mra_journal_close(struct mra_journal *journal)
     }
     free(journal->path);
     free(journal->files);
-    mra_found_fini(&journal->head);
+    mra_stored_fini(&journal->head);
     *journal = (struct mra_journal){.dir_fd = -1, .log = {.fd = -1}};
 }

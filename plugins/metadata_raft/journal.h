@@ -46,19 +46,19 @@ void mra_record_only_voter(struct mra_records *records, uint64_t index, uint64_t
 
 enum { MRA_ENTRY_HEAD = 22 }; /* bytes before the payload, with the length in front */
 
-struct mra_kept {
+struct mra_stored_entry {
     uint64_t term;
     size_t at, len; /* of its payload in `bytes` */
     int type;
 };
 
 /* Everything that the folder holds. */
-struct mra_found {
+struct mra_stored {
     char cluster_id[STI_CLUSTER_ID_LEN + 1];
     uint64_t raft_id; /* 0: the folder is empty */
     uint64_t term, vote;
     uint64_t first; /* index of entries[0] */
-    struct mra_kept *entries;
+    struct mra_stored_entry *entries;
     size_t count, capacity;
     struct buffer bytes;
     uint64_t snapshot_index; /* 0: there is none */
@@ -67,7 +67,7 @@ struct mra_found {
     uint64_t snapshot_len;
 };
 
-void mra_found_fini(struct mra_found *found);
+void mra_stored_fini(struct mra_stored *stored);
 
 struct mra_log_file {
     uint64_t base;
@@ -79,7 +79,7 @@ struct mra_journal {
     char *path;
     struct mdc_log log;
     uint64_t reserve_bytes, snapshot_len;
-    struct mra_found head;      /* cluster_id, raft_id, term and vote, as last written */
+    struct mra_stored head;     /* cluster_id, raft_id, term and vote, as last written */
     struct mra_log_file *files; /* the last one is `log` */
     size_t file_count, file_capacity;
 };
@@ -88,13 +88,13 @@ struct mra_journal {
  * @return STI_OK, STI_E_DATA_LOSS (naming file and position), STI_E_UNSUPPORTED (format version),
  * STI_E_IN_USE, STI_E_DISK_FULL, STI_E_IO, STI_E_NO_MEMORY */
 int mra_journal_open(struct mra_journal *journal, const char *data_dir, const char *instance,
-                     uint64_t reserve_bytes, struct mra_found *found, struct sti_err *err);
+                     uint64_t reserve_bytes, struct mra_stored *stored, struct sti_err *err);
 /* The node becomes a member: all of it or nothing is there after a crash. `records` go with it.
- * @param goes_on  with the entries that `found` has; otherwise none counts that was there
+ * @param keep_entries  with the entries that `found` has; otherwise none counts that was there
  * @param found  in and out: as mra_journal_open would find it now
  * @return as mra_journal_write */
 int mra_journal_begin(struct mra_journal *journal, const char *cluster_id, uint64_t raft_id,
-                      bool goes_on, struct mra_records *records, struct mra_found *found,
+                      bool keep_entries, struct mra_records *records, struct mra_stored *stored,
                       bool *uncertain, struct sti_err *err);
 /* Make records durable. After STI_E_DISK_FULL it may be called again with the same.
  * @param uncertain  out: nothing more may be written until a restart has read the log

@@ -24,7 +24,7 @@ enum {
     PART_LAST = 2,
     PART_BYTES = 1024 * 1024,
     PARTS_MAX = 1 << 30,
-    PATIENCE = 10 /* a part of a snapshot may take long */
+    MESSAGE_TIMEOUT_FACTOR = 10 /* a part of a snapshot may take long */
 };
 
 static const struct sti_peer *peer_of(const struct mra *mra)
@@ -41,13 +41,13 @@ struct mra_call *mra_call_of(struct mra_event *event)
 
 void mra_call_free(struct mra_call *call)
 {
-    free(call->answer);
+    free(call->response);
     raft_free(call);
 }
 
 /* The other side does not even say that it has got a message. The connection may have ended there
  * without a word, as when a machine was switched off, and this side would not notice for long. */
-static void unanswered(struct mra *mra, struct mra_event *event)
+static void on_call_timeout(struct mra *mra, struct mra_event *event)
 {
     struct mra_call *call = mra_call_of(event);
     if (!mra->closing && call->link->state == STI_PEER_UP) {
@@ -57,29 +57,30 @@ static void unanswered(struct mra *mra, struct mra_event *event)
 }
 
 /* Any thread. */
-static void call_done(struct sti_peer_call *given, int status, const struct sti_err *err)
+static void call_done(struct sti_peer_call *peer_call, int status, const struct sti_err *err)
 {
-    struct mra_call *call = (struct mra_call *)(void *)given;
+    struct mra_call *call = (struct mra_call *)(void *)peer_call;
     struct mra *mra = call->event.mra;
     (void)err;
     if (call->event.run == NULL && status == STI_E_TIMED_OUT) {
-        call->event.run = unanswered;
+        call->event.run = on_call_timeout;
     }
     if (call->event.run == NULL) {
         mra_call_free(call);
-        mra_leave(mra);
+        mra_work_end(mra);
         return;
     }
     call->status = status;
-    if (given->response_count > 0) {
-        call->answer = slices_join(given->response, given->response_count, &call->answer_len);
+    if (peer_call->response_count > 0) {
+        call->response =
+            slices_join(peer_call->response, peer_call->response_count, &call->response_len);
     }
-    if (call->answer == NULL && call->answer_len > 0) {
+    if (call->response == NULL && call->response_len > 0) {
         call->status = STI_E_NO_MEMORY;
-        call->answer_len = 0;
+        call->response_len = 0;
     }
     mra_post(mra, &call->event, call->event.run);
-    mra_leave(mra);
+    mra_work_end(mra);
 }
 
 static bool call_slices(struct mra *mra, struct mra_link *link, const char *method,
@@ -90,18 +91,18 @@ static bool call_slices(struct mra *mra, struct mra_link *link, const char *meth
     call->link = link;
     call->call = (struct sti_peer_call){.struct_size = sizeof call->call,
                                         .timeout_ms = (uint32_t)mra->conf->election_timeout_ms *
-                                                      (run == NULL ? PATIENCE : 1u),
+                                                      (run == NULL ? MESSAGE_TIMEOUT_FACTOR : 1u),
                                         .service = MRA_SERVICE,
                                         .method = method,
                                         .request = slices,
                                         .request_count = count,
                                         .done = call_done};
-    mra_enter(mra);
+    mra_work_begin(mra);
     if (peer_of(mra)->call(link->connection, &call->call, NULL) == STI_OK) {
         return true;
     }
     mra_call_free(call);
-    mra_leave(mra);
+    mra_work_end(mra);
     return false;
 }
 
@@ -109,16 +110,16 @@ bool mra_call(struct mra *mra, struct mra_link *link, const char *method, struct
               struct mra_call *call, void (*run)(struct mra *mra, struct mra_event *event))
 {
     struct sti_slice slice = sti_slice_borrow(out->data, out->len);
-    bool made = call_slices(mra, link, method, &slice, 1, call, run);
+    bool sent = call_slices(mra, link, method, &slice, 1, call, run);
     mra_buffer_fini(out);
-    return made;
+    return sent;
 }
 
 struct mra_link *mra_link_of(struct mra *mra, uint64_t raft_id)
 {
     struct mra_link *link = mra->links;
     while (link != NULL &&
-           !(link->state == STI_PEER_UP && link->greeted && link->card.raft_id == raft_id)) {
+           !(link->state == STI_PEER_UP && link->identified && link->identity.raft_id == raft_id)) {
         link = link->next;
     }
     return link;
@@ -138,10 +139,10 @@ void mra_send(void *ctx, raft_id to, const struct buffer *message)
                     (uint8_t)((at == 0 ? PART_FIRST : 0) | (end == message->len ? PART_LAST : 0)));
         struct sti_slice slices[] = {sti_slice_borrow(head.data, head.len),
                                      sti_slice_borrow(message->data + at, end - at)};
-        bool made =
+        bool sent =
             call_slices(mra, link, "message", slices, 2, mra_alloc(sizeof(struct mra_call)), NULL);
         mra_buffer_fini(&head);
-        if (!made) {
+        if (!sent) {
             return;
         }
     }
@@ -163,7 +164,7 @@ static bool is_sender(struct mra *mra, int32_t sender, int32_t node_id, uint64_t
 {
     const struct sti_host *host = mra->host;
     const struct mra_member *member = mra_member_of(&mra->members, raft_id);
-    int32_t claimed = node_id == sender && member != NULL ? member->card.node_id : node_id;
+    int32_t claimed = node_id == sender && member != NULL ? member->identity.node_id : node_id;
     if (claimed != sender && STI_HAS(host, audit)) {
         char reason[80];
         (void)snprintf(reason, sizeof reason, "node %d sent a Raft message as node %d", (int)sender,
@@ -179,10 +180,11 @@ static bool is_sender(struct mra *mra, int32_t sender, int32_t node_id, uint64_t
 }
 
 /* Read the sender's own card; any other is bad input. */
-static void card_get(struct mra *mra, int32_t sender, struct cursor *in, struct mra_card *card)
+static void read_sender_identity(struct mra *mra, int32_t sender, struct cursor *in,
+                                 struct mra_identity *identity)
 {
-    mra_card_get(in, card);
-    in->failed = in->failed || !is_sender(mra, sender, card->node_id, card->raft_id);
+    mra_identity_get(in, identity);
+    in->failed = in->failed || !is_sender(mra, sender, identity->node_id, identity->raft_id);
 }
 
 static void on_message(struct mra *mra, int32_t sender, struct cursor *in)
@@ -218,15 +220,15 @@ static void on_message(struct mra *mra, int32_t sender, struct cursor *in)
  * wait any longer. */
 static void on_hello(struct mra *mra, int32_t sender, struct cursor *in)
 {
-    struct mra_card card;
-    card_get(mra, sender, in, &card);
+    struct mra_identity identity;
+    read_sender_identity(mra, sender, in, &identity);
     for (struct mra_link *link = mra->links; !in->failed && link != NULL; link = link->next) {
-        if (link->greeted && link->node_id == sender &&
-            strcmp(link->card.disk_id, card.disk_id) == 0) {
-            link->card = card;
+        if (link->identified && link->node_id == sender &&
+            strcmp(link->identity.disk_id, identity.disk_id) == 0) {
+            link->identity = identity;
             mra->step_us = 0; /* it may have a cluster now */
-        } else if (link->state != STI_PEER_UP && (strcmp(link->address, card.address) == 0 ||
-                                                  link->card.node_id == card.node_id)) {
+        } else if (link->state != STI_PEER_UP && (strcmp(link->address, identity.address) == 0 ||
+                                                  link->identity.node_id == identity.node_id)) {
             peer_of(mra)->sever(link->connection);
         }
     }
@@ -235,21 +237,21 @@ static void on_hello(struct mra *mra, int32_t sender, struct cursor *in)
 /* Any member proposes it; the leader adds the node. */
 static int on_join(struct mra *mra, int32_t sender, struct cursor *in)
 {
-    struct mra_card card;
-    card_get(mra, sender, in, &card);
-    if (in->failed || card.raft_id == 0) {
+    struct mra_identity identity;
+    read_sender_identity(mra, sender, in, &identity);
+    if (in->failed || identity.raft_id == 0) {
         return STI_E_INVALID_ARGUMENT;
     }
     if (!mra->running || mra_member_of(&mra->members, mra->self.raft_id) == NULL) {
         return STI_E_UNAVAILABLE;
     }
-    if (mra_is_forgotten(&mra->members, card.raft_id)) {
+    if (mra_was_removed(&mra->members, identity.raft_id)) {
         return STI_E_PRECONDITION;
     }
-    if (mra_member_of(&mra->members, card.raft_id) == NULL) {
+    if (mra_member_of(&mra->members, identity.raft_id) == NULL) {
         struct buffer out = MRA_BUFFER;
-        mra_card_put(&out, &card);
-        mra_propose_own(mra, MRA_JOIN, out.data, out.len);
+        mra_identity_put(&out, &identity);
+        mra_propose_internal(mra, MRA_JOIN, out.data, out.len);
         mra_buffer_fini(&out);
     }
     return STI_OK;
@@ -267,11 +269,11 @@ static void incoming_run(struct mra *mra, struct mra_event *event)
         on_message(mra, incoming->from_node, &in);
     } else if (strcmp(incoming->call->method, "hello") == 0) {
         on_hello(mra, incoming->from_node, &in);
-        mra_card_put(&out, &mra->self);
+        mra_identity_put(&out, &mra->self);
     } else if (strcmp(incoming->call->method, "join") == 0) {
         status = on_join(mra, incoming->from_node, &in);
     } else if (strcmp(incoming->call->method, "propose") == 0) {
-        status = mra->running ? mra_proposals_take(mra, &in) : STI_E_NOT_CONTROLLER;
+        status = mra->running ? mra_proposals_accept(mra, &in) : STI_E_NOT_CONTROLLER;
     } else {
         status = STI_E_UNSUPPORTED;
     }
@@ -315,28 +317,28 @@ int mra_serve(struct mra *mra, struct sti_err *err)
 /* ---- connections ------------------------------------------------------------------------------
  */
 
-static void greeted(struct mra *mra, struct mra_event *event)
+static void on_hello_response(struct mra *mra, struct mra_event *event)
 {
     struct mra_call *call = mra_call_of(event);
     struct mra_link *link = call->link;
-    struct cursor in = cursor_of_bytes(call->answer, call->answer_len);
-    struct mra_card card;
+    struct cursor in = cursor_of_bytes(call->response, call->response_len);
+    struct mra_identity identity;
     uint64_t now_us = sti_now_us(mra->host);
-    link->asking = false;
-    link->ask_us = now_us + MRA_STEP_US;
+    link->hello_pending = false;
+    link->hello_us = now_us + MRA_STEP_US;
     if (call->status == STI_E_TIMED_OUT && !mra->closing) {
-        unanswered(mra, event);
+        on_call_timeout(mra, event);
         return;
     }
     if (call->status == STI_OK && link->state == STI_PEER_UP) {
-        card_get(mra, link->node_id, &in, &card);
+        read_sender_identity(mra, link->node_id, &in, &identity);
         if (!in.failed) {
-            link->card = card;
-            link->greeted = true;
-            if (card.raft_id != 0 && mra->self.raft_id != 0) {
-                link->ask_us = UINT64_MAX;
+            link->identity = identity;
+            link->identified = true;
+            if (identity.raft_id != 0 && mra->self.raft_id != 0) {
+                link->hello_us = UINT64_MAX;
             }
-            if (link->configured && strcmp(card.disk_id, mra->self.disk_id) == 0) {
+            if (link->configured && strcmp(identity.disk_id, mra->self.disk_id) == 0) {
                 mra->listed = true;
             }
             mra->step_us = now_us; /* it may be what was missing */
@@ -345,22 +347,23 @@ static void greeted(struct mra *mra, struct mra_event *event)
     mra_call_free(call);
 }
 
-static void greet(struct mra *mra, struct mra_link *link)
+static void send_hello(struct mra *mra, struct mra_link *link)
 {
     struct buffer out = MRA_BUFFER;
-    mra_card_put(&out, &mra->self);
-    link->asking = mra_call(mra, link, "hello", &out, mra_alloc(sizeof(struct mra_call)), greeted);
+    mra_identity_put(&out, &mra->self);
+    link->hello_pending =
+        mra_call(mra, link, "hello", &out, mra_alloc(sizeof(struct mra_call)), on_hello_response);
 }
 
-void mra_links_greet(struct mra *mra)
+void mra_links_announce(struct mra *mra)
 {
     for (struct mra_link *link = mra->links; link != NULL; link = link->next) {
-        link->ask_us = 0;
+        link->hello_us = 0;
     }
     mra->step_us = 0;
 }
 
-struct turn {
+struct state_change {
     struct mra_event event;
     struct mra_link *link;
     int state;
@@ -370,43 +373,44 @@ struct turn {
 
 /* The process of the leader has ended. The others begin an election at once, one after the other,
  * so that their votes do not split. */
-static void hint(struct mra *mra, const struct mra_link *link)
+static void schedule_election(struct mra *mra, const struct mra_link *link)
 {
     raft_id leader = 0;
     const char *address;
     unsigned rank = 0;
-    if (!mra->running || mra->hint_us != 0) {
+    if (!mra->running || mra->election_us != 0) {
         return;
     }
     raft_leader(&mra->raft, &leader, &address);
-    if (leader == 0 || leader != link->card.raft_id || leader == mra->self.raft_id) {
+    if (leader == 0 || leader != link->identity.raft_id || leader == mra->self.raft_id) {
         return;
     }
     const struct raft_configuration *conf = &mra->raft.configuration;
     for (unsigned i = 0; i < conf->n && conf->servers[i].id != mra->self.raft_id; i++) {
         rank += conf->servers[i].role == RAFT_VOTER && conf->servers[i].id != leader;
     }
-    mra->hint_leader = leader;
-    mra->hint_us = sti_now_us(mra->host) + 10000u + 50000u * rank;
+    mra->lost_leader = leader;
+    mra->election_us = sti_now_us(mra->host) + 10000u + 50000u * rank;
 }
 
-static void turn_run(struct mra *mra, struct mra_event *event)
+static void state_change_run(struct mra *mra, struct mra_event *event)
 {
-    struct turn *turn = (struct turn *)(void *)event;
-    struct mra_link *link = turn->link;
-    bool other = turn->state == STI_PEER_UP && turn->incarnation != link->incarnation;
-    if (!mra->closing && (turn->state == STI_PEER_GONE || other)) {
-        hint(mra, link);
+    struct state_change *state_change = (struct state_change *)(void *)event;
+    struct mra_link *link = state_change->link;
+    bool restarted =
+        state_change->state == STI_PEER_UP && state_change->incarnation != link->incarnation;
+    if (!mra->closing && (state_change->state == STI_PEER_GONE || restarted)) {
+        schedule_election(mra, link);
     }
-    link->state = turn->state;
-    link->greeted = false;
-    link->ask_us = 0;
-    if (turn->state == STI_PEER_UP) {
-        link->node_id = turn->node_id;
-        link->incarnation = turn->incarnation;
+    link->state = state_change->state;
+    link->identified = false;
+    link->hello_us = 0;
+    if (state_change->state == STI_PEER_UP) {
+        link->node_id = state_change->node_id;
+        link->incarnation = state_change->incarnation;
         mra->step_us = 0; /* say hello */
     }
-    free(turn);
+    free(state_change);
 }
 
 /* Any thread. */
@@ -414,19 +418,19 @@ static void on_state(void *ctx, struct sti_peer_connection *connection,
                      const struct sti_peer_event *event)
 {
     struct mra_link *link = ctx;
-    struct turn *turn = malloc(sizeof *turn);
+    struct state_change *state_change = malloc(sizeof *state_change);
     (void)connection;
-    if (turn == NULL) {
+    if (state_change == NULL) {
         abort();
     }
-    turn->link = link;
-    turn->state = event->state;
-    turn->node_id = event->node_id;
-    turn->incarnation = event->incarnation;
-    mra_post(link->mra, &turn->event, turn_run);
+    state_change->link = link;
+    state_change->state = event->state;
+    state_change->node_id = event->node_id;
+    state_change->incarnation = event->incarnation;
+    mra_post(link->mra, &state_change->event, state_change_run);
 }
 
-void mra_link_to(struct mra *mra, const char *address, bool configured)
+void mra_link_connect(struct mra *mra, const char *address, bool configured)
 {
     struct sti_err err;
     struct mra_link *link = mra->links;
@@ -439,7 +443,7 @@ void mra_link_to(struct mra *mra, const char *address, bool configured)
     link = mra_alloc(sizeof *link);
     link->mra = mra;
     link->configured = configured;
-    link->card.node_id = -1;
+    link->identity.node_id = -1;
     (void)snprintf(link->address, sizeof link->address, "%s", address);
     const struct sti_peer_dial dial = {.struct_size = sizeof dial,
                                        .node_id = -1,
@@ -471,36 +475,36 @@ static void drop_run(struct sti_task *task)
     struct mra *mra = link->mra;
     peer_of(mra)->hang_up(link->connection);
     mra_post(mra, &link->dropped, dropped);
-    mra_leave(mra);
+    mra_work_end(mra);
 }
 
-static bool is_wanted(const struct mra *mra, const struct mra_link *link)
+static bool is_needed(const struct mra *mra, const struct mra_link *link)
 {
-    bool wanted = link->configured;
-    for (size_t i = 0; i < mra->members.count && !wanted; i++) {
-        wanted = strcmp(mra->members.items[i].card.address, link->address) == 0;
+    bool needed = link->configured;
+    for (size_t i = 0; i < mra->members.count && !needed; i++) {
+        needed = strcmp(mra->members.items[i].identity.address, link->address) == 0;
     }
-    return wanted;
+    return needed;
 }
 
 void mra_links_step(struct mra *mra, uint64_t now_us)
 {
     for (size_t i = 0; i < mra->members.count; i++) {
-        if (mra->members.items[i].card.raft_id != mra->self.raft_id) {
-            mra_link_to(mra, mra->members.items[i].card.address, false);
+        if (mra->members.items[i].identity.raft_id != mra->self.raft_id) {
+            mra_link_connect(mra, mra->members.items[i].identity.address, false);
         }
     }
     for (struct mra_link **at = &mra->links; *at != NULL;) {
         struct mra_link *link = *at;
-        if (!is_wanted(mra, link)) {
+        if (!is_needed(mra, link)) {
             *at = link->next;
             link->drop.run = drop_run;
-            mra_enter(mra);
+            mra_work_begin(mra);
             mra->host->post(mra->host->ctx, &link->drop);
             continue;
         }
-        if (link->state == STI_PEER_UP && !link->asking && link->ask_us <= now_us) {
-            greet(mra, link);
+        if (link->state == STI_PEER_UP && !link->hello_pending && link->hello_us <= now_us) {
+            send_hello(mra, link);
         }
         at = &link->next;
     }

@@ -21,46 +21,46 @@ static void get_text(struct cursor *in, char *text, size_t size)
     (void)cursor_copy(in, text, len);
 }
 
-void mra_card_put(struct buffer *out, const struct mra_card *card)
+void mra_identity_put(struct buffer *out, const struct mra_identity *identity)
 {
-    put_text(out, card->cluster_id);
-    buffer_put64(out, card->raft_id);
-    buffer_put32(out, (uint32_t)card->node_id);
-    put_text(out, card->disk_id);
-    put_text(out, card->address);
+    put_text(out, identity->cluster_id);
+    buffer_put64(out, identity->raft_id);
+    buffer_put32(out, (uint32_t)identity->node_id);
+    put_text(out, identity->disk_id);
+    put_text(out, identity->address);
 }
 
-void mra_card_get(struct cursor *in, struct mra_card *card)
+void mra_identity_get(struct cursor *in, struct mra_identity *identity)
 {
-    *card = (struct mra_card){0};
-    get_text(in, card->cluster_id, sizeof card->cluster_id);
-    card->raft_id = cursor_get64(in);
-    card->node_id = (int32_t)cursor_get32(in);
-    get_text(in, card->disk_id, sizeof card->disk_id);
-    get_text(in, card->address, sizeof card->address);
+    *identity = (struct mra_identity){0};
+    get_text(in, identity->cluster_id, sizeof identity->cluster_id);
+    identity->raft_id = cursor_get64(in);
+    identity->node_id = (int32_t)cursor_get32(in);
+    get_text(in, identity->disk_id, sizeof identity->disk_id);
+    get_text(in, identity->address, sizeof identity->address);
 }
 
 struct mra_member *mra_member_of(const struct mra_members *members, uint64_t raft_id)
 {
     for (size_t i = 0; i < members->count; i++) {
-        if (members->items[i].card.raft_id == raft_id) {
+        if (members->items[i].identity.raft_id == raft_id) {
             return &members->items[i];
         }
     }
     return NULL;
 }
 
-bool mra_is_forgotten(const struct mra_members *members, uint64_t raft_id)
+bool mra_was_removed(const struct mra_members *members, uint64_t raft_id)
 {
-    for (int i = 0; i < MRA_FORGOTTEN_MAX; i++) {
-        if (members->forgotten[i] == raft_id) {
+    for (int i = 0; i < MRA_REMOVED_MAX; i++) {
+        if (members->removed_ids[i] == raft_id) {
             return true;
         }
     }
     return false;
 }
 
-static void make_room(struct mra_members *members, size_t count)
+static void reserve(struct mra_members *members, size_t count)
 {
     if (count > members->capacity) {
         members->capacity = 2 * count + 4;
@@ -68,40 +68,40 @@ static void make_room(struct mra_members *members, size_t count)
     }
 }
 
-void mra_members_join(struct mra_members *members, const struct mra_card *card)
+void mra_members_join(struct mra_members *members, const struct mra_identity *identity)
 {
-    struct mra_member *member = mra_member_of(members, card->raft_id);
+    struct mra_member *member = mra_member_of(members, identity->raft_id);
     if (member != NULL) {
-        member->card = *card;
-    } else if (!mra_is_forgotten(members, card->raft_id)) {
-        make_room(members, members->count + 1);
-        members->items[members->count++] = (struct mra_member){.card = *card, .role = -1};
+        member->identity = *identity;
+    } else if (!mra_was_removed(members, identity->raft_id)) {
+        reserve(members, members->count + 1);
+        members->items[members->count++] = (struct mra_member){.identity = *identity, .role = -1};
     }
 }
 
-void mra_members_forget(struct mra_members *members, uint64_t raft_id)
+void mra_members_remove(struct mra_members *members, uint64_t raft_id)
 {
     struct mra_member *member = mra_member_of(members, raft_id);
     if (member == NULL) {
         return;
     }
-    size_t behind = (size_t)(members->items + members->count - (member + 1));
-    memmove(member, member + 1, behind * sizeof *member);
+    size_t following = (size_t)(members->items + members->count - (member + 1));
+    memmove(member, member + 1, following * sizeof *member);
     members->count--;
-    memmove(members->forgotten + 1, members->forgotten,
-            sizeof members->forgotten - sizeof members->forgotten[0]);
-    members->forgotten[0] = raft_id;
+    memmove(members->removed_ids + 1, members->removed_ids,
+            sizeof members->removed_ids - sizeof members->removed_ids[0]);
+    members->removed_ids[0] = raft_id;
 }
 
 void mra_members_put(const struct mra_members *members, struct buffer *out)
 {
     buffer_put32(out, (uint32_t)members->count);
     for (size_t i = 0; i < members->count; i++) {
-        mra_card_put(out, &members->items[i].card);
+        mra_identity_put(out, &members->items[i].identity);
         buffer_put8(out, members->items[i].leaving);
     }
-    for (int i = 0; i < MRA_FORGOTTEN_MAX; i++) {
-        buffer_put64(out, members->forgotten[i]);
+    for (int i = 0; i < MRA_REMOVED_MAX; i++) {
+        buffer_put64(out, members->removed_ids[i]);
     }
 }
 
@@ -111,24 +111,24 @@ void mra_members_get(struct mra_members *members, struct cursor *in)
     members->count = 0;
     for (uint32_t i = 0; i < count && !in->failed; i++) {
         struct mra_member member = {.role = -1};
-        mra_card_get(in, &member.card);
+        mra_identity_get(in, &member.identity);
         member.leaving = cursor_get8(in) != 0;
-        make_room(members, members->count + 1);
+        reserve(members, members->count + 1);
         members->items[members->count++] = member;
     }
-    for (int i = 0; i < MRA_FORGOTTEN_MAX; i++) {
-        members->forgotten[i] = cursor_get64(in);
+    for (int i = 0; i < MRA_REMOVED_MAX; i++) {
+        members->removed_ids[i] = cursor_get64(in);
     }
 }
 
 void mra_members_copy(struct mra_members *to, const struct mra_members *from)
 {
-    make_room(to, from->count);
+    reserve(to, from->count);
     to->count = from->count;
     if (from->count > 0) {
         memcpy(to->items, from->items, from->count * sizeof *to->items);
     }
-    memcpy(to->forgotten, from->forgotten, sizeof to->forgotten);
+    memcpy(to->removed_ids, from->removed_ids, sizeof to->removed_ids);
 }
 
 void mra_members_fini(struct mra_members *members)

@@ -38,7 +38,7 @@ static void put_snapshot(struct mra_io *io, const struct raft_install_snapshot *
     buffer_put64(out, s->last_index);
     /* Guard: a newer snapshot may have been read than the library had asked for. It corrects the
      * index, but not the term; the follower then writes beyond its memory. */
-    buffer_put64(out, s->last_index == io->got_index ? io->got_term : s->last_term);
+    buffer_put64(out, s->last_index == io->read_index ? io->read_term : s->last_term);
     buffer_put64(out, s->conf_index);
     buffer_put32(out, (uint32_t)conf.len);
     buffer_put(out, conf.base, conf.len);
@@ -117,7 +117,7 @@ static void deliver(struct mra_io *io, struct raft_message *message, raft_term t
 }
 
 /* An entry of a message, not copied yet. */
-struct piece {
+struct parsed_entry {
     uint64_t term;
     const uint8_t *data;
     size_t len;
@@ -143,21 +143,21 @@ static void guard_append(const struct mra_io *io, struct raft_append_entries *a)
 }
 
 /* The library takes the array, and one piece of memory for all payloads. */
-static void copy_pieces(struct raft_append_entries *a, const struct piece *pieces)
+static void copy_entries(struct raft_append_entries *a, const struct parsed_entry *parsed)
 {
     size_t size = 0;
     for (unsigned i = 0; i < a->n_entries; i++) {
-        size += pieces[i].len;
+        size += parsed[i].len;
     }
     uint8_t *batch = mra_alloc(size), *at = batch;
     a->entries = mra_alloc(a->n_entries * sizeof *a->entries);
     for (unsigned i = 0; i < a->n_entries; i++) {
-        a->entries[i] = (struct raft_entry){.term = pieces[i].term,
-                                            .type = (enum raft_entry_type)pieces[i].type,
-                                            .buf = {.base = at, .len = pieces[i].len},
+        a->entries[i] = (struct raft_entry){.term = parsed[i].term,
+                                            .type = (enum raft_entry_type)parsed[i].type,
+                                            .buf = {.base = at, .len = parsed[i].len},
                                             .batch = batch};
-        memcpy(at, pieces[i].data, pieces[i].len);
-        at += pieces[i].len;
+        memcpy(at, parsed[i].data, parsed[i].len);
+        at += parsed[i].len;
     }
 }
 
@@ -176,26 +176,26 @@ static void receive_append(struct mra_io *io, struct raft_message *m, struct cur
     if (in->failed || count > in->left / 13) {
         return;
     }
-    struct piece *pieces = mra_alloc(count * sizeof *pieces);
+    struct parsed_entry *parsed = mra_alloc(count * sizeof *parsed);
     for (unsigned i = 0; i < count; i++) {
-        pieces[i].term = cursor_get64(in);
-        pieces[i].type = cursor_get8(in);
-        pieces[i].len = cursor_get32(in);
-        pieces[i].data = cursor_get_bytes(in, pieces[i].len);
+        parsed[i].term = cursor_get64(in);
+        parsed[i].type = cursor_get8(in);
+        parsed[i].len = cursor_get32(in);
+        parsed[i].data = cursor_get_bytes(in, parsed[i].len);
     }
     while (!in->failed) {
         struct raft_append_entries *a = &m->append_entries;
         unsigned end = first < count ? first + 1 : count;
-        while (end < count && pieces[end].type != RAFT_CHANGE) {
+        while (end < count && parsed[end].type != RAFT_CHANGE) {
             end++;
         }
         *a = all;
         a->n_entries = end - first;
         a->prev_log_index += first;
-        a->prev_log_term = first == 0 ? all.prev_log_term : pieces[first - 1].term;
+        a->prev_log_term = first == 0 ? all.prev_log_term : parsed[first - 1].term;
         guard_append(io, a);
         if (a->n_entries > 0) {
-            copy_pieces(a, pieces + first);
+            copy_entries(a, parsed + first);
         }
         deliver(io, m, a->term);
         first = end;
@@ -203,7 +203,7 @@ static void receive_append(struct mra_io *io, struct raft_message *m, struct cur
             break;
         }
     }
-    raft_free(pieces);
+    raft_free(parsed);
 }
 
 static void receive_snapshot(struct mra_io *io, struct raft_message *m, struct cursor *in)
@@ -218,7 +218,7 @@ static void receive_snapshot(struct mra_io *io, struct raft_message *m, struct c
     const uint8_t *bytes = cursor_get_bytes(in, len);
     /* Guard: the library loses a snapshot that comes while it writes its own, through a NULL
      * pointer. The leader sends it again. */
-    if (in->failed || io->putting) {
+    if (in->failed || io->writing_snapshot) {
         return;
     }
     struct raft_buffer conf = {.base = (void *)(uintptr_t)bytes, .len = len};
@@ -234,7 +234,7 @@ static void receive_snapshot(struct mra_io *io, struct raft_message *m, struct c
  * stand-by's leader to live for ever. If a leader dies before a new voter has heard of its vote,
  * too few are left to elect another. Whoever asks knows a configuration in which this node votes,
  * so it does. */
-static void receive_request(struct mra_io *io, struct raft_message *m)
+static void receive_vote_request(struct mra_io *io, struct raft_message *m)
 {
     struct raft *raft = raft_of(io);
     struct raft_server *self = NULL;
@@ -275,7 +275,7 @@ void mra_io_receive(struct mra_io *io, raft_id from, const uint8_t *data, size_t
         m.request_vote.disrupt_leader = cursor_get8(&in) != 0;
         m.request_vote.pre_vote = cursor_get8(&in) != 0;
         if (!in.failed) {
-            receive_request(io, &m);
+            receive_vote_request(io, &m);
         }
         return;
     case RAFT_REQUEST_VOTE_RESULT:

@@ -32,11 +32,11 @@ static int raft_members(void *self,
     for (size_t i = 0; i < copy.count; i++) {
         const struct mra_member *member = &copy.items[i];
         const struct sti_metadata_member out = {.struct_size = sizeof out,
-                                                .node_id = member->card.node_id,
-                                                .address = member->card.address,
+                                                .node_id = member->identity.node_id,
+                                                .address = member->identity.address,
                                                 .voter = member->role == RAFT_VOTER,
                                                 .leader = member->role == RAFT_VOTER &&
-                                                          member->card.node_id == leader};
+                                                          member->identity.node_id == leader};
         visit(arg, &out);
     }
     mra_members_fini(&copy);

@@ -26,7 +26,7 @@
 
 #include "internal.h"
 
-enum { ENTRY_VERSION = 1, PAUSE_US = 20000 };
+enum { ENTRY_VERSION = 1, RETRY_DELAY_US = 20000 };
 
 struct mra_pending {
     struct list_node node;
@@ -34,10 +34,10 @@ struct mra_pending {
     uint64_t number, term;         /* when it is sent */
     uint64_t due_us;
     enum mra_item_kind kind;
-    bool frees_space, lost; /* lost: nobody knows whether the leader has it */
+    bool frees_space, in_doubt; /* lost: nobody knows whether the leader has it */
     size_t len;
     const void *data;
-    uint8_t own[];
+    uint8_t payload[];
 };
 
 /* Another node's process, at the leader. */
@@ -78,15 +78,15 @@ static void move_to(struct list *list, struct mra_pending *pending)
 }
 
 /* Put the proposals of `again` at the front of `waiting`, in their order. */
-static void requeue(struct mra_proposals *p, struct list *again)
+static void requeue(struct mra_proposals *p, struct list *resend)
 {
-    list_move_all(again, &p->waiting);
-    list_move_all(&p->waiting, again);
+    list_move_all(resend, &p->waiting);
+    list_move_all(&p->waiting, resend);
 }
 
 /* ---- callers -------------------------------------------------------------------------------- */
 
-static void take_inbox(struct mra *mra, struct mra_event *event)
+static void drain_inbox(struct mra *mra, struct mra_event *event)
 {
     (void)event;
     pthread_mutex_lock(&mra->mu);
@@ -132,21 +132,21 @@ int mra_propose(void *self, struct sti_proposal *proposal, struct sti_err *err)
         mra->pending++;
         post = !mra->inbox_posted;
         mra->inbox_posted = true;
-        mra->under_way += post;
+        mra->in_flight += post;
     }
     pthread_mutex_unlock(&mra->mu);
     if (post) {
-        mra_post(mra, &mra->inbox_event, take_inbox);
-        mra_leave(mra);
+        mra_post(mra, &mra->inbox_event, drain_inbox);
+        mra_work_end(mra);
     }
     if (rc != STI_OK) {
         free(pending);
-        sti_metric_add(mra->figures.refused, 1);
+        sti_metric_add(mra->metrics.refused, 1);
     }
     return rc;
 }
 
-void mra_propose_own(struct mra *mra, enum mra_item_kind kind, const void *data, size_t len)
+void mra_propose_internal(struct mra *mra, enum mra_item_kind kind, const void *data, size_t len)
 {
     struct mra_pending *pending = malloc(sizeof *pending + len);
     if (pending == NULL) {
@@ -157,13 +157,13 @@ void mra_propose_own(struct mra *mra, enum mra_item_kind kind, const void *data,
                                     .kind = kind,
                                     .frees_space = true,
                                     .len = len,
-                                    .data = pending->own};
-    memcpy(pending->own, data, len);
+                                    .data = pending->payload};
+    memcpy(pending->payload, data, len);
     list_push_back(&mra->proposals.waiting, &pending->node);
 }
 
-static void answer(struct mra *mra, struct mra_pending *pending, int status,
-                   const struct sti_err *err)
+static void complete(struct mra *mra, struct mra_pending *pending, int status,
+                     const struct sti_err *err)
 {
     struct sti_proposal *proposal = pending->proposal;
     list_remove(&pending->node);
@@ -176,26 +176,26 @@ static void answer(struct mra *mra, struct mra_pending *pending, int status,
     }
 }
 
-static void refuse(struct mra *mra, struct mra_pending *pending, int status, const char *why)
+static void refuse(struct mra *mra, struct mra_pending *pending, int status, const char *reason)
 {
     struct sti_err err;
-    (void)sti_err_set(&err, status, "%s: %s", mra->host->instance, why);
-    sti_metric_add(mra->figures.refused, 1);
-    answer(mra, pending, status, &err);
+    (void)sti_err_set(&err, status, "%s: %s", mra->host->instance, reason);
+    sti_metric_add(mra->metrics.refused, 1);
+    complete(mra, pending, status, &err);
 }
 
 /* ---- sending -------------------------------------------------------------------------------- */
 
 /* Take the next group out of `from`, and write it as an entry. Numbers that are there stay. */
-static void group_take(struct mra *mra, struct list *from, uint64_t term, struct list *group,
-                       struct buffer *entry)
+static void build_group(struct mra *mra, struct list *from, uint64_t term, struct list *group,
+                        struct buffer *entry)
 {
     struct mra_proposals *p = &mra->proposals;
     size_t bytes = 0;
     uint32_t count = 0;
     bool frees_space = false;
     LIST_FOR_EACH_SAFE (pending, from, struct mra_pending, node) {
-        if (from == &p->sent && !(pending->lost && pending->term == term)) {
+        if (from == &p->sent && !(pending->in_doubt && pending->term == term)) {
             continue;
         }
         if (count > 0 && (count == MRA_GROUP_COUNT || bytes + pending->len > MRA_GROUP_BYTES ||
@@ -213,11 +213,11 @@ static void group_take(struct mra *mra, struct list *from, uint64_t term, struct
     buffer_put8(entry, frees_space);
     mra_entry_put(entry, term, p->session, count);
     LIST_FOR_EACH (pending, group, struct mra_pending, node) {
-        if (!pending->lost) {
+        if (!pending->in_doubt) {
             pending->number = ++p->next_number;
         }
         pending->term = term;
-        pending->lost = false;
+        pending->in_doubt = false;
         mra_item_put(entry, pending->kind, pending->number, pending->data, pending->len);
     }
 }
@@ -236,56 +236,57 @@ static void add_sent(struct list *sent, struct list *group, bool fresh)
 }
 
 /* What the leader has not taken waits again. @param first, last  its numbers */
-static void return_group(struct mra *mra, uint64_t first, uint64_t last, uint64_t term)
+static void requeue_group(struct mra *mra, uint64_t first, uint64_t last, uint64_t term)
 {
     struct mra_proposals *p = &mra->proposals;
-    struct list again = {0};
+    struct list resend = {0};
     LIST_FOR_EACH_SAFE (pending, &p->sent, struct mra_pending, node) {
         if (pending->number >= first && pending->number <= last && pending->term == term) {
-            move_to(&again, pending);
+            move_to(&resend, pending);
         }
     }
-    requeue(p, &again);
+    requeue(p, &resend);
 }
 
 static void refuse_group(struct mra *mra, uint64_t first, uint64_t last, int status,
-                         const char *why)
+                         const char *reason)
 {
     LIST_FOR_EACH_SAFE (pending, &mra->proposals.sent, struct mra_pending, node) {
         if (pending->number >= first && pending->number <= last) {
-            refuse(mra, pending, status, why);
+            refuse(mra, pending, status, reason);
         }
     }
 }
 
 /* How the leader has decided about a group. @param again  it was sent before, with an unknown
  * outcome: whatever the leader says now, it may have taken it then */
-static void decided(struct mra *mra, uint64_t first, uint64_t last, uint64_t term, bool again,
-                    int status)
+static void on_group_result(struct mra *mra, uint64_t first, uint64_t last, uint64_t term,
+                            bool resend, int status)
 {
     if (status == STI_OK) {
         return;
     }
-    if (again || (sti_status_traits(status) & STI_TRAIT_INDEFINITE) != 0) {
+    if (resend || (sti_status_traits(status) & STI_TRAIT_INDEFINITE) != 0) {
         LIST_FOR_EACH (p, &mra->proposals.sent, struct mra_pending, node) {
-            p->lost = p->lost || (p->number >= first && p->number <= last && p->term == term);
+            p->in_doubt =
+                p->in_doubt || (p->number >= first && p->number <= last && p->term == term);
         }
     } else if (status == STI_E_DISK_FULL) {
         refuse_group(mra, first, last, status,
                      "the disk of the leader is full; only commands that free space are accepted");
         return;
     } else {
-        return_group(mra, first, last, term);
+        requeue_group(mra, first, last, term);
     }
-    mra->proposals.pause_us = sti_now_us(mra->host) + PAUSE_US;
+    mra->proposals.retry_us = sti_now_us(mra->host) + RETRY_DELAY_US;
 }
 
-static void answered(struct mra *mra, struct mra_event *event)
+static void on_propose_response(struct mra *mra, struct mra_event *event)
 {
     struct mra_call *call = mra_call_of(event);
     mra->proposals.calls--;
     if (!mra->closing) {
-        decided(mra, call->first, call->last, call->term, call->again, call->status);
+        on_group_result(mra, call->first, call->last, call->term, call->resend, call->status);
     }
     mra_call_free(call);
 }
@@ -295,18 +296,18 @@ static bool send_group(struct mra *mra, struct list *from, struct mra_link *lead
 {
     struct list group = {0};
     struct buffer entry = MRA_BUFFER;
-    group_take(mra, from, term, &group, &entry);
+    build_group(mra, from, term, &group, &entry);
     if (list_is_empty(&group)) {
         return false;
     }
-    bool again = from == &mra->proposals.sent;
+    bool resend = from == &mra->proposals.sent;
     uint64_t first = pending_of(list_first(&group))->number;
     uint64_t last = pending_of(list_last(&group))->number;
-    add_sent(&mra->proposals.sent, &group, !again);
+    add_sent(&mra->proposals.sent, &group, !resend);
     if (leader == NULL) {
         struct cursor in = cursor_of_bytes(entry.data, entry.len);
-        int rc = mra_proposals_take(mra, &in);
-        decided(mra, first, last, term, again, rc);
+        int rc = mra_proposals_accept(mra, &in);
+        on_group_result(mra, first, last, term, resend, rc);
         mra_buffer_fini(&entry);
         return rc == STI_OK || rc == STI_E_DISK_FULL;
     }
@@ -314,9 +315,9 @@ static bool send_group(struct mra *mra, struct list *from, struct mra_link *lead
     call->first = first;
     call->last = last;
     call->term = term;
-    call->again = again;
-    if (!mra_call(mra, leader, "propose", &entry, call, answered)) {
-        decided(mra, first, last, term, again, STI_E_UNAVAILABLE);
+    call->resend = resend;
+    if (!mra_call(mra, leader, "propose", &entry, call, on_propose_response)) {
+        on_group_result(mra, first, last, term, resend, STI_E_UNAVAILABLE);
         return false;
     }
     mra->proposals.link = leader;
@@ -331,7 +332,7 @@ void mra_proposals_flush(struct mra *mra, uint64_t now_us)
     struct mra_link *link = NULL;
     raft_id leader;
     const char *address;
-    if ((list_is_empty(&p->waiting) && list_is_empty(&p->sent)) || now_us < p->pause_us) {
+    if ((list_is_empty(&p->waiting) && list_is_empty(&p->sent)) || now_us < p->retry_us) {
         return;
     }
     raft_leader(&mra->raft, &leader, &address);
@@ -351,7 +352,7 @@ void mra_proposals_flush(struct mra *mra, uint64_t now_us)
         more = send_group(mra, &p->sent, link, term);
     }
     LIST_FOR_EACH (left, &p->sent, struct mra_pending, node) {
-        if (left->lost && left->term == term) {
+        if (left->in_doubt && left->term == term) {
             return;
         }
     }
@@ -370,19 +371,19 @@ static struct mra_session *session_of(struct mra *mra, uint64_t session, uint64_
         p->sessions = next;
     }
     p->sessions_term = term;
-    struct mra_session *found = p->sessions;
-    while (found != NULL && found->session != session) {
-        found = found->next;
+    struct mra_session *state = p->sessions;
+    while (state != NULL && state->session != session) {
+        state = state->next;
     }
-    if (found == NULL) {
-        found = mra_alloc(sizeof *found);
-        *found = (struct mra_session){.next = p->sessions, .session = session};
-        p->sessions = found;
+    if (state == NULL) {
+        state = mra_alloc(sizeof *state);
+        *state = (struct mra_session){.next = p->sessions, .session = session};
+        p->sessions = state;
     }
-    return found;
+    return state;
 }
 
-int mra_proposals_take(struct mra *mra, struct cursor *in)
+int mra_proposals_accept(struct mra *mra, struct cursor *in)
 {
     bool frees_space = cursor_get8(in) != 0;
     uint8_t version = cursor_get8(in);
@@ -397,10 +398,10 @@ int mra_proposals_take(struct mra *mra, struct cursor *in)
     if (mra->io.disk_low && !frees_space) {
         return STI_E_DISK_FULL;
     }
-    struct mra_session *known = session_of(mra, session, term);
+    struct mra_session *state = session_of(mra, session, term);
     struct buffer items = MRA_BUFFER, entry = MRA_BUFFER;
     uint32_t taken = 0;
-    uint64_t last = known->last;
+    uint64_t last = state->last;
     for (uint32_t i = 0; i < count && !in->failed; i++) {
         enum mra_item_kind kind = (enum mra_item_kind)cursor_get8(in);
         uint64_t number = cursor_get64(in);
@@ -419,7 +420,7 @@ int mra_proposals_take(struct mra *mra, struct cursor *in)
         rc = mra_append(mra, &entry);
     }
     if (rc == STI_OK) {
-        known->last = last;
+        state->last = last;
     }
     mra_buffer_fini(&items);
     return rc;
@@ -438,20 +439,20 @@ void mra_proposals_applied(struct mra *mra, uint64_t number, uint64_t index, int
         if (pending->proposal != NULL) {
             pending->proposal->index = index;
         }
-        answer(mra, pending, verdict, err);
+        complete(mra, pending, verdict, err);
     }
 }
 
 void mra_proposals_term(struct mra *mra, uint64_t term)
 {
-    struct list again = {0};
+    struct list resend = {0};
     LIST_FOR_EACH_SAFE (pending, &mra->proposals.sent, struct mra_pending, node) {
         if (pending->term < term) {
-            pending->lost = false;
-            move_to(&again, pending);
+            pending->in_doubt = false;
+            move_to(&resend, pending);
         }
     }
-    requeue(&mra->proposals, &again);
+    requeue(&mra->proposals, &resend);
 }
 
 void mra_proposals_restored(struct mra *mra, uint64_t term)
@@ -480,10 +481,10 @@ void mra_proposals_step(struct mra *mra, uint64_t now_us)
     }
 }
 
-void mra_proposals_end(struct mra *mra)
+void mra_proposals_fail_all(struct mra *mra)
 {
     struct mra_proposals *p = &mra->proposals;
-    take_inbox(mra, NULL);
+    drain_inbox(mra, NULL);
     while (!list_is_empty(&p->sent)) {
         refuse(mra, pending_of(list_first(&p->sent)), STI_E_TIMED_OUT,
                "the node is stopping; the command may still be applied later");

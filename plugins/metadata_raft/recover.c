@@ -63,29 +63,29 @@ static int read_recover(const struct mra *mra, char id[STI_CLUSTER_ID_LEN + 1], 
 
 static int become_only_voter(struct mra *mra, const char *cluster_id, struct sti_err *err)
 {
-    struct mra_found *found = &mra->found;
+    struct mra_stored *stored = &mra->stored;
     struct mra_records records = {.bytes = MRA_BUFFER};
-    struct buffer item = MRA_BUFFER, card = MRA_BUFFER;
-    uint64_t last = found->count > 0 ? found->first + found->count - 1 : found->snapshot_index;
-    uint64_t term = found->term + 1, raft_id = mra_new_raft_id(mra->host);
+    struct buffer item = MRA_BUFFER, identity = MRA_BUFFER;
+    uint64_t last = stored->count > 0 ? stored->first + stored->count - 1 : stored->snapshot_index;
+    uint64_t term = stored->term + 1, raft_id = mra_new_raft_id(mra->host);
     bool uncertain;
-    struct mra_card self = mra->self;
+    struct mra_identity self = mra->self;
     self.raft_id = raft_id;
     memcpy(self.cluster_id, cluster_id, sizeof self.cluster_id);
-    mra_card_put(&card, &self);
-    mra_item_put(&item, MRA_ALONE, 0, card.data, card.len);
+    mra_identity_put(&identity, &self);
+    mra_item_put(&item, MRA_SOLE_MEMBER, 0, identity.data, identity.len);
     mra_record_vote(&records, term, 0);
     mra_record_only_voter(&records, last + 1, term, raft_id);
     put_items(&records, last + 2, term, &item, 1);
-    int rc = mra_journal_begin(&mra->journal, cluster_id, raft_id, true, &records, found,
+    int rc = mra_journal_begin(&mra->journal, cluster_id, raft_id, true, &records, stored,
                                &uncertain, err);
     mra_buffer_fini(&records.bytes);
     mra_buffer_fini(&item);
-    mra_buffer_fini(&card);
+    mra_buffer_fini(&identity);
     return rc;
 }
 
-static int recover(struct mra *mra, struct sti_err *err)
+static int recover_majority(struct mra *mra, struct sti_err *err)
 {
     char id[STI_CLUSTER_ID_LEN + 1];
     int rc = read_recover(mra, id, err);
@@ -98,12 +98,12 @@ static int recover(struct mra *mra, struct sti_err *err)
         return sti_err_set(err, STI_E_PRECONDITION,
                            "`streamit cluster recover` was interrupted: run it again");
     }
-    if (mra->found.raft_id == 0) {
+    if (mra->stored.raft_id == 0) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "%s contains nothing to recover: remove the file %s",
                            mdc_path_tail(mra->journal.path), recover_file);
     }
-    if (strcmp(id, mra->found.cluster_id) != 0) { /* else a crash came after it */
+    if (strcmp(id, mra->stored.cluster_id) != 0) { /* else a crash came after it */
         rc = become_only_voter(mra, id, err);
     }
     if (rc == STI_OK) {
@@ -229,7 +229,7 @@ static int import(struct mra *mra, int dir_fd, const char *path, struct sti_err 
     if (rc == STI_OK) {
         mra_record_vote(&im.records, 1, 0);
         mra_record_only_voter(&im.records, 1, 1, im.raft_id);
-        rc = mra_journal_begin(journal, cluster_id, im.raft_id, false, &im.records, &mra->found,
+        rc = mra_journal_begin(journal, cluster_id, im.raft_id, false, &im.records, &mra->stored,
                                &uncertain, err);
         mra_buffer_fini(&im.records.bytes);
         im.records.written = 0;
@@ -248,7 +248,7 @@ static int import(struct mra *mra, int dir_fd, const char *path, struct sti_err 
 }
 
 /* A start that has not ended has left a part of it. */
-static int forget_attempt(struct mra *mra, struct sti_err *err)
+static int delete_partial_import(struct mra *mra, struct sti_err *err)
 {
     struct mdc_listing listing;
     char name[32];
@@ -267,12 +267,12 @@ static int forget_attempt(struct mra *mra, struct sti_err *err)
 
 static int reopen(struct mra *mra, struct sti_err *err)
 {
-    mra_found_fini(&mra->found);
+    mra_stored_fini(&mra->stored);
     mra_journal_close(&mra->journal);
     return mra_open_journal(mra, err);
 }
 
-static int init(struct mra *mra, struct sti_err *err)
+static int import_standalone(struct mra *mra, struct sti_err *err)
 {
     int dir_fd =
         openat(mra->journal.dir_fd, standalone, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
@@ -280,7 +280,7 @@ static int init(struct mra *mra, struct sti_err *err)
         return STI_OK;
     }
     char *path = mdc_path_join(mra->journal.path, standalone);
-    int rc = path == NULL ? STI_E_NO_MEMORY : forget_attempt(mra, err);
+    int rc = path == NULL ? STI_E_NO_MEMORY : delete_partial_import(mra, err);
     if (rc == STI_OK) {
         rc = reopen(mra, err);
     }
@@ -308,6 +308,6 @@ static int init(struct mra *mra, struct sti_err *err)
 
 int mra_recover(struct mra *mra, struct sti_err *err)
 {
-    int rc = init(mra, err);
-    return rc == STI_OK ? recover(mra, err) : rc;
+    int rc = import_standalone(mra, err);
+    return rc == STI_OK ? recover_majority(mra, err) : rc;
 }

@@ -30,15 +30,15 @@ static int role_of(const struct mra *mra, uint64_t raft_id)
 
 /* It was removed, or its node has another disk now. As long as the old one answers, there are two
  * machines with the same node id, and it stays. */
-static bool leaves(struct mra *mra, const struct mra_member *member)
+static bool is_leaving(struct mra *mra, const struct mra_member *member)
 {
     if (member->leaving) {
         return true;
     }
     for (size_t i = (size_t)(member - mra->members.items) + 1; i < mra->members.count; i++) {
-        if (mra->members.items[i].card.node_id == member->card.node_id) {
-            return member->card.raft_id != mra->self.raft_id &&
-                   mra_link_of(mra, member->card.raft_id) == NULL;
+        if (mra->members.items[i].identity.node_id == member->identity.node_id) {
+            return member->identity.raft_id != mra->self.raft_id &&
+                   mra_link_of(mra, member->identity.raft_id) == NULL;
         }
     }
     return false;
@@ -51,7 +51,7 @@ static bool has_caught_up(struct mra *mra, uint64_t raft_id)
            match >= raft_commit_index(&mra->raft);
 }
 
-static bool may_lose_vote(struct mra *mra, uint64_t raft_id)
+static bool can_remove_voter(struct mra *mra, uint64_t raft_id)
 {
     const struct raft_configuration *conf = &mra->raft.configuration;
     unsigned rest = 0;
@@ -68,7 +68,7 @@ static bool may_lose_vote(struct mra *mra, uint64_t raft_id)
 
 /* ---- changes --------------------------------------------------------------------------------- */
 
-static void changed(struct raft_change *req, int status)
+static void on_change_done(struct raft_change *req, int status)
 {
     struct mra *mra = STI_CONTAINER_OF(req, struct mra, change);
     (void)status; /* the next step looks at what is there */
@@ -77,29 +77,29 @@ static void changed(struct raft_change *req, int status)
     mra_publish(mra);
 }
 
-static bool assign(struct mra *mra, uint64_t raft_id, int role)
+static bool assign_role(struct mra *mra, uint64_t raft_id, int role)
 {
-    mra->changing = raft_assign(&mra->raft, &mra->change, raft_id, role, changed) == 0;
+    mra->changing = raft_assign(&mra->raft, &mra->change, raft_id, role, on_change_done) == 0;
     return true;
 }
 
 /* Admit members that C-Raft does not know, or not as stand-bys. @return true: there was one */
-static bool admit(struct mra *mra)
+static bool add_standby(struct mra *mra)
 {
     for (size_t i = 0; i < mra->members.count; i++) {
         const struct mra_member *member = &mra->members.items[i];
-        int role = role_of(mra, member->card.raft_id);
+        int role = role_of(mra, member->identity.raft_id);
         char address[24]; /* C-Raft refuses two servers with one address; real ones are ours */
-        if ((role != -1 && role != RAFT_SPARE) || leaves(mra, member)) {
+        if ((role != -1 && role != RAFT_SPARE) || is_leaving(mra, member)) {
             continue;
         }
         if (role == -1) {
-            (void)snprintf(address, sizeof address, "%" PRIu64, member->card.raft_id);
-            mra->changing =
-                raft_add(&mra->raft, &mra->change, member->card.raft_id, address, changed) == 0;
+            (void)snprintf(address, sizeof address, "%" PRIu64, member->identity.raft_id);
+            mra->changing = raft_add(&mra->raft, &mra->change, member->identity.raft_id, address,
+                                     on_change_done) == 0;
             return true;
         }
-        return assign(mra, member->card.raft_id, RAFT_STANDBY);
+        return assign_role(mra, member->identity.raft_id, RAFT_STANDBY);
     }
     return false;
 }
@@ -108,27 +108,27 @@ static bool admit(struct mra *mra)
 static bool is_listed(const struct mra *mra, uint64_t raft_id)
 {
     const struct mra_link *link = mra->links;
-    while (link != NULL && !(link->configured && link->card.raft_id == raft_id)) {
+    while (link != NULL && !(link->configured && link->identity.raft_id == raft_id)) {
         link = link->next;
     }
     return link != NULL;
 }
 
 /* Find stand-bys that may vote, the one that shall be the next first. @return how many there are */
-static unsigned candidates(struct mra *mra, bool listed_only, uint64_t *next)
+static unsigned count_candidates(struct mra *mra, bool listed_only, uint64_t *next)
 {
     unsigned count = 0;
     bool next_listed = false;
     for (size_t i = 0; i < mra->members.count; i++) {
         const struct mra_member *member = &mra->members.items[i];
-        uint64_t id = member->card.raft_id;
+        uint64_t id = member->identity.raft_id;
         bool listed = is_listed(mra, id);
-        if (role_of(mra, id) != RAFT_STANDBY || (listed_only && !listed) || leaves(mra, member) ||
-            mra_link_of(mra, id) == NULL) {
+        if (role_of(mra, id) != RAFT_STANDBY || (listed_only && !listed) ||
+            is_leaving(mra, member) || mra_link_of(mra, id) == NULL) {
             continue;
         }
         if (!has_caught_up(mra, id)) {
-            mra->step_us = sti_now_us(mra->host) + MRA_SOON_US; /* it will */
+            mra->step_us = sti_now_us(mra->host) + MRA_FAST_STEP_US; /* it will */
             continue;
         }
         if (count == 0 || (listed && !next_listed)) {
@@ -140,58 +140,58 @@ static unsigned candidates(struct mra *mra, bool listed_only, uint64_t *next)
     return count;
 }
 
-static bool give_vote(struct mra *mra)
+static bool promote_standby(struct mra *mra)
 {
     unsigned voters = 0;
     uint64_t next = 0;
     for (size_t i = 0; i < mra->members.count; i++) {
         const struct mra_member *member = &mra->members.items[i];
-        voters += role_of(mra, member->card.raft_id) == RAFT_VOTER && !leaves(mra, member);
+        voters += role_of(mra, member->identity.raft_id) == RAFT_VOTER && !is_leaving(mra, member);
     }
     if (voters >= (unsigned)mra->conf->voters_max) {
         return false;
     }
-    unsigned found = candidates(mra, voters == 1, &next);
+    unsigned count = count_candidates(mra, voters == 1, &next);
     /* An even number of voters survives no more failures than one less. */
-    return found > 0 && (voters % 2 == 0 || found > 1) && assign(mra, next, RAFT_VOTER);
+    return count > 0 && (voters % 2 == 0 || count > 1) && assign_role(mra, next, RAFT_VOTER);
 }
 
 /* Take one out that leaves. */
-static bool take_out(struct mra *mra)
+static bool remove_leaving(struct mra *mra)
 {
     for (size_t i = 0; i < mra->members.count; i++) {
         const struct mra_member *member = &mra->members.items[i];
-        uint64_t id = member->card.raft_id;
+        uint64_t id = member->identity.raft_id;
         int role = role_of(mra, id);
-        if (!leaves(mra, member)) {
+        if (!is_leaving(mra, member)) {
             continue;
         }
         if (role == -1) {
             struct buffer out = MRA_BUFFER;
             buffer_put64(&out, id);
-            mra_propose_own(mra, MRA_FORGET, out.data, out.len);
+            mra_propose_internal(mra, MRA_REMOVE, out.data, out.len);
             mra_buffer_fini(&out);
             return true;
         }
-        if (role != RAFT_VOTER || may_lose_vote(mra, id)) {
-            mra->changing = raft_remove(&mra->raft, &mra->change, id, changed) == 0;
+        if (role != RAFT_VOTER || can_remove_voter(mra, id)) {
+            mra->changing = raft_remove(&mra->raft, &mra->change, id, on_change_done) == 0;
             return true;
         }
     }
     return false;
 }
 
-void mra_votes_step(struct mra *mra)
+void mra_voters_step(struct mra *mra)
 {
-    if (mra->told_term == 0 || mra->changing || mra->transferring) {
+    if (mra->reported_term == 0 || mra->changing || mra->transferring) {
         return;
     }
-    (void)(admit(mra) || give_vote(mra) || take_out(mra));
+    (void)(add_standby(mra) || promote_standby(mra) || remove_leaving(mra));
 }
 
 /* ---- handing over ---------------------------------------------------------------------------- */
 
-static void transferred(struct raft_transfer *req)
+static void on_transfer_done(struct raft_transfer *req)
 {
     struct mra *mra = STI_CONTAINER_OF(req, struct mra, transfer);
     mra->transferring = false;
@@ -212,6 +212,6 @@ void mra_transfer(struct mra *mra)
         }
     }
     if (best != 0 && !mra->transferring) {
-        mra->transferring = raft_transfer(&mra->raft, &mra->transfer, best, transferred) == 0;
+        mra->transferring = raft_transfer(&mra->raft, &mra->transfer, best, on_transfer_done) == 0;
     }
 }

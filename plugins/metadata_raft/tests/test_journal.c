@@ -31,10 +31,10 @@ struct story {
 static struct mra_journal journal;
 static char *dir;
 
-static int open_journal(struct mra_found *found, struct sti_err *err)
+static int open_journal(struct mra_stored *stored, struct sti_err *err)
 {
     sti_err_clear(err);
-    return mra_journal_open(&journal, dir, "raft", RESERVE, found, err);
+    return mra_journal_open(&journal, dir, "raft", RESERVE, stored, err);
 }
 
 static int fill(void *ctx, const struct sti_metadata_sink *sink, struct sti_err *err)
@@ -105,18 +105,18 @@ static int take_snapshot(struct story *s, bool installed)
 static bool live(struct story *s)
 {
     struct mra_records records = {.bytes = MRA_BUFFER};
-    struct mra_found found;
+    struct mra_stored stored;
     bool uncertain;
     *s = (struct story){.term = 1, .first = 1, .last = 1, .terms = {0, 1}};
-    int rc = open_journal(&found, &(struct sti_err){0});
+    int rc = open_journal(&stored, &(struct sti_err){0});
     if (rc != STI_OK) {
         return false;
     }
     mra_record_vote(&records, 1, 0);
     put_entry(&records, 1, 1);
-    rc = mra_journal_begin(&journal, cluster_id, 77, false, &records, &found, &uncertain, NULL);
+    rc = mra_journal_begin(&journal, cluster_id, 77, false, &records, &stored, &uncertain, NULL);
     mra_buffer_fini(&records.bytes);
-    mra_found_fini(&found);
+    mra_stored_fini(&stored);
     bool begun = rc == STI_OK;
     for (unsigned step = 1; rc == STI_OK && step < STEPS; step++) {
         rc = step % 20 == 0  ? take_snapshot(s, true)
@@ -127,23 +127,23 @@ static bool live(struct story *s)
 }
 
 /* All that was durable is there; what was under way may be, too. */
-static void check(const struct story *s, const struct mra_found *found)
+static void check(const struct story *s, const struct mra_stored *stored)
 {
-    assert_int_equal(found->raft_id, 77);
-    assert_string_equal(found->cluster_id, cluster_id);
-    assert_true(found->term > s->term || (found->term == s->term && found->vote >= s->vote));
-    assert_true(found->snapshot_index >= s->snapshot);
-    uint64_t last = found->count > 0 ? found->first + found->count - 1 : found->snapshot_index;
-    assert_true(found->count == 0 || found->first <= found->snapshot_index + 1);
-    if (found->snapshot_index <= s->last) { /* else one from another node was under way */
-        assert_true(last >= s->last || found->term > s->term);
+    assert_int_equal(stored->raft_id, 77);
+    assert_string_equal(stored->cluster_id, cluster_id);
+    assert_true(stored->term > s->term || (stored->term == s->term && stored->vote >= s->vote));
+    assert_true(stored->snapshot_index >= s->snapshot);
+    uint64_t last = stored->count > 0 ? stored->first + stored->count - 1 : stored->snapshot_index;
+    assert_true(stored->count == 0 || stored->first <= stored->snapshot_index + 1);
+    if (stored->snapshot_index <= s->last) { /* else one from another node was under way */
+        assert_true(last >= s->last || stored->term > s->term);
     }
-    for (uint64_t i = found->snapshot_index + 1; i <= last && i <= s->last; i++) {
-        const struct mra_kept *kept = &found->entries[i - found->first];
+    for (uint64_t i = stored->snapshot_index + 1; i <= last && i <= s->last; i++) {
+        const struct mra_stored_entry *kept = &stored->entries[i - stored->first];
         char text[40];
         int len = snprintf(text, sizeof text, "%" PRIu64 "/%" PRIu64, i, kept->term);
         assert_int_equal(kept->len, len);
-        assert_memory_equal(found->bytes.data + kept->at, text, (size_t)len);
+        assert_memory_equal(stored->bytes.data + kept->at, text, (size_t)len);
         assert_true(kept->term == s->terms[i] || kept->term > s->term);
     }
 }
@@ -167,7 +167,7 @@ static void test_every_last_call(void **state)
     unsigned changes = 0;
     for (unsigned at = 1; at <= changes + 1; at++) {
         struct story s;
-        struct mra_found found;
+        struct mra_stored stored;
         struct sti_err err;
         begin();
         fault_die_at(at <= changes || changes == 0 ? at : UINT32_MAX);
@@ -181,11 +181,11 @@ static void test_every_last_call(void **state)
         }
         mra_journal_close(&journal);
         fault_reset();
-        assert_int_equal(open_journal(&found, &err), STI_OK);
+        assert_int_equal(open_journal(&stored, &err), STI_OK);
         if (begun) {
-            check(&s, &found);
+            check(&s, &stored);
         }
-        mra_found_fini(&found);
+        mra_stored_fini(&stored);
         end();
     }
     assert_true(changes > 100);
@@ -199,14 +199,14 @@ static void flip(const struct story *s, const char *name, size_t stride)
     (void)snprintf(path, sizeof path, "%s/raft", dir);
     uint8_t *file = model_load(path, name, &len);
     for (size_t at = 0; at < len; at += stride) {
-        struct mra_found found;
+        struct mra_stored stored;
         struct sti_err err;
         file[at] ^= 0x10;
         model_store(path, name, file, len);
-        int rc = open_journal(&found, &err);
+        int rc = open_journal(&stored, &err);
         if (rc == STI_OK) {
-            check(s, &found);
-            mra_found_fini(&found);
+            check(s, &stored);
+            mra_stored_fini(&stored);
         } else {
             assert_true(rc == STI_E_DATA_LOSS || rc == STI_E_UNSUPPORTED);
             assert_non_null(strstr(err.msg, "raft"));
@@ -239,7 +239,7 @@ static void test_full_disk(void **state)
 {
     (void)state;
     struct story s;
-    struct mra_found found;
+    struct mra_stored stored;
     struct sti_err err;
     struct mra_records records = {.bytes = MRA_BUFFER};
     bool uncertain;
@@ -256,9 +256,9 @@ static void test_full_disk(void **state)
     assert_int_equal(mra_journal_write(&journal, &records, &uncertain, &err), STI_OK);
     mra_buffer_fini(&records.bytes);
     mra_journal_close(&journal);
-    assert_int_equal(open_journal(&found, &err), STI_OK);
-    assert_int_equal(found.first + found.count - 1, s.last + 600);
-    mra_found_fini(&found);
+    assert_int_equal(open_journal(&stored, &err), STI_OK);
+    assert_int_equal(stored.first + stored.count - 1, s.last + 600);
+    mra_stored_fini(&stored);
     end();
 }
 
