@@ -25,7 +25,7 @@ struct entry {
     struct list_node node; /* all, in the order of their numbers */
     struct sti_peer_call *call;
     uint64_t id, bytes;
-    uint64_t begun_us, due_us; /* due: UINT64_MAX without a timeout */
+    uint64_t start_us, due_us; /* due: UINT64_MAX without a timeout */
     int status;                /* once it is out of the table */
 };
 
@@ -42,9 +42,9 @@ struct sti_peer_connection {
     pthread_mutex_t mu;
     pthread_cond_t idle; /* running or armed fell */
     enum phase phase;
-    bool gone, armed;
+    bool hung_up, armed;
     struct pco_link *link; /* of this attempt; a reference */
-    struct sti_err why;    /* how the last attempt ended, or is about to */
+    struct sti_err reason; /* how the last attempt ended, or is about to */
     unsigned attempts;     /* that failed in a row */
     uint64_t attempt_us;   /* when this one must have ended, or the next begins */
     uint64_t up_us;        /* when the last one succeeded */
@@ -78,7 +78,7 @@ static struct entry *lookup(const struct sti_peer_connection *c, uint64_t id)
 }
 
 /* Take a call out: from here on it is the caller's to finish. @locks c->mu held */
-static void take_out(struct sti_peer_connection *c, struct entry *e, int status)
+static void remove_call(struct sti_peer_connection *c, struct entry *e, int status)
 {
     struct entry **at = &c->buckets[e->id % c->bucket_count];
     while (*at != e) {
@@ -97,11 +97,11 @@ static void finish(struct sti_peer_connection *c, struct entry *e, const struct 
 {
     struct sti_peer_call *call = e->call;
     int status = e->status;
-    sti_histogram_record(c->core->seconds, sti_now_us(c->core->host) - e->begun_us);
+    sti_histogram_record(c->core->seconds, sti_now_us(c->core->host) - e->start_us);
     free(e);
     call->response = response;
     call->response_count = response_count;
-    pco_count(c->core, PCO_OUT, status);
+    pco_call_ended(c->core, PCO_OUT, status);
     call->done(call, status, err);
 }
 
@@ -115,11 +115,12 @@ static void finish_all(struct sti_peer_connection *c, struct list *ended, const 
 }
 
 /* Take all out that are due by then; all: UINT64_MAX. @locks c->mu held. @return a chain */
-static void take_due(struct sti_peer_connection *c, uint64_t now_us, int status, struct list *ended)
+static void remove_due(struct sti_peer_connection *c, uint64_t now_us, int status,
+                       struct list *ended)
 {
     LIST_FOR_EACH_SAFE (e, &c->calls, struct entry, node) {
         if (e->due_us <= now_us) {
-            take_out(c, e, status);
+            remove_call(c, e, status);
             list_push_back(ended, &e->node);
         }
     }
@@ -155,7 +156,7 @@ static void prune_waiting(struct sti_peer_connection *c)
 /* ---- callbacks and the timer ---------------------------------------------------------------- */
 
 /* The link's connection, for as long as leave is not called; NULL: it was let go. */
-static struct sti_peer_connection *enter(struct pco_link *link)
+static struct sti_peer_connection *callback_begin(struct pco_link *link)
 {
     pthread_mutex_lock(&link->mu);
     struct sti_peer_connection *c = link->connection;
@@ -166,7 +167,7 @@ static struct sti_peer_connection *enter(struct pco_link *link)
     return c;
 }
 
-static void leave(struct sti_peer_connection *c)
+static void callback_end(struct sti_peer_connection *c)
 {
     pthread_mutex_lock(&c->mu);
     (void)atomic_fetch_sub(&c->running, 1);
@@ -175,10 +176,10 @@ static void leave(struct sti_peer_connection *c)
 }
 
 /* The timer shall fire at `due_us` at the latest. @locks c->mu held */
-static void want_timer(struct sti_peer_connection *c, uint64_t due_us)
+static void schedule_timer(struct sti_peer_connection *c, uint64_t due_us)
 {
     const struct sti_host *host = c->core->host;
-    if (c->gone || due_us == UINT64_MAX || (c->armed && c->timer.due_us <= due_us)) {
+    if (c->hung_up || due_us == UINT64_MAX || (c->armed && c->timer.due_us <= due_us)) {
         return;
     }
     if (c->armed && !host->timer_cancel(host->ctx, &c->timer)) {
@@ -188,7 +189,7 @@ static void want_timer(struct sti_peer_connection *c, uint64_t due_us)
     host->timer_arm(host->ctx, &c->timer, due_us);
 }
 
-static uint64_t earliest(const struct sti_peer_connection *c)
+static uint64_t next_due_us(const struct sti_peer_connection *c)
 {
     uint64_t due_us = c->phase == UP ? UINT64_MAX : c->attempt_us;
     LIST_FOR_EACH (e, &c->calls, struct entry, node) {
@@ -198,36 +199,36 @@ static uint64_t earliest(const struct sti_peer_connection *c)
 }
 
 /* Begin an attempt. @locks none; `running` is held */
-static void attempt(struct sti_peer_connection *c)
+static void connect_attempt(struct sti_peer_connection *c)
 {
     struct pco *core = c->core;
     struct pco_link *link = core->ops->new_link(core->engine, c->address);
     pthread_mutex_lock(&c->mu);
-    bool gone = c->gone;
+    bool hung_up = c->hung_up;
     uint64_t now_us = sti_now_us(core->host);
     if (link != NULL) {
         pco_link_ref(link);
-        link->connection = gone ? NULL : c;
+        link->connection = hung_up ? NULL : c;
     }
-    if (!gone && link == NULL) {
-        (void)sti_err_set(&c->why, STI_E_UNAVAILABLE, "no memory for a connection to %s",
+    if (!hung_up && link == NULL) {
+        (void)sti_err_set(&c->reason, STI_E_UNAVAILABLE, "no memory for a connection to %s",
                           c->address);
         c->attempt_us = now_us + (uint64_t)core->conf->reconnect_max_ms * 1000u;
-        want_timer(c, c->attempt_us);
-    } else if (!gone) {
+        schedule_timer(c, c->attempt_us);
+    } else if (!hung_up) {
         pco_link_ref(link);
         c->link = link;
         c->phase = CONNECTING;
-        sti_err_clear(&c->why);
+        sti_err_clear(&c->reason);
         c->attempt_us = now_us + (uint64_t)core->conf->connect_timeout_ms * 1000u;
-        want_timer(c, c->attempt_us);
+        schedule_timer(c, c->attempt_us);
     }
     pthread_mutex_unlock(&c->mu);
     if (link == NULL) {
         return;
     }
     core->ops->open(link);
-    if (gone) {
+    if (hung_up) {
         core->ops->close(link);
     } else if (!pco_link_hello(link, c->node_id, STI_OK, "")) {
         core->ops->close(link);
@@ -239,45 +240,45 @@ static void on_timer(struct sti_task *task)
 {
     struct sti_peer_connection *c = STI_CONTAINER_OF(task, struct sti_peer_connection, timer.task);
     struct sti_err err;
-    struct pco_link *late = NULL;
+    struct pco_link *timed_out = NULL;
     bool begin = false;
     uint64_t now_us = sti_now_us(c->core->host);
     pthread_mutex_lock(&c->mu);
     (void)atomic_fetch_add(&c->running, 1);
     c->armed = false;
     struct list expired = {0};
-    if (!c->gone) {
-        take_due(c, now_us, STI_E_TIMED_OUT, &expired);
+    if (!c->hung_up) {
+        remove_due(c, now_us, STI_E_TIMED_OUT, &expired);
     }
     prune_waiting(c);
-    if (!c->gone && c->phase != UP && c->attempt_us <= now_us) {
+    if (!c->hung_up && c->phase != UP && c->attempt_us <= now_us) {
         begin = c->phase == WAITING;
-        late = c->phase == CONNECTING ? c->link : NULL;
+        timed_out = c->phase == CONNECTING ? c->link : NULL;
         c->attempt_us = UINT64_MAX;
     }
-    if (late != NULL) {
-        pco_link_ref(late);
-        (void)sti_err_set(&c->why, STI_E_UNAVAILABLE, "%s did not answer within %lld ms",
+    if (timed_out != NULL) {
+        pco_link_ref(timed_out);
+        (void)sti_err_set(&c->reason, STI_E_UNAVAILABLE, "%s did not answer within %lld ms",
                           c->address, (long long)c->core->conf->connect_timeout_ms);
     }
-    want_timer(c, earliest(c));
+    schedule_timer(c, next_due_us(c));
     pthread_mutex_unlock(&c->mu);
     (void)sti_err_set(&err, STI_E_TIMED_OUT, "node %d at %s did not answer in time",
                       (int)c->node_id, c->address);
     finish_all(c, &expired, &err);
-    if (late != NULL) {
-        c->core->ops->close(late);
-        pco_link_unref(late);
+    if (timed_out != NULL) {
+        c->core->ops->close(timed_out);
+        pco_link_unref(timed_out);
     }
     if (begin) {
-        attempt(c);
+        connect_attempt(c);
     }
-    leave(c);
+    callback_end(c);
 }
 
 /* ---- what a link has to say ----------------------------------------------------------------- */
 
-static void tell(struct sti_peer_connection *c, const struct sti_peer_event *event)
+static void notify_state(struct sti_peer_connection *c, const struct sti_peer_event *event)
 {
     if (c->state != NULL) {
         c->state(c->ctx, c, event);
@@ -298,16 +299,16 @@ static void send_waiting(struct sti_peer_connection *c, struct pco_link *link,
         }
         pco_message_free(message);
         if (e != NULL) {
-            take_out(c, e, STI_E_MESSAGE_TOO_LARGE);
+            remove_call(c, e, STI_E_MESSAGE_TOO_LARGE);
             list_push_back(too_large, &e->node);
         }
     }
     c->waiting_end = &c->waiting;
 }
 
-void pco_connection_greeted(struct pco_link *link, const struct pco_frame *hello)
+void pco_connection_on_hello(struct pco_link *link, const struct pco_frame *hello)
 {
-    struct sti_peer_connection *c = enter(link);
+    struct sti_peer_connection *c = callback_begin(link);
     struct pco *core = link->core;
     struct sti_err err;
     struct list refused = {0};
@@ -327,7 +328,7 @@ void pco_connection_greeted(struct pco_link *link, const struct pco_frame *hello
         rc = pco_certificate_check(link, &err);
     }
     if (rc != hello->status) {
-        pco_refused(core, c->address, &err);
+        pco_report_refusal(core, c->address, &err);
     }
     pthread_mutex_lock(&c->mu);
     bool up = rc == STI_OK && c->link == link;
@@ -337,20 +338,20 @@ void pco_connection_greeted(struct pco_link *link, const struct pco_frame *hello
         c->up_us = sti_now_us(c->core->host);
         send_waiting(c, link, &refused);
     } else {
-        c->why = err;
+        c->reason = err;
     }
     pthread_mutex_unlock(&c->mu);
     if (up) {
         core->ops->flush(link);
         sti_metric_add(core->connects, 1);
-        sti_metric_add(core->figures[PCO_OUT].links, 1);
+        sti_metric_add(core->metrics[PCO_OUT].links, 1);
         sti_log(core->host, STI_LOG_INFO, "peer_connected", "connected to another node",
                 STI_F_INT("node_id", link->node_id), STI_F_STR("address", c->address));
-        tell(c, &(struct sti_peer_event){.struct_size = sizeof(struct sti_peer_event),
-                                         .state = STI_PEER_UP,
-                                         .node_id = link->node_id,
-                                         .incarnation = hello->hello.incarnation,
-                                         .err = &err});
+        notify_state(c, &(struct sti_peer_event){.struct_size = sizeof(struct sti_peer_event),
+                                                 .state = STI_PEER_UP,
+                                                 .node_id = link->node_id,
+                                                 .incarnation = hello->hello.incarnation,
+                                                 .err = &err});
         (void)sti_err_set(&err, STI_E_MESSAGE_TOO_LARGE,
                           "%s accepts requests of at most %llu bytes", c->address,
                           (unsigned long long)link->payload_max);
@@ -358,15 +359,15 @@ void pco_connection_greeted(struct pco_link *link, const struct pco_frame *hello
     } else {
         core->ops->close(link);
     }
-    leave(c);
+    callback_end(c);
 }
 
-void pco_connection_answered(struct pco_link *link, const struct pco_frame *frame,
-                             struct cursor *cursor)
+void pco_connection_on_response(struct pco_link *link, const struct pco_frame *frame,
+                                struct cursor *cursor)
 {
-    struct sti_slice few[PIECES_INLINE], *slices = few;
+    struct sti_slice inline_slices[PIECES_INLINE], *slices = inline_slices;
     struct sti_err err;
-    struct sti_peer_connection *c = enter(link);
+    struct sti_peer_connection *c = callback_begin(link);
     uint32_t pieces = (uint32_t)cursor_count_slices(cursor, frame->payload_len);
     if (pieces > PIECES_INLINE) {
         slices = malloc(pieces * sizeof *slices);
@@ -376,7 +377,7 @@ void pco_connection_answered(struct pco_link *link, const struct pco_frame *fram
         pthread_mutex_lock(&c->mu);
         e = lookup(c, frame->id);
         if (e != NULL) {
-            take_out(c, e, frame->status);
+            remove_call(c, e, frame->status);
         }
         pthread_mutex_unlock(&c->mu);
     }
@@ -395,17 +396,17 @@ void pco_connection_answered(struct pco_link *link, const struct pco_frame *fram
         if (e->status != STI_OK) {
             (void)sti_err_set(&err, e->status, "node %d: %.200s", (int)link->node_id, frame->text);
         }
-        sti_metric_add(link->core->figures[PCO_IN].bytes, frame->payload_len);
+        sti_metric_add(link->core->metrics[PCO_IN].bytes, frame->payload_len);
         finish(c, e, &err, slices, pieces);
     }
     for (uint32_t i = 0; i < pieces; i++) {
         sti_slice_release(&slices[i]);
     }
-    if (slices != few) {
+    if (slices != inline_slices) {
         free(slices);
     }
     if (c != NULL) {
-        leave(c);
+        callback_end(c);
     }
 }
 
@@ -419,11 +420,11 @@ static uint64_t backoff_us(struct sti_peer_connection *c)
     return ms * 500u + c->core->ops->random(c->core->engine) % (ms * 500u + 1u);
 }
 
-void pco_connection_closed(struct pco_link *link, const struct sti_err *why)
+void pco_connection_on_closed(struct pco_link *link, const struct sti_err *reason)
 {
-    struct sti_peer_connection *c = enter(link);
+    struct sti_peer_connection *c = callback_begin(link);
     struct pco *core = link->core;
-    struct sti_err err = *why;
+    struct sti_err err = *reason;
     if (c == NULL) {
         return;
     }
@@ -432,27 +433,27 @@ void pco_connection_closed(struct pco_link *link, const struct sti_err *why)
     if (was_up) {
         (void)sti_err_set(&err, STI_E_CONNECTION_LOST,
                           "node %d at %s: the connection broke: %.150s", (int)c->node_id,
-                          c->address, why->msg);
-    } else if (c->why.code != STI_OK) {
-        err = c->why;
+                          c->address, reason->msg);
+    } else if (c->reason.code != STI_OK) {
+        err = c->reason;
     } else {
         (void)sti_err_set(&err, STI_E_UNAVAILABLE, "cannot connect to %s: %.200s", c->address,
-                          why->msg);
+                          reason->msg);
     }
     struct list lost = {0};
-    take_due(c, UINT64_MAX, err.code, &lost);
+    remove_due(c, UINT64_MAX, err.code, &lost);
     c->phase = WAITING;
     c->attempt_us = UINT64_MAX;
-    c->why = err;
+    c->reason = err;
     if (was_up) {
-        (void)sti_err_set(&c->why, STI_E_UNAVAILABLE, "%s", err.msg);
+        (void)sti_err_set(&c->reason, STI_E_UNAVAILABLE, "%s", err.msg);
     }
     bool ours = c->link == link; /* or hang_up has taken it */
     c->link = NULL;
     drop_waiting(c);
     pthread_mutex_unlock(&c->mu);
     if (was_up) {
-        sti_metric_sub(core->figures[PCO_OUT].links, 1);
+        sti_metric_sub(core->metrics[PCO_OUT].links, 1);
     } else {
         sti_metric_add(core->connect_failures, 1);
     }
@@ -461,25 +462,26 @@ void pco_connection_closed(struct pco_link *link, const struct sti_err *why)
             was_up ? "the connection to another node broke" : "another node cannot be reached",
             STI_F_INT("node_id", c->node_id), STI_F_STR("address", c->address),
             STI_F_STR("reason", err.msg));
-    tell(c, &(struct sti_peer_event){
-                .struct_size = sizeof(struct sti_peer_event),
-                .state = !was_up && why->code == STI_E_NOT_FOUND ? STI_PEER_GONE : STI_PEER_DOWN,
-                .err = &err});
+    notify_state(c, &(struct sti_peer_event){.struct_size = sizeof(struct sti_peer_event),
+                                             .state = !was_up && reason->code == STI_E_NOT_FOUND
+                                                          ? STI_PEER_GONE
+                                                          : STI_PEER_DOWN,
+                                             .err = &err});
     finish_all(c, &lost, &err);
     pthread_mutex_lock(&c->mu);
-    if (!c->gone) {
+    if (!c->hung_up) {
         /* Whether the other process has ended is known after the next attempt: no pause before it,
          * unless connections break as soon as they are made. */
         uint64_t now = sti_now_us(core->host);
         bool lasted = was_up && now - c->up_us >= (uint64_t)core->conf->reconnect_min_ms * 1000u;
         c->attempt_us = now + (lasted ? 0 : backoff_us(c));
-        want_timer(c, c->attempt_us);
+        schedule_timer(c, c->attempt_us);
     }
     pthread_mutex_unlock(&c->mu);
     if (ours) {
         pco_link_unref(link);
     }
-    leave(c);
+    callback_end(c);
 }
 
 /* ---- the interface -------------------------------------------------------------------------- */
@@ -548,8 +550,8 @@ int pco_dial(void *self, const struct sti_peer_dial *args, struct sti_peer_conne
     }
     (void)atomic_fetch_add(&c->running, 1);
     *out = c;
-    attempt(c);
-    leave(c);
+    connect_attempt(c);
+    callback_end(c);
     return STI_OK;
 }
 
@@ -557,7 +559,7 @@ static int check_call(const struct sti_peer_connection *c, const struct sti_peer
                       uint64_t len, struct sti_err *err)
 {
     const struct pco_conf *conf = c->core->conf;
-    if (!pco_name_ok(call->service) || !pco_name_ok(call->method)) {
+    if (!pco_name_is_valid(call->service) || !pco_name_is_valid(call->method)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "a name of a service or method must have 1 to %u printable characters",
                            STI_PEER_NAME_MAX);
@@ -579,11 +581,11 @@ static int admit(const struct sti_peer_connection *c, uint64_t len, struct sti_e
 {
     const struct pco_conf *conf = c->core->conf;
     uint64_t bytes_max = (uint64_t)conf->bytes_in_flight_max;
-    if (atomic_load(&c->core->draining) || c->gone) {
+    if (atomic_load(&c->core->draining) || c->hung_up) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "this node is stopping");
     }
     if (c->phase == WAITING) {
-        return sti_err_set(err, c->why.code, "%s", c->why.msg);
+        return sti_err_set(err, c->reason.code, "%s", c->reason.msg);
     }
     if (c->count >= (uint64_t)conf->calls_in_flight_max) {
         return sti_err_set(err, STI_E_THROTTLED,
@@ -634,7 +636,7 @@ int pco_call(struct sti_peer_connection *c, struct sti_peer_call *call, struct s
     *e = (struct entry){
         .call = call,
         .bytes = len,
-        .begun_us = now_us,
+        .start_us = now_us,
         .due_us = call->timeout_ms == 0 ? UINT64_MAX : now_us + call->timeout_ms * UINT64_C(1000)};
     pthread_mutex_lock(&c->mu);
     rc = admit(c, len, err);
@@ -643,9 +645,9 @@ int pco_call(struct sti_peer_connection *c, struct sti_peer_call *call, struct s
         goto undo;
     }
     e->id = ++c->next_id;
-    pco_message_number(message, e->id);
-    pco_begin(core, PCO_OUT);
-    want_timer(c, e->due_us);
+    pco_message_set_id(message, e->id);
+    pco_call_started(core, PCO_OUT);
+    schedule_timer(c, e->due_us);
     insert(c, e);
     if (c->phase == UP) {
         link = c->link;
@@ -679,7 +681,7 @@ bool pco_cancel(struct sti_peer_connection *c, const struct sti_peer_call *call)
         e = LIST_OBJECT(list_next(&c->calls, &e->node), struct entry, node);
     }
     if (e != NULL) {
-        take_out(c, e, STI_E_CANCELLED);
+        remove_call(c, e, STI_E_CANCELLED);
         prune_waiting(c);
     }
     pthread_mutex_unlock(&c->mu);
@@ -696,9 +698,9 @@ void pco_sever(struct sti_peer_connection *c)
     pthread_mutex_lock(&c->mu);
     struct pco_link *link = c->link;
     c->attempts = 0;
-    if (c->phase == WAITING && !c->gone) {
+    if (c->phase == WAITING && !c->hung_up) {
         c->attempt_us = sti_now_us(c->core->host);
-        want_timer(c, c->attempt_us);
+        schedule_timer(c, c->attempt_us);
     }
     if (link != NULL) {
         pco_link_ref(link);
@@ -715,14 +717,14 @@ void pco_hang_up(struct sti_peer_connection *c)
     struct pco *core = c->core;
     struct sti_err err;
     pthread_mutex_lock(&c->mu);
-    c->gone = true;
+    c->hung_up = true;
     struct pco_link *link = c->link;
     bool was_up = c->phase == UP;
     c->phase = WAITING;
     c->link = NULL;
     drop_waiting(c);
     struct list left = {0};
-    take_due(c, UINT64_MAX, STI_E_CANCELLED, &left);
+    remove_due(c, UINT64_MAX, STI_E_CANCELLED, &left);
     if (c->armed && core->host->timer_cancel(core->host->ctx, &c->timer)) {
         c->armed = false;
     }
@@ -737,7 +739,7 @@ void pco_hang_up(struct sti_peer_connection *c)
     finish_all(c, &left, &err);
     if (link != NULL) {
         if (was_up) {
-            sti_metric_sub(core->figures[PCO_OUT].links, 1);
+            sti_metric_sub(core->metrics[PCO_OUT].links, 1);
         }
         core->ops->close(link);
         pco_link_unref(link);

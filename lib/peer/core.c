@@ -7,11 +7,11 @@
 #include <sys/param.h>
 #include <time.h>
 
-enum { WAIT_SLICE_MS = 20, POLITE_MS = 3000 };
+enum { WAIT_SLICE_MS = 20, GRACEFUL_CLOSE_MS = 3000 };
 
 /* ---- figures -------------------------------------------------------------------------------- */
 
-static const char *const direction_words[] = {"in", "out"};
+static const char *const direction_names[] = {"in", "out"};
 
 static struct sti_metric *metric(struct pco *core, int type, const char *name, const char *more,
                                  const char *help)
@@ -22,15 +22,15 @@ static struct sti_metric *metric(struct pco *core, int type, const char *name, c
     return core->host->metric(core->host->ctx, type, name, labels, help);
 }
 
-static struct sti_metric *calls_of(struct pco *core, enum pco_direction direction, int status)
+static struct sti_metric *calls_metric(struct pco *core, enum pco_direction direction, int status)
 {
-    struct pco_figures *f = &core->figures[direction];
+    struct pco_metrics *f = &core->metrics[direction];
     unsigned at = status <= 0 && status > -PCO_STATUS_MAX ? (unsigned)-status : PCO_STATUS_MAX - 1;
     struct sti_metric *calls = atomic_load_explicit(&f->calls[at], memory_order_acquire);
     if (calls == NULL) {
         char label[128];
         (void)snprintf(label, sizeof label, "direction=\"%s\",code=\"%s\"",
-                       direction_words[direction], sti_status_name(status));
+                       direction_names[direction], sti_status_name(status));
         calls = metric(core, STI_METRIC_COUNTER, "streamit_peer_calls_total", label,
                        "Calls between nodes that ended, by direction and result code.");
         atomic_store_explicit(&f->calls[at], calls, memory_order_release);
@@ -38,19 +38,19 @@ static struct sti_metric *calls_of(struct pco *core, enum pco_direction directio
     return calls;
 }
 
-static void figures_init(struct pco *core)
+static void metrics_init(struct pco *core)
 {
     char label[128];
     for (int i = PCO_IN; i <= PCO_OUT; i++) {
-        struct pco_figures *f = &core->figures[i];
-        (void)snprintf(label, sizeof label, "direction=\"%s\"", direction_words[i]);
+        struct pco_metrics *f = &core->metrics[i];
+        (void)snprintf(label, sizeof label, "direction=\"%s\"", direction_names[i]);
         f->bytes = metric(core, STI_METRIC_COUNTER, "streamit_peer_bytes_total", label,
                           "Bytes of requests and responses between nodes, by direction.");
         f->in_flight = metric(core, STI_METRIC_GAUGE, "streamit_peer_calls_in_flight", label,
                               "Calls between nodes in flight, by direction.");
         f->links = metric(core, STI_METRIC_GAUGE, "streamit_peer_connections", label,
                           "Open connections between nodes, by direction.");
-        (void)calls_of(core, (enum pco_direction)i, STI_OK);
+        (void)calls_metric(core, (enum pco_direction)i, STI_OK);
     }
     core->connects =
         metric(core, STI_METRIC_COUNTER, "streamit_peer_connects_total", "",
@@ -69,23 +69,23 @@ static void figures_init(struct pco *core)
                                           "Time from a call to another node to its response.");
 }
 
-void pco_begin(struct pco *core, enum pco_direction direction)
+void pco_call_started(struct pco *core, enum pco_direction direction)
 {
-    (void)atomic_fetch_add(&core->under_way, 1);
-    sti_metric_add(core->figures[direction].in_flight, 1);
+    (void)atomic_fetch_add(&core->in_flight, 1);
+    sti_metric_add(core->metrics[direction].in_flight, 1);
 }
 
-void pco_count(struct pco *core, enum pco_direction direction, int status)
+void pco_call_ended(struct pco *core, enum pco_direction direction, int status)
 {
-    sti_metric_add(calls_of(core, direction, status), 1);
-    sti_metric_sub(core->figures[direction].in_flight, 1);
-    (void)atomic_fetch_sub(&core->under_way, 1);
-    pco_changed(core);
+    sti_metric_add(calls_metric(core, direction, status), 1);
+    sti_metric_sub(core->metrics[direction].in_flight, 1);
+    (void)atomic_fetch_sub(&core->in_flight, 1);
+    pco_wake_waiters(core);
 }
 
 /* ---- waiting -------------------------------------------------------------------------------- */
 
-void pco_changed(struct pco *core)
+void pco_wake_waiters(struct pco *core)
 {
     if (atomic_load(&core->waiting)) {
         pthread_mutex_lock(&core->mu);
@@ -96,7 +96,7 @@ void pco_changed(struct pco *core)
 
 static bool calls_ended(const struct pco *core)
 {
-    return atomic_load(&core->under_way) == 0;
+    return atomic_load(&core->in_flight) == 0;
 }
 
 static bool all_ended(const struct pco *core)
@@ -115,11 +115,11 @@ static bool wait_for(struct pco *core, bool (*reached)(const struct pco *core),
     until.tv_nsec += (long)(deadline_ms % 1000u) * 1000000L;
     pthread_mutex_lock(&core->mu);
     atomic_store(&core->waiting, true);
-    bool ok = reached(core), late = false;
-    while (!ok && !late) {
+    bool ok = reached(core), timed_out = false;
+    while (!ok && !timed_out) {
         (void)clock_gettime(CLOCK_MONOTONIC, &now);
-        late = now.tv_sec > until.tv_sec ||
-               (now.tv_sec == until.tv_sec && now.tv_nsec >= until.tv_nsec);
+        timed_out = now.tv_sec > until.tv_sec ||
+                    (now.tv_sec == until.tv_sec && now.tv_nsec >= until.tv_nsec);
         now.tv_nsec += WAIT_SLICE_MS * 1000000L;
         if (now.tv_nsec >= 1000000000L) {
             now.tv_nsec -= 1000000000L;
@@ -150,28 +150,27 @@ int pco_serve(void *self, const struct sti_peer_service *service, struct sti_err
 {
     struct pco *core = self;
     int rc = STI_OK;
-    if (!pco_name_ok(service->name)) {
+    if (!pco_name_is_valid(service->name)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "the name of a service must have 1 to %u printable characters",
                            STI_PEER_NAME_MAX);
     }
     pthread_mutex_lock(&core->mu);
-    struct pco_service *free_one = NULL;
-    for (unsigned i = 0; i < PCO_SERVICES_MAX && free_one == NULL; i++) {
+    struct pco_service *slot = NULL;
+    for (unsigned i = 0; i < PCO_SERVICES_MAX && slot == NULL; i++) {
         if (!core->services[i].used) {
-            free_one = &core->services[i];
+            slot = &core->services[i];
         }
     }
     if (find(core, service->name) != NULL) {
         rc = sti_err_set(err, STI_E_ALREADY_EXISTS, "%s: the service %s is registered already",
                          core->host->instance, service->name);
-    } else if (free_one == NULL) {
+    } else if (slot == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "%s: too many services; the limit is %d",
                          core->host->instance, PCO_SERVICES_MAX);
     } else {
-        *free_one =
-            (struct pco_service){.handle = service->handle, .ctx = service->ctx, .used = true};
-        (void)snprintf(free_one->name, sizeof free_one->name, "%s", service->name);
+        *slot = (struct pco_service){.handle = service->handle, .ctx = service->ctx, .used = true};
+        (void)snprintf(slot->name, sizeof slot->name, "%s", service->name);
     }
     pthread_mutex_unlock(&core->mu);
     return rc;
@@ -182,12 +181,12 @@ int pco_withdraw(void *self, const char *name, struct sti_err *err)
     struct pco *core = self;
     pthread_mutex_lock(&core->mu);
     struct pco_service *service = find(core, name);
-    if (service == NULL || service->leaving) {
+    if (service == NULL || service->withdrawing) {
         pthread_mutex_unlock(&core->mu);
         return sti_err_set(err, STI_E_NOT_FOUND, "%s: there is no service %s", core->host->instance,
                            name);
     }
-    service->leaving = true;
+    service->withdrawing = true;
     while (service->running > 0) {
         (void)pthread_cond_wait(&core->changed, &core->mu);
     }
@@ -200,7 +199,7 @@ bool pco_handle(struct pco *core, struct sti_peer_incoming *incoming)
 {
     pthread_mutex_lock(&core->mu);
     struct pco_service *service = find(core, incoming->service);
-    if (service == NULL || service->leaving) {
+    if (service == NULL || service->withdrawing) {
         pthread_mutex_unlock(&core->mu);
         return false;
     }
@@ -211,7 +210,7 @@ bool pco_handle(struct pco *core, struct sti_peer_incoming *incoming)
     handle(ctx, incoming);
     pthread_mutex_lock(&core->mu);
     service->running--;
-    if (service->leaving) {
+    if (service->withdrawing) {
         pthread_cond_broadcast(&core->changed);
     }
     pthread_mutex_unlock(&core->mu);
@@ -256,7 +255,7 @@ void pco_fini(struct pco *core)
 void pco_start(struct pco *core, const char *address)
 {
     (void)snprintf(core->address, sizeof core->address, "%s", address);
-    figures_init(core);
+    metrics_init(core);
     atomic_store(&core->started, true);
 }
 
@@ -266,7 +265,7 @@ int pco_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
     atomic_store(&core->draining, true);
     if (!wait_for(core, calls_ended, deadline_ms)) {
         return sti_err_set(err, STI_E_TIMED_OUT, "%u calls between nodes did not end within %u ms",
-                           atomic_load(&core->under_way), deadline_ms);
+                           atomic_load(&core->in_flight), deadline_ms);
     }
     return STI_OK;
 }
@@ -296,14 +295,14 @@ int pco_stop(struct pco *core, uint32_t deadline_ms, struct sti_err *err)
     atomic_store(&core->stopping, true);
     pco_hang_up_all(core);
     end_links(core, core->ops->finish); /* answers that are on their way arrive */
-    if (!wait_for(core, all_ended, MIN(deadline_ms / 2, POLITE_MS))) {
+    if (!wait_for(core, all_ended, MIN(deadline_ms / 2, GRACEFUL_CLOSE_MS))) {
         end_links(core, core->ops->close);
     }
     if (!wait_for(core, all_ended, deadline_ms)) {
         return sti_err_set(
             err, STI_E_TIMED_OUT,
             "%u calls from other nodes were not answered within %u ms, %u connections are left",
-            atomic_load(&core->under_way), deadline_ms, core->link_count);
+            atomic_load(&core->in_flight), deadline_ms, core->link_count);
     }
     return STI_OK;
 }

@@ -38,21 +38,21 @@ struct pco_link {
     struct pco *core;
     atomic_uint refs;
     bool incoming;
-    int32_t node_id;       /* of the other side, once it has said hello */
-    int32_t certified_id;  /* set by the engine: the node that its certificate names; -1: none */
-    char from[64];         /* set by the engine: the address that has dialed, or "" */
-    atomic_bool greeted;   /* hello came, and was taken */
-    bool refused;          /* receiving thread: it was not */
-    uint64_t payload_max;  /* that both sides take; set with `greeted` */
-    bool listed;           /* is one of core->links, until it is freed */
-    bool leaving;          /* core->mu: it makes room for another */
-    struct list_node node; /* core->mu */
+    int32_t node_id;      /* of the other side, once it has said hello */
+    int32_t certified_id; /* set by the engine: the node that its certificate names; -1: none */
+    char from[64];        /* set by the engine: the address that has dialed, or "" */
+    atomic_bool handshake_done; /* hello came, and was taken */
+    bool refused;               /* receiving thread: it was not */
+    uint64_t payload_max;       /* that both sides take; set with `greeted` */
+    bool listed;                /* is one of core->links, until it is freed */
+    bool evicted;               /* core->mu: it makes room for another */
+    struct list_node node;      /* core->mu */
 
     pthread_mutex_t mu;
     struct sti_peer_connection *connection; /* that dialed it; NULL: let go */
     bool closed, paused;
-    uint32_t held;       /* calls that handlers have not answered */
-    uint64_t held_bytes; /* of their requests */
+    uint32_t open_calls; /* calls that handlers have not answered */
+    uint64_t open_bytes; /* of their requests */
     uint64_t unsent;     /* bytes that the engine has not reported as sent */
 };
 
@@ -69,7 +69,7 @@ struct pco_ops {
     void (*close)(struct pco_link *link);
     /* End one that was taken, behind what is queued. */
     void (*finish)(struct pco_link *link);
-    /* pco_link_wants was false; now it is not. Once each time. */
+    /* pco_link_can_read was false; now it is not. Once each time. */
     void (*resume)(struct pco_link *link);
     void (*free)(struct pco_link *link);
     /* For jitter. */
@@ -81,11 +81,11 @@ struct pco_service {
     void (*handle)(void *ctx, struct sti_peer_incoming *incoming);
     void *ctx;
     unsigned running;
-    bool used, leaving;
+    bool used, withdrawing;
 };
 
 /* Figures of calls in one direction; `calls` are registered when a status is first met. */
-struct pco_figures {
+struct pco_metrics {
     struct sti_metric *_Atomic calls[PCO_STATUS_MAX];
     struct sti_metric *bytes, *in_flight, *links;
 };
@@ -100,7 +100,7 @@ struct pco {
     char address[320];
     bool authenticated; /* set by the engine: every link has a certified_id */
     atomic_bool started, draining, stopping;
-    atomic_uint under_way; /* calls, of both directions */
+    atomic_uint in_flight; /* calls, of both directions */
     atomic_bool waiting;   /* somebody waits for `changed` */
 
     pthread_mutex_t mu;
@@ -111,7 +111,7 @@ struct pco {
     struct list connections;
     unsigned connection_count;
 
-    struct pco_figures figures[2];
+    struct pco_metrics metrics[2];
     struct sti_histogram *seconds;
     struct sti_metric *copied_bytes, *connects, *connect_failures, *refused;
 };
@@ -126,10 +126,10 @@ int pco_drain(void *self, uint32_t deadline_ms, struct sti_err *err);
 /* Break everything, and wait until no link and no call is left. */
 int pco_stop(struct pco *core, uint32_t deadline_ms, struct sti_err *err);
 /* Wake the threads that wait, after something has ended. */
-void pco_changed(struct pco *core);
+void pco_wake_waiters(struct pco *core);
 /* A call has ended, or begun. */
-void pco_count(struct pco *core, enum pco_direction direction, int status);
-void pco_begin(struct pco *core, enum pco_direction direction);
+void pco_call_ended(struct pco *core, enum pco_direction direction, int status);
+void pco_call_started(struct pco *core, enum pco_direction direction);
 /* The interface's. `self` is the instance of the engine, which begins with struct pco. */
 int pco_serve(void *self, const struct sti_peer_service *service, struct sti_err *err);
 int pco_withdraw(void *self, const char *name, struct sti_err *err);
@@ -152,16 +152,16 @@ bool pco_link_accept(struct pco_link *link);
  * malformed; the engine closes the link. */
 bool pco_link_received(struct pco_link *link, const struct sti_slice *slices, uint32_t count);
 /* Shall the engine read on? After false it waits for ops->resume. */
-bool pco_link_wants(struct pco_link *link);
+bool pco_link_can_read(struct pco_link *link);
 /* So much of what was queued has left. */
 void pco_link_sent(struct pco_link *link, uint64_t len);
 /* The link is gone, or was never made. Takes the engine's reference. `why` is STI_E_NOT_FOUND when
  * the address has refused the connection, and only then. */
-void pco_link_closed(struct pco_link *link, const struct sti_err *why);
+void pco_link_closed(struct pco_link *link, const struct sti_err *reason);
 /* Queue under link->mu and send. Takes the message; false: the link was closed, and it is freed. */
 bool pco_link_send(struct pco_link *link, struct pco_message *message);
 /* Say hello. @param status, text  a refusal, or STI_OK and "" */
-bool pco_link_hello(struct pco_link *link, int32_t wanted_id, int status, const char *text);
+bool pco_link_hello(struct pco_link *link, int32_t expected_id, int status, const char *text);
 /* May a node of that cluster talk to this one? A node that has joined no cluster yet ("") may talk
  * to any. @return STI_OK, STI_E_PERMISSION_DENIED: the message lacks its beginning */
 int pco_cluster_check(const struct sti_host *host, const char *other, struct sti_err *err);
@@ -169,7 +169,7 @@ int pco_cluster_check(const struct sti_host *host, const char *other, struct sti
  * @return STI_OK, STI_E_PERMISSION_DENIED */
 int pco_certificate_check(const struct pco_link *link, struct sti_err *err);
 /* Count, log and audit a greeting that this node refuses. */
-void pco_refused(struct pco *core, const char *address, const struct sti_err *why);
+void pco_report_refusal(struct pco *core, const char *address, const struct sti_err *reason);
 void pco_respond(struct sti_peer_incoming *incoming, int status, const struct sti_err *err,
                  const struct sti_slice *response, uint32_t response_count);
 
@@ -184,10 +184,10 @@ void pco_hang_up(struct sti_peer_connection *connection);
 /* Hang up the connections that their users have left open, with a warning. No thread may dial. */
 void pco_hang_up_all(struct pco *core);
 /* What a link has for its connection. @thread the link's receiving one */
-void pco_connection_greeted(struct pco_link *link, const struct pco_frame *hello);
-void pco_connection_answered(struct pco_link *link, const struct pco_frame *frame,
-                             struct cursor *cursor);
-void pco_connection_closed(struct pco_link *link, const struct sti_err *why);
+void pco_connection_on_hello(struct pco_link *link, const struct pco_frame *hello);
+void pco_connection_on_response(struct pco_link *link, const struct pco_frame *frame,
+                                struct cursor *cursor);
+void pco_connection_on_closed(struct pco_link *link, const struct sti_err *reason);
 
 /* The vtable's slots, and the rows of the options: `conf` is a member of the engine's struct. */
 #define PCO_SLOTS                                                                                  \

@@ -21,13 +21,13 @@ static bool is_printable(const char *text, size_t len)
     return len > 0;
 }
 
-bool pco_name_ok(const char *name)
+bool pco_name_is_valid(const char *name)
 {
     size_t len = name == NULL ? 0 : strnlen(name, STI_PEER_NAME_MAX + 1);
     return len <= STI_PEER_NAME_MAX && is_printable(name, len);
 }
 
-static int bad(struct sti_err *err, const char *what)
+static int malformed(struct sti_err *err, const char *what)
 {
     return sti_err_set(err, STI_E_CORRUPT_BATCH, "a malformed frame: %s", what);
 }
@@ -36,21 +36,21 @@ static int read_hello(struct cursor *cursor, struct pco_frame *out, struct sti_e
 {
     uint8_t at[PCO_HELLO_BYTES];
     if (!cursor_copy(cursor, at, sizeof at)) {
-        return bad(err, "a short hello");
+        return malformed(err, "a short hello");
     }
     if (load_le32(at) != MAGIC) {
-        return bad(err, "a hello of another protocol");
+        return malformed(err, "a hello of another protocol");
     }
     out->hello.major = load_le16(at + 4);
     out->hello.minor = load_le16(at + 6);
     out->hello.node_id = (int32_t)load_le32(at + 8);
-    out->hello.wanted_id = (int32_t)load_le32(at + 12);
+    out->hello.expected_id = (int32_t)load_le32(at + 12);
     out->hello.incarnation = load_le64(at + 48);
     memcpy(out->hello.cluster_id, at + 16, PCO_CLUSTER_ID_MAX);
     out->hello.cluster_id[PCO_CLUSTER_ID_MAX] = '\0';
     size_t len = strlen(out->hello.cluster_id);
     return len == 0 || is_printable(out->hello.cluster_id, len) ? STI_OK
-                                                                : bad(err, "its cluster id");
+                                                                : malformed(err, "its cluster id");
 }
 
 static int read_names(struct cursor *cursor, uint8_t service_len, uint8_t method_len,
@@ -58,17 +58,17 @@ static int read_names(struct cursor *cursor, uint8_t service_len, uint8_t method
 {
     if (service_len == 0 || service_len > STI_PEER_NAME_MAX || method_len == 0 ||
         method_len > STI_PEER_NAME_MAX) {
-        return bad(err, "the length of a name");
+        return malformed(err, "the length of a name");
     }
     if (!cursor_copy(cursor, out->service, service_len) ||
         !cursor_copy(cursor, out->method, method_len)) {
-        return bad(err, "it ends in a name");
+        return malformed(err, "it ends in a name");
     }
     out->service[service_len] = '\0';
     out->method[method_len] = '\0';
     return is_printable(out->service, service_len) && is_printable(out->method, method_len)
                ? STI_OK
-               : bad(err, "a name");
+               : malformed(err, "a name");
 }
 
 /* A sentence of the other side goes to logs and errors: what is not text becomes '?'. */
@@ -76,7 +76,7 @@ static int read_text(struct cursor *cursor, uint32_t len, struct pco_frame *out,
                      struct sti_err *err)
 {
     if (len > PCO_TEXT_MAX || !cursor_copy(cursor, out->text, len)) {
-        return bad(err, "the length of its sentence");
+        return malformed(err, "the length of its sentence");
     }
     out->text[len] = '\0';
     for (uint32_t i = 0; i < len; i++) {
@@ -96,24 +96,24 @@ int pco_frame_read(struct cursor *cursor, uint64_t payload_max, struct pco_frame
     out->service[0] = out->method[0] = out->text[0] = '\0';
     out->payload_len = 0;
     if (!cursor_copy(cursor, at, sizeof at)) {
-        return bad(err, "it is too short");
+        return malformed(err, "it is too short");
     }
     uint64_t len = load_le32(at);
     uint32_t text_len = load_le32(at + 20);
     if (len < PCO_FIXED_BYTES || len > all) {
-        return bad(err, "its length");
+        return malformed(err, "its length");
     }
     out->kind = at[4];
     out->id = load_le64(at + 8);
     bool call = out->kind == PCO_CALL;
     if (at[7] != 0 || (!call && (at[5] != 0 || at[6] != 0)) || (call && text_len != 0)) {
-        return bad(err, "a field that should be zero");
+        return malformed(err, "a field that should be zero");
     }
     *(call ? (int32_t *)&out->timeout_ms : &out->status) = (int32_t)load_le32(at + 16);
-    int rc = call                      ? read_names(cursor, at[5], at[6], out, err)
-             : out->kind == PCO_HELLO  ? read_hello(cursor, out, err)
-             : out->kind == PCO_ANSWER ? STI_OK
-                                       : bad(err, "its kind");
+    int rc = call                        ? read_names(cursor, at[5], at[6], out, err)
+             : out->kind == PCO_HELLO    ? read_hello(cursor, out, err)
+             : out->kind == PCO_RESPONSE ? STI_OK
+                                         : malformed(err, "its kind");
     if (rc == STI_OK && !call) {
         rc = read_text(cursor, text_len, out, err);
     }
@@ -122,19 +122,19 @@ int pco_frame_read(struct cursor *cursor, uint64_t payload_max, struct pco_frame
     }
     uint64_t used = all - cursor->left;
     if (out->status > 0 || used > len) {
-        return bad(err, out->status > 0 ? "its status" : "it is shorter than what it holds");
+        return malformed(err, out->status > 0 ? "its status" : "it is shorter than what it holds");
     }
     out->payload_len = len - used;
     if (out->payload_len > payload_max ||
         (out->payload_len > 0 && (out->kind == PCO_HELLO || out->status != 0))) {
-        return bad(err, "the length of its payload");
+        return malformed(err, "the length of its payload");
     }
     return STI_OK;
 }
 
 /* ---- writing -------------------------------------------------------------------------------- */
 
-static void message_last(struct sti_shared *shared)
+static void message_destroy(struct sti_shared *shared)
 {
     free(shared);
 }
@@ -160,7 +160,7 @@ static size_t write_head(uint8_t *at, const struct pco_frame *frame)
         store_le16(at + len + 4, frame->hello.major);
         store_le16(at + len + 6, frame->hello.minor);
         store_le32(at + len + 8, (uint32_t)frame->hello.node_id);
-        store_le32(at + len + 12, (uint32_t)frame->hello.wanted_id);
+        store_le32(at + len + 12, (uint32_t)frame->hello.expected_id);
         memcpy(at + len + 16, frame->hello.cluster_id, strlen(frame->hello.cluster_id));
         store_le64(at + len + 48, frame->hello.incarnation);
         len += PCO_HELLO_BYTES;
@@ -191,7 +191,7 @@ struct pco_message *pco_message_new(const struct pco_frame *frame, const struct 
                               .copied = copied,
                               .slices = (struct sti_slice *)(void *)(m + 1)};
     uint8_t *at = (uint8_t *)(m + 1) + slices_len;
-    sti_shared_init(&m->shared, message_last);
+    sti_shared_init(&m->shared, message_destroy);
     memcpy(at, head, head_len);
     m->slices[m->slice_count] = sti_slice_borrow(at, head_len);
     m->slices[m->slice_count++].owner = &m->shared.owner;
@@ -216,7 +216,7 @@ struct pco_message *pco_message_new(const struct pco_frame *frame, const struct 
     return m;
 }
 
-void pco_message_number(struct pco_message *message, uint64_t id)
+void pco_message_set_id(struct pco_message *message, uint64_t id)
 {
     message->id = id;
     store_le64((uint8_t *)(uintptr_t)message->slices[0].data + 8, id);

@@ -32,7 +32,7 @@
 #include "streamit/engine.h"
 #include "streamit/peer.h"
 
-enum pco_kind { PCO_HELLO = 1, PCO_CALL = 2, PCO_ANSWER = 3 };
+enum pco_kind { PCO_HELLO = 1, PCO_CALL = 2, PCO_RESPONSE = 3 };
 
 enum {
     PCO_FIXED_BYTES = 24,
@@ -45,7 +45,7 @@ enum {
 
 struct pco_hello {
     uint16_t major, minor;
-    int32_t node_id, wanted_id;
+    int32_t node_id, expected_id;
     uint64_t incarnation;
     char cluster_id[PCO_CLUSTER_ID_MAX + 1];
 };
@@ -83,10 +83,10 @@ struct pco_message {
 struct pco_message *pco_message_new(const struct pco_frame *frame, const struct sti_slice *payload,
                                     uint32_t payload_count);
 /* The number of a call that was not known when its frame was made. */
-void pco_message_number(struct pco_message *message, uint64_t id);
+void pco_message_set_id(struct pco_message *message, uint64_t id);
 /* Drop it with all references that it still has. */
 void pco_message_free(struct pco_message *message);
 /* Is it a name of a service or method? */
-bool pco_name_ok(const char *name);
+bool pco_name_is_valid(const char *name);
 
 #endif /* STREAMIT_LIB_PEER_FRAME_H */

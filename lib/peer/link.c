@@ -16,7 +16,7 @@ struct incoming {
 
 /* ---- the link ------------------------------------------------------------------------------- */
 
-static void enlist(struct pco_link *link)
+static void register_link(struct pco_link *link)
 {
     struct pco *core = link->core;
     list_push_front(&core->links, &link->node);
@@ -33,7 +33,7 @@ void pco_link_init(struct pco_link *link, struct pco *core, bool incoming)
     pthread_mutex_init(&link->mu, NULL);
     if (!incoming) {
         pthread_mutex_lock(&core->mu);
-        enlist(link);
+        register_link(link);
         pthread_mutex_unlock(&core->mu);
     }
 }
@@ -76,46 +76,46 @@ void pco_link_unref(struct pco_link *link)
 
 /* The oldest link that was taken and has not been greeted, with a reference. @locks core->mu held
  */
-static struct pco_link *find_silent(struct pco *core)
+static struct pco_link *find_evictable(struct pco *core)
 {
     struct pco_link *found = NULL;
     LIST_FOR_EACH (link, &core->links, struct pco_link, node) {
-        if (link->incoming && !link->leaving && !atomic_load(&link->greeted)) {
+        if (link->incoming && !link->evicted && !atomic_load(&link->handshake_done)) {
             found = link;
         }
     }
     if (found == NULL || !pco_link_try_ref(found)) {
         return NULL;
     }
-    found->leaving = true;
+    found->evicted = true;
     return found;
 }
 
 bool pco_link_accept(struct pco_link *link)
 {
     struct pco *core = link->core;
-    struct pco_link *silent = NULL;
+    struct pco_link *victim = NULL;
     if (!atomic_load(&core->started)) {
         return false;
     }
     pthread_mutex_lock(&core->mu);
-    bool taken = !atomic_load(&core->stopping);
-    if (taken && core->incoming_count >= (uint64_t)core->conf->connections_max) {
-        silent = find_silent(core);
-        taken = silent != NULL;
+    bool accepted = !atomic_load(&core->stopping);
+    if (accepted && core->incoming_count >= (uint64_t)core->conf->connections_max) {
+        victim = find_evictable(core);
+        accepted = victim != NULL;
     }
-    if (taken) {
-        enlist(link);
+    if (accepted) {
+        register_link(link);
         core->incoming_count++;
     }
     pthread_mutex_unlock(&core->mu);
-    sti_metric_add(taken ? core->figures[PCO_IN].links : core->refused, 1);
-    if (silent != NULL) {
+    sti_metric_add(accepted ? core->metrics[PCO_IN].links : core->refused, 1);
+    if (victim != NULL) {
         sti_metric_add(core->refused, 1);
-        core->ops->close(silent);
-        pco_link_unref(silent);
+        core->ops->close(victim);
+        pco_link_unref(victim);
     }
-    return taken;
+    return accepted;
 }
 
 bool pco_link_send(struct pco_link *link, struct pco_message *message)
@@ -133,37 +133,37 @@ bool pco_link_send(struct pco_link *link, struct pco_message *message)
         pco_message_free(message);
         return false;
     }
-    sti_metric_add(core->figures[link->incoming ? PCO_IN : PCO_OUT].bytes, payload_len);
+    sti_metric_add(core->metrics[link->incoming ? PCO_IN : PCO_OUT].bytes, payload_len);
     sti_metric_add(core->copied_bytes, copied);
     return true;
 }
 
 /* @locks link->mu held */
-static bool has_room(const struct pco_link *link)
+static bool is_below_limits(const struct pco_link *link)
 {
     const struct pco_conf *conf = link->core->conf;
-    return link->held < (uint64_t)conf->calls_in_flight_max &&
-           link->held_bytes < (uint64_t)conf->bytes_in_flight_max &&
+    return link->open_calls < (uint64_t)conf->calls_in_flight_max &&
+           link->open_bytes < (uint64_t)conf->bytes_in_flight_max &&
            link->unsent < (uint64_t)conf->bytes_in_flight_max;
 }
 
-bool pco_link_wants(struct pco_link *link)
+bool pco_link_can_read(struct pco_link *link)
 {
     if (!link->incoming) {
         return true; /* what comes are answers to what was asked for */
     }
     pthread_mutex_lock(&link->mu);
-    bool wants = has_room(link);
-    link->paused = !wants;
+    bool can_read = is_below_limits(link);
+    link->paused = !can_read;
     pthread_mutex_unlock(&link->mu);
-    return wants;
+    return can_read;
 }
 
 /* Something has left: read on when that was what the reading waited for. */
 static void maybe_resume(struct pco_link *link)
 {
     pthread_mutex_lock(&link->mu);
-    bool resumes = link->paused && !link->closed && has_room(link);
+    bool resumes = link->paused && !link->closed && is_below_limits(link);
     link->paused = link->paused && !resumes;
     pthread_mutex_unlock(&link->mu);
     if (resumes) {
@@ -181,25 +181,25 @@ void pco_link_sent(struct pco_link *link, uint64_t len)
     }
 }
 
-void pco_link_closed(struct pco_link *link, const struct sti_err *why)
+void pco_link_closed(struct pco_link *link, const struct sti_err *reason)
 {
     struct pco *core = link->core;
     pthread_mutex_lock(&link->mu);
     link->closed = true;
     pthread_mutex_unlock(&link->mu);
     if (link->incoming) {
-        sti_metric_sub(core->figures[PCO_IN].links, 1);
+        sti_metric_sub(core->metrics[PCO_IN].links, 1);
         sti_log(core->host, STI_LOG_DEBUG, "peer_left", "a connection from another node ended",
-                STI_F_INT("node_id", link->node_id), STI_F_STR("reason", why->msg));
+                STI_F_INT("node_id", link->node_id), STI_F_STR("reason", reason->msg));
     } else {
-        pco_connection_closed(link, why);
+        pco_connection_on_closed(link, reason);
     }
     pco_link_unref(link);
 }
 
 /* ---- greeting ------------------------------------------------------------------------------- */
 
-bool pco_link_hello(struct pco_link *link, int32_t wanted_id, int status, const char *text)
+bool pco_link_hello(struct pco_link *link, int32_t expected_id, int status, const char *text)
 {
     const struct sti_node *node = link->core->host->node;
     struct pco_frame frame = {.kind = PCO_HELLO,
@@ -208,7 +208,7 @@ bool pco_link_hello(struct pco_link *link, int32_t wanted_id, int status, const 
                               .hello = {.major = STI_PEER_MAJOR,
                                         .minor = STI_PEER_MINOR,
                                         .node_id = node->node_id,
-                                        .wanted_id = wanted_id,
+                                        .expected_id = expected_id,
                                         .incarnation = node->incarnation}};
     link->core->host->cluster_id(link->core->host->ctx, frame.hello.cluster_id);
     (void)snprintf(frame.text, sizeof frame.text, "%s", text);
@@ -240,20 +240,20 @@ int pco_certificate_check(const struct pco_link *link, struct sti_err *err)
                              (int)link->certified_id, (int)link->node_id);
 }
 
-void pco_refused(struct pco *core, const char *address, const struct sti_err *why)
+void pco_report_refusal(struct pco *core, const char *address, const struct sti_err *reason)
 {
     const struct sti_host *host = core->host;
     sti_metric_add(core->refused, 1);
     sti_log(host, STI_LOG_WARN, "peer_refused", "refused a connection with another node",
-            STI_F_STR("peer", address), STI_F_STR("reason", why->msg),
-            STI_F_STR("code", sti_status_name(why->code)));
+            STI_F_STR("peer", address), STI_F_STR("reason", reason->msg),
+            STI_F_STR("code", sti_status_name(reason->code)));
     if (STI_HAS(host, audit)) {
         const struct sti_audit event = {.struct_size = sizeof event,
                                         .peer = address,
                                         .listener = host->instance,
                                         .action = "connect",
                                         .resource = "cluster",
-                                        .reason = why->msg};
+                                        .reason = reason->msg};
         (void)host->audit(host->ctx, &event);
     }
 }
@@ -272,14 +272,14 @@ static int check_hello(const struct sti_host *host, const struct pco_hello *hell
     if (pco_cluster_check(host, hello->cluster_id, err) != STI_OK) {
         return sti_err_wrap(err, STI_E_PERMISSION_DENIED, "node %d", (int)hello->node_id);
     }
-    if (hello->wanted_id != -1 && hello->wanted_id != node->node_id) {
+    if (hello->expected_id != -1 && hello->expected_id != node->node_id) {
         return sti_err_set(err, STI_E_PRECONDITION, "this is node %d, not node %d",
-                           (int)node->node_id, (int)hello->wanted_id);
+                           (int)node->node_id, (int)hello->expected_id);
     }
     return STI_OK;
 }
 
-static bool greeted(struct pco_link *link, const struct pco_frame *frame)
+static bool on_hello(struct pco_link *link, const struct pco_frame *frame)
 {
     struct sti_err err;
     struct pco *core = link->core;
@@ -287,8 +287,8 @@ static bool greeted(struct pco_link *link, const struct pco_frame *frame)
     link->node_id = frame->hello.node_id;
     link->payload_max = MIN(frame->id, own_max);
     if (!link->incoming) {
-        link->greeted = true;
-        pco_connection_greeted(link, frame);
+        link->handshake_done = true;
+        pco_connection_on_hello(link, frame);
         return true;
     }
     sti_err_clear(&err);
@@ -299,24 +299,24 @@ static bool greeted(struct pco_link *link, const struct pco_frame *frame)
     if (rc == STI_OK && frame->status != STI_OK) {
         return false; /* it refuses what it dialed itself */
     }
-    link->greeted = rc == STI_OK;
+    link->handshake_done = rc == STI_OK;
     link->refused = rc != STI_OK;
     if (rc != STI_OK) {
-        pco_refused(core, link->from, &err);
+        pco_report_refusal(core, link->from, &err);
     }
     return pco_link_hello(link, frame->hello.node_id, rc, err.msg);
 }
 
 /* ---- calls that come in --------------------------------------------------------------------- */
 
-static void drop_slices(struct sti_slice *slices, uint32_t count)
+static void release_slices(struct sti_slice *slices, uint32_t count)
 {
     for (uint32_t i = 0; i < count; i++) {
         sti_slice_release(&slices[i]);
     }
 }
 
-static bool take_call(struct pco_link *link, const struct pco_frame *frame, struct cursor *cursor)
+static bool on_call(struct pco_link *link, const struct pco_frame *frame, struct cursor *cursor)
 {
     struct pco *core = link->core;
     struct sti_err err;
@@ -340,10 +340,10 @@ static bool take_call(struct pco_link *link, const struct pco_frame *frame, stru
     (void)cursor_get_slices(cursor, frame->payload_len, true, call->slices, pieces);
     pco_link_ref(link);
     pthread_mutex_lock(&link->mu);
-    link->held++;
-    link->held_bytes += call->bytes;
+    link->open_calls++;
+    link->open_bytes += call->bytes;
     pthread_mutex_unlock(&link->mu);
-    pco_begin(core, PCO_IN);
+    pco_call_started(core, PCO_IN);
     if (atomic_load(&core->draining)) {
         (void)sti_err_set(&err, STI_E_UNAVAILABLE, "node %d is stopping",
                           (int)core->host->node->node_id);
@@ -363,7 +363,7 @@ void pco_respond(struct sti_peer_incoming *incoming, int status, const struct st
     struct pco_link *link = call->link;
     struct pco *core = link->core;
     struct pco_frame frame = {
-        .kind = PCO_ANSWER, .id = call->id, .status = status < 0 ? status : STI_OK};
+        .kind = PCO_RESPONSE, .id = call->id, .status = status < 0 ? status : STI_OK};
     if (status < 0) {
         (void)snprintf(frame.text, sizeof frame.text, "%s", err == NULL ? "" : err->msg);
         response_count = 0;
@@ -382,14 +382,14 @@ void pco_respond(struct sti_peer_incoming *incoming, int status, const struct st
     } else if (pco_link_send(link, message)) {
         core->ops->flush(link);
     }
-    drop_slices(call->slices, call->pub.request_count);
+    release_slices(call->slices, call->pub.request_count);
     pthread_mutex_lock(&link->mu);
-    link->held--;
-    link->held_bytes -= call->bytes;
+    link->open_calls--;
+    link->open_bytes -= call->bytes;
     pthread_mutex_unlock(&link->mu);
     maybe_resume(link);
     free(call);
-    pco_count(core, PCO_IN, frame.status);
+    pco_call_ended(core, PCO_IN, frame.status);
     pco_link_unref(link);
 }
 
@@ -409,13 +409,13 @@ bool pco_link_received(struct pco_link *link, const struct sti_slice *slices, ui
                     "another node sent a malformed message; closed the connection",
                     STI_F_INT("node_id", link->node_id), STI_F_STR("reason", err.msg));
         } else if (frame.kind == PCO_HELLO) {
-            ok = !link->greeted && !link->refused && greeted(link, &frame);
-        } else if (!link->greeted || (frame.kind == PCO_CALL) != link->incoming) {
+            ok = !link->handshake_done && !link->refused && on_hello(link, &frame);
+        } else if (!link->handshake_done || (frame.kind == PCO_CALL) != link->incoming) {
             ok = false;
         } else if (link->incoming) {
-            ok = take_call(link, &frame, &cursor);
+            ok = on_call(link, &frame, &cursor);
         } else {
-            pco_connection_answered(link, &frame, &cursor);
+            pco_connection_on_response(link, &frame, &cursor);
         }
     }
     return ok;

@@ -5,7 +5,7 @@
  * layer with their references. What arrives is one slice, which the core shares with each receiver
  * of a part of it.
  *
- * At most one message is asked for at a time, so a core that is busy (pco_link_wants) stops the
+ * At most one message is asked for at a time, so a core that is busy (pco_link_can_read) stops the
  * sender by flow control.
  */
 #include <stdlib.h>
@@ -25,7 +25,7 @@ struct link {
     struct h2_call *call; /* a reference; NULL: not dialed yet */
     bool ended;           /* by this node: it sends no more */
     struct pco_message *queue, **queue_end;
-    uint64_t leaving; /* bytes of frames in the message that is being sent; 0: none */
+    uint64_t sending_bytes; /* bytes of frames in the message that is being sent; 0: none */
 };
 
 static struct link *link_of(struct pco_link *base)
@@ -33,9 +33,9 @@ static struct link *link_of(struct pco_link *base)
     return (struct link *)(void *)base;
 }
 
-static void cut(struct h2_call *call, int code, const char *why)
+static void abort_call(struct h2_call *call, int code, const char *reason)
 {
-    h2_call_abort(call, &(struct h2_status){.code = code, .message = why});
+    h2_call_abort(call, &(struct h2_status){.code = code, .message = reason});
 }
 
 /* ---- what the core asks for ------------------------------------------------------------------ */
@@ -74,7 +74,7 @@ static void open_link(struct pco_link *base)
     if (rc == STI_OK) {
         h2_call_read(link->call);
         if (link->ended) {
-            cut(link->call, H2_GRPC_CANCELLED, "it was closed");
+            abort_call(link->call, H2_GRPC_CANCELLED, "it was closed");
         }
     }
     pthread_mutex_unlock(&base->mu);
@@ -110,7 +110,7 @@ static bool send_message(struct link *link)
         return false;
     }
     if (h2_call_send(link->call, slices, count) != STI_OK) {
-        cut(link->call, H2_GRPC_RESOURCE_EXHAUSTED, "out of memory");
+        abort_call(link->call, H2_GRPC_RESOURCE_EXHAUSTED, "out of memory");
         return false;
     }
     for (; link->queue != message; link->queue = next) {
@@ -121,7 +121,7 @@ static bool send_message(struct link *link)
     if (message == NULL) {
         link->queue_end = &link->queue;
     }
-    link->leaving += len;
+    link->sending_bytes += len;
     return true;
 }
 
@@ -129,7 +129,7 @@ static void flush(struct pco_link *base)
 {
     struct link *link = link_of(base);
     pthread_mutex_lock(&base->mu);
-    if (link->leaving == 0 && !link->ended) {
+    if (link->sending_bytes == 0 && !link->ended) {
         (void)send_message(link);
     }
     pthread_mutex_unlock(&base->mu);
@@ -141,7 +141,7 @@ static void close_link(struct pco_link *base)
     pthread_mutex_lock(&base->mu);
     link->ended = true;
     if (link->call != NULL) {
-        cut(link->call, H2_GRPC_CANCELLED, "it was closed");
+        abort_call(link->call, H2_GRPC_CANCELLED, "it was closed");
     }
     pthread_mutex_unlock(&base->mu);
 }
@@ -205,18 +205,18 @@ const struct pco_ops pgr_ops = {.new_link = new_link,
 static void on_begin(void *ctx, struct h2_call *call, const struct h2_request *request)
 {
     if (strcmp(request->path, METHOD) != 0) {
-        cut(call, H2_GRPC_UNIMPLEMENTED, "this port is for the nodes of the cluster only");
+        abort_call(call, H2_GRPC_UNIMPLEMENTED, "this port is for the nodes of the cluster only");
         return;
     }
     struct link *link = link_new(ctx, NULL, call);
     if (link == NULL) {
-        cut(call, H2_GRPC_RESOURCE_EXHAUSTED, "out of memory");
+        abort_call(call, H2_GRPC_RESOURCE_EXHAUSTED, "out of memory");
         return;
     }
     (void)snprintf(link->base.from, sizeof link->base.from, "%s", request->peer);
     h2_call_ref(call);
     if (!pco_link_accept(&link->base)) {
-        cut(call, H2_GRPC_RESOURCE_EXHAUSTED, "the node accepts no connections now");
+        abort_call(call, H2_GRPC_RESOURCE_EXHAUSTED, "the node accepts no connections now");
         pco_link_unref(&link->base);
         return;
     }
@@ -229,20 +229,20 @@ static void on_received(struct h2_call *call, struct sti_slice *message)
 {
     struct link *link = h2_call_user(call);
     if (message == NULL) { /* then nobody reads our answers either */
-        cut(call, H2_GRPC_CANCELLED, "the other side closed it");
+        abort_call(call, H2_GRPC_CANCELLED, "the other side closed it");
         return;
     }
     link->base.certified_id = h2_call_node(call);
     bool ok = pco_link_received(&link->base, message, 1);
     sti_slice_release(message);
     if (!ok) {
-        cut(call, H2_GRPC_INTERNAL, "a message could not be read");
+        abort_call(call, H2_GRPC_INTERNAL, "a message could not be read");
         return;
     }
-    if (link->base.greeted) {
+    if (link->base.handshake_done) {
         h2_call_set_message_max(call, link->node->h2_conf.message_bytes_max);
     }
-    if (pco_link_wants(&link->base)) {
+    if (pco_link_can_read(&link->base)) {
         h2_call_read(call);
     }
 }
@@ -251,8 +251,8 @@ static void on_sent(struct h2_call *call)
 {
     struct link *link = h2_call_user(call);
     pthread_mutex_lock(&link->base.mu);
-    uint64_t len = link->leaving;
-    link->leaving = 0;
+    uint64_t len = link->sending_bytes;
+    link->sending_bytes = 0;
     pthread_mutex_unlock(&link->base.mu);
     flush(&link->base);
     pco_link_sent(&link->base, len);

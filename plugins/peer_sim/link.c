@@ -16,27 +16,27 @@
 enum { PIECES_MAX = 3 };
 
 /* A message that was copied: the sender has its memory back, as after a network. */
-struct buffer {
+struct message_copy {
     struct sti_shared shared; /* first */
     uint8_t bytes[];
 };
 
-static void buffer_last(struct sti_shared *shared)
+static void copy_destroy(struct sti_shared *shared)
 {
     free(shared);
 }
 
-static bool buffer_of(const struct pco_message *message, struct sti_slice *out)
+static bool copy_message(const struct pco_message *message, struct sti_slice *out)
 {
-    struct buffer *buffer = malloc(sizeof *buffer + (size_t)message->len);
-    if (buffer == NULL) {
+    struct message_copy *message_copy = malloc(sizeof *message_copy + (size_t)message->len);
+    if (message_copy == NULL) {
         return false;
     }
-    sti_shared_init(&buffer->shared, buffer_last);
+    sti_shared_init(&message_copy->shared, copy_destroy);
     struct cursor bytes = cursor_of_slices(message->slices, message->slice_count);
-    (void)cursor_copy(&bytes, buffer->bytes, message->len);
-    *out = sti_slice_borrow(buffer->bytes, (size_t)message->len);
-    out->owner = &buffer->shared.owner;
+    (void)cursor_copy(&bytes, message_copy->bytes, message->len);
+    *out = sti_slice_borrow(message_copy->bytes, (size_t)message->len);
+    out->owner = &message_copy->shared.owner;
     return true;
 }
 
@@ -92,15 +92,15 @@ void psi_link_arm(struct psi_link *link)
     host->timer_arm(host->ctx, &link->timer, MAX(due_us, now_us));
 }
 
-static void break_link(struct psi_link *link, const char *why)
+static void break_link(struct psi_link *link, const char *reason)
 {
     if (link->broken == NULL && !link->ended) {
-        link->broken = why;
+        link->broken = reason;
         psi_link_arm(link);
     }
 }
 
-bool psi_link_look(struct psi_link *link)
+bool psi_link_check_cut(struct psi_link *link)
 {
     const struct psi_network *net = net_of(link);
     bool cut = psi_is_cut(net, link->to, link->node->address) ||
@@ -131,16 +131,16 @@ static bool post(struct psi_link *link, struct psi_event *event)
     return true;
 }
 
-void psi_link_hang_up(struct psi_link *link, const char *why)
+void psi_link_hang_up(struct psi_link *link, const char *reason)
 {
     struct psi_event *event = calloc(1, sizeof *event);
     if (event == NULL) {
         if (link->other != NULL) {
-            break_link(link->other, why);
+            break_link(link->other, reason);
         }
         return;
     }
-    *event = (struct psi_event){.kind = PSI_CLOSE, .why = why};
+    *event = (struct psi_event){.kind = PSI_CLOSE, .reason = reason};
     if (!post(link, event)) {
         free(event);
     }
@@ -167,7 +167,7 @@ void psi_events_free(struct psi_event *events)
 }
 
 /* Let go of the end. @locks none */
-static void end(struct psi_link *link, const char *why)
+static void end_link(struct psi_link *link, const char *reason)
 {
     struct psi_network *net = net_of(link);
     struct sti_err err;
@@ -186,7 +186,8 @@ static void end(struct psi_link *link, const char *why)
         pco_link_unref(&other->base);
     }
     if (taken) {
-        (void)sti_err_set(&err, link->refused ? STI_E_NOT_FOUND : STI_E_CONNECTION_LOST, "%s", why);
+        (void)sti_err_set(&err, link->refused ? STI_E_NOT_FOUND : STI_E_CONNECTION_LOST, "%s",
+                          reason);
         pco_link_closed(&link->base, &err);
     } else {
         pco_link_unref(&link->base);
@@ -215,9 +216,9 @@ static void deliver_message(struct psi_link *link, struct psi_event *event)
         pco_link_sent(&event->sender->base, event->frame_len);
     }
     bool ok = pco_link_received(&link->base, pieces, count);
-    bool wants = pco_link_wants(&link->base);
+    bool can_read = pco_link_can_read(&link->base);
     pthread_mutex_lock(&net->mu);
-    if (wants) {
+    if (can_read) {
         link->paused = false;
     }
     if (!ok) {
@@ -233,7 +234,7 @@ static void deliver(struct psi_link *link, struct psi_event *event)
     if (event->kind == PSI_MESSAGE) {
         deliver_message(link, event);
     } else if (event->kind == PSI_CLOSE) {
-        end(link, event->why);
+        end_link(link, event->reason);
     } else if (pco_link_accept(&link->base)) {
         pthread_mutex_lock(&net->mu);
         link->accepted = true;
@@ -242,13 +243,13 @@ static void deliver(struct psi_link *link, struct psi_event *event)
         pthread_mutex_lock(&net->mu);
         psi_link_hang_up(link, "the node takes no more connections");
         pthread_mutex_unlock(&net->mu);
-        end(link, "");
+        end_link(link, "");
     }
     event_free(event);
 }
 
 /* Take what is to be done now: an event, or the reason of a break. */
-static bool take(struct psi_link *link, struct psi_event **event, const char **broken)
+static bool take_due(struct psi_link *link, struct psi_event **event, const char **broken)
 {
     struct psi_network *net = net_of(link);
     uint64_t now_us = now_of(link);
@@ -262,7 +263,7 @@ static bool take(struct psi_link *link, struct psi_event **event, const char **b
     }
     *broken = link->broken;
     if (link->broken != NULL) {
-        psi_note(net, now_us, link->to, link->node->address, PSI_CLOSE, 0);
+        psi_trace_event(net, now_us, link->to, link->node->address, PSI_CLOSE, 0);
         return true;
     }
     *event = link->taken = link->events;
@@ -270,7 +271,8 @@ static bool take(struct psi_link *link, struct psi_event **event, const char **b
     if (link->events == NULL) {
         link->events_end = &link->events;
     }
-    psi_note(net, now_us, link->to, link->node->address, (*event)->kind, (*event)->message.len);
+    psi_trace_event(net, now_us, link->to, link->node->address, (*event)->kind,
+                    (*event)->message.len);
     return true;
 }
 
@@ -283,12 +285,12 @@ static void on_timer(struct sti_task *task)
     pthread_mutex_lock(&net->mu);
     link->armed = false;
     link->delivering = true;
-    while (take(link, &event, &broken)) {
+    while (take_due(link, &event, &broken)) {
         pthread_mutex_unlock(&net->mu);
         if (event != NULL) {
             deliver(link, event);
         } else {
-            end(link, broken);
+            end_link(link, broken);
         }
         pthread_mutex_lock(&net->mu);
         link->taken = NULL;
@@ -331,20 +333,20 @@ static struct pco_link *new_link(void *engine, const char *address)
 }
 
 /* Make the other end. @locks network->mu held. @return why it cannot be, or NULL */
-static const char *connect_to(struct psi_link *link, struct psi_node *there)
+static const char *connect_to(struct psi_link *link, struct psi_node *target)
 {
     struct psi_event *event = calloc(1, sizeof *event);
-    struct psi_link *other = event == NULL ? NULL : link_new(there, link->node->address);
+    struct psi_link *other = event == NULL ? NULL : link_new(target, link->node->address);
     if (other == NULL) {
         free(event);
         return "out of memory";
     }
-    pco_link_init(&other->base, &there->core, true);
+    pco_link_init(&other->base, &target->core, true);
     pco_link_ref(&other->base);
     pco_link_ref(&link->base);
     link->other = other;
     other->other = link;
-    psi_link_look(other);
+    psi_link_check_cut(other);
     *event = (struct psi_event){.kind = PSI_OPEN};
     (void)post(link, event);
     return NULL;
@@ -355,17 +357,17 @@ static void open_link(struct pco_link *base)
     struct psi_link *link = link_of(base);
     struct psi_network *net = net_of(link);
     pthread_mutex_lock(&net->mu);
-    struct psi_node *there = net->nodes;
-    while (there != NULL && strcmp(there->address, link->to) != 0) {
-        there = there->next;
+    struct psi_node *target = net->nodes;
+    while (target != NULL && strcmp(target->address, link->to) != 0) {
+        target = target->next;
     }
-    bool cut = psi_link_look(link); /* then nobody says that nobody is there */
-    link->refused = there == NULL && !cut;
-    const char *why = link->refused   ? "connection refused"
-                      : there == NULL ? NULL
-                                      : connect_to(link, there);
-    if (why != NULL) {
-        break_link(link, why);
+    bool cut = psi_link_check_cut(link); /* then nobody says that nobody is there */
+    link->refused = target == NULL && !cut;
+    const char *reason = link->refused    ? "connection refused"
+                         : target == NULL ? NULL
+                                          : connect_to(link, target);
+    if (reason != NULL) {
+        break_link(link, reason);
     }
     pthread_mutex_unlock(&net->mu);
 }
@@ -377,7 +379,7 @@ static void queue(struct pco_link *base, struct pco_message *message)
     struct psi_event *event = calloc(1, sizeof *event);
     pthread_mutex_lock(&net->mu);
     bool lost = psi_random(net) % 1000000u < net->weather.lost_per_million;
-    if (event == NULL || !buffer_of(message, &event->message)) {
+    if (event == NULL || !copy_message(message, &event->message)) {
         lost = true;
     }
     if (lost) {

@@ -87,8 +87,8 @@ bool psi_is_cut(const struct psi_network *net, const char *from, const char *to)
     return false;
 }
 
-void psi_note(struct psi_network *net, uint64_t now_us, const char *from, const char *to,
-              enum psi_kind kind, uint64_t len)
+void psi_trace_event(struct psi_network *net, uint64_t now_us, const char *from, const char *to,
+                     enum psi_kind kind, uint64_t len)
 {
     const uint64_t numbers[] = {htole64(now_us), htole64((uint64_t)kind), htole64(len)};
     net->trace.hash = hash64_bytes(net->trace.hash, numbers, sizeof numbers);
@@ -144,10 +144,10 @@ void psi_node_unlist(struct psi_node *node)
     }
 }
 
-static void look_at_links(struct psi_network *net)
+static void check_cuts(struct psi_network *net)
 {
     LIST_FOR_EACH (link, &net->links, struct psi_link, in_network) {
-        (void)psi_link_look(link);
+        (void)psi_link_check_cut(link);
     }
 }
 
@@ -159,7 +159,7 @@ int psi_cut(void *self, const char *from, const char *to, bool both_ways, struct
     if (rc == STI_OK && both_ways) {
         rc = cut_one(net, to, from, err);
     }
-    look_at_links(net);
+    check_cuts(net);
     pthread_mutex_unlock(&net->mu);
     return rc;
 }
@@ -176,13 +176,13 @@ void psi_heal(void *self, const char *from, const char *to, bool both_ways)
             heal_one(net, to, from);
         }
     }
-    look_at_links(net);
+    check_cuts(net);
     pthread_mutex_unlock(&net->mu);
 }
 
 /* Cut a link of a dead process off from the other end. @param freed  out: its events, and the other
  * end, to be let go without the lock. @locks network->mu held */
-static struct psi_link *bury(struct psi_link *link, struct psi_event ***freed)
+static struct psi_link *detach_dead_link(struct psi_link *link, struct psi_event ***freed)
 {
     struct psi_link *other = link->other;
     psi_link_hang_up(link, "the process ended");
@@ -223,7 +223,7 @@ void psi_die(void *self)
     psi_node_unlist(node);
     LIST_FOR_EACH (link, &net->links, struct psi_link, in_network) {
         if (link->node == node && !link->ended && count < PSI_LINKS_MAX) {
-            others[count] = bury(link, &events_end);
+            others[count] = detach_dead_link(link, &events_end);
             count += others[count] == NULL ? 0 : 1;
         }
     }

@@ -56,7 +56,7 @@ struct psi_event {
     uint64_t frame_len;       /* PSI_MESSAGE: what the sender is to be told of */
     struct psi_link *sender;  /* PSI_MESSAGE: a reference */
     struct sti_slice message; /* PSI_MESSAGE: all of it, with its reference */
-    const char *why;          /* PSI_CLOSE */
+    const char *reason;       /* PSI_CLOSE */
 };
 
 /* One end of a connection. */
@@ -84,8 +84,8 @@ void psi_network_leave(struct psi_network *network);
 uint32_t psi_random(struct psi_network *network);
 uint64_t psi_delay_us(struct psi_network *network);
 bool psi_is_cut(const struct psi_network *network, const char *from, const char *to);
-void psi_note(struct psi_network *network, uint64_t now_us, const char *from, const char *to,
-              enum psi_kind kind, uint64_t len);
+void psi_trace_event(struct psi_network *network, uint64_t now_us, const char *from, const char *to,
+                     enum psi_kind kind, uint64_t len);
 /* Nobody finds the node any more. */
 void psi_node_unlist(struct psi_node *node);
 /* The slots of streamit.peer_sim. */
@@ -101,9 +101,9 @@ extern const struct pco_ops psi_ops;
 void psi_link_arm(struct psi_link *link);
 /* Find out whether a cut separates its ends, and so when it breaks. @locks network->mu held
  * @return true: it does */
-bool psi_link_look(struct psi_link *link);
+bool psi_link_check_cut(struct psi_link *link);
 /* Have the other end learn that this one is gone. @locks network->mu held */
-void psi_link_hang_up(struct psi_link *link, const char *why);
+void psi_link_hang_up(struct psi_link *link, const char *reason);
 /* A list of them. @locks none */
 void psi_events_free(struct psi_event *events);
 /* Break what has come for a node that ends, and was not taken yet. */

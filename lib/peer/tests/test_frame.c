@@ -27,7 +27,7 @@ static struct pco_frame hello_frame(int status)
 {
     struct pco_frame frame = {.kind = PCO_HELLO, .id = 1 << 20, .status = status};
     frame.hello = (struct pco_hello){
-        .major = 0, .minor = 2, .node_id = 5, .wanted_id = -1, .incarnation = UINT64_MAX - 1};
+        .major = 0, .minor = 2, .node_id = 5, .expected_id = -1, .incarnation = UINT64_MAX - 1};
     (void)snprintf(frame.hello.cluster_id, sizeof frame.hello.cluster_id, "%s",
                    "0123456789abcdef0123456789abcdef");
     (void)snprintf(frame.text, sizeof frame.text, "%s",
@@ -37,7 +37,7 @@ static struct pco_frame hello_frame(int status)
 
 static struct pco_frame answer_frame(int status)
 {
-    struct pco_frame frame = {.kind = PCO_ANSWER, .id = UINT64_MAX, .status = status};
+    struct pco_frame frame = {.kind = PCO_RESPONSE, .id = UINT64_MAX, .status = status};
     (void)snprintf(frame.text, sizeof frame.text, "%s", status == 0 ? "" : "no such offset");
     return frame;
 }
@@ -131,7 +131,7 @@ static void frames_are_read_again(void **state)
             if (got.kind == PCO_HELLO) {
                 assert_string_equal(got.hello.cluster_id, frames[i].hello.cluster_id);
                 assert_int_equal(got.hello.node_id, 5);
-                assert_int_equal(got.hello.wanted_id, -1);
+                assert_int_equal(got.hello.expected_id, -1);
                 assert_int_equal(got.hello.minor, 2);
                 assert_true(got.hello.incarnation == UINT64_MAX - 1);
             }
