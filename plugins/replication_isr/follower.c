@@ -19,7 +19,7 @@
 enum {
     RETRY_MIN_US = 5000,
     RETRY_MAX_US = 500000,
-    RETRY_CALM_US = 1000000 /* without a retry for so long, the next one is quick again */
+    RETRY_RESET_US = 1000000 /* without a retry for so long, the next one is quick again */
 };
 
 /* Something that changes the log of a partition. */
@@ -28,7 +28,7 @@ struct isr_job {
         struct sti_replica_append append;
         struct sti_replica_truncate truncate;
     };
-    struct isr_fetch *fetch;
+    struct isr_fetcher *fetcher;
     struct isr_partition *part; /* with a reference */
     uint32_t generation;        /* in which it was begun */
     struct isr_row row;
@@ -36,64 +36,64 @@ struct isr_job {
     struct sti_slice slices[]; /* with a reference each */
 };
 
-static enum isr_lane lane_of(const struct isr_fetch *fetch)
+static enum isr_lane lane_of(const struct isr_fetcher *fetcher)
 {
-    return fetch == &fetch->node->fetch[ISR_CATCH_UP] ? ISR_CATCH_UP : ISR_LIVE;
+    return fetcher == &fetcher->node->fetcher[ISR_CATCH_UP] ? ISR_CATCH_UP : ISR_LIVE;
 }
 
 /* ---- lists and timers ------------------------------------------------------------------------ */
 
 /* @locks fetch->mu held */
-static void pump_post(struct isr_fetch *fetch)
+static void schedule_send(struct isr_fetcher *fetcher)
 {
-    if (!fetch->pump_posted && fetch->ready) {
-        fetch->pump_posted = true;
-        isr_post(fetch->node->isr, &fetch->pump);
+    if (!fetcher->send_posted && fetcher->ready) {
+        fetcher->send_posted = true;
+        isr_post(fetcher->node->isr, &fetcher->send_task);
     }
 }
 
 /* @locks fetch->mu held */
-static void retry_arm(struct isr_fetch *fetch)
+static void retry_arm(struct isr_fetcher *fetcher)
 {
-    if (fetch->retry_armed || atomic_load(&fetch->node->isr->stopping)) {
+    if (fetcher->retry_armed || atomic_load(&fetcher->node->isr->stopping)) {
         return;
     }
-    uint64_t now_us = sti_now_us(fetch->node->isr->host);
-    if (now_us > fetch->retried_us + RETRY_CALM_US) {
-        fetch->retry_us = RETRY_MIN_US;
+    uint64_t now_us = sti_now_us(fetcher->node->isr->host);
+    if (now_us > fetcher->retried_us + RETRY_RESET_US) {
+        fetcher->retry_us = RETRY_MIN_US;
     }
-    fetch->retry_armed = true;
-    fetch->retried_us = now_us + fetch->retry_us;
-    fetch->retry_us = MIN(fetch->retry_us * 2, RETRY_MAX_US);
-    isr_arm(fetch->node->isr, &fetch->retry_timer, fetch->retried_us);
+    fetcher->retry_armed = true;
+    fetcher->retried_us = now_us + fetcher->retry_us;
+    fetcher->retry_us = MIN(fetcher->retry_us * 2, RETRY_MAX_US);
+    isr_arm(fetcher->node->isr, &fetcher->retry_timer, fetcher->retried_us);
 }
 
 /* State the position soon, or after a while. @locks part->mu held */
-static void list(struct isr_partition *part, bool later)
+static void queue_position(struct isr_partition *part, bool later)
 {
-    struct isr_fetch *fetch = part->from;
-    if (fetch == NULL) {
+    struct isr_fetcher *fetcher = part->fetcher;
+    if (fetcher == NULL) {
         return;
     }
-    pthread_mutex_lock(&fetch->mu);
+    pthread_mutex_lock(&fetcher->mu);
     if (!later) {
-        isr_move_to(&fetch->changed, &part->link);
+        isr_move_to(&fetcher->changed, &part->link);
     } else if (!list_is_linked(&part->link)) {
-        isr_move_to(&fetch->retry, &part->link);
-        retry_arm(fetch);
+        isr_move_to(&fetcher->retry, &part->link);
+        retry_arm(fetcher);
     }
-    pthread_mutex_unlock(&fetch->mu);
+    pthread_mutex_unlock(&fetcher->mu);
 }
 
-void isr_fetch_changed(struct isr_partition *part, struct isr_after *after)
+void isr_position_changed(struct isr_partition *part, struct isr_deferred *deferred)
 {
-    if (part->from != NULL && !part->busy) {
-        list(part, false);
-        after->fetch = part->from;
+    if (part->fetcher != NULL && !part->busy) {
+        queue_position(part, false);
+        deferred->fetcher = part->fetcher;
     }
 }
 
-static void stopped_set(struct isr_partition *part, bool stopped)
+static void set_stopped(struct isr_partition *part, bool stopped)
 {
     struct isr *isr = part->isr;
     if (part->stopped == stopped) {
@@ -111,146 +111,146 @@ static void stopped_set(struct isr_partition *part, bool stopped)
     }
 }
 
-void isr_follow(struct isr_partition *part, struct isr_fetch *fetch, bool newer)
+void isr_follow(struct isr_partition *part, struct isr_fetcher *fetcher, bool newer)
 {
-    if (part->from != NULL) {
-        pthread_mutex_lock(&part->from->mu);
+    if (part->fetcher != NULL) {
+        pthread_mutex_lock(&part->fetcher->mu);
         list_remove(&part->link);
         list_remove(&part->member);
-        pthread_mutex_unlock(&part->from->mu);
+        pthread_mutex_unlock(&part->fetcher->mu);
     }
-    if (newer || fetch == NULL) {
-        stopped_set(part, false);
+    if (newer || fetcher == NULL) {
+        set_stopped(part, false);
     }
-    part->from = fetch;
-    part->check = true;
-    part->asked = false;
-    if (fetch == NULL) {
+    part->fetcher = fetcher;
+    part->validate = true;
+    part->requested = false;
+    if (fetcher == NULL) {
         return;
     }
-    pthread_mutex_lock(&fetch->mu);
-    isr_move_to(&fetch->members, &part->member);
-    isr_move_to(&fetch->changed, &part->link);
+    pthread_mutex_lock(&fetcher->mu);
+    isr_move_to(&fetcher->members, &part->member);
+    isr_move_to(&fetcher->changed, &part->link);
     if (newer) {
-        fetch->retry_us = RETRY_MIN_US; /* the leader may have to learn of it first */
+        fetcher->retry_us = RETRY_MIN_US; /* the leader may have to learn of it first */
     }
-    bool connect = !fetch->wanted;
-    fetch->wanted = true;
-    pump_post(fetch);
-    pthread_mutex_unlock(&fetch->mu);
+    bool connect = !fetcher->needed;
+    fetcher->needed = true;
+    schedule_send(fetcher);
+    pthread_mutex_unlock(&fetcher->mu);
     if (connect) {
-        isr_connect(fetch->node->isr);
+        isr_connect(fetcher->node->isr);
     }
 }
 
 /* ---- sessions -------------------------------------------------------------------------------- */
 
 /* State everything again. @locks fetch->mu held */
-static void session_begin(struct isr_fetch *fetch)
+static void session_begin(struct isr_fetcher *fetcher)
 {
-    fetch->session++;
-    fetch->ready = true;
-    LIST_FOR_EACH (part, &fetch->members, struct isr_partition, member) {
-        isr_move_to(&fetch->changed, &part->link);
+    fetcher->session++;
+    fetcher->ready = true;
+    LIST_FOR_EACH (part, &fetcher->members, struct isr_partition, member) {
+        isr_move_to(&fetcher->changed, &part->link);
     }
 }
 
-void isr_fetch_state(void *ctx, struct sti_peer_connection *connection,
-                     const struct sti_peer_event *event)
+void isr_fetcher_on_state(void *ctx, struct sti_peer_connection *connection,
+                          const struct sti_peer_event *event)
 {
-    struct isr_fetch *fetch = ctx;
-    pthread_mutex_lock(&fetch->mu);
-    fetch->connected = event->state == STI_PEER_UP && !fetch->closing;
-    fetch->ready = false;
-    if (fetch->connected) {
-        fetch->connection = connection; /* `dial` may not have returned yet */
-        session_begin(fetch);
+    struct isr_fetcher *fetcher = ctx;
+    pthread_mutex_lock(&fetcher->mu);
+    fetcher->connected = event->state == STI_PEER_UP && !fetcher->closing;
+    fetcher->ready = false;
+    if (fetcher->connected) {
+        fetcher->connection = connection; /* `dial` may not have returned yet */
+        session_begin(fetcher);
     }
-    pthread_mutex_unlock(&fetch->mu);
-    isr_fetch_pump(fetch);
+    pthread_mutex_unlock(&fetcher->mu);
+    isr_fetcher_send(fetcher);
 }
 
 /* A call has failed. @locks fetch->mu held */
-static void session_lost(struct isr_fetch *fetch, uint64_t session, int status)
+static void session_lost(struct isr_fetcher *fetcher, uint64_t session, int status)
 {
-    if (session == fetch->session) {
-        fetch->ready = false;
-        fetch->silent = status == STI_E_TIMED_OUT;
-        retry_arm(fetch);
+    if (session == fetcher->session) {
+        fetcher->ready = false;
+        fetcher->timed_out = status == STI_E_TIMED_OUT;
+        retry_arm(fetcher);
     }
 }
 
 static void retry_run(struct sti_task *task)
 {
-    struct isr_fetch *fetch = STI_CONTAINER_OF(task, struct isr_fetch, retry_timer.task);
-    pthread_mutex_lock(&fetch->mu);
-    fetch->retry_armed = false;
-    list_move_all(&fetch->changed, &fetch->retry);
-    if (fetch->connected && fetch->silent && !fetch->pumping) {
+    struct isr_fetcher *fetcher = STI_CONTAINER_OF(task, struct isr_fetcher, retry_timer.task);
+    pthread_mutex_lock(&fetcher->mu);
+    fetcher->retry_armed = false;
+    list_move_all(&fetcher->changed, &fetcher->retry);
+    if (fetcher->connected && fetcher->timed_out && !fetcher->sending) {
         /* A network that was cut may deliver nothing for minutes after it is back. */
-        fetch->pumping = true;
-        fetch->silent = false;
-        pthread_mutex_unlock(&fetch->mu);
-        fetch->node->isr->peer->sever(fetch->connection);
-        pthread_mutex_lock(&fetch->mu);
-        fetch->pumping = false;
-    } else if (fetch->connected && !fetch->ready) {
-        session_begin(fetch);
+        fetcher->sending = true;
+        fetcher->timed_out = false;
+        pthread_mutex_unlock(&fetcher->mu);
+        fetcher->node->isr->peer->sever(fetcher->connection);
+        pthread_mutex_lock(&fetcher->mu);
+        fetcher->sending = false;
+    } else if (fetcher->connected && !fetcher->ready) {
+        session_begin(fetcher);
     }
-    pthread_mutex_unlock(&fetch->mu);
-    isr_fetch_pump(fetch);
-    isr_task_ended(fetch->node->isr);
+    pthread_mutex_unlock(&fetcher->mu);
+    isr_fetcher_send(fetcher);
+    isr_task_ended(fetcher->node->isr);
 }
 
 /* ---- requests -------------------------------------------------------------------------------- */
 
 /* @return false: there is nothing to state @locks part->mu held */
-static bool position_fill(struct isr_partition *part, const struct isr_fetch *fetch,
+static bool position_fill(struct isr_partition *part, const struct isr_fetcher *fetcher,
                           uint64_t session, struct isr_position *out)
 {
-    if (part->from != fetch || part->busy || part->stopped) {
+    if (part->fetcher != fetcher || part->busy || part->stopped) {
         return false;
     }
-    bool check = part->check || part->session != session;
-    bool ask = check || !part->asked;
-    if (ask && ++part->ask == 0) {
-        part->ask = 1;
+    bool validate = part->validate || part->session != session;
+    bool requests = validate || !part->requested;
+    if (requests && ++part->request_id == 0) {
+        part->request_id = 1;
     }
-    part->check = false;
-    part->asked = true;
+    part->validate = false;
+    part->requested = true;
     part->session = session;
     *out = (struct isr_position){.partition = part->index,
                                  .leader_epoch = part->leader_epoch,
                                  .last_epoch = part->last_epoch,
-                                 .ask = ask ? part->ask : 0,
+                                 .request_id = requests ? part->request_id : 0,
                                  .written_end = part->written_end,
                                  .synced_end = MIN(part->synced_end, part->written_end),
-                                 .flags = check ? ISR_CHECK : 0,
+                                 .flags = validate ? ISR_VALIDATE : 0,
                                  .partition_epoch = part->partition_epoch};
     memcpy(out->topic_id, part->topic_id, sizeof out->topic_id);
     return true;
 }
 
 /* Fill a request with positions that have changed. */
-static void call_fill(struct isr_fetch *fetch, struct isr_call *call)
+static void call_fill(struct isr_fetcher *fetcher, struct isr_call *call)
 {
     call->head = (struct isr_head){.version = ISR_WIRE_VERSION,
-                                   .lane = (uint16_t)lane_of(fetch),
+                                   .lane = (uint16_t)lane_of(fetcher),
                                    .session = call->session,
-                                   .incarnation = fetch->node->isr->host->node->incarnation};
+                                   .incarnation = fetcher->node->isr->host->node->incarnation};
     while (call->head.count < ISR_ROWS_MAX) {
-        pthread_mutex_lock(&fetch->mu);
+        pthread_mutex_lock(&fetcher->mu);
         struct isr_partition *part =
-            LIST_OBJECT(list_pop_front(&fetch->changed), struct isr_partition, link);
+            LIST_OBJECT(list_pop_front(&fetcher->changed), struct isr_partition, link);
         if (part != NULL) {
             (void)atomic_fetch_add(&part->refs, 1);
         }
-        pthread_mutex_unlock(&fetch->mu);
+        pthread_mutex_unlock(&fetcher->mu);
         if (part == NULL) {
             break;
         }
         pthread_mutex_lock(&part->mu);
-        if (position_fill(part, fetch, call->session, &call->rows[call->head.count])) {
+        if (position_fill(part, fetcher, call->session, &call->rows[call->head.count])) {
             call->head.count++;
         }
         pthread_mutex_unlock(&part->mu);
@@ -261,140 +261,142 @@ static void call_fill(struct isr_fetch *fetch, struct isr_call *call)
 static void call_done(struct sti_peer_call *op, int status, const struct sti_err *err);
 
 /* @return false: nothing was sent */
-static bool call_send(struct isr_fetch *fetch, struct isr_call *call, bool waits)
+static bool call_send(struct isr_fetcher *fetcher, struct isr_call *call, bool is_fetch)
 {
-    struct isr *isr = fetch->node->isr;
+    struct isr *isr = fetcher->node->isr;
     struct sti_slice request = sti_slice_borrow(
         &call->head, sizeof call->head + call->head.count * sizeof(struct isr_position));
     uint32_t timeout_ms =
-        (uint32_t)(isr->conf->replica_lag_max_ms + (waits ? isr->conf->fetch_wait_ms : 0));
-    call->fetch = fetch;
+        (uint32_t)(isr->conf->replica_lag_max_ms + (is_fetch ? isr->conf->fetch_wait_ms : 0));
+    call->fetcher = fetcher;
     call->call = (struct sti_peer_call){.struct_size = sizeof call->call,
                                         .timeout_ms = timeout_ms,
                                         .service = ISR_SERVICE,
-                                        .method = waits ? ISR_FETCH : ISR_STATE,
+                                        .method = is_fetch ? ISR_FETCH : ISR_STATE,
                                         .request = &request,
                                         .request_count = 1,
                                         .done = call_done};
-    return isr->peer->call(fetch->connection, &call->call, NULL) == STI_OK;
+    return isr->peer->call(fetcher->connection, &call->call, NULL) == STI_OK;
 }
 
 /* Has it fetched more than it may in a second? Then the timer goes on. @locks fetch->mu held
  */
-static bool is_paced(struct isr_fetch *fetch)
+static bool is_throttled(struct isr_fetcher *fetcher)
 {
-    struct isr *isr = fetch->node->isr;
-    if (fetch->due_us == 0 || sti_now_us(isr->host) >= fetch->due_us) {
+    struct isr *isr = fetcher->node->isr;
+    if (fetcher->due_us == 0 || sti_now_us(isr->host) >= fetcher->due_us) {
         return false;
     }
-    if (!fetch->pace_armed) {
-        fetch->pace_armed = true;
-        isr_arm(isr, &fetch->pace_timer, fetch->due_us);
+    if (!fetcher->throttle_armed) {
+        fetcher->throttle_armed = true;
+        isr_arm(isr, &fetcher->throttle_timer, fetcher->due_us);
     }
     return true;
 }
 
-uint64_t isr_fetch_pace(struct isr_fetch *fetch, uint64_t bytes)
+uint64_t isr_fetcher_throttle(struct isr_fetcher *fetcher, uint64_t bytes)
 {
-    const struct isr *isr = fetch->node->isr;
-    int64_t told = atomic_load(&isr->throttle);
-    uint64_t rate = (uint64_t)(told > 0 ? told : isr->conf->catch_up_bytes_per_second);
-    if (rate > 0 && lane_of(fetch) == ISR_CATCH_UP) {
-        uint64_t now_us = sti_now_us(fetch->node->isr->host);
-        fetch->due_us = MAX(fetch->due_us, now_us) + bytes * 1000000u / rate;
+    const struct isr *isr = fetcher->node->isr;
+    int64_t throttle = atomic_load(&isr->throttle);
+    uint64_t rate = (uint64_t)(throttle > 0 ? throttle : isr->conf->catch_up_bytes_per_second);
+    if (rate > 0 && lane_of(fetcher) == ISR_CATCH_UP) {
+        uint64_t now_us = sti_now_us(fetcher->node->isr->host);
+        fetcher->due_us = MAX(fetcher->due_us, now_us) + bytes * 1000000u / rate;
     }
-    return fetch->due_us;
+    return fetcher->due_us;
 }
 
-void isr_fetch_unpace(struct isr_fetch *fetch)
+void isr_fetcher_unthrottle(struct isr_fetcher *fetcher)
 {
-    pthread_mutex_lock(&fetch->mu);
-    fetch->due_us = 0;
-    fetch->pace_armed = fetch->pace_armed && !isr_cancel(fetch->node->isr, &fetch->pace_timer);
-    pump_post(fetch);
-    pthread_mutex_unlock(&fetch->mu);
+    pthread_mutex_lock(&fetcher->mu);
+    fetcher->due_us = 0;
+    fetcher->throttle_armed =
+        fetcher->throttle_armed && !isr_cancel(fetcher->node->isr, &fetcher->throttle_timer);
+    schedule_send(fetcher);
+    pthread_mutex_unlock(&fetcher->mu);
 }
 
 /* Choose the call that may leave now. @locks fetch->mu held */
-static struct isr_call *call_next(struct isr_fetch *fetch)
+static struct isr_call *call_next(struct isr_fetcher *fetcher)
 {
-    if (!fetch->ready || fetch->taking || list_is_empty(&fetch->members) ||
-        atomic_load(&fetch->node->isr->stopping)) {
+    if (!fetcher->ready || fetcher->processing || list_is_empty(&fetcher->members) ||
+        atomic_load(&fetcher->node->isr->stopping)) {
         return NULL;
     }
-    if (!fetch->records.out) {
-        return is_paced(fetch) ? NULL : &fetch->records;
+    if (!fetcher->records.in_flight) {
+        return is_throttled(fetcher) ? NULL : &fetcher->records;
     }
-    return !fetch->state.out && !list_is_empty(&fetch->changed) ? &fetch->state : NULL;
+    return !fetcher->state.in_flight && !list_is_empty(&fetcher->changed) ? &fetcher->state : NULL;
 }
 
-void isr_fetch_pump(struct isr_fetch *fetch)
+void isr_fetcher_send(struct isr_fetcher *fetcher)
 {
     struct isr_call *call;
-    pthread_mutex_lock(&fetch->mu);
-    while (!fetch->pumping && (call = call_next(fetch)) != NULL) {
-        bool waits = call == &fetch->records;
-        fetch->pumping = true;
-        call->out = true;
-        call->session = fetch->session;
-        pthread_mutex_unlock(&fetch->mu);
-        call_fill(fetch, call);
-        bool sent = (waits || call->head.count > 0) && call_send(fetch, call, waits);
-        pthread_mutex_lock(&fetch->mu);
+    pthread_mutex_lock(&fetcher->mu);
+    while (!fetcher->sending && (call = call_next(fetcher)) != NULL) {
+        bool is_fetch = call == &fetcher->records;
+        fetcher->sending = true;
+        call->in_flight = true;
+        call->session = fetcher->session;
+        pthread_mutex_unlock(&fetcher->mu);
+        call_fill(fetcher, call);
+        bool sent = (is_fetch || call->head.count > 0) && call_send(fetcher, call, is_fetch);
+        pthread_mutex_lock(&fetcher->mu);
         if (!sent) {
-            call->out = false;
-            if (waits || call->head.count > 0) {
-                session_lost(fetch, call->session, STI_E_UNAVAILABLE);
+            call->in_flight = false;
+            if (is_fetch || call->head.count > 0) {
+                session_lost(fetcher, call->session, STI_E_UNAVAILABLE);
             }
         }
-        fetch->pumping = false;
+        fetcher->sending = false;
     }
-    bool connect = fetch->closing && !fetch->pumping;
-    pthread_mutex_unlock(&fetch->mu);
+    bool connect = fetcher->closing && !fetcher->sending;
+    pthread_mutex_unlock(&fetcher->mu);
     if (connect) {
-        isr_connect(fetch->node->isr);
+        isr_connect(fetcher->node->isr);
     }
 }
 
-static void pump_run(struct sti_task *task)
+static void send_run(struct sti_task *task)
 {
-    struct isr_fetch *fetch = STI_CONTAINER_OF(task, struct isr_fetch, pump);
-    pthread_mutex_lock(&fetch->mu);
-    fetch->pump_posted = false;
-    pthread_mutex_unlock(&fetch->mu);
-    isr_fetch_pump(fetch);
-    isr_task_ended(fetch->node->isr);
+    struct isr_fetcher *fetcher = STI_CONTAINER_OF(task, struct isr_fetcher, send_task);
+    pthread_mutex_lock(&fetcher->mu);
+    fetcher->send_posted = false;
+    pthread_mutex_unlock(&fetcher->mu);
+    isr_fetcher_send(fetcher);
+    isr_task_ended(fetcher->node->isr);
 }
 
 /* ---- answers --------------------------------------------------------------------------------- */
 
 /* What a leader tells with each answer. */
-static void tell(struct isr_partition *part, uint32_t generation, const struct isr_row *row)
+static void report_leader_offsets(struct isr_partition *part, uint32_t generation,
+                                  const struct isr_row *row)
 {
-    if (isr_enter(part)) {
+    if (isr_ops_begin(part)) {
         part->ops->set_high_watermark(part->ctx, generation, row->high_watermark, 1, 0);
         part->ops->set_log_start(part->ctx, generation, row->log_start);
-        isr_leave(part);
+        isr_ops_end(part);
     }
 }
 
 /* The log of a partition is no longer being changed.
  * @param again  state its position after a while, and have it checked; otherwise at once */
-static void job_end(struct isr_job *job, bool again)
+static void job_end(struct isr_job *job, bool failed)
 {
     struct isr_partition *part = job->part;
-    struct isr_fetch *fetch = job->fetch;
+    struct isr_fetcher *fetcher = job->fetcher;
     pthread_mutex_lock(&part->mu);
     part->busy = false;
-    part->check = part->check || again;
+    part->validate = part->validate || failed;
     if (!part->stopped) {
-        list(part, again);
+        queue_position(part, failed);
     }
-    struct isr_fetch *next = part->from;
+    struct isr_fetcher *next = part->fetcher;
     pthread_mutex_unlock(&part->mu);
-    isr_fetch_pump(fetch);
-    if (next != NULL && next != fetch) { /* it follows another node by now, or in another lane */
-        isr_fetch_pump(next);
+    isr_fetcher_send(fetcher);
+    if (next != NULL && next != fetcher) { /* it follows another node by now, or in another lane */
+        isr_fetcher_send(next);
     }
     for (uint32_t i = 0; i < job->slice_count; i++) {
         sti_slice_release(&job->slices[i]);
@@ -404,7 +406,7 @@ static void job_end(struct isr_job *job, bool again)
 }
 
 /* Is it no more than that roles have changed meanwhile? */
-static bool is_passing(int status)
+static bool is_transient(int status)
 {
     return status == STI_OK || status == STI_E_STALE_EPOCH || status == STI_E_UNKNOWN_EPOCH ||
            status == STI_E_UNAVAILABLE;
@@ -414,7 +416,7 @@ static void log_failure(const struct isr_job *job, const char *event, const char
                         const struct sti_err *err)
 {
     sti_log(job->part->isr->host, STI_LOG_ERROR, event, what, STI_F_STR("topic", job->part->topic),
-            STI_F_INT("partition", job->part->index), STI_F_INT("leader", job->fetch->node->id),
+            STI_F_INT("partition", job->part->index), STI_F_INT("leader", job->fetcher->node->id),
             STI_F_STR("error", err != NULL ? err->msg : sti_status_text(status)));
 }
 
@@ -423,9 +425,9 @@ static void log_failure(const struct isr_job *job, const char *event, const char
 static void choose_lane(struct isr_partition *part, const struct isr_job *job)
 {
     bool behind = part->written_end < job->row.high_watermark;
-    struct isr_fetch *fetch = &job->fetch->node->fetch[behind ? ISR_CATCH_UP : ISR_LIVE];
-    if (part->from == job->fetch && fetch != part->from) {
-        isr_follow(part, fetch, false);
+    struct isr_fetcher *fetcher = &job->fetcher->node->fetcher[behind ? ISR_CATCH_UP : ISR_LIVE];
+    if (part->fetcher == job->fetcher && fetcher != part->fetcher) {
+        isr_follow(part, fetcher, false);
     }
 }
 
@@ -433,7 +435,7 @@ static void append_done(struct sti_replica_append *op, int status, const struct 
 {
     struct isr_job *job = op->user;
     struct isr_partition *part = job->part;
-    if (!is_passing(status)) {
+    if (!is_transient(status)) {
         log_failure(job, "replica_append_failed",
                     "records from the leader could not be appended; the node tries again", status,
                     err);
@@ -446,7 +448,7 @@ static void append_done(struct sti_replica_append *op, int status, const struct 
     }
     pthread_mutex_unlock(&part->mu);
     if (status == STI_OK) {
-        tell(part, job->generation, &job->row);
+        report_leader_offsets(part, job->generation, &job->row);
         sti_metric_add(part->isr->metrics.fetched_bytes, job->row.bytes);
     }
     job_end(job, status != STI_OK);
@@ -463,10 +465,10 @@ static void truncate_done(struct sti_replica_truncate *op, int status, const str
                     status, err);
         pthread_mutex_lock(&part->mu);
         if (part->generation == job->generation) {
-            stopped_set(part, true);
+            set_stopped(part, true);
         }
         pthread_mutex_unlock(&part->mu);
-    } else if (!is_passing(status)) {
+    } else if (!is_transient(status)) {
         log_failure(job, "replica_truncate_failed",
                     "records that the leader lacks could not be removed; the node tries again",
                     status, err);
@@ -495,10 +497,10 @@ static void job_begin(struct isr_job *job)
                                                       .done = truncate_done,
                                                       .user = job};
     }
-    if (isr_enter(part)) {
+    if (isr_ops_begin(part)) {
         rc = append ? part->ops->append(part->ctx, &job->append)
                     : part->ops->truncate(part->ctx, &job->truncate);
-        isr_leave(part);
+        isr_ops_end(part);
     }
     if (rc != STI_OK && append) {
         append_done(&job->append, rc, NULL);
@@ -508,63 +510,65 @@ static void job_begin(struct isr_job *job)
 }
 
 /* What a row means for its partition. */
-enum meaning { NOTHING, NEWS, REFUSED, CHANGE };
+enum action { ROW_IGNORE, ROW_OFFSETS, ROW_REFUSED, ROW_CHANGE_LOG };
 
 /* @locks part->mu held */
-static enum meaning row_meaning(struct isr_partition *part, const struct isr_fetch *fetch,
-                                uint64_t session, const struct isr_row *row)
+static enum action row_action(struct isr_partition *part, const struct isr_fetcher *fetcher,
+                              uint64_t session, const struct isr_row *row)
 {
-    if (part->from != fetch || part->session != session ||
+    if (part->fetcher != fetcher || part->session != session ||
         row->leader_epoch != part->leader_epoch ||
-        (row->ask != 0 && (row->ask != part->ask || !part->asked || part->busy))) {
-        return NOTHING; /* it was said of another time */
+        (row->request_id != 0 &&
+         (row->request_id != part->request_id || !part->requested || part->busy))) {
+        return ROW_IGNORE; /* it was said of another time */
     }
-    if (row->ask != 0) {
-        part->asked = false;
+    if (row->request_id != 0) {
+        part->requested = false;
     }
     if (row->status != STI_OK) {
-        part->check = true;
-        list(part, true);
-        return REFUSED;
+        part->validate = true;
+        queue_position(part, true);
+        return ROW_REFUSED;
     }
     part->busy = row->bytes > 0 || row->diverging_offset >= 0;
-    return part->busy ? CHANGE : NEWS;
+    return part->busy ? ROW_CHANGE_LOG : ROW_OFFSETS;
 }
 
 /* Take a row. @param records  stands at those of the row, and is moved behind them */
-static void row_take(struct isr_fetch *fetch, uint64_t session, const struct isr_row *row,
-                     struct cursor *records)
+static void process_row(struct isr_fetcher *fetcher, uint64_t session, const struct isr_row *row,
+                        struct cursor *records)
 {
-    struct isr_partition *part = isr_find(fetch->node->isr, row->topic_id, row->partition);
+    struct isr_partition *part = isr_find(fetcher->node->isr, row->topic_id, row->partition);
     uint32_t pieces = (uint32_t)cursor_count_slices(records, row->bytes);
-    enum meaning meaning = NOTHING;
+    enum action action = ROW_IGNORE;
     struct isr_job *job = NULL;
     uint32_t generation = 0;
     if (part != NULL) {
         pthread_mutex_lock(&part->mu);
-        meaning = row_meaning(part, fetch, session, row);
+        action = row_action(part, fetcher, session, row);
         generation = part->generation;
-        if (meaning == CHANGE) {
+        if (action == ROW_CHANGE_LOG) {
             job = malloc(sizeof *job + pieces * sizeof(struct sti_slice));
             if (job == NULL) { /* as if it had been refused */
                 part->busy = false;
-                part->check = true;
-                list(part, true);
+                part->validate = true;
+                queue_position(part, true);
             }
         }
         pthread_mutex_unlock(&part->mu);
     }
     if (job == NULL) {
         (void)cursor_copy(records, NULL, row->bytes);
-        if (meaning == NEWS || (meaning == REFUSED && row->status == STI_E_OFFSET_OUT_OF_RANGE)) {
-            tell(part, generation, row);
+        if (action == ROW_OFFSETS ||
+            (action == ROW_REFUSED && row->status == STI_E_OFFSET_OUT_OF_RANGE)) {
+            report_leader_offsets(part, generation, row);
         }
         if (part != NULL) {
             isr_unref(part);
         }
         return;
     }
-    job->fetch = fetch;
+    job->fetcher = fetcher;
     job->part = part;
     job->generation = generation;
     job->row = *row;
@@ -574,7 +578,8 @@ static void row_take(struct isr_fetch *fetch, uint64_t session, const struct isr
 }
 
 /* @return false: it is malformed */
-static bool answer_take(struct isr_fetch *fetch, uint64_t session, const struct sti_peer_call *call)
+static bool process_response(struct isr_fetcher *fetcher, uint64_t session,
+                             const struct sti_peer_call *call)
 {
     struct cursor rows = cursor_of_slices(call->response, call->response_count);
     struct isr_head head;
@@ -592,7 +597,7 @@ static bool answer_take(struct isr_fetch *fetch, uint64_t session, const struct 
         if (row.bytes > records.left) {
             return false;
         }
-        row_take(fetch, session, &row, &records);
+        process_row(fetcher, session, &row, &records);
     }
     return true;
 }
@@ -600,60 +605,60 @@ static bool answer_take(struct isr_fetch *fetch, uint64_t session, const struct 
 static void call_done(struct sti_peer_call *op, int status, const struct sti_err *err)
 {
     struct isr_call *call = (struct isr_call *)(void *)op;
-    struct isr_fetch *fetch = call->fetch;
+    struct isr_fetcher *fetcher = call->fetcher;
     (void)err;
-    pthread_mutex_lock(&fetch->mu);
-    fetch->taking = fetch->taking || call == &fetch->records;
-    pthread_mutex_unlock(&fetch->mu);
-    bool ok = status == STI_OK && answer_take(fetch, call->session, op);
-    pthread_mutex_lock(&fetch->mu);
-    call->out = false;
-    fetch->taking = fetch->taking && call != &fetch->records;
-    (void)isr_fetch_pace(fetch, sti_slices_len(op->response, op->response_count));
+    pthread_mutex_lock(&fetcher->mu);
+    fetcher->processing = fetcher->processing || call == &fetcher->records;
+    pthread_mutex_unlock(&fetcher->mu);
+    bool ok = status == STI_OK && process_response(fetcher, call->session, op);
+    pthread_mutex_lock(&fetcher->mu);
+    call->in_flight = false;
+    fetcher->processing = fetcher->processing && call != &fetcher->records;
+    (void)isr_fetcher_throttle(fetcher, sti_slices_len(op->response, op->response_count));
     if (!ok) {
-        session_lost(fetch, call->session, status);
+        session_lost(fetcher, call->session, status);
     }
-    pthread_mutex_unlock(&fetch->mu);
-    isr_fetch_pump(fetch);
+    pthread_mutex_unlock(&fetcher->mu);
+    isr_fetcher_send(fetcher);
 }
 
 /* It may fetch again. */
-static void pace_run(struct sti_task *task)
+static void throttle_run(struct sti_task *task)
 {
-    struct isr_fetch *fetch = STI_CONTAINER_OF(task, struct isr_fetch, pace_timer.task);
-    pthread_mutex_lock(&fetch->mu);
-    fetch->pace_armed = false;
-    pthread_mutex_unlock(&fetch->mu);
-    isr_fetch_pump(fetch);
-    isr_task_ended(fetch->node->isr);
+    struct isr_fetcher *fetcher = STI_CONTAINER_OF(task, struct isr_fetcher, throttle_timer.task);
+    pthread_mutex_lock(&fetcher->mu);
+    fetcher->throttle_armed = false;
+    pthread_mutex_unlock(&fetcher->mu);
+    isr_fetcher_send(fetcher);
+    isr_task_ended(fetcher->node->isr);
 }
 
 /* ---- life ------------------------------------------------------------------------------------ */
 
-void isr_fetch_init(struct isr_fetch *fetch, struct isr_node *node)
+void isr_fetcher_init(struct isr_fetcher *fetcher, struct isr_node *node)
 {
-    fetch->node = node;
-    pthread_mutex_init(&fetch->mu, NULL);
-    fetch->retry_us = RETRY_MIN_US;
-    fetch->pump.run = pump_run;
-    fetch->pace_timer.task.run = pace_run;
-    fetch->retry_timer.task.run = retry_run;
+    fetcher->node = node;
+    pthread_mutex_init(&fetcher->mu, NULL);
+    fetcher->retry_us = RETRY_MIN_US;
+    fetcher->send_task.run = send_run;
+    fetcher->throttle_timer.task.run = throttle_run;
+    fetcher->retry_timer.task.run = retry_run;
 }
 
-void isr_fetch_fini(struct isr_fetch *fetch)
+void isr_fetcher_fini(struct isr_fetcher *fetcher)
 {
-    pthread_mutex_destroy(&fetch->mu);
-    free(fetch->dialed);
+    pthread_mutex_destroy(&fetcher->mu);
+    free(fetcher->dialed);
 }
 
-void isr_fetch_stop(struct isr_fetch *fetch)
+void isr_fetcher_stop(struct isr_fetcher *fetcher)
 {
-    pthread_mutex_lock(&fetch->mu);
-    if (fetch->pace_armed) {
-        fetch->pace_armed = !isr_cancel(fetch->node->isr, &fetch->pace_timer);
+    pthread_mutex_lock(&fetcher->mu);
+    if (fetcher->throttle_armed) {
+        fetcher->throttle_armed = !isr_cancel(fetcher->node->isr, &fetcher->throttle_timer);
     }
-    if (fetch->retry_armed) {
-        fetch->retry_armed = !isr_cancel(fetch->node->isr, &fetch->retry_timer);
+    if (fetcher->retry_armed) {
+        fetcher->retry_armed = !isr_cancel(fetcher->node->isr, &fetcher->retry_timer);
     }
-    pthread_mutex_unlock(&fetch->mu);
+    pthread_mutex_unlock(&fetcher->mu);
 }

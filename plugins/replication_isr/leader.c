@@ -30,38 +30,38 @@ static int64_t end_of(const struct isr_partition *part, int64_t written_end, int
 }
 
 /* Does its position count? */
-static bool is_known(const struct isr_replica *r)
+static bool position_counts(const struct isr_replica *r)
 {
-    return r->matched && r->session == atomic_load(&r->serve->session);
+    return r->matched && r->session == atomic_load(&r->responder->session);
 }
 
 /* ---- the high watermark --------------------------------------------------------------------- */
 
 /* How many replicas have everything below the high watermark. */
-static void count_copies(const struct isr_partition *part, struct isr_after *after)
+static void count_copies(const struct isr_partition *part, struct isr_deferred *deferred)
 {
     int64_t high = part->high_watermark;
-    after->replicas = part->written_end >= high ? 1 : 0;
-    after->synced = part->synced_end >= high ? 1 : 0;
+    deferred->replicas = part->written_end >= high ? 1 : 0;
+    deferred->synced = part->synced_end >= high ? 1 : 0;
     for (const struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
-        if (r->is_replica && is_known(r)) {
-            after->replicas += r->written_end >= high ? 1 : 0;
-            after->synced += r->synced_end >= high ? 1 : 0;
+        if (r->is_replica && position_counts(r)) {
+            deferred->replicas += r->written_end >= high ? 1 : 0;
+            deferred->synced += r->synced_end >= high ? 1 : 0;
         }
     }
 }
 
-static void advance(struct isr_partition *part, struct isr_after *after)
+static void advance_high_watermark(struct isr_partition *part, struct isr_deferred *deferred)
 {
     int64_t low = end_of(part, part->written_end, part->synced_end);
     uint32_t members = 1;
     for (const struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
         bool counts = r->in_isr || (part->next_count > 0 && r->in_next);
-        bool known = is_known(r);
+        bool known = position_counts(r);
         if (counts && !known) {
             return;
         }
-        if (counts || (r->close && known)) {
+        if (counts || (r->almost_in_sync && known)) {
             int64_t end = end_of(part, r->written_end, r->synced_end);
             low = MIN(low, end);
         }
@@ -70,26 +70,26 @@ static void advance(struct isr_partition *part, struct isr_after *after)
     int64_t min = part->min_insync;
     /* The first one that is told takes no account of a smaller ISR to come: all members have what
      * is below it, and consumers may have seen it already. */
-    bool enough =
-        part->isr_count >= min && (part->next_count == 0 || part->next_count >= min || !part->told);
+    bool enough = part->isr_count >= min &&
+                  (part->next_count == 0 || part->next_count >= min || !part->watermark_reported);
     bool moves = enough && low > part->high_watermark;
     /* With too few members nobody knows which records of the leader before were acknowledged: no
      * end is told that may lie below them. */
     bool unclear = !moves && low > part->high_watermark;
-    if (members < part->isr_count || (!moves && part->told) || unclear) {
+    if (members < part->isr_count || (!moves && part->watermark_reported) || unclear) {
         return;
     }
     if (moves) {
         part->high_watermark = low;
     }
-    part->told = true;
-    after->watermark = true;
-    after->generation = part->generation;
-    after->offset = part->high_watermark;
-    count_copies(part, after);
+    part->watermark_reported = true;
+    deferred->watermark = true;
+    deferred->generation = part->generation;
+    deferred->offset = part->high_watermark;
+    count_copies(part, deferred);
     for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
-        if (is_known(r)) {
-            isr_serve_news(r, ISR_WATERMARK, after);
+        if (position_counts(r)) {
+            isr_queue_update(r, ISR_WATERMARK, deferred);
         }
     }
 }
@@ -97,34 +97,34 @@ static void advance(struct isr_partition *part, struct isr_after *after)
 /* ---- the ISR -------------------------------------------------------------------------------- */
 
 /* The process that has stated a replica's position. 0: it does not count any more */
-static uint64_t process_of(const struct isr_replica *r)
+static uint64_t incarnation_of(const struct isr_replica *r)
 {
-    struct isr_serve *serve = r->serve;
-    if (!is_known(r)) {
+    struct isr_responder *responder = r->responder;
+    if (!position_counts(r)) {
         return 0;
     }
-    pthread_mutex_lock(&serve->mu);
-    uint64_t incarnation = is_known(r) ? serve->incarnation : 0;
-    pthread_mutex_unlock(&serve->mu);
+    pthread_mutex_lock(&responder->mu);
+    uint64_t incarnation = position_counts(r) ? responder->incarnation : 0;
+    pthread_mutex_unlock(&responder->mu);
     return incarnation;
 }
 
 /* A replica may be out since its log was damaged, or replaced by an empty one. So what it stated
  * counts only if it knew by then that it is out.
  * @param process  that is to join: what is known of the replica holds for this one only */
-static bool may_join(const struct isr_partition *part, const struct isr_replica *r,
-                     uint64_t process)
+static bool can_join_isr(const struct isr_partition *part, const struct isr_replica *r,
+                         uint64_t incarnation)
 {
     int64_t end = end_of(part, r->written_end, r->synced_end);
-    return r->is_replica && process != 0 && r->knows >= r->out_since && r->ticks <= 1 &&
-           end >= part->high_watermark && end >= part->takeover_end && atomic_load(&r->node->up) &&
-           atomic_load(&r->node->incarnation) == process;
+    return r->is_replica && incarnation != 0 && r->reported_epoch >= r->out_since &&
+           r->ticks <= 1 && end >= part->high_watermark && end >= part->takeover_end &&
+           atomic_load(&r->node->up) && atomic_load(&r->node->incarnation) == incarnation;
 }
 
 static void change_done(struct sti_isr_change *op, int status, const struct sti_err *err);
 
 /* Propose what the replicas' in_next says. Without memory the next tick does. */
-static void propose(struct isr_partition *part, struct isr_after *after)
+static void propose_isr(struct isr_partition *part, struct isr_deferred *deferred)
 {
     uint32_t count = part->next_count, lost_max = part->isr_count;
     struct isr_change *change =
@@ -147,7 +147,7 @@ static void propose(struct isr_partition *part, struct isr_after *after)
     for (const struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
         if (r->in_next) {
             nodes[n] = r->node->id;
-            change->incarnations[n++] = r->next_process;
+            change->incarnations[n++] = r->next_incarnation;
         } else if (r->in_isr && r->lost) {
             lost[change->op.lost_count++] = r->node->id;
         }
@@ -155,11 +155,11 @@ static void propose(struct isr_partition *part, struct isr_after *after)
     change->grows = count > part->isr_count;
     change->part = part;
     (void)atomic_fetch_add(&part->refs, 1);
-    part->change = after->change = change;
+    part->change = deferred->change = change;
 }
 
 /* Is the ISR to be another one? */
-static void consider(struct isr_partition *part, struct isr_after *after)
+static void maybe_change_isr(struct isr_partition *part, struct isr_deferred *deferred)
 {
     uint32_t count = 1;
     bool differs = false;
@@ -167,36 +167,36 @@ static void consider(struct isr_partition *part, struct isr_after *after)
         return;
     }
     for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
-        r->next_process = r->in_isr ? atomic_load(&r->node->incarnation) : process_of(r);
-        r->in_next =
-            r->in_isr ? r->ticks <= ISR_LAG_TICKS && !r->lost : may_join(part, r, r->next_process);
+        r->next_incarnation = r->in_isr ? atomic_load(&r->node->incarnation) : incarnation_of(r);
+        r->in_next = r->in_isr ? r->ticks <= ISR_LAG_TICKS && !r->lost
+                               : can_join_isr(part, r, r->next_incarnation);
         differs = differs || r->in_next != r->in_isr;
         count += r->in_next ? 1 : 0;
     }
     if (differs) {
         part->next_count = count;
-        propose(part, after);
+        propose_isr(part, deferred);
     }
 }
 
 /* See the top. @return whether the next tick has to look at it */
-static bool measure(const struct isr_partition *part, struct isr_replica *r)
+static bool update_lag(const struct isr_partition *part, struct isr_replica *r)
 {
     int64_t own = end_of(part, part->written_end, part->synced_end);
-    int64_t end = is_known(r) ? end_of(part, r->written_end, r->synced_end) : -1;
-    if (r->behind >= 0 && end >= r->behind) {
-        r->close =
+    int64_t end = position_counts(r) ? end_of(part, r->written_end, r->synced_end) : -1;
+    if (r->lag_target >= 0 && end >= r->lag_target) {
+        r->almost_in_sync =
             !r->in_isr && r->ticks <= 1 && end >= part->takeover_end && atomic_load(&r->node->up);
-        r->behind = -1;
+        r->lag_target = -1;
         r->ticks = 0;
     }
-    if (r->behind < 0 && end < own) {
-        r->behind = own;
+    if (r->lag_target < 0 && end < own) {
+        r->lag_target = own;
     }
-    return r->is_replica && (r->behind >= 0 || !r->in_isr);
+    return r->is_replica && (r->lag_target >= 0 || !r->in_isr);
 }
 
-static void watch(struct isr_partition *part)
+static void schedule_lag_check(struct isr_partition *part)
 {
     struct isr *isr = part->isr;
     if (part->watched || atomic_load(&part->closed) || atomic_load(&isr->stopping)) {
@@ -215,16 +215,16 @@ static void watch(struct isr_partition *part)
 }
 
 /* Ends have moved, here or there. */
-static void settle(struct isr_partition *part, struct isr_after *after)
+static void reevaluate(struct isr_partition *part, struct isr_deferred *deferred)
 {
-    bool keep = false;
+    bool needs_check = false;
     for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
-        keep = measure(part, r) || keep;
+        needs_check = update_lag(part, r) || needs_check;
     }
-    advance(part, after);
-    consider(part, after);
-    if (keep || part->next_count > 0) {
-        watch(part);
+    advance_high_watermark(part, deferred);
+    maybe_change_isr(part, deferred);
+    if (needs_check || part->next_count > 0) {
+        schedule_lag_check(part);
     }
 }
 
@@ -232,7 +232,7 @@ static void change_done(struct sti_isr_change *op, int status, const struct sti_
 {
     struct isr_change *change = (struct isr_change *)(void *)op;
     struct isr_partition *part = change->part;
-    struct isr_after after = {.change = NULL};
+    struct isr_deferred deferred = {.change = NULL};
     bool refused = status == STI_E_INVALID_ARGUMENT || status == STI_E_PRECONDITION ||
                    status == STI_E_NOT_LEADER || status == STI_E_UNKNOWN_TOPIC;
     (void)err;
@@ -242,40 +242,40 @@ static void change_done(struct sti_isr_change *op, int status, const struct sti_
         if (refused) {
             part->next_count = 0;
             part->refused = true;
-            advance(part, &after);
+            advance_high_watermark(part, &deferred);
         }
-        watch(part);
+        schedule_lag_check(part);
     }
     pthread_mutex_unlock(&part->mu);
     if (status == STI_OK) {
         sti_metric_add(change->grows ? part->isr->metrics.expands : part->isr->metrics.shrinks, 1);
     }
-    isr_after(part, &after);
+    isr_run_deferred(part, &deferred);
     free(change);
     isr_unref(part);
 }
 
-void isr_after(struct isr_partition *part, struct isr_after *after)
+void isr_run_deferred(struct isr_partition *part, struct isr_deferred *deferred)
 {
-    while (after->serve != NULL) {
-        struct isr_serve *serve = after->serve;
-        after->serve = serve->after_next;
-        isr_serve_go(serve);
+    while (deferred->responder != NULL) {
+        struct isr_responder *responder = deferred->responder;
+        deferred->responder = responder->deferred_next;
+        isr_responder_flush(responder);
     }
-    if (after->fetch != NULL) {
-        isr_fetch_pump(after->fetch);
+    if (deferred->fetcher != NULL) {
+        isr_fetcher_send(deferred->fetcher);
     }
-    if (after->watermark && isr_enter(part)) {
-        part->ops->set_high_watermark(part->ctx, after->generation, after->offset, after->replicas,
-                                      after->synced);
-        isr_leave(part);
+    if (deferred->watermark && isr_ops_begin(part)) {
+        part->ops->set_high_watermark(part->ctx, deferred->generation, deferred->offset,
+                                      deferred->replicas, deferred->synced);
+        isr_ops_end(part);
     }
-    if (after->change != NULL) {
-        struct sti_isr_change *op = &after->change->op;
+    if (deferred->change != NULL) {
+        struct sti_isr_change *op = &deferred->change->op;
         int rc = STI_E_UNAVAILABLE;
-        if (isr_enter(part)) {
+        if (isr_ops_begin(part)) {
             rc = part->ops->change_isr(part->ctx, op);
-            isr_leave(part);
+            isr_ops_end(part);
         }
         if (rc != STI_OK) {
             change_done(op, rc, NULL);
@@ -287,27 +287,27 @@ void isr_after(struct isr_partition *part, struct isr_after *after)
 
 /* @param late  the tick itself was: a node that seems to lag may not have been heard
  * @return how many records the replica lacks that is furthest behind */
-static uint64_t tick_one(struct isr_partition *part, bool late)
+static uint64_t check_lag(struct isr_partition *part, bool late)
 {
-    struct isr_after after = {.change = NULL};
+    struct isr_deferred deferred = {.change = NULL};
     int64_t lag = 0;
     pthread_mutex_lock(&part->mu);
     part->watched = false;
     if (part->leads && !atomic_load(&part->closed)) {
         for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
-            r->ticks = late || r->behind < 0 ? 0 : (uint8_t)MIN(r->ticks + 1, UINT8_MAX);
-            r->close = r->close && r->ticks <= 1 && atomic_load(&r->node->up);
-            int64_t lacks = r->is_replica ? part->written_end - r->written_end : 0;
-            lag = MAX(lag, lacks);
+            r->ticks = late || r->lag_target < 0 ? 0 : (uint8_t)MIN(r->ticks + 1, UINT8_MAX);
+            r->almost_in_sync = r->almost_in_sync && r->ticks <= 1 && atomic_load(&r->node->up);
+            int64_t records = r->is_replica ? part->written_end - r->written_end : 0;
+            lag = MAX(lag, records);
         }
         part->refused = false;
         if (part->next_count > 0 && part->change == NULL) {
-            propose(part, &after);
+            propose_isr(part, &deferred);
         }
-        settle(part, &after);
+        reevaluate(part, &deferred);
     }
     pthread_mutex_unlock(&part->mu);
-    isr_after(part, &after);
+    isr_run_deferred(part, &deferred);
     return (uint64_t)lag;
 }
 
@@ -326,8 +326,8 @@ void isr_tick(struct sti_task *task)
             LIST_OBJECT(list_pop_front(&todo), struct isr_partition, watch);
         (void)atomic_fetch_add(&part->refs, 1);
         pthread_mutex_unlock(&isr->mu);
-        uint64_t lacks = tick_one(part, late);
-        lag = MAX(lag, lacks);
+        uint64_t records = check_lag(part, late);
+        lag = MAX(lag, records);
         isr_unref(part);
         pthread_mutex_lock(&isr->mu);
     }
@@ -338,13 +338,13 @@ void isr_tick(struct sti_task *task)
 
 /* ---- role ----------------------------------------------------------------------------------- */
 
-static void forget(struct isr_replica *r)
+static void reset_replica(struct isr_replica *r)
 {
-    r->matched = r->asks = r->check = r->close = r->lost = false;
+    r->matched = r->wants_records = r->validate = r->almost_in_sync = r->lost = false;
     r->session = 0;
-    r->behind = -1;
+    r->lag_target = -1;
     r->ticks = 0;
-    isr_serve_forget(r);
+    isr_cancel_update(r);
 }
 
 static struct isr_replica *replica_of(const struct isr_partition *part, int32_t node)
@@ -370,14 +370,14 @@ static void replica_add(struct isr_partition *part, int32_t id)
     }
     r->part = part;
     r->node = node;
-    r->serve = &node->serve[ISR_LIVE];
-    r->behind = -1;
+    r->responder = &node->responder[ISR_LIVE];
+    r->lag_target = -1;
     r->next = part->replicas;
     part->replicas = r;
 }
 
-static void take_replicas(struct isr_partition *part, const struct sti_replication_role *role,
-                          bool newer)
+static void update_replicas(struct isr_partition *part, const struct sti_replication_role *role,
+                            bool newer)
 {
     for (uint32_t i = 0; i < role->replica_count; i++) {
         int32_t id = role->replicas[i];
@@ -394,9 +394,9 @@ static void take_replicas(struct isr_partition *part, const struct sti_replicati
         r->is_replica = is_replica;
         r->in_isr = in_isr;
         r->lost = false;
-        r->close = r->close && !in_isr;
+        r->almost_in_sync = r->almost_in_sync && !in_isr;
         if (!is_replica) {
-            forget(r);
+            reset_replica(r);
         }
     }
     part->isr_count = role->isr_count;
@@ -413,7 +413,7 @@ static void count_under_replicated(struct isr_partition *part, bool under)
 }
 
 void isr_lead(struct isr_partition *part, const struct sti_replication_role *role, bool newer,
-              struct isr_after *after)
+              struct isr_deferred *deferred)
 {
     bool start_moved = role->log_start > part->log_start;
     bool changed = newer || role->partition_epoch != part->partition_epoch;
@@ -421,29 +421,29 @@ void isr_lead(struct isr_partition *part, const struct sti_replication_role *rol
     part->partition_epoch = role->partition_epoch;
     if (newer) {
         for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
-            forget(r);
+            reset_replica(r);
         }
         part->high_watermark = role->high_watermark;
         part->takeover_end = part->written_end;
-        part->told = part->refused = false;
+        part->watermark_reported = part->refused = false;
     }
     if (changed) {
-        take_replicas(part, role, newer);
+        update_replicas(part, role, newer);
         count_under_replicated(part, role->isr_count < role->replica_count);
     }
     /* At once: the next leader must not bring deleted records back. */
     for (struct isr_replica *r = part->replicas; r != NULL && start_moved; r = r->next) {
-        if (is_known(r)) {
-            isr_serve_news(r, ISR_RECORDS, after);
+        if (position_counts(r)) {
+            isr_queue_update(r, ISR_RECORDS, deferred);
         }
     }
-    settle(part, after);
+    reevaluate(part, deferred);
 }
 
 void isr_lead_end(struct isr_partition *part)
 {
     for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
-        forget(r);
+        reset_replica(r);
     }
     part->next_count = 0;
     part->change = NULL;
@@ -452,40 +452,40 @@ void isr_lead_end(struct isr_partition *part)
 
 /* ---- ends ----------------------------------------------------------------------------------- */
 
-void isr_lead_progress(struct isr_partition *part, struct isr_after *after)
+void isr_lead_progress(struct isr_partition *part, struct isr_deferred *deferred)
 {
-    bool keep = false;
+    bool needs_check = false;
     for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
-        if (r->asks && r->written_end < part->written_end) {
-            isr_serve_news(r, ISR_RECORDS, after);
+        if (r->wants_records && r->written_end < part->written_end) {
+            isr_queue_update(r, ISR_RECORDS, deferred);
         }
-        keep = measure(part, r) || keep;
+        needs_check = update_lag(part, r) || needs_check;
     }
-    advance(part, after);
-    if (keep) {
-        watch(part);
+    advance_high_watermark(part, deferred);
+    if (needs_check) {
+        schedule_lag_check(part);
     }
 }
 
 /* Its position counts, and has changed. */
-static void followed(struct isr_replica *r, struct isr_after *after)
+static void on_position_changed(struct isr_replica *r, struct isr_deferred *deferred)
 {
     r->lost = r->in_isr && r->written_end < r->part->high_watermark;
-    settle(r->part, after);
+    reevaluate(r->part, deferred);
 }
 
-void isr_lead_matched(struct isr_replica *r, struct isr_after *after)
+void isr_lead_matched(struct isr_replica *r, struct isr_deferred *deferred)
 {
-    r->check = false;
+    r->validate = false;
     r->matched = true;
-    followed(r, after);
+    on_position_changed(r, deferred);
 }
 
-int isr_lead_position(struct isr_partition *part, struct isr_serve *serve, uint64_t session,
-                      const struct isr_position *position, struct isr_after *after)
+int isr_lead_position(struct isr_partition *part, struct isr_responder *responder, uint64_t session,
+                      const struct isr_position *position, struct isr_deferred *deferred)
 {
-    struct isr_replica *r = replica_of(part, serve->node->id);
-    bool check = (position->flags & ISR_CHECK) != 0;
+    struct isr_replica *r = replica_of(part, responder->node->id);
+    bool validate = (position->flags & ISR_VALIDATE) != 0;
     if (atomic_load(&part->closed) || !part->leads) {
         return STI_E_NOT_LEADER;
     }
@@ -493,36 +493,36 @@ int isr_lead_position(struct isr_partition *part, struct isr_serve *serve, uint6
         return position->leader_epoch < part->leader_epoch ? STI_E_STALE_EPOCH
                                                            : STI_E_UNKNOWN_EPOCH;
     }
-    if (r == NULL || !r->is_replica || session != atomic_load(&serve->session) ||
-        (!check && (r->serve != serve || r->session != session))) {
+    if (r == NULL || !r->is_replica || session != atomic_load(&responder->session) ||
+        (!validate && (r->responder != responder || r->session != session))) {
         return STI_E_PRECONDITION;
     }
-    if (check) {
-        isr_serve_forget(r);
-        r->serve = serve;
+    if (validate) {
+        isr_cancel_update(r);
+        r->responder = responder;
         r->matched = false;
-        r->check = true;
+        r->validate = true;
         r->session = session;
-        r->knows = position->partition_epoch;
+        r->reported_epoch = position->partition_epoch;
         r->written_end = r->synced_end = 0;
     }
     r->written_end = MAX(r->written_end, position->written_end);
     r->synced_end = MAX(r->synced_end, position->synced_end);
-    if (position->ask != 0) {
-        r->ask = position->ask;
-        r->asks = true;
+    if (position->request_id != 0) {
+        r->request_id = position->request_id;
+        r->wants_records = true;
         r->last_epoch = position->last_epoch;
     }
-    if (check) {
-        isr_serve_news(r, ISR_FIRST, after);
-        settle(part, after); /* it lags until the logs are found to agree */
+    if (validate) {
+        isr_queue_update(r, ISR_FIRST, deferred);
+        reevaluate(part, deferred); /* it lags until the logs are found to agree */
         return STI_OK;
     }
-    if (r->asks && r->written_end < part->written_end) {
-        isr_serve_news(r, ISR_RECORDS, after);
+    if (r->wants_records && r->written_end < part->written_end) {
+        isr_queue_update(r, ISR_RECORDS, deferred);
     }
     if (r->matched) {
-        followed(r, after);
+        on_position_changed(r, deferred);
     }
     return STI_OK;
 }

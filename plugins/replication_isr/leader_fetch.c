@@ -5,30 +5,30 @@
  * tell stands in two lists of replicas, so that a partition without news costs nothing: `news` has
  * an answer sent, `watermarks` only rides along. One answer at a time is made for a node.
  *
- * Making an answer. answer_next takes a replica from a list, and reads its log if it wants records;
- * answer_row makes its row; and so on until nothing is left or the answer is full. A read may end
+ * Making an answer. response_next_read takes a replica from a list, and reads its log if it wants records;
+ * response_add_read makes its row; and so on until nothing is left or the answer is full. A read may end
  * within the call or later, on any thread: `turn` says who goes on.
  *
  * An answer is begun on the thread that has the news, which may serve connections, or be within an
  * append: waking another one costs more than to read what was just written. It is left to the
- * executor when a read would have to wait for the disk, or after HERE_ROWS partitions.
+ * executor when a read would have to wait for the disk, or after INLINE_ROWS_MAX partitions.
  */
 #include <stdlib.h>
 #include <string.h>
 
 #include "isr.h"
 
-enum { HERE_ROWS = 16 };
+enum { INLINE_ROWS_MAX = 16 };
 
-struct isr_answer {
-    struct isr_serve *serve;
-    bool here; /* not on the executor */
+struct isr_response {
+    struct isr_responder *responder;
+    bool is_inline; /* not on the executor */
     struct sti_peer_incoming *incoming;
     struct isr_replica *replica; /* being read, its partition with a reference */
     struct sti_replica_read read;
-    atomic_int turn;
+    atomic_int handoff;
     int status;
-    uint32_t ask;
+    uint32_t request_id;
     uint64_t session;
     uint32_t slice_count; /* behind the first, which is head and rows */
     uint64_t bytes;       /* of records */
@@ -37,67 +37,68 @@ struct isr_answer {
     struct isr_row rows[ISR_ROWS_MAX];
 };
 
-static void answer_go(struct isr_answer *a);
-static bool answer_read(struct isr_answer *a);
-static void answer_send(struct isr_answer *a);
+static void response_continue(struct isr_response *resp);
+static bool response_on_read(struct isr_response *resp);
+static void response_send(struct isr_response *resp);
 
 /* ---- what there is to tell ------------------------------------------------------------------- */
 
-void isr_serve_news(struct isr_replica *r, enum isr_news what, struct isr_after *after)
+void isr_queue_update(struct isr_replica *r, enum isr_update what, struct isr_deferred *deferred)
 {
-    struct isr_serve *serve = r->serve;
+    struct isr_responder *responder = r->responder;
     if (atomic_load(&r->part->closed)) {
         return;
     }
-    pthread_mutex_lock(&serve->mu);
+    pthread_mutex_lock(&responder->mu);
     if (what == ISR_FIRST) {
         list_remove(&r->link);
-        list_push_front(&serve->news, &r->link);
+        list_push_front(&responder->updates, &r->link);
     } else if (what == ISR_RECORDS && !r->urgent) {
-        isr_move_to(&serve->news, &r->link);
+        isr_move_to(&responder->updates, &r->link);
     } else if (!list_is_linked(&r->link)) {
-        isr_move_to(&serve->watermarks, &r->link);
+        isr_move_to(&responder->watermarks, &r->link);
     }
     r->urgent = r->urgent || what != ISR_WATERMARK;
-    if (r->urgent && serve->waiting != NULL && !serve->answering && !serve->posted) {
-        serve->posted = true;
-        serve->after_next = after->serve;
-        after->serve = serve;
+    if (r->urgent && responder->waiting != NULL && !responder->responding && !responder->posted) {
+        responder->posted = true;
+        responder->deferred_next = deferred->responder;
+        deferred->responder = responder;
     }
-    pthread_mutex_unlock(&serve->mu);
+    pthread_mutex_unlock(&responder->mu);
 }
 
-void isr_serve_forget(struct isr_replica *r)
+void isr_cancel_update(struct isr_replica *r)
 {
-    struct isr_serve *serve = r->serve;
-    pthread_mutex_lock(&serve->mu);
+    struct isr_responder *responder = r->responder;
+    pthread_mutex_lock(&responder->mu);
     list_remove(&r->link);
     r->urgent = false;
-    pthread_mutex_unlock(&serve->mu);
+    pthread_mutex_unlock(&responder->mu);
 }
 
 /* The next replica that there is something to tell, its partition with a reference. */
-static struct isr_replica *take(struct isr_serve *serve)
+static struct isr_replica *pop_update(struct isr_responder *responder)
 {
-    pthread_mutex_lock(&serve->mu);
-    struct list *list = !list_is_empty(&serve->news) ? &serve->news : &serve->watermarks;
+    pthread_mutex_lock(&responder->mu);
+    struct list *list =
+        !list_is_empty(&responder->updates) ? &responder->updates : &responder->watermarks;
     struct isr_replica *r = LIST_OBJECT(list_pop_front(list), struct isr_replica, link);
     if (r != NULL) {
         r->urgent = false;
         (void)atomic_fetch_add(&r->part->refs, 1);
     }
-    pthread_mutex_unlock(&serve->mu);
+    pthread_mutex_unlock(&responder->mu);
     return r;
 }
 
 /* ---- an answer ------------------------------------------------------------------------------- */
 
-static void row_id(struct isr_row *row, const uint8_t topic_id[16], int32_t partition,
-                   int32_t leader_epoch, uint32_t ask, int status)
+static void row_init(struct isr_row *row, const uint8_t topic_id[16], int32_t partition,
+                     int32_t leader_epoch, uint32_t request_id, int status)
 {
     *row = (struct isr_row){.partition = partition,
                             .leader_epoch = leader_epoch,
-                            .ask = ask,
+                            .request_id = request_id,
                             .status = status,
                             .diverging_offset = -1,
                             .diverging_epoch = -1};
@@ -105,82 +106,85 @@ static void row_id(struct isr_row *row, const uint8_t topic_id[16], int32_t part
 }
 
 /* @locks part->mu held */
-static struct isr_row *row_add(struct isr_answer *a, const struct isr_partition *part, uint32_t ask,
-                               int status)
+static struct isr_row *row_add(struct isr_response *resp, const struct isr_partition *part,
+                               uint32_t request_id, int status)
 {
-    struct isr_row *row = &a->rows[a->head.count++];
-    row_id(row, part->topic_id, part->index, part->leader_epoch, ask, status);
+    struct isr_row *row = &resp->rows[resp->head.count++];
+    row_init(row, part->topic_id, part->index, part->leader_epoch, request_id, status);
     row->high_watermark = part->high_watermark;
     row->log_start = part->log_start;
     return row;
 }
 
-static bool is_full(const struct isr_answer *a)
+static bool is_full(const struct isr_response *resp)
 {
-    return a->bytes >= a->serve->node->isr->fetch_bytes || a->slice_count + 1 >= STI_PEER_SLICE_MAX;
+    return resp->bytes >= resp->responder->node->isr->fetch_bytes ||
+           resp->slice_count + 1 >= STI_PEER_SLICE_MAX;
 }
 
 static void read_done(struct sti_replica_read *op, int status, const struct sti_err *err)
 {
-    struct isr_answer *a = op->user;
+    struct isr_response *resp = op->user;
     (void)err;
-    a->status = status;
-    if (atomic_exchange(&a->turn, 1) == 0) {
-        return; /* within the call: answer_go goes on */
+    resp->status = status;
+    if (atomic_exchange(&resp->handoff, 1) == 0) {
+        return; /* within the call: response_continue goes on */
     }
-    if (answer_read(a)) {
-        answer_go(a);
+    if (response_on_read(resp)) {
+        response_continue(resp);
     } else {
-        answer_send(a);
+        response_send(resp);
     }
 }
 
 /* Prepare the read of what a replica asks for. @locks part->mu held */
-static void read_init(struct isr_answer *a, const struct isr_replica *r)
+static void read_init(struct isr_response *resp, const struct isr_replica *r)
 {
-    uint64_t left = a->serve->node->isr->fetch_bytes - a->bytes;
-    uint64_t most = (uint64_t)a->serve->node->isr->conf->fetch_partition_bytes;
-    if (r->check && a->serve == &r->node->serve[ISR_LIVE] &&
+    uint64_t left = resp->responder->node->isr->fetch_bytes - resp->bytes;
+    uint64_t limit = (uint64_t)resp->responder->node->isr->conf->fetch_partition_bytes;
+    if (r->validate && resp->responder == &r->node->responder[ISR_LIVE] &&
         r->written_end < r->part->high_watermark) {
-        most = 1; /* a batch, since it is about to change the lane */
+        limit = 1; /* a batch, since it is about to change the lane */
     }
-    a->ask = r->ask;
-    a->read = (struct sti_replica_read){
-        .struct_size = sizeof a->read,
+    resp->request_id = r->request_id;
+    resp->read = (struct sti_replica_read){
+        .struct_size = sizeof resp->read,
         .leader_epoch = r->part->leader_epoch,
         .last_epoch = r->last_epoch,
         .done = read_done,
-        .user = a,
-        .read = {.struct_size = sizeof a->read.read,
-                 .flags = a->here ? STI_READ_MEMORY | STI_READ_NO_WAIT : STI_READ_MEMORY,
+        .user = resp,
+        .read = {.struct_size = sizeof resp->read.read,
+                 .flags = resp->is_inline ? STI_READ_MEMORY | STI_READ_NO_WAIT : STI_READ_MEMORY,
                  .offset = r->written_end,
-                 .max_bytes = MIN(left, most),
-                 .slices = &a->slices[a->slice_count + 1],
-                 .slice_max = STI_PEER_SLICE_MAX - 1 - a->slice_count}};
+                 .max_bytes = MIN(left, limit),
+                 .slices = &resp->slices[resp->slice_count + 1],
+                 .slice_max = STI_PEER_SLICE_MAX - 1 - resp->slice_count}};
 }
 
 /* Go through those that there is something to tell, up to the next that wants records.
  * @return false: the answer is complete */
-static bool answer_next(struct isr_answer *a)
+static bool response_next_read(struct isr_response *resp)
 {
-    struct isr_serve *serve = a->serve;
-    while (a->head.count < ISR_ROWS_MAX) {
-        struct isr_replica *r = take(serve);
+    struct isr_responder *responder = resp->responder;
+    while (resp->head.count < ISR_ROWS_MAX) {
+        struct isr_replica *r = pop_update(responder);
         if (r == NULL) {
             return false;
         }
         struct isr_partition *part = r->part;
         pthread_mutex_lock(&part->mu);
-        bool current = part->leads && r->serve == a->serve && r->session == a->session;
-        bool wants = current && r->asks && (r->check || r->written_end < part->written_end);
-        bool full = wants && is_full(a);
+        bool current =
+            part->leads && r->responder == resp->responder && r->session == resp->session;
+        bool wants =
+            current && r->wants_records && (r->validate || r->written_end < part->written_end);
+        bool full = wants && is_full(resp);
         if (full) {
-            isr_serve_news(r, ISR_FIRST, NULL);
+            isr_queue_update(r, ISR_FIRST, NULL);
         } else if (wants) {
-            read_init(a, r);
-            a->replica = r;
+            read_init(resp, r);
+            resp->replica = r;
         } else if (current && r->matched) {
-            (void)row_add(a, part, 0, STI_OK);
+            (void)row_add(resp, part, 0, STI_OK);
         }
         pthread_mutex_unlock(&part->mu);
         if (wants && !full) {
@@ -196,16 +200,17 @@ static bool answer_next(struct isr_answer *a)
 
 /* Make the row of a replica that was read for. @locks part->mu held
  * @return false: the answer has no room for its records */
-static bool answer_row(struct isr_answer *a, struct isr_replica *r, struct isr_after *after)
+static bool response_add_read(struct isr_response *resp, struct isr_replica *r,
+                              struct isr_deferred *deferred)
 {
-    const struct sti_storage_read *read = &a->read.read;
-    bool diverges = a->status == STI_OK && a->read.diverging_offset >= 0;
-    uint64_t bytes = a->status == STI_OK && !diverges ? read->bytes : 0;
-    if (a->bytes + bytes > a->serve->node->isr->answer_bytes_max) {
-        if (a->bytes > 0) {
+    const struct sti_storage_read *read = &resp->read.read;
+    bool diverges = resp->status == STI_OK && resp->read.diverging_offset >= 0;
+    uint64_t bytes = resp->status == STI_OK && !diverges ? read->bytes : 0;
+    if (resp->bytes + bytes > resp->responder->node->isr->response_bytes_max) {
+        if (resp->bytes > 0) {
             return false;
         }
-        a->status = STI_E_MESSAGE_TOO_LARGE;
+        resp->status = STI_E_MESSAGE_TOO_LARGE;
         sti_log(r->node->isr->host, STI_LOG_ERROR, "batch_not_replicated",
                 "a record batch is too large for a message between nodes: raise message_bytes_max "
                 "of the peer plugin on all nodes",
@@ -213,188 +218,190 @@ static bool answer_row(struct isr_answer *a, struct isr_replica *r, struct isr_a
                 STI_F_INT("offset", read->offset), STI_F_UINT("bytes", bytes));
         bytes = 0;
     }
-    bool answers = a->status != STI_OK || diverges || bytes > 0;
-    if (a->status == STI_OK && !diverges && r->check) {
-        isr_lead_matched(r, after);
+    bool completes = resp->status != STI_OK || diverges || bytes > 0;
+    if (resp->status == STI_OK && !diverges && r->validate) {
+        isr_lead_matched(r, deferred);
     }
-    r->asks = !answers;
-    struct isr_row *row = row_add(a, r->part, answers ? a->ask : 0, a->status);
+    r->wants_records = !completes;
+    struct isr_row *row = row_add(resp, r->part, completes ? resp->request_id : 0, resp->status);
     if (diverges) {
-        row->diverging_offset = a->read.diverging_offset;
-        row->diverging_epoch = a->read.diverging_epoch;
+        row->diverging_offset = resp->read.diverging_offset;
+        row->diverging_epoch = resp->read.diverging_epoch;
     }
-    row->log_start = MAX(row->log_start, a->read.log_start);
+    row->log_start = MAX(row->log_start, resp->read.log_start);
     row->bytes = (uint32_t)bytes;
-    a->slice_count += bytes > 0 ? read->slice_count : 0;
-    a->bytes += bytes;
+    resp->slice_count += bytes > 0 ? read->slice_count : 0;
+    resp->bytes += bytes;
     return true;
 }
 
 /* A read has ended. @return false: the answer is complete */
-static bool answer_read(struct isr_answer *a)
+static bool response_on_read(struct isr_response *resp)
 {
-    struct isr_replica *r = a->replica;
+    struct isr_replica *r = resp->replica;
     struct isr_partition *part = r->part;
-    struct isr_after after = {.change = NULL};
-    uint32_t slice_count = a->slice_count;
-    bool room = true;
+    struct isr_deferred deferred = {.change = NULL};
+    uint32_t slice_count = resp->slice_count;
+    bool fits = true;
     pthread_mutex_lock(&part->mu);
-    if (part->leads && part->leader_epoch == a->read.leader_epoch && r->serve == a->serve &&
-        r->session == a->session && r->ask == a->ask && r->asks) {
-        room = answer_row(a, r, &after);
-        if (!room) {
-            isr_serve_news(r, ISR_FIRST, NULL);
+    if (part->leads && part->leader_epoch == resp->read.leader_epoch &&
+        r->responder == resp->responder && r->session == resp->session &&
+        r->request_id == resp->request_id && r->wants_records) {
+        fits = response_add_read(resp, r, &deferred);
+        if (!fits) {
+            isr_queue_update(r, ISR_FIRST, NULL);
         }
     }
     pthread_mutex_unlock(&part->mu);
-    isr_after(part, &after);
-    if (a->slice_count == slice_count) { /* they were not taken */
-        for (uint32_t i = 0; i < a->read.read.slice_count; i++) {
-            sti_slice_release(&a->read.read.slices[i]);
+    isr_run_deferred(part, &deferred);
+    if (resp->slice_count == slice_count) { /* they were not taken */
+        for (uint32_t i = 0; i < resp->read.read.slice_count; i++) {
+            sti_slice_release(&resp->read.read.slices[i]);
         }
     }
     isr_unref(part);
-    return room;
+    return fits;
 }
 
-static void answer_send(struct isr_answer *a)
+static void response_send(struct isr_response *resp)
 {
-    struct isr_serve *serve = a->serve;
-    struct isr *isr = serve->node->isr;
-    a->slices[0] =
-        sti_slice_borrow(&a->head, sizeof a->head + a->head.count * sizeof(struct isr_row));
-    isr->peer->respond(a->incoming, STI_OK, NULL, a->slices, a->slice_count + 1);
-    for (uint32_t i = 1; i <= a->slice_count; i++) {
-        sti_slice_release(&a->slices[i]);
+    struct isr_responder *responder = resp->responder;
+    struct isr *isr = responder->node->isr;
+    resp->slices[0] = sti_slice_borrow(&resp->head, sizeof resp->head +
+                                                        resp->head.count * sizeof(struct isr_row));
+    isr->peer->respond(resp->incoming, STI_OK, NULL, resp->slices, resp->slice_count + 1);
+    for (uint32_t i = 1; i <= resp->slice_count; i++) {
+        sti_slice_release(&resp->slices[i]);
     }
-    sti_metric_add(isr->metrics.served_bytes, a->bytes);
-    pthread_mutex_lock(&serve->mu);
-    serve->answering = false;
-    if (serve->waiting != NULL && !serve->posted && !list_is_empty(&serve->news)) {
-        serve->posted = true;
-        isr_post(isr, &serve->task);
+    sti_metric_add(isr->metrics.served_bytes, resp->bytes);
+    pthread_mutex_lock(&responder->mu);
+    responder->responding = false;
+    if (responder->waiting != NULL && !responder->posted && !list_is_empty(&responder->updates)) {
+        responder->posted = true;
+        isr_post(isr, &responder->task);
     }
-    pthread_mutex_unlock(&serve->mu);
+    pthread_mutex_unlock(&responder->mu);
     isr_task_ended(isr);
 }
 
 /* Go on with the replica that was taken last, on the executor. */
-static void answer_leave(struct isr_answer *a)
+static void response_offload(struct isr_response *resp)
 {
-    struct isr_serve *serve = a->serve;
-    struct isr_replica *r = a->replica;
+    struct isr_responder *responder = resp->responder;
+    struct isr_replica *r = resp->replica;
     struct isr_partition *part = r->part;
     pthread_mutex_lock(&part->mu);
-    if (r->serve == serve && r->asks) {
-        isr_serve_news(r, ISR_FIRST, NULL);
+    if (r->responder == responder && r->wants_records) {
+        isr_queue_update(r, ISR_FIRST, NULL);
     }
     pthread_mutex_unlock(&part->mu);
     isr_unref(part);
-    pthread_mutex_lock(&serve->mu);
-    serve->interrupted = true;
-    if (!serve->posted) {
-        serve->posted = true;
-        isr_post(serve->node->isr, &serve->task);
+    pthread_mutex_lock(&responder->mu);
+    responder->offloaded = true;
+    if (!responder->posted) {
+        responder->posted = true;
+        isr_post(responder->node->isr, &responder->task);
     }
-    pthread_mutex_unlock(&serve->mu);
+    pthread_mutex_unlock(&responder->mu);
 }
 
-static void answer_go(struct isr_answer *a)
+static void response_continue(struct isr_response *resp)
 {
-    while (answer_next(a)) {
-        struct isr_partition *part = a->replica->part;
+    while (response_next_read(resp)) {
+        struct isr_partition *part = resp->replica->part;
         int rc = STI_E_UNAVAILABLE;
-        atomic_store(&a->turn, 0);
-        if (a->here && a->head.count >= HERE_ROWS) {
+        atomic_store(&resp->handoff, 0);
+        if (resp->is_inline && resp->head.count >= INLINE_ROWS_MAX) {
             rc = STI_E_WOULD_BLOCK;
-        } else if (isr_enter(part)) {
-            rc = part->ops->read(part->ctx, &a->read);
-            isr_leave(part);
+        } else if (isr_ops_begin(part)) {
+            rc = part->ops->read(part->ctx, &resp->read);
+            isr_ops_end(part);
         }
-        if (rc == STI_E_WOULD_BLOCK && a->here) {
-            answer_leave(a);
+        if (rc == STI_E_WOULD_BLOCK && resp->is_inline) {
+            response_offload(resp);
             return;
         }
         if (rc != STI_OK) {
-            a->status = rc;
-        } else if (atomic_exchange(&a->turn, 1) == 0) {
+            resp->status = rc;
+        } else if (atomic_exchange(&resp->handoff, 1) == 0) {
             return; /* read_done goes on */
         }
-        if (!answer_read(a)) {
+        if (!response_on_read(resp)) {
             break;
         }
     }
-    answer_send(a);
+    response_send(resp);
 }
 
 /* Answer the fetch that waits, if there is something to tell.
  * @param due  also if there is not @param here  not on the executor */
-static void answer_begin(struct isr_serve *serve, bool due, bool here)
+static void response_begin(struct isr_responder *responder, bool due, bool is_inline)
 {
-    struct isr_answer *a = serve->answer; /* the thread that sets `answering` owns it */
-    pthread_mutex_lock(&serve->mu);
-    bool begins =
-        serve->waiting != NULL && !serve->answering && (due || !list_is_empty(&serve->news));
+    struct isr_response *resp = responder->response; /* the thread that sets `answering` owns it */
+    pthread_mutex_lock(&responder->mu);
+    bool begins = responder->waiting != NULL && !responder->responding &&
+                  (due || !list_is_empty(&responder->updates));
     if (begins) {
-        a->incoming = serve->waiting;
-        a->session = atomic_load(&serve->session);
-        a->head = (struct isr_head){.version = ISR_WIRE_VERSION, .session = serve->number};
-        a->slice_count = 0;
-        a->bytes = 0;
-        a->here = here;
-        serve->waiting = NULL;
-        serve->answering = true;
-        (void)atomic_fetch_add(&serve->node->isr->tasks, 1);
+        resp->incoming = responder->waiting;
+        resp->session = atomic_load(&responder->session);
+        resp->head = (struct isr_head){.version = ISR_WIRE_VERSION, .session = responder->number};
+        resp->slice_count = 0;
+        resp->bytes = 0;
+        resp->is_inline = is_inline;
+        responder->waiting = NULL;
+        responder->responding = true;
+        (void)atomic_fetch_add(&responder->node->isr->tasks, 1);
     }
-    pthread_mutex_unlock(&serve->mu);
+    pthread_mutex_unlock(&responder->mu);
     if (begins) {
-        answer_go(a);
+        response_continue(resp);
     }
 }
 
-static void serve_run(struct sti_task *task)
+static void responder_run(struct sti_task *task)
 {
-    struct isr_serve *serve = STI_CONTAINER_OF(task, struct isr_serve, task);
-    pthread_mutex_lock(&serve->mu);
-    bool interrupted = serve->interrupted;
-    serve->posted = serve->interrupted = false;
-    pthread_mutex_unlock(&serve->mu);
-    if (interrupted) {
-        serve->answer->here = false;
-        answer_go(serve->answer);
+    struct isr_responder *responder = STI_CONTAINER_OF(task, struct isr_responder, task);
+    pthread_mutex_lock(&responder->mu);
+    bool offloaded = responder->offloaded;
+    responder->posted = responder->offloaded = false;
+    pthread_mutex_unlock(&responder->mu);
+    if (offloaded) {
+        responder->response->is_inline = false;
+        response_continue(responder->response);
     } else {
-        answer_begin(serve, false, false);
+        response_begin(responder, false, false);
     }
-    isr_task_ended(serve->node->isr);
+    isr_task_ended(responder->node->isr);
 }
 
-void isr_serve_go(struct isr_serve *serve)
+void isr_responder_flush(struct isr_responder *responder)
 {
-    pthread_mutex_lock(&serve->mu);
-    bool interrupted = serve->interrupted; /* meanwhile: an answer waits for this */
-    serve->posted = interrupted;
-    if (interrupted) {
-        isr_post(serve->node->isr, &serve->task);
+    pthread_mutex_lock(&responder->mu);
+    bool offloaded = responder->offloaded; /* meanwhile: an answer waits for this */
+    responder->posted = offloaded;
+    if (offloaded) {
+        isr_post(responder->node->isr, &responder->task);
     }
-    pthread_mutex_unlock(&serve->mu);
-    if (!interrupted) {
-        answer_begin(serve, false, true);
+    pthread_mutex_unlock(&responder->mu);
+    if (!offloaded) {
+        response_begin(responder, false, true);
     }
 }
 
 static void timer_run(struct sti_task *task)
 {
-    struct isr_serve *serve = STI_CONTAINER_OF(task, struct isr_serve, timer.task);
-    struct isr *isr = serve->node->isr;
-    pthread_mutex_lock(&serve->mu);
-    bool due = serve->waiting != NULL && serve->answer_us <= sti_now_us(isr->host);
-    serve->armed = serve->waiting != NULL && !due;
-    if (serve->armed) { /* the fetch that it was armed for has been answered, and others since */
-        isr_arm(isr, &serve->timer, serve->answer_us);
+    struct isr_responder *responder = STI_CONTAINER_OF(task, struct isr_responder, timer.task);
+    struct isr *isr = responder->node->isr;
+    pthread_mutex_lock(&responder->mu);
+    bool due = responder->waiting != NULL && responder->deadline_us <= sti_now_us(isr->host);
+    responder->armed = responder->waiting != NULL && !due;
+    if (responder
+            ->armed) { /* the fetch that it was armed for has been answered, and others since */
+        isr_arm(isr, &responder->timer, responder->deadline_us);
     }
-    pthread_mutex_unlock(&serve->mu);
+    pthread_mutex_unlock(&responder->mu);
     if (due) {
-        answer_begin(serve, true, false);
+        response_begin(responder, true, false);
     }
     isr_task_ended(isr);
 }
@@ -408,71 +415,72 @@ static void refuse(struct isr *isr, struct sti_peer_incoming *incoming, int stat
 
 /* Find the session that a request belongs to, or begin it. What an older one has left waiting is
  * returned. @return STI_OK, or why the request is refused */
-static int session_find(struct isr_serve *serve, const struct isr_head *head, uint64_t *session,
-                        struct sti_peer_incoming **left)
+static int session_find(struct isr_responder *responder, const struct isr_head *head,
+                        uint64_t *session, struct sti_peer_incoming **left)
 {
     int rc = STI_OK;
     *left = NULL;
-    if (head->incarnation != atomic_load(&serve->node->incarnation)) {
+    if (head->incarnation != atomic_load(&responder->node->incarnation)) {
         return STI_E_UNAVAILABLE; /* an old one, or this node has yet to learn of the new one */
     }
-    pthread_mutex_lock(&serve->mu);
-    bool same = head->incarnation == serve->incarnation;
-    if (same && head->session < serve->number) {
+    pthread_mutex_lock(&responder->mu);
+    bool same = head->incarnation == responder->incarnation;
+    if (same && head->session < responder->number) {
         rc = STI_E_CANCELLED;
-    } else if (!same || head->session > serve->number) {
-        *left = serve->waiting;
-        serve->waiting = NULL;
-        serve->number = head->session;
-        serve->incarnation = head->incarnation;
-        (void)atomic_fetch_add(&serve->session, 1);
+    } else if (!same || head->session > responder->number) {
+        *left = responder->waiting;
+        responder->waiting = NULL;
+        responder->number = head->session;
+        responder->incarnation = head->incarnation;
+        (void)atomic_fetch_add(&responder->session, 1);
     }
-    *session = atomic_load(&serve->session);
-    pthread_mutex_unlock(&serve->mu);
+    *session = atomic_load(&responder->session);
+    pthread_mutex_unlock(&responder->mu);
     return rc;
 }
 
 /* Take one position. @return STI_OK, or why it is refused */
-static int position_take(struct isr_serve *serve, uint64_t session,
-                         const struct isr_position *position)
+static int process_position(struct isr_responder *responder, uint64_t session,
+                            const struct isr_position *position)
 {
     struct isr_partition *part =
-        isr_find(serve->node->isr, position->topic_id, position->partition);
-    struct isr_after after = {.change = NULL};
+        isr_find(responder->node->isr, position->topic_id, position->partition);
+    struct isr_deferred deferred = {.change = NULL};
     if (part == NULL) {
         return STI_E_NOT_LEADER;
     }
     pthread_mutex_lock(&part->mu);
-    int rc = isr_lead_position(part, serve, session, position, &after);
+    int rc = isr_lead_position(part, responder, session, position, &deferred);
     pthread_mutex_unlock(&part->mu);
-    isr_after(part, &after);
+    isr_run_deferred(part, &deferred);
     isr_unref(part);
     return rc;
 }
 
 /* Have a fetch wait. */
-static void fetch_park(struct isr_serve *serve, uint64_t session,
+static void fetch_park(struct isr_responder *responder, uint64_t session,
                        struct sti_peer_incoming *incoming)
 {
-    struct isr *isr = serve->node->isr;
-    bool news = false;
-    pthread_mutex_lock(&serve->mu);
-    bool current = session == atomic_load(&serve->session) && serve->waiting == NULL &&
+    struct isr *isr = responder->node->isr;
+    bool updates = false;
+    pthread_mutex_lock(&responder->mu);
+    bool current = session == atomic_load(&responder->session) && responder->waiting == NULL &&
                    !atomic_load(&isr->stopping);
     if (current) {
-        serve->waiting = incoming;
-        serve->answer_us = sti_now_us(isr->host) + (uint64_t)isr->conf->fetch_wait_ms * 1000u;
-        if (!serve->armed) {
-            serve->armed = true;
-            isr_arm(isr, &serve->timer, serve->answer_us);
+        responder->waiting = incoming;
+        responder->deadline_us = sti_now_us(isr->host) + (uint64_t)isr->conf->fetch_wait_ms * 1000u;
+        if (!responder->armed) {
+            responder->armed = true;
+            isr_arm(isr, &responder->timer, responder->deadline_us);
         }
-        news = !list_is_empty(&serve->news) && !serve->posted && !serve->answering;
+        updates =
+            !list_is_empty(&responder->updates) && !responder->posted && !responder->responding;
     }
-    pthread_mutex_unlock(&serve->mu);
+    pthread_mutex_unlock(&responder->mu);
     if (!current) {
         refuse(isr, incoming, STI_E_CANCELLED);
-    } else if (news) {
-        answer_begin(serve, false, true);
+    } else if (updates) {
+        response_begin(responder, false, true);
     }
 }
 
@@ -482,18 +490,18 @@ struct refusals {
     struct isr_row rows[];
 };
 
-void isr_serve_handle(void *ctx, struct sti_peer_incoming *incoming)
+void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming)
 {
     struct isr *isr = ctx;
     struct isr_node *node = isr_node(isr, incoming->from_node);
     struct refusals *refused = NULL;
     struct sti_peer_incoming *left;
-    struct isr_serve *serve;
+    struct isr_responder *responder;
     struct isr_position position;
     struct isr_head head;
     uint64_t session = 0;
-    if (strcmp(incoming->method, ISR_PART) == 0) {
-        isr_part_handle(isr, incoming);
+    if (strcmp(incoming->method, ISR_RANGE) == 0) {
+        isr_range_handle(isr, incoming);
         return;
     }
     int rc = node == NULL ? STI_E_NO_MEMORY : STI_OK;
@@ -503,8 +511,8 @@ void isr_serve_handle(void *ctx, struct sti_peer_incoming *incoming)
         cursor.left != head.count * sizeof position) {
         rc = STI_E_INVALID_ARGUMENT;
     }
-    if (rc != STI_OK ||
-        (rc = session_find(serve = &node->serve[head.lane], &head, &session, &left)) != STI_OK) {
+    if (rc != STI_OK || (rc = session_find(responder = &node->responder[head.lane], &head, &session,
+                                           &left)) != STI_OK) {
         refuse(isr, incoming, rc);
         return;
     }
@@ -513,7 +521,7 @@ void isr_serve_handle(void *ctx, struct sti_peer_incoming *incoming)
     }
     for (uint32_t i = 0; i < head.count && rc == STI_OK; i++) {
         (void)cursor_copy(&cursor, &position, sizeof position);
-        int status = position_take(serve, session, &position);
+        int status = process_position(responder, session, &position);
         if (status != STI_OK && refused == NULL) {
             refused = malloc(sizeof *refused + (head.count - i) * sizeof(struct isr_row));
             rc = refused == NULL ? STI_E_NO_MEMORY : STI_OK;
@@ -523,58 +531,58 @@ void isr_serve_handle(void *ctx, struct sti_peer_incoming *incoming)
             }
         }
         if (status != STI_OK && refused != NULL) {
-            row_id(&refused->rows[refused->head.count++], position.topic_id, position.partition,
-                   position.leader_epoch, position.ask, status);
+            row_init(&refused->rows[refused->head.count++], position.topic_id, position.partition,
+                     position.leader_epoch, position.request_id, status);
         }
     }
     if (rc == STI_OK && refused == NULL && strcmp(incoming->method, ISR_FETCH) == 0) {
-        fetch_park(serve, session, incoming);
+        fetch_park(responder, session, incoming);
         return;
     }
     struct isr_head none = {.version = ISR_WIRE_VERSION, .session = head.session};
-    struct sti_slice answer = sti_slice_borrow(&none, sizeof none);
+    struct sti_slice response = sti_slice_borrow(&none, sizeof none);
     if (refused != NULL) {
-        answer = sti_slice_borrow(refused,
-                                  sizeof *refused + refused->head.count * sizeof(struct isr_row));
+        response = sti_slice_borrow(refused,
+                                    sizeof *refused + refused->head.count * sizeof(struct isr_row));
     }
-    isr->peer->respond(incoming, rc, NULL, &answer, rc == STI_OK ? 1 : 0);
+    isr->peer->respond(incoming, rc, NULL, &response, rc == STI_OK ? 1 : 0);
     free(refused);
 }
 
 /* ---- life ------------------------------------------------------------------------------------ */
 
-bool isr_serve_init(struct isr_serve *serve, struct isr_node *node)
+bool isr_responder_init(struct isr_responder *responder, struct isr_node *node)
 {
-    serve->answer = malloc(sizeof *serve->answer);
-    if (serve->answer == NULL) {
+    responder->response = malloc(sizeof *responder->response);
+    if (responder->response == NULL) {
         return false;
     }
-    serve->answer->serve = serve;
-    serve->node = node;
-    pthread_mutex_init(&serve->mu, NULL);
-    serve->task.run = serve_run;
-    serve->timer.task.run = timer_run;
+    responder->response->responder = responder;
+    responder->node = node;
+    pthread_mutex_init(&responder->mu, NULL);
+    responder->task.run = responder_run;
+    responder->timer.task.run = timer_run;
     return true;
 }
 
-void isr_serve_fini(struct isr_serve *serve)
+void isr_responder_fini(struct isr_responder *responder)
 {
-    if (serve->answer != NULL) {
-        free(serve->answer);
-        pthread_mutex_destroy(&serve->mu);
+    if (responder->response != NULL) {
+        free(responder->response);
+        pthread_mutex_destroy(&responder->mu);
     }
 }
 
-void isr_serve_stop(struct isr_serve *serve)
+void isr_responder_stop(struct isr_responder *responder)
 {
-    struct isr *isr = serve->node->isr;
-    pthread_mutex_lock(&serve->mu);
-    struct sti_peer_incoming *waiting = serve->waiting;
-    serve->waiting = NULL;
-    if (serve->armed) {
-        serve->armed = !isr_cancel(isr, &serve->timer);
+    struct isr *isr = responder->node->isr;
+    pthread_mutex_lock(&responder->mu);
+    struct sti_peer_incoming *waiting = responder->waiting;
+    responder->waiting = NULL;
+    if (responder->armed) {
+        responder->armed = !isr_cancel(isr, &responder->timer);
     }
-    pthread_mutex_unlock(&serve->mu);
+    pthread_mutex_unlock(&responder->mu);
     if (waiting != NULL) {
         refuse(isr, waiting, STI_E_UNAVAILABLE);
     }

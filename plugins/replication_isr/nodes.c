@@ -15,8 +15,8 @@ static void node_free(struct isr_node *node)
         return;
     }
     for (int i = 0; i < ISR_LANES; i++) {
-        isr_serve_fini(&node->serve[i]);
-        isr_fetch_fini(&node->fetch[i]);
+        isr_responder_fini(&node->responder[i]);
+        isr_fetcher_fini(&node->fetcher[i]);
     }
     free(node->address);
     free(node);
@@ -27,8 +27,8 @@ static struct isr_node *node_new(struct isr *isr, int32_t id)
     struct isr_node *node = calloc(1, sizeof *node);
     bool ok = node != NULL;
     for (int i = 0; i < ISR_LANES && ok; i++) {
-        isr_fetch_init(&node->fetch[i], node);
-        ok = isr_serve_init(&node->serve[i], node);
+        isr_fetcher_init(&node->fetcher[i], node);
+        ok = isr_responder_init(&node->responder[i], node);
     }
     if (!ok) {
         node_free(node);
@@ -48,18 +48,18 @@ struct isr_node *isr_node(struct isr *isr, int32_t id)
     if (node != NULL) {
         return node;
     }
-    struct isr_node *made = node_new(isr, id);
+    struct isr_node *created = node_new(isr, id);
     pthread_mutex_lock(&isr->mu);
     for (node = atomic_load(&isr->nodes); node != NULL && node->id != id; node = node->next) {
     }
-    if (node == NULL && made != NULL) {
-        made->next = atomic_load(&isr->nodes);
-        atomic_store(&isr->nodes, made);
-        node = made;
-        made = NULL;
+    if (node == NULL && created != NULL) {
+        created->next = atomic_load(&isr->nodes);
+        atomic_store(&isr->nodes, created);
+        node = created;
+        created = NULL;
     }
     pthread_mutex_unlock(&isr->mu);
-    node_free(made);
+    node_free(created);
     return node;
 }
 
@@ -101,67 +101,67 @@ void isr_nodes(void *self, const struct sti_replication_node *const *nodes, uint
 /* ---- connections ----------------------------------------------------------------------------- */
 
 /* End the connection of a node. @return false: it is being used, and tells when it is not */
-static bool hang_up(struct isr_fetch *fetch)
+static bool hang_up(struct isr_fetcher *fetcher)
 {
-    pthread_mutex_lock(&fetch->mu);
-    bool used = fetch->pumping || fetch->calling > 0;
-    struct sti_peer_connection *connection = used ? NULL : fetch->connection;
-    fetch->closing = true;
-    fetch->connected = fetch->ready = false;
-    pthread_mutex_unlock(&fetch->mu);
+    pthread_mutex_lock(&fetcher->mu);
+    bool used = fetcher->sending || fetcher->range_calls > 0;
+    struct sti_peer_connection *connection = used ? NULL : fetcher->connection;
+    fetcher->closing = true;
+    fetcher->connected = fetcher->ready = false;
+    pthread_mutex_unlock(&fetcher->mu);
     if (used) {
         return false;
     }
     if (connection != NULL) {
-        fetch->node->isr->peer->hang_up(connection);
+        fetcher->node->isr->peer->hang_up(connection);
     }
-    pthread_mutex_lock(&fetch->mu);
-    fetch->connection = NULL;
-    fetch->closing = false;
-    pthread_mutex_unlock(&fetch->mu);
-    free(fetch->dialed);
-    fetch->dialed = NULL;
+    pthread_mutex_lock(&fetcher->mu);
+    fetcher->connection = NULL;
+    fetcher->closing = false;
+    pthread_mutex_unlock(&fetcher->mu);
+    free(fetcher->dialed);
+    fetcher->dialed = NULL;
     return true;
 }
 
-static void dial(struct isr_fetch *fetch, char *address)
+static void dial(struct isr_fetcher *fetcher, char *address)
 {
-    struct isr *isr = fetch->node->isr;
+    struct isr *isr = fetcher->node->isr;
     struct sti_peer_connection *connection = NULL;
     struct sti_err err;
     const struct sti_peer_dial args = {.struct_size = sizeof args,
-                                       .node_id = fetch->node->id,
+                                       .node_id = fetcher->node->id,
                                        .address = address,
-                                       .state = isr_fetch_state,
-                                       .ctx = fetch};
+                                       .state = isr_fetcher_on_state,
+                                       .ctx = fetcher};
     if (isr->peer->dial(isr->peer_self, &args, &connection, &err) != STI_OK) {
         sti_log(isr->host, STI_LOG_ERROR, "leader_not_dialed", err.msg,
-                STI_F_INT("node", fetch->node->id), STI_F_STR("address", address));
+                STI_F_INT("node", fetcher->node->id), STI_F_STR("address", address));
         free(address);
         return;
     }
-    pthread_mutex_lock(&fetch->mu);
-    fetch->connection = connection;
-    pthread_mutex_unlock(&fetch->mu);
-    fetch->dialed = address;
+    pthread_mutex_lock(&fetcher->mu);
+    fetcher->connection = connection;
+    pthread_mutex_unlock(&fetcher->mu);
+    fetcher->dialed = address;
 }
 
-static void connect_one(struct isr_fetch *fetch)
+static void connect_one(struct isr_fetcher *fetcher)
 {
-    struct isr *isr = fetch->node->isr;
-    pthread_mutex_lock(&fetch->mu);
-    bool wanted = fetch->wanted && !atomic_load(&isr->stopping);
-    pthread_mutex_unlock(&fetch->mu);
+    struct isr *isr = fetcher->node->isr;
+    pthread_mutex_lock(&fetcher->mu);
+    bool needed = fetcher->needed && !atomic_load(&isr->stopping);
+    pthread_mutex_unlock(&fetcher->mu);
     pthread_mutex_lock(&isr->mu);
-    const char *there = fetch->node->address;
-    char *address = wanted && there != NULL ? strdup(there) : NULL;
+    const char *current = fetcher->node->address;
+    char *address = needed && current != NULL ? strdup(current) : NULL;
     pthread_mutex_unlock(&isr->mu);
-    bool same = fetch->dialed != NULL && address != NULL && strcmp(fetch->dialed, address) == 0;
-    if (fetch->dialed != NULL && !same && !hang_up(fetch)) {
+    bool same = fetcher->dialed != NULL && address != NULL && strcmp(fetcher->dialed, address) == 0;
+    if (fetcher->dialed != NULL && !same && !hang_up(fetcher)) {
         same = true; /* not yet */
     }
     if (address != NULL && !same) {
-        dial(fetch, address);
+        dial(fetcher, address);
     } else {
         free(address);
     }
@@ -173,8 +173,8 @@ static void connect_run(struct sti_task *task)
     bool again = true;
     while (again) {
         for (struct isr_node *node = atomic_load(&isr->nodes); node != NULL; node = node->next) {
-            connect_one(&node->fetch[ISR_LIVE]);
-            connect_one(&node->fetch[ISR_CATCH_UP]);
+            connect_one(&node->fetcher[ISR_LIVE]);
+            connect_one(&node->fetcher[ISR_CATCH_UP]);
         }
         pthread_mutex_lock(&isr->mu);
         again = isr->connect_again;

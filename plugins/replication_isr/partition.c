@@ -13,7 +13,7 @@
 
 enum { TABLE_MIN = 64 };
 
-static struct isr_partition *of(struct sti_replication_partition *opaque)
+static struct isr_partition *partition_of(struct sti_replication_partition *opaque)
 {
     return (struct isr_partition *)(void *)opaque;
 }
@@ -67,15 +67,15 @@ static bool table_add(struct isr_partition *part)
     if (isr->table_count >= isr->table_size) {
         table_grow(isr);
     }
-    bool room = isr->table_size > 0;
-    if (room) {
+    bool added = isr->table_size > 0;
+    if (added) {
         struct isr_partition **at = table_at(isr, part->topic_id, part->index);
         part->chain = *at;
         *at = part;
         isr->table_count++;
     }
     pthread_mutex_unlock(&isr->mu);
-    return room;
+    return added;
 }
 
 struct isr_partition *isr_find(struct isr *isr, const uint8_t topic_id[16], int32_t index)
@@ -105,17 +105,17 @@ void isr_unref(struct isr_partition *part)
 
 /* ---- operations ----------------------------------------------------------------------------- */
 
-bool isr_enter(struct isr_partition *part)
+bool isr_ops_begin(struct isr_partition *part)
 {
     (void)atomic_fetch_add(&part->calls, 1);
     if (!atomic_load(&part->closed)) {
         return true;
     }
-    isr_leave(part);
+    isr_ops_end(part);
     return false;
 }
 
-void isr_leave(struct isr_partition *part)
+void isr_ops_end(struct isr_partition *part)
 {
     struct isr *isr = part->isr;
     if (atomic_fetch_sub(&part->calls, 1) == 1 && atomic_load(&part->closed)) {
@@ -170,8 +170,8 @@ bool isr_contains(const int32_t *nodes, uint32_t count, int32_t node)
 /* Take over the ends of the log. What was told of this generation before may be newer, but not on a
  * follower: its position is a pair of end and epoch, and only the role and an append tell both.
  * @locks part->mu held */
-static void take_ends(struct isr_partition *part, const struct sti_replication_role *role,
-                      bool leads)
+static void update_ends(struct isr_partition *part, const struct sti_replication_role *role,
+                        bool leads)
 {
     bool same = role->generation == part->generation;
     bool early = role->generation == part->early_generation;
@@ -189,8 +189,8 @@ static void take_ends(struct isr_partition *part, const struct sti_replication_r
 
 void isr_role(struct sti_replication_partition *opaque, const struct sti_replication_role *role)
 {
-    struct isr_partition *part = of(opaque);
-    struct isr_after after = {.change = NULL};
+    struct isr_partition *part = partition_of(opaque);
+    struct isr_deferred deferred = {.change = NULL};
     bool leads = role->leader == role->node;
     bool follows = !leads && role->leader >= 0 &&
                    isr_contains(role->replicas, role->replica_count, role->node);
@@ -198,8 +198,8 @@ void isr_role(struct sti_replication_partition *opaque, const struct sti_replica
     pthread_mutex_lock(&part->mu);
     bool newer = role->leader_epoch != part->leader_epoch;
     bool moved = role->generation != part->generation ||
-                 leader != (part->from == NULL ? NULL : part->from->node);
-    take_ends(part, role, leads);
+                 leader != (part->fetcher == NULL ? NULL : part->fetcher->node);
+    update_ends(part, role, leads);
     if (part->leads && !leads) {
         isr_lead_end(part);
     }
@@ -209,27 +209,27 @@ void isr_role(struct sti_replication_partition *opaque, const struct sti_replica
     part->leader_epoch = role->leader_epoch;
     if (leads) {
         isr_follow(part, NULL, newer);
-        isr_lead(part, role, newer, &after);
+        isr_lead(part, role, newer, &deferred);
     } else {
         /* Outside the ISR it counts only what is stated after that is known: see may_join. */
         bool out = role->partition_epoch != part->partition_epoch &&
                    !isr_contains(role->isr, role->isr_count, role->node);
         part->partition_epoch = role->partition_epoch;
         if (moved) {
-            isr_follow(part, leader == NULL ? NULL : &leader->fetch[ISR_LIVE], newer);
+            isr_follow(part, leader == NULL ? NULL : &leader->fetcher[ISR_LIVE], newer);
         } else if (out) {
-            isr_follow(part, part->from, false);
+            isr_follow(part, part->fetcher, false);
         }
     }
     pthread_mutex_unlock(&part->mu);
-    isr_after(part, &after);
+    isr_run_deferred(part, &deferred);
 }
 
 void isr_progress(struct sti_replication_partition *opaque, uint32_t generation,
                   int64_t written_end, int64_t synced_end)
 {
-    struct isr_partition *part = of(opaque);
-    struct isr_after after = {.change = NULL};
+    struct isr_partition *part = partition_of(opaque);
+    struct isr_deferred deferred = {.change = NULL};
     pthread_mutex_lock(&part->mu);
     if (generation != part->generation) {
         if ((int32_t)(generation - part->generation) > 0) {
@@ -241,20 +241,20 @@ void isr_progress(struct sti_replication_partition *opaque, uint32_t generation,
     } else if (part->leads) {
         part->written_end = MAX(part->written_end, written_end);
         part->synced_end = MAX(part->synced_end, synced_end);
-        isr_lead_progress(part, &after);
+        isr_lead_progress(part, &deferred);
     } else if (synced_end > part->synced_end) {
         part->synced_end = synced_end;
         if (part->durable) {
-            isr_fetch_changed(part, &after);
+            isr_position_changed(part, &deferred);
         }
     }
     pthread_mutex_unlock(&part->mu);
-    isr_after(part, &after);
+    isr_run_deferred(part, &deferred);
 }
 
 void isr_close(struct sti_replication_partition *opaque)
 {
-    struct isr_partition *part = of(opaque);
+    struct isr_partition *part = partition_of(opaque);
     struct isr *isr = part->isr;
     pthread_mutex_lock(&part->mu);
     atomic_store(&part->closed, true);

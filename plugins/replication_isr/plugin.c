@@ -110,8 +110,10 @@ static int start(void *self, struct sti_err *err)
     struct isr *isr = self;
     struct sti_binding peer;
     struct sti_peer_info info = {.struct_size = sizeof info};
-    const struct sti_peer_service service = {
-        .struct_size = sizeof service, .name = ISR_SERVICE, .handle = isr_serve_handle, .ctx = isr};
+    const struct sti_peer_service service = {.struct_size = sizeof service,
+                                             .name = ISR_SERVICE,
+                                             .handle = isr_handle_request,
+                                             .ctx = isr};
     int rc = isr->host->bind(isr->host->ctx, STI_PEER_ID, NULL, STI_PEER_MAJOR, STI_PEER_MINOR,
                              &peer, err);
     if (rc != STI_OK) {
@@ -123,10 +125,10 @@ static int start(void *self, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
-    uint64_t room =
+    uint64_t bytes_max =
         info.message_bytes_max > ISR_HEADROOM ? info.message_bytes_max - ISR_HEADROOM : 1;
-    isr->answer_bytes_max = room;
-    isr->fetch_bytes = MIN((uint64_t)isr->conf->fetch_bytes, room);
+    isr->response_bytes_max = bytes_max;
+    isr->fetch_bytes = MIN((uint64_t)isr->conf->fetch_bytes, bytes_max);
     return isr->peer->serve(peer.self, &service, err);
 }
 
@@ -142,8 +144,8 @@ static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
     (void)isr->peer->withdraw(isr->peer_self, ISR_SERVICE, NULL);
     for (struct isr_node *node = atomic_load(&isr->nodes); node != NULL; node = node->next) {
         for (int i = 0; i < ISR_LANES; i++) {
-            isr_serve_stop(&node->serve[i]);
-            isr_fetch_stop(&node->fetch[i]);
+            isr_responder_stop(&node->responder[i]);
+            isr_fetcher_stop(&node->fetcher[i]);
         }
     }
     pthread_mutex_lock(&isr->mu);
@@ -160,9 +162,9 @@ static bool is_connected(struct isr *isr)
     bool connected = false;
     for (struct isr_node *node = atomic_load(&isr->nodes); node != NULL; node = node->next) {
         for (int i = 0; i < ISR_LANES; i++) {
-            pthread_mutex_lock(&node->fetch[i].mu);
-            connected = connected || node->fetch[i].connection != NULL;
-            pthread_mutex_unlock(&node->fetch[i].mu);
+            pthread_mutex_lock(&node->fetcher[i].mu);
+            connected = connected || node->fetcher[i].connection != NULL;
+            pthread_mutex_unlock(&node->fetcher[i].mu);
         }
     }
     return connected;
@@ -208,7 +210,7 @@ static void throttle(void *self, int64_t bytes_per_second)
     struct isr *isr = self;
     atomic_store(&isr->throttle, bytes_per_second);
     for (struct isr_node *node = atomic_load(&isr->nodes); node != NULL; node = node->next) {
-        isr_fetch_unpace(&node->fetch[ISR_CATCH_UP]);
+        isr_fetcher_unthrottle(&node->fetcher[ISR_CATCH_UP]);
     }
 }
 
@@ -222,7 +224,7 @@ static const struct sti_replication replication = {.iface = {.struct_size = size
                                                    .progress = isr_progress,
                                                    .close = isr_close,
                                                    .nodes = isr_nodes,
-                                                   .fetch_part = isr_fetch_part,
+                                                   .fetch_part = isr_fetch_range,
                                                    .throttle = throttle};
 static const struct sti_iface *const provides[] = {&replication.iface, NULL};
 static const struct sti_requirement need_peer = {.struct_size = sizeof need_peer,

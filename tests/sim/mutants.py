@@ -24,12 +24,12 @@ LOAD = "broker/groups/load.c"
 # Number, file, text, replacement; the comment names the rule that is broken.
 MUTANTS = [
     # The high watermark is the smallest end in the ISR.
-    (1, ISR, "if (counts || (r->close && known)) {", "if (!MUTANT(1) && (counts || (r->close && known))) {"),
+    (1, ISR, "if (counts || (r->almost_in_sync && known)) {", "if (!MUTANT(1) && (counts || (r->almost_in_sync && known))) {"),
     # While a change of the ISR is pending, the old members count.
     (2, ISR, "bool counts = r->in_isr || (part->next_count > 0 && r->in_next);",
      "bool counts = MUTANT(2) && part->next_count > 0 ? r->in_next : r->in_isr || (part->next_count > 0 && r->in_next);"),
     # The ends of a replica count when its log was found to agree with the leader's.
-    (3, ISR, "r->matched = false;\n        r->check = true;", "r->matched = MUTANT(3);\n        r->check = true;"),
+    (3, ISR, "r->matched = false;\n        r->validate = true;", "r->matched = MUTANT(3);\n        r->validate = true;"),
     # A replica joins when it has reached the high watermark and the end that the log had at the takeover.
     (4, ISR, "end >= part->high_watermark && end >= part->takeover_end",
      "(MUTANT(4) || (end >= part->high_watermark && end >= part->takeover_end))"),

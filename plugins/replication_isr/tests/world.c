@@ -199,7 +199,7 @@ void world_free(struct world *w)
 
 /* ---- faults ---------------------------------------------------------------------------------- */
 
-static void *anybody(const struct world *w)
+static void *any_peer(const struct world *w)
 {
     for (int i = 0; i < w->conf.nodes; i++) {
         if (w->processes[i] != NULL) {
@@ -211,16 +211,16 @@ static void *anybody(const struct world *w)
 
 void world_cut_link(struct world *w, int from, int to)
 {
-    if (anybody(w) != NULL) {
-        assert_int_equal(NETWORK->cut(anybody(w), addresses[from], addresses[to], false, NULL),
+    if (any_peer(w) != NULL) {
+        assert_int_equal(NETWORK->cut(any_peer(w), addresses[from], addresses[to], false, NULL),
                          STI_OK);
     }
 }
 
 void world_heal(struct world *w)
 {
-    if (anybody(w) != NULL) {
-        NETWORK->heal(anybody(w), NULL, NULL, true);
+    if (any_peer(w) != NULL) {
+        NETWORK->heal(any_peer(w), NULL, NULL, true);
     }
 }
 
@@ -280,7 +280,7 @@ void world_wipe(struct world *w, int node, int partition)
 {
     struct disk *disk = &w->disks[node][partition];
     assert_null(w->processes[node]);
-    *disk = (struct disk){.log = disk->log, .room = disk->room};
+    *disk = (struct disk){.log = disk->log, .capacity = disk->capacity};
     w->agreed[partition].excused |= 1u << node;
 }
 
@@ -289,7 +289,7 @@ void world_wipe(struct world *w, int node, int partition)
 uint64_t world_messages(const struct world *w)
 {
     struct sti_peer_sim_trace trace = {.struct_size = sizeof trace};
-    NETWORK->trace(anybody(w), &trace);
+    NETWORK->trace(any_peer(w), &trace);
     return trace.events;
 }
 

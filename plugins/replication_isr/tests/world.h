@@ -39,7 +39,7 @@ struct record {
 /* What is on a node's disk of a partition. */
 struct disk {
     struct record *log; /* by offset */
-    int64_t room, start, written, synced, high_watermark;
+    int64_t capacity, start, written, synced, high_watermark;
 };
 
 /* What the cluster has agreed on for a partition. Nodes are numbered from 0; bit i is node i. */
@@ -49,7 +49,7 @@ struct agreed {
     uint32_t isr;
     uint32_t excused; /* of those: has lost records, and the cluster does not know it */
     struct record *committed;
-    int64_t committed_count, committed_room, visible;
+    int64_t committed_count, committed_capacity, visible;
 };
 
 struct process;

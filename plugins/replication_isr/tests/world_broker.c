@@ -5,11 +5,11 @@ static const uint64_t magic = UINT64_C(0x1c0ffee12345678f);
 
 /* ---- logs ------------------------------------------------------------------------------------ */
 
-static void log_put(struct record **log, int64_t *room, int64_t at, struct record record)
+static void log_put(struct record **log, int64_t *capacity, int64_t at, struct record record)
 {
-    if (at >= *room) {
-        *room = at * 2 + 64;
-        *log = realloc(*log, (size_t)*room * sizeof(**log));
+    if (at >= *capacity) {
+        *capacity = at * 2 + 64;
+        *log = realloc(*log, (size_t)*capacity * sizeof(**log));
         assert_non_null(*log);
     }
     (*log)[at] = record;
@@ -72,7 +72,7 @@ void broker_report_role(struct replica *r)
 static void new_generation(struct replica *r)
 {
     r->role.generation++;
-    r->told = false;
+    r->watermark_reported = false;
 }
 
 static void on_high_watermark(void *ctx, uint32_t generation, int64_t offset, int32_t replicas,
@@ -97,11 +97,11 @@ static void on_high_watermark(void *ctx, uint32_t generation, int64_t offset, in
             }
         } else {
             assert_true(leads);
-            log_put(&agreed->committed, &agreed->committed_room, i, disk->log[i]);
+            log_put(&agreed->committed, &agreed->committed_capacity, i, disk->log[i]);
             agreed->committed_count = i + 1;
         }
     }
-    r->told = true;
+    r->watermark_reported = true;
     if (offset > disk->high_watermark) {
         disk->high_watermark = offset;
         assert_true(!leads || replicas >= w->conf.min_insync);
@@ -284,7 +284,7 @@ static int append_entry(struct disk *disk, const uint8_t *entry)
     if (offset > disk->written || record.epoch < last_epoch(disk)) {
         return STI_E_PRECONDITION;
     }
-    log_put(&disk->log, &disk->room, disk->written++, record);
+    log_put(&disk->log, &disk->capacity, disk->written++, record);
     return STI_OK;
 }
 
@@ -361,7 +361,7 @@ static void renew_run(struct sti_task *task)
     struct replica *r = job->replica;
     struct disk *disk = r->disk;
     if (r->repl != NULL && job->generation == r->role.generation && job->start > disk->written) {
-        log_put(&disk->log, &disk->room, job->start, (struct record){0});
+        log_put(&disk->log, &disk->capacity, job->start, (struct record){0});
         disk->start = disk->written = disk->synced = disk->high_watermark = job->start;
         new_generation(r);
         broker_report_role(r);
@@ -456,7 +456,7 @@ static void produce_run(struct sti_task *task)
     for (int i = 0; i < job->count && r->role.leader == r->role.node; i++) {
         struct record record = {.epoch = r->role.leader_epoch,
                                 .value = ++r->process->world->produced};
-        log_put(&disk->log, &disk->room, disk->written++, record);
+        log_put(&disk->log, &disk->capacity, disk->written++, record);
     }
     free(job);
     progress(r);

@@ -134,14 +134,14 @@ static int isr_apply(struct world *w, const struct later *later)
 
 static void isr_propose(struct world *w, struct later *later)
 {
-    uint32_t luck = w->conf.unsteady ? world_random(w, 10) : 9;
+    uint32_t draw = w->conf.unsteady ? world_random(w, 10) : 9;
     bool lives = w->processes[later->process->node] == later->process;
-    int status = luck == 0 || !lives || w->deaf ? STI_E_TIMED_OUT : isr_apply(w, later);
+    int status = draw == 0 || !lives || w->deaf ? STI_E_TIMED_OUT : isr_apply(w, later);
     world_after(w, 100 + world_random(w, w->conf.unsteady ? 50 * MS : 1000),
                 (struct later){.run = isr_outcome,
                                .process = later->process,
                                .op = later->op,
-                               .status = luck == 1 ? STI_E_TIMED_OUT : status});
+                               .status = draw == 1 ? STI_E_TIMED_OUT : status});
 }
 
 int controller_change_isr(void *ctx, struct sti_isr_change *op)

@@ -26,7 +26,7 @@ struct replica {
     struct sti_strand strand;
     struct sti_replication_role role;
     int32_t replicas[WORLD_NODES_MAX], isr[WORLD_NODES_MAX];
-    bool told; /* a watermark, in this generation */
+    bool watermark_reported; /* a watermark, in this generation */
 };
 
 struct process {
