@@ -11,6 +11,7 @@
 #include <unistd.h>
 
 #include "file.h"
+#include "lib/base/assert.h"
 #include "lib/base/encoding.h"
 #include "streamit/engine.h"
 #include "streamit/fault.h"
@@ -435,6 +436,7 @@ int mdc_log_append(struct mdc_log *log, const struct mdc_command *commands, size
     if (rc != STI_OK) {
         return rc;
     }
+    STI_ASSERT(log->pos % MDC_SECTOR == 0 && log->end_index >= log->base);
     size_t padded = frame_build(log, commands, count, len);
     mdc_log_reserve(log);
     int error = allocate_frame_space(log, padded);

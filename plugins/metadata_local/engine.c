@@ -5,6 +5,7 @@
 #include <pthread.h>
 #include <stdlib.h>
 
+#include "lib/base/assert.h"
 #include "lib/metadata_log/snapshot.h"
 #include "store.h"
 #include "streamit/engine.h"
@@ -304,6 +305,7 @@ int mdl_engine_propose(void *self, struct sti_proposal *proposal, struct sti_err
 /* Take the next group out of the ring. @locks takes mu */
 static size_t group_take(struct mdl_engine *engine)
 {
+    STI_ASSERT_ON_STRAND(&engine->strand);
     size_t count = 0, bytes = 0;
     pthread_mutex_lock(&engine->mu);
     while (engine->ring_count > 0 && count < MDC_GROUP_COUNT_MAX) {
@@ -363,6 +365,7 @@ static size_t group_filter_on_full_disk(struct mdl_engine *engine, size_t count)
 /* The proposals [from, from + count) of the group are durable: apply and answer each, in order. */
 static void group_apply(struct mdl_engine *engine, size_t from, size_t count, uint64_t first_index)
 {
+    STI_ASSERT(first_index + count - 1 == engine->store.log.end_index);
     for (size_t i = 0; i < count; i++) {
         struct sti_proposal *proposal = engine->group[from + i];
         struct sti_err err;
@@ -403,6 +406,7 @@ static int group_append(struct mdl_engine *engine, size_t from, size_t count, st
 /* Commit, apply and answer [from, from + count) of the group. */
 static int group_commit(struct mdl_engine *engine, size_t from, size_t count, bool may_split)
 {
+    STI_ASSERT_ON_STRAND(&engine->strand);
     struct sti_err err;
     uint64_t first_index = engine->store.log.end_index + 1;
     int rc = group_append(engine, from, count, &err);
@@ -421,6 +425,7 @@ static int group_commit(struct mdl_engine *engine, size_t from, size_t count, bo
 /* The first log of a folder that this start has made. @return STI_OK, or what a command must get */
 static int ensure_log(struct mdl_engine *engine, struct sti_err *err)
 {
+    STI_ASSERT_ON_STRAND(&engine->strand);
     bool uncertain;
     if (engine->broken || !engine->store.needs_log) {
         return STI_OK;
@@ -465,6 +470,7 @@ static void commit_run(struct sti_task *task)
         report_log(engine);
     }
     pthread_mutex_lock(&engine->mu);
+    STI_ASSERT(engine->scheduled);
     bool more = engine->ring_count > 0;
     engine->scheduled = more;
     if (!more) {
@@ -536,6 +542,7 @@ void mdl_engine_close(void *self)
     while (!engine->strand_ended) {
         pthread_cond_wait(&engine->idle, &engine->mu);
     }
+    STI_ASSERT(engine->ring_count == 0);
     engine->state = ENGINE_CLOSED;
     pthread_mutex_unlock(&engine->mu);
     mdl_store_close(&engine->store);

@@ -94,6 +94,7 @@ static void create_journal_run(struct sti_task *task)
 {
     struct creation *creation = (struct creation *)(void *)task;
     struct mra *mra = creation->event.mra;
+    STI_ASSERT_ON_STRAND(&mra->disk);
     sti_err_clear(&creation->err);
     creation->status =
         create_journal(mra, creation->cluster_id, creation->new_cluster, &creation->err);
@@ -227,6 +228,7 @@ static void ensure_membership(struct mra *mra, uint64_t now_us)
 
 void mra_bootstrap_step(struct mra *mra, uint64_t now_us)
 {
+    STI_ASSERT_ON_STRAND(mra->host->urgent);
     if (mra->running) {
         ensure_membership(mra, now_us);
     } else if (!mra->creating) {

@@ -23,6 +23,7 @@ void mra_work_begin(struct mra *mra)
 void mra_work_end(struct mra *mra)
 {
     pthread_mutex_lock(&mra->mu);
+    STI_ASSERT(mra->in_flight > 0);
     mra->in_flight--;
     if (mra->phase == MRA_CLOSING) {
         pthread_cond_broadcast(&mra->changed);
@@ -74,6 +75,7 @@ static void on_committed(struct raft_apply *req, int status, void *result)
 
 int mra_append(struct mra *mra, struct buffer *entry)
 {
+    STI_ASSERT_ON_STRAND(mra->host->urgent);
     struct append_request *append_request = mra_alloc(sizeof *append_request);
     struct raft_buffer buf = {.base = entry->data, .len = entry->len};
     append_request->mra = mra;
@@ -104,6 +106,7 @@ static void propose_lead(struct mra *mra, uint64_t term)
 
 static void check_leadership(struct mra *mra)
 {
+    STI_ASSERT_ON_STRAND(mra->host->urgent);
     const struct sti_metadata_fsm *fsm = mra->fsm;
     uint64_t term = raft_current_term(&mra->raft), reported = mra->reported_term;
     bool leads = mra_leads(mra);
@@ -200,6 +203,7 @@ static void on_timer(struct sti_task *task)
 
 void mra_run_due_work(struct mra *mra)
 {
+    STI_ASSERT_ON_STRAND(mra->host->urgent);
     if (mra->running) {
         mra_io_run_callbacks(&mra->raft);
     }
@@ -232,6 +236,7 @@ static void io_done(void *ctx)
 
 int mra_start_raft(struct mra *mra, struct sti_err *err)
 {
+    STI_ASSERT(!mra->running);
     const struct mra_conf *conf = mra->conf;
     char address[24];
     mra->self.raft_id = mra->stored.raft_id;
@@ -513,6 +518,7 @@ static void on_raft_closed(struct raft *raft)
 
 static void close_run(struct mra *mra, struct mra_event *event)
 {
+    STI_ASSERT_ON_STRAND(mra->host->urgent);
     const struct sti_host *host = mra->host;
     (void)event;
     mra->closing = true;
@@ -537,11 +543,13 @@ static void strand_end_run(struct sti_task *task)
 
 static bool has_ended(const struct mra *mra)
 {
+    STI_ASSERT_LOCKED(&mra->mu);
     return mra->ended;
 }
 
 static bool is_idle(const struct mra *mra)
 {
+    STI_ASSERT_LOCKED(&mra->mu);
     return mra->in_flight == 0;
 }
 
@@ -592,6 +600,7 @@ void mra_close(void *self)
         abort(); /* a task of a strand that belongs to us has not run */
     }
     pthread_mutex_lock(&mra->mu);
+    STI_ASSERT(mra->pending == 0 && list_is_empty(&mra->inbox));
     mra->phase = MRA_CLOSED;
     pthread_mutex_unlock(&mra->mu);
     while (mra->links != NULL) {

@@ -122,6 +122,7 @@ static void op_run(struct sti_task *task)
     struct mra_op *op = io->current;
     const struct raft_snapshot *s = op->snapshot;
     bool uncertain = false;
+    STI_ASSERT_ON_STRAND(io->disk);
     sti_err_clear(&op->err);
     if (op->kind == OP_WRITE) {
         op->status = mra_journal_write(io->journal, &op->records, &uncertain, &op->err);
@@ -155,6 +156,7 @@ static void op_retry(struct sti_task *task)
 
 void mra_io_start(struct mra_io *io)
 {
+    STI_ASSERT_ON_STRAND(io->host->urgent);
     queue_vote(io);
     if (io->current == NULL && io->waiting != NULL) {
         io->current = io->waiting;
@@ -255,7 +257,9 @@ static void finish_close(struct mra_io *io)
 
 void mra_io_done(struct mra_io *io)
 {
+    STI_ASSERT_ON_STRAND(io->host->urgent);
     struct mra_op *op = io->current;
+    STI_ASSERT(op != NULL && op->vote <= io->votes_queued);
     io->current = NULL;
     if (op->vote > 0) {
         io->votes_durable = op->vote;
@@ -530,6 +534,7 @@ void mra_io_init(struct mra_io *io, const struct sti_host *host, struct mra_jour
 
 void mra_io_tick(struct mra_io *io)
 {
+    STI_ASSERT_ON_STRAND(io->host->urgent);
     const struct raft *raft = io->base.data;
     if (raft->state == RAFT_FOLLOWER && is_sole_voter(&raft->configuration, io->id)) {
         /* Guard: as in io_load. This node asks itself for a vote that it must refuse, and the

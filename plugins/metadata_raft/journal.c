@@ -177,6 +177,7 @@ static int write_all(struct mra_journal *journal, struct mra_records *records, b
         for (size_t i = 0; i < count; i++) {
             track_record(journal, commands[i].data, commands[i].len);
         }
+        STI_ASSERT(records->written + taken <= records->bytes.len);
         records->written += taken;
     }
     return STI_OK;

@@ -87,6 +87,7 @@ static bool call_slices(struct mra *mra, struct mra_link *link, const char *meth
                         const struct sti_slice *slices, uint32_t count, struct mra_call *call,
                         void (*run)(struct mra *mra, struct mra_event *event))
 {
+    STI_ASSERT_ON_STRAND(mra->host->urgent);
     call->event = (struct mra_event){.mra = mra, .run = run};
     call->link = link;
     call->call = (struct sti_peer_call){.struct_size = sizeof call->call,
@@ -259,6 +260,7 @@ static int on_join(struct mra *mra, int32_t sender, struct cursor *in)
 
 static void incoming_run(struct mra *mra, struct mra_event *event)
 {
+    STI_ASSERT_ON_STRAND(mra->host->urgent);
     struct incoming *incoming = (struct incoming *)(void *)event;
     struct cursor in = cursor_of_bytes(incoming->bytes, incoming->len);
     struct buffer out = MRA_BUFFER;
@@ -432,6 +434,7 @@ static void on_state(void *ctx, struct sti_peer_connection *connection,
 
 void mra_link_connect(struct mra *mra, const char *address, bool configured)
 {
+    STI_ASSERT_ON_STRAND(mra->host->urgent);
     struct sti_err err;
     struct mra_link *link = mra->links;
     while (link != NULL && strcmp(link->address, address) != 0) {
@@ -489,6 +492,7 @@ static bool is_needed(const struct mra *mra, const struct mra_link *link)
 
 void mra_links_step(struct mra *mra, uint64_t now_us)
 {
+    STI_ASSERT_ON_STRAND(mra->host->urgent);
     for (size_t i = 0; i < mra->members.count; i++) {
         if (mra->members.items[i].identity.raft_id != mra->self.raft_id) {
             mra_link_connect(mra, mra->members.items[i].identity.address, false);

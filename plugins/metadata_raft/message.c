@@ -258,6 +258,7 @@ static void receive_vote_request(struct mra_io *io, struct raft_message *m)
 
 void mra_io_receive(struct mra_io *io, raft_id from, const uint8_t *data, size_t len)
 {
+    STI_ASSERT_ON_STRAND(io->host->urgent);
     struct cursor in = cursor_of_bytes(data, len);
     char address[24]; /* copied by the library */
     (void)snprintf(address, sizeof address, "%llu", from);

@@ -88,6 +88,7 @@ static void requeue(struct mra_proposals *p, struct list *resend)
 
 static void drain_inbox(struct mra *mra, struct mra_event *event)
 {
+    STI_ASSERT_ON_STRAND(mra->host->urgent);
     (void)event;
     pthread_mutex_lock(&mra->mu);
     list_move_all(&mra->proposals.waiting, &mra->inbox);
@@ -148,6 +149,7 @@ int mra_propose(void *self, struct sti_proposal *proposal, struct sti_err *err)
 
 void mra_propose_internal(struct mra *mra, enum mra_item_kind kind, const void *data, size_t len)
 {
+    STI_ASSERT_ON_STRAND(mra->host->urgent);
     struct mra_pending *pending = malloc(sizeof *pending + len);
     if (pending == NULL) {
         return; /* it is looked at again */
@@ -170,6 +172,7 @@ static void complete(struct mra *mra, struct mra_pending *pending, int status,
     free(pending);
     if (proposal != NULL) {
         pthread_mutex_lock(&mra->mu);
+        STI_ASSERT(mra->pending > 0);
         mra->pending--;
         pthread_mutex_unlock(&mra->mu);
         proposal->done(proposal, status, err);
@@ -284,6 +287,7 @@ static void on_group_result(struct mra *mra, uint64_t first, uint64_t last, uint
 static void on_propose_response(struct mra *mra, struct mra_event *event)
 {
     struct mra_call *call = mra_call_of(event);
+    STI_ASSERT(mra->proposals.calls > 0);
     mra->proposals.calls--;
     if (!mra->closing) {
         on_group_result(mra, call->first, call->last, call->term, call->resend, call->status);
@@ -328,6 +332,7 @@ static bool send_group(struct mra *mra, struct list *from, struct mra_link *lead
 
 void mra_proposals_flush(struct mra *mra, uint64_t now_us)
 {
+    STI_ASSERT_ON_STRAND(mra->host->urgent);
     struct mra_proposals *p = &mra->proposals;
     struct mra_link *link = NULL;
     raft_id leader;
@@ -385,6 +390,7 @@ static struct mra_session *session_of(struct mra *mra, uint64_t session, uint64_
 
 int mra_proposals_accept(struct mra *mra, struct cursor *in)
 {
+    STI_ASSERT_ON_STRAND(mra->host->urgent);
     bool frees_space = cursor_get8(in) != 0;
     uint8_t version = cursor_get8(in);
     uint64_t term = cursor_get64(in), session = cursor_get64(in);
@@ -467,6 +473,7 @@ void mra_proposals_restored(struct mra *mra, uint64_t term)
 
 void mra_proposals_step(struct mra *mra, uint64_t now_us)
 {
+    STI_ASSERT_ON_STRAND(mra->host->urgent);
     LIST_FOR_EACH_SAFE (pending, &mra->proposals.sent, struct mra_pending, node) {
         if (pending->due_us <= now_us) {
             refuse(mra, pending, STI_E_TIMED_OUT,

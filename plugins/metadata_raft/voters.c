@@ -79,6 +79,7 @@ static void on_change_done(struct raft_change *req, int status)
 
 static bool assign_role(struct mra *mra, uint64_t raft_id, int role)
 {
+    STI_ASSERT(!mra->changing);
     mra->changing = raft_assign(&mra->raft, &mra->change, raft_id, role, on_change_done) == 0;
     return true;
 }
@@ -183,6 +184,7 @@ static bool remove_leaving(struct mra *mra)
 
 void mra_voters_step(struct mra *mra)
 {
+    STI_ASSERT_ON_STRAND(mra->host->urgent);
     if (mra->reported_term == 0 || mra->changing || mra->transferring) {
         return;
     }
@@ -199,6 +201,7 @@ static void on_transfer_done(struct raft_transfer *req)
 
 void mra_transfer(struct mra *mra)
 {
+    STI_ASSERT_ON_STRAND(mra->host->urgent);
     const struct raft_configuration *conf = &mra->raft.configuration;
     raft_id best = 0;
     raft_index best_match = 0, match;
