@@ -60,6 +60,7 @@ struct sti_peer_connection {
 
 static void insert(struct sti_peer_connection *c, struct entry *e)
 {
+    STI_ASSERT_LOCKED(&c->mu);
     struct entry **bucket = &c->buckets[e->id % c->bucket_count];
     e->chain = *bucket;
     *bucket = e;
@@ -70,6 +71,7 @@ static void insert(struct sti_peer_connection *c, struct entry *e)
 
 static struct entry *lookup(const struct sti_peer_connection *c, uint64_t id)
 {
+    STI_ASSERT_LOCKED(&c->mu);
     struct entry *e = c->buckets[id % c->bucket_count];
     while (e != NULL && e->id != id) {
         e = e->chain;
@@ -80,12 +82,14 @@ static struct entry *lookup(const struct sti_peer_connection *c, uint64_t id)
 /* Take a call out: from here on it is the caller's to finish. @locks c->mu held */
 static void remove_call(struct sti_peer_connection *c, struct entry *e, int status)
 {
+    STI_ASSERT_LOCKED(&c->mu);
     struct entry **at = &c->buckets[e->id % c->bucket_count];
     while (*at != e) {
         at = &(*at)->chain;
     }
     *at = e->chain;
     list_remove(&e->node);
+    STI_ASSERT(c->count > 0 && c->bytes >= e->bytes);
     c->count--;
     c->bytes -= e->bytes;
     e->status = status;
@@ -95,6 +99,7 @@ static void remove_call(struct sti_peer_connection *c, struct entry *e, int stat
 static void finish(struct sti_peer_connection *c, struct entry *e, const struct sti_err *err,
                    const struct sti_slice *response, uint32_t response_count)
 {
+    STI_ASSERT(!list_is_linked(&e->node));
     struct sti_peer_call *call = e->call;
     int status = e->status;
     sti_histogram_record(c->core->seconds, sti_now_us(c->core->host) - e->start_us);
@@ -118,6 +123,7 @@ static void finish_all(struct sti_peer_connection *c, struct list *ended, const 
 static void remove_due(struct sti_peer_connection *c, uint64_t now_us, int status,
                        struct list *ended)
 {
+    STI_ASSERT_LOCKED(&c->mu);
     LIST_FOR_EACH_SAFE (e, &c->calls, struct entry, node) {
         if (e->due_us <= now_us) {
             remove_call(c, e, status);
@@ -128,6 +134,7 @@ static void remove_due(struct sti_peer_connection *c, uint64_t now_us, int statu
 
 static void drop_waiting(struct sti_peer_connection *c)
 {
+    STI_ASSERT_LOCKED(&c->mu);
     while (c->waiting != NULL) {
         struct pco_message *message = c->waiting;
         c->waiting = message->next;
@@ -140,6 +147,7 @@ static void drop_waiting(struct sti_peer_connection *c)
  * bounded by the calls that are under way. @locks c->mu held */
 static void prune_waiting(struct sti_peer_connection *c)
 {
+    STI_ASSERT_LOCKED(&c->mu);
     struct pco_message **at = &c->waiting;
     while (*at != NULL) {
         struct pco_message *message = *at;
@@ -170,6 +178,7 @@ static struct sti_peer_connection *callback_begin(struct pco_link *link)
 static void callback_end(struct sti_peer_connection *c)
 {
     pthread_mutex_lock(&c->mu);
+    STI_ASSERT(atomic_load(&c->running) > 0);
     (void)atomic_fetch_sub(&c->running, 1);
     pthread_cond_broadcast(&c->idle);
     pthread_mutex_unlock(&c->mu);
@@ -178,6 +187,7 @@ static void callback_end(struct sti_peer_connection *c)
 /* The timer shall fire at `due_us` at the latest. @locks c->mu held */
 static void schedule_timer(struct sti_peer_connection *c, uint64_t due_us)
 {
+    STI_ASSERT_LOCKED(&c->mu);
     const struct sti_host *host = c->core->host;
     if (c->hung_up || due_us == UINT64_MAX || (c->armed && c->timer.due_us <= due_us)) {
         return;
@@ -289,6 +299,7 @@ static void notify_state(struct sti_peer_connection *c, const struct sti_peer_ev
 static void send_waiting(struct sti_peer_connection *c, struct pco_link *link,
                          struct list *too_large)
 {
+    STI_ASSERT_LOCKED(&c->mu);
     while (c->waiting != NULL) {
         struct pco_message *message = c->waiting;
         struct entry *e = lookup(c, message->id);
@@ -579,6 +590,7 @@ static int check_call(const struct sti_peer_connection *c, const struct sti_peer
 /* Is there room for it, and a node to send it to? @locks c->mu held */
 static int admit(const struct sti_peer_connection *c, uint64_t len, struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&c->mu);
     const struct pco_conf *conf = c->core->conf;
     uint64_t bytes_max = (uint64_t)conf->bytes_in_flight_max;
     if (atomic_load(&c->core->draining) || c->hung_up) {

@@ -79,6 +79,7 @@ void pco_call_ended(struct pco *core, enum pco_direction direction, int status)
 {
     sti_metric_add(calls_metric(core, direction, status), 1);
     sti_metric_sub(core->metrics[direction].in_flight, 1);
+    STI_ASSERT(atomic_load(&core->in_flight) > 0);
     (void)atomic_fetch_sub(&core->in_flight, 1);
     pco_wake_waiters(core);
 }
@@ -138,6 +139,7 @@ static bool wait_for(struct pco *core, bool (*reached)(const struct pco *core),
 /* @locks core->mu held */
 static struct pco_service *find(struct pco *core, const char *name)
 {
+    STI_ASSERT_LOCKED(&core->mu);
     for (unsigned i = 0; i < PCO_SERVICES_MAX; i++) {
         if (core->services[i].used && strcmp(core->services[i].name, name) == 0) {
             return &core->services[i];

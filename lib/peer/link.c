@@ -18,6 +18,7 @@ struct incoming {
 
 static void register_link(struct pco_link *link)
 {
+    STI_ASSERT_LOCKED(&link->core->mu);
     struct pco *core = link->core;
     list_push_front(&core->links, &link->node);
     link->listed = true;
@@ -45,6 +46,7 @@ void pco_link_ref(struct pco_link *link)
 
 bool pco_link_try_ref(struct pco_link *link)
 {
+    STI_ASSERT_LOCKED(&link->core->mu);
     unsigned refs = atomic_load(&link->refs);
     while (refs > 0 && !atomic_compare_exchange_weak(&link->refs, &refs, refs + 1)) {
     }
@@ -53,6 +55,7 @@ bool pco_link_try_ref(struct pco_link *link)
 
 void pco_link_unref(struct pco_link *link)
 {
+    STI_ASSERT(atomic_load(&link->refs) > 0);
     if (atomic_fetch_sub_explicit(&link->refs, 1, memory_order_acq_rel) != 1) {
         return;
     }
@@ -78,6 +81,7 @@ void pco_link_unref(struct pco_link *link)
  */
 static struct pco_link *find_evictable(struct pco *core)
 {
+    STI_ASSERT_LOCKED(&core->mu);
     struct pco_link *found = NULL;
     LIST_FOR_EACH (link, &core->links, struct pco_link, node) {
         if (link->incoming && !link->evicted && !atomic_load(&link->handshake_done)) {
@@ -141,6 +145,7 @@ bool pco_link_send(struct pco_link *link, struct pco_message *message)
 /* @locks link->mu held */
 static bool is_below_limits(const struct pco_link *link)
 {
+    STI_ASSERT_LOCKED(&link->mu);
     const struct pco_conf *conf = link->core->conf;
     return link->open_calls < (uint64_t)conf->calls_in_flight_max &&
            link->open_bytes < (uint64_t)conf->bytes_in_flight_max &&
@@ -174,6 +179,7 @@ static void maybe_resume(struct pco_link *link)
 void pco_link_sent(struct pco_link *link, uint64_t len)
 {
     pthread_mutex_lock(&link->mu);
+    STI_ASSERT(link->unsent >= len);
     link->unsent -= len;
     pthread_mutex_unlock(&link->mu);
     if (link->incoming) {
@@ -185,6 +191,7 @@ void pco_link_closed(struct pco_link *link, const struct sti_err *reason)
 {
     struct pco *core = link->core;
     pthread_mutex_lock(&link->mu);
+    STI_ASSERT(!link->closed);
     link->closed = true;
     pthread_mutex_unlock(&link->mu);
     if (link->incoming) {
@@ -384,6 +391,7 @@ void pco_respond(struct sti_peer_incoming *incoming, int status, const struct st
     }
     release_slices(call->slices, call->pub.request_count);
     pthread_mutex_lock(&link->mu);
+    STI_ASSERT(link->open_calls > 0 && link->open_bytes >= call->bytes);
     link->open_calls--;
     link->open_bytes -= call->bytes;
     pthread_mutex_unlock(&link->mu);

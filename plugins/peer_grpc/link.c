@@ -85,6 +85,7 @@ static void open_link(struct pco_link *base)
 
 static void queue(struct pco_link *base, struct pco_message *message)
 {
+    STI_ASSERT_LOCKED(&base->mu);
     struct link *link = link_of(base);
     message->next = NULL;
     *link->queue_end = message;
@@ -95,6 +96,7 @@ static void queue(struct pco_link *base, struct pco_message *message)
  * memory. @locks base.mu held */
 static bool send_message(struct link *link)
 {
+    STI_ASSERT_LOCKED(&link->base.mu);
     struct sti_slice slices[SLICES_MAX];
     struct pco_message *message = link->queue, *next;
     uint64_t len = 0;

@@ -60,6 +60,7 @@ static uint64_t now_of(const struct psi_link *link)
 /* @locks network->mu held, as all of this section */
 static uint64_t next_due_us(const struct psi_link *link)
 {
+    STI_ASSERT_LOCKED(&net_of(link)->mu);
     if (link->ended) {
         return UINT64_MAX;
     }
@@ -94,6 +95,7 @@ void psi_link_arm(struct psi_link *link)
 
 static void break_link(struct psi_link *link, const char *reason)
 {
+    STI_ASSERT_LOCKED(&net_of(link)->mu);
     if (link->broken == NULL && !link->ended) {
         link->broken = reason;
         psi_link_arm(link);
@@ -102,6 +104,7 @@ static void break_link(struct psi_link *link, const char *reason)
 
 bool psi_link_check_cut(struct psi_link *link)
 {
+    STI_ASSERT_LOCKED(&net_of(link)->mu);
     const struct psi_network *net = net_of(link);
     bool cut = psi_is_cut(net, link->to, link->node->address) ||
                psi_is_cut(net, link->node->address, link->to);
@@ -117,6 +120,7 @@ bool psi_link_check_cut(struct psi_link *link)
 /* Send an event to the other end; it takes its time. False: there is none any more. */
 static bool post(struct psi_link *link, struct psi_event *event)
 {
+    STI_ASSERT_LOCKED(&net_of(link)->mu);
     struct psi_link *other = link->other;
     if (other == NULL || other->ended || other->broken != NULL) {
         return false;
@@ -133,6 +137,7 @@ static bool post(struct psi_link *link, struct psi_event *event)
 
 void psi_link_hang_up(struct psi_link *link, const char *reason)
 {
+    STI_ASSERT_LOCKED(&net_of(link)->mu);
     struct psi_event *event = calloc(1, sizeof *event);
     if (event == NULL) {
         if (link->other != NULL) {
@@ -306,6 +311,7 @@ static void on_timer(struct sti_task *task)
 /* @locks network->mu held, unless nobody knows the node's network yet */
 static struct psi_link *link_new(struct psi_node *node, const char *to)
 {
+    STI_ASSERT_LOCKED(&node->network->mu);
     struct psi_link *link = calloc(1, sizeof *link);
     if (link == NULL) {
         return NULL;
@@ -335,6 +341,7 @@ static struct pco_link *new_link(void *engine, const char *address)
 /* Make the other end. @locks network->mu held. @return why it cannot be, or NULL */
 static const char *connect_to(struct psi_link *link, struct psi_node *target)
 {
+    STI_ASSERT_LOCKED(&net_of(link)->mu);
     struct psi_event *event = calloc(1, sizeof *event);
     struct psi_link *other = event == NULL ? NULL : link_new(target, link->node->address);
     if (other == NULL) {
@@ -374,6 +381,7 @@ static void open_link(struct pco_link *base)
 
 static void queue(struct pco_link *base, struct pco_message *message)
 {
+    STI_ASSERT_LOCKED(&base->mu);
     struct psi_link *link = link_of(base);
     struct psi_network *net = net_of(link);
     struct psi_event *event = calloc(1, sizeof *event);

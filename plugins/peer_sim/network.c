@@ -63,6 +63,7 @@ void psi_network_leave(struct psi_network *net)
 
 uint32_t psi_random(struct psi_network *net)
 {
+    STI_ASSERT_LOCKED(&net->mu);
     /* splitmix64 */
     uint64_t z = (net->random += UINT64_C(0x9e3779b97f4a7c15));
     z = (z ^ (z >> 30)) * UINT64_C(0xbf58476d1ce4e5b9);
@@ -79,6 +80,7 @@ uint64_t psi_delay_us(struct psi_network *net)
 
 bool psi_is_cut(const struct psi_network *net, const char *from, const char *to)
 {
+    STI_ASSERT_LOCKED(&net->mu);
     for (unsigned i = 0; i < net->cut_count; i++) {
         if (strcmp(net->cuts[i].from, from) == 0 && strcmp(net->cuts[i].to, to) == 0) {
             return true;
@@ -90,6 +92,7 @@ bool psi_is_cut(const struct psi_network *net, const char *from, const char *to)
 void psi_trace_event(struct psi_network *net, uint64_t now_us, const char *from, const char *to,
                      enum psi_kind kind, uint64_t len)
 {
+    STI_ASSERT_LOCKED(&net->mu);
     const uint64_t numbers[] = {htole64(now_us), htole64((uint64_t)kind), htole64(len)};
     net->trace.hash = hash64_bytes(net->trace.hash, numbers, sizeof numbers);
     net->trace.hash = hash64_bytes(net->trace.hash, from, strlen(from) + 1);
@@ -134,6 +137,7 @@ static void heal_one(struct psi_network *net, const char *from, const char *to)
 
 void psi_node_unlist(struct psi_node *node)
 {
+    STI_ASSERT_LOCKED(&node->network->mu);
     struct psi_node **at = &node->network->nodes;
     while (node->listening && *at != node) {
         at = &(*at)->next;

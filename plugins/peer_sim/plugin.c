@@ -49,6 +49,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
 /* @locks network->mu held */
 static bool is_taken(const struct psi_network *net, const char *address)
 {
+    STI_ASSERT_LOCKED(&net->mu);
     const struct psi_node *node = net->nodes;
     while (node != NULL && strcmp(node->address, address) != 0) {
         node = node->next;
