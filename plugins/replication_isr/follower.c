@@ -46,6 +46,7 @@ static enum isr_lane lane_of(const struct isr_fetcher *fetcher)
 /* @locks fetch->mu held */
 static void schedule_send(struct isr_fetcher *fetcher)
 {
+    STI_ASSERT_LOCKED(&fetcher->mu);
     if (!fetcher->send_posted && fetcher->ready) {
         fetcher->send_posted = true;
         isr_post(fetcher->node->isr, &fetcher->send_task);
@@ -55,6 +56,7 @@ static void schedule_send(struct isr_fetcher *fetcher)
 /* @locks fetch->mu held */
 static void retry_arm(struct isr_fetcher *fetcher)
 {
+    STI_ASSERT_LOCKED(&fetcher->mu);
     if (fetcher->retry_armed || atomic_load(&fetcher->node->isr->stopping)) {
         return;
     }
@@ -71,6 +73,7 @@ static void retry_arm(struct isr_fetcher *fetcher)
 /* State the position soon, or after a while. @locks part->mu held */
 static void queue_position(struct isr_partition *part, bool later)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     struct isr_fetcher *fetcher = part->fetcher;
     if (fetcher == NULL) {
         return;
@@ -87,6 +90,7 @@ static void queue_position(struct isr_partition *part, bool later)
 
 void isr_position_changed(struct isr_partition *part, struct isr_deferred *deferred)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     if (part->fetcher != NULL && !part->busy) {
         queue_position(part, false);
         deferred->fetcher = part->fetcher;
@@ -95,6 +99,7 @@ void isr_position_changed(struct isr_partition *part, struct isr_deferred *defer
 
 static void set_stopped(struct isr_partition *part, bool stopped)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     struct isr *isr = part->isr;
     if (part->stopped == stopped) {
         return;
@@ -113,6 +118,7 @@ static void set_stopped(struct isr_partition *part, bool stopped)
 
 void isr_follow(struct isr_partition *part, struct isr_fetcher *fetcher, bool newer)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     if (part->fetcher != NULL) {
         pthread_mutex_lock(&part->fetcher->mu);
         list_remove(&part->link);
@@ -148,6 +154,7 @@ void isr_follow(struct isr_partition *part, struct isr_fetcher *fetcher, bool ne
 /* State everything again. @locks fetch->mu held */
 static void session_begin(struct isr_fetcher *fetcher)
 {
+    STI_ASSERT_LOCKED(&fetcher->mu);
     fetcher->session++;
     fetcher->ready = true;
     LIST_FOR_EACH (part, &fetcher->members, struct isr_partition, member) {
@@ -173,6 +180,7 @@ void isr_fetcher_on_state(void *ctx, struct sti_peer_connection *connection,
 /* A call has failed. @locks fetch->mu held */
 static void session_lost(struct isr_fetcher *fetcher, uint64_t session, int status)
 {
+    STI_ASSERT_LOCKED(&fetcher->mu);
     if (session == fetcher->session) {
         fetcher->ready = false;
         fetcher->timed_out = status == STI_E_TIMED_OUT;
@@ -208,6 +216,7 @@ static void retry_run(struct sti_task *task)
 static bool position_fill(struct isr_partition *part, const struct isr_fetcher *fetcher,
                           uint64_t session, struct isr_position *out)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     if (part->fetcher != fetcher || part->busy || part->stopped) {
         return false;
     }
@@ -283,6 +292,7 @@ static bool call_send(struct isr_fetcher *fetcher, struct isr_call *call, bool i
  */
 static bool is_throttled(struct isr_fetcher *fetcher)
 {
+    STI_ASSERT_LOCKED(&fetcher->mu);
     struct isr *isr = fetcher->node->isr;
     if (fetcher->due_us == 0 || sti_now_us(isr->host) >= fetcher->due_us) {
         return false;
@@ -296,6 +306,7 @@ static bool is_throttled(struct isr_fetcher *fetcher)
 
 uint64_t isr_fetcher_throttle(struct isr_fetcher *fetcher, uint64_t bytes)
 {
+    STI_ASSERT_LOCKED(&fetcher->mu);
     const struct isr *isr = fetcher->node->isr;
     int64_t throttle = atomic_load(&isr->throttle);
     uint64_t rate = (uint64_t)(throttle > 0 ? throttle : isr->conf->catch_up_bytes_per_second);
@@ -319,6 +330,7 @@ void isr_fetcher_unthrottle(struct isr_fetcher *fetcher)
 /* Choose the call that may leave now. @locks fetch->mu held */
 static struct isr_call *call_next(struct isr_fetcher *fetcher)
 {
+    STI_ASSERT_LOCKED(&fetcher->mu);
     if (!fetcher->ready || fetcher->processing || list_is_empty(&fetcher->members) ||
         atomic_load(&fetcher->node->isr->stopping)) {
         return NULL;
@@ -424,6 +436,7 @@ static void log_failure(const struct isr_job *job, const char *event, const char
  * catching up. @locks part->mu held */
 static void choose_lane(struct isr_partition *part, const struct isr_job *job)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     bool behind = part->written_end < job->row.high_watermark;
     struct isr_fetcher *fetcher = &job->fetcher->node->fetcher[behind ? ISR_CATCH_UP : ISR_LIVE];
     if (part->fetcher == job->fetcher && fetcher != part->fetcher) {
@@ -516,6 +529,7 @@ enum action { ROW_IGNORE, ROW_OFFSETS, ROW_REFUSED, ROW_CHANGE_LOG };
 static enum action row_action(struct isr_partition *part, const struct isr_fetcher *fetcher,
                               uint64_t session, const struct isr_row *row)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     if (part->fetcher != fetcher || part->session != session ||
         row->leader_epoch != part->leader_epoch ||
         (row->request_id != 0 &&
@@ -608,6 +622,7 @@ static void call_done(struct sti_peer_call *op, int status, const struct sti_err
     struct isr_fetcher *fetcher = call->fetcher;
     (void)err;
     pthread_mutex_lock(&fetcher->mu);
+    STI_ASSERT(call->in_flight);
     fetcher->processing = fetcher->processing || call == &fetcher->records;
     pthread_mutex_unlock(&fetcher->mu);
     bool ok = status == STI_OK && process_response(fetcher, call->session, op);

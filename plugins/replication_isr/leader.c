@@ -53,6 +53,7 @@ static void count_copies(const struct isr_partition *part, struct isr_deferred *
 
 static void advance_high_watermark(struct isr_partition *part, struct isr_deferred *deferred)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     int64_t low = end_of(part, part->written_end, part->synced_end);
     uint32_t members = 1;
     for (const struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
@@ -126,6 +127,7 @@ static void change_done(struct sti_isr_change *op, int status, const struct sti_
 /* Propose what the replicas' in_next says. Without memory the next tick does. */
 static void propose_isr(struct isr_partition *part, struct isr_deferred *deferred)
 {
+    STI_ASSERT(part->next_count > 0 && part->change == NULL);
     uint32_t count = part->next_count, lost_max = part->isr_count;
     struct isr_change *change =
         calloc(1, sizeof *change + count * sizeof(uint64_t) + (count + lost_max) * sizeof(int32_t));
@@ -152,6 +154,7 @@ static void propose_isr(struct isr_partition *part, struct isr_deferred *deferre
             lost[change->op.lost_count++] = r->node->id;
         }
     }
+    STI_ASSERT(n == count && change->op.lost_count <= lost_max);
     change->grows = count > part->isr_count;
     change->part = part;
     (void)atomic_fetch_add(&part->refs, 1);
@@ -161,6 +164,7 @@ static void propose_isr(struct isr_partition *part, struct isr_deferred *deferre
 /* Is the ISR to be another one? */
 static void maybe_change_isr(struct isr_partition *part, struct isr_deferred *deferred)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     uint32_t count = 1;
     bool differs = false;
     if (part->next_count > 0 || part->refused) {
@@ -198,6 +202,7 @@ static bool update_lag(const struct isr_partition *part, struct isr_replica *r)
 
 static void schedule_lag_check(struct isr_partition *part)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     struct isr *isr = part->isr;
     if (part->watched || atomic_load(&part->closed) || atomic_load(&isr->stopping)) {
         return;
@@ -217,6 +222,7 @@ static void schedule_lag_check(struct isr_partition *part)
 /* Ends have moved, here or there. */
 static void reevaluate(struct isr_partition *part, struct isr_deferred *deferred)
 {
+    STI_ASSERT(part->leads);
     bool needs_check = false;
     for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
         needs_check = update_lag(part, r) || needs_check;
@@ -415,6 +421,7 @@ static void count_under_replicated(struct isr_partition *part, bool under)
 void isr_lead(struct isr_partition *part, const struct sti_replication_role *role, bool newer,
               struct isr_deferred *deferred)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     bool start_moved = role->log_start > part->log_start;
     bool changed = newer || role->partition_epoch != part->partition_epoch;
     part->log_start = role->log_start;
@@ -442,6 +449,7 @@ void isr_lead(struct isr_partition *part, const struct sti_replication_role *rol
 
 void isr_lead_end(struct isr_partition *part)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
         reset_replica(r);
     }
@@ -454,6 +462,7 @@ void isr_lead_end(struct isr_partition *part)
 
 void isr_lead_progress(struct isr_partition *part, struct isr_deferred *deferred)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     bool needs_check = false;
     for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
         if (r->wants_records && r->written_end < part->written_end) {
@@ -476,6 +485,7 @@ static void on_position_changed(struct isr_replica *r, struct isr_deferred *defe
 
 void isr_lead_matched(struct isr_replica *r, struct isr_deferred *deferred)
 {
+    STI_ASSERT_LOCKED(&r->part->mu);
     r->validate = false;
     r->matched = true;
     on_position_changed(r, deferred);
@@ -484,6 +494,7 @@ void isr_lead_matched(struct isr_replica *r, struct isr_deferred *deferred)
 int isr_lead_position(struct isr_partition *part, struct isr_responder *responder, uint64_t session,
                       const struct isr_position *position, struct isr_deferred *deferred)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     struct isr_replica *r = replica_of(part, responder->node->id);
     bool validate = (position->flags & ISR_VALIDATE) != 0;
     if (atomic_load(&part->closed) || !part->leads) {

@@ -45,6 +45,7 @@ static void response_send(struct isr_response *resp);
 
 void isr_queue_update(struct isr_replica *r, enum isr_update what, struct isr_deferred *deferred)
 {
+    STI_ASSERT_LOCKED(&r->part->mu);
     struct isr_responder *responder = r->responder;
     if (atomic_load(&r->part->closed)) {
         return;
@@ -69,6 +70,7 @@ void isr_queue_update(struct isr_replica *r, enum isr_update what, struct isr_de
 
 void isr_cancel_update(struct isr_replica *r)
 {
+    STI_ASSERT_LOCKED(&r->part->mu);
     struct isr_responder *responder = r->responder;
     pthread_mutex_lock(&responder->mu);
     list_remove(&r->link);
@@ -109,6 +111,8 @@ static void row_init(struct isr_row *row, const uint8_t topic_id[16], int32_t pa
 static struct isr_row *row_add(struct isr_response *resp, const struct isr_partition *part,
                                uint32_t request_id, int status)
 {
+    STI_ASSERT_LOCKED(&part->mu);
+    STI_ASSERT(resp->head.count < ISR_ROWS_MAX);
     struct isr_row *row = &resp->rows[resp->head.count++];
     row_init(row, part->topic_id, part->index, part->leader_epoch, request_id, status);
     row->high_watermark = part->high_watermark;
@@ -140,6 +144,7 @@ static void read_done(struct sti_replica_read *op, int status, const struct sti_
 /* Prepare the read of what a replica asks for. @locks part->mu held */
 static void read_init(struct isr_response *resp, const struct isr_replica *r)
 {
+    STI_ASSERT_LOCKED(&r->part->mu);
     uint64_t left = resp->responder->node->isr->fetch_bytes - resp->bytes;
     uint64_t limit = (uint64_t)resp->responder->node->isr->conf->fetch_partition_bytes;
     if (r->validate && resp->responder == &r->node->responder[ISR_LIVE] &&
@@ -203,6 +208,7 @@ static bool response_next_read(struct isr_response *resp)
 static bool response_add_read(struct isr_response *resp, struct isr_replica *r,
                               struct isr_deferred *deferred)
 {
+    STI_ASSERT_LOCKED(&r->part->mu);
     const struct sti_storage_read *read = &resp->read.read;
     bool diverges = resp->status == STI_OK && resp->read.diverging_offset >= 0;
     uint64_t bytes = resp->status == STI_OK && !diverges ? read->bytes : 0;
@@ -275,6 +281,7 @@ static void response_send(struct isr_response *resp)
     }
     sti_metric_add(isr->metrics.served_bytes, resp->bytes);
     pthread_mutex_lock(&responder->mu);
+    STI_ASSERT(responder->responding);
     responder->responding = false;
     if (responder->waiting != NULL && !responder->posted && !list_is_empty(&responder->updates)) {
         responder->posted = true;

@@ -30,6 +30,7 @@ static size_t hash(const uint8_t topic_id[16], int32_t index)
 /* Without memory chains grow longer. @locks isr->mu held */
 static void table_grow(struct isr *isr)
 {
+    STI_ASSERT_LOCKED(&isr->mu);
     size_t size = isr->table_size == 0 ? TABLE_MIN : isr->table_size * 2;
     struct isr_partition **table = calloc(size, sizeof(*table));
     if (table == NULL) {
@@ -52,6 +53,7 @@ static void table_grow(struct isr *isr)
 /* Where a partition stands, or would. @locks isr->mu held */
 static struct isr_partition **table_at(struct isr *isr, const uint8_t topic_id[16], int32_t index)
 {
+    STI_ASSERT_LOCKED(&isr->mu);
     struct isr_partition **at = &isr->table[hash(topic_id, index) & (isr->table_size - 1)];
     while (*at != NULL && ((*at)->index != index ||
                            memcmp((*at)->topic_id, topic_id, sizeof(*at)->topic_id) != 0)) {
@@ -91,9 +93,11 @@ struct isr_partition *isr_find(struct isr *isr, const uint8_t topic_id[16], int3
 
 void isr_unref(struct isr_partition *part)
 {
+    STI_ASSERT(atomic_load(&part->refs) > 0);
     if (atomic_fetch_sub(&part->refs, 1) > 1) {
         return;
     }
+    STI_ASSERT(part->fetcher == NULL && !list_is_linked(&part->watch));
     while (part->replicas != NULL) {
         struct isr_replica *next = part->replicas->next;
         free(part->replicas);
@@ -117,6 +121,7 @@ bool isr_ops_begin(struct isr_partition *part)
 
 void isr_ops_end(struct isr_partition *part)
 {
+    STI_ASSERT(atomic_load(&part->calls) > 0);
     struct isr *isr = part->isr;
     if (atomic_fetch_sub(&part->calls, 1) == 1 && atomic_load(&part->closed)) {
         pthread_mutex_lock(&isr->mu);
@@ -173,6 +178,7 @@ bool isr_contains(const int32_t *nodes, uint32_t count, int32_t node)
 static void update_ends(struct isr_partition *part, const struct sti_replication_role *role,
                         bool leads)
 {
+    STI_ASSERT_LOCKED(&part->mu);
     bool same = role->generation == part->generation;
     bool early = role->generation == part->early_generation;
     int64_t written = same ? part->written_end : early ? part->early_written : 0;

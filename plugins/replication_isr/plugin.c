@@ -50,6 +50,7 @@ bool isr_cancel(struct isr *isr, struct sti_timer *timer)
 
 void isr_task_ended(struct isr *isr)
 {
+    STI_ASSERT(atomic_load(&isr->tasks) > 0);
     pthread_mutex_lock(&isr->mu);
     (void)atomic_fetch_sub(&isr->tasks, 1);
     pthread_cond_broadcast(&isr->changed);

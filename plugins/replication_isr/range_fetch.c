@@ -102,6 +102,7 @@ static bool connection_acquire(struct isr_fetcher *fetcher)
 static void connection_release(struct isr_fetcher *fetcher)
 {
     pthread_mutex_lock(&fetcher->mu);
+    STI_ASSERT(fetcher->range_calls > 0);
     bool closes = --fetcher->range_calls == 0 && fetcher->closing;
     pthread_mutex_unlock(&fetcher->mu);
     if (closes) {
