@@ -1,4 +1,4 @@
-/* file.c -- see file.h. */
+/* file.c -- reads and writes that continue after a short transfer, and error messages. */
 #include "file.h"
 
 #include <errno.h>

@@ -1,8 +1,4 @@
-/* file.h -- bytes to and from files: whole or not at all, and what a failed call means.
- *
- * All integers on disk are big-endian, as in the record batches. Functions that do I/O return 0 or
- * an errno value, so that the caller can say which file and position it was working on.
- */
+/* file.h -- complete reads and writes at a file position, paths, and error messages about files. */
 #ifndef STREAMIT_LIB_METADATA_LOG_FILE_H
 #define STREAMIT_LIB_METADATA_LOG_FILE_H
 
@@ -11,14 +7,14 @@
 
 #include "streamit/status.h"
 
-/* Write all `len` bytes at `pos`. On failure some of them may have been written.
- * @return 0 or an errno value; a device that takes nothing is ENOSPC */
+/* Write all `len` bytes at `pos`. After a failure, some of them may have been written.
+ * @return 0 or an errno value; ENOSPC if the device accepts no bytes */
 int mdc_write_all(int fd, const void *data, size_t len, uint64_t pos);
-/* Read up to `len` bytes at `pos`; *got is less only at the end of the file.
+/* Read up to `len` bytes at `pos`. `*got` is less than `len` only at the end of the file.
  * @return 0 or an errno value */
 int mdc_read_upto(int fd, void *data, size_t len, uint64_t pos, size_t *got);
 
-/* The end of a path that is too long for an error message; the path itself when it is not. */
+/* Return the last 140 bytes of a path, so that it fits into an error message. */
 const char *mdc_path_tail(const char *path);
 
 /* Set `err` to "<path>: <what>: <text of the errno value `error`>".
@@ -28,7 +24,7 @@ int mdc_io_error(const char *path, struct sti_err *err, const char *what, int er
  * @return STI_E_DATA_LOSS */
 int mdc_corruption(const char *path, struct sti_err *err, uint64_t pos, const char *what);
 
-/* "<a>/<b>" on the heap; the caller frees. NULL: no memory. */
+/* Return "<a>/<b>", which the caller frees, or NULL if memory has run out. */
 char *mdc_path_join(const char *a, const char *b);
 
 #endif /* STREAMIT_LIB_METADATA_LOG_FILE_H */

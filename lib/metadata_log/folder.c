@@ -1,4 +1,4 @@
-/* folder.c -- see folder.h. */
+/* folder.c -- creates and locks a metadata folder, and finds its logs and snapshots by name. */
 #include "folder.h"
 
 #include <dirent.h>
@@ -34,7 +34,7 @@ int mdc_folder_open(const char *path, int *dir_fd, struct sti_err *err)
     if (created) {
         STI_CRASH_POINT("metadata.open.after_mkdir");
     }
-    /* The kernel has locked the data folder, but this one may be a link or a mount. */
+    /* The kernel has locked the data folder, but this folder may be a link or a mount point. */
     if (flock(fd, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK) {
         (void)close(fd);
         return sti_err_set(err, STI_E_IN_USE,
@@ -62,7 +62,7 @@ int mdc_folder_sync_parent(const char *path, struct sti_err *err)
     return error == 0 ? STI_OK : mdc_io_error(path, err, "syncing the folder above it", error);
 }
 
-/* Is `name` the prefix, 20 digits and nothing more (or ".tmp": *tmp)? */
+/* True if `name` is the prefix and 20 digits, with or without ".tmp" (see `*tmp`). */
 static bool parse_file_name(const char *name, const char *prefix, uint64_t *index, bool *tmp)
 {
     size_t prefix_len = strlen(prefix);

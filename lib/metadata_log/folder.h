@@ -1,4 +1,7 @@
-/* folder.h -- the folder of a metadata instance: made, locked, and which logs and snapshots it has.
+/* folder.h -- creates, locks and lists the folder of a metadata instance.
+ *
+ * Failed system calls yield the status of sti_errno_status, here called "an I/O status":
+ * STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY or STI_E_IO.
  */
 #ifndef STREAMIT_LIB_METADATA_LOG_FOLDER_H
 #define STREAMIT_LIB_METADATA_LOG_FOLDER_H
@@ -8,7 +11,7 @@
 
 #include "streamit/status.h"
 
-/* Indexes found in the names of one kind of file, ascending. */
+/* The indexes in the names of the logs, or of the snapshots, in ascending order. */
 struct mdc_indexes {
     uint64_t *items; /* owned */
     size_t count, capacity;
@@ -18,16 +21,16 @@ struct mdc_listing {
     struct mdc_indexes logs, snapshots;
 };
 
-/* Open the folder, and make it if it is not there.
- * @return STI_OK, STI_E_IN_USE (by another node), STI_E_DISK_FULL, STI_E_IO; *dir_fd is -1 then */
+/* Open and lock the folder; create it if necessary. After a failure, `*dir_fd` is -1.
+ * @return STI_OK, STI_E_IN_USE (another node has locked it), an I/O status */
 int mdc_folder_open(const char *path, int *dir_fd, struct sti_err *err);
-/* Make the name of the folder itself durable.
- * @return STI_OK, STI_E_IO, STI_E_NO_MEMORY */
+/* Sync the parent folder, so that `path` survives a power failure. @return STI_OK, an I/O status */
 int mdc_folder_sync_parent(const char *path, struct sti_err *err);
-/* Find logs and snapshots, and remove those that a crash left unfinished. Foreign files are left
- * alone. On failure *out is empty.
- * @return STI_OK, STI_E_IO, STI_E_NO_MEMORY */
+/* List the logs and snapshots, and delete the temporary files that a crash has left. Other files
+ * are ignored. After a failure, `*out` is empty.
+ * @return STI_OK, an I/O status */
 int mdc_folder_list(int dir_fd, const char *path, struct mdc_listing *out, struct sti_err *err);
+/* Free the arrays of a listing. */
 void mdc_listing_fini(struct mdc_listing *listing);
 
 #endif /* STREAMIT_LIB_METADATA_LOG_FOLDER_H */

@@ -1,4 +1,4 @@
-/* log.c -- see log.h. */
+/* log.c -- creates a command log, appends frames, and separates a torn write from corruption. */
 #include "log.h"
 
 #include <errno.h>
@@ -18,7 +18,7 @@
 
 enum {
     SCAN_BLOCK = 64 * 1024,
-    RESERVE_SLACK = 8192 /* what a file system may count for itself among a file's blocks */
+    RESERVE_SLACK = 8192 /* blocks of a file that the file system may use for itself */
 };
 
 void mdc_log_name(char name[32], uint64_t base)
@@ -31,7 +31,7 @@ static uint64_t round_up(uint64_t pos)
     return (pos + MDC_SECTOR - 1) / MDC_SECTOR * MDC_SECTOR;
 }
 
-/* Make the scratch buffer at least `len` bytes. */
+/* Make the frame buffer at least `len` bytes long. */
 static int grow_frame_buffer(struct mdc_log *log, size_t len, struct sti_err *err)
 {
     if (len <= log->frame_capacity) {
@@ -47,8 +47,8 @@ static int grow_frame_buffer(struct mdc_log *log, size_t len, struct sti_err *er
     return STI_OK;
 }
 
-/* A file system that cannot reserve is served without; on a full one as much is kept as there is,
- * which is remembered in `low`. */
+/* A full disk yields as much reserve as fits. Without fallocate, the log works without a
+ * reserve. */
 void mdc_log_reserve(struct mdc_log *log)
 {
     uint64_t ahead = log->reserved_pos > log->pos ? log->reserved_pos - log->pos : 0;
@@ -68,16 +68,16 @@ void mdc_log_reserve(struct mdc_log *log)
     }
 }
 
-/* Is there room for a frame of `len` bytes? Asked before it is written, since a frame that fits
- * only in part has to be cut off again, and the reserve behind it with it.
- * @return 0, or the errno of a full disk */
+/* Allocate space for a frame of `len` bytes before it is written. A partial frame would have to be
+ * truncated, which would also free the reserve.
+ * @return 0, or the errno value of a full disk */
 static int allocate_frame_space(struct mdc_log *log, uint64_t len)
 {
     if (log->pos + len <= log->reserved_pos ||
         fallocate(log->fd, FALLOC_FL_KEEP_SIZE, (off_t)log->pos, (off_t)len) == 0) {
         return 0;
     }
-    return sti_errno_status(errno) == STI_E_DISK_FULL ? errno : 0; /* else the write will tell */
+    return sti_errno_status(errno) == STI_E_DISK_FULL ? errno : 0; /* the write reports others */
 }
 
 static int log_init(struct mdc_log *log, const char *dir_path, uint64_t base,
@@ -208,8 +208,9 @@ static bool all_zero(const uint8_t *data, size_t len)
     return i == len;
 }
 
-/* Read the frame at `pos` into the scratch buffer and judge it by itself.
- * @return STI_OK with *state, STI_E_IO, STI_E_NO_MEMORY */
+/* Read the frame at `pos` into the frame buffer, and check it.
+ * @param state  out: STI_FRAME_*
+ * @return STI_OK, an I/O status */
 static int frame_read(struct mdc_log *log, uint64_t pos, struct sti_command_frame *header,
                       int *state, struct sti_err *err)
 {
@@ -240,8 +241,8 @@ static int frame_read(struct mdc_log *log, uint64_t pos, struct sti_command_fram
     return STI_OK;
 }
 
-/* Is there anything but zeros from `pos` to the end, and is there a sound frame behind `pos`?
- * @return STI_OK, STI_E_IO, STI_E_NO_MEMORY */
+/* Scan from `pos` to the end of the file for non-zero bytes, and for a later intact frame.
+ * @return STI_OK, an I/O status */
 static int scan_tail(struct mdc_log *log, uint64_t pos, uint64_t size, bool *data_found,
                      bool *frame_found, struct sti_err *err)
 {
@@ -275,7 +276,8 @@ static int scan_tail(struct mdc_log *log, uint64_t pos, uint64_t size, bool *dat
     return rc;
 }
 
-/* The frame at log->pos is not sound: end of the log, unfinished tail, or damage? */
+/* Decide whether the invalid frame at log->pos is the end of the log, a torn write or corruption.
+ * @return STI_OK, STI_E_DATA_LOSS, an I/O status */
 static int classify_tail(struct mdc_log *log, int state, struct sti_err *err)
 {
     struct stat st;
@@ -299,7 +301,7 @@ static int classify_tail(struct mdc_log *log, int state, struct sti_err *err)
     return STI_OK;
 }
 
-/* Hand out the commands of the sound frame in the scratch buffer. */
+/* Visit the commands of the intact frame in the frame buffer. */
 static int frame_visit(struct mdc_log *log, const struct sti_command_frame *header, uint64_t after,
                        mdc_visit_fn *visit, void *arg, struct sti_err *err)
 {
@@ -345,8 +347,8 @@ int mdc_log_replay(struct mdc_log *log, uint64_t after, mdc_visit_fn *visit, voi
     }
 }
 
-/* How far the file is allocated, at least: a life before may have reserved space, which is there
- * also when the disk is full by now. Nothing but zeros stands in it, since the size ends at pos. */
+/* Return a lower bound for the allocated size of the file. An earlier process may have reserved
+ * space, which is usable even if the disk is full now. */
 static uint64_t existing_reserve_end(const struct mdc_log *log)
 {
     struct stat st;
@@ -361,7 +363,7 @@ int mdc_log_recover_tail(struct mdc_log *log, struct sti_err *err)
         return mdc_io_error(log->path, err, "asking its size", errno);
     }
     STI_CRASH_POINT("metadata.tail.before_cut");
-    /* Also where nothing but zeros follows: what lies behind the end is then freshly allocated. */
+    /* Truncate even a tail of zeros, so that the space after the end is newly allocated. */
     if ((uint64_t)st.st_size > log->pos && ftruncate(log->fd, (off_t)log->pos) != 0) {
         return mdc_io_error(log->path, err, "cutting its tail", errno);
     }
@@ -390,7 +392,7 @@ int mdc_log_recover_tail(struct mdc_log *log, struct sti_err *err)
     return STI_OK;
 }
 
-/* Build the frame of `count` commands in the scratch buffer. @return its length with padding */
+/* Build a frame of `count` commands in the frame buffer. @return its length with padding */
 static size_t frame_build(struct mdc_log *log, const struct mdc_command *commands, size_t count,
                           size_t len)
 {
@@ -407,7 +409,7 @@ static size_t frame_build(struct mdc_log *log, const struct mdc_command *command
     return padded;
 }
 
-/* Write the frame in the scratch buffer; in two halves when a test wants to see one alone. */
+/* Write the frame buffer. A fault point splits the write in two, to test torn writes. */
 static int append_frame(struct mdc_log *log, size_t len)
 {
     size_t half = STI_FAULT("metadata.append.short") == 0 ? 0 : len / 2;
@@ -441,7 +443,7 @@ int mdc_log_append(struct mdc_log *log, const struct mdc_command *commands, size
     mdc_log_reserve(log);
     int error = allocate_frame_space(log, padded);
     if (error != 0) {
-        return mdc_io_error(log->path, err, "appending to it", error); /* nothing was written */
+        return mdc_io_error(log->path, err, "appending to it", error);
     }
     error = STI_FAULT("metadata.append.before_write");
     if (error == 0) {
@@ -450,7 +452,7 @@ int mdc_log_append(struct mdc_log *log, const struct mdc_command *commands, size
     if (error != 0) {
         rc = mdc_io_error(log->path, err, "appending to it", error);
         STI_CRASH_POINT("metadata.append.before_undo");
-        /* Take the partial frame back, so that what is refused cannot come up after a restart. */
+        /* Remove the partial frame, so that a refused command cannot appear after a restart. */
         if (ftruncate(log->fd, (off_t)log->pos) != 0 || fdatasync(log->fd) != 0) {
             *uncertain = true;
             log->ready = false;
@@ -480,7 +482,7 @@ int mdc_log_append(struct mdc_log *log, const struct mdc_command *commands, size
 void mdc_log_release_reserve(struct mdc_log *log)
 {
     if (log->fd >= 0 && log->ready) {
-        /* Frees what is allocated behind the end; a failure costs space, nothing else. */
+        /* Truncation frees the reserve. A failure only wastes space. */
         (void)!ftruncate(log->fd, (off_t)log->pos);
         log->reserved_pos = log->pos;
     }

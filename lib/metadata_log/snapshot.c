@@ -1,4 +1,4 @@
-/* snapshot.c -- see snapshot.h. */
+/* snapshot.c -- writes snapshots and notes atomically, and checks them when they are read. */
 #include "snapshot.h"
 
 #include <errno.h>
@@ -17,10 +17,10 @@
 
 enum { BUFFER_LEN = 64 * 1024 };
 
-/* What the sink gathers until it writes. */
+/* A sink that buffers the payload, and computes its checksum. */
 struct writer {
     int fd;
-    uint64_t pos; /* of the file, behind what was written */
+    uint64_t pos; /* file position of the next write */
     uint32_t crc;
     size_t buffered;
     uint8_t *buffer;
@@ -62,7 +62,7 @@ static int writer_write(void *ctx, const void *data, size_t len, struct sti_err 
     return STI_OK;
 }
 
-/* Fill the file of `w`: payload first, then the header that closes it, then sync. */
+/* Write the payload, then the header with its checksum, and sync the file. */
 static int snapshot_fill(struct writer *w, uint64_t index, mdc_fill_fn *fill, void *fill_ctx,
                          struct sti_err *err)
 {

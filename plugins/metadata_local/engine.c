@@ -1,4 +1,4 @@
-/* engine.c -- see engine.h. */
+/* engine.c -- the queue of proposals, and the task that commits and applies them. */
 #include "engine.h"
 
 #include <inttypes.h>
@@ -11,14 +11,14 @@
 #include "streamit/engine.h"
 #include "streamit/fault.h"
 
-/* The only voter is the leader of the only term that there is. */
+/* The only voter always leads term 1. */
 #define LOCAL_TERM 1u
 
 enum engine_state {
     ENGINE_NEW,     /* never opened */
-    ENGINE_OPEN,    /* takes proposals */
-    ENGINE_BROKEN,  /* refuses them until a restart */
-    ENGINE_CLOSING, /* finishes those that it has */
+    ENGINE_OPEN,    /* accepts proposals */
+    ENGINE_BROKEN,  /* refuses proposals until a restart */
+    ENGINE_CLOSING, /* finishes the queued proposals */
     ENGINE_CLOSED
 };
 
@@ -36,23 +36,23 @@ struct mdl_engine {
     struct sti_task commit_task, strand_end_task;
 
     pthread_mutex_t mu;
-    pthread_cond_t idle; /* the commit task has ended, or the strand has */
+    pthread_cond_t idle; /* signaled when `scheduled` is cleared or `strand_ended` is set */
     enum engine_state state;
-    bool scheduled;    /* the commit task is posted or runs */
-    bool strand_ended; /* its last task has run */
+    bool scheduled;    /* the commit task is posted or running */
+    bool strand_ended; /* the last task of the strand has run */
     struct sti_proposal **ring;
     size_t ring_first, ring_count;
-    struct sti_err cause; /* why it is broken */
+    struct sti_err cause; /* the error that broke the engine */
 
-    /* The strand's. */
+    /* Only the strand uses the remaining fields while the engine is open. */
     struct mdl_store store;
     const struct sti_metadata_fsm *fsm;
     void *fsm_ctx;
     struct sti_proposal *group[MDC_GROUP_COUNT_MAX];
     struct mdc_command commands[MDC_GROUP_COUNT_MAX];
-    uint64_t snapshot_retry_pos; /* after a failed snapshot: not before the log is this long */
+    uint64_t snapshot_retry_pos; /* after a failed snapshot, the log length for the retry */
     bool broken;
-    bool disk_low; /* as last reported */
+    bool disk_low; /* the disk state that was last reported as health */
 };
 
 static void commit_run(struct sti_task *task);
@@ -140,7 +140,7 @@ static void report_log(struct mdl_engine *engine)
     }
 }
 
-/* Refuse everything from now on. `err` says why. */
+/* Refuse all proposals until a restart, with `err` as the cause. */
 static void engine_set_broken(struct mdl_engine *engine, const struct sti_err *err)
 {
     const struct sti_host *host = engine->host;
@@ -159,8 +159,8 @@ static void engine_set_broken(struct mdl_engine *engine, const struct sti_err *e
             STI_F_STR("cause", err->msg));
 }
 
-/* Store a snapshot when the log has grown past its limits, or at once when `now`. The limit in
- * bytes follows the size of the state, so that snapshots stay cheap beside what they replace. */
+/* Store a snapshot if the log has exceeded its limits, or if `force` is set. The byte limit is at
+ * least the size of the last snapshot, so that snapshots cost no more than the log they replace. */
 static void engine_snapshot(struct mdl_engine *engine, bool force)
 {
     const struct sti_host *host = engine->host;
@@ -253,7 +253,7 @@ int mdl_engine_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ct
     engine->scheduled = engine->store.needs_log;
     pthread_mutex_unlock(&engine->mu);
     if (engine->store.needs_log) {
-        host->strand_post(host->ctx, &engine->strand, &engine->commit_task); /* makes the log */
+        host->strand_post(host->ctx, &engine->strand, &engine->commit_task); /* creates the log */
     }
     if (fsm->leadership != NULL) {
         fsm->leadership(fsm_ctx, true, LOCAL_TERM);
@@ -302,7 +302,7 @@ int mdl_engine_propose(void *self, struct sti_proposal *proposal, struct sti_err
     return rc;
 }
 
-/* Take the next group out of the ring. @locks takes mu */
+/* Move the next group of proposals from the ring to engine->group. @return their number */
 static size_t group_take(struct mdl_engine *engine)
 {
     STI_ASSERT_ON_STRAND(&engine->strand);
@@ -334,8 +334,8 @@ static void group_refuse(struct mdl_engine *engine, size_t from, size_t count, i
     }
 }
 
-/* While the disk is full, what is left of the reserve is for commands that free space: refuse the
- * others. @return how many stay, at the front of the group */
+/* On a full disk, refuse the proposals that do not free space; the reserve is kept for the others.
+ * @return the number of proposals that remain at the front of the group */
 static size_t group_filter_on_full_disk(struct mdl_engine *engine, size_t count)
 {
     size_t kept = 0;
@@ -362,7 +362,7 @@ static size_t group_filter_on_full_disk(struct mdl_engine *engine, size_t count)
     return kept;
 }
 
-/* The proposals [from, from + count) of the group are durable: apply and answer each, in order. */
+/* Apply and complete the durable proposals [from, from + count) of the group, in order. */
 static void group_apply(struct mdl_engine *engine, size_t from, size_t count, uint64_t first_index)
 {
     STI_ASSERT(first_index + count - 1 == engine->store.log.end_index);
@@ -372,7 +372,7 @@ static void group_apply(struct mdl_engine *engine, size_t from, size_t count, ui
         int verdict = STI_OK;
         sti_err_clear(&err);
         proposal->index = first_index + i;
-        /* A fatal error does not return: see struct sti_metadata_fsm. */
+        /* After a fatal error, apply does not return: see struct sti_metadata_fsm. */
         (void)engine->fsm->apply(engine->fsm_ctx, proposal->index, proposal->command,
                                  (size_t)proposal->len, &verdict, &err);
         proposal->done(proposal, verdict, &err);
@@ -380,7 +380,7 @@ static void group_apply(struct mdl_engine *engine, size_t from, size_t count, ui
     sti_metric_add(engine->metrics.commands, count);
 }
 
-/* Make a part of the group durable. @return STI_OK, or the status that its proposals must get */
+/* Make a part of the group durable. @return STI_OK, or the status for its proposals */
 static int group_append(struct mdl_engine *engine, size_t from, size_t count, struct sti_err *err)
 {
     bool uncertain = false;
@@ -403,7 +403,8 @@ static int group_append(struct mdl_engine *engine, size_t from, size_t count, st
     return rc;
 }
 
-/* Commit, apply and answer [from, from + count) of the group. */
+/* Commit the proposals [from, from + count) of the group, and complete them. With `may_split`, a
+ * full disk leaves them uncompleted, so that the caller can retry them singly. */
 static int group_commit(struct mdl_engine *engine, size_t from, size_t count, bool may_split)
 {
     STI_ASSERT_ON_STRAND(&engine->strand);
@@ -422,7 +423,7 @@ static int group_commit(struct mdl_engine *engine, size_t from, size_t count, bo
     return rc;
 }
 
-/* The first log of a folder that this start has made. @return STI_OK, or what a command must get */
+/* Create the first log if the folder has none. @return STI_OK, or the status for the proposals */
 static int ensure_log(struct mdl_engine *engine, struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&engine->strand);
@@ -460,7 +461,7 @@ static void commit_run(struct sti_task *task)
         count = group_filter_on_full_disk(engine, count);
     }
     if (count > 0 && group_commit(engine, 0, count, count > 1) == STI_E_DISK_FULL && count > 1) {
-        /* Together they do not fit; some may by themselves. */
+        /* The group does not fit on the disk, but single commands may. */
         for (size_t i = 0; i < count; i++) {
             (void)group_commit(engine, i, 1, false);
         }
@@ -497,7 +498,7 @@ bool mdl_engine_is_leader(void *self, uint64_t *term, int32_t *leader_id)
     return open;
 }
 
-/* Notes are files of their own, which the strand never touches. */
+/* Notes need no lock: they have their own files, which the strand never touches. */
 int mdl_engine_note_put(void *self, const char *name, const void *data, size_t len,
                         struct sti_err *err)
 {

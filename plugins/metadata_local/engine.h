@@ -1,19 +1,16 @@
-/* engine.h -- proposals in, one sync for all that wait, applies in order, answers out.
+/* engine.h -- commits proposals in groups with one sync each, and applies them in order.
  *
- * Story. propose puts a proposal into a ring under a short lock and, when nothing is under way,
- * posts the commit task to the strand. The task takes what has gathered (up to a bounded group),
- * appends it as one frame, syncs once, and then, command by command, applies it and answers it.
- * What arrives meanwhile forms the next group. When the log has grown past its limit the task
- * stores a snapshot before it goes on.
+ * propose puts a proposal into a ring, and posts the commit task to the strand. The task takes a
+ * group of proposals, appends them as one frame, and syncs it. Then it applies and completes each
+ * one. When the log has exceeded its limit, the task also stores a snapshot.
  *
- * Failure. A full disk refuses the group (one by one, so that a small command still passes into the
- * reserved space) and changes nothing. A failed sync, or a frame that could not be taken back,
- * breaks the engine: the group gets IO with an unknown outcome, and everything after it UNAVAILABLE
- * until a restart has read the log again. A sync is never repeated and called success.
+ * On a full disk, the proposals of a group are retried singly, so that a small one can still use
+ * the reserved space. After a failed sync, or a partial frame that cannot be removed, the engine is
+ * broken: the group fails with STI_E_IO and an unknown outcome, and later proposals fail with
+ * STI_E_UNAVAILABLE until a restart. A failed sync is never retried.
  *
- * Threads. The store belongs to the strand from the end of open to the beginning of close; open
- * runs on the caller's thread, where nothing else of this instance runs yet. The ring and the state
- * are guarded by `mu`, which is never held over I/O or a callback.
+ * The store belongs to the strand between open and close. `mu` protects the ring and the state, and
+ * is never held during I/O or a callback. `self` is always the engine.
  */
 #ifndef MDL_ENGINE_H
 #define MDL_ENGINE_H
@@ -30,24 +27,30 @@ struct mdl_conf {
     int64_t proposals_max;
 };
 
-/* Allocates and registers metrics; touches no file. `host` stays the caller's.
+/* Allocate an engine and register its metrics. No file is opened. `host` must outlive the engine.
  * @return STI_OK, STI_E_NO_MEMORY */
 int mdl_engine_new(struct mdl_engine **out, const struct sti_host *host,
                    const struct mdl_conf *conf, struct sti_err *err);
-/* Closed engines only. */
+/* Free an engine that is not open. */
 void mdl_engine_free(void *self);
 
-/* As the slots of struct sti_metadata. open: STI_E_PRECONDITION when it was opened before.
- * propose: STI_E_THROTTLED when proposals_max of them wait; STI_E_INVALID_ARGUMENT for an empty
- * command. close must not be called on an executor thread: it waits for the strand. */
+/* Restore the state machine from the folder, and start to accept proposals.
+ * @return STI_E_PRECONDITION (it was opened before), or as mdl_store_open */
 int mdl_engine_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
                     struct sti_err *err);
+/* Queue a proposal. Its `done` runs only after STI_OK.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT (empty command), STI_E_MESSAGE_TOO_LARGE,
+ * STI_E_UNAVAILABLE (not open, or broken), STI_E_THROTTLED (proposals_max) */
 int mdl_engine_propose(void *self, struct sti_proposal *proposal, struct sti_err *err);
+/* True while the engine is open. `term` and `leader_id` may be NULL. */
 bool mdl_engine_is_leader(void *self, uint64_t *term, int32_t *leader_id);
+/* Store a note. @return as mdc_note_write */
 int mdl_engine_note_put(void *self, const char *name, const void *data, size_t len,
                         struct sti_err *err);
+/* Read a note. @return as mdc_note_read */
 int mdl_engine_note_get(void *self, const char *name, void **data, size_t *len,
                         struct sti_err *err);
+/* Finish the queued proposals, and close. Waits for the strand: never call it on the executor. */
 void mdl_engine_close(void *self);
 
 #endif /* MDL_ENGINE_H */

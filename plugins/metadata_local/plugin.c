@@ -1,4 +1,4 @@
-/* plugin.c -- metadata_local: descriptor, options, lifecycle. The work is in engine.c. */
+/* plugin.c -- the descriptor, options and lifecycle of metadata_local. */
 #include "streamit/plugin.h"
 
 #include "engine.h"
@@ -25,7 +25,7 @@ static int local_create(const struct sti_host *host, const void *conf, void **se
     return rc;
 }
 
-/* Nothing to start: the folder is opened by the owner of the state machine. */
+/* There is nothing to start: the owner of the state machine opens the folder. */
 static int local_start(void *self, struct sti_err *err)
 {
     (void)self;

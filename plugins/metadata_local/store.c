@@ -1,4 +1,4 @@
-/* store.c -- see store.h. */
+/* store.c -- restores a snapshot, replays the logs, and starts a new log after each snapshot. */
 #include "store.h"
 
 #include <inttypes.h>
@@ -10,8 +10,7 @@
 #include "lib/metadata_log/snapshot.h"
 #include "streamit/fault.h"
 
-/* Restore the newest sound snapshot. None at all is fine while log 0 is there; a damaged one is
- * passed over and remembered. */
+/* Restore the newest intact snapshot, if any. Corrupted ones are skipped and recorded. */
 static int store_restore(struct mdl_store *store, const struct mdc_listing *files,
                          struct sti_err *err)
 {
@@ -55,7 +54,7 @@ static int replay_apply(void *arg, uint64_t index, const void *command, size_t l
     return STI_OK;
 }
 
-/* No log holds the command that must come first: name the damage that led here, or the gap. */
+/* Report that commands are missing. If a corrupted snapshot is the cause, report that instead. */
 static int store_gap_error(const struct mdl_store *store, struct sti_err *err)
 {
     if (store->recovery.snapshots_damaged > 0 && err != NULL) {
@@ -67,8 +66,7 @@ static int store_gap_error(const struct mdl_store *store, struct sti_err *err)
                        mdc_path_tail(store->path), store->snapshot_index);
 }
 
-/* Replay every log from the one that follows the snapshot; the last one stays open in store->log.
- */
+/* Replay the logs that follow the snapshot. The last one stays open in store->log. */
 static int store_replay(struct mdl_store *store, const struct mdc_listing *files,
                         struct sti_err *err)
 {
@@ -105,7 +103,7 @@ static int store_replay(struct mdl_store *store, const struct mdc_listing *files
     return STI_OK;
 }
 
-/* Begin the log of base `base`; the present one is given up. */
+/* Create the log that follows index `base`, and close the current one. */
 static int store_new_log(struct mdl_store *store, uint64_t base, bool *uncertain,
                          struct sti_err *err)
 {
@@ -117,7 +115,7 @@ static int store_new_log(struct mdl_store *store, uint64_t base, bool *uncertain
         mdc_log_release_reserve(&store->log);
         mdc_log_close(&store->log);
         store->log = log;
-        mdc_log_reserve(&store->log); /* what the old one held may have been lacking */
+        mdc_log_reserve(&store->log); /* use the space that the old log has just freed */
     }
     return rc;
 }
@@ -134,7 +132,7 @@ int mdl_store_create_log(struct mdl_store *store, bool *uncertain, struct sti_er
     return rc;
 }
 
-/* Everything of open but the folder itself. */
+/* Recover the state machine from the listed files, and prepare the log for appends. */
 static int store_recover(struct mdl_store *store, const struct mdc_listing *files,
                          struct sti_err *err)
 {
@@ -155,7 +153,7 @@ static int store_recover(struct mdl_store *store, const struct mdc_listing *file
     }
     store->recovery.cut_bytes = store->log.cut_bytes;
     if (store->log.end_index < store->snapshot_index) {
-        /* The snapshot came out whole, the tail of the log before it did not. */
+        /* The snapshot is complete, but the log before it has lost its tail. */
         return store_new_log(store, store->snapshot_index, &uncertain, err);
     }
     return mdc_log_recover_tail(&store->log, err);
@@ -189,8 +187,8 @@ int mdl_store_open(struct mdl_store *store, const char *data_dir, const char *in
     return rc;
 }
 
-/* Remove all snapshots but the two given, and the logs that end before the older of them. What
- * cannot be removed now is removed with the next snapshot. */
+/* Delete all snapshots but `newest` and `older`, and the logs that `older` covers. A file that
+ * cannot be deleted now is deleted after the next snapshot. */
 static void store_delete_old(struct mdl_store *store, uint64_t newest, uint64_t older)
 {
     struct mdc_listing files;

@@ -1,10 +1,8 @@
-/* store.h -- the folder: which snapshot, which logs, what may be dropped.
+/* store.h -- recovers the state from snapshots and logs, and deletes the obsolete files.
  *
- * A snapshot of index N is followed by a log of base N. The snapshot before it and the logs from
- * there on are kept, so that one damaged snapshot costs nothing. At open the newest sound snapshot
- * is restored and all commands behind it are replayed, log after log, without a gap.
- *
- * A store belongs to one thread at a time.
+ * The snapshot of index N is followed by the log of base N. The previous snapshot and its logs are
+ * kept, so that one corrupted snapshot loses nothing. Recovery restores the newest intact snapshot,
+ * and replays all later commands. A store belongs to one thread at a time.
  */
 #ifndef MDL_STORE_H
 #define MDL_STORE_H
@@ -15,13 +13,13 @@
 #include "lib/metadata_log/log.h"
 #include "streamit/metadata.h"
 
-/* What mdl_store_open did, for the log of the node. */
+/* The result of a recovery, for log events and metrics. */
 struct mdl_recovery {
-    uint64_t snapshot_index;    /* 0: none was there */
-    uint64_t commands;          /* replayed behind it */
-    uint64_t cut_bytes;         /* of an unfinished tail */
-    uint32_t snapshots_damaged; /* newer ones that were passed over */
-    struct sti_err damage;      /* of the newest of them */
+    uint64_t snapshot_index;    /* the restored snapshot; 0: none */
+    uint64_t commands;          /* commands that were replayed after it */
+    uint64_t cut_bytes;         /* length of the truncated tail */
+    uint32_t snapshots_damaged; /* corrupted snapshots that were skipped */
+    struct sti_err damage;      /* the error of the newest corrupted snapshot */
 };
 
 struct mdl_store {
@@ -30,33 +28,31 @@ struct mdl_store {
     struct mdc_log log;
     const struct sti_metadata_fsm *fsm;
     void *fsm_ctx;
-    uint64_t snapshot_index; /* of the newest sound snapshot; 0: none */
-    uint64_t snapshot_len;   /* bytes of its file */
+    uint64_t snapshot_index; /* the newest intact snapshot; 0: none */
+    uint64_t snapshot_len;   /* the size of its file */
     uint64_t reserve_bytes;
-    bool needs_log; /* no command was ever taken: there is no log yet */
+    bool needs_log; /* the folder is new, and has no log yet */
     struct mdl_recovery recovery;
 };
 
-/* Open or make the folder `<data_dir>/<instance>`, restore and replay into the state machine.
- * On failure *store holds nothing.
- * @return STI_OK, STI_E_DATA_LOSS (naming file and position), STI_E_UNSUPPORTED (format version),
- * STI_E_DISK_FULL, STI_E_IO, STI_E_NO_MEMORY, what restore returned, and a fatal error of
- * apply */
+/* Open or create the folder `<data_dir>/<instance>`, and recover the state machine from it. After a
+ * failure, the store is closed.
+ * @return STI_OK, STI_E_DATA_LOSS (with file and position), STI_E_UNSUPPORTED (format version),
+ * STI_E_IN_USE, an I/O status (log.h), an error of fsm->restore or fsm->apply */
 int mdl_store_open(struct mdl_store *store, const char *data_dir, const char *instance,
                    uint64_t reserve_bytes, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
                    struct sti_err *err);
-/* Begin the first log of a store that is `unborn`, and make it durable with the folder's own name:
- * due before the first command. Not a part of open, for it waits for the disk several times and
- * nobody waits for it. After a failure the store is as before.
+/* Create the first log of a store that `needs_log`, before the first command. This takes several
+ * syncs, and is separate from open so that it does not delay startup. It may be retried.
  * @param uncertain  out: as mdc_log_create
- * @return STI_OK, STI_E_DISK_FULL, STI_E_IO, STI_E_NO_MEMORY */
+ * @return STI_OK, an I/O status */
 int mdl_store_create_log(struct mdl_store *store, bool *uncertain, struct sti_err *err);
-/* Store the state after the last command, begin a new log, drop what is no longer needed.
- * A failure leaves the present log in use.
+/* Store a snapshot, start a new log, and delete obsolete files. After a failure, the current log
+ * stays in use.
  * @param uncertain  out: as mdc_log_create
- * @return STI_OK, STI_E_DISK_FULL, STI_E_IO, STI_E_NO_MEMORY, what fsm->snapshot returned */
+ * @return STI_OK, an I/O status, an error of fsm->snapshot */
 int mdl_store_snapshot(struct mdl_store *store, bool *uncertain, struct sti_err *err);
-/* Safe on a store that is not open. */
+/* Close the store. It may be closed already. */
 void mdl_store_close(struct mdl_store *store);
 
 #endif /* MDL_STORE_H */

@@ -1,4 +1,5 @@
-/* faults.c -- see faults.h. The 64 in three names: what the calls are with 64-bit file offsets. */
+/* faults.c -- wrappers that make system calls fail. Three names end in 64, because the build
+ * uses 64-bit file offsets. */
 #include "faults.h"
 
 #include <errno.h>

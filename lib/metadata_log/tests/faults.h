@@ -1,5 +1,5 @@
-/* faults.h -- system calls that fail when the test says so. The test programs are linked with
- * --wrap for each of them. */
+/* faults.h -- makes system calls fail on request. The tests are linked with --wrap for each of
+ * them. */
 #ifndef STREAMIT_LIB_METADATA_LOG_TESTS_FAULTS_H
 #define STREAMIT_LIB_METADATA_LOG_TESTS_FAULTS_H
 
@@ -16,17 +16,17 @@ enum fault_call {
     FAULT_CALLS
 };
 
-/* No faults, counters at zero. */
+/* Clear all faults and counters. */
 void fault_reset(void);
 /* Let the call fail with `error` from its nth run on (1: the next one), `times` times (-1: always).
  */
 void fault_set(enum fault_call call, unsigned nth, int times, int error);
-/* A pwrite that fails writes so many bytes first. */
+/* A pwrite that fails first writes this many bytes. */
 void fault_partial(size_t bytes);
-/* From the nth changing call of any kind on nothing reaches the disk: the process is as good as
- * dead. Of a pwrite that is the nth half the bytes are written. */
+/* Simulate a crash: from the nth modifying call on, nothing reaches the disk. If that call is a
+ * pwrite, half of its bytes are written. */
 void fault_die_at(unsigned nth);
-/* Changing calls since the reset. */
+/* The number of modifying calls since the reset. */
 unsigned fault_changes(void);
 unsigned fault_count(enum fault_call call);
 /* Called before each fdatasync; NULL: nothing. */

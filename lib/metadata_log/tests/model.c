@@ -1,4 +1,4 @@
-/* model.c -- see model.h. */
+/* model.c -- a state machine that records its commands, and helpers for test files. */
 #include "model.h"
 
 #include <dirent.h>

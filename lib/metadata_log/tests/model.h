@@ -11,17 +11,17 @@ struct model {
     uint64_t count;             /* index of the last command applied or restored */
     uint32_t values[MODEL_MAX]; /* of command i + 1 */
     uint32_t restores, snapshots;
-    int verdict, fatal; /* what apply says, and what it returns */
+    int verdict, fatal; /* the verdict of apply, and its return value */
     bool gap;           /* a command came out of order */
     int leader_calls;
 };
 
 extern const struct sti_metadata_fsm model_fsm;
 
-/* A file's bytes, and back. @return bytes; the caller frees */
+/* Read or write a whole file. The caller frees the result of model_load. */
 uint8_t *model_load(const char *dir, const char *name, size_t *len);
 void model_store(const char *dir, const char *name, const uint8_t *data, size_t len);
-/* How many files of the folder begin with `prefix`. */
+/* Count the files whose names begin with `prefix`. */
 unsigned model_files(const char *dir, const char *prefix);
 
 #endif /* STREAMIT_LIB_METADATA_LOG_TESTS_MODEL_H */

@@ -1,5 +1,5 @@
-/* test_store.c -- the folder: restart, snapshots with their logs, damage, and a death at every
- * system call. */
+/* test_store.c -- restarts, snapshots and their logs, corruption, and a crash at every system
+ * call. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
