@@ -1,10 +1,10 @@
-/* bootstrap.c -- how a node becomes a member: it founds a cluster, or joins one.
+/* bootstrap.c -- makes a node a member, by creating a cluster or joining one.
  *
- * A node with an empty folder asks every address of node.cluster. If anybody has a cluster, it
- * joins that one, with a new Raft id and no vote. Only if all of them answer that they are empty
- * does the one with the smallest node id found a cluster, alone; the others then find it. So three
- * first starts make one cluster, and two replaced disks do not make a second one. A node that is
- * not listed never founds one.
+ * A node with an empty folder asks every address of node.cluster. If any node has a cluster, it
+ * joins that cluster with a new Raft id and without a vote. If all nodes are empty, the one with
+ * the smallest node id creates a cluster alone, and the others then join it. Thus three first
+ * starts create one cluster, and two replaced disks never create a second one. A node that is not
+ * listed never creates a cluster.
  */
 #include <inttypes.h>
 #include <stdio.h>
@@ -22,7 +22,7 @@ enum {
 };
 
 struct creation {
-    struct sti_task task; /* on the disk strand */
+    struct sti_task task; /* runs on the disk strand */
     struct mra_event event;
     char cluster_id[STI_CLUSTER_ID_LEN + 1];
     bool new_cluster;
@@ -35,12 +35,12 @@ uint64_t mra_new_raft_id(const struct sti_host *host)
     uint64_t id = 0;
     while (id == 0) {
         host->random(host->ctx, &id, sizeof id);
-        id >>= 1; /* for tools that know signed numbers only */
+        id >>= 1; /* some tools handle only signed numbers */
     }
     return id;
 }
 
-/* Make the folder of a member. @thread one that may wait for the disk */
+/* Write the first records of a member. @thread the disk strand, or the caller of open */
 static int create_journal(struct mra *mra, const char *cluster_id, bool new_cluster,
                           struct sti_err *err)
 {
@@ -117,8 +117,8 @@ static void schedule_creation(struct mra *mra, const char *cluster_id, bool new_
     mra->host->strand_post(mra->host->ctx, &mra->disk, &creation->task);
 }
 
-/* Have all listed nodes said that they are empty, and is this the smallest of them?
- * @param silent  out: the address of one that has not answered, or NULL */
+/* True if this node is listed, and all listed nodes have answered and have no smaller node id.
+ * @param missing  out: the address of a node that has not answered, or NULL */
 static bool can_create_cluster(const struct mra *mra, const char **missing)
 {
     bool allowed = mra->listed;
@@ -157,7 +157,7 @@ static void discover_cluster(struct mra *mra)
         }
     }
     mra->host->cluster_id(mra->host->ctx, cluster_id);
-    /* A node that had a cluster, and has lost the metadata, finds it again or waits. */
+    /* A node that has a cluster id but has lost its metadata waits until it finds that cluster. */
     bool allowed = can_create_cluster(mra, &missing);
     log_missing_node(mra, missing);
     if (cluster_id[0] == '\0' && allowed) {
@@ -184,7 +184,8 @@ static void on_join_response(struct mra *mra, struct mra_event *event)
     mra_call_free(call);
 }
 
-/* Has no leader spoken for long? A node that was removed is told nothing, not even that it was. */
+/* True if no leader has been heard for a while. A removed node notices its removal only this
+ * way. */
 static bool has_lost_leader(struct mra *mra, uint64_t now_us)
 {
     int state = (int)raft_state(&mra->raft);
@@ -193,7 +194,7 @@ static bool has_lost_leader(struct mra *mra, uint64_t now_us)
             now_us / 1000u >= mra->raft.election_timer_start + LEADER_LOST_MS);
 }
 
-/* See that the cluster knows this node, and under its present address. */
+/* Ask to join, unless the cluster has this node as a member with its current address. */
 static void ensure_membership(struct mra *mra, uint64_t now_us)
 {
     const struct mra_member *member = mra_member_of(&mra->members, mra->self.raft_id);
@@ -221,7 +222,7 @@ static void ensure_membership(struct mra *mra, uint64_t now_us)
         }
     }
     mra_buffer_fini(&out);
-    /* Whoever was asked may be no member itself yet. */
+    /* Retry soon at first: the other nodes may not be members yet either. */
     mra->join_us = now_us + (now_us < mra->fast_join_us ? MRA_FAST_STEP_US : JOIN_RETRY_US);
     mra->step_us = MIN(mra->step_us, mra->join_us);
 }

@@ -1,4 +1,5 @@
-/* engine.c -- the life of an instance: events, time, leadership. See internal.h. */
+/* engine.c -- opens and closes an instance, runs its events and its timer, and tracks
+ * leadership. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -61,7 +62,7 @@ struct append_request {
     uint64_t start_us;
 };
 
-/* The proposal is answered when it is applied. */
+/* Record the commit latency. The proposals complete when fsm.c applies them. */
 static void on_committed(struct raft_apply *req, int status, void *result)
 {
     struct append_request *append_request = (struct append_request *)(void *)req;
@@ -90,8 +91,8 @@ int mra_append(struct mra *mra, struct buffer *entry)
     return STI_OK;
 }
 
-/* An entry of its own tells a new leader that it has applied everything before, and the others that
- * what they sent to the old one is decided. */
+/* Append the first entry of a term. When it is applied, the leader has applied all earlier entries,
+ * and every node can resend the proposals that the previous leader did not commit. */
 static void propose_lead(struct mra *mra, uint64_t term)
 {
     struct buffer entry = MRA_BUFFER, id = MRA_BUFFER;
@@ -114,7 +115,7 @@ static void check_leadership(struct mra *mra)
     const char *address;
     if (reported != 0 && (!leads || reported != term)) {
         mra->reported_term = 0;
-        mra->changing = false; /* C-Raft has ended its change */
+        mra->changing = false; /* C-Raft has abandoned the change */
         mra_publish(mra);
         sti_log(mra->host, STI_LOG_INFO, "metadata_leader_lost",
                 "this node is no longer the leader of the cluster's metadata",
@@ -227,7 +228,7 @@ static void io_event_run(struct mra *mra, struct mra_event *event)
     mra_io_done(&mra->io);
 }
 
-/* On the disk strand. */
+/* @thread disk strand */
 static void io_done(void *ctx)
 {
     struct mra *mra = ctx;
@@ -284,7 +285,8 @@ static void on_opened(struct mra *mra, struct mra_event *event)
     mra->step_us = sti_now_us(mra->host);
 }
 
-/* Who this node is, by its folder; or alone, if it has no others to ask. */
+/* Start C-Raft if the folder belongs to a member. With an empty folder, create a cluster now if
+ * node.cluster is empty; otherwise bootstrap.c finds one later. */
 static int start_member(struct mra *mra, struct sti_err *err)
 {
     const struct sti_host *host = mra->host;
@@ -312,10 +314,10 @@ static int start_member(struct mra *mra, struct sti_err *err)
     return rc;
 }
 
-/* Keep a damaged folder under another name, if other nodes have what it had. This node then goes on
- * as one whose disk was replaced: it joins with a new Raft id, since it does not know how it has
- * voted. Its identity names the cluster, so it never founds another one.
- * @param err  in: what is damaged */
+/* Rename a corrupted folder, if other nodes have the metadata. The node then joins with a new Raft
+ * id, as after a disk replacement, because it has lost its votes. It keeps its cluster id, so it
+ * never creates another cluster.
+ * @param err  in: describes the corruption */
 static int quarantine_folder(const struct mra *mra, struct sti_err *err)
 {
     const struct sti_host *host = mra->host;
@@ -414,8 +416,7 @@ int mra_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx, stru
     return STI_OK;
 }
 
-/* ---- requests of the broker -------------------------------------------------------------------
- */
+/* ---- requests of the broker ------------------------------------------------------------------ */
 
 struct request {
     struct mra_event event;
@@ -553,7 +554,7 @@ static bool is_idle(const struct mra *mra)
     return mra->in_flight == 0;
 }
 
-/* @return false: it has taken too long */
+/* Wait until `reached` is true. @return false after CLOSE_MS */
 static bool wait_for(struct mra *mra, bool (*reached)(const struct mra *mra))
 {
     struct timespec until;
@@ -597,7 +598,7 @@ void mra_close(void *self)
     mra_work_begin(mra);
     host->strand_post(host->ctx, &mra->disk, &mra->strand_end_task);
     if (!wait_for(mra, is_idle)) {
-        abort(); /* a task of a strand that belongs to us has not run */
+        abort(); /* our events or the disk strand are stuck */
     }
     pthread_mutex_lock(&mra->mu);
     STI_ASSERT(mra->pending == 0 && list_is_empty(&mra->inbox));

@@ -1,6 +1,6 @@
-/* fsm.c -- the replicated state: the broker's state machine, and beside it who the members are.
+/* fsm.c -- applies entries to the broker's state machine and the members, and takes snapshots.
  *
- * The index that the broker sees counts its own commands only. A snapshot is
+ * The index that the broker sees counts only its own commands. The state in a snapshot is:
  *
  *   version (1)  index (8)  term of the last entry (8)  members  the broker's snapshot
  */
@@ -15,7 +15,7 @@ enum {
     SNAPSHOT_PAUSE_US = 1000000,
     TRAILING_MIN = 16,
     TRAILING_MAX = 4096,
-    TRAILING_BYTES = 4 * 1024 * 1024 /* entries kept for followers that are a little behind */
+    TRAILING_BYTES = 4 * 1024 * 1024 /* log kept after a snapshot, for followers that lag */
 };
 
 static struct mra *mra_of(const struct raft_fsm *raft_fsm)
@@ -23,7 +23,7 @@ static struct mra *mra_of(const struct raft_fsm *raft_fsm)
     return raft_fsm->data;
 }
 
-/* The state would no longer be that of the log. */
+/* Log the error and abort, because the state would differ from the log. */
 static _Noreturn void die(struct mra *mra, const char *what, const struct sti_err *err)
 {
     sti_log(mra->host, STI_LOG_ERROR, "metadata_not_applied", what, STI_F_UINT("index", mra->index),
@@ -108,7 +108,7 @@ static void apply_internal(struct mra *mra, enum mra_item_kind kind, struct curs
         die(mra, "an entry of a newer version; upgrade this node", &err);
     }
     }
-    mra->step_us = 0; /* the members have changed */
+    mra->step_us = 0; /* run the periodic work now: the members have changed */
     mra_publish(mra);
 }
 
@@ -159,7 +159,7 @@ static int fsm_apply(struct raft_fsm *raft_fsm, const struct raft_buffer *buf, v
     sti_metric_set(mra->metrics.index, mra->index);
     mra->applied_bytes += buf->len;
     if (mra->applied_bytes > (uint64_t)mra->conf->snapshot_log_bytes) {
-        raft_set_snapshot_threshold(&mra->raft, 1); /* at once */
+        raft_set_snapshot_threshold(&mra->raft, 1); /* take a snapshot now */
     }
     return 0;
 }
@@ -182,7 +182,7 @@ void mra_state_put(struct buffer *out, uint64_t index, uint64_t term,
     mra_members_put(members, out);
 }
 
-/* How many entries stay for followers: fewer when they are large. */
+/* Return the number of entries to keep after a snapshot: fewer if they are large. */
 static unsigned trailing_count(const struct mra *mra)
 {
     const struct raft *raft = &mra->raft;
@@ -199,13 +199,13 @@ static int fsm_snapshot(struct raft_fsm *raft_fsm, struct raft_buffer **bufs, un
     const struct sti_metadata_sink sink = {.write = sink_write, .ctx = &out};
     struct sti_err err;
     uint64_t now_us = sti_now_us(host);
-    /* Guard: the library may ask between applying a change of the members and noting it as
-     * committed. The snapshot would hold the old members, and two majorities may come of that. */
+    /* Guard: the library may request a snapshot after it has applied a configuration change, but
+     * before it marks it as committed. The old configuration in it could lead to two majorities. */
     const struct raft *raft = &mra->raft;
     bool changes = raft->configuration_uncommitted_index != 0 &&
                    raft->configuration_uncommitted_index <= raft->last_applied;
     if (changes || now_us < mra->snapshot_us) {
-        return RAFT_BUSY; /* it asks again */
+        return RAFT_BUSY; /* the library retries */
     }
     mra->snapshot_us = now_us + SNAPSHOT_PAUSE_US;
     mra_state_put(&out, mra->index, mra->applied_term, &mra->members);
@@ -241,7 +241,7 @@ static int fsm_restore(struct raft_fsm *raft_fsm, struct raft_buffer *buf)
                  ? sti_err_set(&err, STI_E_UNSUPPORTED, "a snapshot of version %u", version)
                  : mra->fsm->restore(mra->fsm_ctx, mra->index, in.at, in.left, &err);
     if (rc != STI_OK && !mra->running) {
-        mra->failure = err; /* open returns it */
+        mra->failure = err; /* open returns this error */
         return RAFT_INVALID;
     }
     if (rc != STI_OK) {

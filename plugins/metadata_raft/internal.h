@@ -1,17 +1,14 @@
-/* internal.h -- one instance: C-Raft, and what a cluster needs around it.
+/* internal.h -- the state of one instance, and the functions that its files share.
  *
- * Story. The instance finds the nodes of node.cluster (links.c), and with them forms a cluster or
- * joins theirs (bootstrap.c). From then on C-Raft runs (engine.c), over our disk and network
- * (io.h). What anybody proposes goes to the leader, which makes it an entry of the Raft log; every
- * node applies it, and the one that proposed it answers its caller (proposals.c). Entries also
- * carry who the members are (members.c). The leader brings the library's configuration in line with
- * that, and decides who votes (voters.c).
+ * An instance connects to the nodes of node.cluster (links.c), and creates or joins a cluster
+ * (bootstrap.c). Then it runs C-Raft (engine.c) on our disk and network (io.h). Proposals go to the
+ * leader, which appends them to the Raft log. Every node applies them, and the proposing node
+ * completes them (proposals.c). The log also holds the list of members (members.c). The leader
+ * adjusts C-Raft's configuration to that list, and chooses the voters (voters.c).
  *
- * Threads. All of it runs as urgent tasks, one at a time, and so has no locks; none waits for the
- * disk, which has a strand of its own. Whatever comes from elsewhere is an event: a task that is
- * posted to the urgent strand, and after which mra_run_due_work does what has become due. `mu` guards
- * what other threads ask for: the state, what is proposed, and a copy of who leads and who the
- * members are. It is held over no call.
+ * After open, the code runs on the urgent strand unless a comment names another thread. It never
+ * waits for the disk, which has its own strand. Other threads post events. `mu` protects what they
+ * read or write: the phase, new proposals, and a copy of the leader and the members.
  */
 #ifndef STREAMIT_METADATA_RAFT_INTERNAL_H
 #define STREAMIT_METADATA_RAFT_INTERNAL_H
@@ -28,7 +25,7 @@ enum {
     MRA_DISK_ID_MAX = 32,
     MRA_REMOVED_MAX = 64,
     MRA_FAST_STEP_US = 10000,
-    MRA_STEP_US = 100000, /* how often time is looked at while something is to be done */
+    MRA_STEP_US = 100000, /* interval of the periodic work */
     MRA_GROUP_BYTES = 256 * 1024,
     MRA_GROUP_COUNT = 1024
 };
@@ -43,96 +40,97 @@ struct mra_conf {
 
 struct mra;
 
-/* A task of this instance on the urgent strand. `run` frees what the event is part of. */
+/* A task on the urgent strand. If the event is part of a heap object, `run` frees that object. */
 struct mra_event {
     struct sti_task task;
     struct mra *mra;
     void (*run)(struct mra *mra, struct mra_event *event);
 };
 
-/* ---- who is who ------------------------------------------------------------------------------ */
+/* ---- members --------------------------------------------------------------------------------- */
 
-/* What a node says of itself. */
+/* The identity of a node. Nodes exchange it when they connect, and members replicate it. */
 struct mra_identity {
-    char cluster_id[STI_CLUSTER_ID_LEN + 1]; /* "": it has none yet */
-    uint64_t raft_id;                        /* 0: likewise */
+    char cluster_id[STI_CLUSTER_ID_LEN + 1]; /* "": the node has no cluster yet */
+    uint64_t raft_id;                        /* 0: the node has no cluster yet */
     int32_t node_id;
     char disk_id[MRA_DISK_ID_MAX + 1];
     char address[MRA_ADDRESS_MAX + 1];
 };
 
+/* Write or read an identity. Malformed input fails the cursor. */
 void mra_identity_put(struct buffer *out, const struct mra_identity *identity);
 void mra_identity_get(struct cursor *in, struct mra_identity *identity);
 
 /* A member of the cluster. Part of the replicated state. */
 struct mra_member {
     struct mra_identity identity;
-    bool leaving; /* shall be taken out */
-    int role;     /* as C-Raft has it, or -1; not replicated, for `members` alone */
+    bool leaving; /* the member is to be removed */
+    int role;     /* C-Raft's role, or -1; not replicated, set by mra_publish */
 };
 
 struct mra_members {
     struct mra_member *items;
     size_t count, capacity;
-    uint64_t removed_ids[MRA_REMOVED_MAX]; /* Raft ids that were taken out, the newest first */
+    uint64_t removed_ids[MRA_REMOVED_MAX]; /* Raft ids of removed members, the newest first */
 };
 
-/* ---- the others ------------------------------------------------------------------------------ */
+/* ---- connections ----------------------------------------------------------------------------- */
 
-/* A connection to an address from the configuration or of a member. */
+/* A connection to an address of node.cluster or of a member. */
 struct mra_link {
     struct mra_link *next;
     struct mra *mra;
     struct sti_peer_connection *connection;
     int state;       /* enum sti_peer_state */
-    int32_t node_id; /* of the other side, while it is up */
+    int32_t node_id; /* the remote node, while the connection is up */
     uint64_t incarnation;
-    bool configured; /* stands in node.cluster */
-    bool identified; /* `card` came over this connection */
+    bool configured; /* the address is in node.cluster */
+    bool identified; /* `identity` was received since the last connect */
     bool hello_pending;
-    uint64_t hello_us;            /* when to say hello again */
-    struct mra_identity identity; /* of the node there, as it was last known */
-    struct sti_task drop;         /* hangs up, when nobody wants it any more */
+    uint64_t hello_us;            /* when to send the next hello */
+    struct mra_identity identity; /* the last known identity of the remote node */
+    struct sti_task drop;         /* hangs up when the link is no longer needed */
     struct mra_event dropped;
     char address[MRA_ADDRESS_MAX + 1];
 };
 
-/* A call under way. */
+/* An outgoing call. */
 struct mra_call {
     struct sti_peer_call call;
-    struct mra_event event; /* posted when it has ended, unless `run` is NULL */
+    struct mra_event event; /* posted when the call has ended, unless `run` is NULL */
     struct mra_link *link;
     int status;
     uint8_t *response; /* owned */
     size_t response_len;
-    uint64_t first, last, term; /* proposals.c: what it carries */
+    uint64_t first, last, term; /* for a group of proposals: their numbers and term */
     bool resend;
 };
 
 /* ---- proposals ------------------------------------------------------------------------------- */
 
-/* What an entry holds. */
+/* The kind of an item. An entry of the Raft log holds one or more items. */
 enum mra_item_kind {
-    MRA_COMMAND = 1,    /* of the broker */
-    MRA_LEAD = 2,       /* a new leader, by its Raft id: all before it is applied now */
-    MRA_JOIN = 3,       /* a member is new, or has changed: its card */
-    MRA_LEAVE = 4,      /* a member shall be taken out: its Raft id */
-    MRA_REMOVE = 5,     /* it is out */
-    MRA_SOLE_MEMBER = 6 /* the others are lost: a card, of the only member */
+    MRA_COMMAND = 1,    /* a command of the broker */
+    MRA_LEAD = 2,       /* a new leader's first entry; payload: its Raft id */
+    MRA_JOIN = 3,       /* adds or updates a member; payload: its identity */
+    MRA_LEAVE = 4,      /* marks a member as leaving; payload: its Raft id */
+    MRA_REMOVE = 5,     /* removes a member from the list; payload: its Raft id */
+    MRA_SOLE_MEMBER = 6 /* recovery from a lost majority; payload: the only member's identity */
 };
 
 struct mra_session;
 
 struct mra_proposals {
-    uint64_t session;             /* a random number of this start: whose commands these are */
-    uint64_t next_number;         /* of the next command that is sent */
-    struct list waiting;          /* in the order in which they shall be sent */
-    struct list sent;             /* in the order of their numbers */
-    uint64_t retry_us;            /* the leader takes none until then */
-    struct mra_link *link;        /* that the last call was made over, */
-    uint64_t link_term;           /* in this term */
-    unsigned calls;               /* under way */
-    struct mra_session *sessions; /* leader: what came from others in this term */
+    uint64_t session;             /* a random number that identifies this process in entries */
+    uint64_t next_number;         /* the number that the last sent proposal has received */
+    struct list waiting;          /* proposals to send, in order */
+    struct list sent;             /* proposals that are sent but not applied, ordered by number */
+    uint64_t retry_us;            /* nothing is sent before this time */
+    struct mra_link *link;        /* the link of the last call */
+    uint64_t link_term;           /* the term of the last call */
+    unsigned calls;               /* calls in flight */
+    struct mra_session *sessions; /* on the leader: the proposing processes of this term */
     uint64_t sessions_term;
 };
 
@@ -153,161 +151,203 @@ struct mra {
     const struct sti_metadata_fsm *fsm;
     void *fsm_ctx;
     struct sti_strand disk;
-    struct mra_journal journal; /* the disk strand's, between open and close */
+    struct mra_journal journal; /* only the disk strand uses it between open and close */
 
-    /* The urgent strand's. */
+    /* Only the urgent strand uses these fields after open. */
     struct mra_identity self;
-    bool listed;              /* is one of node.cluster */
-    struct mra_stored stored; /* until C-Raft has started */
+    bool listed;              /* this node is in node.cluster */
+    struct mra_stored stored; /* the content of the journal, until C-Raft has started */
     struct raft raft;
     struct raft_fsm raft_fsm;
     struct mra_io io;
-    bool running;           /* C-Raft is */
-    bool creating;          /* it will be as soon as the folder is made */
-    struct sti_err failure; /* of the restore at open */
+    bool running;           /* C-Raft is running */
+    bool creating;          /* the disk strand is creating the journal */
+    struct sti_err failure; /* the error of a restore during open */
     bool closing;
     struct sti_timer timer;
     bool armed;
-    uint64_t step_us; /* when to look at the time again */
+    uint64_t step_us; /* when the periodic work runs next */
     struct mra_link *links;
     struct mra_members members;
-    uint64_t index;         /* of the last command of the broker */
-    uint64_t applied_term;  /* of the last entry */
-    uint64_t lead_term;     /* in which an entry MRA_LEAD was proposed */
-    uint64_t ready_term;    /* ... and applied */
-    uint64_t reported_term; /* in which the broker was told that it leads; 0: it does not */
-    uint64_t election_us;   /* when to begin an election; 0: no reason */
-    raft_id lost_leader;    /* ... since this leader is gone */
-    bool removed;           /* the cluster has said so */
-    uint64_t snapshot_us;   /* no snapshot before: the disk was full */
-    uint64_t applied_bytes; /* since the last snapshot */
-    uint64_t warn_us;       /* when to say again which node is missing; 0: not yet */
-    uint64_t join_us;       /* when to ask to be a member again */
-    uint64_t fast_join_us;  /* ... often until then: this node has just begun */
-    bool changing;          /* a change of the configuration is under way */
+    uint64_t index;         /* index of the last applied command of the broker */
+    uint64_t applied_term;  /* term of the last applied entry */
+    uint64_t lead_term;     /* the last term in which this node appended MRA_LEAD */
+    uint64_t ready_term;    /* the last term in which it applied its own MRA_LEAD */
+    uint64_t reported_term; /* the term whose leadership the broker was notified of; 0: none */
+    uint64_t election_us;   /* when to start an early election; 0: none is planned */
+    raft_id lost_leader;    /* the leader whose end is the reason for that election */
+    bool removed;           /* the cluster has removed this node */
+    uint64_t snapshot_us;   /* no snapshot is taken before this time */
+    uint64_t applied_bytes; /* bytes of entries since the last snapshot */
+    uint64_t warn_us;       /* when to warn about a missing node; 0: not scheduled yet */
+    uint64_t join_us;       /* when to repeat the request to join */
+    uint64_t fast_join_us;  /* until then, that request is repeated quickly */
+    bool changing;          /* a configuration change is in progress */
     struct raft_change change;
     struct raft_transfer transfer;
     bool transferring;
-    raft_id leader_id; /* as last published */
+    raft_id leader_id; /* the leader that was last published */
     struct mra_event io_event, opened_event;
-    struct sti_task strand_end_task; /* of the disk strand */
+    struct sti_task strand_end_task; /* the last task of the disk strand */
     struct mra_proposals proposals;
-    struct buffer parts; /* of a message that comes in several calls */
+    struct buffer parts; /* the received parts of a large message */
     uint64_t parts_from;
 
     pthread_mutex_t mu;
     pthread_cond_t changed;
     enum mra_phase phase;
-    bool ended;         /* C-Raft is closed */
-    unsigned in_flight; /* events and calls */
+    bool ended;         /* C-Raft has been closed */
+    unsigned in_flight; /* events, calls, tasks and the armed timer; close waits for them */
     struct list inbox;
-    size_t pending; /* proposals that are not answered */
+    size_t pending; /* accepted proposals that have not completed */
     bool inbox_posted;
     struct mra_event inbox_event;
     bool leads;
     uint64_t term;
-    int32_t leader; /* node id, -1: unknown */
+    int32_t leader; /* the leader's node id; -1: unknown */
     struct mra_members view;
 };
 
-/* ---- engine.c */
-/* Run it as an urgent task. Any thread. */
+/* ---- engine.c -------------------------------------------------------------------------------- */
+/* Post an event to the urgent strand. @thread any */
 void mra_post(struct mra *mra, struct mra_event *event,
               void (*run)(struct mra *mra, struct mra_event *event));
+/* Count the start or the end of work that close waits for. @thread any */
 void mra_work_begin(struct mra *mra);
 void mra_work_end(struct mra *mra);
-/* Do what has become due. After each event. */
+/* Run finished requests, update leadership, send proposals, start disk work, and arm the timer.
+ * Every event ends with this call. */
 void mra_run_due_work(struct mra *mra);
-/* `found` says who this node is: begin. @return STI_OK, what restore returned, STI_E_DATA_LOSS */
+/* Start C-Raft from `mra->stored`. During open, this runs on the calling thread.
+ * @return STI_OK, STI_E_NO_MEMORY, STI_E_DATA_LOSS, STI_E_UNSUPPORTED, an error of fsm->restore */
 int mra_start_raft(struct mra *mra, struct sti_err *err);
 /* Open the journal in the folder of the instance, and fill `mra->found`.
  * @return as mra_journal_open */
 int mra_open_journal(struct mra *mra, struct sti_err *err);
+/* True if C-Raft is in the leader state. */
 bool mra_leads(struct mra *mra);
-/* Make an entry of the Raft log. Takes the bytes. @return STI_OK, STI_E_NOT_CONTROLLER,
- * STI_E_UNAVAILABLE */
+/* Append an entry to the Raft log. Takes ownership of the bytes, also after a failure.
+ * @return STI_OK, STI_E_NOT_CONTROLLER, STI_E_UNAVAILABLE */
 int mra_append(struct mra *mra, struct buffer *entry);
+/* Allocate an instance and register its metrics. @return STI_OK, STI_E_NO_MEMORY */
 int mra_new(struct mra **out, const struct sti_host *host, const struct mra_conf *conf,
             struct sti_err *err);
+/* Free an instance that is not open. */
 void mra_free(void *self);
-/* The slots of struct sti_metadata. close waits, at most CLOSE_MS for the disk. */
+/* Open the folder, and start C-Raft if this node is a member already. This function and the next
+ * three are slots of struct sti_metadata, and run on the calling thread.
+ * @return STI_E_PRECONDITION (opened before), or as mra_recover, mra_start_raft, host->cluster_join
+ * and the peer plugin's `info` and `serve` */
 int mra_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx, struct sti_err *err);
+/* Fail all proposals, and close. Aborts the process if the disk hangs for 10 s. */
 void mra_close(void *self);
+/* Start to transfer leadership to another voter, if this node leads. */
 void mra_resign(void *self);
+/* Start to remove a node from the cluster.
+ * @return STI_OK, STI_E_NO_MEMORY, STI_E_NOT_CONTROLLER, STI_E_NOT_FOUND, STI_E_PRECONDITION (the
+ * node leads, or fewer than two voters would remain) */
 int mra_remove(void *self, int32_t node_id, struct sti_err *err);
 
-/* ---- fsm.c: entries are applied, snapshots written and read */
+/* ---- fsm.c ----------------------------------------------------------------------------------- */
+/* Fill `mra->raft_fsm` with the callbacks for C-Raft. */
 void mra_fsm_init(struct mra *mra);
-/* The part of a snapshot that stands before the broker's. */
+/* Write the plugin's part of a snapshot, which precedes the broker's part. */
 void mra_state_put(struct buffer *out, uint64_t index, uint64_t term,
                    const struct mra_members *members);
-/* What others may ask for has changed. */
+/* Copy the leader, the term and the members to the fields that other threads read. */
 void mra_publish(struct mra *mra);
 
-/* ---- links.c */
-/* Connect to an address, unless that is done. */
+/* ---- links.c --------------------------------------------------------------------------------- */
+/* Connect to an address, unless a link to it exists. @param configured  it is in node.cluster */
 void mra_link_connect(struct mra *mra, const char *address, bool configured);
-/* The connection to a member; NULL: there is none now. */
+/* Return the connected link to a member, or NULL. */
 struct mra_link *mra_link_of(struct mra *mra, uint64_t raft_id);
+/* Periodic work: connect to new members, drop unneeded links, and send the hellos that are due. */
 void mra_links_step(struct mra *mra, uint64_t now_us);
-/* This node has become another: tell the others. */
+/* Send hello on all links again, because the identity of this node has changed. */
 void mra_links_announce(struct mra *mra);
-/* Make a call with `out` as its request. @return false: nothing was sent, and the call is freed */
+/* Call `method` with the request `out`, which is freed. `run` is posted when the call has ended.
+ * @param call  from mra_alloc; `run` frees it with mra_call_free
+ * @return false if nothing was sent; `call` is then freed */
 bool mra_call(struct mra *mra, struct mra_link *link, const char *method, struct buffer *out,
               struct mra_call *call, void (*run)(struct mra *mra, struct mra_event *event));
+/* Free a call and its response. */
 void mra_call_free(struct mra_call *call);
+/* Return the call that contains `event`. */
 struct mra_call *mra_call_of(struct mra_event *event);
+/* Send a Raft message, in parts if it is large. It is dropped if the member is not connected. */
 void mra_send(void *ctx, raft_id to, const struct buffer *message);
+/* Register the peer service "raft". @return as the peer plugin's `serve` */
 int mra_serve(struct mra *mra, struct sti_err *err);
 
-/* ---- bootstrap.c */
+/* ---- bootstrap.c ----------------------------------------------------------------------------- */
+/* Periodic work: create or join a cluster, and keep this node's member record up to date. */
 void mra_bootstrap_step(struct mra *mra, uint64_t now_us);
-/* Found a cluster of this node alone, on the calling thread. */
+/* Create the journal of a new cluster that has only this node. Runs during open.
+ * @return as mra_journal_begin and host->cluster_join */
 int mra_bootstrap_single(struct mra *mra, const char *cluster_id, struct sti_err *err);
 
+/* Return a random Raft id from 1 to 2^63 - 1. */
 uint64_t mra_new_raft_id(const struct sti_host *host);
 
-/* ---- recover.c */
-/* Do what was prepared while the node was stopped. At open, when the journal is read.
- * @return as mra_journal_open; STI_E_PRECONDITION */
+/* ---- recover.c ------------------------------------------------------------------------------- */
+/* Complete what `streamit cluster init` or `recover` has prepared. Runs during open.
+ * @return STI_E_PRECONDITION (the preparation is incomplete or pointless), or as
+ * mra_journal_open */
 int mra_recover(struct mra *mra, struct sti_err *err);
 
-/* ---- members.c */
+/* ---- members.c ------------------------------------------------------------------------------- */
+/* Return the member with this Raft id, or NULL. */
 struct mra_member *mra_member_of(const struct mra_members *members, uint64_t raft_id);
+/* True if the Raft id belongs to one of the last MRA_REMOVED_MAX removed members. */
 bool mra_was_removed(const struct mra_members *members, uint64_t raft_id);
+/* Add a member, or update its identity. A removed member is not added again. */
 void mra_members_join(struct mra_members *members, const struct mra_identity *identity);
+/* Remove a member, and remember its Raft id. */
 void mra_members_remove(struct mra_members *members, uint64_t raft_id);
+/* Write or read the members, for a snapshot. Malformed input fails the cursor. */
 void mra_members_put(const struct mra_members *members, struct buffer *out);
 void mra_members_get(struct mra_members *members, struct cursor *in);
+/* Replace the content of `to` by a copy of `from`. */
 void mra_members_copy(struct mra_members *to, const struct mra_members *from);
+/* Free the array of members. */
 void mra_members_fini(struct mra_members *members);
 
-/* ---- voters.c */
-/* Bring the configuration of C-Raft one step nearer to the members. On the leader. */
+/* ---- voters.c -------------------------------------------------------------------------------- */
+/* On the leader, start the next change that adjusts C-Raft's configuration to the members. */
 void mra_voters_step(struct mra *mra);
+/* Transfer leadership to the connected voter with the longest log, if there is one. */
 void mra_transfer(struct mra *mra);
 
-/* ---- proposals.c */
+/* ---- proposals.c ----------------------------------------------------------------------------- */
+/* Queue a proposal. Its `done` runs only after STI_OK.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT (empty command), STI_E_MESSAGE_TOO_LARGE, STI_E_NO_MEMORY,
+ * STI_E_UNAVAILABLE (not open), STI_E_THROTTLED (proposals_max)
+ * @thread any */
 int mra_propose(void *self, struct sti_proposal *proposal, struct sti_err *err);
-/* A record of the plugin's own. */
+/* Propose an item of the plugin itself. A failure is not reported; callers propose again. */
 void mra_propose_internal(struct mra *mra, enum mra_item_kind kind, const void *data, size_t len);
-/* Send what waits to the leader, or make entries of it here. */
+/* Send the waiting proposals to the leader, or append them if this node leads. */
 void mra_proposals_flush(struct mra *mra, uint64_t now_us);
-/* An item of this session was applied. */
+/* Complete the proposal `number` of this process, which has been applied. */
 void mra_proposals_applied(struct mra *mra, uint64_t number, uint64_t index, int verdict,
                            const struct sti_err *err);
-/* An entry of this term was applied: what was sent in an earlier one will never be. */
+/* Requeue the proposals that were sent before `term`, once an entry of `term` has been applied. */
 void mra_proposals_term(struct mra *mra, uint64_t term);
-/* A snapshot up to this term was restored: what was sent until then may be in it. */
+/* Fail the proposals that were sent up to `term`, because a restored snapshot may contain them. */
 void mra_proposals_restored(struct mra *mra, uint64_t term);
+/* Periodic work: fail the proposals that have timed out. */
 void mra_proposals_step(struct mra *mra, uint64_t now_us);
-/* Answer all that is left. */
+/* Fail all remaining proposals, during close. */
 void mra_proposals_fail_all(struct mra *mra);
-/* Entries from another node. @return what to answer */
+/* On the leader, append a group of proposals from any node, without its duplicates.
+ * @return STI_OK, STI_E_UNSUPPORTED (header), STI_E_INVALID_ARGUMENT (items), STI_E_NOT_CONTROLLER,
+ * STI_E_DISK_FULL, STI_E_UNAVAILABLE */
 int mra_proposals_accept(struct mra *mra, struct cursor *in);
 
-/* The head of an entry, which items follow. */
+/* Write the header of an entry. `count` items must follow. */
 void mra_entry_put(struct buffer *out, uint64_t term, uint64_t session, uint32_t count);
+/* Write one item of an entry. */
 void mra_item_put(struct buffer *out, enum mra_item_kind kind, uint64_t number, const void *data,
                   size_t len);
 

@@ -1,4 +1,4 @@
-/* io.c -- see io.h. */
+/* io.c -- the callbacks of struct raft_io, and the queue of disk operations behind them. */
 #include "io.h"
 
 #include <inttypes.h>
@@ -13,19 +13,19 @@ enum { BATCH_BYTES = 256 * 1024, RETRY_US = 200000, CAPACITY_KB = UINT16_MAX, HE
 
 enum op_kind { OP_WRITE, OP_PUT, OP_GET };
 
-/* Work of the disk. */
+/* One operation for the disk strand. */
 struct mra_op {
     struct mra_op *next;
     enum op_kind kind;
-    struct request { /* of the library, in order */
+    struct request { /* the library's requests, in order */
         void *req;
         void (*callback)(void);
     } * requests;
     size_t request_count, request_capacity;
     struct mra_records records;           /* OP_WRITE */
-    uint64_t vote;                        /* number of the last record of a vote in it; 0: none */
-    const struct raft_snapshot *snapshot; /* OP_PUT: the library's, until the callback */
-    unsigned trailing;                    /* 0: it came from another node */
+    uint64_t vote;                        /* number of its last vote record; 0: none */
+    const struct raft_snapshot *snapshot; /* OP_PUT: borrowed until the callback */
+    unsigned trailing;                    /* entries to keep; 0: a leader's snapshot */
     uint8_t *file;                        /* OP_GET */
     uint64_t index, len;
     int status;
@@ -45,7 +45,7 @@ static struct mra_io *io_of(const struct raft_io *base)
     return base->impl;
 }
 
-/* The library can neither take a step back nor step down. */
+/* Log the disk error and abort: the library can neither undo a write nor step down. */
 static _Noreturn void die(const struct sti_host *host, const struct sti_err *err)
 {
     sti_log(host, STI_LOG_ERROR, "metadata_failed",
@@ -67,7 +67,7 @@ static struct mra_op *op_add(struct mra_io *io, enum op_kind kind)
     return op;
 }
 
-/* All that is written while the disk is busy is one operation. */
+/* Return the operation for the next write. Consecutive queued writes share one operation. */
 static struct mra_op *op_write(struct mra_io *io)
 {
     return io->waiting != NULL && io->last->kind == OP_WRITE ? io->last : op_add(io, OP_WRITE);
@@ -82,7 +82,7 @@ static void op_request(struct mra_op *op, void *req, void (*callback)(void))
     op->requests[op->request_count++] = (struct request){.req = req, .callback = callback};
 }
 
-/* Term and vote are written before whatever follows them. */
+/* Queue a changed term or vote, so that it is written before any later record. */
 static void queue_vote(struct mra_io *io)
 {
     if (io->vote_changed) {
@@ -115,7 +115,8 @@ static int snapshot_fill(void *ctx, const struct sti_metadata_sink *sink, struct
     return rc;
 }
 
-/* On the disk strand. */
+/* Run the current operation. A full disk delays it, or fails a local snapshot.
+ * @thread disk strand */
 static void op_run(struct sti_task *task)
 {
     struct mra_io *io = STI_CONTAINER_OF(task, struct mra_io, task);
@@ -165,8 +166,7 @@ void mra_io_start(struct mra_io *io)
     }
 }
 
-/* A snapshot as the library wants it: all of it from raft_malloc, its data in one piece.
- * @return NULL: it is malformed */
+/* Convert a snapshot file for the library, in memory from raft_malloc. @return NULL if malformed */
 static struct raft_snapshot *snapshot_parse(const uint8_t *file, uint64_t len, uint64_t index)
 {
     struct cursor in =
@@ -202,7 +202,7 @@ static void op_finish(struct mra_io *io, struct mra_op *op, int status)
     struct raft_snapshot *s = op->kind == OP_GET && status == 0 && op->file != NULL
                                   ? snapshot_parse(op->file, op->len, op->index)
                                   : NULL;
-    if (s != NULL) { /* else never tell: the library would free what it has not set */
+    if (s != NULL) { /* after an error, the library would free uninitialized memory */
         io->read_index = s->index;
         io->read_term = s->term;
         ((raft_io_snapshot_get_cb)op->requests[0].callback)(op->requests[0].req, s, 0);
@@ -213,8 +213,8 @@ static void op_finish(struct mra_io *io, struct mra_op *op, int status)
     raft_free(op);
 }
 
-/* With a slow disk a candidate's time would be over before it has asked anybody. It begins when the
- * requests leave, and leaves the others as long as this node took to write its own vote. */
+/* With a slow disk, a candidate would time out before its requests are sent. Restart the timer when
+ * they are sent, and allow the voters as much time for their disks as this node needed. */
 static void restart_election_timer(struct mra_io *io)
 {
     struct raft *raft = io->base.data;
@@ -306,7 +306,7 @@ static bool is_sole_voter(const struct raft_configuration *conf, raft_id id)
     return voters == 1 && self;
 }
 
-/* Is this node the only voter, by the last configuration in the folder? */
+/* True if `id` is the only voter in the last stored configuration. */
 static bool stored_is_sole_voter(const struct mra_stored *stored,
                                  const struct raft_snapshot *snapshot, raft_id id)
 {
@@ -323,7 +323,7 @@ static bool stored_is_sole_voter(const struct mra_stored *stored,
     return snapshot != NULL && is_sole_voter(&snapshot->configuration, id);
 }
 
-/* The library frees a piece of memory when it needs none of its entries any more. */
+/* Copy the stored entries for the library, in batches. It frees a batch with its last entry. */
 static struct raft_entry *load_entries(const struct mra_stored *stored)
 {
     struct raft_entry *entries = mra_alloc(stored->count * sizeof *entries);
@@ -362,8 +362,8 @@ static int io_load(struct raft_io *base, raft_term *term, raft_id *vote,
             return RAFT_CORRUPT;
         }
     }
-    /* Guard: the only voter becomes leader without a new term. If others have entries of this term
-     * that it has lost, two entries have the same index and term. */
+    /* Guard: a sole voter becomes leader without a new term. If it has lost entries of this term
+     * that other nodes have, two different entries would get the same index and term. */
     if (stored_is_sole_voter(stored, *snapshot, io->id)) {
         io->term++;
         io->vote = io->id;
@@ -384,13 +384,13 @@ static int io_start(struct raft_io *base, unsigned msecs, raft_io_tick_cb tick,
                     raft_io_recv_cb receive)
 {
     struct mra_io *io = io_of(base);
-    (void)msecs; /* mra_io_due_ms knows better */
+    (void)msecs; /* mra_io_due_ms schedules the ticks */
     io->tick = tick;
     io->receive = receive;
     return 0;
 }
 
-/* The folder is prepared by journal.c before the library starts. */
+/* The library's bootstrap and recover are not used: journal.c prepares the folder. */
 static int io_unsupported(struct raft_io *base, const struct raft_configuration *conf)
 {
     (void)base;
@@ -420,7 +420,7 @@ static int io_send(struct raft_io *base, struct raft_io_send *req,
 {
     struct mra_io *io = io_of(base);
     queue_vote(io);
-    if (message->server_id != io->id) { /* else the answer to mra_io_tick */
+    if (message->server_id != io->id) { /* drop the reply to mra_io_tick's own request */
         struct buffer out = MRA_BUFFER;
         mra_message_put(io, message, &out);
         if (io->votes_durable >= io->votes_queued) {
@@ -453,7 +453,7 @@ static int io_append(struct raft_io *base, struct raft_io_append *req,
     return 0;
 }
 
-/* Called before every append: the next record replaces what is behind it. */
+/* Only the next index changes: the next entry record replaces all entries from there on. */
 static int io_truncate(struct raft_io *base, raft_index index)
 {
     io_of(base)->next = index;
@@ -490,7 +490,7 @@ static raft_time io_time(struct raft_io *base)
     return sti_now_us(io_of(base)->host) / 1000u;
 }
 
-/* Called once, for a seed. */
+/* The library calls this once, for a seed. */
 static int io_random(struct raft_io *base, int min, int max)
 {
     const struct sti_host *host = io_of(base)->host;
@@ -510,7 +510,7 @@ void mra_io_init(struct mra_io *io, const struct sti_host *host, struct mra_jour
                           .task = {.run = op_run},
                           .retry = {.task = {.run = op_retry}, .strand = disk}};
     io->base = (struct raft_io){.version = 2,
-                                .capacity = CAPACITY_KB, /* disk_low is what counts */
+                                .capacity = CAPACITY_KB, /* disk_low is used instead */
                                 .impl = io,
                                 .init = io_init,
                                 .close = io_close,
@@ -529,16 +529,15 @@ void mra_io_init(struct mra_io *io, const struct sti_host *host, struct mra_jour
                                 .random = io_random};
 }
 
-/* ---- time and callbacks -----------------------------------------------------------------------
- */
+/* ---- time and callbacks ---------------------------------------------------------------------- */
 
 void mra_io_tick(struct mra_io *io)
 {
     STI_ASSERT_ON_STRAND(io->host->urgent);
     const struct raft *raft = io->base.data;
     if (raft->state == RAFT_FOLLOWER && is_sole_voter(&raft->configuration, io->id)) {
-        /* Guard: as in io_load. This node asks itself for a vote that it must refuse, and the
-         * library takes over the new term. */
+        /* Guard: a sole voter must lead in a new term, as in io_load. Deliver a vote request with
+         * the next term to this node. The library refuses the vote, but adopts the term. */
         struct raft_message m = {
             .type = RAFT_REQUEST_VOTE, .server_id = io->id, .server_address = "0"};
         m.request_vote = (struct raft_request_vote){
@@ -556,13 +555,14 @@ raft_time mra_io_due_ms(const struct mra_io *io)
         return sti_now_us(io->host) / 1000u + HELD_MS; /* see restart_election_timer */
     }
     raft_time due = raft_timeout(raft);
-    /* A leader that ticks more often than it sends heartbeats takes its followers for dead. */
+    /* A leader that is ticked more often than it sends heartbeats considers its followers dead. */
     raft_time earliest = io->last_tick + (raft->state == RAFT_LEADER ? raft->heartbeat_timeout : 1);
     return MAX(due, earliest);
 }
 
-/* What a leader says that hands over. It is ignored unless this node is a voter, follows that
- * leader and has stored all that it has. Elections are safe at any time. */
+/* Deliver the message with which a leader transfers leadership. The library ignores it unless this
+ * node is a voter, follows that leader and has stored all its entries. An election is always
+ * safe. */
 void mra_io_leader_gone(struct mra_io *io, raft_id leader)
 {
     struct raft_message m = {.type = RAFT_TIMEOUT_NOW, .server_id = leader, .server_address = "0"};
@@ -573,7 +573,7 @@ void mra_io_leader_gone(struct mra_io *io, raft_id leader)
     io->receive(&io->base, &m);
 }
 
-/* The library's own loop does this with a function that it does not export. */
+/* This repeats a function of the library's own event loop, which it does not export. */
 void mra_io_run_callbacks(struct raft *raft)
 {
     void **queue = raft->legacy.requests;

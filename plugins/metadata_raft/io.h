@@ -1,20 +1,18 @@
-/* io.h -- disk, network and clock for C-Raft.
+/* io.h -- implements struct raft_io: the disk, the network and the clock for C-Raft.
  *
- * All functions are called by urgent tasks, which never wait for the disk. What is to be written
- * waits in operations, one of which is under way on the strand `disk`; all that comes meanwhile
- * is the next one, and shares one sync. C-Raft believes that term and vote are durable once it has
- * told them. They are a record like others, and messages that were sent later wait until it is
- * written.
+ * After open, these functions run on the urgent strand, and never wait for the disk. Writes are
+ * queued as operations, which run one at a time on the disk strand. Writes that arrive meanwhile
+ * share the next sync. C-Raft assumes that term and vote are durable as soon as it has set them, so
+ * later messages are held until their record is synced.
  *
- * Version 0.22.1 of the library has nine bugs that lose data or stop a cluster. None can be
- * repaired from outside, but each needs a message or a moment that io.c, message.c and fsm.c do
- * not let happen. Look for "Guard" there, and see docs/decisions/0035-raft.md. The library also has
- * rules that it does not check:
+ * C-Raft 0.22.1 has nine bugs that lose data or stop a cluster. io.c, message.c and fsm.c prevent
+ * the messages and timings that trigger them: search for "Guard", and see
+ * docs/decisions/0035-raft.md. The library also has rules that it does not check:
  *
- *   - append and send never fail, and their callbacks come later, in order (send: at once)
- *   - after every call into the library mra_io_run_callbacks runs the callbacks of finished requests
- *   - a leader is ticked when mra_io_due_ms says, not more often
- *   - raft_apply is given one buffer; snapshot_trailing is not 0
+ *   - append and send never fail. Callbacks of append run later, in order; that of send at once.
+ *   - mra_io_run_callbacks must run after every call into the library.
+ *   - A leader must not be ticked before mra_io_due_ms.
+ *   - raft_apply gets exactly one buffer, and snapshot_trailing is not 0.
  */
 #ifndef MRA_IO_H
 #define MRA_IO_H
@@ -34,12 +32,12 @@ struct mra_held;
 struct mra_io {
     struct raft_io base; /* base.data is the struct raft */
     const struct sti_host *host;
-    struct mra_journal *journal; /* the disk strand's */
+    struct mra_journal *journal; /* only the disk strand uses it */
     struct sti_strand *disk;
-    struct mra_stored *stored; /* until raft_start has returned */
-    /* Send a message to a member, or drop it. */
+    struct mra_stored *stored; /* NULL after raft_start has returned */
+    /* Sends a message to a member, or drops it. */
     void (*send)(void *ctx, raft_id to, const struct buffer *message);
-    /* An operation has ended: call mra_io_done as an urgent task. Any thread. */
+    /* Runs on the disk strand when an operation has ended, and must post a call of mra_io_done. */
     void (*done)(void *ctx);
     void *ctx;
 
@@ -49,42 +47,45 @@ struct mra_io {
     raft_id id, vote;
     raft_term term;
     raft_index next;     /* index of the next entry to append */
-    raft_term last_term; /* of the entry before it */
+    raft_term last_term; /* term of the entry before `next` */
     raft_time last_tick;
-    raft_time leader_ms;   /* when a leader was heard */
-    raft_time vote_ms;     /* when term or vote were queued */
-    raft_index read_index; /* of the snapshot that was read last */
+    raft_time leader_ms;   /* when the last message of a leader arrived */
+    raft_time vote_ms;     /* when term and vote were last queued */
+    raft_index read_index; /* index and term of the snapshot that was read last */
     raft_term read_term;
-    bool vote_changed;     /* term or vote: not in an operation yet */
-    bool stale;            /* the message that is being received is of an old term */
-    bool writing_snapshot; /* a snapshot is being written */
+    bool vote_changed; /* term or vote has changed, and is not queued yet */
+    bool stale;        /* the message that is being delivered has an old term */
+    bool writing_snapshot;
     bool closing;
-    uint64_t votes_queued, votes_durable; /* records of term and vote */
-    struct mra_held *held, **held_end;    /* messages that wait for one */
-    struct mra_op *waiting, *last;        /* operations */
-    struct mra_op *current;               /* under way on the disk strand */
-    struct sti_task task;                 /* ... where it runs */
-    struct sti_timer retry;               /* ... or waits for space */
-    _Atomic bool disk_low;                /* only what frees space shall be proposed */
-    _Atomic uint64_t log_bytes;           /* of the present file */
+    uint64_t votes_queued, votes_durable; /* counts of vote records */
+    struct mra_held *held, **held_end;    /* messages that wait for a vote record */
+    struct mra_op *waiting, *last;        /* the queue of operations */
+    struct mra_op *current;               /* the operation on the disk strand, or NULL */
+    struct sti_task task;                 /* runs `current` */
+    struct sti_timer retry;               /* runs `current` again after a full disk */
+    _Atomic bool disk_low;                /* only commands that free space are accepted */
+    _Atomic uint64_t log_bytes;           /* size of the current log file */
 };
 
+/* Initialize `io`. The caller then sets `send`, `done` and `ctx`. */
 void mra_io_init(struct mra_io *io, const struct sti_host *host, struct mra_journal *journal,
                  struct sti_strand *disk, struct mra_stored *stored);
-/* A message from `from`. It is dropped if it is malformed. */
+/* Deliver a message from member `from` to C-Raft. A malformed message is dropped. */
 void mra_io_receive(struct mra_io *io, raft_id from, const uint8_t *data, size_t len);
+/* Let C-Raft check its timeouts. */
 void mra_io_tick(struct mra_io *io);
-/* When to call mra_io_tick. Changes with every call into the library. */
+/* Return the time for the next mra_io_tick. Any call into the library may change it. */
 raft_time mra_io_due_ms(const struct mra_io *io);
-/* The leader's process is gone: begin an election now. */
+/* Start an election now, because the process of `leader` has ended. */
 void mra_io_leader_gone(struct mra_io *io, raft_id leader);
-/* Run callbacks of finished requests. */
+/* Run the callbacks of C-Raft's finished requests. */
 void mra_io_run_callbacks(struct raft *raft);
-/* Begin the next operation. */
+/* Post the next operation to the disk strand, unless one is running. */
 void mra_io_start(struct mra_io *io);
+/* Finish the current operation: send the messages that waited for it, and run its callbacks. */
 void mra_io_done(struct mra_io *io);
 
-/* message.c */
+/* Encode a message of C-Raft (message.c). */
 void mra_message_put(struct mra_io *io, const struct raft_message *message, struct buffer *out);
 
 #endif /* MRA_IO_H */

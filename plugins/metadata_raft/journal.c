@@ -1,4 +1,4 @@
-/* journal.c -- see journal.h. */
+/* journal.c -- writes and replays the records of the journal, and manages its files. */
 #include "journal.h"
 
 #include <inttypes.h>
@@ -15,7 +15,7 @@
 
 enum record_kind { RECORD_MEMBER = 1, RECORD_VOTE = 2, RECORD_ENTRY = 3, RECORD_RESET = 4 };
 
-enum { RECORD_OVERHEAD = 18 }; /* of an entry */
+enum { RECORD_OVERHEAD = 18 }; /* bytes of an entry record before its payload */
 
 /* ---- records -------------------------------------------------------------------------------- */
 
@@ -56,7 +56,7 @@ void mra_record_only_voter(struct mra_records *records, uint64_t index, uint64_t
     raft_configuration_init(&conf);
     if (raft_configuration_add(&conf, raft_id, address, RAFT_VOTER) != 0 ||
         raft_configuration_encode(&conf, &buf) != 0) {
-        abort(); /* no memory */
+        abort(); /* out of memory */
     }
     mra_record_entry(records, index, term, RAFT_CHANGE, buf.base, buf.len);
     raft_free(buf.base);
@@ -70,7 +70,7 @@ static void record_reset(struct mra_records *records, uint64_t next)
     buffer_put64(&records->bytes, next);
 }
 
-/* ---- what is found -------------------------------------------------------------------------- */
+/* ---- the stored state ------------------------------------------------------------------------ */
 
 void mra_stored_fini(struct mra_stored *stored)
 {
@@ -80,7 +80,7 @@ void mra_stored_fini(struct mra_stored *stored)
     *stored = (struct mra_stored){.bytes = MRA_BUFFER};
 }
 
-/* @return NULL, or what is wrong with the entry */
+/* Add an entry record to `stored`. @return NULL, or a description of the error */
 static const char *load_entry(struct mra_stored *stored, struct cursor *in)
 {
     int type = cursor_get8(in);
@@ -111,7 +111,7 @@ static const char *load_entry(struct mra_stored *stored, struct cursor *in)
     return NULL;
 }
 
-/* Take a record into account. @return NULL, or what is wrong with it */
+/* Apply a record to `stored`. @return NULL, or a description of the error */
 static const char *load_record(struct mra_stored *stored, const uint8_t *record, size_t len)
 {
     struct cursor in = cursor_of_bytes(record, len);
@@ -137,7 +137,7 @@ static const char *load_record(struct mra_stored *stored, const uint8_t *record,
     return in.failed ? "a record is malformed" : NULL;
 }
 
-/* What later files begin with. */
+/* Remember the membership and vote for the next file, and the highest entry index of this file. */
 static void track_record(struct mra_journal *journal, const uint8_t *record, size_t len)
 {
     if (record[0] == RECORD_MEMBER || record[0] == RECORD_VOTE) {
@@ -214,7 +214,7 @@ static int files_add(struct mra_journal *journal, uint64_t base, struct sti_err 
     return STI_OK;
 }
 
-/* No entry counts that was written before. @param next  index of the next one */
+/* Write a record that discards all entries. @param next  the index of the next entry */
 static int reset(struct mra_journal *journal, uint64_t next, bool *uncertain, struct sti_err *err)
 {
     struct mra_records records = {.bytes = MRA_BUFFER};
@@ -224,7 +224,7 @@ static int reset(struct mra_journal *journal, uint64_t next, bool *uncertain, st
     return rc;
 }
 
-/* Go on in a new file, unless this one is. */
+/* Start a new log file, unless the current one is empty. Write the membership and vote into it. */
 static int roll(struct mra_journal *journal, bool *uncertain, struct sti_err *err)
 {
     struct mra_records none = {.bytes = MRA_BUFFER};
@@ -269,7 +269,7 @@ int mra_journal_begin(struct mra_journal *journal, const char *cluster_id, uint6
     }
     record_member(&all, cluster_id, raft_id);
     if (!keep_entries) {
-        record_reset(&all, 1); /* of an attempt that failed half-way */
+        record_reset(&all, 1); /* an earlier attempt may have left entries */
         mra_stored_fini(stored);
     }
     buffer_put(&all.bytes, records->bytes.data, records->bytes.len);
@@ -284,7 +284,7 @@ int mra_journal_begin(struct mra_journal *journal, const char *cluster_id, uint6
 
 /* ---- snapshots ------------------------------------------------------------------------------ */
 
-/* Remove what the newest snapshot makes superfluous. What stays by a failure goes the next time. */
+/* Delete older snapshots, and the logs before entry `keep`. The next call retries any failure. */
 static void delete_old_files(struct mra_journal *journal, uint64_t snapshot_index, uint64_t keep)
 {
     struct mdc_listing listing;
@@ -397,8 +397,9 @@ static int replay_files(struct mra_journal *journal, const struct mdc_indexes *l
     return logs->count == 0 ? STI_OK : mdc_log_recover_tail(&journal->log, err);
 }
 
-/* Do the entries follow the snapshot? Those that it has replaced are dropped: a crash came between
- * a snapshot from another node and the new log. @param dropped  out: that must be written down */
+/* Check that the entries continue the snapshot. Drop them if the snapshot has replaced them, which
+ * happens after a crash between storing a leader's snapshot and resetting the log.
+ * @param dropped  out: entries were dropped, and the caller must record that */
 static int reconcile_with_snapshot(const struct mra_journal *journal, struct mra_stored *stored,
                                    bool *dropped, struct sti_err *err)
 {
@@ -443,7 +444,7 @@ static int recover(struct mra_journal *journal, const struct mdc_indexes *logs,
     if (rc != STI_OK || stored->raft_id == 0) {
         return rc;
     }
-    /* A file whose beginning a crash has taken gets it again. */
+    /* If a crash has left the last file empty, either write restores its membership and vote. */
     return dropped ? reset(journal, stored->snapshot_index + 1, &uncertain, err)
                    : mra_journal_write(journal, &none, &uncertain, err);
 }

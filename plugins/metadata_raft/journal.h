@@ -1,19 +1,16 @@
-/* journal.h -- the folder of an instance: the durable state of Raft.
+/* journal.h -- stores the durable state of Raft in the folder of an instance.
  *
- * One log of records takes everything that is small: who this node is in the cluster, term and
- * vote, and the entries of the Raft log. What waits together is one frame and one sync. A record
- * about an entry replaces the entry of that index and all behind it, so nothing is ever cut out of
- * a file. Its files are those of lib/metadata_log, which tell an unfinished tail from
- * damage.
+ * A log of records (lib/metadata_log) holds the node's membership, its term and vote, and the Raft
+ * entries. An entry record replaces the entry of that index and all later ones, so a conflict never
+ * truncates a file.
  *
- * A snapshot is a file of its own. After each the log goes on in a new file, which begins with who
- * this node is and how it voted; older files are removed when every entry in them is so old that
- * Raft does not want it any more.
+ * Each snapshot has its own file. After a snapshot, the log continues in a new file that starts
+ * with the membership and the vote. An older file is deleted when Raft needs none of its entries.
  *
  *   record   0  1  kind             MEMBER  cluster id (32), Raft id (8)
  *                                   VOTE    term (8), voted for (8)
  *                                   ENTRY   type of C-Raft (1), index (8), term (8), payload
- *                                   RESET   the index (8) of the next entry: none before it counts
+ *                                   RESET   next index (8); discards all earlier entries
  *
  *   snapshot 0  8  term of its last entry      20  ..  the configuration, as C-Raft encodes it
  *            8  8  index of the configuration  ..  ..  the state
@@ -30,29 +27,31 @@
 #include "lib/metadata_log/snapshot.h"
 #include "streamit/plugin.h"
 
-/* Records to write, each behind its length in 4 bytes. */
+/* Records to write. Each starts with its length in 4 bytes. */
 struct mra_records {
     struct buffer bytes;
-    size_t written; /* bytes of them that are durable */
+    size_t written; /* the number of these bytes that are durable */
 };
 
+/* Add a record of the current term, and of the Raft id voted for (0: none). */
 void mra_record_vote(struct mra_records *records, uint64_t term, uint64_t vote);
+/* Add a record of a Raft entry. `type` is an enum raft_entry_type. */
 void mra_record_entry(struct mra_records *records, uint64_t index, uint64_t term, int type,
                       const void *data, size_t len);
 
-/* The configuration in which nobody else votes. */
+/* Add an entry with a configuration in which `raft_id` is the only server, and a voter. */
 void mra_record_only_voter(struct mra_records *records, uint64_t index, uint64_t term,
                            uint64_t raft_id);
 
-enum { MRA_ENTRY_HEAD = 22 }; /* bytes before the payload, with the length in front */
+enum { MRA_ENTRY_HEAD = 22 }; /* bytes before the payload of an entry record, with its length */
 
 struct mra_stored_entry {
     uint64_t term;
-    size_t at, len; /* of its payload in `bytes` */
+    size_t at, len; /* position and length of the payload in `bytes` of struct mra_stored */
     int type;
 };
 
-/* Everything that the folder holds. */
+/* The state that was read from the folder. */
 struct mra_stored {
     char cluster_id[STI_CLUSTER_ID_LEN + 1];
     uint64_t raft_id; /* 0: the folder is empty */
@@ -63,15 +62,16 @@ struct mra_stored {
     struct buffer bytes;
     uint64_t snapshot_index; /* 0: there is none */
     uint64_t snapshot_term;
-    uint8_t *snapshot; /* the payload begins at MDC_SNAPSHOT_HEADER_LEN; free */
+    uint8_t *snapshot; /* the whole file, from malloc */
     uint64_t snapshot_len;
 };
 
+/* Free the entries and the snapshot, and clear `stored`. */
 void mra_stored_fini(struct mra_stored *stored);
 
 struct mra_log_file {
     uint64_t base;
-    uint64_t last; /* highest index of an entry in it */
+    uint64_t last; /* the highest entry index in the file */
 };
 
 struct mra_journal {
@@ -79,38 +79,38 @@ struct mra_journal {
     char *path;
     struct mdc_log log;
     uint64_t reserve_bytes, snapshot_len;
-    struct mra_stored head;     /* cluster_id, raft_id, term and vote, as last written */
-    struct mra_log_file *files; /* the last one is `log` */
+    struct mra_stored head;     /* the last written cluster_id, raft_id, term and vote */
+    struct mra_log_file *files; /* the log files, oldest first; the last one is `log` */
     size_t file_count, file_capacity;
 };
 
-/* Open or make the folder, and read it.
- * @return STI_OK, STI_E_DATA_LOSS (naming file and position), STI_E_UNSUPPORTED (format version),
- * STI_E_IN_USE, STI_E_DISK_FULL, STI_E_IO, STI_E_NO_MEMORY */
+/* Open or create the folder, and read its state into `stored`.
+ * @return STI_OK, STI_E_DATA_LOSS (with file and position), STI_E_UNSUPPORTED (format version),
+ * STI_E_IN_USE, an I/O status (lib/metadata_log/log.h) */
 int mra_journal_open(struct mra_journal *journal, const char *data_dir, const char *instance,
                      uint64_t reserve_bytes, struct mra_stored *stored, struct sti_err *err);
-/* The node becomes a member: all of it or nothing is there after a crash. `records` go with it.
- * @param keep_entries  with the entries that `found` has; otherwise none counts that was there
- * @param found  in and out: as mra_journal_open would find it now
+/* Record that this node is a member of a cluster, atomically with `records`.
+ * @param keep_entries  false: discard the entries that the journal has
+ * @param stored  updated to what mra_journal_open would read now
  * @return as mra_journal_write */
 int mra_journal_begin(struct mra_journal *journal, const char *cluster_id, uint64_t raft_id,
                       bool keep_entries, struct mra_records *records, struct mra_stored *stored,
                       bool *uncertain, struct sti_err *err);
-/* Make records durable. After STI_E_DISK_FULL it may be called again with the same.
- * @param uncertain  out: nothing more may be written until a restart has read the log
- * @return STI_OK, STI_E_DISK_FULL, STI_E_IO, STI_E_NO_MEMORY */
+/* Make records durable. After STI_E_DISK_FULL, the call may be repeated with the same records.
+ * @param uncertain  out: no write is allowed until a restart has read the log
+ * @return STI_OK, STI_E_MESSAGE_TOO_LARGE (a record exceeds a frame), an I/O status */
 int mra_journal_write(struct mra_journal *journal, struct mra_records *records, bool *uncertain,
                       struct sti_err *err);
-/* Store a snapshot, and go on in a new log file.
- * @param keep  entries from this index on stay; 0: none does, since the snapshot came from another
- * node and replaces the log
- * @return as mra_journal_write */
+/* Store a snapshot, start a new log file, and delete obsolete files.
+ * @param keep  the first entry to keep; 0: none, because a leader's snapshot replaces the log
+ * @return an error of `fill`, or as mra_journal_write */
 int mra_journal_snapshot(struct mra_journal *journal, uint64_t index, uint64_t keep,
                          mdc_fill_fn *fill, void *fill_ctx, bool *uncertain, struct sti_err *err);
-/* The newest snapshot as a file; the caller frees it. @return as mdc_snapshot_read */
+/* Read the newest snapshot. The caller frees `*file`, which is NULL if there is no snapshot.
+ * @return as mdc_snapshot_read */
 int mra_journal_read_snapshot(const struct mra_journal *journal, uint64_t *index, uint8_t **file,
                               uint64_t *len, struct sti_err *err);
-/* Safe on one that is not open. */
+/* Close the journal. It may be closed already. */
 void mra_journal_close(struct mra_journal *journal);
 
 #endif /* MRA_JOURNAL_H */

@@ -1,17 +1,15 @@
-/* links.c -- connections to the other nodes, and what is said over them.
+/* links.c -- connects to the other nodes, and implements the peer service "raft".
  *
- * The service "raft" has four methods, each with a card or bytes of ours:
+ *   hello    exchanges the identities of both nodes
+ *   message  a message of C-Raft: from (8), to (8), flags (1: first part, 2: last part), bytes
+ *   join     asks to make the sender a member; carries its identity
+ *   propose  an entry to append, after a byte that is 1 if its commands free space
  *
- *   hello    the caller's card; the answer is the card of the other side
- *   message  of C-Raft: from (8), to (8), parts (1: first, 2: last), bytes. Answered at once
- *   join     make this node a member: its card
- *   propose  an entry to append, behind a byte that says whether it frees space
+ * A link belongs to an address, and the hello shows which member is there. So a node is found again
+ * after its address, disk or Raft id has changed.
  *
- * The node connects to every address; the card says which node is there. So a node is found again
- * when its address, its disk or its Raft id has changed.
- *
- * The peer plugin says which node has sent something, and can prove it with TLS. A card or a Raft
- * id of another node is refused.
+ * The peer plugin reports the sender of a call, and can authenticate it with TLS. A call that
+ * carries the identity or Raft id of another node is refused.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -45,8 +43,8 @@ void mra_call_free(struct mra_call *call)
     raft_free(call);
 }
 
-/* The other side does not even say that it has got a message. The connection may have ended there
- * without a word, as when a machine was switched off, and this side would not notice for long. */
+/* Reconnect after a call has timed out. The remote end may have vanished without closing the
+ * connection, as after a power failure, and the socket would take long to notice. */
 static void on_call_timeout(struct mra *mra, struct mra_event *event)
 {
     struct mra_call *call = mra_call_of(event);
@@ -56,7 +54,7 @@ static void on_call_timeout(struct mra *mra, struct mra_event *event)
     mra_call_free(call);
 }
 
-/* Any thread. */
+/* Copy the response, and post the event of the call. @thread any */
 static void call_done(struct sti_peer_call *peer_call, int status, const struct sti_err *err)
 {
     struct mra_call *call = (struct mra_call *)(void *)peer_call;
@@ -126,7 +124,7 @@ struct mra_link *mra_link_of(struct mra *mra, uint64_t raft_id)
     return link;
 }
 
-/* C-Raft sends again what is lost. */
+/* C-Raft retransmits lost messages. */
 void mra_send(void *ctx, raft_id to, const struct buffer *message)
 {
     struct mra *mra = ctx;
@@ -149,18 +147,18 @@ void mra_send(void *ctx, raft_id to, const struct buffer *message)
     }
 }
 
-/* ---- what others call ------------------------------------------------------------------------ */
+/* ---- incoming calls -------------------------------------------------------------------------- */
 
 struct incoming {
     struct mra_event event;
-    struct sti_peer_incoming *call; /* NULL: it is answered */
+    struct sti_peer_incoming *call; /* NULL: a Raft message, which is acknowledged already */
     int32_t from_node;
     size_t len;
     uint8_t bytes[];
 };
 
-/* May `sender` speak as this node, with this Raft id? An unknown Raft id is accepted: this node may
- * not have applied the entry that adds the member. */
+/* True if `sender` may use this node id and Raft id; a refusal is audited. An unknown Raft id is
+ * accepted, because this node may not have applied the entry that adds the member. */
 static bool is_sender(struct mra *mra, int32_t sender, int32_t node_id, uint64_t raft_id)
 {
     const struct sti_host *host = mra->host;
@@ -180,7 +178,7 @@ static bool is_sender(struct mra *mra, int32_t sender, int32_t node_id, uint64_t
     return claimed == sender;
 }
 
-/* Read the sender's own card; any other is bad input. */
+/* Read an identity. The cursor fails unless it is the sender's own. */
 static void read_sender_identity(struct mra *mra, int32_t sender, struct cursor *in,
                                  struct mra_identity *identity)
 {
@@ -193,7 +191,7 @@ static void on_message(struct mra *mra, int32_t sender, struct cursor *in)
     uint64_t from = cursor_get64(in), to = cursor_get64(in);
     uint8_t parts = cursor_get8(in);
     if (in->failed || !mra->running || to != mra->self.raft_id) {
-        return; /* it was meant for the disk that was here before */
+        return; /* `to` may be this node's Raft id from before a disk replacement */
     }
     if (!is_sender(mra, sender, sender, from)) {
         return;
@@ -217,8 +215,8 @@ static void on_message(struct mra *mra, int32_t sender, struct cursor *in)
     }
 }
 
-/* Whoever says hello can be reached: a connection to it that waits for its next attempt need not
- * wait any longer. */
+/* Update the sender's identity on its links. The sender is reachable, so a link to it that waits
+ * for its next attempt reconnects now. */
 static void on_hello(struct mra *mra, int32_t sender, struct cursor *in)
 {
     struct mra_identity identity;
@@ -227,7 +225,7 @@ static void on_hello(struct mra *mra, int32_t sender, struct cursor *in)
         if (link->identified && link->node_id == sender &&
             strcmp(link->identity.disk_id, identity.disk_id) == 0) {
             link->identity = identity;
-            mra->step_us = 0; /* it may have a cluster now */
+            mra->step_us = 0; /* run the periodic work now: the sender may have a cluster */
         } else if (link->state != STI_PEER_UP && (strcmp(link->address, identity.address) == 0 ||
                                                   link->identity.node_id == identity.node_id)) {
             peer_of(mra)->sever(link->connection);
@@ -235,7 +233,7 @@ static void on_hello(struct mra *mra, int32_t sender, struct cursor *in)
     }
 }
 
-/* Any member proposes it; the leader adds the node. */
+/* Propose to add the sender as a member. Any member can do this. */
 static int on_join(struct mra *mra, int32_t sender, struct cursor *in)
 {
     struct mra_identity identity;
@@ -287,7 +285,7 @@ static void incoming_run(struct mra *mra, struct mra_event *event)
     free(incoming);
 }
 
-/* Any thread. */
+/* Copy an incoming call, and post it to the urgent strand. @thread any */
 static void handle(void *ctx, struct sti_peer_incoming *call)
 {
     struct mra *mra = ctx;
@@ -316,8 +314,7 @@ int mra_serve(struct mra *mra, struct sti_err *err)
     return peer_of(mra)->serve(mra->peer.self, &service, err);
 }
 
-/* ---- connections ------------------------------------------------------------------------------
- */
+/* ---- connections ----------------------------------------------------------------------------- */
 
 static void on_hello_response(struct mra *mra, struct mra_event *event)
 {
@@ -343,7 +340,7 @@ static void on_hello_response(struct mra *mra, struct mra_event *event)
             if (link->configured && strcmp(identity.disk_id, mra->self.disk_id) == 0) {
                 mra->listed = true;
             }
-            mra->step_us = now_us; /* it may be what was missing */
+            mra->step_us = now_us; /* bootstrap may have waited for this node */
         }
     }
     mra_call_free(call);
@@ -373,8 +370,8 @@ struct state_change {
     uint64_t incarnation;
 };
 
-/* The process of the leader has ended. The others begin an election at once, one after the other,
- * so that their votes do not split. */
+/* Schedule an election if the process that has ended at `link` was the leader. The voters start at
+ * intervals of 50 ms, so that their votes do not split. */
 static void schedule_election(struct mra *mra, const struct mra_link *link)
 {
     raft_id leader = 0;
@@ -410,12 +407,12 @@ static void state_change_run(struct mra *mra, struct mra_event *event)
     if (state_change->state == STI_PEER_UP) {
         link->node_id = state_change->node_id;
         link->incarnation = state_change->incarnation;
-        mra->step_us = 0; /* say hello */
+        mra->step_us = 0; /* run the periodic work now, to send hello */
     }
     free(state_change);
 }
 
-/* Any thread. */
+/* Post a change of the connection's state to the urgent strand. @thread any */
 static void on_state(void *ctx, struct sti_peer_connection *connection,
                      const struct sti_peer_event *event)
 {
@@ -457,21 +454,21 @@ void mra_link_connect(struct mra *mra, const char *address, bool configured)
         sti_log(mra->host, STI_LOG_WARN, "metadata_not_dialed",
                 "cannot connect to another node of the cluster", STI_F_STR("address", address),
                 STI_F_STR("cause", err.msg));
-        raft_free(link); /* a member is tried again */
+        raft_free(link); /* the address of a member is dialed again in the next step */
         return;
     }
     link->next = mra->links;
     mra->links = link;
 }
 
-/* The last event of a connection, since hang_up has waited for all others. */
+/* Free a link. This is its last event, because hang_up has waited for all its callbacks. */
 static void dropped(struct mra *mra, struct mra_event *event)
 {
     (void)mra;
     raft_free(STI_CONTAINER_OF(event, struct mra_link, dropped));
 }
 
-/* On the executor: it waits. */
+/* Hang up a link that is no longer needed. @thread executor, because hang_up waits */
 static void drop_run(struct sti_task *task)
 {
     struct mra_link *link = STI_CONTAINER_OF(task, struct mra_link, drop);

@@ -1,5 +1,4 @@
-/* members.c -- who belongs to the cluster: the part of the replicated state that is the plugin's.
- */
+/* members.c -- the list of members, which is the plugin's own part of the replicated state. */
 #include <stdlib.h>
 #include <string.h>
 

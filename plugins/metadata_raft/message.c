@@ -1,7 +1,8 @@
-/* message.c -- messages of Raft, as bytes and back, and what must be changed in them on the way.
+/* message.c -- encodes and decodes Raft messages, and corrects those that trigger bugs of C-Raft.
  *
- * The type and the library's version of the message in a byte each, then its fields: numbers of 8
- * bytes, and payloads. */
+ * A message has one byte for its type, one for the library's version, and then its fields. Integers
+ * are big-endian.
+ */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -14,7 +15,7 @@ static struct raft *raft_of(const struct mra_io *io)
     return io->base.data;
 }
 
-/* ---- out ------------------------------------------------------------------------------------ */
+/* ---- encoding -------------------------------------------------------------------------------- */
 
 static void put_entries(const struct raft_append_entries *a, struct buffer *out)
 {
@@ -33,11 +34,11 @@ static void put_snapshot(struct mra_io *io, const struct raft_install_snapshot *
 {
     struct raft_buffer conf;
     if (raft_configuration_encode(&s->conf, &conf) != 0) {
-        abort(); /* no memory */
+        abort(); /* out of memory */
     }
     buffer_put64(out, s->last_index);
-    /* Guard: a newer snapshot may have been read than the library had asked for. It corrects the
-     * index, but not the term; the follower then writes beyond its memory. */
+    /* Guard: the snapshot that was read may be newer than the one that the library requested. The
+     * library corrects the index but not the term, and the follower would write out of bounds. */
     buffer_put64(out, s->last_index == io->read_index ? io->read_term : s->last_term);
     buffer_put64(out, s->conf_index);
     buffer_put32(out, (uint32_t)conf.len);
@@ -61,8 +62,8 @@ void mra_message_put(struct mra_io *io, const struct raft_message *m, struct buf
         break;
     case RAFT_REQUEST_VOTE_RESULT: {
         const struct raft_request_vote_result *v = &m->request_vote_result;
-        /* Guard: a refused pre-vote bears the candidate's own term. If the only node that could
-         * lead is behind in terms, it never learns that, and there is no leader for ever. */
+        /* Guard: a refused pre-vote carries the candidate's own term. If the only eligible node has
+         * an old term, it would never learn the current one, and no leader would be elected. */
         bool hidden = v->pre_vote && !v->vote_granted && v->term < io->term;
         buffer_put8(out, v->version);
         buffer_put64(out, hidden ? io->term : v->term);
@@ -84,7 +85,7 @@ void mra_message_put(struct mra_io *io, const struct raft_message *m, struct buf
         buffer_put8(out, m->append_entries_result.version);
         buffer_put64(out, m->append_entries_result.term);
         buffer_put64(out, m->append_entries_result.rejected);
-        /* In the answer to an old leader the library has not set this field. */
+        /* The library leaves this field uninitialized in a response to a stale leader. */
         buffer_put64(out, io->stale ? 0 : m->append_entries_result.last_log_index);
         buffer_put32(out, m->append_entries_result.features);
         buffer_put32(out, m->append_entries_result.capacity);
@@ -103,7 +104,7 @@ void mra_message_put(struct mra_io *io, const struct raft_message *m, struct buf
     }
 }
 
-/* ---- in ------------------------------------------------------------------------------------- */
+/* ---- decoding -------------------------------------------------------------------------------- */
 
 static void deliver(struct mra_io *io, struct raft_message *message, raft_term term)
 {
@@ -116,7 +117,7 @@ static void deliver(struct mra_io *io, struct raft_message *message, raft_term t
     io->stale = false;
 }
 
-/* An entry of a message, not copied yet. */
+/* An entry whose payload still lies in the received message. */
 struct parsed_entry {
     uint64_t term;
     const uint8_t *data;
@@ -127,22 +128,23 @@ struct parsed_entry {
 static void guard_append(const struct mra_io *io, struct raft_append_entries *a)
 {
     const struct raft_trail *trail = &raft_of(io)->trail;
-    /* Guard: entries that this node has compacted are refused, or the first is taken for a new one.
-     * They are committed, so the true answer is: all up to the snapshot is here. */
+    /* Guard: the library rejects entries that this node has compacted, or treats the first as new.
+     * They are committed, so the correct response is that the log is complete up to the
+     * snapshot. */
     if (a->prev_log_index <= trail->offset && a->prev_log_index < trail->snapshot.index) {
         a->prev_log_index = trail->snapshot.index;
         a->prev_log_term = trail->snapshot.term;
         a->n_entries = 0;
     }
-    /* Guard: the commit index becomes the smaller of leader_commit and the message's last entry,
-     * also when that is less than it was. The next snapshot then has a state that is newer than its
-     * index, and a restart applies commands twice. */
+    /* Guard: the library sets the commit index to the smaller of leader_commit and the last entry
+     * of the message, even if that lowers it. The next snapshot would then be newer than its index,
+     * and a restart would apply commands twice. */
     if (a->leader_commit > a->prev_log_index + a->n_entries) {
         a->leader_commit = a->prev_log_index + a->n_entries;
     }
 }
 
-/* The library takes the array, and one piece of memory for all payloads. */
+/* Copy entries for the library, which takes ownership of the array and of one payload block. */
 static void copy_entries(struct raft_append_entries *a, const struct parsed_entry *parsed)
 {
     size_t size = 0;
@@ -161,10 +163,10 @@ static void copy_entries(struct raft_append_entries *a, const struct parsed_entr
     }
 }
 
-/* Guard: the library notes a change of the members under the index of the first entry of its
- * message. Unless it is the first itself, the follower never takes it as committed, and writes the
- * old members into its snapshots. Two majorities may come of that. So a message is delivered in
- * parts, and each change begins one. */
+/* Guard: the library records a configuration change under the index of the first entry of its
+ * message. If the change comes later, the follower never marks it as committed, and writes the old
+ * configuration into its snapshots, which can lead to two majorities. So a message is delivered in
+ * parts, and each change starts a part. */
 static void receive_append(struct mra_io *io, struct raft_message *m, struct cursor *in)
 {
     struct raft_append_entries all = {.version = cursor_get8(in)};
@@ -216,8 +218,8 @@ static void receive_snapshot(struct mra_io *io, struct raft_message *m, struct c
     s->conf_index = cursor_get64(in);
     size_t len = cursor_get32(in);
     const uint8_t *bytes = cursor_get_bytes(in, len);
-    /* Guard: the library loses a snapshot that comes while it writes its own, through a NULL
-     * pointer. The leader sends it again. */
+    /* Guard: the library dereferences NULL if a snapshot arrives while it writes another one. Drop
+     * the message; the leader sends it again. */
     if (in->failed || io->writing_snapshot) {
         return;
     }
@@ -230,10 +232,9 @@ static void receive_snapshot(struct mra_io *io, struct raft_message *m, struct c
     }
 }
 
-/* Guard: in the library a node does not vote if it does not know that it may, and takes a
- * stand-by's leader to live for ever. If a leader dies before a new voter has heard of its vote,
- * too few are left to elect another. Whoever asks knows a configuration in which this node votes,
- * so it does. */
+/* Guard: in the library, a node votes only if its own configuration makes it a voter, and a standby
+ * never suspects its leader. If the leader dies before a new voter learns of its promotion, too few
+ * voters remain. The candidate's configuration makes this node a voter, so act as one. */
 static void receive_vote_request(struct mra_io *io, struct raft_message *m)
 {
     struct raft *raft = raft_of(io);
@@ -260,7 +261,7 @@ void mra_io_receive(struct mra_io *io, raft_id from, const uint8_t *data, size_t
 {
     STI_ASSERT_ON_STRAND(io->host->urgent);
     struct cursor in = cursor_of_bytes(data, len);
-    char address[24]; /* copied by the library */
+    char address[24]; /* the library copies it */
     (void)snprintf(address, sizeof address, "%llu", from);
     struct raft_message m = {.type = (enum raft_message_type)cursor_get8(&in),
                              .server_id = from,

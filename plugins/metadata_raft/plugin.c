@@ -1,4 +1,4 @@
-/* plugin.c -- metadata_raft: descriptor, options, lifecycle. See README.md. */
+/* plugin.c -- the descriptor, options and lifecycle of metadata_raft. */
 #include <stdlib.h>
 
 #include "internal.h"

@@ -1,24 +1,19 @@
-/* proposals.c -- from a caller to the Raft log and back.
+/* proposals.c -- sends proposals to the leader, and completes them when they are applied.
  *
- * What is proposed waits in `inbox`, then in `waiting`, until a leader is known. It is sent in
- * groups, each of which becomes one entry; from then on it is in `sent`, and is answered when this
- * node applies it. Entries carry the random number of the process that proposed (its session) and
- * a number for each command, by which it finds its own again.
+ * A proposal waits in `inbox`, and then in `waiting` until a leader is known. Proposals are sent in
+ * groups, each of which becomes one entry. They stay in `sent` until this node applies them. An
+ * entry carries the session (a random id of the proposing process) and a number for each proposal.
  *
- * Nothing is applied twice, and almost nothing fails because the leader has changed:
+ * No proposal is applied twice, and a change of leader rarely fails one:
  *
- *   - A group is meant for one term, and a leader of another one refuses it. Terms in the log never
- *     fall. So when an entry of a later term is applied, what was sent before and is not applied
- *     yet never will be: it is sent again, with new numbers.
+ *   - A group names its term, and a leader of another term refuses it. Terms in the log never
+ *     decrease. So once an entry of a later term is applied, earlier unapplied proposals will never
+ *     be applied. They are sent again with new numbers.
+ *   - If the leader's response is lost, the group is sent again with the same term and numbers. The
+ *     leader remembers the last number of each session in its term, and skips duplicates.
+ *   - A leader that refuses a group has appended none of it.
  *
- *   - If the answer of the leader is lost, the group is sent again in the same term, with the same
- *     numbers. The leader remembers for each session the last number that it took in this term, and
- * skips what it has.
- *
- *   - A leader that refuses has taken nothing.
- *
- * Unknown are only two outcomes: of what has not been applied in time, and of what was sent before
- * a snapshot replaced the state.
+ * The outcome is unknown only after a timeout, after the restore of a snapshot, or at close.
  */
 #include <inttypes.h>
 #include <stdlib.h>
@@ -30,17 +25,17 @@ enum { ENTRY_VERSION = 1, RETRY_DELAY_US = 20000 };
 
 struct mra_pending {
     struct list_node node;
-    struct sti_proposal *proposal; /* NULL: a record of the plugin's own */
-    uint64_t number, term;         /* when it is sent */
+    struct sti_proposal *proposal; /* NULL: an item of the plugin itself */
+    uint64_t number, term;         /* set when the proposal is sent */
     uint64_t due_us;
     enum mra_item_kind kind;
-    bool frees_space, in_doubt; /* lost: nobody knows whether the leader has it */
+    bool frees_space, in_doubt; /* in_doubt: the leader may or may not have it */
     size_t len;
     const void *data;
     uint8_t payload[];
 };
 
-/* Another node's process, at the leader. */
+/* The leader's record of a proposing process: the last number that it has appended. */
 struct mra_session {
     struct mra_session *next;
     uint64_t session, last;
@@ -152,7 +147,7 @@ void mra_propose_internal(struct mra *mra, enum mra_item_kind kind, const void *
     STI_ASSERT_ON_STRAND(mra->host->urgent);
     struct mra_pending *pending = malloc(sizeof *pending + len);
     if (pending == NULL) {
-        return; /* it is looked at again */
+        return; /* the periodic work repeats all but MRA_LEAVE */
     }
     *pending = (struct mra_pending){.due_us = sti_now_us(mra->host) +
                                               (uint64_t)mra->conf->proposal_timeout_ms * 1000u,
@@ -189,7 +184,8 @@ static void refuse(struct mra *mra, struct mra_pending *pending, int status, con
 
 /* ---- sending -------------------------------------------------------------------------------- */
 
-/* Take the next group out of `from`, and write it as an entry. Numbers that are there stay. */
+/* Move the next group from `from` to `group`, and encode it as a request. From `sent`, only
+ * proposals in doubt are taken, and they keep their numbers. */
 static void build_group(struct mra *mra, struct list *from, uint64_t term, struct list *group,
                         struct buffer *entry)
 {
@@ -225,7 +221,7 @@ static void build_group(struct mra *mra, struct list *from, uint64_t term, struc
     }
 }
 
-/* Keep `sent` in the order of the numbers. @param fresh  those of the group are the highest */
+/* Merge a group into `sent`, by number. @param fresh  the group has the highest numbers */
 static void add_sent(struct list *sent, struct list *group, bool fresh)
 {
     struct list_node *at = fresh && !list_is_empty(sent) ? list_last(sent) : list_sentinel(sent);
@@ -238,7 +234,7 @@ static void add_sent(struct list *sent, struct list *group, bool fresh)
     }
 }
 
-/* What the leader has not taken waits again. @param first, last  its numbers */
+/* Requeue the proposals numbered `first` to `last`, which the leader has refused. */
 static void requeue_group(struct mra *mra, uint64_t first, uint64_t last, uint64_t term)
 {
     struct mra_proposals *p = &mra->proposals;
@@ -261,8 +257,8 @@ static void refuse_group(struct mra *mra, uint64_t first, uint64_t last, int sta
     }
 }
 
-/* How the leader has decided about a group. @param again  it was sent before, with an unknown
- * outcome: whatever the leader says now, it may have taken it then */
+/* Handle the leader's response to a group.
+ * @param resend  the group was in doubt, so the leader may have it even if it refuses now */
 static void on_group_result(struct mra *mra, uint64_t first, uint64_t last, uint64_t term,
                             bool resend, int status)
 {
@@ -295,7 +291,7 @@ static void on_propose_response(struct mra *mra, struct mra_event *event)
     mra_call_free(call);
 }
 
-/* @return false: nothing more can be sent now */
+/* Send one group. @param leader  NULL: this node leads @return false if no more can be sent now */
 static bool send_group(struct mra *mra, struct list *from, struct mra_link *leader, uint64_t term)
 {
     struct list group = {0};
@@ -349,9 +345,9 @@ void mra_proposals_flush(struct mra *mra, uint64_t now_us)
     }
     uint64_t term = raft_current_term(&mra->raft);
     if (p->calls > 0 && p->link_term == term && link != p->link) {
-        return; /* they might be overtaken over another connection, and then be skipped */
+        return; /* a call on another link could overtake the earlier ones */
     }
-    /* What is lost first: its numbers are lower, and the leader takes no lower ones later. */
+    /* Resend the proposals in doubt first: the leader skips numbers below the last one it has. */
     bool more = true;
     while (more && !list_is_empty(&p->sent)) {
         more = send_group(mra, &p->sent, link, term);
@@ -499,7 +495,7 @@ void mra_proposals_fail_all(struct mra *mra)
     while (!list_is_empty(&p->waiting)) {
         refuse(mra, pending_of(list_first(&p->waiting)), STI_E_UNAVAILABLE, "the node is stopping");
     }
-    (void)session_of(mra, 0, UINT64_MAX); /* frees the others */
+    (void)session_of(mra, 0, UINT64_MAX); /* frees all sessions, and creates one */
     raft_free(p->sessions);
     p->sessions = NULL;
 }

@@ -1,13 +1,12 @@
-/* recover.c -- what `streamit cluster` prepares on a stopped node, and the next start does.
+/* recover.c -- completes at startup what `streamit cluster` has prepared on a stopped node.
  *
- * Recover. The majority of the voters is lost permanently. A file `recover` in the folder holds the
- * id of a new cluster. The node becomes its only voter, with all that its log holds, also what was
- * not committed. One frame of the journal does it, so that a crash leaves the old member or the new
- * one.
+ * `cluster recover` is for a majority of voters that is lost permanently. The file `recover` holds
+ * the id of a new cluster. The node becomes its only voter, and keeps its whole log, including
+ * uncommitted entries. One journal frame makes this change, so it is atomic.
  *
- * Init. A standalone node becomes the first voter of a cluster. The folder of metadata_local has
- * been moved to `standalone`. Its snapshot and its commands become ours; until the last step has
- * renamed it to `standalone.done`, a start begins again.
+ * `cluster init` makes a standalone node the first voter of a cluster. It moves the folder of
+ * metadata_local to `standalone`. Startup imports the snapshot and the commands, and then renames
+ * the folder to `standalone.done`. An interrupted import starts again from the beginning.
  */
 #include <dirent.h>
 #include <errno.h>
@@ -24,7 +23,7 @@
 
 static const char recover_file[] = "recover", standalone[] = "standalone";
 
-/* An entry of the journal that holds items of ours. */
+/* Add the record of an entry that holds `count` encoded items. */
 static void put_items(struct mra_records *records, uint64_t index, uint64_t term,
                       const struct buffer *items, uint32_t count)
 {
@@ -37,7 +36,7 @@ static void put_items(struct mra_records *records, uint64_t index, uint64_t term
 
 /* ---- a lost majority ------------------------------------------------------------------------- */
 
-/* @return STI_OK with "" when the file is not there */
+/* Read the id of the new cluster; "" if the file does not exist. @return STI_OK, STI_E_IO */
 static int read_recover(const struct mra *mra, char id[STI_CLUSTER_ID_LEN + 1], struct sti_err *err)
 {
     char text[STI_CLUSTER_ID_LEN + 2];
@@ -103,7 +102,7 @@ static int recover_majority(struct mra *mra, struct sti_err *err)
                            "%s contains nothing to recover: remove the file %s",
                            mdc_path_tail(mra->journal.path), recover_file);
     }
-    if (strcmp(id, mra->stored.cluster_id) != 0) { /* else a crash came after it */
+    if (strcmp(id, mra->stored.cluster_id) != 0) { /* equal: done before a crash */
         rc = become_only_voter(mra, id, err);
     }
     if (rc == STI_OK) {
@@ -116,20 +115,19 @@ static int recover_majority(struct mra *mra, struct sti_err *err)
     return rc;
 }
 
-/* ---- a standalone node ------------------------------------------------------------------------
- */
+/* ---- a standalone node ----------------------------------------------------------------------- */
 
 struct import {
     struct mra *mra;
-    const uint8_t *snapshot; /* the broker's */
+    const uint8_t *snapshot; /* the broker's state */
     size_t snapshot_len;
     uint64_t raft_id;
-    uint64_t index;             /* of the last command */
+    uint64_t index;             /* index of the last imported command */
     uint64_t next;              /* index of the next entry */
-    struct mra_records records; /* of entries that are not written yet */
+    struct mra_records records; /* entries that are not written yet */
 };
 
-/* The snapshot as fsm.c writes one: no member is in it yet. */
+/* Write the imported snapshot in the format of io.c and fsm.c, with an empty list of members. */
 static int fill_snapshot(void *ctx, const struct sti_metadata_sink *sink, struct sti_err *err)
 {
     const struct import *im = ctx;
@@ -170,7 +168,7 @@ static int import_command(void *arg, uint64_t index, const void *command, size_t
     return im->records.bytes.len > MRA_GROUP_BYTES ? write_entries(im, err) : STI_OK;
 }
 
-/* Every command behind the snapshot. */
+/* Import every command after the snapshot. */
 static int import_logs(struct import *im, int dir_fd, const char *path,
                        const struct mdc_indexes *logs, struct sti_err *err)
 {
@@ -193,7 +191,7 @@ static int import_logs(struct import *im, int dir_fd, const char *path,
     return rc == STI_OK ? write_entries(im, err) : rc;
 }
 
-/* Notes go with the node. */
+/* Move the notes of the standalone folder into the folder of this instance. */
 static void move_notes(const struct mra *mra, int dir_fd)
 {
     int fd = dup(dir_fd);
@@ -247,7 +245,7 @@ static int import(struct mra *mra, int dir_fd, const char *path, struct sti_err 
     return rc;
 }
 
-/* A start that has not ended has left a part of it. */
+/* Delete the logs and snapshots that an interrupted import has left. */
 static int delete_partial_import(struct mra *mra, struct sti_err *err)
 {
     struct mdc_listing listing;

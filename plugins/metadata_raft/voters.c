@@ -1,16 +1,15 @@
-/* voters.c -- who votes: the leader brings C-Raft's configuration in line with the members.
+/* voters.c -- on the leader, adjusts C-Raft's configuration to the members, and chooses voters.
  *
- * One change at a time, each decided again from what is there, so that a new leader goes on where
- * the last one was:
+ * Each step makes one change, based only on the current state, so that a new leader can continue.
  *
- *   - A new member gets the log first, as a stand-by.
- *   - Stand-bys that have caught up get votes until there are `voters_max`. From one voter the way
- *     leads to three, never to two for long: with two, one failure stops the cluster. The first
- *     votes go to listed nodes; later ones also to others, in the place of a voter that leaves.
- *   - A member leaves when it was removed, or when its node has come back with another disk, and so
- *     as another member. Its vote is replaced first.
- *   - A vote is taken away only if two other voters remain, and both have all that is committed.
- *     Otherwise one crash could leave a cluster that never elects again.
+ *   - A new member first receives the log as a standby.
+ *   - Standbys that have caught up are promoted until there are `voters_max` voters. The second
+ *     voter is promoted only when a third is ready, because with two, one failure stops the
+ *     cluster. The second voter must be in node.cluster; later, listed nodes are preferred.
+ *   - A member leaves when it was removed, or when its node has rejoined with another disk. Its
+ *     replacement is promoted first.
+ *   - A voter is removed only if at least two others remain, and they all have every committed
+ *     entry. Otherwise one crash could leave a cluster that cannot elect a leader.
  */
 #include <inttypes.h>
 #include <stdio.h>
@@ -28,8 +27,8 @@ static int role_of(const struct mra *mra, uint64_t raft_id)
     return -1;
 }
 
-/* It was removed, or its node has another disk now. As long as the old one answers, there are two
- * machines with the same node id, and it stays. */
+/* True if the member was removed, or its node has rejoined with another disk. In the second case
+ * the member stays while it is reachable, because two machines then use the same node id. */
 static bool is_leaving(struct mra *mra, const struct mra_member *member)
 {
     if (member->leaving) {
@@ -71,7 +70,7 @@ static bool can_remove_voter(struct mra *mra, uint64_t raft_id)
 static void on_change_done(struct raft_change *req, int status)
 {
     struct mra *mra = STI_CONTAINER_OF(req, struct mra, change);
-    (void)status; /* the next step looks at what is there */
+    (void)status; /* the next step checks the configuration */
     mra->changing = false;
     mra->step_us = 0;
     mra_publish(mra);
@@ -84,13 +83,13 @@ static bool assign_role(struct mra *mra, uint64_t raft_id, int role)
     return true;
 }
 
-/* Admit members that C-Raft does not know, or not as stand-bys. @return true: there was one */
+/* Start to add a new member to C-Raft, or to make it a standby. @return false if there is none */
 static bool add_standby(struct mra *mra)
 {
     for (size_t i = 0; i < mra->members.count; i++) {
         const struct mra_member *member = &mra->members.items[i];
         int role = role_of(mra, member->identity.raft_id);
-        char address[24]; /* C-Raft refuses two servers with one address; real ones are ours */
+        char address[24]; /* C-Raft only needs a unique address; links.c has the real one */
         if ((role != -1 && role != RAFT_SPARE) || is_leaving(mra, member)) {
             continue;
         }
@@ -105,7 +104,7 @@ static bool add_standby(struct mra *mra)
     return false;
 }
 
-/* Does it live at an address of node.cluster? */
+/* True if the member has an address of node.cluster. */
 static bool is_listed(const struct mra *mra, uint64_t raft_id)
 {
     const struct mra_link *link = mra->links;
@@ -115,7 +114,7 @@ static bool is_listed(const struct mra *mra, uint64_t raft_id)
     return link != NULL;
 }
 
-/* Find stand-bys that may vote, the one that shall be the next first. @return how many there are */
+/* Count the standbys that can be promoted. @param next  out: the one to promote first */
 static unsigned count_candidates(struct mra *mra, bool listed_only, uint64_t *next)
 {
     unsigned count = 0;
@@ -129,7 +128,7 @@ static unsigned count_candidates(struct mra *mra, bool listed_only, uint64_t *ne
             continue;
         }
         if (!has_caught_up(mra, id)) {
-            mra->step_us = sti_now_us(mra->host) + MRA_FAST_STEP_US; /* it will */
+            mra->step_us = sti_now_us(mra->host) + MRA_FAST_STEP_US; /* check again soon */
             continue;
         }
         if (count == 0 || (listed && !next_listed)) {
@@ -153,11 +152,11 @@ static bool promote_standby(struct mra *mra)
         return false;
     }
     unsigned count = count_candidates(mra, voters == 1, &next);
-    /* An even number of voters survives no more failures than one less. */
+    /* An even number of voters tolerates no more failures than one voter fewer. */
     return count > 0 && (voters % 2 == 0 || count > 1) && assign_role(mra, next, RAFT_VOTER);
 }
 
-/* Take one out that leaves. */
+/* Take the next step in the removal of a leaving member. @return false if none is possible */
 static bool remove_leaving(struct mra *mra)
 {
     for (size_t i = 0; i < mra->members.count; i++) {
@@ -191,7 +190,7 @@ void mra_voters_step(struct mra *mra)
     (void)(add_standby(mra) || promote_standby(mra) || remove_leaving(mra));
 }
 
-/* ---- handing over ---------------------------------------------------------------------------- */
+/* ---- leadership transfer --------------------------------------------------------------------- */
 
 static void on_transfer_done(struct raft_transfer *req)
 {

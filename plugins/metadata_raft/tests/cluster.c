@@ -1,4 +1,4 @@
-/* cluster.c -- see cluster.h. */
+/* cluster.c -- runs a simulated Raft cluster, and checks that its nodes agree. */
 #include "cluster.h"
 
 #include <dirent.h>

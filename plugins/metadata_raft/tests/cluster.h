@@ -2,8 +2,8 @@
  * state machine that notices when they differ.
  *
  * Checked at every step: each index has the same command on every node, and the same history; no
- * command is applied twice; one that was acknowledged stands where the answer says; one that was
- * refused is nowhere.
+ * command is applied twice; an acknowledged command has the index that was reported; a refused
+ * command is never applied.
  */
 #ifndef MRA_TEST_CLUSTER_H
 #define MRA_TEST_CLUSTER_H
@@ -23,12 +23,12 @@ struct machine {
 struct node {
     struct cluster *cluster;
     int32_t id;
-    unsigned disks; /* that it has had */
+    unsigned disks; /* the number of disks that it has had */
     char *dir, disk_id[33], cluster_id[33], address[16];
     struct virtual_node *process; /* NULL: it is down */
     void *peer, *metadata;
     struct machine machine;
-    uint64_t leads; /* in this term; 0: it does not */
+    uint64_t leads; /* the term in which it leads; 0: none */
 };
 
 enum outcome { UNDER_WAY = 0, ACKNOWLEDGED, REFUSED, UNKNOWN };
@@ -60,27 +60,27 @@ struct cluster *cluster_new(uint64_t seed, unsigned count, unsigned listed,
 void cluster_free(struct cluster *cluster);
 void node_start(struct node *node);
 void node_kill(struct node *node);
-/* The next process finds an empty data folder. Of a node that is down. */
+/* Give a stopped node an empty data folder. */
 void node_replace_disk(struct node *node);
 void node_propose(struct node *node);
 void node_resign(struct node *node);
-/* @return what the leader says */
+/* Remove a node. @return the leader's status */
 int cluster_remove(struct cluster *cluster, int32_t node_id);
-/* Nothing passes between the node and the others; or from it to them only. */
+/* Cut the network from the node to the others, or in both directions. */
 void cluster_cut(struct node *node, bool both_ways);
 void cluster_heal(struct cluster *cluster);
-/* Of a million messages so many are lost, each with its connection. */
+/* Lose this many messages per million. Each loss breaks a connection. */
 void cluster_lose(struct cluster *cluster, uint64_t per_million);
 /* The node that leads in the highest term, or NULL. */
 struct node *cluster_leader(struct cluster *cluster);
 void cluster_run(struct cluster *cluster, uint64_t ms);
-/* Have so many commands acknowledged within `ms`, by whichever node. */
+/* Propose on any node until `count` commands are acknowledged; fail after `ms`. */
 void cluster_commit(struct cluster *cluster, unsigned count, uint64_t ms);
 /* Wait until there is a leader and all nodes that are up have applied the same. */
 void cluster_settle(struct cluster *cluster, uint64_t ms);
-/* As the leader sees it. */
+/* Count the members or the voters, as the leader sees them. */
 unsigned cluster_members(struct cluster *cluster, bool voters);
-/* Do so many vote, and are so many members, as every node that is up knows? */
+/* True if every running node sees these numbers of voters and members. */
 bool cluster_has_members(struct cluster *cluster, unsigned voters, unsigned members);
 void cluster_wait_members(struct cluster *cluster, unsigned voters, unsigned members, uint64_t ms);
 uint64_t cluster_random(struct cluster *cluster, uint64_t below);

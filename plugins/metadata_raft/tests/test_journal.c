@@ -1,5 +1,5 @@
-/* test_journal.c -- the folder of an instance: what it held is found again, whatever call was the
- * last one of a life; and damage is never taken for anything else. */
+/* test_journal.c -- the journal recovers its state after a crash at any system call, and reports
+ * corruption as an error. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
