@@ -1,13 +1,11 @@
-/* connection.c -- the side that dials: one connection, and the calls that are under way over it.
+/* connection.c -- an outgoing connection, and the calls that are in flight on it.
  *
- * A connection is being connected, UP, or waits for its next attempt. Calls that are made while it
- * is being connected wait with their messages, in order; all others are numbered and queued under
- * connection->mu, which is what gives them their order. One timer serves timeouts, the limit of an
- * attempt, and the next attempt: it is armed for the earliest of them, and looks at all when it
- * fires.
+ * A connection is CONNECTING, UP, or WAITING for its next attempt. Calls get their ids and their
+ * order under connection->mu. While it is CONNECTING, their messages wait in a queue. One timer
+ * handles call timeouts, the connect timeout and the next attempt; it is armed for the earliest.
  *
- * Whatever takes a call out of the table, under connection->mu, is the one that runs its `done`.
- * Callbacks run while `running` counts them, which is what hang_up waits for.
+ * The thread that removes a call from the table runs its `done`. `running` counts the threads that
+ * may run callbacks, and hang_up waits for them.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -21,33 +19,33 @@ enum { PIECES_INLINE = 16, BUCKETS_MIN = 16, BUCKETS_MAX = 4096 };
 enum phase { CONNECTING, UP, WAITING };
 
 struct entry {
-    struct entry *chain;   /* of a bucket */
-    struct list_node node; /* all, in the order of their numbers */
+    struct entry *chain;   /* the next entry in the bucket */
+    struct list_node node; /* in `calls`, or in a list of ended calls */
     struct sti_peer_call *call;
     uint64_t id, bytes;
-    uint64_t start_us, due_us; /* due: UINT64_MAX without a timeout */
-    int status;                /* once it is out of the table */
+    uint64_t start_us, due_us; /* due_us is UINT64_MAX without a timeout */
+    int status;                /* set when the call is removed from the table */
 };
 
 struct sti_peer_connection {
     struct pco *core;
-    struct list_node node; /* core->mu */
+    struct list_node node; /* core->mu: in core->connections */
     int32_t node_id;
     char *address;
     void (*state)(void *ctx, struct sti_peer_connection *connection,
                   const struct sti_peer_event *event);
     void *ctx;
-    atomic_uint running; /* callbacks; counted up under the link's mu */
+    atomic_uint running; /* threads that may run a callback */
 
     pthread_mutex_t mu;
-    pthread_cond_t idle; /* running or armed fell */
+    pthread_cond_t idle; /* signaled when `running` decreases */
     enum phase phase;
     bool hung_up, armed;
-    struct pco_link *link; /* of this attempt; a reference */
-    struct sti_err reason; /* how the last attempt ended, or is about to */
-    unsigned attempts;     /* that failed in a row */
-    uint64_t attempt_us;   /* when this one must have ended, or the next begins */
-    uint64_t up_us;        /* when the last one succeeded */
+    struct pco_link *link; /* the current link, with a reference; or NULL */
+    struct sti_err reason; /* why the last attempt has failed, or is about to fail */
+    unsigned attempts;     /* consecutive failed attempts */
+    uint64_t attempt_us;   /* the deadline of this attempt, or the start of the next */
+    uint64_t up_us;        /* when the last attempt succeeded */
     struct sti_timer timer;
     uint64_t next_id, bytes;
     uint32_t count, bucket_count;
@@ -56,7 +54,7 @@ struct sti_peer_connection {
     struct pco_message *waiting, **waiting_end;
 };
 
-/* ---- the table ------------------------------------------------------------------------------ */
+/* ---- the table of calls ---------------------------------------------------------------------- */
 
 static void insert(struct sti_peer_connection *c, struct entry *e)
 {
@@ -79,7 +77,7 @@ static struct entry *lookup(const struct sti_peer_connection *c, uint64_t id)
     return e;
 }
 
-/* Take a call out: from here on it is the caller's to finish. @locks c->mu held */
+/* Remove a call from the table. The caller must then finish it. @locks c->mu held */
 static void remove_call(struct sti_peer_connection *c, struct entry *e, int status)
 {
     STI_ASSERT_LOCKED(&c->mu);
@@ -95,7 +93,7 @@ static void remove_call(struct sti_peer_connection *c, struct entry *e, int stat
     e->status = status;
 }
 
-/* @locks none */
+/* Free the entry of a removed call, and run its `done`. @locks none */
 static void finish(struct sti_peer_connection *c, struct entry *e, const struct sti_err *err,
                    const struct sti_slice *response, uint32_t response_count)
 {
@@ -110,7 +108,7 @@ static void finish(struct sti_peer_connection *c, struct entry *e, const struct 
     call->done(call, status, err);
 }
 
-/* Finish a chain of calls that were taken out, in order. */
+/* Finish a list of removed calls, in order. */
 static void finish_all(struct sti_peer_connection *c, struct list *ended, const struct sti_err *err)
 {
     LIST_FOR_EACH_SAFE (e, ended, struct entry, node) {
@@ -119,7 +117,7 @@ static void finish_all(struct sti_peer_connection *c, struct list *ended, const 
     }
 }
 
-/* Take all out that are due by then; all: UINT64_MAX. @locks c->mu held. @return a chain */
+/* Move the calls that are due at `now_us` to `ended`; UINT64_MAX moves all. @locks c->mu held */
 static void remove_due(struct sti_peer_connection *c, uint64_t now_us, int status,
                        struct list *ended)
 {
@@ -143,8 +141,8 @@ static void drop_waiting(struct sti_peer_connection *c)
     c->waiting_end = &c->waiting;
 }
 
-/* Let go of what calls would have sent that ended before there was a link: how much waits is
- * bounded by the calls that are under way. @locks c->mu held */
+/* Free the queued messages of calls that have ended, so that the queue stays bounded.
+ * @locks c->mu held */
 static void prune_waiting(struct sti_peer_connection *c)
 {
     STI_ASSERT_LOCKED(&c->mu);
@@ -163,7 +161,7 @@ static void prune_waiting(struct sti_peer_connection *c)
 
 /* ---- callbacks and the timer ---------------------------------------------------------------- */
 
-/* The link's connection, for as long as leave is not called; NULL: it was let go. */
+/* Return the link's connection, which stays valid until callback_end; NULL after hang_up. */
 static struct sti_peer_connection *callback_begin(struct pco_link *link)
 {
     pthread_mutex_lock(&link->mu);
@@ -184,7 +182,7 @@ static void callback_end(struct sti_peer_connection *c)
     pthread_mutex_unlock(&c->mu);
 }
 
-/* The timer shall fire at `due_us` at the latest. @locks c->mu held */
+/* Make the timer fire no later than `due_us`. @locks c->mu held */
 static void schedule_timer(struct sti_peer_connection *c, uint64_t due_us)
 {
     STI_ASSERT_LOCKED(&c->mu);
@@ -193,7 +191,7 @@ static void schedule_timer(struct sti_peer_connection *c, uint64_t due_us)
         return;
     }
     if (c->armed && !host->timer_cancel(host->ctx, &c->timer)) {
-        return; /* it fires now, and looks */
+        return; /* it is firing, and will arm itself again */
     }
     c->armed = true;
     host->timer_arm(host->ctx, &c->timer, due_us);
@@ -208,7 +206,7 @@ static uint64_t next_due_us(const struct sti_peer_connection *c)
     return due_us;
 }
 
-/* Begin an attempt. @locks none; `running` is held */
+/* Start to connect. The caller is counted in `running`. @locks none */
 static void connect_attempt(struct sti_peer_connection *c)
 {
     struct pco *core = c->core;
@@ -286,7 +284,7 @@ static void on_timer(struct sti_task *task)
     callback_end(c);
 }
 
-/* ---- what a link has to say ----------------------------------------------------------------- */
+/* ---- events of a link ------------------------------------------------------------------------ */
 
 static void notify_state(struct sti_peer_connection *c, const struct sti_peer_event *event)
 {
@@ -295,7 +293,7 @@ static void notify_state(struct sti_peer_connection *c, const struct sti_peer_ev
     }
 }
 
-/* Send what waited. @locks c->mu held. @return those that the other side would not take */
+/* Send the queued messages. Calls above the remote limit move to `too_large`. @locks c->mu held */
 static void send_waiting(struct sti_peer_connection *c, struct pco_link *link,
                          struct list *too_large)
 {
@@ -395,7 +393,7 @@ void pco_connection_on_response(struct pco_link *link, const struct pco_frame *f
     sti_err_clear(&err);
     if (slices == NULL) {
         pieces = 0;
-        cursor->left = 0; /* what follows of this message is lost with the link */
+        cursor->left = 0; /* skip the rest of the message */
         link->core->ops->close(link);
     } else {
         (void)cursor_get_slices(cursor, frame->payload_len, true, slices, pieces);
@@ -421,7 +419,7 @@ void pco_connection_on_response(struct pco_link *link, const struct pco_frame *f
     }
 }
 
-/* When to try again: twice as long each time, and anywhere in the second half of it. */
+/* Return the delay before the next attempt: exponential backoff, with jitter in its upper half. */
 static uint64_t backoff_us(struct sti_peer_connection *c)
 {
     const struct pco_conf *conf = c->core->conf;
@@ -459,7 +457,7 @@ void pco_connection_on_closed(struct pco_link *link, const struct sti_err *reaso
     if (was_up) {
         (void)sti_err_set(&c->reason, STI_E_UNAVAILABLE, "%s", err.msg);
     }
-    bool ours = c->link == link; /* or hang_up has taken it */
+    bool ours = c->link == link; /* false after hang_up */
     c->link = NULL;
     drop_waiting(c);
     pthread_mutex_unlock(&c->mu);
@@ -481,8 +479,9 @@ void pco_connection_on_closed(struct pco_link *link, const struct sti_err *reaso
     finish_all(c, &lost, &err);
     pthread_mutex_lock(&c->mu);
     if (!c->hung_up) {
-        /* Whether the other process has ended is known after the next attempt: no pause before it,
-         * unless connections break as soon as they are made. */
+        /* Reconnect at once, because only an attempt shows whether the remote process has ended.
+         * Back off if the attempt has failed, or the connection broke right after it was
+         * established. */
         uint64_t now = sti_now_us(core->host);
         bool lasted = was_up && now - c->up_us >= (uint64_t)core->conf->reconnect_min_ms * 1000u;
         c->attempt_us = now + (lasted ? 0 : backoff_us(c));
@@ -542,7 +541,7 @@ int pco_dial(void *self, const struct sti_peer_dial *args, struct sti_peer_conne
                                       .timer = {.task = {.run = on_timer}},
                                       .bucket_count = buckets,
                                       .buckets = table};
-    c->timer.strand = core->host->urgent; /* timeouts and attempts do not wait for disks */
+    c->timer.strand = core->host->urgent; /* timeouts must not wait for a slow disk */
     c->waiting_end = &c->waiting;
     pthread_mutex_init(&c->mu, NULL);
     pthread_cond_init(&c->idle, NULL);
@@ -587,7 +586,7 @@ static int check_call(const struct sti_peer_connection *c, const struct sti_peer
     return STI_OK;
 }
 
-/* Is there room for it, and a node to send it to? @locks c->mu held */
+/* Check that the connection can accept a call of `len` bytes now. @locks c->mu held */
 static int admit(const struct sti_peer_connection *c, uint64_t len, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&c->mu);
@@ -664,7 +663,7 @@ int pco_call(struct sti_peer_connection *c, struct sti_peer_call *call, struct s
     if (c->phase == UP) {
         link = c->link;
         pco_link_ref(link);
-        (void)pco_link_send(link, message); /* a closed one takes the call with it */
+        (void)pco_link_send(link, message); /* if the link is closed, its end fails the call */
     } else {
         message->next = NULL;
         *c->waiting_end = message;

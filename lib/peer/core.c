@@ -1,4 +1,4 @@
-/* core.c -- the life of an instance, its services and its figures. */
+/* core.c -- the lifecycle of an instance, its table of services, and its metrics. */
 #include "core.h"
 
 #include <stdio.h>
@@ -9,7 +9,7 @@
 
 enum { WAIT_SLICE_MS = 20, GRACEFUL_CLOSE_MS = 3000 };
 
-/* ---- figures -------------------------------------------------------------------------------- */
+/* ---- metrics --------------------------------------------------------------------------------- */
 
 static const char *const direction_names[] = {"in", "out"};
 
@@ -105,8 +105,8 @@ static bool all_ended(const struct pco *core)
     return core->link_count == 0 && calls_ended(core);
 }
 
-/* Wait for `reached`, looking again every slice: what ended just as the waiting began wakes nobody.
- */
+/* Wait until `reached` is true. It is also polled, in case a wakeup was missed.
+ * @return false at the deadline */
 static bool wait_for(struct pco *core, bool (*reached)(const struct pco *core),
                      uint32_t deadline_ms)
 {
@@ -136,7 +136,7 @@ static bool wait_for(struct pco *core, bool (*reached)(const struct pco *core),
 
 /* ---- services ------------------------------------------------------------------------------- */
 
-/* @locks core->mu held */
+/* Return the service with this name, or NULL. @locks core->mu held */
 static struct pco_service *find(struct pco *core, const char *name)
 {
     STI_ASSERT_LOCKED(&core->mu);
@@ -272,7 +272,7 @@ int pco_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
     return STI_OK;
 }
 
-/* End each link, with a reference held and no lock. */
+/* Call `end` for each link, with a reference and without a lock. */
 static void end_links(struct pco *core, void (*end)(struct pco_link *link))
 {
     pthread_mutex_lock(&core->mu);
@@ -296,7 +296,7 @@ int pco_stop(struct pco *core, uint32_t deadline_ms, struct sti_err *err)
     atomic_store(&core->draining, true);
     atomic_store(&core->stopping, true);
     pco_hang_up_all(core);
-    end_links(core, core->ops->finish); /* answers that are on their way arrive */
+    end_links(core, core->ops->finish); /* queued responses are still sent */
     if (!wait_for(core, all_ended, MIN(deadline_ms / 2, GRACEFUL_CLOSE_MS))) {
         end_links(core, core->ops->close);
     }

@@ -1,17 +1,15 @@
-/* core.h -- what the engines of streamit.peer share: services, connections, calls.
+/* core.h -- the implementation of streamit.peer that all peer plugins share.
  *
- * The core implements the interface: who may connect, order, limits, timeouts, and that `done` runs
- * exactly once. An engine (a peer plugin) provides links: connections that deliver messages
- * reliably and in order until they break. It calls pco_link_received for what arrives, one message
- * at a time and link, and pco_link_closed once, as the last.
+ * The core handles the handshake, the order of calls, limits and timeouts, and runs each `done`
+ * exactly once. An engine (a peer plugin) provides links, which deliver messages reliably and in
+ * order until they break. For each link, the engine calls pco_link_received for one message at a
+ * time, and finally pco_link_closed once.
  *
- * An engine's link begins with struct pco_link. References: one is the engine's, until
- * pco_link_closed has returned; one is held by each call that a handler has not answered, and by
- * the users of the link of a connection. The last one calls ops->free.
+ * The engine holds a reference to a link until pco_link_closed. Each unanswered incoming call holds
+ * one, and so does the connection that dialed the link. The last release calls ops->free.
  *
- * Locks, in order: connection->mu > link->mu > the engine's own of a link. core->mu may be taken
- * under connection->mu or link->mu, and no lock under it. All others are leaves. None is held
- * across a callback or an engine's open, flush, close, resume.
+ * Lock order: connection->mu > link->mu > the engine's locks. core->mu is a leaf. No lock is held
+ * during a handler, `done` or `state`. Only ops->queue and ops->random run under a lock.
  */
 #ifndef STREAMIT_LIB_PEER_CORE_H
 #define STREAMIT_LIB_PEER_CORE_H
@@ -25,7 +23,7 @@
 
 enum { PCO_STATUS_MAX = 64, PCO_SERVICES_MAX = 32, PCO_MESSAGE_SLACK = 64 << 10 };
 
-/* Options that every engine has; see PCO_OPTIONS. */
+/* The options that every engine has; see PCO_OPTIONS. */
 struct pco_conf {
     int64_t message_bytes_max, calls_in_flight_max, bytes_in_flight_max, connections_max;
     int64_t connect_timeout_ms, reconnect_min_ms, reconnect_max_ms;
@@ -33,46 +31,47 @@ struct pco_conf {
 
 struct pco;
 
-/* One link, of the side that dialed or of the one that was dialed. */
+/* One end of a link. It is the first member of the engine's own struct for a link. */
 struct pco_link {
     struct pco *core;
     atomic_uint refs;
     bool incoming;
-    int32_t node_id;      /* of the other side, once it has said hello */
-    int32_t certified_id; /* set by the engine: the node that its certificate names; -1: none */
-    char from[64];        /* set by the engine: the address that has dialed, or "" */
-    atomic_bool handshake_done; /* hello came, and was taken */
-    bool refused;               /* receiving thread: it was not */
-    uint64_t payload_max;       /* that both sides take; set with `greeted` */
-    bool listed;                /* is one of core->links, until it is freed */
-    bool evicted;               /* core->mu: it makes room for another */
-    struct list_node node;      /* core->mu */
+    int32_t node_id;            /* the remote node, once its hello has arrived */
+    int32_t certified_id;       /* set by the engine: the node in the certificate, or -1 */
+    char from[64];              /* set by the engine: the dialing side's address, or "" */
+    atomic_bool handshake_done; /* a hello has arrived; if incoming, it was accepted */
+    bool refused;               /* the hello was refused; receiving thread only */
+    uint64_t payload_max;       /* the smaller limit of both sides; set by the hello */
+    bool listed;                /* the link is in core->links until it is freed */
+    bool evicted;               /* core->mu: it is being closed in favor of a new link */
+    struct list_node node;      /* core->mu: in core->links */
 
     pthread_mutex_t mu;
-    struct sti_peer_connection *connection; /* that dialed it; NULL: let go */
+    struct sti_peer_connection *connection; /* the dialing connection; NULL: none */
     bool closed, paused;
-    uint32_t open_calls; /* calls that handlers have not answered */
-    uint64_t open_bytes; /* of their requests */
-    uint64_t unsent;     /* bytes that the engine has not reported as sent */
+    uint32_t open_calls; /* incoming calls that have no response yet */
+    uint64_t open_bytes; /* the size of their requests */
+    uint64_t unsent;     /* queued bytes that the engine has not reported as sent */
 };
 
 struct pco_ops {
-    /* A link to `address`, not yet under way. @return NULL: no memory */
+    /* Create a link to `address`, without connecting. Returns NULL if memory has run out. */
     struct pco_link *(*new_link)(void *engine, const char *address);
-    /* Set off. Whatever fails comes as pco_link_closed, also before this returns. */
+    /* Start to connect. A failure is reported by pco_link_closed, possibly during this call. */
     void (*open)(struct pco_link *link);
-    /* Queue a message, which is the engine's from here on; closed or not. @locks link->mu held */
+    /* Queue a message, and take ownership of it, even if the link is closing.
+     * @locks link->mu held */
     void (*queue)(struct pco_link *link, struct pco_message *message);
-    /* Send what is queued. */
+    /* Send the queued messages. */
     void (*flush)(struct pco_link *link);
-    /* Break it: pco_link_closed comes soon, if it has not come. */
+    /* Break the link. pco_link_closed follows soon, unless it has been called already. */
     void (*close)(struct pco_link *link);
-    /* End one that was taken, behind what is queued. */
+    /* Close the link after the queued messages have been sent. */
     void (*finish)(struct pco_link *link);
-    /* pco_link_can_read was false; now it is not. Once each time. */
+    /* Continue to read. This is called once after pco_link_can_read has returned false. */
     void (*resume)(struct pco_link *link);
     void (*free)(struct pco_link *link);
-    /* For jitter. */
+    /* Return a random number, for the jitter of reconnects. */
     uint32_t (*random)(void *engine);
 };
 
@@ -84,7 +83,7 @@ struct pco_service {
     bool used, withdrawing;
 };
 
-/* Figures of calls in one direction; `calls` are registered when a status is first met. */
+/* The metrics of one direction. A counter in `calls` is registered when its status first occurs. */
 struct pco_metrics {
     struct sti_metric *_Atomic calls[PCO_STATUS_MAX];
     struct sti_metric *bytes, *in_flight, *links;
@@ -100,8 +99,8 @@ struct pco {
     char address[320];
     bool authenticated; /* set by the engine: every link has a certified_id */
     atomic_bool started, draining, stopping;
-    atomic_uint in_flight; /* calls, of both directions */
-    atomic_bool waiting;   /* somebody waits for `changed` */
+    atomic_uint in_flight; /* calls in both directions */
+    atomic_bool waiting;   /* drain or stop is waiting for `changed` */
 
     pthread_mutex_t mu;
     pthread_cond_t changed;
@@ -116,80 +115,106 @@ struct pco {
     struct sti_metric *copied_bytes, *connects, *connect_failures, *refused;
 };
 
-/* ---- core.c: the life of an instance ---- */
+/* ---- core.c: lifecycle and services ---------------------------------------------------------- */
+/* Initialize a core that is all zero. All arguments must outlive it. */
 void pco_init(struct pco *core, const struct sti_host *host, const struct pco_conf *conf,
               const struct pco_ops *ops, void *engine);
+/* Destroy a core that has stopped or was never started. */
 void pco_fini(struct pco *core);
-/* After the engine listens. @param address  how others reach it */
+/* Start to accept links, once the engine listens. @param address  the advertised address */
 void pco_start(struct pco *core, const char *address);
+/* Refuse new calls, and wait for those in flight. @return STI_OK, STI_E_TIMED_OUT */
 int pco_drain(void *self, uint32_t deadline_ms, struct sti_err *err);
-/* Break everything, and wait until no link and no call is left. */
+/* Close all connections and links, and wait until they have ended.
+ * @return STI_OK, STI_E_TIMED_OUT */
 int pco_stop(struct pco *core, uint32_t deadline_ms, struct sti_err *err);
-/* Wake the threads that wait, after something has ended. */
+/* Wake drain or stop, if one of them is waiting. */
 void pco_wake_waiters(struct pco *core);
-/* A call has ended, or begun. */
+/* Count the end of a call, with its status. */
 void pco_call_ended(struct pco *core, enum pco_direction direction, int status);
+/* Count the start of a call. */
 void pco_call_started(struct pco *core, enum pco_direction direction);
-/* The interface's. `self` is the instance of the engine, which begins with struct pco. */
+/* Register a service. In all slots of struct sti_peer, `self` starts with struct pco.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT (name), STI_E_ALREADY_EXISTS, STI_E_NO_MEMORY (too
+ * many) */
 int pco_serve(void *self, const struct sti_peer_service *service, struct sti_err *err);
+/* Unregister a service, and wait for its running handlers. @return STI_OK, STI_E_NOT_FOUND */
 int pco_withdraw(void *self, const char *name, struct sti_err *err);
+/* Return the address and the limits. @return STI_OK, STI_E_PRECONDITION (not started) */
 int pco_info(void *self, struct sti_peer_info *out, struct sti_err *err);
-/* Run the handler of the call. @return false: nobody serves it */
+/* Run the handler of an incoming call. @return false if its service is not registered */
 bool pco_handle(struct pco *core, struct sti_peer_incoming *incoming);
 
-/* ---- link.c: both sides ---- */
+/* ---- link.c: links in both directions -------------------------------------------------------- */
+/* Initialize a link that is all zero, with one reference for the engine. */
 void pco_link_init(struct pco_link *link, struct pco *core, bool incoming);
+/* Take or release a reference. */
 void pco_link_ref(struct pco_link *link);
-/* For links that were found in core->links, where they stand until they are freed.
- * @return false: its last reference is gone. @locks core->mu held */
+/* Take a reference to a link from core->links, where a link stays briefly after its last release.
+ * @return false if the link is being freed
+ * @locks core->mu held */
 bool pco_link_try_ref(struct pco_link *link);
 void pco_link_unref(struct pco_link *link);
-/* A link that another node has dialed. One that has not been greeted makes room for it. @return
- * false: there are too many, or the node starts or stops; the engine drops the link, and calls
- * nothing more for it */
+/* Register an incoming link. At connections_max, the oldest link without a handshake is closed.
+ * @return false if there is no such link, or the node is starting or stopping. The engine then
+ * releases the link, and does not call pco_link_closed. */
 bool pco_link_accept(struct pco_link *link);
-/* A message. The slices have owners; references are taken of what is kept. @return false: it is
- * malformed; the engine closes the link. */
+/* Process a received message. Its slices must have owners, because the core keeps references.
+ * @return false if the engine must close the link: a protocol error, or no memory */
 bool pco_link_received(struct pco_link *link, const struct sti_slice *slices, uint32_t count);
-/* Shall the engine read on? After false it waits for ops->resume. */
+/* True if the engine may read another message. After false, it waits for ops->resume. */
 bool pco_link_can_read(struct pco_link *link);
-/* So much of what was queued has left. */
+/* Report that `len` queued bytes have been sent. */
 void pco_link_sent(struct pco_link *link, uint64_t len);
-/* The link is gone, or was never made. Takes the engine's reference. `why` is STI_E_NOT_FOUND when
- * the address has refused the connection, and only then. */
+/* Report that the link has closed or could not connect, and release the engine's reference.
+ * @param reason  has the code STI_E_NOT_FOUND if and only if the address refused the connection */
 void pco_link_closed(struct pco_link *link, const struct sti_err *reason);
-/* Queue under link->mu and send. Takes the message; false: the link was closed, and it is freed. */
+/* Queue a message, and take ownership of it. The caller then calls ops->flush.
+ * @return false if the link is closed */
 bool pco_link_send(struct pco_link *link, struct pco_message *message);
-/* Say hello. @param status, text  a refusal, or STI_OK and "" */
+/* Send a hello.
+ * @param status, text  the reason for a refusal, or STI_OK and ""
+ * @return false if the link is closed or memory has run out */
 bool pco_link_hello(struct pco_link *link, int32_t expected_id, int status, const char *text);
-/* May a node of that cluster talk to this one? A node that has joined no cluster yet ("") may talk
- * to any. @return STI_OK, STI_E_PERMISSION_DENIED: the message lacks its beginning */
+/* Check that cluster id `other` is this node's. A node without a cluster ("") matches any.
+ * @return STI_OK, STI_E_PERMISSION_DENIED (the caller prefixes the message with the other node) */
 int pco_cluster_check(const struct sti_host *host, const char *other, struct sti_err *err);
-/* Has the other side greeted as the node that its certificate names, if it has one?
+/* Check that the node id in the hello matches the certificate, if there is one.
  * @return STI_OK, STI_E_PERMISSION_DENIED */
 int pco_certificate_check(const struct pco_link *link, struct sti_err *err);
-/* Count, log and audit a greeting that this node refuses. */
+/* Count, log and audit a handshake that this node has refused. */
 void pco_report_refusal(struct pco *core, const char *address, const struct sti_err *reason);
+/* Send the response to an incoming call, and free the call. */
 void pco_respond(struct sti_peer_incoming *incoming, int status, const struct sti_err *err,
                  const struct sti_slice *response, uint32_t response_count);
 
-/* ---- connection.c: the side that dials ---- */
+/* ---- connection.c: outgoing connections ------------------------------------------------------ */
+/* Create a connection, and start to connect.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT (address), STI_E_UNAVAILABLE (draining), STI_E_NO_MEMORY,
+ * STI_E_RESOURCE_EXHAUSTED (connections_max) */
 int pco_dial(void *self, const struct sti_peer_dial *args, struct sti_peer_connection **out,
              struct sti_err *err);
+/* Start a call. Its `done` runs only after STI_OK.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_MESSAGE_TOO_LARGE, STI_E_NO_MEMORY,
+ * STI_E_THROTTLED, STI_E_UNAVAILABLE, or the error of the last attempt to connect */
 int pco_call(struct sti_peer_connection *connection, struct sti_peer_call *call,
              struct sti_err *err);
+/* End a call with STI_E_CANCELLED. @return false if it is not in flight */
 bool pco_cancel(struct sti_peer_connection *connection, const struct sti_peer_call *call);
+/* Break the link and reconnect, or skip the wait before the next attempt. */
 void pco_sever(struct sti_peer_connection *connection);
+/* Cancel all calls, wait for running callbacks, and free the connection. */
 void pco_hang_up(struct sti_peer_connection *connection);
 /* Hang up the connections that their users have left open, with a warning. No thread may dial. */
 void pco_hang_up_all(struct pco *core);
-/* What a link has for its connection. @thread the link's receiving one */
+/* Pass a hello, a response or the end of an outgoing link to its connection.
+ * @thread the receiving thread of the link */
 void pco_connection_on_hello(struct pco_link *link, const struct pco_frame *hello);
 void pco_connection_on_response(struct pco_link *link, const struct pco_frame *frame,
                                 struct cursor *cursor);
 void pco_connection_on_closed(struct pco_link *link, const struct sti_err *reason);
 
-/* The vtable's slots, and the rows of the options: `conf` is a member of the engine's struct. */
+/* The initializers for an engine's struct sti_peer. */
 #define PCO_SLOTS                                                                                  \
     .serve = pco_serve, .withdraw = pco_withdraw, .respond = pco_respond, .dial = pco_dial,        \
     .call = pco_call, .cancel = pco_cancel, .sever = pco_sever, .hang_up = pco_hang_up,            \

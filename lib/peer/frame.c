@@ -1,4 +1,4 @@
-/* frame.c -- see frame.h for the format. */
+/* frame.c -- encodes frames, and decodes them with checks. frame.h shows the format. */
 #include "frame.h"
 
 #include <inttypes.h>
@@ -71,7 +71,7 @@ static int read_names(struct cursor *cursor, uint8_t service_len, uint8_t method
                : malformed(err, "a name");
 }
 
-/* A sentence of the other side goes to logs and errors: what is not text becomes '?'. */
+/* Read the error text. It goes into logs, so unprintable characters are replaced by '?'. */
 static int read_text(struct cursor *cursor, uint32_t len, struct pco_frame *out,
                      struct sti_err *err)
 {
@@ -139,7 +139,7 @@ static void message_destroy(struct sti_shared *shared)
     free(shared);
 }
 
-/* @return the length of what stands before the payload */
+/* Write everything before the payload, except the frame length. @return the number of bytes */
 static size_t write_head(uint8_t *at, const struct pco_frame *frame)
 {
     size_t text_len = frame->kind == PCO_CALL ? 0 : strnlen(frame->text, PCO_TEXT_MAX);

@@ -1,13 +1,13 @@
-/* link.c -- one link: greeting, calls that come in, and their answers. */
+/* link.c -- the life of a link, its handshake, and incoming calls with their responses. */
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
 #include "core.h"
 
-/* A call on its way through a handler. */
+/* An incoming call, from its arrival until its response. */
 struct incoming {
-    struct sti_peer_incoming pub; /* first */
+    struct sti_peer_incoming pub; /* must be first */
     struct pco_link *link;
     uint64_t id, bytes;
     char service[STI_PEER_NAME_MAX + 1], method[STI_PEER_NAME_MAX + 1];
@@ -61,7 +61,7 @@ void pco_link_unref(struct pco_link *link)
     }
     struct pco *core = link->core;
     pthread_mutex_destroy(&link->mu);
-    if (!link->listed) { /* was never taken */
+    if (!link->listed) { /* pco_link_accept has not accepted it */
         core->ops->free(link);
         return;
     }
@@ -70,15 +70,15 @@ void pco_link_unref(struct pco_link *link)
     core->incoming_count -= link->incoming ? 1 : 0;
     pthread_mutex_unlock(&core->mu);
     core->ops->free(link);
-    /* Last, since a waiting thread may free the core. */
+    /* Decrement last, because the thread that waits in stop may then free the core. */
     pthread_mutex_lock(&core->mu);
     core->link_count--;
     pthread_cond_broadcast(&core->changed);
     pthread_mutex_unlock(&core->mu);
 }
 
-/* The oldest link that was taken and has not been greeted, with a reference. @locks core->mu held
- */
+/* Return the oldest incoming link without a handshake, with a reference; or NULL.
+ * @locks core->mu held */
 static struct pco_link *find_evictable(struct pco *core)
 {
     STI_ASSERT_LOCKED(&core->mu);
@@ -142,7 +142,7 @@ bool pco_link_send(struct pco_link *link, struct pco_message *message)
     return true;
 }
 
-/* @locks link->mu held */
+/* True if the link may receive another call. @locks link->mu held */
 static bool is_below_limits(const struct pco_link *link)
 {
     STI_ASSERT_LOCKED(&link->mu);
@@ -155,7 +155,7 @@ static bool is_below_limits(const struct pco_link *link)
 bool pco_link_can_read(struct pco_link *link)
 {
     if (!link->incoming) {
-        return true; /* what comes are answers to what was asked for */
+        return true; /* responses are bounded by this node's own calls */
     }
     pthread_mutex_lock(&link->mu);
     bool can_read = is_below_limits(link);
@@ -164,7 +164,7 @@ bool pco_link_can_read(struct pco_link *link)
     return can_read;
 }
 
-/* Something has left: read on when that was what the reading waited for. */
+/* Resume reading if it was paused and the link is below its limits again. */
 static void maybe_resume(struct pco_link *link)
 {
     pthread_mutex_lock(&link->mu);
@@ -204,7 +204,7 @@ void pco_link_closed(struct pco_link *link, const struct sti_err *reason)
     pco_link_unref(link);
 }
 
-/* ---- greeting ------------------------------------------------------------------------------- */
+/* ---- the handshake --------------------------------------------------------------------------- */
 
 bool pco_link_hello(struct pco_link *link, int32_t expected_id, int status, const char *text)
 {
@@ -265,7 +265,7 @@ void pco_report_refusal(struct pco *core, const char *address, const struct sti_
     }
 }
 
-/* May the node that says this talk to this one? */
+/* Check the version, the cluster and the expected node id in the hello of an incoming link. */
 static int check_hello(const struct sti_host *host, const struct pco_hello *hello,
                        struct sti_err *err)
 {
@@ -304,7 +304,7 @@ static bool on_hello(struct pco_link *link, const struct pco_frame *frame)
         rc = check_hello(core->host, &frame->hello, &err);
     }
     if (rc == STI_OK && frame->status != STI_OK) {
-        return false; /* it refuses what it dialed itself */
+        return false; /* protocol error: only the dialed side may refuse */
     }
     link->handshake_done = rc == STI_OK;
     link->refused = rc != STI_OK;
@@ -314,7 +314,7 @@ static bool on_hello(struct pco_link *link, const struct pco_frame *frame)
     return pco_link_hello(link, frame->hello.node_id, rc, err.msg);
 }
 
-/* ---- calls that come in --------------------------------------------------------------------- */
+/* ---- incoming calls -------------------------------------------------------------------------- */
 
 static void release_slices(struct sti_slice *slices, uint32_t count)
 {
@@ -330,7 +330,7 @@ static bool on_call(struct pco_link *link, const struct pco_frame *frame, struct
     uint32_t pieces = (uint32_t)cursor_count_slices(cursor, frame->payload_len);
     struct incoming *call = malloc(sizeof *call + pieces * sizeof(struct sti_slice));
     if (call == NULL) {
-        return false; /* the link breaks, which says that the outcome is unknown */
+        return false; /* closing the link fails the call */
     }
     *call = (struct incoming){.pub = {.struct_size = sizeof call->pub,
                                       .from_node = link->node_id,
@@ -385,7 +385,7 @@ void pco_respond(struct sti_peer_incoming *incoming, int status, const struct st
     }
     struct pco_message *message = pco_message_new(&frame, response, response_count);
     if (message == NULL) {
-        core->ops->close(link); /* an answer cannot be left out */
+        core->ops->close(link); /* closing the link fails the call */
     } else if (pco_link_send(link, message)) {
         core->ops->flush(link);
     }
@@ -401,7 +401,7 @@ void pco_respond(struct sti_peer_incoming *incoming, int status, const struct st
     pco_link_unref(link);
 }
 
-/* ---- what arrives --------------------------------------------------------------------------- */
+/* ---- received messages ----------------------------------------------------------------------- */
 
 bool pco_link_received(struct pco_link *link, const struct sti_slice *slices, uint32_t count)
 {

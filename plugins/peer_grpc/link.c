@@ -1,29 +1,28 @@
-/* link.c -- one link: a bidirectional stream of gRPC, alone on its connection.
+/* link.c -- implements a link as one bidirectional gRPC stream on its own connection.
  *
- * The core calls from any thread, the HTTP/2 layer from the loop of the connection. One message is
- * being sent at most; frames that are queued meanwhile share the next one. Their slices go to the
- * layer with their references. What arrives is one slice, which the core shares with each receiver
- * of a part of it.
+ * The core calls this file from any thread, and lib/http2 from the connection's event loop. Only
+ * one message is sent at a time; frames that are queued meanwhile share the next one. Slices are
+ * passed on by reference in both directions, without a copy.
  *
- * At most one message is asked for at a time, so a core that is busy (pco_link_can_read) stops the
- * sender by flow control.
+ * Only one message is read at a time. When pco_link_can_read is false, flow control therefore stops
+ * the sender.
  */
 #include <stdlib.h>
 #include <string.h>
 
 #include "peer_grpc.h"
 
-enum { GREETING_MAX = 4096, SLICES_MAX = STI_PEER_SLICE_MAX + 1 /* of one frame */ };
+enum { GREETING_MAX = 4096, SLICES_MAX = STI_PEER_SLICE_MAX + 1 /* slices in one frame */ };
 
 #define METHOD "/streamit.internal.Peer/Connect"
 
 struct link {
-    struct pco_link base; /* first */
+    struct pco_link base; /* must be first */
     struct pgr_node *node;
-    const char *address; /* to dial; its connection keeps it until open_link returns */
+    const char *address; /* the address to dial; valid until open_link returns */
     /* base.mu guards the rest. */
-    struct h2_call *call; /* a reference; NULL: not dialed yet */
-    bool ended;           /* by this node: it sends no more */
+    struct h2_call *call; /* holds a reference; NULL: not dialed yet */
+    bool ended;           /* this node has closed the link */
     struct pco_message *queue, **queue_end;
     uint64_t sending_bytes; /* bytes of frames in the message that is being sent; 0: none */
 };
@@ -38,7 +37,7 @@ static void abort_call(struct h2_call *call, int code, const char *reason)
     h2_call_abort(call, &(struct h2_status){.code = code, .message = reason});
 }
 
-/* ---- what the core asks for ------------------------------------------------------------------ */
+/* ---- operations for the core ----------------------------------------------------------------- */
 
 static struct link *link_new(struct pgr_node *node, const char *address, struct h2_call *call)
 {
@@ -69,7 +68,7 @@ static void open_link(struct pco_link *base)
                                  .connect_timeout_ms =
                                      (uint32_t)node->conf->peer.connect_timeout_ms,
                                  .user = link};
-    pthread_mutex_lock(&base->mu); /* a thread that closes the link sees it before or after */
+    pthread_mutex_lock(&base->mu); /* orders the dial against close_link */
     int rc = h2_call_dial(node->h2, &dial, &link->call, &err);
     if (rc == STI_OK) {
         h2_call_read(link->call);
@@ -92,8 +91,9 @@ static void queue(struct pco_link *base, struct pco_message *message)
     link->queue_end = &message->next;
 }
 
-/* Send one message with what is queued, as much as fits. @return false: there is nothing, or no
- * memory. @locks base.mu held */
+/* Send one message with as many queued frames as fit.
+ * @return false if the queue is empty, or memory has run out
+ * @locks base.mu held */
 static bool send_message(struct link *link)
 {
     STI_ASSERT_LOCKED(&link->base.mu);
@@ -117,7 +117,7 @@ static bool send_message(struct link *link)
     }
     for (; link->queue != message; link->queue = next) {
         next = link->queue->next;
-        link->queue->slice_count = 0; /* their references went along */
+        link->queue->slice_count = 0; /* h2_call_send has taken the references */
         pco_message_free(link->queue);
     }
     if (message == NULL) {
@@ -202,7 +202,7 @@ const struct pco_ops pgr_ops = {.new_link = new_link,
                                 .free = free_link,
                                 .random = random_of};
 
-/* ---- what the layer tells -------------------------------------------------------------------- */
+/* ---- events of lib/http2 --------------------------------------------------------------------- */
 
 static void on_begin(void *ctx, struct h2_call *call, const struct h2_request *request)
 {
@@ -230,7 +230,7 @@ static void on_begin(void *ctx, struct h2_call *call, const struct h2_request *r
 static void on_received(struct h2_call *call, struct sti_slice *message)
 {
     struct link *link = h2_call_user(call);
-    if (message == NULL) { /* then nobody reads our answers either */
+    if (message == NULL) { /* the other side has ended its half of the stream */
         abort_call(call, H2_GRPC_CANCELLED, "the other side closed it");
         return;
     }
@@ -264,7 +264,7 @@ static void on_closed(struct h2_call *call, const struct h2_status *status)
 {
     struct link *link = h2_call_user(call);
     struct sti_err err;
-    if (link != NULL) { /* else it was refused */
+    if (link != NULL) { /* NULL: on_begin has refused the call */
         (void)sti_err_set(&err, status->refused ? STI_E_NOT_FOUND : STI_E_CONNECTION_LOST, "%.200s",
                           status->message[0] == '\0' ? "the other side closed it"
                                                      : status->message);

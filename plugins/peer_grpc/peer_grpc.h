@@ -1,4 +1,4 @@
-/* peer_grpc.h -- peer_grpc inside: an instance; see README.md. */
+/* peer_grpc.h -- the configuration and the state of a peer_grpc instance. */
 #ifndef PEER_GRPC_PEER_GRPC_H
 #define PEER_GRPC_PEER_GRPC_H
 
@@ -6,7 +6,7 @@
 #include "lib/peer/core.h"
 #include "lib/tls/tls.h"
 
-enum { PGR_GATHERED_BYTES = 1 << 20 /* of several frames in one message */ };
+enum { PGR_GATHERED_BYTES = 1 << 20 /* limit for combining frames in one message */ };
 
 struct pgr_conf {
     const char *host, *advertised_host;
@@ -17,13 +17,13 @@ struct pgr_conf {
 };
 
 struct pgr_node {
-    struct pco core; /* first */
+    struct pco core; /* must be first */
     const struct pgr_conf *conf;
     struct h2_conf h2_conf;
     struct h2 *h2; /* NULL: not started */
 };
 
-/* link.c */
+/* The callbacks for lib/peer and for lib/http2 (link.c). */
 extern const struct pco_ops pgr_ops;
 extern const struct h2_events pgr_events; /* their ctx is the instance */
 

@@ -1,4 +1,4 @@
-/* plugin.c -- descriptor, options and lifecycle of peer_grpc; see README.md. */
+/* plugin.c -- the descriptor, options and lifecycle of peer_grpc. */
 #include <stdlib.h>
 
 #include "lib/base/address.h"
@@ -6,7 +6,7 @@
 #include "lib/tls/options.h"
 #include "peer_grpc.h"
 
-enum { POLLERS_MAX = 16, SPARE_CONNECTIONS = 16 /* for those that are about to be closed */ };
+enum { POLLERS_MAX = 16, SPARE_CONNECTIONS = 16 /* for connections that are closing */ };
 
 #define CONF struct pgr_conf
 static const struct sti_option *const options[] = {
@@ -33,8 +33,8 @@ static const struct sti_option *const options[] = {
                .flags = STI_OPT_RELOADABLE),
     NULL};
 
-/* There is no stall_ms: handlers may hold calls, and reading with them, for as long as they want. A
- * node that is gone does not answer a probe. */
+/* stall_ms stays 0, because handlers may hold calls and pause reading for any time. Keepalive pings
+ * detect a dead node. */
 static void conf_fill(struct h2_conf *out, const struct pgr_conf *conf)
 {
     uint64_t message = (uint64_t)conf->peer.message_bytes_max;

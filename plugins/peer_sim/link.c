@@ -1,10 +1,8 @@
-/* link.c -- one end of a simulated connection: what is on its way to it, in order, and when it is
- * there.
+/* link.c -- one end of a simulated connection, and the delivery of its events.
  *
- * Events wait in a list, each due no earlier than the one before. The end's timer is armed for the
- * first; its task delivers all that are due, alone: `delivering` keeps a second from beginning. A
- * cut holds events back, a break throws them away. Whatever drops references, frees, or calls the
- * core happens without the network's lock.
+ * Events wait in a queue, in the order of their arrival times. The link's timer delivers all that
+ * are due; `delivering` prevents a second delivery at the same time. A cut delays events, and a
+ * break discards them. The core is never called back under the network's lock.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -15,9 +13,9 @@
 
 enum { PIECES_MAX = 3 };
 
-/* A message that was copied: the sender has its memory back, as after a network. */
+/* A copy of a message. As on a real network, the sender may reuse its memory after sending. */
 struct message_copy {
-    struct sti_shared shared; /* first */
+    struct sti_shared shared; /* must be first */
     uint8_t bytes[];
 };
 
@@ -55,9 +53,9 @@ static uint64_t now_of(const struct psi_link *link)
     return sti_now_us(link->node->core.host);
 }
 
-/* ---- when -------------------------------------------------------------------------------- */
+/* ---- timing ---------------------------------------------------------------------------------- */
 
-/* @locks network->mu held, as all of this section */
+/* Return when the link has something to deliver, or UINT64_MAX. @locks network->mu held */
 static uint64_t next_due_us(const struct psi_link *link)
 {
     STI_ASSERT_LOCKED(&net_of(link)->mu);
@@ -86,7 +84,7 @@ void psi_link_arm(struct psi_link *link)
     if (!link->armed) {
         pco_link_ref(&link->base);
     } else if (!host->timer_cancel(host->ctx, &link->timer)) {
-        return; /* it is about to look */
+        return; /* it is firing, and will arm itself again */
     }
     link->armed = true;
     uint64_t now_us = now_of(link);
@@ -117,7 +115,9 @@ bool psi_link_check_cut(struct psi_link *link)
     return cut;
 }
 
-/* Send an event to the other end; it takes its time. False: there is none any more. */
+/* Send an event to the other end, with a delay.
+ * @return false if that end is gone
+ * @locks network->mu held */
 static bool post(struct psi_link *link, struct psi_event *event)
 {
     STI_ASSERT_LOCKED(&net_of(link)->mu);
@@ -171,13 +171,13 @@ void psi_events_free(struct psi_event *events)
     }
 }
 
-/* Let go of the end. @locks none */
+/* Discard the events of a link, and report its end to the core. @locks none */
 static void end_link(struct psi_link *link, const char *reason)
 {
     struct psi_network *net = net_of(link);
     struct sti_err err;
     pthread_mutex_lock(&net->mu);
-    psi_link_hang_up(link, "the other side closed it"); /* a cut may hide that for a while */
+    psi_link_hang_up(link, "the other side closed it"); /* a cut may delay this event */
     struct psi_event *dropped = link->events;
     struct psi_link *other = link->other;
     bool taken = link->accepted || !link->base.incoming;
@@ -206,7 +206,7 @@ static void deliver_message(struct psi_link *link, struct psi_event *event)
     uint32_t count = 0;
     uint64_t pos = 0;
     pthread_mutex_lock(&net->mu);
-    link->paused = true; /* until it is known; a resume that comes meanwhile counts */
+    link->paused = true; /* set first, so that a concurrent resume is not lost */
     uint32_t wanted = 1 + psi_random(net) % PIECES_MAX;
     for (; count < wanted && pos < event->message.len; count++) {
         uint64_t left = event->message.len - pos;
@@ -253,7 +253,9 @@ static void deliver(struct psi_link *link, struct psi_event *event)
     event_free(event);
 }
 
-/* Take what is to be done now: an event, or the reason of a break. */
+/* Take the next due event, or the reason for a break.
+ * @return false if nothing is due
+ * @locks network->mu held */
 static bool take_due(struct psi_link *link, struct psi_event **event, const char **broken)
 {
     struct psi_network *net = net_of(link);
@@ -308,7 +310,7 @@ static void on_timer(struct sti_task *task)
 
 /* ---- the engine ---------------------------------------------------------------------------- */
 
-/* @locks network->mu held, unless nobody knows the node's network yet */
+/* Allocate a link of `node`, and add it to the network. @locks network->mu held */
 static struct psi_link *link_new(struct psi_node *node, const char *to)
 {
     STI_ASSERT_LOCKED(&node->network->mu);
@@ -338,7 +340,7 @@ static struct pco_link *new_link(void *engine, const char *address)
     return &link->base;
 }
 
-/* Make the other end. @locks network->mu held. @return why it cannot be, or NULL */
+/* Create the other end. @return NULL, or the reason for a failure @locks network->mu held */
 static const char *connect_to(struct psi_link *link, struct psi_node *target)
 {
     STI_ASSERT_LOCKED(&net_of(link)->mu);
@@ -368,7 +370,7 @@ static void open_link(struct pco_link *base)
     while (target != NULL && strcmp(target->address, link->to) != 0) {
         target = target->next;
     }
-    bool cut = psi_link_check_cut(link); /* then nobody says that nobody is there */
+    bool cut = psi_link_check_cut(link); /* a cut hides a refusal */
     link->refused = target == NULL && !cut;
     const char *reason = link->refused    ? "connection refused"
                          : target == NULL ? NULL
@@ -401,11 +403,11 @@ static void queue(struct pco_link *base, struct pco_message *message)
         event->frame_len = message->len;
         event->sender = link;
         if (post(link, event)) {
-            pco_link_ref(base); /* not the last to go while link->mu is held */
+            pco_link_ref(base); /* for event->sender */
             event = NULL;
         } else if (!psi_is_cut(net, link->node->address, link->to) &&
                    !psi_is_cut(net, link->to, link->node->address)) {
-            break_link(link, "the other side closed it"); /* a reset answers it */
+            break_link(link, "the other side closed it"); /* like a TCP reset */
         }
     }
     pthread_mutex_unlock(&net->mu);
@@ -418,7 +420,7 @@ static void queue(struct pco_link *base, struct pco_message *message)
 
 static void flush(struct pco_link *base)
 {
-    (void)base; /* it is on its way since it was queued */
+    (void)base; /* queue has sent the message already */
 }
 
 static void close_link(struct pco_link *base)
@@ -479,7 +481,7 @@ const struct pco_ops psi_ops = {.new_link = new_link,
                                 .queue = queue,
                                 .flush = flush,
                                 .close = close_link,
-                                .finish = close_link, /* what was sent is there before it */
+                                .finish = close_link, /* the close event follows all messages */
                                 .resume = resume,
                                 .free = free_link,
                                 .random = random_of};

@@ -1,4 +1,4 @@
-/* network.c -- the networks of this process: who is on them, their weather, and their cuts. */
+/* network.c -- the simulated networks of this process: their nodes, delays, losses and cuts. */
 #include "sim.h"
 
 #include <stdio.h>
@@ -184,8 +184,9 @@ void psi_heal(void *self, const char *from, const char *to, bool both_ways)
     pthread_mutex_unlock(&net->mu);
 }
 
-/* Cut a link of a dead process off from the other end. @param freed  out: its events, and the other
- * end, to be let go without the lock. @locks network->mu held */
+/* Detach a link of a killed process. Its events are appended to `*freed`.
+ * @return the other end; the caller releases it and the events after unlocking
+ * @locks network->mu held */
 static struct psi_link *detach_dead_link(struct psi_link *link, struct psi_event ***freed)
 {
     struct psi_link *other = link->other;
@@ -193,13 +194,13 @@ static struct psi_link *detach_dead_link(struct psi_link *link, struct psi_event
     for (struct psi_event *event = other == NULL ? NULL : other->events; event != NULL;
          event = event->next) {
         if (event->sender == link) {
-            event->sender = NULL; /* nobody is left to be told */
+            event->sender = NULL; /* the dead sender must not be called */
         }
     }
     if (other != NULL) {
         other->other = NULL;
     }
-    if (link->taken != NULL) { /* the thread that delivers it will not continue */
+    if (link->taken != NULL) { /* the delivering thread has died too */
         link->taken->next = link->events;
         if (link->events == NULL) {
             link->events_end = &link->taken->next;

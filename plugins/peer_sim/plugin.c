@@ -1,4 +1,4 @@
-/* plugin.c -- descriptor, options and lifecycle of peer_sim; see README.md. */
+/* plugin.c -- the descriptor, options and lifecycle of peer_sim. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -46,7 +46,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     return STI_OK;
 }
 
-/* @locks network->mu held */
+/* True if a node listens at this address. @locks network->mu held */
 static bool is_taken(const struct psi_network *net, const char *address)
 {
     STI_ASSERT_LOCKED(&net->mu);
@@ -92,7 +92,7 @@ static int start(void *self, struct sti_err *err)
     return STI_OK;
 }
 
-/* Wait until no link of the node is left. */
+/* Wait until the node has no links. @return false at the deadline */
 static bool links_ended(struct psi_node *node, uint32_t deadline_ms)
 {
     struct timespec until;

@@ -1,6 +1,5 @@
-/* test_frame.c -- frames: what is written is read again, however it is cut; what is malformed is
- * refused, and no byte behind it is touched.
- */
+/* test_frame.c -- frames survive a round trip however they are split into slices. Malformed
+ * frames are refused without reading past their end. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

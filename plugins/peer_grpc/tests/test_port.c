@@ -1,4 +1,4 @@
-/* test_port.c -- the port towards those who are no nodes, are slow, or are not there. */
+/* test_port.c -- the peer port with clients that are not nodes, and with slow or absent peers. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

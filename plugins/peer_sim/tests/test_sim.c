@@ -1,6 +1,5 @@
-/* test_sim.c -- peer_sim on a virtual clock: three nodes in one thread, whose network is cut,
- * healed and lossy, do the same again under the same seed.
- */
+/* test_sim.c -- three nodes on a virtual clock, with cuts and losses. The same seed gives the
+ * same run. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
