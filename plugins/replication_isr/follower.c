@@ -1,15 +1,13 @@
-/* follower.c -- this node as a follower: what it states to its leaders, and what it does with their
- * answers.
+/* follower.c -- sends this node's positions to leaders, and applies their responses to its logs.
  *
- * One fetch at a time is under way to each leader. Partitions whose position has changed stand in
- * `changed`. Their positions go with the next fetch, which leaves as soon as the last answer was
- * taken: small records are appended by then. Those of slower appends, and whatever else changes
- * while a fetch waits at the leader, go with `state`, which is answered at once. One that was
- * refused, or whose log could not be changed, stands in `retry` for a while.
+ * A fetcher has at most one fetch in flight. Partitions with a new position wait in `changed`. The
+ * next fetch is sent as soon as the last response is processed, and carries their positions. While
+ * a fetch is parked at the leader, positions are sent with a state call instead. A partition waits
+ * in `retry` after its position was refused, or its append or truncation has failed.
  *
- *     changed --stated--> asked --answer--> busy: append, truncate --> changed
+ *     changed --send--> requested --response--> busy (append or truncate) --> changed
  *
- * When a call fails, the next session begins: all partitions state their positions again.
+ * A failed call starts a new session, in which all partitions send their positions again.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -19,21 +17,21 @@
 enum {
     RETRY_MIN_US = 5000,
     RETRY_MAX_US = 500000,
-    RETRY_RESET_US = 1000000 /* without a retry for so long, the next one is quick again */
+    RETRY_RESET_US = 1000000 /* the backoff is reset after this time without a retry */
 };
 
-/* Something that changes the log of a partition. */
+/* An append or a truncation that a row has caused. */
 struct isr_job {
     union {
         struct sti_replica_append append;
         struct sti_replica_truncate truncate;
     };
     struct isr_fetcher *fetcher;
-    struct isr_partition *part; /* with a reference */
-    uint32_t generation;        /* in which it was begun */
+    struct isr_partition *part; /* holds a reference */
+    uint32_t generation;        /* the partition's generation at the start */
     struct isr_row row;
     uint32_t slice_count;
-    struct sti_slice slices[]; /* with a reference each */
+    struct sti_slice slices[]; /* the records; each slice holds a reference */
 };
 
 static enum isr_lane lane_of(const struct isr_fetcher *fetcher)
@@ -43,7 +41,7 @@ static enum isr_lane lane_of(const struct isr_fetcher *fetcher)
 
 /* ---- lists and timers ------------------------------------------------------------------------ */
 
-/* @locks fetch->mu held */
+/* Post a task that sends the due calls. @locks fetcher->mu held */
 static void schedule_send(struct isr_fetcher *fetcher)
 {
     STI_ASSERT_LOCKED(&fetcher->mu);
@@ -53,7 +51,7 @@ static void schedule_send(struct isr_fetcher *fetcher)
     }
 }
 
-/* @locks fetch->mu held */
+/* Arm the retry timer, with exponential backoff. @locks fetcher->mu held */
 static void retry_arm(struct isr_fetcher *fetcher)
 {
     STI_ASSERT_LOCKED(&fetcher->mu);
@@ -70,7 +68,7 @@ static void retry_arm(struct isr_fetcher *fetcher)
     isr_arm(fetcher->node->isr, &fetcher->retry_timer, fetcher->retried_us);
 }
 
-/* State the position soon, or after a while. @locks part->mu held */
+/* Queue the position for the next call, or with `later` for a retry. @locks part->mu held */
 static void queue_position(struct isr_partition *part, bool later)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -138,7 +136,7 @@ void isr_follow(struct isr_partition *part, struct isr_fetcher *fetcher, bool ne
     isr_move_to(&fetcher->members, &part->member);
     isr_move_to(&fetcher->changed, &part->link);
     if (newer) {
-        fetcher->retry_us = RETRY_MIN_US; /* the leader may have to learn of it first */
+        fetcher->retry_us = RETRY_MIN_US; /* the leader may not have its new role yet */
     }
     bool connect = !fetcher->needed;
     fetcher->needed = true;
@@ -151,7 +149,7 @@ void isr_follow(struct isr_partition *part, struct isr_fetcher *fetcher, bool ne
 
 /* ---- sessions -------------------------------------------------------------------------------- */
 
-/* State everything again. @locks fetch->mu held */
+/* Start a new session, and queue the positions of all partitions. @locks fetcher->mu held */
 static void session_begin(struct isr_fetcher *fetcher)
 {
     STI_ASSERT_LOCKED(&fetcher->mu);
@@ -177,7 +175,7 @@ void isr_fetcher_on_state(void *ctx, struct sti_peer_connection *connection,
     isr_fetcher_send(fetcher);
 }
 
-/* A call has failed. @locks fetch->mu held */
+/* End the session after a failed call, and schedule the next one. @locks fetcher->mu held */
 static void session_lost(struct isr_fetcher *fetcher, uint64_t session, int status)
 {
     STI_ASSERT_LOCKED(&fetcher->mu);
@@ -195,7 +193,7 @@ static void retry_run(struct sti_task *task)
     fetcher->retry_armed = false;
     list_move_all(&fetcher->changed, &fetcher->retry);
     if (fetcher->connected && fetcher->timed_out && !fetcher->sending) {
-        /* A network that was cut may deliver nothing for minutes after it is back. */
+        /* Reconnect: after a network cut, the old connection may stay silent for minutes. */
         fetcher->sending = true;
         fetcher->timed_out = false;
         pthread_mutex_unlock(&fetcher->mu);
@@ -212,7 +210,7 @@ static void retry_run(struct sti_task *task)
 
 /* ---- requests -------------------------------------------------------------------------------- */
 
-/* @return false: there is nothing to state @locks part->mu held */
+/* Write the position of a partition. @return false if it has none to send @locks part->mu held */
 static bool position_fill(struct isr_partition *part, const struct isr_fetcher *fetcher,
                           uint64_t session, struct isr_position *out)
 {
@@ -240,7 +238,7 @@ static bool position_fill(struct isr_partition *part, const struct isr_fetcher *
     return true;
 }
 
-/* Fill a request with positions that have changed. */
+/* Fill a request with the queued positions. */
 static void call_fill(struct isr_fetcher *fetcher, struct isr_call *call)
 {
     call->head = (struct isr_head){.version = ISR_WIRE_VERSION,
@@ -269,7 +267,7 @@ static void call_fill(struct isr_fetcher *fetcher, struct isr_call *call)
 
 static void call_done(struct sti_peer_call *op, int status, const struct sti_err *err);
 
-/* @return false: nothing was sent */
+/* Send a fetch or a state call. @return false if nothing was sent */
 static bool call_send(struct isr_fetcher *fetcher, struct isr_call *call, bool is_fetch)
 {
     struct isr *isr = fetcher->node->isr;
@@ -288,8 +286,7 @@ static bool call_send(struct isr_fetcher *fetcher, struct isr_call *call, bool i
     return isr->peer->call(fetcher->connection, &call->call, NULL) == STI_OK;
 }
 
-/* Has it fetched more than it may in a second? Then the timer goes on. @locks fetch->mu held
- */
+/* True if the rate limit delays the next fetch; a timer then sends it. @locks fetcher->mu held */
 static bool is_throttled(struct isr_fetcher *fetcher)
 {
     STI_ASSERT_LOCKED(&fetcher->mu);
@@ -327,7 +324,7 @@ void isr_fetcher_unthrottle(struct isr_fetcher *fetcher)
     pthread_mutex_unlock(&fetcher->mu);
 }
 
-/* Choose the call that may leave now. @locks fetch->mu held */
+/* Return the call that may be sent now, or NULL. @locks fetcher->mu held */
 static struct isr_call *call_next(struct isr_fetcher *fetcher)
 {
     STI_ASSERT_LOCKED(&fetcher->mu);
@@ -379,9 +376,9 @@ static void send_run(struct sti_task *task)
     isr_task_ended(fetcher->node->isr);
 }
 
-/* ---- answers --------------------------------------------------------------------------------- */
+/* ---- responses ------------------------------------------------------------------------------- */
 
-/* What a leader tells with each answer. */
+/* Report the leader's high watermark and log start to the broker. */
 static void report_leader_offsets(struct isr_partition *part, uint32_t generation,
                                   const struct isr_row *row)
 {
@@ -392,8 +389,8 @@ static void report_leader_offsets(struct isr_partition *part, uint32_t generatio
     }
 }
 
-/* The log of a partition is no longer being changed.
- * @param again  state its position after a while, and have it checked; otherwise at once */
+/* End an append or truncation, and queue the new position.
+ * @param failed  send the position after a delay, and request its validation */
 static void job_end(struct isr_job *job, bool failed)
 {
     struct isr_partition *part = job->part;
@@ -407,7 +404,7 @@ static void job_end(struct isr_job *job, bool failed)
     struct isr_fetcher *next = part->fetcher;
     pthread_mutex_unlock(&part->mu);
     isr_fetcher_send(fetcher);
-    if (next != NULL && next != fetcher) { /* it follows another node by now, or in another lane */
+    if (next != NULL && next != fetcher) { /* the leader or the lane has changed */
         isr_fetcher_send(next);
     }
     for (uint32_t i = 0; i < job->slice_count; i++) {
@@ -417,7 +414,7 @@ static void job_end(struct isr_job *job, bool failed)
     isr_unref(part);
 }
 
-/* Is it no more than that roles have changed meanwhile? */
+/* True for success, and for errors that only mean that the role has changed meanwhile. */
 static bool is_transient(int status)
 {
     return status == STI_OK || status == STI_E_STALE_EPOCH || status == STI_E_UNKNOWN_EPOCH ||
@@ -432,8 +429,8 @@ static void log_failure(const struct isr_job *job, const char *event, const char
             STI_F_STR("error", err != NULL ? err->msg : sti_status_text(status)));
 }
 
-/* A replica that is in sync has all records below the high watermark; a replica that has not is
- * catching up. @locks part->mu held */
+/* Use the catch-up lane below the leader's high watermark, and the live lane otherwise.
+ * @locks part->mu held */
 static void choose_lane(struct isr_partition *part, const struct isr_job *job)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -489,7 +486,7 @@ static void truncate_done(struct sti_replica_truncate *op, int status, const str
     job_end(job, status != STI_OK);
 }
 
-/* Append what came with a row, or cut the log. */
+/* Append the records of a row, or truncate the log if the row has none. */
 static void job_begin(struct isr_job *job)
 {
     struct isr_partition *part = job->part;
@@ -522,10 +519,10 @@ static void job_begin(struct isr_job *job)
     }
 }
 
-/* What a row means for its partition. */
+/* What a follower does with a row. ROW_OFFSETS only reports high watermark and log start. */
 enum action { ROW_IGNORE, ROW_OFFSETS, ROW_REFUSED, ROW_CHANGE_LOG };
 
-/* @locks part->mu held */
+/* Classify a row, and update the partition's state for it. @locks part->mu held */
 static enum action row_action(struct isr_partition *part, const struct isr_fetcher *fetcher,
                               uint64_t session, const struct isr_row *row)
 {
@@ -534,7 +531,7 @@ static enum action row_action(struct isr_partition *part, const struct isr_fetch
         row->leader_epoch != part->leader_epoch ||
         (row->request_id != 0 &&
          (row->request_id != part->request_id || !part->requested || part->busy))) {
-        return ROW_IGNORE; /* it was said of another time */
+        return ROW_IGNORE; /* a stale row */
     }
     if (row->request_id != 0) {
         part->requested = false;
@@ -548,7 +545,7 @@ static enum action row_action(struct isr_partition *part, const struct isr_fetch
     return part->busy ? ROW_CHANGE_LOG : ROW_OFFSETS;
 }
 
-/* Take a row. @param records  stands at those of the row, and is moved behind them */
+/* Process one row. @param records  points to the row's records, and is advanced past them */
 static void process_row(struct isr_fetcher *fetcher, uint64_t session, const struct isr_row *row,
                         struct cursor *records)
 {
@@ -563,7 +560,7 @@ static void process_row(struct isr_fetcher *fetcher, uint64_t session, const str
         generation = part->generation;
         if (action == ROW_CHANGE_LOG) {
             job = malloc(sizeof *job + pieces * sizeof(struct sti_slice));
-            if (job == NULL) { /* as if it had been refused */
+            if (job == NULL) { /* retry later, as after a refusal */
                 part->busy = false;
                 part->validate = true;
                 queue_position(part, true);
@@ -591,7 +588,7 @@ static void process_row(struct isr_fetcher *fetcher, uint64_t session, const str
     job_begin(job);
 }
 
-/* @return false: it is malformed */
+/* Process all rows of a response. @return false if it is malformed */
 static bool process_response(struct isr_fetcher *fetcher, uint64_t session,
                              const struct sti_peer_call *call)
 {
@@ -637,7 +634,7 @@ static void call_done(struct sti_peer_call *op, int status, const struct sti_err
     isr_fetcher_send(fetcher);
 }
 
-/* It may fetch again. */
+/* Send the fetch that the rate limit has delayed. */
 static void throttle_run(struct sti_task *task)
 {
     struct isr_fetcher *fetcher = STI_CONTAINER_OF(task, struct isr_fetcher, throttle_timer.task);
@@ -648,7 +645,7 @@ static void throttle_run(struct sti_task *task)
     isr_task_ended(fetcher->node->isr);
 }
 
-/* ---- life ------------------------------------------------------------------------------------ */
+/* ---- lifecycle ------------------------------------------------------------------------------- */
 
 void isr_fetcher_init(struct isr_fetcher *fetcher, struct isr_node *node)
 {

@@ -1,8 +1,10 @@
-/* isr.h -- replication_isr inside: partitions, the nodes that they are shared with, and who does
- * what. See README.md.
+/* isr.h -- the state of replication_isr, and the functions that its files share.
  *
- * Locks, in order: partition->mu > fetch->mu, serve->mu > isr->mu. None is held across an
- * operation of the broker, a call of the peer plugin, or a callback.
+ * For each other node and lane, a fetcher replicates the partitions that the other node leads, and
+ * a responder serves those that this node leads. A position is a follower's log end (wire.h).
+ *
+ * Lock order: partition->mu > fetcher->mu, responder->mu > isr->mu. No lock is held during an
+ * operation of the broker or a call of the peer plugin.
  */
 #ifndef REPLICATION_ISR_H
 #define REPLICATION_ISR_H
@@ -18,8 +20,8 @@
 #include "wire.h"
 
 enum {
-    ISR_LAG_TICKS = 8, /* so often a lag is looked at before it is too long */
-    /* Of an answer, beside records. */
+    ISR_LAG_TICKS = 8, /* lag checks in replica_lag_max_ms */
+    /* The bytes of a response that are not available for records. */
     ISR_HEADROOM = 4096 + ISR_ROWS_MAX * sizeof(struct isr_row)
 };
 
@@ -35,38 +37,36 @@ static inline void isr_move_to(struct list *list, struct list_node *node)
     list_push_back(list, node);
 }
 
-/* ---- partitions */
+/* ---- partitions ------------------------------------------------------------------------------ */
 
-/* Another replica of a partition that this node leads, as far as it is known. Lives as long as the
- * partition. All under partition->mu, except `link`. */
+/* The leader's record of a follower. It lives as long as the partition. partition->mu protects all
+ * fields but `link` and `urgent`. */
 struct isr_replica {
     struct isr_replica *next;
     struct isr_partition *part;
     struct isr_node *node;
-    struct isr_responder *responder; /* where it states its position */
-    bool is_replica;                 /* it still is one */
-    bool in_isr, in_next;            /* in_next: with a pending change */
-    bool matched;                    /* its position has been found to be one of this log */
-    bool wants_records;              /* for records from written_end on */
-    bool validate;
-    bool almost_in_sync; /* outside the ISR, and reaches this log's end in no time: it is to join */
-    bool lost;           /* it has lost records below the high watermark, and leaves the ISR */
-    uint8_t ticks;       /* how long `behind` has stood */
+    struct isr_responder *responder; /* the responder that receives its positions */
+    bool is_replica;                 /* the node is still assigned to the partition */
+    bool in_isr, in_next;            /* in_next: in the ISR after the pending change */
+    bool matched;                    /* its log agrees with this log up to its position */
+    bool wants_records;              /* it has requested records from written_end on */
+    bool validate;                   /* its position waits for validation */
+    bool almost_in_sync;             /* not in the ISR yet, but holds back the high watermark */
+    bool lost;                       /* it has lost committed records, and must leave the ISR */
+    uint8_t ticks;                   /* lag checks since lag_target was set */
     uint32_t request_id;
     int32_t last_epoch;
-    uint64_t session;       /* in which it has stated what is here */
-    int32_t reported_epoch; /* partition epoch in which it has stated its position; */
-    int32_t out_since;      /* and the one in which it was found to be out of the ISR */
-    uint64_t
-        next_incarnation; /* incarnation that a pending change names, also when it is repeated: the
-                              node may have come back with an empty disk */
+    uint64_t session;          /* the session of its position */
+    int32_t reported_epoch;    /* its partition epoch when it last asked for validation */
+    int32_t out_since;         /* the partition epoch from which it is out of the ISR */
+    uint64_t next_incarnation; /* its incarnation in the pending change; a retry keeps it */
     int64_t written_end, synced_end;
-    int64_t lag_target;    /* an end that this log had, and that it has yet to reach; -1: none */
-    struct list_node link; /* serve->mu: there is something to tell it, */
-    bool urgent;           /* and that at once */
+    int64_t lag_target;    /* a past end of this log that it has not reached; -1: none */
+    struct list_node link; /* responder->mu: in `updates` or `watermarks` */
+    bool urgent;           /* responder->mu: it is in `updates` */
 };
 
-/* A change of the ISR that was proposed. */
+/* A proposed change of the ISR. */
 struct isr_change;
 
 struct isr_partition {
@@ -74,88 +74,88 @@ struct isr_partition {
     const struct sti_replication_ops *ops;
     void *ctx;
     atomic_uint refs;
-    atomic_uint calls; /* of ops, under way */
+    atomic_uint calls; /* running calls of `ops` */
     atomic_bool closed;
-    struct isr_partition *chain; /* isr->mu: of the table */
-    struct list_node watch;      /* isr->mu: looked at with each tick */
+    struct isr_partition *chain; /* isr->mu: the next partition in the hash bucket */
+    struct list_node watch;      /* isr->mu: in isr->watched */
     uint8_t topic_id[16];
     int32_t index;
 
     pthread_mutex_t mu;
-    /* The role. */
+    /* The role and the ends of the local log. `mu` protects all remaining fields. */
     bool leads, durable;
     uint32_t generation;
     int32_t leader_epoch, partition_epoch, min_insync;
-    int64_t written_end, synced_end; /* a follower's written_end goes with its last_epoch */
+    int64_t written_end, synced_end; /* on a follower, written_end matches last_epoch */
     int64_t log_start, high_watermark;
-    uint32_t early_generation; /* ends that were told before their generation was */
+    uint32_t early_generation; /* ends that arrived before the role of their generation */
     int64_t early_written, early_synced;
 
-    /* Where this node leads. */
+    /* The state of a leader. */
     struct isr_replica *replicas;
-    uint32_t isr_count, next_count; /* next_count: 0, or a change is pending */
-    bool under_replicated;          /* counted as such */
-    bool watched;                   /* is one of isr->watched */
-    struct isr_change *change;      /* that is being proposed */
-    bool refused;                   /* a change was: wait for the next tick */
-    bool watermark_reported;        /* the high watermark, in this generation */
-    int64_t takeover_end;           /* of the log when this leader epoch began */
+    uint32_t isr_count, next_count; /* next_count: size of the pending ISR; 0: none */
+    bool under_replicated;          /* the metric counts this partition */
+    bool watched;                   /* the next tick checks its lag */
+    struct isr_change *change;      /* the proposal in flight, or NULL */
+    bool refused;                   /* a change was refused; wait for the next tick */
+    bool watermark_reported;        /* the broker has had a high watermark in this leader epoch */
+    int64_t takeover_end;           /* the log end when this leader epoch began */
 
-    /* Where it follows. */
-    struct isr_fetcher *fetcher; /* NULL: it follows nobody */
+    /* The state of a follower. */
+    struct isr_fetcher *fetcher; /* NULL: the partition follows no leader */
     int32_t last_epoch;
     uint32_t request_id;
-    uint64_t session;        /* in which the position was stated */
-    bool validate;           /* it has to be checked */
-    bool requested;          /* records from written_end on, and no answer yet */
-    bool busy;               /* its log is being changed: an append or a truncation */
-    bool stopped;            /* its log has acknowledged records that the leader's has not */
-    struct list_node member; /* from->mu: what follows that node */
-    struct list_node link;   /* from->mu: changed, or waits for the next try */
+    uint64_t session;        /* the session in which the position was last sent */
+    bool validate;           /* the next position must be validated */
+    bool requested;          /* request_id has no response yet */
+    bool busy;               /* an append or a truncation is running */
+    bool stopped;            /* the leader lacks committed records of this log */
+    struct list_node member; /* fetcher->mu: in `members` */
+    struct list_node link;   /* fetcher->mu: in `changed` or `retry` */
     char topic[];
 };
 
-/* What is to be done when partition->mu is free again. */
+/* Work that is collected under partition->mu, and that isr_run_deferred does after unlocking. */
 struct isr_deferred {
-    struct isr_change *change;       /* propose it */
-    struct isr_responder *responder; /* answer these followers, a chain */
-    struct isr_fetcher *fetcher;     /* state the position */
-    bool watermark;                  /* tell it */
+    struct isr_change *change;       /* a change of the ISR to propose */
+    struct isr_responder *responder; /* a chain of responders to flush */
+    struct isr_fetcher *fetcher;     /* a fetcher that has a position to send */
+    bool watermark;                  /* report the following high watermark to the broker */
     uint32_t generation;
     int32_t replicas, synced;
     int64_t offset;
 };
 
-/* ---- nodes */
+/* ---- nodes ----------------------------------------------------------------------------------- */
 
-/* Partitions that keep up are fetched over one connection, and those that catch up over another,
- * so that old data does not delay acknowledgements. */
+/* A lane is a separate connection and session. Partitions that catch up use their own lane, so that
+ * old data does not delay the acknowledgements of the others. */
 enum isr_lane { ISR_LIVE = 0, ISR_CATCH_UP = 1, ISR_LANES = 2 };
 
-/* A call to a leader. */
+/* A fetch or state call to a leader. */
 struct isr_call {
-    struct sti_peer_call call; /* first */
+    struct sti_peer_call call; /* must be first */
     struct isr_fetcher *fetcher;
-    bool in_flight; /* under way */
+    bool in_flight;
     uint64_t session;
-    struct isr_head head; /* and behind it the positions: one piece */
+    struct isr_head head; /* the request; `rows` follows without padding */
     struct isr_position rows[ISR_ROWS_MAX];
 };
 
-/* This node as a follower of another one. */
+/* This node as a follower of another node, on one lane. */
 struct isr_fetcher {
     struct isr_node *node;
     pthread_mutex_t mu;
     struct sti_peer_connection *connection; /* NULL: not dialed */
-    char *dialed;                           /* its address: isr->connect */
-    bool needed;                            /* partitions follow the node, or have */
-    bool closing;                           /* the connection is to end, or about to */
-    bool connected, ready;                  /* ready: and the session goes on */
-    bool timed_out;                         /* a call has timed out */
+    char *dialed;          /* the dialed address; only the task isr->connect uses it */
+    bool needed;           /* the connection has been needed at least once */
+    bool closing;          /* the connection is being closed, or waits to be closed */
+    bool connected, ready; /* ready: connected, and the session is valid */
+    bool timed_out;        /* the last failed call has timed out */
     bool sending, send_posted;
-    bool processing; /* an answer with records: positions wait for its end, and leave together */
-    uint32_t range_calls; /* threads that make a call of range_fetch.c */
-    uint64_t due_us;      /* ISR_CATCH_UP: no fetch before */
+    bool processing;      /* a fetch response is being processed; positions wait for its end */
+    uint32_t range_calls; /* threads of range_fetch.c that use the connection */
+    uint64_t due_us;      /* ISR_CATCH_UP: the rate limit allows no fetch before this time */
     uint64_t session;
     struct list members, changed, retry;
     struct isr_call records, state;
@@ -165,31 +165,31 @@ struct isr_fetcher {
     uint64_t retry_us, retried_us;
 };
 
-/* This node as a leader of another one. */
+/* This node as a leader of another node, on one lane. */
 struct isr_responder {
     struct isr_node *node;
     pthread_mutex_t mu;
-    _Atomic uint64_t session;          /* changes with each that a follower begins, */
-    uint64_t number;                   /* which it calls so */
-    uint64_t incarnation;              /* of its process */
-    struct list updates, watermarks;   /* watermarks: can wait for an answer that leaves anyway */
-    struct sti_peer_incoming *waiting; /* a fetch, until deadline_us at the latest */
+    _Atomic uint64_t session;          /* increases with each new session */
+    uint64_t number;                   /* the follower's number for the session */
+    uint64_t incarnation;              /* the follower's process */
+    struct list updates, watermarks;   /* replicas with urgent updates, and with others */
+    struct sti_peer_incoming *waiting; /* the parked fetch, answered by deadline_us */
     uint64_t deadline_us;
     bool responding, posted, armed;
-    bool offloaded;                      /* the answer goes on in `task` */
-    struct isr_responder *deferred_next; /* with `posted`: of struct isr_deferred */
+    bool offloaded;                      /* `task` must continue the current response */
+    struct isr_responder *deferred_next; /* the chain in struct isr_deferred */
     struct isr_response *response;
     struct sti_task task;
     struct sti_timer timer;
 };
 
-/* Another node. Lives as long as the instance. */
+/* Another node of the cluster. It lives as long as the instance. */
 struct isr_node {
     struct isr *isr;
     struct isr_node *next;
     int32_t id;
-    char *address;                /* isr->mu; NULL: none */
-    _Atomic uint64_t incarnation; /* as the cluster has it */
+    char *address;                /* protected by isr->mu; NULL: unknown */
+    _Atomic uint64_t incarnation; /* its process, according to the cluster state */
     atomic_bool up;
     struct isr_fetcher fetcher[ISR_LANES];
     struct isr_responder responder[ISR_LANES];
@@ -205,13 +205,12 @@ struct isr {
     const struct isr_conf *conf;
     const struct sti_peer *peer;
     void *peer_self;
-    uint64_t response_bytes_max,
-        fetch_bytes; /* of records in an answer: what fits, what is wanted */
+    uint64_t response_bytes_max, fetch_bytes; /* hard and soft limit for records in a response */
     struct isr_metrics metrics;
-    _Atomic int64_t throttle; /* as the cluster says; 0: catch_up_bytes_per_second counts */
+    _Atomic int64_t throttle; /* the cluster's rate limit; 0: catch_up_bytes_per_second */
     atomic_bool stopping;
-    atomic_uint tasks;   /* posted, and timers that are armed */
-    atomic_uint stopped; /* partitions that are */
+    atomic_uint tasks;   /* posted tasks, armed timers, and responses in progress */
+    atomic_uint stopped; /* partitions that have stopped following */
 
     pthread_mutex_t mu;
     pthread_cond_t changed;
@@ -225,92 +224,123 @@ struct isr {
     bool connecting, connect_again;
 };
 
-/* ---- plugin.c: tasks that a stop waits for ---- */
+/* ---- plugin.c: tasks and timers that stop waits for ------------------------------------------ */
+/* Post a task to the executor. */
 void isr_post(struct isr *isr, struct sti_task *task);
+/* Arm a timer. */
 void isr_arm(struct isr *isr, struct sti_timer *timer, uint64_t due_us);
-/* @return false: it is about to run */
+/* Cancel an armed timer. @return false if it is firing */
 bool isr_cancel(struct isr *isr, struct sti_timer *timer);
-/* The last of each task. */
+/* Every task and timer calls this as its last action. */
 void isr_task_ended(struct isr *isr);
 
-/* ---- partition.c ---- */
+/* ---- partition.c ----------------------------------------------------------------------------- */
+/* Open a partition, and apply its first role. @return STI_OK, STI_E_NO_MEMORY */
 int isr_open(void *self, const struct sti_replication_open *args,
              struct sti_replication_partition **out, struct sti_err *err);
+/* Apply a new role: lead, follow, or neither. */
 void isr_role(struct sti_replication_partition *opaque, const struct sti_replication_role *role);
+/* Record new ends of the local log. Ends of an older generation are ignored. */
 void isr_progress(struct sti_replication_partition *opaque, uint32_t generation,
                   int64_t written_end, int64_t synced_end);
+/* Close a partition, and wait for the running calls of its `ops`. */
 void isr_close(struct sti_replication_partition *opaque);
-/* With a reference. NULL: there is none. */
+/* Return an open partition with a new reference, or NULL. */
 struct isr_partition *isr_find(struct isr *isr, const uint8_t topic_id[16], int32_t index);
+/* Release a reference. The last one frees the partition. */
 void isr_unref(struct isr_partition *part);
 /* True if `node` is one of the `count` node ids. */
 bool isr_contains(const int32_t *nodes, uint32_t count, int32_t node);
-/* Before and after each call of part->ops. @return false: it is closed, and there must be none */
+/* Enclose each call of part->ops in these two, so that close can wait for it.
+ * @return false if the partition is closed; then neither ops nor isr_ops_end may be called */
 bool isr_ops_begin(struct isr_partition *part);
 void isr_ops_end(struct isr_partition *part);
 
-/* ---- leader.c: positions, the high watermark, changes of the ISR ---- */
-/* All of them: @locks part->mu held, and isr_after when it is free again */
+/* ---- leader.c: the high watermark and the ISR ------------------------------------------------ */
+/* Apply a role in which this node leads.
+ * @param newer  the leader epoch has changed
+ * @locks part->mu held */
 void isr_lead(struct isr_partition *part, const struct sti_replication_role *role, bool newer,
               struct isr_deferred *deferred);
+/* Discard the state of a leader. @locks part->mu held */
 void isr_lead_end(struct isr_partition *part);
-/* This log has grown or was synced. */
+/* React to an append or a sync of the local log. @locks part->mu held */
 void isr_lead_progress(struct isr_partition *part, struct isr_deferred *deferred);
-/* A follower states a position. @return STI_OK, or why it is refused */
+/* Record the position of a follower.
+ * @return STI_OK, STI_E_NOT_LEADER, STI_E_STALE_EPOCH, STI_E_UNKNOWN_EPOCH, STI_E_PRECONDITION (not
+ * a replica, an old session, or the position needs validation)
+ * @locks part->mu held */
 int isr_lead_position(struct isr_partition *part, struct isr_responder *responder, uint64_t session,
                       const struct isr_position *position, struct isr_deferred *deferred);
-/* Its position has been found to be one of this log. */
+/* Record that a follower's log agrees with this log up to its position. @locks part->mu held */
 void isr_lead_matched(struct isr_replica *replica, struct isr_deferred *deferred);
+/* Do the work that was collected under part->mu. @locks none */
 void isr_run_deferred(struct isr_partition *part, struct isr_deferred *deferred);
+/* The task of isr->tick: check the lag of all watched partitions. */
 void isr_tick(struct sti_task *task);
 
-/* ---- leader_fetch.c: answers to followers ---- */
-/* @return false: no memory */
+/* ---- leader_fetch.c: responses to followers -------------------------------------------------- */
+/* Initialize a responder that is all zero. @return false if memory has run out */
 bool isr_responder_init(struct isr_responder *responder, struct isr_node *node);
+/* Free the memory of a responder. */
 void isr_responder_fini(struct isr_responder *responder);
+/* The handler of the peer service "replica". */
 void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming);
+/* Refuse the parked fetch, and cancel the timer. */
 void isr_responder_stop(struct isr_responder *responder);
 enum isr_update { ISR_WATERMARK, ISR_RECORDS, ISR_FIRST };
-/* There is something to tell a replica. @param after  may be NULL if its fetch is being answered
+/* Include a replica in the next response. ISR_WATERMARK does not cause a response, ISR_RECORDS
+ * does, and ISR_FIRST also puts the replica at the front of the queue.
+ * @param deferred  may be NULL while the responder is building a response
  * @locks part->mu held */
 void isr_queue_update(struct isr_replica *replica, enum isr_update what,
                       struct isr_deferred *deferred);
-/* Answer the fetch of a follower: what isr_queue_update asks for. */
+/* Answer the parked fetch, on the calling thread if possible. Only isr_run_deferred calls this. */
 void isr_responder_flush(struct isr_responder *responder);
+/* Remove a replica from the queues of its responder. @locks part->mu held */
 void isr_cancel_update(struct isr_replica *replica);
 
-/* ---- follower.c: what follows other nodes ---- */
+/* ---- follower.c: fetching from leaders ------------------------------------------------------- */
+/* Initialize a fetcher that is all zero, or free its memory. */
 void isr_fetcher_init(struct isr_fetcher *fetcher, struct isr_node *node);
 void isr_fetcher_fini(struct isr_fetcher *fetcher);
-/* The partition follows a node, NULL: none, and is to state its position again.
- * @param newer  in a new leader epoch @locks part->mu held */
+/* Move a partition to `fetcher` (NULL: stop following), and queue its position for validation.
+ * @param newer  the leader epoch has changed
+ * @locks part->mu held */
 void isr_follow(struct isr_partition *part, struct isr_fetcher *fetcher, bool newer);
-/* Its position has changed. @locks part->mu held */
+/* Queue the position of a follower partition for sending. @locks part->mu held */
 void isr_position_changed(struct isr_partition *part, struct isr_deferred *deferred);
-/* Send what may leave. One thread at a time does it, so that positions arrive in their order. */
+/* Send the calls that are due. Only one thread sends at a time, so positions stay in order. */
 void isr_fetcher_send(struct isr_fetcher *fetcher);
+/* The `state` callback of a fetcher's connection. A new connection starts a new session. */
 void isr_fetcher_on_state(void *ctx, struct sti_peer_connection *connection,
                           const struct sti_peer_event *event);
+/* Cancel the timers of a fetcher. */
 void isr_fetcher_stop(struct isr_fetcher *fetcher);
-/* There is another rate: the wait that the last one asked for is over. */
+/* End the current wait for the rate limit, because the limit has changed. */
 void isr_fetcher_unthrottle(struct isr_fetcher *fetcher);
 
-/* Records have come. @return when the next ones may be asked for, if the rate is limited. @locks
- * fetch->mu held */
+/* Charge received bytes to the rate limit.
+ * @return the earliest time for the next fetch
+ * @locks fetcher->mu held */
 uint64_t isr_fetcher_throttle(struct isr_fetcher *fetcher, uint64_t bytes);
 
-/* ---- range_fetch.c: parts of a leader's log, for replicas that compare their own or repair it
- * ---- */
+/* ---- range_fetch.c: ranges of a leader's log, for verification and repair -------------------- */
+/* The slot `fetch_part`. op->done runs only after STI_OK.
+ * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE (the call could not be sent; retry later) */
 int isr_fetch_range(struct sti_replication_partition *opaque, int32_t leader, int32_t leader_epoch,
                     struct sti_replica_part *op);
+/* Handle a range request on the leader. */
 void isr_range_handle(struct isr *isr, struct sti_peer_incoming *incoming);
 
-/* ---- nodes.c ---- */
-/* Find a node, or make one. NULL: no memory. */
+/* ---- nodes.c --------------------------------------------------------------------------------- */
+/* Return the node with this id; create it if necessary. @return NULL if memory has run out */
 struct isr_node *isr_node(struct isr *isr, int32_t id);
+/* Record the addresses, incarnations and liveness of the cluster's nodes. */
 void isr_nodes(void *self, const struct sti_replication_node *const *nodes, uint32_t count);
-/* Connections are to be made, or to be ended. */
+/* Schedule the task that opens and closes connections, to match addresses and needs. */
 void isr_connect(struct isr *isr);
+/* Free all nodes, after stop. */
 void isr_nodes_free(struct isr *isr);
 
 #endif /* REPLICATION_ISR_H */

@@ -1,27 +1,26 @@
-/* leader.c -- computes the high watermark and the in-sync replicas from the positions of the
- * followers.
+/* leader.c -- computes the high watermark and the ISR from the positions of the followers.
  *
- * The high watermark is the smallest end in the ISR. An end counts when its replica has stated it
- * in this leader epoch, and its log was found to agree with this one up to there. While a change of
- * the ISR is pending the old ISR and the new one count, and both need min.insync.replicas members.
+ * The high watermark is the smallest log end in the ISR. A position counts if it was sent in this
+ * leader epoch and session, and was validated. While a change of the ISR is pending, the members of
+ * the old and the new ISR count, and both sets need min.insync.replicas members.
  *
- * Lag. `behind` is an end that this log had, and that a replica has yet to reach. When it does, the
- * end of that moment is the next one. So `ticks` says how long records have waited for a replica,
- * also when records come all the time, and an append reads no clock.
+ * Lag is measured without reading a clock in an append. `lag_target` is a past end of this log that
+ * the replica has not reached. When it does, the current end becomes the next target. `ticks`
+ * counts the lag checks since the target was set, so it shows how long records have waited.
  *
- * A replica outside the ISR may join when it has reached the high watermark. While an ISR of one
- * replica moves that with each append, nobody would ever reach it. So a replica that is `close`
- * holds the high watermark back until it has joined, or is found to lag.
+ * A replica may join the ISR when it has reached the high watermark. With an ISR of one, every
+ * append moves the watermark, and no follower would reach it. So a replica that is almost_in_sync
+ * holds the watermark back until it joins or lags.
  */
 #include <stdlib.h>
 
 #include "isr.h"
 
 struct isr_change {
-    struct sti_isr_change op;   /* first */
-    struct isr_partition *part; /* with a reference */
+    struct sti_isr_change op;   /* must be first */
+    struct isr_partition *part; /* holds a reference */
     bool grows;
-    uint64_t incarnations[]; /* and behind them the nodes, and the lost ones */
+    uint64_t incarnations[]; /* followed by the node ids of the ISR and of the lost replicas */
 };
 
 static int64_t end_of(const struct isr_partition *part, int64_t written_end, int64_t synced_end)
@@ -29,7 +28,7 @@ static int64_t end_of(const struct isr_partition *part, int64_t written_end, int
     return part->durable ? synced_end : written_end;
 }
 
-/* Does its position count? */
+/* True if the replica's position was validated in its current session. */
 static bool position_counts(const struct isr_replica *r)
 {
     return r->matched && r->session == atomic_load(&r->responder->session);
@@ -37,7 +36,7 @@ static bool position_counts(const struct isr_replica *r)
 
 /* ---- the high watermark --------------------------------------------------------------------- */
 
-/* How many replicas have everything below the high watermark. */
+/* Count the replicas that have written, and those that have synced, up to the high watermark. */
 static void count_copies(const struct isr_partition *part, struct isr_deferred *deferred)
 {
     int64_t high = part->high_watermark;
@@ -69,13 +68,13 @@ static void advance_high_watermark(struct isr_partition *part, struct isr_deferr
         members += r->in_isr ? 1 : 0;
     }
     int64_t min = part->min_insync;
-    /* The first one that is told takes no account of a smaller ISR to come: all members have what
-     * is below it, and consumers may have seen it already. */
+    /* The first watermark of a leader epoch ignores a pending smaller ISR: all members have the
+     * records below it, and consumers may have read them already. */
     bool enough = part->isr_count >= min &&
                   (part->next_count == 0 || part->next_count >= min || !part->watermark_reported);
     bool moves = enough && low > part->high_watermark;
-    /* With too few members nobody knows which records of the leader before were acknowledged: no
-     * end is told that may lie below them. */
+    /* With too few members, it is unknown which records the previous leader has acknowledged.
+     * Report no watermark that could lie below them. */
     bool unclear = !moves && low > part->high_watermark;
     if (members < part->isr_count || (!moves && part->watermark_reported) || unclear) {
         return;
@@ -97,7 +96,7 @@ static void advance_high_watermark(struct isr_partition *part, struct isr_deferr
 
 /* ---- the ISR -------------------------------------------------------------------------------- */
 
-/* The process that has stated a replica's position. 0: it does not count any more */
+/* Return the incarnation that sent the replica's position, or 0 if the position does not count. */
 static uint64_t incarnation_of(const struct isr_replica *r)
 {
     struct isr_responder *responder = r->responder;
@@ -110,9 +109,9 @@ static uint64_t incarnation_of(const struct isr_replica *r)
     return incarnation;
 }
 
-/* A replica may be out since its log was damaged, or replaced by an empty one. So what it stated
- * counts only if it knew by then that it is out.
- * @param process  that is to join: what is known of the replica holds for this one only */
+/* True if a replica may join the ISR. It may have left because its log was corrupted or replaced,
+ * so only a position that it sent after learning of its removal counts.
+ * @param incarnation  the process that sent the position; it must be the node's current one */
 static bool can_join_isr(const struct isr_partition *part, const struct isr_replica *r,
                          uint64_t incarnation)
 {
@@ -124,7 +123,7 @@ static bool can_join_isr(const struct isr_partition *part, const struct isr_repl
 
 static void change_done(struct sti_isr_change *op, int status, const struct sti_err *err);
 
-/* Propose what the replicas' in_next says. Without memory the next tick does. */
+/* Propose the ISR that in_next describes. If memory runs out, the next tick retries. */
 static void propose_isr(struct isr_partition *part, struct isr_deferred *deferred)
 {
     STI_ASSERT(part->next_count > 0 && part->change == NULL);
@@ -161,7 +160,7 @@ static void propose_isr(struct isr_partition *part, struct isr_deferred *deferre
     part->change = deferred->change = change;
 }
 
-/* Is the ISR to be another one? */
+/* Propose a change if replicas must leave or may join the ISR, and no change is pending. */
 static void maybe_change_isr(struct isr_partition *part, struct isr_deferred *deferred)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -183,7 +182,7 @@ static void maybe_change_isr(struct isr_partition *part, struct isr_deferred *de
     }
 }
 
-/* See the top. @return whether the next tick has to look at it */
+/* Update the lag target of a replica. @return true if the next tick must check the replica */
 static bool update_lag(const struct isr_partition *part, struct isr_replica *r)
 {
     int64_t own = end_of(part, part->written_end, part->synced_end);
@@ -219,7 +218,7 @@ static void schedule_lag_check(struct isr_partition *part)
     pthread_mutex_unlock(&isr->mu);
 }
 
-/* Ends have moved, here or there. */
+/* Recompute lag, high watermark and ISR, after a role or a position has changed, or on a tick. */
 static void reevaluate(struct isr_partition *part, struct isr_deferred *deferred)
 {
     STI_ASSERT(part->leads);
@@ -243,7 +242,7 @@ static void change_done(struct sti_isr_change *op, int status, const struct sti_
                    status == STI_E_NOT_LEADER || status == STI_E_UNKNOWN_TOPIC;
     (void)err;
     pthread_mutex_lock(&part->mu);
-    if (part->change == change) { /* else `role` has told of a newer epoch */
+    if (part->change == change) { /* otherwise a newer role has replaced the change */
         part->change = NULL;
         if (refused) {
             part->next_count = 0;
@@ -289,10 +288,11 @@ void isr_run_deferred(struct isr_partition *part, struct isr_deferred *deferred)
     }
 }
 
-/* ---- with time ------------------------------------------------------------------------------ */
+/* ---- lag checks ------------------------------------------------------------------------------ */
 
-/* @param late  the tick itself was: a node that seems to lag may not have been heard
- * @return how many records the replica lacks that is furthest behind */
+/* Count a tick for each lagging replica of a partition, and change the ISR if necessary.
+ * @param late  the tick was delayed, so this node may be the slow one: reset the counts
+ * @return the largest lag of a replica, in records */
 static uint64_t check_lag(struct isr_partition *part, bool late)
 {
     struct isr_deferred deferred = {.change = NULL};
@@ -438,7 +438,7 @@ void isr_lead(struct isr_partition *part, const struct sti_replication_role *rol
         update_replicas(part, role, newer);
         count_under_replicated(part, role->isr_count < role->replica_count);
     }
-    /* At once: the next leader must not bring deleted records back. */
+    /* Send a new log start at once, so that the next leader cannot bring deleted records back. */
     for (struct isr_replica *r = part->replicas; r != NULL && start_moved; r = r->next) {
         if (position_counts(r)) {
             isr_queue_update(r, ISR_RECORDS, deferred);
@@ -458,7 +458,7 @@ void isr_lead_end(struct isr_partition *part)
     count_under_replicated(part, false);
 }
 
-/* ---- ends ----------------------------------------------------------------------------------- */
+/* ---- log ends and positions ------------------------------------------------------------------ */
 
 void isr_lead_progress(struct isr_partition *part, struct isr_deferred *deferred)
 {
@@ -476,7 +476,7 @@ void isr_lead_progress(struct isr_partition *part, struct isr_deferred *deferred
     }
 }
 
-/* Its position counts, and has changed. */
+/* React to a new position that counts. */
 static void on_position_changed(struct isr_replica *r, struct isr_deferred *deferred)
 {
     r->lost = r->in_isr && r->written_end < r->part->high_watermark;
@@ -526,7 +526,7 @@ int isr_lead_position(struct isr_partition *part, struct isr_responder *responde
     }
     if (validate) {
         isr_queue_update(r, ISR_FIRST, deferred);
-        reevaluate(part, deferred); /* it lags until the logs are found to agree */
+        reevaluate(part, deferred); /* the replica lags until it is validated */
         return STI_OK;
     }
     if (r->wants_records && r->written_end < part->written_end) {

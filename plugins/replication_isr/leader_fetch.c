@@ -1,17 +1,16 @@
-/* leader_fetch.c -- this node as a leader: positions that a follower states, and answers to its
- * fetches.
+/* leader_fetch.c -- receives the positions of followers, and answers their fetches.
  *
- * A fetch waits until there are records for the follower, or for fetch_wait_ms. What there is to
- * tell stands in two lists of replicas, so that a partition without news costs nothing: `news` has
- * an answer sent, `watermarks` only rides along. One answer at a time is made for a node.
+ * A fetch is parked until there are records for the follower, at most for fetch_wait_ms. Replicas
+ * with pending updates are queued, so an idle partition costs nothing. An entry in `updates` causes
+ * a response; an entry in `watermarks` is only added to the next one.
  *
- * Making an answer. response_next_read takes a replica from a list, and reads its log if it wants records;
- * response_add_read makes its row; and so on until nothing is left or the answer is full. A read may end
- * within the call or later, on any thread: `turn` says who goes on.
+ * A responder builds one response at a time. It takes replicas from the queues, reads the log for
+ * those that want records, and adds their rows until the response is full. A read may complete
+ * during its call or later on any thread. Both sides set `handoff`, and the second one continues.
  *
- * An answer is begun on the thread that has the news, which may serve connections, or be within an
- * append: waking another one costs more than to read what was just written. It is left to the
- * executor when a read would have to wait for the disk, or after INLINE_ROWS_MAX partitions.
+ * A response starts on the thread that caused it, which may be a network thread or inside an
+ * append: a thread switch costs more than reading what was just written. The response moves to the
+ * executor if a read would block, or after INLINE_ROWS_MAX rows.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -22,18 +21,18 @@ enum { INLINE_ROWS_MAX = 16 };
 
 struct isr_response {
     struct isr_responder *responder;
-    bool is_inline; /* not on the executor */
+    bool is_inline; /* the current thread must not block */
     struct sti_peer_incoming *incoming;
-    struct isr_replica *replica; /* being read, its partition with a reference */
+    struct isr_replica *replica; /* the replica that is being read; holds its partition */
     struct sti_replica_read read;
     atomic_int handoff;
     int status;
     uint32_t request_id;
     uint64_t session;
-    uint32_t slice_count; /* behind the first, which is head and rows */
-    uint64_t bytes;       /* of records */
+    uint32_t slice_count; /* slices of records, after the first slice for head and rows */
+    uint64_t bytes;       /* the length of all records */
     struct sti_slice slices[STI_PEER_SLICE_MAX];
-    struct isr_head head; /* head.count rows follow */
+    struct isr_head head; /* `rows` follows without padding */
     struct isr_row rows[ISR_ROWS_MAX];
 };
 
@@ -41,7 +40,7 @@ static void response_continue(struct isr_response *resp);
 static bool response_on_read(struct isr_response *resp);
 static void response_send(struct isr_response *resp);
 
-/* ---- what there is to tell ------------------------------------------------------------------- */
+/* ---- pending updates ------------------------------------------------------------------------- */
 
 void isr_queue_update(struct isr_replica *r, enum isr_update what, struct isr_deferred *deferred)
 {
@@ -78,7 +77,7 @@ void isr_cancel_update(struct isr_replica *r)
     pthread_mutex_unlock(&responder->mu);
 }
 
-/* The next replica that there is something to tell, its partition with a reference. */
+/* Dequeue the next replica with a pending update, and take a reference to its partition. */
 static struct isr_replica *pop_update(struct isr_responder *responder)
 {
     pthread_mutex_lock(&responder->mu);
@@ -93,7 +92,7 @@ static struct isr_replica *pop_update(struct isr_responder *responder)
     return r;
 }
 
-/* ---- an answer ------------------------------------------------------------------------------- */
+/* ---- building a response --------------------------------------------------------------------- */
 
 static void row_init(struct isr_row *row, const uint8_t topic_id[16], int32_t partition,
                      int32_t leader_epoch, uint32_t request_id, int status)
@@ -107,7 +106,7 @@ static void row_init(struct isr_row *row, const uint8_t topic_id[16], int32_t pa
     memcpy(row->topic_id, topic_id, sizeof row->topic_id);
 }
 
-/* @locks part->mu held */
+/* Add a row with the partition's high watermark and log start. @locks part->mu held */
 static struct isr_row *row_add(struct isr_response *resp, const struct isr_partition *part,
                                uint32_t request_id, int status)
 {
@@ -132,7 +131,7 @@ static void read_done(struct sti_replica_read *op, int status, const struct sti_
     (void)err;
     resp->status = status;
     if (atomic_exchange(&resp->handoff, 1) == 0) {
-        return; /* within the call: response_continue goes on */
+        return; /* the call has not returned yet, so response_continue continues */
     }
     if (response_on_read(resp)) {
         response_continue(resp);
@@ -141,7 +140,7 @@ static void read_done(struct sti_replica_read *op, int status, const struct sti_
     }
 }
 
-/* Prepare the read of what a replica asks for. @locks part->mu held */
+/* Prepare the read of the records that a replica has requested. @locks part->mu held */
 static void read_init(struct isr_response *resp, const struct isr_replica *r)
 {
     STI_ASSERT_LOCKED(&r->part->mu);
@@ -149,7 +148,7 @@ static void read_init(struct isr_response *resp, const struct isr_replica *r)
     uint64_t limit = (uint64_t)resp->responder->node->isr->conf->fetch_partition_bytes;
     if (r->validate && resp->responder == &r->node->responder[ISR_LIVE] &&
         r->written_end < r->part->high_watermark) {
-        limit = 1; /* a batch, since it is about to change the lane */
+        limit = 1; /* one batch, because the follower is about to move to the catch-up lane */
     }
     resp->request_id = r->request_id;
     resp->read = (struct sti_replica_read){
@@ -166,8 +165,8 @@ static void read_init(struct isr_response *resp, const struct isr_replica *r)
                  .slice_max = STI_PEER_SLICE_MAX - 1 - resp->slice_count}};
 }
 
-/* Go through those that there is something to tell, up to the next that wants records.
- * @return false: the answer is complete */
+/* Add rows for the queued replicas, up to the next one that wants records, and prepare its read.
+ * @return false if the response is complete */
 static bool response_next_read(struct isr_response *resp)
 {
     struct isr_responder *responder = resp->responder;
@@ -203,8 +202,7 @@ static bool response_next_read(struct isr_response *resp)
     return false;
 }
 
-/* Make the row of a replica that was read for. @locks part->mu held
- * @return false: the answer has no room for its records */
+/* Add the row for a completed read. @return false if its records do not fit @locks part->mu held */
 static bool response_add_read(struct isr_response *resp, struct isr_replica *r,
                               struct isr_deferred *deferred)
 {
@@ -241,7 +239,7 @@ static bool response_add_read(struct isr_response *resp, struct isr_replica *r,
     return true;
 }
 
-/* A read has ended. @return false: the answer is complete */
+/* Process a completed read. @return false if the response is full */
 static bool response_on_read(struct isr_response *resp)
 {
     struct isr_replica *r = resp->replica;
@@ -260,7 +258,7 @@ static bool response_on_read(struct isr_response *resp)
     }
     pthread_mutex_unlock(&part->mu);
     isr_run_deferred(part, &deferred);
-    if (resp->slice_count == slice_count) { /* they were not taken */
+    if (resp->slice_count == slice_count) { /* the response does not use the records */
         for (uint32_t i = 0; i < resp->read.read.slice_count; i++) {
             sti_slice_release(&resp->read.read.slices[i]);
         }
@@ -291,7 +289,7 @@ static void response_send(struct isr_response *resp)
     isr_task_ended(isr);
 }
 
-/* Go on with the replica that was taken last, on the executor. */
+/* Queue the current replica again, and continue the response on the executor. */
 static void response_offload(struct isr_response *resp)
 {
     struct isr_responder *responder = resp->responder;
@@ -331,7 +329,7 @@ static void response_continue(struct isr_response *resp)
         if (rc != STI_OK) {
             resp->status = rc;
         } else if (atomic_exchange(&resp->handoff, 1) == 0) {
-            return; /* read_done goes on */
+            return; /* read_done continues */
         }
         if (!response_on_read(resp)) {
             break;
@@ -340,11 +338,11 @@ static void response_continue(struct isr_response *resp)
     response_send(resp);
 }
 
-/* Answer the fetch that waits, if there is something to tell.
- * @param due  also if there is not @param here  not on the executor */
+/* Start the response to the parked fetch, if there are updates.
+ * @param due  the fetch has waited long enough, so respond even without updates */
 static void response_begin(struct isr_responder *responder, bool due, bool is_inline)
 {
-    struct isr_response *resp = responder->response; /* the thread that sets `answering` owns it */
+    struct isr_response *resp = responder->response; /* owned by the thread that sets responding */
     pthread_mutex_lock(&responder->mu);
     bool begins = responder->waiting != NULL && !responder->responding &&
                   (due || !list_is_empty(&responder->updates));
@@ -384,7 +382,7 @@ static void responder_run(struct sti_task *task)
 void isr_responder_flush(struct isr_responder *responder)
 {
     pthread_mutex_lock(&responder->mu);
-    bool offloaded = responder->offloaded; /* meanwhile: an answer waits for this */
+    bool offloaded = responder->offloaded; /* an offloaded response has not posted its task */
     responder->posted = offloaded;
     if (offloaded) {
         isr_post(responder->node->isr, &responder->task);
@@ -402,8 +400,7 @@ static void timer_run(struct sti_task *task)
     pthread_mutex_lock(&responder->mu);
     bool due = responder->waiting != NULL && responder->deadline_us <= sti_now_us(isr->host);
     responder->armed = responder->waiting != NULL && !due;
-    if (responder
-            ->armed) { /* the fetch that it was armed for has been answered, and others since */
+    if (responder->armed) { /* a later fetch is parked now */
         isr_arm(isr, &responder->timer, responder->deadline_us);
     }
     pthread_mutex_unlock(&responder->mu);
@@ -420,15 +417,16 @@ static void refuse(struct isr *isr, struct sti_peer_incoming *incoming, int stat
     isr->peer->respond(incoming, status, NULL, NULL, 0);
 }
 
-/* Find the session that a request belongs to, or begin it. What an older one has left waiting is
- * returned. @return STI_OK, or why the request is refused */
+/* Find or start the session of a request.
+ * @param left  out: the parked fetch of a replaced session, which the caller refuses
+ * @return STI_OK, STI_E_UNAVAILABLE (unknown incarnation), STI_E_CANCELLED (old session) */
 static int session_find(struct isr_responder *responder, const struct isr_head *head,
                         uint64_t *session, struct sti_peer_incoming **left)
 {
     int rc = STI_OK;
     *left = NULL;
     if (head->incarnation != atomic_load(&responder->node->incarnation)) {
-        return STI_E_UNAVAILABLE; /* an old one, or this node has yet to learn of the new one */
+        return STI_E_UNAVAILABLE; /* an old process, or one that this node does not know yet */
     }
     pthread_mutex_lock(&responder->mu);
     bool same = head->incarnation == responder->incarnation;
@@ -446,7 +444,7 @@ static int session_find(struct isr_responder *responder, const struct isr_head *
     return rc;
 }
 
-/* Take one position. @return STI_OK, or why it is refused */
+/* Process one position. @return as isr_lead_position */
 static int process_position(struct isr_responder *responder, uint64_t session,
                             const struct isr_position *position)
 {
@@ -464,7 +462,7 @@ static int process_position(struct isr_responder *responder, uint64_t session,
     return rc;
 }
 
-/* Have a fetch wait. */
+/* Park a fetch, or answer it at once if there are updates. */
 static void fetch_park(struct isr_responder *responder, uint64_t session,
                        struct sti_peer_incoming *incoming)
 {
@@ -491,7 +489,7 @@ static void fetch_park(struct isr_responder *responder, uint64_t session,
     }
 }
 
-/* An answer with the positions that are refused, which come before the head in one piece. */
+/* A response that lists the refused positions. */
 struct refusals {
     struct isr_head head;
     struct isr_row rows[];
@@ -556,7 +554,7 @@ void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming)
     free(refused);
 }
 
-/* ---- life ------------------------------------------------------------------------------------ */
+/* ---- lifecycle ------------------------------------------------------------------------------- */
 
 bool isr_responder_init(struct isr_responder *responder, struct isr_node *node)
 {

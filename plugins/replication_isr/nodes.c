@@ -1,8 +1,7 @@
-/* nodes.c -- the other nodes of the cluster, and the connections to those that lead partitions
- * here.
+/* nodes.c -- tracks the other nodes of the cluster, and connects the fetchers to them.
  *
- * Nodes are added and never removed, so that a pointer to one stays valid. A connection is
- * made and ended by one task: ending it waits for its callbacks.
+ * Nodes are never removed, so a pointer to one stays valid. One task on the executor opens and
+ * closes all connections, because closing waits for their callbacks.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -89,7 +88,7 @@ void isr_nodes(void *self, const struct sti_replication_node *const *nodes, uint
         atomic_store(&node->up, row != NULL && row->up);
         pthread_mutex_lock(&isr->mu);
         char *old = node->address;
-        node->address = row != NULL && address == NULL ? old : address; /* no memory: as it was */
+        node->address = row != NULL && address == NULL ? old : address; /* no memory: keep */
         pthread_mutex_unlock(&isr->mu);
         if (old != node->address) {
             free(old);
@@ -100,7 +99,7 @@ void isr_nodes(void *self, const struct sti_replication_node *const *nodes, uint
 
 /* ---- connections ----------------------------------------------------------------------------- */
 
-/* End the connection of a node. @return false: it is being used, and tells when it is not */
+/* Close a fetcher's connection. @return false if it is in use; its last user calls isr_connect */
 static bool hang_up(struct isr_fetcher *fetcher)
 {
     pthread_mutex_lock(&fetcher->mu);
@@ -158,7 +157,7 @@ static void connect_one(struct isr_fetcher *fetcher)
     pthread_mutex_unlock(&isr->mu);
     bool same = fetcher->dialed != NULL && address != NULL && strcmp(fetcher->dialed, address) == 0;
     if (fetcher->dialed != NULL && !same && !hang_up(fetcher)) {
-        same = true; /* not yet */
+        same = true; /* dial after the old connection is closed */
     }
     if (address != NULL && !same) {
         dial(fetcher, address);

@@ -1,10 +1,9 @@
-/* partition.c -- the partitions of this node: what the broker tells of them.
+/* partition.c -- the table of open partitions, and the broker's calls for a partition.
  *
- * References: one is the broker's, until close; one is held by each operation that is under way,
- * and by each thread that has found the partition. Lists hold none: close takes the partition out
- * of them.
+ * The broker holds a reference until close. Each pending operation holds one, and so does each
+ * thread that has looked up the partition. Lists hold none, because close removes it from them.
  *
- * close waits for the operations that have been called and have not returned, not for their `done`.
+ * close waits until running calls of `ops` have returned, but not for their `done` callbacks.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -27,7 +26,7 @@ static size_t hash(const uint8_t topic_id[16], int32_t index)
     return (size_t)((id ^ (uint64_t)(uint32_t)index) * UINT64_C(0x9e3779b97f4a7c15) >> 24);
 }
 
-/* Without memory chains grow longer. @locks isr->mu held */
+/* Double the table. If memory runs out, the chains just get longer. @locks isr->mu held */
 static void table_grow(struct isr *isr)
 {
     STI_ASSERT_LOCKED(&isr->mu);
@@ -50,7 +49,7 @@ static void table_grow(struct isr *isr)
     isr->table_size = size;
 }
 
-/* Where a partition stands, or would. @locks isr->mu held */
+/* Return the slot that points to a partition, or the end of its chain. @locks isr->mu held */
 static struct isr_partition **table_at(struct isr *isr, const uint8_t topic_id[16], int32_t index)
 {
     STI_ASSERT_LOCKED(&isr->mu);
@@ -172,8 +171,8 @@ bool isr_contains(const int32_t *nodes, uint32_t count, int32_t node)
     return false;
 }
 
-/* Take over the ends of the log. What was told of this generation before may be newer, but not on a
- * follower: its position is a pair of end and epoch, and only the role and an append tell both.
+/* Take the log ends from a role, unless isr_progress has reported later ones for its generation. A
+ * follower's written end must match last_epoch, so only a new generation or an append changes it.
  * @locks part->mu held */
 static void update_ends(struct isr_partition *part, const struct sti_replication_role *role,
                         bool leads)
@@ -217,7 +216,8 @@ void isr_role(struct sti_replication_partition *opaque, const struct sti_replica
         isr_follow(part, NULL, newer);
         isr_lead(part, role, newer, &deferred);
     } else {
-        /* Outside the ISR it counts only what is stated after that is known: see may_join. */
+        /* A replica outside the ISR must send its position again in this epoch: see
+         * can_join_isr. */
         bool out = role->partition_epoch != part->partition_epoch &&
                    !isr_contains(role->isr, role->isr_count, role->node);
         part->partition_epoch = role->partition_epoch;

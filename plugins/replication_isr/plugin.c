@@ -1,4 +1,4 @@
-/* plugin.c -- replication_isr: descriptor, options and lifecycle. See README.md. */
+/* plugin.c -- the descriptor, options and lifecycle of replication_isr. */
 #include <stdlib.h>
 #include <time.h>
 
@@ -133,7 +133,7 @@ static int start(void *self, struct sti_err *err)
     return isr->peer->serve(peer.self, &service, err);
 }
 
-/* No more calls, in or out. */
+/* Stop all incoming and outgoing calls, and start to close the connections. */
 static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct isr *isr = self;

@@ -1,10 +1,8 @@
-/* range_fetch.c -- parts of a leader's log, for replicas that compare their own log with it or
- * repair it.
+/* range_fetch.c -- fetches ranges of a leader's log, for replicas that verify or repair their own.
  *
- * A call names offsets, and the answer has the records or their checksum. It has nothing to do with
- * positions, sessions and the high watermark: what is asked for never changes. Calls use the
- * connection of replicas that catch up, and share its rate: the next one is made when the answer
- * was passed on, which waits for as long as the rate demands.
+ * A request names a range of offsets, and the response has its records or their checksum. These
+ * records are committed and never change, so sessions and positions do not apply. Calls use the
+ * catch-up lane and share its rate limit, which delays the completion of each call.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -12,20 +10,20 @@
 #include "isr.h"
 
 enum {
-    SLICES_MAX = 256,       /* of the records in an answer */
-    PAUSE_MAX_US = 1000000, /* a stop waits for the pause of an answer */
+    SLICES_MAX = 256,       /* slices of records in one response */
+    PAUSE_MAX_US = 1000000, /* limits the delay for the rate, because stop waits for it */
 };
 
 /* ---- the follower ---------------------------------------------------------------------------- */
 
 struct range_call {
-    struct sti_peer_call call; /* first */
+    struct sti_peer_call call; /* must be first */
     struct sti_timer timer;
     struct sti_replica_part *op;
     struct isr_fetcher *fetcher;
     struct isr_range_request request;
     int status;
-    struct sti_slice *slices; /* of the records, with a reference each */
+    struct sti_slice *slices; /* the records; each slice holds a reference */
 };
 
 static void complete_run(struct sti_task *task)
@@ -43,7 +41,7 @@ static void complete_run(struct sti_task *task)
     isr_task_ended(isr);
 }
 
-/* Take what the leader has answered. @return the status of the operation */
+/* Copy the leader's response into the operation. @return the status of the operation */
 static int parse_response(struct range_call *call)
 {
     struct sti_replica_part *op = call->op;
@@ -84,7 +82,7 @@ static void call_done(struct sti_peer_call *peer_call, int status, const struct 
     isr_arm(isr, &call->timer, MIN(due_us, latest_us));
 }
 
-/* Use the connection. @return false: there is none now; it is made */
+/* Keep the connection open for one call. @return false if it is not up; it is then requested */
 static bool connection_acquire(struct isr_fetcher *fetcher)
 {
     pthread_mutex_lock(&fetcher->mu);
@@ -157,11 +155,11 @@ struct range_reply {
     struct sti_task task;
     struct isr *isr;
     struct sti_peer_incoming *incoming;
-    struct isr_partition *part; /* with a reference */
+    struct isr_partition *part; /* holds a reference */
     struct isr_range_request request;
     struct isr_range_response head;
     struct sti_replica_read read;
-    struct sti_slice slices[1 + SLICES_MAX]; /* the head, the records */
+    struct sti_slice slices[1 + SLICES_MAX]; /* the head, then the records */
 };
 
 static void reply_send(struct range_reply *reply, int status)
@@ -190,7 +188,7 @@ static void read_done(struct sti_replica_read *op, int status, const struct sti_
     struct range_reply *reply = op->user;
     (void)err;
     reply->head.log_start = op->log_start;
-    /* A new leader may have yet to learn that these are acknowledged. */
+    /* Serve only committed records. A new leader's high watermark may still be too low. */
     bool safe = reply->request.end_offset <= op->high_watermark;
     reply_send(reply, status == STI_OK && !safe ? STI_E_OFFSET_OUT_OF_RANGE : status);
 }
@@ -202,7 +200,7 @@ static void reply_run(struct sti_task *task)
     struct isr_partition *part = reply->part;
     bool digest = (request->flags & STI_PART_DIGEST) != 0;
     int rc = STI_E_UNAVAILABLE;
-    (void)atomic_fetch_add(&part->refs, 1); /* the answer may be sent within `read` */
+    (void)atomic_fetch_add(&part->refs, 1); /* `read` may complete and free the reply */
     if (isr_ops_begin(part)) {
         if (digest) {
             struct sti_replica_part op = {.struct_size = sizeof op,

@@ -1,25 +1,20 @@
-/* wire.h -- what a follower and its leader send each other: calls of the peer service "replica".
+/* wire.h -- the protocol between a follower and its leader: the peer service "replica".
  *
- *     fetch   positions that have changed -> records and news, as soon as there are any
- *     state   positions that have changed -> refused ones, at once
+ *     fetch   changed positions -> records and offsets, as soon as there are any
+ *     state   changed positions -> the refused positions, at once
  *     part    a range of offsets -> its records, or their checksum
  *
- * A request is a head and as many positions as it says. An answer is a head, as many rows as it
- * says, and behind them the records of the rows, in their order. The structs are the format: all
- * numbers are little-endian, and nothing is padded.
+ * A fetch or state request is a head and `count` positions. Its response is a head, `count` rows,
+ * and then the records of all rows in order. The structs are the wire format: little-endian,
+ * without padding. A range response is a struct isr_range_response and the records.
  *
- * Session. What a leader knows of a follower's positions is a session. The follower numbers it, and
- * begins the next one whenever a call has failed; the leader forgets the one before then. A
- * position that the follower has not stated in this session, in this leader epoch, or since its log
- * was truncated, is marked with ISR_VALIDATE: it counts when the leader has found that the logs agree
- * up to there.
+ * The leader remembers a follower's positions for one session. After a failed call, the follower
+ * starts a session with a higher number, and sends all positions again. The first position in a
+ * session or leader epoch, or after a truncation, has the flag ISR_VALIDATE. It counts only after
+ * the leader has checked that both logs agree up to that offset.
  *
- * A part is no matter of positions and sessions. Its answer is a struct isr_range_response, and the
- * records behind it.
- *
- * Asking. A position with a number `ask` asks for the records from there on. The row that answers
- * it repeats that number; the follower then asks again. Rows with `ask` 0 tell of high watermark
- * and log start only.
+ * A position with a request_id requests the records from its offset on. The row that answers it
+ * repeats the id. A row with id 0 only reports the high watermark and the log start.
  */
 #ifndef REPLICATION_ISR_WIRE_H
 #define REPLICATION_ISR_WIRE_H
@@ -35,26 +30,26 @@
 #define ISR_STATE   "state"
 #define ISR_RANGE   "part"
 
-enum { ISR_WIRE_VERSION = 1, ISR_ROWS_MAX = 1024 /* of one message */ };
+enum { ISR_WIRE_VERSION = 1, ISR_ROWS_MAX = 1024 /* in one message */ };
 
 #define ISR_VALIDATE 0x1u
 
 struct isr_head {
-    uint16_t version, lane; /* enum isr_lane: each has a session and a connection of its own */
+    uint16_t version, lane; /* lane: an enum isr_lane */
     uint32_t count;
     uint64_t session;
-    uint64_t incarnation; /* of the follower's process; 0 in an answer */
+    uint64_t incarnation; /* the follower's process; 0 in a response */
 };
 
 struct isr_position {
     uint8_t topic_id[16];
     int32_t partition;
     int32_t leader_epoch;
-    int32_t last_epoch;  /* of the record before written_end, -1: there is none */
-    uint32_t request_id; /* 0: no records wanted */
+    int32_t last_epoch;  /* the epoch of the record before written_end; -1: none */
+    uint32_t request_id; /* 0: no records are requested */
     int64_t written_end, synced_end;
     uint32_t flags;          /* ISR_VALIDATE */
-    int32_t partition_epoch; /* of the role that the follower has */
+    int32_t partition_epoch; /* the partition epoch of the follower's role */
 };
 
 struct isr_row {
@@ -62,11 +57,11 @@ struct isr_row {
     int32_t partition;
     int32_t leader_epoch;
     uint32_t request_id;
-    int32_t status;           /* STI_OK, or why the position is refused, or cannot be read */
-    int64_t diverging_offset; /* -1, or the logs part: see struct sti_replica_read */
+    int32_t status;           /* STI_OK, or the error of the position or of the read */
+    int64_t diverging_offset; /* -1, or where the logs diverge (struct sti_replica_read) */
     int64_t high_watermark, log_start;
     int32_t diverging_epoch;
-    uint32_t bytes; /* of its records */
+    uint32_t bytes; /* the length of its records */
 };
 
 struct isr_range_request {

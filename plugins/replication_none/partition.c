@@ -1,4 +1,4 @@
-/* partition.c -- see partition.h. */
+/* partition.c -- reports the end of the local log as the high watermark. */
 #include "partition.h"
 
 #include <stdatomic.h>

@@ -1,5 +1,5 @@
 /* test_histories.c -- random faults on three nodes, drawn from a seed: see world.h for what is
- * checked. A seed that fails is named, and does the same again:
+ * checked. A failure prints its seed, which reproduces it:
  *
  *     test_replication_histories SEED [LAST]
  */

@@ -1,4 +1,4 @@
-/* test_replication_isr.c -- one rule after the other, on three nodes in one thread. */
+/* test_replication_isr.c -- one test for each rule of replication, on three nodes in one thread. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

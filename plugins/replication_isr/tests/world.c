@@ -284,7 +284,7 @@ void world_wipe(struct world *w, int node, int partition)
     w->agreed[partition].excused |= 1u << node;
 }
 
-/* ---- looking --------------------------------------------------------------------------------- */
+/* ---- checks ---------------------------------------------------------------------------------- */
 
 uint64_t world_messages(const struct world *w)
 {

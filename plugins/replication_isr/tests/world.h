@@ -6,7 +6,7 @@
  *
  *   - no such record changes, on any node,
  *   - each member of the ISR has all of them,
- *   - what a leader tells clients never moves back.
+ *   - the high watermark that clients see never decreases.
  */
 #ifndef TESTS_WORLD_H
 #define TESTS_WORLD_H
@@ -19,7 +19,7 @@ enum {
     WORLD_NODES_MAX = 5,
     MS = 1000,
     SECOND = 1000000,
-    ENTRY = 24 /* bytes of a record on its way: offset, epoch, value, magic */
+    ENTRY = 24 /* bytes of an encoded record: offset, epoch, value, magic */
 };
 
 struct world_conf {
@@ -36,18 +36,18 @@ struct record {
     uint32_t value;
 };
 
-/* What is on a node's disk of a partition. */
+/* A partition's log on the disk of one node. */
 struct disk {
     struct record *log; /* by offset */
     int64_t capacity, start, written, synced, high_watermark;
 };
 
-/* What the cluster has agreed on for a partition. Nodes are numbered from 0; bit i is node i. */
+/* The cluster state of a partition. Nodes are numbered from 0; bit i is node i. */
 struct agreed {
     int leader; /* -1: none */
     int32_t leader_epoch, epoch;
     uint32_t isr;
-    uint32_t excused; /* of those: has lost records, and the cluster does not know it */
+    uint32_t excused; /* ISR members that have lost records without the cluster's knowledge */
     struct record *committed;
     int64_t committed_count, committed_capacity, visible;
 };
@@ -68,16 +68,16 @@ struct world {
 };
 
 struct world *world_new(const struct world_conf *conf);
-/* Stop all nodes that live, and free. */
+/* Stop all running nodes, and free the cluster. */
 void world_free(struct world *w);
 void world_run(struct world *w, uint64_t us);
-/* Append records where a node believes to lead. @return the offset after them, -1: it does not */
+/* Append records on a node. @return the offset after them; -1 if the node has no leader role */
 int64_t world_produce(struct world *w, int node, int partition, int count);
 /* End a process without warning. The controller learns of it after `after_us`. */
 void world_kill(struct world *w, int node, uint64_t after_us);
-/* It has lost a partition when it starts again. */
-/* The cluster limits how fast a node catches up. */
+/* Limit the rate at which a node catches up. */
 void world_throttle(struct world *w, int node, int64_t rate);
+/* Erase a partition's log on a stopped node. */
 void world_wipe(struct world *w, int node, int partition);
 void world_start(struct world *w, int node);
 void world_pause(struct world *w, int node, bool paused);
@@ -94,16 +94,16 @@ static inline void world_cut(struct world *w, int node)
         }
     }
 }
-/* What the controller does. */
+/* Actions of the controller. */
 void world_fence(struct world *w, int node);
 void world_unfence(struct world *w, int node);
 void world_elect(struct world *w, int partition, int leader);
-/* The plugin's, of a partition that is open at a node, and the role that it has there. */
+/* Return the plugin's handle of a node's partition, and its role. */
 struct sti_replication_partition *world_opened(const struct world *w, int node, int partition,
                                                const struct sti_replication_role **role);
-/* Messages that the network has carried. */
+/* Count the events that the network has delivered. */
 uint64_t world_messages(const struct world *w);
-/* All replicas hold the same, everything is committed, and all are in sync. */
+/* Check that all replicas are equal and in sync, and that all records are committed. */
 void world_check_equal(const struct world *w);
 /* Move the start of a leader's log. */
 void world_trim(struct world *w, int node, int partition, int64_t start);

@@ -162,7 +162,7 @@ static void read_records(const struct disk *disk, struct sti_storage_read *read)
     read->slice_count = 1;
 }
 
-/* What is done on the strand of a partition. */
+/* A task on the strand of a partition. */
 struct job {
     struct sti_task task; /* first */
     struct replica *replica;
@@ -254,7 +254,7 @@ static void sync_run(struct sti_task *task)
     free(job);
 }
 
-/* Records were appended: tell it, and sync them soon. */
+/* Report appended records to the plugin, and sync them soon. */
 static void progress(struct replica *r)
 {
     REPLICATION->progress(r->repl, r->role.generation, r->disk->written, r->disk->synced);
@@ -402,7 +402,7 @@ static const struct sti_replication_ops ops = {.struct_size = sizeof ops,
                                                .change_isr = controller_change_isr,
                                                .digest = on_digest};
 
-/* Take over what the cluster has agreed on. */
+/* Take the role from the cluster state. */
 static void role_run(struct sti_task *task)
 {
     struct job *job = (struct job *)(void *)task;

@@ -1,7 +1,7 @@
 /* world_controller.c -- the fake controller: elections, fencing, and changes of the ISR. */
 #include "world_internal.h"
 
-/* A node learns what the cluster has agreed on by now. */
+/* Deliver the current cluster state to a node. */
 static void image(struct world *w, struct later *later)
 {
     struct process *p = later->process;
@@ -92,12 +92,12 @@ void world_unfence(struct world *w, int node)
     controller_publish(w);
 }
 
-/* The proposer hears of the outcome. */
+/* Report the outcome to the proposer. */
 static void isr_outcome(struct world *w, struct later *later)
 {
     if (w->processes[later->process->node] == later->process) {
         later->op->done(later->op, later->status, NULL);
-    } else { /* nobody frees it, but it is not lost */
+    } else { /* keep it reachable, for the leak checker */
         later->op->user = later->process->ops;
         later->process->ops = later->op;
     }

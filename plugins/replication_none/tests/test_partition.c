@@ -1,4 +1,5 @@
-/* test_partition.c -- the watermark of a single replica: which end it goes by. */
+/* test_partition.c -- the high watermark of a single replica follows the written or the synced
+ * end. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
