@@ -9,7 +9,7 @@
 
 struct brk_conf {
     struct topic_config_defaults defaults;
-    const char *metadata, *replication; /* instances; NULL: the only one */
+    const char *metadata, *replication; /* names of instances; NULL: the only one */
     struct brk_limits_conf limits;
     struct brk_partitions_conf partitions;
     struct brk_cluster_conf cluster;

@@ -1,11 +1,13 @@
-/* plugin.c -- the broker as a built-in plugin: descriptor and lifecycle.
+/* plugin.c -- the broker as a built-in plugin: its descriptor and lifecycle.
  *
- * Start: metadata is opened (restore and replay), then every partition, in parallel; the node is
- * ready before they are open. A node of a cluster is ready before it has joined: partitions are
- * opened, and requests served, when the cluster knows it (cluster/membership.c).
+ * Start. The metadata is restored and replayed, and then the partitions are opened in parallel. The
+ * node is ready before they are open. A clustered node is ready before it has joined; it opens
+ * partitions and serves requests once it is registered (cluster/membership.c).
  *
- * Drain: a node of a cluster hands over what it leads; then new calls are refused, and fetches that
- * wait are answered. Stop: partitions are closed, then metadata.
+ * Drain. A clustered node hands over what it leads. Then new calls are refused, and waiting fetches
+ * are answered.
+ *
+ * Stop. The partitions are closed, and then the metadata.
  */
 #include <stdlib.h>
 
@@ -15,11 +17,11 @@
 #include "broker/options.h"
 #include "broker/users/users.h"
 
-enum { STOP_MS = 10000 /* to close what a start that fails has opened */ };
+enum { STOP_MS = 10000 /* the time to close the partitions after a failed start */ };
 
-/* The state of all folders in one block. */
+/* The state of all folders, in one allocation. */
 struct broker_block {
-    struct broker broker; /* first */
+    struct broker broker; /* must be first */
     struct catalog catalog;
     struct brk_limits limits;
     struct brk_partitions partitions;
@@ -38,7 +40,7 @@ static const struct brk_partitions_callbacks partition_callbacks = {
     .role_changed = brk_groups_on_role,
     .confirm_leadership = brk_confirm_leadership};
 
-/* The topics of the cluster state are there, and are opened. */
+/* Start the background work and accept requests. The partitions may still be opening. */
 static void begin_serving(struct broker *broker)
 {
     int created = BRK_CREATED;
@@ -147,14 +149,14 @@ static int broker_bind(struct broker *broker, struct sti_err *err)
     return rc == STI_OK ? brk_limits_start(broker, err) : rc;
 }
 
-/* The quotas. Their rules point into `conf`, which stays. */
+/* Reload the quotas. Their rules point into `conf`, which the kernel keeps alive. */
 static int broker_reload(void *self, const void *conf, struct sti_err *err)
 {
     struct broker *broker = self;
     return quota_set(&broker->limits->quota, &((const struct brk_conf *)conf)->limits.quota, err);
 }
 
-/* Take no new work. */
+/* Refuse new requests, and stop the background work. */
 static void quiesce(struct broker *broker)
 {
     atomic_store(&broker->state, BRK_DRAINING);
@@ -193,7 +195,7 @@ static int broker_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
         return sti_err_set(err, STI_E_TIMED_OUT, "partitions were still being closed after %u ms",
                            deadline_ms);
     }
-    /* In both cases the end is not an orderly one: the next start has to raise the epochs. */
+    /* Either error below makes the shutdown unclean, so the next start raises the leader epochs. */
     if (atomic_load(&broker->partitions->unsaved)) {
         return sti_err_set(err, STI_E_IO,
                            "the last records of a partition may be lost after a disk error: see "
@@ -214,7 +216,7 @@ static int broker_start(void *self, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
-    rc = broker->clustered ? STI_OK : brk_users_load(broker, err); /* once, after the replay */
+    rc = broker->clustered ? STI_OK : brk_users_load(broker, err); /* after the replay */
     if (rc == STI_OK) {
         rc = brk_applied_index_load(broker, err);
     }
@@ -231,7 +233,7 @@ static int broker_start(void *self, struct sti_err *err)
     brk_topic_metrics_start(broker);
     brk_groups_start(broker);
     if (broker->clustered) {
-        return STI_OK; /* on_joined goes on */
+        return STI_OK; /* on_joined continues the start */
     }
     brk_epoch_bump_start(broker);
     brk_topics_open_all(broker);
@@ -288,7 +290,7 @@ static const struct sti_iface *const provides[] = {&vtable.iface, NULL};
                                                        .minor = prefix##_MINOR,                    \
                                                        .iface = id,                                \
                                                        .flags = how}
-/* What newer storage has beside that is asked for with STI_IFACE_HAS. */
+/* Features of newer storage plugins are detected with STI_IFACE_HAS. */
 #define BRK_STORAGE_MAJOR STI_STORAGE_MAJOR
 #define BRK_STORAGE_MINOR BRK_STORAGE_MINOR_MIN
 #define BRK_AUTH_MAJOR    STI_AUTH_MAJOR

@@ -11,7 +11,7 @@ static int compare_strings(const void *a, const void *b)
     return strcmp(*(const char *const *)a, *(const char *const *)b);
 }
 
-/* Set to NULL in `copy` the entries that begin with the prefix. */
+/* Set the entries that begin with `prefix` to NULL in `copy`, a copy of access->entries. */
 static void remove_prefix(const struct cat_access *access, const char *prefix, const char **copy)
 {
     size_t len = strlen(prefix);
@@ -37,7 +37,7 @@ bool cat_access_change(struct cat_image *image, uint64_t version,
     if (all == NULL) {
         return false;
     }
-    const char **old = all + c->n_add; /* merging from the front never overtakes them */
+    const char **old = all + c->n_add; /* the merged output never overtakes these */
     uint32_t count = 0;
     memcpy((void *)old, (const void *)previous->entries, previous->count * sizeof *old);
     for (size_t i = 0; i < c->n_remove; i++) {

@@ -1,4 +1,4 @@
-/* catalog.c -- topics, the other commands by their kind, and snapshots: see catalog.h. */
+/* catalog.c -- dispatches commands, applies those about topics, and writes and reads snapshots. */
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -10,10 +10,10 @@
     "written by an earlier development build, and cannot be read: use a new data folder, or see "  \
     "\"Upgrade\" in the operators' guide"
 
-/* ---- building blocks ----------------------------------------------------------------------- */
+/* ---- building blocks ------------------------------------------------------------------------ */
 
-/* New partitions have no records: the nodes that are up are in sync. A cluster in which no node has
- * registered is a single node. */
+/* Set the ISR and leader of the new partitions, starting at `from`. They have no records, so every
+ * node that is up is in sync. Without registered nodes, the node is standalone. */
 static void draft_elect(const struct cat_image *image, struct cat_topic *draft, int32_t from)
 {
     struct cat_partition *all = (struct cat_partition *)(uintptr_t)draft->partitions;
@@ -32,7 +32,8 @@ static void draft_elect(const struct cat_image *image, struct cat_topic *draft, 
     }
 }
 
-/* Give a draft a list of its own, malloc'ed, in which some settings are changed. */
+/* Give a draft its own array of settings, and apply `changes` to it. Returns the array, which the
+ * caller frees, or NULL if out of memory. */
 static struct cat_setting *draft_settings(struct cat_topic *draft,
                                           Streamit__Internal__Setting *const *changes, size_t count)
 {
@@ -61,9 +62,9 @@ static struct cat_setting *draft_settings(struct cat_topic *draft,
     return all;
 }
 
-/* ---- commands: each returns its verdict, or STI_E_NO_MEMORY, which is none ------------------ */
+/* ---- commands: each returns its verdict, or STI_E_NO_MEMORY, which is fatal ----------------- */
 
-/* Was the id of a topic ever used, as far as is remembered? */
+/* True if the ID belongs to an existing topic or to a recently deleted one. */
 static bool id_is_used(const struct cat_image *image, const uint8_t id[16])
 {
     bool used = cat_find_id(image, id) != NULL;
@@ -73,7 +74,7 @@ static bool id_is_used(const struct cat_image *image, const uint8_t id[16])
     return used;
 }
 
-/* Nodes may have been removed since they were chosen. */
+/* Check that the chosen nodes are still registered; they may have been removed since. */
 static int replicas_check(const struct cat_image *image, const int32_t *replicas, size_t count,
                           struct sti_err *err)
 {
@@ -96,7 +97,7 @@ static int apply_create(struct cat_image *next, const Streamit__Internal__Create
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "topic %s: malformed creation", c->name);
     }
     if (other != NULL && memcmp(other->id, c->topic_id.data, 16) == 0) {
-        return STI_OK; /* this very command was applied before */
+        return STI_OK; /* this command is a repeat */
     }
     if (other != NULL) {
         return sti_err_set(err, STI_E_ALREADY_EXISTS, "topic %s already exists", c->name);
@@ -132,7 +133,7 @@ static int unknown_topic(struct sti_err *err)
     return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "the topic was deleted in the meantime");
 }
 
-/* Rules may be others than before. */
+/* Update the partitions of a draft, whose settings may differ from those of `topic`. */
 static void draft_reapply_rules(const struct cat_image *image, const struct cat_topic *topic,
                                 struct cat_topic *draft)
 {
@@ -148,15 +149,15 @@ static void draft_reapply_rules(const struct cat_image *image, const struct cat_
             cat_elect_leader(image, &all[i], -1);
             cat_finish_change(image, draft, &all[i]);
         }
-        /* An unclean election that is under way must not apply after it was forbidden. */
+        /* A new partition epoch rejects an unclean election that was proposed before the ban. */
         bool forbidden =
             previous.leader < 0 && cat_allows_unclean(topic) && !cat_allows_unclean(draft);
         all[i].epoch += forbidden || cat_partition_differs(&previous, &all[i]) ? 1 : 0;
     }
 }
 
-/* Alter a topic, or with an empty command take over the new defaults.
- * @param more  new partitions @return false: no memory */
+/* Alter a topic, and add `more` partitions. An empty command only applies new cluster defaults.
+ * Returns false if out of memory. */
 static bool topic_alter(struct cat_image *next, const struct cat_topic *topic,
                         const Streamit__Internal__AlterTopic *c, int32_t more)
 {
@@ -198,7 +199,7 @@ static int apply_alter(struct cat_image *next, const Streamit__Internal__AlterTo
     return rc != STI_OK ? rc : topic_alter(next, topic, c, more) ? STI_OK : cat_no_memory(err);
 }
 
-/* Change the settings for all topics that have no value of their own. */
+/* Change the cluster's default settings. Returns false if out of memory. */
 static bool defaults_alter(struct cat_image *next, Streamit__Internal__Setting *const *changes,
                            size_t count)
 {
@@ -234,7 +235,7 @@ static int apply_delete(struct cat_image *next, const Streamit__Internal__Delete
     }
     struct cat_topic draft = cat_draft_of(topic);
     draft.deleted = next->index;
-    draft.defaults = NULL; /* those of the image end with it */
+    draft.defaults = NULL; /* the defaults may be freed before the deleted topic is */
     return cat_image_put(next, topic, NULL) && cat_image_add_deleted(next, &draft)
                ? STI_OK
                : cat_no_memory(err);
@@ -309,7 +310,7 @@ static int apply(const struct cat_image *image, struct cat_image *next,
         return cat_apply_level(next, c->finalize_level, err);
     case STREAMIT__INTERNAL__COMMAND__COMMAND_CHANGE_ACCESS:
         return cat_apply_access(next, c->change_access, err);
-    default: /* cat_apply has looked */
+    default: /* cat_apply has rejected unknown commands */
         return STI_OK;
     }
 }
@@ -325,7 +326,7 @@ uint32_t cat_level(void)
     return CAT_LEVEL;
 }
 
-/* Can this node go on in a cluster with this finalized level? */
+/* Fail if this release does not support the cluster's finalized feature level. */
 static int level_check(uint32_t level, struct sti_err *err)
 {
     return level <= cat_level()
@@ -352,7 +353,7 @@ int cat_apply(const struct cat_image *image, uint64_t index, const void *command
         rc = sti_err_set(err, STI_E_UNSUPPORTED, OLD_FORMAT);
     } else if (next == NULL) {
         rc = cat_no_memory(err);
-    } else if (c->version > next->level) { /* also where this node does not know the command */
+    } else if (c->version > next->level) { /* even if this node does not know the command */
         *verdict = sti_err_set(
             err, STI_E_UNSUPPORTED,
             "this needs feature level %u, but the cluster uses %u: finalize the upgrade first",
@@ -376,15 +377,15 @@ int cat_apply(const struct cat_image *image, uint64_t index, const void *command
     if (rc == STI_OK) {
         *out = next;
     } else {
-        free(next); /* what it has of its own is lost with the process */
+        free(next); /* its own blocks leak, but the error is fatal */
     }
     return rc;
 }
 
-/* ---- snapshots ----------------------------------------------------------------------------- */
+/* ---- snapshots ------------------------------------------------------------------------------ */
 
-/* A reader of protobuf joins the lists of several messages. So a snapshot is written in parts, and
- * takes the memory of one topic. */
+/* Write one part of a snapshot. Protobuf merges concatenated messages when it decodes them, so a
+ * snapshot can be written in parts, with memory for one topic at a time. */
 static int part_write(const Streamit__Internal__Snapshot *part,
                       const struct sti_metadata_sink *sink, struct sti_err *err)
 {
@@ -484,7 +485,7 @@ int cat_snapshot(const struct cat_image *image, const struct sti_metadata_sink *
     return rc;
 }
 
-/* @return STI_OK, STI_E_DATA_LOSS, STI_E_NO_MEMORY */
+/* Add a topic from a snapshot to an image. @return STI_OK, STI_E_DATA_LOSS, STI_E_NO_MEMORY */
 static int topic_restore(struct cat_image *image, const Streamit__Internal__Topic *m)
 {
     bool ok = m->topic_id.len == 16 && m->replication >= 1 &&

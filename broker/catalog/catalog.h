@@ -1,10 +1,9 @@
-/* catalog.h -- the cluster state machine: from one image and a command to the next image.
+/* catalog.h -- the cluster state machine: it computes the next image from an image and a command.
  *
- * Commands arrive through the metadata log, in the same order on every node, and are applied
- * deterministically: no clock, no randomness, no I/O. Every precondition is checked here, when a
- * command is applied, because the state may have moved since it was proposed. What follows on this
- * node (opening partitions, deleting folders) is not done here: topics/apply.c compares the two
- * images.
+ * Commands arrive through the metadata log, in the same order on every node. They are applied
+ * deterministically: no clock, no randomness, no I/O. Every precondition is checked when a command
+ * is applied, because the state may have changed since it was proposed. The effects on this node,
+ * such as opening partitions, are left to topics/apply.c, which compares the two images.
  */
 #ifndef STREAMIT_BROKER_CATALOG_CATALOG_H
 #define STREAMIT_BROKER_CATALOG_CATALOG_H
@@ -14,90 +13,99 @@
 
 struct ProtobufCMessage;
 
-/* Feature levels. A version that writes something that the version before cannot read, in a
- * command, a file or a call to another node, raises CAT_LEVEL, and writes it only if the level of
- * the image, which is the finalized one, has reached it. A command has the level that it needs as
- * its version; until that is finalized, every node refuses it. Decision 0055. */
-enum { CAT_LEVEL = 2 /* the highest that this version supports */ };
+/* Feature levels (decision 0055). A release raises CAT_LEVEL when it writes a command, a file or a
+ * peer call that the previous release cannot read. It uses the new format only after the cluster
+ * has finalized that level (cat_image.level). The `version` of a command is the level that it
+ * needs; every node refuses the command until that level is finalized. */
+enum { CAT_LEVEL = 2 /* the highest level that this release supports */ };
 
-/* CAT_LEVEL. In a build with fault points STREAMIT_FEATURE_LEVEL in the environment replaces it, so
- * that tests have a newer version. */
+/* Returns CAT_LEVEL. In a build with fault points, the environment variable STREAMIT_FEATURE_LEVEL
+ * overrides it, so that tests can simulate a newer release. */
 uint32_t cat_level(void);
 
 /* Apply one encoded command.
- * @param out      the next image, with a reference; NULL with an error
- * @param verdict  out: STI_OK, STI_E_ALREADY_EXISTS, STI_E_UNKNOWN_TOPIC, STI_E_INVALID_ARGUMENT
- * (fewer partitions than before; in-sync replicas without the leader, or that are no replicas),
- * STI_E_UNKNOWN_PARTITION, STI_E_PRECONDITION (the state is not what the command expects),
- * STI_E_STALE_EPOCH (nor is an epoch), STI_E_UNSUPPORTED (its feature level is not finalized, or a
- * node is too old), STI_E_NOT_CONTROLLER (another one has taken over), STI_E_IN_USE (the id of a
- * node that is up), STI_E_NOT_FOUND (no such node)
- * @return STI_OK; fatal: STI_E_UNSUPPORTED (not known), STI_E_DATA_LOSS (undecodable),
- * STI_E_NO_MEMORY */
+ * @param out      the next image, with a reference; NULL after an error
+ * @param verdict  out: the result of the command, which is the same on every node:
+ *     STI_OK, STI_E_ALREADY_EXISTS, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION
+ *     STI_E_INVALID_ARGUMENT  malformed, fewer partitions than before, or an invalid ISR
+ *     STI_E_PRECONDITION      the state is not what the command expects
+ *     STI_E_STALE_EPOCH       the command names an old epoch, incarnation or version
+ *     STI_E_UNSUPPORTED       its feature level is not finalized, or a node is too old
+ *     STI_E_NOT_CONTROLLER    another controller has taken over
+ *     STI_E_IN_USE            the node ID belongs to another node that is up
+ *     STI_E_NOT_FOUND         the node is not registered
+ * @return STI_OK, or a fatal error: STI_E_UNSUPPORTED (unknown command or feature level),
+ * STI_E_DATA_LOSS (cannot be decoded), STI_E_NO_MEMORY */
 int cat_apply(const struct cat_image *image, uint64_t index, const void *command, size_t len,
               struct cat_image **out, int *verdict, struct sti_err *err);
+/* Write an image to `sink`. @return STI_OK, STI_E_NO_MEMORY, or an error of the sink */
 int cat_snapshot(const struct cat_image *image, const struct sti_metadata_sink *sink,
                  struct sti_err *err);
-/* @param out  the image that was written, with a reference; NULL with an error
+/* Build an image from a snapshot.
+ * @param out  the image, with a reference; NULL after an error
  * @return STI_OK, STI_E_DATA_LOSS, STI_E_UNSUPPORTED, STI_E_NO_MEMORY */
 int cat_restore(uint64_t index, const void *data, size_t len, struct cat_image **out,
                 struct sti_err *err);
 
-/* ---- encoding of commands (command.c): malloc'ed bytes, the caller frees; NULL without memory
- * ---- */
+/* ---- command.c: each encoder returns bytes that the caller frees, or NULL if out of memory -- */
 
 struct cat_create {
     const char *name;
     const uint8_t *id;
     int32_t partitions, replication;
-    const int32_t *replicas; /* of all partitions, one after another: cat_place */
+    const int32_t *replicas; /* node IDs from cat_place, one partition after another */
     const struct cat_setting *settings;
     uint32_t setting_count;
 };
 
+/* Create a topic. */
 uint8_t *cat_encode_create(const struct cat_create *create, size_t *len);
 
 struct cat_alter {
-    const uint8_t *id;  /* NULL: the settings are for all topics without a value of their own */
-    int32_t partitions; /* new total; 0: unchanged */
-    const int32_t *replicas; /* of the new ones */
+    const uint8_t *id;       /* NULL: change the defaults for all topics */
+    int32_t partitions;      /* new total; 0: unchanged */
+    const int32_t *replicas; /* node IDs of the new partitions */
     uint32_t replica_count;
-    const struct cat_setting *settings; /* with value NULL one goes back to its default */
+    const struct cat_setting *settings; /* a NULL value resets a setting to its default */
     uint32_t setting_count;
 };
 
+/* Add partitions to a topic, or change settings. */
 uint8_t *cat_encode_alter(const struct cat_alter *alter, size_t *len);
+/* Delete a topic. */
 uint8_t *cat_encode_delete(const uint8_t id[16], size_t *len);
-/* The leader epochs of the partitions of these topics that `leader` leads grow by one; without ids
- * those of all topics. */
+/* Increment the leader epoch of each partition that `leader` leads in these topics. With `count` 0,
+ * the command applies to all topics. */
 uint8_t *cat_encode_epoch_bump(const uint8_t *const *ids, uint32_t count, int32_t leader,
                                size_t *len);
-/* Raise leader epochs by `by`, past those that lost nodes used or that were used after a
- * backup of the metadata. @param id  of a topic; NULL: all */
+/* Raise all leader epochs of a topic by `by`. This skips epochs that lost nodes may have used, or
+ * that were used after a backup of the metadata.
+ * @param id  the topic; NULL for all topics */
 uint8_t *cat_encode_recovery_bump(const uint8_t *id, int32_t by, size_t *len);
-/* Take `count` producer ids from `first` on. Those below are not given any more. Refused with
- * STI_E_PRECONDITION if `first` was given or passed over. */
+/* Allocate `count` producer IDs, starting at `first`. Lower IDs are never allocated afterwards. The
+ * verdict is STI_E_PRECONDITION if `first` was already allocated or skipped. */
 uint8_t *cat_encode_producer_ids(int64_t first, int32_t count, size_t *len);
 
 /* A change of the in-sync replicas of one partition. */
 struct cat_isr {
-    const uint8_t *id; /* of the topic */
+    const uint8_t *id; /* the topic ID */
     int32_t partition;
-    int32_t partition_epoch, leader_epoch; /* that it has; refused in others */
-    const int32_t *nodes;                  /* the leader and other replicas */
-    const uint64_t *incarnations;          /* of those, as the leader knows them; NULL: any */
+    int32_t partition_epoch, leader_epoch; /* the row is refused if either has changed */
+    const int32_t *nodes;                  /* the new ISR, including the leader */
+    const uint64_t *incarnations; /* of `nodes`, as seen by the leader; NULL: not checked */
     uint32_t count;
-    const int32_t *lost; /* members that leave because they lack acknowledged records */
+    const int32_t *lost; /* nodes that leave the ISR because they lack acknowledged records */
     uint32_t lost_count;
 };
 
-/* The verdict is that of the first row that was refused; the others are applied all the same. */
+/* Change the ISR of partitions. The verdict comes from the first row that is refused; the other
+ * rows are still applied. */
 uint8_t *cat_encode_isr(const struct cat_isr *rows, uint32_t count, size_t *len);
 
-/* The numbers of these enums are those of cluster.proto, which explains them. */
+/* This enum, cat_node_end and cat_node_action mirror the enums in cluster.proto. */
 enum cat_replica_state { CAT_BEHIND = 0, CAT_DOUBTFUL = 1, CAT_FAULTY = 2, CAT_LOST = 3 };
 
-/* What a node says of its own replica. */
+/* A node's report on the state of its own replica. */
 struct cat_report {
     const uint8_t *id;
     int32_t partition, partition_epoch;
@@ -106,21 +114,23 @@ struct cat_report {
     enum cat_replica_state state;
 };
 
+/* Report that a replica is behind, doubtful, faulty or lost. */
 uint8_t *cat_encode_report(const struct cat_report *report, size_t *len);
 
 enum cat_node_end { CAT_END_KILLED = 0, CAT_END_STOPPED = 1, CAT_END_POWER_LOST = 2 };
 
-/* A node that has started, or has other addresses than before. */
+/* The registration of a node that has started, or whose listeners or security have changed. */
 struct cat_register {
     const struct cat_node *node;
-    const uint64_t *known; /* incarnations of earlier registrations that the folder remembers */
+    const uint64_t *known; /* earlier incarnations that the data folder has recorded */
     uint32_t known_count;
     uint32_t empty_count;
-    const uint8_t *const *empty; /* topics on storage that is not durable */
-    enum cat_node_end end;       /* of the process before */
-    uint64_t seen;               /* index of the image that the caller goes by */
+    const uint8_t *const *empty; /* IDs of topics whose storage is not durable */
+    enum cat_node_end end;       /* how the previous process ended */
+    uint64_t seen;               /* index of the image on which the registration is based */
 };
 
+/* Register a node. */
 uint8_t *cat_encode_register(const struct cat_register *reg, size_t *len);
 
 enum cat_node_action {
@@ -131,17 +141,20 @@ enum cat_node_action {
     CAT_REMOVE = 4
 };
 
-/* @param incarnation  0: any @param term  of the controller that decided it; 0: of none */
+/* Fence, unfence, drain, undrain or remove a node.
+ * @param incarnation  the command is refused for another incarnation; 0: not checked
+ * @param term         the term of the proposing controller; 0 if no controller proposes it */
 uint8_t *cat_encode_node(int32_t node, uint64_t incarnation, enum cat_node_action action,
                          uint64_t term, size_t *len);
 
 struct cat_elect {
     const uint8_t *id;
     int32_t partition, partition_epoch;
-    int32_t leader;   /* -1: the first that can */
-    bool accept_loss; /* also a replica that may lack acknowledged records */
+    int32_t leader;   /* -1: the first replica that can lead */
+    bool accept_loss; /* allow a leader that may lack acknowledged records */
 };
 
+/* Elect leaders. `term` is the term of the proposing controller, or 0 for an operator. */
 uint8_t *cat_encode_elect(const struct cat_elect *rows, uint32_t count, uint64_t term, size_t *len);
 
 struct cat_move {
@@ -151,7 +164,9 @@ struct cat_move {
     uint32_t replica_count;
 };
 
+/* Start moving partitions to the given replicas. */
 uint8_t *cat_encode_reassign(const struct cat_move *rows, uint32_t count, size_t *len);
+/* Finalize a feature level. */
 uint8_t *cat_encode_level(uint32_t level, size_t *len);
 
 struct cat_strings {
@@ -159,54 +174,59 @@ struct cat_strings {
     size_t count;
 };
 
-/* Change the entries of the auth plugin; STI_E_STALE_EPOCH if they have another version. */
+/* Change the entries of the auth plugin. The verdict is STI_E_STALE_EPOCH if their version is not
+ * `version`. */
 uint8_t *cat_encode_access(uint64_t version, const struct cat_strings *remove,
                            const struct cat_strings *add, size_t *len);
 
-/* ---- decisions before a command ---- */
+/* ---- preparing commands --------------------------------------------------------------------- */
 
-/* min.insync.replicas of a topic, from the number of replicas of its partitions. */
+/* The effective min.insync.replicas of a topic, for a partition with `replicas` replicas. */
 uint32_t cat_min_insync(const struct cat_topic *topic, uint32_t replicas);
-/* unclean.leader.election.enable of a topic. */
+/* True if the topic has unclean.leader.election.enable. */
 bool cat_allows_unclean(const struct cat_topic *topic);
-/* Could this number of replicas be placed if all nodes were up? @param expected  nodes that the
- * configuration names; some may not have joined yet @return STI_OK, STI_E_INVALID_ARGUMENT */
+/* Check that the cluster has enough nodes for a replication factor, counting nodes that are down.
+ * @param expected  the number of configured nodes; some may not have registered yet
+ * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int cat_check_replication(const struct cat_image *image, uint32_t expected, int32_t replication,
                           struct sti_err *err);
 /* Choose nodes for new partitions.
- * @param self  the only node, where none has registered
- * @param out   partitions x replication node ids
+ * @param self  the node to use if none has registered, as on a standalone node
+ * @param out   receives partitions x replication node IDs
  * @return STI_OK, STI_E_UNAVAILABLE (too few nodes are up), STI_E_NO_MEMORY */
 int cat_place(const struct cat_image *image, int32_t self, int32_t partitions, int32_t replication,
               int32_t *out, struct sti_err *err);
 
-/* `count` messages of `size` bytes, all zero, behind as many pointers to them, in one block, as
- * protobuf-c wants its rows. The caller frees it. NULL: no memory */
+/* Allocate a repeated field for protobuf-c: an array of `count` pointers, each to a zeroed message
+ * of `size` bytes. Returns one block that the caller frees, or NULL if out of memory. */
 void *cat_alloc_rows(size_t count, size_t size);
 
 /* Encode a protobuf message. Returns bytes that the caller frees, or NULL if out of memory. */
 uint8_t *cat_pack(const struct ProtobufCMessage *message, size_t *len);
 
-/* What an operator wants of partitions that are there. */
+/* The existing partitions to reassign, and the goal of the reassignment. */
 struct cat_selection {
-    const char *topic;       /* NULL: all */
-    int32_t partition;       /* of the topic; -1: all */
-    int32_t replication;     /* replicas of each partition; 0: as now */
+    const char *topic;       /* NULL: all topics */
+    int32_t partition;       /* -1: all partitions */
+    int32_t replication;     /* replicas of each partition; 0: unchanged */
     const int32_t *replicas; /* exactly these nodes, or NULL */
     uint32_t replica_count;
-    int32_t excluded_node; /* a node that goes; -1: none */
-    bool balance;          /* every node gets as many replicas as others */
-    bool cancel;           /* what moves goes back */
+    int32_t excluded_node; /* a node that must lose its replicas; -1: none */
+    bool balance;          /* spread replicas and leaders evenly over the nodes */
+    bool cancel;           /* undo reassignments that are in progress */
 };
 
-/* Moves that fulfil it: as few as possible. One malloc'ed block, `count` rows; NULL: none. */
+/* The moves of a reassignment. `rows` is one block that the caller frees, or NULL if it is
+ * empty. */
 struct cat_plan {
     struct cat_move *rows;
     uint32_t count;
 };
 
-/* @return STI_OK, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION, STI_E_PRECONDITION (too few nodes
- * are up), STI_E_NO_MEMORY. The ids point into the image. */
+/* Plan as few moves as possible that reach the goal of a selection. The topic IDs in the plan point
+ * into the image.
+ * @return STI_OK, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION, STI_E_INVALID_ARGUMENT (too many
+ * replicas), STI_E_PRECONDITION (too few nodes are up), STI_E_NO_MEMORY */
 int cat_plan(const struct cat_image *image, const struct cat_selection *selection,
              struct cat_plan *out, struct sti_err *err);
 

@@ -1,4 +1,5 @@
-/* command.c -- commands as bytes. Each encoder fills a message on the stack and packs it. */
+/* command.c -- encodes commands. Each encoder fills a protobuf message on the stack and packs
+ * it. */
 #include <stdlib.h>
 
 #include "broker/catalog/internal.h"
@@ -85,7 +86,7 @@ Streamit__Internal__Listener **cat_node_message(const struct cat_node *node,
     return rows;
 }
 
-/* protobuf-c does not change what it packs. */
+/* Cast away const. protobuf-c does not modify the messages that it packs. */
 static int32_t *numbers(const int32_t *from)
 {
     return (int32_t *)(uintptr_t)from;

@@ -1,18 +1,19 @@
-/* elections.c -- who leads a partition, and which replicas have what was acknowledged.
+/* elections.c -- elects the leader of a partition, and tracks which replicas have every
+ * acknowledged record.
  *
- * Each replica is in one of these places:
+ * Each replica is in one of these sets:
  *
- *   isr       in sync: it has every acknowledged record. The leader is one of them
- *   eligible  it left an ISR that then had fewer than min.insync.replicas members. Nothing was
- *             acknowledged since, so it still has everything
- *   doubtful  it was in one of the two, and complete records may be gone from the end of its log
- *   neither   it may lack records, and cannot lead without a loss
+ *     isr       It is in sync and has every acknowledged record. The leader is in this set.
+ *     eligible  It left an ISR that then had fewer than min.insync.replicas members. Nothing was
+ *               acknowledged since, so it still has every acknowledged record.
+ *     doubtful  It was in sync or eligible, but may have lost records from the end of its log.
+ *     none      It may lack records, so it can lead only after an unclean election.
  *
- * A leader is the first replica in their order that is up and in sync, else one that is eligible.
- * An eligible one becomes the only member of the ISR, and the former members become eligible. The
- * last member of an ISR stays in it while its node is down: it must come back, or a loss must be
- * accepted. The cluster state does not know which of the other logs is the longest, so that
- * election is a command of its own (cluster/unclean_recovery.c).
+ * The leader is the first replica in the list that is up and in sync, or else the first eligible
+ * one. An eligible leader becomes the only member of the ISR, and the former members become
+ * eligible. The last member of an ISR stays in it while its node is down: either the node returns,
+ * or a loss must be accepted. The cluster state does not say which of the other logs is longest, so
+ * an unclean election is a separate command (cluster/unclean_recovery.c).
  *
  * Everything here is a pure function of the cluster state.
  */
@@ -43,7 +44,7 @@ uint32_t cat_min_insync(const struct cat_topic *topic, uint32_t replicas)
     bool own = false;
     const char *value = cat_setting(topic, "min.insync.replicas", &own);
     uint32_t minimum = value != NULL ? (uint32_t)strtoul(value, NULL, 10) : replicas >= 3 ? 2 : 1;
-    /* What is for all topics cannot be more than one of them has. */
+    /* A default is capped at the number of replicas; a topic's own value is not. */
     return own || minimum <= replicas ? minimum : replicas > 1 ? replicas : 1;
 }
 
@@ -54,14 +55,14 @@ bool cat_allows_unclean(const struct cat_topic *topic)
 
 struct cat_rules cat_rules_of(const struct cat_topic *topic, const struct cat_partition *p)
 {
-    /* More replicas than before count when they are there. */
+    /* Replicas that a reassignment adds count only after it is complete. */
     uint32_t settled = p->replica_count - count_of(p->joining);
     return (struct cat_rules){.min_insync = cat_min_insync(topic, settled),
                               .commit = setting_is(topic, "flush.policy", "commit")};
 }
 
-/* The first replica of a set that is up: one that does not yield, if there is such a one.
- * @return -1: none */
+/* Returns the first replica in `set` that is up, or -1. A node that avoids leading, or is `avoid`,
+ * is chosen only if there is no other. */
 static int first_up(const struct cat_image *image, const struct cat_partition *p, uint32_t set,
                     int32_t avoid)
 {
@@ -110,7 +111,7 @@ void cat_elect_leader(const struct cat_image *image, struct cat_partition *p, in
         p->isr = bit(next);
     }
     if (next < 0 && (p->isr | p->eligible) == 0 && p->replica_count == 1) {
-        next = first_up(image, p, p->doubtful, avoid); /* nobody could have more */
+        next = first_up(image, p, p->doubtful, avoid); /* there is no other copy */
         loss = next >= 0;
     }
     if (next < 0 ? p->leader >= 0 : !leads || next != old_leader) {
@@ -133,7 +134,7 @@ void cat_demote(const struct cat_image *image, struct cat_partition *p,
         break;
     case STREAMIT__INTERNAL__REPLICA_STATE__FAULTY:
         p->eligible &= ~own;
-        if (p->isr == own) { /* without another one it stays, and serves what can be read */
+        if (p->isr == own) { /* the last member stays, unless an eligible replica can replace it */
             int other = first_up(image, p, p->eligible, -1);
             p->isr = other < 0 ? own : bit(other);
             p->eligible &= ~p->isr;
@@ -171,9 +172,10 @@ void cat_finish_change(const struct cat_image *image, const struct cat_topic *to
     }
 }
 
-/* ---- commands about partitions ------------------------------------------------------------- */
+/* ---- commands about partitions -------------------------------------------------------------- */
 
-/* A partition in the epoch that a command names. @return STI_OK, or the verdict */
+/* Find the topic of a partition, and check the partition epoch that a command names.
+ * @return STI_OK, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION, STI_E_STALE_EPOCH */
 static int find_partition(const struct cat_image *image, const ProtobufCBinaryData *id,
                           int32_t index, int32_t epoch, const struct cat_topic **topic,
                           struct sti_err *err)
@@ -193,7 +195,7 @@ static int find_partition(const struct cat_image *image, const ProtobufCBinaryDa
                              (*topic)->name, index, now->epoch, epoch);
 }
 
-/* The first refusal of several rows is the verdict. */
+/* Record the result of one row. The first refusal becomes the verdict of the command. */
 static void keep_first_error(int rc, const struct sti_err *cause, int *verdict, struct sti_err *err)
 {
     if (rc != STI_OK && *verdict == STI_OK) {
@@ -215,7 +217,8 @@ static bool isr_change(void *ctx, const struct cat_image *image, struct cat_topi
     const struct isr_change *change = ctx;
     const struct cat_rules rules = cat_rules_of(topic, p);
     uint32_t leaving = p->isr & ~change->isr;
-    p->unsynced &= ~(change->isr & ~p->isr); /* with flush.policy=commit they join by synced ends */
+    /* With flush.policy=commit, a replica joins the ISR only after it has synced its log. */
+    p->unsynced &= ~(change->isr & ~p->isr);
     p->isr = change->isr;
     p->eligible &= ~p->isr;
     p->doubtful &= ~p->isr;
@@ -224,17 +227,18 @@ static bool isr_change(void *ctx, const struct cat_image *image, struct cat_topi
     }
     for (size_t i = 0; i < change->row->n_lost; i++) {
         int replica = cat_replica_index(p, change->row->lost[i]);
-        p->eligible &= replica >= 0 ? ~bit(replica) : UINT32_MAX; /* also if it left earlier */
+        p->eligible &= replica >= 0 ? ~bit(replica) : UINT32_MAX; /* even if it left earlier */
     }
     const struct cat_node *leader = cat_node(image, p->leader);
-    if (leader != NULL && leader->refuses) { /* it led only because no other replica could */
+    if (leader != NULL && leader->refuses) { /* another replica may be able to lead now */
         cat_elect_leader(image, p, p->leader);
     }
     cat_finish_change(image, topic, p);
     return true;
 }
 
-/* Are the members of a new ISR up, and the processes that the leader has seen? */
+/* Check the leader epoch of a new ISR, that no member has restarted since the leader saw it, and
+ * that no joining member is fenced. */
 static int isr_check(const struct cat_image *image, const struct cat_topic *topic,
                      const Streamit__Internal__IsrRow *row, struct sti_err *err)
 {
@@ -329,7 +333,8 @@ static bool elect_change(void *ctx, const struct cat_image *image, struct cat_to
     int replica =
         row->leader < 0 ? first_up(image, p, p->isr, -1) : cat_replica_index(p, row->leader);
     if (replica < 0 &&
-        row->accept_loss) { /* only in logs of builds that did not compare replicas */
+        /* Only old metadata logs accept a loss without naming the leader. */
+        row->accept_loss) {
         replica = first_up(image, p, p->doubtful, -1);
         if (replica < 0) {
             replica = first_up(image, p, UINT32_MAX, -1);
@@ -374,14 +379,15 @@ int cat_apply_elect(const struct cat_image *image, struct cat_image *next,
     return verdict;
 }
 
-/* ---- moving replicas ----------------------------------------------------------------------- */
+/* ---- moving replicas ------------------------------------------------------------------------ */
 
 struct move {
     const Streamit__Internal__ReassignRow *row;
-    int32_t replicas[CAT_REPLICATION_MAX]; /* the wanted ones, then others that leave */
+    /* The target replicas, then those that will be removed. */
+    int32_t replicas[CAT_REPLICATION_MAX];
 };
 
-/* The bits of a set of the old list in the new one. */
+/* Translate a set of replicas from the replica list of `from` to that of `to`. */
 static uint32_t set_map(const struct cat_partition *from, uint32_t set,
                         const struct cat_partition *to)
 {
@@ -403,7 +409,7 @@ static bool move_change(void *ctx, const struct cat_image *image, struct cat_top
     p->replicas = move->replicas;
     p->replica_count = wanted;
     for (uint32_t i = 0; i < previous.replica_count; i++) {
-        /* What an earlier move has added, and is not in sync, goes at once. */
+        /* A replica that an earlier reassignment added is dropped at once if it never caught up. */
         bool needed =
             ((~previous.joining | previous.isr | previous.eligible | previous.doubtful) >> i &
              1u) != 0;
@@ -420,8 +426,8 @@ static bool move_change(void *ctx, const struct cat_image *image, struct cat_top
     p->joining = all & ~set_map(&previous, old_count & ~previous.joining, p);
     if (p->leader >= 0 && (all & ~set_map(&previous, old_count, p)) != 0 &&
         p->leader_epoch < INT32_MAX) {
-        /* A new replica may have been one before, and has deleted its copy since. The leader must
-         * not go by what it said then: in a new epoch it forgets that. */
+        /* An added node may have had a replica before, and deleted it since. A new leader epoch
+         * makes the leader forget the position that the node reported then. */
         p->leader_epoch++;
     }
     p->target = wanted;

@@ -1,4 +1,4 @@
-/* image.c -- see image.h. */
+/* image.c -- copies, searches, compares, publishes and frees images of the cluster state. */
 #include "broker/catalog/image.h"
 
 #include <stdlib.h>
@@ -7,7 +7,7 @@
 #include "lib/base/assert.h"
 #include "lib/base/hash.h"
 
-/* ---- topics -------------------------------------------------------------------------------- */
+/* ---- topics --------------------------------------------------------------------------------- */
 
 static const char *text_copy(char **at, const char *text)
 {
@@ -17,7 +17,7 @@ static const char *text_copy(char **at, const char *text)
     return copy;
 }
 
-/* A copy in one block. */
+/* Returns a deep copy in one block, or NULL if out of memory. */
 static struct cat_topic *topic_copy(const struct cat_topic *from)
 {
     size_t count = (size_t)from->partition_count, replica_count = 0;
@@ -72,7 +72,7 @@ const char *cat_setting(const struct cat_topic *topic, const char *key, bool *ow
 /* ---- nodes ------------------------------------------------------------------------------------
  */
 
-/* A copy in one block. */
+/* Returns a deep copy in one block, or NULL if out of memory. */
 static struct cat_node *node_copy(const struct cat_node *from)
 {
     size_t size = sizeof *from + from->listener_count * sizeof *from->listeners +
@@ -125,7 +125,7 @@ int cat_replica_index(const struct cat_partition *partition, int32_t node)
     return -1;
 }
 
-/* ---- pages --------------------------------------------------------------------------------- */
+/* ---- pages ---------------------------------------------------------------------------------- */
 
 static uint32_t hash_name(const char *name)
 {
@@ -133,7 +133,7 @@ static uint32_t hash_name(const char *name)
     return hash ^ hash >> 16;
 }
 
-/* Ids are random but for the bits that say so, which are not among these. */
+/* The first four bytes of an ID are random; the version bits of the UUID come later. */
 static uint32_t hash_id(const uint8_t id[16])
 {
     uint32_t hash;
@@ -141,7 +141,7 @@ static uint32_t hash_id(const uint8_t id[16])
     return hash;
 }
 
-/* Others may still see it: it is freed with the images that have it. */
+/* Schedule a block to be freed with the last older image, whose readers may still use it. */
 static void retire(struct cat_image *image, const void *block)
 {
     struct cat_block *old = (struct cat_block *)(uintptr_t)block;
@@ -151,7 +151,7 @@ static void retire(struct cat_image *image, const void *block)
     }
 }
 
-/* Make a page the image's own, with room for one topic more. */
+/* Copy a page unless it belongs to this image already, and make space for one more topic. */
 static struct cat_page *page_make_writable(struct cat_image *image, struct cat_page **at)
 {
     struct cat_page *old = *at;
@@ -189,12 +189,12 @@ static bool page_put(struct cat_image *image, struct cat_page **at, uint32_t has
         page->slots[i].topic = topic;
     } else {
         memmove(&page->slots[i], &page->slots[i + 1],
-                (--page->count - i) * sizeof page->slots[0]); /* in order */
+                (--page->count - i) * sizeof page->slots[0]); /* keep the order */
     }
     return true;
 }
 
-/* ---- images -------------------------------------------------------------------------------- */
+/* ---- images --------------------------------------------------------------------------------- */
 
 static void free_topics(struct cat_page *page)
 {
@@ -204,7 +204,7 @@ static void free_topics(struct cat_page *page)
     free(page);
 }
 
-/* Free an image that no other was made from, with all that it has. */
+/* Free an image that has no successor, with all its blocks. */
 static void free_all(struct cat_image *image)
 {
     for (int i = 0; i < CAT_PAGES; i++) {
@@ -408,7 +408,7 @@ bool cat_image_put_node(struct cat_image *image, const struct cat_node *old,
         nodes->rows[at++] = node;
     }
     nodes->count = at;
-    if (image->base == NULL) { /* nobody else has ever seen them */
+    if (image->base == NULL) { /* no older image shares these blocks */
         free((void *)(uintptr_t)old);
         free(image->nodes);
     } else {

@@ -1,19 +1,16 @@
-/* image.h -- the state of the cluster after one command: which topics there are, and what was
- * decided about them.
+/* image.h -- an image: the state of the cluster after one command of the metadata log.
  *
- * An image never changes. Each command makes a new one, which shares all topics that the command
- * left alone with the one before. To read the state, take a reference (cat_get). Then no lock is
- * needed, and the state does not change.
+ * A published image never changes. Each command creates a new image, which shares all unchanged
+ * topics with its predecessor. A reader takes a reference (cat_get), and then needs no lock.
  *
- * Topics are found through pages, by their names and by their ids: the hash chooses the page. Pages
- * are shared between images as well, so that a command copies two of them and the table of pages,
- * a few KB, also with 10,000 topics.
+ * Topics are found by name or by ID through two hash tables, whose buckets are called pages. Images
+ * also share pages, so a command copies two pages and the tables: a few KB with 10,000 topics.
  *
- * Memory. Topics and pages are not counted. An image remembers what the next one has replaced, and
- * holds a reference on it. So images are released in the order in which they were made, and what
- * was replaced is freed when nobody can see it any more.
+ * Memory. Topics and pages have no reference counts. Instead, each image holds a reference to its
+ * successor, and the successor lists the blocks that it has replaced. Images are therefore freed
+ * oldest first, and a replaced block is freed with the last image that contains it.
  *
- * Threads. Only the state machine makes images, one after another. Any thread may read and release.
+ * Threads. Only the state machine creates images. Any thread may read and release them.
  */
 #ifndef STREAMIT_BROKER_CATALOG_IMAGE_H
 #define STREAMIT_BROKER_CATALOG_IMAGE_H
@@ -24,104 +21,105 @@
 #include <stdint.h>
 
 enum {
-    CAT_REPLICATION_MAX = 32, /* replicas of a partition */
+    CAT_REPLICATION_MAX = 32, /* the most replicas of a partition */
     CAT_PAGES = 256,
     CAT_DELETED_MAX = 1000,
-    CAT_LEVEL_FIRST = 2,          /* the feature level that a new cluster begins with */
-    CAT_RECOVERED_EPOCHS = 100000 /* more elections than lost nodes can have had */
+    CAT_LEVEL_FIRST = 2,          /* the feature level of a new cluster */
+    CAT_RECOVERED_EPOCHS = 100000 /* more than the elections that lost nodes can have held */
 };
 
 struct cat_setting {
     const char *key, *value;
 };
 
-/* Who has a partition and who leads it. Bit i of a set stands for replicas[i]. */
+/* The replicas and the leader of a partition. In the sets of replicas, bit i stands for
+ * replicas[i]. elections.c explains the sets. */
 struct cat_partition {
-    int32_t leader;       /* node id, -1: none */
-    int32_t leader_epoch; /* grows with each leader, and where records may have been lost */
-    int32_t epoch;        /* grows with each change of this struct */
-    int32_t loss_epoch;   /* the last leader epoch that began with the loss of acknowledged
-                             records, because nothing better was left; -1: none did */
+    int32_t leader;       /* node ID; -1: none */
+    int32_t leader_epoch; /* grows with each new leader, and when records may have been lost */
+    int32_t epoch;        /* the partition epoch: grows with each change of this struct */
+    int32_t loss_epoch;   /* the last leader epoch that began with an unclean election; -1: none */
     uint32_t isr;         /* in-sync replicas */
-    uint32_t eligible;    /* left the ISR, and have every acknowledged record all the same */
-    uint32_t doubtful;    /* were in one of the two, and may have lost records since */
-    uint32_t target;      /* 0, or replicas move: how many of the first ones stay. The others go
-                             when those are in sync */
-    uint32_t joining;     /* replicas that this move has added */
-    uint32_t unsynced;    /* replicas that may not have synced what was acknowledged before
-                             flush.policy=commit was set: a loss of power makes them doubtful */
+    uint32_t eligible;    /* replicas that left the ISR but have every acknowledged record */
+    uint32_t doubtful;    /* former in-sync or eligible replicas that may have lost records */
+    /* During a reassignment, the first `target` replicas stay; the others are removed once these
+     * are in sync. 0 if there is no reassignment. */
+    uint32_t target;
+    uint32_t joining; /* replicas that the current reassignment has added */
+    /* Replicas that may not have synced records that were acknowledged before flush.policy=commit
+     * was set. A power failure makes them doubtful. */
+    uint32_t unsynced;
     uint32_t replica_count;
-    uint32_t min_insync;     /* in-sync replicas needed to acknowledge. The leader goes by
-                                this number, since the elections do: it follows from the other fields
-                                and the settings */
-    uint64_t added;          /* index of the command that added it */
-    const int32_t *replicas; /* node ids; the first one is the preferred leader */
+    /* The effective min.insync.replicas. Leaders and elections both use this value. */
+    uint32_t min_insync;
+    uint64_t added;          /* index of the command that added the partition */
+    const int32_t *replicas; /* node IDs; the first is the preferred leader */
 };
 
-/* Where clients reach a node. */
+/* An address at which clients reach a node. */
 struct cat_listener {
-    const char *name; /* instance of the transport */
+    const char *name; /* the name of the transport instance */
     const char *host;
     int32_t port;
 };
 
-/* Memory that images share. */
+/* The header of an allocation that images share. */
 struct cat_block {
-    struct cat_block *next; /* among those that were replaced */
+    struct cat_block *next; /* in cat_image.replaced */
 };
 
-/* A registered node. In one block with all that it points to. */
+/* A registered node. It is allocated in one block with everything that it points to. */
 struct cat_node {
-    struct cat_block block; /* first */
+    struct cat_block block; /* must be first */
     int32_t id;
-    bool fenced;          /* it takes no part */
-    bool draining;        /* it leads nothing if another replica can */
-    bool leaving;         /* the same, and it is removed when others have its replicas */
-    bool controller_only; /* it gets no partitions */
-    bool secured;         /* clients without credentials may not alter the cluster through it */
-    bool refuses; /* it serves no client, since it has no auth plugin and others are secured */
+    bool fenced;          /* the node is down or unreachable, and leads nothing */
+    bool draining;        /* the node leads only partitions that no other replica can */
+    bool leaving;         /* the node is removed once its replicas have moved; implies draining */
+    bool controller_only; /* the node gets no partitions */
+    bool secured;         /* anonymous clients may not alter the cluster through this node */
+    bool refuses; /* the node refuses clients: it has no auth plugin, but another node is secured */
     uint8_t disk_id[16];
-    uint64_t incarnation; /* of its process */
-    uint64_t changed;     /* index of the command that registered, fenced or unfenced it last */
-    uint32_t level;       /* highest feature level that it knows */
+    uint64_t incarnation; /* identifies the current process of the node */
+    uint64_t changed;     /* index of the last command that registered, fenced or unfenced it */
+    uint32_t level;       /* the highest feature level that the node supports */
     uint32_t listener_count;
     const struct cat_listener *listeners;
-    const char *address; /* for other nodes */
+    const char *address; /* the address of its peer listener */
     const char *rack, *version;
 };
 
-/* Does it lead only what no other replica can? */
+/* True if the node should lead only partitions that no other replica can lead. */
 static inline bool cat_node_avoids_leading(const struct cat_node *node)
 {
     return node->draining || node->refuses;
 }
 
-/* In the order of their ids. */
+/* The registered nodes, sorted by ID. */
 struct cat_nodes {
-    struct cat_block block; /* first */
+    struct cat_block block; /* must be first */
     uint32_t count;
     const struct cat_node *rows[];
 };
 
-/* In one block with all that it points to. */
+/* A topic. It is allocated in one block with its partitions, settings and name. */
 struct cat_topic {
-    struct cat_block block; /* first */
+    struct cat_block block; /* must be first */
     int32_t replication;
     int32_t partition_count;
     uint32_t setting_count;
     uint8_t id[16];
-    uint64_t altered;     /* index of the command that set the settings; not in snapshots */
-    uint64_t deleted;     /* index of the command that deleted it; 0: it is there */
-    uint64_t image_index; /* index of the image that it was made for; not in snapshots */
+    uint64_t altered;     /* index of the last command that altered it; not in snapshots */
+    uint64_t deleted;     /* index of the command that deleted it; 0 if it exists */
+    uint64_t image_index; /* index of the image that this copy was made for; not in snapshots */
     const struct cat_partition *partitions;
-    const struct cat_setting *settings; /* overrides only */
-    const struct cat_topic *defaults;   /* those of the image; NULL: there are none */
+    const struct cat_setting *settings; /* only those that override a default */
+    const struct cat_topic *defaults;   /* the cluster's defaults; NULL if there are none */
     const char *name;
 };
 
 struct cat_page {
-    struct cat_block block; /* first */
-    uint64_t index;         /* of the image that it was made for */
+    struct cat_block block; /* must be first */
+    uint64_t index;         /* index of the image that this copy was made for */
     uint32_t count;
     struct {
         uint32_t hash;
@@ -129,10 +127,10 @@ struct cat_page {
     } slots[];
 };
 
-/* The entries of the auth plugin, sorted. In one block with the strings. */
+/* The entries of the auth plugin, sorted. They are allocated in one block with their strings. */
 struct cat_access {
-    struct cat_block block; /* first */
-    uint64_t version;       /* index of the command that changed them last */
+    struct cat_block block; /* must be first */
+    uint64_t version;       /* index of the last command that changed the entries */
     uint32_t count;
     const char *entries[];
 };
@@ -141,52 +139,53 @@ struct cat_image {
     _Atomic uint32_t refs;
     uint32_t level; /* finalized feature level */
     uint32_t topic_count;
-    uint32_t partition_count; /* of all topics */
-    uint32_t leaderless;      /* partitions of those that have no leader */
-    /* Since this process has begun: partitions that got another leader, and those of them that have
-     * lost acknowledged records. Not in snapshots. */
+    uint32_t partition_count; /* sum over all topics */
+    uint32_t leaderless;      /* number of partitions without a leader */
+    /* The number of leader changes since this process started, and how many of them were unclean.
+     * They are not in snapshots. */
     uint64_t elections, losses;
-    uint64_t index;           /* of the last command */
-    int64_t next_producer_id; /* those below were given away */
-    uint64_t term;            /* of the last controller that has proposed anything */
-    struct cat_nodes *nodes;  /* NULL: none has registered */
-    /* Its settings are for all topics that have no value of their own. It has no name and no
-     * partitions. NULL: there are none. */
+    uint64_t index;           /* index of the last applied command */
+    int64_t next_producer_id; /* all lower IDs were allocated or skipped */
+    uint64_t term;            /* the highest controller term seen in a command */
+    struct cat_nodes *nodes;  /* NULL if no node has registered */
+    /* The cluster's default settings, as a topic without name and partitions. NULL if there are
+     * none. */
     const struct cat_topic *defaults;
-    const struct cat_access *access; /* NULL: there never were any */
+    const struct cat_access *access; /* NULL if there never were any entries */
     struct cat_page *by_name[CAT_PAGES], *by_id[CAT_PAGES];
-    /* The last topics that were deleted, oldest first: a node that was away deletes its files then.
-     * What a node finds of older ones it reports and keeps. */
+    /* The last CAT_DELETED_MAX deleted topics, oldest first. A node that was down uses them to
+     * delete its files. It reports and keeps the files of older deleted topics. */
     struct cat_page *deleted;
-    const struct cat_image *base; /* that it was made from; not a reference */
-    struct cat_block *replaced;   /* of `base` */
-    struct cat_image *after;      /* made from this one, with a reference; NULL: there is none */
+    const struct cat_image *base; /* the predecessor; not a reference */
+    struct cat_block *replaced;   /* blocks of `base` that this image has replaced */
+    struct cat_image *after;      /* the successor, with a reference; NULL if there is none yet */
 };
 
-/* Where the current image is found. */
+/* The holder of the current image. */
 struct catalog {
-    pthread_mutex_t mu; /* a leaf, held for as long as a reference is taken */
+    pthread_mutex_t mu; /* a leaf lock, held while `image` is referenced or replaced */
     struct cat_image *image;
 };
 
-/* ---- looking ---- */
+/* ---- reading -------------------------------------------------------------------------------- */
 
-/* The current image, with a reference. Any thread. */
+/* Returns the current image, with a reference. Any thread. */
 const struct cat_image *cat_get(struct catalog *catalog);
+/* Release a reference. `image` may be NULL. */
 void cat_unref(const struct cat_image *image);
-/* NULL when there is none. The topic lives as long as the image. */
+/* Find a topic by name or by ID. It lives as long as the image. Returns NULL if there is none. */
 const struct cat_topic *cat_find(const struct cat_image *image, const char *name);
 const struct cat_topic *cat_find_id(const struct cat_image *image, const uint8_t id[16]);
 
-/* The value of a setting that the topic has, or else the cluster for all topics. NULL: neither.
- * @param own  out: it is the topic's; or NULL */
+/* Returns the topic's value of a setting, else the cluster's default, else NULL.
+ * @param own  out, may be NULL: whether a value that was found is the topic's own */
 const char *cat_setting(const struct cat_topic *topic, const char *key, bool *own);
 
-/* NULL: no such node. */
+/* Returns NULL if the node is not registered. */
 const struct cat_node *cat_node(const struct cat_image *image, int32_t id);
-/* Is the node registered and not fenced? */
+/* True if the node is registered and not fenced. */
 bool cat_node_is_up(const struct cat_image *image, int32_t id);
-/* The place of a node among the replicas of a partition, -1: it has none. */
+/* The index of a node in partition->replicas, or -1 if the node has no replica. */
 int cat_replica_index(const struct cat_partition *partition, int32_t node);
 /* The number of partitions that have a replica on a node. */
 uint32_t cat_replicas_on(const struct cat_image *image, int32_t node);
@@ -194,11 +193,12 @@ uint32_t cat_replicas_on(const struct cat_image *image, int32_t node);
 struct cat_cursor {
     uint32_t page, slot;
 };
-/* The topics one after another, in no order, from a cursor of zeros on. NULL: that was the last. */
+/* Iterate over the topics in no particular order. Start with a zeroed cursor. Returns NULL after
+ * the last topic. */
 const struct cat_topic *cat_next(const struct cat_image *image, struct cat_cursor *at);
-/* Visit each topic that differs between two images, those that are gone first.
- * @param before  NULL: there was nothing
- * @param changed  its `before` is NULL for a new topic, its `after` for one that is gone */
+/* Call `changed` for each topic that differs between two images, deleted topics first.
+ * @param before   NULL stands for an empty image
+ * @param changed  gets `before` NULL for a new topic, and `after` NULL for a deleted topic */
 void cat_diff(const struct cat_image *before, const struct cat_image *after,
               void (*changed)(void *ctx, const struct cat_topic *before,
                               const struct cat_topic *after),
@@ -214,40 +214,40 @@ static inline uint32_t cat_final_replica_count(const struct cat_partition *p)
 {
     return p->target > 0 ? p->target : p->replica_count;
 }
-/* Has a partition a replica that is not in sync? Those that are being added do not count. */
+/* True if a replica is out of sync. Replicas that a reassignment is adding do not count. */
 static inline bool cat_under_replicated(const struct cat_partition *p)
 {
     return (cat_replica_mask(p->replica_count) & ~p->joining & ~p->isr) != 0;
 }
-/* In-sync replicas as bits: see struct cat_partition.
- * @return 0: the leader is not among them, or one is no replica or there twice */
+/* Convert a list of nodes to an ISR, as a set of replicas.
+ * @return 0 if the list lacks the leader, repeats a node, or has a node that is not a replica */
 uint32_t cat_isr_bits(const int32_t *replicas, uint32_t replica_count, int32_t leader,
                       const int32_t *nodes, size_t count);
 
-/* ---- making: the state machine's. Everything returns NULL or false without memory ---- */
+/* ---- building, by the state machine only. NULL or false means out of memory ----------------- */
 
-/* A copy to be changed and published. With NULL the state before the first command. */
+/* Create the successor of `from`, to be changed and published. With NULL, create an empty image. */
 struct cat_image *cat_image_copy(const struct cat_image *from, uint64_t index);
-/* Replace a topic; NULL: there was none, or there will be none. `as` may point anywhere, and is
- * copied in full. */
+/* Replace a topic with a deep copy of `value`. `old` NULL adds a topic; `value` NULL removes
+ * one. */
 bool cat_image_put(struct cat_image *image, const struct cat_topic *old,
                    const struct cat_topic *value);
-/* Change a partition of a topic that was made for this image, so that nobody else has seen it. `as`
- * has the same list of replicas. */
+/* Change a partition in place. The topic must have been copied for this image, so that no reader
+ * has seen it. `value` must have the same list of replicas. */
 void cat_image_set(struct cat_image *image, const struct cat_topic *topic, int32_t partition,
                    const struct cat_partition *value);
-/* Replace a node, or add one (`old` NULL), or remove one (`as` NULL). `as` is copied in full. */
+/* Replace a node with a deep copy of `value`. `old` NULL adds a node; `value` NULL removes one. */
 bool cat_image_put_node(struct cat_image *image, const struct cat_node *old,
                         const struct cat_node *value);
-/* Replace the settings for all topics. The topics have to be replaced after that. */
+/* Replace the cluster's default settings. The caller must then replace every topic. */
 bool cat_image_defaults(struct cat_image *image, const struct cat_topic *value);
-/* Replace the entries of the auth plugin. They are sorted, and copied. */
+/* Replace the entries of the auth plugin with a copy of `entries`, which must be sorted. */
 bool cat_image_access(struct cat_image *image, uint64_t version, const char *const *entries,
                       uint32_t count);
-/* Add a topic to those that were deleted. */
+/* Add a copy of a topic to image->deleted. If that list is full, its oldest topic is dropped. */
 bool cat_image_add_deleted(struct cat_image *image, const struct cat_topic *value);
-/* Make an image the current one: one that was made from the current one, or that shares nothing
- * with it. The reference goes to the catalog. */
+/* Make an image the current one, and give the caller's reference to the catalog. The image must be
+ * the successor of the current one, or share nothing with it. */
 void cat_publish(struct catalog *catalog, struct cat_image *image);
 
 #endif /* STREAMIT_BROKER_CATALOG_IMAGE_H */

@@ -1,8 +1,8 @@
-/* nodes.c -- nodes join, are fenced, answer again, are drained and go.
+/* nodes.c -- applies the commands that register, fence, unfence, drain and remove nodes.
  *
- * Each of these is one small command without a list of partitions: what follows for each partition
- * is worked out here, the same on every node. A node that has been restarted, is fenced or stops
- * leaves every ISR that has another member. Where it led, another replica is elected.
+ * These commands list no partitions: every node computes the same effect on each partition. A node
+ * that restarts, stops or is fenced leaves every ISR that has another member. Each partition that
+ * it led elects another leader.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -10,9 +10,10 @@
 
 #include "broker/catalog/internal.h"
 
-/* ---- rows ---------------------------------------------------------------------------------- */
+/* ---- nodes from messages -------------------------------------------------------------------- */
 
-/* As a node of the image; the listeners are malloc'ed, NULL without memory. */
+/* Fill `out` from a message. Returns out->listeners, which the caller frees, or NULL if out of
+ * memory. */
 static struct cat_listener *node_from_message(const Streamit__Internal__Node *m,
                                               struct cat_node *out)
 {
@@ -58,11 +59,11 @@ int cat_node_restore(struct cat_image *image, const Streamit__Internal__Node *m)
     return ok ? STI_OK : STI_E_NO_MEMORY;
 }
 
-/* ---- a process has started ----------------------------------------------------------------- */
+/* ---- registration --------------------------------------------------------------------------- */
 
 struct start {
     const Streamit__Internal__RegisterNode *c;
-    bool unknown; /* another disk, or an older copy of it: nothing that it has counts */
+    bool unknown; /* a new disk or an old copy of the data folder: all its replicas are lost */
 };
 
 static Streamit__Internal__ReplicaState start_state(const struct start *start,
@@ -93,7 +94,7 @@ static bool start_change(void *ctx, const struct cat_image *image, struct cat_to
     int replica = cat_replica_index(p, node);
     if (replica >= 0) {
         cat_demote(image, p, &rules, replica, start_state(start, topic, p, replica));
-        if (p->leader == node) { /* a new process begins a new epoch */
+        if (p->leader == node) { /* a new process must lead in a new leader epoch */
             p->leader = -1;
         }
         cat_elect_leader(image, p, -1);
@@ -113,7 +114,7 @@ static bool handover_change(void *ctx, const struct cat_image *image, struct cat
     return false;
 }
 
-/* Was a partition added to the node after the command of index `seen`? */
+/* True if a partition with a replica on the node was added after the command of index `seen`. */
 static bool has_newer(const struct cat_image *image, int32_t node, uint64_t seen)
 {
     struct cat_cursor at = {0};
@@ -147,8 +148,8 @@ static int register_check(const struct cat_image *image, const struct cat_node *
             "node %d supports feature level %u, but the cluster uses %u: upgrade the node",
             m->node_id, m->level, image->level);
     }
-    /* A command that was on its way for long may come after that of the next process, or not know
-     * of a partition that is gone with the process. */
+    /* A delayed registration may arrive after that of the next process. It may also fail to list a
+     * newer topic whose records were lost with the previous process. */
     if (old != NULL && old->incarnation != m->incarnation &&
         (old->changed > c->seen || has_newer(image, m->node_id, c->seen))) {
         return sti_err_set(
@@ -174,8 +175,8 @@ int cat_apply_register(const struct cat_image *image, struct cat_image *next,
     }
     struct cat_listener *listeners = node_from_message(c->node, &node);
     bool same = old != NULL && memcmp(old->disk_id, node.disk_id, sizeof node.disk_id) == 0;
-    bool same_process = same && old->incarnation == node.incarnation; /* the same process */
-    /* A node that was alone has partitions, and was never registered. */
+    bool same_process = same && old->incarnation == node.incarnation;
+    /* A formerly standalone node has partitions but no registration; its replicas are valid. */
     start.unknown = old != NULL;
     for (size_t i = 0; same && i < c->n_known; i++) {
         start.unknown = start.unknown && c->known[i] != old->incarnation;
@@ -192,7 +193,7 @@ int cat_apply_register(const struct cat_image *image, struct cat_image *next,
     return ok ? STI_OK : cat_no_memory(err);
 }
 
-/* ---- a node is fenced, unfenced, drained, removed ------------------------------------------ */
+/* ---- fencing, draining and removing nodes --------------------------------------------------- */
 
 static bool node_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
                         struct cat_partition *p)
@@ -237,7 +238,7 @@ int cat_apply_node(const struct cat_image *image, struct cat_image *next,
         node.leaving = node.draining && old->leaving;
         break;
     case STREAMIT__INTERNAL__NODE_ACTION__REMOVE:
-        /* The controller takes it out of the quorum first. */
+        /* The controller sends this command after it has removed the node from the quorum. */
         if (by_controller && cat_replicas_on(image, old->id) == 0) {
             return cat_image_put_node(next, old, NULL) ? STI_OK : cat_no_memory(err);
         }
@@ -249,7 +250,7 @@ int cat_apply_node(const struct cat_image *image, struct cat_image *next,
     }
     if (node.fenced == old->fenced && node.draining == old->draining &&
         node.leaving == old->leaving) {
-        return STI_OK; /* as it is */
+        return STI_OK; /* nothing changes */
     }
     return cat_image_put_node(next, old, &node) &&
                    cat_change_all(image, next, node_change, (void *)(uintptr_t)c)
@@ -278,6 +279,6 @@ int cat_apply_level(struct cat_image *next, const Streamit__Internal__FinalizeLe
         return sti_err_set(err, STI_E_PRECONDITION, "feature level %u cannot follow %u", c->level,
                            next->level);
     }
-    next->level = c->level; /* if this node does not support it, cat_apply reports that */
+    next->level = c->level; /* cat_apply fails if this node does not support the level */
     return STI_OK;
 }

@@ -1,12 +1,12 @@
-/* placement.c -- which nodes get the replicas of new partitions, and which ones are moved.
+/* placement.c -- chooses the nodes for new partitions, and plans reassignments.
  *
- * Each replica goes to the node that has the fewest, and the first one, which will lead, to the
- * node that leads the fewest. Replicas of one partition stand in different racks as long as there
- * are any left.
+ * Each replica goes to the node with the fewest replicas. The first replica, which is the preferred
+ * leader, goes to the node with the fewest preferred leaders. The replicas of a partition go to
+ * different racks as long as unused racks are left.
  *
- * A plan changes the lists of partitions that are there. First each list gets as many usable nodes
- * as it should have. Then, to balance, replicas go from nodes with more to nodes with fewer, until
- * no step makes the difference smaller. What moves already counts as if it had arrived.
+ * A plan changes the replica lists of existing partitions. First, each list gets the required
+ * number of usable nodes. To balance, replicas then move from busier nodes to others until no move
+ * reduces the difference. A reassignment in progress counts as complete.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -17,7 +17,7 @@
 struct candidate {
     const struct cat_node *node;
     uint32_t replicas, leads;
-    bool used; /* by the partition that is being placed */
+    bool used; /* the node has a replica of the partition that is being placed */
 };
 
 static struct candidate *candidate_of(struct candidate *all, size_t count, int32_t node)
@@ -30,7 +30,7 @@ static struct candidate *candidate_of(struct candidate *all, size_t count, int32
     return NULL;
 }
 
-/* A list of replicas comes (1) or goes (-1). */
+/* Add (`sign` 1) or subtract (`sign` -1) a list of replicas from the load of the candidates. */
 static void count_list(struct candidate *all, size_t count, const int32_t *replicas,
                        uint32_t replica_count, int32_t sign)
 {
@@ -55,7 +55,8 @@ static void count_loads(const struct cat_image *image, struct candidate *all, si
     }
 }
 
-/* The nodes that can take partitions now, malloc'ed. */
+/* Returns the nodes that can take partitions now, or NULL if out of memory. The caller frees
+ * them. */
 static struct candidate *candidates(const struct cat_image *image, int32_t excluded_node,
                                     size_t *count)
 {
@@ -82,7 +83,8 @@ static bool rack_is_used(const struct candidate *all, size_t count, const char *
     return false;
 }
 
-/* The less the better, the first digits first. */
+/* The cost of choosing a node; the lowest wins. In order of weight: the node avoids leading, its
+ * rack is already used, its load. */
 static uint64_t cost(const struct candidate *all, size_t count, const struct candidate *c,
                      bool leads)
 {
@@ -157,9 +159,9 @@ int cat_place(const struct cat_image *image, int32_t self, int32_t partitions, i
     return rc;
 }
 
-/* ---- plans --------------------------------------------------------------------------------- */
+/* ---- plans ---------------------------------------------------------------------------------- */
 
-/* A partition and the replicas that it shall have. */
+/* A partition and its planned replicas. */
 struct planned {
     const struct cat_topic *topic;
     const struct cat_partition *now;
@@ -185,7 +187,8 @@ static void replica_remove(struct planned *p, uint32_t at)
     memmove(&p->replicas[at], &p->replicas[at + 1], (--p->count - at) * sizeof p->replicas[0]);
 }
 
-/* Which replica is missed the least: one that is not in sync, then that of the busiest node. */
+/* The index of the replica to drop first: one that is out of sync, else the one on the busiest
+ * node. */
 static uint32_t least_needed(struct candidate *all, size_t count, const struct planned *p)
 {
     uint32_t best = p->count - 1;
@@ -203,7 +206,8 @@ static uint32_t least_needed(struct candidate *all, size_t count, const struct p
     return best;
 }
 
-/* Bring a list to its length, without nodes that go. @return false: too few nodes are up */
+/* Drop the nodes that must not keep a replica, then shrink or grow the list to `wanted` replicas.
+ * Returns false if too few nodes are up. */
 static bool resize_replicas(const struct cat_image *image, struct candidate *all, size_t count,
                             struct planned *p, int32_t wanted, int32_t excluded_node)
 {
@@ -227,8 +231,8 @@ static bool resize_replicas(const struct cat_image *image, struct candidate *all
     return true;
 }
 
-/* Give a replica of a partition, of those from `first` on, to a node that has at least two fewer.
- * @return false: none has */
+/* Move one replica, at index `first` or later, to a node that has at least two replicas fewer.
+ * Returns false if there is no such node. */
 static bool move_replica(struct candidate *all, size_t count, struct planned *p, uint32_t first)
 {
     struct candidate *from = NULL, *to = NULL;
@@ -242,24 +246,24 @@ static bool move_replica(struct candidate *all, size_t count, struct planned *p,
         }
     }
     if (from != NULL) {
-        from->used = false; /* its rack is free then */
+        from->used = false; /* its rack becomes available */
         to = choose(all, count, false);
     }
     if (to == NULL || to == from || from->replicas < to->replicas + 2u ||
-        (at == 0 && from->leads <= to->leads)) { /* it would lead too much */
+        (at == 0 && from->leads <= to->leads)) { /* the new node would lead too many partitions */
         return false;
     }
     p->replicas[at] = to->node->id;
     return true;
 }
 
-/* The preferred leader may have to stay, while another replica can go. */
+/* Move one replica. If the preferred leader cannot move, another replica may. */
 static bool balance_replicas(struct candidate *all, size_t count, struct planned *p)
 {
     return move_replica(all, count, p, 0) || move_replica(all, count, p, 1);
 }
 
-/* Let another replica be the preferred leader, if its node has at least two fewer. */
+/* Make another replica the preferred leader, if its node leads at least two partitions fewer. */
 static bool balance_leader(struct candidate *all, size_t count, struct planned *p)
 {
     const struct candidate *first = candidate_of(all, count, p->replicas[0]);
@@ -291,7 +295,7 @@ static void balance(struct candidate *all, size_t count, struct planned *list, u
     }
 }
 
-/* What the wish says of one partition. @return false: too few nodes are up */
+/* Plan the replicas of one selected partition. Returns false if too few nodes are up. */
 static bool plan_one(const struct cat_image *image, const struct cat_selection *selection,
                      struct candidate *all, size_t count, struct planned *p)
 {
@@ -324,7 +328,7 @@ static bool needs_move(const struct planned *p)
            memcmp(p->replicas, p->now->replicas, p->count * sizeof p->replicas[0]) != 0;
 }
 
-/* The partitions that differ, as moves. */
+/* Fill `out` with a move for each partition whose planned replicas differ from the current ones. */
 static int plan_end(const struct planned *list, uint32_t planned, struct cat_plan *out,
                     struct sti_err *err)
 {

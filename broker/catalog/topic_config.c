@@ -1,4 +1,5 @@
-/* topic_config.c -- see topic_config.h. */
+/* topic_config.c -- checks, resolves and describes topic settings, using the table in the
+ * header. */
 #include "broker/catalog/topic_config.h"
 
 #include <stddef.h>
@@ -15,7 +16,7 @@ const char *const topic_config_timestamp_types[] = {"CreateTime", "LogAppendTime
 const char *const topic_config_bools[] = {"false", "true", NULL};
 
 enum {
-    SEGMENT_MS_MIN = 1000, /* of segments that are closed early, for retention or compaction */
+    SEGMENT_MS_MIN = 1000, /* the lowest segment.ms that retention or compaction can force */
     RATIO_ONE = 1000000
 };
 
@@ -30,13 +31,12 @@ enum config_type {
 struct config_row {
     const char *key;
     enum config_type type;
-    size_t offset;      /* in struct topic_config                                      */
-    size_t node_offset; /* in struct topic_config_defaults; NO_OPTION: it is not there        */
-    const char *def;    /* of the table; TOPIC_CONFIG_FIXED: the only word that is honoured   */
-    int64_t min, max;   /* TOPIC_CONFIG_INT                                                   */
-    const char *unit;   /* TOPIC_CONFIG_INT: of lib/base/units.h                                */
-    const char *const
-        *words; /* TOPIC_CONFIG_WORD: its values; TOPIC_CONFIG_FIXED: the words that Kafka has */
+    size_t offset;            /* in struct topic_config                                      */
+    size_t node_offset;       /* in struct topic_config_defaults, or NO_OPTION */
+    const char *def;          /* the default; for a FIXED row, the only supported word */
+    int64_t min, max;         /* the range of an INT row */
+    const char *unit;         /* the unit of an INT row: see lib/base/units.h */
+    const char *const *words; /* the values of a WORD or FIXED row */
     const char *help;
 };
 
@@ -112,8 +112,8 @@ static void words_list(const char *const *words, char *out, size_t max)
     }
 }
 
-/* A number from 0 to 1, in millionths: digits and a point, without the signs, blanks and exponents
- * that strtod would take. */
+/* Parse a number from 0 to 1 into millionths. Only digits and one point are accepted, although
+ * strtod also accepts signs, blanks and exponents. */
 static bool parse_ratio(const char *value, int64_t *out)
 {
     double ratio = strtod(value, NULL);
@@ -213,7 +213,7 @@ const char *topic_config_stored(const char *key, const char *value, char number[
     return number;
 }
 
-/* The table's default of a number; "auto" is 0. */
+/* The table's default of an integer setting; "auto" yields 0. */
 static int64_t default_number(const struct config_row *row)
 {
     int64_t value;
@@ -221,7 +221,7 @@ static int64_t default_number(const struct config_row *row)
     return value;
 }
 
-/* The node's value of a row, in the values. */
+/* Set one value of `out` to the node's option, or to the table's default if there is no option. */
 static void copy_node_default(const struct config_row *row, const struct topic_config_defaults *d,
                               struct topic_config *out)
 {
@@ -267,8 +267,8 @@ void topic_config_of(const struct topic_config_defaults *d, const struct cat_top
 
 void topic_config_for_storage(const struct topic_config *values, struct sti_storage_settings *out)
 {
-    /* Only closed segments are dropped or compacted: one that took records for longer would hold
-     * its first ones back. */
+    /* Retention and compaction work on closed segments only, so a segment must close within their
+     * time limits. */
     int64_t closed_ms = INT64_MAX;
     if (topic_config_deletes(values) && values->retention_ms >= 0) {
         closed_ms = values->retention_ms;
@@ -285,7 +285,7 @@ void topic_config_for_storage(const struct topic_config *values, struct sti_stor
                                          .index_interval_bytes = values->index_interval_bytes};
 }
 
-/* Text of the value at a row's place. */
+/* Write the effective value of a row as text. */
 static void value_text(const struct config_row *row, const struct topic_config *values, char *text,
                        size_t max)
 {
@@ -306,7 +306,7 @@ void topic_config_text(const char *key, const struct topic_config *values, char 
     value_text(row_find(key), values, text, max);
 }
 
-/* Has the node another default than the table? */
+/* True if the node's option differs from the table's default. */
 static bool node_differs(const struct config_row *row, const struct topic_config_defaults *defaults)
 {
     struct topic_config values;

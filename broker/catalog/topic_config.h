@@ -1,9 +1,8 @@
-/* topic_config.h -- the settings of a topic: one table for names, types, ranges, defaults and help.
+/* topic_config.h -- the settings of a topic: one table of names, types, ranges, defaults and help.
  *
- * Names are Kafka's where Kafka has them. A value comes from the topic, else from the cluster's
- * defaults for all topics, else from the node (the option of the same name with underscores in the
- * section `broker`), else from the table. A setting whose value this version cannot honour is
- * refused by name, never taken and ignored.
+ * The names are Kafka's where Kafka has the setting. A value comes from the first of these that has
+ * one: the topic, the cluster's defaults, the node's option (the same name with underscores, in the
+ * section `broker`), the table. A value that this release does not support is refused, not ignored.
  */
 #ifndef STREAMIT_BROKER_CATALOG_TOPIC_CONFIG_H
 #define STREAMIT_BROKER_CATALOG_TOPIC_CONFIG_H
@@ -15,22 +14,19 @@
 
 enum { TOPIC_CONFIG_STORAGE_MAX = 64 };
 
-/* The one setting that is not a topic's: it is found among the cluster's defaults only. */
+/* This setting exists only among the cluster's defaults; a topic cannot have it. */
 #define TOPIC_CONFIG_FOLLOWER_RATE "follower.replication.throttled.rate"
 
-/* The one table, sorted by key. From it come the checks and the defaults of a topic
- * (topic_config.c), the node's options of the same names (plugin.c) and their documentation.
- *     INT(key, field, default, min, max, unit, help)    a whole number
- *     WORD(key, field, default, words, help)            one of a few words
- *     NAME(key, field, default, help)                   an instance
- *     FIXED(key, words, word, help)                     Kafka's words, of which this version
- * honours one; the node has no option for it
- *     RATIO(key, field, default, help)                  0 to 1, kept in millionths; the node has no
- * option for it
+/* The table, sorted by key. The checks and defaults (topic_config.c), the node's options
+ * (options.c) and their documentation are generated from it. The kinds of row are:
+ *     INT(key, field, default, min, max, unit, help)   an integer
+ *     WORD(key, field, default, words, help)           one of a list of words
+ *     NAME(key, field, default, help)                  the name of a plugin instance
+ *     FIXED(key, words, word, help)                    Kafka has `words`; only `word` is supported
+ *     RATIO(key, field, default, help)                 0 to 1, stored in millionths
  *     TOPIC(key, field, default, min, max, words, unit, help)
- *                                                   elections depend on it, which are the same on
- * all nodes: the node has no option for it. With words NULL it is a whole number
- */
+ *         a setting that must be the same on all nodes; an integer if `words` is NULL
+ * Only INT, WORD and NAME rows have a node option. */
 #define TOPIC_CONFIG_ROWS(INT, WORD, NAME, FIXED, TOPIC, RATIO)                                    \
     WORD("cleanup.policy", cleanup_policy, "delete", topic_config_cleanup_policies,                \
          "What happens to old records. delete: segments are deleted by retention.ms and "          \
@@ -110,7 +106,7 @@ enum {
                             TOPIC_CONFIG_ROW_ONE, TOPIC_CONFIG_ROW_ONE, TOPIC_CONFIG_ROW_ONE)
 };
 
-/* Values in effect. */
+/* The effective values of a topic's settings. */
 struct topic_config {
 #define TOPIC_CONFIG_INT(key, field, ...)  int64_t field;
 #define TOPIC_CONFIG_NAME(key, field, ...) char field[TOPIC_CONFIG_STORAGE_MAX + 1];
@@ -120,7 +116,7 @@ struct topic_config {
 #undef TOPIC_CONFIG_NAME
 };
 
-/* The node's defaults, in the broker's conf struct: the options of the section `broker`. */
+/* The node's defaults, which are options in the section `broker`. */
 struct topic_config_defaults {
 #define TOPIC_CONFIG_INT(key, field, ...)  int64_t field;
 #define TOPIC_CONFIG_WORD(key, field, ...) int32_t field;
@@ -132,7 +128,7 @@ struct topic_config_defaults {
 #undef TOPIC_CONFIG_NAME
 };
 
-/* The first three words of cleanup.policy; the fourth is the third in another order. */
+/* The first three words of cleanup.policy. The fourth word means the same as the third. */
 enum topic_cleanup_policy { TOPIC_DELETE = 0, TOPIC_COMPACT = 1, TOPIC_COMPACT_DELETE = 2 };
 static inline bool topic_config_compacts(const struct topic_config *values)
 {
@@ -145,34 +141,37 @@ static inline bool topic_config_deletes(const struct topic_config *values)
 
 enum topic_timestamp_type { TOPIC_CREATE_TIME = 0, TOPIC_LOG_APPEND_TIME = 1 };
 
-/* The i-th setting for describe: key, help, the value in effect as text, and where it comes from:
- * the topic, the cluster, the node if its option is not the table's default, else the table. */
+/* Describe setting number `i` of a topic: its key, help, effective value and source. The source is
+ * the node only if the node's option differs from the table's default. `out` points into
+ * `value`. */
 void topic_config_describe(int i, const struct topic_config_defaults *defaults,
                            const struct cat_topic *topic, char *value, size_t value_max,
                            struct sti_topic_config *out);
-/* Check one override. @return STI_OK, STI_E_INVALID_ARGUMENT (key, type, range, word),
- * STI_E_UNSUPPORTED */
+/* Check the key and the value of one setting.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT (key, type, range or word), STI_E_UNSUPPORTED */
 int topic_config_check(const char *key, const char *value, struct sti_err *err);
-/* A checked value as it is stored: numbers without a unit, in `number`; others as they are. */
+/* Returns a checked value in its stored form. An integer is written to `number` without a unit; any
+ * other value is returned unchanged. */
 const char *topic_config_stored(const char *key, const char *value, char number[UNITS_TEXT_MAX]);
-/* Can these values of a topic work together? Only what `given` sets, of checked rows, is judged, so
- * that a topic which has other values already can be altered.
+/* Check that the effective values of a topic are consistent with each other. Only conflicts that
+ * involve a setting in `given` count, so that a topic with an older conflict can be altered.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int topic_config_check_combination(const struct cat_setting *given, uint32_t count,
                                    int32_t replication, const struct topic_config *values,
                                    struct sti_err *err);
-/* Is there such a key? Otherwise err says so, and which one was perhaps meant. */
+/* Check that a key exists. The error suggests a similar key.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int topic_config_check_key(const char *key, struct sti_err *err);
-/* The value in effect of the setting `key`, which is known, as text. */
+/* Write the effective value of a setting as text. `key` must exist. */
 void topic_config_text(const char *key, const struct topic_config *values, char *text, size_t max);
-/* Values in effect of a topic, or of a draft: its replication, settings and defaults count. They
- * have been checked. */
+/* Compute the effective values of a topic or draft, whose settings must have been checked. Only its
+ * replication, settings and defaults are read. */
 void topic_config_of(const struct topic_config_defaults *defaults, const struct cat_topic *topic,
                      struct topic_config *out);
-/* What storage acts on. */
+/* Derive the settings for the storage plugin from the effective values. */
 void topic_config_for_storage(const struct topic_config *values, struct sti_storage_settings *out);
 
-/* The words of settings whose number is a subscript; NULL-terminated. */
+/* The words of enumerated settings, terminated by NULL. A setting's value is an index into them. */
 extern const char *const topic_config_cleanup_policies[];
 extern const char *const topic_config_flush_policies[];
 extern const char *const topic_config_timestamp_types[];

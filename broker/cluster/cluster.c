@@ -1,9 +1,10 @@
-/* cluster.c -- the life of this folder, and what it learns from the state machine. */
+/* cluster.c -- the lifecycle of this folder, and its reaction to new images of the cluster
+ * state. */
 #include <stdlib.h>
 
 #include "broker/cluster/cluster.h"
 
-enum { RECOVERY_DELAY_US = 20000 /* several images come one after another */ };
+enum { RECOVERY_DELAY_US = 20000 /* lets a burst of images pass first */ };
 
 void brk_cluster_init(struct broker *broker, const struct brk_cluster_conf *conf,
                       const struct brk_cluster_callbacks *callbacks)
@@ -66,9 +67,9 @@ void brk_cluster_stop(struct broker *broker)
     }
 }
 
-/* ---- news ---------------------------------------------------------------------------------- */
+/* ---- new images ----------------------------------------------------------------------------- */
 
-/* How fast replicas that are not in sync may fetch; 0: the cluster does not say. */
+/* The cluster's limit on the fetch rate of out-of-sync replicas, or 0 if it sets none. */
 static int64_t follower_rate(const struct cat_image *image)
 {
     const char *rate = image->defaults == NULL
@@ -122,7 +123,7 @@ void brk_cluster_after_publish(struct broker *broker)
 {
     brk_cluster_stats_update(broker);
     if (!atomic_load(&broker->cluster->started)) {
-        return; /* the metadata is being opened, and takes no notes or proposals yet */
+        return; /* the metadata is still being opened, and accepts no notes or proposals */
     }
     uint64_t now = sti_now_us(broker->host);
     if (broker->clustered && broker->cluster->stats.leaderless > 0) {

@@ -1,7 +1,8 @@
 /* cluster.h -- this node as a member of the cluster, and as its controller.
  *
- * A node alone uses producer_ids.c only. A clustered node registers (membership.c), answers the
- * controller (peer_service.c), and watches the others while it leads the metadata (controller.c).
+ * A clustered node registers (membership.c), answers the controller (peer_service.c), and monitors
+ * the other nodes while it leads the metadata (controller.c). A standalone node uses only
+ * producer_ids.c, describe.c, and the finalizing of feature levels in maintenance.c.
  */
 #ifndef STREAMIT_BROKER_CLUSTER_CLUSTER_H
 #define STREAMIT_BROKER_CLUSTER_CLUSTER_H
@@ -18,18 +19,19 @@ struct ProtobufCMessageDescriptor;
 #define BRK_CLUSTER_SERVICE "cluster"
 
 struct brk_cluster_conf {
-    const char *peer; /* instance; NULL: the only one */
+    const char *peer; /* the name of the peer instance; NULL: the only one */
     const char *rack;
     bool controller_only;
     int64_t session_timeout_ms;
     int64_t leader_rebalance_interval_ms; /* 0: never */
 };
 
-/* What this folder tells later ones. No lock is held. */
+/* Callbacks into later folders. They run without a lock. */
 struct brk_cluster_callbacks {
-    /* The cluster knows this process: it may take roles. Once. @thread executor */
+    /* The node has registered, and may take roles. Runs once, on an executor thread. */
     void (*joined)(struct broker *broker);
-    /* Another node asks for the positions of offsets: answer it. @thread the peer plugin's */
+    /* Answer the peer call "positions", which looks up offsets. Runs on a thread of the peer
+     * plugin. */
     void (*log_offsets)(struct broker *broker, struct sti_peer_incoming *incoming);
 };
 
@@ -37,250 +39,277 @@ struct brk_id_range {
     int64_t next, end;
 };
 
-/* producer_ids.c */
+/* The producer IDs that this node can hand out (producer_ids.c). */
 struct brk_producer_ids {
-    struct sti_proposal proposal; /* @locks none: of the one request under way */
+    struct sti_proposal proposal; /* the request for a block, while `in_progress` */
     struct broker *broker;
-    int64_t requested_id;               /* first id of the block that it asks for */
-    int32_t count;                      /* and how many it has */
-    pthread_mutex_t mu;                 /* a leaf, for all below */
-    struct brk_id_range current, spare; /* the block in use, and the one after it */
-    bool in_progress;                   /* for a block */
+    int64_t requested_id;               /* the first ID of the requested block */
+    int32_t count;                      /* the size of the block that is requested now or next */
+    pthread_mutex_t mu;                 /* a leaf lock for the fields below */
+    struct brk_id_range current, spare; /* the block in use, and the next block */
+    bool in_progress;                   /* a block has been requested */
     struct sti_init_producer *waiting;  /* calls that wait for an ID, newest first */
 };
 
-/* membership.c */
+/* The registration of this node (membership.c). */
 struct brk_membership {
     struct brk_ticker ticker;
-    /* @thread ticker */
+    /* Only the ticker uses the fields from here to known_count, once the node has started. */
     bool note_written, joined, handed_over, cut_off;
-    uint64_t resign_us; /* not before that again */
-    bool power_lost;    /* since the last registration that was applied */
-    uint64_t *known;    /* incarnations with which the cluster may know this node; malloc'ed */
+    uint64_t resign_us; /* the earliest time to resign as metadata leader again */
+    bool power_lost;    /* power has failed since the last applied registration */
+    uint64_t *known;    /* incarnations under which the node may be registered; owned */
     uint32_t known_count;
-    struct brk_pending handover; /* counts the handover of a node that leaves */
-    _Atomic bool leaving;        /* it shall lead nothing */
+    struct brk_pending handover; /* 1 until a leaving node has handed over its partitions */
+    _Atomic bool leaving;        /* the node is stopping, and should lead nothing */
 
-    struct brk_proposal proposal; /* the command under way */
-    pthread_mutex_t mu;           /* a leaf, for all below */
+    struct brk_proposal proposal; /* the command in flight, while `proposing` */
+    pthread_mutex_t mu;           /* a leaf lock for the fields below */
     bool proposing;
-    uint64_t retry_us;              /* no command before that */
-    struct sti_err last_error;      /* the last one has failed, or STI_OK */
-    struct cat_listener *listeners; /* malloc'ed, as are their strings */
+    uint64_t retry_us;              /* the earliest time for the next command */
+    struct sti_err last_error;      /* the result of the last command */
+    struct cat_listener *listeners; /* owned, with their strings */
     uint32_t listener_count;
-    uint32_t listeners_version, proposed_version, registered_version; /* versions of that list */
+    /* Versions of `listeners`: the current one, the last proposed one, and the last registered
+     * one. */
+    uint32_t listeners_version, proposed_version, registered_version;
 };
 
-/* A registered node, as the controller sees it. */
+/* The connection to a registered node, and what this node has observed of it. */
 struct brk_member {
     struct brk_member *next;
-    _Atomic uint32_t refs; /* the list's, and that of a decision under way */
+    _Atomic uint32_t refs; /* one for the list, and one for a command in flight */
     struct broker *broker;
-    struct sti_peer_connection *connection; /* NULL: this node itself, or not dialed yet */
-    struct sti_peer_call ping;              /* under way while `pinging` */
-    struct brk_proposal decision;           /* under way while `deciding` */
-    enum cat_node_action action;            /* that it asks for */
-    struct brk_member *decided;             /* the next one in a run of `watching` */
-    /* @locks mu of the controller */
-    uint64_t pinged_us, answered_us; /* the last ping, and the last one that was answered */
-    uint64_t sent_us;                /* the ping under way */
-    uint64_t remote_now_us;          /* the last answer, by the node's own clock */
-    uint64_t heard_us;               /* the last answer, or the begin of a session */
-    uint64_t registered;             /* incarnation that this session is about */
-    uint64_t registered_us;          /* since when */
-    uint64_t up_us;                  /* since when it is connected; 0: it is not */
-    /* When its address has refused a connection first and last; 0: it has not since it was up. */
+    struct sti_peer_connection *connection; /* NULL for this node itself, or if dialing failed */
+    struct sti_peer_call ping;              /* in flight while `pinging` */
+    struct brk_proposal decision;           /* a command in flight while `deciding` */
+    enum cat_node_action action;            /* the action of that command */
+    struct brk_member *decided; /* links the members that need a command, in monitor_run */
+    /* The controller's mu protects the fields from here to timed_out. */
+    /* Send times of the last ping, and of the last answered ping. */
+    uint64_t pinged_us, answered_us;
+    uint64_t sent_us;       /* send time of the ping in flight */
+    uint64_t remote_now_us; /* the node's monotonic clock in its last answer */
+    uint64_t heard_us;      /* time of the last answer, or the start of the session */
+    uint64_t registered;    /* the incarnation to which the session belongs */
+    uint64_t registered_us; /* when that incarnation was first seen */
+    uint64_t up_us;         /* when the connection was established; 0 if it is down */
+    /* The first and last time of the current series of refused connections; 0 if there is none. */
     uint64_t refused_first_us, refused_last_us;
-    uint64_t dead;        /* incarnation of a process that has certainly ended; 0: none */
-    uint64_t incarnation; /* as the last answer said, like the next two */
-    uint64_t applied;     /* 0: no answer in this term */
-    int64_t clock_ms;     /* its wall clock less that of this node */
+    uint64_t dead;        /* the incarnation of a process that has certainly ended; 0: none */
+    uint64_t incarnation; /* from the last answer, like the next three fields */
+    uint64_t applied;     /* the node's applied index; 0: no answer in this term */
+    int64_t clock_ms;     /* the node's wall clock minus the local wall clock */
     bool stopping;
     bool pinging, deciding;
-    bool timed_out; /* it has not answered for a session */
+    bool timed_out; /* the node has not answered for a session timeout */
     int32_t id;
     char address[]; /* constant */
 };
 
-/* controller.c */
+/* The monitoring of the other nodes (controller.c). */
 struct brk_controller {
-    struct brk_ticker monitor;     /* urgent: pings, sessions, decisions */
-    struct brk_ticker connections; /* executor: connections to the registered nodes */
-    pthread_mutex_t mu;            /* held while a ping is sent */
-    struct brk_member *members;    /* `keeping` writes, @locks mu */
-    bool leads;                    /* this node is the controller. @locks mu */
-    uint64_t term;                 /* in which. @locks mu */
-    uint64_t due_us;               /* the next run of `watching`; 0: none is. @locks mu */
+    struct brk_ticker monitor;     /* pings, fences and unfences nodes, as an urgent task */
+    struct brk_ticker connections; /* dials and hangs up, on the executor */
+    pthread_mutex_t mu;            /* protects the fields below; held while a peer call is sent */
+    struct brk_member *members;    /* only the ticker `connections` changes the list */
+    bool leads;                    /* this node is the controller */
+    uint64_t term;                 /* the term of the last change of metadata leadership */
+    uint64_t due_us;               /* the next run of `monitor`; 0 if none is planned */
 };
 
 struct brk_cluster {
     const struct brk_cluster_conf *conf;
     const struct brk_cluster_callbacks *callbacks;
-    struct sti_binding peer; /* of a clustered node */
+    struct sti_binding peer; /* bound on a clustered node only */
     _Atomic bool started;    /* the metadata is open */
-    bool nodes_changed;      /* the image that is being taken over has other nodes.
-                                @thread state machine */
+    bool nodes_changed; /* the image being published changes the nodes. @thread state machine */
     struct {
         struct sti_collector collector;
         struct broker *broker;
-        /* @thread state machine; the collector reads them */
-        _Atomic uint64_t leaderless_us; /* sum over all partitions, until `since_us` */
+        /* The state machine writes these fields, and the collector reads the atomic ones. */
+        _Atomic uint64_t leaderless_us; /* time without a leader, summed until `since_us` */
         _Atomic uint64_t since_us;
-        uint32_t leaderless; /* partitions then */
+        uint32_t leaderless; /* partitions without a leader since `since_us` */
     } stats;                 /* describe.c */
     struct brk_producer_ids producer_ids;
     struct brk_membership membership;
     struct brk_controller controller;
     struct {
         struct brk_ticker ticker;
-        _Atomic bool in_progress; /* a round of questions is under way */
-        uint32_t skip; /* partitions that the last rounds left undecided: others go first */
-    } recovery;        /* unclean_recovery.c */
+        _Atomic bool in_progress; /* a search or its election is in progress */
+        uint32_t skip;            /* undecided partitions to skip, so that later ones get a turn */
+    } recovery;                   /* unclean_recovery.c */
     struct {
         struct brk_ticker ticker;
-        struct brk_proposal proposal; /* the command under way while `busy` */
+        struct brk_proposal proposal; /* the command in flight while `busy` */
         _Atomic bool busy;
         uint64_t balance_us; /* when to elect preferred leaders again. @thread ticker */
     } maintenance;           /* maintenance.c */
 };
 
-/* ---- cluster.c: the folder as a whole ---- */
+/* ---- cluster.c ------------------------------------------------------------------------------ */
 
+/* Initialize the state of this folder. `conf` and `callbacks` are borrowed until
+ * brk_cluster_fini. */
 void brk_cluster_init(struct broker *broker, const struct brk_cluster_conf *conf,
                       const struct brk_cluster_callbacks *callbacks);
 void brk_cluster_fini(struct broker *broker);
-/* Find the peer plugin of a clustered node; before the metadata is opened. */
+/* Bind the peer plugin of a clustered node. Call this before the metadata is opened.
+ * @return STI_OK, or an error of sti_host.bind */
 int brk_cluster_bind(struct broker *broker, struct sti_err *err);
-/* Take part: after the metadata was opened. Nothing on a node alone, as all below. */
+/* Start the metrics, and on a clustered node the peer service, the registration and the controller.
+ * Call this after the metadata is opened.
+ * @return STI_OK, or an error of sti_peer.serve */
 int brk_cluster_start(struct broker *broker, struct sti_err *err);
-/* Leave in order: other nodes take over what this one leads. Waits for that, at the longest until
- * the deadline. */
+/* Hand over the partitions and the metadata that this node leads, and wait for that until the
+ * deadline. Has no effect on a standalone node. */
 void brk_cluster_leave(struct broker *broker, uint32_t deadline_ms);
-/* No callback runs afterwards but those of proposals, which end with the metadata. */
+/* Stop all tickers and peer calls. Afterwards only proposals complete, until the metadata
+ * closes. */
 void brk_cluster_stop(struct broker *broker);
 
-/* The state machine: a new image is about to become the current one, and has become it; leadership
- * of the metadata. These never block. */
+/* The state machine calls the next three functions, which never block. This one passes changed
+ * nodes and the follower rate to the replication plugin before `after` is published. It aborts if
+ * another process has registered with this node's ID. */
 void brk_cluster_before_publish(struct broker *broker, const struct cat_image *before,
                                 const struct cat_image *after);
+/* Schedule the work that a newly published image requires. */
 void brk_cluster_after_publish(struct broker *broker);
+/* Record that this node has become the controller, or is no longer the controller. */
 void brk_cluster_on_leadership(struct broker *broker, bool leads, uint64_t term);
 
-/* ---- state.c ---- */
+/* ---- state.c -------------------------------------------------------------------------------- */
 
 /* The session timeout, in microseconds. */
 uint64_t brk_session_us(const struct broker *broker);
-/* Of this node's data folder, as the cluster state has it. */
+/* Convert the ID of this node's data folder to the binary form that the cluster state uses. */
 void brk_disk_id(const struct broker *broker, uint8_t id[16]);
+/* True if this node is stopping, and should lead nothing. */
 bool brk_is_leaving(struct broker *broker);
-/* The controller had contact to this node at that time: no other node leads its partitions for a
- * session. */
+/* Record that the controller heard from this node at `when_us`. No other node takes over this
+ * node's partitions until a session timeout later. */
 void brk_record_contact(struct broker *broker, uint64_t when_us);
 
-/* What this node has of a replica. */
+/* The state and the log end of a replica. */
 struct brk_replica_end {
-    bool known;    /* it is online */
-    bool failed;   /* it is offline for long: it is damaged, or its disk fails or is full */
-    bool damaged;  /* it is offline, since its log is damaged or missing */
-    int32_t epoch; /* of the last record */
+    bool known;    /* the replica is online */
+    bool failed;   /* the replica is offline: it is damaged, or its disk has failed or is full */
+    bool damaged;  /* the replica is offline because its log is corrupted or missing */
+    int32_t epoch; /* the leader epoch of the last record; -1: none */
     int64_t end;
     int64_t compacted_end;
-    int32_t partition_epoch; /* of its role */
+    int32_t partition_epoch; /* the partition epoch of the replica's current role */
 };
+/* Describe the replica on this node. `known` is false if there is none. A replica that is still
+ * waiting to be opened moves to the front of the queue. */
 struct brk_replica_end brk_replica_end_get(struct broker *broker, const uint8_t topic_id[16],
                                            int32_t partition);
 
-/* ---- membership.c ---- */
+/* ---- membership.c --------------------------------------------------------------------------- */
 
+/* The lifecycle of struct brk_membership, and the function of its ticker. */
 void brk_membership_init(struct broker *broker);
 void brk_membership_fini(struct broker *broker);
 void brk_membership_start(struct broker *broker);
 uint64_t brk_membership_run(void *ctx);
-/* See struct sti_broker. */
+/* Implements sti_broker.listener. @return STI_OK, STI_E_NO_MEMORY */
 int brk_listener(void *self, const char *instance, const char *host, int32_t port,
                  struct sti_err *err);
 
-/* ---- controller.c ---- */
+/* ---- controller.c --------------------------------------------------------------------------- */
 
+/* The lifecycle of struct brk_controller. */
 void brk_controller_init(struct broker *broker);
 void brk_controller_start(struct broker *broker);
 void brk_controller_stop(struct broker *broker);
 void brk_controller_fini(struct broker *broker);
-/* Call a node over its connection; `done` never runs within this.
- * @return STI_OK; STI_E_UNAVAILABLE, and what a call of a peer returns: done never runs */
+/* Send a peer call to a node. call->done runs later, and only after STI_OK.
+ * @return STI_OK, STI_E_UNAVAILABLE (no connection), or an error of sti_peer.call */
 int brk_controller_call(struct broker *broker, int32_t node_id, struct sti_peer_call *call);
-/* Ask the other nodes what they know, if no controller has asked for this one for a while. */
+/* Ping the other nodes if the controller has not been in contact for half a session timeout. */
 void brk_probe_peers_if_no_controller(struct broker *broker, uint64_t now_us);
-/* Is it certain that none of these nodes has begun to lead what this one leads? See
- * struct brk_partitions_callbacks. */
+/* True if none of these nodes can have taken over a partition that this node leads. This is a
+ * callback of struct brk_partitions_callbacks. */
 bool brk_confirm_leadership(struct broker *broker, const int32_t *nodes, uint32_t count);
-/* May this node tell where partitions are? Not when other nodes may know better.
+/* Fail if this node is cut off and other nodes may have a newer cluster state. Clients must then
+ * not be given its view of the leaders.
  * @return STI_OK, STI_E_UNAVAILABLE */
 int brk_check_metadata_current(struct broker *broker, struct sti_err *err);
-/* Is any other node connected? */
+/* True if at least one other node is connected. */
 bool brk_any_peer_connected(struct broker *broker);
-/* Is this node the controller? */
+/* True if this node is the controller. `term` receives the term. */
 bool brk_is_controller(struct broker *broker, uint64_t *term);
 
-/* ---- unclean_recovery.c: partitions whose replicas may all have lost records ---- */
+/* ---- unclean_recovery.c --------------------------------------------------------------------- */
 
-/* Look for them, with the work of the ticker, if this node is the controller. */
+/* Ticker function: on the controller, start unclean elections where they are allowed. */
 uint64_t brk_unclean_recovery_run(void *ctx);
-/* The replicas of a partition whose nodes are up, a bit for each. */
+/* Returns the set of a partition's replicas whose nodes are up. */
 uint32_t brk_replicas_up(const struct cat_image *image, const struct cat_partition *p);
 
-/* A search for the replicas with the longest logs. All of it is borrowed until `done`. */
+/* A search for the replicas with the longest logs. All fields are borrowed until `done` runs. */
 struct brk_log_search {
-    const struct cat_image *image; /* has nodes, and the partitions of the rows */
-    struct cat_elect *rows;        /* with `leader` -1 */
+    const struct cat_image *image; /* must have nodes, and contain the partitions of `rows` */
+    struct cat_elect *rows;        /* the caller sets `leader` to -1 */
     uint32_t count;
-    bool forced; /* by an operator */
-    /* Once, on any thread, possibly within brk_find_longest_logs. STI_E_UNAVAILABLE (a replica did not answer)
-     * or STI_E_NO_MEMORY: `leader` is still -1 in the rows that could not be decided. */
+    bool forced; /* an operator has accepted the loss of records */
+    /* Runs once, on any thread, possibly inside brk_find_longest_logs. The status is STI_OK,
+     * STI_E_UNAVAILABLE (a replica did not answer) or STI_E_NO_MEMORY. Undecided rows keep `leader`
+     * -1. */
     void (*done)(struct brk_log_search *search, int status, const struct sti_err *err);
 };
-/* Set `leader` and `accept_loss` in the rows of partitions that have no leader. */
+/* Query the replicas, and set `leader` and `accept_loss` in each row whose partition has no
+ * leader. */
 void brk_find_longest_logs(struct broker *broker, struct brk_log_search *search);
 
-/* ---- maintenance.c: what operators change ---- */
+/* ---- maintenance.c -------------------------------------------------------------------------- */
 
-/* What the controller does by itself, with the work of its ticker. */
+/* Ticker function: on the controller, continue the removal of nodes and elect preferred leaders. */
 uint64_t brk_maintenance_run(void *ctx);
-/* See struct sti_broker. */
+/* Implements sti_broker.change_cluster. After STI_OK, the result arrives through call->done.
+ * @return STI_OK, STI_E_NO_MEMORY, or an error of brk_request_enter */
 int brk_change_cluster(void *self, struct sti_cluster_change *call, struct sti_err *err);
 
-/* ---- describe.c: nodes and partitions, for clients, operators and metrics ---- */
+/* ---- describe.c ----------------------------------------------------------------------------- */
 
+/* Register and unregister the collector of the cluster's metrics. */
 void brk_cluster_stats_start(struct broker *broker);
 void brk_cluster_stats_stop(struct broker *broker);
-/* A new image is the current one. @thread state machine */
+/* Account for the time without leaders after an image was published. @thread state machine */
 void brk_cluster_stats_update(struct broker *broker);
-/* See struct sti_broker. */
+/* Implements sti_broker.find_node. @return STI_OK, STI_E_NOT_FOUND */
 int brk_find_node(void *self, const struct sti_request *request, int32_t node_id, char *host,
                   struct sti_node_info *out);
+/* Implements sti_broker.describe_cluster.
+ * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_NO_MEMORY, or an error of brk_request_enter */
 int brk_describe_cluster(void *self, const struct sti_request *request,
                          void (*visit)(void *arg, const struct sti_cluster_info *info), void *arg,
                          struct sti_err *err);
 
-/* ---- peer_service.c: what other nodes ask this one ---- */
+/* ---- peer_service.c ------------------------------------------------------------------------- */
 
 /* Decode the request or response of a peer call.
  * @return the message, which the caller frees; NULL if it is malformed or memory ran out */
 void *brk_peer_unpack(const struct ProtobufCMessageDescriptor *type, const struct sti_slice *slices,
                       uint32_t count);
-/* Answer a call with a packed message. */
+/* Answer a peer call with a message, or with STI_E_NO_MEMORY if it cannot be encoded. */
 void brk_peer_reply(struct broker *broker, struct sti_peer_incoming *incoming,
                     const struct ProtobufCMessage *message);
+/* Start and stop answering peer calls. @return STI_OK, or an error of sti_peer.serve */
 int brk_peer_service_start(struct broker *broker, struct sti_err *err);
 void brk_peer_service_stop(struct broker *broker);
-/* The wall clock of this node is so far ahead of the median of all. */
+/* Record that this node's wall clock is `ahead_ms` ahead of the cluster's median. Retention by time
+ * pauses while the difference exceeds a minute. */
 void brk_clock_compare(struct broker *broker, int64_t ahead_ms);
 
-/* ---- producer_ids.c ---- */
+/* ---- producer_ids.c ------------------------------------------------------------------------- */
 
+/* The lifecycle of struct brk_producer_ids. */
 void brk_producer_ids_init(struct broker *broker);
 void brk_producer_ids_fini(struct broker *broker);
-/* See struct sti_broker. */
+/* Implements sti_broker.init_producer. After STI_OK, the result arrives through call->done.
+ * @return STI_OK, STI_E_UNAVAILABLE, STI_E_TIMED_OUT, STI_E_THROTTLED */
 int brk_init_producer(void *self, struct sti_init_producer *call, struct sti_err *err);
 
 #endif /* STREAMIT_BROKER_CLUSTER_CLUSTER_H */

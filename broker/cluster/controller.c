@@ -1,25 +1,25 @@
-/* controller.c -- the controller: the node that leads the metadata watches all others.
+/* controller.c -- the controller: the node that leads the metadata monitors all other nodes.
  *
- * Every node keeps a connection to each registered node, so that the next controller
- * knows at once which processes have ended. The controller pings each node over it, and asks for
- * one of two commands:
+ * Every node keeps a connection to each registered node, so that a new controller knows at once
+ * which processes have ended. The controller pings each node, and proposes one of two commands:
  *
- *   fence     its process has certainly ended: the address refuses connections, or another process
- *             answers there. Or it has not answered for a session
- *   unfence   a fenced node answers again, and has applied the command that fenced it
+ *     fence     The node's process has certainly ended: its address refuses connections, or
+ *               another process answers there. Or the node has not answered for a session timeout.
+ *     unfence   A fenced node answers again, and has applied the command that fenced it.
  *
- * What follows for partitions is decided when the command is applied (catalog/nodes.c). The command
- * names the controller's term and the node's incarnation, so that an old decision changes nothing.
+ * The effect on partitions is computed when the command is applied (catalog/nodes.c). The command
+ * names the controller's term and the node's incarnation, so an outdated command changes nothing.
  *
- * A new session begins with each controller, and when the controller's own timer was late: then
- * this process was paused, and the answers may be waiting. Nothing here is needed for safety.
+ * All sessions restart when the controller changes. They also restart when the controller's timer
+ * is late, because its process was paused and answers may be waiting. Safety depends on none of
+ * this.
  *
- * Without a controller. A node that no controller asks for pings the others by itself. What none of
- * them can lead it goes on to serve: brk_confirm_leadership.
+ * A node without contact to a controller pings the other nodes itself. It keeps serving the
+ * partitions that none of them can lead: see brk_confirm_leadership.
  *
- * Threads. `watching` runs as an urgent task and never blocks. Callbacks of the peer plugin note
- * what they have seen, and wake it. `keeping` dials and hangs up on the executor, because a hang-up
- * waits for callbacks.
+ * Threads. `monitor` runs as an urgent task and never blocks. Callbacks of the peer plugin record
+ * their results and schedule it. `connections` runs on the executor, because hanging up waits for
+ * callbacks.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -28,7 +28,7 @@
 #include "broker/cluster/cluster.h"
 #include "streamit/internal/control.pb-c.h"
 
-enum { PINGS_PER_SESSION = 8, RETRY_US = 20000 /* after a command that has failed */ };
+enum { PINGS_PER_SESSION = 8, RETRY_US = 20000 /* the delay after a failed command */ };
 
 static void monitor_schedule(struct broker *broker, uint64_t due_us)
 {
@@ -52,9 +52,9 @@ static void member_unref(struct brk_member *member)
     }
 }
 
-/* ---- what is seen of a node ---------------------------------------------------------------- */
+/* ---- pings and connection events ------------------------------------------------------------ */
 
-/* The incarnation under which a node is registered, 0: it is not. */
+/* Returns the incarnation under which a node is registered, or 0 if it is not registered. */
 static uint64_t registered_incarnation(struct broker *broker, int32_t id)
 {
     const struct cat_image *image = cat_get(broker->catalog);
@@ -64,7 +64,7 @@ static uint64_t registered_incarnation(struct broker *broker, int32_t id)
     return incarnation;
 }
 
-/* @thread the peer plugin's */
+/* Record a change of the connection to a member. @thread the peer plugin's */
 static void on_connection_state(void *ctx, struct sti_peer_connection *connection,
                                 const struct sti_peer_event *event)
 {
@@ -79,7 +79,7 @@ static void on_connection_state(void *ctx, struct sti_peer_connection *connectio
     if (event->state == STI_PEER_GONE || (up && event->incarnation != known)) {
         member->dead = known;
     } else if (up && member->dead == event->incarnation) {
-        member->dead = 0; /* a firewall has refused the connection, not its host */
+        member->dead = 0; /* the process is alive, so a firewall must have refused the connection */
     }
     member->up_us = up ? now : 0;
     bool gone = event->state == STI_PEER_GONE;
@@ -87,7 +87,7 @@ static void on_connection_state(void *ctx, struct sti_peer_connection *connectio
         member->refused_first_us = gone ? now : 0;
     }
     member->refused_last_us = gone ? now : 0;
-    if (up) { /* ask at once */
+    if (up) { /* ping at once */
         member->pinged_us = 0;
     }
     pthread_mutex_unlock(&c->mu);
@@ -96,7 +96,7 @@ static void on_connection_state(void *ctx, struct sti_peer_connection *connectio
     }
 }
 
-/* @thread the peer plugin's */
+/* Record the answer to a ping. @thread the peer plugin's */
 static void ping_done(struct sti_peer_call *call, int status, const struct sti_err *err)
 {
     struct brk_member *member = STI_CONTAINER_OF(call, struct brk_member, ping);
@@ -112,7 +112,7 @@ static void ping_done(struct sti_peer_call *call, int status, const struct sti_e
     member->pinging = false;
     if (answer != NULL) {
         member->heard_us = now;
-        member->answered_us = member->sent_us; /* the answer may have waited, as this node did */
+        member->answered_us = member->sent_us; /* not `now`: this process may have been paused */
         member->remote_now_us = answer->now_us;
         member->incarnation = answer->incarnation;
         member->applied = answer->applied;
@@ -126,8 +126,9 @@ static void ping_done(struct sti_peer_call *call, int status, const struct sti_e
     monitor_schedule(broker, now);
 }
 
-/* The median of the clocks of all nodes that have answered, less that of this one.
- * @locks c->mu held @return false: there are fewer than three */
+/* Compute the median wall clock of the nodes that have answered, relative to the local clock.
+ * @return false if fewer than three nodes have answered
+ * @locks c->mu held */
 static bool clock_median(const struct brk_controller *c, int64_t *median_ms)
 {
     STI_ASSERT_LOCKED(&c->mu);
@@ -148,7 +149,8 @@ static bool clock_median(const struct brk_controller *c, int64_t *median_ms)
     return count >= 3;
 }
 
-/* Without the term of a controller it is only a question. @locks c->mu held */
+/* Send a ping. Only the controller's pings extend a session; others just query the node.
+ * @locks c->mu held */
 static void ping(struct brk_controller *c, struct brk_member *member, uint64_t now)
 {
     STI_ASSERT_LOCKED(&c->mu);
@@ -186,7 +188,7 @@ static bool is_ping_due(const struct brk_member *member, uint64_t now, uint64_t 
            (member->pinged_us == 0 || now >= member->pinged_us + interval);
 }
 
-/* ---- decisions ----------------------------------------------------------------------------- */
+/* ---- fencing and unfencing ------------------------------------------------------------------ */
 
 static void decision_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
 {
@@ -214,15 +216,16 @@ static void decision_done(struct brk_proposal *proposal, int status, const struc
     member_unref(member);
 }
 
-/* What is to be done about a node? @locks c->mu held @return false: nothing */
+/* True if the node must be fenced or unfenced; member->action says which. @locks c->mu held */
 static bool needs_command(struct brk_member *member, const struct cat_node *node, uint64_t now)
 {
     STI_ASSERT_LOCKED(&member->broker->cluster->controller.mu);
-    if (member->registered != node->incarnation) { /* a new process, a new session */
+    if (member->registered != node->incarnation) { /* a new process starts a new session */
         member->registered = node->incarnation;
         member->heard_us = member->registered_us = now;
     }
-    /* The connection to its successor may be older than our knowledge of this registration. */
+    /* Another process answers at the node's address. Only pings that were sent after the
+     * registration was seen prove that. */
     bool replaced = member->answered_us >= member->registered_us &&
                     member->incarnation != node->incarnation &&
                     strcmp(member->address, node->address) == 0;
@@ -234,8 +237,9 @@ static bool needs_command(struct brk_member *member, const struct cat_node *node
     return node->fenced ? answers : dead || member->timed_out;
 }
 
-/* The node of the controller itself always answers. But the cluster refuses it while it knows a
- * process with another disk that had its id. At the same address that one has ended.
+/* Update the member for this node, which always counts as answering. If this node's ID is
+ * registered with another disk at the same address, that process has ended. It must be fenced
+ * before this node can register.
  * @locks c->mu held */
 static void update_self(struct brk_member *member, const struct cat_image *image, uint64_t now)
 {
@@ -255,7 +259,7 @@ static void update_self(struct brk_member *member, const struct cat_image *image
     member->stopping = brk_is_leaving(broker);
 }
 
-/* Sessions begin now. @locks c->mu held */
+/* Start a new session for every member. @locks c->mu held */
 static void sessions_restart(struct brk_controller *c, uint64_t now)
 {
     STI_ASSERT_LOCKED(&c->mu);
@@ -265,7 +269,8 @@ static void sessions_restart(struct brk_controller *c, uint64_t now)
     }
 }
 
-/* Is a connection that is up of no use? The network may have lost it, and TCP not have noticed.
+/* True if a connection has been up for a session timeout, but the node does not answer. The network
+ * may have dropped it without TCP noticing.
  * @locks c->mu held */
 static bool is_stuck(const struct brk_member *member, uint64_t now)
 {
@@ -274,7 +279,7 @@ static bool is_stuck(const struct brk_member *member, uint64_t now)
            now - member->up_us > brk_session_us(member->broker);
 }
 
-/* Ping a node if that is due. @locks c->mu held @return true: a command is to be proposed */
+/* Ping a node if that is due. Returns true if a command must be proposed. @locks c->mu held */
 static bool member_check(struct brk_controller *c, struct brk_member *member,
                          const struct cat_image *image, uint64_t now, uint64_t *next_us)
 {
@@ -296,16 +301,17 @@ static bool member_check(struct brk_controller *c, struct brk_member *member,
     return decide;
 }
 
-/* Look at all nodes. @locks c->mu held
- * @param next_us  in and out: when to look again
- * @return those about which a command is to be proposed, each with a reference */
+/* Check all members.
+ * @param next_us  in and out: the time of the next check
+ * @return the members that need a command, linked by `decided`, each with a reference
+ * @locks c->mu held */
 static struct brk_member *members_check(struct broker *broker, const struct cat_image *image,
                                         uint64_t now, uint64_t *next_us)
 {
     STI_ASSERT_LOCKED(&broker->cluster->controller.mu);
     struct brk_controller *c = &broker->cluster->controller;
     struct brk_member *decided = NULL;
-    uint64_t answered = 0; /* by any other node */
+    uint64_t answered = 0; /* send time of the latest ping that any other node has answered */
     bool stuck = false, alone = true;
     for (struct brk_member *member = c->members; member != NULL; member = member->next) {
         if (member_check(c, member, image, now, next_us)) {
@@ -325,13 +331,13 @@ static struct brk_member *members_check(struct broker *broker, const struct cat_
     return decided;
 }
 
-/* No controller has asked for this node for half a session. */
+/* True if the controller has not been in contact with this node for half a session timeout. */
 static bool controller_is_silent(const struct broker *broker, uint64_t now)
 {
     return now + brk_session_us(broker) / 2 > atomic_load(&broker->contact_until_us);
 }
 
-/* @locks c->mu held */
+/* Ping every member whose ping is due. @locks c->mu held */
 static void members_probe(struct brk_controller *c, uint64_t now, uint64_t interval)
 {
     STI_ASSERT_LOCKED(&c->mu);
@@ -342,7 +348,7 @@ static void members_probe(struct brk_controller *c, uint64_t now, uint64_t inter
     }
 }
 
-/* @thread urgent */
+/* The function of the ticker `monitor`. @thread urgent */
 static uint64_t monitor_run(void *ctx)
 {
     struct broker *broker = ctx;
@@ -405,7 +411,7 @@ void brk_cluster_on_leadership(struct broker *broker, bool leads, uint64_t term)
     brk_ticker_schedule(&broker->cluster->maintenance.ticker, now);
 }
 
-/* ---- connections --------------------------------------------------------------------------- */
+/* ---- connections ---------------------------------------------------------------------------- */
 
 static void member_add(struct broker *broker, const struct cat_node *node)
 {
@@ -416,7 +422,7 @@ static void member_add(struct broker *broker, const struct cat_node *node)
     size_t len = strlen(node->address) + 1;
     struct brk_member *member = calloc(1, sizeof *member + len);
     if (member == NULL) {
-        return; /* the next image, or the next look, tries again */
+        return; /* the next run of connections_run retries */
     }
     atomic_init(&member->refs, 1);
     member->broker = broker;
@@ -440,7 +446,7 @@ static void member_add(struct broker *broker, const struct cat_node *node)
     pthread_mutex_unlock(&c->mu);
 }
 
-/* Let go of a member that is in the list at `at`. */
+/* Unlink the member at `at`, hang up its connection, and release it. */
 static void member_remove(struct broker *broker, struct brk_member **at)
 {
     struct brk_controller *c = &broker->cluster->controller;
@@ -454,7 +460,8 @@ static void member_remove(struct broker *broker, struct brk_member **at)
     member_unref(member);
 }
 
-/* @thread executor: only this changes the list */
+/* Make the list of members match the registered nodes, and reset stuck connections.
+ * @thread executor */
 static uint64_t connections_run(void *ctx)
 {
     struct broker *broker = ctx;
@@ -505,9 +512,10 @@ void brk_probe_peers_if_no_controller(struct broker *broker, uint64_t now_us)
     }
 }
 
-/* When was it last certain that a node does not lead what this one leads? It knew no more of the
- * cluster than this one; or its process had ended, and that before the contact was lost.
- * @locks c->mu held @return 0: never */
+/* Returns the last time at which `node` certainly led none of this node's partitions, or 0. That is
+ * so if its cluster state was not newer than this node's, or if its process ended before this node
+ * lost contact with the controller.
+ * @locks c->mu held */
 static uint64_t confirmed_us(const struct brk_controller *c, const struct cat_image *image,
                              const struct cat_node *node)
 {

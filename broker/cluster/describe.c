@@ -1,18 +1,19 @@
-/* describe.c -- nodes and partitions of the cluster, for clients, operators and metrics.
+/* describe.c -- describes the nodes and partitions of the cluster to clients, operators and
+ * metrics.
  *
- * Everything comes from the current image, without a lock. A node that is alone has registered
- * nowhere; it is shown as a cluster of one.
+ * The data comes from the current image, without a lock. A standalone node is not registered, and
+ * is shown as a cluster of one node.
  */
 #include <stdlib.h>
 #include <string.h>
 
 #include "broker/cluster/cluster.h"
 
-enum { HOST_MAX = 256 /* of struct sti_broker */ };
+enum { HOST_MAX = 256 /* the size of the buffer in sti_broker.find_node */ };
 
-/* ---- where clients reach a node ------------------------------------------------------------ */
+/* ---- where clients reach a node ------------------------------------------------------------- */
 
-/* The listener of a node that is called as the one that a request came by; NULL: none. */
+/* Returns the node's listener that has the same name as the request's listener, or NULL. */
 static const struct cat_listener *listener_of(const struct cat_node *node,
                                               const struct sti_request *request)
 {
@@ -43,13 +44,13 @@ int brk_find_node(void *self, const struct sti_request *request, int32_t node_id
     return listener != NULL || node_id == broker->host->node->node_id ? STI_OK : STI_E_NOT_FOUND;
 }
 
-/* ---- counting ------------------------------------------------------------------------------ */
+/* ---- counting ------------------------------------------------------------------------------- */
 
 struct counts {
     int32_t under_replicated, below_min_insync, moving;
 };
 
-/* @param nodes  of the image, in its order; NULL: the counts only */
+/* Count the partitions by state, and the leaders and replicas on each node. `nodes` may be NULL. */
 static struct counts count_partitions(const struct cat_image *image, struct sti_cluster_node *nodes,
                                       uint32_t node_count)
 {
@@ -71,7 +72,7 @@ static struct counts count_partitions(const struct cat_image *image, struct sti_
     return counts;
 }
 
-/* ---- describing ---------------------------------------------------------------------------- */
+/* ---- describing ----------------------------------------------------------------------------- */
 
 struct members {
     struct sti_cluster_node *nodes;
@@ -181,12 +182,12 @@ int brk_describe_cluster(void *self, const struct sti_request *request,
     return rc;
 }
 
-/* ---- metrics ------------------------------------------------------------------------------- */
+/* ---- metrics -------------------------------------------------------------------------------- */
 
 void brk_cluster_stats_update(struct broker *broker)
 {
     uint64_t now = sti_now_us(broker->host), since = broker->cluster->stats.since_us;
-    uint32_t leaderless = broker->catalog->image->leaderless; /* only this thread replaces it */
+    uint32_t leaderless = broker->catalog->image->leaderless; /* this thread is its only writer */
     if (leaderless != broker->cluster->stats.leaderless) {
         broker->cluster->stats.leaderless_us += (now - since) * broker->cluster->stats.leaderless;
         broker->cluster->stats.since_us = now;

@@ -1,14 +1,14 @@
-/* maintenance.c -- what an operator, or the controller by itself, changes in the cluster.
+/* maintenance.c -- changes of the cluster by an operator, or by the controller in the background.
  *
- *     drain, undrain, remove    one command; the rest follows from the state of the node
- *     elect, move, cancel       rows for partitions, in as many commands as they need
- *     finalize                  the feature level of the cluster
+ *     drain, undrain, remove    one command, which changes the state of the node
+ *     elect, move, cancel       one row per partition, in as many commands as needed
+ *     finalize                  one command, which sets the feature level of the cluster
  *
- * The answer comes when the commands are applied here. Replicas are moved in the background.
+ * A call is answered when its commands have been applied on this node. Replicas move afterwards.
  *
- * Upkeep. The controller goes on with what takes longer: it moves replicas away from a node that is
- * being removed, and takes it out of the cluster when it has none left. And it gives partitions
- * back to their preferred leaders, which lose them with each restart.
+ * In the background, the controller moves replicas off a node that is being removed, and removes
+ * the node once it has none. It also returns partitions to their preferred leaders, which lose them
+ * at each restart.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -17,25 +17,25 @@
 #include "broker/cluster/cluster.h"
 
 enum {
-    ROWS_MAX = 1000,    /* of one command */
-    CHECK_US = 1000000, /* between two looks of the controller */
-    MOVING_MAX = 500    /* partitions that leave a node at the same time */
+    ROWS_MAX = 1000,    /* the most rows in one command */
+    CHECK_US = 1000000, /* the interval of the controller's background work */
+    MOVING_MAX = 500    /* no more replicas move off a node while this many partitions are moving */
 };
 
-/* Commands of an operator's call. */
+/* An operator's call in progress. */
 struct change {
     struct brk_proposal proposal;
     struct sti_cluster_change *call;
-    const struct cat_image *image; /* which the rows point into */
+    const struct cat_image *image; /* the rows point into this image */
     struct cat_plan moves;
     struct brk_log_search search;
     struct cat_elect *elects;
-    uint32_t elect_count, at; /* number of rows that were sent */
+    uint32_t elect_count, at; /* `at` is the number of rows proposed so far */
 };
 
-/* ---- elections ----------------------------------------------------------------------------- */
+/* ---- elections ------------------------------------------------------------------------------ */
 
-/* Would another replica lead if it were elected now? */
+/* True if an election would change the leader: to the preferred one, or uncleanly from none. */
 static bool is_electable(const struct cat_image *image, const struct cat_partition *p,
                          bool accept_loss)
 {
@@ -46,8 +46,9 @@ static bool is_electable(const struct cat_image *image, const struct cat_partiti
                          : preferred_ready && p->leader != p->replicas[0];
 }
 
-/* Rows for the partitions of a topic, or all, that shall get another leader; malloc'ed.
- * @param accept_loss  also for those without a leader */
+/* Build a row for each partition of `only` (NULL: all topics) that should get another leader.
+ * @param accept_loss  include partitions without a leader
+ * @return the rows, which the caller frees; NULL if out of memory */
 static struct cat_elect *elect_rows(const struct cat_image *image, const struct cat_topic *only,
                                     bool accept_loss, uint32_t *count)
 {
@@ -67,7 +68,7 @@ static struct cat_elect *elect_rows(const struct cat_image *image, const struct 
     return rows;
 }
 
-/* ---- calls --------------------------------------------------------------------------------- */
+/* ---- calls ---------------------------------------------------------------------------------- */
 
 static void change_end(struct change *change, int status, const struct sti_err *err)
 {
@@ -94,7 +95,7 @@ static void change_end(struct change *change, int status, const struct sti_err *
     call->done(call);
 }
 
-/* Send the next rows. */
+/* Propose the next rows, or answer the call after the last row or an error. */
 static void change_next(struct brk_proposal *proposal, int status, const struct sti_err *err)
 {
     struct change *change = STI_CONTAINER_OF(proposal, struct change, proposal);
@@ -115,14 +116,15 @@ static void change_next(struct brk_proposal *proposal, int status, const struct 
     brk_propose(proposal->broker, proposal, 0, command, len);
 }
 
-/* Nothing is elected unless every partition could be decided. */
+/* Continue after the search for the longest logs. Nothing is elected unless it decided every
+ * row. */
 static void change_search_done(struct brk_log_search *search, int status, const struct sti_err *err)
 {
     struct change *change = STI_CONTAINER_OF(search, struct change, search);
     change_next(&change->proposal, status, err);
 }
 
-/* One command about a node. */
+/* Check a drain, undrain or remove call, and encode its command. */
 static int change_node(struct change *change, uint8_t **command, size_t *len, struct sti_err *err)
 {
     static const enum cat_node_action actions[] = {[STI_CLUSTER_DRAIN] = CAT_DRAIN,
@@ -139,7 +141,7 @@ static int change_node(struct change *change, uint8_t **command, size_t *len, st
     if (call->operation == STI_CLUSTER_REMOVE) {
         int rc = cat_plan(image, &selection, &change->moves, err);
         call->changed = (int32_t)change->moves.count;
-        change->moves.count = 0; /* the controller moves them */
+        change->moves.count = 0; /* the plan was only a check; the controller moves the replicas */
         if (rc != STI_OK) {
             return rc;
         }
@@ -182,8 +184,8 @@ static int change_partitions(struct change *change, struct sti_err *err)
     return change->elects != NULL ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
 }
 
-/* The highest level that any node supports, so that also a node of the old version, asked during an
- * upgrade, answers which nodes are missing. */
+/* The highest feature level that any node supports. With this level, even a node of the old release
+ * can report which nodes still need the upgrade. */
 static uint32_t newest_level(const struct cat_image *image)
 {
     uint32_t level = cat_level();
@@ -272,7 +274,7 @@ int brk_change_cluster(void *self, struct sti_cluster_change *call, struct sti_e
     return STI_OK;
 }
 
-/* ---- upkeep -------------------------------------------------------------------------------- */
+/* ---- background work of the controller ------------------------------------------------------ */
 
 static void maintenance_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
 {
@@ -283,7 +285,7 @@ static void maintenance_done(struct brk_proposal *proposal, int status, const st
     atomic_store(&broker->cluster->maintenance.busy, false);
 }
 
-/* @param command  given; NULL: no memory */
+/* Propose a command in the background. `command` is given; NULL means out of memory. */
 static void maintenance_propose(struct broker *broker, uint8_t *command, size_t len)
 {
     atomic_store(&broker->cluster->maintenance.busy, true);
@@ -291,6 +293,7 @@ static void maintenance_propose(struct broker *broker, uint8_t *command, size_t 
     brk_propose(broker, &broker->cluster->maintenance.proposal, 0, command, len);
 }
 
+/* Set the node ID at `arg` to -1 if that node is a member of the metadata quorum. */
 static void on_member(void *arg, const struct sti_metadata_member *member)
 {
     int32_t *node = arg;
@@ -299,19 +302,21 @@ static void on_member(void *arg, const struct sti_metadata_member *member)
     }
 }
 
-/* A node without replicas leaves the quorum, and then the cluster state. */
+/* Remove a node that has no replicas: first from the metadata quorum, then from the cluster
+ * state. */
 static void remove_node(struct broker *broker, const struct cat_node *node, uint64_t term)
 {
     const struct sti_metadata *metadata = sti_metadata_of(&broker->metadata);
-    int32_t left = node->id;
+    int32_t id = node->id;
     struct sti_err err;
     size_t len = 0;
     if (STI_IFACE_HAS(metadata, members)) {
-        (void)metadata->members(broker->metadata.self, on_member, &left);
+        (void)metadata->members(broker->metadata.self, on_member, &id);
     }
-    if (left == -1 && node->id == broker->host->node->node_id) {
-        metadata->resign(broker->metadata.self); /* the next controller goes on */
-    } else if (left == -1) {
+    bool in_quorum = id == -1;
+    if (in_quorum && node->id == broker->host->node->node_id) {
+        metadata->resign(broker->metadata.self); /* the next controller removes this node */
+    } else if (in_quorum) {
         if (metadata->remove(broker->metadata.self, node->id, &err) != STI_OK) {
             sti_log(broker->host, STI_LOG_WARN, "node_not_removed", err.msg,
                     STI_F_INT("node_id", node->id));
@@ -322,7 +327,7 @@ static void remove_node(struct broker *broker, const struct cat_node *node, uint
     }
 }
 
-/* Go on with a node that is being removed. */
+/* Take the next step in removing a node: move some of its replicas, or remove it if it has none. */
 static void evacuate_node(struct broker *broker, const struct cat_image *image,
                           const struct cat_node *node, uint64_t term)
 {
@@ -365,7 +370,6 @@ static void balance_leaders(struct broker *broker, const struct cat_image *image
     free(rows);
 }
 
-/* @thread executor */
 uint64_t brk_maintenance_run(void *ctx)
 {
     struct broker *broker = ctx;

@@ -1,17 +1,18 @@
-/* membership.c -- this node registers with the cluster, and leaves it in order.
+/* membership.c -- registers this node with the cluster, and hands over its work when it stops.
  *
- *     all listeners are open -> note the incarnation -> propose the registration, until it is
+ *     all listeners are open -> record the incarnation -> propose the registration until it is
  *     applied -> the image names this process -> joined: topics are opened, requests are served
  *
- * The note is on disk before the registration is proposed, and keeps the incarnations of earlier
- * processes until it is applied. The cluster knows one of them, unless the data folder is new or a
- * restored copy: then nothing that this node has counts (catalog/nodes.c).
+ * The incarnation is recorded in a note, which the metadata plugin stores on this node only. The
+ * note is on disk before the registration is proposed, and keeps earlier incarnations until the
+ * registration is applied. If the cluster knows none of them, the data folder is new or a restored
+ * copy, and its replicas count as lost (catalog/nodes.c).
  *
- * A stop in order goes the other way. The node asks to be fenced, so that others lead its
- * partitions, hands over the metadata if it leads them, and ends after that.
+ * To stop cleanly, the node proposes to be fenced, so that other nodes lead its partitions. It then
+ * resigns as metadata leader, if it is one.
  *
- * Failures. Whatever fails is tried again; /ready says why under "cluster". A node id that another
- * node uses is refused until that node is fenced.
+ * Failures are retried, and /ready reports the reason under "cluster". A node ID that another node
+ * uses is refused until that node is fenced.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -22,16 +23,16 @@
 #include "streamit/internal/control.pb-c.h"
 
 enum {
-    CHECK_US = 100000, /* between two looks at the contact and the state of the node */
+    CHECK_US = 100000, /* the interval between checks of contact and registration */
     FAST_CHECK_US = 5000,
     RETRY_US = 250000,
-    RESIGN_US = 500000, /* an attempt to hand over the metadata may take so long */
-    KNOWN_MAX = 1000    /* incarnations that the note keeps */
+    RESIGN_US = 500000, /* the time allowed for one attempt to resign as metadata leader */
+    KNOWN_MAX = 1000    /* the most incarnations in the note */
 };
 
 static const char note_name[] = "registration";
 
-/* ---- the note ------------------------------------------------------------------------------ */
+/* ---- the note ------------------------------------------------------------------------------- */
 
 static int note_write(struct broker *broker, const uint64_t *incarnations, uint32_t count,
                       bool power_lost, struct sti_err *err)
@@ -51,7 +52,7 @@ static int note_write(struct broker *broker, const uint64_t *incarnations, uint3
     return rc;
 }
 
-/* Add this process to the note. */
+/* Add this process's incarnation to the note. */
 static int note_add(struct broker *broker, struct sti_err *err)
 {
     struct brk_membership *m = &broker->cluster->membership;
@@ -69,7 +70,7 @@ static int note_add(struct broker *broker, struct sti_err *err)
         return sti_err_set(err, STI_E_DATA_LOSS, "the stored metadata \"%s\" is corrupted",
                            note_name);
     }
-    /* The oldest one was applied; those behind it may have been. */
+    /* The oldest incarnation was registered, so it is always kept. The newer ones may have been. */
     size_t count = old->n_incarnations;
     size_t keep = MIN(count, KNOWN_MAX - 1);
     free(m->known);
@@ -90,18 +91,18 @@ static int note_add(struct broker *broker, struct sti_err *err)
     return rc;
 }
 
-/* ---- the registration ---------------------------------------------------------------------- */
+/* ---- the registration ----------------------------------------------------------------------- */
 
-/* A command has ended. Each new reason of a failure is logged. */
+/* Record the result of a command. A failure is logged unless it repeats the previous one. */
 static void command_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
 {
     struct brk_membership *m = STI_CONTAINER_OF(proposal, struct brk_membership, proposal);
     struct broker *broker = proposal->broker;
     uint64_t now = sti_now_us(broker->host);
     pthread_mutex_lock(&m->mu);
-    bool stale = status == STI_E_STALE_EPOCH; /* the next image may do */
+    bool stale = status == STI_E_STALE_EPOCH; /* retry with the next image */
     bool quiet = status == STI_OK || stale || strcmp(m->last_error.msg, err->msg) == 0 ||
-                 brk_is_leaving(broker); /* brk_cluster_leave tells how that ended */
+                 brk_is_leaving(broker); /* brk_cluster_leave logs the outcome */
     STI_ASSERT(m->proposing);
     m->proposing = false;
     m->retry_us = status == STI_OK || stale ? now : now + RETRY_US;
@@ -121,7 +122,8 @@ static void command_done(struct brk_proposal *proposal, int status, const struct
     brk_ticker_schedule(&m->ticker, stale ? now + FAST_CHECK_US : now);
 }
 
-/* @return false: one is under way, or it is too early */
+/* Reserve m->proposal. Returns false if a command is in flight, or if the retry time has not
+ * come. */
 static bool command_begin(struct brk_membership *m, uint64_t now)
 {
     pthread_mutex_lock(&m->mu);
@@ -131,7 +133,7 @@ static bool command_begin(struct brk_membership *m, uint64_t now)
     return begin;
 }
 
-/* The registration of this process. @return NULL: out of memory */
+/* Encode the registration of this process. Returns NULL if out of memory. */
 static uint8_t *registration_encode(struct broker *broker, const struct cat_image *image,
                                     size_t *len)
 {
@@ -192,7 +194,7 @@ static void node_register(struct broker *broker, const struct cat_image *image, 
     brk_propose(broker, &m->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }
 
-/* The image names this process. */
+/* Start serving, now that the image contains the registration of this process. */
 static void join(struct broker *broker)
 {
     struct brk_membership *m = &broker->cluster->membership;
@@ -234,9 +236,9 @@ int brk_listener(void *self, const char *instance, const char *host, int32_t por
     return STI_OK;
 }
 
-/* ---- leaving ------------------------------------------------------------------------------- */
+/* ---- leaving -------------------------------------------------------------------------------- */
 
-/* Nothing is left to hand over. @thread ticker */
+/* End the handover, which wakes brk_cluster_leave. @thread ticker */
 static void leave_end(struct brk_membership *m)
 {
     if (!m->handed_over) {
@@ -245,7 +247,8 @@ static void leave_end(struct brk_membership *m)
     }
 }
 
-/* Have this node fenced, then give up the metadata. @thread ticker */
+/* Take the next step of the handover: get this node fenced, then resign as metadata leader.
+ * @thread ticker */
 static void leave_run(struct broker *broker, const struct cat_image *image, uint64_t now)
 {
     const struct sti_metadata *metadata = sti_metadata_of(&broker->metadata);
@@ -260,7 +263,7 @@ static void leave_run(struct broker *broker, const struct cat_image *image, uint
     }
     if (node == NULL || node->incarnation != self->incarnation || others == 0 ||
         !brk_any_peer_connected(broker)) {
-        leave_end(m); /* nobody takes over */
+        leave_end(m); /* no other node can take over */
     } else if (!node->fenced) {
         if (command_begin(m, now)) {
             size_t len = 0;
@@ -295,9 +298,9 @@ void brk_cluster_leave(struct broker *broker, uint32_t deadline_ms)
     }
 }
 
-/* ---- the ticker ---------------------------------------------------------------------------- */
+/* ---- the ticker ----------------------------------------------------------------------------- */
 
-/* Contact is lost: fetches may wait here while others get the records. */
+/* Wake all waiting fetches. After a loss of contact, their records may go to another leader. */
 static void wake_fetches(struct broker *broker)
 {
     struct brk_topic **topics = NULL;
@@ -314,7 +317,7 @@ static void wake_fetches(struct broker *broker)
     free(topics);
 }
 
-/* Tell /ready whether this node takes part. */
+/* Log changes of the contact with the controller, and report the membership to /ready. */
 static void contact_check(struct broker *broker, bool registered)
 {
     const struct sti_host *host = broker->host;
@@ -348,15 +351,15 @@ static void contact_check(struct broker *broker, bool registered)
                 : "this node is part of the cluster again");
     }
     if (cut_off) {
-        wake_fetches(broker); /* a node may have begun to lead */
+        wake_fetches(broker); /* another node may lead by now */
     }
     m->cut_off = cut_off;
     host->health(host->ctx, "cluster", detail[0] == '\0' ? STI_HEALTH_OK : STI_HEALTH_NOT_READY,
                  detail);
 }
 
-/* Another node that is secured; also one that is down, or stopping it would open the cluster.
- * @return -1: none */
+/* Returns the ID of another node that is secured, or -1. Nodes that are down count too; otherwise
+ * stopping a secured node would expose the cluster. */
 static int32_t secured_node(const struct cat_image *image, int32_t self)
 {
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
@@ -377,7 +380,7 @@ uint64_t brk_membership_run(void *ctx)
     if (state == STI_NODE_STARTING) {
         return now + FAST_CHECK_US; /* not all listeners are open */
     }
-    /* Others can take over while the transports still finish what they have. */
+    /* Start the handover early, while the transports are still finishing their requests. */
     if (state >= STI_NODE_DRAINING) {
         atomic_store(&m->leaving, true);
     }
@@ -387,7 +390,8 @@ uint64_t brk_membership_run(void *ctx)
     pthread_mutex_lock(&m->mu);
     bool listeners_current = m->registered_version == m->listeners_version;
     pthread_mutex_unlock(&m->mu);
-    brk_set_secured_node(broker, secured_node(image, host->node->node_id)); /* before it joins */
+    /* This must be known before the node serves clients. */
+    brk_set_secured_node(broker, secured_node(image, host->node->node_id));
     bool current = registered && listeners_current && node->secured == brk_is_secured(broker) &&
                    node->refuses == (brk_check_auth_plugin(broker, NULL) != STI_OK);
     if (atomic_load(&m->leaving)) {
@@ -403,8 +407,8 @@ uint64_t brk_membership_run(void *ctx)
     return m->handed_over ? BRK_NEVER : now + (atomic_load(&m->leaving) ? FAST_CHECK_US : CHECK_US);
 }
 
-/* That power was lost is noted before the node is ready: if it is killed after that, the next start
- * hears of the kill only. What fails is tried again before the registration. */
+/* A power failure is recorded before the node is ready. If the process were killed later, the next
+ * start would otherwise see only the kill. A failed write is retried before the registration. */
 void brk_membership_start(struct broker *broker)
 {
     struct sti_err err;

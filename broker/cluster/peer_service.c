@@ -1,6 +1,7 @@
-/* peer_service.c -- the peer service "cluster": what other nodes ask this one.
+/* peer_service.c -- the peer service "cluster", which answers calls from other nodes.
  *
- * Everything is answered at once and from memory, so that it never waits behind a disk.
+ * "ping" and "ends" are answered at once from memory, so they never wait for a disk. "positions" is
+ * passed to a callback.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -61,8 +62,8 @@ static void serve_ping(struct broker *broker, struct sti_peer_incoming *incoming
     Streamit__Internal__Ping *request = brk_peer_unpack(&streamit__internal__ping__descriptor,
                                                         incoming->request, incoming->request_count);
     (void)sti_metadata_of(&broker->metadata)->is_leader(broker->metadata.self, &term, &leader);
-    if (request != NULL && request->term >= term) { /* not from one that was replaced */
-        /* A node that does not know yet that it was fenced may believe that it leads. */
+    if (request != NULL && request->term >= term) { /* ignore a deposed controller */
+        /* Until this node has applied its last fencing, it may wrongly believe that it leads. */
         if (image->index >= request->changed && request->heard == broker->host->node->incarnation) {
             brk_record_contact(broker, request->heard_us);
         }
@@ -111,7 +112,7 @@ static void serve_ends(struct broker *broker, const struct sti_peer *peer,
     streamit__internal__ends_request__free_unpacked(request, NULL);
 }
 
-/* @thread the peer plugin's */
+/* Dispatch a peer call by its method. @thread the peer plugin's */
 static void handle(void *ctx, struct sti_peer_incoming *incoming)
 {
     struct broker *broker = ctx;

@@ -1,20 +1,19 @@
-/* producer_ids.c -- gives idempotent producers their ids.
+/* producer_ids.c -- allocates the IDs of idempotent producers.
  *
- * The cluster state hands out ids in blocks, each by a command that names the first id. It is
- * refused if that id was given before. So no two nodes get the same block, and this node never gets
- * one again: what it has not used when it ends is lost. The first producer after a start waits for
- * a block to be committed. Afterwards the next block is asked for while the present one still has
- * ids, and nobody waits.
+ * A node obtains IDs in blocks. The command for a block names its first ID, and is refused if that
+ * ID was already allocated. So no block is ever handed out twice; the unused IDs are lost when the
+ * process ends. The first producer after a start waits for a block to be committed. Later blocks
+ * are requested before the current one runs out.
  *
- * The first id follows the clock. The metadata may be restored from an older copy, which does not
- * know of all ids that were given. The partitions still remember their producers, and would take
- * the first batch of a new producer with such an id for a retry: it would be acknowledged and lost.
+ * The first ID of a block is derived from the wall clock, because the metadata may be restored from
+ * a backup that lacks recent blocks. Partitions still remember those producers. They would treat
+ * the first batch of a new producer with the same ID as a retry, and acknowledge but drop it.
  *
- * Each block is twice as large as the one before it. A command takes space that is kept in reserve
- * for a full disk, and clients that ask for very many ids must not use it up.
+ * Each block is twice as large as the previous one. The commands use the space that is reserved for
+ * a full disk, and clients that request very many IDs must not exhaust it.
  *
- * Failure. If no block can be committed, the calls that wait get the reason, and the next call asks
- * again. A command whose outcome is unknown costs at most a block.
+ * If a block cannot be committed, the waiting calls fail, and the next call retries. A command with
+ * an unknown outcome wastes at most one block.
  */
 #include <stdlib.h>
 #include <sys/param.h>
@@ -37,7 +36,7 @@ static struct call_state *state_of(struct sti_init_producer *call)
     return (struct call_state *)(void *)call->state;
 }
 
-/* @return -1: none is left. @locks ids->mu held */
+/* Returns the next free ID, or -1 if there is none. @locks ids->mu held */
 static int64_t id_take(struct brk_producer_ids *ids)
 {
     STI_ASSERT_LOCKED(&ids->mu);
@@ -48,8 +47,9 @@ static int64_t id_take(struct brk_producer_ids *ids)
     return ids->current.next == ids->current.end ? -1 : ids->current.next++;
 }
 
-/* Is no more than a quarter of the last block left? The caller asks for the next one then. @locks
- * ids->mu held */
+/* Returns true if the caller must request a block: at most a quarter of the last block is left, and
+ * no request is in progress.
+ * @locks ids->mu held */
 static bool block_request_begin(struct brk_producer_ids *ids)
 {
     STI_ASSERT_LOCKED(&ids->mu);
@@ -68,12 +68,12 @@ static void answer_all(struct sti_init_producer *call)
     }
 }
 
-/* The request for a block has ended: give ids to the calls that wait, or the reason why there are
- * none. @return whether to ask again */
+/* End the request for a block: answer the waiting calls with IDs, or with the error. Returns true
+ * if the caller must request another block. */
 static bool block_request_end(struct brk_producer_ids *ids, int status, const struct sti_err *err)
 {
     struct sti_init_producer *answered = NULL;
-    bool retry = status == STI_E_PRECONDITION; /* another node was faster */
+    bool retry = status == STI_E_PRECONDITION; /* another node took these IDs first */
     pthread_mutex_lock(&ids->mu);
     if (status == STI_OK) {
         ids->spare = (struct brk_id_range){ids->requested_id, ids->requested_id + ids->count};
@@ -112,7 +112,7 @@ static void block_done(struct sti_proposal *proposal, int status, const struct s
     }
 }
 
-/* @locks none */
+/* Propose the command for the next block. @locks none */
 static void block_request(struct brk_producer_ids *ids)
 {
     struct broker *broker = ids->broker;
@@ -124,7 +124,8 @@ static void block_request(struct brk_producer_ids *ids)
     ids->requested_id = MAX(now, image->next_producer_id);
     cat_unref(image);
     uint8_t *command = cat_encode_producer_ids(ids->requested_id, ids->count, &len);
-    /* Small and rare enough for the reserve, so that a full disk stops no topic in memory. */
+    /* The command may use the reserved space, so that a full disk does not block topics in
+     * memory. */
     ids->proposal = (struct sti_proposal){.struct_size = sizeof ids->proposal,
                                           .flags = STI_PROPOSAL_FREES_SPACE,
                                           .command = command,

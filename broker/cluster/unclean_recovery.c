@@ -1,19 +1,18 @@
-/* unclean_recovery.c -- finds a leader where no replica that is up is certain to have every
+/* unclean_recovery.c -- elects a leader when no available replica is certain to have every
  * acknowledged record.
  *
- * Every replica that is up reports how far its log reaches. The one with the last record of the
- * highest epoch leads, and among those the one with the longest log: what it lacks is lost, and the
- * cluster state says so (loss_epoch). There are three occasions:
+ * Each replica that is up reports the end of its log. The replica whose last record has the highest
+ * leader epoch wins, and among those the longest log. Records that it lacks are lost, which the
+ * cluster state records in loss_epoch. There are three cases:
  *
- *   - The machines of all in-sync replicas lost power, and are back. The controller decides, one
- *     round at a time. Each doubtful replica has to answer, since each may be the longest. What
- *     could not be decided is asked again.
- *   - The topic has unclean.leader.election.enable. The controller decides in the same way. Each
- *     replica that is up has to answer. One that has failed is passed over: it takes no writes.
- *   - An operator accepts a loss (maintenance.c), on any node. Each replica that is up has to
- * answer. A damaged log counts too: most of its records can still be read.
+ *   - All in-sync replicas lost power, and are back. The controller decides. Every doubtful replica
+ *     must answer, because any of them may have the longest log. Undecided partitions are retried.
+ *   - The topic has unclean.leader.election.enable. The controller decides. Every replica that is
+ *     up must answer. A failed replica is skipped, because it accepts no writes.
+ *   - An operator accepts a loss, on any node (maintenance.c). Every replica that is up must
+ *     answer. A damaged log can win, because most of its records are still readable.
  *
- * The command names the partition's epoch, so an old answer has no effect.
+ * The command names the partition epoch, so outdated answers have no effect.
  */
 #include <stdlib.h>
 
@@ -22,12 +21,12 @@
 
 enum { ROWS_MAX = 1000, RETRY_US = 200000, REQUEST_TIMEOUT_MS = 2000 };
 
-/* A partition to be decided. */
+/* A partition whose longest log is being searched. */
 struct undecided {
-    struct cat_elect *elect; /* `leader` is the best one so far */
+    struct cat_elect *elect; /* `leader` is the best candidate so far */
     const struct cat_topic *topic;
-    uint32_t awaited; /* replicas that have to answer and have not, a bit for each */
-    bool unclean;     /* decided by the setting of the topic */
+    uint32_t awaited; /* the set of replicas whose answer is still required */
+    bool unclean;     /* the topic has unclean.leader.election.enable */
     struct brk_replica_end best;
 };
 
@@ -42,16 +41,16 @@ struct query {
 struct round {
     struct broker *broker;
     struct brk_log_search *search;
-    pthread_mutex_t mu;       /* a leaf, for the doubts */
-    _Atomic uint32_t pending; /* questions, and one for who asks them */
+    pthread_mutex_t mu;       /* a leaf lock for `partitions` */
+    _Atomic uint32_t pending; /* queries in flight, plus 1 while they are being sent */
     uint32_t count, query_count;
     struct query *queries;
     struct undecided partitions[];
 };
 
-/* ---- answers ------------------------------------------------------------------------------- */
+/* ---- answers -------------------------------------------------------------------------------- */
 
-/* One question less. After the last one the choice is complete. */
+/* End one query. After the last one, complete the search and free the round. */
 static void query_end(struct round *round)
 {
     struct brk_log_search *search = round->search;
@@ -79,7 +78,7 @@ static void query_end(struct round *round)
     search->done(search, err.code, &err);
 }
 
-/* Above 0: the first log is the better one. 0: they are equally good. */
+/* Returns a positive number if log `a` is the better one, a negative one if `b` is, else 0. */
 static int end_compare(const struct brk_replica_end *a, const struct brk_replica_end *b)
 {
     if (a->epoch != b->epoch) {
@@ -91,7 +90,8 @@ static int end_compare(const struct brk_replica_end *a, const struct brk_replica
     return (int)b->damaged - (int)a->damaged;
 }
 
-/* The answer of a node for one partition. Among equal logs the order of the replicas decides. */
+/* Record a node's answer for one partition. Among equal logs, the earlier replica in the list
+ * wins. */
 static void record_end(struct round *round, struct undecided *undecided, int32_t node,
                        const struct brk_replica_end *end)
 {
@@ -135,9 +135,9 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
     query_end(round);
 }
 
-/* ---- questions ----------------------------------------------------------------------------- */
+/* ---- queries -------------------------------------------------------------------------------- */
 
-/* The same question for each node. @return NULL: no memory */
+/* Encode the request, which is the same for every node. Returns NULL if out of memory. */
 static uint8_t *query_pack(const struct round *round, size_t *len)
 {
     Streamit__Internal__EndsRequest m = STREAMIT__INTERNAL__ENDS_REQUEST__INIT;
@@ -154,7 +154,7 @@ static uint8_t *query_pack(const struct round *round, size_t *len)
     return data;
 }
 
-/* Ask a node, or look here. */
+/* Query another node, or read the local replicas if `node` is this node. */
 static void query_send(struct round *round, int32_t node, const struct sti_slice *request)
 {
     struct broker *broker = round->broker;
@@ -179,7 +179,7 @@ static void query_send(struct round *round, int32_t node, const struct sti_slice
                                      .done = on_response}};
     atomic_fetch_add(&round->pending, 1);
     if (brk_controller_call(broker, node, &query->call) != STI_OK) {
-        query_end(round); /* not the last one: who asks has one */
+        query_end(round); /* never the last one, because the sender still holds a count */
     }
 }
 
@@ -234,7 +234,7 @@ void brk_find_longest_logs(struct broker *broker, struct brk_log_search *search)
     query_end(round);
 }
 
-/* ---- what the controller decides by itself ------------------------------------------------- */
+/* ---- elections that the controller starts --------------------------------------------------- */
 
 struct election {
     struct brk_log_search search;
@@ -264,7 +264,7 @@ static void election_done(struct brk_proposal *proposal, int status, const struc
     election_free(election);
 }
 
-/* Elect where all replicas have answered that had to. */
+/* Propose an election for the partitions whose required replicas have all answered. */
 static void search_done(struct brk_log_search *search, int status, const struct sti_err *err)
 {
     struct election *election = STI_CONTAINER_OF(search, struct election, search);
@@ -288,7 +288,7 @@ static void search_done(struct brk_log_search *search, int status, const struct 
     }
 }
 
-/* May the controller accept a loss for this partition, which has no leader? */
+/* True if the controller may hold an unclean election for this leaderless partition. */
 static bool is_decidable(const struct cat_image *image, const struct cat_topic *topic,
                          const struct cat_partition *p)
 {
@@ -298,7 +298,8 @@ static bool is_decidable(const struct cat_image *image, const struct cat_topic *
                : (p->isr | p->eligible) == 0 && p->doubtful != 0 && (p->doubtful & ~up) == 0;
 }
 
-/* Rows for such partitions, without the first `skip`. @return their number */
+/* Fill `rows` with the partitions that is_decidable accepts, omitting the first `skip` of them.
+ * Returns the number of rows. */
 static uint32_t find_decidable(const struct cat_image *image, uint32_t skip,
                                struct cat_elect rows[ROWS_MAX])
 {

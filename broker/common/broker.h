@@ -1,9 +1,8 @@
-/* broker.h -- struct broker: what all folders of the broker share.
+/* broker.h -- struct broker, the state that all folders of the broker share.
  *
- * The folders have an order (README.md), and each calls only those before it. The state of each
- * folder is a struct that is defined in its own headers. It is only a name here, so earlier folders
- * cannot access it. To report something to a later folder, a folder calls a function pointer that
- * was set when the broker was created.
+ * The folders have an order (README.md), and each calls only the folders before it. This header
+ * only declares the struct of each folder, so earlier folders cannot access it. A folder notifies a
+ * later folder through a callback that is set when the broker is created.
  */
 #ifndef STREAMIT_BROKER_COMMON_BROKER_H
 #define STREAMIT_BROKER_COMMON_BROKER_H
@@ -25,7 +24,7 @@ enum brk_state { BRK_CREATED = 0, BRK_SERVING = 1, BRK_DRAINING = 2, BRK_STOPPED
 
 /* Counts work that a stop must wait for. */
 struct brk_pending {
-    pthread_mutex_t mu; /* a leaf */
+    pthread_mutex_t mu; /* a leaf lock */
     pthread_cond_t ended;
     uint32_t count; /* @locks mu */
 };
@@ -35,15 +34,16 @@ struct broker {
     _Atomic int state; /* enum brk_state */
     struct brk_metrics metrics;
     struct brk_timeouts timeouts;
-    struct brk_pending pending; /* opens and closes of partitions */
+    struct brk_pending pending; /* partitions that are being opened or closed */
     struct sti_binding metadata;
-    bool clustered; /* the metadata is shared with other nodes; constant from start on */
+    bool clustered; /* metadata is shared with other nodes; constant after start */
     _Atomic uint64_t contact_until_us; /* see brk_is_cut_off */
-    _Atomic bool clock_differs; /* from those of other nodes: nothing is deleted by its age */
+    _Atomic bool clock_differs; /* the clock differs from other nodes: retention by time pauses */
 
-    const struct topic_config_defaults *defaults; /* of the settings of topics */
-    struct catalog *catalog;                      /* the state of the cluster: cat_get */
-    pthread_mutex_t admin_mu;                     /* changes of it, and of the table of topics */
+    const struct topic_config_defaults *defaults; /* this node's defaults for topic settings */
+    struct catalog *catalog;                      /* the cluster state; read it with cat_get */
+    /* Serializes changes of the cluster state and of the topic table. */
+    pthread_mutex_t admin_mu;
 
     struct brk_limits *limits;
     struct brk_partitions *partitions;
@@ -55,27 +55,31 @@ struct broker {
     struct brk_groups *groups;
 };
 
+/* Initialize a counter that is all zero, and destroy it. */
 void brk_pending_init(struct brk_pending *pending);
 void brk_pending_fini(struct brk_pending *pending);
+/* Count `count` more units of work. */
 void brk_pending_add(struct brk_pending *pending, uint32_t count);
-/* One has ended. The caller must not use the broker afterwards: a stop may have waited for this. */
+/* End one unit of work. The caller must not use the broker afterwards, because a stop may have been
+ * waiting for this call. */
 void brk_pending_end(struct brk_pending *pending);
-/* Wait until none is left. @return false: not within `deadline_ms` */
+/* Wait until all work has ended. Returns false if `deadline_ms` passes first. */
 bool brk_pending_wait(struct brk_pending *pending, uint32_t deadline_ms);
 
-/* Log the reason and abort. For a committed change that cannot be applied: without it, the state of
- * this node would be wrong. */
+/* Log the reason and abort. This is for a committed command that cannot be applied: the state of
+ * this node would differ from the rest of the cluster. */
 _Noreturn void brk_fatal(const struct broker *broker, const char *what);
 
-/* May other nodes lead by now what this one takes for its own? The controller has not heard of a
- * node of a cluster for a session, or this process was paused: it goes by the clock, since after a
- * pause nothing else says so. */
+/* True if this node has lost contact with the controller for a session timeout, so other nodes may
+ * lead its partitions. The check reads the clock, because nothing else reveals that the process was
+ * paused. */
 static inline bool brk_is_cut_off(const struct broker *broker, uint64_t now_us)
 {
     return broker->clustered &&
            now_us > atomic_load_explicit(&broker->contact_until_us, memory_order_relaxed);
 }
 
+/* True if a topic ID is all zero, which means that no ID was given. */
 static inline bool brk_id_is_zero(const uint8_t id[16])
 {
     uint8_t any = 0;

@@ -23,9 +23,9 @@ struct sti_metric *brk_metric(const struct broker *broker, int type, const char 
 #define REFUSED(limit)                                                                             \
     "streamit_limit_refusals_total", "limit=\"" limit "\"", "Requests refused by a limit, by limit"
 
-/* All metrics without a label that is known only later. */
+/* The metrics whose labels are constant. */
 static const struct {
-    size_t at; /* of the member of struct brk_metrics */
+    size_t at; /* offset of the member in struct brk_metrics */
     int type;
     const char *name, *labels, *help;
 } table[] = {

@@ -1,16 +1,19 @@
 /* metrics.h -- metrics of the node, and the time that requests spend in each stage.
  *
- * A produce request passes these stages: receive (from its arrival to the broker), admit (checks,
- * until its rows are queued), queue (until the strand takes the row), append (until storage has
- * written it), sync (until it is synced, if its acks need that), ack (until enough replicas have
- * it), answer (until the slowest row of the request is done). A fetch passes receive, read (all its
- * reads together) and wait. Each stage has a histogram.
+ * Each stage has a histogram. A produce request passes through these stages:
+ *     receive   from its arrival until the broker is called
+ *     admit     the checks, until its batches are queued
+ *     queue     until the partition's strand takes the batch
+ *     append    until storage has written it
+ *     sync      until it is synced, if its acks require that
+ *     ack       until enough replicas have it
+ *     answer    until the slowest batch of the request is done
+ * A fetch passes through receive, read (the sum of its reads) and wait.
  *
- * Cost. A time stamp takes 4 bytes in the row: microseconds since the request started, plus 1, so
- * that 0 means "never". One reading of the clock serves all rows of an append or an ack; a request
- * with one row reads the clock at most four times.
+ * Cost. All batches of one append or acknowledgement share one reading of the clock. A request with
+ * one batch reads the clock at most four times.
  *
- * Threads. A stamp is written by the owner of the row. Metrics may be used on any thread.
+ * Threads. Only the current owner of a batch writes its stamps. Any thread may use the metrics.
  */
 #ifndef STREAMIT_BROKER_COMMON_METRICS_H
 #define STREAMIT_BROKER_COMMON_METRICS_H
@@ -35,12 +38,12 @@ enum brk_produce_stage {
 
 enum brk_fetch_stage { BRK_FETCH_RECEIVE = 0, BRK_FETCH_READ, BRK_FETCH_WAIT, BRK_FETCH_STAGES };
 
-/* When one row ended each stage. */
+/* The time at which one batch finished each stage, from brk_stamp; 0 if it has not. */
 struct brk_stamps {
     uint32_t queued, taken, written, synced, acked;
 };
 
-/* The time of one fetch request. */
+/* The time that one fetch request has spent reading and waiting. */
 struct brk_fetch_times {
     uint64_t mark_us; /* when the current stage began */
     uint64_t read_us, wait_us;
@@ -51,6 +54,7 @@ struct brk_stages {
     struct sti_metric *slow_produce, *slow_fetch;
 };
 
+/* A time stamp in 4 bytes: the microseconds since the request started, plus 1. It saturates. */
 static inline uint32_t brk_stamp(uint64_t started_us, uint64_t now_us)
 {
     uint64_t since = now_us > started_us ? now_us - started_us : 0;
@@ -59,7 +63,7 @@ static inline uint32_t brk_stamp(uint64_t started_us, uint64_t now_us)
 
 /* Requests with one result per partition. */
 enum brk_call { BRK_CALL_PRODUCE = 0, BRK_CALL_FETCH, BRK_CALLS };
-enum { BRK_CODES = 64 }; /* more than there are status codes */
+enum { BRK_CODES = 64 }; /* more than the number of status codes */
 
 struct brk_metrics {
     struct sti_metric *produce_requests, *produce_rows_ok, *fetch_rows_ok;
@@ -82,12 +86,15 @@ struct brk_metrics {
     struct brk_stages stages;
 };
 
+/* Find or register a metric of the host. `type` is an STI_METRIC_* value; `labels` may be NULL. */
 struct sti_metric *brk_metric(const struct broker *broker, int type, const char *name,
                               const char *labels, const char *help);
+/* Register all metrics of struct brk_metrics. Called once, when the broker starts. */
 void brk_metrics_register(struct broker *broker);
-/* Count an error of one partition of a request. */
+/* Count the failure of one partition of a request. `call` is an enum brk_call. */
 void brk_metrics_failed(struct broker *broker, int call, int status);
-/* Log it too, if a disk failed, or file descriptors or memory ran out. */
+/* Log the failure of one partition of a request, if the cause is an I/O error or a lack of file
+ * descriptors or memory. This function does not count the failure. */
 void brk_metrics_failed_and_log(struct broker *broker, int call, const char *topic,
                                 int32_t partition, int status, const struct sti_err *err);
 

@@ -1,4 +1,4 @@
-/* ticker.c -- see ticker.h for the story. */
+/* ticker.c -- a repeating timer on top of the host's one-shot timer. */
 #include "broker/common/ticker.h"
 
 #include <string.h>
@@ -27,7 +27,7 @@ void brk_ticker_schedule(struct brk_ticker *ticker, uint64_t due_us)
     if (sooner && (!ticker->armed || host->timer_cancel(host->ctx, &ticker->timer))) {
         arm(ticker, due_us);
     } else if (due_us < ticker->requested_us) {
-        ticker->requested_us = due_us; /* it is running, or about to, and checks this afterwards */
+        ticker->requested_us = due_us; /* the current or imminent run reads this when it ends */
     }
     pthread_mutex_unlock(&ticker->mu);
 }
@@ -39,7 +39,7 @@ static void timer_run(struct sti_task *task)
     ticker->armed = false;
     ticker->running = true;
     ticker->requested_us = BRK_NEVER;
-    atomic_store(&ticker->due_us, BRK_NEVER); /* later requests are not covered by this run */
+    atomic_store(&ticker->due_us, BRK_NEVER); /* a request from now on needs another run */
     bool stopped = ticker->stopped;
     pthread_mutex_unlock(&ticker->mu);
     uint64_t next = stopped ? BRK_NEVER : ticker->run(ticker->ctx);

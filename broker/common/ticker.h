@@ -1,10 +1,11 @@
-/* ticker.h -- a timer that runs a function again and again.
+/* ticker.h -- a timer that runs a function repeatedly.
  *
- * The function returns when it wants to run next. Other code can ask for an earlier run. Runs never
- * overlap, and a stop waits for the current one.
+ * The function returns the time of its next run. Other code can schedule an earlier run. Runs never
+ * overlap, and a stop waits for the current run.
  *
- * Threads. `run` runs on an executor thread, without a lock. brk_ticker_schedule may be called on
- * any thread, also by `run`. It takes no lock if the ticker runs early enough anyway.
+ * Threads. `run` runs on an executor thread, without a lock. Any thread may call
+ * brk_ticker_schedule, and so may `run`. It takes no lock if the ticker is already due early
+ * enough.
  */
 #ifndef STREAMIT_BROKER_COMMON_TICKER_H
 #define STREAMIT_BROKER_COMMON_TICKER_H
@@ -20,22 +21,24 @@
 
 struct brk_ticker {
     const struct sti_host *host;
-    uint64_t (*run)(void *ctx); /* @return when to run next (monotonic, in us), or BRK_NEVER */
+    uint64_t (*run)(void *ctx); /* returns the next run (monotonic, in us), or BRK_NEVER */
     void *ctx;
     struct sti_timer timer;
-    pthread_mutex_t mu; /* held while the host's timer is armed; else a leaf */
+    pthread_mutex_t mu; /* a leaf lock, except that the host's timer is armed under it */
     pthread_cond_t ended;
-    _Atomic uint64_t due_us;      /* when the timer fires; BRK_NEVER: it is not armed */
-    uint64_t requested_us;        /* requested during a run. @locks mu */
+    _Atomic uint64_t due_us;      /* when the timer fires; BRK_NEVER if it is not armed */
+    uint64_t requested_us;        /* earliest time requested during a run. @locks mu */
     bool armed, running, stopped; /* @locks mu */
 };
 
+/* Initialize a ticker. It does not run until it is scheduled. */
 void brk_ticker_init(struct brk_ticker *ticker, const struct sti_host *host,
                      uint64_t (*run)(void *ctx), void *ctx);
-/* Run at `due_us` (monotonic) or earlier. Has no effect after a stop. */
+/* Schedule a run at `due_us` (monotonic), unless one is due earlier. No effect after a stop. */
 void brk_ticker_schedule(struct brk_ticker *ticker, uint64_t due_us);
-/* Wait for the current run; there are no others afterwards. May be called twice. */
+/* Wait for the current run, and prevent further runs. May be called more than once. */
 void brk_ticker_stop(struct brk_ticker *ticker);
+/* Destroy a ticker that was stopped or never scheduled. */
 void brk_ticker_fini(struct brk_ticker *ticker);
 
 #endif /* STREAMIT_BROKER_COMMON_TICKER_H */

@@ -1,11 +1,11 @@
-/* timeouts.c -- see timeouts.h for the story. */
+/* timeouts.c -- the timer wheel: its slots, expiry, and starting and cancelling timeouts. */
 #include "broker/common/timeouts.h"
 
 #include <string.h>
 #include <sys/param.h>
 
-/* The shard of a timeout is chosen when it is first started, and never changes. The choice does not
- * depend on an address, so that a simulated seed takes the same course with any heap layout. */
+/* Choose the shard of a timeout when it is first started; the choice is permanent. It does not
+ * depend on an address, so that a simulation is reproducible with any heap layout. */
 static struct brk_wheel_shard *shard_choose(struct brk_timeouts *t, struct brk_timeout *timeout)
 {
     static _Thread_local uint8_t counter;
@@ -17,7 +17,7 @@ static struct brk_wheel_shard *shard_choose(struct brk_timeouts *t, struct brk_t
     return &t->shards[number - 1];
 }
 
-/* ---- slots --------------------------------------------------------------------------------- */
+/* ---- slots ---------------------------------------------------------------------------------- */
 
 /* @locks shard->mu held */
 static void slot_link(struct brk_wheel_shard *shard, struct brk_timeout *timeout)
@@ -51,14 +51,13 @@ static bool slot_used(const struct brk_wheel_shard *shard, uint64_t tick)
     return (shard->used[slot / 64] >> (slot % 64) & 1u) != 0;
 }
 
-/* Remove the timeouts that are due at `now`. @return a list, linked by next. @locks shard->mu held
- */
+/* Move the timeouts that are due at tick `now` to the list `due`. @locks shard->mu held */
 static void take_due(struct brk_wheel_shard *shard, uint64_t now, struct list *due)
 {
     STI_ASSERT_LOCKED(&shard->mu);
     uint64_t from = shard->expired_tick + 1;
     if (now >= BRK_WHEEL_SLOTS && from <= now - BRK_WHEEL_SLOTS) {
-        from = now - BRK_WHEEL_SLOTS + 1; /* each slot once is enough */
+        from = now - BRK_WHEEL_SLOTS + 1; /* visit each slot at most once */
     }
     for (uint64_t tick = from; tick <= now && shard->count > 0; tick++) {
         if (!slot_used(shard, tick)) {
@@ -75,8 +74,9 @@ static void take_due(struct brk_wheel_shard *shard, uint64_t now, struct list *d
     shard->expired_tick = MAX(shard->expired_tick, now);
 }
 
-/* The next tick to run at: the first one with a timeout that is due, else the end of this turn.
- * @return UINT64_MAX: there are no timeouts. @locks shard->mu held */
+/* The first tick at which a timeout is due, or else the end of this turn of the wheel.
+ * @return UINT64_MAX if the shard has no timeouts
+ * @locks shard->mu held */
 static uint64_t next_due(const struct brk_wheel_shard *shard)
 {
     STI_ASSERT_LOCKED(&shard->mu);
@@ -94,9 +94,9 @@ static uint64_t next_due(const struct brk_wheel_shard *shard)
     return shard->count > 0 ? last : UINT64_MAX;
 }
 
-/* ---- expiring ----------------------------------------------------------------------------- */
+/* ---- expiring ------------------------------------------------------------------------------- */
 
-/* Expire the timeouts of one shard. @return its next tick */
+/* Expire the due timeouts of one shard. Returns the next tick at which the shard must run. */
 static uint64_t shard_run(struct brk_timeouts *t, struct brk_wheel_shard *shard, uint64_t now)
 {
     struct list due = {0};
@@ -108,7 +108,7 @@ static uint64_t shard_run(struct brk_timeouts *t, struct brk_wheel_shard *shard,
     while (!list_is_empty(&due)) {
         struct brk_timeout *timeout = LIST_OBJECT(list_pop_front(&due), struct brk_timeout, node);
         expired++;
-        timeout->expire(timeout); /* may free it */
+        timeout->expire(timeout); /* this may free the timeout */
     }
     sti_metric_sub(t->waiting, expired);
     sti_metric_add(t->expired, expired);
@@ -126,7 +126,7 @@ static uint64_t timeouts_run(void *ctx)
     return next == UINT64_MAX ? BRK_NEVER : next * BRK_TICK_US;
 }
 
-/* ---- starting and cancelling --------------------------------------------------------------- */
+/* ---- starting and cancelling ---------------------------------------------------------------- */
 
 void brk_timeout_start(struct brk_timeouts *t, struct brk_timeout *timeout, uint64_t due_us)
 {
@@ -158,7 +158,7 @@ bool brk_timeout_cancel(struct brk_timeouts *t, struct brk_timeout *timeout)
     return armed;
 }
 
-/* ---- lifecycle ----------------------------------------------------------------------------- */
+/* ---- lifecycle ------------------------------------------------------------------------------ */
 
 void brk_timeouts_init(struct brk_timeouts *t, const struct sti_host *host)
 {

@@ -1,15 +1,15 @@
 /* timeouts.h -- timeouts of waiting requests: a hashed timer wheel on one ticker.
  *
- * Produce requests wait for acknowledgements, and fetches for records, until they have them or
- * their timeout expires. Nearly all end early, so starting and cancelling a timeout must be cheap
- * with any number of requests. A timeout is a list node in the memory of its request, in the slot
- * of its tick. The ticker runs at the earliest tick that has timeouts, and at least once per turn
- * of the wheel. Cancelling does not touch the ticker.
+ * Produce requests wait for acknowledgements, and fetches wait for records. Nearly all of them
+ * finish before their timeout, so starting and cancelling must be cheap with any number of
+ * requests. A timeout is a list node inside its request, linked into the slot of its tick. The
+ * ticker runs at the earliest tick that has a timeout, and at least once per turn of the wheel.
+ * Cancelling does not touch the ticker.
  *
  * Precision. A timeout never expires early. It expires up to BRK_TICK_US late, plus the delay of
  * the executor.
  *
- * Threads. Timeouts are spread over shards in turn. The lock of a shard is held for list
+ * Threads. Timeouts are spread over the shards round-robin. The lock of a shard is held for list
  * operations only. `expire` runs on an executor thread, without a lock.
  */
 #ifndef STREAMIT_BROKER_COMMON_TIMEOUTS_H
@@ -25,20 +25,20 @@
 
 enum { BRK_TICK_US = 4000, BRK_WHEEL_SLOTS = 1024, BRK_WHEEL_SHARDS = 4 };
 
-/* A timeout, in the memory of its owner. All of it but `expire` is zero before the first use. */
+/* A timeout, embedded in its request. All fields except `expire` are zero before the first use. */
 struct brk_timeout {
     struct list_node node; /* in its slot. @locks shard mu */
     uint64_t due_tick;     /* @locks shard mu */
     bool armed;            /* @locks shard mu */
-    _Atomic uint8_t shard; /* 1 + the index of its shard; 0: it was never started */
+    _Atomic uint8_t shard; /* 1 + the index of its shard; 0 if it was never started */
     void (*expire)(struct brk_timeout *timeout);
 };
 
 struct brk_wheel_shard {
-    pthread_mutex_t mu;    /* a leaf */
+    pthread_mutex_t mu;    /* a leaf lock for the fields below */
     uint64_t expired_tick; /* all timeouts up to this tick have expired */
     uint64_t count;
-    uint64_t used[BRK_WHEEL_SLOTS / 64]; /* one bit per slot: not empty */
+    uint64_t used[BRK_WHEEL_SLOTS / 64]; /* one bit per slot, set if the slot is not empty */
     struct list slots[BRK_WHEEL_SLOTS];
 };
 
@@ -48,15 +48,17 @@ struct brk_timeouts {
     struct brk_ticker ticker;
 };
 
+/* Initialize an empty wheel. */
 void brk_timeouts_init(struct brk_timeouts *timeouts, const struct sti_host *host);
-/* Call it when no request waits any more. No timeout expires afterwards. */
+/* Stop the wheel once no request is waiting. No timeout expires afterwards. */
 void brk_timeouts_stop(struct brk_timeouts *timeouts);
 void brk_timeouts_fini(struct brk_timeouts *timeouts);
 
-/* Start a timeout: wait->expire is called once, after `due_us` (monotonic). It must not be started
- * again before it has expired or was cancelled. Any thread. */
+/* Start a timeout: timeout->expire is called once, after `due_us` (monotonic). The timeout must not
+ * be started again until it has expired or was cancelled. Any thread. */
 void brk_timeout_start(struct brk_timeouts *timeouts, struct brk_timeout *timeout, uint64_t due_us);
-/* @return true: `expire` will not be called; false: it was, will be now, or nothing was started */
+/* Cancel a timeout. Returns true if `expire` will not be called. Returns false if `expire` has run
+ * or is about to run, or if the timeout was not started. Any thread. */
 bool brk_timeout_cancel(struct brk_timeouts *timeouts, struct brk_timeout *timeout);
 
 #endif /* STREAMIT_BROKER_COMMON_TIMEOUTS_H */

@@ -1,18 +1,17 @@
 /* admission.c -- limits on requests in flight, shared fairly between connections.
  *
- * Produce requests count with their bytes, plus 1 KiB per row, up to broker.inflight_bytes_max.
- * Fetch requests count with their partitions, up to broker.fetch_partitions_max. A request beyond
- * the limit is refused, unless it is the only one: otherwise a request larger than the limit could
- * never succeed.
+ * Produce requests count their bytes, plus 1 KiB per partition, against broker.inflight_bytes_max.
+ * Fetch requests count their partitions against broker.fetch_partitions_max. A request beyond the
+ * limit is refused unless nothing else is in flight; otherwise a large request could never succeed.
  *
- * Shares. A connection that has requests in flight may add one only while its total stays within
- * inflight_share_percent of what is then free. So a single flood gets half of the limit, two get a
- * third each, and others still find room. (Many connections with one request each can fill the
- * limit. Their number is limited by the listener.)
+ * Shares. A connection that has requests in flight may add one only if its total stays within
+ * inflight_share_percent of what would remain free. At 100, one flooding connection gets half of
+ * the limit and two get a third each, so others still fit. Many connections with one request each
+ * can fill the limit, but the listener limits their number.
  *
- * What a connection uses is counted in a count-min sketch: two counters, chosen by two hashes. The
- * smaller one is too high only if both are shared with other active connections. It needs no lock
- * and no allocation, and its size does not depend on the number of connections.
+ * The usage of each connection is counted in a count-min sketch: two counters, chosen by two
+ * hashes. The smaller counter is too high only if both are shared with other active connections.
+ * The sketch needs no lock and no allocation, and has a fixed size.
  */
 #include <sys/param.h>
 
@@ -27,7 +26,7 @@ static _Atomic uint64_t *counter(struct brk_budget *budget, const struct sti_req
     return &budget->share[row][(h >> 32) % BRK_SHARE_COUNTERS];
 }
 
-/* What the connection has in flight, or more: see above. */
+/* An upper estimate of what the request's connection has in flight. */
 static uint64_t share_of(struct brk_budget *budget, const struct sti_request *request)
 {
     uint64_t a = atomic_load_explicit(counter(budget, request, 0), memory_order_relaxed);
@@ -35,7 +34,8 @@ static uint64_t share_of(struct brk_budget *budget, const struct sti_request *re
     return MIN(a, b);
 }
 
-/* May the connection add `amount`? It has `own` of the `now` in flight. */
+/* Decide whether a connection may add `amount`. `now` is the total in flight, and `own` is the
+ * connection's part of it. */
 static enum brk_budget_verdict verdict_of(const struct brk_budget *budget, uint64_t percent,
                                           uint64_t now, uint64_t own, uint64_t amount)
 {
@@ -81,7 +81,7 @@ void brk_budget_leave(struct brk_budget *budget, const struct sti_request *reque
     sti_metric_sub(budget->gauge, amount);
 }
 
-/* ---- transports that wait for room --------------------------------------------------------- */
+/* ---- transports that wait for the produce budget -------------------------------------------- */
 
 void brk_admission_leave(struct broker *broker, const struct sti_request *request, uint64_t bytes)
 {
@@ -110,8 +110,8 @@ static bool admit_must_wait(struct broker *broker, const struct sti_admit *admit
     return verdict_of(budget, percent, now, own, admit->bytes) != BRK_BUDGET_TAKEN;
 }
 
-/* The flag is set before the second check. So a request that ends meanwhile is either noticed by
- * that check, or notices the flag. */
+/* The flag admit_waiting is set before the second check. A request that ends meanwhile is therefore
+ * either seen by that check, or sees the flag. */
 int brk_admit(void *self, struct sti_admit *admit)
 {
     struct broker *broker = self;

@@ -1,7 +1,9 @@
-/* authorize.c -- who a client is and what it may do: the auth plugin decides, and each decision
- * goes to the audit log. Without an auth plugin everything is allowed and nothing is audited,
- * unless another node of the cluster is secured. Then nothing is allowed: every node can read and
- * change the whole cluster, so one forgotten configuration would open it.
+/* authorize.c -- authentication and authorization. The auth plugin decides, and each decision goes
+ * to the audit log.
+ *
+ * Without an auth plugin, everything is allowed and nothing is audited. But if another node of the
+ * cluster is secured, nothing is allowed: every node can read and change the whole cluster, so one
+ * misconfigured node would expose it.
  */
 #include <stdio.h>
 #include <string.h>
@@ -65,7 +67,7 @@ int brk_authenticate(void *self, const struct sti_credentials *credentials, char
         principal[principal_max - 1] = '\0';
         return brk_check_auth_plugin(broker, err);
     }
-    struct sti_credentials from = {0}; /* that of an older transport is shorter */
+    struct sti_credentials from = {0}; /* an older transport passes a shorter struct */
     struct sti_err own;
     memcpy(&from, credentials,
            credentials->struct_size < sizeof from ? credentials->struct_size : sizeof from);
@@ -78,7 +80,7 @@ int brk_authenticate(void *self, const struct sti_credentials *credentials, char
     bool starting = atomic_load(&broker->state) == BRK_CREATED;
     int rc = sti_auth_of(auth)->authenticate(auth->self, &from, principal, principal_max, err);
     if (rc == STI_E_UNSUPPORTED && strcmp(from.mechanism, "x509") == 0) {
-        from.mechanism = "none"; /* the certificate only served to connect */
+        from.mechanism = "none"; /* the plugin ignores certificates: try without credentials */
         from.identity = "";
         rc = sti_auth_of(auth)->authenticate(auth->self, &from, principal, principal_max, err);
     }
@@ -104,7 +106,7 @@ int brk_authenticate(void *self, const struct sti_credentials *credentials, char
     return rc;
 }
 
-/* The request whose rights count. NULL: it may do everything. */
+/* Returns the request to authorize, or NULL if everything is allowed. */
 static const struct sti_request *request_to_check(const struct broker *broker,
                                                   const struct sti_request *request)
 {
@@ -188,7 +190,8 @@ int brk_authorize_action(struct broker *broker, const struct sti_request *reques
     if (request == NULL) {
         return STI_OK;
     }
-    if (!broker->limits->has_auth) { /* an open stream, or a question of another node's console */
+    /* A stream that was already open, or a call from the console of another node. */
+    if (!broker->limits->has_auth) {
         return brk_check_auth_plugin(broker, err);
     }
     struct sti_audit event =

@@ -1,18 +1,17 @@
-/* diskspace.c -- see diskspace.h.
+/* diskspace.c -- measures free disk space, and throttles or refuses appends.
  *
- * When the disk is checked. A timer runs every disk_check_interval_ms, and four times as often
- * while the disk is low. Appends trigger a check too, when an eighth of the distance to the next
- * threshold was written since the last one. So even a fast writer cannot fill a small disk
- * unnoticed. A check is one call of the instance's `space`.
+ * Checks. A timer runs every disk_check_interval_ms, and four times as often while space is low.
+ * Appends also trigger a check once they have used an eighth of the distance to the next threshold,
+ * so a fast writer cannot fill a small disk unnoticed. A check is one call of sti_storage.space.
  *
  * Throttling. The allowed rate falls with the space that is left above the read-only threshold,
- * down to a quarter. A writer at full speed needs about disk_slowdown_ms from the first slowed
- * append to the first refused one, whatever the size of the disk. Batches that come too early are
- * answered THROTTLED with a time to retry; they are not held, because that would use up memory that
- * other instances share.
+ * down to a quarter. A writer at full speed takes about disk_slowdown_ms from the first slowed
+ * append to the first refused one, on a disk of any size. A batch that comes too early fails with
+ * THROTTLED and a retry time. It is not held back, because that would use memory that other storage
+ * instances share.
  *
- * Appends are refused in two places: before a batch is queued, and again before it is passed to
- * storage, because space may have run out meanwhile.
+ * A full disk is checked twice: before a batch is queued, and again before it is passed to storage,
+ * because space may have run out meanwhile.
  */
 #include "broker/limits/diskspace.h"
 
@@ -32,7 +31,7 @@ enum {
     RETENTION_EVERY_US = 10000000
 };
 
-/* ---- levels -------------------------------------------------------------------------------- */
+/* ---- levels --------------------------------------------------------------------------------- */
 
 static uint64_t threshold(int64_t percent, int64_t bytes, uint64_t total)
 {
@@ -66,9 +65,9 @@ int brk_disk_next_level(int level, uint64_t free_bytes, const struct brk_disk_li
     return BRK_DISK_NORMAL;
 }
 
-/* ---- checking ------------------------------------------------------------------------------ */
+/* ---- checking ------------------------------------------------------------------------------- */
 
-/* Log a change of level, and set the health conditions. @thread the one that checks */
+/* Log a change of level, and set the health conditions. Only `check` leads here. */
 static void level_report(struct brk_disk *disk, int level, uint64_t free_bytes,
                          const struct brk_disk_limits *limits)
 {
@@ -104,7 +103,7 @@ static void level_report(struct brk_disk *disk, int level, uint64_t free_bytes,
             STI_F_UINT("until_bytes", until));
 }
 
-/* Set the level from a measurement. @return true: the level rose. @thread the one that checks */
+/* Set the level from a measurement. Returns true if the level rose. Only `check` leads here. */
 static bool level_update(struct brk_disk *disk, const struct sti_storage_space *space)
 {
     struct brk_disk_limits limits;
@@ -154,15 +153,15 @@ static void check_once(struct brk_disk *disk, bool timer)
         disk->retention_due_us = now + RETENTION_EVERY_US;
         atomic_store(&disk->trim_failed, false);
         broker->limits->run_retention(broker, disk);
-    } else if (level_rose) {
+    } else if (level_rose) { /* only the timer runs retention */
         disk->retention_due_us = 0;
-        brk_ticker_schedule(&broker->limits->disk_ticker,
-                            now); /* retention runs from the timer only */
+        brk_ticker_schedule(&broker->limits->disk_ticker, now);
     }
 }
 
-/* Measure the free space. If another thread does that now, it will do it once more instead.
- * @param timer  called by the timer, which also runs retention. @thread any executor thread */
+/* Measure the free space. If another thread is measuring, that thread repeats its check instead.
+ * @param timer  true if the timer is the caller; only the timer runs retention
+ * @thread any executor thread */
 static void check(struct brk_disk *disk, bool timer)
 {
     if (!disk->measured || atomic_fetch_add(&disk->checking, 1) > 0) {
@@ -175,7 +174,7 @@ static void check(struct brk_disk *disk, bool timer)
     } while (!atomic_compare_exchange_strong(&disk->checking, &requested, 0));
 }
 
-/* ---- timer and lifecycle ------------------------------------------------------------------- */
+/* ---- timer and lifecycle -------------------------------------------------------------------- */
 
 static uint64_t timer_run(void *ctx)
 {
@@ -272,9 +271,9 @@ struct brk_disk *brk_disk_find(struct broker *broker, const char *storage)
     return NULL;
 }
 
-/* ---- appends ------------------------------------------------------------------------------- */
+/* ---- appends -------------------------------------------------------------------------------- */
 
-/* Free bytes now: what was appended since the last check is subtracted. */
+/* Estimate the free bytes: the last measurement, less what was appended since. */
 static uint64_t free_now(const struct brk_disk *disk)
 {
     uint64_t free_bytes = atomic_load_explicit(&disk->free_bytes, memory_order_relaxed);
@@ -282,13 +281,13 @@ static uint64_t free_now(const struct brk_disk *disk)
     return free_bytes > appended ? free_bytes - appended : 0;
 }
 
-/* The error message of a full disk. */
+/* Describe a full disk in `err`. Returns STI_E_DISK_FULL. */
 static int disk_full_error(const struct brk_disk *disk, uint64_t bytes, struct sti_err *err)
 {
     uint64_t until = atomic_load(&disk->refuse_until);
     uint64_t needed = bytes + atomic_load(&disk->refuse_below);
     if (atomic_load(&disk->level) != BRK_DISK_READ_ONLY && until < needed) {
-        until = needed; /* a smaller batch may fit now; one of this size will then */
+        until = needed; /* a smaller batch may fit now, but this one needs more space */
     }
     return sti_err_set(err, STI_E_DISK_FULL,
                        "%" PRIu64 " bytes are needed, %" PRIu64
@@ -299,8 +298,8 @@ static int disk_full_error(const struct brk_disk *disk, uint64_t bytes, struct s
 /* How long an append of `bytes` takes at the allowed rate, in microseconds. */
 static uint64_t cost_us(const struct brk_disk *disk, uint64_t bytes)
 {
-    /* From the whole gap down to a quarter of it the rate falls with what is left, which takes
-     * tau * ln 4, and the rest goes at that quarter, which takes tau: 2.39 tau is the slowdown. */
+    /* The rate is left / tau until `left` is a quarter of the gap, which takes tau * ln 4. The rest
+     * passes at that rate in tau. So the slowdown lasts 2.39 tau, and tau is 0.419 of it. */
     uint64_t tau_us = (uint64_t)disk->broker->limits->conf->disk.slowdown_ms * 419u;
     uint64_t now = free_now(disk), below = atomic_load(&disk->refuse_below);
     uint64_t gap = atomic_load(&disk->gap_bytes), left = now > below ? now - below : 0;
@@ -308,7 +307,7 @@ static uint64_t cost_us(const struct brk_disk *disk, uint64_t bytes)
     return left == 0 ? 0 : (uint64_t)((double)bytes * (double)tau_us / (double)left);
 }
 
-/* Is an append of `bytes` allowed now? It is then allowed as a whole, and delays the next one, so
+/* Returns true if an append is allowed now. It is then allowed whole and delays the next append, so
  * no batch is too large. */
 static bool rate_take(struct brk_disk *disk, uint64_t bytes, uint32_t *retry_after_ms)
 {
@@ -346,7 +345,7 @@ int brk_disk_admit(struct brk_disk *disk, uint64_t bytes, uint32_t *retry_after_
                        disk->storage.name, free_now(disk));
 }
 
-/* Was so much appended since the last check that another one is needed? */
+/* True if appending `bytes` more requires another check of the disk. */
 static bool check_due(const struct brk_disk *disk, uint64_t bytes)
 {
     return atomic_load_explicit(&disk->appended_bytes, memory_order_relaxed) + bytes >=
@@ -371,7 +370,7 @@ void brk_disk_inline_done(struct brk_disk *disk, uint64_t took_us)
         atomic_store_explicit(until, sti_now_us(disk->broker->host) + BRK_INLINE_PAUSE_US,
                               memory_order_relaxed);
     } else if (previous != 0 && sti_now_us(disk->broker->host) >= previous) {
-        /* The pause is over. An append that ends during it began earlier, and does not end it. */
+        /* The pause is over. A fast append that ends during the pause does not shorten it. */
         atomic_store_explicit(until, 0, memory_order_relaxed);
     }
 }
@@ -390,8 +389,8 @@ int brk_disk_check_append(struct brk_disk *disk, uint64_t bytes, struct sti_err 
     return disk_full_error(disk, bytes, err); /* the caller counts it as a failed append */
 }
 
-/* Storage reported a full disk. Either there was too little space for this append, or something
- * other than bytes is missing (inodes, a quota); then the message of storage is kept. */
+/* Reword a DISK_FULL error of storage. If enough bytes are free, the cause is something else, such
+ * as inodes or a quota, and the original message is kept. */
 static void refused_by_storage(const struct brk_disk *disk, uint64_t bytes, struct sti_err *err)
 {
     char cause[sizeof err->msg];

@@ -1,17 +1,18 @@
 /* diskspace.h -- slows and refuses appends when a disk fills up.
  *
- * Each storage instance has a level of its own, because each may be on another file system:
+ * Each storage instance has its own level, because each may be on a different file system:
  *
- *     throttled   free space below min(disk_throttle_percent, disk_throttle_bytes): appends are
- * slowed read-only   free space below min(disk_refuse_percent, disk_refuse_bytes): appends, new
- * topics and new partitions fail with DISK_FULL
+ *     throttled   free space is below min(disk_throttle_percent, disk_throttle_bytes):
+ *                 appends are slowed
+ *     read-only   free space is below min(disk_refuse_percent, disk_refuse_bytes):
+ *                 appends, new topics and new partitions fail with DISK_FULL
  *
- * A level ends only when there is more space than where it began: a quarter of the distance between
- * the two thresholds. Reads, deletions, retention and other changes always work; the last bytes are
+ * A level ends when free space exceeds its threshold by a quarter of the gap between the two
+ * thresholds. Reads, deletions, retention and other changes always work; the last free bytes are
  * reserved for them.
  *
- * Storage in memory has no levels. It has a limit of its own, RESOURCE_EXHAUSTED; here its space is
- * only measured.
+ * Storage in memory has no levels, and is only measured here. It enforces its own limit with
+ * RESOURCE_EXHAUSTED.
  */
 #ifndef STREAMIT_BROKER_LIMITS_DISKSPACE_H
 #define STREAMIT_BROKER_LIMITS_DISKSPACE_H
@@ -26,8 +27,8 @@
 struct broker;
 
 enum {
-    BRK_INLINE_SLOW_US = 2000,   /* after an append on a caller's thread that took longer, */
-    BRK_INLINE_PAUSE_US = 200000 /* appends to that disk use the executor for this long */
+    BRK_INLINE_SLOW_US = 2000,   /* an inline append that takes longer marks the disk as slow */
+    BRK_INLINE_PAUSE_US = 200000 /* a slow disk gets no inline appends for this long */
 };
 
 enum brk_disk_level { BRK_DISK_NORMAL = 0, BRK_DISK_THROTTLED = 1, BRK_DISK_READ_ONLY = 2 };
@@ -38,68 +39,71 @@ struct brk_disk_options {
     int64_t slowdown_ms, check_interval_ms;
 };
 
-/* Free bytes below which a level begins, and at which it ends. */
+/* The free bytes below which each level begins, and at which it ends. */
 struct brk_disk_limits {
     uint64_t throttle_below, throttle_until;
     uint64_t refuse_below, refuse_until;
 };
 
-/* The disk of one storage instance. Its members are private to diskspace.c. */
+/* The disk of one storage instance. */
 struct brk_disk {
     struct broker *broker;
     struct sti_binding storage;
     bool measured; /* the instance reports its free space */
-    bool enforced; /* ... and appends are limited by it */
+    bool enforced; /* the instance is measured and durable, so the levels apply */
     _Atomic int level;
     _Atomic uint64_t total_bytes, free_bytes; /* at the last check */
-    _Atomic uint64_t appended_bytes;          /* since then */
-    _Atomic uint64_t check_after_bytes;       /* appended bytes that need the next check */
-    _Atomic uint64_t next_us;                 /* throttled: when the next append is allowed */
+    _Atomic uint64_t appended_bytes;          /* since the last check */
+    _Atomic uint64_t check_after_bytes;       /* check again when appended_bytes reaches this */
+    _Atomic uint64_t next_us;                 /* while throttled: when the next append is allowed */
     _Atomic uint64_t refuse_below, refuse_until, gap_bytes;
-    _Atomic uint64_t slow_until_us; /* no appends on a caller's thread before that */
-    _Atomic uint32_t checking; /* requested checks; the thread that makes it 1 does all of them */
+    _Atomic uint64_t slow_until_us; /* no inline appends before this time */
+    _Atomic uint32_t checking; /* requested checks; the thread that raises it to 1 runs them all */
     bool check_failed;
     uint64_t retention_due_us;
-    _Atomic bool trim_failed; /* for lack of space: retention must try again soon */
+    _Atomic bool trim_failed; /* retention failed for lack of space, and must retry soon */
     struct sti_metric *level_metric, *free_metric, *total_metric, *refused, *throttled;
 };
 
+/* Compute the thresholds for a disk of `total_bytes`. */
 void brk_disk_limits(const struct brk_disk_options *options, uint64_t total_bytes,
                      struct brk_disk_limits *out);
-/* The next level after `level`, for this number of free bytes. */
+/* Returns the level that follows `level` when `free_bytes` are free. */
 int brk_disk_next_level(int level, uint64_t free_bytes, const struct brk_disk_limits *limits);
 
+/* Initialize the timer of the disk checks. */
 void brk_disk_init(struct broker *broker);
-/* Find the storage instances and measure them. Before the first partition is opened.
+/* Find the storage instances and measure them. Call this before the first partition is opened.
  * @return STI_OK, STI_E_NO_MEMORY */
 int brk_disk_start(struct broker *broker, struct sti_err *err);
 /* Stop the timer. May be called twice. */
 void brk_disk_stop(struct broker *broker);
 void brk_disk_fini(struct broker *broker);
-/* The instance of that name, or NULL. Any thread, from start on. */
+/* Returns the disk of a storage instance, or NULL. Any thread, after brk_disk_start. */
 struct brk_disk *brk_disk_find(struct broker *broker, const char *storage);
 
-/* Below, `disk` may be NULL: the partition's storage instance does not exist. Messages do not name
- * the partition. */
+/* In the functions below, `disk` may be NULL if the partition's storage instance does not exist,
+ * except in brk_disk_inline_done. The error messages do not name the partition. */
 
-/* May a batch of `bytes` be queued? Takes no lock and does not access the disk. Any thread.
- * @param retry_after_ms  out, with THROTTLED
+/* Check whether a batch of `bytes` may be queued. Takes no lock and does no I/O. Any thread.
+ * @param retry_after_ms  out, set with STI_E_THROTTLED
  * @return STI_OK, STI_E_THROTTLED, STI_E_DISK_FULL */
 int brk_disk_admit(struct brk_disk *disk, uint64_t bytes, uint32_t *retry_after_ms,
                    struct sti_err *err);
-/* May `bytes` be passed to storage? Checks the disk if much was appended since the last check.
- * @return STI_OK, STI_E_DISK_FULL. @thread strand */
+/* Check whether `bytes` may be passed to storage. Measures the disk first if much was appended
+ * since the last check, and may block then.
+ * @return STI_OK, STI_E_DISK_FULL */
 int brk_disk_check_append(struct brk_disk *disk, uint64_t bytes, struct sti_err *err);
-/* An append of `bytes` has ended with `status`. Checks the disk if it was full.
- * @return true: *err was replaced by a message that names the needed and the free bytes
+/* Record that an append of `bytes` has ended with `status`. Measures the disk if it was full.
+ * @return true if *err was replaced by a message that gives the needed and the free bytes
  * @thread any executor thread */
 bool brk_disk_append_done(struct brk_disk *disk, uint64_t bytes, int status, struct sti_err *err);
-/* May an append of `bytes` run on the caller's thread? Not while the disk is slow, or if it must be
- * checked. Any thread. */
+/* True if an append of `bytes` may run inline, on the thread of its request. It may not while the
+ * disk is slow, or when a check is due. Any thread. */
 bool brk_disk_may_inline(const struct brk_disk *disk, uint64_t bytes);
-/* Report the duration of an inline append. */
+/* Record the duration of an inline append. */
 void brk_disk_inline_done(struct brk_disk *disk, uint64_t took_us);
-/* May partitions be created on that storage? @return STI_OK, STI_E_DISK_FULL */
+/* Check whether partitions may be created on a storage instance. @return STI_OK, STI_E_DISK_FULL */
 int brk_disk_check_create(struct broker *broker, const char *storage, const char *topic,
                           struct sti_err *err);
 

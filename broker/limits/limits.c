@@ -1,4 +1,4 @@
-/* limits.c -- creating, starting and destroying the state of this folder. */
+/* limits.c -- initializes, starts and destroys the state of this folder. */
 #include "broker/limits/limits.h"
 
 static void budgets_register(struct broker *broker)
@@ -55,7 +55,7 @@ int brk_limits_init(struct broker *broker, const struct brk_limits_conf *conf, s
     brk_disk_init(broker);
     const char *plugin = NULL;
     broker->host->each(broker->host->ctx, STI_AUTH_ID, remember_name, (void *)&plugin);
-    if (plugin != NULL && !auth_is_configured(conf)) { /* it would have no effect */
+    if (plugin != NULL && !auth_is_configured(conf)) { /* the plugin would protect nothing */
         return sti_err_set(err, STI_E_CONFIG,
                            "%s is an auth plugin, and broker.auth is not set: set broker.auth = "
                            "\"%s\", or remove the plugin",

@@ -1,6 +1,5 @@
-/* limits.h -- whether a request may run: context, authorization, quotas, limits on what is in
- * flight, disk space.
- */
+/* limits.h -- decides whether a request may run: the state of the node, authorization, quotas,
+ * limits on requests in flight, and disk space. */
 #ifndef STREAMIT_BROKER_LIMITS_LIMITS_H
 #define STREAMIT_BROKER_LIMITS_LIMITS_H
 
@@ -11,9 +10,9 @@
 #include "streamit/broker.h"
 
 enum {
-    BRK_SHARE_COUNTERS = 2048, /* per row, see admission.c */
+    BRK_SHARE_COUNTERS = 2048, /* counters in each row of the sketch: see admission.c */
     BRK_SHARE_ROWS = 2,
-    BRK_AUTH_MINOR = 2 /* the oldest that can be used */
+    BRK_AUTH_MINOR = 2 /* the oldest supported minor version of the auth interface */
 };
 
 struct brk_limits_conf {
@@ -25,12 +24,12 @@ struct brk_limits_conf {
 
 enum brk_budget_verdict { BRK_BUDGET_TAKEN = 0, BRK_BUDGET_FULL = 1, BRK_BUDGET_SHARE = 2 };
 
-/* A limit on requests in flight, and the share that each connection uses of it: admission.c. */
+/* A limit on requests in flight, and how much of it each connection uses (admission.c). */
 struct brk_budget {
     uint64_t limit;
     _Atomic uint64_t used;
-    _Atomic uint64_t share[BRK_SHARE_ROWS][BRK_SHARE_COUNTERS]; /* by connection */
-    struct sti_metric *gauge, *refused[3];                      /* by enum brk_budget_verdict */
+    _Atomic uint64_t share[BRK_SHARE_ROWS][BRK_SHARE_COUNTERS]; /* a sketch, by connection */
+    struct sti_metric *gauge, *refused[3]; /* indexed by enum brk_budget_verdict */
 };
 
 struct brk_limits {
@@ -39,62 +38,67 @@ struct brk_limits {
     bool has_auth;
     _Atomic int32_t secured_node; /* see brk_set_secured_node; -1: none */
     struct quota quota;
-    struct brk_budget produce_budget; /* bytes */
-    struct brk_budget fetch_budget;   /* partitions */
+    struct brk_budget produce_budget; /* counts bytes */
+    struct brk_budget fetch_budget;   /* counts partitions */
     pthread_mutex_t admit_mu;
     struct sti_admit *admit_head, *admit_tail; /* @locks admit_mu */
-    _Atomic bool admit_waiting;                /* the list may have entries */
-    struct brk_disk *disks; /* of each storage instance; constant from start on */
+    _Atomic bool admit_waiting;                /* the list of waiting transports may have entries */
+    struct brk_disk *disks; /* one for each storage instance; constant after start */
     uint32_t disk_count;
     struct brk_ticker disk_ticker;
-    /* Apply retention to the partitions on that disk now. No lock is held. */
+    /* Callback: apply retention to the partitions on this disk now. No lock is held. */
     void (*run_retention)(struct broker *broker, const struct brk_disk *disk);
 };
 
-/* @return STI_OK, STI_E_CONFIG (a quota), STI_E_NO_MEMORY */
+/* Initialize the state. The caller must call brk_limits_fini even after an error.
+ * @return STI_OK, STI_E_CONFIG (a quota, or an auth plugin without broker.auth), STI_E_NO_MEMORY */
 int brk_limits_init(struct broker *broker, const struct brk_limits_conf *conf, struct sti_err *err);
 void brk_limits_fini(struct broker *broker);
-/* Find the auth plugin, register the metrics. @return STI_OK, STI_E_CONFIG */
+/* Bind the auth plugin, and register the metrics. @return STI_OK, or an error of sti_host.bind */
 int brk_limits_start(struct broker *broker, struct sti_err *err);
 
-/* ---- admission.c ---- */
+/* ---- admission.c ---------------------------------------------------------------------------- */
 
-/* Add `amount`, until brk_budget_leave. @return BRK_BUDGET_TAKEN, or the limit that refused it */
+/* Take `amount` from a budget, until brk_budget_leave returns it.
+ * @return BRK_BUDGET_TAKEN, or the limit that refused the request */
 enum brk_budget_verdict brk_budget_enter(struct broker *broker, struct brk_budget *budget,
                                          const struct sti_request *request, uint64_t amount);
 void brk_budget_leave(struct brk_budget *budget, const struct sti_request *request,
                       uint64_t amount);
-/* brk_budget_leave for produce requests. Continues transports that wait for room. */
+/* Return `bytes` to the produce budget, and resume the transports that wait for it. */
 void brk_admission_leave(struct broker *broker, const struct sti_request *request, uint64_t bytes);
+/* Implements sti_broker.admit. @return STI_OK, STI_E_THROTTLED (admit->resume will run) */
 int brk_admit(void *self, struct sti_admit *admit);
 
-/* ---- authorize.c ---- */
+/* ---- authorize.c ---------------------------------------------------------------------------- */
 
 extern const struct sti_request
-    brk_internal_request; /* of the node itself, which may do everything */
+    /* The context of the node's own requests, which are always authorized. */
+    brk_internal_request;
 
-/* May this request do `operation` with the resource? The result goes to the audit log.
+/* Authorize an operation on a resource, and write the decision to the audit log.
  * @param name    with STI_RESOURCE_CLUSTER: what is changed, for the audit log only
- * @param action  for the audit log, where it says more than the operation; else NULL
- * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_THROTTLED (the audit log has no room), or as
- * brk_check_auth_plugin */
+ * @param action  the action for the audit log; NULL: the name of the operation
+ * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_THROTTLED (the audit log is full),
+ * STI_E_UNAVAILABLE (see brk_check_auth_plugin) */
 int brk_authorize_action(struct broker *broker, const struct sti_request *request, int operation,
                          int resource, const char *name, const char *action, struct sti_err *err);
-/* The same for a topic, or (topic "") for the cluster. */
+/* brk_authorize_action for a topic, or for the cluster if `topic` is "". */
 int brk_authorize(struct broker *broker, const struct sti_request *request, int operation,
                   const char *topic, struct sti_err *err);
-/* The decision alone: to leave rows out of a list, or to repeat a check. */
+/* Authorize without an audit event, for example to filter a list or to repeat a check. */
 bool brk_is_authorized(struct broker *broker, const struct sti_request *request, int operation,
                        int resource, const char *name);
-/* Does this node have an auth plugin that keeps clients without credentials from administering? */
+/* True if this node has an auth plugin that forbids anonymous clients to alter the cluster. */
 bool brk_is_secured(struct broker *broker);
-/* A node without an auth plugin refuses all clients while another node of its cluster is secured.
- * @param secured_node  the id of such a node; -1: there is none */
+/* Record the ID of another node that is secured, or -1 if there is none. While there is one, a node
+ * without an auth plugin refuses all clients. */
 void brk_set_secured_node(struct broker *broker, int32_t secured_node);
-/* @return STI_E_UNAVAILABLE while it refuses them, else STI_OK */
+/* Fail if this node has no auth plugin but another node is secured.
+ * @return STI_OK, STI_E_UNAVAILABLE */
 int brk_check_auth_plugin(const struct broker *broker, struct sti_err *err);
-/* Audit a request that needs no right, such as a list.
- * @return STI_OK, STI_E_THROTTLED, or as brk_check_auth_plugin */
+/* Audit a request that needs no permission, such as a list.
+ * @return STI_OK, STI_E_THROTTLED, STI_E_UNAVAILABLE (see brk_check_auth_plugin) */
 int brk_audit_unrestricted(struct broker *broker, const struct sti_request *request,
                            const char *action, int resource, struct sti_err *err);
 /* Audit a change that was committed. */
@@ -102,37 +106,39 @@ void brk_audit_done(struct broker *broker, const struct sti_request *request, in
                     int resource, const char *name);
 /* Add an event to the audit log. @return STI_OK, STI_E_THROTTLED */
 int brk_audit(struct broker *broker, struct sti_audit event, struct sti_err *err);
-/* See struct sti_broker. */
+/* Implements sti_broker.authenticate.
+ * @return STI_OK, STI_E_UNAUTHENTICATED, STI_E_UNSUPPORTED (mechanism), STI_E_UNAVAILABLE */
 int brk_authenticate(void *self, const struct sti_credentials *credentials, char *principal,
                      size_t principal_max, struct sti_err *err);
+/* Implements sti_broker.authorize. Returns the same errors as brk_authorize_action. */
 int brk_authorize_resource(void *self, const struct sti_request *request, int operation,
                            int resource, const char *name, struct sti_err *err);
 
-/* ---- request_context.c ---- */
+/* ---- request_context.c ---------------------------------------------------------------------- */
 
-/* STI_OK, or STI_E_UNAVAILABLE while starting, draining or stopped. */
+/* Returns STI_OK, or STI_E_UNAVAILABLE while the node is starting, draining or stopped. */
 int brk_check_serving(struct broker *broker, struct sti_err *err);
-/* The checks that every request starts with. After a failure the whole request is refused, and
- * request->retry_after_ms is set. A request with rows may report THROTTLED in its rows instead.
- * @param request  may be NULL: a request of the node itself
- * @param now_us   STI_CLOCK_MONOTONIC
+/* Run the first checks of every request: node state, deadline and request quota. STI_E_UNAVAILABLE
+ * and STI_E_THROTTLED also set both *retry_after_ms and request->retry_after_ms.
+ * @param request  may be NULL
+ * @param now_us   the monotonic time
  * @return STI_OK, STI_E_UNAVAILABLE, STI_E_TIMED_OUT, STI_E_THROTTLED */
 int brk_request_enter(struct broker *broker, const struct sti_request *request, uint64_t now_us,
                       uint32_t *retry_after_ms, struct sti_err *err);
-/* Describe the refusal of a quota in `err`, and log it if it was not logged lately. */
+/* Describe a quota's refusal in `err`, and log it at a limited rate. Returns STI_E_THROTTLED. */
 int brk_quota_refused(struct broker *broker, const struct sti_request *request,
                       const struct quota_refusal *refusal, struct sti_err *err);
-/* The deadline of a request; UINT64_MAX: none. */
+/* The deadline of a request, or UINT64_MAX if it has none. */
 static inline uint64_t brk_deadline_us(const struct sti_request *request)
 {
     return request == NULL || request->deadline_us == 0 ? UINT64_MAX : request->deadline_us;
 }
-/* Has the client cancelled, or has the deadline passed?
+/* Fail if the client has cancelled the request, or if its deadline has passed.
  * @return STI_OK, STI_E_CANCELLED, STI_E_TIMED_OUT */
 int brk_request_check_alive(const struct broker *broker, const struct sti_request *request);
-/* Set request->retry_after_ms, if the caller wants it. */
+/* Set *request->retry_after_ms, if the transport has provided it. */
 void brk_retry_after(const struct sti_request *request, uint32_t retry_after_ms);
-/* Log a change of a topic, with the client that requested it. */
+/* Log and audit the result of a client's topic change. Dry runs are not logged. */
 void brk_log_change(struct broker *broker, const struct sti_topic_change *call, int operation,
                     int status, const struct sti_err *err);
 

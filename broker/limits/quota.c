@@ -1,13 +1,12 @@
-/* quota.c -- see quota.h.
+/* quota.c -- the rules, token buckets and table of clients behind quotas.
  *
- * A bucket is a single number: the time at which it will be full again. Using an amount moves that
- * time ahead by amount / rate. The bucket is empty when the time is a whole window or more in the
- * future. So no timer fills buckets, and idle clients cost nothing. Times are nanoseconds of the
- * monotonic clock.
+ * A bucket is one number: the time at which it will be full again. A charge moves that time forward
+ * by amount / rate. The bucket is empty when the time is a whole window or more in the future. So
+ * no timer refills buckets, and idle clients cost nothing. Times are monotonic, in nanoseconds.
  *
- * Rules never change; a new configuration replaces all of them. They are read under the lock of a
- * shard only, so the old ones are freed after each of these locks was taken once. A client gets its
- * new rule at its next request, and what its bucket lacks is converted to the new rate.
+ * Rules are immutable; a reload replaces all of them. They are read only under the lock of a shard,
+ * so the old rules can be freed after each shard was locked once. A client gets its new rule with
+ * its next request.
  */
 #include "broker/limits/quota.h"
 
@@ -26,7 +25,7 @@ enum { SLOTS_MIN = 16, LOG_INTERVAL_S = 10 };
 #define RATE_MAX    INT64_C(1000000000000)
 #define ANY         "*"
 
-/* ---- options ------------------------------------------------------------------------------- */
+/* ---- options -------------------------------------------------------------------------------- */
 
 #define CONF struct quota_rule
 const struct sti_option *const quota_rule_options[] = {
@@ -54,7 +53,7 @@ const char *quota_kind_name(enum quota_kind kind)
     return names[kind];
 }
 
-/* ---- rules --------------------------------------------------------------------------------- */
+/* ---- rules ---------------------------------------------------------------------------------- */
 
 struct quota_rules {
     uint64_t generation, window_ns;
@@ -66,7 +65,7 @@ static const char *rule_name(const struct quota_rule *rule, enum quota_by by)
     return by == QUOTA_CLIENT_ID ? rule->client_id : rule->principal;
 }
 
-/* The rule of that name, else the rule "*". @return NULL: nothing limits it */
+/* Returns the rule for a name, else the rule "*", else NULL. */
 static const struct quota_rule *rule_for(const struct sti_option_rows *rows, enum quota_by by,
                                          const char *name)
 {
@@ -102,16 +101,16 @@ int quota_check(const struct quota_conf *conf, struct sti_err *err)
     return STI_OK;
 }
 
-/* ---- entities ------------------------------------------------------------------------------ */
+/* ---- entities: the client IDs and principals whose usage is tracked ------------------------- */
 
 struct quota_entity {
-    struct quota_entity *next;     /* in its slot */
-    struct list_node lru;          /* of its shard, by use */
-    const struct quota_rule *rule; /* of `generation`; NULL: no limit */
+    struct quota_entity *next;     /* in its hash slot */
+    struct list_node lru;          /* in shard->lru */
+    const struct quota_rule *rule; /* from the rules of `generation`; NULL: unlimited */
     uint64_t generation, hash;
     uint64_t full_ns[QUOTA_KINDS]; /* when the bucket is full again */
-    int64_t rate[QUOTA_KINDS];     /* that full_ns is based on */
-    uint64_t logged_us;            /* when a refusal was logged, 0: never */
+    int64_t rate[QUOTA_KINDS];     /* the rate on which full_ns is based */
+    uint64_t logged_us;            /* when a refusal was last logged; 0: never */
     char name[];
 };
 
@@ -138,7 +137,8 @@ static void entity_drop(struct quota *q, struct quota_shard *shard, struct quota
     free(e);
 }
 
-/* @return NULL: out of memory; the request is then not limited */
+/* Add an entity, and evict the least recently used one if the shard is full. Returns NULL if out of
+ * memory; the request is then not limited. */
 static struct quota_entity *entity_new(struct quota *q, struct quota_shard *shard, const char *name,
                                        size_t len, uint64_t hash)
 {
@@ -165,7 +165,7 @@ static struct quota_entity *entity_new(struct quota *q, struct quota_shard *shar
     return e;
 }
 
-/* The rules were replaced: convert what the bucket lacks to the new rate. */
+/* Give an entity its rule from the current rules, and convert its debt to the new rate. */
 static void entity_apply_rule(struct quota_entity *e, const struct quota_rules *rules,
                               const struct quota_rule *rule, uint64_t now_ns)
 {
@@ -184,8 +184,9 @@ static void entity_apply_rule(struct quota_entity *e, const struct quota_rules *
     }
 }
 
-/* Find or create the entity of a name, update its rule, and move it to the front of the list.
- * @return NULL: nothing limits it. @locks shard->mu held */
+/* Find or create the entity of a name, update its rule, and mark it as most recently used.
+ * @return NULL if no rule limits it
+ * @locks shard->mu held */
 static struct quota_entity *entity_use(struct quota *q, const struct quota_rules *rules,
                                        struct quota_shard *shard, enum quota_by by,
                                        const char *name, size_t len, uint64_t hash, uint64_t now_ns)
@@ -210,12 +211,12 @@ static struct quota_entity *entity_use(struct quota *q, const struct quota_rules
     return e->rule == NULL ? NULL : e;
 }
 
-/* ---- buckets ------------------------------------------------------------------------------- */
+/* ---- buckets -------------------------------------------------------------------------------- */
 
 /* The buckets of one client ID or principal. Its shard is locked until bucket_close. */
 struct bucket {
     struct quota_shard *shard;
-    struct quota_entity *entity; /* NULL: nothing limits it */
+    struct quota_entity *entity; /* NULL: unlimited */
     uint64_t window_ns, now_ns;
 };
 
@@ -351,7 +352,7 @@ uint64_t quota_left(struct quota *q, const struct sti_request *request, enum quo
     return smallest;
 }
 
-/* ---- the whole ----------------------------------------------------------------------------- */
+/* ---- lifecycle ------------------------------------------------------------------------------ */
 
 void quota_init(struct quota *q, const struct sti_host *host)
 {
@@ -420,7 +421,7 @@ int quota_set(struct quota *q, const struct quota_conf *conf, struct sti_err *er
     if (rules == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "broker.quotas: out of memory");
     }
-    if (old == NULL) { /* the number of slots is fixed from the first entity on */
+    if (old == NULL) { /* the size of the hash tables is fixed by the first configuration */
         q->shard_max = (uint32_t)((conf->entities_max + QUOTA_SHARDS - 1) / QUOTA_SHARDS);
     }
     *rules = (struct quota_rules){.generation = old == NULL ? 1 : old->generation + 1,

@@ -1,10 +1,10 @@
-/* request_context.c -- checks at the start of every request, and the log of changed topics.
+/* request_context.c -- the checks at the start of every request, and the log of topic changes.
  *
- * The order is fixed. brk_request_enter checks that the node serves, that the deadline has not
- * passed, and the quota of requests. Then brk_authorize runs for each topic, before the topic is
- * looked up, so that a refusal does not reveal whether it exists.
+ * The order is fixed. brk_request_enter checks that the node is serving, that the deadline has not
+ * passed, and the request quota. Then brk_authorize runs for each topic. It runs before the topic
+ * is looked up, so that a refusal does not reveal whether the topic exists.
  *
- * Without an auth plugin and quotas this costs three loads and one reading of the clock.
+ * Without an auth plugin and quotas, the checks cost three loads and one reading of the clock.
  */
 #include <stdio.h>
 #include <string.h>

@@ -1,37 +1,37 @@
-/* admin.c -- creating, altering and deleting topics.
+/* admin.c -- the common path of creating, altering and deleting topics, from proposal to answer.
  *
- *     check -> propose -> committed and applied -> partitions open (or close) -> noted -> answer
+ *     check -> propose -> commit and apply -> open or close partitions -> write the note -> answer
  *
- * Checks here give early, well-worded refusals; those that matter for the state are made again when
- * the command is applied. An answer means that this node serves the change.
+ * The early checks give clear error messages. Those that protect the cluster state are repeated
+ * when the command is applied. A successful answer means that this node serves the change.
  *
- * If a partition of a new topic cannot be opened, the topic is deleted again before its creator is
- * answered, so that a refused creation leaves nothing behind. What cannot be taken back (partitions
- * that were added; a topic that somebody has written to meanwhile; a deletion that fails) is
- * answered with the trait INDEFINITE. A topic that the configuration declares stays: its partitions
- * are opened again when that is possible (partition/reopen.c).
+ * If a partition of a new topic cannot be opened, the creation is rolled back: the topic is deleted
+ * before the call fails. Added partitions and topics that already have records cannot be rolled
+ * back, and the deletion can fail too; the error then has the trait INDEFINITE. A topic that is
+ * created before the node is serving stays, and its partitions are reopened later
+ * (partition/reopen.c).
  */
 #include <stdlib.h>
 #include <string.h>
 
 #include "broker/topics/admin.h"
 
-/* A change under way: a caller's, or with call NULL the deletion that takes a creation back. */
+/* A change in progress. `call` is NULL for a deletion that rolls back a creation. */
 struct brk_change {
     struct sti_proposal proposal;
-    struct brk_change *next; /* in topic->waiting */
+    struct brk_change *next; /* in topic->waiting or broker->topics->deletions */
     struct broker *broker;
     struct sti_topic_change *call;
-    struct brk_change *waiting; /* of the broker's own: who is answered after it */
+    struct brk_change *waiting; /* of a rollback: the calls to answer when it ends */
     struct sti_err failure;
-    struct sti_err cause; /* why a creation is taken back */
+    struct sti_err cause; /* of a rollback: why the creation failed */
     uint8_t *command;
     uint8_t id[16];
     bool creation, deletion;
-    struct brk_change *reserved_next; /* in broker->topics->reserved: @locks admin_mu */
+    struct brk_change *reserved_next; /* in broker->topics->reserved. @locks admin_mu */
     int32_t reserved_topics, reserved_partitions,
-        reserved_until;     /* reserved_until: partitions of the topic then */
-    bool committed, purged; /* of a deletion: answered when both. @locks admin_mu */
+        reserved_until;     /* the topic's partition count after the change */
+    bool committed, purged; /* a deletion is answered when both are true. @locks admin_mu */
 };
 
 /* The broker's use of sti_topic_change.state. */
@@ -47,9 +47,9 @@ static struct call_state *state_of(struct sti_topic_change *call)
     return (struct call_state *)(void *)call->state;
 }
 
-/* ---- answering ----------------------------------------------------------------------------- */
+/* ---- answering ------------------------------------------------------------------------------ */
 
-/* What a change was granted is no longer reserved for it. @locks admin_mu held */
+/* Release the topics and partitions that a change has reserved, if any. @locks admin_mu held */
 static void reserved_release(struct broker *broker, struct brk_change *change)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
@@ -126,7 +126,7 @@ void brk_changes_answer(struct brk_change *list)
     waiting_answer(list, &none);
 }
 
-/* A deletion has ended: answer who asked for it, or whose creation it has taken back. */
+/* Answer the caller of a finished deletion, or the creation that it has rolled back. */
 static void deletion_answer(struct brk_change *change, int status, const struct sti_err *err)
 {
     if (change->call != NULL) {
@@ -138,7 +138,7 @@ static void deletion_answer(struct brk_change *change, int status, const struct 
     change_free(change);
 }
 
-/* Files and name of a deleted topic are gone, or could not be: answer the calls that deleted it. */
+/* Record that the removal of a topic's files has ended, and answer its committed deletions. */
 static void deletions_answer(struct broker *broker, const uint8_t id[16],
                              const struct sti_err *failure)
 {
@@ -189,7 +189,9 @@ static void deletion_unlink(struct broker *broker, struct brk_change *change)
     }
 }
 
-/* The deletion was committed (or not); its answer waits for the purge. @thread metadata's */
+/* Handle the result of a deletion's proposal. A successful deletion is answered only after the
+ * files are removed.
+ * @thread the metadata plugin's */
 static void deletion_done(struct sti_proposal *proposal, int status, const struct sti_err *err)
 {
     struct brk_change *change = STI_CONTAINER_OF(proposal, struct brk_change, proposal);
@@ -211,7 +213,7 @@ static void deletion_done(struct sti_proposal *proposal, int status, const struc
 static bool roll_back(struct brk_topic *topic, struct brk_change *waiting,
                       const struct sti_err *failure);
 
-/* What these calls asked for is committed, and not all of its partitions could be opened. */
+/* Fail calls whose change is committed, but whose partitions could not all be opened. */
 static void changes_fail(struct brk_topic *topic, struct brk_change *waiting,
                          const struct sti_err *failure)
 {
@@ -229,13 +231,15 @@ void brk_change_settled(struct brk_topic *topic, struct brk_change *waiting, boo
         changes_fail(topic, waiting, failure);
         return;
     }
-    waiting_answer(waiting, failure); /* from here on somebody may delete the topic */
+    waiting_answer(waiting, failure); /* a client may delete the topic from here on */
     if (gone) {
         deletions_answer(topic->broker, topic->id, failure);
     }
 }
 
-/* The command was applied (or not). @thread metadata's */
+/* Handle the result of a creation's or alteration's proposal. The call is answered when the
+ * partitions are open and the note is written.
+ * @thread the metadata plugin's */
 static void change_done(struct sti_proposal *proposal, int status, const struct sti_err *err)
 {
     struct brk_change *change = STI_CONTAINER_OF(proposal, struct brk_change, proposal);
@@ -244,7 +248,7 @@ static void change_done(struct sti_proposal *proposal, int status, const struct 
     struct sti_err failure;
     sti_err_clear(&failure);
     pthread_mutex_lock(&broker->admin_mu);
-    reserved_release(broker, change); /* of one that was not applied */
+    reserved_release(broker, change); /* in case the command was not applied */
     if (status != STI_OK) {
         pthread_mutex_unlock(&broker->admin_mu);
         brk_topic_call_answer(call, status, err);
@@ -259,7 +263,7 @@ static void change_done(struct sti_proposal *proposal, int status, const struct 
         call->replication_factor = cat->replication;
         memcpy(call->topic_id, cat->id, sizeof call->topic_id);
         topic = brk_topic_get(broker, cat->name);
-        /* Its partitions may have been opened already, and not noted yet. */
+        /* The partitions may be open already, while the note is not written yet. */
         bool unnoted = topic != NULL && topic->undone && topic->first_failure.code == STI_OK;
         if (unnoted && topic->pending == 0) {
             brk_applied_index_schedule(broker);
@@ -268,10 +272,10 @@ static void change_done(struct sti_proposal *proposal, int status, const struct 
             change->next = topic->waiting;
             topic->waiting = change;
             waits = true;
+            /* Some partitions may still be in the queue from the start of the node. */
             for (int32_t i = 0; i < topic->partition_count; i++) {
                 if (topic->partitions[i] != NULL) {
-                    brk_open_queue_prioritize(
-                        topic->partitions[i]); /* those that a start has left */
+                    brk_open_queue_prioritize(topic->partitions[i]);
                 }
             }
         } else if (topic != NULL) {
@@ -287,7 +291,7 @@ static void change_done(struct sti_proposal *proposal, int status, const struct 
     brk_topic_unref(topic);
 }
 
-/* ---- the calls ----------------------------------------------------------------------------- */
+/* ---- the calls ------------------------------------------------------------------------------ */
 
 void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call, int operation)
 {
@@ -297,15 +301,14 @@ void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call, i
     call->partition_count = 0;
     call->replication_factor = 0;
     call->retry_after_ms = 0;
-    if (operation != STI_OP_CREATE || call->request == NULL) { /* else it may be the caller's */
+    if (operation != STI_OP_CREATE || call->request == NULL) { /* a client may choose the ID */
         memset(call->topic_id, 0, sizeof call->topic_id);
     }
     sti_err_clear(&call->err);
 }
 
-/* Look at the limits once more, and keep what the change takes until it is applied: of many that
- * come at once no one passes a limit.
- * @param more  partitions that it adds */
+/* Check the limits again, and reserve the topic and its `more` new partitions until the change is
+ * applied. Concurrent changes therefore cannot exceed a limit together. */
 static int change_reserve(struct broker *broker, struct brk_change *change,
                           enum brk_change_kind kind, int32_t more, struct sti_err *err)
 {
@@ -326,7 +329,7 @@ static int change_reserve(struct broker *broker, struct brk_change *change,
     return rc;
 }
 
-/* @param command  encoded, or NULL without memory; given. @return NULL without memory */
+/* Allocate a change. `command` is given, and may be NULL. Returns NULL if out of memory. */
 static struct brk_change *change_new(struct broker *broker, const uint8_t id[16], uint8_t *command,
                                      size_t len, enum brk_change_kind kind)
 {
@@ -350,7 +353,7 @@ static struct brk_change *change_new(struct broker *broker, const uint8_t id[16]
     return change;
 }
 
-/* Propose a change. It is freed here on failure, else when it is answered. */
+/* Propose a change. It is freed here after an error, and otherwise when it is answered. */
 static int change_send(struct brk_change *change, enum brk_change_kind kind, int32_t more,
                        struct sti_err *err)
 {
@@ -388,9 +391,9 @@ int brk_change_propose(struct broker *broker, struct sti_topic_change *call, con
     return change_send(change, kind, more, err);
 }
 
-/* If the topic was created just now: delete it again, and answer its creator then. Nobody was told
- * that it is there, but somebody may have tried: then it stays.
- * @return false: it was not created, or stays; the caller answers `waiting` */
+/* If `waiting` contains the creation of the topic, delete the topic and answer the calls
+ * afterwards. The topic stays if a producer has already written to it.
+ * @return false if no deletion was proposed; the caller then answers `waiting` */
 static bool roll_back(struct brk_topic *topic, struct brk_change *waiting,
                       const struct sti_err *failure)
 {

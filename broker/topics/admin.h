@@ -1,4 +1,4 @@
-/* admin.h -- calls that change topics, between proposal and answer. */
+/* admin.h -- declarations that only the files of this folder share. */
 #ifndef STREAMIT_BROKER_TOPICS_ADMIN_H
 #define STREAMIT_BROKER_TOPICS_ADMIN_H
 
@@ -6,17 +6,21 @@
 
 struct brk_change;
 
-/* A topic that the node makes by itself: one of the configuration, or one that somebody wants to
- * write to. As sti_broker.create_topic, but nobody's rights are asked for, and the node need not
- * serve yet. The answer comes through call->done, always. */
+/* ---- create.c and validate.c ---------------------------------------------------------------- */
+
+/* Create a topic on behalf of the node: a declared, automatic or internal topic. Unlike
+ * sti_broker.create_topic, this needs no authorization and works before the node is serving. The
+ * result always arrives through call->done. */
 void brk_topic_create(struct broker *broker, struct sti_topic_change *call);
-/* Is it a name that a topic may have? @return STI_OK, STI_E_INVALID_ARGUMENT */
+/* Check the length and the characters of a topic name. @return STI_OK, STI_E_INVALID_ARGUMENT */
 int brk_topic_name_check(const char *name, struct sti_err *err);
-/* Settings by themselves: known, in range, none twice; in an alteration a NULL value stands for the
- * default. @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_UNSUPPORTED */
+/* Check that each setting of a call is known, valid and given only once. With `alter`, a NULL value
+ * resets a setting to its default.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_UNSUPPORTED */
 int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, struct sti_err *err);
-/* The instance that keeps a topic of these settings must be there, and keep what their flush policy
- * promises. From `create` on. @return STI_OK, STI_E_NOT_FOUND, STI_E_UNSUPPORTED */
+/* Check that the topic's storage instance exists and supports its flush policy. This may be called
+ * before the broker has started.
+ * @return STI_OK, STI_E_NOT_FOUND, STI_E_UNSUPPORTED */
 int brk_topic_storage_check(const struct sti_host *host, const struct topic_config *values,
                             struct sti_err *err);
 /* Convert the checked settings of a call to the form in which they are stored.
@@ -31,7 +35,7 @@ int brk_topic_settings_rows(const struct sti_topic_change *call, struct cat_sett
 int brk_topic_limits_check(struct broker *broker, const char *name, int32_t partitions,
                            int32_t more, bool new_topic, struct sti_err *err);
 
-/* ---- admin.c ---- */
+/* ---- admin.c -------------------------------------------------------------------------------- */
 
 /* A change that adds no partitions may use the space that is reserved for a full disk. */
 enum brk_change_kind {
@@ -65,54 +69,60 @@ int brk_change_propose(struct broker *broker, struct sti_topic_change *call, con
  */
 int32_t *brk_topic_place(struct broker *broker, int32_t partitions, int32_t replication,
                          struct sti_err *err);
-/* A creation or alteration was applied: what it takes is committed now and no longer
- * reserved for it. @locks admin_mu held */
+/* Release the reservations of the changes that `topic` now contains: the image counts them.
+ * @locks admin_mu held */
 void brk_change_applied(struct broker *broker, const struct cat_topic *topic);
 
-/* All partitions of a topic have opened or closed: answer the calls that wait, with `failure` if it
- * has a code.
- * @param gone  the topic was being deleted, and it was the closes that have ended
+/* Answer the calls in `waiting` after all partitions of a topic have opened or closed. They fail if
+ * `failure` has a code.
+ * @param gone  the topic is deleted, and its partitions were closed
  * @locks none */
 void brk_change_settled(struct brk_topic *topic, struct brk_change *waiting, bool gone,
                         const struct sti_err *failure);
 
-/* A deleted topic has no files here: the calls that delete it wait for the command only.
+/* Record that a deleted topic has no files on this node. Its deletion is answered once committed.
  * @locks admin_mu held */
 void brk_deletion_purged(struct broker *broker, const uint8_t id[16]);
-/* Move the calls that wait for a topic to a list. @locks admin_mu held */
+/* Move the calls that wait for a topic to the front of `list`. @locks admin_mu held */
 void brk_changes_take(struct brk_topic *topic, struct brk_change **list);
-/* They are done. @locks none */
+/* Answer the calls in a list with STI_OK, and free the list. @locks none */
 void brk_changes_answer(struct brk_change *list);
 
-/* applied_index.c: which changes this node has carried out on its files. @locks admin_mu held, but
- * for the last two */
+/* ---- applied_index.c: the caller holds admin_mu, except for the functions _run and _stop ---- */
 
-/* What was loaded is not needed any more. */
+/* Free the note that brk_applied_index_load has read. */
 void brk_applied_index_unload(struct broker *broker);
-/* Had this node, before it started, carried out the command of that index for this partition?
- * @param partition  -1: the deletion of the topic */
+/* True if an earlier process had carried out command `index` for a partition. Always false after
+ * brk_applied_index_unload.
+ * @param partition  -1 stands for the deletion of the topic */
 bool brk_was_applied(const struct broker *broker, uint64_t index, const uint8_t id[16],
                      int32_t partition);
-/* Files of the topic are to be created or deleted. */
+/* Record that files of a topic have yet to be created or deleted. Takes a reference. */
 void brk_applied_index_track(struct brk_topic *topic);
-/* Are there still files of a deleted topic of that name? */
+/* True if a deleted topic of this name still has files on this node. */
 bool brk_is_being_deleted(const struct broker *broker, const char *name);
-/* Files were created or deleted: write that down soon, and answer then who waits for the topics. */
+/* Write the note soon, because files were created or deleted. Waiting calls are answered then. */
 void brk_applied_index_schedule(struct broker *broker);
+/* Ticker function: write the note if it is needed. */
 uint64_t brk_applied_index_run(void *ctx);
-/* All partitions are closed. */
+/* Write the note for the last time, and release the topics. Call this after closing all
+ * partitions. */
 void brk_applied_index_stop(struct broker *broker);
-/* The work of the ticker that looks for topics that the metadata has lost: orphans.c */
+
+/* ---- orphans.c, apply.c and metrics.c ------------------------------------------------------- */
+
+/* Ticker function: search for topics that have files but are not in the metadata (orphans.c). */
 uint64_t brk_orphans_run(void *ctx);
 
-/* Storage has a partition that other nodes have now: remove it, if it is older than that. Any
- * thread, without locks. */
+/* Remove the local files of a partition that has moved to other nodes, if they are older than the
+ * move. Any thread.
+ * @locks none */
 void brk_purge_moved_replica(struct broker *broker, const struct sti_partition_id *id);
 
-/* metrics.c: a topic comes to, or leaves, the table. */
+/* Add a topic to the topic table or remove it, and update its row of metrics (metrics.c). */
 void brk_topic_metrics_add(struct broker *broker, struct brk_topic *topic);
 void brk_topic_metrics_remove(struct broker *broker, struct brk_topic *topic);
-/* A partition leaves the table: what it has counted stays. */
+/* Remove a partition from the topic table, and add its counters to those of its topic. */
 void brk_topic_metrics_leave(struct brk_topic *topic, const struct brk_partition *part);
 
 #endif /* STREAMIT_BROKER_TOPICS_ADMIN_H */

@@ -1,10 +1,11 @@
-/* alter.c -- checks and proposes more partitions, other settings, or defaults for all topics. */
+/* alter.c -- checks and proposes new partitions, changed settings, and the cluster's defaults. */
 #include <stdlib.h>
 #include <string.h>
 
 #include "broker/topics/admin.h"
 
-/* The settings of a topic as they would be, malloc'ed. @return NULL: no memory */
+/* Returns the settings that a topic would have after `changes`, or NULL if out of memory. The
+ * caller frees them. */
 static struct cat_setting *settings_merge(const struct cat_topic *topic,
                                           const struct cat_setting *changes, uint32_t change_count,
                                           uint32_t *count)
@@ -29,7 +30,8 @@ static struct cat_setting *settings_merge(const struct cat_topic *topic,
     return merged;
 }
 
-/* The flush policy, as it would be, must fit the topic's storage, and new partitions its disk.
+/* Check that the new settings are consistent and fit the topic's storage, and that the disk has
+ * space for new partitions.
  * @locks admin_mu held */
 static int alter_check_storage(struct broker *broker, const struct sti_topic_change *call,
                                const struct cat_setting *settings, const struct cat_topic *cat,
@@ -57,7 +59,7 @@ static int alter_check_storage(struct broker *broker, const struct sti_topic_cha
     return rc;
 }
 
-/* The defaults as they would be must fit the storage of every topic. @locks admin_mu held */
+/* Check that the new cluster defaults fit the storage of every topic. @locks admin_mu held */
 static int defaults_check_storage(struct broker *broker, const struct sti_topic_change *call,
                                   const struct cat_setting *settings, struct sti_err *err)
 {
@@ -80,7 +82,7 @@ static int defaults_check_storage(struct broker *broker, const struct sti_topic_
         struct topic_config values;
         draft.defaults = &defaults;
         topic_config_of(broker->defaults, &draft, &values);
-        /* The instance may be one that only other nodes have. */
+        /* A missing storage instance is no error: it may exist on other nodes only. */
         if (brk_topic_storage_check(broker->host, &values, &cause) == STI_E_UNSUPPORTED) {
             rc = sti_err_set(err, STI_E_UNSUPPORTED, "topic %s: %.180s", topic->name, cause.msg);
         }
@@ -89,7 +91,7 @@ static int defaults_check_storage(struct broker *broker, const struct sti_topic_
     return rc;
 }
 
-/* Check an alteration against the topic as it is. */
+/* Check an alteration against the current state of the topic. */
 static int alter_check(struct broker *broker, struct sti_topic_change *call,
                        const struct cat_setting *settings, uint8_t id[16], int32_t *more,
                        int32_t *replication, struct sti_err *err)
@@ -110,7 +112,7 @@ static int alter_check(struct broker *broker, struct sti_topic_change *call,
         *more = call->partitions == -1 ? 0 : call->partitions - cat->partition_count;
         *replication = cat->replication;
         memcpy(id, cat->id, 16);
-        /* A limit that was lowered since does not bar other changes. */
+        /* A limit that was lowered must not block changes that add no partitions. */
         rc = *more == 0
                  ? STI_OK
                  : brk_topic_limits_check(broker, call->name, call->partitions, *more, false, err);

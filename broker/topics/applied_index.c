@@ -1,18 +1,18 @@
-/* applied_index.c -- which of the committed changes this node has carried out on its own files.
+/* applied_index.c -- records which committed commands this node has carried out on its files.
  *
- * When the files of a partition are missing after a start, either the node had died before it
- * created them, and creates them now, or they are lost, and nothing may be created in their place.
- * When a topic was deleted, some of its files may be left. Only this node can know, so it keeps a
- * note: all commands up to an index are carried out, but for a few partitions and topics that it
- * names. Every partition knows the command that added it, and every deleted topic the one that
- * deleted it.
+ * If the files of a partition are missing after a start, there are two cases. Either the node
+ * crashed before it created them, and creates them now; or they are lost, and must not be replaced
+ * by an empty log. A deleted topic may also have files left. To tell these cases apart, the node
+ * keeps a note in the metadata plugin's local storage. The note says that all commands up to an
+ * index are carried out, except for the partitions and topics that it lists. Each partition records
+ * the command that added it, and each deleted topic the command that deleted it.
  *
- * The note is written by one task for all changes that wait for it. Whoever has created a topic is
- * answered after that: from then on a missing partition is a loss. A deletion waits for no note,
- * since deleting files twice does no harm.
+ * One write of the note covers all waiting changes. A creation is answered only after that write;
+ * from then on, a missing partition counts as lost. A deletion does not wait for the note, because
+ * deleting files twice is harmless.
  *
- * Failure. If the note cannot be written, callers are answered all the same, and it is tried again.
- * Until then the next start would create a partition that has been lost meanwhile.
+ * If the note cannot be written, the calls are still answered, and the write is retried. Until it
+ * succeeds, a restart would recreate a lost partition as an empty one.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -22,11 +22,11 @@
 #include "streamit/fault.h"
 #include "streamit/internal/cluster.pb-c.h"
 
-enum { RETRY_MS = 10000 /* after a note that could not be written */ };
+enum { RETRY_MS = 10000 /* the delay after a failed write of the note */ };
 
 static const char note_name[] = "done";
 
-/* ---- after a start ------------------------------------------------------------------------- */
+/* ---- after a start -------------------------------------------------------------------------- */
 
 int brk_applied_index_load(struct broker *broker, struct sti_err *err)
 {
@@ -49,9 +49,9 @@ void brk_applied_index_unload(struct broker *broker)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     Streamit__Internal__Done *done = broker->topics->done;
+    /* If the metadata has lost its newest commands, their indexes will be used again. */
     if (done->index > broker->catalog->image->index) {
-        brk_applied_index_schedule(
-            broker); /* the metadata has lost its end, and gives its indexes again */
+        brk_applied_index_schedule(broker);
     }
     streamit__internal__done__free_unpacked(done, NULL);
     broker->topics->done = NULL;
@@ -71,7 +71,7 @@ bool brk_was_applied(const struct broker *broker, uint64_t index, const uint8_t 
     return current;
 }
 
-/* ---- what is left to do -------------------------------------------------------------------- */
+/* ---- pending changes of files --------------------------------------------------------------- */
 
 void brk_applied_index_track(struct brk_topic *topic)
 {
@@ -86,7 +86,8 @@ void brk_applied_index_track(struct brk_topic *topic)
     }
 }
 
-/* @param partition  -1: the deletion of the topic */
+/* True if a partition's files have yet to be created. With `partition` -1: true if the files of a
+ * deleted topic have yet to be removed. */
 static bool is_unfinished(const struct brk_topic *topic, int32_t partition)
 {
     const struct brk_partition *part = partition < 0 ? NULL : topic->partitions[partition];
@@ -104,7 +105,8 @@ bool brk_is_being_deleted(const struct broker *broker, const char *name)
     return topic != NULL;
 }
 
-/* The note as of now, malloc'ed. @return NULL: out of memory @locks admin_mu held */
+/* Encode the current note. The caller frees it. Returns NULL if out of memory.
+ * @locks admin_mu held */
 static uint8_t *note_make(struct broker *broker, size_t *len)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
@@ -132,7 +134,7 @@ static uint8_t *note_make(struct broker *broker, size_t *len)
     return data;
 }
 
-/* ---- the note ------------------------------------------------------------------------------ */
+/* ---- the note ------------------------------------------------------------------------------- */
 
 void brk_applied_index_schedule(struct broker *broker)
 {
@@ -141,7 +143,7 @@ void brk_applied_index_schedule(struct broker *broker)
     brk_ticker_schedule(&broker->topics->note_ticker, sti_now_us(broker->host));
 }
 
-/* Answer who has waited for the note, and let go of topics of which nothing is left to do. */
+/* Answer the calls that waited for the note, and release the topics that have nothing pending. */
 static void note_ended(struct broker *broker)
 {
     struct brk_change *waiting = NULL;
@@ -167,7 +169,7 @@ static void note_ended(struct broker *broker)
     brk_changes_answer(waiting);
 }
 
-/* Write the note if one is wanted. @return false: that has failed */
+/* Write the note if it is needed. Returns false if the write failed. */
 static bool note_write(struct broker *broker)
 {
     struct sti_err err;
@@ -209,7 +211,7 @@ void brk_applied_index_stop(struct broker *broker)
     broker->topics->note_needed |= broker->topics->undone != NULL;
     pthread_mutex_unlock(&broker->admin_mu);
     (void)note_write(broker);
-    streamit__internal__done__free_unpacked(broker->topics->done, NULL); /* never booted */
+    streamit__internal__done__free_unpacked(broker->topics->done, NULL); /* if never booted */
     broker->topics->done = NULL;
     while (broker->topics->undone != NULL) {
         struct brk_topic *topic = broker->topics->undone;

@@ -1,13 +1,13 @@
-/* apply.c -- what follows from the state of the cluster on this node: topics in the table,
- * partitions open or gone.
+/* apply.c -- makes the topics and partitions of this node follow the cluster state.
  *
- * A command makes a new image of the cluster. What differs from the one before is done here, and
- * then the image becomes the current one. Opening and closing run on the strands of the partitions,
- * opening in the order of partition/open_queue.c. Each reports to brk_topic_settled. After the last
- * one of a topic the calls that wait for it are answered (admin.c), if files were created once that
- * is noted (applied_index.c).
+ * Each command yields a new image. This file acts on its differences from the previous image, and
+ * then publishes it. Partitions open and close on their own strands, and open in the order of
+ * partition/open_queue.c. Each reports to brk_topic_settled. After the last partition of a topic,
+ * the waiting calls are answered (admin.c). If files were created, the note is written first
+ * (applied_index.c).
  *
- * @locks everything here runs under admin_mu unless it says otherwise
+ * The static functions that work on topics and partitions run under admin_mu. The ticker, the
+ * callbacks of the state machine and the public functions take that lock themselves.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -16,9 +16,9 @@
 #include "broker/topics/admin.h"
 #include "broker/users/users.h"
 
-/* ---- making topics ------------------------------------------------------------------------- */
+/* ---- local topics --------------------------------------------------------------------------- */
 
-/* Has this node a replica? */
+/* True if this node has a replica of the partition. */
 static bool has_local_replica(const struct broker *broker, const struct cat_partition *from)
 {
     return cat_replica_index(from, broker->host->node->node_id) >= 0;
@@ -38,8 +38,9 @@ static struct brk_topic *topic_new(struct broker *broker, const struct cat_topic
     return topic;
 }
 
-/* Files that are missing are created if this node has not created them yet, or if nobody counts on
- * them: a replica that has never been in sync copies everything from its leader. */
+/* True if missing files of a partition may be created. That is so if this node has never created
+ * them, or if the cluster does not rely on the replica, which then copies its log from the
+ * leader. */
 static bool may_create(const struct broker *broker, const struct cat_topic *topic, int32_t i)
 {
     const struct cat_partition *p = &topic->partitions[i];
@@ -67,9 +68,8 @@ static struct brk_partition *partition_new(struct brk_topic *topic, const struct
     return part;
 }
 
-/* Bring the partitions up to what was committed.
- * @param all  also those of which this node has no replica: it may have had one
- * @return how many places are new */
+/* Add the committed partitions that the local topic lacks. Returns the growth of its count.
+ * @param all  also create partitions that have no replica here, since their files may be left */
 static int32_t topic_grow(struct brk_topic *topic, const struct cat_topic *from, bool all)
 {
     STI_ASSERT_LOCKED(&topic->broker->admin_mu);
@@ -107,7 +107,7 @@ static void topic_pending_add(struct brk_topic *topic)
     brk_pending_add(&topic->broker->pending, 1);
 }
 
-/* @param urgent  somebody waits for it */
+/* Open the local partitions, starting at index `from`. `urgent` means that a client is waiting. */
 static void topic_open(struct brk_topic *topic, int32_t from, bool urgent)
 {
     for (int32_t i = from; i < topic->partition_count; i++) {
@@ -122,7 +122,7 @@ static void topic_close(struct brk_topic *topic, bool remove)
 {
     for (int32_t i = 0; i < topic->partition_count; i++) {
         struct brk_partition *part = topic->partitions[i];
-        if (part != NULL && !part->leaving) { /* else it is being closed already */
+        if (part != NULL && !part->leaving) { /* a leaving partition is already closing */
             topic_pending_add(topic);
             brk_partition_close(part, remove);
         }
@@ -135,9 +135,9 @@ static void count_metrics(struct broker *broker)
     sti_metric_set(broker->metrics.partitions, broker->catalog->image->partition_count);
 }
 
-/* ---- partitions that move ------------------------------------------------------------------ */
+/* ---- partitions that move ------------------------------------------------------------------- */
 
-/* The cluster has given this node a replica. */
+/* Create and open a replica that the cluster has assigned to this node. */
 static void partition_enter(struct brk_topic *topic, const struct cat_topic *from, int32_t i)
 {
     struct topic_config values;
@@ -149,7 +149,7 @@ static void partition_enter(struct brk_topic *topic, const struct cat_topic *fro
     brk_partition_open(part, true);
 }
 
-/* It has given the replica of this node to others, in a newer partition epoch: the files go. */
+/* Close a replica and remove its files. `to` is the new state of the partition. */
 static void partition_leave(struct brk_topic *topic, struct brk_partition *part,
                             const struct cat_partition *to)
 {
@@ -161,7 +161,7 @@ static void partition_leave(struct brk_topic *topic, struct brk_partition *part,
     brk_partition_leave(part, brk_role_new(to));
 }
 
-/* Its files cannot be used, and no other node needs them: remove the replica and copy it again. */
+/* Remove an unusable replica that no other node needs. partition_left then creates it again. */
 static void partition_replace(struct brk_topic *topic, struct brk_partition *part,
                               const struct cat_partition *as)
 {
@@ -172,8 +172,8 @@ static void partition_replace(struct brk_topic *topic, struct brk_partition *par
     partition_leave(topic, part, as);
 }
 
-/* A partition that leaves is closed, and its files are gone. Meanwhile it may have come back: then
- * it begins from nothing. */
+/* Finish the removal of a replica. If the partition is assigned to this node again by now, start a
+ * new, empty replica. */
 static void partition_left(struct brk_topic *topic, const struct brk_partition *part)
 {
     struct broker *broker = topic->broker;
@@ -216,8 +216,8 @@ void brk_purge_moved_replica(struct broker *broker, const struct sti_partition_i
     }
 }
 
-/* Is the log missing, or damaged beyond repair, and are there enough others in sync? Then nobody
- * relies on it. */
+/* True if the local log is missing or beyond repair, the cluster does not rely on it, and enough
+ * other replicas are in sync. */
 static bool should_replace(struct brk_partition *part, const struct cat_partition *current)
 {
     int replica = cat_replica_index(current, part->broker->host->node->node_id);
@@ -238,7 +238,7 @@ static void partition_alter(struct brk_topic *topic, const struct cat_topic *aft
             partition_enter(topic, after, i);
         }
     } else if (part->leaving) {
-        return; /* partition_left looks again */
+        return; /* partition_left checks the assignment again */
     } else if (!local) {
         partition_leave(topic, part, current);
     } else if (should_replace(part, current)) {
@@ -248,7 +248,7 @@ static void partition_alter(struct brk_topic *topic, const struct cat_topic *aft
     }
 }
 
-/* ---- what a command changes ---------------------------------------------------------------- */
+/* ---- what a command changes ----------------------------------------------------------------- */
 
 static void topic_add_local(struct broker *broker, const struct cat_topic *from, bool urgent)
 {
@@ -302,11 +302,11 @@ static void topic_drop(struct broker *broker, const struct cat_topic *from)
     topic_close(topic, true);
     if (topic->pending > 0) {
         brk_applied_index_track(topic);
-    } else { /* this node has nothing of it */
+    } else { /* this node has no files of the topic */
         brk_deletion_purged(broker, topic->id);
     }
-    brk_topic_unref(topic); /* ours */
-    brk_topic_unref(topic); /* the table's; the partitions hold theirs until they are closed */
+    brk_topic_unref(topic); /* the reference from brk_topic_get */
+    brk_topic_unref(topic); /* the table's; each partition holds its own until it is closed */
 }
 
 static void on_changed(void *ctx, const struct cat_topic *before, const struct cat_topic *after)
@@ -324,11 +324,13 @@ static void on_changed(void *ctx, const struct cat_topic *before, const struct c
     }
 }
 
-/* Make an image the current one, and act on what is new in it. */
+/* Act on the changes in an image, and publish it. */
 static void image_install(struct broker *broker, struct cat_image *image)
 {
     brk_cluster_before_publish(broker, broker->catalog->image,
-                               image); /* before roles that name them */
+                               /* Replication must know new nodes before it gets roles that name
+                                * them. */
+                               image);
     pthread_mutex_lock(&broker->admin_mu);
     if (broker->topics->booted) {
         cat_diff(broker->catalog->image, image, on_changed, broker);
@@ -347,7 +349,7 @@ static void image_install(struct broker *broker, struct cat_image *image)
 
 /* ---- deletions that were not finished ------------------------------------------------------- */
 
-/* Before the last stop, or because of an error. */
+/* Remove the files of a deleted topic again, after a restart or a failed attempt. */
 static void purge_retry(struct broker *broker, const struct cat_topic *from)
 {
     struct brk_topic *topic = topic_new(broker, from);
@@ -361,7 +363,7 @@ static void purge_retry(struct broker *broker, const struct cat_topic *from)
     brk_topic_unref(topic);
 }
 
-/* Replace what is spoiled. @locks admin_mu held */
+/* Replace every local replica that should_replace accepts. @locks admin_mu held */
 static void replace_unusable(struct broker *broker)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
@@ -379,8 +381,8 @@ static void replace_unusable(struct broker *broker)
     }
 }
 
-/* Try again where files could not be removed, or not be opened. Those that fail again ask for the
- * next time. */
+/* Replace unusable replicas, and retry failed removals of files. A new failure schedules the next
+ * run. */
 static uint64_t recheck_run(void *ctx)
 {
     struct broker *broker = ctx;
@@ -394,7 +396,7 @@ static uint64_t recheck_run(void *ctx)
         for (uint32_t i = 0;
              topic->removal == BRK_REMOVAL_FAILED && deleted != NULL && i < deleted->count; i++) {
             if (memcmp(deleted->slots[i].topic->id, topic->id, sizeof topic->id) == 0) {
-                topic->removal = BRK_REMOVED; /* another one takes its place */
+                topic->removal = BRK_REMOVED; /* purge_retry tracks the files in a new topic */
                 purge_retry(broker, deleted->slots[i].topic);
             }
         }
@@ -403,7 +405,7 @@ static uint64_t recheck_run(void *ctx)
     return BRK_NEVER;
 }
 
-/* ---- the state machine of the metadata plugin ---------------------------------------------- */
+/* ---- the state machine of the metadata plugin ----------------------------------------------- */
 
 static int fsm_apply(void *ctx, uint64_t index, const void *command, size_t len, int *verdict,
                      struct sti_err *err)
@@ -467,7 +469,7 @@ const struct sti_metadata_fsm brk_fsm = {.struct_size = sizeof(struct sti_metada
                                          .leadership = fsm_leadership,
                                          .recovered = fsm_recovered};
 
-/* ---- settling ------------------------------------------------------------------------------ */
+/* ---- completion of opens and closes --------------------------------------------------------- */
 
 void brk_topics_schedule_recheck(struct broker *broker)
 {
@@ -477,7 +479,8 @@ void brk_topics_schedule_recheck(struct broker *broker)
     }
 }
 
-/* A topic has been deleted, or could not be: what is left is tried again. @locks admin_mu held */
+/* Record whether a deleted topic's files were removed, and schedule a retry if not.
+ * @locks admin_mu held */
 static void topic_removed(struct brk_topic *topic)
 {
     STI_ASSERT_LOCKED(&topic->broker->admin_mu);
@@ -502,7 +505,7 @@ void brk_topic_settled(struct brk_partition *part, bool closed, int status,
     } else if (!closed && status == STI_E_DATA_LOSS && broker->clustered) {
         brk_topics_schedule_recheck(broker);
     }
-    /* Of a topic that is being deleted only the closes matter. */
+    /* For a deleted topic only failed closes count; for any other topic only failed opens. */
     if (status != STI_OK && closed == topic->deleted && topic->first_failure.code == STI_OK) {
         topic->first_failure = *err;
         topic->first_failure.code = status;
@@ -517,7 +520,7 @@ void brk_topic_settled(struct brk_partition *part, bool closed, int status,
     if (note) {
         brk_applied_index_schedule(broker);
     }
-    bool answer = last && ((closed && !left) || !note); /* else the note does */
+    bool answer = last && ((closed && !left) || !note); /* else note_ended answers */
     if (answer) {
         waiting = topic->waiting;
         topic->waiting = NULL;
@@ -534,13 +537,13 @@ void brk_topic_settled(struct brk_partition *part, bool closed, int status,
     brk_pending_end(&broker->pending);
 }
 
-/* ---- all topics at once -------------------------------------------------------------------- */
+/* ---- all topics at once --------------------------------------------------------------------- */
 
 void brk_topics_open_all(struct broker *broker)
 {
     struct cat_cursor at = {0};
     const struct cat_topic *topic;
-    brk_checkpoint_load(broker); /* reads a file: the state machine must not wait for that */
+    brk_checkpoint_load(broker); /* outside admin_mu, because it reads a file */
     pthread_mutex_lock(&broker->admin_mu);
     const struct cat_image *image = broker->catalog->image;
     brk_open_queue_pause(broker);
@@ -560,7 +563,7 @@ void brk_topics_open_all(struct broker *broker)
     brk_open_queue_resume(broker);
 }
 
-/* Answer what waits for partitions to be opened. */
+/* Answer the requests that wait for a partition to open. */
 static void drain_partitions(struct broker *broker)
 {
     struct brk_topic **topics = NULL;
@@ -589,8 +592,7 @@ bool brk_topics_close_all(struct broker *broker, uint32_t deadline_ms)
 {
     struct brk_topic **topics = NULL;
     pthread_mutex_lock(&broker->admin_mu);
-    broker->topics->booted =
-        false; /* what the cluster agrees on now is done after the next start */
+    broker->topics->booted = false; /* later commands take effect after a restart */
     int64_t count = brk_table_all(broker, &topics);
     for (int64_t i = 0; i < count; i++) {
         topic_close(topics[i], false);

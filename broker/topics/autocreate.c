@@ -1,14 +1,12 @@
 /* autocreate.c -- creates topics on first use.
  *
- * With broker.auto_create_topics, producing to an unknown topic, or asking for its leader, starts
- * its creation with the defaults of the node. The request fails with UNAVAILABLE and
- * retry_after_ms: nothing was done, and a retry finds the topic. Describing, listing, fetching and
- * listing offsets never create a topic.
+ * With broker.auto_create_topics, producing to an unknown topic or looking up its leader starts its
+ * creation with the node's defaults. The request fails with UNAVAILABLE and retry_after_ms, and a
+ * retry finds the topic. Describing, listing, fetching and listing offsets never create a topic.
  *
- * `broker->topics->autos` has one entry per topic, so several requests for a topic create it once.
- * At most broker.auto_create_parallel topics are created at a time. The usual limits on topics and
- * partitions apply. Names that begin with two underscores are reserved for internal topics and are
- * never created here.
+ * Concurrent requests for a topic create it once. At most broker.auto_create_parallel topics are
+ * created at a time, and the usual limits on topics and partitions apply. Names that begin with two
+ * underscores are reserved for internal topics, and are never created here.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -21,7 +19,7 @@ struct brk_auto_creation {
     struct sti_topic_change call;
     struct brk_auto_creation *next; /* @locks admin_mu */
     struct broker *broker;
-    bool ended; /* one of the two has ended. @locks admin_mu */
+    bool ended; /* the creation or the request has ended. @locks admin_mu */
     char name[STI_TOPIC_NAME_MAX + 1];
 };
 
@@ -49,7 +47,7 @@ static void auto_done(struct sti_topic_change *call)
         }
     }
     pthread_mutex_unlock(&broker->admin_mu);
-    /* Only now: when the end shows, the next creation must find room. */
+    /* Report the result only now, so that whoever sees it can start another creation. */
     if (call->status == STI_OK) {
         sti_metric_add(broker->metrics.auto_created, 1);
         sti_log(broker->host, STI_LOG_INFO, "topic_auto_created", "created a topic on first use",
@@ -67,7 +65,8 @@ static void auto_done(struct sti_topic_change *call)
     }
 }
 
-/* @return a new entry; NULL: the topic is being created already, or too many others are; see *rc */
+/* Register a creation. Returns NULL and sets *rc if the topic exists or is being created or
+ * deleted, if too many creations are in progress, or if out of memory. */
 static struct brk_auto_creation *auto_begin(struct broker *broker, const char *name, int *rc,
                                             struct sti_err *err)
 {

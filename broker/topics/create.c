@@ -28,8 +28,8 @@ static int counts_check(struct broker *broker, const struct cat_image *image,
     return cat_check_replication(image, broker->host->node->cluster_count, call->replication, err);
 }
 
-/* A default of this node becomes a setting of the topic, unless that has its own. The rows have
- * room for it. @return their number */
+/* Append a setting unless the key is already present. The array must have space for it. Returns the
+ * new count. */
 static uint32_t setting_pin(struct cat_setting *settings, uint32_t count, const char *key,
                             const char *value)
 {
@@ -42,8 +42,8 @@ static uint32_t setting_pin(struct cat_setting *settings, uint32_t count, const 
     return count + 1;
 }
 
-/* A topic stays where it was made, also when the node's default moves on. In a cluster the same
- * goes for the flush policy, if it is not that of the table: elections depend on it. */
+/* Store the node's default storage in the topic, so that a later change of the default does not
+ * move it. In a cluster, also store the node's flush policy, because elections depend on it. */
 static uint32_t settings_pin(const struct broker *broker, const struct cat_topic *defaults,
                              struct cat_setting *settings, uint32_t count)
 {
@@ -55,7 +55,8 @@ static uint32_t settings_pin(const struct broker *broker, const struct cat_topic
     return setting_pin(settings, count, "storage", broker->defaults->storage);
 }
 
-/* @param more  out: partitions that are new; none if this call was made before */
+/* Check a creation against storage, disk space, existing topics and limits.
+ * @param more  out: the number of new partitions; 0 if the call repeats an earlier creation */
 static int create_check(struct broker *broker, struct sti_topic_change *call, int32_t *more,
                         const struct cat_topic *defaults, const struct cat_setting *settings,
                         struct sti_err *err)
@@ -125,7 +126,7 @@ static int create_propose(struct broker *broker, struct sti_topic_change *call,
     return brk_change_propose(broker, call, id, command, len, BRK_CHANGE_CREATE, more, err);
 }
 
-/* Everything of a creation but whether the caller may. */
+/* Check and propose a creation, after its name and authorization were checked. */
 static int create_run(struct broker *broker, struct sti_topic_change *call, struct sti_err *err)
 {
     struct cat_setting *settings = NULL;

@@ -1,15 +1,15 @@
 /* declared.c -- creates the topics that the configuration declares.
  *
- * What can be checked without the metadata is checked when the broker is created, so `--check`
- * reports it too. At the start, missing topics are created before the node is ready. An existing
- * topic is never changed: if it differs from its declaration, a warning names the differences.
+ * The checks that need no metadata run when the broker is created, so `--check` reports their
+ * errors too. A standalone node creates missing topics before it is ready. An existing topic is
+ * never changed: if it differs from its declaration, a warning lists the differences.
  *
- * Failures. A declaration that this node can never apply stops the start with STI_E_CONFIG and its
- * place in the file. Any other failure (a full or failing disk) is logged, and the node serves the
- * other topics. If the node dies during a start, the next start creates what is missing.
+ * A declaration that this node can never apply stops the start with STI_E_CONFIG and its location
+ * in the file. Any other failure, such as a full disk, is logged, and the node serves the other
+ * topics. After a crash during the start, the next start creates what is missing.
  *
- * In a cluster the topics are created after the node has joined, one after another, and again until
- * enough nodes are up. All nodes may declare the same topics: the first command creates a topic.
+ * A clustered node creates the topics one by one after it has joined, and retries until enough
+ * nodes are up. Several nodes may declare the same topic; the first command creates it.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -20,16 +20,16 @@
 
 enum { TEXT_MAX = 96, PURGE_POLL_MS = 5, PURGE_WAIT_MS = 10000, RETRY_MS = 1000 };
 
-/* A declaration as a call, and its settings in the two forms that are needed. */
+/* A declaration as a create call. Its settings are kept both for the call and for the catalog. */
 struct declared_call {
     struct sti_topic_change call;
     pthread_mutex_t mu;
     pthread_cond_t answered;
     bool done; /* @locks mu */
     struct sti_config_entry *entries;
-    struct cat_setting *settings; /* the same */
+    struct cat_setting *settings; /* the same settings as `entries` */
     const struct sti_config_entry **rows;
-    char *texts; /* keys and values */
+    char *texts; /* storage for the keys and values */
 };
 
 static const struct brk_declared *row_at(const struct brk_topics_conf *conf, size_t i)
@@ -56,7 +56,7 @@ static void call_fini(struct declared_call *d)
     pthread_cond_destroy(&d->answered);
 }
 
-/* Parse the declaration. Needs call_fini also after a failure.
+/* Parse a declaration. The caller must call call_fini even after an error.
  * @return STI_OK, STI_E_CONFIG, STI_E_NO_MEMORY */
 static int call_init(struct declared_call *d, const struct brk_declared *row, struct sti_err *err)
 {
@@ -162,7 +162,7 @@ int brk_declared_check(const struct sti_host *host, const struct topic_config_de
     return rc;
 }
 
-/* ---- at the start -------------------------------------------------------------------------- */
+/* ---- at the start --------------------------------------------------------------------------- */
 
 static void warn_differs(struct broker *broker, const struct brk_declared *row, const char *what,
                          const char *current, const char *declared)
@@ -184,7 +184,7 @@ static void warn_if_number_differs(struct broker *broker, const struct brk_decla
     }
 }
 
-/* Warn of differences in what is declared. @locks admin_mu held */
+/* Log a warning for each difference between a topic and its declaration. @locks admin_mu held */
 static void compare(struct broker *broker, const struct brk_declared *row,
                     const struct declared_call *d, const struct cat_topic *cat)
 {
@@ -207,8 +207,8 @@ static void compare(struct broker *broker, const struct brk_declared *row,
     }
 }
 
-/* Wait until the files of an earlier topic of that name are gone. @locks admin_mu held, released
- * while waiting */
+/* Wait for at most PURGE_WAIT_MS until the files of a deleted topic of this name are removed.
+ * @locks admin_mu held; it is released while waiting */
 static void await_deletion(struct broker *broker, const char *name)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
@@ -220,14 +220,14 @@ static void await_deletion(struct broker *broker, const char *name)
     }
 }
 
-/* Is the configuration the cause? */
+/* True if the status means that the declaration itself is wrong. */
 static bool is_config_error(int status)
 {
     return status == STI_E_INVALID_ARGUMENT || status == STI_E_UNSUPPORTED ||
            status == STI_E_NOT_FOUND || status == STI_E_RESOURCE_EXHAUSTED;
 }
 
-/* The creation has been answered. @return STI_OK, or STI_E_CONFIG */
+/* Log the result of a creation. Returns STI_E_CONFIG if the declaration is wrong, else STI_OK. */
 static int creation_result(struct broker *broker, const struct brk_declared *row,
                            const struct sti_topic_change *call, struct sti_err *err)
 {
@@ -283,9 +283,9 @@ int brk_declared_start(struct broker *broker, struct sti_err *err)
     return rc;
 }
 
-/* ---- in a cluster -------------------------------------------------------------------------- */
+/* ---- in a cluster --------------------------------------------------------------------------- */
 
-/* One that nobody waits for. */
+/* A creation that runs in the background. */
 struct background_call {
     struct declared_call d;
     struct broker *broker;
@@ -299,7 +299,7 @@ static void background_done(struct sti_topic_change *call)
     struct sti_err err;
     int rc = call->status;
     bool retry = rc == STI_E_UNAVAILABLE || rc == STI_E_TIMED_OUT || rc == STI_E_NOT_CONTROLLER;
-    if (!retry && rc != STI_E_ALREADY_EXISTS && /* another node was first */
+    if (!retry && rc != STI_E_ALREADY_EXISTS && /* another node created it first */
         creation_result(broker, background->row, call, &err) != STI_OK) {
         sti_log(broker->host, STI_LOG_ERROR, "topic_declared_failed", err.msg,
                 STI_F_STR("topic", background->row->name));
@@ -311,7 +311,6 @@ static void background_done(struct sti_topic_change *call)
                         sti_now_us(broker->host) + (retry ? RETRY_MS * UINT64_C(1000) : 0));
 }
 
-/* The next row. Its answer asks for the one after it. */
 uint64_t brk_declared_run(void *ctx)
 {
     struct broker *broker = ctx;

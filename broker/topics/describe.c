@@ -1,7 +1,7 @@
-/* describe.c -- the calls that only look: list, describe, find the leader.
+/* describe.c -- the read-only calls: list topics, describe a topic, and find a leader.
  *
- * What the cluster has agreed on comes from its current image, offsets and state from the
- * partitions of this node. No lock is held while a caller is shown something.
+ * Assignments and settings come from the current image; offsets and status come from the local
+ * partitions. No lock is held while a visitor runs.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -18,7 +18,7 @@ static int by_name(const void *a, const void *b)
     return strcmp(left->name, right->name);
 }
 
-/* What does not depend on this node. */
+/* The part of a topic's description that comes from the cluster state. */
 static struct sti_topic_info info_of(const struct cat_topic *topic)
 {
     struct sti_topic_info info = {.struct_size = sizeof info,
@@ -51,7 +51,7 @@ int brk_list_topics(void *self, const struct sti_request *request,
     const struct cat_image *image = cat_get(broker->catalog);
     const struct cat_topic **topics = calloc(image->topic_count + 1u, sizeof *topics), *topic;
     while (topics != NULL && (topic = cat_next(image, &at)) != NULL) {
-        /* What a caller may not describe it does not see. */
+        /* Omit the topics that the caller may not describe. */
         if (brk_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, topic->name)) {
             topics[count++] = topic;
         }
@@ -70,18 +70,18 @@ int brk_list_topics(void *self, const struct sti_request *request,
     return rc;
 }
 
-/* Everything that a visit of describe borrows beside the image. */
+/* The memory that the visitor of describe borrows, apart from the image. */
 struct description {
     struct sti_topic_info info;
     struct sti_partition_info *partitions;
     const struct sti_partition_info **partition_rows;
-    int32_t *isr; /* of one partition after the other */
+    int32_t *isr; /* the ISRs of all partitions, one after another */
     struct sti_topic_config config[TOPIC_CONFIG_COUNT];
     const struct sti_topic_config *config_rows[TOPIC_CONFIG_COUNT];
     char values[TOPIC_CONFIG_COUNT][VALUE_MAX];
 };
 
-/* What this node has of a partition; NULL: nothing. */
+/* Fill in the offsets and status of the local replica. `part` is NULL if there is none. */
 static void partition_describe(struct brk_partition *part, struct sti_partition_info *out)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
@@ -132,7 +132,7 @@ static void partitions_fill(struct broker *broker, const struct cat_topic *topic
         }
         partition_describe(part, &d->partitions[i]);
         if (from->leader >= 0 && from->leader != broker->host->node->node_id) {
-            d->partitions[i].status = STI_OK; /* the leader knows better */
+            d->partitions[i].status = STI_OK; /* the local status is not the leader's */
         }
         d->partition_rows[i] = &d->partitions[i];
         if (part != NULL) {
@@ -169,7 +169,7 @@ static int description_fill(struct broker *broker, const struct cat_topic *topic
     return STI_OK;
 }
 
-/* NULL with the reason. */
+/* Returns NULL and sets `err` if the topic does not exist. */
 static const struct cat_topic *find_topic(const struct cat_image *image, const char *name,
                                           struct sti_err *err)
 {
@@ -195,7 +195,7 @@ int brk_describe_topic(void *self, const struct sti_request *request, const char
         return rc;
     }
     const struct cat_image *image = cat_get(broker->catalog);
-    /* For a topic without a name: what those have that set nothing. */
+    /* An empty name describes the settings of a topic that overrides nothing. */
     const struct cat_topic any = {
         .replication = CAT_REPLICATION_MAX, .defaults = image->defaults, .name = ""};
     const struct cat_topic *topic = name[0] == '\0' ? &any : find_topic(image, name, err);
@@ -219,7 +219,7 @@ int brk_describe_topic(void *self, const struct sti_request *request, const char
     return rc;
 }
 
-/* Does this node lead a partition, as far as it can know? */
+/* True if this node leads the partition and may serve it. */
 static bool leads_locally(struct broker *broker, const char *name, int32_t partition)
 {
     static const uint8_t any[16];

@@ -1,11 +1,11 @@
 /* metrics.c -- metrics per topic.
  *
- * Each partition counts in its own memory. When metrics are collected, the counts are added up per
- * topic. The first broker.metrics_topics_max topics have series of their own; the others share the
- * row topic="*", which is no valid topic name. A topic keeps its row while it exists. Counts of
- * deleted topics stay in row "*", so no counter goes back. Topic names need no escaping in labels.
+ * Each partition keeps its own counters, and a collection adds them up per topic. The first
+ * broker.metrics_topics_max topics have their own series. The others share the row topic="*", which
+ * is not a valid topic name. A topic keeps its row as long as it exists. Counts of deleted topics
+ * stay in the row "*", so no counter decreases. Topic names need no escaping in labels.
  *
- * Cost. A collection locks each partition once. Appends and fetches pay nothing.
+ * Cost. A collection locks each partition once. Appends and fetches do no extra work.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -15,7 +15,7 @@
 
 #define OTHERS "*"
 
-/* One row: a topic, or all others. */
+/* The sums of one row: one topic, or all topics that have no row of their own. */
 struct sums {
     char labels[STI_TOPIC_NAME_MAX + 16];
     struct brk_counts counts;
@@ -121,7 +121,8 @@ static void rows_report(const struct sums *rows, size_t count,
     }
 }
 
-/* Row 0 is topic="*". @locks series.mu held, so that no topic changes its row */
+/* Report the metrics of all topics. Row 0 is topic="*".
+ * @locks series.mu held, so that no topic changes its row */
 static void collect_topics(struct broker *broker, struct brk_topic **topics, int64_t topic_count,
                            const struct sti_metrics_visitor *visitor, void *arg)
 {
@@ -129,7 +130,7 @@ static void collect_topics(struct broker *broker, struct brk_topic **topics, int
     struct sums *rows = calloc((size_t)topic_count + 1, sizeof *rows);
     size_t count = 1;
     if (rows == NULL) {
-        return; /* this collection has no topics */
+        return; /* out of memory: skip this collection */
     }
     (void)snprintf(rows[0].labels, sizeof rows[0].labels, "topic=\"" OTHERS "\"");
     rows[0].counts = broker->topics->series.gone;

@@ -1,18 +1,18 @@
 /* orphans.c -- finds files of topics that the metadata does not contain.
  *
- * The metadata may have lost its newest part: it was restored from an older backup, or a folder was
- * removed. The node then starts without some topics, and only their files show it. So once all
- * partitions are open after a start, each storage instance lists its partitions. Topics that are
- * not in the cluster state are logged, and the node is degraded until they are gone; it checks
- * again every minute. Nothing is deleted. A new topic of the same name sets the old folder aside
- * (partition/open.c).
+ * The metadata may lack its newest part, because it was restored from a backup or a folder was
+ * removed. The node then starts without some topics, and only their files reveal that. So once all
+ * partitions are open, each storage instance lists its partitions. Topics that are not in the
+ * cluster state are logged, and the node is degraded until their files are gone; it checks again
+ * every minute. These files are never deleted. A new topic of the same name moves the old folder
+ * aside (partition/open.c).
  *
- * A partition may have moved to other nodes while this one was down. Its files are removed, if the
- * cluster state is newer than they are: in a newer partition epoch than the one that this node has
- * noted (partition/watermark_checkpoint.c). After a restore of older metadata that may not be so.
+ * A partition may have moved to other nodes while this node was down. Its files are removed if the
+ * cluster state has a newer partition epoch than the local checkpoint
+ * (partition/watermark_checkpoint.c). After a restore of older metadata, it may not.
  *
- * Topics are created and deleted meanwhile. A topic is known before its files exist, and
- * until they are gone. So only what a second listing still contains counts.
+ * Topics are created and deleted during the search. A topic is known from before its files exist
+ * until they are gone, so an orphan counts only if a second listing still contains it.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -20,28 +20,29 @@
 #include "broker/topics/admin.h"
 
 enum {
-    OPEN_POLL_MS = 10, /* between checks whether all partitions are open */
+    OPEN_POLL_MS = 10, /* the interval between checks whether all partitions are open */
     RETRY_MS = 60000,
-    TOPICS_MAX = 1000, /* others are found when these are gone */
-    NAMED_MAX = 20     /* logged by name */
+    TOPICS_MAX = 1000, /* the most orphans per search; others are found once these are gone */
+    NAMED_MAX = 20     /* the most orphans that are logged by name */
 };
 
 struct orphan {
     char topic[STI_TOPIC_NAME_MAX + 1];
     uint8_t id[16];
-    uint32_t partitions; /* in the second listing */
+    uint32_t partitions; /* counted in the second listing */
 };
 
 struct search {
     struct broker *broker;
-    struct orphan *found; /* TOPICS_MAX of them, or NULL */
+    struct orphan *found; /* an array of TOPICS_MAX, or NULL */
     size_t count;
     bool second;
-    uint32_t topics; /* of all instances */
+    uint32_t topics; /* orphans found on all storage instances */
     char first[STI_TOPIC_NAME_MAX + 1];
 };
 
-/* A partition without a topic id belongs to the topic of that name. */
+/* True if the partition is in the cluster state or is being deleted. Without a topic ID, the name
+ * decides. This also purges a partition that has moved to other nodes. */
 static bool is_known(struct broker *broker, const struct sti_partition_id *id)
 {
     const struct cat_image *image = cat_get(broker->catalog);
@@ -124,7 +125,7 @@ static void search_instance(void *arg, const struct sti_binding *binding)
     s->found = NULL;
 }
 
-/* @return true: there are some */
+/* Search all storage instances. Returns true if there are orphans. */
 static bool search_all(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
@@ -153,7 +154,8 @@ static bool search_all(struct broker *broker)
 uint64_t brk_orphans_run(void *ctx)
 {
     struct broker *broker = ctx;
-    bool opening = atomic_load(&broker->partitions->open_queue.pending) > 0; /* that goes first */
+    /* Opening partitions has priority over the search. */
+    bool opening = atomic_load(&broker->partitions->open_queue.pending) > 0;
     if (!opening && !search_all(broker)) {
         pthread_mutex_lock(&broker->admin_mu);
         brk_checkpoint_unload(broker);

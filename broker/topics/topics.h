@@ -1,4 +1,4 @@
-/* topics.h -- changes of topics, and what a committed change does on this node. */
+/* topics.h -- changes of topics, and the effects of committed changes on this node. */
 #ifndef STREAMIT_BROKER_TOPICS_TOPICS_H
 #define STREAMIT_BROKER_TOPICS_TOPICS_H
 
@@ -7,17 +7,17 @@
 
 /* A topic that the configuration declares. */
 struct brk_declared {
-    const char *where; /* "node.cfg:12: topics[0]" */
+    const char *where; /* the location, such as "node.cfg:12: topics[0]" */
     const char *name;
     int64_t partitions, replication;  /* 0: the node's default */
-    struct sti_option_strings config; /* "segment.bytes=..." */
+    struct sti_option_strings config; /* settings, each as "KEY=VALUE" */
 };
 
-/* A flag of struct sti_topic_change: the node makes one of its own topics. */
+/* A flag of struct sti_topic_change: the node creates one of its internal topics. */
 #define BRK_TOPIC_INTERNAL 0x80000000u
 
 struct brk_topics_conf {
-    struct sti_option_rows declared; /* struct brk_declared */
+    struct sti_option_rows declared; /* of struct brk_declared */
     bool auto_create_topics;
     int64_t auto_create_parallel;
     int64_t default_partitions, default_replication;
@@ -25,93 +25,103 @@ struct brk_topics_conf {
     int64_t metrics_topics_max;
 };
 
-/* metrics.c: which topics have series of their own. */
+/* The state of the per-topic metrics (metrics.c). */
 struct brk_topic_series {
     struct broker *broker;
     struct sti_collector collector;
     pthread_mutex_t mu;
-    struct brk_counts gone; /* of deleted topics without: @locks mu */
-    int64_t own;            /* topics with series: @locks mu */
+    struct brk_counts gone; /* counters of deleted topics that had no row. @locks mu */
+    int64_t own;            /* the number of topics with their own row. @locks mu */
 };
 
 struct brk_topics {
     const struct brk_topics_conf *conf;
-    bool booted;                  /* @locks admin_mu: commands are acted on at once */
-    uint64_t index;               /* @locks admin_mu: of the last one that was */
-    struct brk_change *deletions; /* @locks admin_mu: calls that wait for a purge */
-    struct brk_change *reserved;  /* @locks admin_mu: granted by the limits, not applied yet */
-    int64_t reserved_topics, reserved_partitions; /* @locks admin_mu: of those */
-    struct brk_auto_creation
-        *auto_creations; /* @locks admin_mu: topics that are being made on demand */
-    int64_t auto_count;  /* @locks admin_mu */
+    /* The fields from here to auto_count are protected by admin_mu. */
+    bool booted;    /* commands take effect: from brk_topics_open_all to brk_topics_close_all */
+    uint64_t index; /* the last command that has taken effect */
+    /* Deletions that wait for their commit or for the removal of files. */
+    struct brk_change *deletions;
+    struct brk_change *reserved; /* changes that passed the limits, and are not applied yet */
+    int64_t reserved_topics, reserved_partitions; /* the sums over `reserved` */
+    struct brk_auto_creation *auto_creations;     /* topics that are being created on first use */
+    int64_t auto_count;                           /* the length of that list */
     struct brk_topic_series series;
-    /* Which changes this node has carried out: applied_index.c. @locks admin_mu */
-    void *done;               /* a Done message: as noted before the start; NULL after it */
-    struct brk_topic *undone; /* whose files are not as agreed, or not noted yet; references */
+    /* The next three fields belong to applied_index.c. @locks admin_mu */
+    void *done; /* the Done message from before the start; NULL once booted */
+    /* Topics with file changes that are pending or not recorded; referenced. */
+    struct brk_topic *undone;
     bool note_needed;
     struct brk_ticker note_ticker;
-    struct brk_ticker recheck;         /* tries again to remove the files of deleted topics */
+    struct brk_ticker recheck; /* retries the removal of files, and replaces unusable replicas */
     struct brk_ticker declared_ticker; /* creates declared topics in a cluster: declared.c */
-    size_t declared;                   /* number of rows that are finished */
+    size_t declared;                   /* the number of declarations that are finished */
     struct {
         struct brk_ticker ticker;
-        bool
-            reported; /* some were found since the start: @locks admin_mu, for all but the ticker */
+        bool reported; /* orphans were logged; only the ticker writes this, under admin_mu */
     } orphans;
 };
 
 extern const struct sti_metadata_fsm brk_fsm;
 
+/* Initialize the state of this folder. `conf` is borrowed until brk_topics_fini. */
 void brk_topics_init(struct broker *broker, const struct brk_topics_conf *conf);
 void brk_topics_fini(struct broker *broker);
-/* A partition has finished opening or closing: struct brk_partitions_callbacks. */
+/* Callback of struct brk_partitions_callbacks: a partition has finished opening or closing. */
 void brk_topic_settled(struct brk_partition *part, bool closed, int status,
                        const struct sti_err *err);
-/* Look soon for replicas that have to be copied again, and for files that could not be removed. */
+/* Schedule a search for replicas that must be copied again, and for files that were not removed. */
 void brk_topics_schedule_recheck(struct broker *broker);
-/* Read what this node has done before. @return STI_OK, STI_E_DATA_LOSS, STI_E_IO, STI_E_NO_MEMORY
- */
+/* Read the note that says which commands this node has carried out on its files.
+ * @return STI_OK, STI_E_DATA_LOSS, STI_E_IO, STI_E_NO_MEMORY */
 int brk_applied_index_load(struct broker *broker, struct sti_err *err);
-/* Act on the cluster state. Partitions are opened from then on. */
+/* Start opening the local partitions of all topics, and finish interrupted deletions. From now on,
+ * committed commands take effect at once. */
 void brk_topics_open_all(struct broker *broker);
-/* Look for topics that the metadata has lost: orphans.c */
+/* Start the search for topics that have files but are not in the metadata (orphans.c). */
 void brk_orphans_start(struct broker *broker);
-/* The work that repeats ends, and what waits for partitions to be opened is answered. */
+/* Stop the tickers of this folder, and answer the requests that wait for a partition to open. */
 void brk_topics_drain(struct broker *broker);
-/* Take part in visits of the metrics from the start on, until the stop: metrics.c */
+/* Register and unregister the collector of the per-topic metrics (metrics.c). */
 void brk_topic_metrics_start(struct broker *broker);
 void brk_topic_metrics_stop(struct broker *broker);
-/* Close everything, and wait until the deadline. @return false: something still runs */
+/* Close all partitions, and wait for them. Returns false if `deadline_ms` passes first. */
 bool brk_topics_close_all(struct broker *broker, uint32_t deadline_ms);
 
-/* Is the name free for topics of clients? Those of the node itself are changed by nobody else.
+/* Fail if the name belongs to an internal topic, which clients may not change.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int brk_topic_check_not_reserved(const char *name, struct sti_err *err);
 
-/* declared.c: the topics that the configuration declares. Checked by themselves (create), then made
- * where they are missing (start). @return STI_OK, STI_E_CONFIG: the message begins with the place
- */
+/* Check the topics that the configuration declares, without the metadata (declared.c).
+ * @return STI_OK, STI_E_CONFIG (the message begins with the location), STI_E_NO_MEMORY */
 int brk_declared_check(const struct sti_host *host, const struct topic_config_defaults *defaults,
                        const struct brk_topics_conf *conf, struct sti_err *err);
+/* Create the missing declared topics on a standalone node, and wait for them.
+ * @return STI_OK, STI_E_CONFIG, STI_E_NO_MEMORY */
 int brk_declared_start(struct broker *broker, struct sti_err *err);
-/* The same in a cluster, in the background: whichever node is first creates a topic. Failures are
- * logged, and tried again where that can help. */
+/* Create the missing declared topics on a clustered node, in the background. Temporary failures are
+ * retried, and others are logged. */
 void brk_declared_start_background(struct broker *broker);
+/* Ticker function: handle the next declaration. Its completion schedules the next run. */
 uint64_t brk_declared_run(void *ctx);
 
-/* autocreate.c: a topic is not there. With broker.auto_create_topics it is made in the background,
- * once for all who ask.
- * @param err  says that the topic is unknown, and is replaced
- * @return STI_E_UNAVAILABLE: it is being made, ask again; STI_E_UNKNOWN_TOPIC: it will not be;
- * STI_E_PERMISSION_DENIED; or why it cannot be */
+/* Start creating an unknown topic in the background, if broker.auto_create_topics is set.
+ * Concurrent requests share one creation.
+ * @param err  in: the error for the unknown topic; it may be replaced
+ * @return STI_E_UNAVAILABLE (the topic is being created; retry), STI_E_UNKNOWN_TOPIC (it will not
+ * be created), STI_E_PERMISSION_DENIED, or another error that has made the creation fail */
 int brk_auto_create(struct broker *broker, const struct sti_request *request, const char *name,
                     struct sti_err *err);
 
-/* ---- calls of the broker interface: see struct sti_broker ---- */
+/* ---- functions of struct sti_broker, which documents them ----------------------------------- */
 
+/* These three return STI_OK, after which the result arrives through call->done, or
+ * STI_E_UNAVAILABLE if the node is not serving. */
 int brk_create_topic(void *self, struct sti_topic_change *call, struct sti_err *err);
 int brk_alter_topic(void *self, struct sti_topic_change *call, struct sti_err *err);
 int brk_delete_topic(void *self, struct sti_topic_change *call, struct sti_err *err);
+/* These three return STI_OK, an error of brk_request_enter, or one of STI_E_PERMISSION_DENIED,
+ * STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION and STI_E_NO_MEMORY. brk_find_leader may also return
+ * an error of brk_auto_create. */
 int brk_list_topics(void *self, const struct sti_request *request,
                     void (*visit)(void *arg, const struct sti_topic_info *topic), void *arg,
                     struct sti_err *err);

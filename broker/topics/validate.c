@@ -4,7 +4,7 @@
 
 #include "broker/topics/admin.h"
 
-/* Kafka's internal topics, which a node makes by itself if at all. */
+/* The names of Kafka's internal topics. Only the node itself may create them. */
 static const char *const reserved_names[] = {"__consumer_offsets", "__transaction_state",
                                              "__cluster_metadata", NULL};
 
@@ -111,7 +111,7 @@ int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, st
 int brk_topic_settings_rows(const struct sti_topic_change *call, struct cat_setting **out,
                             struct sti_err *err)
 {
-    size_t rows = call->config_count + 2u; /* and those of settings_pin */
+    size_t rows = call->config_count + 2u; /* settings_pin adds up to two */
     *out = calloc(1, rows * sizeof **out + call->config_count * (size_t)UNITS_TEXT_MAX);
     if (*out == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
