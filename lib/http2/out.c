@@ -200,7 +200,7 @@ enum net_fill h2_conn_fill(struct net_conn *base)
         if (rc == 1) {
             put_window_updates(conn);
         }
-        while (rc == 1 && has_room(conn) && (at = list_first(&conn->sending)) != NULL) {
+        while (rc == 1 && (at = list_first(&conn->sending)) != NULL && has_room(conn)) {
             rc = serve_call(conn, STI_CONTAINER_OF(at, struct h2_call, sending_node));
         }
         if (rc < 0) {
