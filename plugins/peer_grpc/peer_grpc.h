@@ -25,6 +25,6 @@ struct pgr_node {
 
 /* The callbacks for lib/peer and for lib/http2 (link.c). */
 extern const struct pco_ops pgr_ops;
-extern const struct h2_events pgr_events; /* their ctx is the instance */
+extern const struct h2_events pgr_events; /* `ctx` is the struct pgr_node */
 
 #endif /* PEER_GRPC_PEER_GRPC_H */
