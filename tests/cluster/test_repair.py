@@ -74,7 +74,9 @@ class Repair(LoadCase):
         cluster, load = self.loaded("--config", f"segment.bytes={SEGMENT_BYTES}", sets=SETS)
         node = cluster.leader("t", 0)
         self.closed(cluster, node)
-        shutil.rmtree(node.partition_dir("t", 0))
+        gone = self.path("gone")
+        os.rename(node.partition_dir("t", 0), gone)  # the node creates and removes files in it until it is deleted
+        harness.until("the folder is deleted", lambda: shutil.rmtree(gone, ignore_errors=True) or not os.path.exists(gone))
         self.visible(node, "the files of a replica are gone")
         self.settle(cluster, load)
 
