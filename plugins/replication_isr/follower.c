@@ -396,6 +396,7 @@ static void job_end(struct isr_job *job, bool failed)
     struct isr_partition *part = job->part;
     struct isr_fetcher *fetcher = job->fetcher;
     pthread_mutex_lock(&part->mu);
+    STI_ASSERT(part->busy); /* only one job at a time changes a log */
     part->busy = false;
     part->validate = part->validate || failed;
     if (!part->stopped) {
@@ -540,6 +541,9 @@ static enum action row_action(struct isr_partition *part, const struct isr_fetch
         part->validate = true;
         queue_position(part, true);
         return ROW_REFUSED;
+    }
+    if (part->busy) {
+        return ROW_OFFSETS; /* a row without a request id must not end the running job */
     }
     part->busy = row->bytes > 0 || row->diverging_offset >= 0;
     return part->busy ? ROW_CHANGE_LOG : ROW_OFFSETS;
