@@ -20,7 +20,8 @@ static bool name_ok(const char *name)
 {
     static const char *const taken[] = {STI_FILE_META, STI_FILE_RECOVERY, STI_FILE_LOG_START,
                                         STI_FILE_DAMAGE, SMM_FILE_SYNC_FAILED};
-    static const char *const suffixes[] = {".log", ".index", ".timeindex", ".swap", ".tmp"};
+    static const char *const suffixes[] = {".log",  ".index", ".timeindex",
+                                           ".swap", ".tmp",   SMM_START_SUFFIX};
     size_t len = strlen(name);
     if (len < 1 || len > BLOB_NAME_MAX || name[0] == '.' ||
         strspn(name, "abcdefghijklmnopqrstuvwxyz0123456789.-") != len) {

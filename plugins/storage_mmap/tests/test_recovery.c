@@ -626,7 +626,8 @@ static void test_blobs(void **unused)
     arm("small.before_rename", ENOSPC, 0);
     assert_int_equal(fx.api->blob_put(part, "producers", "x", 1, NULL), STI_E_DISK_FULL);
     sti_fault_set_hook(NULL);
-    static const char *const bad[] = {"", "..", "a/b", "A", "recovery-point", "x.log", "x.tmp"};
+    static const char *const bad[] = {
+        "", "..", "a/b", "A", "recovery-point", "x.log", "x.tmp", "00000000000000000007.start"};
     for (size_t i = 0; i < sizeof bad / sizeof *bad; i++) {
         assert_int_equal(fx.api->blob_put(part, bad[i], "x", 1, NULL), STI_E_INVALID_ARGUMENT);
     }
