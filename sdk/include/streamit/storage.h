@@ -42,7 +42,7 @@
  *   at once. Any thread may call state, and read with STI_READ_NO_WAIT.
  * - A `done` runs exactly once if the function returned STI_OK, and otherwise never. It runs on any
  *   thread, possibly before the function returns. The plugin holds no lock during a `done` or an
- *   event.
+ *   event, unless it runs inside truncate, reset, replace or close.
  *
  * Failure. A failed write or fsync *poisons* the partition: appends fail with STI_E_POISONED until
  * the partition is closed and opened again, which reads the log again. A failed fsync is never
@@ -51,7 +51,8 @@
  *
  * Damage. A log with corrupted bytes also refuses appends with STI_E_POISONED, and the message says
  * that the log is damaged. Reads of the damaged range get STI_E_DATA_LOSS. The damage ends with a
- * truncation to the start of the range, or when `replace` or `trim` removes the range.
+ * truncation to the start of the range, or when `replace` removes the range. After a `trim` that
+ * removes it, the damage ends at the latest with the next open.
  *
  * Every function that returns a status may also return STI_E_NO_MEMORY; nothing has changed then.
  *
