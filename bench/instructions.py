@@ -1,0 +1,70 @@
+#!/usr/bin/python3
+"""Instructions that a node executes for one batch: bench/instructions.py OLD NEW
+
+OLD and NEW are two build folders or installations. Each node runs under callgrind, and serves 2,000 requests of each kind, one
+at a time. A batch has ten records of 100 bytes. The counts hardly depend on other load, so they show a change of 1 %, which
+a timing cannot. Only instructions in user space are counted. Needs valgrind.
+"""
+
+import os
+import re
+import subprocess
+import sys
+import tempfile
+
+ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+sys.path.insert(0, os.path.join(ROOT, "tests", "lib"))
+import grpc_client  # noqa: E402  (needs the path above)
+import record_batch  # noqa: E402
+
+COUNT, RECORDS = 2000, 10
+BATCH = record_batch.encode([b"x" * 100] * RECORDS)
+
+
+def produce(client):
+    for _ in range(COUNT):
+        assert not client.produce("t", 0, BATCH).HasField("error")
+
+
+def fetch(client):
+    for i in range(COUNT):
+        assert len(client.fetch("t", 0, i * RECORDS, max_bytes=1).batches) == len(BATCH)
+
+
+def instructions(node, folder, work, client):
+    """Run `work` between a reset and a dump of callgrind's counters."""
+    subprocess.run(["callgrind_control", "--zero", str(node.pid)], check=True, capture_output=True)
+    work(client)
+    subprocess.run(["callgrind_control", "--dump", str(node.pid)], check=True, capture_output=True)
+    dump = max(name for name in os.listdir(folder) if name.startswith("counts."))
+    with open(os.path.join(folder, dump), encoding="utf-8") as file:
+        return int(re.search(r"^summary: (\d+)", file.read(), re.M).group(1)) / COUNT
+
+
+def measure(build):
+    """Instructions for each request, by kind."""
+    with tempfile.TemporaryDirectory(prefix="streamit-bench-") as folder:
+        command = ["valgrind", "-q", "--tool=callgrind", f"--callgrind-out-file={folder}/counts", os.path.join(build, "bin", "streamitd"),
+                   "--config", os.path.join(ROOT, "etc", "standalone.cfg"), "--set", f"node.data_dir={folder}/data",
+                   "--set", "plugins.transport_grpc.port=0", "--set", "plugins.metrics_prom.port=0"]
+        with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as node:
+            try:
+                ready = next(line for line in node.stderr if '"event":"ready"' in line)
+                with grpc_client.Client(re.search(r'"transport_grpc":"([^"]+)"', ready).group(1)) as client:
+                    client.create("t")
+                    produce(client)  # the first requests open files and register metrics
+                    return {work.__name__: instructions(node, folder, work, client) for work in (produce, fetch)}
+            finally:
+                node.terminate()
+
+
+def main():
+    if len(sys.argv) != 3:
+        sys.exit(__doc__)
+    old, new = measure(sys.argv[1]), measure(sys.argv[2])
+    for kind in old:
+        print(f"{kind}: {old[kind]:,.0f} -> {new[kind]:,.0f} instructions for a batch, ratio {new[kind] / old[kind]:.3f}")
+
+
+if __name__ == "__main__":
+    main()
