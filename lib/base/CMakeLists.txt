@@ -2,6 +2,6 @@ streamit_library(base address.c buffer.c cursor.c secret.c stateless.c stdfds.c 
 # Only the headers of APR. A program that calls secret.h links the library itself.
 target_include_directories(lib_base SYSTEM PUBLIC ${APR_INCLUDE_DIRS})
 
-foreach(name containers units)
+foreach(name address containers units)
   streamit_unit_test(test_base_${name} tests/test_${name}.c LINK lib_base)
 endforeach()

@@ -7,7 +7,8 @@
 
 bool address_advertised_host(char *out, size_t size, const char *named, const char *host)
 {
-    bool all = strcmp(host, "0.0.0.0") == 0 || strcmp(host, "::") == 0 || host[0] == '\0';
+    bool all = strcmp(host, "0.0.0.0") == 0 || strcmp(host, "::") == 0 ||
+               strcmp(host, "[::]") == 0 || host[0] == '\0';
     if (named != NULL && named[0] != '\0') {
         host = named;
         all = false;
