@@ -126,7 +126,9 @@ static int64_t follower_start(struct brk_partition *part, struct sti_storage_par
                               const struct sti_storage_state *state)
 {
     int64_t high = atomic_load(&part->offsets.high_watermark), newest_ms, end;
+    pthread_mutex_lock(&part->mu);
     int64_t start = MIN(part->offsets.leader_start, high);
+    pthread_mutex_unlock(&part->mu);
     uint64_t bytes;
     start = MIN(start, state->written_end); /* the log may be restarting below the watermark */
     int rc = sti_storage_of(&part->storage)->segment(store, 0, &end, &bytes, &newest_ms);
