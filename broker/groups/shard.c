@@ -488,7 +488,8 @@ struct grp_shard *grp_shard_get(struct broker *broker, int32_t index)
     if (groups->stopping || index >= BRK_OFFSETS_PARTITIONS_MAX) {
         return NULL;
     }
-    if (groups->shards[index] == NULL) {
+    /* A shard that is created after the drain would never be unloaded. */
+    if (groups->shards[index] == NULL && !groups->draining) {
         groups->shards[index] = shard_new(broker, index);
     }
     return groups->shards[index];

@@ -699,6 +699,24 @@ static void a_stop_does_not_wait_for_the_offsets_topic(void **state)
     fix_stop(fix);
 }
 
+static void a_draining_node_loads_no_groups(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r;
+    struct sti_err err;
+    FAKE_SET(fix->fs, hold_opens, true);
+    reader_init(&r, "g", "t");
+    reader_send(fix, &r); /* creates the offsets topic, whose partitions open after the drain */
+    flag_wait(&r.done, 1);
+    virtual_host_run(vh, 100000);
+    assert_int_equal(sti_broker_plugin.life->drain(fix->self, 1000, &err), STI_OK);
+    FAKE_SET(fix->fs, hold_opens, false);
+    virtual_host_run(vh, 100000);
+    const struct broker *broker = fix->self;
+    assert_null(broker->groups->shards[0]);
+    assert_null(broker->groups->shards[1]);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
 
 int main(void)
@@ -712,6 +730,7 @@ int main(void)
         TEST(offsets_are_set_only_while_nobody_reads),
         TEST(a_group_follows_its_topics),
         TEST(a_stop_does_not_wait_for_the_offsets_topic),
+        TEST(a_draining_node_loads_no_groups),
         TEST(a_group_skips_nothing_while_it_has_no_members),
         TEST(only_the_coordinator_answers),
         TEST(clients_cannot_change_the_offsets_topic),
