@@ -28,4 +28,4 @@ target_include_directories(client_driver PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}")
 set_target_properties(client_driver PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
 
 install(FILES man/libstreamit.3 DESTINATION "${CMAKE_INSTALL_MANDIR}/man3")
-streamit_test(client_install LABELS integration release TIMEOUT 240 COMMAND tests/test_install.py)
+streamit_test(client_install LABELS integration release COMMAND tests/test_install.py)

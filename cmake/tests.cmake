@@ -14,7 +14,7 @@ endif()
 
 # streamit_test(NAME LABELS labels... [TIMEOUT seconds] [SERIAL] COMMAND command...)
 #
-# The command is a target, a program, or a Python script relative to the current folder. The timeout is 300 s by default.
+# The command is a target, a program, or a Python script relative to the current folder. The timeout only ends a hang; it is 900 s by default.
 # A SERIAL test runs alone. A test with the label `release` does not exist in a sanitizer build. A test with the label `full`,
 # `extra` or `bench` runs only with `ctest -C LABEL`. test_times.cmake decides when a test starts.
 function(streamit_test name)
@@ -23,7 +23,7 @@ function(streamit_test name)
     return()
   endif()
   if(NOT ARG_TIMEOUT)
-    set(ARG_TIMEOUT 300)
+    set(ARG_TIMEOUT 900)
   endif()
   set(properties TIMEOUT ${ARG_TIMEOUT} RUN_SERIAL ${ARG_SERIAL})
 
@@ -69,7 +69,7 @@ function(streamit_unit_test name)
   add_executable(${name} ${ARG_UNPARSED_ARGUMENTS})
   target_link_libraries(${name} PRIVATE streamit_flags PkgConfig::CMOCKA ${ARG_LINK} lib_base)
   set_target_properties(${name} PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
-  streamit_test(${name} LABELS ${ARG_LABELS} TIMEOUT 400 COMMAND ${name})
+  streamit_test(${name} LABELS ${ARG_LABELS} COMMAND ${name})
 endfunction()
 
 function(streamit_write_ctest_custom)

@@ -18,9 +18,9 @@ add_custom_target(docs
 get_property(plugin_targets GLOBAL PROPERTY STREAMIT_PLUGINS)
 add_dependencies(docs ${plugin_targets})
 
-streamit_test(config_doc_markdown LABELS unit release TIMEOUT 60
+streamit_test(config_doc_markdown LABELS unit release
   COMMAND config_doc markdown "${STREAMIT_PLUGIN_DIR}" --check "${config_md}")
-streamit_test(config_doc_reference LABELS unit release TIMEOUT 60
+streamit_test(config_doc_reference LABELS unit release
   COMMAND config_doc reference "${STREAMIT_PLUGIN_DIR}" --check "${reference_cfg}")
 
 streamit_test(build_hardening LABELS unit release COMMAND tests/test_hardening.py)

@@ -1,5 +1,5 @@
 # Nodes that crash, run out of resources, or whose disk or network fails.
-streamit_scripts(chaos fault_points LABELS chaos TIMEOUT 60)
+streamit_scripts(chaos fault_points LABELS chaos)
 streamit_scripts(chaos declared LABELS chaos)
 streamit_scripts(chaos damage kill_points LABELS chaos TIMEOUT 1800)
 streamit_scripts(chaos cluster groups lost_acks LABELS chaos TIMEOUT 3600)

@@ -1,3 +1,3 @@
 # Other programs read what a node wrote. The tests with the label `extra` need more than Debian has.
-streamit_scripts(clients kafka_python LABELS integration clients TIMEOUT 900)
-streamit_scripts(clients go kafka_tool LABELS integration clients extra TIMEOUT 900)
+streamit_scripts(clients kafka_python LABELS integration clients)
+streamit_scripts(clients go kafka_tool LABELS integration clients extra)

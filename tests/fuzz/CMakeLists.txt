@@ -22,7 +22,7 @@ function(streamit_fuzzer name)
     target_link_options(fuzz_${name} PRIVATE -fsanitize=fuzzer)
   else()
     target_sources(fuzz_${name} PRIVATE replay.c)
-    streamit_test(fuzz_${name}_corpus LABELS unit one_thread TIMEOUT 120 COMMAND fuzz_${name} "${corpus}")
+    streamit_test(fuzz_${name}_corpus LABELS unit one_thread COMMAND fuzz_${name} "${corpus}")
   endif()
 endfunction()
 

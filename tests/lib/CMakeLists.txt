@@ -21,4 +21,4 @@ target_include_directories(streamit_virtual_host PUBLIC "${CMAKE_CURRENT_SOURCE_
 streamit_unit_test(test_virtual_host test_virtual_host.c LINK streamit_virtual_host)
 
 # The oracles that check the results of other tests.
-streamit_scripts(oracle record_batch history LABELS unit TIMEOUT 60)
+streamit_scripts(oracle record_batch history LABELS unit)

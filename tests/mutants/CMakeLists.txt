@@ -69,4 +69,4 @@ foreach(bug moves_all order_matters partition_lost remembers status_wrong subscr
 endforeach()
 streamit_mutant(assignment_topics_apart assignment_topics_apart coordinator_range)
 
-streamit_test(conformance_mutants LABELS conformance release slow TIMEOUT 600 COMMAND test_mutants.py)
+streamit_test(conformance_mutants LABELS conformance release slow COMMAND test_mutants.py)

@@ -19,13 +19,13 @@ endfunction()
 sim_program(sim_cluster)
 
 # A seed takes some 0.1 s of a core.
-streamit_test(sim_cluster LABELS sim TIMEOUT 900 COMMAND sim_cluster --seeds 1-200)
-streamit_test(sim_cluster_slow LABELS sim slow TIMEOUT 900
+streamit_test(sim_cluster LABELS sim COMMAND sim_cluster --seeds 1-200)
+streamit_test(sim_cluster_slow LABELS sim slow
   COMMAND sim_cluster --seeds 201-$<IF:$<BOOL:${STREAMIT_SANITIZED}>,300,1000>)
 streamit_test(sim_cluster_full LABELS sim full TIMEOUT 3600 COMMAND sim_cluster --seeds 1001-2000)
-streamit_test(sim_files LABELS sim TIMEOUT 900 COMMAND sim_cluster --files --seeds 1-50)
-streamit_test(sim_controllers LABELS sim TIMEOUT 900 COMMAND sim_cluster --controllers --seeds 1-20)
-streamit_test(sim_replay LABELS sim TIMEOUT 900 COMMAND sim_cluster --seeds 301-310 --replay)
+streamit_test(sim_files LABELS sim COMMAND sim_cluster --files --seeds 1-50)
+streamit_test(sim_controllers LABELS sim COMMAND sim_cluster --controllers --seeds 1-20)
+streamit_test(sim_replay LABELS sim COMMAND sim_cluster --seeds 301-310 --replay)
 
 if(SIM_CLUSTER)
   # The same with known bugs. Their objects are linked in place of those of the libraries.
@@ -45,7 +45,7 @@ if(SIM_CLUSTER)
   target_link_libraries(sim_mutants PRIVATE streamit_proto_internal)
   set_target_properties(sim_mutants PROPERTIES EXCLUDE_FROM_ALL ON)
   # Built by a test: a change that moves a rule must not stop the build of the product.
-  streamit_test(sim_mutants_build LABELS sim full TIMEOUT 900
+  streamit_test(sim_mutants_build LABELS sim full
     COMMAND ${CMAKE_COMMAND} --build "${CMAKE_BINARY_DIR}" --target sim_mutants)
   set_tests_properties(sim_mutants_build PROPERTIES FIXTURES_SETUP sim_mutants)
   foreach(mutant RANGE 1 20)

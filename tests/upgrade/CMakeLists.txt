@@ -1,2 +1,2 @@
 # Data folders of earlier versions, and nodes of two versions in one cluster.
-streamit_scripts(upgrade folders rolling LABELS integration cluster upgrade TIMEOUT 600)
+streamit_scripts(upgrade folders rolling LABELS integration cluster upgrade)

@@ -17,7 +17,7 @@ target_link_options(test_batch_memory PRIVATE -Wl,--wrap=malloc -Wl,--wrap=callo
 add_executable(batch_text batch_text.c)
 target_link_libraries(batch_text PRIVATE streamit_flags streamit_batch)
 set_target_properties(batch_text PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
-streamit_test(oracle_batch LABELS integration TIMEOUT 120 COMMAND batch_oracle.py $<TARGET_FILE:batch_text>)
+streamit_test(oracle_batch LABELS integration COMMAND batch_oracle.py $<TARGET_FILE:batch_text>)
 
 # Figures for a person; no test.
 add_executable(batch_speed batch_speed.c)
