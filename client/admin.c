@@ -8,11 +8,6 @@
 
 enum { LEADERS_WAIT_MS = 2000 };
 
-static uint64_t admin_due(const struct sti_client *client)
-{
-    return cl_now_us() + (uint64_t)client->config.timeout_ms * 1000u;
-}
-
 static int malformed(struct cl_failure *failure, const char *what)
 {
     return sti_err_set(&failure->err, STI_E_INTERNAL, "%s: malformed response", what);
@@ -82,7 +77,7 @@ int sti_admin_create_topic(struct sti_client *client, const char *name, int32_t 
     struct create_ask create = {.ask = {.method = CL_CREATE_TOPIC,
                                         .request = &request.base,
                                         .idempotent = repeatable,
-                                        .due_us = admin_due(client),
+                                        .due_us = cl_due_us(client->config.timeout_ms),
                                         .parse = create_parse},
                                 .out = out};
     request.name = (char *)(uintptr_t)name;
@@ -105,7 +100,7 @@ int sti_admin_alter_topic(struct sti_client *client, const char *name, int32_t p
     struct cl_ask ask = {.method = CL_ALTER_TOPIC,
                          .request = &request.base,
                          .idempotent = true,
-                         .due_us = admin_due(client),
+                         .due_us = cl_due_us(client->config.timeout_ms),
                          .parse = cl_parse_nothing};
     request.name = name == NULL ? request.name : (char *)(uintptr_t)name;
     request.defaults = name == NULL;
@@ -123,7 +118,7 @@ int sti_admin_delete_topic(struct sti_client *client, const char *name, struct s
     Streamit__V1__DeleteTopicRequest request = STREAMIT__V1__DELETE_TOPIC_REQUEST__INIT;
     struct cl_ask ask = {.method = CL_DELETE_TOPIC,
                          .request = &request.base,
-                         .due_us = admin_due(client),
+                         .due_us = cl_due_us(client->config.timeout_ms),
                          .parse = cl_parse_nothing};
     request.name = (char *)(uintptr_t)name;
     request.timeout_ms = client->config.timeout_ms;
@@ -180,7 +175,7 @@ int sti_admin_list_topics(struct sti_client *client, struct sti_admin_topics **o
     struct list_ask list = {.ask = {.method = CL_LIST_TOPICS,
                                     .request = &request.base,
                                     .idempotent = true,
-                                    .due_us = admin_due(client),
+                                    .due_us = cl_due_us(client->config.timeout_ms),
                                     .parse = list_parse}};
     int rc = cl_ask_run(client, &list.ask, err);
     *out = list.topics;
@@ -335,7 +330,8 @@ static void leaders_ask(struct sti_client *client, struct description_block *blo
 int sti_admin_describe_topic(struct sti_client *client, const char *name,
                              struct sti_admin_description **out, struct sti_err *err)
 {
-    int rc = describe(client, name == NULL ? "" : name, -1, admin_due(client), out, err);
+    int rc = describe(client, name == NULL ? "" : name, -1, cl_due_us(client->config.timeout_ms),
+                      out, err);
     if (rc == STI_OK && name != NULL) {
         leaders_ask(client, block_of(*out));
     }
@@ -445,7 +441,7 @@ int sti_admin_find_leader(struct sti_client *client, const char *topic, int32_t 
     struct leader_ask leader = {.ask = {.method = CL_FIND_LEADER,
                                         .request = &request.base,
                                         .idempotent = true,
-                                        .due_us = admin_due(client),
+                                        .due_us = cl_due_us(client->config.timeout_ms),
                                         .parse = leader_parse},
                                 .out = out};
     request.topic = (char *)(uintptr_t)topic;
@@ -488,7 +484,7 @@ static int offset_ask_run(struct sti_client *client, enum cl_method method,
     struct offset_ask ask = {.ask = {.method = method,
                                      .request = request,
                                      .idempotent = true,
-                                     .due_us = admin_due(client),
+                                     .due_us = cl_due_us(client->config.timeout_ms),
                                      .topic = cl_topic_get(client, topic),
                                      .partition = partition,
                                      .parse = offset_parse},

@@ -301,7 +301,7 @@ struct cl_ask {
     void *arg;                                                   /* done's */
 
     struct sti_client *client; /* request.c's own from here on */
-    struct cl_ask *next, **link;
+    struct list_node node;
     struct cl_call call;
     struct cl_alarm retry;
     struct cl_failure failure;
@@ -452,7 +452,7 @@ struct sti_client {
     _Atomic uint32_t elections; /* that were heard of: calls of cl_alarms_hurry */
     struct cl_topic *topics;
     _Atomic uint32_t cancels; /* calls of sti_client_cancel */
-    struct cl_ask *asks;      /* under way, for cancelling. @locks mu, as asking and stopping */
+    struct list asks;         /* under way, for cancelling. @locks mu, as asking and stopping */
     uint32_t asking;          /* whose `done` has not returned */
     bool stopping;
     pthread_cond_t idle; /* no ask is under way. @locks mu */

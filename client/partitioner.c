@@ -4,6 +4,7 @@
  * murmur2 with seed 0x9747b28c, 32 bits, little-endian reads; source: Kafka's DefaultPartitioner,
  * whose results the tests hold fixed.
  */
+#include "lib/base/encoding.h"
 #include "producer.h"
 
 enum { STICKY_BYTES = 16384, STICKY_CHOICES = 8 };
@@ -14,8 +15,7 @@ uint32_t sti_murmur2(const void *data, size_t len)
     const uint32_t m = 0x5bd1e995u;
     uint32_t h = 0x9747b28cu ^ (uint32_t)len;
     for (; len >= 4; p += 4, len -= 4) {
-        uint32_t k =
-            (uint32_t)p[0] | (uint32_t)p[1] << 8 | (uint32_t)p[2] << 16 | (uint32_t)p[3] << 24;
+        uint32_t k = load_le32(p);
         k *= m;
         k ^= k >> 24;
         k *= m;

@@ -148,8 +148,7 @@ void producer_batch_finish(struct batch *b)
 static void batch_account(struct batch *b)
 {
     struct sti_producer *producer = b->part->topic->producer;
-    *(b->older != NULL ? &b->older->newer : &producer->oldest) = b->newer;
-    *(b->newer != NULL ? &b->newer->older : &producer->newest) = b->older;
+    list_remove(&b->node);
     b->part->load -= b->window_bytes;
     producer->window_used -= b->window_bytes;
     producer->window_count -= b->count;
@@ -266,36 +265,18 @@ void producer_idle(struct sti_producer *producer)
 
 /* ---- linger: all wait equally long, so who began first is due first ---- */
 
+static struct partition *linger_first(const struct sti_producer *producer)
+{
+    return LIST_OBJECT(list_first(&producer->lingering), struct partition, linger_node);
+}
+
 static void linger_arm(struct sti_producer *producer)
 {
-    if (producer->linger_head != NULL && !producer->linger_armed && !producer->closing) {
+    const struct partition *part = linger_first(producer);
+    if (part != NULL && !producer->linger_armed && !producer->closing) {
         producer->linger_armed = true;
         producer_alarm(producer, &producer->linger,
-                       producer->linger_head->open->first_us +
-                           (uint64_t)producer->config.linger_ms * 1000u);
-    }
-}
-
-static void linger_add(struct partition *part)
-{
-    struct sti_producer *producer = part->topic->producer;
-    part->lingering = true;
-    part->linger_prev = producer->linger_tail;
-    part->linger_next = NULL;
-    *(part->linger_prev != NULL ? &part->linger_prev->linger_next : &producer->linger_head) = part;
-    producer->linger_tail = part;
-    linger_arm(producer);
-}
-
-static void linger_remove(struct partition *part)
-{
-    struct sti_producer *producer = part->topic->producer;
-    if (part->lingering) {
-        part->lingering = false;
-        *(part->linger_prev != NULL ? &part->linger_prev->linger_next : &producer->linger_head) =
-            part->linger_next;
-        *(part->linger_next != NULL ? &part->linger_next->linger_prev : &producer->linger_tail) =
-            part->linger_prev;
+                       part->open->first_us + (uint64_t)producer->config.linger_ms * 1000u);
     }
 }
 
@@ -303,7 +284,7 @@ struct batch *producer_open_take(struct partition *part)
 {
     struct batch *b = part->open;
     part->open = NULL;
-    linger_remove(part);
+    list_remove(&part->linger_node);
     return b;
 }
 
@@ -314,10 +295,10 @@ static void linger_fire(struct cl_alarm *alarm, bool cancelled)
     (void)cancelled;
     pthread_mutex_lock(&producer->mu);
     producer->linger_armed = false;
-    while (producer->linger_head != NULL &&
-           cl_now_us() >= producer->linger_head->open->first_us + linger_us) {
-        struct partition *part = producer->linger_head;
-        linger_remove(part);
+    struct partition *part;
+    while ((part = linger_first(producer)) != NULL &&
+           cl_now_us() >= part->open->first_us + linger_us) {
+        list_remove(&part->linger_node);
         producer_kick(part);
     }
     linger_arm(producer);
@@ -333,8 +314,8 @@ static bool open_is_due(const struct partition *part)
     uint64_t linger_us = (uint64_t)producer->config.linger_ms * 1000u;
     return producer->flushing > 0 ||
            (part->pending == 0 &&
-            (linger_us == 0 ||
-             (!part->lingering && cl_now_us() >= part->open->first_us + linger_us)));
+            (linger_us == 0 || (!list_is_linked(&part->linger_node) &&
+                                cl_now_us() >= part->open->first_us + linger_us)));
 }
 
 bool producer_has(struct partition *part)
@@ -422,15 +403,13 @@ static void open_begin(struct partition *part, struct batch *b)
     struct sti_producer *producer = part->topic->producer;
     b->first_us = cl_now_us();
     part->open = b;
-    b->newer = NULL;
-    b->older = producer->newest;
-    *(b->older != NULL ? &b->older->newer : &producer->oldest) = b;
-    producer->newest = b;
+    list_push_back(&producer->unreported, &b->node);
     producer->outstanding++;
     producer_expiry_arm(producer, producer_batch_due_us(b));
     producer_silence_watch(producer);
     if (producer->config.linger_ms > 0) {
-        linger_add(part);
+        list_push_back(&producer->lingering, &part->linger_node);
+        linger_arm(producer);
     }
 }
 

@@ -30,8 +30,8 @@ enum batch_state {
 /* A batch owns its builder; a message refers to the builder's bytes without a copy, so a batch is
  * used again only after gRPC has let them go (`refs`). */
 struct batch {
-    struct batch *next;          /* in the queue, among the sent, spare or ended ones */
-    struct batch *older, *newer; /* among all that have no report */
+    struct batch *next;    /* in the queue, among the sent, spare or ended ones */
+    struct list_node node; /* among all that have no report */
     struct partition *part;
     struct sti_batch_builder *builder;
     void **opaques;
@@ -95,8 +95,7 @@ struct partition {
     struct cl_alarm retry;
     struct partition *ready_next; /* among those with something to send on a stream */
     bool listed;
-    struct partition *linger_prev, *linger_next; /* among those whose open batch waits for more */
-    bool lingering;
+    struct list_node linger_node; /* among those whose open batch waits for more */
 };
 
 struct sti_producer_topic {
@@ -169,12 +168,12 @@ struct sti_producer {
     struct pstream *streams;
     struct batch *spare;
     uint64_t spare_bytes;
-    struct batch *oldest, *newest; /* without a report */
+    struct list unreported; /* without a report */
     struct cl_alarm expiry;
     bool expiry_armed;
     struct cl_alarm silence; /* looks for servers that do not answer */
     bool silence_armed;
-    struct partition *linger_head, *linger_tail;
+    struct list lingering;
     struct cl_alarm linger;
     bool linger_armed;
     struct batch_list ended; /* failed off the poll thread, to be reported on it */

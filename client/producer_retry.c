@@ -438,6 +438,11 @@ static bool batch_expire(struct batch *b)
     return true;
 }
 
+static struct batch *batch_of(struct list_node *node)
+{
+    return LIST_OBJECT(node, struct batch, node);
+}
+
 void producer_expiry_fire(struct cl_alarm *alarm, bool cancelled)
 {
     struct sti_producer *producer = STI_CONTAINER_OF(alarm, struct sti_producer, expiry);
@@ -445,11 +450,11 @@ void producer_expiry_fire(struct cl_alarm *alarm, bool cancelled)
     pthread_mutex_lock(&producer->mu);
     producer->expiry_armed = false;
     uint64_t now = cl_now_us(), next = now + timeout_us;
-    struct batch *b = cancelled ? NULL : producer->oldest;
+    struct batch *b = cancelled ? NULL : batch_of(list_first(&producer->unreported));
     while (b != NULL && b->first_us + timeout_us <= now) {
         uint64_t due = producer_batch_due_us(b);
         if (due <= now && batch_expire(b)) {
-            b = producer->oldest; /* the lock was dropped: start over */
+            b = batch_of(list_first(&producer->unreported)); /* the lock was dropped: start over */
             next = now + timeout_us;
             continue;
         }
@@ -457,12 +462,12 @@ void producer_expiry_fire(struct cl_alarm *alarm, bool cancelled)
             due = b->state == BATCH_SENT ? due + CL_DEADLINE_SLACK_US : now + FINISH_WAIT_US;
         }
         next = due < next ? due : next;
-        b = b->newer;
+        b = batch_of(list_next(&producer->unreported, &b->node));
     }
     if (b != NULL && b->first_us + timeout_us < next) { /* all newer ones have longer */
         next = b->first_us + timeout_us;
     }
-    if (!cancelled && producer->oldest != NULL) {
+    if (!cancelled && !list_is_empty(&producer->unreported)) {
         producer_expiry_arm(producer, next);
     }
     producer_idle(producer);

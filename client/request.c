@@ -35,11 +35,7 @@ static void ask_end(struct cl_ask *ask, const struct sti_err *err)
 static void ask_unlink(struct cl_ask *ask)
 {
     pthread_mutex_lock(&ask->client->mu);
-    *ask->link = ask->next;
-    if (ask->next != NULL) {
-        ask->next->link = ask->link;
-    }
-    ask->link = NULL;
+    list_remove(&ask->node);
     pthread_mutex_unlock(&ask->client->mu);
 }
 
@@ -220,12 +216,7 @@ void cl_ask_start(struct sti_client *client, struct cl_ask *ask)
     client->asking++;
     bool refused = ask->cancelled = ask->cancelled || client->stopping;
     if (!refused) {
-        ask->next = client->asks;
-        ask->link = &client->asks;
-        if (ask->next != NULL) {
-            ask->next->link = &ask->next;
-        }
-        client->asks = ask;
+        list_push_front(&client->asks, &ask->node);
     }
     pthread_mutex_unlock(&client->mu);
     if (refused) {
@@ -242,7 +233,7 @@ void cl_ask_start(struct sti_client *client, struct cl_ask *ask)
 static void cancel(struct sti_client *client, struct cl_ask *ask)
 {
     ask->cancelled = true;
-    if (ask->link != NULL) { /* it has been started, and has not ended */
+    if (list_is_linked(&ask->node)) { /* it has been started, and has not ended */
         cl_call_cancel(client, &ask->call);
         cl_alarm_cancel(client, &ask->retry);
     }
@@ -259,7 +250,7 @@ void cl_asks_cancel(struct sti_client *client, bool for_good)
 {
     pthread_mutex_lock(&client->mu);
     client->stopping = client->stopping || for_good;
-    for (struct cl_ask *ask = client->asks; ask != NULL; ask = ask->next) {
+    LIST_FOR_EACH (ask, &client->asks, struct cl_ask, node) {
         cancel(client, ask);
     }
     while (for_good && client->asking > 0) {

@@ -5,26 +5,10 @@
  * library would write and read.
  */
 #include "internal.h"
+#include "lib/base/encoding.h"
 
 #include <stdlib.h>
 #include <string.h>
-
-static size_t put_varint(uint8_t *to, uint64_t value)
-{
-    size_t n = 0;
-    while (value >= 0x80) {
-        to[n++] = (uint8_t)(value | 0x80);
-        value >>= 7;
-    }
-    to[n++] = (uint8_t)value;
-    return n;
-}
-
-static size_t varint_len(uint64_t value)
-{
-    uint8_t scratch[10];
-    return put_varint(scratch, value);
-}
 
 /* A field of wire type 0, left out when it is zero. */
 static size_t put_number(uint8_t *to, unsigned number, uint64_t value)
@@ -33,7 +17,7 @@ static size_t put_number(uint8_t *to, unsigned number, uint64_t value)
         return 0;
     }
     to[0] = (uint8_t)(number << 3);
-    return 1 + put_varint(to + 1, value);
+    return 1 + store_uvarint(to + 1, value);
 }
 
 static uint64_t of_int32(int32_t value)
@@ -56,18 +40,18 @@ size_t cl_encode_produce_row(uint8_t to[CL_PRODUCE_ROW_MAX], const char *topic, 
 {
     uint8_t scratch[11];
     size_t topic_len = strlen(topic), n = 0;
-    size_t row = 1 + varint_len(topic_len) + topic_len +
-                 put_number(scratch, 2, of_int32(partition)) + 1 + varint_len(batch_len) +
+    size_t row = 1 + uvarint_len(topic_len) + topic_len +
+                 put_number(scratch, 2, of_int32(partition)) + 1 + uvarint_len(batch_len) +
                  batch_len;
     to[n++] = 15 << 3 | 2;
-    n += put_varint(to + n, row);
+    n += store_uvarint(to + n, row);
     to[n++] = 1 << 3 | 2;
-    n += put_varint(to + n, topic_len);
+    n += store_uvarint(to + n, topic_len);
     memcpy(to + n, topic, topic_len);
     n += topic_len;
     n += put_number(to + n, 2, of_int32(partition));
     to[n++] = 15 << 3 | 2;
-    return n + put_varint(to + n, batch_len);
+    return n + store_uvarint(to + n, batch_len);
 }
 
 /* ---- reading over slices ------------------------------------------------------------------- */
