@@ -3,7 +3,7 @@ add_executable(streamit main.c args.c credentials.c help.c out.c table.c progres
   cmd_access.c cmd_consume.c cmd_bench.c bench_run.c cmd_watch.c cmd_doctor.c cmd_plugin.c cmd_dump.c dump_out.c dump_log.c dump_index.c dump_partition.c dump_command.c)
 target_compile_definitions(streamit PRIVATE STREAMIT_VERSION="${PROJECT_VERSION}" STREAMIT_LIBDIR="${CMAKE_INSTALL_LIBDIR}"
   STREAMIT_TEMPLATES="${CMAKE_INSTALL_DATADIR}/streamit/template")
-target_link_libraries(streamit PRIVATE streamit_flags streamit_client streamit_kernel PkgConfig::JANSSON
+target_link_libraries(streamit PRIVATE streamit_flags lib_base streamit_engine streamit_client streamit_kernel PkgConfig::JANSSON
   Threads::Threads)
 add_custom_command(TARGET streamit POST_BUILD
   COMMAND ${CMAKE_COMMAND} -E create_symlink bin/streamit "${CMAKE_BINARY_DIR}/streamit_cli")

@@ -270,17 +270,14 @@ struct cli_format; /* a parsed --format */
 struct cli_format *cli_format_parse(const struct cli *cli, const char *text, const char *delimiter);
 void cli_format_free(struct cli_format *format);
 
-/* Bytes to print, grown as needed. */
-struct cli_buffer {
-    uint8_t *data;
-    size_t len, capacity;
-};
+/* Collects the bytes to print: lib/base/buffer.h. */
+struct buffer;
 /* Append to a buffer; without memory the program ends with an error. */
-void cli_buffer_add(struct cli_buffer *buffer, const void *data, size_t len);
+void cli_buffer_add(struct buffer *buffer, const void *data, size_t len);
 /* Add key, value and headers of a record to an object; bytes that are no UTF-8 as NAME_base64. */
 void cli_json_record(json_t *object, const struct sti_record *record);
 /* Append one record, delimiter included. */
-void cli_format_record(const struct cli_format *format, struct cli_buffer *out, const char *topic,
+void cli_format_record(const struct cli_format *format, struct buffer *out, const char *topic,
                        int32_t partition, const struct sti_record *record);
 
 #endif /* STREAMIT_CLI_H */

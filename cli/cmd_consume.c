@@ -18,6 +18,7 @@
 #include <unistd.h>
 
 #include "cli.h"
+#include "lib/base/buffer.h"
 
 enum {
     OPT_PARTITION = CLI_OPT_OWN,
@@ -62,7 +63,7 @@ struct reader {
     struct sti_assigned *assigned;
     size_t count;
     struct sti_consumer *consumer;
-    struct cli_buffer out;
+    struct buffer out;
     size_t left; /* partitions that have not reached their end */
     bool *through;
     uint64_t committed_us; /* of a group: when it committed last */

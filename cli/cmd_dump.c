@@ -113,7 +113,7 @@ static bool is_partition(int dir_fd, const struct listing *list)
     return false;
 }
 
-static bool ends_with(const char *text, const char *suffix)
+bool dump_ends_with(const char *text, const char *suffix)
 {
     size_t len = strlen(text), suffix_len = strlen(suffix);
     return len > suffix_len && strcmp(text + len - suffix_len, suffix) == 0;
@@ -133,7 +133,7 @@ static void dump_entry(struct dump *dump, int dir_fd, const char *path, const ch
         return;
     }
     dump_file_begin(dump, &file, path, name, NULL, -1);
-    if (S_ISDIR(st.st_mode) && depth < DEPTH_MAX && !ends_with(name, ".deleted")) {
+    if (S_ISDIR(st.st_mode) && depth < DEPTH_MAX && !dump_ends_with(name, ".deleted")) {
         int fd = openat(dir_fd, name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
         if (fd < 0) {
             dump_failure(dump, &file, errno);
@@ -142,7 +142,7 @@ static void dump_entry(struct dump *dump, int dir_fd, const char *path, const ch
         }
         return;
     }
-    const char *kind = S_ISDIR(st.st_mode) && ends_with(name, ".deleted")
+    const char *kind = S_ISDIR(st.st_mode) && dump_ends_with(name, ".deleted")
                            ? "a deleted partition, removed at the next start"
                        : strcmp(name, "lock") == 0     ? "the lock of the data folder"
                        : strcmp(name, "last-end") == 0 ? "how the last node ended"

@@ -19,6 +19,7 @@
 #include "kernel/node.h"
 #include "lib/datadir/identity.h"
 #include "lib/datadir/plugin_marker.h"
+#include "streamit/engine.h"
 
 #define RAFT_INSTANCE  "metadata_raft"
 #define LOCAL_INSTANCE "metadata_local"
@@ -162,15 +163,10 @@ static int write_recover(const struct folder *f, char id[DATADIR_CLUSTER_ID_LEN 
     for (size_t i = 0; i < sizeof bytes; i++) {
         (void)snprintf(id + 2 * i, 3, "%02x", bytes[i]);
     }
-    fd = openat(f->dir_fd, "recover.tmp", O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0640);
-    bool ok = fd >= 0 && write(fd, id, DATADIR_CLUSTER_ID_LEN) == DATADIR_CLUSTER_ID_LEN &&
-              write(fd, "\n", 1) == 1 && fsync(fd) == 0;
-    if (fd >= 0) {
-        (void)close(fd);
-    }
-    ok = ok && renameat(f->dir_fd, "recover.tmp", f->dir_fd, "recover") == 0 &&
-         fsync(f->dir_fd) == 0;
-    return ok ? CLI_OK : failed(f->path, "writing " RAFT_INSTANCE "/recover");
+    char line[DATADIR_CLUSTER_ID_LEN + 2];
+    (void)snprintf(line, sizeof line, "%s\n", id);
+    errno = sti_file_replace(f->dir_fd, "recover", line, DATADIR_CLUSTER_ID_LEN + 1, true);
+    return errno == 0 ? CLI_OK : failed(f->path, "writing " RAFT_INSTANCE "/recover");
 }
 
 /* Ask a node of the recovered cluster for its id. */

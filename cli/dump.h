@@ -142,6 +142,7 @@ bool dump_partition_file(struct dump *dump, int dir_fd, const char *dir, const c
 int dump_file_kind(int dir_fd, const char *name, int64_t *base_offset);
 /* Does the folder hold a .log with a higher base offset? */
 bool dump_has_later_log(int dir_fd, int64_t base_offset);
+bool dump_ends_with(const char *text, const char *suffix);
 
 /* ---- dump_command.c */
 

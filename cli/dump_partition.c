@@ -13,12 +13,6 @@
 
 enum { EPOCHS_BYTES_MAX = 16 << 20 };
 
-static bool ends_with(const char *text, const char *suffix)
-{
-    size_t len = strlen(text), suffix_len = strlen(suffix);
-    return len > suffix_len && strcmp(text + len - suffix_len, suffix) == 0;
-}
-
 /* ---- leader-epoch-checkpoint --------------------------------------------------------------- */
 
 /* Read the checkpoint into memory. Entries of epochs whose first append failed are in it too, and
@@ -406,7 +400,7 @@ void dump_partition_folder(struct dump *dump, int dir_fd, const char *dir, char 
                             -1);
         } else if (kind == STI_LOG_FILE_OTHER) {
             bool producers =
-                strncmp(names[i], "producers-", 10) == 0 && ends_with(names[i], ".snapshot");
+                strncmp(names[i], "producers-", 10) == 0 && dump_ends_with(names[i], ".snapshot");
             dump_file_begin(dump, &file, dir, names[i],
                             producers ? "the last batches of idempotent producers"
                                       : "not a file of the log, skipped",
@@ -435,10 +429,10 @@ bool dump_partition_file(struct dump *dump, int dir_fd, const char *dir, const c
     int kind = sti_log_file_kind(name, &base);
     bool named = kind != STI_LOG_FILE_OTHER;
     if (!named) { /* a copy under another name */
-        kind = ends_with(name, ".log") || ends_with(name, ".log.swap") ? STI_LOG_FILE_LOG
-               : ends_with(name, ".timeindex")                         ? STI_LOG_FILE_TIME_INDEX
-               : ends_with(name, ".index")                             ? STI_LOG_FILE_INDEX
-                                                                       : STI_LOG_FILE_OTHER;
+        kind = dump_ends_with(name, ".log") || dump_ends_with(name, ".log.swap") ? STI_LOG_FILE_LOG
+               : dump_ends_with(name, ".timeindex") ? STI_LOG_FILE_TIME_INDEX
+               : dump_ends_with(name, ".index")     ? STI_LOG_FILE_INDEX
+                                                    : STI_LOG_FILE_OTHER;
         base = -1;
     }
     if (kind == STI_LOG_FILE_OTHER || kind == STI_LOG_FILE_TEMPORARY) {

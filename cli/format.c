@@ -4,6 +4,7 @@
 #include <unistd.h>
 
 #include "cli.h"
+#include "lib/base/buffer.h"
 
 enum format_kind { FORMAT_VALUE, FORMAT_JSON, FORMAT_PATTERN };
 
@@ -13,23 +14,11 @@ struct cli_format {
     size_t pattern_len, delimiter_len;
 };
 
-void cli_buffer_add(struct cli_buffer *buffer, const void *data, size_t len)
+void cli_buffer_add(struct buffer *buffer, const void *data, size_t len)
 {
-    if (buffer->capacity - buffer->len < len) {
-        size_t capacity = buffer->capacity == 0 ? 1 << 16 : buffer->capacity * 2;
-        while (capacity - buffer->len < len) {
-            capacity *= 2;
-        }
-        uint8_t *grown = realloc(buffer->data, capacity);
-        if (grown == NULL) {
-            exit(cli_error(STI_E_NO_MEMORY, NULL));
-        }
-        buffer->data = grown;
-        buffer->capacity = capacity;
-    }
-    if (len > 0) {
-        memcpy(buffer->data + buffer->len, data, len);
-        buffer->len += len;
+    buffer_put(buffer, data, len);
+    if (buffer->failed) {
+        exit(cli_error(STI_E_NO_MEMORY, NULL));
     }
 }
 
@@ -143,7 +132,7 @@ static int buffer_callback(const char *data, size_t len, void *arg)
     return 0;
 }
 
-static void record_json(struct cli_buffer *out, const char *topic, int32_t partition,
+static void record_json(struct buffer *out, const char *topic, int32_t partition,
                         const struct sti_record *record)
 {
     json_t *object =
@@ -154,8 +143,8 @@ static void record_json(struct cli_buffer *out, const char *topic, int32_t parti
     json_decref(object);
 }
 
-static void record_pattern(const struct cli_format *format, struct cli_buffer *out,
-                           const char *topic, int32_t partition, const struct sti_record *record)
+static void record_pattern(const struct cli_format *format, struct buffer *out, const char *topic,
+                           int32_t partition, const struct sti_record *record)
 {
     const char *p = format->pattern, *end = p + format->pattern_len;
     char number[32];
@@ -196,7 +185,7 @@ static void record_pattern(const struct cli_format *format, struct cli_buffer *o
     }
 }
 
-void cli_format_record(const struct cli_format *format, struct cli_buffer *out, const char *topic,
+void cli_format_record(const struct cli_format *format, struct buffer *out, const char *topic,
                        int32_t partition, const struct sti_record *record)
 {
     if (format->kind == FORMAT_VALUE) {

@@ -12,6 +12,7 @@
 #include <string.h>
 
 #include "cli.h"
+#include "lib/base/buffer.h"
 
 enum { COLUMNS_MAX = 16, CUT_MIN = 12, GAP = 2, MARKS_MAX = 6 };
 /* Stands in a cut text for what is left out. Texts have no control characters. */
@@ -36,7 +37,7 @@ static int text_width(const char *text)
 /* A value as text: lists with commas, and "-" for what is not known. */
 static char *cell_text(const json_t *value, unsigned flags)
 {
-    struct cli_buffer text = {.len = 0};
+    struct buffer text = {.len = 0};
     char number[32];
     const char *part = number;
     size_t i;

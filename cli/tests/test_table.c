@@ -9,6 +9,7 @@
 #include <cmocka.h>
 
 #include "cli.h"
+#include "lib/base/buffer.h"
 
 enum { ROWS = 30, LEN_MAX = 249 };
 
@@ -21,12 +22,10 @@ int cli_terminal_width(void)
     return terminal_width;
 }
 
-void cli_buffer_add(struct cli_buffer *buffer, const void *data, size_t len)
+void cli_buffer_add(struct buffer *buffer, const void *data, size_t len)
 {
-    buffer->data = realloc(buffer->data, buffer->len + len + 1);
-    assert_non_null(buffer->data);
-    memcpy(buffer->data + buffer->len, data, len);
-    buffer->len += len;
+    buffer_put(buffer, data, len);
+    assert_false(buffer->failed);
 }
 
 int cli_error(int code, const struct sti_err *err)
