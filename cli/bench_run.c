@@ -13,6 +13,7 @@
 #include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/resource.h>
 
 #include "bench.h"
@@ -477,7 +478,7 @@ static void collect(struct run *run)
         if (!consumed) {
             bench->records += p->acked;
             bench->bytes += p->acked * (uint64_t)bench->size;
-            last_us = p->last_ack_us > last_us ? p->last_ack_us : last_us;
+            last_us = MAX(last_us, p->last_ack_us);
         }
     }
     for (int64_t i = 0; i < bench->consumers; i++) {
@@ -485,7 +486,7 @@ static void collect(struct run *run)
         histogram_merge(&bench->delivered_us, &c->delivered_us);
         bench->records += c->records;
         bench->bytes += c->bytes;
-        last_us = c->last_us > last_us ? c->last_us : last_us;
+        last_us = MAX(last_us, c->last_us);
     }
     bench->seconds = last_us > run->measure_us ? (double)(last_us - run->measure_us) / 1e6 : 0;
 }

@@ -92,7 +92,9 @@ static int run_user_create(struct cli *cli, int argc, char **argv)
     while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0 &&
            option != OPT_NEW_PASSWORD) {
         replace = replace || option == OPT_REPLACE;
-        file = option == OPT_NEW_PASSWORD_FILE ? optarg : file;
+        if (option == OPT_NEW_PASSWORD_FILE) {
+            file = optarg;
+        }
     }
     if (option == -2) {
         return status;

@@ -454,7 +454,9 @@ static int run_kind(enum bench_kind kind, struct cli *cli, int argc, char **argv
     if (option == -1) {
         b->topic = cli->topic;
         status = check(b, outputs);
-        status = status == CLI_OK ? measure(b, outputs) : status;
+        if (status == CLI_OK) {
+            status = measure(b, outputs);
+        }
     }
     free(b->timeline);
     free(b);

@@ -2,6 +2,7 @@
  * remove-broker, elect-leaders, reassign. */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "cli.h"
 
@@ -34,7 +35,7 @@ static int32_t common_level(const struct sti_admin_cluster *c)
 {
     int32_t level = INT32_MAX;
     for (size_t i = 0; i < c->node_count; i++) {
-        level = c->nodes[i].feature_level < level ? c->nodes[i].feature_level : level;
+        level = MIN(level, c->nodes[i].feature_level);
     }
     return level;
 }

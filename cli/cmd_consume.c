@@ -108,7 +108,9 @@ static size_t take(struct consume *c, size_t count)
     pthread_mutex_lock(&c->mu);
     if (c->count >= 0) {
         uint64_t left = (uint64_t)c->count > c->taken ? (uint64_t)c->count - c->taken : 0;
-        count = count < left ? count : (size_t)left;
+        if (count >= left) {
+            count = (size_t)left;
+        }
     }
     c->taken += count;
     pthread_mutex_unlock(&c->mu);
@@ -178,7 +180,9 @@ static void leave_rest(struct reader *r, const struct sti_records *records, size
                               .offset = records->records[count].offset,
                               .timestamp_ms = -1};
     int rc = sti_consumer_pause(r->consumer, to.topic, to.partition, &err);
-    rc = rc == STI_OK ? sti_consumer_seek(r->consumer, &to, &err) : rc;
+    if (rc == STI_OK) {
+        rc = sti_consumer_seek(r->consumer, &to, &err);
+    }
     if (rc != STI_OK) {
         failed(r->all, rc, &err);
     }

@@ -13,6 +13,7 @@
 #include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "cli.h"
@@ -229,7 +230,7 @@ static void judge_clocks(struct doctor *d, const struct clock *clocks, size_t co
         double ahead = clocks[i].ahead_ms - most, within = clocks[i].within_ms;
         json_array_append_new(d->clocks, json_pack("{s:i,s:f,s:f}", "node", clocks[i].node,
                                                    "ahead_ms", ahead, "uncertainty_ms", within));
-        d->clocks_ms = fabs(ahead) + within > d->clocks_ms ? fabs(ahead) + within : d->clocks_ms;
+        d->clocks_ms = MAX(d->clocks_ms, fabs(ahead) + within);
         if (fabs(ahead) - within > CLOCK_MS) {
             d->node = clocks[i].node;
             (void)add(d, "clock", "the clock is %.1f s %s %s", fabs(ahead) / 1e3,
@@ -252,7 +253,7 @@ static bool ask_node(struct doctor *d, const struct sti_admin_node *node, struct
     int rc = STI_OK;
     cli_node_address(node, address);
     cli.server = address;
-    cli.timeout_ms = cli.timeout_ms < NODE_WAIT_MS ? cli.timeout_ms : NODE_WAIT_MS;
+    cli.timeout_ms = MIN(cli.timeout_ms, NODE_WAIT_MS);
     if (cli_client_new(&cli, &cli.client) != CLI_OK) {
         return false;
     }
@@ -313,7 +314,9 @@ static void judge_members(struct doctor *d, const struct sti_admin_cluster *c)
         versions = versions || strcmp(n->version, c->nodes[0].version) != 0;
         racks += strcmp(n->rack, c->nodes[0].rack) != 0;
         if (n->voter) {
-            voter = voter == NULL ? n : voter;
+            if (voter == NULL) {
+                voter = n;
+            }
             one_rack = one_rack && strcmp(n->rack, voter->rack) == 0;
             voters++;
         }
@@ -423,7 +426,9 @@ static int judge_topics(struct doctor *d)
             judge_topic(t, d->nodes == 1, lists);
             sti_admin_description_free(t);
         }
-        rc = rc == STI_E_UNKNOWN_TOPIC ? STI_OK : rc; /* it was deleted meanwhile */
+        if (rc == STI_E_UNKNOWN_TOPIC) { /* it was deleted meanwhile */
+            rc = STI_OK;
+        }
     }
     d->topics = topics->count;
     sti_admin_topics_free(topics);

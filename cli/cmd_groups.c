@@ -58,7 +58,9 @@ static int parse_name(struct cli *cli, int argc, char **argv, const char **name)
     if (option == -2) {
         return status;
     }
-    *name = *name == NULL && optind < argc ? argv[optind] : *name;
+    if (*name == NULL && optind < argc) {
+        *name = argv[optind];
+    }
     if (*name == NULL) {
         return cli_usage(cli, "the name of the group is missing");
     }
@@ -221,7 +223,9 @@ static int run_reset(struct cli *cli, int argc, char **argv)
     bool dry_run = false, given = false;
     int status, option;
     while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
-        group = option == OPT_GROUP ? optarg : group;
+        if (option == OPT_GROUP) {
+            group = optarg;
+        }
         given = given || option == OPT_TO;
         dry_run = dry_run || option == OPT_DRY_RUN;
         if ((option == OPT_TO && !cli_start(cli, "to", optarg, &to)) ||

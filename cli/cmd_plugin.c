@@ -44,7 +44,9 @@ static int copy(const char *from, const char *to, const struct word *words, stru
             }
         }
     }
-    failed = failed == NULL && ferror(in) ? from : failed;
+    if (failed == NULL && ferror(in)) {
+        failed = from;
+    }
     int rc =
         failed == NULL ? STI_OK : sti_err_set(err, STI_E_IO, "%s: %s", failed, strerror(errno));
     free(line);

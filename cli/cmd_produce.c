@@ -206,7 +206,9 @@ static void produce_input(struct produce *p)
         if (rc != STI_OK || !await_due(p, started, &due_us)) {
             break;
         }
-        record.partition = p->partition >= 0 ? (int32_t)p->partition : record.partition;
+        if (p->partition >= 0) {
+            record.partition = (int32_t)p->partition;
+        }
         rc = partition_check(p, record.partition, &err);
         if (rc != STI_OK) {
             (void)lines_blame(&input.lines, rc, &err);
@@ -327,7 +329,9 @@ static bool take_input_option(struct produce *p, int option, char *value)
         return true;
     case OPT_FORMAT:
         form = cli_word(p->cli, "format", value, forms);
-        in->form = form == 1 ? INPUT_JSON : in->form;
+        if (form == 1) {
+            in->form = INPUT_JSON;
+        }
         return form >= 0;
     case OPT_HEADER:
         return take_header(p, value);
@@ -452,8 +456,12 @@ static int run(struct cli *cli, int argc, char **argv)
     } else if (option != -2 && conflict != NULL) {
         status = cli_usage(cli, "%s", conflict);
     } else if (option != -2) {
-        p->input.form = p->whole_file ? INPUT_WHOLE : p->input.form;
-        p->input.path = p->input.path == NULL ? "-" : p->input.path;
+        if (p->whole_file) {
+            p->input.form = INPUT_WHOLE;
+        }
+        if (p->input.path == NULL) {
+            p->input.path = "-";
+        }
         status = cli_connect(cli) == CLI_OK ? produce_run(p) : CLI_FAILED;
     }
     free(p->input.headers);

@@ -56,8 +56,12 @@ static int parse(struct cli *cli, int argc, char **argv, struct args *args)
         {NULL, 0, NULL, 0}};
     int option, status = CLI_OK;
     while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
-        args->config = option == OPT_CONFIG ? optarg : args->config;
-        args->join = option == OPT_JOIN ? optarg : args->join;
+        if (option == OPT_CONFIG) {
+            args->config = optarg;
+        }
+        if (option == OPT_JOIN) {
+            args->join = optarg;
+        }
         args->from_standalone = args->from_standalone || option == OPT_FROM_STANDALONE;
     }
     if (option == -2) {
@@ -92,7 +96,9 @@ static int folder_open(struct folder *f, const char *config)
     bool there = realpath(data_dir, f->path) != NULL;
     int status = there ? CLI_OK : failed(data_dir, "opening it");
     free(data_dir);
-    status = status == CLI_OK ? become_owner(f->path) : status;
+    if (status == CLI_OK) {
+        status = become_owner(f->path);
+    }
     if (status != CLI_OK) {
         return status;
     }

@@ -261,7 +261,9 @@ static void judge_rest(struct pass *p, uint64_t pos, const struct sti_err *why)
                     "%s; nothing sound follows: recovery cuts %" PRIu64 " bytes off here", why->msg,
                     left);
     }
-    seg->expected = p->file.damaged ? -1 : seg->expected; /* the next segment is not to blame */
+    if (p->file.damaged) { /* the next segment is not to blame */
+        seg->expected = -1;
+    }
 }
 
 /* No batch can be proved at *pos. Say so, and go on where the next sound one begins.

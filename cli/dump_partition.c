@@ -356,7 +356,9 @@ static void segments(struct dump *dump, struct dump_partition *part, char *const
                                        .last = next_log(part->dir_fd, names, count, i) < 0,
                                        .expected = base,
                                        .epoch = epoch};
-            first = first < 0 ? base : first;
+            if (first < 0) {
+                first = base;
+            }
             judge_gap(dump, part, names[i], &seg, end);
             dump_log(dump, part, names[i], &seg);
             end = seg.expected;

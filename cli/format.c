@@ -150,7 +150,9 @@ static void record_pattern(const struct cli_format *format, struct buffer *out, 
     char number[32];
     while (p < end) {
         const char *next = memchr(p, '%', (size_t)(end - p));
-        next = next == NULL ? end : next;
+        if (next == NULL) {
+            next = end;
+        }
         cli_buffer_add(out, p, (size_t)(next - p));
         p = next;
         if (p == end) {

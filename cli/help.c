@@ -47,7 +47,9 @@ static void print_filled(const char *text)
             column = indent = INDENT;
             column = put_words(text + INDENT, end, column, indent);
         } else if (goes_on || (blanks == 0 && len > 0)) {
-            indent = goes_on ? indent : 0;
+            if (!(goes_on)) {
+                indent = 0;
+            }
             column = put_words(text + blanks, end, column, indent);
         } else {
             printf("%.*s\n", (int)len, text);

@@ -3,6 +3,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "streamit/record_batch.h"
 
@@ -15,7 +16,7 @@ int input_open(struct input *in, const struct input_options *options, size_t rec
     size_t line_max = record_max;
     if (options->form == INPUT_JSON) {
         line_max = record_max * JSON_GROWTH + JSON_REST;
-        line_max = line_max > 2 * STI_BATCH_INFLATED_MAX ? 2 * STI_BATCH_INFLATED_MAX : line_max;
+        line_max = MIN(line_max, 2 * STI_BATCH_INFLATED_MAX);
     }
     *in = (struct input){.options = options, .record_max = record_max};
     int rc = lines_open(&in->lines, options->path, line_max, err);
@@ -181,8 +182,12 @@ static int json_headers(struct input *in, const json_t *array, struct sti_produc
         int rc = json_is_object(object)
                      ? members_check(object, header_members, err)
                      : sti_err_set(err, STI_E_INVALID_ARGUMENT, "a header must be an object");
-        rc = rc == STI_OK ? json_bytes(in, object, "name", &name, &name_len, err) : rc;
-        rc = rc == STI_OK ? json_bytes(in, object, "value", &value, &value_len, err) : rc;
+        if (rc == STI_OK) {
+            rc = json_bytes(in, object, "name", &name, &name_len, err);
+        }
+        if (rc == STI_OK) {
+            rc = json_bytes(in, object, "value", &value, &value_len, err);
+        }
         if (rc == STI_OK && name == NULL) {
             rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "the name of a header is null");
         }
@@ -245,12 +250,18 @@ static int json_record(struct input *in, const uint8_t *line, size_t len,
                          json_object_get(o, "key_base64") != NULL)) { /* no key: as null */
         rc = json_bytes(in, o, "key", &record->key, &record->key_len, err);
     }
-    rc = rc == STI_OK ? json_bytes(in, o, "value", &record->value, &record->value_len, err) : rc;
-    rc = rc == STI_OK ? json_headers(in, json_object_get(o, "headers"), record, err) : rc;
-    rc = rc == STI_OK
-             ? json_number(o, "timestamp", INT64_MIN, INT64_MAX, &record->timestamp_ms, err)
-             : rc;
-    rc = rc == STI_OK ? json_number(o, "partition", 0, INT32_MAX, &partition, err) : rc;
+    if (rc == STI_OK) {
+        rc = json_bytes(in, o, "value", &record->value, &record->value_len, err);
+    }
+    if (rc == STI_OK) {
+        rc = json_headers(in, json_object_get(o, "headers"), record, err);
+    }
+    if (rc == STI_OK) {
+        rc = json_number(o, "timestamp", INT64_MIN, INT64_MAX, &record->timestamp_ms, err);
+    }
+    if (rc == STI_OK) {
+        rc = json_number(o, "partition", 0, INT32_MAX, &partition, err);
+    }
     if (rc == STI_OK && in->options->keep_partitions) {
         record->partition = (int32_t)partition;
         rc = partition >= 0 ? STI_OK

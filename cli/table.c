@@ -10,6 +10,7 @@
 #include <limits.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "cli.h"
 #include "lib/base/buffer.h"
@@ -43,7 +44,9 @@ static char *cell_text(const json_t *value, unsigned flags)
     size_t i;
     json_t *item;
     json_t *mb = (flags & CLI_COLUMN_MB) != 0 ? json_real(json_number_value(value) / 1e6) : NULL;
-    value = mb != NULL ? mb : value;
+    if (mb != NULL) {
+        value = mb;
+    }
     switch (value == NULL ? JSON_NULL : json_typeof(value)) {
     case JSON_STRING:
         part = json_string_value(value);
@@ -75,7 +78,9 @@ static char *cell_text(const json_t *value, unsigned flags)
     }
     cli_buffer_add(&text, "", 1);
     for (uint8_t *c = text.data; *c != '\0'; c++) {
-        *c = *c < ' ' || *c == 127 ? '?' : *c; /* nobody's name commands the terminal */
+        if (*c < ' ' || *c == 127) { /* nobody's name commands the terminal */
+            *c = '?';
+        }
     }
     return (char *)text.data;
 }
@@ -115,14 +120,16 @@ static size_t pieces(const char *text, const size_t *marks, int count, size_t sh
     size_t len = strlen(text), from = 0, to = share, used = 0;
     for (int i = 0; i < count; i++) {
         size_t start = marks[i] > share / 2 ? marks[i] - share / 2 : 0;
-        start = start + share > len ? len - share : start;
+        if (start + share > len) {
+            start = len - share;
+        }
         if (start > to + 1) { /* the mark takes the place of one byte */
             memcpy(out + used, text + from, to - from);
             used += to - from;
             out[used++] = GAP_MARK;
             from = start;
         }
-        to = start + share > to ? start + share : to;
+        to = MAX(to, start + share);
     }
     memcpy(out + used, text + from, to - from);
     used += to - from;
@@ -156,12 +163,12 @@ static int marks_find(const size_t *same, size_t rows, size_t i, size_t marks[MA
     size_t least = SIZE_MAX;
     int count = 0;
     for (size_t k = i; k > 0; k--) {
-        least = same[k] < least ? same[k] : least;
+        least = MIN(least, same[k]);
         mark(marks, &count, least);
     }
     least = SIZE_MAX;
     for (size_t k = i + 1; k < rows; k++) {
-        least = same[k] < least ? same[k] : least;
+        least = MIN(least, same[k]);
         mark(marks, &count, least);
     }
     return count;
@@ -276,7 +283,7 @@ static void print_cells(const struct column *columns, const struct cli_column *w
             continue;
         }
         int before = pending + (columns[i].right ? blanks : 0);
-        before = before < left ? before : left;
+        before = MIN(before, left);
         printf("%*s", before, "");
         print_text(text, left - before);
         left -= before + width;
@@ -299,7 +306,7 @@ void cli_print_table(const json_t *rows, const struct cli_column *wanted)
             column->cells[i] = cell_text(value, wanted[count].flags);
             column->right = column->right || json_is_number(value);
             int width = text_width(column->cells[i]);
-            column->width = width > column->width ? width : column->width;
+            column->width = MAX(column->width, width);
         }
         if (column->cells == NULL) {
             exit(cli_error(STI_E_NO_MEMORY, NULL));

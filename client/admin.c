@@ -102,7 +102,9 @@ int sti_admin_alter_topic(struct sti_client *client, const char *name, int32_t p
                          .idempotent = true,
                          .due_us = cl_due_us(client->config.timeout_ms),
                          .parse = cl_parse_nothing};
-    request.name = name == NULL ? request.name : (char *)(uintptr_t)name;
+    if (name != NULL) {
+        request.name = (char *)(uintptr_t)name;
+    }
     request.defaults = name == NULL;
     request.partitions = partitions;
     request.timeout_ms = client->config.timeout_ms;
@@ -525,7 +527,9 @@ static int deletion_end(struct sti_client *client, const struct sti_assigned *be
         rc = sti_admin_list_offset(client, before->topic, before->partition,
                                    time ? before->timestamp_ms : before->offset, &found, err);
     }
-    *offset = found >= 0 ? found : *offset;
+    if (found >= 0) {
+        *offset = found;
+    }
     return rc;
 }
 

@@ -229,7 +229,9 @@ static void conn_blame(struct cl_conn *conn, const char *details, size_t len)
     }
     const char *plain = last;
     for (size_t i = 0; i < sizeof reasons / sizeof *reasons; i++) {
-        plain = strstr(text, reasons[i].grpc) != NULL ? reasons[i].plain : plain;
+        if (strstr(text, reasons[i].grpc) != NULL) {
+            plain = reasons[i].plain;
+        }
     }
     /* With TLS 1.3 a server refuses a client after the handshake, and gRPC drops the reason. */
     bool tls = conn->client->tls;
@@ -258,7 +260,9 @@ static bool conns_why(struct sti_client *client, char *text, size_t size)
         nobody = nobody && conn->refused;
         len += (size_t)snprintf(text + len, size - len, "%s%.100s: %s", len > 0 ? "; " : "",
                                 conn->address, conn->why[0] == '\0' ? "no answer" : conn->why);
-        len = len < size ? len : size - 1;
+        if (len >= size) {
+            len = size - 1;
+        }
     }
     pthread_mutex_unlock(&client->mu);
     return nobody;
@@ -523,7 +527,9 @@ static int config_take(struct sti_client *client, const struct sti_client_config
         return sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory");
     }
     rc = cl_tls_init(client, &given, err);
-    rc = rc == STI_OK ? cl_auth_init(client, &given, err) : rc;
+    if (rc == STI_OK) {
+        rc = cl_auth_init(client, &given, err);
+    }
     return rc == STI_OK ? servers_parse(client, servers, err) : rc;
 }
 

@@ -135,7 +135,9 @@ static int commit_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
             uint32_t traits = failure->err.traits;
             sti_err_wrap(&failure->err, failure->err.code, "group %s: %s-%d",
                          commit->member->config.group, row->topic, row->partition);
-            commit->err = commit->err.code == STI_OK ? failure->err : commit->err;
+            if (commit->err.code == STI_OK) {
+                commit->err = failure->err;
+            }
             rc = (traits & STI_TRAIT_RETRIABLE) != 0 ? failure->err.code : STI_OK;
         }
     }
@@ -338,7 +340,9 @@ int sti_consumer_commit(struct sti_consumer *c, const struct sti_assigned *offse
     if (rc == STI_OK && cl_on_poll_thread(c->client)) {
         rc = sti_err_set(err, STI_E_WOULD_BLOCK, "not from a callback: the call would wait");
     }
-    rc = rc == STI_OK ? commit_begin(c, offsets, count, &given, &commit, &first, err) : rc;
+    if (rc == STI_OK) {
+        rc = commit_begin(c, offsets, count, &given, &commit, &first, err);
+    }
     if (rc != STI_OK || commit == NULL) {
         return rc;
     }
@@ -366,7 +370,9 @@ int sti_consumer_commit_start(struct sti_consumer *c, const struct sti_assigned 
     struct commit *commit = NULL;
     bool first = false;
     int rc = member_need(c, err);
-    rc = rc == STI_OK ? commit_begin(c, offsets, count, &given, &commit, &first, err) : rc;
+    if (rc == STI_OK) {
+        rc = commit_begin(c, offsets, count, &given, &commit, &first, err);
+    }
     if (first) {
         commit_send(commit);
     } else if (rc == STI_OK && commit == NULL && done != NULL) {
@@ -547,8 +553,12 @@ int sti_consumer_dead_letter(struct sti_consumer *c, const char *topic,
     if (rc == STI_OK && index >= records->count) {
         rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "record %zu of %zu", index, records->count);
     }
-    rc = rc == STI_OK ? letters_open(c->member, topic, &to, err) : rc;
-    rc = rc == STI_OK ? letter_send(c->member, to, records, index, message, err) : rc;
+    if (rc == STI_OK) {
+        rc = letters_open(c->member, topic, &to, err);
+    }
+    if (rc == STI_OK) {
+        rc = letter_send(c->member, to, records, index, message, err);
+    }
     if (rc != STI_OK) {
         return rc;
     }

@@ -9,6 +9,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 enum { RECORDS_MAX = 1024 };
 
@@ -41,7 +42,9 @@ static void turn_remove(struct reader *r)
     for (struct reader **at = &c->turn_head; r->turn && *at != NULL; at = &before->turn_next) {
         if (*at == r) {
             *at = r->turn_next;
-            c->turn_tail = c->turn_tail == r ? before : c->turn_tail;
+            if (c->turn_tail == r) {
+                c->turn_tail = before;
+            }
             r->turn = false;
             return;
         }
@@ -128,15 +131,19 @@ static void diverge(struct reader *r, const struct ready *news)
     int64_t from = news->offset > r->first_offset ? news->offset : r->first_offset;
     if (from < r->next_offset) {
         bool first = r->lost_from < 0;
-        r->lost_from = first || from < r->lost_from ? from : r->lost_from;
-        r->lost_end = first || r->next_offset > r->lost_end ? r->next_offset : r->lost_end;
+        if (first || from < r->lost_from) {
+            r->lost_from = from;
+        }
+        if (first || r->next_offset > r->lost_end) {
+            r->lost_end = r->next_offset;
+        }
         r->skipped = false;
     }
     if (news->offset < r->next_offset) {
         r->next_offset = news->offset;
         r->read_epoch = news->epoch;
     }
-    r->first_offset = news->offset < r->first_offset ? news->offset : r->first_offset;
+    r->first_offset = MIN(r->first_offset, news->offset);
 }
 
 /* Forget what is ready of a partition, also what is being handed out: its bytes stay until the next
@@ -404,7 +411,9 @@ int sti_consumer_poll(struct sti_consumer *c, uint32_t timeout_ms, struct sti_re
     }
     *out = (struct sti_records){.struct_size = sizeof *out, .partition = -1};
     int rc = member_enter(c->member, err);
-    rc = rc == STI_OK ? records_poll(c, due, out, err) : rc;
+    if (rc == STI_OK) {
+        rc = records_poll(c, due, out, err);
+    }
     member_exit(c->member);
     return rc;
 }
@@ -462,7 +471,9 @@ static int start_offset(struct sti_consumer *c, const struct sti_assigned *from,
     if (rc == STI_OK && from->timestamp_ms >= 0) {
         rc = sti_admin_list_offset(c->client, from->topic, from->partition, from->timestamp_ms,
                                    offset, err);
-        *offset = rc == STI_OK && *offset < 0 ? STI_START_END : *offset;
+        if (rc == STI_OK && *offset < 0) {
+            *offset = STI_START_END;
+        }
     }
     if (rc == STI_OK && *offset < 0) {
         rc = sti_admin_list_offset(
@@ -548,7 +559,9 @@ void consumer_remove(struct reader *r)
     struct sti_consumer *c = r->consumer;
     reader_begin(r, 0, -1);
     r->removed = true;
-    c->last = c->last == r ? NULL : c->last;
+    if (c->last == r) {
+        c->last = NULL;
+    }
     for (size_t i = 0; i < c->count; i++) {
         if (c->readers[i] == r) {
             c->readers[i] = c->readers[--c->count];
@@ -589,14 +602,18 @@ int sti_consumer_assign(struct sti_consumer *c, const struct sti_assigned *assig
         return sti_err_set(err, STI_E_NO_MEMORY, "consumer: out of memory");
     }
     int rc = by_hand(c, err);
-    rc = rc == STI_OK ? assigned_check(assigned, count, err) : rc;
+    if (rc == STI_OK) {
+        rc = assigned_check(assigned, count, err);
+    }
     for (size_t i = 0; rc == STI_OK && i < count; i++) {
         rc = start_offset(c, &assigned[i], due, &offsets[i], err);
     }
     pthread_mutex_lock(&c->mu);
     for (size_t i = 0; rc == STI_OK && i < count; i++) {
         struct reader *r = consumer_find(c, assigned[i].topic, assigned[i].partition);
-        r = r == NULL ? reader_new(c, &assigned[i]) : r;
+        if (r == NULL) {
+            r = reader_new(c, &assigned[i]);
+        }
         if (r == NULL) {
             rc = sti_err_set(err, STI_E_NO_MEMORY, "consumer: out of memory");
         } else {
@@ -631,7 +648,9 @@ int sti_consumer_unassign(struct sti_consumer *c, const char *topic, int32_t par
 {
     struct reader *r;
     int rc = by_hand(c, err);
-    rc = rc == STI_OK ? reader_need(c, topic, partition, &r, err) : rc;
+    if (rc == STI_OK) {
+        rc = reader_need(c, topic, partition, &r, err);
+    }
     if (rc != STI_OK) {
         return rc;
     }

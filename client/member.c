@@ -217,7 +217,9 @@ static uint64_t told(struct member *m, const Streamit__V1__PollAssignmentRespons
     (void)cl_owner_heard(m->consumer->client, &m->owner, m->call.connect.conn, NULL);
     (void)snprintf(m->id, sizeof m->id, "%s", answer->member_id);
     if (answer->unchanged) {
-        now = now < m->called_us + PAUSE_US ? now + PAUSE_US : now;
+        if (now < m->called_us + PAUSE_US) {
+            now = now + PAUSE_US;
+        }
     } else if (m->busy) {
         m->missed = true;
     } else if (cl_shares_take(&m->shares, shares, answer->n_assigned)) {
@@ -278,7 +280,9 @@ static void watch_fire(struct cl_alarm *alarm, bool cancelled)
     (void)cancelled;
     pthread_mutex_lock(&c->mu);
     uint64_t now = cl_now_us(), polled = atomic_load(&m->polled_us);
-    polled = polled == 0 || polled > now ? now : polled;
+    if (polled == 0 || polled > now) {
+        polled = now;
+    }
     if (!m->ended && !m->away && now - polled >= most_us) {
         m->away = true;
         lose(m);
@@ -416,8 +420,12 @@ int member_news(struct member *m, struct sti_err *err)
     c->news = false;
     pthread_mutex_unlock(&c->mu);
     int rc = take_lost(m, err);
-    rc = rc == STI_OK ? give_up(m, &given_up, err) : rc;
-    rc = rc == STI_OK ? begin(m, err) : rc;
+    if (rc == STI_OK) {
+        rc = give_up(m, &given_up, err);
+    }
+    if (rc == STI_OK) {
+        rc = begin(m, err);
+    }
     pthread_mutex_lock(&c->mu);
     m->busy = false;
     if (given_up || m->missed) {
@@ -550,7 +558,9 @@ int sti_consumer_subscribe(struct sti_consumer *c, const struct sti_subscription
     struct sti_subscription own;
     sti_subscription_init(&own);
     int rc = cl_config_copy(&own, sizeof own, subscription, sizeof own, "subscription", err);
-    rc = rc == STI_OK ? subscription_check(&own, err) : rc;
+    if (rc == STI_OK) {
+        rc = subscription_check(&own, err);
+    }
     if (rc == STI_OK && c->member != NULL) {
         return resubscribe(c->member, &own, err);
     }

@@ -8,6 +8,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <time.h>
 
 /* A batch that is a little too large is left to the server, which may know a newer limit; a much
@@ -33,7 +34,9 @@ bool batch_list_remove(struct batch_list *list, struct batch *b)
     for (struct batch **at = &list->head; *at != NULL; at = &before->next) {
         if (*at == b) {
             *at = b->next;
-            list->tail = list->tail == b ? before : list->tail;
+            if (list->tail == b) {
+                list->tail = before;
+            }
             return true;
         }
         before = *at;
@@ -476,7 +479,9 @@ static int send_slow(struct sti_producer_topic *topic, const struct sti_producer
     bool full;
     do { /* closing a full batch drops the lock: others may have taken the room meanwhile */
         int rc = window_wait(producer, bytes, (record->flags & STI_SEND_NO_WAIT) != 0, err);
-        rc = rc == STI_OK ? over(topic, err) : rc;
+        if (rc == STI_OK) {
+            rc = over(topic, err);
+        }
         if (rc != STI_OK) {
             return rc;
         }
@@ -511,7 +516,7 @@ int sti_producer_send(struct sti_producer_topic *topic, const struct sti_produce
         topic_update(topic);
     }
     uint64_t limit = atomic_load(&topic->message_bytes_max);
-    limit = producer->config.batch_bytes < limit ? producer->config.batch_bytes : limit;
+    limit = MIN(limit, producer->config.batch_bytes);
     int rc = producer_choose(topic, wanted, record, err);
     if (rc < 0) {
         pthread_mutex_unlock(&producer->mu);
@@ -596,7 +601,9 @@ int sti_producer_new(struct sti_producer **out, struct sti_client *client,
     sti_producer_config_init(&own);
     int rc = cl_config_copy(&own, sizeof own, config,
                             offsetof(struct sti_producer_config, max_in_flight), "producer", err);
-    rc = rc == STI_OK ? config_check(&own, err) : rc;
+    if (rc == STI_OK) {
+        rc = config_check(&own, err);
+    }
     if (rc != STI_OK) {
         return rc;
     }
@@ -630,7 +637,9 @@ static void topic_update(struct sti_producer_topic *topic)
     struct partition **grown =
         count <= topic->count ? NULL : realloc(topic->parts, (size_t)count * sizeof(void *));
     if (grown == NULL) {
-        topic->version = count <= topic->count ? version : topic->version;
+        if (count <= topic->count) {
+            topic->version = version;
+        }
         return;
     }
     topic->parts = grown;

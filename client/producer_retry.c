@@ -31,6 +31,8 @@
  */
 #include "producer.h"
 
+#include <sys/param.h>
+
 /* A refusal asks for no pause, since its cause has gone; a server that only refuses gets one. */
 enum { REFUSALS_FREE = 3, EPOCH_MAX = INT16_MAX, FINISH_WAIT_US = 10000 };
 
@@ -165,7 +167,7 @@ int64_t producer_lost_end(struct batch *b, const Streamit__V1__ProduceResult *re
         return -1; /* with acks none */
     }
     if (!part->lost && (result->base_offset >= b->acked_end || b->losses != part->losses)) {
-        part->acked_end = end > part->acked_end ? end : part->acked_end;
+        part->acked_end = MAX(part->acked_end, end);
         return -1;
     }
     part->lost = false;
@@ -274,9 +276,7 @@ static bool row_failed(struct batch *b, const struct cl_failure *failure)
         part->wait = true;
         part->leaderless = refresh;
         part->elected = failure->err.code == STI_E_NOT_LEADER;
-        part->retry_after_ms = failure->retry_after_ms > part->retry_after_ms
-                                   ? failure->retry_after_ms
-                                   : part->retry_after_ms;
+        part->retry_after_ms = MAX(part->retry_after_ms, failure->retry_after_ms);
     }
     return true;
 }
@@ -312,7 +312,9 @@ static void round_end(struct partition *part)
         }
         back.tail->next = part->queue.head;
         part->queue.head = back.head;
-        part->queue.tail = part->queue.tail == NULL ? back.tail : part->queue.tail;
+        if (part->queue.tail == NULL) {
+            part->queue.tail = back.tail;
+        }
         part->sent = (struct batch_list){NULL, NULL};
     }
     /* Those for which the wait is too long need not wait for it. */
@@ -461,7 +463,7 @@ void producer_expiry_fire(struct cl_alarm *alarm, bool cancelled)
         if (due <= now) {
             due = b->state == BATCH_SENT ? due + CL_DEADLINE_SLACK_US : now + FINISH_WAIT_US;
         }
-        next = due < next ? due : next;
+        next = MIN(next, due);
         b = batch_of(list_next(&producer->unreported, &b->node));
     }
     if (b != NULL && b->first_us + timeout_us < next) { /* all newer ones have longer */

@@ -14,6 +14,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 enum {
     MESSAGE_BYTES = 1 << 20,
@@ -297,7 +298,7 @@ static struct request *request_gather(struct pstream *s)
         /* No message, names and all, may pass what the servers' limit lets a single batch be. */
         uint64_t len = next_len(part) + CL_PRODUCE_ROW_MAX;
         uint64_t limit = part->topic->message_bytes_max;
-        most = limit < most ? limit : most;
+        most = MIN(most, limit);
         if (req->count > 0 && bytes + len > most) {
             ready_push(s, part);
             break;
@@ -339,7 +340,7 @@ static uint32_t request_timeout_ms(const struct request *req)
     uint64_t now = cl_now_us(), due = now;
     for (size_t i = 0; i < req->count; i++) {
         uint64_t mine = producer_batch_due_us(req->rows[i]);
-        due = mine > due ? mine : due;
+        due = MAX(due, mine);
     }
     return (uint32_t)((due - now) / 1000u) + 1u;
 }
@@ -393,7 +394,9 @@ static bool request_finish(struct pstream *s, struct request *req)
     for (size_t i = 0; i < count; i++) {
         struct batch *b = req->rows[i];
         b->state = BATCH_SENT;
-        b->sent_us = b->sent_us == 0 ? req->since_us : b->sent_us;
+        if (b->sent_us == 0) {
+            b->sent_us = req->since_us;
+        }
         if (b->finish_status == STI_OK) {
             producer_number(b);
             req->rows[kept++] = b;
@@ -598,7 +601,7 @@ static void silence_fire(struct cl_alarm *alarm, bool cancelled)
     producer->silence_armed = false;
     for (struct pstream *s = producer->streams; s != NULL && !producer->closing; s = s->next) {
         uint64_t since = s->requests == NULL ? UINT64_MAX : s->requests->since_us;
-        since = s->heard_us > since ? s->heard_us : since;
+        since = MAX(since, s->heard_us);
         if (s->state == PSTREAM_OPEN && since < cl_now_us() - SILENCE_US) {
             stream_silent(s);
         } else if (s->state == PSTREAM_CONNECTING) {
@@ -646,7 +649,9 @@ static const struct request *too_large(const struct request *list, const struct 
     const struct request *largest = NULL;
     if (err->code == STI_E_MESSAGE_TOO_LARGE) {
         for (largest = list; list != NULL; list = list->next) {
-            largest = list->rows[0]->len > largest->rows[0]->len ? list : largest;
+            if (list->rows[0]->len > largest->rows[0]->len) {
+                largest = list;
+            }
         }
     }
     return largest;

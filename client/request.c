@@ -14,6 +14,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #define ATTEMPT_MIN_US 500000u
 #define SILENT_US      2000000u
@@ -180,7 +181,7 @@ static void attempt(struct cl_ask *ask)
         uint32_t doubled =
             ask->failures + (ask->owner != NULL ? 2u : 0u); /* it may wait for acks */
         uint64_t most = cl_now_us() + ((uint64_t)ATTEMPT_MIN_US << (doubled < 16 ? doubled : 16));
-        due = most < due ? most : due;
+        due = MIN(due, most);
     }
     ask->call.done = attempt_done;
     cl_call_start(&ask->call, ask->conn, ask->method, grpc_raw_byte_buffer_create(&ask->packed, 1),

@@ -7,6 +7,7 @@
 #include "internal.h"
 
 #include <errno.h>
+#include <sys/param.h>
 #include <time.h>
 
 uint64_t cl_now_us(void)
@@ -53,7 +54,7 @@ uint64_t cl_backoff_us(const struct sti_client *client, uint32_t failures, uint3
     while (failures-- > 0 && backoff < most) {
         backoff *= 2;
     }
-    backoff = backoff > most ? most : backoff;
+    backoff = MIN(backoff, most);
     backoff = backoff / 2 + jitter() % (backoff / 2 + 1);
     return asked > backoff ? asked + jitter() % (asked / 8 + 1) : backoff;
 }
@@ -178,7 +179,9 @@ void cl_alarms_hurry(struct sti_client *client)
             child->next = all;
             all = child;
         }
-        alarm->due_us = alarm->for_leader ? 0 : alarm->due_us;
+        if (alarm->for_leader) {
+            alarm->due_us = 0;
+        }
         heap_add(client, alarm);
     }
     pthread_mutex_unlock(&client->alarm_mu);

@@ -15,6 +15,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #define MESSAGE_BYTES_DEFAULT (1u << 20)
 
@@ -127,7 +128,7 @@ bool cl_topic_moved(struct cl_topic *topic, int32_t partition, const struct cl_c
         if (hint != from && hint != leader->conn && reachable(hint) &&
             (epoch <= 0 || epoch >= leader->epoch)) {
             leader->conn = hint;
-            leader->epoch = epoch > leader->epoch ? epoch : leader->epoch;
+            leader->epoch = MAX(leader->epoch, epoch);
             atomic_fetch_add(&topic->version, 1);
         }
         moved = leader->conn != from && reachable(leader->conn);

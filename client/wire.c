@@ -9,6 +9,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 /* A field of wire type 0, left out when it is zero. */
 static size_t put_number(uint8_t *to, unsigned number, uint64_t value)
@@ -104,7 +105,7 @@ bool cl_cursor_skip(struct cl_cursor *at, size_t len)
 size_t cl_cursor_take(struct cl_cursor *at, size_t len, struct sti_slice *pieces)
 {
     size_t count = 0;
-    len = len < at->left ? len : at->left;
+    len = MIN(len, at->left);
     while (len > 0) {
         size_t n = here(at, len);
         const uint8_t *data = GRPC_SLICE_START_PTR(at->slices[at->index]) + at->pos;
