@@ -38,15 +38,15 @@ static int no_memory(struct sti_err *err)
 
 /* ---- create, alter, delete ----------------------------------------------------------------- */
 
-struct create_ask {
-    struct cl_ask ask;
+struct create_request {
+    struct cl_request req;
     struct sti_admin_created *out;
 };
 
-static int create_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
+static int create_parse(struct cl_request *req, const uint8_t *data, size_t len,
                         struct cl_failure *failure)
 {
-    struct create_ask *create = STI_CONTAINER_OF(ask, struct create_ask, ask);
+    struct create_request *create = STI_CONTAINER_OF(req, struct create_request, req);
     Streamit__V1__CreateTopicResponse *m =
         streamit__v1__create_topic_response__unpack(NULL, len, data);
     if (m == NULL) {
@@ -74,12 +74,12 @@ int sti_admin_create_topic(struct sti_client *client, const char *name, int32_t 
     bool repeatable = getentropy(id, sizeof id) == 0;
     id[6] = (uint8_t)((id[6] & 0x0f) | 0x40); /* RFC 4122 version 4 */
     id[8] = (uint8_t)((id[8] & 0x3f) | 0x80);
-    struct create_ask create = {.ask = {.method = CL_CREATE_TOPIC,
-                                        .request = &request.base,
-                                        .idempotent = repeatable,
-                                        .due_us = cl_due_us(client->config.timeout_ms),
-                                        .parse = create_parse},
-                                .out = out};
+    struct create_request create = {.req = {.method = CL_CREATE_TOPIC,
+                                            .message = &request.base,
+                                            .idempotent = repeatable,
+                                            .due_us = cl_due_us(client->config.timeout_ms),
+                                            .parse = create_parse},
+                                    .out = out};
     request.name = (char *)(uintptr_t)name;
     request.topic_id = (ProtobufCBinaryData){.len = repeatable ? sizeof id : 0, .data = id};
     request.partitions = partitions;
@@ -87,7 +87,7 @@ int sti_admin_create_topic(struct sti_client *client, const char *name, int32_t 
     request.timeout_ms = client->config.timeout_ms;
     request.n_config = count;
     request.config = settings_rows(settings, count);
-    int rc = request.config == NULL ? no_memory(err) : cl_ask_run(client, &create.ask, err);
+    int rc = request.config == NULL ? no_memory(err) : cl_request_run(client, &create.req, err);
     free(request.config);
     return rc;
 }
@@ -97,11 +97,11 @@ int sti_admin_alter_topic(struct sti_client *client, const char *name, int32_t p
                           struct sti_err *err)
 {
     Streamit__V1__AlterTopicRequest request = STREAMIT__V1__ALTER_TOPIC_REQUEST__INIT;
-    struct cl_ask ask = {.method = CL_ALTER_TOPIC,
-                         .request = &request.base,
-                         .idempotent = true,
-                         .due_us = cl_due_us(client->config.timeout_ms),
-                         .parse = cl_parse_nothing};
+    struct cl_request req = {.method = CL_ALTER_TOPIC,
+                             .message = &request.base,
+                             .idempotent = true,
+                             .due_us = cl_due_us(client->config.timeout_ms),
+                             .parse = cl_parse_nothing};
     if (name != NULL) {
         request.name = (char *)(uintptr_t)name;
     }
@@ -110,7 +110,7 @@ int sti_admin_alter_topic(struct sti_client *client, const char *name, int32_t p
     request.timeout_ms = client->config.timeout_ms;
     request.n_config = count;
     request.config = settings_rows(settings, count);
-    int rc = request.config == NULL ? no_memory(err) : cl_ask_run(client, &ask, err);
+    int rc = request.config == NULL ? no_memory(err) : cl_request_run(client, &req, err);
     free(request.config);
     return rc;
 }
@@ -118,19 +118,19 @@ int sti_admin_alter_topic(struct sti_client *client, const char *name, int32_t p
 int sti_admin_delete_topic(struct sti_client *client, const char *name, struct sti_err *err)
 {
     Streamit__V1__DeleteTopicRequest request = STREAMIT__V1__DELETE_TOPIC_REQUEST__INIT;
-    struct cl_ask ask = {.method = CL_DELETE_TOPIC,
-                         .request = &request.base,
-                         .due_us = cl_due_us(client->config.timeout_ms),
-                         .parse = cl_parse_nothing};
+    struct cl_request req = {.method = CL_DELETE_TOPIC,
+                             .message = &request.base,
+                             .due_us = cl_due_us(client->config.timeout_ms),
+                             .parse = cl_parse_nothing};
     request.name = (char *)(uintptr_t)name;
     request.timeout_ms = client->config.timeout_ms;
-    return cl_ask_run(client, &ask, err);
+    return cl_request_run(client, &req, err);
 }
 
 /* ---- list ---------------------------------------------------------------------------------- */
 
-struct list_ask {
-    struct cl_ask ask;
+struct list_request {
+    struct cl_request req;
     struct sti_admin_topics *topics;
 };
 
@@ -141,10 +141,10 @@ struct topics_block {
     struct sti_admin_topic rows[];
 };
 
-static int list_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
+static int list_parse(struct cl_request *req, const uint8_t *data, size_t len,
                       struct cl_failure *failure)
 {
-    struct list_ask *list = STI_CONTAINER_OF(ask, struct list_ask, ask);
+    struct list_request *list = STI_CONTAINER_OF(req, struct list_request, req);
     Streamit__V1__ListTopicsResponse *m =
         streamit__v1__list_topics_response__unpack(NULL, len, data);
     if (m == NULL) {
@@ -174,12 +174,12 @@ int sti_admin_list_topics(struct sti_client *client, struct sti_admin_topics **o
                           struct sti_err *err)
 {
     Streamit__V1__ListTopicsRequest request = STREAMIT__V1__LIST_TOPICS_REQUEST__INIT;
-    struct list_ask list = {.ask = {.method = CL_LIST_TOPICS,
-                                    .request = &request.base,
-                                    .idempotent = true,
-                                    .due_us = cl_due_us(client->config.timeout_ms),
-                                    .parse = list_parse}};
-    int rc = cl_ask_run(client, &list.ask, err);
+    struct list_request list = {.req = {.method = CL_LIST_TOPICS,
+                                        .message = &request.base,
+                                        .idempotent = true,
+                                        .due_us = cl_due_us(client->config.timeout_ms),
+                                        .parse = list_parse}};
+    int rc = cl_request_run(client, &list.req, err);
     *out = list.topics;
     return rc;
 }
@@ -195,8 +195,8 @@ void sti_admin_topics_free(struct sti_admin_topics *topics)
 
 /* ---- describe ------------------------------------------------------------------------------ */
 
-struct describe_ask {
-    struct cl_ask ask;
+struct describe_request {
+    struct cl_request req;
     struct sti_admin_description *description;
 };
 
@@ -229,11 +229,11 @@ static void partition_fill(struct sti_admin_partition *out,
                                         .status_message = failed ? p->error->message : NULL};
 }
 
-static int describe_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
+static int describe_parse(struct cl_request *req, const uint8_t *data, size_t len,
                           struct cl_failure *failure)
 {
     static const char *const sources[] = {"default", "node", "topic", "cluster"};
-    struct describe_ask *describe = STI_CONTAINER_OF(ask, struct describe_ask, ask);
+    struct describe_request *describe = STI_CONTAINER_OF(req, struct describe_request, req);
     struct description_block *block = calloc(1, sizeof *block);
     if (block == NULL) {
         return no_memory(&failure->err);
@@ -278,16 +278,17 @@ static int describe(struct sti_client *client, const char *name, int32_t leader_
                     struct sti_admin_description **out, struct sti_err *err)
 {
     Streamit__V1__DescribeTopicRequest request = STREAMIT__V1__DESCRIBE_TOPIC_REQUEST__INIT;
-    struct describe_ask ask = {.ask = {.method = CL_DESCRIBE_TOPIC,
-                                       .request = &request.base,
-                                       .idempotent = true,
-                                       .due_us = due_us,
-                                       .topic = leader_of < 0 ? NULL : cl_topic_get(client, name),
-                                       .partition = leader_of,
-                                       .parse = describe_parse}};
+    struct describe_request op = {
+        .req = {.method = CL_DESCRIBE_TOPIC,
+                .message = &request.base,
+                .idempotent = true,
+                .due_us = due_us,
+                .topic = leader_of < 0 ? NULL : cl_topic_get(client, name),
+                .partition = leader_of,
+                .parse = describe_parse}};
     request.name = (char *)(uintptr_t)name;
-    int rc = cl_ask_run(client, &ask.ask, err);
-    *out = ask.description;
+    int rc = cl_request_run(client, &op.req, err);
+    *out = op.description;
     return rc;
 }
 
@@ -311,18 +312,18 @@ static void rows_take(struct description_block *block, struct description_block 
 
 /* Only its leader knows the offsets of a partition: ask those that have not answered yet. Rows of
  * one that does not answer stay as they are. */
-static void leaders_ask(struct sti_client *client, struct description_block *block)
+static void describe_from_leaders(struct sti_client *client, struct description_block *block)
 {
     struct cl_topic *topic = cl_topic_get(client, block->description.name);
     uint64_t due = cl_due_us(LEADERS_WAIT_MS);
     for (size_t i = 0; topic != NULL && i < block->description.partition_count; i++) {
         const struct sti_admin_partition *row = &block->partitions[i];
         struct sti_admin_description *answer = NULL;
-        bool asked = row->leader < 0 || row->leader == block->message->node_id;
-        for (size_t before = 0; !asked && before < i; before++) {
-            asked = block->partitions[before].leader == row->leader;
+        bool queried = row->leader < 0 || row->leader == block->message->node_id;
+        for (size_t before = 0; !queried && before < i; before++) {
+            queried = block->partitions[before].leader == row->leader;
         }
-        if (!asked && cl_topic_need(topic, due, NULL) == STI_OK &&
+        if (!queried && cl_topic_ensure(topic, due, NULL) == STI_OK &&
             describe(client, topic->name, (int32_t)i, due, &answer, NULL) == STI_OK) {
             rows_take(block, block_of(answer));
         }
@@ -335,7 +336,7 @@ int sti_admin_describe_topic(struct sti_client *client, const char *name,
     int rc = describe(client, name == NULL ? "" : name, -1, cl_due_us(client->config.timeout_ms),
                       out, err);
     if (rc == STI_OK && name != NULL) {
-        leaders_ask(client, block_of(*out));
+        describe_from_leaders(client, block_of(*out));
     }
     return rc;
 }
@@ -355,7 +356,7 @@ void sti_admin_description_free(struct sti_admin_description *description)
 }
 
 /* What a topic still lacks, as a sentence. @return false: nothing */
-static bool topic_lacks(const struct sti_admin_description *topic, struct sti_err *err)
+static bool topic_not_ready(const struct sti_admin_description *topic, struct sti_err *err)
 {
     for (size_t i = 0; i < topic->partition_count; i++) {
         const struct sti_admin_partition *p = &topic->partitions[i];
@@ -381,9 +382,9 @@ int sti_admin_await_topic(struct sti_client *client, const char *name, uint32_t 
         struct sti_admin_description *topic = NULL;
         int rc = describe(client, name, -1, due, &topic, &own);
         if (rc == STI_OK) {
-            leaders_ask(client, block_of(topic));
+            describe_from_leaders(client, block_of(topic));
         }
-        if (rc == STI_OK && !topic_lacks(topic, &own)) {
+        if (rc == STI_OK && !topic_not_ready(topic, &own)) {
             sti_admin_description_free(topic);
             return STI_OK;
         }
@@ -414,15 +415,15 @@ int sti_admin_await_topic(struct sti_client *client, const char *name, uint32_t 
 
 /* ---- leaders and offsets ------------------------------------------------------------------- */
 
-struct leader_ask {
-    struct cl_ask ask;
+struct leader_request {
+    struct cl_request req;
     struct sti_admin_leader *out;
 };
 
-static int leader_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
+static int leader_parse(struct cl_request *req, const uint8_t *data, size_t len,
                         struct cl_failure *failure)
 {
-    struct leader_ask *leader = STI_CONTAINER_OF(ask, struct leader_ask, ask);
+    struct leader_request *leader = STI_CONTAINER_OF(req, struct leader_request, req);
     Streamit__V1__FindLeaderResponse *m =
         streamit__v1__find_leader_response__unpack(NULL, len, data);
     if (m == NULL) {
@@ -440,26 +441,26 @@ int sti_admin_find_leader(struct sti_client *client, const char *topic, int32_t 
                           struct sti_admin_leader *out, struct sti_err *err)
 {
     Streamit__V1__FindLeaderRequest request = STREAMIT__V1__FIND_LEADER_REQUEST__INIT;
-    struct leader_ask leader = {.ask = {.method = CL_FIND_LEADER,
-                                        .request = &request.base,
-                                        .idempotent = true,
-                                        .due_us = cl_due_us(client->config.timeout_ms),
-                                        .parse = leader_parse},
-                                .out = out};
+    struct leader_request leader = {.req = {.method = CL_FIND_LEADER,
+                                            .message = &request.base,
+                                            .idempotent = true,
+                                            .due_us = cl_due_us(client->config.timeout_ms),
+                                            .parse = leader_parse},
+                                    .out = out};
     request.topic = (char *)(uintptr_t)topic;
     request.partition = partition;
-    return cl_ask_run(client, &leader.ask, err);
+    return cl_request_run(client, &leader.req, err);
 }
 
-struct offset_ask {
-    struct cl_ask ask;
+struct offset_request {
+    struct cl_request req;
     int64_t offset;
 };
 
-static int offset_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
+static int offset_parse(struct cl_request *req, const uint8_t *data, size_t len,
                         struct cl_failure *failure)
 {
-    struct offset_ask *offset = STI_CONTAINER_OF(ask, struct offset_ask, ask);
+    struct offset_request *offset = STI_CONTAINER_OF(req, struct offset_request, req);
     Streamit__V1__ListOffsetsResponse *m =
         streamit__v1__list_offsets_response__unpack(NULL, len, data);
     int rc = STI_OK;
@@ -479,20 +480,20 @@ static int offset_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
 }
 
 /* Ask the leader of a partition for an offset. */
-static int offset_ask_run(struct sti_client *client, enum cl_method method,
-                          const ProtobufCMessage *request, const char *topic, int32_t partition,
-                          int64_t *offset, struct sti_err *err)
+static int offset_request_run(struct sti_client *client, enum cl_method method,
+                              const ProtobufCMessage *request, const char *topic, int32_t partition,
+                              int64_t *offset, struct sti_err *err)
 {
-    struct offset_ask ask = {.ask = {.method = method,
-                                     .request = request,
-                                     .idempotent = true,
-                                     .due_us = cl_due_us(client->config.timeout_ms),
-                                     .topic = cl_topic_get(client, topic),
-                                     .partition = partition,
-                                     .parse = offset_parse},
-                             .offset = -1};
-    int rc = cl_ask_run(client, &ask.ask, err);
-    *offset = ask.offset;
+    struct offset_request op = {.req = {.method = method,
+                                        .message = request,
+                                        .idempotent = true,
+                                        .due_us = cl_due_us(client->config.timeout_ms),
+                                        .topic = cl_topic_get(client, topic),
+                                        .partition = partition,
+                                        .parse = offset_parse},
+                                .offset = -1};
+    int rc = cl_request_run(client, &op.req, err);
+    *offset = op.offset;
     return rc;
 }
 
@@ -507,7 +508,8 @@ int sti_admin_list_offset(struct sti_client *client, const char *topic, int32_t 
     row.timestamp_ms = timestamp_ms;
     request.n_partitions = 1;
     request.partitions = rows;
-    return offset_ask_run(client, CL_LIST_OFFSETS, &request.base, topic, partition, offset, err);
+    return offset_request_run(client, CL_LIST_OFFSETS, &request.base, topic, partition, offset,
+                              err);
 }
 
 /* The first offset that stays. It is a number before anything is deleted: records that are written
@@ -546,6 +548,6 @@ int sti_admin_delete_records(struct sti_client *client, const struct sti_assigne
     *start = -1;
     int rc = deletion_end(client, before, &row.before_offset, err);
     return rc != STI_OK ? rc
-                        : offset_ask_run(client, CL_DELETE_RECORDS, &request.base, before->topic,
-                                         before->partition, start, err);
+                        : offset_request_run(client, CL_DELETE_RECORDS, &request.base,
+                                             before->topic, before->partition, start, err);
 }

@@ -14,13 +14,13 @@ static int change(struct sti_client *client, enum cl_method method, const Protob
                   struct sti_err *err)
 {
     /* A second attempt at the others would fail, or end the tokens of a new password. */
-    struct cl_ask ask = {.method = method,
-                         .request = request,
-                         .idempotent = method == CL_ADD_ACLS,
-                         .secret = method == CL_CREATE_USER,
-                         .due_us = cl_due_us(client->config.timeout_ms),
-                         .parse = cl_parse_nothing};
-    return cl_ask_run(client, &ask, err);
+    struct cl_request req = {.method = method,
+                             .message = request,
+                             .idempotent = method == CL_ADD_ACLS,
+                             .secret = method == CL_CREATE_USER,
+                             .due_us = cl_due_us(client->config.timeout_ms),
+                             .parse = cl_parse_nothing};
+    return cl_request_run(client, &req, err);
 }
 
 int sti_admin_create_user(struct sti_client *client, const char *name, const char *password,
@@ -86,18 +86,18 @@ struct access_block {
     struct sti_admin_acl acls[]; /* and the users behind them */
 };
 
-struct list_ask {
-    struct cl_ask ask;
+struct list_request {
+    struct cl_request req;
     struct sti_admin_access *access;
 };
 
-static int list_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
+static int list_parse(struct cl_request *req, const uint8_t *data, size_t len,
                       struct cl_failure *failure)
 {
     Streamit__V1__AccessResponse *m = streamit__v1__access_response__unpack(NULL, len, data);
     if (m == NULL) {
         return sti_err_set(&failure->err, STI_E_INTERNAL, "%s: malformed response",
-                           ask->method == CL_LIST_USERS ? "ListUsers" : "ListAcls");
+                           req->method == CL_LIST_USERS ? "ListUsers" : "ListAcls");
     }
     struct access_block *block = calloc(1, sizeof *block + m->n_acls * sizeof block->acls[0] +
                                                m->n_users * sizeof(struct sti_admin_user));
@@ -119,20 +119,20 @@ static int list_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
     block->message = m;
     block->access = (struct sti_admin_access){
         .user_count = m->n_users, .acl_count = m->n_acls, .users = users, .acls = block->acls};
-    STI_CONTAINER_OF(ask, struct list_ask, ask)->access = &block->access;
+    STI_CONTAINER_OF(req, struct list_request, req)->access = &block->access;
     return STI_OK;
 }
 
 static int list(struct sti_client *client, enum cl_method method, const ProtobufCMessage *request,
                 struct sti_admin_access **out, struct sti_err *err)
 {
-    struct list_ask ask = {.ask = {.method = method,
-                                   .request = request,
-                                   .idempotent = true,
-                                   .due_us = cl_due_us(client->config.timeout_ms),
-                                   .parse = list_parse}};
-    int rc = cl_ask_run(client, &ask.ask, err);
-    *out = ask.access;
+    struct list_request op = {.req = {.method = method,
+                                      .message = request,
+                                      .idempotent = true,
+                                      .due_us = cl_due_us(client->config.timeout_ms),
+                                      .parse = list_parse}};
+    int rc = cl_request_run(client, &op.req, err);
+    *out = op.access;
     return rc;
 }
 

@@ -18,8 +18,8 @@ struct cluster_block {
     struct sti_admin_node nodes[];
 };
 
-struct describe_ask {
-    struct cl_ask ask;
+struct describe_request {
+    struct cl_request req;
     struct cluster_block *block;
 };
 
@@ -39,10 +39,10 @@ static struct sti_admin_node node_of(const Streamit__V1__NodeDescription *n)
                                    .feature_level = n->feature_level};
 }
 
-static int describe_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
+static int describe_parse(struct cl_request *req, const uint8_t *data, size_t len,
                           struct cl_failure *failure)
 {
-    struct describe_ask *describe = STI_CONTAINER_OF(ask, struct describe_ask, ask);
+    struct describe_request *describe = STI_CONTAINER_OF(req, struct describe_request, req);
     Streamit__V1__DescribeClusterResponse *m =
         streamit__v1__describe_cluster_response__unpack(NULL, len, data);
     bool good = m != NULL && m->partitions != NULL;
@@ -94,13 +94,13 @@ int sti_admin_describe_cluster(struct sti_client *client, struct sti_admin_clust
                                struct sti_err *err)
 {
     Streamit__V1__DescribeClusterRequest request = STREAMIT__V1__DESCRIBE_CLUSTER_REQUEST__INIT;
-    struct describe_ask ask = {.ask = {.method = CL_DESCRIBE_CLUSTER,
-                                       .request = &request.base,
-                                       .idempotent = true,
-                                       .due_us = cl_due_us(client->config.timeout_ms),
-                                       .parse = describe_parse}};
-    int rc = cl_ask_run(client, &ask.ask, err);
-    *out = rc == STI_OK ? &ask.block->cluster : NULL;
+    struct describe_request op = {.req = {.method = CL_DESCRIBE_CLUSTER,
+                                          .message = &request.base,
+                                          .idempotent = true,
+                                          .due_us = cl_due_us(client->config.timeout_ms),
+                                          .parse = describe_parse}};
+    int rc = cl_request_run(client, &op.req, err);
+    *out = rc == STI_OK ? &op.block->cluster : NULL;
     return rc;
 }
 
@@ -115,15 +115,15 @@ void sti_admin_cluster_free(struct sti_admin_cluster *cluster)
 
 /* ---- change ---- */
 
-struct change_ask {
-    struct cl_ask ask;
+struct change_request {
+    struct cl_request req;
     int32_t changed;
 };
 
-static int change_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
+static int change_parse(struct cl_request *req, const uint8_t *data, size_t len,
                         struct cl_failure *failure)
 {
-    struct change_ask *change = STI_CONTAINER_OF(ask, struct change_ask, ask);
+    struct change_request *change = STI_CONTAINER_OF(req, struct change_request, req);
     Streamit__V1__ChangeClusterResponse *m =
         streamit__v1__change_cluster_response__unpack(NULL, len, data);
     if (m == NULL) {
@@ -139,11 +139,11 @@ int sti_admin_change_cluster(struct sti_client *client, const struct sti_admin_c
 {
     struct sti_admin_change own = {.partition = -1};
     Streamit__V1__ChangeClusterRequest request = STREAMIT__V1__CHANGE_CLUSTER_REQUEST__INIT;
-    struct change_ask ask = {.ask = {.method = CL_CHANGE_CLUSTER,
-                                     .request = &request.base,
-                                     .idempotent = true, /* it says what shall be */
-                                     .due_us = cl_due_us(client->config.timeout_ms),
-                                     .parse = change_parse}};
+    struct change_request op = {.req = {.method = CL_CHANGE_CLUSTER,
+                                        .message = &request.base,
+                                        .idempotent = true, /* it says what shall be */
+                                        .due_us = cl_due_us(client->config.timeout_ms),
+                                        .parse = change_parse}};
     *changed = 0;
     int rc = cl_config_copy(&own, sizeof own, change, sizeof own, "cluster change", err);
     if (rc != STI_OK) {
@@ -165,7 +165,7 @@ int sti_admin_change_cluster(struct sti_client *client, const struct sti_admin_c
     request.accept_loss = (own.flags & STI_ADMIN_ACCEPT_LOSS) != 0;
     request.validate_only = (own.flags & STI_ADMIN_DRY_RUN) != 0;
     request.timeout_ms = client->config.timeout_ms;
-    rc = cl_ask_run(client, &ask.ask, err);
-    *changed = ask.changed;
+    rc = cl_request_run(client, &op.req, err);
+    *changed = op.changed;
     return rc;
 }

@@ -13,10 +13,10 @@ static const char *state_word(Streamit__V1__GroupState state)
     return (unsigned)state > 2 ? "unknown" : words[(unsigned)state];
 }
 
-static int malformed(struct cl_failure *failure, const char *what, bool understood)
+static int malformed(struct cl_failure *failure, const char *what, bool parsed)
 {
-    return understood ? sti_err_set(&failure->err, STI_E_NO_MEMORY, "client: out of memory")
-                      : sti_err_set(&failure->err, STI_E_INTERNAL, "%s: malformed response", what);
+    return parsed ? sti_err_set(&failure->err, STI_E_NO_MEMORY, "client: out of memory")
+                  : sti_err_set(&failure->err, STI_E_INTERNAL, "%s: malformed response", what);
 }
 
 /* ---- list ---------------------------------------------------------------------------------- */
@@ -33,8 +33,8 @@ struct groups_block {
     struct sti_admin_group rows[];
 };
 
-struct list_ask {
-    struct cl_ask ask;
+struct list_request {
+    struct cl_request req;
     struct list_message *messages;
 };
 
@@ -48,10 +48,10 @@ static void messages_free(struct list_message *messages)
     }
 }
 
-static int list_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
+static int list_parse(struct cl_request *req, const uint8_t *data, size_t len,
                       struct cl_failure *failure)
 {
-    struct list_ask *list = STI_CONTAINER_OF(ask, struct list_ask, ask);
+    struct list_request *list = STI_CONTAINER_OF(req, struct list_request, req);
     Streamit__V1__ListGroupsResponse *m =
         streamit__v1__list_groups_response__unpack(NULL, len, data);
     struct list_message *message = m == NULL ? NULL : malloc(sizeof *message);
@@ -78,17 +78,17 @@ static bool ring_closed(const struct list_message *newest)
 }
 
 /* Have all nodes say which groups they own. Each one names the next. */
-static int nodes_ask(struct sti_client *client, uint64_t due_us, struct list_message **out,
-                     struct sti_err *err)
+static int list_from_nodes(struct sti_client *client, uint64_t due_us, struct list_message **out,
+                           struct sti_err *err)
 {
     Streamit__V1__ListGroupsRequest request = STREAMIT__V1__LIST_GROUPS_REQUEST__INIT;
-    const struct cl_ask any = {.method = CL_LIST_GROUPS,
-                               .request = &request.base,
-                               .idempotent = true,
-                               .due_us = due_us,
-                               .parse = list_parse};
-    struct list_ask list = {.ask = any};
-    int rc = cl_ask_run(client, &list.ask, err);
+    const struct cl_request any = {.method = CL_LIST_GROUPS,
+                                   .message = &request.base,
+                                   .idempotent = true,
+                                   .due_us = due_us,
+                                   .parse = list_parse};
+    struct list_request list = {.req = any};
+    int rc = cl_request_run(client, &list.req, err);
     while (rc == STI_OK && !ring_closed(list.messages)) {
         const char *address = list.messages->message->next_node;
         uint64_t due = cl_due_us(NODE_WAIT_MS);
@@ -97,12 +97,12 @@ static int nodes_ask(struct sti_client *client, uint64_t due_us, struct list_mes
                              "a server is too old to list groups: upgrade servers before clients");
             break;
         }
-        list.ask = any;
-        list.ask.due_us = due < due_us ? due : due_us;
-        list.ask.conn = cl_conn_get(client, address);
-        list.ask.fixed = true;
-        rc = list.ask.conn == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory")
-                                   : cl_ask_run(client, &list.ask, err);
+        list.req = any;
+        list.req.due_us = due < due_us ? due : due_us;
+        list.req.conn = cl_conn_get(client, address);
+        list.req.fixed = true;
+        rc = list.req.conn == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory")
+                                   : cl_request_run(client, &list.req, err);
     }
     if (rc != STI_OK) {
         messages_free(list.messages);
@@ -158,7 +158,7 @@ int sti_admin_list_groups(struct sti_client *client, struct sti_admin_groups **o
     *out = NULL;
     do { /* a node that dies has no place in the next ring */
         sti_err_clear(&own);
-        rc = nodes_ask(client, due, &messages, &own);
+        rc = list_from_nodes(client, due, &messages, &own);
     } while (rc != STI_OK && cl_may_retry(own.traits, true) && cl_now_us() < due &&
              atomic_load(&client->connected));
     struct groups_block *block = rc == STI_OK ? groups_gather(messages) : NULL;
@@ -193,9 +193,9 @@ struct group_block {
     struct sti_admin_group_offset *offsets;
 };
 
-struct group_ask {
-    struct cl_ask ask;
-    struct cl_owner owner;
+struct group_request {
+    struct cl_request req;
+    struct cl_coordinator coordinator;
     struct group_block *block;
 };
 
@@ -228,10 +228,10 @@ static struct sti_admin_group_offset offset_of(const Streamit__V1__GroupPartitio
                                            .lag_ms = -1};
 }
 
-static int describe_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
+static int describe_parse(struct cl_request *req, const uint8_t *data, size_t len,
                           struct cl_failure *failure)
 {
-    struct group_ask *group = STI_CONTAINER_OF(ask, struct group_ask, ask);
+    struct group_request *group = STI_CONTAINER_OF(req, struct group_request, req);
     Streamit__V1__DescribeGroupResponse *m =
         streamit__v1__describe_group_response__unpack(NULL, len, data);
     bool good = m != NULL;
@@ -273,15 +273,15 @@ int sti_admin_describe_group(struct sti_client *client, const char *group,
                              struct sti_admin_group_description **out, struct sti_err *err)
 {
     Streamit__V1__DescribeGroupRequest request = STREAMIT__V1__DESCRIBE_GROUP_REQUEST__INIT;
-    struct group_ask ask = {.ask = {.method = CL_DESCRIBE_GROUP,
-                                    .request = &request.base,
-                                    .idempotent = true,
-                                    .due_us = cl_due_us(client->config.timeout_ms),
-                                    .owner = &ask.owner,
-                                    .parse = describe_parse}};
+    struct group_request op = {.req = {.method = CL_DESCRIBE_GROUP,
+                                       .message = &request.base,
+                                       .idempotent = true,
+                                       .due_us = cl_due_us(client->config.timeout_ms),
+                                       .coordinator = &op.coordinator,
+                                       .parse = describe_parse}};
     request.group = (char *)(uintptr_t)group;
-    int rc = cl_ask_run(client, &ask.ask, err);
-    *out = rc == STI_OK ? &ask.block->group : NULL;
+    int rc = cl_request_run(client, &op.req, err);
+    *out = rc == STI_OK ? &op.block->group : NULL;
     return rc;
 }
 
@@ -302,10 +302,10 @@ void sti_admin_group_description_free(struct sti_admin_group_description *descri
     free(block);
 }
 
-static int reset_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
+static int reset_parse(struct cl_request *req, const uint8_t *data, size_t len,
                        struct cl_failure *failure)
 {
-    struct group_ask *group = STI_CONTAINER_OF(ask, struct group_ask, ask);
+    struct group_request *group = STI_CONTAINER_OF(req, struct group_request, req);
     Streamit__V1__ResetOffsetsResponse *m =
         streamit__v1__reset_offsets_response__unpack(NULL, len, data);
     struct group_block *block = m == NULL ? NULL : group_block_new(0, m->n_partitions);
@@ -334,12 +334,12 @@ int sti_admin_reset_offsets(struct sti_client *client, const char *group,
                             struct sti_admin_group_description **out, struct sti_err *err)
 {
     Streamit__V1__ResetOffsetsRequest request = STREAMIT__V1__RESET_OFFSETS_REQUEST__INIT;
-    struct group_ask ask = {.ask = {.method = CL_RESET_OFFSETS,
-                                    .request = &request.base,
-                                    .idempotent = true,
-                                    .due_us = cl_due_us(client->config.timeout_ms),
-                                    .owner = &ask.owner,
-                                    .parse = reset_parse}};
+    struct group_request op = {.req = {.method = CL_RESET_OFFSETS,
+                                       .message = &request.base,
+                                       .idempotent = true,
+                                       .due_us = cl_due_us(client->config.timeout_ms),
+                                       .coordinator = &op.coordinator,
+                                       .parse = reset_parse}};
     request.group = (char *)(uintptr_t)group;
     request.topic = (char *)(uintptr_t)to->topic;
     if (to->partition >= 0) {
@@ -353,11 +353,11 @@ int sti_admin_reset_offsets(struct sti_client *client, const char *group,
         request.offset = to->offset;
     }
     request.validate_only = dry_run;
-    int rc = cl_ask_run(client, &ask.ask, err);
+    int rc = cl_request_run(client, &op.req, err);
     if (out != NULL) {
-        *out = rc == STI_OK ? &ask.block->group : NULL;
+        *out = rc == STI_OK ? &op.block->group : NULL;
     } else if (rc == STI_OK) {
-        sti_admin_group_description_free(&ask.block->group);
+        sti_admin_group_description_free(&op.block->group);
     }
     return rc;
 }
@@ -367,12 +367,12 @@ int sti_admin_reset_offsets(struct sti_client *client, const char *group,
 int sti_admin_delete_group(struct sti_client *client, const char *group, struct sti_err *err)
 {
     Streamit__V1__DeleteGroupRequest request = STREAMIT__V1__DELETE_GROUP_REQUEST__INIT;
-    struct cl_owner owner = {.conn = NULL};
-    struct cl_ask ask = {.method = CL_DELETE_GROUP,
-                         .request = &request.base,
-                         .due_us = cl_due_us(client->config.timeout_ms),
-                         .owner = &owner,
-                         .parse = cl_parse_nothing};
+    struct cl_coordinator coordinator = {.conn = NULL};
+    struct cl_request req = {.method = CL_DELETE_GROUP,
+                             .message = &request.base,
+                             .due_us = cl_due_us(client->config.timeout_ms),
+                             .coordinator = &coordinator,
+                             .parse = cl_parse_nothing};
     request.group = (char *)(uintptr_t)group;
-    return cl_ask_run(client, &ask, err);
+    return cl_request_run(client, &req, err);
 }

@@ -6,7 +6,7 @@
 
 static int compare(const void *a, const void *b)
 {
-    const struct cl_share *x = a, *y = b;
+    const struct cl_assignment_entry *x = a, *y = b;
     int order = x->topic == y->topic ? 0 : strcmp(x->topic, y->topic);
     if (order == 0) {
         order = (x->partition > y->partition) - (x->partition < y->partition);
@@ -14,9 +14,10 @@ static int compare(const void *a, const void *b)
     return order != 0 ? order : memcmp(x->topic_id, y->topic_id, sizeof x->topic_id);
 }
 
-bool cl_shares_take(struct cl_shares *shares, struct cl_share *answer, size_t count)
+bool cl_assignment_update(struct cl_assignment *assignment, struct cl_assignment_entry *answer,
+                          size_t count)
 {
-    struct cl_share *rows = malloc((shares->count + count + 1) * sizeof *rows);
+    struct cl_assignment_entry *rows = malloc((assignment->count + count + 1) * sizeof *rows);
     size_t old = 0, new = 0, out = 0;
     if (rows == NULL) {
         return false;
@@ -24,50 +25,50 @@ bool cl_shares_take(struct cl_shares *shares, struct cl_share *answer, size_t co
     if (count > 0) {
         qsort(answer, count, sizeof *answer, compare);
     }
-    while (old < shares->count || new < count) {
-        int order = old == shares->count ? 1
-                    : new == count       ? -1
-                                         : compare(&shares->rows[old], &answer[new]);
-        bool begun = order <= 0 && shares->rows[old].state != SHARE_GIVEN;
+    while (old < assignment->count || new < count) {
+        int order = old == assignment->count ? 1
+                    : new == count           ? -1
+                                             : compare(&assignment->rows[old], &answer[new]);
+        bool begun = order <= 0 && assignment->rows[old].state != ENTRY_ASSIGNED;
         if (begun) {
-            rows[out] = shares->rows[old];
-            rows[out++].state = order == 0 ? SHARE_READ : SHARE_TAKEN;
+            rows[out] = assignment->rows[old];
+            rows[out++].state = order == 0 ? ENTRY_READING : ENTRY_REVOKED;
         } else if (order >= 0) {
             rows[out] = answer[new];
             rows[out].reader = NULL;
-            rows[out++].state = SHARE_GIVEN;
+            rows[out++].state = ENTRY_ASSIGNED;
         }
         old += order <= 0;
         new += order >= 0;
     }
-    free(shares->rows);
-    shares->rows = rows;
-    shares->count = out;
+    free(assignment->rows);
+    assignment->rows = rows;
+    assignment->count = out;
     return true;
 }
 
-size_t cl_shares_count(const struct cl_shares *shares, enum cl_share_state state)
+size_t cl_assignment_count(const struct cl_assignment *assignment, enum cl_entry_state state)
 {
     size_t count = 0;
-    for (size_t i = 0; i < shares->count; i++) {
-        count += shares->rows[i].state == state;
+    for (size_t i = 0; i < assignment->count; i++) {
+        count += assignment->rows[i].state == state;
     }
     return count;
 }
 
-void cl_shares_remove(struct cl_shares *shares, enum cl_share_state state)
+void cl_assignment_remove(struct cl_assignment *assignment, enum cl_entry_state state)
 {
     size_t kept = 0;
-    for (size_t i = 0; i < shares->count; i++) {
-        if (shares->rows[i].state != state) {
-            shares->rows[kept++] = shares->rows[i];
+    for (size_t i = 0; i < assignment->count; i++) {
+        if (assignment->rows[i].state != state) {
+            assignment->rows[kept++] = assignment->rows[i];
         }
     }
-    shares->count = kept;
+    assignment->count = kept;
 }
 
-void cl_shares_free(struct cl_shares *shares)
+void cl_assignment_free(struct cl_assignment *assignment)
 {
-    free(shares->rows);
-    *shares = (struct cl_shares){.count = 0};
+    free(assignment->rows);
+    *assignment = (struct cl_assignment){.count = 0};
 }

@@ -13,33 +13,34 @@
 #include <stddef.h>
 #include <stdint.h>
 
-enum cl_share_state { SHARE_GIVEN, SHARE_READ, SHARE_TAKEN };
+enum cl_entry_state { ENTRY_ASSIGNED, ENTRY_READING, ENTRY_REVOKED };
 
 struct reader;
 
-struct cl_share {
+struct cl_assignment_entry {
     const char *topic; /* lives as long as the client */
     int32_t partition;
     int32_t epoch;        /* of the record before `offset`, -1: not known */
     uint8_t topic_id[16]; /* another one: the topic was deleted and created again */
     int64_t offset;       /* to begin at */
-    enum cl_share_state state;
+    enum cl_entry_state state;
     struct reader *reader; /* the consumer's, unless GIVEN */
 };
 
 /* By topic, partition and id. All zero: none. */
-struct cl_shares {
-    struct cl_share *rows;
+struct cl_assignment {
+    struct cl_assignment_entry *rows;
     size_t count;
 };
 
 /* Take over an answer. `answer` is sorted, and free again afterwards.
  * @return false: no memory, nothing has changed */
-bool cl_shares_take(struct cl_shares *shares, struct cl_share *answer, size_t count);
+bool cl_assignment_update(struct cl_assignment *assignment, struct cl_assignment_entry *answer,
+                          size_t count);
 /* How many are in that state? */
-size_t cl_shares_count(const struct cl_shares *shares, enum cl_share_state state);
+size_t cl_assignment_count(const struct cl_assignment *assignment, enum cl_entry_state state);
 /* Remove those in that state. */
-void cl_shares_remove(struct cl_shares *shares, enum cl_share_state state);
-void cl_shares_free(struct cl_shares *shares);
+void cl_assignment_remove(struct cl_assignment *assignment, enum cl_entry_state state);
+void cl_assignment_free(struct cl_assignment *assignment);
 
 #endif /* STREAMIT_CLIENT_ASSIGNMENT_H */

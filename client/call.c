@@ -72,15 +72,15 @@ void cl_failure_from_status(struct cl_failure *out, const char *address, grpc_st
     } else {
         char text[151];
         int code = code_of_status(status);
-        const char *name = sti_status_name(code), *why = text;
+        const char *name = sti_status_name(code), *reason = text;
         size_t len = strlen(name);
         (void)snprintf(text, sizeof text, "%.*s", (int)details_len, details);
         if (strncmp(text, name, len) == 0 && strncmp(text + len, ": ", 2) == 0) {
-            why += len + 2; /* the error has the code already */
+            reason += len + 2; /* the error has the code already */
         }
-        sti_err_set(&out->err, code, "%.80s: %s%s", address, why,
-                    strcmp(why, "this port requires TLS") == 0 ? ": set tls_ca (--tls-ca FILE)"
-                                                               : "");
+        sti_err_set(&out->err, code, "%.80s: %s%s", address, reason,
+                    strcmp(reason, "this port requires TLS") == 0 ? ": set tls_ca (--tls-ca FILE)"
+                                                                  : "");
     }
     if (error != NULL) {
         streamit__v1__error__free_unpacked(error, NULL);
@@ -183,9 +183,9 @@ static void call_complete(struct cl_tag *tag, bool ok)
         cl_failure_from_status(&failure, call->connect.conn->address, call->status,
                                (const char *)GRPC_SLICE_START_PTR(call->details),
                                GRPC_SLICE_LENGTH(call->details), trailer, trailer_len);
-        cl_auth_judge(&call->connect, &failure);
+        cl_auth_on_failure(&call->connect, &failure);
     }
-    cl_conn_judge(call->connect.conn, good ? STI_OK : failure.err.code);
+    cl_conn_record_status(call->connect.conn, good ? STI_OK : failure.err.code);
     call_release(call);
     call->done(call, good ? in : NULL, good ? NULL : &failure);
     if (in != NULL) {
@@ -193,10 +193,10 @@ static void call_complete(struct cl_tag *tag, bool ok)
     }
 }
 
-static void call_fail(struct cl_call *call, int code, const char *why)
+static void call_fail(struct cl_call *call, int code, const char *reason)
 {
     struct cl_failure failure = {.retry_after_ms = 0};
-    sti_err_set(&failure.err, code, "%.100s: %s", call->connect.conn->address, why);
+    sti_err_set(&failure.err, code, "%.100s: %s", call->connect.conn->address, reason);
     call_release(call);
     call->done(call, NULL, &failure);
 }

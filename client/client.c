@@ -48,7 +48,7 @@ static void *poll_main(void *arg)
     struct sti_client *client = arg;
     polling = client;
     for (;;) {
-        uint64_t due = cl_alarms_fire(client, cl_now_us());
+        uint64_t due = cl_timers_fire(client, cl_now_us());
         grpc_event event = grpc_completion_queue_next(client->queue, cl_deadline(due), NULL);
         if (event.type == GRPC_QUEUE_SHUTDOWN) {
             return NULL;
@@ -92,7 +92,7 @@ static const char *const method_names[CL_METHOD_COUNT] = {
     [CL_ADD_ACLS] = "/streamit.v1.StreamIt/AddAcls",
     [CL_REMOVE_ACLS] = "/streamit.v1.StreamIt/RemoveAcls",
     [CL_LIST_ACLS] = "/streamit.v1.StreamIt/ListAcls",
-    [CL_NOTHING] = "/streamit.v1.StreamIt/Nothing",
+    [CL_PROBE] = "/streamit.v1.StreamIt/Nothing",
 };
 
 static grpc_arg int_arg(const char *key, int value)
@@ -178,7 +178,7 @@ struct cl_conn *cl_conn_any(struct sti_client *client, const struct cl_conn *aft
     return conn;
 }
 
-void cl_conn_judge(struct cl_conn *conn, int code)
+void cl_conn_record_status(struct cl_conn *conn, int code)
 {
     bool failing = code == STI_E_UNAVAILABLE || code == STI_E_CONNECTION_LOST ||
                    code == STI_E_TIMED_OUT || code == STI_E_NOT_CONTROLLER;
@@ -190,9 +190,9 @@ void cl_conn_judge(struct cl_conn *conn, int code)
 /* ---- connecting: the state of a channel says that it failed, and not why. A call that is started
  * on it then fails at once, with the reason. ---- */
 
-#define RECONNECT_US 10000u
-#define NOBODY_US    300000u /* long enough for a server that was started a moment ago */
-#define WAITING_US   900000u /* the first attempt at a server that does not answer takes 1 s */
+#define RECONNECT_US     10000u
+#define REFUSED_GRACE_US 300000u /* long enough for a server that was started a moment ago */
+#define WAITING_US       900000u /* the first attempt at a server that does not answer takes 1 s */
 
 static const char closed[] = "the server closed the connection";
 
@@ -220,7 +220,7 @@ static const struct {
 };
 
 /* Keep why there is no connection. */
-static void conn_blame(struct cl_conn *conn, const char *details, size_t len)
+static void conn_record_failure(struct cl_conn *conn, const char *details, size_t len)
 {
     char text[600], *last = text; /* room for the longest name of a host */
     (void)snprintf(text, sizeof text, "%.*s", (int)len, details);
@@ -240,7 +240,7 @@ static void conn_blame(struct cl_conn *conn, const char *details, size_t len)
                 "accepted?";
     }
     pthread_mutex_lock(&conn->client->mu);
-    (void)snprintf(conn->why, sizeof conn->why, "%.119s", plain);
+    (void)snprintf(conn->reason, sizeof conn->reason, "%.119s", plain);
     /* A server that is busy answers late. Docker accepts connections for a container that does not
      * listen yet, and closes them. */
     conn->refused = plain != closed && strcasestr(text, "timed out") == NULL &&
@@ -250,41 +250,42 @@ static void conn_blame(struct cl_conn *conn, const char *details, size_t len)
 }
 
 /* Why no server was reached. @return all of them refuse */
-static bool conns_why(struct sti_client *client, char *text, size_t size)
+static bool conns_failure_text(struct sti_client *client, char *text, size_t size)
 {
-    bool nobody = true;
+    bool all_refuse = true;
     size_t len = 0;
     text[0] = '\0';
     pthread_mutex_lock(&client->mu);
     for (const struct cl_conn *conn = client->conns; conn != NULL; conn = conn->next) {
-        nobody = nobody && conn->refused;
-        len += (size_t)snprintf(text + len, size - len, "%s%.100s: %s", len > 0 ? "; " : "",
-                                conn->address, conn->why[0] == '\0' ? "no answer" : conn->why);
+        all_refuse = all_refuse && conn->refused;
+        len +=
+            (size_t)snprintf(text + len, size - len, "%s%.100s: %s", len > 0 ? "; " : "",
+                             conn->address, conn->reason[0] == '\0' ? "no answer" : conn->reason);
         if (len >= size) {
             len = size - 1;
         }
     }
     pthread_mutex_unlock(&client->mu);
-    return nobody;
+    return all_refuse;
 }
 
-bool cl_nobody_there(struct sti_client *client, uint64_t since_us, struct sti_err *err)
+bool cl_all_servers_refuse(struct sti_client *client, uint64_t since_us, struct sti_err *err)
 {
     char text[sizeof err->msg];
-    if (atomic_load(&client->connected) || cl_now_us() < since_us + NOBODY_US ||
-        !conns_why(client, text, sizeof text)) {
+    if (atomic_load(&client->connected) || cl_now_us() < since_us + REFUSED_GRACE_US ||
+        !conns_failure_text(client, text, sizeof text)) {
         return false;
     }
     (void)sti_err_set(err, STI_E_UNAVAILABLE, "%s", text);
     return true;
 }
 
-void cl_tell_waiting(struct sti_client *client, uint64_t since_us)
+void cl_notify_waiting(struct sti_client *client, uint64_t since_us)
 {
     char text[512];
     if (client->config.on_waiting != NULL && !atomic_load(&client->connected) &&
-        cl_now_us() >= since_us + WAITING_US && !atomic_exchange(&client->waiting_told, true)) {
-        (void)conns_why(client, text, sizeof text);
+        cl_now_us() >= since_us + WAITING_US && !atomic_exchange(&client->waiting_reported, true)) {
+        (void)conns_failure_text(client, text, sizeof text);
         client->config.on_waiting(client->config.arg, text);
     }
 }
@@ -305,25 +306,25 @@ static void connect_end(struct cl_connect *connect, bool connected)
     struct cl_failure failure = {.retry_after_ms = 0};
     pthread_mutex_lock(&conn->client->mu);
     (void)sti_err_set(&failure.err, STI_E_UNAVAILABLE, "%.120s: %s", conn->address,
-                      conn->why[0] == '\0' ? "cannot connect in time" : conn->why);
+                      conn->reason[0] == '\0' ? "cannot connect in time" : conn->reason);
     pthread_mutex_unlock(&conn->client->mu);
-    cl_conn_judge(conn, STI_E_UNAVAILABLE);
+    cl_conn_record_status(conn, STI_E_UNAVAILABLE);
     connect->done(connect, &failure);
 }
 
-static void why_complete(struct cl_tag *tag, bool ok)
+static void probe_complete(struct cl_tag *tag, bool ok)
 {
     struct cl_connect *connect = STI_CONTAINER_OF(tag, struct cl_connect, tag);
     bool failed = connect->status == GRPC_STATUS_UNAVAILABLE;
     (void)ok;
     if (failed) {
-        conn_blame(connect->conn, (const char *)GRPC_SLICE_START_PTR(connect->details),
-                   GRPC_SLICE_LENGTH(connect->details));
+        conn_record_failure(connect->conn, (const char *)GRPC_SLICE_START_PTR(connect->details),
+                            GRPC_SLICE_LENGTH(connect->details));
     }
     grpc_slice_unref(connect->details);
     grpc_metadata_array_destroy(&connect->initial);
     grpc_metadata_array_destroy(&connect->trailing);
-    grpc_call_unref(connect->why);
+    grpc_call_unref(connect->probe);
     if (failed || cl_now_us() >= connect->due_us) {
         connect_end(connect, false);
     } else { /* it is connected by now */
@@ -332,14 +333,14 @@ static void why_complete(struct cl_tag *tag, bool ok)
     }
 }
 
-static void connect_ask_why(struct cl_connect *connect)
+static void connect_probe(struct cl_connect *connect)
 {
     struct cl_conn *conn = connect->conn;
     /* If the call reaches a server, gRPC reports its status only after its headers were taken. */
     grpc_op ops[3] = {{.op = GRPC_OP_SEND_INITIAL_METADATA},
                       {.op = GRPC_OP_RECV_STATUS_ON_CLIENT},
                       {.op = GRPC_OP_RECV_INITIAL_METADATA}};
-    connect->tag.complete = why_complete;
+    connect->tag.complete = probe_complete;
     connect->details = grpc_empty_slice();
     grpc_metadata_array_init(&connect->initial);
     grpc_metadata_array_init(&connect->trailing);
@@ -347,10 +348,10 @@ static void connect_ask_why(struct cl_connect *connect)
     ops[1].data.recv_status_on_client.status = &connect->status;
     ops[1].data.recv_status_on_client.status_details = &connect->details;
     ops[2].data.recv_initial_metadata.recv_initial_metadata = &connect->initial;
-    connect->why = grpc_channel_create_registered_call(
-        conn->channel, NULL, GRPC_PROPAGATE_DEFAULTS, conn->client->queue,
-        conn->methods[CL_NOTHING], cl_deadline(connect->due_us), NULL);
-    if (cl_batch_start(connect->why, ops, 3, &connect->tag) != GRPC_CALL_OK) {
+    connect->probe = grpc_channel_create_registered_call(
+        conn->channel, NULL, GRPC_PROPAGATE_DEFAULTS, conn->client->queue, conn->methods[CL_PROBE],
+        cl_deadline(connect->due_us), NULL);
+    if (cl_batch_start(connect->probe, ops, 3, &connect->tag) != GRPC_CALL_OK) {
         abort(); /* gRPC refuses only what breaks its rules */
     }
 }
@@ -362,7 +363,7 @@ static void connect_step(struct cl_connect *connect)
     if (connect->seen == GRPC_CHANNEL_READY || cl_now_us() >= connect->due_us) {
         connect_end(connect, connect->seen == GRPC_CHANNEL_READY);
     } else if (connect->seen == GRPC_CHANNEL_TRANSIENT_FAILURE) {
-        connect_ask_why(connect);
+        connect_probe(connect);
     } else {
         grpc_connectivity_state seen = connect->seen;
         gpr_timespec deadline = cl_deadline(connect->due_us);
@@ -550,7 +551,7 @@ int sti_client_new(struct sti_client **out, const struct sti_client_config *conf
         grpc_channel_register_call(client->wake_channel, "/wake", NULL, NULL),
         gpr_inf_future(GPR_CLOCK_MONOTONIC), NULL);
     client->wake_tag.complete = wake_complete;
-    pthread_mutex_init(&client->alarm_mu, NULL);
+    pthread_mutex_init(&client->timer_mu, NULL);
     pthread_mutex_init(&client->mu, NULL);
     pthread_mutex_init(&client->call_mu, NULL);
     cl_cond_init(&client->idle);
@@ -571,7 +572,7 @@ int sti_client_new(struct sti_client **out, const struct sti_client_config *conf
 void sti_client_cancel(struct sti_client *client)
 {
     atomic_fetch_add(&client->cancels, 1);
-    cl_asks_cancel(client, false);
+    cl_requests_cancel(client, false);
 }
 
 static void conns_free(struct sti_client *client)
@@ -591,7 +592,7 @@ void sti_client_free(struct sti_client *client)
     if (client == NULL) {
         return;
     }
-    cl_asks_cancel(client, true);
+    cl_requests_cancel(client, true);
     grpc_call_unref(client->wake_call);
     grpc_completion_queue_shutdown(client->queue);
     if (client->thread_started) {
@@ -610,7 +611,7 @@ void sti_client_free(struct sti_client *client)
     free((char *)(uintptr_t)client->config.client_id);
     free((char *)(uintptr_t)client->config.trace_id);
     pthread_cond_destroy(&client->idle);
-    pthread_mutex_destroy(&client->alarm_mu);
+    pthread_mutex_destroy(&client->timer_mu);
     pthread_mutex_destroy(&client->mu);
     pthread_mutex_destroy(&client->call_mu);
     free(client);

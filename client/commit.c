@@ -16,7 +16,7 @@ struct commit_row {
 struct commit {
     struct commit *next;
     struct member *member;
-    struct cl_ask ask;
+    struct cl_request req;
     char member_id[MEMBER_ID_SIZE];
     int32_t member_epoch;
     bool automatic;
@@ -50,14 +50,14 @@ static void row_add(struct commit *commit, struct reader *r, int64_t offset, int
         .topic = r->topic->name, .partition = r->partition, .epoch = epoch, .offset = offset};
     memcpy(row->topic_id, r->topic_id, sizeof row->topic_id);
     r->committed = offset;
-    r->again = false;
+    r->recommit = false;
 }
 
 /* Some of it may not be stored: the next commits say everything again. */
-static void say_again(const struct sti_consumer *c)
+static void mark_recommit(const struct sti_consumer *c)
 {
     for (size_t i = 0; i < c->count; i++) {
-        c->readers[i]->again = true;
+        c->readers[i]->recommit = true;
     }
 }
 
@@ -68,7 +68,7 @@ static struct commit *commit_processed(struct member *m)
     struct commit *commit = m->id[0] == '\0' || m->lost.count > 0 ? NULL : commit_new(m, c->count);
     for (size_t i = 0; commit != NULL && i < c->count; i++) {
         struct reader *r = c->readers[i];
-        if (r->done > r->committed || (r->again && r->done == r->committed)) {
+        if (r->done > r->committed || (r->recommit && r->done == r->committed)) {
             row_add(commit, r, r->done, r->done_epoch);
         }
     }
@@ -88,7 +88,7 @@ static void positions_add(struct commit *commit)
     struct member *m = commit->member;
     for (size_t i = 0; i < m->consumer->count; i++) {
         struct reader *r = m->consumer->readers[i];
-        if (r->next_offset != r->committed || r->again || m->commit_count > 0) {
+        if (r->next_offset != r->committed || r->recommit || m->commit_count > 0) {
             row_add(commit, r, r->next_offset, r->read_epoch);
         }
     }
@@ -117,10 +117,10 @@ static int offsets_add(struct commit *commit, const struct sti_assigned *offsets
 /* ---- storing ------------------------------------------------------------------------------- */
 
 /* Look at the rows. One that may succeed later has all of them sent again. */
-static int commit_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
+static int commit_parse(struct cl_request *req, const uint8_t *data, size_t len,
                         struct cl_failure *failure)
 {
-    struct commit *commit = STI_CONTAINER_OF(ask, struct commit, ask);
+    struct commit *commit = STI_CONTAINER_OF(req, struct commit, req);
     Streamit__V1__CommitOffsetsResponse *m =
         streamit__v1__commit_offsets_response__unpack(NULL, len, data);
     int rc = STI_OK;
@@ -145,7 +145,7 @@ static int commit_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
     return rc;
 }
 
-static void commit_done(struct cl_ask *ask, const struct sti_err *err);
+static void commit_done(struct cl_request *req, const struct sti_err *err);
 
 static void commit_send(struct commit *commit)
 {
@@ -157,7 +157,7 @@ static void commit_send(struct commit *commit)
     if (rows == NULL || request.partitions == NULL) {
         struct sti_err err;
         sti_err_set(&err, STI_E_NO_MEMORY, "group %s: out of memory", commit->member->config.group);
-        commit_done(&commit->ask, &err);
+        commit_done(&commit->req, &err);
     } else {
         for (size_t i = 0; i < commit->count; i++) {
             struct commit_row *from = &commit->rows[i];
@@ -180,29 +180,29 @@ static void commit_send(struct commit *commit)
         request.member_id = commit->member_id;
         request.member_epoch = commit->member_epoch;
         request.n_partitions = commit->count;
-        commit->ask.method = CL_COMMIT_OFFSETS;
-        commit->ask.request = &request.base;
-        commit->ask.idempotent = true;
-        commit->ask.due_us = cl_due_us(commit->member->consumer->config.timeout_ms);
-        commit->ask.owner = &commit->member->owner;
-        commit->ask.parse = commit_parse;
-        commit->ask.done = commit_done;
-        cl_ask_start(client, &commit->ask);
+        commit->req.method = CL_COMMIT_OFFSETS;
+        commit->req.message = &request.base;
+        commit->req.idempotent = true;
+        commit->req.due_us = cl_due_us(commit->member->consumer->config.timeout_ms);
+        commit->req.coordinator = &commit->member->coordinator;
+        commit->req.parse = commit_parse;
+        commit->req.done = commit_done;
+        cl_request_start(client, &commit->req);
     }
     free(request.partitions);
     free(rows);
 }
 
 /* Does poll have to say it? What is not this member's any more shows as a rebalance. */
-static bool is_news(int code)
+static bool should_report(int code)
 {
     return code != STI_E_FENCED && code != STI_E_UNKNOWN_MEMBER && code != STI_E_CANCELLED &&
            code != STI_E_UNKNOWN_TOPIC && code != STI_E_UNKNOWN_PARTITION;
 }
 
-static void commit_done(struct cl_ask *ask, const struct sti_err *err)
+static void commit_done(struct cl_request *req, const struct sti_err *err)
 {
-    struct commit *commit = STI_CONTAINER_OF(ask, struct commit, ask);
+    struct commit *commit = STI_CONTAINER_OF(req, struct commit, req);
     struct member *m = commit->member;
     struct sti_consumer *c = m->consumer;
     if (err != NULL) {
@@ -216,11 +216,11 @@ static void commit_done(struct cl_ask *ask, const struct sti_err *err)
     m->commits = commit->next;
     m->commit_count--;
     if (failed) {
-        say_again(c);
+        mark_recommit(c);
     }
-    if (failed && commit->automatic && !m->ended && is_news(commit->err.code)) {
+    if (failed && commit->automatic && !m->ended && should_report(commit->err.code)) {
         m->failure = commit->err;
-        c->news = true;
+        c->member_update = true;
     }
     struct commit *next = m->commits;
     commit->ended = true;
@@ -245,9 +245,9 @@ static bool commit_push(struct commit *commit)
     return first;
 }
 
-void commit_turn_fire(struct cl_alarm *alarm, bool cancelled)
+void commit_timer_fire(struct cl_timer *timer, bool cancelled)
 {
-    struct member *m = STI_CONTAINER_OF(alarm, struct member, commit_turn);
+    struct member *m = STI_CONTAINER_OF(timer, struct member, commit_timer);
     struct sti_consumer *c = m->consumer;
     (void)cancelled;
     pthread_mutex_lock(&c->mu);
@@ -255,14 +255,14 @@ void commit_turn_fire(struct cl_alarm *alarm, bool cancelled)
     bool first = commit != NULL && commit_push(commit);
     if (!m->ended) {
         c->pending++;
-        cl_alarm_start(c->client, alarm, cl_due_us(m->config.commit_interval_ms));
+        cl_timer_start(c->client, timer, cl_due_us(m->config.commit_interval_ms));
     }
     pthread_mutex_unlock(&c->mu);
     if (first) {
         commit_send(commit);
     }
     pthread_mutex_lock(&c->mu);
-    consumer_idle(c);
+    consumer_pending_end(c);
 }
 
 void commit_finish(struct member *m)
@@ -284,7 +284,7 @@ void commit_finish(struct member *m)
 
 /* ---- the interface ------------------------------------------------------------------------- */
 
-static int member_need(const struct sti_consumer *c, struct sti_err *err)
+static int member_require(const struct sti_consumer *c, struct sti_err *err)
 {
     return c->member != NULL
                ? STI_OK
@@ -314,7 +314,7 @@ static int commit_begin(struct sti_consumer *c, const struct sti_assigned *offse
         rc = offsets_add(*out, offsets, count, err);
     }
     if (rc != STI_OK) {
-        say_again(c);
+        mark_recommit(c);
     }
     if (*out != NULL && (rc != STI_OK || (*out)->count == 0)) {
         free(*out);
@@ -336,7 +336,7 @@ int sti_consumer_commit(struct sti_consumer *c, const struct sti_assigned *offse
     static const struct commit given = {.waited = true};
     struct commit *commit = NULL;
     bool first = false;
-    int rc = member_need(c, err);
+    int rc = member_require(c, err);
     if (rc == STI_OK && cl_on_poll_thread(c->client)) {
         rc = sti_err_set(err, STI_E_WOULD_BLOCK, "not from a callback: the call would wait");
     }
@@ -369,7 +369,7 @@ int sti_consumer_commit_start(struct sti_consumer *c, const struct sti_assigned 
     const struct commit given = {.done = done, .arg = arg};
     struct commit *commit = NULL;
     bool first = false;
-    int rc = member_need(c, err);
+    int rc = member_require(c, err);
     if (rc == STI_OK) {
         rc = commit_begin(c, offsets, count, &given, &commit, &first, err);
     }
@@ -381,15 +381,15 @@ int sti_consumer_commit_start(struct sti_consumer *c, const struct sti_assigned 
     return rc;
 }
 
-struct committed_ask {
-    struct cl_ask ask;
+struct committed_request {
+    struct cl_request req;
     int64_t offset;
 };
 
-static int committed_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
+static int committed_parse(struct cl_request *req, const uint8_t *data, size_t len,
                            struct cl_failure *failure)
 {
-    struct committed_ask *committed = STI_CONTAINER_OF(ask, struct committed_ask, ask);
+    struct committed_request *committed = STI_CONTAINER_OF(req, struct committed_request, req);
     Streamit__V1__FetchOffsetsResponse *m =
         streamit__v1__fetch_offsets_response__unpack(NULL, len, data);
     int rc = STI_OK;
@@ -416,69 +416,69 @@ int sti_consumer_committed(struct sti_consumer *c, const char *topic, int32_t pa
     Streamit__V1__GroupPartition row = STREAMIT__V1__GROUP_PARTITION__INIT;
     Streamit__V1__GroupPartition *rows[] = {&row};
     *offset = -1;
-    int rc = member_need(c, err);
+    int rc = member_require(c, err);
     if (rc != STI_OK) {
         return rc;
     }
-    struct committed_ask ask = {.ask = {.method = CL_FETCH_OFFSETS,
-                                        .request = &request.base,
-                                        .idempotent = true,
-                                        .due_us = cl_due_us(c->config.timeout_ms),
-                                        .owner = &c->member->owner,
-                                        .parse = committed_parse},
-                                .offset = -1};
+    struct committed_request op = {.req = {.method = CL_FETCH_OFFSETS,
+                                           .message = &request.base,
+                                           .idempotent = true,
+                                           .due_us = cl_due_us(c->config.timeout_ms),
+                                           .coordinator = &c->member->coordinator,
+                                           .parse = committed_parse},
+                                   .offset = -1};
     row.topic = (char *)(uintptr_t)topic;
     row.partition = partition;
     request.group = (char *)(uintptr_t)c->member->config.group;
     request.partitions = rows;
     request.n_partitions = 1;
-    rc = cl_ask_run(c->client, &ask.ask, err);
-    *offset = ask.offset;
+    rc = cl_request_run(c->client, &op.req, err);
+    *offset = op.offset;
     return rc;
 }
 
 /* ---- records that cannot be processed ------------------------------------------------------ */
 
-enum { LETTER_HEADERS = 6, LETTER_SLACK_MS = 1000 };
+enum { DEAD_LETTER_HEADERS = 6, DEAD_LETTER_SLACK_MS = 1000 };
 
-static void letter_delivered(void *arg, const struct sti_delivery *delivery)
+static void dead_letter_delivered(void *arg, const struct sti_delivery *delivery)
 {
     struct member *m = arg;
-    sti_err_clear(&m->letter);
+    sti_err_clear(&m->dead_letter_err);
     if (delivery->status != STI_OK) {
-        m->letter = *delivery->err;
+        m->dead_letter_err = *delivery->err;
     }
 }
 
-void commit_letters_free(struct member *m)
+void dead_letters_close(struct member *m)
 {
-    sti_producer_close(m->letters, 0);
+    sti_producer_close(m->dead_letters, 0);
 }
 
-static int letters_open(struct member *m, const char *topic, struct sti_producer_topic **out,
-                        struct sti_err *err)
+static int dead_letters_open(struct member *m, const char *topic, struct sti_producer_topic **out,
+                             struct sti_err *err)
 {
     struct sti_producer_config config;
     int rc = STI_OK;
-    if (m->letters == NULL) {
+    if (m->dead_letters == NULL) {
         sti_producer_config_init(&config); /* acks quorum, idempotent */
         config.delivery_timeout_ms = m->consumer->config.timeout_ms;
-        config.on_delivery = letter_delivered;
+        config.on_delivery = dead_letter_delivered;
         config.arg = m;
-        rc = sti_producer_new(&m->letters, m->consumer->client, &config, err);
+        rc = sti_producer_new(&m->dead_letters, m->consumer->client, &config, err);
     }
-    return rc == STI_OK ? sti_producer_topic_open(out, m->letters, topic, err) : rc;
+    return rc == STI_OK ? sti_producer_topic_open(out, m->dead_letters, topic, err) : rc;
 }
 
 /* The record's own headers, and behind them where it was and why it is put aside. NULL: no memory
  * @param texts  of the numbers */
-static struct sti_record_header *letter_headers(const struct member *m,
-                                                const struct sti_records *records,
-                                                const struct sti_record *record,
-                                                const char *message, char texts[3][24],
-                                                size_t *count)
+static struct sti_record_header *dead_letter_headers(const struct member *m,
+                                                     const struct sti_records *records,
+                                                     const struct sti_record *record,
+                                                     const char *message, char texts[3][24],
+                                                     size_t *count)
 {
-    const char *const ours[LETTER_HEADERS][2] = {
+    const char *const ours[DEAD_LETTER_HEADERS][2] = {
         {"__streamit.errors.topic", records->topic},
         {"__streamit.errors.partition", texts[0]},
         {"__streamit.errors.offset", texts[1]},
@@ -486,7 +486,7 @@ static struct sti_record_header *letter_headers(const struct member *m,
         {"__streamit.errors.group", m->config.group},
         {"__streamit.errors.message", message == NULL ? "" : message}};
     struct sti_record_header *headers =
-        calloc(record->header_count + (size_t)LETTER_HEADERS, sizeof *headers);
+        calloc(record->header_count + (size_t)DEAD_LETTER_HEADERS, sizeof *headers);
     const uint8_t *pos = record->headers, *value;
     int64_t value_len;
     (void)snprintf(texts[0], 24, "%d", (int)records->partition);
@@ -502,7 +502,7 @@ static struct sti_record_header *letter_headers(const struct member *m,
             (*count)++;
         }
     }
-    for (size_t i = 0; headers != NULL && i < LETTER_HEADERS; i++) {
+    for (size_t i = 0; headers != NULL && i < DEAD_LETTER_HEADERS; i++) {
         headers[(*count)++] = (struct sti_record_header){.name = ours[i][0],
                                                          .name_len = (uint32_t)strlen(ours[i][0]),
                                                          .value = ours[i][1],
@@ -511,14 +511,15 @@ static struct sti_record_header *letter_headers(const struct member *m,
     return headers;
 }
 
-static int letter_send(struct member *m, struct sti_producer_topic *to,
-                       const struct sti_records *records, size_t index, const char *message,
-                       struct sti_err *err)
+static int dead_letter_send(struct member *m, struct sti_producer_topic *to,
+                            const struct sti_records *records, size_t index, const char *message,
+                            struct sti_err *err)
 {
     const struct sti_record *record = &records->records[index];
     char texts[3][24];
     size_t count;
-    struct sti_record_header *headers = letter_headers(m, records, record, message, texts, &count);
+    struct sti_record_header *headers =
+        dead_letter_headers(m, records, record, message, texts, &count);
     if (headers == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", m->config.group);
     }
@@ -533,12 +534,13 @@ static int letter_send(struct member *m, struct sti_producer_topic *to,
     int rc = sti_producer_send(to, &letter, err);
     free(headers);
     if (rc == STI_OK) {
-        rc = sti_producer_flush(m->letters, m->consumer->config.timeout_ms + LETTER_SLACK_MS, err);
+        rc = sti_producer_flush(m->dead_letters,
+                                m->consumer->config.timeout_ms + DEAD_LETTER_SLACK_MS, err);
     }
-    if (rc == STI_OK && m->letter.code != STI_OK) {
-        rc = m->letter.code;
+    if (rc == STI_OK && m->dead_letter_err.code != STI_OK) {
+        rc = m->dead_letter_err.code;
         if (err != NULL) {
-            *err = m->letter;
+            *err = m->dead_letter_err;
         }
     }
     return rc;
@@ -549,15 +551,15 @@ int sti_consumer_dead_letter(struct sti_consumer *c, const char *topic,
                              struct sti_err *err)
 {
     struct sti_producer_topic *to;
-    int rc = member_need(c, err);
+    int rc = member_require(c, err);
     if (rc == STI_OK && index >= records->count) {
         rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "record %zu of %zu", index, records->count);
     }
     if (rc == STI_OK) {
-        rc = letters_open(c->member, topic, &to, err);
+        rc = dead_letters_open(c->member, topic, &to, err);
     }
     if (rc == STI_OK) {
-        rc = letter_send(c->member, to, records, index, message, err);
+        rc = dead_letter_send(c->member, to, records, index, message, err);
     }
     if (rc != STI_OK) {
         return rc;

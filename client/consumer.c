@@ -26,26 +26,26 @@ static void ready_free(struct ready *ready)
     free(ready);
 }
 
-static void turn_push(struct reader *r)
+static void reader_enqueue(struct reader *r)
 {
     struct sti_consumer *c = r->consumer;
-    r->turn = true;
-    r->turn_next = NULL;
-    *(c->turn_tail != NULL ? &c->turn_tail->turn_next : &c->turn_head) = r;
-    c->turn_tail = r;
+    r->queued = true;
+    r->ready_next = NULL;
+    *(c->ready_tail != NULL ? &c->ready_tail->ready_next : &c->ready_head) = r;
+    c->ready_tail = r;
 }
 
-static void turn_remove(struct reader *r)
+static void reader_dequeue(struct reader *r)
 {
     struct sti_consumer *c = r->consumer;
     struct reader *before = NULL;
-    for (struct reader **at = &c->turn_head; r->turn && *at != NULL; at = &before->turn_next) {
+    for (struct reader **at = &c->ready_head; r->queued && *at != NULL; at = &before->ready_next) {
         if (*at == r) {
-            *at = r->turn_next;
-            if (c->turn_tail == r) {
-                c->turn_tail = before;
+            *at = r->ready_next;
+            if (c->ready_tail == r) {
+                c->ready_tail = before;
             }
-            r->turn = false;
+            r->queued = false;
             return;
         }
         before = *at;
@@ -59,9 +59,9 @@ void consumer_ready_push(struct reader *r, struct ready *ready)
     ready->next = NULL;
     *(r->tail != NULL ? &r->tail->next : &r->head) = ready;
     r->tail = ready;
-    c->held += ready->held;
-    if (!r->turn) {
-        turn_push(r);
+    c->buffered_bytes += ready->buffered_bytes;
+    if (!r->queued) {
+        reader_enqueue(r);
     }
     pthread_cond_signal(&c->cond);
 }
@@ -90,45 +90,45 @@ static void ready_cut(struct ready *ready, int64_t offset)
 
 bool consumer_diverge(struct reader *r, int64_t offset, int32_t epoch)
 {
-    struct ready *news = calloc(1, sizeof *news);
-    if (news == NULL) {
+    struct ready *marker = calloc(1, sizeof *marker);
+    if (marker == NULL) {
         return false;
     }
     for (struct ready *ready = r->head; ready != NULL; ready = ready->next) {
         ready_cut(ready, offset);
     }
-    news->diverging = true;
-    news->offset = r->fetch_offset = offset;
-    news->epoch = r->fetched_epoch = epoch;
-    consumer_ready_push(r, news);
+    marker->diverging = true;
+    marker->offset = r->fetch_offset = offset;
+    marker->epoch = r->fetched_epoch = epoch;
+    consumer_ready_push(r, marker);
     return true;
 }
 
 bool consumer_skip(struct reader *r, int64_t offset)
 {
-    struct ready *news = calloc(1, sizeof *news);
-    if (news != NULL) {
-        news->skipping = true;
-        news->offset = r->fetch_offset = offset;
+    struct ready *marker = calloc(1, sizeof *marker);
+    if (marker != NULL) {
+        marker->skipping = true;
+        marker->offset = r->fetch_offset = offset;
         r->fetched_epoch = -1;
-        consumer_ready_push(r, news);
+        consumer_ready_push(r, marker);
     }
-    return news != NULL;
+    return marker != NULL;
 }
 
 /* Go on where the log begins, and remember what the caller has to be told. */
-static void skip(struct reader *r, const struct ready *news)
+static void skip(struct reader *r, const struct ready *marker)
 {
     r->lost_from = r->next_offset;
-    r->lost_end = r->next_offset = r->first_offset = news->offset;
+    r->lost_end = r->next_offset = r->first_offset = marker->offset;
     r->skipped = true;
     r->read_epoch = -1;
 }
 
 /* Go on where the server's log differs, and remember what the caller has to be told. */
-static void diverge(struct reader *r, const struct ready *news)
+static void diverge(struct reader *r, const struct ready *marker)
 {
-    int64_t from = news->offset > r->first_offset ? news->offset : r->first_offset;
+    int64_t from = marker->offset > r->first_offset ? marker->offset : r->first_offset;
     if (from < r->next_offset) {
         bool first = r->lost_from < 0;
         if (first || from < r->lost_from) {
@@ -139,11 +139,11 @@ static void diverge(struct reader *r, const struct ready *news)
         }
         r->skipped = false;
     }
-    if (news->offset < r->next_offset) {
-        r->next_offset = news->offset;
-        r->read_epoch = news->epoch;
+    if (marker->offset < r->next_offset) {
+        r->next_offset = marker->offset;
+        r->read_epoch = marker->epoch;
     }
-    r->first_offset = MIN(r->first_offset, news->offset);
+    r->first_offset = MIN(r->first_offset, marker->offset);
 }
 
 /* Forget what is ready of a partition, also what is being handed out: its bytes stay until the next
@@ -151,11 +151,11 @@ static void diverge(struct reader *r, const struct ready *news)
 static void ready_drop(struct reader *r)
 {
     struct sti_consumer *c = r->consumer;
-    turn_remove(r);
+    reader_dequeue(r);
     while (r->head != NULL) {
         struct ready *ready = r->head;
         r->head = ready->next;
-        c->held -= ready->held;
+        c->buffered_bytes -= ready->buffered_bytes;
         ready_free(ready);
     }
     r->tail = NULL;
@@ -168,7 +168,7 @@ static void ready_drop(struct reader *r)
 static void current_done(struct sti_consumer *c)
 {
     pthread_mutex_lock(&c->mu);
-    c->held -= c->current->held;
+    c->buffered_bytes -= c->current->buffered_bytes;
     ready_free(c->current);
     c->current = NULL;
     consumer_receive(c);
@@ -183,23 +183,23 @@ static int current_wait(struct sti_consumer *c, uint64_t due_us, struct sti_err 
     bool in_time = true;
     int rc = STI_OK;
     pthread_mutex_lock(&c->mu);
-    while (c->turn_head == NULL && !c->woken && !c->news && in_time) {
+    while (c->ready_head == NULL && !c->woken && !c->member_update && in_time) {
         in_time = cl_cond_wait_until(&c->cond, &c->mu, due_us);
     }
-    struct reader *r = c->turn_head;
+    struct reader *r = c->ready_head;
     if (c->woken) {
         c->woken = false;
         rc = sti_err_set(err, STI_E_CANCELLED, "the consumer was woken up");
-    } else if (c->news) {
+    } else if (c->member_update) {
         rc = STI_E_REBALANCE_IN_PROGRESS;
     } else if (r == NULL) {
         rc = STI_E_WOULD_BLOCK;
     } else {
-        turn_remove(r);
+        reader_dequeue(r);
         c->current = r->head;
         r->head = r->head->next;
         if (r->head != NULL) {
-            turn_push(r);
+            reader_enqueue(r);
         } else {
             r->tail = NULL;
         }
@@ -329,7 +329,7 @@ static void current_fail(struct sti_consumer *c)
 }
 
 /* Nothing was handed out: what was passed over (control records, for example) is done with. */
-static void pass(struct reader *r)
+static void mark_skipped_done(struct reader *r)
 {
     pthread_mutex_lock(&r->consumer->mu);
     if (r->next_offset < r->done) { /* the log has lost records: so is the committed offset */
@@ -351,7 +351,8 @@ static int records_poll(struct sti_consumer *c, uint64_t due, struct sti_records
             ready = NULL;
         }
         int rc = ready == NULL ? current_wait(c, due, err) : STI_OK;
-        if (rc == STI_E_REBALANCE_IN_PROGRESS && (rc = member_news(c->member, err)) == STI_OK) {
+        if (rc == STI_E_REBALANCE_IN_PROGRESS &&
+            (rc = member_process_update(c->member, err)) == STI_OK) {
             continue;
         }
         if (rc != STI_OK) {
@@ -397,7 +398,7 @@ static int records_poll(struct sti_consumer *c, uint64_t due, struct sti_records
             return STI_OK;
         }
         if (c->member != NULL) {
-            pass(r);
+            mark_skipped_done(r);
         }
     }
 }
@@ -439,8 +440,8 @@ struct reader *consumer_find(const struct sti_consumer *c, const char *topic, in
     return NULL;
 }
 
-static int reader_need(const struct sti_consumer *c, const char *topic, int32_t partition,
-                       struct reader **out, struct sti_err *err)
+static int reader_require(const struct sti_consumer *c, const char *topic, int32_t partition,
+                          struct reader **out, struct sti_err *err)
 {
     *out = consumer_find(c, topic, partition);
     return *out != NULL ? STI_OK
@@ -456,7 +457,7 @@ static int start_offset(struct sti_consumer *c, const struct sti_assigned *from,
     if (topic == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "consumer: out of memory");
     }
-    int rc = cl_topic_need(topic, due_us, err);
+    int rc = cl_topic_ensure(topic, due_us, err);
     int32_t count = atomic_load(&topic->count);
     if (rc == STI_OK && from->partition >= count) { /* it may have grown */
         rc = cl_topic_refresh(topic, due_us, err);
@@ -490,7 +491,7 @@ static void reader_begin(struct reader *r, int64_t offset, int32_t epoch)
     ready_drop(r);
     consumer_drop(r, false);
     if (r->backing_off) {
-        cl_alarm_cancel(r->consumer->client, &r->retry);
+        cl_timer_cancel(r->consumer->client, &r->retry);
     }
     r->fetch_offset = r->next_offset = offset;
     r->fetched_epoch = r->first_epoch = r->read_epoch = epoch;
@@ -572,7 +573,7 @@ void consumer_remove(struct reader *r)
     }
 }
 
-static int by_hand(const struct sti_consumer *c, struct sti_err *err)
+static int require_manual_assignment(const struct sti_consumer *c, struct sti_err *err)
 {
     return c->member == NULL
                ? STI_OK
@@ -601,7 +602,7 @@ int sti_consumer_assign(struct sti_consumer *c, const struct sti_assigned *assig
     if (offsets == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "consumer: out of memory");
     }
-    int rc = by_hand(c, err);
+    int rc = require_manual_assignment(c, err);
     if (rc == STI_OK) {
         rc = assigned_check(assigned, count, err);
     }
@@ -630,7 +631,7 @@ int sti_consumer_seek(struct sti_consumer *c, const struct sti_assigned *to, str
 {
     struct reader *r;
     int64_t offset;
-    int rc = reader_need(c, to->topic, to->partition, &r, err);
+    int rc = reader_require(c, to->topic, to->partition, &r, err);
     if (rc == STI_OK) {
         rc = start_offset(c, to, cl_due_us(c->config.timeout_ms), &offset, err);
     }
@@ -647,9 +648,9 @@ int sti_consumer_unassign(struct sti_consumer *c, const char *topic, int32_t par
                           struct sti_err *err)
 {
     struct reader *r;
-    int rc = by_hand(c, err);
+    int rc = require_manual_assignment(c, err);
     if (rc == STI_OK) {
-        rc = reader_need(c, topic, partition, &r, err);
+        rc = reader_require(c, topic, partition, &r, err);
     }
     if (rc != STI_OK) {
         return rc;
@@ -666,7 +667,7 @@ static int pause_set(struct sti_consumer *c, const char *topic, int32_t partitio
                      struct sti_err *err)
 {
     struct reader *r;
-    int rc = reader_need(c, topic, partition, &r, err);
+    int rc = reader_require(c, topic, partition, &r, err);
     if (rc == STI_OK) {
         pthread_mutex_lock(&c->mu);
         if (r->paused != paused && paused && !r->stopped) {
@@ -697,7 +698,7 @@ int sti_consumer_position(struct sti_consumer *c, const char *topic, int32_t par
                           int64_t *offset, struct sti_err *err)
 {
     struct reader *r;
-    int rc = reader_need(c, topic, partition, &r, err);
+    int rc = reader_require(c, topic, partition, &r, err);
     *offset = rc == STI_OK ? r->next_offset : -1;
     return rc;
 }

@@ -33,9 +33,9 @@ struct ready {
     struct cl_cursor batches; /* that are left */
     bool opened;              /* one of them was opened */
     int64_t high_watermark;
-    uint64_t held;  /* bytes that count against prefetch */
-    bool diverging; /* the log differs from what was read, from `offset` on */
-    bool skipping;  /* the log begins at `offset` only */
+    uint64_t buffered_bytes; /* bytes that count against prefetch */
+    bool diverging;          /* the log differs from what was read, from `offset` on */
+    bool skipping;           /* the log begins at `offset` only */
     int64_t offset;
     int32_t epoch; /* of the batch before it */
     struct sti_err err;
@@ -62,14 +62,14 @@ struct reader {
     int64_t done;         /* processed below this offset */
     int64_t committed;    /* what the last commit has said; poll's own */
     int32_t done_epoch;   /* of the record before `done`, -1: not known */
-    bool again;           /* a commit has failed: `committed` may not be stored */
+    bool recommit;        /* a commit has failed: `committed` may not be stored */
     uint8_t topic_id[16]; /* of the topic that was assigned */
     uint32_t failures;
     uint64_t failing_since_us;
-    struct cl_alarm retry;
+    struct cl_timer retry;
     struct ready *head, *tail; /* to be handed out */
-    struct reader *turn_next;
-    bool turn; /* among those with something ready */
+    struct reader *ready_next;
+    bool queued; /* among those with something ready */
 };
 
 enum fstream_state { FSTREAM_CLOSED, FSTREAM_CONNECTING, FSTREAM_OPEN, FSTREAM_ENDING };
@@ -83,8 +83,8 @@ struct fstream {
     bool dirty; /* the call does not carry what it should */
     bool has_status, receiving, overdue;
     uint32_t failures;
-    uint64_t failing_since_us, asked_us; /* asked: when the message that is waited for was */
-    struct cl_alarm retry, watch;
+    uint64_t failing_since_us, recv_since_us; /* asked: when the message that is waited for was */
+    struct cl_timer retry, watch;
     bool backing_off, watching;
     struct cl_connect connect;
     grpc_call *call;
@@ -95,8 +95,8 @@ struct fstream {
     grpc_metadata_array initial, trailing;
     grpc_status_code status;
     grpc_slice details;
-    struct reader **carried; /* in the order of the request; NULL: unassigned */
-    size_t carried_count, carried_at;
+    struct reader **call_readers; /* in the order of the request; NULL: unassigned */
+    size_t call_reader_count, call_reader_pos;
 };
 
 struct sti_consumer {
@@ -107,11 +107,11 @@ struct sti_consumer {
     struct reader **readers;
     size_t count, capacity;
     struct fstream *streams;
-    struct reader *turn_head, *turn_tail;
-    uint64_t held;
+    struct reader *ready_head, *ready_tail;
+    uint64_t buffered_bytes;
     uint32_t pending; /* completions, connects and alarms */
     bool closing, woken;
-    bool news;             /* `member` has something for poll */
+    bool member_update;    /* `member` has something for poll */
     struct member *member; /* of a group; NULL: partitions are assigned by hand */
     /* poll's own */
     struct ready *current; /* being handed out */
@@ -157,10 +157,10 @@ void consumer_route(struct sti_consumer *c);
 void consumer_receive(struct sti_consumer *c);
 /* Forget a partition in the call that carries it, if one does. Lock not dropped.
  * @param told  the server has left it out already */
-void consumer_drop(struct reader *r, bool told);
+void consumer_drop(struct reader *r, bool by_server);
 /* End everything; returns when nothing is under way. */
 void consumer_streams_close(struct sti_consumer *c);
 /* One that was under way is no longer: the last thing it does. The lock is released. */
-void consumer_idle(struct sti_consumer *c);
+void consumer_pending_end(struct sti_consumer *c);
 
 #endif /* CLIENT_CONSUMER_H */

@@ -13,47 +13,48 @@
 #include <string.h>
 
 enum {
-    MOVES_FREE = 3, /* a new leader is asked at once; nodes that point at each other get pauses */
+    IMMEDIATE_RETRIES_MAX =
+        3, /* a new leader is asked at once; nodes that point at each other get pauses */
     SILENCE_US = 1000000 /* beyond max_wait_ms, after which it is asked who leads */
 };
 
 static void stream_update(struct fstream *s);
 
-void consumer_idle(struct sti_consumer *c)
+void consumer_pending_end(struct sti_consumer *c)
 {
     c->pending--;
     pthread_cond_broadcast(&c->cond);
     pthread_mutex_unlock(&c->mu);
 }
 
-static void consumer_alarm(struct sti_consumer *c, struct cl_alarm *alarm, uint64_t due_us)
+static void consumer_timer_start(struct sti_consumer *c, struct cl_timer *timer, uint64_t due_us)
 {
     c->pending++;
-    cl_alarm_start(c->client, alarm, due_us);
+    cl_timer_start(c->client, timer, due_us);
 }
 
-static bool wanted(const struct reader *r)
+static bool should_fetch(const struct reader *r)
 {
     return !r->paused && !r->stopped && !r->backing_off && !r->removed && !r->consumer->closing;
 }
 
-void consumer_drop(struct reader *r, bool told)
+void consumer_drop(struct reader *r, bool by_server)
 {
     struct fstream *s = r->live ? r->stream : NULL;
     r->live = false;
-    for (size_t i = 0; s != NULL && i < s->carried_count; i++) {
-        if (s->carried[i] == r) {
-            s->carried[i] = NULL;
-            s->dirty = s->dirty || !told;
+    for (size_t i = 0; s != NULL && i < s->call_reader_count; i++) {
+        if (s->call_readers[i] == r) {
+            s->call_readers[i] = NULL;
+            s->dirty = s->dirty || !by_server;
         }
     }
 }
 
 /* ---- failures ------------------------------------------------------------------------------ */
 
-static void reader_retry_fire(struct cl_alarm *alarm, bool cancelled)
+static void reader_retry_fire(struct cl_timer *timer, bool cancelled)
 {
-    struct reader *r = STI_CONTAINER_OF(alarm, struct reader, retry);
+    struct reader *r = STI_CONTAINER_OF(timer, struct reader, retry);
     struct sti_consumer *c = r->consumer;
     (void)cancelled;
     pthread_mutex_lock(&c->mu);
@@ -63,17 +64,17 @@ static void reader_retry_fire(struct cl_alarm *alarm, bool cancelled)
     } else {
         consumer_route(c);
     }
-    consumer_idle(c);
+    consumer_pending_end(c);
 }
 
 /* Is it no use to try again? Nor is it when the server asks for a wait that would end after the
  * time that the consumer gives: better to say so now than to be silent until then. */
-static bool hopeless(const struct sti_consumer *c, const struct cl_failure *failure,
-                     uint64_t since_us, uint64_t now_us)
+static bool should_give_up(const struct sti_consumer *c, const struct cl_failure *failure,
+                           uint64_t since_us, uint64_t now_us)
 {
-    uint64_t asked_us = (uint64_t)failure->retry_after_ms * 1000u;
+    uint64_t retry_after_us = (uint64_t)failure->retry_after_ms * 1000u;
     return !cl_may_retry(failure->err.traits, true) ||
-           now_us + asked_us - since_us >= (uint64_t)c->config.timeout_ms * 1000u;
+           now_us + retry_after_us - since_us >= (uint64_t)c->config.timeout_ms * 1000u;
 }
 
 /* The row of a partition says why it ends: it is not carried any more. */
@@ -88,32 +89,34 @@ static void reader_failed(struct reader *r, const struct cl_failure *failure)
     if (r->failures++ == 0) {
         r->failing_since_us = now;
     }
-    struct cl_failure judged = *failure;
+    struct cl_failure effective = *failure;
     bool gone =
         failure->err.code == STI_E_UNKNOWN_TOPIC || failure->err.code == STI_E_UNKNOWN_PARTITION;
     /* Of a group: if it was deleted, the owner takes it back. */
-    if ((gone && c->member != NULL) || cl_topic_lags(r->topic, failure->err.code, r->topic_id)) {
-        judged.err.traits |= STI_TRAIT_RETRIABLE;
+    if ((gone && c->member != NULL) ||
+        cl_topic_leader_is_stale(r->topic, failure->err.code, r->topic_id)) {
+        effective.err.traits |= STI_TRAIT_RETRIABLE;
     }
-    if (hopeless(c, &judged, r->failing_since_us, now)) {
+    if (should_give_up(c, &effective, r->failing_since_us, now)) {
         consumer_stop(r, &failure->err);
         return;
     }
     bool refresh = (failure->err.traits & STI_TRAIT_REFRESH) != 0;
-    bool moved = refresh && cl_topic_moved(r->topic, r->partition, r->stream->conn, failure);
+    bool moved = refresh && cl_topic_leader_moved(r->topic, r->partition, r->stream->conn, failure);
     r->retry.fire = reader_retry_fire;
-    r->retry.for_leader = refresh;
+    r->retry.awaits_leader = refresh;
     r->backing_off = true;
     uint64_t wait = cl_backoff_us(c->client, r->failures - 1, failure->retry_after_ms) /
-                    (failure->err.code == STI_E_NOT_LEADER ? CL_HASTE : 1u);
-    consumer_alarm(c, &r->retry, now + (moved && r->failures <= MOVES_FREE ? 0 : wait));
+                    (failure->err.code == STI_E_NOT_LEADER ? CL_ELECTION_BACKOFF_DIVISOR : 1u);
+    consumer_timer_start(c, &r->retry,
+                         now + (moved && r->failures <= IMMEDIATE_RETRIES_MAX ? 0 : wait));
 }
 
 /* The offset of a group lies outside the log. Either records were deleted that it has not read: it
  * goes on where the log begins now. Or the log has lost records that it has read, and nobody knows
  * their leader epoch, which would tell where: it goes on where the log ends now.
  * @return false: that is not what happened */
-static bool reader_returns(struct reader *r, const struct cl_fetch_row *row)
+static bool reader_reset_offset(struct reader *r, const struct cl_fetch_row *row)
 {
     struct sti_consumer *c = r->consumer;
     int64_t end = row->high_watermark;
@@ -126,13 +129,13 @@ static bool reader_returns(struct reader *r, const struct cl_fetch_row *row)
     consumer_drop(r, true);
     r->retry.fire = reader_retry_fire;
     r->backing_off = true;
-    consumer_alarm(c, &r->retry, cl_now_us());
+    consumer_timer_start(c, &r->retry, cl_now_us());
     return true;
 }
 
-static void stream_retry_fire(struct cl_alarm *alarm, bool cancelled)
+static void stream_retry_fire(struct cl_timer *timer, bool cancelled)
 {
-    struct fstream *s = STI_CONTAINER_OF(alarm, struct fstream, retry);
+    struct fstream *s = STI_CONTAINER_OF(timer, struct fstream, retry);
     struct sti_consumer *c = s->consumer;
     (void)cancelled;
     pthread_mutex_lock(&c->mu);
@@ -143,7 +146,7 @@ static void stream_retry_fire(struct cl_alarm *alarm, bool cancelled)
         }
     }
     consumer_route(c);
-    consumer_idle(c);
+    consumer_pending_end(c);
 }
 
 /* The stream, or the attempt at one, has failed. */
@@ -151,45 +154,45 @@ static void stream_failed(struct fstream *s, const struct cl_failure *failure)
 {
     struct sti_consumer *c = s->consumer;
     uint64_t now = cl_now_us();
-    const struct cl_topic *told = NULL;
+    const struct cl_topic *refreshed = NULL;
     if (s->failures++ == 0) {
         s->failing_since_us = now;
     }
-    bool over = hopeless(c, failure, s->failing_since_us, now);
+    bool give_up = should_give_up(c, failure, s->failing_since_us, now);
     for (size_t i = 0; i < c->count; i++) {
         struct reader *r = c->readers[i];
-        if (r->stream != s || !wanted(r)) {
+        if (r->stream != s || !should_fetch(r)) {
             continue;
         }
-        if (over) {
+        if (give_up) {
             consumer_stop(r, &failure->err);
-        } else if (r->topic != told) {
-            told = r->topic;
+        } else if (r->topic != refreshed) {
+            refreshed = r->topic;
             cl_topic_refresh_start(r->topic);
         }
     }
-    if (over) {
+    if (give_up) {
         s->failures = 0; /* a partition that starts again has its whole time again */
         return;
     }
     s->retry.fire = stream_retry_fire;
-    s->retry.for_leader = true;
+    s->retry.awaits_leader = true;
     s->backing_off = true;
-    consumer_alarm(c, &s->retry,
-                   now + cl_backoff_us(c->client, s->failures - 1, failure->retry_after_ms));
+    consumer_timer_start(c, &s->retry,
+                         now + cl_backoff_us(c->client, s->failures - 1, failure->retry_after_ms));
 }
 
 /* ---- what comes in ------------------------------------------------------------------------- */
 
 /* The reader of a row; rows come in the order of the request. NULL: not wanted any more. */
-static struct reader *carried_find(struct fstream *s, const struct cl_fetch_row *row)
+static struct reader *call_reader_find(struct fstream *s, const struct cl_fetch_row *row)
 {
-    for (size_t i = 0; i < s->carried_count; i++) {
-        size_t at = (s->carried_at + i) % s->carried_count;
-        struct reader *r = s->carried[at];
+    for (size_t i = 0; i < s->call_reader_count; i++) {
+        size_t at = (s->call_reader_pos + i) % s->call_reader_count;
+        struct reader *r = s->call_readers[at];
         if (r != NULL && r->partition == row->partition &&
             strcmp(r->topic->name, row->topic) == 0) {
-            s->carried_at = at + 1;
+            s->call_reader_pos = at + 1;
             return r;
         }
     }
@@ -211,7 +214,7 @@ static int64_t offset_after(struct cl_cursor at, int64_t offset, int32_t *epoch)
     return offset;
 }
 
-struct taking {
+struct row_context {
     struct fstream *s;
     struct message *message;
 };
@@ -219,13 +222,13 @@ struct taking {
 /* One row of a message. @locks consumer->mu held */
 static void row_take(void *arg, struct cl_fetch_row *row)
 {
-    struct taking *taking = arg;
-    struct reader *r = carried_find(taking->s, row);
+    struct row_context *row_context = arg;
+    struct reader *r = call_reader_find(row_context->s, row);
     if (r == NULL || !r->live) {
         return;
     }
     if (row->has_error) {
-        if (!reader_returns(r, row)) {
+        if (!reader_reset_offset(r, row)) {
             reader_failed(r, &row->failure);
         }
         return;
@@ -253,27 +256,28 @@ static void row_take(void *arg, struct cl_fetch_row *row)
         r->stopped = true;
     }
     r->fetch_offset = after;
-    ready->message = taking->message;
+    ready->message = row_context->message;
     ready->message->refs++;
     ready->batches = row->batches;
     ready->high_watermark = row->high_watermark;
-    ready->held = row->batches.left;
+    ready->buffered_bytes = row->batches.left;
     consumer_ready_push(r, ready);
 }
 
 static void message_take(struct fstream *s, grpc_byte_buffer *buffer)
 {
     struct message *message = calloc(1, sizeof *message);
-    struct taking taking = {.s = s, .message = message};
+    struct row_context row_context = {.s = s, .message = message};
     const grpc_slice_buffer *slices = &buffer->data.raw.slice_buffer;
     s->failures = 0;
-    cl_conn_judge(s->conn, STI_OK);
+    cl_conn_record_status(s->conn, STI_OK);
     bool good = message != NULL;
     if (good) {
         message->buffer = buffer;
         message->refs = 1;
-        s->carried_at = 0;
-        good = cl_decode_fetch(cl_cursor_make(slices->slices, slices->count), row_take, &taking);
+        s->call_reader_pos = 0;
+        good =
+            cl_decode_fetch(cl_cursor_make(slices->slices, slices->count), row_take, &row_context);
     }
     if (!good) {
         s->state = FSTREAM_ENDING;
@@ -292,7 +296,7 @@ static void receive(struct fstream *s)
     op.data.recv_message.recv_message = &s->in;
     s->in = NULL;
     s->receiving = true;
-    s->asked_us = cl_now_us();
+    s->recv_since_us = cl_now_us();
     s->ops++;
     if (cl_batch_start(s->call, &op, 1, &s->recv_tag) != GRPC_CALL_OK) {
         abort(); /* gRPC refuses only what breaks its rules */
@@ -303,7 +307,7 @@ void consumer_receive(struct sti_consumer *c)
 {
     for (struct fstream *s = c->streams; s != NULL; s = s->next) {
         if (s->state == FSTREAM_OPEN && !s->receiving && !s->has_status &&
-            c->held < c->config.prefetch_bytes) {
+            c->buffered_bytes < c->config.prefetch_bytes) {
             receive(s);
         }
     }
@@ -325,7 +329,7 @@ static void stream_ended(struct fstream *s)
         cl_failure_from_status(&failure, s->conn->address, s->status,
                                (const char *)GRPC_SLICE_START_PTR(s->details),
                                GRPC_SLICE_LENGTH(s->details), trailer, trailer_len);
-        cl_auth_judge(&s->connect, &failure);
+        cl_auth_on_failure(&s->connect, &failure);
     }
     bool good = s->status == GRPC_STATUS_OK || failure.expired ||
                 (ours && s->status == GRPC_STATUS_CANCELLED);
@@ -334,18 +338,18 @@ static void stream_ended(struct fstream *s)
     grpc_slice_unref(s->details);
     grpc_call_unref(s->call);
     s->call = NULL;
-    for (size_t i = 0; i < s->carried_count; i++) {
-        if (s->carried[i] != NULL) {
-            s->carried[i]->live = false;
+    for (size_t i = 0; i < s->call_reader_count; i++) {
+        if (s->call_readers[i] != NULL) {
+            s->call_readers[i]->live = false;
         }
     }
-    free(s->carried);
-    s->carried = NULL;
-    s->carried_count = 0;
+    free(s->call_readers);
+    s->call_readers = NULL;
+    s->call_reader_count = 0;
     s->state = FSTREAM_CLOSED;
     s->dirty = false;
     if (!good && !s->consumer->closing) {
-        cl_conn_judge(s->conn, failure.err.code);
+        cl_conn_record_status(s->conn, failure.err.code);
         stream_failed(s, &failure);
     }
     consumer_route(s->consumer);
@@ -356,7 +360,7 @@ static void op_done(struct fstream *s)
     if (--s->ops == 0 && s->has_status) {
         stream_ended(s);
     }
-    consumer_idle(s->consumer);
+    consumer_pending_end(s->consumer);
 }
 
 static void send_complete(struct cl_tag *tag, bool ok)
@@ -380,7 +384,7 @@ static void recv_complete(struct cl_tag *tag, bool ok)
     s->receiving = false;
     if (in != NULL && ok && s->state == FSTREAM_OPEN) {
         message_take(s, in);
-        if (s->state == FSTREAM_OPEN && c->held < c->config.prefetch_bytes) {
+        if (s->state == FSTREAM_OPEN && c->buffered_bytes < c->config.prefetch_bytes) {
             receive(s);
         }
         stream_update(s);
@@ -405,10 +409,10 @@ static void status_complete(struct cl_tag *tag, bool ok)
 static bool leader_moved(const struct fstream *s, bool silent)
 {
     static const struct cl_failure no_hint;
-    for (size_t i = 0; i < s->carried_count; i++) {
-        const struct reader *r = s->carried[i];
+    for (size_t i = 0; i < s->call_reader_count; i++) {
+        const struct reader *r = s->call_readers[i];
         if (r != NULL &&
-            cl_topic_moved(r->topic, r->partition, s->conn, silent ? &no_hint : NULL)) {
+            cl_topic_leader_moved(r->topic, r->partition, s->conn, silent ? &no_hint : NULL)) {
             return true;
         }
     }
@@ -419,26 +423,26 @@ static void watch_arm(struct fstream *s, uint64_t now_us)
 {
     struct sti_consumer *c = s->consumer;
     uint64_t wait_us = (uint64_t)c->config.max_wait_ms * 1000u + SILENCE_US;
-    uint64_t due = (s->receiving ? s->asked_us : now_us) + wait_us;
+    uint64_t due = (s->receiving ? s->recv_since_us : now_us) + wait_us;
     s->watching = true;
-    s->watch.for_leader = true;
-    consumer_alarm(c, &s->watch, due > now_us ? due : now_us + SILENCE_US / 4);
+    s->watch.awaits_leader = true;
+    consumer_timer_start(c, &s->watch, due > now_us ? due : now_us + SILENCE_US / 4);
 }
 
 /* The server has had nothing to say, not even that there is no news; or there is a new leader. */
-static void watch_fire(struct cl_alarm *alarm, bool cancelled)
+static void watch_fire(struct cl_timer *timer, bool cancelled)
 {
-    struct fstream *s = STI_CONTAINER_OF(alarm, struct fstream, watch);
+    struct fstream *s = STI_CONTAINER_OF(timer, struct fstream, watch);
     struct sti_consumer *c = s->consumer;
     uint64_t wait_us = (uint64_t)c->config.max_wait_ms * 1000u, now = cl_now_us();
     (void)cancelled;
     pthread_mutex_lock(&c->mu);
     s->watching = false;
     if (!c->closing && s->state == FSTREAM_OPEN) {
-        uint64_t silent_us = s->receiving && now > s->asked_us ? now - s->asked_us : 0;
+        uint64_t silent_us = s->receiving && now > s->recv_since_us ? now - s->recv_since_us : 0;
         bool silent = silent_us >= wait_us + SILENCE_US;
         if (silent) {
-            cl_conn_judge(s->conn, STI_E_TIMED_OUT);
+            cl_conn_record_status(s->conn, STI_E_TIMED_OUT);
         }
         s->overdue = silent_us >= wait_us + (uint64_t)c->config.timeout_ms * 1000u;
         if (s->overdue || leader_moved(s, silent)) {
@@ -449,7 +453,7 @@ static void watch_fire(struct cl_alarm *alarm, bool cancelled)
             watch_arm(s, now);
         }
     }
-    consumer_idle(c);
+    consumer_pending_end(c);
 }
 
 /* The request for all partitions that this stream is to carry. NULL: none, or no memory. */
@@ -460,16 +464,16 @@ static grpc_byte_buffer *request_make(struct fstream *s)
     Streamit__V1__FetchRequest request = STREAMIT__V1__FETCH_REQUEST__INIT;
     Streamit__V1__FetchPartition *rows = calloc(c->count + 1, sizeof *rows);
     Streamit__V1__FetchPartition **pointers = calloc(c->count + 1, sizeof(void *));
-    s->carried = calloc(c->count + 1, sizeof(void *));
-    s->carried_count = 0;
+    s->call_readers = calloc(c->count + 1, sizeof(void *));
+    s->call_reader_count = 0;
     grpc_byte_buffer *out = NULL;
-    for (size_t i = 0; rows != NULL && pointers != NULL && s->carried != NULL && i < c->count;
+    for (size_t i = 0; rows != NULL && pointers != NULL && s->call_readers != NULL && i < c->count;
          i++) {
         struct reader *r = c->readers[i];
-        if (r->stream != s || !wanted(r)) {
+        if (r->stream != s || !should_fetch(r)) {
             continue;
         }
-        Streamit__V1__FetchPartition *row = &rows[s->carried_count];
+        Streamit__V1__FetchPartition *row = &rows[s->call_reader_count];
         streamit__v1__fetch_partition__init(row);
         row->topic = r->topic->name;
         row->partition = r->partition;
@@ -480,20 +484,20 @@ static grpc_byte_buffer *request_make(struct fstream *s)
         }
         row->known_last_epoch_case = STREAMIT__V1__FETCH_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH;
         row->last_epoch = r->fetched_epoch; /* or -1: it is told */
-        pointers[s->carried_count] = row;
-        s->carried[s->carried_count++] = r;
+        pointers[s->call_reader_count] = row;
+        s->call_readers[s->call_reader_count++] = r;
         r->live = true;
     }
-    if (s->carried_count > 0) {
+    if (s->call_reader_count > 0) {
         request.max_wait_ms = c->config.max_wait_ms;
         request.min_bytes = 1;
         request.max_bytes = c->config.fetch_bytes;
-        request.n_partitions = s->carried_count;
+        request.n_partitions = s->call_reader_count;
         request.partitions = pointers;
         out = cl_pack(&request.base);
     } else {
-        free(s->carried);
-        s->carried = NULL;
+        free(s->call_readers);
+        s->call_readers = NULL;
     }
     free(rows);
     free(pointers);
@@ -533,14 +537,14 @@ static void stream_start(struct fstream *s)
     status.data.recv_status_on_client.status_details = &s->details;
     s->ops = 3;
     s->receiving = true;
-    s->asked_us = cl_now_us();
+    s->recv_since_us = cl_now_us();
     if (cl_batch_start(s->call, send, 3, &s->send_tag) != GRPC_CALL_OK ||
         cl_batch_start(s->call, recv, 2, &s->recv_tag) != GRPC_CALL_OK ||
         cl_batch_start(s->call, &status, 1, &s->status_tag) != GRPC_CALL_OK) {
         abort(); /* gRPC refuses only what breaks its rules */
     }
     if (!s->watching) {
-        watch_arm(s, s->asked_us);
+        watch_arm(s, s->recv_since_us);
     }
 }
 
@@ -555,7 +559,7 @@ static void stream_connected(struct cl_connect *connect, const struct cl_failure
     } else {
         stream_start(s);
     }
-    consumer_idle(c);
+    consumer_pending_end(c);
 }
 
 /* Bring a stream to what it should be. */
@@ -599,9 +603,9 @@ void consumer_route(struct sti_consumer *c)
 {
     for (size_t i = 0; i < c->count; i++) {
         struct reader *r = c->readers[i];
-        if (r->live && !wanted(r)) {
+        if (r->live && !should_fetch(r)) {
             consumer_drop(r, false);
-        } else if (!r->live && wanted(r)) {
+        } else if (!r->live && should_fetch(r)) {
             uint32_t version = atomic_load(&r->topic->version);
             if (r->stream == NULL || r->version != version) {
                 r->stream = stream_get(c, cl_topic_leader(r->topic, r->partition));
@@ -625,15 +629,15 @@ void consumer_streams_close(struct sti_consumer *c)
             (void)grpc_call_cancel(s->call, NULL);
         }
         if (s->backing_off) {
-            cl_alarm_cancel(c->client, &s->retry);
+            cl_timer_cancel(c->client, &s->retry);
         }
         if (s->watching) {
-            cl_alarm_cancel(c->client, &s->watch);
+            cl_timer_cancel(c->client, &s->watch);
         }
     }
     for (size_t i = 0; i < c->count; i++) {
         if (c->readers[i]->backing_off) {
-            cl_alarm_cancel(c->client, &c->readers[i]->retry);
+            cl_timer_cancel(c->client, &c->readers[i]->retry);
         }
     }
     for (;;) {

@@ -42,12 +42,13 @@
 
 /* Something to do later on the poll thread. `fire` runs exactly once for each start. All zero but
  * `fire` before the first start. */
-struct cl_alarm {
-    struct cl_alarm *child, *next, **link; /* a pairing heap. @locks client->alarm_mu, all */
+struct cl_timer {
+    struct cl_timer *child, *next, **link; /* a pairing heap. @locks client->timer_mu, all */
     uint64_t due_us;
     bool armed, cancelled;
-    bool for_leader; /* it waits for a leader: see cl_alarms_hurry. Set before the start */
-    void (*fire)(struct cl_alarm *alarm, bool cancelled);
+    bool
+        awaits_leader; /* it waits for a leader: see cl_timers_on_new_leader. Set before the start */
+    void (*fire)(struct cl_timer *timer, bool cancelled);
 };
 
 /* Monotonic; what `due_us` counts in. */
@@ -55,20 +56,20 @@ uint64_t cl_now_us(void);
 /* `now` + ms, for a timeout given by a caller. */
 uint64_t cl_due_us(uint32_t timeout_ms);
 /* How long to wait after the first failure, the second, ...: doubling from the client's
- * backoff_min_ms to its backoff_max_ms, of which a random part between half and all; `asked_ms` of
+ * backoff_min_ms to its backoff_max_ms, of which a random part between half and all; `retry_after_ms` of
  * a server is the least. */
-uint64_t cl_backoff_us(const struct sti_client *client, uint32_t failures, uint32_t asked_ms);
+uint64_t cl_backoff_us(const struct sti_client *client, uint32_t failures, uint32_t retry_after_ms);
 /* A new leader is often the last to hear of its election. After NOT_LEADER, when nobody else is
  * known to lead, the pause is shorter by this factor. */
-#define CL_HASTE 4u
+#define CL_ELECTION_BACKOFF_DIVISOR 4u
 gpr_timespec cl_deadline(uint64_t due_us);
-void cl_alarm_start(struct sti_client *client, struct cl_alarm *alarm, uint64_t due_us);
+void cl_timer_start(struct sti_client *client, struct cl_timer *timer, uint64_t due_us);
 /* Let it fire now, as cancelled, if it has not fired yet. */
-void cl_alarm_cancel(struct sti_client *client, struct cl_alarm *alarm);
+void cl_timer_cancel(struct sti_client *client, struct cl_timer *timer);
 /* There is a new leader: threads that wait for one continue. @thread poll thread */
-void cl_alarms_hurry(struct sti_client *client);
+void cl_timers_on_new_leader(struct sti_client *client);
 /* Fire what is due until then. @return when the next one is. @thread poll thread */
-uint64_t cl_alarms_fire(struct sti_client *client, uint64_t until_us);
+uint64_t cl_timers_fire(struct sti_client *client, uint64_t until_us);
 
 /* ---- completions (client.c) ---- */
 
@@ -119,7 +120,7 @@ enum cl_method {
     CL_ADD_ACLS,
     CL_REMOVE_ACLS,
     CL_LIST_ACLS,
-    CL_NOTHING, /* no server has it: see connecting in client.c */
+    CL_PROBE, /* no server has it: see connecting in client.c */
     CL_METHOD_COUNT
 };
 
@@ -133,8 +134,8 @@ struct cl_conn {
     char *address; /* "host:port" */
     grpc_channel *channel;
     void *methods[CL_METHOD_COUNT];
-    char why[120]; /* the latest attempt to connect failed. @locks client->mu, as refused */
-    bool refused;  /* at once and by somebody, or it does not exist */
+    char reason[120]; /* the latest attempt to connect failed. @locks client->mu, as refused */
+    bool refused;     /* at once and by somebody, or it does not exist */
     struct cl_login *login; /* NULL: there was none. @locks client->mu */
 };
 
@@ -155,8 +156,8 @@ struct cl_connect {
     bool anonymous;          /* it needs no token. Set before the start */
     struct cl_token token;   /* for the call; its header is borrowed until `done` returns */
     struct cl_connect *next; /* among those that wait for a login */
-    struct cl_alarm wait;
-    grpc_call *why; /* the call that is told why there is no connection */
+    struct cl_timer wait;
+    grpc_call *probe; /* the call that is told why there is no connection */
     grpc_metadata_array initial, trailing;
     grpc_status_code status;
     grpc_slice details;
@@ -168,15 +169,15 @@ struct cl_conn *cl_conn_get(struct sti_client *client, const char *address);
  * @param after  that was asked before; NULL: none */
 struct cl_conn *cl_conn_any(struct sti_client *client, const struct cl_conn *after);
 /* A server has answered, or failed with this code: is it of use? */
-void cl_conn_judge(struct cl_conn *conn, int code);
+void cl_conn_record_status(struct cl_conn *conn, int code);
 /* done runs exactly once, possibly before this returns. */
 void cl_connect_start(struct cl_connect *connect, struct cl_conn *conn, uint64_t due_us);
 /* Should a caller that fails since `since_us` give up early? Yes if no server was ever reached, and
  * all refuse the connection or do not exist: the addresses are wrong, or nothing runs there. `err`
  * then has the reason of each. */
-bool cl_nobody_there(struct sti_client *client, uint64_t since_us, struct sti_err *err);
+bool cl_all_servers_refuse(struct sti_client *client, uint64_t since_us, struct sti_err *err);
 /* It goes on trying: call on_waiting of the configuration if it is time. @locks none */
-void cl_tell_waiting(struct sti_client *client, uint64_t since_us);
+void cl_notify_waiting(struct sti_client *client, uint64_t since_us);
 /* "host:port" with the default port added; malloc'ed. NULL: not an address. */
 char *cl_address_normalise(const char *server, size_t len);
 void cl_address_format(char out[CL_ADDRESS_SIZE], const char *host, int32_t port);
@@ -195,7 +196,7 @@ struct cl_auth {
     struct cl_token token; /* @locks client->mu, as all below */
     struct cl_conn *issuer;
     struct cl_connect *waiters;
-    struct cl_alarm renew;
+    struct cl_timer renew;
     bool renewing; /* `renew` is armed */
     uint64_t renew_us;
 };
@@ -207,7 +208,7 @@ void cl_auth_fini(struct sti_client *client);
 /* The channel is connected: get a token if one is needed, then call `done`. */
 void cl_auth_connected(struct cl_connect *connect);
 /* A call has failed. If its token was refused and a login can replace it, make that retriable. */
-void cl_auth_judge(const struct cl_connect *connect, struct cl_failure *failure);
+void cl_auth_on_failure(const struct cl_connect *connect, struct cl_failure *failure);
 /* May this client send a "password" or a "token"? @return STI_OK, STI_E_INVALID_ARGUMENT */
 int cl_secret_allowed(const struct sti_client *client, const char *what, struct sti_err *err);
 /* A slice that is overwritten when it is freed, with room for a zero behind it. */
@@ -265,7 +266,7 @@ grpc_byte_buffer *cl_pack(const ProtobufCMessage *message);
 uint8_t *cl_gather(grpc_byte_buffer *buffer, size_t *len);
 
 /* Who owns a consumer group, as last heard. All zero: not known. @locks client->mu */
-struct cl_owner {
+struct cl_coordinator {
     struct cl_conn *conn;     /* NULL: any server can say it */
     struct cl_conn *silent;   /* did not answer in time: others that name it are not believed ... */
     uint64_t silent_until_us; /* ... until then, since they hear late that it has gone */
@@ -273,37 +274,38 @@ struct cl_owner {
 
 /* The server to ask about a group.
  * @param after  that was asked before; NULL: none */
-struct cl_conn *cl_owner_conn(struct sti_client *client, struct cl_owner *owner,
-                              const struct cl_conn *after);
+struct cl_conn *cl_coordinator_conn(struct sti_client *client, struct cl_coordinator *coordinator,
+                                    const struct cl_conn *after);
 /* Learn from an answer, or a failure. @return true: the owner can be asked at once */
-bool cl_owner_heard(struct sti_client *client, struct cl_owner *owner, struct cl_conn *from,
-                    const struct cl_failure *failure);
+bool cl_coordinator_update(struct sti_client *client, struct cl_coordinator *coordinator,
+                           struct cl_conn *from, const struct cl_failure *failure);
 
 /* A call to any server, to the leader of a partition, or to the owner of a group, repeated until it
  * succeeds, is refused or is out of time. */
-struct cl_ask {
+struct cl_request {
     enum cl_method method;
-    const ProtobufCMessage *request; /* borrowed until the start returns */
+    const ProtobufCMessage *message; /* borrowed until the start returns */
     bool idempotent;
     uint64_t due_us;
     struct cl_conn *conn;   /* that was asked last: another one comes first. NULL: none */
     struct cl_topic *topic; /* whose leader of `partition` is asked; NULL: any server */
     int32_t partition;
-    struct cl_owner *owner; /* of the group that it is about; NULL: it is about none */
-    bool fixed;             /* only `conn` is asked */
-    bool once;              /* it is not repeated */
-    bool secret;            /* request and response are overwritten before they are freed */
+    struct cl_coordinator *coordinator; /* of the group that it is about; NULL: it is about none */
+    bool fixed;                         /* only `conn` is asked */
+    bool once;                          /* it is not repeated */
+    bool secret; /* request and response are overwritten before they are freed */
     /* Look at the response. @return STI_OK, or a row's error that may be tried again by its traits
      */
-    int (*parse)(struct cl_ask *ask, const uint8_t *data, size_t len, struct cl_failure *failure);
+    int (*parse)(struct cl_request *req, const uint8_t *data, size_t len,
+                 struct cl_failure *failure);
     /* Runs once for each start, on the poll thread or inside the start. May free the memory. */
-    void (*done)(struct cl_ask *ask, const struct sti_err *err); /* err NULL: success */
-    void *arg;                                                   /* done's */
+    void (*done)(struct cl_request *req, const struct sti_err *err); /* err NULL: success */
+    void *arg;                                                       /* done's */
 
     struct sti_client *client; /* request.c's own from here on */
     struct list_node node;
     struct cl_call call;
-    struct cl_alarm retry;
+    struct cl_timer retry;
     struct cl_failure failure;
     grpc_slice packed;
     uint64_t began_us;
@@ -311,16 +313,16 @@ struct cl_ask {
     bool cancelled;
 };
 /* A `parse` for answers that say nothing but that it is done. */
-int cl_parse_nothing(struct cl_ask *ask, const uint8_t *data, size_t len,
+int cl_parse_nothing(struct cl_request *req, const uint8_t *data, size_t len,
                      struct cl_failure *failure);
-void cl_ask_start(struct sti_client *client, struct cl_ask *ask);
+void cl_request_start(struct sti_client *client, struct cl_request *req);
 /* The same, and wait for it. Not on the poll thread. */
-int cl_ask_run(struct sti_client *client, struct cl_ask *ask, struct sti_err *err);
+int cl_request_run(struct sti_client *client, struct cl_request *req, struct sti_err *err);
 /* Have an ask end soon, as CANCELLED; also one that is about to be started. */
-void cl_ask_cancel(struct sti_client *client, struct cl_ask *ask);
+void cl_request_cancel(struct sti_client *client, struct cl_request *req);
 /* Have every ask that is under way end soon, as CANCELLED.
- * @param for_good  none is started any more; returns when all have ended */
-void cl_asks_cancel(struct sti_client *client, bool for_good);
+ * @param stop  none is started any more; returns when all have ended */
+void cl_requests_cancel(struct sti_client *client, bool stop);
 
 /* ---- wire (wire.c) ---- */
 
@@ -374,7 +376,7 @@ bool cl_decode_fetch(struct cl_cursor message, void (*row)(void *arg, struct cl_
 struct cl_leader {
     struct cl_conn *conn; /* NULL: nobody leads, or its address is not known */
     int32_t epoch;
-    bool doubted; /* it has refused or failed since it was looked up */
+    bool suspect; /* it has refused or failed since it was looked up */
 };
 
 /* What is known of a topic; lives as long as the client. */
@@ -391,12 +393,12 @@ struct cl_topic {
     uint64_t refreshes;  /* that have ended */
     struct sti_err last; /* of the latest one */
     uint64_t message_bytes_max;
-    uint8_t id[16];            /* zero: not known */
-    struct cl_leader *leaders; /* by partition */
-    uint32_t looks;            /* in a row that found no leader for a partition that lacks one */
-    struct cl_conn *asked;     /* the server of the last of them; NULL: none */
-    bool looking;              /* `look` is armed, for the next one */
-    struct cl_alarm look;
+    uint8_t id[16];              /* zero: not known */
+    struct cl_leader *leaders;   /* by partition */
+    uint32_t lookups;            /* in a row that found no leader for a partition that lacks one */
+    struct cl_conn *last_server; /* the server of the last of them; NULL: none */
+    bool lookup_armed;           /* `look` is armed, for the next one */
+    struct cl_timer lookup_timer;
 };
 
 /* NULL: out of memory. */
@@ -408,9 +410,9 @@ void cl_topic_refresh_start(struct cl_topic *topic);
 /* Somebody wants to write to a topic that is not there: a server that makes topics on demand does
  * so now, and is waited for. @return STI_OK: it is there; STI_E_UNKNOWN_TOPIC: it will not be; ...
  */
-int cl_topic_ask_for(struct cl_topic *topic, uint64_t due_us, struct sti_err *err);
+int cl_topic_auto_create(struct cl_topic *topic, uint64_t due_us, struct sti_err *err);
 /* Look it up if it is not known yet, waiting. */
-int cl_topic_need(struct cl_topic *topic, uint64_t due_us, struct sti_err *err);
+int cl_topic_ensure(struct cl_topic *topic, uint64_t due_us, struct sti_err *err);
 /* The topic's id as it is known now; zero: it is not. */
 void cl_topic_id(struct cl_topic *topic, uint8_t id[16]);
 /* The connection to a partition's leader; some server when it is not known. */
@@ -418,12 +420,12 @@ struct cl_conn *cl_topic_leader(struct cl_topic *topic, int32_t partition);
 /* Does another server than `from` lead a partition, and can be asked at once?
  * @param failure  of `from`: its hint is taken, and if the answer is no, the topic is looked up.
  * NULL: there was none */
-bool cl_topic_moved(struct cl_topic *topic, int32_t partition, const struct cl_conn *from,
-                    const struct cl_failure *failure);
+bool cl_topic_leader_moved(struct cl_topic *topic, int32_t partition, const struct cl_conn *from,
+                           const struct cl_failure *failure);
 /* A leader says that a topic or partition does not exist. Has it only not heard of it yet? It has
  * if the latest lookup found the topic.
  * @param id  of the topic that is meant, NULL or zero: any */
-bool cl_topic_lags(struct cl_topic *topic, int code, const uint8_t id[16]);
+bool cl_topic_leader_is_stale(struct cl_topic *topic, int code, const uint8_t id[16]);
 /* Look up again what is known, now and then. */
 void cl_topics_watch(struct sti_client *client);
 void cl_topics_free(struct sti_client *client);
@@ -448,17 +450,17 @@ struct sti_client {
     struct cl_conn *conns;   /* never empty */
     _Atomic uint32_t conn_count;
     _Atomic bool connected; /* to any server, at any time */
-    _Atomic bool waiting_told;
-    _Atomic uint32_t elections; /* that were heard of: calls of cl_alarms_hurry */
+    _Atomic bool waiting_reported;
+    _Atomic uint32_t elections; /* that were heard of: calls of cl_timers_on_new_leader */
     struct cl_topic *topics;
     _Atomic uint32_t cancels; /* calls of sti_client_cancel */
-    struct list asks;         /* under way, for cancelling. @locks mu, as asking and stopping */
-    uint32_t asking;          /* whose `done` has not returned */
+    struct list requests;     /* under way, for cancelling. @locks mu, as asking and stopping */
+    uint32_t requests_active; /* whose `done` has not returned */
     bool stopping;
     pthread_cond_t idle; /* no ask is under way. @locks mu */
-    struct cl_alarm watch;
-    pthread_mutex_t alarm_mu;
-    struct cl_alarm *alarms; /* a heap by due_us. @locks alarm_mu */
+    struct cl_timer watch;
+    pthread_mutex_t timer_mu;
+    struct cl_timer *timers; /* a heap by due_us. @locks timer_mu */
     grpc_channel *wake_channel;
     grpc_call *wake_call; /* its only use: an empty batch is a completion at once */
     struct cl_tag wake_tag;

@@ -25,7 +25,7 @@
 
 /* The logins at one server. */
 struct cl_login {
-    struct cl_ask ask;
+    struct cl_request req;
     bool running;
     struct sti_admin_token answer; /* of the running one */
     struct cl_failure failure;     /* of the latest one; STI_OK: none */
@@ -81,10 +81,10 @@ static void token_set(struct cl_auth *auth, const char *token)
 
 /* ---- one login ----------------------------------------------------------------------------- */
 
-static int login_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
+static int login_parse(struct cl_request *req, const uint8_t *data, size_t len,
                        struct cl_failure *failure)
 {
-    struct sti_admin_token *out = &STI_CONTAINER_OF(ask, struct cl_login, ask)->answer;
+    struct sti_admin_token *out = &STI_CONTAINER_OF(req, struct cl_login, req)->answer;
     Streamit__V1__LoginResponse *m = streamit__v1__login_response__unpack(NULL, len, data);
     bool good = m != NULL && token_valid(m->token);
     if (good) {
@@ -99,13 +99,13 @@ static int login_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
     return good ? STI_OK : sti_err_set(&failure->err, STI_E_INTERNAL, "Login: malformed response");
 }
 
-static struct cl_ask login_ask(const struct sti_client *client)
+static struct cl_request login_request(const struct sti_client *client)
 {
-    return (struct cl_ask){.method = CL_LOGIN,
-                           .request = &client->auth.request.base,
-                           .secret = true,
-                           .due_us = cl_due_us(client->config.timeout_ms),
-                           .parse = login_parse};
+    return (struct cl_request){.method = CL_LOGIN,
+                               .message = &client->auth.request.base,
+                               .secret = true,
+                               .due_us = cl_due_us(client->config.timeout_ms),
+                               .parse = login_parse};
 }
 
 static void renew_at(struct sti_client *client, uint64_t due_us)
@@ -113,34 +113,34 @@ static void renew_at(struct sti_client *client, uint64_t due_us)
     struct cl_auth *auth = &client->auth;
     auth->renew_us = due_us;
     if (auth->renewing) {
-        cl_alarm_cancel(client, &auth->renew); /* it starts again, for the new time */
+        cl_timer_cancel(client, &auth->renew); /* it starts again, for the new time */
     } else {
         auth->renewing = true;
-        cl_alarm_start(client, &auth->renew, due_us);
+        cl_timer_start(client, &auth->renew, due_us);
     }
 }
 
 static void login_failed(struct cl_login *login, const struct sti_err *err)
 {
-    struct sti_client *client = login->ask.client;
-    bool passes = cl_may_retry(err->traits, true) || err->code == STI_E_CANCELLED;
-    uint32_t asked_ms = login->ask.failure.retry_after_ms;
+    struct sti_client *client = login->req.client;
+    bool transient = cl_may_retry(err->traits, true) || err->code == STI_E_CANCELLED;
+    uint32_t retry_after_ms = login->req.failure.retry_after_ms;
     /* The calls that wait were not sent, so their outcome is never unknown. */
-    int code = passes && err->code != STI_E_THROTTLED ? STI_E_UNAVAILABLE : err->code;
+    int code = transient && err->code != STI_E_THROTTLED ? STI_E_UNAVAILABLE : err->code;
     (void)sti_err_set(&login->failure.err, code, "cannot log in as %.40s: %.185s",
                       client->auth.request.user, err->msg);
     login->failure.err.traits &= ~STI_TRAIT_INDEFINITE;
-    login->failure.retry_after_ms = asked_ms;
-    login->not_before_us = passes ? cl_due_us(asked_ms) : cl_now_us() + REFUSED_US;
-    if (passes && !client->auth.renewing) {
+    login->failure.retry_after_ms = retry_after_ms;
+    login->not_before_us = transient ? cl_due_us(retry_after_ms) : cl_now_us() + REFUSED_US;
+    if (transient && !client->auth.renewing) {
         renew_at(client, login->not_before_us + REFUSED_US);
     }
 }
 
-static void login_done(struct cl_ask *ask, const struct sti_err *err)
+static void login_done(struct cl_request *req, const struct sti_err *err)
 {
-    struct cl_login *login = STI_CONTAINER_OF(ask, struct cl_login, ask);
-    struct sti_client *client = ask->client;
+    struct cl_login *login = STI_CONTAINER_OF(req, struct cl_login, req);
+    struct sti_client *client = req->client;
     pthread_mutex_lock(&client->mu);
     login->running = false;
     if (err == NULL) {
@@ -148,14 +148,14 @@ static void login_done(struct cl_ask *ask, const struct sti_err *err)
         uint64_t use_us = (life_ms > LIFE_MS_MAX ? LIFE_MS_MAX : life_ms) * 1000u / 4u * 3u;
         token_set(&client->auth, login->answer.token);
         explicit_bzero(login->answer.token, sizeof login->answer.token);
-        client->auth.issuer = ask->conn;
+        client->auth.issuer = req->conn;
         renew_at(client, cl_now_us() + (use_us < RENEW_US ? RENEW_US : use_us));
     } else {
         login_failed(login, err);
     }
     for (struct cl_connect *waiter = client->auth.waiters; waiter != NULL; waiter = waiter->next) {
-        if (err == NULL || waiter->conn == ask->conn) {
-            cl_alarm_cancel(client, &waiter->wait);
+        if (err == NULL || waiter->conn == req->conn) {
+            cl_timer_cancel(client, &waiter->wait);
         }
     }
     pthread_mutex_unlock(&client->mu);
@@ -163,7 +163,7 @@ static void login_done(struct cl_ask *ask, const struct sti_err *err)
 
 /* Prepare a login at a server, for the caller to start once it has released the lock.
  * NULL: one is running, the latest failure still holds, or there is no memory. */
-static struct cl_ask *login_prepare(struct cl_conn *conn)
+static struct cl_request *login_prepare(struct cl_conn *conn)
 {
     if (conn->login == NULL) {
         conn->login = calloc(1, sizeof *conn->login);
@@ -172,19 +172,19 @@ static struct cl_ask *login_prepare(struct cl_conn *conn)
     if (login == NULL || login->running || cl_now_us() < login->not_before_us) {
         return NULL;
     }
-    *login = (struct cl_login){.ask = login_ask(conn->client), .running = true};
-    login->ask.conn = conn;
-    login->ask.fixed = login->ask.once = true;
-    login->ask.done = login_done;
-    return &login->ask;
+    *login = (struct cl_login){.req = login_request(conn->client), .running = true};
+    login->req.conn = conn;
+    login->req.fixed = login->req.once = true;
+    login->req.done = login_done;
+    return &login->req;
 }
 
-static void renew_fire(struct cl_alarm *alarm, bool cancelled)
+static void renew_fire(struct cl_timer *timer, bool cancelled)
 {
-    struct sti_client *client = STI_CONTAINER_OF(alarm, struct sti_client, auth.renew);
+    struct sti_client *client = STI_CONTAINER_OF(timer, struct sti_client, auth.renew);
     struct cl_auth *auth = &client->auth;
     struct cl_conn *other = cl_conn_any(client, NULL);
-    struct cl_ask *ask = NULL;
+    struct cl_request *req = NULL;
     (void)cancelled;
     pthread_mutex_lock(&client->mu);
     auth->renewing = false;
@@ -192,18 +192,18 @@ static void renew_fire(struct cl_alarm *alarm, bool cancelled)
         renew_at(client, auth->renew_us);
     } else if (auth->token.since_us != 0) {
         /* While authentication is being switched on, another node's token may be worthless. */
-        ask = login_prepare(atomic_load(&auth->issuer->failing) ? other : auth->issuer);
+        req = login_prepare(atomic_load(&auth->issuer->failing) ? other : auth->issuer);
     }
     pthread_mutex_unlock(&client->mu);
-    if (ask != NULL) {
-        cl_ask_start(client, ask);
+    if (req != NULL) {
+        cl_request_start(client, req);
     }
 }
 
 /* ---- the token of a call ------------------------------------------------------------------- */
 
 /* Hand the token to the caller. The lock is released. */
-static void connect_go(struct cl_connect *connect)
+static void connect_finish(struct cl_connect *connect)
 {
     struct sti_client *client = connect->conn->client;
     grpc_slice header = grpc_slice_ref(client->auth.token.header);
@@ -213,9 +213,9 @@ static void connect_go(struct cl_connect *connect)
     grpc_slice_unref(header); /* a call has its own reference by now */
 }
 
-static void wait_fire(struct cl_alarm *alarm, bool cancelled)
+static void wait_fire(struct cl_timer *timer, bool cancelled)
 {
-    struct cl_connect *connect = STI_CONTAINER_OF(alarm, struct cl_connect, wait);
+    struct cl_connect *connect = STI_CONTAINER_OF(timer, struct cl_connect, wait);
     struct cl_conn *conn = connect->conn;
     struct sti_client *client = conn->client;
     struct cl_failure failure = {.retry_after_ms = 0};
@@ -227,7 +227,7 @@ static void wait_fire(struct cl_alarm *alarm, bool cancelled)
     }
     *at = connect->next;
     if (client->auth.token.since_us != 0) {
-        connect_go(connect);
+        connect_finish(connect);
         return;
     }
     if (conn->login == NULL) {
@@ -239,7 +239,7 @@ static void wait_fire(struct cl_alarm *alarm, bool cancelled)
                           conn->address);
     }
     pthread_mutex_unlock(&client->mu);
-    cl_conn_judge(conn, failure.err.code);
+    cl_conn_record_status(conn, failure.err.code);
     connect->done(connect, &failure);
 }
 
@@ -257,22 +257,22 @@ void cl_auth_connected(struct cl_connect *connect)
     }
     pthread_mutex_lock(&client->mu);
     if (auth->token.since_us != 0) {
-        connect_go(connect);
+        connect_finish(connect);
         return;
     }
-    struct cl_ask *ask = login_prepare(conn);
+    struct cl_request *req = login_prepare(conn);
     uint64_t due = cl_now_us() + (conn->login != NULL && conn->login->running ? WAIT_US : 0);
     connect->next = auth->waiters;
     auth->waiters = connect;
     connect->wait.fire = wait_fire;
-    cl_alarm_start(client, &connect->wait, due < connect->due_us ? due : connect->due_us);
+    cl_timer_start(client, &connect->wait, due < connect->due_us ? due : connect->due_us);
     pthread_mutex_unlock(&client->mu);
-    if (ask != NULL) {
-        cl_ask_start(client, ask);
+    if (req != NULL) {
+        cl_request_start(client, req);
     }
 }
 
-void cl_auth_judge(const struct cl_connect *connect, struct cl_failure *failure)
+void cl_auth_on_failure(const struct cl_connect *connect, struct cl_failure *failure)
 {
     struct sti_client *client = connect->conn->client;
     if (failure->err.code != STI_E_UNAUTHENTICATED || !client->auth.logs_in || connect->anonymous) {
@@ -333,10 +333,10 @@ void cl_auth_fini(struct sti_client *client)
 
 int sti_admin_login(struct sti_client *client, struct sti_admin_token *out, struct sti_err *err)
 {
-    struct cl_login login = {.ask = login_ask(client)};
-    login.ask.idempotent = true;
+    struct cl_login login = {.req = login_request(client)};
+    login.req.idempotent = true;
     int rc = client->auth.logs_in
-                 ? cl_ask_run(client, &login.ask, err)
+                 ? cl_request_run(client, &login.req, err)
                  : sti_err_set(err, STI_E_INVALID_ARGUMENT, "a login needs a user and a password");
     *out = login.answer;
     explicit_bzero(&login.answer, sizeof login.answer);

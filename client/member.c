@@ -5,16 +5,16 @@
 #include <string.h>
 
 enum {
-    MOVES_FREE = 3,      /* as for leaders: nodes that point at each other get pauses */
-    ANSWER_US = 1000000, /* what an answer may take on top, or a sixth of the session */
-    JOIN_MS = 2000,      /* for the answer that tells the id, before a close leaves */
-    PAUSE_US = 50000     /* between answers without news that come at once */
+    IMMEDIATE_RETRIES_MAX = 3, /* as for leaders: nodes that point at each other get pauses */
+    ANSWER_US = 1000000,       /* what an answer may take on top, or a sixth of the session */
+    JOIN_MS = 2000,            /* for the answer that tells the id, before a close leaves */
+    PAUSE_US = 50000           /* between answers without news that come at once */
 };
 
 /* ---- the next call ------------------------------------------------------------------------- */
 
 /* The owner answers at least so often. */
-static uint64_t third_us(const struct member *m)
+static uint64_t heartbeat_us(const struct member *m)
 {
     return (uint64_t)m->config.session_timeout_ms * 1000u / 3u;
 }
@@ -22,20 +22,20 @@ static uint64_t third_us(const struct member *m)
 static void arm(struct member *m, uint64_t due_us)
 {
     m->armed = true;
-    m->turn.for_leader = m->failures > 0;
+    m->poll_timer.awaits_leader = m->failures > 0;
     m->consumer->pending++;
-    cl_alarm_start(m->consumer->client, &m->turn, due_us);
+    cl_timer_start(m->consumer->client, &m->poll_timer, due_us);
 }
 
 /* The owner has to hear something new: the next call is made now. */
-static void hurry(struct member *m)
+static void poll_now(struct member *m)
 {
     struct sti_client *client = m->consumer->client;
     if (m->calling) {
         m->stale = true;
         cl_call_cancel(client, &m->call);
     } else if (m->armed) {
-        cl_alarm_cancel(client, &m->turn);
+        cl_timer_cancel(client, &m->poll_timer);
     }
 }
 
@@ -57,15 +57,15 @@ static grpc_byte_buffer *request_make(const struct member *m)
 {
     const struct sti_subscription *config = &m->config;
     Streamit__V1__PollAssignmentRequest request = STREAMIT__V1__POLL_ASSIGNMENT_REQUEST__INIT;
-    size_t count = m->shares.count;
+    size_t count = m->assignment.count;
     Streamit__V1__GroupPartition *rows = calloc(count + 1, sizeof *rows);
     request.owned = calloc(count + 1, sizeof(void *));
     grpc_byte_buffer *out = NULL;
     if (rows != NULL && request.owned != NULL) {
         for (size_t i = 0; i < count; i++) {
             streamit__v1__group_partition__init(&rows[i]);
-            rows[i].topic = (char *)(uintptr_t)m->shares.rows[i].topic;
-            rows[i].partition = m->shares.rows[i].partition;
+            rows[i].topic = (char *)(uintptr_t)m->assignment.rows[i].topic;
+            rows[i].partition = m->assignment.rows[i].partition;
             request.owned[i] = &rows[i];
         }
         request.n_owned = count;
@@ -87,60 +87,62 @@ static grpc_byte_buffer *request_make(const struct member *m)
     return out;
 }
 
-static void called(struct cl_call *call, grpc_byte_buffer *in, const struct cl_failure *failure);
+static void poll_done(struct cl_call *call, grpc_byte_buffer *in, const struct cl_failure *failure);
 
-static void turn_fire(struct cl_alarm *alarm, bool cancelled)
+static void poll_fire(struct cl_timer *timer, bool cancelled)
 {
-    struct member *m = STI_CONTAINER_OF(alarm, struct member, turn);
+    struct member *m = STI_CONTAINER_OF(timer, struct member, poll_timer);
     struct sti_consumer *c = m->consumer;
     (void)cancelled;
     pthread_mutex_lock(&c->mu);
     m->armed = false;
-    bool wanted = !m->ended && !m->away && !m->calling;
+    bool wanted = !m->ended && !m->poll_expired && !m->calling;
     grpc_byte_buffer *out = wanted ? request_make(m) : NULL;
     if (out != NULL) {
-        uint64_t answer_us = third_us(m) / 2 > ANSWER_US ? third_us(m) / 2 : ANSWER_US;
-        struct cl_conn *conn = cl_owner_conn(c->client, &m->owner, m->call.connect.conn);
+        uint64_t answer_us = heartbeat_us(m) / 2 > ANSWER_US ? heartbeat_us(m) / 2 : ANSWER_US;
+        struct cl_conn *conn =
+            cl_coordinator_conn(c->client, &m->coordinator, m->call.connect.conn);
         memset(&m->call, 0, sizeof m->call);
-        m->call.done = called;
+        m->call.done = poll_done;
         m->calling = true;
         m->stale = false;
         m->called_us = cl_now_us();
         c->pending++;
         pthread_mutex_unlock(&c->mu);
         cl_call_start(&m->call, conn, CL_POLL_ASSIGNMENT, out,
-                      m->called_us + third_us(m) + answer_us);
+                      m->called_us + heartbeat_us(m) + answer_us);
         pthread_mutex_lock(&c->mu);
     } else if (wanted) {
         arm(m, cl_now_us() + PAUSE_US);
     }
-    consumer_idle(c);
+    consumer_pending_end(c);
 }
 
 /* ---- answers ------------------------------------------------------------------------------- */
 
 /* Have poll look at the member. */
-static void news(struct member *m)
+static void notify_poll(struct member *m)
 {
-    m->consumer->news = true;
+    m->consumer->member_update = true;
     pthread_cond_broadcast(&m->consumer->cond);
 }
 
 /* The member was removed: others may read what it reads, and nothing can be committed. */
-static void lose(struct member *m)
+static void member_lost(struct member *m)
 {
-    cl_shares_remove(&m->shares, SHARE_GIVEN);
-    if (m->shares.count > 0) { /* `lost` is empty: only poll begins to read, after it took those */
-        m->lost = m->shares;
-        m->shares = (struct cl_shares){.count = 0};
+    cl_assignment_remove(&m->assignment, ENTRY_ASSIGNED);
+    if (m->assignment.count >
+        0) { /* `lost` is empty: only poll begins to read, after it took those */
+        m->lost = m->assignment;
+        m->assignment = (struct cl_assignment){.count = 0};
     }
     m->id[0] = '\0';
     m->epoch = 0;
-    news(m);
+    notify_poll(m);
 }
 
 /* @return when to call again */
-static uint64_t failed(struct member *m, const struct cl_failure *failure, uint64_t now)
+static uint64_t on_failure(struct member *m, const struct cl_failure *failure, uint64_t now)
 {
     if (failure->expired) {
         m->failures = 0; /* the owner has kept the call waiting */
@@ -149,14 +151,14 @@ static uint64_t failed(struct member *m, const struct cl_failure *failure, uint6
     struct sti_consumer *c = m->consumer;
     bool removed = failure->err.code == STI_E_UNKNOWN_MEMBER;
     bool final = (failure->err.traits & (STI_TRAIT_RETRIABLE | STI_TRAIT_INDEFINITE)) == 0;
-    bool moved = cl_owner_heard(c->client, &m->owner, m->call.connect.conn, failure);
-    struct sti_err nobody = {.code = STI_OK};
+    bool moved = cl_coordinator_update(c->client, &m->coordinator, m->call.connect.conn, failure);
+    struct sti_err all_refuse = {.code = STI_OK};
     if ((removed || final) && m->busy) { /* the next answer says it again */
         m->missed = true;
-        return now + third_us(m);
+        return now + heartbeat_us(m);
     }
     if (removed && m->id[0] != '\0') {
-        lose(m);
+        member_lost(m);
         return now;
     }
     if (m->failures++ == 0) {
@@ -165,56 +167,56 @@ static uint64_t failed(struct member *m, const struct cl_failure *failure, uint6
     if (final) {
         m->failure = failure->err;
         m->ended = true;
-        lose(m);
+        member_lost(m);
     } else if (now - m->failing_since_us >= (uint64_t)c->config.timeout_ms * 1000u ||
-               cl_nobody_there(c->client, m->failing_since_us, &nobody)) {
-        m->failure = nobody.code != STI_OK ? nobody : failure->err;
+               cl_all_servers_refuse(c->client, m->failing_since_us, &all_refuse)) {
+        m->failure = all_refuse.code != STI_OK ? all_refuse : failure->err;
         m->failing_since_us = now;
-        news(m);
+        notify_poll(m);
     }
-    return moved && m->failures <= MOVES_FREE
+    return moved && m->failures <= IMMEDIATE_RETRIES_MAX
                ? now
                : now + cl_backoff_us(c->client, m->failures - 1, failure->retry_after_ms);
 }
 
 /* The partitions of an answer. Topics that are new are looked up, so that their leaders are known.
  * NULL: no memory */
-static struct cl_share *answer_shares(struct sti_client *client,
-                                      const Streamit__V1__PollAssignmentResponse *answer)
+static struct cl_assignment_entry *
+response_entries(struct sti_client *client, const Streamit__V1__PollAssignmentResponse *answer)
 {
-    struct cl_share *shares = calloc(answer->n_assigned + 1, sizeof *shares);
+    struct cl_assignment_entry *entries = calloc(answer->n_assigned + 1, sizeof *entries);
     const struct cl_topic *before = NULL;
-    for (size_t i = 0; shares != NULL && i < answer->n_assigned; i++) {
+    for (size_t i = 0; entries != NULL && i < answer->n_assigned; i++) {
         const Streamit__V1__GroupPartition *row = answer->assigned[i];
         struct cl_topic *topic = before != NULL && strcmp(before->name, row->topic) == 0
                                      ? (struct cl_topic *)(uintptr_t)before
                                      : cl_topic_get(client, row->topic);
         if (topic == NULL) {
-            free(shares);
+            free(entries);
             return NULL;
         }
         if (topic != before && atomic_load(&topic->count) == 0) {
             cl_topic_refresh_start(topic);
         }
         before = topic;
-        shares[i] =
-            (struct cl_share){.topic = topic->name,
-                              .partition = row->partition,
-                              .epoch = row->known_last_epoch_case == 0 ? -1 : row->last_epoch,
-                              .offset = row->offset};
-        if (row->topic_id.len == sizeof shares[i].topic_id) {
-            memcpy(shares[i].topic_id, row->topic_id.data, sizeof shares[i].topic_id);
+        entries[i] = (struct cl_assignment_entry){
+            .topic = topic->name,
+            .partition = row->partition,
+            .epoch = row->known_last_epoch_case == 0 ? -1 : row->last_epoch,
+            .offset = row->offset};
+        if (row->topic_id.len == sizeof entries[i].topic_id) {
+            memcpy(entries[i].topic_id, row->topic_id.data, sizeof entries[i].topic_id);
         }
     }
-    return shares;
+    return entries;
 }
 
 /* @return when to call again */
-static uint64_t told(struct member *m, const Streamit__V1__PollAssignmentResponse *answer,
-                     struct cl_share *shares, uint64_t now)
+static uint64_t on_assignment(struct member *m, const Streamit__V1__PollAssignmentResponse *answer,
+                              struct cl_assignment_entry *entries, uint64_t now)
 {
     m->failures = 0;
-    (void)cl_owner_heard(m->consumer->client, &m->owner, m->call.connect.conn, NULL);
+    (void)cl_coordinator_update(m->consumer->client, &m->coordinator, m->call.connect.conn, NULL);
     (void)snprintf(m->id, sizeof m->id, "%s", answer->member_id);
     if (answer->unchanged) {
         if (now < m->called_us + PAUSE_US) {
@@ -222,22 +224,23 @@ static uint64_t told(struct member *m, const Streamit__V1__PollAssignmentRespons
         }
     } else if (m->busy) {
         m->missed = true;
-    } else if (cl_shares_take(&m->shares, shares, answer->n_assigned)) {
+    } else if (cl_assignment_update(&m->assignment, entries, answer->n_assigned)) {
         m->epoch = answer->member_epoch;
-        news(m);
+        notify_poll(m);
     } else {
         now += PAUSE_US;
     }
     /* While something has to be given up there is nothing new to say until that is done. */
-    return m->busy || cl_shares_count(&m->shares, SHARE_TAKEN) > 0 ? now + third_us(m) : now;
+    return m->busy || cl_assignment_count(&m->assignment, ENTRY_REVOKED) > 0 ? now + heartbeat_us(m)
+                                                                             : now;
 }
 
-static void called(struct cl_call *call, grpc_byte_buffer *in, const struct cl_failure *failure)
+static void poll_done(struct cl_call *call, grpc_byte_buffer *in, const struct cl_failure *failure)
 {
     struct member *m = STI_CONTAINER_OF(call, struct member, call);
     struct sti_consumer *c = m->consumer;
     Streamit__V1__PollAssignmentResponse *answer = NULL;
-    struct cl_share *shares = NULL;
+    struct cl_assignment_entry *entries = NULL;
     struct cl_failure own = {.retry_after_ms = 0};
     if (failure == NULL) {
         size_t len = 0;
@@ -245,8 +248,8 @@ static void called(struct cl_call *call, grpc_byte_buffer *in, const struct cl_f
         answer =
             data == NULL ? NULL : streamit__v1__poll_assignment_response__unpack(NULL, len, data);
         free(data);
-        shares = answer == NULL ? NULL : answer_shares(c->client, answer);
-        if (shares == NULL) {
+        entries = answer == NULL ? NULL : response_entries(c->client, answer);
+        if (entries == NULL) {
             sti_err_set(&own.err, STI_E_NO_MEMORY, "PollAssignment: no memory for the answer");
             failure = &own;
         }
@@ -254,27 +257,28 @@ static void called(struct cl_call *call, grpc_byte_buffer *in, const struct cl_f
     pthread_mutex_lock(&c->mu);
     uint64_t next = cl_now_us();
     m->calling = false;
-    if (!m->ended && !m->away && !m->stale) {
-        next = failure != NULL ? failed(m, failure, next) : told(m, answer, shares, next);
+    if (!m->ended && !m->poll_expired && !m->stale) {
+        next = failure != NULL ? on_failure(m, failure, next)
+                               : on_assignment(m, answer, entries, next);
     }
-    if (!m->ended && !m->away) {
+    if (!m->ended && !m->poll_expired) {
         arm(m, next);
     } else if (answer != NULL) {
         (void)snprintf(m->id, sizeof m->id, "%s", answer->member_id); /* to leave with */
     }
-    free(shares);
+    free(entries);
     if (answer != NULL) {
         streamit__v1__poll_assignment_response__free_unpacked(answer, NULL);
     }
-    consumer_idle(c);
+    consumer_pending_end(c);
 }
 
 /* ---- the application polls ------------------------------------------------------------------ */
 
 /* Nothing is read for it while the application does not poll, so that others can. */
-static void watch_fire(struct cl_alarm *alarm, bool cancelled)
+static void watch_fire(struct cl_timer *timer, bool cancelled)
 {
-    struct member *m = STI_CONTAINER_OF(alarm, struct member, watch);
+    struct member *m = STI_CONTAINER_OF(timer, struct member, watch);
     struct sti_consumer *c = m->consumer;
     uint64_t most_us = (uint64_t)m->config.max_poll_interval_ms * 1000u;
     (void)cancelled;
@@ -283,20 +287,20 @@ static void watch_fire(struct cl_alarm *alarm, bool cancelled)
     if (polled == 0 || polled > now) {
         polled = now;
     }
-    if (!m->ended && !m->away && now - polled >= most_us) {
-        m->away = true;
-        lose(m);
-        hurry(m); /* without a call the owner removes the member */
+    if (!m->ended && !m->poll_expired && now - polled >= most_us) {
+        m->poll_expired = true;
+        member_lost(m);
+        poll_now(m); /* without a call the owner removes the member */
     }
     if (!m->ended) {
         c->pending++;
-        cl_alarm_start(c->client, alarm, (m->away ? now : polled) + most_us);
+        cl_timer_start(c->client, timer, (m->poll_expired ? now : polled) + most_us);
     }
-    consumer_idle(c);
+    consumer_pending_end(c);
 }
 
-static void tell(const struct member *m, enum sti_rebalance what, const struct sti_assigned *rows,
-                 size_t count)
+static void notify_rebalance(const struct member *m, enum sti_rebalance what,
+                             const struct sti_assigned *rows, size_t count)
 {
     if (count > 0 && m->config.on_rebalance != NULL) {
         m->config.on_rebalance(m->config.arg, what, rows, count);
@@ -304,20 +308,20 @@ static void tell(const struct member *m, enum sti_rebalance what, const struct s
 }
 
 /* The partitions that are in that state, as the application is told. NULL: no memory */
-static struct sti_assigned *rows_of(const struct cl_shares *shares, enum cl_share_state state,
-                                    size_t *count)
+static struct sti_assigned *rows_of(const struct cl_assignment *assignment,
+                                    enum cl_entry_state state, size_t *count)
 {
-    struct sti_assigned *rows = calloc(shares->count + 1, sizeof *rows);
+    struct sti_assigned *rows = calloc(assignment->count + 1, sizeof *rows);
     *count = 0;
-    for (size_t i = 0; rows != NULL && i < shares->count; i++) {
-        const struct cl_share *share = &shares->rows[i];
-        const struct reader *r = share->reader;
-        if (share->state == state) {
+    for (size_t i = 0; rows != NULL && i < assignment->count; i++) {
+        const struct cl_assignment_entry *entry = &assignment->rows[i];
+        const struct reader *r = entry->reader;
+        if (entry->state == state) {
             rows[(*count)++] = (struct sti_assigned){
-                .topic = share->topic,
-                .partition = share->partition,
-                .epoch = (uint32_t)(r == NULL ? share->epoch : r->read_epoch) + 1u,
-                .offset = r == NULL ? share->offset : r->next_offset,
+                .topic = entry->topic,
+                .partition = entry->partition,
+                .epoch = (uint32_t)(r == NULL ? entry->epoch : r->read_epoch) + 1u,
+                .offset = r == NULL ? entry->offset : r->next_offset,
                 .timestamp_ms = -1};
         }
     }
@@ -325,14 +329,15 @@ static struct sti_assigned *rows_of(const struct cl_shares *shares, enum cl_shar
 }
 
 /* Read those in that state no further. @locks consumer->mu held */
-static void stop_reading(struct member *m, struct cl_shares *shares, enum cl_share_state state)
+static void stop_reading(struct member *m, struct cl_assignment *assignment,
+                         enum cl_entry_state state)
 {
-    for (size_t i = 0; i < shares->count; i++) {
-        if (shares->rows[i].state == state) {
-            consumer_remove(shares->rows[i].reader);
+    for (size_t i = 0; i < assignment->count; i++) {
+        if (assignment->rows[i].state == state) {
+            consumer_remove(assignment->rows[i].reader);
         }
     }
-    cl_shares_remove(shares, state);
+    cl_assignment_remove(assignment, state);
     consumer_receive(m->consumer);
     consumer_route(m->consumer);
 }
@@ -343,40 +348,40 @@ static int no_memory(const struct member *m, struct sti_err *err)
 }
 
 /* Others may read them already. */
-static int take_lost(struct member *m, struct sti_err *err)
+static int drop_lost_partitions(struct member *m, struct sti_err *err)
 {
     size_t read = 0, taken = 0;
-    struct sti_assigned *rows = rows_of(&m->lost, SHARE_READ, &read);
-    struct sti_assigned *more = rows_of(&m->lost, SHARE_TAKEN, &taken);
+    struct sti_assigned *rows = rows_of(&m->lost, ENTRY_READING, &read);
+    struct sti_assigned *more = rows_of(&m->lost, ENTRY_REVOKED, &taken);
     int rc = rows == NULL || more == NULL ? no_memory(m, err) : STI_OK;
     if (rc == STI_OK && read + taken > 0) {
         pthread_mutex_lock(&m->consumer->mu);
-        stop_reading(m, &m->lost, SHARE_READ);
-        stop_reading(m, &m->lost, SHARE_TAKEN);
-        cl_shares_free(&m->lost);
+        stop_reading(m, &m->lost, ENTRY_READING);
+        stop_reading(m, &m->lost, ENTRY_REVOKED);
+        cl_assignment_free(&m->lost);
         pthread_mutex_unlock(&m->consumer->mu);
-        tell(m, STI_REBALANCE_LOST, rows, read);
-        tell(m, STI_REBALANCE_LOST, more, taken);
+        notify_rebalance(m, STI_REBALANCE_LOST, rows, read);
+        notify_rebalance(m, STI_REBALANCE_LOST, more, taken);
     }
     free(rows);
     free(more);
     return rc;
 }
 
-/* The owner wants them back: commit, and stop reading. @param given_up  out: there were any */
-static int give_up(struct member *m, bool *given_up, struct sti_err *err)
+/* The owner wants them back: commit, and stop reading. @param revoked  out: there were any */
+static int revoke_partitions(struct member *m, bool *revoked, struct sti_err *err)
 {
     size_t count;
-    struct sti_assigned *rows = rows_of(&m->shares, SHARE_TAKEN, &count);
-    *given_up = count > 0;
+    struct sti_assigned *rows = rows_of(&m->assignment, ENTRY_REVOKED, &count);
+    *revoked = count > 0;
     if (rows == NULL) {
         return no_memory(m, err);
     }
     if (count > 0) {
-        tell(m, STI_REBALANCE_REVOKED, rows, count);
+        notify_rebalance(m, STI_REBALANCE_REVOKED, rows, count);
         commit_finish(m);
         pthread_mutex_lock(&m->consumer->mu);
-        stop_reading(m, &m->shares, SHARE_TAKEN);
+        stop_reading(m, &m->assignment, ENTRY_REVOKED);
         pthread_mutex_unlock(&m->consumer->mu);
     }
     free(rows);
@@ -384,25 +389,26 @@ static int give_up(struct member *m, bool *given_up, struct sti_err *err)
 }
 
 /* Read what was given. */
-static int begin(struct member *m, struct sti_err *err)
+static int start_partitions(struct member *m, struct sti_err *err)
 {
     struct sti_consumer *c = m->consumer;
     size_t count;
-    struct sti_assigned *rows = rows_of(&m->shares, SHARE_GIVEN, &count);
+    struct sti_assigned *rows = rows_of(&m->assignment, ENTRY_ASSIGNED, &count);
     int rc = rows == NULL ? no_memory(m, err) : STI_OK;
     pthread_mutex_lock(&c->mu);
-    for (size_t i = 0; rc == STI_OK && i < m->shares.count; i++) {
-        struct cl_share *share = &m->shares.rows[i];
-        if (share->state == SHARE_GIVEN) {
-            share->reader = consumer_add(c, share->topic, share->partition, share->topic_id,
-                                         share->offset, share->epoch);
-            share->state = share->reader == NULL ? SHARE_GIVEN : SHARE_READ;
-            rc = share->reader == NULL ? no_memory(m, err) : STI_OK;
+    for (size_t i = 0; rc == STI_OK && i < m->assignment.count; i++) {
+        struct cl_assignment_entry *entry = &m->assignment.rows[i];
+        if (entry->state == ENTRY_ASSIGNED) {
+            entry->reader = consumer_add(c, entry->topic, entry->partition, entry->topic_id,
+                                         entry->offset, entry->epoch);
+            entry->state = entry->reader == NULL ? ENTRY_ASSIGNED : ENTRY_READING;
+            rc = entry->reader == NULL ? no_memory(m, err) : STI_OK;
         }
     }
     pthread_mutex_unlock(&c->mu);
     if (rc == STI_OK && count > 0) {
-        tell(m, STI_REBALANCE_ASSIGNED, rows, count); /* it may seek before anything is fetched */
+        notify_rebalance(m, STI_REBALANCE_ASSIGNED, rows,
+                         count); /* it may seek before anything is fetched */
         pthread_mutex_lock(&c->mu);
         consumer_route(c);
         pthread_mutex_unlock(&c->mu);
@@ -411,26 +417,26 @@ static int begin(struct member *m, struct sti_err *err)
     return rc;
 }
 
-int member_news(struct member *m, struct sti_err *err)
+int member_process_update(struct member *m, struct sti_err *err)
 {
     struct sti_consumer *c = m->consumer;
-    bool given_up = false;
+    bool revoked = false;
     pthread_mutex_lock(&c->mu);
     m->busy = true;
-    c->news = false;
+    c->member_update = false;
     pthread_mutex_unlock(&c->mu);
-    int rc = take_lost(m, err);
+    int rc = drop_lost_partitions(m, err);
     if (rc == STI_OK) {
-        rc = give_up(m, &given_up, err);
+        rc = revoke_partitions(m, &revoked, err);
     }
     if (rc == STI_OK) {
-        rc = begin(m, err);
+        rc = start_partitions(m, err);
     }
     pthread_mutex_lock(&c->mu);
     m->busy = false;
-    if (given_up || m->missed) {
+    if (revoked || m->missed) {
         m->missed = false;
-        hurry(m);
+        poll_now(m);
     }
     if (rc == STI_OK && m->failure.code != STI_OK) {
         rc = m->failure.code;
@@ -439,7 +445,7 @@ int member_news(struct member *m, struct sti_err *err)
         }
         m->failure.code = m->ended ? rc : STI_OK;
     }
-    c->news = c->news || rc == STI_E_NO_MEMORY || m->ended;
+    c->member_update = c->member_update || rc == STI_E_NO_MEMORY || m->ended;
     pthread_mutex_unlock(&c->mu);
     return rc;
 }
@@ -455,15 +461,15 @@ int member_enter(struct member *m, struct sti_err *err)
         last->done_epoch = last->read_epoch;
         c->last = NULL;
     }
-    if (m->away) {
-        m->away = false;
+    if (m->poll_expired) {
+        m->poll_expired = false;
         if (!m->calling && !m->armed) {
             arm(m, cl_now_us());
         }
     }
-    bool any = c->news;
+    bool any = c->member_update;
     pthread_mutex_unlock(&c->mu);
-    return any ? member_news(m, err) : STI_OK;
+    return any ? member_process_update(m, err) : STI_OK;
 }
 
 void member_exit(struct member *m)
@@ -545,7 +551,7 @@ static int resubscribe(struct member *m, const struct sti_subscription *subscrip
     m->config.topics = topics.topics;
     m->config.topic_count = topics.topic_count;
     if (m->id[0] != '\0') { /* else it joins just now, and needs the answer that has its id */
-        hurry(m);
+        poll_now(m);
     }
     pthread_mutex_unlock(&m->consumer->mu);
     topics_free(&old);
@@ -581,18 +587,18 @@ int sti_consumer_subscribe(struct sti_consumer *c, const struct sti_subscription
         member_free(m);
         return rc;
     }
-    m->turn.fire = turn_fire;
+    m->poll_timer.fire = poll_fire;
     m->watch.fire = watch_fire;
-    m->commit_turn.fire = commit_turn_fire;
+    m->commit_timer.fire = commit_timer_fire;
     member_exit(m); /* the time until the first poll counts */
     pthread_mutex_lock(&c->mu);
     c->member = m;
     arm(m, cl_now_us());
     c->pending++;
-    cl_alarm_start(c->client, &m->watch, cl_due_us(m->config.max_poll_interval_ms));
+    cl_timer_start(c->client, &m->watch, cl_due_us(m->config.max_poll_interval_ms));
     if (m->config.commit_interval_ms > 0) {
         c->pending++;
-        cl_alarm_start(c->client, &m->commit_turn, cl_due_us(m->config.commit_interval_ms));
+        cl_timer_start(c->client, &m->commit_timer, cl_due_us(m->config.commit_interval_ms));
     }
     pthread_mutex_unlock(&c->mu);
     return STI_OK;
@@ -602,16 +608,16 @@ int sti_consumer_subscribe(struct sti_consumer *c, const struct sti_subscription
 static void leave(struct member *m, uint64_t due_us)
 {
     Streamit__V1__LeaveGroupRequest request = STREAMIT__V1__LEAVE_GROUP_REQUEST__INIT;
-    struct cl_ask ask = {.method = CL_LEAVE_GROUP,
-                         .request = &request.base,
-                         .idempotent = true,
-                         .due_us = due_us,
-                         .owner = &m->owner,
-                         .parse = cl_parse_nothing};
+    struct cl_request req = {.method = CL_LEAVE_GROUP,
+                             .message = &request.base,
+                             .idempotent = true,
+                             .due_us = due_us,
+                             .coordinator = &m->coordinator,
+                             .parse = cl_parse_nothing};
     if (m->id[0] != '\0' && m->config.instance_id == NULL) {
         request.group = (char *)(uintptr_t)m->config.group;
         request.member_id = m->id;
-        (void)cl_ask_run(m->consumer->client, &ask, NULL);
+        (void)cl_request_run(m->consumer->client, &req, NULL);
     }
 }
 
@@ -619,21 +625,21 @@ void member_close(struct member *m)
 {
     struct sti_consumer *c = m->consumer;
     uint64_t due = cl_due_us(c->config.timeout_ms);
-    bool given_up;
+    bool revoked;
     pthread_mutex_lock(&c->mu);
     m->ended = true; /* from here on `shares` is this thread's */
     uint64_t join_due = cl_due_us(JOIN_MS);
     while (m->calling && m->id[0] == '\0' && cl_cond_wait_until(&c->cond, &c->mu, join_due)) {
     }
-    hurry(m);
-    cl_alarm_cancel(c->client, &m->watch);
-    cl_alarm_cancel(c->client, &m->commit_turn);
-    for (size_t i = 0; i < m->shares.count; i++) {
-        m->shares.rows[i].state =
-            m->shares.rows[i].state == SHARE_GIVEN ? SHARE_GIVEN : SHARE_TAKEN;
+    poll_now(m);
+    cl_timer_cancel(c->client, &m->watch);
+    cl_timer_cancel(c->client, &m->commit_timer);
+    for (size_t i = 0; i < m->assignment.count; i++) {
+        m->assignment.rows[i].state =
+            m->assignment.rows[i].state == ENTRY_ASSIGNED ? ENTRY_ASSIGNED : ENTRY_REVOKED;
     }
     pthread_mutex_unlock(&c->mu);
-    if (take_lost(m, NULL) != STI_OK || give_up(m, &given_up, NULL) != STI_OK) {
+    if (drop_lost_partitions(m, NULL) != STI_OK || revoke_partitions(m, &revoked, NULL) != STI_OK) {
         commit_finish(m); /* without memory for the callbacks */
     }
     leave(m, due);
@@ -644,9 +650,9 @@ void member_free(struct member *m)
     if (m == NULL) {
         return;
     }
-    commit_letters_free(m);
-    cl_shares_free(&m->shares);
-    cl_shares_free(&m->lost);
+    dead_letters_close(m);
+    cl_assignment_free(&m->assignment);
+    cl_assignment_free(&m->lost);
     topics_free(&m->config);
     free((char *)(uintptr_t)m->config.group);
     free((char *)(uintptr_t)m->config.instance_id);

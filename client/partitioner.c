@@ -65,8 +65,8 @@ void producer_sticky_advance(struct partition *part, uint64_t bytes)
     topic->sticky_bytes = 0;
 }
 
-int producer_choose(const struct sti_producer_topic *topic, int32_t wanted,
-                    const struct sti_producer_record *record, struct sti_err *err)
+int producer_choose_partition(const struct sti_producer_topic *topic, int32_t wanted,
+                              const struct sti_producer_record *record, struct sti_err *err)
 {
     if (wanted < STI_PARTITION_ANY || wanted >= topic->count) {
         return sti_err_set(err, STI_E_UNKNOWN_PARTITION,

@@ -157,12 +157,12 @@ static void batch_account(struct batch *b)
     producer->window_count -= b->count;
     producer->outstanding--;
     if (producer->waiting > 0) {
-        pthread_cond_broadcast(&producer->room);
+        pthread_cond_broadcast(&producer->changed);
     }
 }
 
 /* Is this the failure that ends the producer? */
-static bool stops(struct sti_producer *producer, const struct sti_err *err)
+static bool stop_on_failure(struct sti_producer *producer, const struct sti_err *err)
 {
     if (err == NULL || producer->stopped || producer->closing ||
         ((producer->config.flags & STI_PRODUCER_STOP_AT_FAILURE) == 0 &&
@@ -191,7 +191,7 @@ void producer_batch_report(struct batch *b, const Streamit__V1__ProduceResult *r
                                     .replicas = result == NULL ? 0 : result->replicas,
                                     .replicas_synced = result == NULL ? 0 : result->replicas_synced,
                                     .lost_end = result == NULL ? -1 : producer_lost_end(b, result)};
-    bool last = stops(producer, err);
+    bool last = stop_on_failure(producer, err);
     if (producer->config.on_delivery != NULL) {
         producer->busy++;
         pthread_mutex_unlock(&producer->mu);
@@ -210,11 +210,11 @@ void producer_batch_end(struct batch *b, const Streamit__V1__ProduceResult *resu
 {
     struct partition *part = b->part;
     struct sti_producer *producer = part->topic->producer;
-    struct sti_err why;
+    struct sti_err reason;
     if (err != NULL) {
-        why = *err;
-        why.traits |= producer_in_doubt(b) ? STI_TRAIT_INDEFINITE : 0u;
-        err = &why;
+        reason = *err;
+        reason.traits |= producer_in_doubt(b) ? STI_TRAIT_INDEFINITE : 0u;
+        err = &reason;
         part->gap = part->gap || b->epoch == part->epoch;
     }
     if (b->reported) {
@@ -223,19 +223,19 @@ void producer_batch_end(struct batch *b, const Streamit__V1__ProduceResult *resu
         producer_batch_report(b, result, err);
         batch_put(producer, b);
     } else { /* only failures are met on other threads */
-        b->last = why;
+        b->last = reason;
         b->reported = true; /* by nobody else */
         batch_list_push(&producer->ended, b);
         if (!producer->ended_armed) {
             producer->ended_armed = true;
-            producer_alarm(producer, &producer->ended_alarm, cl_now_us());
+            producer_timer_start(producer, &producer->ended_timer, cl_now_us());
         }
     }
 }
 
-static void ended_fire(struct cl_alarm *alarm, bool cancelled)
+static void ended_fire(struct cl_timer *timer, bool cancelled)
 {
-    struct sti_producer *producer = STI_CONTAINER_OF(alarm, struct sti_producer, ended_alarm);
+    struct sti_producer *producer = STI_CONTAINER_OF(timer, struct sti_producer, ended_timer);
     (void)cancelled;
     pthread_mutex_lock(&producer->mu);
     producer->ended_armed = false;
@@ -246,22 +246,22 @@ static void ended_fire(struct cl_alarm *alarm, bool cancelled)
         producer_batch_report(b, NULL, &err);
         batch_put(producer, b);
     }
-    producer_idle(producer);
+    producer_busy_end(producer);
 }
 
 /* ---- time ---------------------------------------------------------------------------------- */
 
-void producer_alarm(struct sti_producer *producer, struct cl_alarm *alarm, uint64_t due_us)
+void producer_timer_start(struct sti_producer *producer, struct cl_timer *timer, uint64_t due_us)
 {
     producer->busy++;
-    cl_alarm_start(producer->client, alarm, due_us);
+    cl_timer_start(producer->client, timer, due_us);
 }
 
-void producer_idle(struct sti_producer *producer)
+void producer_busy_end(struct sti_producer *producer)
 {
     producer->busy--;
     if (producer->waiting > 0) {
-        pthread_cond_broadcast(&producer->room);
+        pthread_cond_broadcast(&producer->changed);
     }
     pthread_mutex_unlock(&producer->mu);
 }
@@ -278,8 +278,8 @@ static void linger_arm(struct sti_producer *producer)
     const struct partition *part = linger_first(producer);
     if (part != NULL && !producer->linger_armed && !producer->closing) {
         producer->linger_armed = true;
-        producer_alarm(producer, &producer->linger,
-                       part->open->first_us + (uint64_t)producer->config.linger_ms * 1000u);
+        producer_timer_start(producer, &producer->linger,
+                             part->open->first_us + (uint64_t)producer->config.linger_ms * 1000u);
     }
 }
 
@@ -291,9 +291,9 @@ struct batch *producer_open_take(struct partition *part)
     return b;
 }
 
-static void linger_fire(struct cl_alarm *alarm, bool cancelled)
+static void linger_fire(struct cl_timer *timer, bool cancelled)
 {
-    struct sti_producer *producer = STI_CONTAINER_OF(alarm, struct sti_producer, linger);
+    struct sti_producer *producer = STI_CONTAINER_OF(timer, struct sti_producer, linger);
     uint64_t linger_us = (uint64_t)producer->config.linger_ms * 1000u;
     (void)cancelled;
     pthread_mutex_lock(&producer->mu);
@@ -305,7 +305,7 @@ static void linger_fire(struct cl_alarm *alarm, bool cancelled)
         producer_kick(part);
     }
     linger_arm(producer);
-    producer_idle(producer);
+    producer_busy_end(producer);
 }
 
 /* ---- what may go --------------------------------------------------------------------------- */
@@ -321,7 +321,7 @@ static bool open_is_due(const struct partition *part)
                                 cl_now_us() >= part->open->first_us + linger_us)));
 }
 
-bool producer_has(struct partition *part)
+bool producer_has_sendable(struct partition *part)
 {
     struct batch *b = part->queue.head;
     if (part->topic->producer->closing) {
@@ -387,7 +387,7 @@ static int window_wait(struct sti_producer *producer, uint64_t bytes, bool no_wa
             return sti_err_set(err, STI_E_WOULD_BLOCK, "the producer's window is full");
         }
         producer->waiting++;
-        pthread_cond_wait(&producer->room, &producer->mu);
+        pthread_cond_wait(&producer->changed, &producer->mu);
         producer->waiting--;
     }
     return STI_OK;
@@ -453,7 +453,7 @@ static int record_append(struct partition *part, const struct sti_producer_recor
 }
 
 /* Takes the producer no more records? */
-static int over(const struct sti_producer_topic *topic, struct sti_err *err)
+static int check_accepting(const struct sti_producer_topic *topic, struct sti_err *err)
 {
     const struct sti_producer *producer = topic->producer;
     int rc = STI_OK;
@@ -480,12 +480,12 @@ static int send_slow(struct sti_producer_topic *topic, const struct sti_producer
     do { /* closing a full batch drops the lock: others may have taken the room meanwhile */
         int rc = window_wait(producer, bytes, (record->flags & STI_SEND_NO_WAIT) != 0, err);
         if (rc == STI_OK) {
-            rc = over(topic, err);
+            rc = check_accepting(topic, err);
         }
         if (rc != STI_OK) {
             return rc;
         }
-        part = topic->parts[producer_choose(topic, wanted, record, NULL)];
+        part = topic->parts[producer_choose_partition(topic, wanted, record, NULL)];
         full = part->open != NULL && sti_batch_builder_len(part->open->builder) + bytes > limit;
         if (full) {
             open_close(part);
@@ -517,7 +517,7 @@ int sti_producer_send(struct sti_producer_topic *topic, const struct sti_produce
     }
     uint64_t limit = atomic_load(&topic->message_bytes_max);
     limit = MIN(limit, producer->config.batch_bytes);
-    int rc = producer_choose(topic, wanted, record, err);
+    int rc = producer_choose_partition(topic, wanted, record, err);
     if (rc < 0) {
         pthread_mutex_unlock(&producer->mu);
         return rc;
@@ -533,7 +533,7 @@ int sti_producer_send(struct sti_producer_topic *topic, const struct sti_produce
     }
     producer->busy++;
     rc = send_slow(topic, record, wanted, bytes, limit, err);
-    producer_idle(producer);
+    producer_busy_end(producer);
     return rc;
 }
 
@@ -617,9 +617,9 @@ int sti_producer_new(struct sti_producer **out, struct sti_client *client,
     producer->id = -1;
     producer->expiry.fire = producer_expiry_fire;
     producer->linger.fire = linger_fire;
-    producer->ended_alarm.fire = ended_fire;
+    producer->ended_timer.fire = ended_fire;
     pthread_mutex_init(&producer->mu, NULL);
-    cl_cond_init(&producer->room);
+    cl_cond_init(&producer->changed);
     *out = producer;
     return STI_OK;
 }
@@ -689,7 +689,7 @@ int sti_producer_topic_open(struct sti_producer_topic **out, struct sti_producer
         return sti_err_set(err, STI_E_NO_MEMORY, "producer: out of memory");
     }
     int rc = cl_topic_refresh(known, due, err);
-    if (rc == STI_E_UNKNOWN_TOPIC && cl_topic_ask_for(known, due, err) == STI_OK) {
+    if (rc == STI_E_UNKNOWN_TOPIC && cl_topic_auto_create(known, due, err) == STI_OK) {
         rc = cl_topic_refresh(known, due, err);
     }
     if (rc != STI_OK) {
@@ -759,12 +759,12 @@ int sti_producer_flush(struct sti_producer *producer, uint32_t timeout_ms, struc
     producer_kick_all(producer);
     while (producer->outstanding > 0 && in_time) {
         producer->waiting++;
-        in_time = cl_cond_wait_until(&producer->room, &producer->mu, due);
+        in_time = cl_cond_wait_until(&producer->changed, &producer->mu, due);
         producer->waiting--;
     }
     producer->flushing--;
     uint64_t left = producer->outstanding;
-    producer_idle(producer);
+    producer_busy_end(producer);
     if (left == 0) {
         return STI_OK;
     }
@@ -775,33 +775,33 @@ int sti_producer_flush(struct sti_producer *producer, uint32_t timeout_ms, struc
 
 /* @param why  NULL: cancelled */
 static void purge_list(struct partition *part, struct batch_list *list, enum batch_state state,
-                       const struct sti_err *why)
+                       const struct sti_err *reason)
 {
     struct sti_err err;
-    if (why == NULL) {
+    if (reason == NULL) {
         (void)sti_err_set(&err, STI_E_CANCELLED, "%s-%d: cancelled while it waited to be sent",
                           part->topic->topic->name, part->index);
         err.traits = 0;
-        why = &err;
+        reason = &err;
     }
     for (struct batch *b = list->head, *next; b != NULL; b = next) {
         next = b->next;
         if (b->state == state) {
             (void)batch_list_remove(list, b);
-            producer_batch_end(b, NULL, why);
+            producer_batch_end(b, NULL, reason);
             next = list->head; /* the lock may have been dropped: start again */
         }
     }
 }
 
 /* Fail what has not been sent, or is to be sent again. */
-static void purge_queued(struct partition *part, const struct sti_err *why)
+static void purge_queued(struct partition *part, const struct sti_err *reason)
 {
     struct batch *b = producer_open_take(part);
     struct batch_list open = {b, b};
-    purge_list(part, &part->sent, BATCH_FAILED, why);
-    purge_list(part, &part->queue, BATCH_READY, why);
-    purge_list(part, &open, BATCH_OPEN, why);
+    purge_list(part, &part->sent, BATCH_FAILED, reason);
+    purge_list(part, &part->queue, BATCH_READY, reason);
+    purge_list(part, &open, BATCH_OPEN, reason);
 }
 
 void producer_fail_queued(struct sti_producer *producer, const struct sti_err *err)
@@ -823,13 +823,13 @@ void sti_producer_purge(struct sti_producer *producer, uint32_t what)
     if ((what & STI_PURGE_IN_FLIGHT) != 0) {
         producer_streams_cancel(producer);
     }
-    producer_idle(producer);
+    producer_busy_end(producer);
 }
 
 static void cancel_retry(struct partition *part)
 {
     if (part->backing_off) {
-        cl_alarm_cancel(part->topic->producer->client, &part->retry);
+        cl_timer_cancel(part->topic->producer->client, &part->retry);
     }
 }
 
@@ -841,33 +841,33 @@ void sti_producer_close(struct sti_producer *producer, uint32_t timeout_ms)
     (void)sti_producer_flush(producer, timeout_ms, NULL);
     pthread_mutex_lock(&producer->mu);
     producer->closing = true;
-    pthread_cond_broadcast(&producer->room); /* sends that wait give up */
+    pthread_cond_broadcast(&producer->changed); /* sends that wait give up */
     producer->waiting++;
     do {
         producer_fail_queued(producer, NULL); /* again: a batch may have been about to go */
         for_all(producer, cancel_retry);
         producer_streams_cancel(producer);
-        if (producer->id_wanted) {
-            cl_ask_cancel(producer->client, &producer->id_ask);
+        if (producer->id_pending) {
+            cl_request_cancel(producer->client, &producer->id_request);
         }
         if (producer->outstanding > 0) {
-            (void)cl_cond_wait_until(&producer->room, &producer->mu, cl_due_us(10));
+            (void)cl_cond_wait_until(&producer->changed, &producer->mu, cl_due_us(10));
         }
     } while (producer->outstanding > 0);
     producer->waiting--;
     producer_streams_close(producer);
     if (producer->expiry_armed) {
-        cl_alarm_cancel(producer->client, &producer->expiry);
+        cl_timer_cancel(producer->client, &producer->expiry);
     }
     if (producer->silence_armed) {
-        cl_alarm_cancel(producer->client, &producer->silence);
+        cl_timer_cancel(producer->client, &producer->silence);
     }
     if (producer->linger_armed) {
-        cl_alarm_cancel(producer->client, &producer->linger);
+        cl_timer_cancel(producer->client, &producer->linger);
     }
     producer->waiting++;
     while (producer->busy > 0) {
-        pthread_cond_wait(&producer->room, &producer->mu);
+        pthread_cond_wait(&producer->changed, &producer->mu);
     }
     pthread_mutex_unlock(&producer->mu);
     while (producer->spare != NULL) {
@@ -881,7 +881,7 @@ void sti_producer_close(struct sti_producer *producer, uint32_t timeout_ms)
         topic_free(topic);
     }
     producer_streams_free(producer);
-    pthread_cond_destroy(&producer->room);
+    pthread_cond_destroy(&producer->changed);
     pthread_mutex_destroy(&producer->mu);
     free(producer);
 }

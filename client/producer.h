@@ -92,7 +92,7 @@ struct partition {
     bool lost;         /* the log has lost acknowledged records, and nobody was told */
     uint32_t losses;   /* that were reported */
     int64_t acked_end; /* behind the last acknowledged record */
-    struct cl_alarm retry;
+    struct cl_timer retry;
     struct partition *ready_next; /* among those with something to send on a stream */
     bool listed;
     struct list_node linger_node; /* among those whose open batch waits for more */
@@ -136,7 +136,7 @@ struct pstream {
     uint64_t not_before_us;
     uint32_t elections; /* that the client had heard of when it failed: not_before_us ends with the
                            next one */
-    struct cl_alarm retry;
+    struct cl_timer retry;
     bool backing_off;
     struct cl_connect connect;
     grpc_call *call;
@@ -149,8 +149,8 @@ struct pstream {
     grpc_metadata_array initial, trailing;
     grpc_status_code status;
     grpc_slice details;
-    uint64_t heard_us;    /* when the last answer came */
-    uint64_t progress_us; /* when a batch was stored */
+    uint64_t last_response_us; /* when the last answer came */
+    uint64_t progress_us;      /* when a batch was stored */
     uint64_t last_id;
     uint64_t opened_id; /* last_id when the call was made: the server knows of none up to it */
     struct request *requests, *requests_tail; /* without answer, by id */
@@ -162,22 +162,22 @@ struct sti_producer {
     struct sti_client *client;
     struct sti_producer_config config;
     pthread_mutex_t mu;
-    pthread_cond_t room; /* the window has room, or less is under way */
-    uint32_t waiting;    /* for it */
+    pthread_cond_t changed; /* the window has room, or less is under way */
+    uint32_t waiting;       /* for it */
     struct sti_producer_topic *topics;
     struct pstream *streams;
     struct batch *spare;
     uint64_t spare_bytes;
     struct list unreported; /* without a report */
-    struct cl_alarm expiry;
+    struct cl_timer expiry;
     bool expiry_armed;
-    struct cl_alarm silence; /* looks for servers that do not answer */
+    struct cl_timer silence; /* looks for servers that do not answer */
     bool silence_armed;
     struct list lingering;
-    struct cl_alarm linger;
+    struct cl_timer linger;
     bool linger_armed;
     struct batch_list ended; /* failed off the poll thread, to be reported on it */
-    struct cl_alarm ended_alarm;
+    struct cl_timer ended_timer;
     bool ended_armed;
     uint64_t window_used, window_count;
     uint64_t outstanding; /* batches without a report, open ones included */
@@ -190,9 +190,9 @@ struct sti_producer {
     bool idempotent;
     int64_t id; /* for partitions that need one; -1: none yet */
     int32_t id_epoch;
-    bool id_wanted; /* `id_ask` is under way, or will be as soon as the alarm fires */
-    struct cl_ask id_ask;
-    struct cl_alarm id_alarm;
+    bool id_pending; /* `id_request` is under way, or will be as soon as the alarm fires */
+    struct cl_request id_request;
+    struct cl_timer id_timer;
     bool moved; /* a partition has gone to another stream, which must look at it */
 };
 
@@ -223,18 +223,18 @@ void producer_kick_all(struct sti_producer *producer);
 /* Report all that is not under way as failed. */
 void producer_fail_queued(struct sti_producer *producer, const struct sti_err *err);
 /* Would producer_take give one? Arms the linger alarm where that is what it waits for. */
-bool producer_has(struct partition *part);
-/* Start an alarm, which a close then waits for; its `fire` ends with producer_idle. */
-void producer_alarm(struct sti_producer *producer, struct cl_alarm *alarm, uint64_t due_us);
+bool producer_has_sendable(struct partition *part);
+/* Start an alarm, which a close then waits for; its `fire` ends with producer_busy_end. */
+void producer_timer_start(struct sti_producer *producer, struct cl_timer *timer, uint64_t due_us);
 /* One that was busy is no longer: the last thing it does. The lock is released. */
-void producer_idle(struct sti_producer *producer);
+void producer_busy_end(struct sti_producer *producer);
 
 /* partitioner.c. @locks producer->mu held, both */
 
 /* The partition of a record. @param wanted  that, or STI_PARTITION_ANY
  * @return it, or STI_E_UNKNOWN_PARTITION */
-int producer_choose(const struct sti_producer_topic *topic, int32_t wanted,
-                    const struct sti_producer_record *record, struct sti_err *err);
+int producer_choose_partition(const struct sti_producer_topic *topic, int32_t wanted,
+                              const struct sti_producer_record *record, struct sti_err *err);
 /* A batch of `bytes` leaves the partition: once it has had its share, keyless records go to another
  * one, of the next few the one that waits for least. Moving on with each batch would make the
  * batches of a slow producer as small as they can be. */
@@ -261,22 +261,22 @@ void producer_partition_init(struct partition *part);
 bool producer_in_doubt(const struct batch *b);
 /* Can the partition's next batch have its number now? If not, the partition is kicked when it can.
  */
-bool producer_may_number(struct partition *part);
+bool producer_can_assign_sequence(struct partition *part);
 /* Number a batch that is about to be sent, unless it keeps its number. */
-void producer_number(struct batch *b);
+void producer_assign_sequence(struct batch *b);
 /* A batch is stored. @return -1, or acknowledged records before this offset are lost: told once */
 int64_t producer_lost_end(struct batch *b, const Streamit__V1__ProduceResult *result);
 /* A batch that was under way has its answer. `result` NULL: `lost` says why there is none. */
-void producer_answered(struct batch *b, const Streamit__V1__ProduceResult *result,
-                       const struct cl_failure *lost);
+void producer_on_result(struct batch *b, const Streamit__V1__ProduceResult *result,
+                        const struct cl_failure *lost);
 /* Less of a partition is under way: it may go on. */
-void producer_row_over(struct partition *part);
+void producer_resume(struct partition *part);
 /* The delivery timeout of what the partition has begins at this time, or later. */
-void producer_since(struct partition *part, uint64_t since_us);
+void producer_restart_timeout(struct partition *part, uint64_t since_us);
 /* When the delivery timeout of a batch is over. */
 uint64_t producer_batch_due_us(const struct batch *b);
 /* Look for batches whose delivery timeout has passed, at that time or sooner. */
 void producer_expiry_arm(struct sti_producer *producer, uint64_t due_us);
-void producer_expiry_fire(struct cl_alarm *alarm, bool cancelled);
+void producer_expiry_fire(struct cl_timer *timer, bool cancelled);
 
 #endif /* CLIENT_PRODUCER_H */

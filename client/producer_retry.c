@@ -34,13 +34,14 @@
 #include <sys/param.h>
 
 /* A refusal asks for no pause, since its cause has gone; a server that only refuses gets one. */
-enum { REFUSALS_FREE = 3, EPOCH_MAX = INT16_MAX, FINISH_WAIT_US = 10000 };
+enum { IMMEDIATE_RETRIES_MAX = 3, EPOCH_MAX = INT16_MAX, FINISH_WAIT_US = 10000 };
 
 /* ---- producer ids -------------------------------------------------------------------------- */
 
-static int id_parse(struct cl_ask *ask, const uint8_t *data, size_t len, struct cl_failure *failure)
+static int id_parse(struct cl_request *req, const uint8_t *data, size_t len,
+                    struct cl_failure *failure)
 {
-    struct sti_producer *producer = STI_CONTAINER_OF(ask, struct sti_producer, id_ask);
+    struct sti_producer *producer = STI_CONTAINER_OF(req, struct sti_producer, id_request);
     Streamit__V1__InitProducerResponse *m =
         streamit__v1__init_producer_response__unpack(NULL, len, data);
     if (m == NULL) {
@@ -54,45 +55,45 @@ static int id_parse(struct cl_ask *ask, const uint8_t *data, size_t len, struct 
     return STI_OK;
 }
 
-static void id_done(struct cl_ask *ask, const struct sti_err *err)
+static void id_done(struct cl_request *req, const struct sti_err *err)
 {
-    struct sti_producer *producer = STI_CONTAINER_OF(ask, struct sti_producer, id_ask);
+    struct sti_producer *producer = STI_CONTAINER_OF(req, struct sti_producer, id_request);
     pthread_mutex_lock(&producer->mu);
-    producer->id_wanted = false;
+    producer->id_pending = false;
     if (err != NULL && !cl_may_retry(err->traits, true) && err->code != STI_E_CANCELLED) {
-        struct sti_err why = *err;
-        (void)sti_err_wrap(&why, err->code,
+        struct sti_err reason = *err;
+        (void)sti_err_wrap(&reason, err->code,
                            err->code == STI_E_UNSUPPORTED
                                ? "this server has no idempotence: upgrade it, or switch "
                                  "idempotence off in the producer"
                                : "no producer id for idempotence");
-        producer_fail_queued(producer, &why);
+        producer_fail_queued(producer, &reason);
     }
     producer_kick_all(producer);
-    producer_idle(producer);
+    producer_busy_end(producer);
 }
 
 /* On the poll thread, since an ask may end while it is being started. */
-static void id_fire(struct cl_alarm *alarm, bool cancelled)
+static void id_fire(struct cl_timer *timer, bool cancelled)
 {
-    struct sti_producer *producer = STI_CONTAINER_OF(alarm, struct sti_producer, id_alarm);
+    struct sti_producer *producer = STI_CONTAINER_OF(timer, struct sti_producer, id_timer);
     Streamit__V1__InitProducerRequest request = STREAMIT__V1__INIT_PRODUCER_REQUEST__INIT;
     (void)cancelled;
-    producer->id_ask.request = &request.base;
-    producer->id_ask.due_us = cl_due_us(producer->config.delivery_timeout_ms);
-    cl_ask_start(producer->client, &producer->id_ask);
+    producer->id_request.message = &request.base;
+    producer->id_request.due_us = cl_due_us(producer->config.delivery_timeout_ms);
+    cl_request_start(producer->client, &producer->id_request);
 }
 
-static void id_want(struct sti_producer *producer)
+static void id_schedule(struct sti_producer *producer)
 {
-    if (!producer->id_wanted) {
-        producer->id_wanted = true;
-        producer->id_alarm.fire = id_fire;
-        producer->id_ask = (struct cl_ask){.method = CL_INIT_PRODUCER,
-                                           .idempotent = true, /* ids may stay unused */
-                                           .parse = id_parse,
-                                           .done = id_done};
-        producer_alarm(producer, &producer->id_alarm, cl_now_us());
+    if (!producer->id_pending) {
+        producer->id_pending = true;
+        producer->id_timer.fire = id_fire;
+        producer->id_request = (struct cl_request){.method = CL_INIT_PRODUCER,
+                                                   .idempotent = true, /* ids may stay unused */
+                                                   .parse = id_parse,
+                                                   .done = id_done};
+        producer_timer_start(producer, &producer->id_timer, cl_now_us());
     }
 }
 
@@ -111,7 +112,7 @@ bool producer_in_doubt(const struct batch *b)
     return b->in_doubt && b->epoch == b->part->epoch;
 }
 
-bool producer_may_number(struct partition *part)
+bool producer_can_assign_sequence(struct partition *part)
 {
     struct sti_producer *producer = part->topic->producer;
     const struct batch *next = part->queue.head, *oldest = part->sent.head;
@@ -132,7 +133,7 @@ bool producer_may_number(struct partition *part)
             producer->id = -1;
         }
         if (producer->id < 0) {
-            id_want(producer);
+            id_schedule(producer);
             return false;
         }
         part->id = producer->id;
@@ -143,7 +144,7 @@ bool producer_may_number(struct partition *part)
     return true;
 }
 
-void producer_number(struct batch *b)
+void producer_assign_sequence(struct batch *b)
 {
     struct partition *part = b->part;
     if (part->topic->producer->idempotent && b->epoch != part->epoch) {
@@ -196,7 +197,7 @@ static bool gap_found(struct batch *b, int code)
 }
 
 /* @return true: the batch is sent again, without a pause if `refused` only because of another */
-static bool goes_again(struct batch *b, const struct sti_err *err, bool *refused)
+static bool should_retry(struct batch *b, const struct sti_err *err, bool *refused)
 {
     const struct sti_producer *producer = b->part->topic->producer;
     int code = err->code;
@@ -208,7 +209,8 @@ static bool goes_again(struct batch *b, const struct sti_err *err, bool *refused
         *refused = gap_found(b, code);
         return *refused;
     }
-    return cl_may_retry(err->traits, true) || cl_topic_lags(b->part->topic->topic, code, NULL) ||
+    return cl_may_retry(err->traits, true) ||
+           cl_topic_leader_is_stale(b->part->topic->topic, code, NULL) ||
            (b->in_doubt && (code == STI_E_IO || code == STI_E_INTERNAL || code == STI_E_POISONED));
 }
 
@@ -219,7 +221,7 @@ static uint64_t later(uint64_t a, uint64_t b)
     return a > b ? a : b;
 }
 
-void producer_since(struct partition *part, uint64_t since_us)
+void producer_restart_timeout(struct partition *part, uint64_t since_us)
 {
     part->since_us = later(part->since_us, since_us);
 }
@@ -248,8 +250,8 @@ static bool row_failed(struct batch *b, const struct cl_failure *failure)
     struct partition *part = b->part;
     bool idempotent = part->topic->producer->idempotent, refused;
     bool refresh = (failure->err.traits & STI_TRAIT_REFRESH) != 0;
-    bool moved =
-        refresh && cl_topic_moved(part->topic->topic, part->index, part->stream->conn, failure);
+    bool moved = refresh && cl_topic_leader_moved(part->topic->topic, part->index,
+                                                  part->stream->conn, failure);
     if ((failure->err.traits & STI_TRAIT_INDEFINITE) != 0) {
         if (!idempotent) {
             return false; /* it may be stored, and those behind it as well */
@@ -260,7 +262,7 @@ static bool row_failed(struct batch *b, const struct cl_failure *failure)
     if (!idempotent && b->id > part->resume_id) {
         part->resume_id = b->id;
     }
-    if (!goes_again(b, &failure->err, &refused)) {
+    if (!should_retry(b, &failure->err, &refused)) {
         return false;
     }
     b->state = BATCH_FAILED;
@@ -269,7 +271,7 @@ static bool row_failed(struct batch *b, const struct cl_failure *failure)
         b->last = failure->err;
     }
     if (!refused && !part->stuck && failure->err.code != STI_E_THROTTLED) {
-        producer_since(part, batch_since_us(b));
+        producer_restart_timeout(part, batch_since_us(b));
         part->stuck = true;
     }
     if (!refused && !moved) {
@@ -281,15 +283,15 @@ static bool row_failed(struct batch *b, const struct cl_failure *failure)
     return true;
 }
 
-static void retry_fire(struct cl_alarm *alarm, bool cancelled)
+static void retry_fire(struct cl_timer *timer, bool cancelled)
 {
-    struct partition *part = STI_CONTAINER_OF(alarm, struct partition, retry);
+    struct partition *part = STI_CONTAINER_OF(timer, struct partition, retry);
     struct sti_producer *producer = part->topic->producer;
     (void)cancelled; /* by close, which fails what is left */
     pthread_mutex_lock(&producer->mu);
     part->backing_off = false;
     producer_kick(part);
-    producer_idle(producer);
+    producer_busy_end(producer);
 }
 
 static void round_end(struct partition *part)
@@ -297,9 +299,9 @@ static void round_end(struct partition *part)
     struct sti_producer *producer = part->topic->producer;
     uint64_t wait = 0, now = cl_now_us();
     bool again = part->sent.head != NULL;
-    if (again && (part->wait || part->failures > REFUSALS_FREE)) {
+    if (again && (part->wait || part->failures > IMMEDIATE_RETRIES_MAX)) {
         wait = cl_backoff_us(producer->client, part->failures, part->retry_after_ms) /
-               (part->elected ? CL_HASTE : 1u);
+               (part->elected ? CL_ELECTION_BACKOFF_DIVISOR : 1u);
     }
     part->failures++;
     bool leaderless = part->leaderless;
@@ -328,14 +330,14 @@ static void round_end(struct partition *part)
     if (wait > 0 && !part->backing_off && part->queue.head != NULL) {
         part->backing_off = true;
         part->retry.fire = retry_fire;
-        part->retry.for_leader = leaderless;
-        producer_alarm(producer, &part->retry, now + wait);
+        part->retry.awaits_leader = leaderless;
+        producer_timer_start(producer, &part->retry, now + wait);
     } else {
         producer_kick(part);
     }
 }
 
-void producer_row_over(struct partition *part)
+void producer_resume(struct partition *part)
 {
     if (part->pending == 0 && part->failed) {
         round_end(part);
@@ -344,8 +346,8 @@ void producer_row_over(struct partition *part)
     }
 }
 
-void producer_answered(struct batch *b, const Streamit__V1__ProduceResult *result,
-                       const struct cl_failure *lost)
+void producer_on_result(struct batch *b, const Streamit__V1__ProduceResult *result,
+                        const struct cl_failure *lost)
 {
     struct partition *part = b->part;
     struct cl_failure failure = {.retry_after_ms = 0};
@@ -366,7 +368,7 @@ void producer_answered(struct batch *b, const Streamit__V1__ProduceResult *resul
         (void)batch_list_remove(&part->sent, b);
         producer_batch_end(b, stored ? result : NULL, stored ? NULL : &failure.err);
     }
-    producer_row_over(part);
+    producer_resume(part);
 }
 
 /* ---- the delivery timeout ------------------------------------------------------------------ */
@@ -375,7 +377,7 @@ void producer_expiry_arm(struct sti_producer *producer, uint64_t due_us)
 {
     if (!producer->expiry_armed) {
         producer->expiry_armed = true;
-        producer_alarm(producer, &producer->expiry, due_us);
+        producer_timer_start(producer, &producer->expiry, due_us);
     }
 }
 
@@ -389,15 +391,15 @@ static void expiry_reason(const struct batch *b, struct sti_err *err)
         *err = s->last;
     } else if (b->last.code != STI_OK) {
         *err = b->last;
-    } else if (producer->id_wanted && producer->id_ask.failure.err.code != STI_OK) {
-        *err = producer->id_ask.failure.err;
+    } else if (producer->id_pending && producer->id_request.failure.err.code != STI_OK) {
+        *err = producer->id_request.failure.err;
     } else {
-        const struct cl_conn *mute = producer->id_wanted ? producer->id_ask.conn : NULL;
+        const struct cl_conn *silent = producer->id_pending ? producer->id_request.conn : NULL;
         (void)sti_err_set(err, STI_E_TIMED_OUT, "%.100s-%d: not sent within %u ms%s%.80s%s",
                           part->topic->topic->name, part->index,
-                          producer->config.delivery_timeout_ms, mute == NULL ? "" : ": ",
-                          mute == NULL ? "" : mute->address,
-                          mute == NULL ? "" : " does not answer");
+                          producer->config.delivery_timeout_ms, silent == NULL ? "" : ": ",
+                          silent == NULL ? "" : silent->address,
+                          silent == NULL ? "" : " does not answer");
     }
     err->traits &= ~STI_TRAIT_INDEFINITE; /* unless the batch is in doubt, which is added later */
     if (producer_in_doubt(b) && err->code != b->last.code) {
@@ -445,9 +447,9 @@ static struct batch *batch_of(struct list_node *node)
     return LIST_OBJECT(node, struct batch, node);
 }
 
-void producer_expiry_fire(struct cl_alarm *alarm, bool cancelled)
+void producer_expiry_fire(struct cl_timer *timer, bool cancelled)
 {
-    struct sti_producer *producer = STI_CONTAINER_OF(alarm, struct sti_producer, expiry);
+    struct sti_producer *producer = STI_CONTAINER_OF(timer, struct sti_producer, expiry);
     uint64_t timeout_us = (uint64_t)producer->config.delivery_timeout_ms * 1000u;
     pthread_mutex_lock(&producer->mu);
     producer->expiry_armed = false;
@@ -472,5 +474,5 @@ void producer_expiry_fire(struct cl_alarm *alarm, bool cancelled)
     if (!cancelled && !list_is_empty(&producer->unreported)) {
         producer_expiry_arm(producer, next);
     }
-    producer_idle(producer);
+    producer_busy_end(producer);
 }

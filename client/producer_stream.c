@@ -30,7 +30,7 @@ static void stream_release(struct pstream *s);
 
 /* ---- which stream -------------------------------------------------------------------------- */
 
-static void stream_retry_fire(struct cl_alarm *alarm, bool cancelled);
+static void stream_retry_fire(struct cl_timer *timer, bool cancelled);
 static void stream_connected(struct cl_connect *connect, const struct cl_failure *failure);
 static void init_complete(struct cl_tag *tag, bool ok);
 static void send_complete(struct cl_tag *tag, bool ok);
@@ -48,7 +48,7 @@ static struct pstream *stream_get(struct sti_producer *producer, struct cl_conn 
         s->producer = producer;
         s->conn = conn;
         s->retry.fire = stream_retry_fire;
-        s->retry.for_leader = true;
+        s->retry.awaits_leader = true;
         s->connect.done = stream_connected;
         s->init_tag.complete = s->close_tag.complete = init_complete;
         s->send_tag.complete = send_complete;
@@ -69,7 +69,7 @@ static struct pstream *stream_of(struct partition *part)
     if (part->stream == NULL || (part->version != version && part->pending == 0)) {
         struct pstream *s = stream_get(part->topic->producer, cl_topic_leader(topic, part->index));
         if (s != part->stream) {
-            producer_since(part, part->stream == NULL ? 0 : part->stream->progress_us);
+            producer_restart_timeout(part, part->stream == NULL ? 0 : part->stream->progress_us);
             part->resume_id = 0; /* the other server's chain knows of no failure */
         }
         part->stream = s;
@@ -106,7 +106,8 @@ static bool may_send(struct partition *part)
 {
     uint32_t most = part->failures > 0 ? 1u : part->topic->producer->config.max_in_flight;
     return !part->topic->producer->stopped && !part->failed && !part->backing_off &&
-           part->pending < most && producer_has(part) && producer_may_number(part);
+           part->pending < most && producer_has_sendable(part) &&
+           producer_can_assign_sequence(part);
 }
 
 void producer_kick(struct partition *part)
@@ -138,15 +139,15 @@ static void stream_release(struct pstream *s)
     }
 }
 
-static void stream_retry_fire(struct cl_alarm *alarm, bool cancelled)
+static void stream_retry_fire(struct cl_timer *timer, bool cancelled)
 {
-    struct pstream *s = STI_CONTAINER_OF(alarm, struct pstream, retry);
+    struct pstream *s = STI_CONTAINER_OF(timer, struct pstream, retry);
     (void)cancelled;
     pthread_mutex_lock(&s->producer->mu);
     s->backing_off = false;
     s->not_before_us = 0;
     stream_release(s);
-    producer_idle(s->producer);
+    producer_busy_end(s->producer);
 }
 
 /* The stream, or the attempt at one, is over. `failure` NULL: in order. */
@@ -214,7 +215,7 @@ static void stream_connected(struct cl_connect *connect, const struct cl_failure
         stream_ops(s);
         stream_pump(s);
     }
-    producer_idle(producer);
+    producer_busy_end(producer);
 }
 
 static void stream_open(struct pstream *s)
@@ -226,7 +227,7 @@ static void stream_open(struct pstream *s)
     if (cl_now_us() < s->not_before_us &&
         s->elections == atomic_load(&producer->client->elections)) {
         s->backing_off = true;
-        producer_alarm(producer, &s->retry, s->not_before_us);
+        producer_timer_start(producer, &s->retry, s->not_before_us);
         return;
     }
     s->state = PSTREAM_CONNECTING;
@@ -251,7 +252,7 @@ static uint64_t next_len(const struct partition *part)
 
 /* May a partition that was ready put a batch into the next message of this stream? Puts it back, or
  * to another stream, if it may later. */
-static bool joins(struct pstream *s, struct partition *part)
+static bool can_join_request(struct pstream *s, struct partition *part)
 {
     if (!may_send(part)) {
         return false; /* it is kicked when that changes */
@@ -292,7 +293,7 @@ static struct request *request_gather(struct pstream *s)
     for (bool more = req != NULL; more && req->count < MESSAGE_ROWS;) {
         struct partition *part = ready_pop(s);
         more = part != last;
-        if (!joins(s, part)) {
+        if (!can_join_request(s, part)) {
             continue;
         }
         /* No message, names and all, may pass what the servers' limit lets a single batch be. */
@@ -398,7 +399,7 @@ static bool request_finish(struct pstream *s, struct request *req)
             b->sent_us = req->since_us;
         }
         if (b->finish_status == STI_OK) {
-            producer_number(b);
+            producer_assign_sequence(b);
             req->rows[kept++] = b;
         } else {
             struct partition *part = b->part;
@@ -406,7 +407,7 @@ static bool request_finish(struct pstream *s, struct request *req)
             part->pending--;
             (void)batch_list_remove(&part->sent, b);
             producer_batch_end(b, NULL, &err);
-            producer_row_over(part);
+            producer_resume(part);
         }
     }
     req->count = kept;
@@ -504,7 +505,7 @@ static void send_complete(struct cl_tag *tag, bool ok)
     s->sending = false;
     stream_op_done(s);
     stream_pump(s);
-    producer_idle(s->producer);
+    producer_busy_end(s->producer);
 }
 
 /* ---- answers ------------------------------------------------------------------------------- */
@@ -524,7 +525,7 @@ static bool answer_take(struct pstream *s, const Streamit__V1__ProduceStreamResp
         request_unlink(s, req);
         s->failures = 0;
         for (size_t row = 0; row < req->count; row++) {
-            producer_answered(req->rows[row], result->partitions[row], NULL);
+            producer_on_result(req->rows[row], result->partitions[row], NULL);
         }
         free(req);
     }
@@ -558,8 +559,8 @@ static void recv_complete(struct cl_tag *tag, bool ok)
     if (!good) {
         stream_op_done(s);
     } else {
-        s->heard_us = cl_now_us();
-        cl_conn_judge(s->conn, STI_OK);
+        s->last_response_us = cl_now_us();
+        cl_conn_record_status(s->conn, STI_OK);
         if ((m == NULL || !answer_take(s, m)) && s->state == PSTREAM_OPEN) {
             s->state = PSTREAM_ENDING;
             (void)grpc_call_cancel_with_status(s->call, GRPC_STATUS_INTERNAL,
@@ -567,7 +568,7 @@ static void recv_complete(struct cl_tag *tag, bool ok)
         }
         stream_pump(s);
     }
-    producer_idle(producer);
+    producer_busy_end(producer);
     if (m != NULL) {
         streamit__v1__produce_stream_response__free_unpacked(m, NULL);
     }
@@ -581,11 +582,11 @@ static void stream_silent(struct pstream *s)
 {
     static const struct cl_failure no_hint;
     bool moved = false;
-    cl_conn_judge(s->conn, STI_E_TIMED_OUT);
+    cl_conn_record_status(s->conn, STI_E_TIMED_OUT);
     for (const struct request *req = s->requests; req != NULL && !moved; req = req->next) {
         for (size_t row = 0; row < req->count && !moved; row++) {
             const struct partition *part = req->rows[row]->part;
-            moved = cl_topic_moved(part->topic->topic, part->index, s->conn, &no_hint);
+            moved = cl_topic_leader_moved(part->topic->topic, part->index, s->conn, &no_hint);
         }
     }
     if (moved) {
@@ -593,15 +594,15 @@ static void stream_silent(struct pstream *s)
     }
 }
 
-static void silence_fire(struct cl_alarm *alarm, bool cancelled)
+static void silence_fire(struct cl_timer *timer, bool cancelled)
 {
-    struct sti_producer *producer = STI_CONTAINER_OF(alarm, struct sti_producer, silence);
+    struct sti_producer *producer = STI_CONTAINER_OF(timer, struct sti_producer, silence);
     (void)cancelled;
     pthread_mutex_lock(&producer->mu);
     producer->silence_armed = false;
     for (struct pstream *s = producer->streams; s != NULL && !producer->closing; s = s->next) {
         uint64_t since = s->requests == NULL ? UINT64_MAX : s->requests->since_us;
-        since = MAX(since, s->heard_us);
+        since = MAX(since, s->last_response_us);
         if (s->state == PSTREAM_OPEN && since < cl_now_us() - SILENCE_US) {
             stream_silent(s);
         } else if (s->state == PSTREAM_CONNECTING) {
@@ -611,7 +612,7 @@ static void silence_fire(struct cl_alarm *alarm, bool cancelled)
     if (producer->outstanding > 0) {
         producer_silence_watch(producer);
     }
-    producer_idle(producer);
+    producer_busy_end(producer);
 }
 
 void producer_silence_watch(struct sti_producer *producer)
@@ -620,22 +621,22 @@ void producer_silence_watch(struct sti_producer *producer)
         atomic_load(&producer->client->conn_count) > 1) {
         producer->silence_armed = true;
         producer->silence.fire = silence_fire;
-        producer->silence.for_leader = true;
-        producer_alarm(producer, &producer->silence, cl_now_us() + SILENCE_US / 4);
+        producer->silence.awaits_leader = true;
+        producer_timer_start(producer, &producer->silence, cl_now_us() + SILENCE_US / 4);
     }
 }
 
 /* ---- the end of a stream ------------------------------------------------------------------- */
 
 /* What a batch that was sent and not answered is told. */
-static void lost_failure(struct pstream *s, struct cl_failure *out)
+static void stream_end_failure(struct pstream *s, struct cl_failure *out)
 {
     size_t trailer_len = 0;
     const uint8_t *trailer = cl_trailer(&s->trailing, &trailer_len);
     cl_failure_from_status(out, s->conn->address, s->status,
                            (const char *)GRPC_SLICE_START_PTR(s->details),
                            GRPC_SLICE_LENGTH(s->details), trailer, trailer_len);
-    cl_auth_judge(&s->connect, out);
+    cl_auth_on_failure(&s->connect, out);
     if (s->status == GRPC_STATUS_OK) {
         sti_err_set(&out->err, STI_E_CONNECTION_LOST, "%.100s: the server ended the stream",
                     s->conn->address);
@@ -658,7 +659,7 @@ static const struct request *too_large(const struct request *list, const struct 
 }
 
 /* Answers are not to come any more. */
-static void requests_lose(struct pstream *s, const struct cl_failure *failure)
+static void requests_fail(struct pstream *s, const struct cl_failure *failure)
 {
     struct request *list = s->requests;
     const struct request *refused = too_large(list, &failure->err);
@@ -670,7 +671,7 @@ static void requests_lose(struct pstream *s, const struct cl_failure *failure)
             struct batch *b = req->rows[row];
             struct cl_failure lost = *failure;
             if ((req == refused || failure->err.code == STI_E_UNAUTHENTICATED) && !s->purged) {
-                producer_answered(b, NULL, &lost); /* it is not stored */
+                producer_on_result(b, NULL, &lost); /* it is not stored */
                 continue;
             }
             if (s->purged) {
@@ -684,7 +685,7 @@ static void requests_lose(struct pstream *s, const struct cl_failure *failure)
                                   b->part->topic->topic->name, b->part->index, failure->err.msg);
             }
             lost.err.traits |= STI_TRAIT_INDEFINITE;
-            producer_answered(b, NULL, &lost);
+            producer_on_result(b, NULL, &lost);
         }
         free(req);
     }
@@ -694,9 +695,9 @@ static void stream_ended(struct pstream *s)
 {
     struct cl_failure failure;
     bool in_order = s->producer->closing && s->requests == NULL;
-    lost_failure(s, &failure);
+    stream_end_failure(s, &failure);
     if (!s->purged && !s->producer->closing) {
-        cl_conn_judge(s->conn, failure.err.code);
+        cl_conn_record_status(s->conn, failure.err.code);
     }
     grpc_call *call = s->call;
     s->call = NULL;
@@ -706,7 +707,7 @@ static void stream_ended(struct pstream *s)
     grpc_call_unref(call);
     /* As connecting: nothing is opened while batches are reported. */
     s->state = PSTREAM_CONNECTING;
-    requests_lose(s, &failure);
+    requests_fail(s, &failure);
     stream_failed(s, in_order ? NULL : &failure);
     stream_release(s);
 }
@@ -725,7 +726,7 @@ static void stream_completed(struct pstream *s)
     pthread_mutex_lock(&s->producer->mu);
     s->producer->busy++;
     stream_op_done(s);
-    producer_idle(s->producer);
+    producer_busy_end(s->producer);
 }
 
 static void status_complete(struct cl_tag *tag, bool ok)
@@ -771,7 +772,7 @@ void producer_streams_close(struct sti_producer *producer)
     uint64_t due = cl_due_us(CLOSE_WAIT_MS);
     for (struct pstream *s = producer->streams; s != NULL; s = s->next) {
         if (s->backing_off) {
-            cl_alarm_cancel(producer->client, &s->retry);
+            cl_timer_cancel(producer->client, &s->retry);
         }
         if (s->call != NULL && s->state == PSTREAM_OPEN && !s->sending) {
             grpc_op op = {.op = GRPC_OP_SEND_CLOSE_FROM_CLIENT};
@@ -785,7 +786,7 @@ void producer_streams_close(struct sti_producer *producer)
     }
     producer->waiting++;
     while (!all_closed(producer)) {
-        if (due != 0 && !cl_cond_wait_until(&producer->room, &producer->mu, due)) {
+        if (due != 0 && !cl_cond_wait_until(&producer->changed, &producer->mu, due)) {
             for (struct pstream *s = producer->streams; s != NULL; s = s->next) {
                 if (s->call != NULL) {
                     (void)grpc_call_cancel(s->call, NULL);
@@ -793,7 +794,7 @@ void producer_streams_close(struct sti_producer *producer)
             }
             due = 0;
         } else if (due == 0) {
-            pthread_cond_wait(&producer->room, &producer->mu);
+            pthread_cond_wait(&producer->changed, &producer->mu);
         }
     }
     producer->waiting--;

@@ -19,40 +19,40 @@
 #define ATTEMPT_MIN_US 500000u
 #define SILENT_US      2000000u
 
-static void attempt(struct cl_ask *ask);
+static void attempt(struct cl_request *req);
 
-static void ask_end(struct cl_ask *ask, const struct sti_err *err)
+static void request_end(struct cl_request *req, const struct sti_err *err)
 {
-    struct sti_client *client = ask->client;
-    grpc_slice_unref(ask->packed);
-    ask->done(ask, err); /* first: what it starts keeps a free from seeing nothing under way */
+    struct sti_client *client = req->client;
+    grpc_slice_unref(req->packed);
+    req->done(req, err); /* first: what it starts keeps a free from seeing nothing under way */
     pthread_mutex_lock(&client->mu);
-    if (--client->asking == 0) {
+    if (--client->requests_active == 0) {
         pthread_cond_broadcast(&client->idle);
     }
     pthread_mutex_unlock(&client->mu);
 }
 
-static void ask_unlink(struct cl_ask *ask)
+static void request_unlink(struct cl_request *req)
 {
-    pthread_mutex_lock(&ask->client->mu);
-    list_remove(&ask->node);
-    pthread_mutex_unlock(&ask->client->mu);
+    pthread_mutex_lock(&req->client->mu);
+    list_remove(&req->node);
+    pthread_mutex_unlock(&req->client->mu);
 }
 
 /* ---- the owner of a group ------------------------------------------------------------------ */
 
-struct cl_conn *cl_owner_conn(struct sti_client *client, struct cl_owner *owner,
-                              const struct cl_conn *after)
+struct cl_conn *cl_coordinator_conn(struct sti_client *client, struct cl_coordinator *coordinator,
+                                    const struct cl_conn *after)
 {
     pthread_mutex_lock(&client->mu);
-    struct cl_conn *conn = owner->conn;
+    struct cl_conn *conn = coordinator->conn;
     pthread_mutex_unlock(&client->mu);
     return conn != NULL ? conn : cl_conn_any(client, after);
 }
 
-bool cl_owner_heard(struct sti_client *client, struct cl_owner *owner, struct cl_conn *from,
-                    const struct cl_failure *failure)
+bool cl_coordinator_update(struct sti_client *client, struct cl_coordinator *coordinator,
+                           struct cl_conn *from, const struct cl_failure *failure)
 {
     struct cl_conn *next = from; /* it answers for the group, if only with a refusal */
     uint64_t now = cl_now_us();
@@ -62,13 +62,13 @@ bool cl_owner_heard(struct sti_client *client, struct cl_owner *owner, struct cl
     }
     pthread_mutex_lock(&client->mu);
     if (failure != NULL && failure->err.code == STI_E_TIMED_OUT) {
-        owner->silent = from;
-        owner->silent_until_us = now + SILENT_US;
+        coordinator->silent = from;
+        coordinator->silent_until_us = now + SILENT_US;
     }
-    if (next != from && next == owner->silent && now < owner->silent_until_us) {
+    if (next != from && next == coordinator->silent && now < coordinator->silent_until_us) {
         next = NULL;
     }
-    owner->conn = next;
+    coordinator->conn = next;
     pthread_mutex_unlock(&client->mu);
     return next != NULL && next != from;
 }
@@ -76,122 +76,123 @@ bool cl_owner_heard(struct sti_client *client, struct cl_owner *owner, struct cl
 /* ---- attempts ------------------------------------------------------------------------------ */
 
 /* How long to wait before the next attempt. @return false: it is no use */
-static bool may_repeat(struct cl_ask *ask, uint64_t *wait_us)
+static bool may_repeat(struct cl_request *req, uint64_t *wait_us)
 {
-    const struct sti_err *err = &ask->failure.err;
-    if (ask->once || ask->failure.expired) {
+    const struct sti_err *err = &req->failure.err;
+    if (req->once || req->failure.expired) {
         *wait_us = 0;
-        return !ask->once;
+        return !req->once;
     }
-    uint32_t tried = ++ask->failures;
-    bool moved =
-        ask->owner != NULL && cl_owner_heard(ask->client, ask->owner, ask->conn, &ask->failure);
-    bool others = tried < atomic_load(&ask->client->conn_count);
+    uint32_t tried = ++req->failures;
+    bool moved = req->coordinator != NULL &&
+                 cl_coordinator_update(req->client, req->coordinator, req->conn, &req->failure);
+    bool others = tried < atomic_load(&req->client->conn_count);
     bool unknown = err->code == STI_E_UNKNOWN_TOPIC || err->code == STI_E_UNKNOWN_PARTITION;
-    bool better = ask->owner == NULL ? err->code != STI_E_THROTTLED && !ask->fixed : moved;
-    if (ask->topic != NULL && (err->traits & STI_TRAIT_REFRESH) != 0) {
-        better = cl_topic_moved(ask->topic, ask->partition, ask->conn, &ask->failure);
+    bool better = req->coordinator == NULL ? err->code != STI_E_THROTTLED && !req->fixed : moved;
+    if (req->topic != NULL && (err->traits & STI_TRAIT_REFRESH) != 0) {
+        better = cl_topic_leader_moved(req->topic, req->partition, req->conn, &req->failure);
     }
     *wait_us =
-        others && better ? 0 : cl_backoff_us(ask->client, tried - 1, ask->failure.retry_after_ms);
-    if (unknown && ask->idempotent) {
-        return ask->topic != NULL ? cl_topic_lags(ask->topic, err->code, NULL) : others;
+        others && better ? 0 : cl_backoff_us(req->client, tried - 1, req->failure.retry_after_ms);
+    if (unknown && req->idempotent) {
+        return req->topic != NULL ? cl_topic_leader_is_stale(req->topic, err->code, NULL) : others;
     }
     if (err->code == STI_E_UNAVAILABLE &&
-        cl_nobody_there(ask->client, ask->began_us, &ask->failure.err)) {
+        cl_all_servers_refuse(req->client, req->began_us, &req->failure.err)) {
         return false;
     }
-    cl_tell_waiting(ask->client, ask->began_us);
-    return cl_may_retry(err->traits, ask->idempotent);
+    cl_notify_waiting(req->client, req->began_us);
+    return cl_may_retry(err->traits, req->idempotent);
 }
 
-static void ask_failed(struct cl_ask *ask)
+static void request_failed(struct cl_request *req)
 {
     uint64_t wait;
-    bool useful = may_repeat(ask, &wait);
-    pthread_mutex_lock(&ask->client->mu);
-    bool cancelled = ask->cancelled;
-    bool again = !cancelled && useful && cl_now_us() + wait < ask->due_us;
+    bool useful = may_repeat(req, &wait);
+    pthread_mutex_lock(&req->client->mu);
+    bool cancelled = req->cancelled;
+    bool again = !cancelled && useful && cl_now_us() + wait < req->due_us;
     if (again) {
-        cl_alarm_start(ask->client, &ask->retry, cl_now_us() + wait);
+        cl_timer_start(req->client, &req->retry, cl_now_us() + wait);
     }
-    pthread_mutex_unlock(&ask->client->mu);
+    pthread_mutex_unlock(&req->client->mu);
     if (!again) {
         if (cancelled) {
-            uint32_t unknown = ask->failure.err.traits & STI_TRAIT_INDEFINITE;
-            ask->failure.err.code = STI_E_CANCELLED;
-            ask->failure.err.traits = unknown;
+            uint32_t unknown = req->failure.err.traits & STI_TRAIT_INDEFINITE;
+            req->failure.err.code = STI_E_CANCELLED;
+            req->failure.err.traits = unknown;
         }
-        struct sti_err err = ask->failure.err;
-        ask_unlink(ask);
-        ask_end(ask, &err);
+        struct sti_err err = req->failure.err;
+        request_unlink(req);
+        request_end(req, &err);
     }
 }
 
-static void retry_fire(struct cl_alarm *alarm, bool cancelled)
+static void retry_fire(struct cl_timer *timer, bool cancelled)
 {
-    struct cl_ask *ask = STI_CONTAINER_OF(alarm, struct cl_ask, retry);
+    struct cl_request *req = STI_CONTAINER_OF(timer, struct cl_request, retry);
     if (cancelled) {
-        ask_failed(ask);
+        request_failed(req);
     } else {
-        attempt(ask);
+        attempt(req);
     }
 }
 
 static void attempt_done(struct cl_call *call, grpc_byte_buffer *in,
                          const struct cl_failure *failure)
 {
-    struct cl_ask *ask = STI_CONTAINER_OF(call, struct cl_ask, call);
+    struct cl_request *req = STI_CONTAINER_OF(call, struct cl_request, call);
     size_t len = 0;
-    memset(&ask->failure, 0, sizeof ask->failure);
+    memset(&req->failure, 0, sizeof req->failure);
     if (failure != NULL) {
-        ask->failure = *failure;
-        ask_failed(ask);
+        req->failure = *failure;
+        request_failed(req);
         return;
     }
     uint8_t *data = cl_gather(in, &len);
-    int rc = data == NULL ? sti_err_set(&ask->failure.err, STI_E_NO_MEMORY,
+    int rc = data == NULL ? sti_err_set(&req->failure.err, STI_E_NO_MEMORY,
                                         "client: no memory for an answer of %zu bytes", len)
-                          : ask->parse(ask, data, len, &ask->failure);
-    if (ask->secret && data != NULL) {
+                          : req->parse(req, data, len, &req->failure);
+    if (req->secret && data != NULL) {
         explicit_bzero(data, len);
     }
     free(data);
     if (rc != STI_OK) {
-        ask_failed(ask);
+        request_failed(req);
         return;
     }
-    if (ask->owner != NULL) {
-        (void)cl_owner_heard(ask->client, ask->owner, ask->conn, NULL);
+    if (req->coordinator != NULL) {
+        (void)cl_coordinator_update(req->client, req->coordinator, req->conn, NULL);
     }
-    ask_unlink(ask);
-    ask_end(ask, NULL);
+    request_unlink(req);
+    request_end(req, NULL);
 }
 
-static void attempt(struct cl_ask *ask)
+static void attempt(struct cl_request *req)
 {
-    uint64_t due = ask->due_us;
+    uint64_t due = req->due_us;
     /* A server that refused the token gets the login: it certainly accepts its own tokens. */
-    if (!ask->fixed && ask->failure.err.code != STI_E_UNAUTHENTICATED) {
-        ask->conn = ask->topic != NULL   ? cl_topic_leader(ask->topic, ask->partition)
-                    : ask->owner != NULL ? cl_owner_conn(ask->client, ask->owner, ask->conn)
-                                         : cl_conn_any(ask->client, ask->conn);
+    if (!req->fixed && req->failure.err.code != STI_E_UNAUTHENTICATED) {
+        req->conn = req->topic != NULL ? cl_topic_leader(req->topic, req->partition)
+                    : req->coordinator != NULL
+                        ? cl_coordinator_conn(req->client, req->coordinator, req->conn)
+                        : cl_conn_any(req->client, req->conn);
     }
-    if (ask->idempotent && atomic_load(&ask->client->conn_count) > 1) {
+    if (req->idempotent && atomic_load(&req->client->conn_count) > 1) {
         uint32_t doubled =
-            ask->failures + (ask->owner != NULL ? 2u : 0u); /* it may wait for acks */
+            req->failures + (req->coordinator != NULL ? 2u : 0u); /* it may wait for acks */
         uint64_t most = cl_now_us() + ((uint64_t)ATTEMPT_MIN_US << (doubled < 16 ? doubled : 16));
         due = MIN(due, most);
     }
-    ask->call.done = attempt_done;
-    cl_call_start(&ask->call, ask->conn, ask->method, grpc_raw_byte_buffer_create(&ask->packed, 1),
+    req->call.done = attempt_done;
+    cl_call_start(&req->call, req->conn, req->method, grpc_raw_byte_buffer_create(&req->packed, 1),
                   due + CL_DEADLINE_SLACK_US);
 }
 
-int cl_parse_nothing(struct cl_ask *ask, const uint8_t *data, size_t len,
+int cl_parse_nothing(struct cl_request *req, const uint8_t *data, size_t len,
                      struct cl_failure *failure)
 {
-    (void)ask;
+    (void)req;
     (void)data;
     (void)len;
     (void)failure;
@@ -200,61 +201,61 @@ int cl_parse_nothing(struct cl_ask *ask, const uint8_t *data, size_t len,
 
 /* ---- the interface ------------------------------------------------------------------------- */
 
-void cl_ask_start(struct sti_client *client, struct cl_ask *ask)
+void cl_request_start(struct sti_client *client, struct cl_request *req)
 {
-    size_t len = protobuf_c_message_get_packed_size(ask->request);
-    ask->client = client;
-    ask->packed = ask->secret ? cl_secret_slice(len) : grpc_slice_malloc(len);
-    (void)protobuf_c_message_pack(ask->request, GRPC_SLICE_START_PTR(ask->packed));
-    memset(&ask->call, 0, sizeof ask->call);
-    memset(&ask->retry, 0, sizeof ask->retry);
-    ask->retry.fire = retry_fire;
-    ask->retry.for_leader = ask->topic != NULL;
-    ask->began_us = cl_now_us();
-    ask->failures = 0;
-    ask->failure.err.code = STI_OK;
+    size_t len = protobuf_c_message_get_packed_size(req->message);
+    req->client = client;
+    req->packed = req->secret ? cl_secret_slice(len) : grpc_slice_malloc(len);
+    (void)protobuf_c_message_pack(req->message, GRPC_SLICE_START_PTR(req->packed));
+    memset(&req->call, 0, sizeof req->call);
+    memset(&req->retry, 0, sizeof req->retry);
+    req->retry.fire = retry_fire;
+    req->retry.awaits_leader = req->topic != NULL;
+    req->began_us = cl_now_us();
+    req->failures = 0;
+    req->failure.err.code = STI_OK;
     pthread_mutex_lock(&client->mu);
-    client->asking++;
-    bool refused = ask->cancelled = ask->cancelled || client->stopping;
+    client->requests_active++;
+    bool refused = req->cancelled = req->cancelled || client->stopping;
     if (!refused) {
-        list_push_front(&client->asks, &ask->node);
+        list_push_front(&client->requests, &req->node);
     }
     pthread_mutex_unlock(&client->mu);
     if (refused) {
         struct sti_err err;
         sti_err_set(&err, STI_E_CANCELLED, "client: the call was cancelled before it was sent");
         err.traits = 0;
-        ask_end(ask, &err);
+        request_end(req, &err);
     } else {
-        attempt(ask);
+        attempt(req);
     }
 }
 
 /* @locks client->mu held */
-static void cancel(struct sti_client *client, struct cl_ask *ask)
+static void cancel(struct sti_client *client, struct cl_request *req)
 {
-    ask->cancelled = true;
-    if (list_is_linked(&ask->node)) { /* it has been started, and has not ended */
-        cl_call_cancel(client, &ask->call);
-        cl_alarm_cancel(client, &ask->retry);
+    req->cancelled = true;
+    if (list_is_linked(&req->node)) { /* it has been started, and has not ended */
+        cl_call_cancel(client, &req->call);
+        cl_timer_cancel(client, &req->retry);
     }
 }
 
-void cl_ask_cancel(struct sti_client *client, struct cl_ask *ask)
+void cl_request_cancel(struct sti_client *client, struct cl_request *req)
 {
     pthread_mutex_lock(&client->mu);
-    cancel(client, ask);
+    cancel(client, req);
     pthread_mutex_unlock(&client->mu);
 }
 
-void cl_asks_cancel(struct sti_client *client, bool for_good)
+void cl_requests_cancel(struct sti_client *client, bool stop)
 {
     pthread_mutex_lock(&client->mu);
-    client->stopping = client->stopping || for_good;
-    LIST_FOR_EACH (ask, &client->asks, struct cl_ask, node) {
-        cancel(client, ask);
+    client->stopping = client->stopping || stop;
+    LIST_FOR_EACH (req, &client->requests, struct cl_request, node) {
+        cancel(client, req);
     }
-    while (for_good && client->asking > 0) {
+    while (stop && client->requests_active > 0) {
         pthread_cond_wait(&client->idle, &client->mu);
     }
     pthread_mutex_unlock(&client->mu);
@@ -268,9 +269,9 @@ struct waiter {
     struct sti_err *err;
 };
 
-static void waiter_done(struct cl_ask *ask, const struct sti_err *err)
+static void waiter_done(struct cl_request *req, const struct sti_err *err)
 {
-    struct waiter *w = ask->arg;
+    struct waiter *w = req->arg;
     pthread_mutex_lock(&w->mu);
     w->rc = err == NULL ? STI_OK : err->code;
     if (err != NULL && w->err != NULL) {
@@ -281,7 +282,7 @@ static void waiter_done(struct cl_ask *ask, const struct sti_err *err)
     pthread_mutex_unlock(&w->mu);
 }
 
-int cl_ask_run(struct sti_client *client, struct cl_ask *ask, struct sti_err *err)
+int cl_request_run(struct sti_client *client, struct cl_request *req, struct sti_err *err)
 {
     struct waiter w = {.rc = STI_OK, .err = err};
     if (cl_on_poll_thread(client)) {
@@ -289,9 +290,9 @@ int cl_ask_run(struct sti_client *client, struct cl_ask *ask, struct sti_err *er
     }
     pthread_mutex_init(&w.mu, NULL);
     cl_cond_init(&w.cond);
-    ask->done = waiter_done;
-    ask->arg = &w;
-    cl_ask_start(client, ask);
+    req->done = waiter_done;
+    req->arg = &w;
+    cl_request_start(client, req);
     pthread_mutex_lock(&w.mu);
     while (!w.done) {
         pthread_cond_wait(&w.cond, &w.mu);

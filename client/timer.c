@@ -46,30 +46,31 @@ static uint64_t jitter(void)
     return state;
 }
 
-uint64_t cl_backoff_us(const struct sti_client *client, uint32_t failures, uint32_t asked_ms)
+uint64_t cl_backoff_us(const struct sti_client *client, uint32_t failures, uint32_t retry_after_ms)
 {
     uint64_t most = (uint64_t)client->config.backoff_max_ms * 1000u;
     uint64_t backoff = (uint64_t)client->config.backoff_min_ms * 1000u;
-    uint64_t asked = (uint64_t)asked_ms * 1000u;
+    uint64_t retry_after_us = (uint64_t)retry_after_ms * 1000u;
     while (failures-- > 0 && backoff < most) {
         backoff *= 2;
     }
     backoff = MIN(backoff, most);
     backoff = backoff / 2 + jitter() % (backoff / 2 + 1);
-    return asked > backoff ? asked + jitter() % (asked / 8 + 1) : backoff;
+    return retry_after_us > backoff ? retry_after_us + jitter() % (retry_after_us / 8 + 1)
+                                    : backoff;
 }
 
 /* ---- the heap: the earliest is the root, and each alarm is not later than its children. `link` is
- * the pointer that leads to an alarm. @locks client->alarm_mu held, all ---- */
+ * the pointer that leads to an alarm. @locks client->timer_mu held, all ---- */
 
 /* Join two heaps without siblings. */
-static struct cl_alarm *heap_join(struct cl_alarm *a, struct cl_alarm *b)
+static struct cl_timer *heap_join(struct cl_timer *a, struct cl_timer *b)
 {
     if (a == NULL || b == NULL) {
         return a == NULL ? b : a;
     }
     if (b->due_us < a->due_us) {
-        struct cl_alarm *first = b;
+        struct cl_timer *first = b;
         b = a;
         a = first;
     }
@@ -83,11 +84,11 @@ static struct cl_alarm *heap_join(struct cl_alarm *a, struct cl_alarm *b)
 }
 
 /* Make one heap of a list of siblings: in pairs, then all. */
-static struct cl_alarm *heap_gather(struct cl_alarm *list)
+static struct cl_timer *heap_gather(struct cl_timer *list)
 {
-    struct cl_alarm *pairs = NULL, *all = NULL;
+    struct cl_timer *pairs = NULL, *all = NULL;
     while (list != NULL) {
-        struct cl_alarm *a = list, *b = a->next;
+        struct cl_timer *a = list, *b = a->next;
         list = b == NULL ? NULL : b->next;
         a->next = NULL;
         if (b != NULL) {
@@ -98,7 +99,7 @@ static struct cl_alarm *heap_gather(struct cl_alarm *list)
         pairs = a;
     }
     while (pairs != NULL) {
-        struct cl_alarm *a = pairs;
+        struct cl_timer *a = pairs;
         pairs = a->next;
         a->next = NULL;
         all = heap_join(all, a);
@@ -106,103 +107,103 @@ static struct cl_alarm *heap_gather(struct cl_alarm *list)
     return all;
 }
 
-static void heap_root(struct sti_client *client, struct cl_alarm *root)
+static void heap_root(struct sti_client *client, struct cl_timer *root)
 {
-    client->alarms = root;
+    client->timers = root;
     if (root != NULL) {
-        root->link = &client->alarms;
+        root->link = &client->timers;
     }
 }
 
-static void heap_add(struct sti_client *client, struct cl_alarm *alarm)
+static void heap_add(struct sti_client *client, struct cl_timer *timer)
 {
-    alarm->child = alarm->next = NULL;
-    alarm->armed = true;
-    heap_root(client, heap_join(client->alarms, alarm));
+    timer->child = timer->next = NULL;
+    timer->armed = true;
+    heap_root(client, heap_join(client->timers, timer));
 }
 
-static void heap_remove(struct sti_client *client, struct cl_alarm *alarm)
+static void heap_remove(struct sti_client *client, struct cl_timer *timer)
 {
-    *alarm->link = alarm->next;
-    if (alarm->next != NULL) {
-        alarm->next->link = alarm->link;
+    *timer->link = timer->next;
+    if (timer->next != NULL) {
+        timer->next->link = timer->link;
     }
-    alarm->next = NULL;
-    alarm->armed = false;
-    heap_root(client, heap_join(client->alarms, heap_gather(alarm->child)));
-    alarm->child = NULL;
+    timer->next = NULL;
+    timer->armed = false;
+    heap_root(client, heap_join(client->timers, heap_gather(timer->child)));
+    timer->child = NULL;
 }
 
 /* ---- alarms -------------------------------------------------------------------------------- */
 
-void cl_alarm_start(struct sti_client *client, struct cl_alarm *alarm, uint64_t due_us)
+void cl_timer_start(struct sti_client *client, struct cl_timer *timer, uint64_t due_us)
 {
-    pthread_mutex_lock(&client->alarm_mu);
-    alarm->due_us = due_us;
-    alarm->cancelled = false;
-    heap_add(client, alarm);
-    bool first = client->alarms == alarm;
-    pthread_mutex_unlock(&client->alarm_mu);
+    pthread_mutex_lock(&client->timer_mu);
+    timer->due_us = due_us;
+    timer->cancelled = false;
+    heap_add(client, timer);
+    bool first = client->timers == timer;
+    pthread_mutex_unlock(&client->timer_mu);
     if (first) {
         cl_wake(client);
     }
 }
 
-void cl_alarm_cancel(struct sti_client *client, struct cl_alarm *alarm)
+void cl_timer_cancel(struct sti_client *client, struct cl_timer *timer)
 {
-    pthread_mutex_lock(&client->alarm_mu);
-    bool armed = alarm->armed;
+    pthread_mutex_lock(&client->timer_mu);
+    bool armed = timer->armed;
     if (armed) {
-        heap_remove(client, alarm);
-        alarm->due_us = 0;
-        alarm->cancelled = true;
-        heap_add(client, alarm);
+        heap_remove(client, timer);
+        timer->due_us = 0;
+        timer->cancelled = true;
+        heap_add(client, timer);
     }
-    pthread_mutex_unlock(&client->alarm_mu);
+    pthread_mutex_unlock(&client->timer_mu);
     if (armed) {
         cl_wake(client);
     }
 }
 
-void cl_alarms_hurry(struct sti_client *client)
+void cl_timers_on_new_leader(struct sti_client *client)
 {
     atomic_fetch_add(&client->elections, 1);
-    pthread_mutex_lock(&client->alarm_mu);
-    struct cl_alarm *all = client->alarms;
-    client->alarms = NULL;
+    pthread_mutex_lock(&client->timer_mu);
+    struct cl_timer *all = client->timers;
+    client->timers = NULL;
     while (all != NULL) {
-        struct cl_alarm *alarm = all;
-        all = alarm->next;
-        while (alarm->child != NULL) {
-            struct cl_alarm *child = alarm->child;
-            alarm->child = child->next;
+        struct cl_timer *timer = all;
+        all = timer->next;
+        while (timer->child != NULL) {
+            struct cl_timer *child = timer->child;
+            timer->child = child->next;
             child->next = all;
             all = child;
         }
-        if (alarm->for_leader) {
-            alarm->due_us = 0;
+        if (timer->awaits_leader) {
+            timer->due_us = 0;
         }
-        heap_add(client, alarm);
+        heap_add(client, timer);
     }
-    pthread_mutex_unlock(&client->alarm_mu);
+    pthread_mutex_unlock(&client->timer_mu);
 }
 
-uint64_t cl_alarms_fire(struct sti_client *client, uint64_t until_us)
+uint64_t cl_timers_fire(struct sti_client *client, uint64_t until_us)
 {
     for (;;) {
-        pthread_mutex_lock(&client->alarm_mu);
-        struct cl_alarm *alarm = client->alarms;
-        uint64_t due = alarm == NULL ? UINT64_MAX : alarm->due_us;
-        bool now = alarm != NULL && due <= until_us;
-        bool cancelled = now && alarm->cancelled;
+        pthread_mutex_lock(&client->timer_mu);
+        struct cl_timer *timer = client->timers;
+        uint64_t due = timer == NULL ? UINT64_MAX : timer->due_us;
+        bool now = timer != NULL && due <= until_us;
+        bool cancelled = now && timer->cancelled;
         if (now) {
-            heap_remove(client, alarm);
+            heap_remove(client, timer);
         }
-        pthread_mutex_unlock(&client->alarm_mu);
+        pthread_mutex_unlock(&client->timer_mu);
         if (!now) {
             return due;
         }
-        alarm->fire(alarm, cancelled);
+        timer->fire(timer, cancelled);
     }
 }
 

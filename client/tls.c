@@ -16,9 +16,9 @@
 
 enum { REFRESH_S = 1 };
 
-static int file_refuse(const char *what, const char *path, const char *why, struct sti_err *err)
+static int file_refuse(const char *what, const char *path, const char *reason, struct sti_err *err)
 {
-    return sti_err_set(err, STI_E_INVALID_ARGUMENT, "TLS %s %.140s: %s", what, path, why);
+    return sti_err_set(err, STI_E_INVALID_ARGUMENT, "TLS %s %.140s: %s", what, path, reason);
 }
 
 /* NULL: see err. */

@@ -8,7 +8,7 @@
  * with it is taken at once, else the topic is looked up. Servers hear of an election at different
  * times, so the answer with the highest leader epoch counts, and while a leader is missing or does
  * not answer the topic is looked up again, soon at first. Whoever waits for a leader goes on as
- * soon as there is one (cl_alarms_hurry). What is known is also looked up every
+ * soon as there is one (cl_timers_on_new_leader). What is known is also looked up every
  * metadata_refresh_ms.
  */
 #include "internal.h"
@@ -20,8 +20,8 @@
 #define MESSAGE_BYTES_DEFAULT (1u << 20)
 
 enum {
-    LOOKS_MAX = 20,    /* in a row without being asked again; they take about 1.5 s */
-    PAUSES_MAX = 3,    /* that the pause between them doubles */
+    LOOKUPS_MAX = 20,      /* in a row without being asked again; they take about 1.5 s */
+    BACKOFF_STEPS_MAX = 3, /* that the pause between them doubles */
     LARGE = 1000,      /* partitions of a topic that is looked up half as often, twice as many: a
                           third as often ... */
     SERVERS_ENOUGH = 5 /* that the client knows, beside the leaders that it needs */
@@ -30,7 +30,7 @@ enum {
 /* One refresh under way. */
 struct cl_refresh {
     struct cl_topic *topic;
-    struct cl_ask ask;
+    struct cl_request req;
     int32_t count;
     struct cl_leader *leaders;
     uint64_t message_bytes_max;
@@ -44,23 +44,23 @@ static bool reachable(const struct cl_conn *conn)
     return conn != NULL && !atomic_load(&conn->failing);
 }
 
-static void look_fire(struct cl_alarm *alarm, bool cancelled)
+static void lookup_fire(struct cl_timer *timer, bool cancelled)
 {
-    struct cl_topic *topic = STI_CONTAINER_OF(alarm, struct cl_topic, look);
+    struct cl_topic *topic = STI_CONTAINER_OF(timer, struct cl_topic, lookup_timer);
     (void)cancelled;
     pthread_mutex_lock(&topic->mu);
-    topic->looking = false;
+    topic->lookup_armed = false;
     pthread_mutex_unlock(&topic->mu);
     cl_topic_refresh_start(topic);
 }
 
 /* Take what a refresh has brought. @return true: a partition has a new leader, or a new epoch.
  * @locks topic->mu held */
-static bool refresh_take(struct cl_topic *topic, struct cl_refresh *r)
+static bool refresh_apply(struct cl_topic *topic, struct cl_refresh *r)
 {
     int32_t known =
         memcmp(topic->id, r->id, sizeof topic->id) == 0 ? atomic_load(&topic->count) : 0;
-    bool heard_of = atomic_load(&topic->count) > 0, news = false, lacking = false;
+    bool was_known = atomic_load(&topic->count) > 0, changed = false, lacking = false;
     for (int32_t i = 0; i < r->count; i++) {
         struct cl_leader *leader = &r->leaders[i];
         struct cl_leader before = i < known ? topic->leaders[i] : (struct cl_leader){.epoch = -1};
@@ -68,10 +68,10 @@ static bool refresh_take(struct cl_topic *topic, struct cl_refresh *r)
             *leader = before; /* that server has not heard of the latest election yet */
         }
         bool same = leader->conn == before.conn && leader->epoch == before.epoch;
-        leader->doubted = same && before.doubted && topic->looks < LOOKS_MAX &&
-                          r->ask.conn != leader->conn; /* else it says so itself */
-        news = news || !same;
-        lacking = lacking || leader->doubted || !reachable(leader->conn);
+        leader->suspect = same && before.suspect && topic->lookups < LOOKUPS_MAX &&
+                          r->req.conn != leader->conn; /* else it says so itself */
+        changed = changed || !same;
+        lacking = lacking || leader->suspect || !reachable(leader->conn);
     }
     free(topic->leaders);
     topic->leaders = r->leaders;
@@ -81,17 +81,18 @@ static bool refresh_take(struct cl_topic *topic, struct cl_refresh *r)
     atomic_store(&topic->outdated, false);
     atomic_store(&topic->count, r->count);
     atomic_fetch_add(&topic->version, 1);
-    topic->looks = lacking && !news && topic->looks < LOOKS_MAX ? topic->looks + 1 : 0;
-    topic->asked = lacking ? r->ask.conn : NULL; /* the next one may know more */
-    if (lacking && !topic->looking && (news || topic->looks > 0)) {
-        uint32_t pauses = topic->looks / 3 < PAUSES_MAX ? topic->looks / 3 : PAUSES_MAX;
+    topic->lookups = lacking && !changed && topic->lookups < LOOKUPS_MAX ? topic->lookups + 1 : 0;
+    topic->last_server = lacking ? r->req.conn : NULL; /* the next one may know more */
+    if (lacking && !topic->lookup_armed && (changed || topic->lookups > 0)) {
+        uint32_t pauses =
+            topic->lookups / 3 < BACKOFF_STEPS_MAX ? topic->lookups / 3 : BACKOFF_STEPS_MAX;
         uint64_t pause =
             cl_backoff_us(topic->client, pauses, 0) * (1u + (uint32_t)r->count / LARGE);
-        topic->looking = true;
-        topic->look.fire = look_fire;
-        cl_alarm_start(topic->client, &topic->look, cl_now_us() + pause);
+        topic->lookup_armed = true;
+        topic->lookup_timer.fire = lookup_fire;
+        cl_timer_start(topic->client, &topic->lookup_timer, cl_now_us() + pause);
     }
-    return news && heard_of;
+    return changed && was_known;
 }
 
 /* It is over: tell those who wait. */
@@ -103,20 +104,20 @@ static void refresh_end(struct cl_refresh *r, const struct sti_err *err)
     if (err != NULL) {
         topic->last = *err;
     }
-    bool news = err == NULL && refresh_take(topic, r);
+    bool changed = err == NULL && refresh_apply(topic, r);
     topic->running = NULL;
     topic->refreshes++;
     pthread_cond_broadcast(&topic->refreshed);
     pthread_mutex_unlock(&topic->mu);
-    if (news) {
-        cl_alarms_hurry(topic->client);
+    if (changed) {
+        cl_timers_on_new_leader(topic->client);
     }
     free(r->leaders);
     free(r);
 }
 
-bool cl_topic_moved(struct cl_topic *topic, int32_t partition, const struct cl_conn *from,
-                    const struct cl_failure *failure)
+bool cl_topic_leader_moved(struct cl_topic *topic, int32_t partition, const struct cl_conn *from,
+                           const struct cl_failure *failure)
 {
     bool hinted = failure != NULL && failure->leader_hint[0] != '\0';
     struct cl_conn *hint = hinted ? cl_conn_get(topic->client, failure->leader_hint) : NULL;
@@ -132,7 +133,7 @@ bool cl_topic_moved(struct cl_topic *topic, int32_t partition, const struct cl_c
             atomic_fetch_add(&topic->version, 1);
         }
         moved = leader->conn != from && reachable(leader->conn);
-        leader->doubted = leader->doubted || (failure != NULL && !moved);
+        leader->suspect = leader->suspect || (failure != NULL && !moved);
     }
     pthread_mutex_unlock(&topic->mu);
     if (!moved && failure != NULL) {
@@ -141,7 +142,7 @@ bool cl_topic_moved(struct cl_topic *topic, int32_t partition, const struct cl_c
     return moved;
 }
 
-bool cl_topic_lags(struct cl_topic *topic, int code, const uint8_t id[16])
+bool cl_topic_leader_is_stale(struct cl_topic *topic, int code, const uint8_t id[16])
 {
     static const uint8_t any[16];
     if ((code != STI_E_UNKNOWN_TOPIC && code != STI_E_UNKNOWN_PARTITION) ||
@@ -158,16 +159,16 @@ bool cl_topic_lags(struct cl_topic *topic, int code, const uint8_t id[16])
 
 /* ---- looking a topic up -------------------------------------------------------------------- */
 
-int cl_topic_ask_for(struct cl_topic *topic, uint64_t due_us, struct sti_err *err)
+int cl_topic_auto_create(struct cl_topic *topic, uint64_t due_us, struct sti_err *err)
 {
     Streamit__V1__FindLeaderRequest request = STREAMIT__V1__FIND_LEADER_REQUEST__INIT;
-    struct cl_ask ask = {.method = CL_FIND_LEADER,
-                         .request = &request.base,
-                         .idempotent = true,
-                         .due_us = due_us,
-                         .parse = cl_parse_nothing};
+    struct cl_request req = {.method = CL_FIND_LEADER,
+                             .message = &request.base,
+                             .idempotent = true,
+                             .due_us = due_us,
+                             .parse = cl_parse_nothing};
     request.topic = topic->name;
-    return cl_ask_run(topic->client, &ask, err);
+    return cl_request_run(topic->client, &req, err);
 }
 
 /* Connections to the nodes of an answer, in its order. NULL: out of memory. */
@@ -188,10 +189,10 @@ static struct cl_conn **nodes_connect(struct sti_client *client,
     return conns;
 }
 
-static int describe_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
+static int describe_parse(struct cl_request *req, const uint8_t *data, size_t len,
                           struct cl_failure *failure)
 {
-    struct cl_refresh *r = STI_CONTAINER_OF(ask, struct cl_refresh, ask);
+    struct cl_refresh *r = STI_CONTAINER_OF(req, struct cl_refresh, req);
     Streamit__V1__DescribeTopicResponse *m =
         streamit__v1__describe_topic_response__unpack(NULL, len, data);
     if (m == NULL || m->topic == NULL || m->topic->n_partitions == 0 ||
@@ -201,7 +202,7 @@ static int describe_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
         }
         return sti_err_set(&failure->err, STI_E_INTERNAL, "DescribeTopic: malformed response");
     }
-    struct cl_conn **conns = nodes_connect(ask->client, m);
+    struct cl_conn **conns = nodes_connect(req->client, m);
     r->count = (int32_t)m->topic->n_partitions;
     free(r->leaders); /* of an attempt that ran out of memory */
     r->leaders = calloc(m->topic->n_partitions, sizeof *r->leaders);
@@ -228,9 +229,9 @@ static int describe_parse(struct cl_ask *ask, const uint8_t *data, size_t len,
     return complete ? STI_OK : sti_err_set(&failure->err, STI_E_NO_MEMORY, "client: out of memory");
 }
 
-static void describe_done(struct cl_ask *ask, const struct sti_err *err)
+static void describe_done(struct cl_request *req, const struct sti_err *err)
 {
-    refresh_end(STI_CONTAINER_OF(ask, struct cl_refresh, ask), err);
+    refresh_end(STI_CONTAINER_OF(req, struct cl_refresh, req), err);
 }
 
 /* Begin a refresh unless one is under way. */
@@ -240,7 +241,7 @@ static void refresh_begin(struct cl_topic *topic, uint64_t due_us)
     struct cl_refresh *r = calloc(1, sizeof *r);
     pthread_mutex_lock(&topic->mu);
     bool running = topic->running != NULL;
-    struct cl_conn *asked = topic->asked;
+    struct cl_conn *last_server = topic->last_server;
     if (!running && r != NULL) {
         topic->running = r;
     } else if (!running) {
@@ -254,14 +255,14 @@ static void refresh_begin(struct cl_topic *topic, uint64_t due_us)
     }
     r->topic = topic;
     request.name = topic->name;
-    r->ask = (struct cl_ask){.method = CL_DESCRIBE_TOPIC,
-                             .request = &request.base,
-                             .conn = asked,
-                             .idempotent = true,
-                             .due_us = due_us,
-                             .parse = describe_parse,
-                             .done = describe_done};
-    cl_ask_start(topic->client, &r->ask);
+    r->req = (struct cl_request){.method = CL_DESCRIBE_TOPIC,
+                                 .message = &request.base,
+                                 .conn = last_server,
+                                 .idempotent = true,
+                                 .due_us = due_us,
+                                 .parse = describe_parse,
+                                 .done = describe_done};
+    cl_request_start(topic->client, &r->req);
 }
 
 int cl_topic_refresh(struct cl_topic *topic, uint64_t due_us, struct sti_err *err)
@@ -295,14 +296,14 @@ int cl_topic_refresh(struct cl_topic *topic, uint64_t due_us, struct sti_err *er
 void cl_topic_refresh_start(struct cl_topic *topic)
 {
     pthread_mutex_lock(&topic->mu);
-    bool soon = topic->looking;
+    bool soon = topic->lookup_armed;
     pthread_mutex_unlock(&topic->mu);
     if (!soon) {
         refresh_begin(topic, cl_due_us(topic->client->config.timeout_ms));
     }
 }
 
-int cl_topic_need(struct cl_topic *topic, uint64_t due_us, struct sti_err *err)
+int cl_topic_ensure(struct cl_topic *topic, uint64_t due_us, struct sti_err *err)
 {
     return atomic_load(&topic->count) > 0 && !atomic_load(&topic->outdated)
                ? STI_OK
@@ -351,9 +352,9 @@ struct cl_topic *cl_topic_get(struct sti_client *client, const char *name)
     return topic;
 }
 
-static void watch_fire(struct cl_alarm *alarm, bool cancelled)
+static void watch_fire(struct cl_timer *timer, bool cancelled)
 {
-    struct sti_client *client = STI_CONTAINER_OF(alarm, struct sti_client, watch);
+    struct sti_client *client = STI_CONTAINER_OF(timer, struct sti_client, watch);
     (void)cancelled;
     pthread_mutex_lock(&client->mu);
     struct cl_topic *topic = client->topics;
@@ -370,7 +371,7 @@ void cl_topics_watch(struct sti_client *client)
 {
     if (client->config.metadata_refresh_ms > 0) {
         client->watch.fire = watch_fire;
-        cl_alarm_start(client, &client->watch, cl_due_us(client->config.metadata_refresh_ms));
+        cl_timer_start(client, &client->watch, cl_due_us(client->config.metadata_refresh_ms));
     }
 }
 

@@ -68,7 +68,7 @@ struct cl_cursor cl_cursor_make(const grpc_slice *slices, size_t count)
 
 /* Bytes that are left in the slice of the cursor, at most `want`; steps over slices that are used
  * up. at->left > 0. */
-static size_t here(struct cl_cursor *at, size_t want)
+static size_t contiguous_len(struct cl_cursor *at, size_t want)
 {
     while (at->pos == GRPC_SLICE_LENGTH(at->slices[at->index])) {
         at->index++;
@@ -85,7 +85,7 @@ bool cl_cursor_copy(struct cl_cursor *at, void *to, size_t len)
         return false;
     }
     while (len > 0) {
-        size_t n = here(at, len);
+        size_t n = contiguous_len(at, len);
         if (out != NULL) {
             memcpy(out, GRPC_SLICE_START_PTR(at->slices[at->index]) + at->pos, n);
             out += n;
@@ -107,7 +107,7 @@ size_t cl_cursor_take(struct cl_cursor *at, size_t len, struct sti_slice *pieces
     size_t count = 0;
     len = MIN(len, at->left);
     while (len > 0) {
-        size_t n = here(at, len);
+        size_t n = contiguous_len(at, len);
         const uint8_t *data = GRPC_SLICE_START_PTR(at->slices[at->index]) + at->pos;
         pieces[count++] = sti_slice_borrow(data, n);
         at->pos += n;

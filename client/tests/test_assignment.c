@@ -13,11 +13,11 @@
 
 static char text[512];
 
-static const char *told(const struct cl_shares *shares)
+static const char *told(const struct cl_assignment *assignment)
 {
     text[0] = '\0';
-    for (size_t i = 0; i < shares->count; i++) {
-        const struct cl_share *s = &shares->rows[i];
+    for (size_t i = 0; i < assignment->count; i++) {
+        const struct cl_assignment_entry *s = &assignment->rows[i];
         size_t len = strlen(text);
         snprintf(text + len, sizeof text - len, "%s%s-%d%c", i == 0 ? "" : " ", s->topic,
                  (int)s->partition, "grt"[s->state]);
@@ -25,54 +25,56 @@ static const char *told(const struct cl_shares *shares)
     return text;
 }
 
-static struct cl_share share(const char *topic, int32_t partition, uint8_t id, int64_t offset)
+static struct cl_assignment_entry entry(const char *topic, int32_t partition, uint8_t id,
+                                        int64_t offset)
 {
-    return (struct cl_share){
+    return (struct cl_assignment_entry){
         .topic = topic, .partition = partition, .topic_id = {id}, .offset = offset};
 }
 
 /* The application does what it has to. */
-static void apply(struct cl_shares *shares)
+static void apply(struct cl_assignment *assignment)
 {
-    cl_shares_remove(shares, SHARE_TAKEN);
-    for (size_t i = 0; i < shares->count; i++) {
-        shares->rows[i].state = SHARE_READ;
+    cl_assignment_remove(assignment, ENTRY_REVOKED);
+    for (size_t i = 0; i < assignment->count; i++) {
+        assignment->rows[i].state = ENTRY_READING;
     }
 }
 
 static void test_answers(void **state)
 {
-    struct cl_shares shares = {.count = 0};
+    struct cl_assignment assignment = {.count = 0};
     (void)state;
-    struct cl_share first[] = {share("b", 0, 1, 5), share("a", 1, 1, 7), share("a", 0, 1, 6)};
-    assert_true(cl_shares_take(&shares, first, 3));
-    assert_string_equal(told(&shares), "a-0g a-1g b-0g");
+    struct cl_assignment_entry first[] = {entry("b", 0, 1, 5), entry("a", 1, 1, 7),
+                                          entry("a", 0, 1, 6)};
+    assert_true(cl_assignment_update(&assignment, first, 3));
+    assert_string_equal(told(&assignment), "a-0g a-1g b-0g");
     /* Never begun: it is gone at once, or begins where the newest answer says. */
-    struct cl_share second[] = {share("a", 1, 1, 8), share("c", 0, 1, 9)};
-    assert_true(cl_shares_take(&shares, second, 2));
-    assert_string_equal(told(&shares), "a-1g c-0g");
-    assert_int_equal(shares.rows[0].offset, 8);
-    apply(&shares);
+    struct cl_assignment_entry second[] = {entry("a", 1, 1, 8), entry("c", 0, 1, 9)};
+    assert_true(cl_assignment_update(&assignment, second, 2));
+    assert_string_equal(told(&assignment), "a-1g c-0g");
+    assert_int_equal(assignment.rows[0].offset, 8);
+    apply(&assignment);
     /* Begun: it has to be given up, and can come back before that. */
-    struct cl_share third[] = {share("c", 0, 1, 100), share("d", 0, 1, 0)};
-    assert_true(cl_shares_take(&shares, third, 2));
-    assert_string_equal(told(&shares), "a-1t c-0r d-0g");
-    assert_int_equal(shares.rows[1].offset, 9);
-    assert_int_equal(cl_shares_count(&shares, SHARE_TAKEN), 1);
-    struct cl_share fourth[] = {share("a", 1, 1, 100)};
-    assert_true(cl_shares_take(&shares, fourth, 1));
-    assert_string_equal(told(&shares), "a-1r c-0t");
-    apply(&shares);
-    assert_string_equal(told(&shares), "a-1r");
+    struct cl_assignment_entry third[] = {entry("c", 0, 1, 100), entry("d", 0, 1, 0)};
+    assert_true(cl_assignment_update(&assignment, third, 2));
+    assert_string_equal(told(&assignment), "a-1t c-0r d-0g");
+    assert_int_equal(assignment.rows[1].offset, 9);
+    assert_int_equal(cl_assignment_count(&assignment, ENTRY_REVOKED), 1);
+    struct cl_assignment_entry fourth[] = {entry("a", 1, 1, 100)};
+    assert_true(cl_assignment_update(&assignment, fourth, 1));
+    assert_string_equal(told(&assignment), "a-1r c-0t");
+    apply(&assignment);
+    assert_string_equal(told(&assignment), "a-1r");
     /* A topic that was created again: the old partition goes, the new one comes. */
-    struct cl_share fifth[] = {share("a", 1, 2, 0)};
-    assert_true(cl_shares_take(&shares, fifth, 1));
-    assert_string_equal(told(&shares), "a-1t a-1g");
-    assert_true(cl_shares_take(&shares, NULL, 0));
-    assert_string_equal(told(&shares), "a-1t");
-    apply(&shares);
-    assert_string_equal(told(&shares), "");
-    cl_shares_free(&shares);
+    struct cl_assignment_entry fifth[] = {entry("a", 1, 2, 0)};
+    assert_true(cl_assignment_update(&assignment, fifth, 1));
+    assert_string_equal(told(&assignment), "a-1t a-1g");
+    assert_true(cl_assignment_update(&assignment, NULL, 0));
+    assert_string_equal(told(&assignment), "a-1t");
+    apply(&assignment);
+    assert_string_equal(told(&assignment), "");
+    cl_assignment_free(&assignment);
 }
 
 enum { PARTITIONS = 40 };
@@ -86,46 +88,46 @@ static unsigned some(unsigned below)
 
 static void test_random_answers(void **state)
 {
-    struct cl_shares shares = {.count = 0};
+    struct cl_assignment assignment = {.count = 0};
     int expected[PARTITIONS]; /* -1: not there */
     (void)state;
     for (int i = 0; i < PARTITIONS; i++) {
         expected[i] = -1;
     }
     for (int round = 0; round < 2000; round++) {
-        struct cl_share answer[PARTITIONS];
+        struct cl_assignment_entry answer[PARTITIONS];
         size_t count = 0;
         for (int i = 0; i < PARTITIONS; i++) {
             bool named = some(3) > 0;
             if (named) {
-                answer[count++] = share(i % 2 == 0 ? "x" : "y", i, 1, round);
+                answer[count++] = entry(i % 2 == 0 ? "x" : "y", i, 1, round);
             }
-            expected[i] = expected[i] <= SHARE_GIVEN ? (named ? SHARE_GIVEN : -1)
-                                                     : (named ? SHARE_READ : SHARE_TAKEN);
+            expected[i] = expected[i] <= ENTRY_ASSIGNED ? (named ? ENTRY_ASSIGNED : -1)
+                                                        : (named ? ENTRY_READING : ENTRY_REVOKED);
         }
         for (size_t i = count; i > 1; i--) { /* in any order */
             size_t other = some((unsigned)i);
-            struct cl_share moved = answer[other];
+            struct cl_assignment_entry moved = answer[other];
             answer[other] = answer[i - 1];
             answer[i - 1] = moved;
         }
-        assert_true(cl_shares_take(&shares, answer, count));
+        assert_true(cl_assignment_update(&assignment, answer, count));
         size_t there = 0;
         for (int i = 0; i < PARTITIONS; i++) {
             there += expected[i] >= 0;
         }
-        assert_int_equal(shares.count, there);
-        for (size_t i = 0; i < shares.count; i++) {
-            assert_int_equal(shares.rows[i].state, expected[shares.rows[i].partition]);
+        assert_int_equal(assignment.count, there);
+        for (size_t i = 0; i < assignment.count; i++) {
+            assert_int_equal(assignment.rows[i].state, expected[assignment.rows[i].partition]);
         }
         if (some(3) == 0) {
-            apply(&shares);
+            apply(&assignment);
             for (int i = 0; i < PARTITIONS; i++) {
-                expected[i] = expected[i] == SHARE_TAKEN || expected[i] < 0 ? -1 : SHARE_READ;
+                expected[i] = expected[i] == ENTRY_REVOKED || expected[i] < 0 ? -1 : ENTRY_READING;
             }
         }
     }
-    cl_shares_free(&shares);
+    cl_assignment_free(&assignment);
 }
 
 int main(void)

@@ -270,31 +270,31 @@ static void test_statuses_become_codes(void **state)
 /* ---- alarms ---- */
 
 struct test_alarm {
-    struct cl_alarm alarm;
+    struct cl_timer timer;
     _Atomic bool cancelled;
     _Atomic int fired;
 };
 
 static uint64_t fired_latest;
 
-static void alarm_fire(struct cl_alarm *alarm, bool cancelled)
+static void alarm_fire(struct cl_timer *timer, bool cancelled)
 {
-    struct test_alarm *t = STI_CONTAINER_OF(alarm, struct test_alarm, alarm);
+    struct test_alarm *t = STI_CONTAINER_OF(timer, struct test_alarm, timer);
     if (!cancelled) {
-        assert_true(alarm->due_us >= fired_latest);
-        fired_latest = alarm->due_us;
+        assert_true(timer->due_us >= fired_latest);
+        fired_latest = timer->due_us;
     }
     t->cancelled = cancelled;
     t->fired++;
 }
 
 /* Those that are cancelled fire on the poll thread, the others, which are far away, on this one. */
-static void test_alarms_fire_in_order(void **state)
+static void test_timers_fire_in_order(void **state)
 {
     enum { COUNT = 500 };
     struct sti_client_config config;
     struct sti_client *client;
-    struct test_alarm *alarms = calloc(COUNT, sizeof *alarms);
+    struct test_alarm *timers = calloc(COUNT, sizeof *timers);
     uint64_t seed = 88172645463325252u, now = cl_now_us();
     (void)state;
     sti_client_config_init(&config);
@@ -304,34 +304,34 @@ static void test_alarms_fire_in_order(void **state)
         fired_latest = 0;
         for (int i = 0; i < COUNT; i++) {
             seed = seed * 6364136223846793005u + 1442695040888963407u;
-            alarms[i] = (struct test_alarm){.alarm.fire = alarm_fire};
+            timers[i] = (struct test_alarm){.timer.fire = alarm_fire};
             /* An hour away, so that the poll thread leaves them alone. */
-            cl_alarm_start(client, &alarms[i].alarm, now + 3600000000u + (seed >> 40));
+            cl_timer_start(client, &timers[i].timer, now + 3600000000u + (seed >> 40));
         }
         for (int i = 0; i < COUNT; i += 3) {
-            cl_alarm_cancel(client, &alarms[i].alarm);
+            cl_timer_cancel(client, &timers[i].timer);
         }
         for (int i = 0; i < COUNT; i += 3) {
-            while (alarms[i].fired == 0) {
+            while (timers[i].fired == 0) {
                 usleep(100);
             }
         }
         uint64_t due = 0;
         for (int i = 0; i < COUNT; i++) {
             due =
-                alarms[i].fired == 0 && alarms[i].alarm.due_us > due ? alarms[i].alarm.due_us : due;
+                timers[i].fired == 0 && timers[i].timer.due_us > due ? timers[i].timer.due_us : due;
         }
         for (int i = 0; i < COUNT; i++) {
-            assert_int_equal(alarms[i].fired, i % 3 == 0 ? 1 : 0);
-            assert_int_equal(alarms[i].cancelled, i % 3 == 0);
+            assert_int_equal(timers[i].fired, i % 3 == 0 ? 1 : 0);
+            assert_int_equal(timers[i].cancelled, i % 3 == 0);
         }
-        (void)cl_alarms_fire(client, due);
+        (void)cl_timers_fire(client, due);
         for (int i = 0; i < COUNT; i++) {
-            assert_int_equal(alarms[i].fired, 1);
+            assert_int_equal(timers[i].fired, 1);
         }
     }
     sti_client_free(client);
-    free(alarms);
+    free(timers);
 }
 
 static void test_backoff_grows_and_stays_in_bounds(void **state)
@@ -386,7 +386,7 @@ int main(void)
         cmocka_unit_test(test_fetch_response_survives_damage),
         cmocka_unit_test(test_only_known_failures_are_repeated),
         cmocka_unit_test(test_statuses_become_codes),
-        cmocka_unit_test(test_alarms_fire_in_order),
+        cmocka_unit_test(test_timers_fire_in_order),
         cmocka_unit_test(test_backoff_grows_and_stays_in_bounds),
         cmocka_unit_test(test_addresses),
     };

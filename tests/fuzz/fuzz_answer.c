@@ -12,7 +12,7 @@
 static const uint8_t *answer;
 static size_t answer_len;
 
-int __wrap_cl_ask_run(struct sti_client *client, struct cl_ask *ask, struct sti_err *err);
+int __wrap_cl_request_run(struct sti_client *client, struct cl_request *req, struct sti_err *err);
 struct cl_topic *__wrap_cl_topic_get(struct sti_client *client, const char *name);
 
 /* There are no other servers that could be asked about a topic. */
@@ -24,11 +24,11 @@ struct cl_topic *__wrap_cl_topic_get(struct sti_client *client, const char *name
 }
 
 /* The server has answered with the input. */
-int __wrap_cl_ask_run(struct sti_client *client, struct cl_ask *ask, struct sti_err *err)
+int __wrap_cl_request_run(struct sti_client *client, struct cl_request *req, struct sti_err *err)
 {
     struct cl_failure failure = {0};
     (void)client;
-    int rc = ask->parse(ask, answer, answer_len, &failure);
+    int rc = req->parse(req, answer, answer_len, &failure);
     if (rc != STI_OK) {
         *err = failure.err;
     }
