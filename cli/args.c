@@ -257,7 +257,7 @@ int cli_wrong_option(const struct cli *cli, char **argv, const struct option *op
 }
 
 /* What getopt_long takes for a value may be the next option, whose own value is then a mystery. */
-static bool value_forgotten(const struct cli *cli, char **argv, const struct option *options)
+static bool value_is_missing(const struct cli *cli, char **argv, const struct option *options)
 {
     const struct option *next =
         optarg != NULL && optarg == argv[optind - 1] ? option_find(options, optarg) : NULL;
@@ -303,7 +303,7 @@ int cli_next_option(struct cli *cli, int argc, char **argv, const struct option 
             *status = cli_wrong_option(cli, argv, options, option);
         } else if (option == -1) {
             *status = arguments_end(cli, argc, argv, options);
-        } else if (value_forgotten(cli, argv, options)) {
+        } else if (value_is_missing(cli, argv, options)) {
             *status = CLI_USAGE;
         } else if (option == CLI_OPT_TOPIC) {
             cli->topic = optarg;

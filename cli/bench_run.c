@@ -356,7 +356,7 @@ static int consumer_open(struct run *run, int64_t index, struct sti_err *err)
 /* ---- the run ------------------------------------------------------------------------------- */
 
 /* How many partitions there are, and for a run that only reads, how much there is to read. */
-static int learn(struct run *run, struct sti_err *err)
+static int describe_topic(struct run *run, struct sti_err *err)
 {
     struct bench *bench = run->bench;
     struct sti_admin_description *d = NULL;
@@ -401,7 +401,7 @@ static int open_all(struct run *run, struct sti_err *err)
                                (int)bench->clients);
         }
     }
-    rc = learn(run, err);
+    rc = describe_topic(run, err);
     for (int64_t i = 0; rc == STI_OK && i < bench->consumers; i++) {
         rc = consumer_open(run, i, err);
     }

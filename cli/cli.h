@@ -115,9 +115,9 @@ extern const struct cli_command cli_create_topic, cli_alter_topic, cli_describe_
 extern volatile sig_atomic_t cli_interrupted;
 /* From now on the command has something to bring to its end: the first signal only asks it to.
  * Before, a signal ends the process at once. */
-void cli_wind_up(void);
+void cli_enable_graceful_stop(void);
 /* A signal that ends the process at once prints the summary of nothing before. */
-void cli_leave_with_summary(const struct cli *cli, const char *verb);
+void cli_set_exit_summary(const struct cli *cli, const char *verb);
 
 /* ---- args.c ---- */
 
@@ -220,13 +220,13 @@ struct cli_column {
     const char *key; /* of the value in each row */
     unsigned flags;  /* CLI_COLUMN_* */
 };
-#define CLI_COLUMN_CUT   0x1u /* a text that may be cut in the middle on a narrow terminal */
-#define CLI_COLUMN_SPARE 0x2u /* left out when the others need the room                    */
-#define CLI_COLUMN_MB    0x4u /* bytes, printed as MB                                      */
+#define CLI_COLUMN_CUT      0x1u /* a text that may be cut in the middle on a narrow terminal */
+#define CLI_COLUMN_OPTIONAL 0x2u /* left out when the others need the room                    */
+#define CLI_COLUMN_MB       0x4u /* bytes, printed as MB                                      */
 
 /* Print rows, which are JSON objects, as a table. @param wanted  the columns; ends with a heading
  * NULL */
-void cli_print_table(const json_t *rows, const struct cli_column *wanted);
+void cli_print_table(const json_t *rows, const struct cli_column *specs);
 
 /* What produce and consume say in the end. */
 struct cli_summary {

@@ -120,7 +120,7 @@ static int run_cluster(struct cli *cli, int argc, char **argv)
 /* ---- changes ---- */
 
 /* Make a change and say how many partitions it concerns. */
-static int change(struct cli *cli, const struct sti_admin_change *wanted)
+static int change(struct cli *cli, const struct sti_admin_change *request)
 {
     /* What becomes of the partitions that are counted. */
     static const char *const what[] = {[STI_ADMIN_DRAIN] = "get another leader",
@@ -129,20 +129,20 @@ static int change(struct cli *cli, const struct sti_admin_change *wanted)
                                        [STI_ADMIN_ELECT] = "get another leader",
                                        [STI_ADMIN_MOVE] = "move",
                                        [STI_ADMIN_CANCEL] = "return to where they were"};
-    bool dry_run = (wanted->flags & STI_ADMIN_DRY_RUN) != 0;
+    bool dry_run = (request->flags & STI_ADMIN_DRY_RUN) != 0;
     struct sti_err err;
     int32_t changed;
     if (cli_connect(cli) != CLI_OK) {
         return CLI_FAILED;
     }
-    int rc = sti_admin_change_cluster(cli->client, wanted, &changed, &err);
+    int rc = sti_admin_change_cluster(cli->client, request, &changed, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
     if (cli->json) {
         cli_print_json(json_pack("{s:i,s:b}", "changed", changed, "dry_run", (int)dry_run));
     } else {
-        printf("partitions that %s%s: %d\n", dry_run ? "would " : "", what[wanted->operation],
+        printf("partitions that %s%s: %d\n", dry_run ? "would " : "", what[request->operation],
                changed);
     }
     return CLI_OK;
@@ -153,13 +153,13 @@ static int run_node(struct cli *cli, int argc, char **argv, int operation)
 {
     static const struct option options[] = {
         CLI_GLOBAL_OPTIONS, {"dry-run", no_argument, NULL, OPT_DRY_RUN}, {NULL, 0, NULL, 0}};
-    struct sti_admin_change wanted = {
-        .struct_size = sizeof wanted, .operation = operation, .partition = -1};
+    struct sti_admin_change request = {
+        .struct_size = sizeof request, .operation = operation, .partition = -1};
     int64_t node;
     int status, option;
     cli->arguments = 1;
     while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
-        wanted.flags |= STI_ADMIN_DRY_RUN;
+        request.flags |= STI_ADMIN_DRY_RUN;
     }
     if (option == -2) {
         return status;
@@ -170,8 +170,8 @@ static int run_node(struct cli *cli, int argc, char **argv, int operation)
     if (!cli_number(cli, "NODE", argv[optind], 0, INT32_MAX, &node)) {
         return CLI_USAGE;
     }
-    wanted.node = (int32_t)node;
-    return change(cli, &wanted);
+    request.node = (int32_t)node;
+    return change(cli, &request);
 }
 
 static int run_drain(struct cli *cli, int argc, char **argv)
@@ -197,29 +197,29 @@ static int run_elect(struct cli *cli, int argc, char **argv)
         {"allow-data-loss", no_argument, NULL, OPT_ALLOW_DATA_LOSS},
         {"dry-run", no_argument, NULL, OPT_DRY_RUN},
         {NULL, 0, NULL, 0}};
-    struct sti_admin_change wanted = {
-        .struct_size = sizeof wanted, .operation = STI_ADMIN_ELECT, .partition = -1};
+    struct sti_admin_change request = {
+        .struct_size = sizeof request, .operation = STI_ADMIN_ELECT, .partition = -1};
     int status, option;
     while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
-        wanted.flags |= option == OPT_ALLOW_DATA_LOSS ? STI_ADMIN_ACCEPT_LOSS
-                        : option == OPT_DRY_RUN       ? STI_ADMIN_DRY_RUN
-                                                      : 0u;
+        request.flags |= option == OPT_ALLOW_DATA_LOSS ? STI_ADMIN_ACCEPT_LOSS
+                         : option == OPT_DRY_RUN       ? STI_ADMIN_DRY_RUN
+                                                       : 0u;
     }
     if (option == -2) {
         return status;
     }
-    wanted.topic = cli->topic;
-    if ((wanted.flags & STI_ADMIN_ACCEPT_LOSS) != 0 && wanted.topic == NULL) {
+    request.topic = cli->topic;
+    if ((request.flags & STI_ADMIN_ACCEPT_LOSS) != 0 && request.topic == NULL) {
         return cli_usage(cli, "--allow-data-loss needs --topic");
     }
-    return change(cli, &wanted);
+    return change(cli, &request);
 }
 
 static int run_finalize(struct cli *cli, int argc, char **argv)
 {
     static const struct option options[] = {CLI_GLOBAL_OPTIONS, {NULL, 0, NULL, 0}};
-    const struct sti_admin_change wanted = {
-        .struct_size = sizeof wanted, .operation = STI_ADMIN_FINALIZE, .partition = -1};
+    const struct sti_admin_change request = {
+        .struct_size = sizeof request, .operation = STI_ADMIN_FINALIZE, .partition = -1};
     struct sti_err err;
     int32_t level;
     int status;
@@ -229,7 +229,7 @@ static int run_finalize(struct cli *cli, int argc, char **argv)
     if (cli_connect(cli) != CLI_OK) {
         return CLI_FAILED;
     }
-    int rc = sti_admin_change_cluster(cli->client, &wanted, &level, &err);
+    int rc = sti_admin_change_cluster(cli->client, &request, &level, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
@@ -244,7 +244,7 @@ static int run_finalize(struct cli *cli, int argc, char **argv)
 /* ---- reassign ---- */
 
 struct reassign {
-    struct sti_admin_change wanted;
+    struct sti_admin_change request;
     int64_t rate; /* -1: as it is */
     int32_t replicas[REPLICAS_MAX];
     bool balance, status, cancel;
@@ -254,18 +254,18 @@ struct reassign {
 static bool parse_replicas(const struct cli *cli, char *text, struct reassign *r)
 {
     char *rest = text;
-    for (char *word; (word = strsep(&rest, ",")) != NULL; r->wanted.replica_count++) {
+    for (char *word; (word = strsep(&rest, ",")) != NULL; r->request.replica_count++) {
         int64_t node;
-        if (r->wanted.replica_count == REPLICAS_MAX) {
+        if (r->request.replica_count == REPLICAS_MAX) {
             (void)cli_usage(cli, "--replicas: at most %d nodes", REPLICAS_MAX);
             return false;
         }
         if (!cli_number(cli, "replicas", word, 0, INT32_MAX, &node)) {
             return false;
         }
-        r->replicas[r->wanted.replica_count] = (int32_t)node;
+        r->replicas[r->request.replica_count] = (int32_t)node;
     }
-    r->wanted.replicas = r->replicas;
+    r->request.replicas = r->replicas;
     return true;
 }
 
@@ -279,18 +279,18 @@ static bool reassign_option(const struct cli *cli, int option, struct reassign *
         if (!cli_number(cli, "replication", optarg, 1, REPLICAS_MAX, &number)) {
             return false;
         }
-        r->wanted.replication = (int32_t)number;
+        r->request.replication = (int32_t)number;
         return true;
     case OPT_PARTITION:
         if (!cli_number(cli, "partition", optarg, 0, INT32_MAX, &number)) {
             return false;
         }
-        r->wanted.partition = (int32_t)number;
+        r->request.partition = (int32_t)number;
         return true;
     case OPT_RATE:
         return cli_quantity(cli, "rate", "bytes", optarg, 0, INT64_MAX, &r->rate);
     case OPT_DRY_RUN:
-        r->wanted.flags |= STI_ADMIN_DRY_RUN;
+        r->request.flags |= STI_ADMIN_DRY_RUN;
         return true;
     default:
         r->balance = r->balance || option == OPT_BALANCE;
@@ -409,7 +409,7 @@ static int run_reassign(struct cli *cli, int argc, char **argv)
         {"rate", required_argument, NULL, OPT_RATE},
         {"dry-run", no_argument, NULL, OPT_DRY_RUN},
         {NULL, 0, NULL, 0}};
-    struct reassign r = {.wanted = {.struct_size = sizeof r.wanted, .partition = -1}, .rate = -1};
+    struct reassign r = {.request = {.struct_size = sizeof r.request, .partition = -1}, .rate = -1};
     int status, option;
     while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
         if (!reassign_option(cli, option, &r)) {
@@ -419,28 +419,28 @@ static int run_reassign(struct cli *cli, int argc, char **argv)
     if (option == -2) {
         return status;
     }
-    r.wanted.topic = cli->topic;
-    bool replication = r.wanted.replication > 0, replicas = r.wanted.replica_count > 0;
+    r.request.topic = cli->topic;
+    bool replication = r.request.replication > 0, replicas = r.request.replica_count > 0;
     int actions = replication + replicas + r.balance + r.status + r.cancel;
     if (actions > 1 || (actions == 0 && r.rate < 0)) {
         return cli_usage(cli, "give one of --replication, --replicas, --balance, --status, "
                               "--cancel, or only --rate");
     }
-    if ((replication || replicas) && r.wanted.topic == NULL) {
+    if ((replication || replicas) && r.request.topic == NULL) {
         return cli_usage(cli, "--topic is missing");
     }
-    if (r.wanted.partition >= 0 && !replicas) {
+    if (r.request.partition >= 0 && !replicas) {
         return cli_usage(cli, "--partition needs --replicas");
     }
-    if (r.rate >= 0 && (r.wanted.flags & STI_ADMIN_DRY_RUN) == 0 &&
+    if (r.rate >= 0 && (r.request.flags & STI_ADMIN_DRY_RUN) == 0 &&
         (status = rate_set(cli, r.rate)) != CLI_OK) {
         return status;
     }
     if (actions == 0) {
         return rate_print(cli, r.rate);
     }
-    r.wanted.operation = r.cancel ? STI_ADMIN_CANCEL : STI_ADMIN_MOVE;
-    return r.status ? moves_status(cli) : change(cli, &r.wanted);
+    r.request.operation = r.cancel ? STI_ADMIN_CANCEL : STI_ADMIN_MOVE;
+    return r.status ? moves_status(cli) : change(cli, &r.request);
 }
 
 /* ---- the commands ---- */

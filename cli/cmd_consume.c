@@ -65,7 +65,7 @@ struct reader {
     struct sti_consumer *consumer;
     struct buffer out;
     size_t left; /* partitions that have not reached their end */
-    bool *through;
+    bool *finished;
     uint64_t committed_us; /* of a group: when it committed last */
 };
 
@@ -137,9 +137,9 @@ static void tally(struct consume *c, const struct sti_records *records, size_t c
 static void reached(struct reader *r, int32_t partition, int64_t next)
 {
     for (size_t i = 0; i < r->count; i++) {
-        if (r->assigned[i].partition == partition && !r->through[i] &&
+        if (r->assigned[i].partition == partition && !r->finished[i] &&
             next >= r->all->ends[partition]) {
-            r->through[i] = true;
+            r->finished[i] = true;
             r->left--;
         }
     }
@@ -171,7 +171,7 @@ static void failed(struct consume *c, int rc, const struct sti_err *err)
 }
 
 /* Records that are not wanted stay for the next reader. */
-static void leave_rest(struct reader *r, const struct sti_records *records, size_t count)
+static void rewind_unread(struct reader *r, const struct sti_records *records, size_t count)
 {
     struct sti_err err;
     struct sti_assigned to = {.topic = records->topic,
@@ -292,7 +292,7 @@ static void handle(struct reader *r, const struct sti_records *records)
     }
     tally(c, records, count);
     if (c->group != NULL && count < records->count) {
-        leave_rest(r, records, count);
+        rewind_unread(r, records, count);
     } else if (c->until_end && c->group == NULL) {
         reached(r, records->partition, next);
     }
@@ -338,7 +338,7 @@ static void *reader_main(void *arg)
 
 /* ---- beginning and end --------------------------------------------------------------------- */
 
-static int learn(struct consume *c, struct sti_err *err)
+static int describe_topic(struct consume *c, struct sti_err *err)
 {
     struct sti_admin_description *d = NULL;
     if (strpbrk(c->topic, "*?") != NULL) {
@@ -407,8 +407,8 @@ static int reader_open(struct consume *c, struct reader *r, int32_t index, int32
     int rc = STI_OK;
     r->all = c;
     r->assigned = calloc((size_t)c->partition_count, sizeof *r->assigned);
-    r->through = calloc((size_t)c->partition_count, sizeof *r->through);
-    if (r->assigned == NULL || r->through == NULL) {
+    r->finished = calloc((size_t)c->partition_count, sizeof *r->finished);
+    if (r->assigned == NULL || r->finished == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     for (int32_t p = index; c->group == NULL && rc == STI_OK && p < c->partition_count;
@@ -446,8 +446,8 @@ static int consume_run(struct consume *c)
 {
     struct sti_err err;
     int32_t started = 0;
-    cli_leave_with_summary(c->cli, "read");
-    int rc = learn(c, &err);
+    cli_set_exit_summary(c->cli, "read");
+    int rc = describe_topic(c, &err);
     int64_t most = c->group != NULL ? c->parallel : c->partition >= 0 ? 1 : c->partition_count;
     /* Without a topic there is still the summary to print. */
     int32_t count = rc != STI_OK ? 0 : (int32_t)(c->parallel < most ? c->parallel : most);
@@ -458,7 +458,7 @@ static int consume_run(struct consume *c)
     for (int32_t i = 0; rc == STI_OK && i < count; i++) {
         rc = reader_open(c, &readers[i], i, count, &err);
     }
-    cli_wind_up();
+    cli_enable_graceful_stop();
     if (rc == STI_OK) {
         print_hint(c);
     }
@@ -484,7 +484,7 @@ static int consume_run(struct consume *c)
     for (int32_t i = 0; i < count; i++) {
         sti_consumer_close(readers[i].consumer);
         free(readers[i].assigned);
-        free(readers[i].through);
+        free(readers[i].finished);
         free(readers[i].out.data);
     }
     free(readers);

@@ -208,7 +208,7 @@ static int by_value(const void *a, const void *b)
 }
 
 /* The clock that most agree with. This machine's is one more where the nodes alone are even. */
-static double clock_of_most(const struct clock *clocks, size_t count)
+static double median_clock(const struct clock *clocks, size_t count)
 {
     double *values = calloc(count + 1, sizeof *values), most = 0;
     for (size_t i = 0; values != NULL && i < count; i++) {
@@ -223,9 +223,9 @@ static double clock_of_most(const struct clock *clocks, size_t count)
     return most;
 }
 
-static void judge_clocks(struct doctor *d, const struct clock *clocks, size_t count)
+static void check_clocks(struct doctor *d, const struct clock *clocks, size_t count)
 {
-    double most = clock_of_most(clocks, count);
+    double most = median_clock(clocks, count);
     for (size_t i = 0; i < count; i++) {
         double ahead = clocks[i].ahead_ms - most, within = clocks[i].within_ms;
         json_array_append_new(d->clocks, json_pack("{s:i,s:f,s:f}", "node", clocks[i].node,
@@ -244,7 +244,7 @@ static void judge_clocks(struct doctor *d, const struct clock *clocks, size_t co
 /* ---- nodes ---- */
 
 /* Have a node describe itself. @return whether *out has its clock */
-static bool ask_node(struct doctor *d, const struct sti_admin_node *node, struct clock *out)
+static bool query_node(struct doctor *d, const struct sti_admin_node *node, struct clock *out)
 {
     struct cli cli = *d->cli;
     char address[CLI_ADDRESS_SIZE];
@@ -273,17 +273,17 @@ static bool ask_node(struct doctor *d, const struct sti_admin_node *node, struct
     } else if (answer->time_us != 0 && answer->node_id != node->node_id) {
         (void)add(d, "wrong_address", "its address %s leads to node %d", address, answer->node_id);
     }
-    bool told = rc == STI_OK && answer->time_us != 0 && answer->node_id == node->node_id;
-    for (size_t i = 0; told && i < answer->condition_count; i++) {
+    bool valid = rc == STI_OK && answer->time_us != 0 && answer->node_id == node->node_id;
+    for (size_t i = 0; valid && i < answer->condition_count; i++) {
         const struct sti_admin_condition *c = &answer->conditions[i];
         on_condition(d, "", c->name, c->level, c->detail);
     }
     sti_admin_cluster_free(answer);
     sti_client_free(cli.client);
-    return told;
+    return valid;
 }
 
-static void judge_nodes(struct doctor *d, const struct sti_admin_cluster *c)
+static void check_nodes(struct doctor *d, const struct sti_admin_cluster *c)
 {
     struct clock *clocks = calloc(c->node_count + 1, sizeof *clocks);
     size_t count = 0;
@@ -293,18 +293,18 @@ static void judge_nodes(struct doctor *d, const struct sti_admin_cluster *c)
         if (strcmp(node->state, "fenced") == 0) {
             (void)add(d, "node_down", "the node does not answer the controller");
         } else if (node->port > 0) {
-            count += ask_node(d, node, &clocks[count]);
+            count += query_node(d, node, &clocks[count]);
         }
     }
     d->node = -1;
     d->nodes = c->node_count;
-    judge_clocks(d, clocks, count);
+    check_clocks(d, clocks, count);
     free(clocks);
 }
 
 /* ---- the cluster ---- */
 
-static void judge_members(struct doctor *d, const struct sti_admin_cluster *c)
+static void check_members(struct doctor *d, const struct sti_admin_cluster *c)
 {
     const struct sti_admin_node *voter = NULL;
     int voters = 0, racks = 1;
@@ -333,7 +333,7 @@ static void judge_members(struct doctor *d, const struct sti_admin_cluster *c)
     }
 }
 
-static void judge_partitions(struct doctor *d, const struct sti_admin_cluster *c)
+static void check_partitions(struct doctor *d, const struct sti_admin_cluster *c)
 {
     if (c->controller < 0) {
         (void)add(d, "no_controller", "the cluster has no controller");
@@ -371,7 +371,7 @@ static bool setting_is(const struct sti_admin_description *t, const char *key, c
     return i < t->config_count && strcmp(t->config[i].value, value) == 0;
 }
 
-static void judge_topic(const struct sti_admin_description *t, bool alone,
+static void check_topic(const struct sti_admin_description *t, bool alone,
                         json_t *lists[TOPIC_RISKS])
 {
     char all[16];
@@ -407,7 +407,7 @@ static void add_topics(struct doctor *d, size_t risk, json_t *topics)
                     "topics", topics);
 }
 
-static int judge_topics(struct doctor *d)
+static int check_topics(struct doctor *d)
 {
     struct sti_admin_topics *topics;
     struct sti_err err;
@@ -423,7 +423,7 @@ static int judge_topics(struct doctor *d)
         struct sti_admin_description *t;
         rc = sti_admin_describe_topic(d->cli->client, topics->topics[i].name, &t, &err);
         if (rc == STI_OK) {
-            judge_topic(t, d->nodes == 1, lists);
+            check_topic(t, d->nodes == 1, lists);
             sti_admin_description_free(t);
         }
         if (rc == STI_E_UNKNOWN_TOPIC) { /* it was deleted meanwhile */
@@ -443,7 +443,7 @@ static int judge_topics(struct doctor *d)
 
 /* ---- the command ---- */
 
-static int judge_cluster(struct doctor *d)
+static int check_cluster(struct doctor *d)
 {
     struct sti_admin_cluster *cluster;
     struct sti_err err;
@@ -454,20 +454,20 @@ static int judge_cluster(struct doctor *d)
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
-    judge_partitions(d, cluster);
-    judge_members(d, cluster);
-    judge_nodes(d, cluster);
+    check_partitions(d, cluster);
+    check_members(d, cluster);
+    check_nodes(d, cluster);
     /* Each topic would wait for leaders that do not answer. */
     bool answers = cluster->controller >= 0 && d->found[row_of("node_unreachable")] == NULL;
     sti_admin_cluster_free(cluster);
     if (!answers) {
         fprintf(stderr, "warning: topics are not checked while nodes do not answer\n");
     }
-    return answers ? judge_topics(d) : CLI_OK;
+    return answers ? check_topics(d) : CLI_OK;
 }
 
 /* The machine, for a node that does not run. */
-static int judge_machine(struct doctor *d, const char *config)
+static int check_machine(struct doctor *d, const char *config)
 {
     struct system_limits machine;
     struct sti_err err;
@@ -554,7 +554,7 @@ static int run_doctor(struct cli *cli, int argc, char **argv)
         return status;
     }
     d.clocks = json_array();
-    status = config != NULL ? judge_machine(&d, config) : judge_cluster(&d);
+    status = config != NULL ? check_machine(&d, config) : check_cluster(&d);
     if (status == CLI_OK) {
         print_all(&d);
         status = d.problems > 0 ? CLI_FAILED : CLI_OK;

@@ -129,7 +129,7 @@ static int send_one(struct produce *p, struct sti_producer_record *record, uint6
 }
 
 /* May another record be sent? */
-static bool wanted(const struct produce *p, uint64_t started_us)
+static bool should_send(const struct produce *p, uint64_t started_us)
 {
     return !cli_interrupted && p->status == STI_OK &&
            (p->count < 0 || p->sent < (uint64_t)p->count) &&
@@ -163,7 +163,7 @@ static void produce_generated(struct produce *p)
         failed(p, rc, &err, 1);
         return;
     }
-    while (wanted(p, started) && await_due(p, started, &due_us)) {
+    while (should_send(p, started) && await_due(p, started, &due_us)) {
         struct sti_producer_record record = {.partition = (int32_t)p->partition,
                                              .value = load_values_next(&values),
                                              .value_len = values.size,
@@ -197,7 +197,7 @@ static void produce_input(struct produce *p)
                               ? sti_producer_topic_message_bytes_max(p->handle)
                               : STI_BATCH_INFLATED_MAX;
     int rc = input_open(&input, &p->input, (size_t)record_max, &err);
-    while (rc == STI_OK && wanted(p, started)) {
+    while (rc == STI_OK && should_send(p, started)) {
         rc = input_next(&input, &record, &err);
         if (rc == STI_E_WOULD_BLOCK) {
             rc = STI_OK;
@@ -211,7 +211,7 @@ static void produce_input(struct produce *p)
         }
         rc = partition_check(p, record.partition, &err);
         if (rc != STI_OK) {
-            (void)lines_blame(&input.lines, rc, &err);
+            (void)lines_wrap_error(&input.lines, rc, &err);
         } else if (send_one(p, &record, due_us) != STI_OK) {
             break;
         }
@@ -244,9 +244,9 @@ static int produce_run(struct produce *p)
 {
     struct cli *cli = p->cli;
     struct sti_err err;
-    cli_leave_with_summary(cli, "sent");
+    cli_set_exit_summary(cli, "sent");
     int rc = producer_open(p, &err);
-    cli_wind_up();
+    cli_enable_graceful_stop();
     if (rc == STI_OK) {
         /* A person who types would see the line written over. */
         bool typed = p->size < 0 && strcmp(p->input.path, "-") == 0 && isatty(STDIN_FILENO) != 0;

@@ -176,7 +176,8 @@ static int write_recover(const struct folder *f, char id[DATADIR_CLUSTER_ID_LEN 
 }
 
 /* Ask a node of the recovered cluster for its id. */
-static int ask_id(struct cli *cli, const char *server, char id[DATADIR_CLUSTER_ID_LEN + 1])
+static int query_cluster_id(struct cli *cli, const char *server,
+                            char id[DATADIR_CLUSTER_ID_LEN + 1])
 {
     struct sti_admin_cluster *cluster;
     struct sti_err err;
@@ -203,7 +204,7 @@ static int recover(struct cli *cli, struct folder *f, const struct args *args)
                                      f->path),
                          &err);
     }
-    int status = args->join == NULL ? write_recover(f, id) : ask_id(cli, args->join, id);
+    int status = args->join == NULL ? write_recover(f, id) : query_cluster_id(cli, args->join, id);
     if (status != CLI_OK) {
         return status;
     }

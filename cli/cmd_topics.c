@@ -194,7 +194,7 @@ static int run_list(struct cli *cli, int argc, char **argv)
     static const struct cli_column columns[] = {{"TOPIC", "name", CLI_COLUMN_CUT},
                                                 {"PARTITIONS", "partitions", 0},
                                                 {"REPLICATION", "replication", 0},
-                                                {"ID", "topic_id", CLI_COLUMN_SPARE},
+                                                {"ID", "topic_id", CLI_COLUMN_OPTIONAL},
                                                 {NULL, NULL, 0}};
     struct sti_admin_topics *topics = NULL;
     struct sti_err err;
@@ -275,12 +275,12 @@ static void print_partitions(const struct sti_admin_description *d, const char *
 {
     static const struct cli_column columns[] = {{"PARTITION", "partition", 0},
                                                 {"LEADER", "leader", 0},
-                                                {"EPOCH", "leader_epoch", CLI_COLUMN_SPARE},
+                                                {"EPOCH", "leader_epoch", CLI_COLUMN_OPTIONAL},
                                                 {"REPLICAS", "replicas", 0},
                                                 {"ISR", "isr", 0},
                                                 {"START", "log_start", 0},
                                                 {"HIGH-WATERMARK", "high_watermark", 0},
-                                                {"END", "log_end", CLI_COLUMN_SPARE},
+                                                {"END", "log_end", CLI_COLUMN_OPTIONAL},
                                                 {"BYTES", "bytes", 0},
                                                 {"STATUS", "status", 0},
                                                 {NULL, NULL, 0}};

@@ -195,7 +195,7 @@ static size_t rows_max(const struct watch *w)
 static void print_table(const struct watch *w, const struct sample *sample)
 {
     static const struct cli_column columns[] = {{"TOPIC", "name", CLI_COLUMN_CUT},
-                                                {"PARTITIONS", "partitions", CLI_COLUMN_SPARE},
+                                                {"PARTITIONS", "partitions", CLI_COLUMN_OPTIONAL},
                                                 {"OFFLINE", "offline", 0},
                                                 {"RECORDS/S", "records_per_s", 0},
                                                 {"MB/S", "bytes_per_s", CLI_COLUMN_MB},
@@ -217,7 +217,7 @@ static void print_table(const struct watch *w, const struct sample *sample)
 }
 
 /* One look, printed when there is one before it to compare with. */
-static int look(struct watch *w, struct sti_err *err)
+static int sample_and_print(struct watch *w, struct sti_err *err)
 {
     struct sample now;
     int rc = sample_take(w, &now, err);
@@ -245,13 +245,13 @@ static int look(struct watch *w, struct sti_err *err)
 static int watch_loop(struct watch *w)
 {
     struct sti_err err;
-    int rc = look(w, &err);
+    int rc = sample_and_print(w, &err);
     if (rc != STI_OK) { /* never answered: a wrong address or name rather than a pause */
         return cli_error(rc, &err);
     }
     for (int64_t i = 0; w->count == 0 || i < w->count; i++) {
         (void)poll(NULL, 0, (int)w->interval_ms);
-        rc = look(w, &err);
+        rc = sample_and_print(w, &err);
         if (rc != STI_OK) {
             (void)cli_error(rc, &err);
         }

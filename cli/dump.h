@@ -82,8 +82,8 @@ int dump_read_small(int dir_fd, const char *name, size_t max, char **data, size_
 void dump_log(struct dump *dump, struct dump_partition *part, const char *name,
               struct dump_segment *seg);
 /* Hold one index of a segment against its log, of which nothing is said. */
-void dump_log_against_index(struct dump *dump, const struct dump_partition *part,
-                            int64_t base_offset, bool by_time);
+void dump_verify_index(struct dump *dump, const struct dump_partition *part, int64_t base_offset,
+                       bool by_time);
 
 /* ---- dump_index.c */
 
@@ -126,8 +126,8 @@ void dump_partition_load(struct dump *dump, struct dump_partition *part, int dir
                          const char *dir, bool show);
 void dump_partition_free(struct dump_partition *part);
 /* Does the batch's epoch agree with the checkpoint? *expected: what it says, -1: nothing */
-bool dump_epoch_agrees(struct dump_partition *part, int64_t base_offset, int32_t epoch,
-                       int32_t *expected);
+bool dump_epoch_matches(struct dump_partition *part, int64_t base_offset, int32_t epoch,
+                        int32_t *expected);
 /* What the list of segments says of one, or NULL. */
 const struct sti_log_segment *dump_listed(const struct dump_partition *part, int64_t base_offset);
 /* A whole folder. @param names  its files, sorted */

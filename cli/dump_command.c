@@ -60,8 +60,8 @@ static int frame_at(struct dump *dump, const struct dump_file *file, int fd, uin
 }
 
 /* Is there a sound frame behind `pos`, of an index above `after`? */
-static bool sound_behind(struct dump *dump, const struct dump_file *file, int fd, uint64_t pos,
-                         uint64_t size, uint64_t after, uint8_t *buf)
+static bool valid_frame_follows(struct dump *dump, const struct dump_file *file, int fd,
+                                uint64_t pos, uint64_t size, uint64_t after, uint8_t *buf)
 {
     struct sti_command_frame frame;
     for (pos += STI_COMMAND_SECTOR; pos < size && !cli_interrupted; pos += STI_COMMAND_SECTOR) {
@@ -110,7 +110,8 @@ static void walk_frames(struct dump *dump, struct dump_file *file, int fd, uint6
                         frame.first, index + 1);
         } else if (state == STI_FRAME_SOUND && !print_frame(dump, file, pos, buf, &frame)) {
             dump_damage(dump, file, pos, "its commands do not fill the frame");
-        } else if (state > STI_FRAME_SOUND && sound_behind(dump, file, fd, pos, size, index, buf)) {
+        } else if (state > STI_FRAME_SOUND &&
+                   valid_frame_follows(dump, file, fd, pos, size, index, buf)) {
             dump_damage(dump, file, pos, "a damaged frame with sound ones behind it");
         } else if (state == STI_FRAME_BAD) {
             dump_damage(dump, file, pos, "the frame's checksum is wrong");
@@ -222,7 +223,7 @@ static void snapshot(struct dump *dump, int dir_fd, const char *dir, const char 
 
 /* ---- texts that end with their checksum ---------------------------------------------------- */
 
-static void summed_text(struct dump *dump, int dir_fd, const char *dir, const char *name)
+static void checksummed_text(struct dump *dump, int dir_fd, const char *dir, const char *name)
 {
     static const char key[] = "crc32=";
     struct dump_file file;
@@ -235,13 +236,13 @@ static void summed_text(struct dump *dump, int dir_fd, const char *dir, const ch
         return;
     }
     char *sum = strstr(text, key);
-    unsigned long said = sum == NULL ? 0 : strtoul(sum + sizeof key - 1, &end, 16);
+    unsigned long stored = sum == NULL ? 0 : strtoul(sum + sizeof key - 1, &end, 16);
     if (sum == NULL || end != sum + sizeof key - 1 + 8 || *end != '\n' || end + 1 != text + len) {
         dump_damage(dump, &file, sum == NULL ? len : (uint64_t)(sum - text),
                     "there is no checksum at its end");
-    } else if (datadir_identity_sum(text, (size_t)(sum - text)) != said) {
+    } else if (datadir_identity_sum(text, (size_t)(sum - text)) != stored) {
         dump_damage(dump, &file, (uint64_t)(sum - text),
-                    "checksum %08lx, its content has %08" PRIx32, said,
+                    "checksum %08lx, its content has %08" PRIx32, stored,
                     datadir_identity_sum(text, (size_t)(sum - text)));
     } else if (!dump->quiet) {
         json_t *members = json_object();
@@ -267,7 +268,7 @@ bool dump_command_file(struct dump *dump, int dir_fd, const char *dir, const cha
     } else if (kind == 's') {
         snapshot(dump, dir_fd, dir, name, index);
     } else if (strcmp(name, "identity") == 0 || strcmp(name, PLUGIN_MARKER_FILE) == 0) {
-        summed_text(dump, dir_fd, dir, name);
+        checksummed_text(dump, dir_fd, dir, name);
     } else {
         return false;
     }

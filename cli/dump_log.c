@@ -34,7 +34,7 @@ struct pass {
     size_t batch_capacity;
 };
 
-static json_t *batch_members(uint64_t pos, const struct sti_batch_header *h, bool sound)
+static json_t *batch_members(uint64_t pos, const struct sti_batch_header *h, bool valid)
 {
     const char *codec = sti_codec_name((int)(h->attributes & STI_BATCH_CODEC_MASK));
     return json_pack(
@@ -46,19 +46,19 @@ static json_t *batch_members(uint64_t pos, const struct sti_batch_header *h, boo
         (int)h->record_count, "base_timestamp", (json_int_t)h->base_timestamp, "max_timestamp",
         (json_int_t)h->max_timestamp, "timestamp_type",
         (h->attributes & STI_BATCH_LOG_APPEND_TIME) != 0 ? "append" : "create", "attributes",
-        (int)h->attributes, "crc_ok", (int)sound);
+        (int)h->attributes, "crc_ok", (int)valid);
 }
 
 /* By hand: a log may have millions of batches. */
 static void print_batch(const struct pass *p, uint64_t pos, const struct sti_batch_header *h,
-                        bool sound)
+                        bool valid)
 {
     const char *codec = sti_codec_name((int)(h->attributes & STI_BATCH_CODEC_MASK));
     if (p->dump->quiet) {
         return;
     }
     if (p->dump->cli->json) {
-        dump_line(p->dump, &p->file, "batch", batch_members(pos, h, sound));
+        dump_line(p->dump, &p->file, "batch", batch_members(pos, h, valid));
         return;
     }
     printf("  batch  base_offset: %" PRId64 "  last_offset: %" PRId64 "  position: %" PRIu64
@@ -77,7 +77,7 @@ static void print_batch(const struct pass *p, uint64_t pos, const struct sti_bat
            (h->attributes & STI_BATCH_TRANSACTIONAL) != 0 ? "  transactional" : "",
            (h->attributes & STI_BATCH_CONTROL) != 0 ? "  control" : "",
            (h->attributes & STI_BATCH_DELETE_HORIZON) != 0 ? "  delete_horizon" : "",
-           sound ? "ok" : "BAD");
+           valid ? "ok" : "BAD");
 }
 
 /* ---- records ------------------------------------------------------------------------------- */
@@ -134,7 +134,7 @@ static void dump_records(struct pass *p, uint64_t pos, const struct sti_batch_he
 /* ---- judging ------------------------------------------------------------------------------- */
 
 /* Hold the epoch, which no checksum covers, against the batch before and the checkpoint. */
-static void judge_epoch(struct pass *p, uint64_t pos, const struct sti_batch_header *header)
+static void check_epoch(struct pass *p, uint64_t pos, const struct sti_batch_header *header)
 {
     int32_t expected = -1;
     if (header->leader_epoch < p->seg->epoch) {
@@ -143,7 +143,7 @@ static void judge_epoch(struct pass *p, uint64_t pos, const struct sti_batch_hea
                     header->leader_epoch, p->seg->epoch);
     }
     p->seg->epoch = header->leader_epoch;
-    if (!dump_epoch_agrees(p->part, header->base_offset, header->leader_epoch, &expected)) {
+    if (!dump_epoch_matches(p->part, header->base_offset, header->leader_epoch, &expected)) {
         dump_damage(p->dump, &p->file, pos,
                     "the batch has epoch %" PRId32 ", offset %" PRId64 " belongs to epoch %" PRId32
                     " in " STI_FILE_EPOCHS,
@@ -164,7 +164,7 @@ static void feed(struct pass *p, struct dump_cursor *cursor, uint64_t pos,
 }
 
 /* Another file, also one without damage, may stand under the segment's name. */
-static void judge_listed(struct pass *p, uint64_t pos, const struct sti_batch_header *header)
+static void check_listed(struct pass *p, uint64_t pos, const struct sti_batch_header *header)
 {
     const struct sti_log_segment *listed = p->listed;
     if (listed != NULL && ((pos == 0 && header->crc != listed->first_crc) ||
@@ -178,13 +178,13 @@ static void judge_listed(struct pass *p, uint64_t pos, const struct sti_batch_he
 }
 
 /* A batch whose checksum holds. */
-static void sound_batch(struct pass *p, uint64_t pos, const struct sti_batch_header *header)
+static void valid_batch(struct pass *p, uint64_t pos, const struct sti_batch_header *header)
 {
     struct dump_segment *seg = p->seg;
     p->dump->batches++;
     p->dump->record_count += (uint64_t)header->record_count;
     print_batch(p, pos, header, true);
-    judge_listed(p, pos, header);
+    check_listed(p, pos, header);
     if (seg->expected >= 0 && header->base_offset != seg->expected) {
         dump_damage(p->dump, &p->file, pos,
                     "the batch begins with offset %" PRId64 ", expected %" PRId64 "%s",
@@ -194,7 +194,7 @@ static void sound_batch(struct pass *p, uint64_t pos, const struct sti_batch_hea
         seg->expected = -1; /* whatever comes next */
         p->resync = true;
     } else {
-        judge_epoch(p, pos, header);
+        check_epoch(p, pos, header);
         feed(p, p->index, pos, header);
         feed(p, p->time, pos, header);
         p->resync = false;
@@ -236,7 +236,7 @@ static bool unfinished(struct pass *p, uint64_t pos)
 }
 
 /* Nothing sound follows `pos`, where no batch holds: a tail, or damage? */
-static void judge_rest(struct pass *p, uint64_t pos, const struct sti_err *why)
+static void check_rest(struct pass *p, uint64_t pos, const struct sti_err *why)
 {
     struct dump_segment *seg = p->seg;
     uint64_t left = p->walk.limit - pos;
@@ -285,7 +285,7 @@ static bool bad_batch(struct pass *p, uint64_t *pos, const struct sti_err *why)
         return false;
     }
     if (rc != STI_OK) {
-        judge_rest(p, *pos, why);
+        check_rest(p, *pos, why);
         return false;
     }
     dump_damage(p->dump, &p->file, *pos,
@@ -323,7 +323,7 @@ static uint64_t walk_log(struct pass *p)
         sti_err_clear(&why);
         int rc = sti_log_walk_prove(&p->walk, pos, &header, &why);
         if (rc == STI_OK) {
-            sound_batch(p, pos, &header);
+            valid_batch(p, pos, &header);
             pos += header.total_len;
         } else if (rc == STI_E_DATA_LOSS) {
             if (!shrunk(p) && !bad_batch(p, &pos, &why)) {
@@ -418,8 +418,8 @@ void dump_log(struct dump *dump, struct dump_partition *part, const char *name,
     close_log(&p);
 }
 
-void dump_log_against_index(struct dump *dump, const struct dump_partition *part,
-                            int64_t base_offset, bool by_time)
+void dump_verify_index(struct dump *dump, const struct dump_partition *part, int64_t base_offset,
+                       bool by_time)
 {
     struct dump_cursor cursor = {.fd = -1};
     struct dump_partition quiet_part = *part;

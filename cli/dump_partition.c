@@ -66,8 +66,8 @@ static int32_t epoch_at(const struct dump_partition *part, int64_t offset)
     return i == 0 ? -1 : part->epochs[i - 1].epoch;
 }
 
-bool dump_epoch_agrees(struct dump_partition *part, int64_t base_offset, int32_t epoch,
-                       int32_t *expected)
+bool dump_epoch_matches(struct dump_partition *part, int64_t base_offset, int32_t epoch,
+                        int32_t *expected)
 {
     size_t pos;
     const struct sti_epoch_entry *last =
@@ -108,8 +108,8 @@ static bool small_text(struct dump *dump, const struct dump_partition *part, con
 }
 
 /* What a parser said of a small text. @return whether it was right */
-static bool judged(struct dump *dump, struct dump_file *file, bool show, int rc, size_t pos,
-                   const struct sti_err *err, json_t *members)
+static bool report_parse_result(struct dump *dump, struct dump_file *file, bool show, int rc,
+                                size_t pos, const struct sti_err *err, json_t *members)
 {
     if (rc == STI_OK && show && !dump->quiet) {
         dump_line(dump, file, "text", members);
@@ -141,7 +141,8 @@ static void load_meta(struct dump *dump, const struct dump_partition *part, bool
     if (rc == STI_OK) {
         cli_uuid(id, id_text);
     }
-    (void)judged(dump, &file, show, rc, pos, &err, json_pack("{s:s}", "topic_id", id_text));
+    (void)report_parse_result(dump, &file, show, rc, pos, &err,
+                              json_pack("{s:s}", "topic_id", id_text));
     free(text);
 }
 
@@ -181,7 +182,7 @@ static void load_recovery(struct dump *dump, struct dump_partition *part, bool s
                                         "max_timestamp", (json_int_t)seg->max_timestamp));
     }
     json_object_set_new(members, "segments", rows);
-    if (judged(dump, &file, show, rc, pos, &err, members)) {
+    if (report_parse_result(dump, &file, show, rc, pos, &err, members)) {
         part->clean = point.clean;
         part->synced_end = point.recovery_point;
     }
@@ -200,8 +201,8 @@ static void load_offset(struct dump *dump, const struct dump_partition *part, co
         return;
     }
     int rc = sti_offset_parse(text, len, &offset, &pos, &err);
-    if (judged(dump, &file, show, rc, pos, &err,
-               json_pack("{s:I}", "offset", (json_int_t)offset))) {
+    if (report_parse_result(dump, &file, show, rc, pos, &err,
+                            json_pack("{s:I}", "offset", (json_int_t)offset))) {
         *out = offset;
     }
     free(text);
@@ -307,7 +308,7 @@ static int64_t next_log(int dir_fd, char *const *names, size_t count, size_t i)
 }
 
 /* How a segment must follow the one before it. */
-static void judge_gap(struct dump *dump, const struct dump_partition *part, const char *name,
+static void check_gap(struct dump *dump, const struct dump_partition *part, const char *name,
                       const struct dump_segment *seg, int64_t end_before)
 {
     struct dump_file file;
@@ -323,7 +324,7 @@ static void judge_gap(struct dump *dump, const struct dump_partition *part, cons
 
 /* Segments that the list names and the folder lacks. A node that runs may have dropped them since
  * the list was read: it is read again then. */
-static void judge_missing(struct dump *dump, struct dump_partition *part)
+static void check_missing(struct dump *dump, struct dump_partition *part)
 {
     for (size_t i = 0; i < part->listed_count; i++) {
         struct dump_partition now = {.dir = part->dir, .dir_fd = part->dir_fd};
@@ -359,7 +360,7 @@ static void segments(struct dump *dump, struct dump_partition *part, char *const
             if (first < 0) {
                 first = base;
             }
-            judge_gap(dump, part, names[i], &seg, end);
+            check_gap(dump, part, names[i], &seg, end);
             dump_log(dump, part, names[i], &seg);
             end = seg.expected;
             epoch = seg.epoch;
@@ -368,7 +369,7 @@ static void segments(struct dump *dump, struct dump_partition *part, char *const
         }
     }
     struct dump_file file;
-    judge_missing(dump, part);
+    check_missing(dump, part);
     dump_file_begin(dump, &file, part->dir, STI_FILE_LOG_START, NULL, -1);
     if (end >= 0 && part->log_start > end) {
         dump_damage(dump, &file, 2,
@@ -454,7 +455,7 @@ bool dump_partition_file(struct dump *dump, int dir_fd, const char *dir, const c
         bool by_time = kind == STI_LOG_FILE_TIME_INDEX;
         dump_index(dump, &part, name, base, by_time);
         if (dump->verify && named) {
-            dump_log_against_index(dump, &part, base, by_time);
+            dump_verify_index(dump, &part, base, by_time);
         }
     } else if (kind == STI_LOG_FILE_META) {
         load_meta(dump, &part, true);

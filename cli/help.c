@@ -37,8 +37,8 @@ static void print_filled(const char *text)
         size_t blanks = strspn(text, " "), len = (size_t)(end - text);
         bool option = blanks == 2 && len > INDENT && text[INDENT - 1] == ' ' &&
                       text[INDENT - 2] == ' ' && text[INDENT] != ' ';
-        bool goes_on = column > 0 && len > 0 && blanks == (size_t)indent;
-        if (column > 0 && !goes_on) {
+        bool continues = column > 0 && len > 0 && blanks == (size_t)indent;
+        if (column > 0 && !continues) {
             putchar('\n');
             column = 0;
         }
@@ -46,8 +46,8 @@ static void print_filled(const char *text)
             printf("%.*s", INDENT, text);
             column = indent = INDENT;
             column = put_words(text + INDENT, end, column, indent);
-        } else if (goes_on || (blanks == 0 && len > 0)) {
-            if (!(goes_on)) {
+        } else if (continues || (blanks == 0 && len > 0)) {
+            if (!(continues)) {
                 indent = 0;
             }
             column = put_words(text + blanks, end, column, indent);

@@ -15,7 +15,7 @@ void histogram_merge(struct histogram *to, const struct histogram *from)
 }
 
 /* How far the values of a bucket go beyond its lowest one: a power of two, less one. */
-static uint64_t bucket_reach(unsigned bucket)
+static uint64_t bucket_span(unsigned bucket)
 {
     return bucket < HISTOGRAM_SUB ? 0
                                   : (UINT64_C(1) << (bucket / HISTOGRAM_SUB - 1u)) - UINT64_C(1);
@@ -32,7 +32,7 @@ static uint64_t bucket_low(unsigned bucket)
 /* The largest value that falls into a bucket. */
 static uint64_t bucket_top(unsigned bucket)
 {
-    return bucket_low(bucket) + bucket_reach(bucket);
+    return bucket_low(bucket) + bucket_span(bucket);
 }
 
 uint64_t histogram_quantile(const struct histogram *histogram, double q)

@@ -305,5 +305,5 @@ int input_next(struct input *in, struct sti_producer_record *record, struct sti_
                          "%zu bytes, longer than the largest message, %zu bytes",
                          record->key_len + record->value_len, in->record_max);
     }
-    return rc == STI_OK || rc == STI_E_WOULD_BLOCK ? rc : lines_blame(&in->lines, rc, err);
+    return rc == STI_OK || rc == STI_E_WOULD_BLOCK ? rc : lines_wrap_error(&in->lines, rc, err);
 }

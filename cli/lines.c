@@ -90,7 +90,7 @@ static int lines_fill(struct lines *lines, struct sti_err *err)
     return STI_OK;
 }
 
-int lines_blame(const struct lines *lines, int code, struct sti_err *err)
+int lines_wrap_error(const struct lines *lines, int code, struct sti_err *err)
 {
     return lines->whole ? sti_err_wrap(err, code, "%.150s", lines->name)
                         : sti_err_wrap(err, code, "%.150s: line %llu", lines->name,
@@ -110,7 +110,7 @@ int lines_next(struct lines *lines, const uint8_t **line, size_t *len, struct st
             lines->number++;
             (void)sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
                               "longer than the largest message, %zu bytes", lines->line_max);
-            return lines_blame(lines, STI_E_MESSAGE_TOO_LARGE, err);
+            return lines_wrap_error(lines, STI_E_MESSAGE_TOO_LARGE, err);
         }
         if (newline != NULL || (lines->eof && (have > 0 || (lines->whole && lines->number == 0)))) {
             *line = from;

@@ -36,7 +36,7 @@ int lines_open(struct lines *lines, const char *path, size_t line_max, struct st
  * STI_E_MESSAGE_TOO_LARGE; STI_E_IO */
 int lines_next(struct lines *lines, const uint8_t **line, size_t *len, struct sti_err *err);
 /* Put the place of the line handed out last before an error's sentence; returns `code`. */
-int lines_blame(const struct lines *lines, int code, struct sti_err *err);
+int lines_wrap_error(const struct lines *lines, int code, struct sti_err *err);
 void lines_close(struct lines *lines);
 
 #endif /* STREAMIT_CLI_LINES_H */

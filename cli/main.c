@@ -55,20 +55,21 @@ static const struct cli_command *const commands[] = {
 enum { COMMAND_COUNT = sizeof commands / sizeof *commands };
 
 /* Has the command something to bring to its end? Until then it may be left at any moment. */
-static volatile sig_atomic_t winds_up;
+static volatile sig_atomic_t stops_gracefully;
 /* What is said when it is left before; len 0: nothing. */
 static struct {
     char text[CLI_SUMMARY_MAX];
     size_t len;
     int fd;
-} farewell;
+} exit_summary;
 
 /* The first signal asks, the second insists. */
 static void on_signal(int signo)
 {
     (void)signo;
-    if (cli_interrupted || !winds_up) {
-        if (!winds_up && farewell.len > 0 && write(farewell.fd, farewell.text, farewell.len) < 0) {
+    if (cli_interrupted || !stops_gracefully) {
+        if (!stops_gracefully && exit_summary.len > 0 &&
+            write(exit_summary.fd, exit_summary.text, exit_summary.len) < 0) {
             /* there is nobody left to tell */
         }
         _exit(CLI_INTERRUPTED);
@@ -76,20 +77,20 @@ static void on_signal(int signo)
     cli_interrupted = 1;
 }
 
-void cli_wind_up(void)
+void cli_enable_graceful_stop(void)
 {
-    winds_up = 1;
+    stops_gracefully = 1;
 }
 
-void cli_leave_with_summary(const struct cli *cli, const char *verb)
+void cli_set_exit_summary(const struct cli *cli, const char *verb)
 {
     struct histogram *none = calloc(1, sizeof *none);
     if (none != NULL) {
         cli_summary_text(
             cli, &(struct cli_summary){.verb = verb, .interrupted = true, .latency_us = none},
-            farewell.text);
-        farewell.fd = cli->json ? STDOUT_FILENO : STDERR_FILENO;
-        farewell.len = strlen(farewell.text);
+            exit_summary.text);
+        exit_summary.fd = cli->json ? STDOUT_FILENO : STDERR_FILENO;
+        exit_summary.len = strlen(exit_summary.text);
         free(none);
     }
 }
@@ -150,7 +151,7 @@ static const struct cli_command *command_find(int argc, char **argv, int *words)
 /* Is it the first word of commands that have two? Says which ones there are.
  * @param help  the user has asked for it: this is no mistake
  * @return -1: it is not, else the exit status */
-static int half_a_command(const struct cli *cli, const char *word, bool help)
+static int missing_subcommand(const struct cli *cli, const char *word, bool help)
 {
     char list[256] = "";
     size_t len = strlen(word);
@@ -233,12 +234,12 @@ static int run(struct cli *cli, int argc, char **argv)
     }
     if (cli->command == NULL) {
         help = help || (argc > 1 && (strcmp(argv[1], "--help") == 0 || strcmp(argv[1], "-h") == 0));
-        status = half_a_command(cli, argv[0], help);
+        status = missing_subcommand(cli, argv[0], help);
         return status >= 0 ? status : unknown_command(cli, argv[0]);
     }
-    winds_up = cli->command == &cli_dump || cli->command == &cli_bench_produce ||
-               cli->command == &cli_bench_consume || cli->command == &cli_bench_latency ||
-               cli->command == &cli_bench_end_to_end;
+    stops_gracefully = cli->command == &cli_dump || cli->command == &cli_bench_produce ||
+                       cli->command == &cli_bench_consume || cli->command == &cli_bench_latency ||
+                       cli->command == &cli_bench_end_to_end;
     optind = 0; /* GNU getopt: restart, permuting */
     return cli->command->run(cli, argc - words + 1, argv + words - 1);
 }
@@ -246,7 +247,7 @@ static int run(struct cli *cli, int argc, char **argv)
 /* What the network brings is a block of memory for each read. Kept at hand, a block costs nothing;
  * given back to the kernel and asked for again, it costs a fault for each of its pages, about a
  * tenth of what a client's CPU does (docs/client.md, Throughput). */
-static void keep_memory(void)
+static void tune_malloc(void)
 {
     enum { MMAP_BYTES = 256 << 20, TRIM_BYTES = 512 << 20 };
     (void)mallopt(M_MMAP_THRESHOLD, MMAP_BYTES);
@@ -264,7 +265,7 @@ int main(int argc, char **argv)
         cli.server = "localhost:8080";
     }
     stdfds_init();
-    keep_memory();
+    tune_malloc();
     signals_init();
     optind = 0;
     int status = run(&cli, argc, argv);

@@ -115,13 +115,13 @@ static void plain(char *text)
 
 /* The pieces of a text that are shown when each has `share` bytes: the first one from its
  * beginning, the others around the marks. @return their length with a GAP_MARK between them */
-static size_t pieces(const char *text, const size_t *marks, int count, size_t share, char *out)
+static size_t pieces(const char *text, const size_t *marks, int count, size_t piece_len, char *out)
 {
-    size_t len = strlen(text), from = 0, to = share, used = 0;
+    size_t len = strlen(text), from = 0, to = piece_len, used = 0;
     for (int i = 0; i < count; i++) {
-        size_t start = marks[i] > share / 2 ? marks[i] - share / 2 : 0;
-        if (start + share > len) {
-            start = len - share;
+        size_t start = marks[i] > piece_len / 2 ? marks[i] - piece_len / 2 : 0;
+        if (start + piece_len > len) {
+            start = len - piece_len;
         }
         if (start > to + 1) { /* the mark takes the place of one byte */
             memcpy(out + used, text + from, to - from);
@@ -129,7 +129,7 @@ static size_t pieces(const char *text, const size_t *marks, int count, size_t sh
             out[used++] = GAP_MARK;
             from = start;
         }
-        to = MAX(to, start + share);
+        to = MAX(to, start + piece_len);
     }
     memcpy(out + used, text + from, to - from);
     used += to - from;
@@ -177,10 +177,10 @@ static int marks_find(const size_t *same, size_t rows, size_t i, size_t marks[MA
 /* Show as much around each mark as there is room for. */
 static void cut(char *text, const size_t *marks, int count, size_t width)
 {
-    size_t share = width, used = width + 1;
+    size_t piece_len = width, used = width + 1;
     char *out = malloc((width + 2) * (MARKS_MAX + 1));
-    for (; out != NULL && used > width && share > 0; share--) {
-        used = pieces(text, marks, count, share, out);
+    for (; out != NULL && used > width && piece_len > 0; piece_len--) {
+        used = pieces(text, marks, count, piece_len, out);
     }
     if (out != NULL) {
         memcpy(text, out, width);
@@ -218,23 +218,23 @@ static void cut_column(struct column *column, size_t rows, int width)
 }
 
 /* Make the rows fit into `room` columns. */
-static void fit(struct column *columns, const struct cli_column *wanted, size_t count, size_t rows,
-                int room)
+static void fit(struct column *columns, const struct cli_column *specs, size_t count, size_t rows,
+                int width_max)
 {
     int total = -GAP;
     for (size_t i = 0; i < count; i++) {
         total += columns[i].width + GAP;
     }
-    for (size_t i = count; i-- > 0 && total > room;) {
-        if ((wanted[i].flags & CLI_COLUMN_SPARE) != 0) {
+    for (size_t i = count; i-- > 0 && total > width_max;) {
+        if ((specs[i].flags & CLI_COLUMN_OPTIONAL) != 0) {
             total -= columns[i].width + GAP;
             columns[i].width = 0;
         }
     }
-    while (total > room) { /* the widest first, down to the next one */
+    while (total > width_max) { /* the widest first, down to the next one */
         size_t widest = count;
         for (size_t i = 0; i < count; i++) {
-            if ((wanted[i].flags & CLI_COLUMN_CUT) != 0 && columns[i].width > CUT_MIN &&
+            if ((specs[i].flags & CLI_COLUMN_CUT) != 0 && columns[i].width > CUT_MIN &&
                 (widest == count || columns[i].width > columns[widest].width)) {
                 widest = i;
             }
@@ -246,7 +246,7 @@ static void fit(struct column *columns, const struct cli_column *wanted, size_t 
         total--;
     }
     for (size_t i = 0; i < count; i++) {
-        if ((wanted[i].flags & CLI_COLUMN_CUT) != 0) {
+        if ((specs[i].flags & CLI_COLUMN_CUT) != 0) {
             cut_column(&columns[i], rows, columns[i].width);
         }
     }
@@ -271,13 +271,13 @@ static void print_text(const char *text, int columns)
 }
 
 /* @param room  columns of the terminal, which a line never leaves; 0: as many as it takes */
-static void print_cells(const struct column *columns, const struct cli_column *wanted, size_t count,
-                        size_t row, int room)
+static void print_cells(const struct column *columns, const struct cli_column *specs, size_t count,
+                        size_t row, int width_max)
 {
     int pending = 0; /* blanks before the next cell: none end a line */
-    int left = room > 0 ? room : INT_MAX;
+    int left = width_max > 0 ? width_max : INT_MAX;
     for (size_t i = 0; i < count && left > pending; i++) {
-        const char *text = row == SIZE_MAX ? wanted[i].heading : columns[i].cells[row];
+        const char *text = row == SIZE_MAX ? specs[i].heading : columns[i].cells[row];
         int width = text_width(text), blanks = columns[i].width - width;
         if (columns[i].width == 0) {
             continue;
@@ -292,18 +292,18 @@ static void print_cells(const struct column *columns, const struct cli_column *w
     putchar('\n');
 }
 
-void cli_print_table(const json_t *rows, const struct cli_column *wanted)
+void cli_print_table(const json_t *rows, const struct cli_column *specs)
 {
     struct column columns[COLUMNS_MAX] = {{.width = 0}};
     size_t count = 0, row_count = json_array_size(rows);
-    int room = cli_terminal_width();
-    for (; wanted[count].heading != NULL; count++) {
+    int width_max = cli_terminal_width();
+    for (; specs[count].heading != NULL; count++) {
         struct column *column = &columns[count];
-        column->width = text_width(wanted[count].heading);
+        column->width = text_width(specs[count].heading);
         column->cells = calloc(row_count + 1, sizeof *column->cells);
         for (size_t i = 0; i < row_count && column->cells != NULL; i++) {
-            const json_t *value = json_object_get(json_array_get(rows, i), wanted[count].key);
-            column->cells[i] = cell_text(value, wanted[count].flags);
+            const json_t *value = json_object_get(json_array_get(rows, i), specs[count].key);
+            column->cells[i] = cell_text(value, specs[count].flags);
             column->right = column->right || json_is_number(value);
             int width = text_width(column->cells[i]);
             column->width = MAX(column->width, width);
@@ -312,12 +312,12 @@ void cli_print_table(const json_t *rows, const struct cli_column *wanted)
             exit(cli_error(STI_E_NO_MEMORY, NULL));
         }
     }
-    if (room > 0) {
-        fit(columns, wanted, count, row_count, room);
+    if (width_max > 0) {
+        fit(columns, specs, count, row_count, width_max);
     }
-    print_cells(columns, wanted, count, SIZE_MAX, room);
+    print_cells(columns, specs, count, SIZE_MAX, width_max);
     for (size_t i = 0; i < row_count; i++) {
-        print_cells(columns, wanted, count, i, room);
+        print_cells(columns, specs, count, i, width_max);
     }
     for (size_t i = 0; i < count; i++) {
         for (size_t r = 0; r < row_count; r++) {

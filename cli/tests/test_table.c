@@ -39,7 +39,7 @@ int cli_error(int code, const struct sti_err *err)
 
 static const struct cli_column columns[] = {{"NAME", "name", CLI_COLUMN_CUT},
                                             {"COUNT", "count", 0},
-                                            {"ID", "id", CLI_COLUMN_SPARE},
+                                            {"ID", "id", CLI_COLUMN_OPTIONAL},
                                             {NULL, NULL, 0}};
 
 static char *printed(const json_t *rows, int width)
