@@ -237,6 +237,7 @@ static void commit_done(struct cl_request *req, const struct sti_err *err)
 /* Queue a commit. @return true: it is the first, and has to be sent. @locks consumer->mu held */
 static bool commit_push(struct commit *commit)
 {
+    STI_ASSERT_LOCKED(&commit->member->consumer->mu);
     struct member *m = commit->member;
     bool first = m->commits == NULL;
     *(first ? &m->commits : &m->commits_last->next) = commit;

@@ -54,6 +54,7 @@ static void reader_dequeue(struct reader *r)
 
 void consumer_ready_push(struct reader *r, struct ready *ready)
 {
+    STI_ASSERT_LOCKED(&r->consumer->mu);
     struct sti_consumer *c = r->consumer;
     ready->reader = r;
     ready->next = NULL;
@@ -150,6 +151,7 @@ static void diverge(struct reader *r, const struct ready *marker)
  * poll. @locks consumer->mu held */
 static void ready_drop(struct reader *r)
 {
+    STI_ASSERT_LOCKED(&r->consumer->mu);
     struct sti_consumer *c = r->consumer;
     reader_dequeue(r);
     while (r->head != NULL) {

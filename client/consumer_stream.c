@@ -22,6 +22,7 @@ static void stream_update(struct fstream *s);
 
 void consumer_pending_end(struct sti_consumer *c)
 {
+    STI_ASSERT_LOCKED(&c->mu);
     c->pending--;
     pthread_cond_broadcast(&c->cond);
     pthread_mutex_unlock(&c->mu);
@@ -601,6 +602,7 @@ static struct fstream *stream_get(struct sti_consumer *c, struct cl_conn *conn)
 
 void consumer_route(struct sti_consumer *c)
 {
+    STI_ASSERT_LOCKED(&c->mu);
     for (size_t i = 0; i < c->count; i++) {
         struct reader *r = c->readers[i];
         if (r->live && !should_fetch(r)) {

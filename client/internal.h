@@ -32,6 +32,7 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
+#include "lib/base/assert.h"
 #include "lib/base/list.h"
 #include "streamit/client.h"
 #include "streamit/v1/streamit.pb-c.h"

@@ -110,6 +110,7 @@ static struct cl_request login_request(const struct sti_client *client)
 
 static void renew_at(struct sti_client *client, uint64_t due_us)
 {
+    STI_ASSERT_LOCKED(&client->mu);
     struct cl_auth *auth = &client->auth;
     auth->renew_us = due_us;
     if (auth->renewing) {
@@ -165,6 +166,7 @@ static void login_done(struct cl_request *req, const struct sti_err *err)
  * NULL: one is running, the latest failure still holds, or there is no memory. */
 static struct cl_request *login_prepare(struct cl_conn *conn)
 {
+    STI_ASSERT_LOCKED(&conn->client->mu);
     if (conn->login == NULL) {
         conn->login = calloc(1, sizeof *conn->login);
     }

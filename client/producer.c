@@ -106,6 +106,7 @@ static struct batch *batch_get(struct partition *part, struct sti_err *err)
  * @locks producer->mu held */
 static void batch_put(struct sti_producer *producer, struct batch *b)
 {
+    STI_ASSERT_LOCKED(&producer->mu);
     size_t len = sti_batch_builder_len(b->builder);
     if (producer->spare_bytes + len > producer->config.window_bytes ||
         atomic_load_explicit(&b->refs, memory_order_acquire) != 1) {
@@ -253,12 +254,14 @@ static void ended_fire(struct cl_timer *timer, bool cancelled)
 
 void producer_timer_start(struct sti_producer *producer, struct cl_timer *timer, uint64_t due_us)
 {
+    STI_ASSERT_LOCKED(&producer->mu);
     producer->busy++;
     cl_timer_start(producer->client, timer, due_us);
 }
 
 void producer_busy_end(struct sti_producer *producer)
 {
+    STI_ASSERT_LOCKED(&producer->mu);
     producer->busy--;
     if (producer->waiting > 0) {
         pthread_cond_broadcast(&producer->changed);
@@ -806,6 +809,7 @@ static void purge_queued(struct partition *part, const struct sti_err *reason)
 
 void producer_fail_queued(struct sti_producer *producer, const struct sti_err *err)
 {
+    STI_ASSERT_LOCKED(&producer->mu);
     for (struct sti_producer_topic *topic = producer->topics; topic != NULL; topic = topic->next) {
         for (int32_t i = 0; i < topic->count; i++) {
             purge_queued(topic->parts[i], err);

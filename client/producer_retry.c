@@ -349,6 +349,7 @@ void producer_resume(struct partition *part)
 void producer_on_result(struct batch *b, const Streamit__V1__ProduceResult *result,
                         const struct cl_failure *lost)
 {
+    STI_ASSERT_LOCKED(&b->part->topic->producer->mu);
     struct partition *part = b->part;
     struct cl_failure failure = {.retry_after_ms = 0};
     if (lost != NULL) {

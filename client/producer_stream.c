@@ -464,6 +464,7 @@ static bool stream_write(struct pstream *s)
 /* Write the next message, if none is being written. */
 static void stream_pump(struct pstream *s)
 {
+    STI_ASSERT_LOCKED(&s->producer->mu);
     struct sti_producer *producer = s->producer;
     producer->busy++;
     if (s->state == PSTREAM_CLOSED && s->ready != NULL) {

@@ -234,6 +234,7 @@ void cl_request_start(struct sti_client *client, struct cl_request *req)
 /* @locks client->mu held */
 static void cancel(struct sti_client *client, struct cl_request *req)
 {
+    STI_ASSERT_LOCKED(&client->mu);
     req->cancelled = true;
     if (list_is_linked(&req->node)) { /* it has been started, and has not ended */
         cl_call_cancel(client, &req->call);

@@ -117,6 +117,7 @@ static void heap_root(struct sti_client *client, struct cl_timer *root)
 
 static void heap_add(struct sti_client *client, struct cl_timer *timer)
 {
+    STI_ASSERT_LOCKED(&client->timer_mu);
     timer->child = timer->next = NULL;
     timer->armed = true;
     heap_root(client, heap_join(client->timers, timer));
@@ -124,6 +125,7 @@ static void heap_add(struct sti_client *client, struct cl_timer *timer)
 
 static void heap_remove(struct sti_client *client, struct cl_timer *timer)
 {
+    STI_ASSERT_LOCKED(&client->timer_mu);
     *timer->link = timer->next;
     if (timer->next != NULL) {
         timer->next->link = timer->link;

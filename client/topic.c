@@ -58,6 +58,7 @@ static void lookup_fire(struct cl_timer *timer, bool cancelled)
  * @locks topic->mu held */
 static bool refresh_apply(struct cl_topic *topic, struct cl_refresh *r)
 {
+    STI_ASSERT_LOCKED(&topic->mu);
     int32_t known =
         memcmp(topic->id, r->id, sizeof topic->id) == 0 ? atomic_load(&topic->count) : 0;
     bool was_known = atomic_load(&topic->count) > 0, changed = false, lacking = false;
