@@ -4,7 +4,8 @@
     tools/check_tidy.py [BUILD]       with BUILD also the exported symbols of its plugins
     tools/check_tidy.py --self-test   prove that each rule finds its breach
 
-Rules: no banned call; no note for later without an issue number; files up to 1,000 lines, opened by their story; unit
+Rules: no banned call; no note for later without an issue number; files up to 1,000 lines, opened by a comment; a
+comment for each public function; unit
 tests that assert something; a README.md with the fixed headings in every folder of source; one exported symbol a
 plugin; no path of somebody's machine.
 """
@@ -20,6 +21,7 @@ FILE_LINES_MAX = 1000
 BANNED = re.compile(r"\b(strcpy|strcat|sprintf|vsprintf|strtok|gets|atoi|atol|atof)\s*\(")
 # `time` and `rand` make runs differ from each other: plugins and broker take both from their host.
 BANNED_BELOW = re.compile(r"(?<![\w.>])(time|rand|random|srand)\s*\(")
+PUBLIC_FUNCTION = re.compile(r"^(?!typedef)(?:template.*\n)?\w(?:[\w *]|\(\d, \d\))*[ *\n](sti_\w+)\(", re.M)
 LATER = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b(?!\s*\(#\d+\))")
 MACHINE = re.compile(r"(?<![\w.])/(home|work|root|Users)/[a-z]")
 HEADINGS = ["Purpose", "Not here", "Invariants", "Files in reading order", "Threads and locks", "Formats",
@@ -55,6 +57,10 @@ def check_c(path, text):
             errors.append(f"{path}:{line_of(code, match.start())}: {match.group(1)}(): take time and randomness from the host")
     if not text.lstrip().startswith("/*"):
         errors.append(f"{path}:1: a file opens with its story, a comment that says what it is for")
+    if "/include/" in path:
+        for match in PUBLIC_FUNCTION.finditer(code):
+            if not text[:match.start()].endswith("*/\n"):
+                errors.append(f"{path}:{line_of(code, match.start())}: the public function {match.group(1)} has no comment")
     if os.path.basename(path).startswith("test_"):
         for match in re.finditer(r"static void (test_\w+)\s*\(void \*\*\w+\)\s*\{(.*?)\n\}", text, re.S):
             if not re.search(r"assert_|fail_msg|fail\(|expect_|check_|require_|verify_", match.group(2)):
@@ -144,6 +150,7 @@ def self_test():
         (check_c("broker/a.c", story + "long f(void) { return time(0); }\n"), "from the host"),
         (check_c("broker/a.c", "int x;\n"), "story"),
         (check_c("x/tests/test_a.c", story + "static void test_a(void **state)\n{\n    (void)state;\n}\n"), "asserts nothing"),
+        (check_c("sdk/include/a.h", story + "int sti_a(void);\nint sti_b(void);\n"), "sti_b has no comment"),
         (check_text("a.c", "/* TODO later */\n"), "without an issue number"),
         (check_text("a.c", "\n" * 1001), "at most 1000"),
         (check_text("a.md", "see /home/joe\n"), "machine"),
