@@ -21,7 +21,7 @@ install(FILES "${CMAKE_CURRENT_BINARY_DIR}/streamit.pc" DESTINATION "${CMAKE_INS
 streamit_unit_test(test_client_wire tests/test_wire.c LINK client_code)
 streamit_unit_test(test_client_assignment tests/test_assignment.c LINK client_code)
 
-# The library on a string, for tests that drive it from outside: tests/integration/test_client.py.
+# Runs the library by commands from standard input, for tests/integration/test_client.py.
 add_executable(client_driver tests/client_driver.c)
 target_link_libraries(client_driver PRIVATE streamit_flags lib_base streamit_client streamit_proto streamit_grpc Threads::Threads)
 target_include_directories(client_driver PRIVATE "${CMAKE_CURRENT_SOURCE_DIR}")

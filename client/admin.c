@@ -1,4 +1,4 @@
-/* admin.c -- administrative calls: one request, one answer, told in plain structs. */
+/* admin.c -- administrative calls for topics and offsets. */
 #include "internal.h"
 
 #include <stdlib.h>
@@ -13,7 +13,8 @@ static int malformed(struct cl_failure *failure, const char *what)
     return sti_err_set(&failure->err, STI_E_INTERNAL, "%s: malformed response", what);
 }
 
-/* Settings as rows of a message: pointers and messages in one block, which the caller frees. */
+/* Convert settings to protobuf rows, in one block that the caller frees. Returns NULL if memory
+ * runs out. */
 static Streamit__V1__ConfigEntry **settings_rows(const struct sti_admin_setting *settings,
                                                  size_t count)
 {
@@ -69,8 +70,7 @@ int sti_admin_create_topic(struct sti_client *client, const char *name, int32_t 
 {
     Streamit__V1__CreateTopicRequest request = STREAMIT__V1__CREATE_TOPIC_REQUEST__INIT;
     uint8_t id[16];
-    /* By the id a server knows the topic that this very call has created before it was sent again.
-     */
+    /* The client chooses the topic id, so that the server can recognize a retry of this call. */
     bool repeatable = getentropy(id, sizeof id) == 0;
     id[6] = (uint8_t)((id[6] & 0x0f) | 0x40); /* RFC 4122 version 4 */
     id[8] = (uint8_t)((id[8] & 0x3f) | 0x80);
@@ -134,7 +134,7 @@ struct list_request {
     struct sti_admin_topics *topics;
 };
 
-/* The result owns the message that its strings lead into. */
+/* The result, and the message that its strings point into. */
 struct topics_block {
     struct sti_admin_topics topics;
     Streamit__V1__ListTopicsResponse *message;
@@ -202,7 +202,7 @@ struct describe_request {
 
 struct description_block {
     struct sti_admin_description description;
-    struct description_block *next; /* answers of other nodes, of which rows are shown */
+    struct description_block *next; /* responses of other nodes, which some rows point into */
     Streamit__V1__DescribeTopicResponse *message;
     struct sti_admin_partition *partitions;
     struct sti_admin_config *config;
@@ -273,7 +273,7 @@ static int describe_parse(struct cl_request *req, const uint8_t *data, size_t le
     return STI_OK;
 }
 
-/* @param leader_of  ask the leader of this partition; -1: any server */
+/* Send DescribeTopic to the leader of the partition `leader_of`, or to any server if it is -1. */
 static int describe(struct sti_client *client, const char *name, int32_t leader_of, uint64_t due_us,
                     struct sti_admin_description **out, struct sti_err *err)
 {
@@ -297,7 +297,7 @@ static struct description_block *block_of(struct sti_admin_description *descript
     return STI_CONTAINER_OF(description, struct description_block, description);
 }
 
-/* Take the rows of the partitions that a node leads out of its own answer. */
+/* Copy the rows of the partitions that a node leads from that node's response. */
 static void rows_take(struct description_block *block, struct description_block *from)
 {
     int32_t node = from->message->node_id;
@@ -310,8 +310,8 @@ static void rows_take(struct description_block *block, struct description_block 
     block->next = from;
 }
 
-/* Only its leader knows the offsets of a partition: ask those that have not answered yet. Rows of
- * one that does not answer stay as they are. */
+/* Get the offsets from each leader, because other nodes do not have them. The rows of a leader that
+ * does not respond stay unchanged. */
 static void describe_from_leaders(struct sti_client *client, struct description_block *block)
 {
     struct cl_topic *topic = cl_topic_get(client, block->description.name);
@@ -355,7 +355,7 @@ void sti_admin_description_free(struct sti_admin_description *description)
     }
 }
 
-/* What a topic still lacks, as a sentence. @return false: nothing */
+/* Return true, with the reason in `err`, if a partition does not accept appends yet. */
 static bool topic_not_ready(const struct sti_admin_description *topic, struct sti_err *err)
 {
     for (size_t i = 0; i < topic->partition_count; i++) {
@@ -408,7 +408,7 @@ int sti_admin_await_topic(struct sti_client *client, const char *name, uint32_t 
     }
     if (err != NULL) {
         *err = own;
-        err->traits &= ~STI_TRAIT_INDEFINITE; /* it changes nothing */
+        err->traits &= ~STI_TRAIT_INDEFINITE; /* the call has no side effects */
     }
     return own.code;
 }
@@ -479,7 +479,7 @@ static int offset_parse(struct cl_request *req, const uint8_t *data, size_t len,
     return rc;
 }
 
-/* Ask the leader of a partition for an offset. */
+/* Send a request for an offset to the leader of a partition. */
 static int offset_request_run(struct sti_client *client, enum cl_method method,
                               const ProtobufCMessage *request, const char *topic, int32_t partition,
                               int64_t *offset, struct sti_err *err)
@@ -512,8 +512,8 @@ int sti_admin_list_offset(struct sti_client *client, const char *topic, int32_t 
                               err);
 }
 
-/* The first offset that stays. It is a number before anything is deleted: records that are written
- * meanwhile stay, also if the deletion has to be repeated. */
+/* Resolve the first offset to keep. Doing so before the deletion means that a retry does not delete
+ * records that were written meanwhile. */
 static int deletion_end(struct sti_client *client, const struct sti_assigned *before,
                         int64_t *offset, struct sti_err *err)
 {

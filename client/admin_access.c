@@ -13,7 +13,7 @@ _Static_assert((int)STREAMIT__V1__ACL_OPERATION__ACL_READ == (int)STI_ADMIN_ACL_
 static int change(struct sti_client *client, enum cl_method method, const ProtobufCMessage *request,
                   struct sti_err *err)
 {
-    /* A second attempt at the others would fail, or end the tokens of a new password. */
+    /* Only AddAcls is idempotent: a retry of the others would fail, or invalidate new tokens. */
     struct cl_request req = {.method = method,
                              .message = request,
                              .idempotent = method == CL_ADD_ACLS,
@@ -79,11 +79,11 @@ int sti_admin_remove_acls(struct sti_client *client, const struct sti_admin_acl 
 
 /* ---- lists ---- */
 
-/* The result owns the message that its strings lead into. */
+/* The result, and the message that its strings point into. */
 struct access_block {
     struct sti_admin_access access;
     Streamit__V1__AccessResponse *message;
-    struct sti_admin_acl acls[]; /* and the users behind them */
+    struct sti_admin_acl acls[]; /* the users follow in the same block */
 };
 
 struct list_request {

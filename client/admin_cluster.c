@@ -10,11 +10,11 @@ _Static_assert((int)STREAMIT__V1__CLUSTER_OPERATION__CLUSTER_DRAIN == (int)STI_A
 
 /* ---- describe ---- */
 
-/* The result owns the message that its strings lead into. */
+/* The result, and the message that its strings point into. */
 struct cluster_block {
     struct sti_admin_cluster cluster;
     Streamit__V1__DescribeClusterResponse *message;
-    struct sti_admin_condition *conditions; /* behind the nodes */
+    struct sti_admin_condition *conditions; /* they follow the nodes in the same block */
     struct sti_admin_node nodes[];
 };
 
@@ -141,7 +141,7 @@ int sti_admin_change_cluster(struct sti_client *client, const struct sti_admin_c
     Streamit__V1__ChangeClusterRequest request = STREAMIT__V1__CHANGE_CLUSTER_REQUEST__INIT;
     struct change_request op = {.req = {.method = CL_CHANGE_CLUSTER,
                                         .message = &request.base,
-                                        .idempotent = true, /* it says what shall be */
+                                        .idempotent = true, /* it states the target state */
                                         .due_us = cl_due_us(client->config.timeout_ms),
                                         .parse = change_parse}};
     *changed = 0;

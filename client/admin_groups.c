@@ -1,11 +1,12 @@
-/* admin_groups.c -- administrative calls for consumer groups. Those about one group go to the node
- * that owns it; the list is gathered from all nodes. */
+/* admin_groups.c -- administrative calls for consumer groups. A call about one group goes to its
+ * coordinator; the list of groups is collected from all nodes.
+ */
 #include "internal.h"
 
 #include <stdlib.h>
 #include <string.h>
 
-enum { NODE_WAIT_MS = 5000 /* for one node's list, before it is looked who is there now */ };
+enum { NODE_WAIT_MS = 5000 /* timeout for one node; then the listing starts again */ };
 
 static const char *state_word(Streamit__V1__GroupState state)
 {
@@ -21,7 +22,7 @@ static int malformed(struct cl_failure *failure, const char *what, bool parsed)
 
 /* ---- list ---------------------------------------------------------------------------------- */
 
-/* What one node has said. The result owns the messages that its strings lead into. */
+/* The response of one node. The result's strings point into it. */
 struct list_message {
     struct list_message *next;
     Streamit__V1__ListGroupsResponse *message;
@@ -66,7 +67,7 @@ static int list_parse(struct cl_request *req, const uint8_t *data, size_t len,
     return STI_OK;
 }
 
-/* Does the newest message name a node that an earlier one has named? */
+/* Return true if the newest response names a next node that an earlier one has named. */
 static bool ring_closed(const struct list_message *newest)
 {
     for (const struct list_message *m = newest->next; m != NULL; m = m->next) {
@@ -77,7 +78,7 @@ static bool ring_closed(const struct list_message *newest)
     return false;
 }
 
-/* Have all nodes say which groups they own. Each one names the next. */
+/* Collect the groups of all nodes. Each response names the next node, so the nodes form a ring. */
 static int list_from_nodes(struct sti_client *client, uint64_t due_us, struct list_message **out,
                            struct sti_err *err)
 {
@@ -118,7 +119,8 @@ static int by_name(const void *a, const void *b)
                   ((const struct sti_admin_group *)b)->name);
 }
 
-/* One list of all; a group that has moved meanwhile stands in it once. NULL: no memory */
+/* Merge the responses into one sorted list. A group that has moved meanwhile appears once. Returns
+ * NULL if memory runs out. */
 static struct groups_block *groups_gather(struct list_message *messages)
 {
     size_t count = 0, kept = 0;
@@ -156,7 +158,7 @@ int sti_admin_list_groups(struct sti_client *client, struct sti_admin_groups **o
     struct sti_err own;
     int rc;
     *out = NULL;
-    do { /* a node that dies has no place in the next ring */
+    do { /* the next attempt skips a node that has failed */
         sti_err_clear(&own);
         rc = list_from_nodes(client, due, &messages, &own);
     } while (rc != STI_OK && cl_may_retry(own.traits, true) && cl_now_us() < due &&
@@ -184,10 +186,10 @@ void sti_admin_groups_free(struct sti_admin_groups *groups)
 
 /* ---- describe, reset ----------------------------------------------------------------------- */
 
-/* The result owns the message that its strings lead into. */
+/* The result, and the message that its strings point into. */
 struct group_block {
     struct sti_admin_group_description group;
-    Streamit__V1__DescribeGroupResponse *description; /* one of them */
+    Streamit__V1__DescribeGroupResponse *description; /* either this message or `reset` is set */
     Streamit__V1__ResetOffsetsResponse *reset;
     struct sti_admin_member *members;
     struct sti_admin_group_offset *offsets;

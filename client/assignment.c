@@ -1,4 +1,4 @@
-/* assignment.c -- see assignment.h. */
+/* assignment.c -- merges a coordinator's response into the sorted assignment of a member. */
 #include "assignment.h"
 
 #include <stdlib.h>

@@ -1,10 +1,10 @@
-/* assignment.h -- the partitions of a member of a consumer group, between what the group's owner
- * says and what the application reads. Without I/O, threads and clocks.
+/* assignment.h -- tracks the partitions of a group member between the coordinator's assignment and
+ * what the application reads. The code uses no I/O, threads or clocks.
  *
- *     GIVEN --the application begins--> READ --the owner wants it back--> TAKEN --given up--> gone
+ *     ASSIGNED --the application starts--> READING --revoked--> REVOKED --released--> removed
  *
- * An answer of the owner is the whole truth. What it does not name and was never begun is gone at
- * once; what it names again is kept.
+ * Each response of the coordinator is the complete assignment. A partition that it omits is removed
+ * at once if it is still ASSIGNED. A REVOKED partition that it lists again is READING again.
  */
 #ifndef STREAMIT_CLIENT_ASSIGNMENT_H
 #define STREAMIT_CLIENT_ASSIGNMENT_H
@@ -20,27 +20,28 @@ struct reader;
 struct cl_assignment_entry {
     const char *topic; /* lives as long as the client */
     int32_t partition;
-    int32_t epoch;        /* of the record before `offset`, -1: not known */
-    uint8_t topic_id[16]; /* another one: the topic was deleted and created again */
-    int64_t offset;       /* to begin at */
+    int32_t epoch;        /* epoch of the record before `offset`; -1: not known */
+    uint8_t topic_id[16]; /* changes when the topic is deleted and created again */
+    int64_t offset;       /* the first offset to read */
     enum cl_entry_state state;
-    struct reader *reader; /* the consumer's, unless GIVEN */
+    struct reader *reader; /* NULL while the state is ENTRY_ASSIGNED */
 };
 
-/* By topic, partition and id. All zero: none. */
+/* Entries sorted by topic, partition and topic id. All zero is an empty assignment. */
 struct cl_assignment {
     struct cl_assignment_entry *rows;
     size_t count;
 };
 
-/* Take over an answer. `answer` is sorted, and free again afterwards.
- * @return false: no memory, nothing has changed */
+/* Apply a response of the coordinator. `answer` is borrowed, and sorted in place.
+ * @return false if memory runs out; nothing has changed then */
 bool cl_assignment_update(struct cl_assignment *assignment, struct cl_assignment_entry *answer,
                           size_t count);
-/* How many are in that state? */
+/* Return the number of entries in a state. */
 size_t cl_assignment_count(const struct cl_assignment *assignment, enum cl_entry_state state);
-/* Remove those in that state. */
+/* Remove the entries in a state. */
 void cl_assignment_remove(struct cl_assignment *assignment, enum cl_entry_state state);
+/* Free the entries, and leave the assignment empty. */
 void cl_assignment_free(struct cl_assignment *assignment);
 
 #endif /* STREAMIT_CLIENT_ASSIGNMENT_H */

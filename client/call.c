@@ -1,10 +1,10 @@
-/* call.c -- one unary call, and what its end means.
+/* call.c -- one unary call, and the conversion of its status to an error.
  *
  *     start -> connect -> one batch of six operations -> status -> done
  *
- * A server of ours puts a serialized Error into the trailer `streamit-error-bin`; then that is what
- * happened. Otherwise gRPC's own status is mapped, and an UNAVAILABLE of a call that was started
- * means that the connection broke: nobody knows how far it came.
+ * A StreamIt server puts a serialized Error into the trailer `streamit-error-bin`, which takes
+ * precedence. Otherwise gRPC's own status is mapped. UNAVAILABLE after the start of a call means
+ * that the connection broke, so the outcome is unknown.
  */
 #include "internal.h"
 
@@ -48,7 +48,7 @@ static int code_of_status(grpc_status_code status)
     case GRPC_STATUS_UNIMPLEMENTED:
         return STI_E_UNSUPPORTED;
     case GRPC_STATUS_RESOURCE_EXHAUSTED:
-        return STI_E_MESSAGE_TOO_LARGE; /* gRPC's own: a message over a size limit */
+        return STI_E_MESSAGE_TOO_LARGE; /* from gRPC: a message exceeds a size limit */
     case GRPC_STATUS_UNAUTHENTICATED:
         return STI_E_UNAUTHENTICATED;
     case GRPC_STATUS_PERMISSION_DENIED:
@@ -76,7 +76,7 @@ void cl_failure_from_status(struct cl_failure *out, const char *address, grpc_st
         size_t len = strlen(name);
         (void)snprintf(text, sizeof text, "%.*s", (int)details_len, details);
         if (strncmp(text, name, len) == 0 && strncmp(text + len, ": ", 2) == 0) {
-            reason += len + 2; /* the error has the code already */
+            reason += len + 2; /* do not repeat the name of the code */
         }
         sti_err_set(&out->err, code, "%.80s: %s%s", address, reason,
                     strcmp(reason, "this port requires TLS") == 0 ? ": set tls_ca (--tls-ca FILE)"

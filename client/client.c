@@ -1,4 +1,4 @@
-/* client.c -- the client object: its poll thread, its connections. */
+/* client.c -- the client object, its poll thread and its connections. */
 #include "internal.h"
 
 #include <stdlib.h>
@@ -121,12 +121,12 @@ static grpc_channel *channel_create(const struct sti_client *client, const char 
         int_arg("grpc.keepalive_time_ms", 60000),
         int_arg("grpc.keepalive_timeout_ms", 20000),
         int_arg("grpc.initial_reconnect_backoff_ms", 100),
-        /* The timeout of connecting. Handshakes queue up when many clients connect at once. */
+        /* The connect timeout. TLS handshakes queue up when many clients connect at once. */
         int_arg("grpc.min_reconnect_backoff_ms", client->tls ? 3000 : 1000),
         int_arg("grpc.max_reconnect_backoff_ms", 1000),
         int_arg("grpc.http2.bdp_probe", window == 0),
-        /* The last: left out when gRPC looks for a window. What it finds on a fast line under load
-         * is far more than is needed, and no cache holds it. */
+        /* This argument must be last: it is left out when gRPC chooses the window. On a fast
+         * network under load, gRPC chooses a window that is too large for the CPU caches. */
         int_arg("grpc.http2.lookahead_bytes", window > INT32_MAX ? INT32_MAX : (int)window),
     };
     size_t count = sizeof args / sizeof *args - (window == 0);
@@ -171,7 +171,7 @@ struct cl_conn *cl_conn_any(struct sti_client *client, const struct cl_conn *aft
     while (conn != NULL && atomic_load(&conn->failing)) {
         conn = conn->next == NULL ? client->conns : conn->next;
         if (conn == first) {
-            break; /* all of them */
+            break; /* all servers are failing */
         }
     }
     pthread_mutex_unlock(&client->mu);
@@ -187,16 +187,18 @@ void cl_conn_record_status(struct cl_conn *conn, int code)
     }
 }
 
-/* ---- connecting: the state of a channel says that it failed, and not why. A call that is started
- * on it then fails at once, with the reason. ---- */
+/* ---- connecting ---------------------------------------------------------------------------------
+ *
+ * A channel's state shows that connecting has failed, but not why. A probe call on such a channel
+ * fails at once, with the reason. */
 
 #define RECONNECT_US     10000u
-#define REFUSED_GRACE_US 300000u /* long enough for a server that was started a moment ago */
-#define WAITING_US       900000u /* the first attempt at a server that does not answer takes 1 s */
+#define REFUSED_GRACE_US 300000u /* long enough for a server that has just been started */
+#define WAITING_US       900000u /* the first attempt at a silent server takes 1 s */
 
 static const char closed[] = "the server closed the connection";
 
-/* What gRPC says, and the words that people search for. */
+/* Fragments of gRPC's error texts, and their plain replacements. */
 static const struct {
     const char *grpc, *plain;
 } reasons[] = {
@@ -204,7 +206,7 @@ static const struct {
     {"Domain name not found", "no such host"},
     {"Misformatted domain name", "no such host"},
     {"answer with no data", "no such host"},
-    {"not known", "no such host"}, /* of getaddrinfo */
+    {"not known", "no such host"}, /* from getaddrinfo */
     {"http1.x server", "the server does not speak gRPC; is this the gRPC port?"},
     {"Failed parsing HTTP/2", "the server does not speak gRPC; is this the gRPC port?"},
     {"ALPN", "the server does not speak gRPC; is this the gRPC port?"},
@@ -219,10 +221,10 @@ static const struct {
     {"wrong version number", "TLS: the server does not use TLS on this port"},
 };
 
-/* Keep why there is no connection. */
+/* Record why a connection attempt has failed. */
 static void conn_record_failure(struct cl_conn *conn, const char *details, size_t len)
 {
-    char text[600], *last = text; /* room for the longest name of a host */
+    char text[600], *last = text; /* large enough for the longest host name */
     (void)snprintf(text, sizeof text, "%.*s", (int)len, details);
     for (char *colon = text; (colon = strstr(colon, ": ")) != NULL;) {
         last = colon += 2;
@@ -241,15 +243,15 @@ static void conn_record_failure(struct cl_conn *conn, const char *details, size_
     }
     pthread_mutex_lock(&conn->client->mu);
     (void)snprintf(conn->reason, sizeof conn->reason, "%.119s", plain);
-    /* A server that is busy answers late. Docker accepts connections for a container that does not
-     * listen yet, and closes them. */
+    /* A timeout is not a refusal: a busy server responds late. Nor is a closed connection: Docker
+     * accepts and closes connections for a container that does not listen yet. */
     conn->refused = plain != closed && strcasestr(text, "timed out") == NULL &&
                     strcasestr(text, "timeout") == NULL &&
                     strcasestr(text, "handshaker shutdown") == NULL;
     pthread_mutex_unlock(&conn->client->mu);
 }
 
-/* Why no server was reached. @return all of them refuse */
+/* Write the connection failure of each server into `text`. Returns true if all have refused. */
 static bool conns_failure_text(struct sti_client *client, char *text, size_t size)
 {
     bool all_refuse = true;
@@ -327,7 +329,7 @@ static void probe_complete(struct cl_tag *tag, bool ok)
     grpc_call_unref(connect->probe);
     if (failed || cl_now_us() >= connect->due_us) {
         connect_end(connect, false);
-    } else { /* it is connected by now */
+    } else { /* the channel has connected meanwhile */
         connect->tag.complete = connect_complete;
         connect_step(connect);
     }
@@ -336,7 +338,8 @@ static void probe_complete(struct cl_tag *tag, bool ok)
 static void connect_probe(struct cl_connect *connect)
 {
     struct cl_conn *conn = connect->conn;
-    /* If the call reaches a server, gRPC reports its status only after its headers were taken. */
+    /* If the call reaches a server, gRPC reports its status only after its headers were received.
+     */
     grpc_op ops[3] = {{.op = GRPC_OP_SEND_INITIAL_METADATA},
                       {.op = GRPC_OP_RECV_STATUS_ON_CLIENT},
                       {.op = GRPC_OP_RECV_INITIAL_METADATA}};
@@ -352,7 +355,7 @@ static void connect_probe(struct cl_connect *connect)
         conn->channel, NULL, GRPC_PROPAGATE_DEFAULTS, conn->client->queue, conn->methods[CL_PROBE],
         cl_deadline(connect->due_us), NULL);
     if (cl_batch_start(connect->probe, ops, 3, &connect->tag) != GRPC_CALL_OK) {
-        abort(); /* gRPC refuses only what breaks its rules */
+        abort(); /* gRPC fails here only on API misuse */
     }
 }
 
@@ -367,7 +370,7 @@ static void connect_step(struct cl_connect *connect)
     } else {
         grpc_connectivity_state seen = connect->seen;
         gpr_timespec deadline = cl_deadline(connect->due_us);
-        TAG_GIVEN(&connect->tag); /* from here on it is the poll thread's */
+        TAG_GIVEN(&connect->tag); /* the poll thread owns the tag from here on */
         grpc_channel_watch_connectivity_state(conn->channel, seen, deadline, conn->client->queue,
                                               &connect->tag);
     }
@@ -375,7 +378,7 @@ static void connect_step(struct cl_connect *connect)
 
 static void connect_complete(struct cl_tag *tag, bool ok)
 {
-    (void)ok; /* false: the time is over, which connect_step sees for itself */
+    (void)ok; /* false at the deadline, which connect_step checks itself */
     connect_step(STI_CONTAINER_OF(tag, struct cl_connect, tag));
 }
 
@@ -389,10 +392,10 @@ void cl_connect_start(struct cl_connect *connect, struct cl_conn *conn, uint64_t
         connect_step(connect);
         return;
     }
-    /* gRPC makes pauses of up to a second between its attempts; who calls makes its own. The state
-     * stays as it is until a new attempt succeeds. */
+    /* Skip gRPC's backoff of up to a second, because callers have their own. The channel keeps its
+     * failed state until a new attempt succeeds. */
     grpc_channel_reset_connect_backoff(conn->channel);
-    TAG_GIVEN(&connect->tag); /* from here on it is the poll thread's */
+    TAG_GIVEN(&connect->tag); /* the poll thread owns the tag from here on */
     grpc_channel_watch_connectivity_state(conn->channel, GRPC_CHANNEL_TRANSIENT_FAILURE,
                                           cl_deadline(cl_now_us() + RECONNECT_US),
                                           conn->client->queue, &connect->tag);
@@ -470,7 +473,7 @@ static int servers_parse(struct sti_client *client, const char *servers, struct 
     }
 }
 
-/* ---- the object ---------------------------------------------------------------------------- */
+/* ---- creating and freeing -------------------------------------------------------------------- */
 
 void sti_client_config_init(struct sti_client_config *config)
 {
@@ -489,7 +492,7 @@ int cl_config_copy(void *to, size_t size, const void *from, size_t size_min, con
                    struct sti_err *err)
 {
     uint32_t given;
-    memcpy(&given, from, sizeof given); /* struct_size comes first in all of them */
+    memcpy(&given, from, sizeof given); /* struct_size is always the first field */
     if (given < size_min) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "%s: struct_size is %u, at least %zu: was it filled by its init "
@@ -508,7 +511,7 @@ static int config_take(struct sti_client *client, const struct sti_client_config
                             offsetof(struct sti_client_config, backoff_min_ms), "client", err);
     const struct sti_client_config given = client->config;
     const char *id = given.client_id, *trace = given.trace_id, *servers = given.servers;
-    client->config.client_id = client->config.trace_id = NULL; /* ours from here on */
+    client->config.client_id = client->config.trace_id = NULL; /* replaced by copies below */
     client->config.servers = NULL;
     client->config.tls_ca = client->config.tls_certificate = client->config.tls_key = NULL;
     client->config.user = client->config.password = client->config.token = NULL;

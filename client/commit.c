@@ -1,5 +1,4 @@
-/* commit.c -- how far a group has read: commits, one at a time and in order, and records that are
- * put aside. See member.h. */
+/* commit.c -- offset commits, which are sent one at a time and in order, and dead letters. */
 #include "member.h"
 
 #include <stdlib.h>
@@ -8,11 +7,11 @@
 struct commit_row {
     const char *topic; /* lives as long as the client */
     uint8_t topic_id[16];
-    int32_t partition, epoch; /* epoch: of the record before `offset`, -1: not known */
+    int32_t partition, epoch; /* `epoch` is of the record before `offset`; -1: not known */
     int64_t offset;
 };
 
-/* Offsets to store, under way or waiting for those before. */
+/* A commit that is queued or in progress. */
 struct commit {
     struct commit *next;
     struct member *member;
@@ -20,17 +19,17 @@ struct commit {
     char member_id[MEMBER_ID_SIZE];
     int32_t member_epoch;
     bool automatic;
-    bool waited, ended; /* somebody waits, and frees it */
+    bool waited, ended; /* `waited`: a thread waits for `ended`, and frees the commit */
     void (*done)(void *arg, const struct sti_err *err);
     void *arg;
-    struct sti_err err; /* of a row, then of the whole */
+    struct sti_err err; /* the first error of a row, or the error of the request */
     size_t count;
     struct commit_row rows[];
 };
 
-/* ---- what to store ------------------------------------------------------------------------- */
+/* ---- choosing the offsets; consumer->mu is held ---------------------------------------------- */
 
-/* @locks consumer->mu held, all here */
+/* Allocate a commit for up to `count` rows. Returns NULL if memory runs out. */
 
 static struct commit *commit_new(struct member *m, size_t count)
 {
@@ -53,7 +52,7 @@ static void row_add(struct commit *commit, struct reader *r, int64_t offset, int
     r->recommit = false;
 }
 
-/* Some of it may not be stored: the next commits say everything again. */
+/* After a failed commit, make the next commit include every partition. */
 static void mark_recommit(const struct sti_consumer *c)
 {
     for (size_t i = 0; i < c->count; i++) {
@@ -61,7 +60,8 @@ static void mark_recommit(const struct sti_consumer *c)
     }
 }
 
-/* What is processed and not committed yet. NULL: nothing, or no memory */
+/* Build an automatic commit of the processed offsets. Returns NULL if there are no new ones, or
+ * memory runs out. */
 static struct commit *commit_processed(struct member *m)
 {
     const struct sti_consumer *c = m->consumer;
@@ -82,7 +82,7 @@ static struct commit *commit_processed(struct member *m)
     return commit;
 }
 
-/* Everything that poll has handed out. Commits under way may hold it, but may fail. */
+/* Add the current positions. Include those of queued commits, because these may fail. */
 static void positions_add(struct commit *commit)
 {
     struct member *m = commit->member;
@@ -94,7 +94,7 @@ static void positions_add(struct commit *commit)
     }
 }
 
-/* What the application names. */
+/* Add the offsets that the application has given. */
 static int offsets_add(struct commit *commit, const struct sti_assigned *offsets, size_t count,
                        struct sti_err *err)
 {
@@ -114,9 +114,9 @@ static int offsets_add(struct commit *commit, const struct sti_assigned *offsets
     return STI_OK;
 }
 
-/* ---- storing ------------------------------------------------------------------------------- */
+/* ---- sending --------------------------------------------------------------------------------- */
 
-/* Look at the rows. One that may succeed later has all of them sent again. */
+/* Check the rows of the response. A retriable error in one row retries the whole commit. */
 static int commit_parse(struct cl_request *req, const uint8_t *data, size_t len,
                         struct cl_failure *failure)
 {
@@ -193,7 +193,8 @@ static void commit_send(struct commit *commit)
     free(rows);
 }
 
-/* Does poll have to say it? What is not this member's any more shows as a rebalance. */
+/* Return true if the poll must report this error of an automatic commit. The loss of a partition is
+ * reported as a rebalance instead. */
 static bool should_report(int code)
 {
     return code != STI_E_FENCED && code != STI_E_UNKNOWN_MEMBER && code != STI_E_CANCELLED &&
@@ -229,12 +230,13 @@ static void commit_done(struct cl_request *req, const struct sti_err *err)
     }
     pthread_cond_broadcast(&c->cond);
     pthread_mutex_unlock(&c->mu);
-    if (next != NULL) { /* it keeps the member from being freed */
+    if (next != NULL) { /* a queued commit keeps the member from being freed */
         commit_send(next);
     }
 }
 
-/* Queue a commit. @return true: it is the first, and has to be sent. @locks consumer->mu held */
+/* Queue a commit. Returns true if it is the first one, which the caller must send.
+ * @locks consumer->mu held */
 static bool commit_push(struct commit *commit)
 {
     STI_ASSERT_LOCKED(&commit->member->consumer->mu);
@@ -292,7 +294,9 @@ static int member_require(const struct sti_consumer *c, struct sti_err *err)
                : sti_err_set(err, STI_E_PRECONDITION, "consumer: it has not subscribed as a group");
 }
 
-/* Make a commit and queue it. @param out  NULL: there is nothing to store. `first`: send it */
+/* Build and queue a commit.
+ * @param out    the commit; NULL if there is nothing to store
+ * @param first  out: the caller must send it */
 static int commit_begin(struct sti_consumer *c, const struct sti_assigned *offsets, size_t count,
                         const struct commit *given, struct commit **out, bool *first,
                         struct sti_err *err)
@@ -438,7 +442,7 @@ int sti_consumer_committed(struct sti_consumer *c, const char *topic, int32_t pa
     return rc;
 }
 
-/* ---- records that cannot be processed ------------------------------------------------------ */
+/* ---- dead letters ---------------------------------------------------------------------------- */
 
 enum { DEAD_LETTER_HEADERS = 6, DEAD_LETTER_SLACK_MS = 1000 };
 
@@ -471,8 +475,9 @@ static int dead_letters_open(struct member *m, const char *topic, struct sti_pro
     return rc == STI_OK ? sti_producer_topic_open(out, m->dead_letters, topic, err) : rc;
 }
 
-/* The record's own headers, and behind them where it was and why it is put aside. NULL: no memory
- * @param texts  of the numbers */
+/* Return the record's headers, followed by the __streamit.errors headers, or NULL if memory runs
+ * out.
+ * @param texts  storage for the numbers in these headers */
 static struct sti_record_header *dead_letter_headers(const struct member *m,
                                                      const struct sti_records *records,
                                                      const struct sti_record *record,

@@ -1,9 +1,8 @@
-/* consumer.c -- handing records out, and which partitions are read: see consumer.h.
+/* consumer.c -- assigns partitions, and returns their records to the application.
  *
- * Partitions with something ready take turns, a row at a time. Of a row one batch is opened at a
- * time: its checksum is computed where its bytes lie, scattered over what the network brought.
- * Records are handed out as pointers into that place, a limited number at a time, until the next
- * poll.
+ * Partitions with queued rows take turns, one row at a time. The batches of a row are opened one by
+ * one, and their checksums are computed in gRPC's buffers. Records point into these buffers, and
+ * are valid until the next poll.
  */
 #include "member.h"
 
@@ -13,7 +12,7 @@
 
 enum { RECORDS_MAX = 1024 };
 
-/* ---- what is ready ------------------------------------------------------------------------- */
+/* ---- queued rows ----------------------------------------------------------------------------- */
 
 /* @locks consumer->mu held */
 static void ready_free(struct ready *ready)
@@ -77,7 +76,7 @@ void consumer_stop(struct reader *r, const struct sti_err *err)
     }
 }
 
-/* Keep only the batches that begin before an offset. */
+/* Cut a row so that it keeps only the batches that start before `offset`. */
 static void ready_cut(struct ready *ready, int64_t offset)
 {
     struct sti_batch_header header = {.total_len = 0};
@@ -117,7 +116,7 @@ bool consumer_skip(struct reader *r, int64_t offset)
     return marker != NULL;
 }
 
-/* Go on where the log begins, and remember what the caller has to be told. */
+/* Continue at the new start of the log, and record the skipped range for the application. */
 static void skip(struct reader *r, const struct ready *marker)
 {
     r->lost_from = r->next_offset;
@@ -126,7 +125,7 @@ static void skip(struct reader *r, const struct ready *marker)
     r->read_epoch = -1;
 }
 
-/* Go on where the server's log differs, and remember what the caller has to be told. */
+/* Continue where the server's log diverges, and record the lost range for the application. */
 static void diverge(struct reader *r, const struct ready *marker)
 {
     int64_t from = marker->offset > r->first_offset ? marker->offset : r->first_offset;
@@ -147,8 +146,9 @@ static void diverge(struct reader *r, const struct ready *marker)
     r->first_offset = MIN(r->first_offset, marker->offset);
 }
 
-/* Forget what is ready of a partition, also what is being handed out: its bytes stay until the next
- * poll. @locks consumer->mu held */
+/* Drop the queued rows of a partition. The current row is detached, but its bytes stay valid until
+ * the next poll.
+ * @locks consumer->mu held */
 static void ready_drop(struct reader *r)
 {
     STI_ASSERT_LOCKED(&r->consumer->mu);
@@ -166,7 +166,7 @@ static void ready_drop(struct reader *r)
     }
 }
 
-/* What was being handed out is used up: its room goes to those who wait for it. */
+/* Free the current row, and resume streams that wait for prefetch space. */
 static void current_done(struct sti_consumer *c)
 {
     pthread_mutex_lock(&c->mu);
@@ -178,8 +178,9 @@ static void current_done(struct sti_consumer *c)
     c->decoding = false;
 }
 
-/* Make c->current the next row. @return STI_OK, STI_E_WOULD_BLOCK (nothing in time),
- * STI_E_CANCELLED, STI_E_REBALANCE_IN_PROGRESS (c->news) */
+/* Wait for the next row and make it c->current.
+ * @return STI_OK, STI_E_WOULD_BLOCK (timeout), STI_E_CANCELLED, STI_E_REBALANCE_IN_PROGRESS
+ * (c->member_update is set) */
 static int current_wait(struct sti_consumer *c, uint64_t due_us, struct sti_err *err)
 {
     bool in_time = true;
@@ -241,7 +242,7 @@ static int data_loss(const struct reader *r, int64_t offset, const struct sti_er
                        r->topic->name, r->partition, (long long)offset, cause->msg);
 }
 
-/* Room for the pieces of any batch of a message. @return false: out of memory */
+/* Grow c->pieces to at least `count` slices. Returns false if memory runs out. */
 static bool pieces_reserve(struct sti_consumer *c, size_t count)
 {
     if (count > c->pieces_capacity) {
@@ -290,7 +291,8 @@ static int batch_open(struct sti_consumer *c, struct ready *ready, struct sti_er
     return STI_OK;
 }
 
-/* Decode the next records of the open batch. @return STI_OK with *count, 0 at its end */
+/* Decode the next records of the open batch; *count may be 0.
+ * @return STI_OK, STI_E_DATA_LOSS */
 static int batch_decode(struct sti_consumer *c, struct ready *ready, size_t *count,
                         struct sti_err *err)
 {
@@ -311,14 +313,14 @@ static int batch_decode(struct sti_consumer *c, struct ready *ready, size_t *cou
     if (rc == STI_E_END) {
         c->decoding = false;
         r->next_offset = sti_batch_last_offset(header) + 1;
-    } else if (n > 0) { /* after damage behind these records the next poll meets it again */
+    } else if (n > 0) { /* if a corrupt record follows, the next poll reports it */
         r->next_offset = c->records[n - 1].offset + 1;
     }
     r->read_epoch = header->leader_epoch;
     return STI_OK;
 }
 
-/* An error ends the partition: nothing behind it is handed out. */
+/* Stop the current row's partition after an error, and drop its rows. */
 static void current_fail(struct sti_consumer *c)
 {
     struct reader *r = c->current->reader;
@@ -330,11 +332,12 @@ static void current_fail(struct sti_consumer *c)
     pthread_mutex_unlock(&c->mu);
 }
 
-/* Nothing was handed out: what was passed over (control records, for example) is done with. */
+/* Mark offsets as processed that yielded no records, such as those of control batches. */
 static void mark_skipped_done(struct reader *r)
 {
     pthread_mutex_lock(&r->consumer->mu);
-    if (r->next_offset < r->done) { /* the log has lost records: so is the committed offset */
+    /* The log has lost records, so the committed offset is invalid. */
+    if (r->next_offset < r->done) {
         r->committed = -1;
     }
     r->done = r->next_offset;
@@ -429,7 +432,7 @@ void sti_consumer_wakeup(struct sti_consumer *c)
     pthread_mutex_unlock(&c->mu);
 }
 
-/* ---- which partitions ---------------------------------------------------------------------- */
+/* ---- assigning partitions -------------------------------------------------------------------- */
 
 struct reader *consumer_find(const struct sti_consumer *c, const char *topic, int32_t partition)
 {
@@ -451,7 +454,7 @@ static int reader_require(const struct sti_consumer *c, const char *topic, int32
                                       topic, partition);
 }
 
-/* The offset that a starting point means. Waits for the leader's word where it must. */
+/* Resolve a starting position to an offset. Waits for lookups where they are needed. */
 static int start_offset(struct sti_consumer *c, const struct sti_assigned *from, uint64_t due_us,
                         int64_t *offset, struct sti_err *err)
 {
@@ -461,7 +464,7 @@ static int start_offset(struct sti_consumer *c, const struct sti_assigned *from,
     }
     int rc = cl_topic_ensure(topic, due_us, err);
     int32_t count = atomic_load(&topic->count);
-    if (rc == STI_OK && from->partition >= count) { /* it may have grown */
+    if (rc == STI_OK && from->partition >= count) { /* the topic may have grown */
         rc = cl_topic_refresh(topic, due_us, err);
         count = atomic_load(&topic->count);
     }
@@ -486,8 +489,9 @@ static int start_offset(struct sti_consumer *c, const struct sti_assigned *from,
     return rc;
 }
 
-/* Fetch a partition again from `offset`.
- * @param epoch  of the batch before it, -1: not known @locks consumer->mu held */
+/* Restart fetching a partition at `offset`.
+ * @param epoch  of the batch before `offset`; -1: not known
+ * @locks consumer->mu held */
 static void reader_begin(struct reader *r, int64_t offset, int32_t epoch)
 {
     ready_drop(r);
@@ -501,8 +505,9 @@ static void reader_begin(struct reader *r, int64_t offset, int32_t epoch)
     r->failures = 0;
 }
 
-/* Let a partition go on where the caller says.
- * @param renew_id  read the topic that has the name now. @locks consumer->mu held */
+/* Move a partition to a position that the application has chosen.
+ * @param renew_id  read the topic that has this name now
+ * @locks consumer->mu held */
 static void reader_place(struct reader *r, const struct sti_assigned *to, int64_t offset,
                          bool renew_id)
 {
@@ -511,7 +516,8 @@ static void reader_place(struct reader *r, const struct sti_assigned *to, int64_
         cl_topic_id(r->topic, r->topic_id);
     }
     reader_begin(r, offset, given && to->epoch <= INT32_MAX ? (int32_t)to->epoch - 1 : -1);
-    r->first_offset = r->read_epoch >= 0 ? 0 : offset; /* else it was another consumer's */
+    /* With an epoch, the application has also read the earlier records. */
+    r->first_offset = r->read_epoch >= 0 ? 0 : offset;
     r->lost_from = r->lost_end = -1;
     r->done = offset;
     r->done_epoch = r->read_epoch;
@@ -552,7 +558,7 @@ struct reader *consumer_add(struct sti_consumer *c, const char *topic, int32_t p
         reader_place(r, &from, offset, false);
         memcpy(r->topic_id, topic_id, sizeof r->topic_id);
         r->committed = offset;
-        r->first_offset = 0; /* the group has read what comes before */
+        r->first_offset = 0; /* the group has read the earlier records */
     }
     return r;
 }
@@ -571,7 +577,7 @@ void consumer_remove(struct reader *r)
         }
     }
     if (!r->backing_off) {
-        free(r); /* else its alarm frees it */
+        free(r); /* otherwise its retry timer frees it */
     }
 }
 
@@ -673,7 +679,7 @@ static int pause_set(struct sti_consumer *c, const char *topic, int32_t partitio
     if (rc == STI_OK) {
         pthread_mutex_lock(&c->mu);
         if (r->paused != paused && paused && !r->stopped) {
-            /* What is ready would take room from the others: it is read again. */
+            /* Drop the queued rows, which would take prefetch space from other partitions. */
             reader_begin(r, r->next_offset, r->read_epoch >= 0 ? r->read_epoch : r->first_epoch);
         }
         r->paused = paused;
@@ -705,7 +711,7 @@ int sti_consumer_position(struct sti_consumer *c, const char *topic, int32_t par
     return rc;
 }
 
-/* ---- the object ---------------------------------------------------------------------------- */
+/* ---- creating and closing -------------------------------------------------------------------- */
 
 void sti_consumer_config_init(struct sti_consumer_config *config)
 {

@@ -1,17 +1,15 @@
-/* consumer.h -- what the two halves of the consumer share: consumer.c, where records are handed
- * out, and consumer_stream.c, where they come in.
+/* consumer.h -- what the files of the consumer share. consumer_stream.c receives batches, and
+ * consumer.c returns their records to the application. For groups, see member.h.
  *
- *     FetchStream (poll thread) -> message -> rows ready at their partitions -> sti_consumer_poll:
- *     checksum, decode, hand out
+ *     FetchStream (poll thread) -> message -> rows queued by partition -> sti_consumer_poll:
+ *     checksum, decode, return
  *
- * A stream carries all partitions of one leader. What changes them (seek, pause, an error's pause)
- * ends its call and makes a new one from where each partition stands. Rows lie where gRPC put them
- * until they are handed out; the poll thread only walks their headers.
+ * A stream carries all partitions of one leader. A seek, a pause or a retry cancels its call and
+ * opens a new one at the current offsets. Rows stay in gRPC's buffers until they are returned; the
+ * poll thread reads only the batch headers.
  *
- * Lock. One mutex a consumer, for all that both threads see. What only the caller of poll uses is
- * marked "poll's own".
- *
- * A member of a group gets its partitions from the group's owner: member.h.
+ * Lock. Each consumer has one mutex. Fields marked "caller only" belong to the thread that calls
+ * sti_consumer_poll, and need no lock.
  */
 #ifndef CLIENT_CONSUMER_H
 #define CLIENT_CONSUMER_H
@@ -19,71 +17,72 @@
 #include "assignment.h"
 #include "internal.h"
 
-/* A FetchResponse as it came; lives while a row of it does. @locks consumer->mu: refs */
+/* A FetchResponse as received. It lives as long as one of its rows. consumer->mu protects `refs`.
+ */
 struct message {
     grpc_byte_buffer *buffer;
     uint32_t refs;
 };
 
-/* A row of batches, or the error that ends a partition, or the news that records were lost. */
+/* An entry in a partition's queue: a row of batches, an error, or a marker for missing records. */
 struct ready {
     struct ready *next;
-    struct reader *reader;    /* NULL: it was unassigned meanwhile */
-    struct message *message;  /* NULL with an error */
-    struct cl_cursor batches; /* that are left */
-    bool opened;              /* one of them was opened */
+    struct reader *reader;    /* NULL: the partition was unassigned or repositioned meanwhile */
+    struct message *message;  /* NULL for an error or a marker */
+    struct cl_cursor batches; /* the batches that have not been opened */
+    bool opened;              /* a batch of this row was opened */
     int64_t high_watermark;
-    uint64_t buffered_bytes; /* bytes that count against prefetch */
-    bool diverging;          /* the log differs from what was read, from `offset` on */
-    bool skipping;           /* the log begins at `offset` only */
+    uint64_t buffered_bytes; /* bytes that count against prefetch_bytes */
+    bool diverging;          /* marker: the log differs from what was read, from `offset` on */
+    bool skipping;           /* marker: the log now starts at `offset` */
     int64_t offset;
-    int32_t epoch; /* of the batch before it */
+    int32_t epoch; /* leader epoch of the batch before `offset` */
     struct sti_err err;
 };
 
-/* A partition that is assigned. */
+/* An assigned partition. */
 struct reader {
     struct sti_consumer *consumer;
     struct cl_topic *topic;
     int32_t partition;
-    uint32_t version;       /* of the topic, when `stream` was chosen */
-    struct fstream *stream; /* of its leader */
-    bool live;              /* the stream's call carries it */
+    uint32_t version;       /* the topic's version when `stream` was chosen */
+    struct fstream *stream; /* the stream to its leader */
+    bool live;              /* the stream's current call fetches this partition */
     bool paused, stopped, backing_off, removed;
-    int64_t fetch_offset;        /* behind what is ready */
-    int64_t next_offset;         /* of the next record to hand out; poll's own */
-    int32_t fetched_epoch;       /* of the last batch that came, -1: not known */
-    int32_t first_epoch;         /* when the server first answered, -1: it has not */
-    int32_t read_epoch;          /* of the last batch that was handed out, -1: none; poll's own */
-    int64_t first_offset;        /* the program has read what comes from here on; poll's own */
-    int64_t lost_from, lost_end; /* to tell with the next records, -1: nothing; poll's own */
-    bool skipped;                /* those were deleted before they were read; poll's own */
-    /* Of a group's partition: */
-    int64_t done;         /* processed below this offset */
-    int64_t committed;    /* what the last commit has said; poll's own */
-    int32_t done_epoch;   /* of the record before `done`, -1: not known */
-    bool recommit;        /* a commit has failed: `committed` may not be stored */
-    uint8_t topic_id[16]; /* of the topic that was assigned */
+    int64_t fetch_offset;  /* the offset after the queued rows */
+    int64_t next_offset;   /* of the next record to return; caller only */
+    int32_t fetched_epoch; /* epoch of the last batch received; -1: not known */
+    int32_t first_epoch;   /* leader epoch in the server's first response; -1: none yet */
+    int32_t read_epoch;    /* epoch of the last batch returned; -1: none; caller only */
+    int64_t first_offset;  /* the application has read the records from here on; caller only */
+    int64_t lost_from, lost_end; /* to report with the next records; -1: none; caller only */
+    bool skipped; /* the lost records were deleted before they were read; caller only */
+    /* Only in a group: */
+    int64_t done;         /* the records below this offset are processed */
+    int64_t committed;    /* the offset in the last commit; caller only */
+    int32_t done_epoch;   /* epoch of the record before `done`; -1: not known */
+    bool recommit;        /* a commit has failed, so `committed` may not be stored */
+    uint8_t topic_id[16]; /* id of the topic when it was assigned */
     uint32_t failures;
     uint64_t failing_since_us;
     struct cl_timer retry;
-    struct ready *head, *tail; /* to be handed out */
+    struct ready *head, *tail; /* the queue of rows to return */
     struct reader *ready_next;
-    bool queued; /* among those with something ready */
+    bool queued; /* it is in the consumer's queue of partitions with rows */
 };
 
 enum fstream_state { FSTREAM_CLOSED, FSTREAM_CONNECTING, FSTREAM_OPEN, FSTREAM_ENDING };
 
-/* The stream of one server. Lives as long as the consumer; its call comes and goes. */
+/* The stream to one server. It lives as long as the consumer, and reopens its call as needed. */
 struct fstream {
     struct fstream *next;
     struct sti_consumer *consumer;
     struct cl_conn *conn;
     enum fstream_state state;
-    bool dirty; /* the call does not carry what it should */
+    bool dirty; /* the set of partitions has changed, so the call must be reopened */
     bool has_status, receiving, overdue;
     uint32_t failures;
-    uint64_t failing_since_us, recv_since_us; /* asked: when the message that is waited for was */
+    uint64_t failing_since_us, recv_since_us; /* start of the failures and of the current receive */
     struct cl_timer retry, watch;
     bool backing_off, watching;
     struct cl_connect connect;
@@ -95,7 +94,8 @@ struct fstream {
     grpc_metadata_array initial, trailing;
     grpc_status_code status;
     grpc_slice details;
-    struct reader **call_readers; /* in the order of the request; NULL: unassigned */
+    /* In the order of the request; an entry is NULL once it is dropped. */
+    struct reader **call_readers;
     size_t call_reader_count, call_reader_pos;
 };
 
@@ -103,64 +103,67 @@ struct sti_consumer {
     struct sti_client *client;
     struct sti_consumer_config config;
     pthread_mutex_t mu;
-    pthread_cond_t cond; /* something is ready, or less is under way */
+    pthread_cond_t cond; /* signalled when a row is queued or `pending` falls */
     struct reader **readers;
     size_t count, capacity;
     struct fstream *streams;
     struct reader *ready_head, *ready_tail;
     uint64_t buffered_bytes;
-    uint32_t pending; /* completions, connects and alarms */
+    uint32_t pending; /* completions, connection attempts and timers in progress */
     bool closing, woken;
-    bool member_update;    /* `member` has something for poll */
-    struct member *member; /* of a group; NULL: partitions are assigned by hand */
-    /* poll's own */
-    struct ready *current; /* being handed out */
-    struct reader *last;   /* whose records the last poll has returned */
-    bool decoding;         /* `iter` stands in a batch of it */
+    bool member_update;    /* `member` has an update for the next poll */
+    struct member *member; /* NULL: partitions are assigned manually */
+    /* Caller only: */
+    struct ready *current; /* the row whose records are being returned */
+    struct reader *last;   /* the partition whose records the last poll returned */
+    bool decoding;         /* `iter` is inside a batch of `current` */
     struct sti_batch_iter iter;
     struct sti_record *records;
-    struct sti_slice *pieces; /* where the open batch lies */
+    struct sti_slice *pieces; /* the slices of the open batch */
     size_t pieces_capacity;
 };
 
-/* consumer.c. @locks consumer->mu held */
+/* ---- consumer.c; consumer->mu is held -------------------------------------------------------- */
 
-/* Read a partition that is not read yet. @param epoch  of the record before `offset`, -1: not known
- * @return NULL: no memory */
+/* Add a partition that is not assigned yet. Returns NULL if memory runs out.
+ * @param epoch  of the record before `offset`; -1: not known */
 struct reader *consumer_add(struct sti_consumer *c, const char *topic, int32_t partition,
                             const uint8_t topic_id[16], int64_t offset, int32_t epoch);
+/* Return an assigned partition, or NULL. */
 struct reader *consumer_find(const struct sti_consumer *c, const char *topic, int32_t partition);
-/* Forget one. consumer_receive and consumer_route follow. */
+/* Remove a partition. Call consumer_receive and consumer_route afterwards. */
 void consumer_remove(struct reader *r);
+/* Queue an entry for a partition, and wake the poll. */
 void consumer_ready_push(struct reader *r, struct ready *ready);
-/* The server has lost records from `offset` on. What is ready of them is dropped; what was handed
- * out already is told by poll. `epoch` is that of the batch before. @return false: no memory */
+/* Handle the server's loss of the records from `offset` on: drop the queued ones, and queue a
+ * marker so that the poll reports those already returned. Returns false if memory runs out.
+ * @param epoch  of the batch before `offset` */
 bool consumer_diverge(struct reader *r, int64_t offset, int32_t epoch);
-/* The log begins at `offset` only, behind what is ready. @return false: no memory */
+/* Queue a marker that the log now starts at `offset`. Returns false if memory runs out. */
 bool consumer_skip(struct reader *r, int64_t offset);
-/* End a partition with an error, behind what is ready. */
+/* Stop a partition, and queue an error after its rows. */
 void consumer_stop(struct reader *r, const struct sti_err *err);
-/* Does a batch stand where it must? (There are no gaps: batches without records stand for what a
- * compaction has removed.) No checksum covers its base offset: the first batch of a row contains
- * the offset asked for, and each further one begins behind the one before.
- * @param expected  the offset asked for, or behind the batch before: `first` says which */
+/* Return true if a batch has the expected offset. No checksum covers the base offset, hence this
+ * check. Offsets have no gaps, because compaction leaves empty batches.
+ * @param first  true: the batch must contain `expected`; false: it must start there */
 bool consumer_follows(const struct sti_batch_header *header, int64_t expected, bool first);
-/* The header of the batch at the cursor. */
+/* Decode the header of the batch at the cursor.
+ * @return STI_OK, STI_E_CORRUPT_BATCH (truncated), or an error of sti_batch_header_decode */
 int consumer_header(const struct cl_cursor *at, struct sti_batch_header *header,
                     struct sti_err *err);
 
-/* consumer_stream.c. @locks consumer->mu held, dropped meanwhile */
+/* ---- consumer_stream.c; consumer->mu is held ------------------------------------------------- */
 
-/* Have every partition that is to be read carried by the stream of its leader. */
+/* Attach every active partition to the stream of its leader. May release the lock meanwhile. */
 void consumer_route(struct sti_consumer *c);
-/* There is room again: streams that wait for it go on. Lock not dropped. */
+/* Resume receiving on all streams, if less than prefetch_bytes is buffered. */
 void consumer_receive(struct sti_consumer *c);
-/* Forget a partition in the call that carries it, if one does. Lock not dropped.
- * @param told  the server has left it out already */
+/* Remove a partition from the call that fetches it, if there is one.
+ * @param by_server  the server has already dropped it, so the call can stay open */
 void consumer_drop(struct reader *r, bool by_server);
-/* End everything; returns when nothing is under way. */
+/* Cancel all calls and timers, wait until they have ended, and free the streams. */
 void consumer_streams_close(struct sti_consumer *c);
-/* One that was under way is no longer: the last thing it does. The lock is released. */
+/* Decrement `pending` and release the lock. A close may then free the consumer. */
 void consumer_pending_end(struct sti_consumer *c);
 
 #endif /* CLIENT_CONSUMER_H */

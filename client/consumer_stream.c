@@ -1,11 +1,11 @@
-/* consumer_stream.c -- how batches come in: one FetchStream to each server that leads something.
+/* consumer_stream.c -- receives batches, over one FetchStream for each leader.
  *
  *     closed -> connecting -> open -> ending -> closed
  *
- * The server sends what is new of all partitions of the call, without being asked again; it is read
- * on only while less than prefetch_bytes are ready, so flow control stops a server that is faster
- * than the caller of poll. A message without rows says that the server is there; without any
- * message for max_wait_ms and timeout_ms the call is given up.
+ * The server pushes new batches of all partitions of the call. The consumer receives only while
+ * less than prefetch_bytes is buffered, so flow control slows a server that is faster than the
+ * application. A message without rows is a heartbeat. The call fails if no message arrives for
+ * max_wait_ms plus timeout_ms.
  */
 #include "consumer.h"
 
@@ -13,9 +13,8 @@
 #include <string.h>
 
 enum {
-    IMMEDIATE_RETRIES_MAX =
-        3, /* a new leader is asked at once; nodes that point at each other get pauses */
-    SILENCE_US = 1000000 /* beyond max_wait_ms, after which it is asked who leads */
+    IMMEDIATE_RETRIES_MAX = 3, /* retries at a new leader without backoff; hints can form a loop */
+    SILENCE_US = 1000000       /* after max_wait_ms plus this time, look up the leader */
 };
 
 static void stream_update(struct fstream *s);
@@ -68,8 +67,8 @@ static void reader_retry_fire(struct cl_timer *timer, bool cancelled)
     consumer_pending_end(c);
 }
 
-/* Is it no use to try again? Nor is it when the server asks for a wait that would end after the
- * time that the consumer gives: better to say so now than to be silent until then. */
+/* Return true if a failure is permanent or has lasted for timeout_ms. A retry delay that would end
+ * after the timeout also counts, so that the application gets the error early. */
 static bool should_give_up(const struct sti_consumer *c, const struct cl_failure *failure,
                            uint64_t since_us, uint64_t now_us)
 {
@@ -78,7 +77,7 @@ static bool should_give_up(const struct sti_consumer *c, const struct cl_failure
            now_us + retry_after_us - since_us >= (uint64_t)c->config.timeout_ms * 1000u;
 }
 
-/* The row of a partition says why it ends: it is not carried any more. */
+/* Handle an error in a partition's row: retry the partition, or stop it. */
 static void reader_failed(struct reader *r, const struct cl_failure *failure)
 {
     struct sti_consumer *c = r->consumer;
@@ -93,7 +92,7 @@ static void reader_failed(struct reader *r, const struct cl_failure *failure)
     struct cl_failure effective = *failure;
     bool gone =
         failure->err.code == STI_E_UNKNOWN_TOPIC || failure->err.code == STI_E_UNKNOWN_PARTITION;
-    /* Of a group: if it was deleted, the owner takes it back. */
+    /* In a group, retry: the coordinator revokes the partitions of a deleted topic. */
     if ((gone && c->member != NULL) ||
         cl_topic_leader_is_stale(r->topic, failure->err.code, r->topic_id)) {
         effective.err.traits |= STI_TRAIT_RETRIABLE;
@@ -113,10 +112,9 @@ static void reader_failed(struct reader *r, const struct cl_failure *failure)
                          now + (moved && r->failures <= IMMEDIATE_RETRIES_MAX ? 0 : wait));
 }
 
-/* The offset of a group lies outside the log. Either records were deleted that it has not read: it
- * goes on where the log begins now. Or the log has lost records that it has read, and nobody knows
- * their leader epoch, which would tell where: it goes on where the log ends now.
- * @return false: that is not what happened */
+/* Handle OFFSET_OUT_OF_RANGE in a group. If unread records were deleted, continue at the start of
+ * the log. If the log has lost records that were read, and their leader epoch is not known,
+ * continue at its end. Returns false if neither applies, or memory runs out. */
 static bool reader_reset_offset(struct reader *r, const struct cl_fetch_row *row)
 {
     struct sti_consumer *c = r->consumer;
@@ -143,14 +141,14 @@ static void stream_retry_fire(struct cl_timer *timer, bool cancelled)
     s->backing_off = false;
     for (size_t i = 0; i < c->count; i++) {
         if (c->readers[i]->stream == s) {
-            c->readers[i]->stream = NULL; /* somebody else may lead by now */
+            c->readers[i]->stream = NULL; /* the leader may have changed */
         }
     }
     consumer_route(c);
     consumer_pending_end(c);
 }
 
-/* The stream, or the attempt at one, has failed. */
+/* Handle the failure of a stream: schedule a retry, or stop its partitions. */
 static void stream_failed(struct fstream *s, const struct cl_failure *failure)
 {
     struct sti_consumer *c = s->consumer;
@@ -173,7 +171,7 @@ static void stream_failed(struct fstream *s, const struct cl_failure *failure)
         }
     }
     if (give_up) {
-        s->failures = 0; /* a partition that starts again has its whole time again */
+        s->failures = 0; /* a partition that restarts gets the full timeout again */
         return;
     }
     s->retry.fire = stream_retry_fire;
@@ -183,9 +181,10 @@ static void stream_failed(struct fstream *s, const struct cl_failure *failure)
                          now + cl_backoff_us(c->client, s->failures - 1, failure->retry_after_ms));
 }
 
-/* ---- what comes in ------------------------------------------------------------------------- */
+/* ---- receiving ------------------------------------------------------------------------------- */
 
-/* The reader of a row; rows come in the order of the request. NULL: not wanted any more. */
+/* Find the partition of a row, or return NULL if it was dropped. Rows arrive in the order of the
+ * request, so the search starts after the previous match. */
 static struct reader *call_reader_find(struct fstream *s, const struct cl_fetch_row *row)
 {
     for (size_t i = 0; i < s->call_reader_count; i++) {
@@ -200,8 +199,8 @@ static struct reader *call_reader_find(struct fstream *s, const struct cl_fetch_
     return NULL;
 }
 
-/* Where the fetch behind these batches begins, and the epoch of the last one. Bytes that are no
- * header, and a batch out of place, end the walk: poll finds and reports them. */
+/* Return the offset after these batches, and set the epoch of the last one. The scan stops at a
+ * malformed or misplaced batch, which the poll later reports. */
 static int64_t offset_after(struct cl_cursor at, int64_t offset, int32_t *epoch)
 {
     struct sti_batch_header header;
@@ -220,7 +219,8 @@ struct row_context {
     struct message *message;
 };
 
-/* One row of a message. @locks consumer->mu held */
+/* Queue one row of a response.
+ * @locks consumer->mu held */
 static void row_take(void *arg, struct cl_fetch_row *row)
 {
     struct row_context *row_context = arg;
@@ -244,7 +244,7 @@ static void row_take(void *arg, struct cl_fetch_row *row)
         struct cl_failure failure = {.retry_after_ms = 0};
         sti_err_set(&failure.err, STI_E_NO_MEMORY, "%s-%d: no memory for what came", row->topic,
                     row->partition);
-        reader_failed(r, &failure); /* read again after a pause */
+        reader_failed(r, &failure); /* fetch it again after a backoff */
         free(ready);
         return;
     }
@@ -253,7 +253,7 @@ static void row_take(void *arg, struct cl_fetch_row *row)
     }
     int64_t after = offset_after(row->batches, r->fetch_offset, &r->fetched_epoch);
     if (after == r->fetch_offset) {
-        consumer_drop(r, false); /* bytes that cannot be read: poll says so */
+        consumer_drop(r, false); /* the poll reports the unreadable batch */
         r->stopped = true;
     }
     r->fetch_offset = after;
@@ -300,7 +300,7 @@ static void receive(struct fstream *s)
     s->recv_since_us = cl_now_us();
     s->ops++;
     if (cl_batch_start(s->call, &op, 1, &s->recv_tag) != GRPC_CALL_OK) {
-        abort(); /* gRPC refuses only what breaks its rules */
+        abort(); /* gRPC fails here only on API misuse */
     }
 }
 
@@ -406,7 +406,7 @@ static void status_complete(struct cl_tag *tag, bool ok)
     op_done(s);
 }
 
-/* Has a partition that the call carries got another leader? If the server does not answer, ask. */
+/* Return true if a partition of the call has another leader. With `silent`, also start lookups. */
 static bool leader_moved(const struct fstream *s, bool silent)
 {
     static const struct cl_failure no_hint;
@@ -430,7 +430,7 @@ static void watch_arm(struct fstream *s, uint64_t now_us)
     consumer_timer_start(c, &s->watch, due > now_us ? due : now_us + SILENCE_US / 4);
 }
 
-/* The server has had nothing to say, not even that there is no news; or there is a new leader. */
+/* Cancel the call if the server has been silent for too long, or a partition has a new leader. */
 static void watch_fire(struct cl_timer *timer, bool cancelled)
 {
     struct fstream *s = STI_CONTAINER_OF(timer, struct fstream, watch);
@@ -457,7 +457,8 @@ static void watch_fire(struct cl_timer *timer, bool cancelled)
     consumer_pending_end(c);
 }
 
-/* The request for all partitions that this stream is to carry. NULL: none, or no memory. */
+/* Build the request for all active partitions of this stream. Returns NULL if there are none, or
+ * memory runs out. */
 static grpc_byte_buffer *request_make(struct fstream *s)
 {
     static const uint8_t no_id[16];
@@ -484,7 +485,7 @@ static grpc_byte_buffer *request_make(struct fstream *s)
             row->topic_id = (ProtobufCBinaryData){.len = sizeof r->topic_id, .data = r->topic_id};
         }
         row->known_last_epoch_case = STREAMIT__V1__FETCH_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH;
-        row->last_epoch = r->fetched_epoch; /* or -1: it is told */
+        row->last_epoch = r->fetched_epoch; /* -1: the response has the epoch */
         pointers[s->call_reader_count] = row;
         s->call_readers[s->call_reader_count++] = r;
         r->live = true;
@@ -542,7 +543,7 @@ static void stream_start(struct fstream *s)
     if (cl_batch_start(s->call, send, 3, &s->send_tag) != GRPC_CALL_OK ||
         cl_batch_start(s->call, recv, 2, &s->recv_tag) != GRPC_CALL_OK ||
         cl_batch_start(s->call, &status, 1, &s->status_tag) != GRPC_CALL_OK) {
-        abort(); /* gRPC refuses only what breaks its rules */
+        abort(); /* gRPC fails here only on API misuse */
     }
     if (!s->watching) {
         watch_arm(s, s->recv_since_us);
@@ -563,7 +564,7 @@ static void stream_connected(struct cl_connect *connect, const struct cl_failure
     consumer_pending_end(c);
 }
 
-/* Bring a stream to what it should be. */
+/* Cancel or open the call of a stream whose partitions have changed. */
 static void stream_update(struct fstream *s)
 {
     struct sti_consumer *c = s->consumer;
@@ -579,7 +580,7 @@ static void stream_update(struct fstream *s)
     }
 }
 
-/* NULL: out of memory. */
+/* Find or create the stream to a server. Returns NULL if memory runs out. */
 static struct fstream *stream_get(struct sti_consumer *c, struct cl_conn *conn)
 {
     struct fstream *s = c->streams;

@@ -1,19 +1,17 @@
-/* internal.h -- what the files of libstreamit share: completions, connections, calls, topics.
+/* internal.h -- what the files of libstreamit share: timers, connections, calls, requests, topics.
  *
- * One thread, the *poll thread*, sits in gRPC's completion queue; it alone does network work and
- * runs callbacks. Calls may be started on any thread. Whatever is to be done later is an alarm on
- * the same queue, so there is no other thread and no timer of our own.
+ * The *poll thread* waits on gRPC's completion queue. It does all network work, fires the timers
+ * and runs the callbacks. Any thread may start a call.
  *
- * Locks: the mutex of a producer, consumer or topic; client->mu (connections, topics, the token)
- * is taken inside them. None is held while a gRPC function that may complete inline, or a user's
- * callback, runs.
+ * Locks. The mutex of a producer, consumer or topic is taken before client->mu. No lock is held
+ * during a user's callback, or during a gRPC function that may complete inline.
  *
- * Sent or not sent. A call is started only on a channel that is connected. If it then ends with
- * gRPC's own UNAVAILABLE, its outcome is unknown (CONNECTION_LOST). A channel that never got
- * connected is UNAVAILABLE of ours: nothing was done, and the call may be repeated.
+ * Outcomes. A call starts only on a connected channel. If it then ends with gRPC's own UNAVAILABLE,
+ * its outcome is unknown (STI_E_CONNECTION_LOST). A failure to connect is STI_E_UNAVAILABLE:
+ * nothing was sent, so a retry is safe.
  *
- * Servers. All that were configured or heard of stand in one list, the configured ones first. Calls
- * that any server can answer go to the first one that did not fail the latest time.
+ * Servers. One list holds the configured servers, followed by the discovered ones. A request that
+ * any server can handle goes to the first one whose latest call did not fail.
  */
 #ifndef CLIENT_INTERNAL_H
 #define CLIENT_INTERNAL_H
@@ -37,39 +35,45 @@
 #include "streamit/client.h"
 #include "streamit/v1/streamit.pb-c.h"
 
-#define CL_DEADLINE_SLACK_US 500000u /* the server's own TIMED_OUT shall come first */
+#define CL_DEADLINE_SLACK_US 500000u /* added to deadlines, so the server times out first */
 
-/* ---- time, alarms (timer.c) ---- */
+/* ---- time and timers (timer.c) --------------------------------------------------------------- */
 
-/* Something to do later on the poll thread. `fire` runs exactly once for each start. All zero but
- * `fire` before the first start. */
+/* A timer. `fire` runs on the poll thread, exactly once for each start. Before the first start, set
+ * `fire` and leave the other fields zero. */
 struct cl_timer {
-    struct cl_timer *child, *next, **link; /* a pairing heap. @locks client->timer_mu, all */
+    /* A pairing heap. client->timer_mu protects these fields and the next three. */
+    struct cl_timer *child, *next, **link;
     uint64_t due_us;
     bool armed, cancelled;
-    bool
-        awaits_leader; /* it waits for a leader: see cl_timers_on_new_leader. Set before the start */
+    bool awaits_leader; /* set before the start; see cl_timers_on_new_leader */
     void (*fire)(struct cl_timer *timer, bool cancelled);
 };
 
-/* Monotonic; what `due_us` counts in. */
+/* Return the monotonic time. Every `due_us` uses this clock. */
 uint64_t cl_now_us(void);
-/* `now` + ms, for a timeout given by a caller. */
+/* Return the time `timeout_ms` from now. */
 uint64_t cl_due_us(uint32_t timeout_ms);
-/* How long to wait after the first failure, the second, ...: doubling from the client's
- * backoff_min_ms to its backoff_max_ms, of which a random part between half and all; `retry_after_ms` of
- * a server is the least. */
+/* Return the delay before a retry. It starts at backoff_min_ms and doubles with each of `failures`,
+ * up to backoff_max_ms; up to half is subtracted at random. The result is at least the server's
+ * `retry_after_ms`. */
 uint64_t cl_backoff_us(const struct sti_client *client, uint32_t failures, uint32_t retry_after_ms);
-/* A new leader is often the last to hear of its election. After NOT_LEADER, when nobody else is
- * known to lead, the pause is shorter by this factor. */
+/* A new leader is often the last node to learn of its election. So the backoff after NOT_LEADER is
+ * divided by this number, if no other leader is known. */
 #define CL_ELECTION_BACKOFF_DIVISOR 4u
+/* Convert a time to a gRPC deadline; UINT64_MAX means none. */
 gpr_timespec cl_deadline(uint64_t due_us);
+/* Arm a timer that is not armed. Any thread may call it. */
 void cl_timer_start(struct sti_client *client, struct cl_timer *timer, uint64_t due_us);
-/* Let it fire now, as cancelled, if it has not fired yet. */
+/* Make an armed timer fire now, with `cancelled` set. Has no effect on a timer that is not armed.
+ */
 void cl_timer_cancel(struct sti_client *client, struct cl_timer *timer);
-/* There is a new leader: threads that wait for one continue. @thread poll thread */
+/* Make all timers with `awaits_leader` due now.
+ * @thread poll thread */
 void cl_timers_on_new_leader(struct sti_client *client);
-/* Fire what is due until then. @return when the next one is. @thread poll thread */
+/* Fire the timers that are due by `until_us`.
+ * @return the time of the next timer, or UINT64_MAX
+ * @thread poll thread */
 uint64_t cl_timers_fire(struct sti_client *client, uint64_t until_us);
 
 /* ---- completions (client.c) ---- */
@@ -78,16 +82,17 @@ struct cl_tag {
     void (*complete)(struct cl_tag *tag, bool ok);
 };
 
-/* What a tag is given to gRPC with: the one way, so that a checker of threads can follow. */
+/* Call grpc_call_start_batch, with the annotation that ThreadSanitizer needs to follow the tag. */
 grpc_call_error cl_batch_start(grpc_call *call, const grpc_op *ops, size_t count,
                                struct cl_tag *tag);
-/* Have the poll thread look at the alarms again. */
+/* Wake the poll thread, so that it checks the timers. */
 void cl_wake(struct sti_client *client);
+/* Return true if the caller runs on this client's poll thread. */
 bool cl_on_poll_thread(const struct sti_client *client);
 
-/* A condition whose timed waits use the monotonic clock. */
+/* Initialize a condition variable that uses the monotonic clock. */
 void cl_cond_init(pthread_cond_t *cond);
-/* @return false when the time is over */
+/* Wait on a condition variable. Returns false at the deadline. */
 bool cl_cond_wait_until(pthread_cond_t *cond, pthread_mutex_t *mu, uint64_t due_us);
 
 /* ---- connections (client.c) ---- */
@@ -121,80 +126,86 @@ enum cl_method {
     CL_ADD_ACLS,
     CL_REMOVE_ACLS,
     CL_LIST_ACLS,
-    CL_PROBE, /* no server has it: see connecting in client.c */
+    CL_PROBE, /* a method that no server has; see connect_probe in client.c */
     CL_METHOD_COUNT
 };
 
-#define CL_ADDRESS_SIZE 280u /* of "host:port", with its end */
+#define CL_ADDRESS_SIZE 280u /* bytes of "host:port", with the terminating zero */
 
-/* A server. Made when first heard of, kept until the client goes. */
+/* A server. It is created when its address is first seen, and lives as long as the client. */
 struct cl_conn {
     struct cl_conn *next;
-    _Atomic bool failing; /* the latest attempt to get something from it failed */
+    _Atomic bool failing; /* the latest call or connection attempt failed */
     struct sti_client *client;
     char *address; /* "host:port" */
     grpc_channel *channel;
     void *methods[CL_METHOD_COUNT];
-    char reason[120]; /* the latest attempt to connect failed. @locks client->mu, as refused */
-    bool refused;     /* at once and by somebody, or it does not exist */
-    struct cl_login *login; /* NULL: there was none. @locks client->mu */
+    /* Why the latest connection attempt failed. client->mu protects this field and the next two. */
+    char reason[120];
+    bool refused;           /* the connection was refused, or the host does not exist */
+    struct cl_login *login; /* NULL before the first login */
 };
 
 struct cl_token {
     grpc_slice header; /* "Bearer ..." */
-    uint64_t since_us; /* when the client got it, which also identifies it; 0: there is none */
+    uint64_t since_us; /* when the client received the token, which identifies it; 0: no token */
 };
 
 struct cl_failure;
 
-/* Waits until a connection and a token are there, or are known not to come. Owner's memory. */
+/* A wait for a connection and a token. The caller provides the memory. */
 struct cl_connect {
     struct cl_tag tag;
     struct cl_conn *conn;
     grpc_connectivity_state seen;
     uint64_t due_us;
-    void (*done)(struct cl_connect *connect, const struct cl_failure *failure); /* NULL: ready */
-    bool anonymous;          /* it needs no token. Set before the start */
+    /* `failure` is NULL on success. */
+    void (*done)(struct cl_connect *connect, const struct cl_failure *failure);
+    bool anonymous;          /* set before the start: the call needs no token */
     struct cl_token token;   /* for the call; its header is borrowed until `done` returns */
-    struct cl_connect *next; /* among those that wait for a login */
+    struct cl_connect *next; /* in the list of waiters for a login */
     struct cl_timer wait;
-    grpc_call *probe; /* the call that is told why there is no connection */
+    grpc_call *probe; /* a call that obtains the reason for a failed connection */
     grpc_metadata_array initial, trailing;
     grpc_status_code status;
     grpc_slice details;
 };
 
-/* NULL: out of memory. */
+/* Find or create the server with this address. Returns NULL if memory runs out. */
 struct cl_conn *cl_conn_get(struct sti_client *client, const char *address);
-/* A server that is not failing, if there is one.
- * @param after  that was asked before; NULL: none */
+/* Return a server that is not failing, or any server if all are failing.
+ * @param after  the search starts after this server; NULL: at the first one */
 struct cl_conn *cl_conn_any(struct sti_client *client, const struct cl_conn *after);
-/* A server has answered, or failed with this code: is it of use? */
+/* Record the result of a call: `code` decides whether the server counts as failing. */
 void cl_conn_record_status(struct cl_conn *conn, int code);
-/* done runs exactly once, possibly before this returns. */
+/* Connect and log in. `done` runs exactly once, possibly before this function returns. */
 void cl_connect_start(struct cl_connect *connect, struct cl_conn *conn, uint64_t due_us);
-/* Should a caller that fails since `since_us` give up early? Yes if no server was ever reached, and
- * all refuse the connection or do not exist: the addresses are wrong, or nothing runs there. `err`
- * then has the reason of each. */
+/* Return true if a caller that has been failing since `since_us` should give up early: no server
+ * was ever reached, and all refuse the connection or do not exist. `err` then has the reason for
+ * each server. */
 bool cl_all_servers_refuse(struct sti_client *client, uint64_t since_us, struct sti_err *err);
-/* It goes on trying: call on_waiting of the configuration if it is time. @locks none */
+/* Call on_waiting once, if no server was reached for about a second after `since_us`.
+ * @locks none */
 void cl_notify_waiting(struct sti_client *client, uint64_t since_us);
-/* "host:port" with the default port added; malloc'ed. NULL: not an address. */
+/* Return "host:port", with the default port if it is missing. The caller frees the result. Returns
+ * NULL if the address is malformed or memory runs out. */
 char *cl_address_normalise(const char *server, size_t len);
+/* Write "host:port", with brackets around an IPv6 address. */
 void cl_address_format(char out[CL_ADDRESS_SIZE], const char *host, int32_t port);
 
 /* ---- TLS (tls.c) ---- */
 
-/* Set client->tls and client->credentials. */
+/* Check the TLS files, and set client->tls and client->credentials.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_INTERNAL */
 int cl_tls_init(struct sti_client *client, const struct sti_client_config *config,
                 struct sti_err *err);
 
 /* ---- authentication (login.c) ---- */
 
 struct cl_auth {
-    bool logs_in; /* with `request`; otherwise the token never changes */
+    bool logs_in; /* it logs in with `request`; otherwise the token never changes */
     Streamit__V1__LoginRequest request;
-    struct cl_token token; /* @locks client->mu, as all below */
+    struct cl_token token; /* client->mu protects this field and those below */
     struct cl_conn *issuer;
     struct cl_connect *waiters;
     struct cl_timer renew;
@@ -202,17 +213,20 @@ struct cl_auth {
     uint64_t renew_us;
 };
 
-/* After cl_tls_init. cl_auth_fini is needed also after a failure. */
+/* Copy the credentials. Call cl_tls_init first, and cl_auth_fini even after a failure.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_NO_MEMORY */
 int cl_auth_init(struct sti_client *client, const struct sti_client_config *config,
                  struct sti_err *err);
+/* Overwrite and free the credentials. */
 void cl_auth_fini(struct sti_client *client);
-/* The channel is connected: get a token if one is needed, then call `done`. */
+/* Continue after the channel has connected: get a token if one is needed, then call `done`. */
 void cl_auth_connected(struct cl_connect *connect);
-/* A call has failed. If its token was refused and a login can replace it, make that retriable. */
+/* Make a failure retriable if the call's token was refused and a login can replace it. */
 void cl_auth_on_failure(const struct cl_connect *connect, struct cl_failure *failure);
-/* May this client send a "password" or a "token"? @return STI_OK, STI_E_INVALID_ARGUMENT */
+/* Check that this client may send a secret; `what` is "password" or "token".
+ * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int cl_secret_allowed(const struct sti_client *client, const char *what, struct sti_err *err);
-/* A slice that is overwritten when it is freed, with room for a zero behind it. */
+/* Allocate a slice that is overwritten when it is freed. It has space for a terminating zero. */
 grpc_slice cl_secret_slice(size_t len);
 
 /* ---- calls (call.c) ---- */
@@ -220,16 +234,18 @@ grpc_slice cl_secret_slice(size_t len);
 struct cl_failure {
     struct sti_err err;
     uint32_t retry_after_ms;
-    bool expired;         /* only the token was old: repeat at once, and count no failure */
-    int32_t leader_epoch; /* of the leader in the hint; 0: not known */
-    char leader_hint[CL_ADDRESS_SIZE]; /* who leads the partition instead; "": not known */
+    bool expired;         /* the token had expired: retry at once, and count no failure */
+    int32_t leader_epoch; /* epoch of the leader in the hint; 0: not known */
+    char leader_hint[CL_ADDRESS_SIZE]; /* address of the actual leader; "": not known */
 };
 
-/* The metadata of every call; only within the `done` of `connect`. @return their number */
+/* The most metadata entries that a call has. */
 #define CL_METADATA_MAX 3u
+/* Fill in the metadata of a call, and return the number of entries. Call it only within the
+ * `done` of `connect`. */
 size_t cl_metadata(grpc_metadata to[CL_METADATA_MAX], const struct cl_connect *connect);
 
-/* One unary call, from connecting to its answer. Owner's memory, all zero before its first use. */
+/* One unary call, from connecting to the response. The caller provides zeroed memory. */
 struct cl_call {
     struct cl_tag tag;
     struct cl_connect connect;
@@ -242,68 +258,72 @@ struct cl_call {
     grpc_metadata metadata[CL_METADATA_MAX];
     grpc_status_code status;
     grpc_slice details;
-    /* Runs once for each start, on the poll thread or inside the start. `in` is borrowed, NULL with
-     * a failure. May free the owner's memory. */
+    /* Runs once for each start, on the poll thread or within cl_call_start. `in` is borrowed, and
+     * NULL after a failure. The callback may free the call. */
     void (*done)(struct cl_call *call, grpc_byte_buffer *in, const struct cl_failure *failure);
 };
 
-/* Connect and call. `out` is given. */
+/* Connect and send `out`, which the call takes over. */
 void cl_call_start(struct cl_call *call, struct cl_conn *conn, enum cl_method method,
                    grpc_byte_buffer *out, uint64_t due_us);
-/* Ask a call to end soon; done still runs. At any time, also before the start: it then ends as soon
- * as it is connected. The caller makes sure that it has not freed the memory. */
+/* Cancel a call; `done` still runs. A call that has not been sent yet ends as soon as it is
+ * connected. The caller must keep the call's memory valid. */
 void cl_call_cancel(struct sti_client *client, struct cl_call *call);
-/* The serialized Error in the trailing metadata of a call; NULL: none. Borrowed. */
+/* Return the serialized Error in the trailing metadata of a call, borrowed, or NULL. */
 const uint8_t *cl_trailer(const grpc_metadata_array *trailing, size_t *len);
-/* Turn a gRPC status into ours; `trailer` holds a serialized Error, or is empty. */
+/* Convert a gRPC status to a failure. `trailer` holds a serialized Error, or is empty. */
 void cl_failure_from_status(struct cl_failure *out, const char *address, grpc_status_code status,
                             const char *details, size_t details_len, const uint8_t *trailer,
                             size_t trailer_len);
+/* Convert a server's Error to a failure. */
 void cl_failure_from_error(struct cl_failure *out, const Streamit__V1__Error *error);
-/* Is a failure one that may be tried again? An unknown outcome only if the call is idempotent. */
+/* Return true if a failure may be retried. An unknown outcome needs an idempotent call. */
 bool cl_may_retry(uint32_t traits, bool idempotent);
+/* Serialize a message. The caller owns the buffer. */
 grpc_byte_buffer *cl_pack(const ProtobufCMessage *message);
-/* All bytes of a message in one malloc'ed block; NULL: out of memory. */
+/* Copy a message into one block, which the caller frees. Returns NULL if memory runs out. */
 uint8_t *cl_gather(grpc_byte_buffer *buffer, size_t *len);
 
-/* Who owns a consumer group, as last heard. All zero: not known. @locks client->mu */
+/* The last known coordinator of a consumer group; all zero if it is not known.
+ * @locks client->mu */
 struct cl_coordinator {
-    struct cl_conn *conn;     /* NULL: any server can say it */
-    struct cl_conn *silent;   /* did not answer in time: others that name it are not believed ... */
-    uint64_t silent_until_us; /* ... until then, since they hear late that it has gone */
+    struct cl_conn *conn; /* NULL: not known; any server can name it */
+    /* A server that timed out. Hints that name it are ignored, because other nodes learn late that
+     * it has failed. */
+    struct cl_conn *silent;
+    uint64_t silent_until_us; /* hints are ignored until this time */
 };
 
-/* The server to ask about a group.
- * @param after  that was asked before; NULL: none */
+/* Return the coordinator if it is known, otherwise cl_conn_any(client, after). */
 struct cl_conn *cl_coordinator_conn(struct sti_client *client, struct cl_coordinator *coordinator,
                                     const struct cl_conn *after);
-/* Learn from an answer, or a failure. @return true: the owner can be asked at once */
+/* Update the coordinator after a response or a `failure` of the server `from`.
+ * @return true if another server is now known to be the coordinator */
 bool cl_coordinator_update(struct sti_client *client, struct cl_coordinator *coordinator,
                            struct cl_conn *from, const struct cl_failure *failure);
 
-/* A call to any server, to the leader of a partition, or to the owner of a group, repeated until it
- * succeeds, is refused or is out of time. */
+/* A request to any server, to a partition's leader or to a group's coordinator. It is retried until
+ * it succeeds, fails permanently or times out. */
 struct cl_request {
     enum cl_method method;
-    const ProtobufCMessage *message; /* borrowed until the start returns */
+    const ProtobufCMessage *message; /* borrowed until cl_request_start returns */
     bool idempotent;
     uint64_t due_us;
-    struct cl_conn *conn;   /* that was asked last: another one comes first. NULL: none */
-    struct cl_topic *topic; /* whose leader of `partition` is asked; NULL: any server */
+    struct cl_conn *conn;   /* server of the latest attempt; NULL: none */
+    struct cl_topic *topic; /* send to the leader of `partition`; NULL: to any server */
     int32_t partition;
-    struct cl_coordinator *coordinator; /* of the group that it is about; NULL: it is about none */
-    bool fixed;                         /* only `conn` is asked */
-    bool once;                          /* it is not repeated */
+    struct cl_coordinator *coordinator; /* send to this group's coordinator; NULL: no group */
+    bool fixed;                         /* send only to `conn` */
+    bool once;                          /* never retry */
     bool secret; /* request and response are overwritten before they are freed */
-    /* Look at the response. @return STI_OK, or a row's error that may be tried again by its traits
-     */
+    /* Parse the response. Returns STI_OK, or an error, which is retried if its traits allow it. */
     int (*parse)(struct cl_request *req, const uint8_t *data, size_t len,
                  struct cl_failure *failure);
-    /* Runs once for each start, on the poll thread or inside the start. May free the memory. */
-    void (*done)(struct cl_request *req, const struct sti_err *err); /* err NULL: success */
-    void *arg;                                                       /* done's */
+    /* Runs once for each start, on the poll thread or within the start. It may free the request. */
+    void (*done)(struct cl_request *req, const struct sti_err *err); /* NULL: success */
+    void *arg;                                                       /* for `done` */
 
-    struct sti_client *client; /* request.c's own from here on */
+    struct sti_client *client; /* this field and those below are private to request.c */
     struct list_node node;
     struct cl_call call;
     struct cl_timer retry;
@@ -313,22 +333,23 @@ struct cl_request {
     uint32_t failures;
     bool cancelled;
 };
-/* A `parse` for answers that say nothing but that it is done. */
+/* A `parse` callback for responses without content. Returns STI_OK. */
 int cl_parse_nothing(struct cl_request *req, const uint8_t *data, size_t len,
                      struct cl_failure *failure);
+/* Start a request. Set the fields before `client` first. */
 void cl_request_start(struct sti_client *client, struct cl_request *req);
-/* The same, and wait for it. Not on the poll thread. */
+/* Start a request and wait for it. Sets `done` and `arg`.
+ * @return STI_OK, an error of `parse`, or a request error (client.h) */
 int cl_request_run(struct sti_client *client, struct cl_request *req, struct sti_err *err);
-/* Have an ask end soon, as CANCELLED; also one that is about to be started. */
+/* Make a request fail soon with STI_E_CANCELLED, even if it has not been started yet. */
 void cl_request_cancel(struct sti_client *client, struct cl_request *req);
-/* Have every ask that is under way end soon, as CANCELLED.
- * @param stop  none is started any more; returns when all have ended */
+/* Make all active requests fail soon with STI_E_CANCELLED.
+ * @param stop  also refuse new requests, and wait until all have ended */
 void cl_requests_cancel(struct sti_client *client, bool stop);
 
 /* ---- wire (wire.c) ---- */
 
-/* Of a ProduceStreamRequest what stands before its rows, and of a row what stands before its batch.
- * @return bytes */
+/* Size limits for the encoders below. */
 #define CL_PRODUCE_HEAD_MAX 64u
 #define CL_PRODUCE_ROW_MAX  320u
 struct cl_produce_head {
@@ -337,24 +358,25 @@ struct cl_produce_head {
     uint32_t timeout_ms;
     int32_t replicas_min, replicas_synced_min;
 };
+/* Encode the fields of a ProduceStreamRequest that precede its rows. Returns the length. */
 size_t cl_encode_produce_head(uint8_t to[CL_PRODUCE_HEAD_MAX], const struct cl_produce_head *head);
+/* Encode the fields of a row that precede its batch. Returns the length. */
 size_t cl_encode_produce_row(uint8_t to[CL_PRODUCE_ROW_MAX], const char *topic, int32_t partition,
                              size_t batch_len);
 
-/* A place in a message that lies scattered over slices, and where reading must stop. Borrows the
- * slices. */
+/* A read position in a message that is scattered over gRPC slices. It borrows the slices. */
 struct cl_cursor {
     const grpc_slice *slices;
-    size_t count, index, pos; /* pos: in slices[index] */
+    size_t count, index, pos; /* `pos` is within slices[index] */
     size_t left;
 };
+/* Return a cursor at the start of the slices. */
 struct cl_cursor cl_cursor_make(const grpc_slice *slices, size_t count);
-/* Move on. @return false when fewer bytes are left (then the place is undefined) */
+/* Skip or copy `len` bytes. Both return false if fewer bytes are left. */
 bool cl_cursor_skip(struct cl_cursor *at, size_t len);
 bool cl_cursor_copy(struct cl_cursor *at, void *to, size_t len);
-/* Take the next `len` bytes, at most as many as are left, where they lie.
- * @param pieces  out: at most as many as the message has slices; borrowed as those are
- * @return how many */
+/* Read up to `len` bytes in place, and return the number of pieces.
+ * @param pieces  out: borrowed; needs one element for each slice of the message */
 size_t cl_cursor_take(struct cl_cursor *at, size_t len, struct sti_slice *pieces);
 
 /* One row of a FetchResponse. */
@@ -364,106 +386,110 @@ struct cl_fetch_row {
     bool has_error;
     struct cl_failure failure;
     int64_t high_watermark, log_start, next_offset;
-    bool diverging; /* records from next_offset on were lost */
+    bool diverging; /* the server has lost the records from next_offset on */
     int32_t diverging_epoch, leader_epoch;
-    struct cl_cursor batches; /* left 0: none */
+    struct cl_cursor batches; /* empty if `left` is 0 */
 };
-/* Read a FetchResponse, row by row. @return false when it is malformed; rows before were given */
+/* Decode a FetchResponse, and call `row` for each row. Returns false if the message is malformed;
+ * earlier rows have then been delivered. */
 bool cl_decode_fetch(struct cl_cursor message, void (*row)(void *arg, struct cl_fetch_row *row),
                      void *arg);
 
 /* ---- topics (topic.c) ---- */
 
 struct cl_leader {
-    struct cl_conn *conn; /* NULL: nobody leads, or its address is not known */
+    struct cl_conn *conn; /* NULL: there is no leader, or its address is not known */
     int32_t epoch;
-    bool suspect; /* it has refused or failed since it was looked up */
+    bool suspect; /* it has refused or failed a request since the lookup */
 };
 
-/* What is known of a topic; lives as long as the client. */
+/* The cached metadata of a topic. It lives as long as the client. */
 struct cl_topic {
     struct cl_topic *next;
     struct sti_client *client;
     char *name;
     _Atomic int32_t count;    /* partitions; 0: not known yet */
-    _Atomic uint32_t version; /* grows with every answer: leaders may have moved */
-    _Atomic bool outdated;    /* it was deleted, and perhaps created again */
-    pthread_mutex_t mu;       /* all below */
-    pthread_cond_t refreshed; /* a refresh has ended */
+    _Atomic uint32_t version; /* grows with every update; leaders may then have moved */
+    _Atomic bool outdated;    /* the topic was deleted, and perhaps created again */
+    pthread_mutex_t mu;       /* protects the fields below */
+    pthread_cond_t refreshed; /* signalled when a refresh ends */
     struct cl_refresh *running;
-    uint64_t refreshes;  /* that have ended */
-    struct sti_err last; /* of the latest one */
+    uint64_t refreshes;  /* number of finished refreshes */
+    struct sti_err last; /* result of the latest refresh */
     uint64_t message_bytes_max;
     uint8_t id[16];              /* zero: not known */
     struct cl_leader *leaders;   /* by partition */
-    uint32_t lookups;            /* in a row that found no leader for a partition that lacks one */
-    struct cl_conn *last_server; /* the server of the last of them; NULL: none */
-    bool lookup_armed;           /* `look` is armed, for the next one */
+    uint32_t lookups;            /* consecutive lookups after which a leader was still missing */
+    struct cl_conn *last_server; /* the server of the latest such lookup; NULL: none */
+    bool lookup_armed;           /* `lookup_timer` is armed */
     struct cl_timer lookup_timer;
 };
 
-/* NULL: out of memory. */
+/* Find or create the cache entry of a topic. Returns NULL if memory runs out. */
 struct cl_topic *cl_topic_get(struct sti_client *client, const char *name);
-/* Look the topic up, unless that is under way; waits for the answer. Not on the poll thread. */
+/* Look the topic up, or join the lookup in progress, and wait for the result.
+ * @return STI_OK, STI_E_UNKNOWN_TOPIC, or a request error (client.h) */
 int cl_topic_refresh(struct cl_topic *topic, uint64_t due_us, struct sti_err *err);
-/* The same without waiting. Any thread. */
+/* Start a lookup without waiting, unless one is in progress or scheduled. */
 void cl_topic_refresh_start(struct cl_topic *topic);
-/* Somebody wants to write to a topic that is not there: a server that makes topics on demand does
- * so now, and is waited for. @return STI_OK: it is there; STI_E_UNKNOWN_TOPIC: it will not be; ...
- */
+/* Make a server that creates topics on demand create this one, and wait for it.
+ * @return as sti_admin_find_leader; STI_E_UNKNOWN_TOPIC if the server does not create it */
 int cl_topic_auto_create(struct cl_topic *topic, uint64_t due_us, struct sti_err *err);
-/* Look it up if it is not known yet, waiting. */
+/* Call cl_topic_refresh if the topic is not known or is outdated. Returns its result, or STI_OK. */
 int cl_topic_ensure(struct cl_topic *topic, uint64_t due_us, struct sti_err *err);
-/* The topic's id as it is known now; zero: it is not. */
+/* Get the cached id of the topic; all zero if it is not known. */
 void cl_topic_id(struct cl_topic *topic, uint8_t id[16]);
-/* The connection to a partition's leader; some server when it is not known. */
+/* Return the leader of a partition, or any server if the leader is not known. */
 struct cl_conn *cl_topic_leader(struct cl_topic *topic, int32_t partition);
-/* Does another server than `from` lead a partition, and can be asked at once?
- * @param failure  of `from`: its hint is taken, and if the answer is no, the topic is looked up.
- * NULL: there was none */
+/* Return true if a reachable server other than `from` leads the partition.
+ * @param failure  the failure of `from`, or NULL. Its leader hint is applied. If no other leader is
+ * known then, a lookup starts */
 bool cl_topic_leader_moved(struct cl_topic *topic, int32_t partition, const struct cl_conn *from,
                            const struct cl_failure *failure);
-/* A leader says that a topic or partition does not exist. Has it only not heard of it yet? It has
- * if the latest lookup found the topic.
- * @param id  of the topic that is meant, NULL or zero: any */
+/* Return true if a leader that reports an unknown topic or partition (`code`) probably has stale
+ * metadata: the latest lookup found the topic.
+ * @param id  the expected topic id; NULL or zero: any */
 bool cl_topic_leader_is_stale(struct cl_topic *topic, int code, const uint8_t id[16]);
-/* Look up again what is known, now and then. */
+/* Schedule the periodic lookup of all known topics. */
 void cl_topics_watch(struct sti_client *client);
+/* Free all cached topics. */
 void cl_topics_free(struct sti_client *client);
 
 /* ---- the client ---- */
 
-/* Take a configuration that may be of an older or newer program over the defaults in *to.
- * @param size_min  what the first version of the struct had */
+/* Copy a configuration struct, possibly of an older or newer version, over the defaults in *to.
+ * @param size_min  the size of the struct's first version
+ * @return STI_OK, STI_E_INVALID_ARGUMENT (struct_size is too small) */
 int cl_config_copy(void *to, size_t size, const void *from, size_t size_min, const char *what,
                    struct sti_err *err);
 
 struct sti_client {
-    struct sti_client_config config; /* strings: our own copies, or NULL */
+    struct sti_client_config config; /* its strings are copies, or NULL */
     grpc_channel_credentials *credentials;
     bool tls;
     struct cl_auth auth;
     grpc_completion_queue *queue;
     pthread_t thread;
     bool thread_started;
-    pthread_mutex_t mu;      /* lists */
-    pthread_mutex_t call_mu; /* handles of calls, for cancelling; innermost */
+    pthread_mutex_t mu;      /* protects the lists */
+    pthread_mutex_t call_mu; /* protects the gRPC handles of unary calls; the innermost lock */
     struct cl_conn *conns;   /* never empty */
     _Atomic uint32_t conn_count;
-    _Atomic bool connected; /* to any server, at any time */
+    _Atomic bool connected; /* a server was reached at least once */
     _Atomic bool waiting_reported;
-    _Atomic uint32_t elections; /* that were heard of: calls of cl_timers_on_new_leader */
+    _Atomic uint32_t elections; /* number of calls of cl_timers_on_new_leader */
     struct cl_topic *topics;
-    _Atomic uint32_t cancels; /* calls of sti_client_cancel */
-    struct list requests;     /* under way, for cancelling. @locks mu, as asking and stopping */
-    uint32_t requests_active; /* whose `done` has not returned */
+    _Atomic uint32_t cancels; /* number of calls of sti_client_cancel */
+    /* Active requests, for cancelling. `mu` protects this field and the next two. */
+    struct list requests;
+    uint32_t requests_active; /* requests whose `done` has not returned */
     bool stopping;
-    pthread_cond_t idle; /* no ask is under way. @locks mu */
+    pthread_cond_t idle; /* signalled when requests_active becomes 0 */
     struct cl_timer watch;
     pthread_mutex_t timer_mu;
-    struct cl_timer *timers; /* a heap by due_us. @locks timer_mu */
+    struct cl_timer *timers; /* a heap ordered by due_us; protected by timer_mu */
     grpc_channel *wake_channel;
-    grpc_call *wake_call; /* its only use: an empty batch is a completion at once */
+    grpc_call *wake_call; /* an empty gRPC batch on this call wakes the poll thread */
     struct cl_tag wake_tag;
 };
 

@@ -1,13 +1,13 @@
-/* login.c -- the token that all calls of a client send, and how a password is exchanged for it.
+/* login.c -- the token that all calls of a client send, and the login that obtains it.
  *
- * Logging in is the last step of connecting. If there is no token, the caller waits for a login at
- * the server that it is about to call. Each server has at most one login under way, so a server
- * that hangs delays no calls to others. A login is one attempt: its failure goes to those who wait,
- * and they retry as after any failure to connect.
+ * Logging in is the last step of connecting. Without a token, the caller waits for a login at the
+ * server that it is about to call. Each server has at most one login in progress, so a hung server
+ * does not delay calls to others. A login is not retried: its waiters get the failure, and retry as
+ * after any failure to connect.
  *
  * A token is renewed in the background before it expires. If a server refuses it, it is dropped and
- * the call is repeated. Only a refused login is final. It is remembered for a second, so that an
- * application that repeats its calls does not make the server compute a hash for each.
+ * the call is retried. Only a refused login is final. That refusal is cached for a second, so that
+ * an application's retries do not make the server compute a password hash each time.
  *
  * @locks client->mu, for struct cl_auth and struct cl_login
  */
@@ -17,18 +17,18 @@
 #include <string.h>
 
 #define BEARER      "Bearer "
-#define WAIT_US     2000000u /* for a login; then the caller may try another server */
-#define REFUSED_US  1000000u /* a refused login is not repeated for so long */
-#define FRESH_US    250000u  /* a token that is refused sooner has not expired */
+#define WAIT_US     2000000u /* longest wait for a login; then try another server */
+#define REFUSED_US  1000000u /* a refused login is not repeated for this long */
+#define FRESH_US    250000u  /* a refused token that is younger has not expired */
 #define RENEW_US    100000u  /* the shortest time between renewals */
 #define LIFE_MS_MAX UINT32_MAX
 
-/* The logins at one server. */
+/* The login state of one server. */
 struct cl_login {
     struct cl_request req;
     bool running;
-    struct sti_admin_token answer; /* of the running one */
-    struct cl_failure failure;     /* of the latest one; STI_OK: none */
+    struct sti_admin_token answer; /* result of the running login */
+    struct cl_failure failure;     /* failure of the latest login; STI_OK: none */
     uint64_t not_before_us;
 };
 
@@ -56,7 +56,7 @@ int cl_secret_allowed(const struct sti_client *client, const char *what, struct 
                        what);
 }
 
-/* gRPC refuses a call with other characters in a header. */
+/* Return true if the token fits and is printable ASCII; gRPC refuses other header values. */
 static bool token_valid(const char *token)
 {
     size_t len = 0;
@@ -66,7 +66,7 @@ static bool token_valid(const char *token)
     return token[len] == '\0' && len > 0 && len < STI_TOKEN_SIZE;
 }
 
-/* @param token  NULL: none */
+/* Replace the token; NULL removes it. */
 static void token_set(struct cl_auth *auth, const char *token)
 {
     grpc_slice_unref(auth->token.header);
@@ -114,7 +114,7 @@ static void renew_at(struct sti_client *client, uint64_t due_us)
     struct cl_auth *auth = &client->auth;
     auth->renew_us = due_us;
     if (auth->renewing) {
-        cl_timer_cancel(client, &auth->renew); /* it starts again, for the new time */
+        cl_timer_cancel(client, &auth->renew); /* renew_fire restarts it for the new time */
     } else {
         auth->renewing = true;
         cl_timer_start(client, &auth->renew, due_us);
@@ -126,7 +126,7 @@ static void login_failed(struct cl_login *login, const struct sti_err *err)
     struct sti_client *client = login->req.client;
     bool transient = cl_may_retry(err->traits, true) || err->code == STI_E_CANCELLED;
     uint32_t retry_after_ms = login->req.failure.retry_after_ms;
-    /* The calls that wait were not sent, so their outcome is never unknown. */
+    /* The waiting calls were not sent, so their outcome is never unknown. */
     int code = transient && err->code != STI_E_THROTTLED ? STI_E_UNAVAILABLE : err->code;
     (void)sti_err_set(&login->failure.err, code, "cannot log in as %.40s: %.185s",
                       client->auth.request.user, err->msg);
@@ -162,8 +162,8 @@ static void login_done(struct cl_request *req, const struct sti_err *err)
     pthread_mutex_unlock(&client->mu);
 }
 
-/* Prepare a login at a server, for the caller to start once it has released the lock.
- * NULL: one is running, the latest failure still holds, or there is no memory. */
+/* Prepare a login at a server; the caller starts it after releasing the lock. Returns NULL if a
+ * login is running, the latest failure is still cached, or memory runs out. */
 static struct cl_request *login_prepare(struct cl_conn *conn)
 {
     STI_ASSERT_LOCKED(&conn->client->mu);
@@ -193,7 +193,8 @@ static void renew_fire(struct cl_timer *timer, bool cancelled)
     if (cl_now_us() < auth->renew_us) {
         renew_at(client, auth->renew_us);
     } else if (auth->token.since_us != 0) {
-        /* While authentication is being switched on, another node's token may be worthless. */
+        /* Prefer the issuer: while authentication is being enabled, another node's token may be
+         * useless. */
         req = login_prepare(atomic_load(&auth->issuer->failing) ? other : auth->issuer);
     }
     pthread_mutex_unlock(&client->mu);
@@ -204,7 +205,7 @@ static void renew_fire(struct cl_timer *timer, bool cancelled)
 
 /* ---- the token of a call ------------------------------------------------------------------- */
 
-/* Hand the token to the caller. The lock is released. */
+/* Pass the token to the waiter and call its `done`. Releases client->mu. */
 static void connect_finish(struct cl_connect *connect)
 {
     struct sti_client *client = connect->conn->client;
@@ -212,7 +213,7 @@ static void connect_finish(struct cl_connect *connect)
     connect->token = client->auth.token;
     pthread_mutex_unlock(&client->mu);
     connect->done(connect, NULL);
-    grpc_slice_unref(header); /* a call has its own reference by now */
+    grpc_slice_unref(header); /* the call now has its own reference */
 }
 
 static void wait_fire(struct cl_timer *timer, bool cancelled)

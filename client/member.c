@@ -1,19 +1,21 @@
-/* member.c -- which partitions a member of a group reads: see member.h. */
+/* member.c -- group membership: polls the coordinator for the assignment, and applies it on the
+ * application's thread.
+ */
 #include "member.h"
 
 #include <stdlib.h>
 #include <string.h>
 
 enum {
-    IMMEDIATE_RETRIES_MAX = 3, /* as for leaders: nodes that point at each other get pauses */
-    ANSWER_US = 1000000,       /* what an answer may take on top, or a sixth of the session */
-    JOIN_MS = 2000,            /* for the answer that tells the id, before a close leaves */
-    PAUSE_US = 50000           /* between answers without news that come at once */
+    IMMEDIATE_RETRIES_MAX = 3, /* retries at a new coordinator without backoff */
+    ANSWER_US = 1000000,       /* extra time for a response; at least a sixth of the session */
+    JOIN_MS = 2000,            /* how long a close waits for the member id, to leave with it */
+    PAUSE_US = 50000           /* delay after an unchanged response that came at once */
 };
 
 /* ---- the next call ------------------------------------------------------------------------- */
 
-/* The owner answers at least so often. */
+/* Return the longest time that the coordinator holds a call: a third of the session timeout. */
 static uint64_t heartbeat_us(const struct member *m)
 {
     return (uint64_t)m->config.session_timeout_ms * 1000u / 3u;
@@ -27,7 +29,7 @@ static void arm(struct member *m, uint64_t due_us)
     cl_timer_start(m->consumer->client, &m->poll_timer, due_us);
 }
 
-/* The owner has to hear something new: the next call is made now. */
+/* Make the next PollAssignment call now, and cancel the one in progress. */
 static void poll_now(struct member *m)
 {
     struct sti_client *client = m->consumer->client;
@@ -52,7 +54,7 @@ static void start_fill(Streamit__V1__PollAssignmentRequest *request,
     }
 }
 
-/* NULL: no memory. */
+/* Build the PollAssignment request. Returns NULL if memory runs out. */
 static grpc_byte_buffer *request_make(const struct member *m)
 {
     const struct sti_subscription *config = &m->config;
@@ -118,21 +120,20 @@ static void poll_fire(struct cl_timer *timer, bool cancelled)
     consumer_pending_end(c);
 }
 
-/* ---- answers ------------------------------------------------------------------------------- */
+/* ---- responses ------------------------------------------------------------------------------- */
 
-/* Have poll look at the member. */
+/* Wake sti_consumer_poll, so that it calls member_process_update. */
 static void notify_poll(struct member *m)
 {
     m->consumer->member_update = true;
     pthread_cond_broadcast(&m->consumer->cond);
 }
 
-/* The member was removed: others may read what it reads, and nothing can be committed. */
+/* Handle the member's removal from the group: its partitions are lost, and it cannot commit. */
 static void member_lost(struct member *m)
 {
     cl_assignment_remove(&m->assignment, ENTRY_ASSIGNED);
-    if (m->assignment.count >
-        0) { /* `lost` is empty: only poll begins to read, after it took those */
+    if (m->assignment.count > 0) { /* `lost` is empty: a poll drops it before it starts to read */
         m->lost = m->assignment;
         m->assignment = (struct cl_assignment){.count = 0};
     }
@@ -141,11 +142,11 @@ static void member_lost(struct member *m)
     notify_poll(m);
 }
 
-/* @return when to call again */
+/* Handle a failed call. Returns the time of the next call. */
 static uint64_t on_failure(struct member *m, const struct cl_failure *failure, uint64_t now)
 {
     if (failure->expired) {
-        m->failures = 0; /* the owner has kept the call waiting */
+        m->failures = 0; /* the token expired while the coordinator held the call */
         return now;
     }
     struct sti_consumer *c = m->consumer;
@@ -153,7 +154,7 @@ static uint64_t on_failure(struct member *m, const struct cl_failure *failure, u
     bool final = (failure->err.traits & (STI_TRAIT_RETRIABLE | STI_TRAIT_INDEFINITE)) == 0;
     bool moved = cl_coordinator_update(c->client, &m->coordinator, m->call.connect.conn, failure);
     struct sti_err all_refuse = {.code = STI_OK};
-    if ((removed || final) && m->busy) { /* the next answer says it again */
+    if ((removed || final) && m->busy) { /* the next call fails in the same way */
         m->missed = true;
         return now + heartbeat_us(m);
     }
@@ -179,8 +180,8 @@ static uint64_t on_failure(struct member *m, const struct cl_failure *failure, u
                : now + cl_backoff_us(c->client, m->failures - 1, failure->retry_after_ms);
 }
 
-/* The partitions of an answer. Topics that are new are looked up, so that their leaders are known.
- * NULL: no memory */
+/* Convert the partitions of a response to entries, and start lookups of new topics. Returns NULL if
+ * memory runs out. */
 static struct cl_assignment_entry *
 response_entries(struct sti_client *client, const Streamit__V1__PollAssignmentResponse *answer)
 {
@@ -211,7 +212,7 @@ response_entries(struct sti_client *client, const Streamit__V1__PollAssignmentRe
     return entries;
 }
 
-/* @return when to call again */
+/* Handle a response. Returns the time of the next call. */
 static uint64_t on_assignment(struct member *m, const Streamit__V1__PollAssignmentResponse *answer,
                               struct cl_assignment_entry *entries, uint64_t now)
 {
@@ -230,7 +231,7 @@ static uint64_t on_assignment(struct member *m, const Streamit__V1__PollAssignme
     } else {
         now += PAUSE_US;
     }
-    /* While something has to be given up there is nothing new to say until that is done. */
+    /* While partitions wait to be released, only heartbeats are needed. */
     return m->busy || cl_assignment_count(&m->assignment, ENTRY_REVOKED) > 0 ? now + heartbeat_us(m)
                                                                              : now;
 }
@@ -264,7 +265,7 @@ static void poll_done(struct cl_call *call, grpc_byte_buffer *in, const struct c
     if (!m->ended && !m->poll_expired) {
         arm(m, next);
     } else if (answer != NULL) {
-        (void)snprintf(m->id, sizeof m->id, "%s", answer->member_id); /* to leave with */
+        (void)snprintf(m->id, sizeof m->id, "%s", answer->member_id); /* LeaveGroup needs it */
     }
     free(entries);
     if (answer != NULL) {
@@ -273,9 +274,9 @@ static void poll_done(struct cl_call *call, grpc_byte_buffer *in, const struct c
     consumer_pending_end(c);
 }
 
-/* ---- the application polls ------------------------------------------------------------------ */
+/* ---- the application's thread ---------------------------------------------------------------- */
 
-/* Nothing is read for it while the application does not poll, so that others can. */
+/* Drop out of the group if the application has not polled for max_poll_interval_ms. */
 static void watch_fire(struct cl_timer *timer, bool cancelled)
 {
     struct member *m = STI_CONTAINER_OF(timer, struct member, watch);
@@ -290,7 +291,7 @@ static void watch_fire(struct cl_timer *timer, bool cancelled)
     if (!m->ended && !m->poll_expired && now - polled >= most_us) {
         m->poll_expired = true;
         member_lost(m);
-        poll_now(m); /* without a call the owner removes the member */
+        poll_now(m); /* without calls, the coordinator removes the member */
     }
     if (!m->ended) {
         c->pending++;
@@ -307,7 +308,7 @@ static void notify_rebalance(const struct member *m, enum sti_rebalance what,
     }
 }
 
-/* The partitions that are in that state, as the application is told. NULL: no memory */
+/* List the partitions in `state` for on_rebalance. Returns NULL if memory runs out. */
 static struct sti_assigned *rows_of(const struct cl_assignment *assignment,
                                     enum cl_entry_state state, size_t *count)
 {
@@ -328,7 +329,8 @@ static struct sti_assigned *rows_of(const struct cl_assignment *assignment,
     return rows;
 }
 
-/* Read those in that state no further. @locks consumer->mu held */
+/* Stop reading the partitions in `state`, and remove their entries.
+ * @locks consumer->mu held */
 static void stop_reading(struct member *m, struct cl_assignment *assignment,
                          enum cl_entry_state state)
 {
@@ -347,7 +349,7 @@ static int no_memory(const struct member *m, struct sti_err *err)
     return sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", m->config.group);
 }
 
-/* Others may read them already. */
+/* Stop reading the lost partitions, and report them to the application. */
 static int drop_lost_partitions(struct member *m, struct sti_err *err)
 {
     size_t read = 0, taken = 0;
@@ -368,7 +370,8 @@ static int drop_lost_partitions(struct member *m, struct sti_err *err)
     return rc;
 }
 
-/* The owner wants them back: commit, and stop reading. @param revoked  out: there were any */
+/* Report the revoked partitions, commit, and stop reading them.
+ * @param revoked  out: true if there were any */
 static int revoke_partitions(struct member *m, bool *revoked, struct sti_err *err)
 {
     size_t count;
@@ -388,7 +391,7 @@ static int revoke_partitions(struct member *m, bool *revoked, struct sti_err *er
     return STI_OK;
 }
 
-/* Read what was given. */
+/* Start reading the newly assigned partitions, and report them to the application. */
 static int start_partitions(struct member *m, struct sti_err *err)
 {
     struct sti_consumer *c = m->consumer;
@@ -408,7 +411,7 @@ static int start_partitions(struct member *m, struct sti_err *err)
     pthread_mutex_unlock(&c->mu);
     if (rc == STI_OK && count > 0) {
         notify_rebalance(m, STI_REBALANCE_ASSIGNED, rows,
-                         count); /* it may seek before anything is fetched */
+                         count); /* The callback may seek before anything is fetched. */
         pthread_mutex_lock(&c->mu);
         consumer_route(c);
         pthread_mutex_unlock(&c->mu);
@@ -477,7 +480,7 @@ void member_exit(struct member *m)
     atomic_store(&m->polled_us, cl_now_us());
 }
 
-/* ---- beginning and end ---------------------------------------------------------------------- */
+/* ---- subscribing and closing ----------------------------------------------------------------- */
 
 void sti_subscription_init(struct sti_subscription *subscription)
 {
@@ -498,7 +501,7 @@ static void topics_free(struct sti_subscription *of)
     free((void *)(uintptr_t)of->topics);
 }
 
-/* Replace the topics by a copy. @return false: no memory */
+/* Replace the topics by a copy. Returns false if memory runs out. */
 static bool topics_copy(struct sti_subscription *to)
 {
     char **topics = calloc(to->topic_count, sizeof(void *));
@@ -512,7 +515,7 @@ static bool topics_copy(struct sti_subscription *to)
     return complete;
 }
 
-/* Copy the texts of a subscription. @return false: no memory */
+/* Replace the strings of a subscription by copies. Returns false if memory runs out. */
 static bool texts_copy(struct sti_subscription *to)
 {
     bool complete = topics_copy(to);
@@ -533,7 +536,7 @@ static int subscription_check(const struct sti_subscription *s, struct sti_err *
                : sti_err_set(err, STI_E_INVALID_ARGUMENT, "subscription: %s is missing", missing);
 }
 
-/* The member reads other topics from now on. The owner hears of them with the next call. */
+/* Replace the member's topics. The next call sends them to the coordinator. */
 static int resubscribe(struct member *m, const struct sti_subscription *subscription,
                        struct sti_err *err)
 {
@@ -550,7 +553,7 @@ static int resubscribe(struct member *m, const struct sti_subscription *subscrip
     struct sti_subscription old = m->config;
     m->config.topics = topics.topics;
     m->config.topic_count = topics.topic_count;
-    if (m->id[0] != '\0') { /* else it joins just now, and needs the answer that has its id */
+    if (m->id[0] != '\0') { /* do not cancel a join: its response has the member id */
         poll_now(m);
     }
     pthread_mutex_unlock(&m->consumer->mu);
@@ -590,7 +593,7 @@ int sti_consumer_subscribe(struct sti_consumer *c, const struct sti_subscription
     m->poll_timer.fire = poll_fire;
     m->watch.fire = watch_fire;
     m->commit_timer.fire = commit_timer_fire;
-    member_exit(m); /* the time until the first poll counts */
+    member_exit(m); /* max_poll_interval_ms starts now */
     pthread_mutex_lock(&c->mu);
     c->member = m;
     arm(m, cl_now_us());
@@ -604,7 +607,7 @@ int sti_consumer_subscribe(struct sti_consumer *c, const struct sti_subscription
     return STI_OK;
 }
 
-/* Others get the partitions at once. A static member is expected to come back. */
+/* Leave the group, so that other members get the partitions at once. A static member stays. */
 static void leave(struct member *m, uint64_t due_us)
 {
     Streamit__V1__LeaveGroupRequest request = STREAMIT__V1__LEAVE_GROUP_REQUEST__INIT;
@@ -627,7 +630,7 @@ void member_close(struct member *m)
     uint64_t due = cl_due_us(c->config.timeout_ms);
     bool revoked;
     pthread_mutex_lock(&c->mu);
-    m->ended = true; /* from here on `shares` is this thread's */
+    m->ended = true; /* from here on, only this thread uses `assignment` */
     uint64_t join_due = cl_due_us(JOIN_MS);
     while (m->calling && m->id[0] == '\0' && cl_cond_wait_until(&c->cond, &c->mu, join_due)) {
     }
@@ -640,7 +643,7 @@ void member_close(struct member *m)
     }
     pthread_mutex_unlock(&c->mu);
     if (drop_lost_partitions(m, NULL) != STI_OK || revoke_partitions(m, &revoked, NULL) != STI_OK) {
-        commit_finish(m); /* without memory for the callbacks */
+        commit_finish(m); /* out of memory: commit without the callbacks */
     }
     leave(m, due);
 }

@@ -1,18 +1,18 @@
-/* member.h -- a consumer as a member of a group. member.c gets partitions from the group's owner
- * and gives them up; commit.c stores how far they were read.
+/* member.h -- a consumer as a member of a group. member.c gets partitions from the coordinator and
+ * releases them; commit.c commits offsets.
  *
- *     poll thread                                    the application's thread
- *     PollAssignment -> shares, news, wakes poll ->  sti_consumer_poll: callbacks, commits, readers
- *     PollAssignment, at once  <-  what is given up  <-
+ *     poll thread                                   the application's thread
+ *     PollAssignment -> assignment, wake the poll -> sti_consumer_poll: callbacks, commits, readers
+ *     PollAssignment, at once  <-  revoked partitions are released  <-
  *
- * One call of PollAssignment is under way at a time, or an alarm is armed for the next one. While
- * the application changes what it reads (`busy`), answers are dropped as if they had been lost: the
- * owner repeats them. So nobody else changes `shares` then.
+ * Either one PollAssignment call is in progress, or a timer is armed for the next one. While the
+ * application's thread applies an assignment (`busy`), responses are dropped, and the coordinator
+ * repeats them. So no other thread changes `assignment` meanwhile.
  *
- * One commit is under way at a time, in the order of the calls, so that a repeated one never
- * overtakes its successor. Nothing is given up before all commits are decided.
+ * Commits are sent one at a time, in order, so that a retry never overtakes a later commit. A
+ * partition is released only after all commits have ended.
  *
- * Lock: the consumer's mutex, for everything but `config`.
+ * Lock. The consumer's mutex protects everything except `config`.
  */
 #ifndef CLIENT_MEMBER_H
 #define CLIENT_MEMBER_H
@@ -25,52 +25,58 @@ struct commit;
 
 struct member {
     struct sti_consumer *consumer;
-    struct sti_subscription config; /* texts: our own copies */
+    struct sti_subscription config; /* its strings are copies */
     struct cl_coordinator coordinator;
-    char id[MEMBER_ID_SIZE]; /* "": it has not joined */
-    int32_t epoch;           /* of the answer that `shares` are of */
+    char id[MEMBER_ID_SIZE]; /* "": not joined */
+    int32_t epoch;           /* member epoch of `assignment` */
     struct cl_assignment assignment;
-    struct cl_assignment lost; /* that the application still reads, though others may */
-    bool busy;                 /* the application's thread changes what it reads */
-    bool missed;               /* an answer was dropped meanwhile */
-    bool poll_expired;         /* the application does not poll: it joins again when it does */
-    bool ended;                /* there are no more calls: it is closed, or finally refused */
+    struct cl_assignment lost; /* partitions that were lost, and that the application still reads */
+    bool busy;                 /* the application's thread is applying an assignment */
+    bool missed;               /* a response was dropped while `busy` was set */
+    bool poll_expired;         /* max_poll_interval_ms has passed; the next poll rejoins */
+    bool ended; /* the member is closed or permanently refused, and makes no more calls */
     bool calling, armed;
-    bool stale; /* the call under way has an old request: its answer does not count */
+    bool stale; /* the call in progress is outdated, so its response is ignored */
     struct cl_call call;
-    struct cl_timer poll_timer; /* for the next call */
+    struct cl_timer poll_timer; /* starts the next PollAssignment call */
     uint64_t called_us, failing_since_us;
     uint32_t failures;
-    struct sti_err failure; /* for poll; code STI_OK: none */
-    /* The application polls. */
-    _Atomic uint64_t polled_us; /* when the last poll has returned; 0: it has not */
+    struct sti_err failure; /* the error for the next poll; STI_OK: none */
+    /* Supervision of max_poll_interval_ms. */
+    _Atomic uint64_t polled_us; /* when the last poll returned; 0: a poll is running */
     struct cl_timer watch;
     /* Commits. */
     struct cl_timer commit_timer;
-    struct commit *commits, *commits_last; /* the first is under way */
+    struct commit *commits, *commits_last; /* a queue; the first commit is in progress */
     uint32_t commit_count;
     /* Dead letters. */
     struct sti_producer *dead_letters;
-    struct sti_err dead_letter_err; /* how the last one was delivered */
+    struct sti_err dead_letter_err; /* result of the last delivery */
 };
 
-/* ---- member.c: for consumer.c, on the application's thread ---- */
+/* ---- member.c; called by consumer.c on the application's thread ------------------------------ */
 
-/* A poll begins: all that was handed out before is processed. @return STI_OK, or poll's error */
+/* Begin a poll: mark the records of the previous poll as processed, and apply updates.
+ * @return as member_process_update */
 int member_enter(struct member *m, struct sti_err *err);
-/* There is news. Runs callbacks. @return STI_OK, or poll's error */
+/* Apply a changed assignment, and run on_rebalance.
+ * @return STI_OK, STI_E_NO_MEMORY, or m->failure */
 int member_process_update(struct member *m, struct sti_err *err);
-/* The poll ends. */
+/* Record the end of a poll. */
 void member_exit(struct member *m);
-/* Give everything up and leave. Its alarms and calls may still be under way. */
+/* Release all partitions and leave the group. Timers and calls may still be in progress afterwards.
+ */
 void member_close(struct member *m);
+/* Free a member whose timers and calls have ended. NULL is allowed. */
 void member_free(struct member *m);
 
 /* ---- commit.c ---- */
 
+/* The callback of m->commit_timer: it makes an automatic commit. */
 void commit_timer_fire(struct cl_timer *timer, bool cancelled);
-/* Commit what is processed, and wait until no commit is under way. */
+/* Make the automatic commit, if it is enabled, and wait until no commit is in progress. */
 void commit_finish(struct member *m);
+/* Close the producer of dead letters, if there is one. */
 void dead_letters_close(struct member *m);
 
 #endif /* CLIENT_MEMBER_H */

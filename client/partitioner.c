@@ -1,8 +1,7 @@
-/* partitioner.c -- the partition of a record.
+/* partitioner.c -- chooses the partition of a record.
  *
- * With a key: as Kafka's Java client chooses it, so that both put a key into the same partition.
- * murmur2 with seed 0x9747b28c, 32 bits, little-endian reads; source: Kafka's DefaultPartitioner,
- * whose results the tests hold fixed.
+ * A key goes to the same partition as with Kafka's Java client (DefaultPartitioner): murmur2 with
+ * seed 0x9747b28c, 32 bits, little-endian reads. The tests compare it with Kafka's results.
  */
 #include "lib/base/encoding.h"
 #include "producer.h"

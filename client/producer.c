@@ -1,8 +1,8 @@
-/* producer.c -- records into batches, and what became of them into reports: see producer.h.
+/* producer.c -- collects records into batches, and makes the delivery reports.
  *
- * Who works. The sending thread fills and, when a batch is full, finishes it (checksum,
- * compression); the thread that sends a batch that was not full finishes that. Reports are made on
- * the poll thread only.
+ * The application's thread fills a batch, and finishes it (compression, checksum) when it is full.
+ * A partial batch is finished by the thread that writes its message. Only the poll thread makes
+ * reports.
  */
 #include "producer.h"
 
@@ -11,8 +11,8 @@
 #include <sys/param.h>
 #include <time.h>
 
-/* A batch that is a little too large is left to the server, which may know a newer limit; a much
- * larger one would end the stream, and leave others in doubt. */
+/* A batch that is slightly too large is sent, because the server may have a newer limit. A much
+ * larger one fails here: it would end the stream, and leave other batches in doubt. */
 enum { TOO_LARGE_SLACK = 32768 };
 
 /* ---- batches ------------------------------------------------------------------------------- */
@@ -51,7 +51,8 @@ static void batch_free(struct batch *b)
     free(b);
 }
 
-/* The last of owner and messages lets go. Any thread, lock held or not. */
+/* Drop a reference, and free the batch with the last one. Any thread may call it, without the lock.
+ */
 static void batch_unref(void *arg)
 {
     struct batch *b = arg;
@@ -68,7 +69,8 @@ grpc_slice producer_batch_slice(struct batch *b)
                                          batch_unref, b);
 }
 
-/* An empty batch for a partition. @locks producer->mu held */
+/* Return an empty batch for a partition, or NULL if memory runs out.
+ * @locks producer->mu held */
 static struct batch *batch_get(struct partition *part, struct sti_err *err)
 {
     struct sti_producer *producer = part->topic->producer;
@@ -102,7 +104,8 @@ static struct batch *batch_get(struct partition *part, struct sti_err *err)
     return b;
 }
 
-/* Keep a batch for the next one, if gRPC has let its bytes go and there is no need to save memory.
+/* Release a batch. It is kept for reuse if gRPC has released its bytes and the spare batches fit
+ * into window_bytes.
  * @locks producer->mu held */
 static void batch_put(struct sti_producer *producer, struct batch *b)
 {
@@ -148,7 +151,8 @@ void producer_batch_finish(struct batch *b)
 
 /* ---- reporting ----------------------------------------------------------------------------- */
 
-/* From here on the batch counts as under way no longer. @locks producer->mu held */
+/* Remove a reported batch from the window.
+ * @locks producer->mu held */
 static void batch_account(struct batch *b)
 {
     struct sti_producer *producer = b->part->topic->producer;
@@ -162,7 +166,7 @@ static void batch_account(struct batch *b)
     }
 }
 
-/* Is this the failure that ends the producer? */
+/* Stop the producer if `err` requires it. Returns true if this call has stopped it. */
 static bool stop_on_failure(struct sti_producer *producer, const struct sti_err *err)
 {
     if (err == NULL || producer->stopped || producer->closing ||
@@ -198,7 +202,7 @@ void producer_batch_report(struct batch *b, const Streamit__V1__ProduceResult *r
         pthread_mutex_unlock(&producer->mu);
         producer->config.on_delivery(producer->config.arg, &delivery);
         pthread_mutex_lock(&producer->mu);
-        producer->busy--; /* who called is busy as well */
+        producer->busy--; /* no wakeup is needed: the caller is also busy */
     }
     batch_account(b);
     if (last) {
@@ -223,9 +227,9 @@ void producer_batch_end(struct batch *b, const Streamit__V1__ProduceResult *resu
     } else if (cl_on_poll_thread(producer->client)) {
         producer_batch_report(b, result, err);
         batch_put(producer, b);
-    } else { /* only failures are met on other threads */
+    } else { /* other threads end only failed batches */
         b->last = reason;
-        b->reported = true; /* by nobody else */
+        b->reported = true; /* keeps the timeout from reporting it too */
         batch_list_push(&producer->ended, b);
         if (!producer->ended_armed) {
             producer->ended_armed = true;
@@ -250,7 +254,7 @@ static void ended_fire(struct cl_timer *timer, bool cancelled)
     producer_busy_end(producer);
 }
 
-/* ---- time ---------------------------------------------------------------------------------- */
+/* ---- timers ---------------------------------------------------------------------------------- */
 
 void producer_timer_start(struct sti_producer *producer, struct cl_timer *timer, uint64_t due_us)
 {
@@ -269,7 +273,7 @@ void producer_busy_end(struct sti_producer *producer)
     pthread_mutex_unlock(&producer->mu);
 }
 
-/* ---- linger: all wait equally long, so who began first is due first ---- */
+/* ---- linger: all batches wait equally long, so the list is ordered by due time --------------- */
 
 static struct partition *linger_first(const struct sti_producer *producer)
 {
@@ -311,9 +315,9 @@ static void linger_fire(struct cl_timer *timer, bool cancelled)
     producer_busy_end(producer);
 }
 
-/* ---- what may go --------------------------------------------------------------------------- */
+/* ---- choosing the next batch ----------------------------------------------------------------- */
 
-/* May the open batch go although it is not full? */
+/* Return true if the open batch should be sent although it is not full. */
 static bool open_is_due(const struct partition *part)
 {
     const struct sti_producer *producer = part->topic->producer;
@@ -345,10 +349,10 @@ struct batch *producer_take(struct partition *part)
     return b;
 }
 
-/* ---- records in ---------------------------------------------------------------------------- */
+/* ---- adding records -------------------------------------------------------------------------- */
 
-/* Close the full open batch of a partition and finish it on this thread. @locks producer->mu held,
- * dropped meanwhile */
+/* Close the full open batch of a partition, and finish it on this thread.
+ * @locks producer->mu held, released meanwhile */
 static void open_close(struct partition *part)
 {
     struct sti_producer *producer = part->topic->producer;
@@ -366,11 +370,11 @@ static void open_close(struct partition *part)
         (void)batch_list_remove(&part->queue, b);
         producer_batch_end(b, NULL, &err);
     }
-    if (producer->stopped) { /* perhaps meanwhile, when this batch could not be taken back */
+    if (producer->stopped) { /* a stop meanwhile could not fail this batch */
         producer_fail_queued(producer, NULL);
     }
     producer_kick(part);
-    producer->busy--; /* who called is busy as well */
+    producer->busy--; /* no wakeup is needed: the caller is also busy */
 }
 
 static bool window_is_full(const struct sti_producer *producer, uint64_t bytes)
@@ -380,7 +384,7 @@ static bool window_is_full(const struct sti_producer *producer, uint64_t bytes)
             producer->window_count >= producer->config.window_records);
 }
 
-/* Wait for room in the window, which comes at the latest when the records in it are out of time.
+/* Wait for space in the window. The delivery timeout limits the wait.
  * @locks producer->mu held */
 static int window_wait(struct sti_producer *producer, uint64_t bytes, bool no_wait,
                        struct sti_err *err)
@@ -403,7 +407,8 @@ static int64_t real_ms(void)
     return (int64_t)ts.tv_sec * 1000 + ts.tv_nsec / 1000000;
 }
 
-/* The batch has its first record. @locks producer->mu held */
+/* Make `b`, which has received its first record, the open batch.
+ * @locks producer->mu held */
 static void open_begin(struct partition *part, struct batch *b)
 {
     struct sti_producer *producer = part->topic->producer;
@@ -419,7 +424,8 @@ static void open_begin(struct partition *part, struct batch *b)
     }
 }
 
-/* Put a record into the open batch of its partition, which has room. @locks producer->mu held */
+/* Append a record to the open batch of its partition, which has space for it.
+ * @locks producer->mu held */
 static int record_append(struct partition *part, const struct sti_producer_record *record,
                          uint64_t bytes, struct sti_err *err)
 {
@@ -455,7 +461,7 @@ static int record_append(struct partition *part, const struct sti_producer_recor
     return STI_OK;
 }
 
-/* Takes the producer no more records? */
+/* Return an error if the producer is stopped or closing. */
 static int check_accepting(const struct sti_producer_topic *topic, struct sti_err *err)
 {
     const struct sti_producer *producer = topic->producer;
@@ -467,20 +473,20 @@ static int check_accepting(const struct sti_producer_topic *topic, struct sti_er
                          topic->topic->name);
     }
     if (rc != STI_OK && err != NULL) {
-        err->traits = 0; /* the record was not taken */
+        err->traits = 0; /* the record was not accepted */
     }
     return rc;
 }
 
-/* The rarer part of a send: room has to be waited for, a batch is full, or one may go at once.
- * @locks producer->mu held, dropped meanwhile */
+/* The slow path of a send: it may wait for the window, close a full batch or open a new one.
+ * @locks producer->mu held, released meanwhile */
 static int send_slow(struct sti_producer_topic *topic, const struct sti_producer_record *record,
                      int32_t wanted, uint64_t bytes, uint64_t limit, struct sti_err *err)
 {
     struct sti_producer *producer = topic->producer;
     struct partition *part = NULL;
     bool full;
-    do { /* closing a full batch drops the lock: others may have taken the room meanwhile */
+    do { /* closing a batch releases the lock, so other threads may fill the window */
         int rc = window_wait(producer, bytes, (record->flags & STI_SEND_NO_WAIT) != 0, err);
         if (rc == STI_OK) {
             rc = check_accepting(topic, err);
@@ -529,7 +535,7 @@ int sti_producer_send(struct sti_producer_topic *topic, const struct sti_produce
     bool quick = part->open != NULL && !window_is_full(producer, bytes) && !producer->closing &&
                  !producer->stopped && producer->flushing == 0 &&
                  sti_batch_builder_len(part->open->builder) + bytes <= limit;
-    if (quick) { /* the sender of the open batch was told when it was opened */
+    if (quick) { /* the partition was already kicked when the batch was opened */
         rc = record_append(part, record, bytes, err);
         pthread_mutex_unlock(&producer->mu);
         return rc;
@@ -540,7 +546,7 @@ int sti_producer_send(struct sti_producer_topic *topic, const struct sti_produce
     return rc;
 }
 
-/* ---- the object ---------------------------------------------------------------------------- */
+/* ---- creating and closing -------------------------------------------------------------------- */
 
 void sti_producer_config_init(struct sti_producer_config *config)
 {
@@ -627,8 +633,8 @@ int sti_producer_new(struct sti_producer **out, struct sti_client *client,
     return STI_OK;
 }
 
-/* Take over what was heard of the topic since. What cannot be taken for lack of memory is tried
- * again with the next record. @locks producer->mu held */
+/* Apply the latest metadata of the topic. If memory runs out, the next send tries again.
+ * @locks producer->mu held */
 static void topic_update(struct sti_producer_topic *topic)
 {
     struct cl_topic *known = topic->topic;
@@ -734,7 +740,8 @@ uint64_t sti_producer_topic_message_bytes_max(struct sti_producer_topic *topic)
     return atomic_load(&topic->message_bytes_max);
 }
 
-/* @locks producer->mu held, dropped meanwhile */
+/* Call a function for every partition.
+ * @locks producer->mu held, released meanwhile */
 static void for_all(struct sti_producer *producer, void (*what)(struct partition *part))
 {
     for (struct sti_producer_topic *topic = producer->topics; topic != NULL; topic = topic->next) {
@@ -776,7 +783,8 @@ int sti_producer_flush(struct sti_producer *producer, uint32_t timeout_ms, struc
     return STI_E_TIMED_OUT;
 }
 
-/* @param why  NULL: cancelled */
+/* Fail the batches of a list that are in `state`, with `reason`, or STI_E_CANCELLED if it is NULL.
+ */
 static void purge_list(struct partition *part, struct batch_list *list, enum batch_state state,
                        const struct sti_err *reason)
 {
@@ -792,12 +800,12 @@ static void purge_list(struct partition *part, struct batch_list *list, enum bat
         if (b->state == state) {
             (void)batch_list_remove(list, b);
             producer_batch_end(b, NULL, reason);
-            next = list->head; /* the lock may have been dropped: start again */
+            next = list->head; /* the lock may have been released: start again */
         }
     }
 }
 
-/* Fail what has not been sent, or is to be sent again. */
+/* Fail the batches of a partition that wait to be sent or retried. */
 static void purge_queued(struct partition *part, const struct sti_err *reason)
 {
     struct batch *b = producer_open_take(part);
@@ -845,10 +853,11 @@ void sti_producer_close(struct sti_producer *producer, uint32_t timeout_ms)
     (void)sti_producer_flush(producer, timeout_ms, NULL);
     pthread_mutex_lock(&producer->mu);
     producer->closing = true;
-    pthread_cond_broadcast(&producer->changed); /* sends that wait give up */
+    pthread_cond_broadcast(&producer->changed); /* waiting sends return */
     producer->waiting++;
     do {
-        producer_fail_queued(producer, NULL); /* again: a batch may have been about to go */
+        /* repeated, because batches can return to the queue */
+        producer_fail_queued(producer, NULL);
         for_all(producer, cancel_retry);
         producer_streams_cancel(producer);
         if (producer->id_pending) {

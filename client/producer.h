@@ -1,18 +1,16 @@
-/* producer.h -- what the parts of the producer share: producer.c, where records become batches and
- * batches are reported; producer_stream.c, where batches travel; producer_retry.c, where it is
- * decided what goes again.
+/* producer.h -- what the files of the producer share. producer.c builds and reports batches,
+ * producer_stream.c sends them, and producer_retry.c decides about retries.
  *
- *     send --copy--> open batch --full, or due--> queue --> sent --answer--> report
+ *     send --copy--> open batch --full, or due--> queue --> sent --response--> report
  *                                                  ^          |
  *                                                  +--failed--+
  *
- * Order. The batches of a partition are sent in order, several at a time, over one stream of its
- * leader. When one fails, the server refuses all later ones that were under way; the producer waits
- * until each has its answer, puts those that go again in front of the queue in their order, and
- * continues from there.
+ * Order. The batches of a partition are sent in order, several at a time, over one stream to its
+ * leader. When one fails, the server refuses all later ones in flight. The producer waits for all
+ * their responses, and then puts the batches to retry at the front of the queue, in order.
  *
- * Lock. One mutex a producer; dropped while batches are finished, gRPC is called with messages, and
- * the user's callback runs. `busy` counts who works without it: a close waits for them.
+ * Lock. Each producer has one mutex. It is released while a batch is finished, a message is written
+ * or the user's callback runs. `busy` counts that work, and a close waits for it.
  */
 #ifndef CLIENT_PRODUCER_H
 #define CLIENT_PRODUCER_H
@@ -20,43 +18,42 @@
 #include "internal.h"
 
 enum batch_state {
-    BATCH_OPEN,      /* takes records */
-    BATCH_FINISHING, /* closed, in the queue; a thread computes its checksum */
+    BATCH_OPEN,      /* accepts records */
+    BATCH_FINISHING, /* closed; a thread compresses it and computes its checksum */
     BATCH_READY,     /* in the queue */
-    BATCH_SENT,      /* among the partition's sent ones, under way */
-    BATCH_FAILED     /* the same, answered: it goes again when the others have their answers */
+    BATCH_SENT,      /* in part->sent, in flight */
+    BATCH_FAILED     /* in part->sent; it is retried when the others have their responses */
 };
 
-/* A batch owns its builder; a message refers to the builder's bytes without a copy, so a batch is
- * used again only after gRPC has let them go (`refs`). */
+/* A batch. Messages refer to its bytes without a copy, so it is reused only after gRPC has released
+ * them (`refs`). */
 struct batch {
-    struct batch *next;    /* in the queue, among the sent, spare or ended ones */
-    struct list_node node; /* among all that have no report */
+    struct batch *next;    /* in part->queue, part->sent, producer->spare or producer->ended */
+    struct list_node node; /* in producer->unreported */
     struct partition *part;
     struct sti_batch_builder *builder;
     void **opaques;
     uint32_t count, opaque_capacity;
     uint64_t window_bytes;
-    uint64_t first_us;   /* the first record's send */
-    uint64_t sent_us;    /* the first attempt; 0: none yet */
-    const uint8_t *data; /* finished */
+    uint64_t first_us;   /* time of the first record's send */
+    uint64_t sent_us;    /* time of the first attempt; 0: none yet */
+    const uint8_t *data; /* the finished batch */
     size_t len;
     enum batch_state state;
-    bool reported; /* timed out while it was under way: its answer changes nothing */
+    bool reported; /* already reported, for example at a timeout in flight */
     int finish_status;
-    uint64_t id;       /* of the latest request */
-    int32_t epoch;     /* in which it has its number; -1: it has none */
+    uint64_t id;       /* id of the latest request */
+    int32_t epoch;     /* producer epoch of `sequence`; -1: no sequence number yet */
     int32_t sequence;  /* of its first record */
-    uint32_t ordinal;  /* among the partition's numbered batches */
+    uint32_t ordinal;  /* counts the partition's batches that have a sequence number */
     bool in_doubt;     /* an earlier attempt may have been stored: see producer_in_doubt */
     int64_t acked_end; /* part->acked_end and part->losses when it was first sent */
     uint32_t losses;
-    _Atomic uint32_t refs; /* owner, and the slices of messages */
-    struct sti_err last;   /* of the latest attempt */
+    _Atomic uint32_t refs; /* the producer's reference, and one for each gRPC slice */
+    struct sti_err last;   /* error of the latest attempt */
 };
 
-/* The broker remembers this number of batches of a producer and partition, and recognises only
- * those. */
+/* The broker detects duplicates among this many recent batches of a producer and partition. */
 enum { REMEMBERED_BATCHES = 5 };
 
 struct batch_list {
@@ -66,55 +63,55 @@ struct batch_list {
 struct partition {
     struct sti_producer_topic *topic;
     int32_t index;
-    uint32_t version;       /* of the topic, when `stream` was chosen */
-    struct pstream *stream; /* where the sent ones are, and the next one goes */
+    uint32_t version;       /* the topic's version when `stream` was chosen */
+    struct pstream *stream; /* carries the sent batches and the next one */
     struct batch *open;
     struct batch_list queue, sent;
-    uint32_t pending; /* sent ones without an answer */
+    uint32_t pending; /* sent batches without a response */
     uint64_t load;    /* bytes without a report */
-    /* After a failure. */
-    bool failed;      /* nothing is sent until all that is under way has its answer */
-    bool backing_off; /* nor until `retry` has fired */
-    bool wait;        /* the failure asks for a pause */
-    bool leaderless;  /* which ends when there is a new leader */
-    bool elected;     /* and which is short: the leader may not have heard of its election */
+    /* Retry state. */
+    bool failed;      /* nothing is sent until every batch in flight has its response */
+    bool backing_off; /* nothing is sent until `retry` has fired */
+    bool wait;        /* the retry needs a backoff */
+    bool leaderless;  /* the backoff ends when a new leader is found */
+    bool elected;     /* the backoff is short; see CL_ELECTION_BACKOFF_DIVISOR */
     uint32_t retry_after_ms;
-    uint32_t failures;  /* in a row */
-    bool stuck;         /* the last batch failed, and not only for a quota */
-    uint64_t since_us;  /* the delivery timeout of no batch begins earlier */
-    uint64_t resume_id; /* nor until the stream's answered id has come so far */
+    uint32_t failures;  /* consecutive failures */
+    bool stuck;         /* the last batch failed, for a reason other than throttling */
+    uint64_t since_us;  /* earliest start of the delivery timeout of its batches */
+    uint64_t resume_id; /* nothing is sent until all requests up to this id have a response */
     /* Idempotence: see producer_retry.c. */
-    int64_t id;        /* -1: none yet */
-    int32_t epoch;     /* of the id, in this partition */
+    int64_t id;        /* producer id; -1: none yet */
+    int32_t epoch;     /* producer epoch in this partition */
     int32_t sequence;  /* of the next record */
-    uint32_t numbered; /* batches so far */
+    uint32_t numbered; /* batches that have received a sequence number */
     bool gap;          /* the next batch that is not in doubt begins a new epoch */
-    bool lost;         /* the log has lost acknowledged records, and nobody was told */
-    uint32_t losses;   /* that were reported */
-    int64_t acked_end; /* behind the last acknowledged record */
+    bool lost;         /* the log has lost acknowledged records; not reported yet */
+    uint32_t losses;   /* number of reported losses */
+    int64_t acked_end; /* offset after the last acknowledged record */
     struct cl_timer retry;
-    struct partition *ready_next; /* among those with something to send on a stream */
+    struct partition *ready_next; /* in the stream's list of partitions that can send */
     bool listed;
-    struct list_node linger_node; /* among those whose open batch waits for more */
+    struct list_node linger_node; /* in producer->lingering */
 };
 
 struct sti_producer_topic {
     struct sti_producer_topic *next;
     struct sti_producer *producer;
     struct cl_topic *topic;
-    struct partition **parts; /* grows; entries stay where they are */
+    struct partition **parts; /* the array grows; the partitions do not move */
     int32_t count;
-    int32_t sticky;        /* where keyless records go */
-    uint64_t sticky_bytes; /* that left it in batches that were not full */
-    uint32_t version;      /* of what was heard of the topic */
+    int32_t sticky;        /* the partition for records without a key */
+    uint64_t sticky_bytes; /* bytes that the sticky partition has sent in partial batches */
+    uint32_t version;      /* the version of `topic` that was last applied */
     _Atomic uint64_t message_bytes_max;
 };
 
-/* Rows that travel together. */
+/* The batches of one ProduceStream message. */
 struct request {
     struct request *next;
     uint64_t id;
-    uint64_t since_us; /* it was sent, or became the oldest one */
+    uint64_t since_us; /* when it was sent, or became the oldest request */
     size_t count;
     struct batch *rows[];
 };
@@ -126,21 +123,21 @@ enum pstream_state {
     PSTREAM_ENDING /* the call was cancelled or has a status; completions are outstanding */
 };
 
-/* The stream to one server. Lives as long as the producer; its call comes and goes. */
+/* The stream to one server. It lives as long as the producer, and reopens its call as needed. */
 struct pstream {
     struct pstream *next;
     struct sti_producer *producer;
     struct cl_conn *conn;
     enum pstream_state state;
-    uint32_t failures; /* in a row */
+    uint32_t failures; /* consecutive failures */
     uint64_t not_before_us;
-    uint32_t elections; /* that the client had heard of when it failed: not_before_us ends with the
-                           next one */
+    /* The value of client->elections at the failure. The backoff ends early when that changes. */
+    uint32_t elections;
     struct cl_timer retry;
     bool backing_off;
     struct cl_connect connect;
     grpc_call *call;
-    uint32_t ops; /* completions outstanding */
+    uint32_t ops; /* outstanding completions */
     bool sending, has_status;
     bool purged; /* the call was cancelled by the user */
     struct cl_tag init_tag, send_tag, recv_tag, status_tag, close_tag;
@@ -149,134 +146,144 @@ struct pstream {
     grpc_metadata_array initial, trailing;
     grpc_status_code status;
     grpc_slice details;
-    uint64_t last_response_us; /* when the last answer came */
-    uint64_t progress_us;      /* when a batch was stored */
+    uint64_t last_response_us; /* time of the last response */
+    uint64_t progress_us;      /* when a batch was last stored */
     uint64_t last_id;
-    uint64_t opened_id; /* last_id when the call was made: the server knows of none up to it */
-    struct request *requests, *requests_tail; /* without answer, by id */
+    uint64_t opened_id; /* last_id when the call was opened; the server sees only later ids */
+    struct request *requests, *requests_tail; /* requests without a response, ordered by id */
     struct partition *ready, *ready_tail;
-    struct sti_err last; /* why it was closed the latest time */
+    struct sti_err last; /* why the stream last closed */
 };
 
 struct sti_producer {
     struct sti_client *client;
     struct sti_producer_config config;
     pthread_mutex_t mu;
-    pthread_cond_t changed; /* the window has room, or less is under way */
-    uint32_t waiting;       /* for it */
+    pthread_cond_t changed; /* signalled when the window shrinks or `busy` falls */
+    uint32_t waiting;       /* threads that wait on `changed` */
     struct sti_producer_topic *topics;
     struct pstream *streams;
     struct batch *spare;
     uint64_t spare_bytes;
-    struct list unreported; /* without a report */
+    struct list unreported; /* batches without a report, the oldest first */
     struct cl_timer expiry;
     bool expiry_armed;
-    struct cl_timer silence; /* looks for servers that do not answer */
+    struct cl_timer silence; /* checks for servers that do not respond */
     bool silence_armed;
     struct list lingering;
     struct cl_timer linger;
     bool linger_armed;
-    struct batch_list ended; /* failed off the poll thread, to be reported on it */
+    /* Batches that failed on another thread; the poll thread reports them. */
+    struct batch_list ended;
     struct cl_timer ended_timer;
     bool ended_armed;
     uint64_t window_used, window_count;
     uint64_t outstanding; /* batches without a report, open ones included */
     uint32_t flushing;
-    uint32_t
-        busy; /* alarms that have not fired, and work without the lock: a close waits for them */
+    uint32_t busy; /* armed timers and work outside the lock; a close waits until it is 0 */
     bool closing;
-    bool stopped; /* at a failure, see STI_PRODUCER_STOP_AT_FAILURE: nothing more is sent */
+    bool stopped; /* a failure has stopped the producer; see STI_PRODUCER_STOP_AT_FAILURE */
     struct sti_err stop_err;
     bool idempotent;
-    int64_t id; /* for partitions that need one; -1: none yet */
+    int64_t id; /* producer id for partitions that need a new one; -1: none yet */
     int32_t id_epoch;
-    bool id_pending; /* `id_request` is under way, or will be as soon as the alarm fires */
+    bool id_pending; /* `id_request` is in progress or scheduled */
     struct cl_request id_request;
     struct cl_timer id_timer;
-    bool moved; /* a partition has gone to another stream, which must look at it */
+    bool moved; /* a partition has moved to another stream, which must be pumped */
 };
 
+/* Append a batch to a list. */
 void batch_list_push(struct batch_list *list, struct batch *b);
-/* Take one out, wherever it stands. @return false: it is not there */
+/* Remove a batch from a list. Returns false if it is not in the list. */
 bool batch_list_remove(struct batch_list *list, struct batch *b);
 
-/* producer.c. @locks producer->mu held, all; dropped meanwhile where it says so */
+/* ---- producer.c; producer->mu is held unless a comment says otherwise ------------------------ */
 
-/* Checksum and compression. @locks none */
+/* Compress a batch and compute its checksum. The result is in b->finish_status.
+ * @locks none */
 void producer_batch_finish(struct batch *b);
-/* A slice that refers to the batch's records, behind its header, and keeps it alive. */
+/* Return a slice of the batch's records, without the header, that keeps the batch alive.
+ * @locks none */
 grpc_slice producer_batch_slice(struct batch *b);
-/* Make the report of a batch, with the lock dropped meanwhile. @thread poll thread */
+/* Make the delivery report of a batch. Releases the lock meanwhile.
+ * @thread poll thread */
 void producer_batch_report(struct batch *b, const Streamit__V1__ProduceResult *result,
                            const struct sti_err *err);
-/* Report a batch and forget it; on the poll thread at once, with the lock dropped meanwhile, else
- * soon. The batch is in no list of its partition. A batch that was reported before is freed.
- * @param result  NULL with a failure   @param err  NULL with success */
+/* Report a batch, unless it was reported before, and release it. On the poll thread this happens at
+ * once, and the lock is released meanwhile; otherwise it is scheduled. The batch must be in no list
+ * of its partition.
+ * @param result, err  exactly one of them is NULL */
 void producer_batch_end(struct batch *b, const Streamit__V1__ProduceResult *result,
                         const struct sti_err *err);
-/* Take the open batch out of its partition; NULL: there is none. */
+/* Remove and return the open batch of a partition, or NULL. */
 struct batch *producer_open_take(struct partition *part);
-/* The next batch that may go now, out of queue or open; NULL: none. */
+/* Remove and return the next batch to send. producer_has_sendable must be true. */
 struct batch *producer_take(struct partition *part);
-/* Have all partitions send what they can. */
+/* Call producer_kick for all partitions. */
 void producer_kick_all(struct sti_producer *producer);
-/* Report all that is not under way as failed. */
+/* Fail all batches that are not in flight, with `err`, or STI_E_CANCELLED if it is NULL. */
 void producer_fail_queued(struct sti_producer *producer, const struct sti_err *err);
-/* Would producer_take give one? Arms the linger alarm where that is what it waits for. */
+/* Return true if the partition has a batch that is due to be sent. */
 bool producer_has_sendable(struct partition *part);
-/* Start an alarm, which a close then waits for; its `fire` ends with producer_busy_end. */
+/* Start a timer and increment `busy`. Its callback must end with producer_busy_end. */
 void producer_timer_start(struct sti_producer *producer, struct cl_timer *timer, uint64_t due_us);
-/* One that was busy is no longer: the last thing it does. The lock is released. */
+/* Decrement `busy` and release the lock. A close may then free the producer. */
 void producer_busy_end(struct sti_producer *producer);
 
-/* partitioner.c. @locks producer->mu held, both */
+/* ---- partitioner.c; producer->mu is held ----------------------------------------------------- */
 
-/* The partition of a record. @param wanted  that, or STI_PARTITION_ANY
- * @return it, or STI_E_UNKNOWN_PARTITION */
+/* Choose the partition of a record.
+ * @param wanted  a partition, or STI_PARTITION_ANY
+ * @return the partition, or STI_E_UNKNOWN_PARTITION */
 int producer_choose_partition(const struct sti_producer_topic *topic, int32_t wanted,
                               const struct sti_producer_record *record, struct sti_err *err);
-/* A batch of `bytes` leaves the partition: once it has had its share, keyless records go to another
- * one, of the next few the one that waits for least. Moving on with each batch would make the
- * batches of a slow producer as small as they can be. */
+/* Count `bytes` that a partition has sent. After enough bytes, records without a key move to the
+ * least loaded of the next partitions. Moving after every batch would keep a slow producer's
+ * batches small. */
 void producer_sticky_advance(struct partition *part, uint64_t bytes);
 
-/* producer_stream.c. @locks producer->mu held, dropped meanwhile */
+/* ---- producer_stream.c; producer->mu is held, and may be released meanwhile ------------------ */
 
-/* Have a partition send what it can. */
+/* Send the batches of a partition that may be sent now. */
 void producer_kick(struct partition *part);
-/* While records are without a report, look for servers that do not answer. */
+/* Arm the timer that checks for servers that do not respond. */
 void producer_silence_watch(struct sti_producer *producer);
-/* End a stream on which an answer is missing: what is under way on it is lost. */
+/* Cancel a stream that has requests in flight. Their outcome is unknown. */
 void producer_stream_cancel(struct pstream *s);
-/* What is under way ends soon, with an unknown outcome, and is not sent again. */
+/* Cancel the requests in flight on all streams. Their outcome is unknown; they are not retried. */
 void producer_streams_cancel(struct sti_producer *producer);
-/* End idle streams in order; returns when all are closed. */
+/* Close the idle streams gracefully, and wait until all are closed. */
 void producer_streams_close(struct sti_producer *producer);
+/* Free the streams, which must be closed. */
 void producer_streams_free(struct sti_producer *producer);
 
-/* producer_retry.c. @locks producer->mu held, dropped meanwhile where a batch is reported */
+/* ---- producer_retry.c; producer->mu is held, and released for reports ------------------------ */
 
+/* Initialize the sequence state of a new partition. */
 void producer_partition_init(struct partition *part);
-/* May an earlier attempt have been stored? */
+/* Return true if an earlier attempt of the batch may have been stored. */
 bool producer_in_doubt(const struct batch *b);
-/* Can the partition's next batch have its number now? If not, the partition is kicked when it can.
- */
+/* Return true if the partition's next batch can get a sequence number now. Otherwise the partition
+ * is kicked when it can. */
 bool producer_can_assign_sequence(struct partition *part);
-/* Number a batch that is about to be sent, unless it keeps its number. */
+/* Give a batch a sequence number before it is sent, unless it has one in the current epoch. */
 void producer_assign_sequence(struct batch *b);
-/* A batch is stored. @return -1, or acknowledged records before this offset are lost: told once */
+/* Check a stored batch for signs that the log has lost records. Returns sti_delivery.lost_end. */
 int64_t producer_lost_end(struct batch *b, const Streamit__V1__ProduceResult *result);
-/* A batch that was under way has its answer. `result` NULL: `lost` says why there is none. */
+/* Handle the result of a batch in flight. If `result` is NULL, `lost` says why there is none. */
 void producer_on_result(struct batch *b, const Streamit__V1__ProduceResult *result,
                         const struct cl_failure *lost);
-/* Less of a partition is under way: it may go on. */
+/* Continue a partition after one of its batches has left flight. */
 void producer_resume(struct partition *part);
-/* The delivery timeout of what the partition has begins at this time, or later. */
+/* Make the delivery timeout of the partition's batches start no earlier than `since_us`. */
 void producer_restart_timeout(struct partition *part, uint64_t since_us);
-/* When the delivery timeout of a batch is over. */
+/* Return the time at which the delivery timeout of a batch ends. */
 uint64_t producer_batch_due_us(const struct batch *b);
-/* Look for batches whose delivery timeout has passed, at that time or sooner. */
+/* Schedule a check of the delivery timeouts at `due_us`, unless one is already scheduled. */
 void producer_expiry_arm(struct sti_producer *producer, uint64_t due_us);
+/* The callback of producer->expiry: it fails the batches that have timed out.
+ * @locks none */
 void producer_expiry_fire(struct cl_timer *timer, bool cancelled);
 
 #endif /* CLIENT_PRODUCER_H */

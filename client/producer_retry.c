@@ -1,39 +1,37 @@
-/* producer_retry.c -- what an answer means for a batch and for those behind it: it is reported, or
- * sent again in order.
+/* producer_retry.c -- handles the result of a batch: reports it, or retries it in order.
  *
- * Rounds. After a failure nothing more of the partition is sent until all that was under way has
- * its answer (`failed`). Then the batches to be sent again go before the queue, in their order, one
- * at a time until one is stored. Without idempotence these are the batches that are known not to be
- * stored.
+ * Rounds. After a failure, the partition sends nothing until every batch in flight has its response
+ * (`failed`). The batches to retry then go to the front of the queue, and are sent one at a time
+ * until one is stored. Without idempotence, only batches that are known not to be stored are
+ * retried.
  *
- * Sequence numbers. With idempotence a batch has a number in the current epoch of its partition,
- * and keeps it when it is sent again, so that the broker recognises a batch that it has stored.
- * Epochs are counted by partition: a gap in one partition does not concern batches of others.
+ * Sequence numbers. With idempotence, a batch gets a sequence number in the current producer epoch
+ * and keeps it for retries, so that the broker detects duplicates. Each partition has its own
+ * epoch, so a gap in one partition does not affect the others.
  *
- * The broker recognises the last five batches only, and answers may come in another order than the
- * batches were sent. So a new batch waits while the oldest one without a final answer is the fifth
- * before it.
+ * The broker remembers only the last five batches, and responses may arrive out of order. So a new
+ * batch waits while the fifth batch before it has no final result.
  *
- * Gaps. A batch that is given up may leave a gap (`gap`), and the broker would refuse what follows.
- * So the next batch begins a new epoch, once nothing is under way. Batches in doubt, of which an
- * earlier attempt may be stored, are not given a new number, because they could then be stored
- * twice: they are sent with the old one first, and if the broker refuses it they are reported with
- * an unknown outcome.
+ * Gaps. A failed batch may leave a gap in the sequence (`gap`), and the broker would refuse later
+ * batches. So the next batch starts a new epoch, once nothing is in flight. A batch is *in doubt*
+ * if an earlier attempt may be stored. A new number could store it twice, so it is retried with the
+ * old one. If the broker refuses that, the batch is reported with an unknown outcome.
  *
- * Time. The delivery timeout of a batch counts from its first record or its first attempt. But a
- * batch may have to wait for its turn, on a slow line or under a quota. So it restarts whenever
- * a batch is stored on the same stream; and for a batch that is under way, when all that was sent
- * before it has its answer. A partition whose batch fails, and not only for a quota, is out of this
- * (`stuck`): others do not help it.
+ * Timeout. The delivery timeout of a batch starts with its first record or its first attempt. A
+ * batch may wait long for its turn on a slow network or under a quota. So the timeout restarts
+ * whenever a batch is stored on the same stream, and for a batch in flight when all earlier
+ * requests have their responses. It does not restart for a partition whose batch has failed for a
+ * reason other than throttling (`stuck`).
  *
- * Lost records. If the broker misses a number without a gap of ours, its log has lost acknowledged
- * records. The same is true if a new batch gets an offset that was acknowledged before.
+ * Lost records. The log has lost acknowledged records if the broker reports a gap that the producer
+ * did not cause, or if a new batch gets an offset that was already acknowledged.
  */
 #include "producer.h"
 
 #include <sys/param.h>
 
-/* A refusal asks for no pause, since its cause has gone; a server that only refuses gets one. */
+/* A batch that was refused because an earlier one failed is retried without backoff, but only
+ * IMMEDIATE_RETRIES_MAX times in a row. */
 enum { IMMEDIATE_RETRIES_MAX = 3, EPOCH_MAX = INT16_MAX, FINISH_WAIT_US = 10000 };
 
 /* ---- producer ids -------------------------------------------------------------------------- */
@@ -73,7 +71,7 @@ static void id_done(struct cl_request *req, const struct sti_err *err)
     producer_busy_end(producer);
 }
 
-/* On the poll thread, since an ask may end while it is being started. */
+/* Start the request from a timer, without the lock, because it may end within cl_request_start. */
 static void id_fire(struct cl_timer *timer, bool cancelled)
 {
     struct sti_producer *producer = STI_CONTAINER_OF(timer, struct sti_producer, id_timer);
@@ -90,7 +88,8 @@ static void id_schedule(struct sti_producer *producer)
         producer->id_pending = true;
         producer->id_timer.fire = id_fire;
         producer->id_request = (struct cl_request){.method = CL_INIT_PRODUCER,
-                                                   .idempotent = true, /* ids may stay unused */
+                                                   /* An unused id does no harm. */
+                                                   .idempotent = true,
                                                    .parse = id_parse,
                                                    .done = id_done};
         producer_timer_start(producer, &producer->id_timer, cl_now_us());
@@ -106,7 +105,7 @@ void producer_partition_init(struct partition *part)
     part->gap = true;
 }
 
-/* A batch of an older epoch is not in doubt any more: one before it is known not to be stored. */
+/* A batch of an older epoch is not in doubt: an earlier batch is known not to be stored. */
 bool producer_in_doubt(const struct batch *b)
 {
     return b->in_doubt && b->epoch == b->part->epoch;
@@ -129,7 +128,7 @@ bool producer_can_assign_sequence(struct partition *part)
     if (part->epoch < EPOCH_MAX) {
         part->epoch++;
     } else {
-        if (producer->id == part->id) { /* used up, or there is none yet */
+        if (producer->id == part->id) { /* its epochs are used up, or there is no id yet */
             producer->id = -1;
         }
         if (producer->id < 0) {
@@ -177,15 +176,15 @@ int64_t producer_lost_end(struct batch *b, const Streamit__V1__ProduceResult *re
     return b->acked_end;
 }
 
-/* ---- answers ------------------------------------------------------------------------------- */
+/* ---- results --------------------------------------------------------------------------------- */
 
-/* The broker misses a batch before this one, or knows nothing of the producer, so this attempt was
- * not stored. @return false: an earlier one may be, even later than now */
+/* Handle OUT_OF_ORDER_SEQUENCE or UNKNOWN_PRODUCER: this attempt was not stored. Returns false if
+ * the batch cannot be retried, because an earlier attempt may be stored, now or later. */
 static bool gap_found(struct batch *b, int code)
 {
     struct partition *part = b->part;
     if (b != part->sent.head) {
-        return true; /* the missing one is sent again before it */
+        return true; /* the missing batch is retried before this one */
     }
     if (b->in_doubt && (part->gap || code == STI_E_UNKNOWN_PRODUCER)) {
         return false;
@@ -196,7 +195,8 @@ static bool gap_found(struct batch *b, int code)
     return true;
 }
 
-/* @return true: the batch is sent again, without a pause if `refused` only because of another */
+/* Return true if the batch is to be retried.
+ * @param refused  out: it failed only because of an earlier batch, so it needs no backoff */
 static bool should_retry(struct batch *b, const struct sti_err *err, bool *refused)
 {
     const struct sti_producer *producer = b->part->topic->producer;
@@ -214,7 +214,7 @@ static bool should_retry(struct batch *b, const struct sti_err *err, bool *refus
            (b->in_doubt && (code == STI_E_IO || code == STI_E_INTERNAL || code == STI_E_POISONED));
 }
 
-/* ---- time: what the delivery timeout counts from ---- */
+/* ---- the start of the delivery timeout ------------------------------------------------------- */
 
 static uint64_t later(uint64_t a, uint64_t b)
 {
@@ -244,7 +244,7 @@ uint64_t producer_batch_due_us(const struct batch *b)
            (uint64_t)b->part->topic->producer->config.delivery_timeout_ms * 1000u;
 }
 
-/* Note a failure. @return true: the batch goes again */
+/* Record the failure of a batch. Returns true if it is to be retried. */
 static bool row_failed(struct batch *b, const struct cl_failure *failure)
 {
     struct partition *part = b->part;
@@ -254,7 +254,7 @@ static bool row_failed(struct batch *b, const struct cl_failure *failure)
                                                   part->stream->conn, failure);
     if ((failure->err.traits & STI_TRAIT_INDEFINITE) != 0) {
         if (!idempotent) {
-            return false; /* it may be stored, and those behind it as well */
+            return false; /* this batch and later ones may be stored */
         }
         b->in_doubt = true;
     }
@@ -287,7 +287,7 @@ static void retry_fire(struct cl_timer *timer, bool cancelled)
 {
     struct partition *part = STI_CONTAINER_OF(timer, struct partition, retry);
     struct sti_producer *producer = part->topic->producer;
-    (void)cancelled; /* by close, which fails what is left */
+    (void)cancelled; /* a close cancels the timer, and fails the remaining batches */
     pthread_mutex_lock(&producer->mu);
     part->backing_off = false;
     producer_kick(part);
@@ -307,7 +307,7 @@ static void round_end(struct partition *part)
     bool leaderless = part->leaderless;
     part->failed = part->wait = part->leaderless = part->elected = false;
     part->retry_after_ms = 0;
-    if (again) { /* all that is left among the sent has failed: it goes before what is queued */
+    if (again) { /* move the failed batches to the front of the queue */
         struct batch_list back = part->sent;
         for (struct batch *b = back.head; b != NULL; b = b->next) {
             b->state = BATCH_READY;
@@ -319,7 +319,7 @@ static void round_end(struct partition *part)
         }
         part->sent = (struct batch_list){NULL, NULL};
     }
-    /* Those for which the wait is too long need not wait for it. */
+    /* Fail batches now whose delivery timeout would end during the backoff. */
     while (wait > 0 && part->queue.head != NULL && part->queue.head->last.code != STI_OK &&
            now + wait >= producer_batch_due_us(part->queue.head)) {
         struct batch *b = part->queue.head;
@@ -382,7 +382,7 @@ void producer_expiry_arm(struct sti_producer *producer, uint64_t due_us)
     }
 }
 
-/* Why a batch that was not sent in time was not. */
+/* Find the error to report for a queued batch that has timed out. */
 static void expiry_reason(const struct batch *b, struct sti_err *err)
 {
     const struct partition *part = b->part;
@@ -402,15 +402,15 @@ static void expiry_reason(const struct batch *b, struct sti_err *err)
                           silent == NULL ? "" : silent->address,
                           silent == NULL ? "" : " does not answer");
     }
-    err->traits &= ~STI_TRAIT_INDEFINITE; /* unless the batch is in doubt, which is added later */
+    err->traits &= ~STI_TRAIT_INDEFINITE; /* producer_batch_end sets it for a batch in doubt */
     if (producer_in_doubt(b) && err->code != b->last.code) {
         (void)sti_err_wrap(err, err->code, "%s-%d: no answer, the records may be stored",
                            part->topic->topic->name, part->index);
     }
 }
 
-/* Report a batch whose time is over. @return false: not now. @locks producer->mu held, dropped
- * meanwhile */
+/* Report a batch that has timed out. Returns false if that is not possible yet.
+ * @locks producer->mu held, released meanwhile */
 static bool batch_expire(struct batch *b)
 {
     struct partition *part = b->part;
@@ -421,15 +421,15 @@ static bool batch_expire(struct batch *b)
     }
     if (b->state == BATCH_SENT) {
         if (cl_now_us() < producer_batch_due_us(b) + CL_DEADLINE_SLACK_US) {
-            return false; /* the server's own word shall come first */
+            return false; /* give the server time to report its own timeout */
         }
         (void)sti_err_set(&err, STI_E_TIMED_OUT, "%.100s-%d: no answer from %.80s within %u ms",
                           part->topic->topic->name, part->index, part->stream->conn->address,
                           producer->config.delivery_timeout_ms);
         producer_batch_report(b, NULL, &err);
-        b->reported = true; /* it stays among the sent ones until its answer comes */
+        b->reported = true; /* it stays in part->sent until its response arrives */
         if (producer->idempotent) {
-            producer_stream_cancel(part->stream); /* those behind it can be sent again */
+            producer_stream_cancel(part->stream); /* so that later batches can be retried */
         }
         return true;
     }
@@ -459,7 +459,8 @@ void producer_expiry_fire(struct cl_timer *timer, bool cancelled)
     while (b != NULL && b->first_us + timeout_us <= now) {
         uint64_t due = producer_batch_due_us(b);
         if (due <= now && batch_expire(b)) {
-            b = batch_of(list_first(&producer->unreported)); /* the lock was dropped: start over */
+            /* The lock was released: start again. */
+            b = batch_of(list_first(&producer->unreported));
             next = now + timeout_us;
             continue;
         }
@@ -469,7 +470,7 @@ void producer_expiry_fire(struct cl_timer *timer, bool cancelled)
         next = MIN(next, due);
         b = batch_of(list_next(&producer->unreported, &b->node));
     }
-    if (b != NULL && b->first_us + timeout_us < next) { /* all newer ones have longer */
+    if (b != NULL && b->first_us + timeout_us < next) { /* newer batches time out later */
         next = b->first_us + timeout_us;
     }
     if (!cancelled && !list_is_empty(&producer->unreported)) {

@@ -1,14 +1,14 @@
-/* producer_stream.c -- how batches travel: one ProduceStream to each server that leads something.
+/* producer_stream.c -- sends batches, over one ProduceStream for each leader.
  *
  *     closed -> connecting -> open -> ending -> closed
  *
- * A stream is made when a partition has something to send. At most one message is being written at
- * a time; partitions that become ready meanwhile gather, and go together in the next one, at most
- * one batch of each. Answers come in any order, and are matched by the id of their request.
+ * A stream opens when a partition has a batch to send. It writes one message at a time. Partitions
+ * that become ready meanwhile share the next message, with at most one batch each. Responses may
+ * arrive in any order, and are matched by request id.
  *
- * When a stream ends, nobody knows what became of the batches that were sent and not answered: they
- * get CONNECTION_LOST as their answer. A server that cannot be connected to was sent nothing.
- * A server that ends a stream with UNAUTHENTICATED has answered all that it has executed.
+ * When a stream ends, batches without a response fail with CONNECTION_LOST: their outcome is
+ * unknown. After a failure to connect, nothing was sent. A server that ends a stream with
+ * UNAUTHENTICATED has responded to every request that it has executed.
  */
 #include "producer.h"
 
@@ -20,7 +20,7 @@ enum {
     MESSAGE_BYTES = 1 << 20,
     MESSAGE_ROWS = 512,
     CLOSE_WAIT_MS = 1000,
-    SILENCE_US = 1000000 /* after which it is asked who leads */
+    SILENCE_US = 1000000 /* after this time without a response, look up the leader */
 };
 
 static void stream_pump(struct pstream *s);
@@ -28,7 +28,7 @@ static void stream_op_done(struct pstream *s);
 static void stream_completed(struct pstream *s);
 static void stream_release(struct pstream *s);
 
-/* ---- which stream -------------------------------------------------------------------------- */
+/* ---- choosing a stream ----------------------------------------------------------------------- */
 
 static void stream_retry_fire(struct cl_timer *timer, bool cancelled);
 static void stream_connected(struct cl_connect *connect, const struct cl_failure *failure);
@@ -37,7 +37,7 @@ static void send_complete(struct cl_tag *tag, bool ok);
 static void recv_complete(struct cl_tag *tag, bool ok);
 static void status_complete(struct cl_tag *tag, bool ok);
 
-/* NULL: out of memory. */
+/* Find or create the stream to a server. Returns NULL if memory runs out. */
 static struct pstream *stream_get(struct sti_producer *producer, struct cl_conn *conn)
 {
     struct pstream *s = producer->streams;
@@ -60,8 +60,8 @@ static struct pstream *stream_get(struct sti_producer *producer, struct cl_conn 
     return s;
 }
 
-/* Where a partition sends; it may change only while nothing of it is under way, for the order.
- * NULL: out of memory. */
+/* Return the stream of a partition, or NULL if memory runs out. To keep the order, the stream
+ * changes only while the partition has nothing in flight. */
 static struct pstream *stream_of(struct partition *part)
 {
     struct cl_topic *topic = part->topic->topic;
@@ -70,7 +70,7 @@ static struct pstream *stream_of(struct partition *part)
         struct pstream *s = stream_get(part->topic->producer, cl_topic_leader(topic, part->index));
         if (s != part->stream) {
             producer_restart_timeout(part, part->stream == NULL ? 0 : part->stream->progress_us);
-            part->resume_id = 0; /* the other server's chain knows of no failure */
+            part->resume_id = 0; /* request ids apply only to the old stream */
         }
         part->stream = s;
         part->version = version;
@@ -101,7 +101,8 @@ static struct partition *ready_pop(struct pstream *s)
     return part;
 }
 
-/* After a failure one batch at a time, until one is stored. */
+/* Return true if the partition may send a batch now. After a failure, only one batch is in flight
+ * until one is stored. */
 static bool may_send(struct partition *part)
 {
     uint32_t most = part->failures > 0 ? 1u : part->topic->producer->config.max_in_flight;
@@ -113,7 +114,7 @@ static bool may_send(struct partition *part)
 void producer_kick(struct partition *part)
 {
     if (part->listed || !may_send(part)) {
-        return; /* a listed one is looked at as soon as its stream can take more */
+        return; /* a listed partition is handled when its stream can write */
     }
     struct pstream *s = stream_of(part);
     if (s != NULL) {
@@ -124,7 +125,7 @@ void producer_kick(struct partition *part)
 
 /* ---- opening ------------------------------------------------------------------------------- */
 
-/* What waits for a stream that cannot be opened looks for its leader again. */
+/* Route the partitions that wait for this stream again; their leader may have changed. */
 static void stream_release(struct pstream *s)
 {
     struct partition *list = s->ready;
@@ -150,13 +151,13 @@ static void stream_retry_fire(struct cl_timer *timer, bool cancelled)
     producer_busy_end(s->producer);
 }
 
-/* The stream, or the attempt at one, is over. `failure` NULL: in order. */
+/* Mark the stream as closed, and start its backoff. `failure` is NULL after a graceful close. */
 static void stream_failed(struct pstream *s, const struct cl_failure *failure)
 {
     struct sti_client *client = s->producer->client;
     if (failure != NULL && failure->err.code == STI_E_UNAUTHENTICATED &&
         !cl_may_retry(failure->err.traits, true)) {
-        producer_fail_queued(s->producer, &failure->err); /* it need not wait for its timeout */
+        producer_fail_queued(s->producer, &failure->err); /* do not wait for the timeout */
     }
     s->state = PSTREAM_CLOSED;
     if (failure == NULL || failure->expired) {
@@ -167,7 +168,7 @@ static void stream_failed(struct pstream *s, const struct cl_failure *failure)
     s->not_before_us = cl_now_us() + cl_backoff_us(client, s->failures++, failure->retry_after_ms);
     for (struct partition *part = s->ready; part != NULL; part = part->ready_next) {
         if (part == s->ready || part->topic != s->ready->topic) {
-            cl_topic_refresh_start(part->topic->topic); /* somebody else may lead by now */
+            cl_topic_refresh_start(part->topic->topic); /* the leader may have changed */
         }
     }
 }
@@ -188,7 +189,7 @@ static void stream_ops(struct pstream *s)
     if (cl_batch_start(s->call, &init, 1, &s->init_tag) != GRPC_CALL_OK ||
         cl_batch_start(s->call, recv, 2, &s->recv_tag) != GRPC_CALL_OK ||
         cl_batch_start(s->call, &status, 1, &s->status_tag) != GRPC_CALL_OK) {
-        abort(); /* gRPC refuses only what breaks its rules */
+        abort(); /* gRPC fails here only on API misuse */
     }
 }
 
@@ -199,7 +200,7 @@ static void stream_connected(struct cl_connect *connect, const struct cl_failure
     pthread_mutex_lock(&producer->mu);
     if (failure != NULL || producer->closing) {
         stream_failed(s, failure);
-        stream_release(s); /* arms the next attempt where the leader is still the same */
+        stream_release(s); /* schedules a retry if the leader is unchanged */
     } else {
         s->state = PSTREAM_OPEN;
         s->has_status = s->sending = s->purged = false;
@@ -250,8 +251,8 @@ static uint64_t next_len(const struct partition *part)
                                     : sti_batch_builder_len(part->open->builder);
 }
 
-/* May a partition that was ready put a batch into the next message of this stream? Puts it back, or
- * to another stream, if it may later. */
+/* Return true if a ready partition may add a batch to the next message. A partition that must wait
+ * is queued again, on this stream or on that of its new leader. */
 static bool can_join_request(struct pstream *s, struct partition *part)
 {
     if (!may_send(part)) {
@@ -259,15 +260,15 @@ static bool can_join_request(struct pstream *s, struct partition *part)
     }
     struct pstream *to = part->pending == 0 ? stream_of(part) : s;
     if (to == NULL) {
-        return false; /* no memory for another stream: the next record or answer tries again */
+        return false; /* out of memory: the next record or response tries again */
     }
-    if (to != s) { /* its leader has moved: it goes on there */
+    if (to != s) { /* the leader has moved */
         ready_push(to, part);
         s->producer->moved = true;
         return false;
     }
     if (part->resume_id > stream_answered(s)) {
-        ready_push(s, part); /* an answer that is still to come will let it go */
+        ready_push(s, part); /* it waits for an outstanding response */
         return false;
     }
     return true;
@@ -284,11 +285,11 @@ static void request_add(struct request *req, struct partition *part, uint64_t id
     req->rows[req->count++] = b;
 }
 
-/* Gather the next message's batches. @return NULL: nothing may go now */
+/* Collect the batches of the next message. Returns NULL if there are none, or memory runs out. */
 static struct request *request_gather(struct pstream *s)
 {
     uint64_t bytes = 0, most = MESSAGE_BYTES;
-    struct partition *last = s->ready_tail; /* who is put back comes behind it */
+    struct partition *last = s->ready_tail; /* stop here: later entries were queued again */
     struct request *req = calloc(1, sizeof *req + MESSAGE_ROWS * sizeof(struct batch *));
     for (bool more = req != NULL; more && req->count < MESSAGE_ROWS;) {
         struct partition *part = ready_pop(s);
@@ -296,7 +297,7 @@ static struct request *request_gather(struct pstream *s)
         if (!can_join_request(s, part)) {
             continue;
         }
-        /* No message, names and all, may pass what the servers' limit lets a single batch be. */
+        /* The whole message must stay within the smallest max.message.bytes of its topics. */
         uint64_t len = next_len(part) + CL_PRODUCE_ROW_MAX;
         uint64_t limit = part->topic->message_bytes_max;
         most = MIN(most, limit);
@@ -325,7 +326,8 @@ static struct request *request_gather(struct pstream *s)
     return req;
 }
 
-/* The header of a batch, numbered. It is copied, because gRPC may still hold an earlier attempt. */
+/* Copy the header of a batch and add its sequence number. The batch itself must not change, because
+ * gRPC may still refer to it from an earlier attempt. */
 static size_t put_header(uint8_t to[STI_BATCH_HEADER_LEN], const struct batch *b)
 {
     memcpy(to, b->data, STI_BATCH_HEADER_LEN);
@@ -335,7 +337,7 @@ static size_t put_header(uint8_t to[STI_BATCH_HEADER_LEN], const struct batch *b
     return STI_BATCH_HEADER_LEN;
 }
 
-/* How long the server may take. */
+/* Return the timeout for the server: until the latest delivery timeout of the batches. */
 static uint32_t request_timeout_ms(const struct request *req)
 {
     uint64_t now = cl_now_us(), due = now;
@@ -346,7 +348,8 @@ static uint32_t request_timeout_ms(const struct request *req)
     return (uint32_t)((due - now) / 1000u) + 1u;
 }
 
-/* Make the message. @locks none; the rows are finished */
+/* Encode the message of a request whose batches are finished.
+ * @locks none */
 static grpc_byte_buffer *request_encode(const struct pstream *s, const struct request *req,
                                         uint64_t answered, uint32_t timeout_ms)
 {
@@ -380,8 +383,9 @@ static grpc_byte_buffer *request_encode(const struct pstream *s, const struct re
     return out;
 }
 
-/* Finish what is not finished; drop rows that cannot be. @return false: none is left. @locks
- * dropped meanwhile */
+/* Finish the partial batches of a request, and fail those that cannot be finished. Returns false if
+ * no batch remains.
+ * @locks producer->mu held, released meanwhile */
 static bool request_finish(struct pstream *s, struct request *req)
 {
     size_t kept = 0, count = req->count;
@@ -430,7 +434,7 @@ static void request_unlink(struct pstream *s, struct request *req)
     }
 }
 
-/* Gather, finish and write one message. @return false: nothing may go now */
+/* Collect, finish and write one message. Returns false if there is nothing to send. */
 static bool stream_write(struct pstream *s)
 {
     struct sti_producer *producer = s->producer;
@@ -440,11 +444,11 @@ static bool stream_write(struct pstream *s)
         return false;
     }
     s->sending = true;
-    s->ops++; /* holds the call while the lock is dropped */
+    s->ops++; /* keeps the call alive while the lock is released */
     if (!request_finish(s, req)) {
         request_unlink(s, req);
         free(req);
-        s->last_id--; /* the server never hears of it; nothing else was gathered meanwhile */
+        s->last_id--; /* the id was not sent, and no later id was assigned meanwhile */
         s->sending = false;
         stream_op_done(s);
         return true;
@@ -455,13 +459,13 @@ static bool stream_write(struct pstream *s)
     s->out = request_encode(s, req, answered, timeout_ms);
     op.data.send_message.send_message = s->out;
     if (cl_batch_start(s->call, &op, 1, &s->send_tag) != GRPC_CALL_OK) {
-        abort(); /* gRPC refuses only what breaks its rules */
+        abort(); /* gRPC fails here only on API misuse */
     }
     pthread_mutex_lock(&producer->mu);
     return true;
 }
 
-/* Write the next message, if none is being written. */
+/* Open the stream if necessary, and write the next message unless one is being written. */
 static void stream_pump(struct pstream *s)
 {
     STI_ASSERT_LOCKED(&s->producer->mu);
@@ -480,7 +484,7 @@ static void stream_pump(struct pstream *s)
             }
         }
     }
-    producer->busy--; /* who called is busy as well, and tells a close */
+    producer->busy--; /* no wakeup is needed: the caller is also busy */
 }
 
 static void init_complete(struct cl_tag *tag, bool ok)
@@ -509,9 +513,9 @@ static void send_complete(struct cl_tag *tag, bool ok)
     producer_busy_end(s->producer);
 }
 
-/* ---- answers ------------------------------------------------------------------------------- */
+/* ---- responses ------------------------------------------------------------------------------- */
 
-/* @return false when the message contradicts what was sent */
+/* Handle the results in a response. Returns false if they do not match the requests. */
 static bool answer_take(struct pstream *s, const Streamit__V1__ProduceStreamResponse *m)
 {
     for (size_t i = 0; i < m->n_results; i++) {
@@ -549,7 +553,7 @@ static void recv_complete(struct cl_tag *tag, bool ok)
         m = data == NULL ? NULL : streamit__v1__produce_stream_response__unpack(NULL, len, data);
         free(data);
         if (cl_batch_start(s->call, &op, 1, &s->recv_tag) != GRPC_CALL_OK) {
-            abort(); /* gRPC refuses only what breaks its rules */
+            abort(); /* gRPC fails here only on API misuse */
         }
     }
     if (in != NULL) {
@@ -575,10 +579,10 @@ static void recv_complete(struct cl_tag *tag, bool ok)
     }
 }
 
-/* ---- servers that do not answer ------------------------------------------------------------ */
+/* ---- servers that do not respond ------------------------------------------------------------- */
 
-/* A server has been silent, with requests under way. A paused process, or a machine that was cut
- * off, keeps its connections, so nothing else tells that others lead its partitions by now. */
+/* Check whether the partitions of a silent server have new leaders, and cancel the stream if so. A
+ * paused or isolated server keeps its connections, so no error would reveal the change. */
 static void stream_silent(struct pstream *s)
 {
     static const struct cl_failure no_hint;
@@ -629,7 +633,7 @@ void producer_silence_watch(struct sti_producer *producer)
 
 /* ---- the end of a stream ------------------------------------------------------------------- */
 
-/* What a batch that was sent and not answered is told. */
+/* Get the error with which the stream has ended. */
 static void stream_end_failure(struct pstream *s, struct cl_failure *out)
 {
     size_t trailer_len = 0;
@@ -644,8 +648,8 @@ static void stream_end_failure(struct pstream *s, struct cl_failure *out)
     }
 }
 
-/* A server ends the stream for a message that it does not take. Which one was it? The largest,
- * which has one batch. @return NULL: it ended for another reason */
+/* If the server has ended the stream with MESSAGE_TOO_LARGE, return the request that caused it: the
+ * largest one, which has a single batch. Otherwise return NULL. */
 static const struct request *too_large(const struct request *list, const struct sti_err *err)
 {
     const struct request *largest = NULL;
@@ -659,7 +663,7 @@ static const struct request *too_large(const struct request *list, const struct 
     return largest;
 }
 
-/* Answers are not to come any more. */
+/* Fail all requests of a stream that has ended. */
 static void requests_fail(struct pstream *s, const struct cl_failure *failure)
 {
     struct request *list = s->requests;
@@ -672,7 +676,7 @@ static void requests_fail(struct pstream *s, const struct cl_failure *failure)
             struct batch *b = req->rows[row];
             struct cl_failure lost = *failure;
             if ((req == refused || failure->err.code == STI_E_UNAUTHENTICATED) && !s->purged) {
-                producer_on_result(b, NULL, &lost); /* it is not stored */
+                producer_on_result(b, NULL, &lost); /* the batch is known not to be stored */
                 continue;
             }
             if (s->purged) {
@@ -706,14 +710,14 @@ static void stream_ended(struct pstream *s)
     grpc_metadata_array_destroy(&s->trailing);
     grpc_slice_unref(s->details);
     grpc_call_unref(call);
-    /* As connecting: nothing is opened while batches are reported. */
+    /* The state CONNECTING keeps the stream from reopening while batches are reported. */
     s->state = PSTREAM_CONNECTING;
     requests_fail(s, &failure);
     stream_failed(s, in_order ? NULL : &failure);
     stream_release(s);
 }
 
-/* One completion less is outstanding. */
+/* Count one completion. The stream ends with the last one after its status. */
 static void stream_op_done(struct pstream *s)
 {
     s->ops--;
@@ -752,7 +756,7 @@ void producer_stream_cancel(struct pstream *s)
 void producer_streams_cancel(struct sti_producer *producer)
 {
     for (struct pstream *s = producer->streams; s != NULL; s = s->next) {
-        /* What is just being written to a stream of a closing producer gets no answer either. */
+        /* If the producer is closing, a message that is still being written is also purged. */
         s->purged = s->requests != NULL || producer->closing;
         producer_stream_cancel(s);
     }
@@ -781,7 +785,7 @@ void producer_streams_close(struct sti_producer *producer)
             s->state = PSTREAM_ENDING;
             s->ops++;
             if (cl_batch_start(s->call, &op, 1, &s->close_tag) != GRPC_CALL_OK) {
-                abort(); /* gRPC refuses only what breaks its rules */
+                abort(); /* gRPC fails here only on API misuse */
             }
         }
     }

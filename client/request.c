@@ -1,14 +1,14 @@
-/* request.c -- a question to any server, to a partition's leader or to a group's owner, asked until
- * there is an answer.
+/* request.c -- sends a request to any server, to a partition's leader or to a group's coordinator,
+ * with retries.
  *
- *     start -> attempt -> done, or: failure that may be repeated -> alarm -> attempt ...
+ *     start -> attempt -> done, or: retriable failure -> timer -> attempt ...
  *
- * With several servers an attempt gets half a second, the next one twice as much, and so on, so
- * that a server that hangs does not hide those that work. Where another server may do better it is
- * asked at once. That includes a topic that is unknown: a new one is not known to all servers at
- * the same time.
+ * With several servers, the first attempt of an idempotent request gets half a second, and each
+ * retry twice as much, so that a hung server does not use up the timeout. If another server may
+ * succeed, the retry is immediate. That includes an unknown topic, because servers learn of a new
+ * topic at different times.
  *
- * A client that never reached a server gives up soon when all of them refuse it.
+ * A client that has never reached a server gives up early when all servers refuse the connection.
  */
 #include "internal.h"
 
@@ -25,7 +25,9 @@ static void request_end(struct cl_request *req, const struct sti_err *err)
 {
     struct sti_client *client = req->client;
     grpc_slice_unref(req->packed);
-    req->done(req, err); /* first: what it starts keeps a free from seeing nothing under way */
+    /* Call `done` before the count falls, so that sti_client_free also waits for any request that
+     * `done` starts. */
+    req->done(req, err);
     pthread_mutex_lock(&client->mu);
     if (--client->requests_active == 0) {
         pthread_cond_broadcast(&client->idle);
@@ -40,7 +42,7 @@ static void request_unlink(struct cl_request *req)
     pthread_mutex_unlock(&req->client->mu);
 }
 
-/* ---- the owner of a group ------------------------------------------------------------------ */
+/* ---- the coordinator of a group -------------------------------------------------------------- */
 
 struct cl_conn *cl_coordinator_conn(struct sti_client *client, struct cl_coordinator *coordinator,
                                     const struct cl_conn *after)
@@ -54,7 +56,7 @@ struct cl_conn *cl_coordinator_conn(struct sti_client *client, struct cl_coordin
 bool cl_coordinator_update(struct sti_client *client, struct cl_coordinator *coordinator,
                            struct cl_conn *from, const struct cl_failure *failure)
 {
-    struct cl_conn *next = from; /* it answers for the group, if only with a refusal */
+    struct cl_conn *next = from; /* a success or a final refusal comes from the coordinator */
     uint64_t now = cl_now_us();
     if (failure != NULL && failure->err.code != STI_E_UNAUTHENTICATED &&
         (failure->err.traits & (STI_TRAIT_REFRESH | STI_TRAIT_RETRIABLE)) != 0) {
@@ -75,7 +77,7 @@ bool cl_coordinator_update(struct sti_client *client, struct cl_coordinator *coo
 
 /* ---- attempts ------------------------------------------------------------------------------ */
 
-/* How long to wait before the next attempt. @return false: it is no use */
+/* Return true if the failed request may be retried, and set the delay before the retry. */
 static bool may_repeat(struct cl_request *req, uint64_t *wait_us)
 {
     const struct sti_err *err = &req->failure.err;
@@ -171,7 +173,7 @@ static void attempt_done(struct cl_call *call, grpc_byte_buffer *in,
 static void attempt(struct cl_request *req)
 {
     uint64_t due = req->due_us;
-    /* A server that refused the token gets the login: it certainly accepts its own tokens. */
+    /* After a refused token, stay with the same server: it accepts the token that it issues. */
     if (!req->fixed && req->failure.err.code != STI_E_UNAUTHENTICATED) {
         req->conn = req->topic != NULL ? cl_topic_leader(req->topic, req->partition)
                     : req->coordinator != NULL
@@ -180,7 +182,8 @@ static void attempt(struct cl_request *req)
     }
     if (req->idempotent && atomic_load(&req->client->conn_count) > 1) {
         uint32_t doubled =
-            req->failures + (req->coordinator != NULL ? 2u : 0u); /* it may wait for acks */
+            /* A coordinator may wait for replicas. */
+            req->failures + (req->coordinator != NULL ? 2u : 0u);
         uint64_t most = cl_now_us() + ((uint64_t)ATTEMPT_MIN_US << (doubled < 16 ? doubled : 16));
         due = MIN(due, most);
     }
@@ -236,7 +239,7 @@ static void cancel(struct sti_client *client, struct cl_request *req)
 {
     STI_ASSERT_LOCKED(&client->mu);
     req->cancelled = true;
-    if (list_is_linked(&req->node)) { /* it has been started, and has not ended */
+    if (list_is_linked(&req->node)) { /* the request is active */
         cl_call_cancel(client, &req->call);
         cl_timer_cancel(client, &req->retry);
     }

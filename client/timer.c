@@ -1,8 +1,7 @@
-/* timer.c -- time: now, later, and how much later after failures.
+/* timer.c -- the clock, timers and backoff.
  *
- * Alarms stand in a pairing heap under one small lock; the poll thread sleeps until the first is
- * due. Links are inside the alarms, so starting one cannot fail, and thousands cost no more than
- * their heap.
+ * Timers are kept in a pairing heap under timer_mu, and the poll thread sleeps until the first one
+ * is due. The links are part of the timers, so starting a timer cannot fail.
  */
 #include "internal.h"
 
@@ -33,7 +32,7 @@ gpr_timespec cl_deadline(uint64_t due_us)
         gpr_time_from_micros(due_us > now ? (int64_t)(due_us - now) : 0, GPR_TIMESPAN));
 }
 
-/* A random number; enough to part clients that failed together. */
+/* Return a cheap random number, to spread the retries of clients that failed together. */
 static uint64_t jitter(void)
 {
     static _Thread_local uint64_t state;
@@ -60,10 +59,11 @@ uint64_t cl_backoff_us(const struct sti_client *client, uint32_t failures, uint3
                                     : backoff;
 }
 
-/* ---- the heap: the earliest is the root, and each alarm is not later than its children. `link` is
- * the pointer that leads to an alarm. @locks client->timer_mu held, all ---- */
+/* ---- the heap; client->timer_mu is held ---------------------------------------------------------
+ *
+ * No timer is due later than its children. `link` is the address of the pointer to a timer. */
 
-/* Join two heaps without siblings. */
+/* Merge two heaps whose roots have no siblings. */
 static struct cl_timer *heap_join(struct cl_timer *a, struct cl_timer *b)
 {
     if (a == NULL || b == NULL) {
@@ -83,7 +83,7 @@ static struct cl_timer *heap_join(struct cl_timer *a, struct cl_timer *b)
     return a;
 }
 
-/* Make one heap of a list of siblings: in pairs, then all. */
+/* Merge a list of siblings into one heap: first in pairs, then all pairs. */
 static struct cl_timer *heap_gather(struct cl_timer *list)
 {
     struct cl_timer *pairs = NULL, *all = NULL;
@@ -136,7 +136,7 @@ static void heap_remove(struct sti_client *client, struct cl_timer *timer)
     timer->child = NULL;
 }
 
-/* ---- alarms -------------------------------------------------------------------------------- */
+/* ---- timers ---------------------------------------------------------------------------------- */
 
 void cl_timer_start(struct sti_client *client, struct cl_timer *timer, uint64_t due_us)
 {

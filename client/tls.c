@@ -21,7 +21,7 @@ static int file_refuse(const char *what, const char *path, const char *reason, s
     return sti_err_set(err, STI_E_INVALID_ARGUMENT, "TLS %s %.140s: %s", what, path, reason);
 }
 
-/* NULL: see err. */
+/* Open a regular file. Returns NULL and fills `err` on failure. */
 static FILE *file_open(const char *what, const char *path, struct sti_err *err)
 {
     struct stat st;
@@ -33,10 +33,10 @@ static FILE *file_open(const char *what, const char *path, struct sti_err *err)
     return file;
 }
 
-/* With a passphrase, OpenSSL does not prompt for one. */
+/* An empty passphrase keeps OpenSSL from prompting for one. */
 static char no_passphrase[] = "";
 
-/* The first certificate of a file; returned. NULL: see err. */
+/* Read the first certificate of a file; the caller frees it. Returns NULL on failure. */
 static X509 *certificate_read(const char *what, const char *path, struct sti_err *err)
 {
     FILE *file = file_open(what, path, err);

@@ -1,15 +1,13 @@
-/* topic.c -- what the client knows of a topic: how many partitions, who leads them, how large a
- * batch may be.
+/* topic.c -- the cached metadata of topics: partition counts, leaders and size limits.
  *
- * One DescribeTopic tells all of it, with the addresses of the nodes, so any server will do. One
- * refresh of a topic is under way at a time; who needs one meanwhile waits for that.
+ * Any server can answer DescribeTopic, and the response includes the nodes' addresses. Each topic
+ * has at most one lookup in progress, which all waiters share.
  *
- * Following leaders. Somebody met an error that says so (STI_TRAIT_REFRESH): the hint that came
- * with it is taken at once, else the topic is looked up. Servers hear of an election at different
- * times, so the answer with the highest leader epoch counts, and while a leader is missing or does
- * not answer the topic is looked up again, soon at first. Whoever waits for a leader goes on as
- * soon as there is one (cl_timers_on_new_leader). What is known is also looked up every
- * metadata_refresh_ms.
+ * Leader changes. After an error with STI_TRAIT_REFRESH, its leader hint is applied at once;
+ * without a hint the topic is looked up. Servers learn of an election at different times, so the
+ * highest leader epoch wins. While a leader is missing or unreachable, the lookup is repeated with
+ * backoff. A new leader ends all waits for one (cl_timers_on_new_leader). Known topics are also
+ * looked up every metadata_refresh_ms.
  */
 #include "internal.h"
 
@@ -20,14 +18,13 @@
 #define MESSAGE_BYTES_DEFAULT (1u << 20)
 
 enum {
-    LOOKUPS_MAX = 20,      /* in a row without being asked again; they take about 1.5 s */
-    BACKOFF_STEPS_MAX = 3, /* that the pause between them doubles */
-    LARGE = 1000,      /* partitions of a topic that is looked up half as often, twice as many: a
-                          third as often ... */
-    SERVERS_ENOUGH = 5 /* that the client knows, beside the leaders that it needs */
+    LOOKUPS_MAX = 20,      /* consecutive automatic lookups; they take about 1.5 s */
+    BACKOFF_STEPS_MAX = 3, /* how often the delay between them doubles */
+    LARGE = 1000,          /* each further 1000 partitions lengthen the delay by its base value */
+    SERVERS_ENOUGH = 5     /* beyond this number, only leaders are added as servers */
 };
 
-/* One refresh under way. */
+/* A lookup in progress. */
 struct cl_refresh {
     struct cl_topic *topic;
     struct cl_request req;
@@ -37,7 +34,7 @@ struct cl_refresh {
     uint8_t id[16];
 };
 
-/* ---- who leads ----------------------------------------------------------------------------- */
+/* ---- leaders --------------------------------------------------------------------------------- */
 
 static bool reachable(const struct cl_conn *conn)
 {
@@ -54,7 +51,7 @@ static void lookup_fire(struct cl_timer *timer, bool cancelled)
     cl_topic_refresh_start(topic);
 }
 
-/* Take what a refresh has brought. @return true: a partition has a new leader, or a new epoch.
+/* Apply the result of a lookup. Returns true if a known topic has a new leader or leader epoch.
  * @locks topic->mu held */
 static bool refresh_apply(struct cl_topic *topic, struct cl_refresh *r)
 {
@@ -66,11 +63,11 @@ static bool refresh_apply(struct cl_topic *topic, struct cl_refresh *r)
         struct cl_leader *leader = &r->leaders[i];
         struct cl_leader before = i < known ? topic->leaders[i] : (struct cl_leader){.epoch = -1};
         if (leader->epoch < before.epoch) {
-            *leader = before; /* that server has not heard of the latest election yet */
+            *leader = before; /* the server has not seen the latest election yet */
         }
         bool same = leader->conn == before.conn && leader->epoch == before.epoch;
         leader->suspect = same && before.suspect && topic->lookups < LOOKUPS_MAX &&
-                          r->req.conn != leader->conn; /* else it says so itself */
+                          r->req.conn != leader->conn; /* a leader's own response clears it */
         changed = changed || !same;
         lacking = lacking || leader->suspect || !reachable(leader->conn);
     }
@@ -83,7 +80,7 @@ static bool refresh_apply(struct cl_topic *topic, struct cl_refresh *r)
     atomic_store(&topic->count, r->count);
     atomic_fetch_add(&topic->version, 1);
     topic->lookups = lacking && !changed && topic->lookups < LOOKUPS_MAX ? topic->lookups + 1 : 0;
-    topic->last_server = lacking ? r->req.conn : NULL; /* the next one may know more */
+    topic->last_server = lacking ? r->req.conn : NULL; /* the next lookup goes to another server */
     if (lacking && !topic->lookup_armed && (changed || topic->lookups > 0)) {
         uint32_t pauses =
             topic->lookups / 3 < BACKOFF_STEPS_MAX ? topic->lookups / 3 : BACKOFF_STEPS_MAX;
@@ -96,7 +93,7 @@ static bool refresh_apply(struct cl_topic *topic, struct cl_refresh *r)
     return changed && was_known;
 }
 
-/* It is over: tell those who wait. */
+/* End a lookup and wake its waiters. */
 static void refresh_end(struct cl_refresh *r, const struct sti_err *err)
 {
     struct cl_topic *topic = r->topic;
@@ -172,7 +169,8 @@ int cl_topic_auto_create(struct cl_topic *topic, uint64_t due_us, struct sti_err
     return cl_request_run(topic->client, &req, err);
 }
 
-/* Connections to the nodes of an answer, in its order. NULL: out of memory. */
+/* Return the servers for the nodes of a response, in the same order; NULL for nodes that are not
+ * needed. Returns NULL if memory runs out. */
 static struct cl_conn **nodes_connect(struct sti_client *client,
                                       const Streamit__V1__DescribeTopicResponse *m)
 {
@@ -205,7 +203,7 @@ static int describe_parse(struct cl_request *req, const uint8_t *data, size_t le
     }
     struct cl_conn **conns = nodes_connect(req->client, m);
     r->count = (int32_t)m->topic->n_partitions;
-    free(r->leaders); /* of an attempt that ran out of memory */
+    free(r->leaders); /* left by an attempt that ran out of memory */
     r->leaders = calloc(m->topic->n_partitions, sizeof *r->leaders);
     r->message_bytes_max = MESSAGE_BYTES_DEFAULT;
     for (size_t i = 0; conns != NULL && r->leaders != NULL && i < m->topic->n_partitions; i++) {
@@ -235,7 +233,7 @@ static void describe_done(struct cl_request *req, const struct sti_err *err)
     refresh_end(STI_CONTAINER_OF(req, struct cl_refresh, req), err);
 }
 
-/* Begin a refresh unless one is under way. */
+/* Start a lookup, unless one is in progress. */
 static void refresh_begin(struct cl_topic *topic, uint64_t due_us)
 {
     Streamit__V1__DescribeTopicRequest request = STREAMIT__V1__DESCRIBE_TOPIC_REQUEST__INIT;
@@ -360,7 +358,7 @@ static void watch_fire(struct cl_timer *timer, bool cancelled)
     pthread_mutex_lock(&client->mu);
     struct cl_topic *topic = client->topics;
     pthread_mutex_unlock(&client->mu);
-    for (; topic != NULL; topic = topic->next) { /* topics stay, and new ones come before */
+    for (; topic != NULL; topic = topic->next) { /* safe: the list only grows at its head */
         if (atomic_load(&topic->count) > 0) {
             cl_topic_refresh_start(topic);
         }

@@ -1,8 +1,7 @@
-/* wire.c -- the two messages that carry batches, by hand, so that batches are not copied into and
- * out of protobuf objects.
+/* wire.c -- encodes ProduceStreamRequest and decodes FetchResponse by hand, so that batches are not
+ * copied into and out of protobuf objects.
  *
- * Field numbers are those of proto/streamit/v1/streamit.proto; the bytes are what any protobuf
- * library would write and read.
+ * The field numbers are those of proto/streamit/v1/streamit.proto.
  */
 #include "internal.h"
 #include "lib/base/encoding.h"
@@ -11,7 +10,7 @@
 #include <string.h>
 #include <sys/param.h>
 
-/* A field of wire type 0, left out when it is zero. */
+/* Write a varint field, unless its value is zero. Returns the number of bytes. */
 static size_t put_number(uint8_t *to, unsigned number, uint64_t value)
 {
     if (value == 0) {
@@ -66,8 +65,8 @@ struct cl_cursor cl_cursor_make(const grpc_slice *slices, size_t count)
     return at;
 }
 
-/* Bytes that are left in the slice of the cursor, at most `want`; steps over slices that are used
- * up. at->left > 0. */
+/* Skip exhausted slices, and return the bytes left in the current one, at most `want`. The cursor
+ * must not be at its end. */
 static size_t contiguous_len(struct cl_cursor *at, size_t want)
 {
     while (at->pos == GRPC_SLICE_LENGTH(at->slices[at->index])) {
@@ -131,12 +130,12 @@ static bool get_varint(struct cl_cursor *at, uint64_t *out)
 }
 
 struct field {
-    uint64_t number, value; /* value of wire type 0 */
+    uint64_t number, value; /* `value` is for wire type 0 */
     unsigned type;
-    struct cl_cursor data; /* of the other types */
+    struct cl_cursor data; /* for the other wire types */
 };
 
-/* Take one field. @return false at malformed bytes */
+/* Read one field. Returns false if it is malformed. */
 static bool get_field(struct cl_cursor *at, struct field *f)
 {
     uint64_t key;
@@ -162,7 +161,7 @@ static bool get_field(struct cl_cursor *at, struct field *f)
     return cl_cursor_skip(at, (size_t)len);
 }
 
-/* Of a row's Error. */
+/* Decode the Error of a row. Returns false if it is malformed or memory runs out. */
 static bool row_error(struct cl_cursor at, struct cl_fetch_row *row)
 {
     size_t len = at.left;

@@ -1,5 +1,5 @@
-/* client_driver.c -- libstreamit on a string: commands from standard input, a line of words each,
- * so that tests in any language can drive the library in a process of its own.
+/* client_driver.c -- runs libstreamit under the control of commands from standard input, one
+ * command a line, so that tests in any language can use the library.
  *
  *     client SERVERS [KEY=N ...]           timeout_ms backoff_min_ms backoff_max_ms refresh_ms
  *                                          flags tls_ca tls_certificate tls_key user password token
@@ -71,7 +71,7 @@ grpc_channel_check_connectivity_state(grpc_channel *channel, int try_to_connect)
 
 static pthread_mutex_t out_mu = PTHREAD_MUTEX_INITIALIZER;
 
-/* A line, whole, whoever else writes one. */
+/* Print a line atomically. */
 #define say(...)                                                                                   \
     do {                                                                                           \
         pthread_mutex_lock(&out_mu);                                                               \
@@ -387,7 +387,7 @@ static int groups(struct sti_err *err)
     return rc;
 }
 
-/* @return false: it is no command of this kind */
+/* Run a group command. Returns false if it is not one. */
 static bool group_command(char **words, int *rc, struct sti_err *err)
 {
     const char *what = words[0];
@@ -466,7 +466,7 @@ static void close_blocked(char **words)
     }
 }
 
-/* @return false: it is none of ours */
+/* Run a producer command. Returns false if it is not one. */
 static bool produce_command(char **words, int *rc, struct sti_err *err)
 {
     const char *what = words[0];

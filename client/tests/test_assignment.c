@@ -1,5 +1,6 @@
-/* test_assignment.c -- what a member of a group reads after each answer, written as
- * "topic-partition state", against answers by hand and against a model under random ones. */
+/* test_assignment.c -- tests the assignment of a group member after each response: with fixed
+ * responses, and with random ones against a model.
+ */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -32,7 +33,7 @@ static struct cl_assignment_entry entry(const char *topic, int32_t partition, ui
         .topic = topic, .partition = partition, .topic_id = {id}, .offset = offset};
 }
 
-/* The application does what it has to. */
+/* Do what the application would: start the assigned partitions and release the revoked ones. */
 static void apply(struct cl_assignment *assignment)
 {
     cl_assignment_remove(assignment, ENTRY_REVOKED);
@@ -49,13 +50,13 @@ static void test_answers(void **state)
                                           entry("a", 0, 1, 6)};
     assert_true(cl_assignment_update(&assignment, first, 3));
     assert_string_equal(told(&assignment), "a-0g a-1g b-0g");
-    /* Never begun: it is gone at once, or begins where the newest answer says. */
+    /* A partition that was never started is removed at once, or gets the newest offset. */
     struct cl_assignment_entry second[] = {entry("a", 1, 1, 8), entry("c", 0, 1, 9)};
     assert_true(cl_assignment_update(&assignment, second, 2));
     assert_string_equal(told(&assignment), "a-1g c-0g");
     assert_int_equal(assignment.rows[0].offset, 8);
     apply(&assignment);
-    /* Begun: it has to be given up, and can come back before that. */
+    /* A started partition is revoked, and can be assigned again before it is released. */
     struct cl_assignment_entry third[] = {entry("c", 0, 1, 100), entry("d", 0, 1, 0)};
     assert_true(cl_assignment_update(&assignment, third, 2));
     assert_string_equal(told(&assignment), "a-1t c-0r d-0g");

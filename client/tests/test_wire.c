@@ -1,5 +1,6 @@
-/* test_wire.c -- messages by hand against protobuf-c, keys against Kafka's partitioner, failures
- * against their traits. */
+/* test_wire.c -- tests the hand-written codecs against protobuf-c, the partitioner against Kafka's,
+ * the traits of failures, and the timers.
+ */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdlib.h>
@@ -199,7 +200,8 @@ static void row_touch(void *arg, struct cl_fetch_row *row)
     }
 }
 
-/* Every cut and every changed byte is either read or refused, never read beyond. */
+/* The decoder accepts or refuses every truncated or changed message, and never reads past its end.
+ */
 static void test_fetch_response_survives_damage(void **state)
 {
     grpc_slice slices[64];
@@ -213,7 +215,7 @@ static void test_fetch_response_survives_damage(void **state)
         whole += seen.rows == 2 ? 1 : 0;
         unref(slices, count);
     }
-    assert_int_equal(refused, len - 2); /* between the rows the message is whole as well */
+    assert_int_equal(refused, len - 2); /* a message that ends between rows is valid */
     assert_int_equal(whole, 0);
     for (size_t i = 0; i < len * 256; i++) {
         struct seen seen = {0};
@@ -288,7 +290,8 @@ static void alarm_fire(struct cl_timer *timer, bool cancelled)
     t->fired++;
 }
 
-/* Those that are cancelled fire on the poll thread, the others, which are far away, on this one. */
+/* Cancelled timers fire on the poll thread. This thread fires the others, which are far in the
+ * future. */
 static void test_timers_fire_in_order(void **state)
 {
     enum { COUNT = 500 };
