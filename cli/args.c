@@ -1,5 +1,4 @@
-/* args.c -- options in, usage errors out. getopt_long does the parsing; this file words the
- * complaints. */
+/* args.c -- parses options with getopt_long, and prints usage errors. */
 #include <ctype.h>
 #include <stdarg.h>
 #include <stdlib.h>
@@ -10,7 +9,7 @@
 #include "lib/base/units.h"
 
 enum { TIMEOUT_MAX_MS = 24 * 86400000 };  /* whole days that fit into 31 bits */
-#define SECONDS_MAX INT64_C(100000000000) /* ms of March 1973; as seconds, the year 5138 */
+#define SECONDS_MAX INT64_C(100000000000) /* as ms, March 1973; as seconds, the year 5138 */
 
 int cli_usage(const struct cli *cli, const char *fmt, ...)
 {
@@ -25,7 +24,7 @@ int cli_usage(const struct cli *cli, const char *fmt, ...)
     return CLI_USAGE;
 }
 
-/* The unit of an option, which its name says. */
+/* Return the unit that the name of an option implies, or NULL. */
 static const char *unit_of(const char *name)
 {
     static const struct {
@@ -142,7 +141,7 @@ bool cli_unescape(const struct cli *cli, const char *name, char *text, size_t *l
 const char *const cli_acks_words[] = {"quorum", "leader", "none", NULL};
 const char *const cli_codec_words[] = {"none", "gzip", "snappy", "lz4", "zstd", NULL};
 
-/* gRPC sends nothing else in the value of a header. */
+/* Return true if the text is printable ASCII; gRPC refuses other header values. */
 static bool printable(const char *text)
 {
     for (; *text != '\0'; text++) {
@@ -183,7 +182,7 @@ bool cli_global_option(struct cli *cli, int option, const char *value, int *stat
     }
 }
 
-/* The option in the table that `text` names, "--topic" or "--topic=T", or NULL. */
+/* Find the option that `text` ("--topic" or "--topic=T") names. Returns NULL if there is none. */
 static const struct option *option_find(const struct option *options, const char *text)
 {
     size_t len = strcspn(text, "=");
@@ -195,7 +194,7 @@ static const struct option *option_find(const struct option *options, const char
     return NULL;
 }
 
-/* What options of Kafka's tools are called here. */
+/* Return the equivalent of an option of Kafka's tools, or NULL. */
 static const char *kafka_option(const char *name)
 {
     static const char *const names[][2] = {{"--bootstrap-server", "--server HOST:PORT"},
@@ -215,7 +214,7 @@ static const char *kafka_option(const char *name)
     return NULL;
 }
 
-/* An option that is not in the table, or the beginning of several. */
+/* Print the usage error for an unknown or ambiguous option, with a suggestion. */
 static int unknown_option(const struct cli *cli, const char *text, const struct option *options)
 {
     char name[64], list[256] = "", meant[64] = "";
@@ -243,7 +242,7 @@ static int unknown_option(const struct cli *cli, const char *text, const struct 
 
 int cli_wrong_option(const struct cli *cli, char **argv, const struct option *options, int option)
 {
-    const char *text = argv[optind - 1]; /* getopt_long has gone past a long option */
+    const char *text = argv[optind - 1]; /* getopt_long has already advanced past a long option */
     if (option == ':') {
         return cli_usage(cli, "%s needs a value", text);
     }
@@ -256,7 +255,7 @@ int cli_wrong_option(const struct cli *cli, char **argv, const struct option *op
     return unknown_option(cli, text, options);
 }
 
-/* What getopt_long takes for a value may be the next option, whose own value is then a mystery. */
+/* Print a usage error and return true if getopt_long has taken the next option as a value. */
 static bool value_is_missing(const struct cli *cli, char **argv, const struct option *options)
 {
     const struct option *next =
@@ -268,7 +267,7 @@ static bool value_is_missing(const struct cli *cli, char **argv, const struct op
     return next != NULL;
 }
 
-/* The end of the options: what else is there? */
+/* Check the arguments after the options, and take the topic. Returns -1, or CLI_USAGE. */
 static int arguments_end(struct cli *cli, int argc, char **argv, const struct option *options)
 {
     if (argc - optind > cli->arguments && cli->topic == NULL &&

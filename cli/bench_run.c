@@ -1,12 +1,11 @@
-/* bench_run.c -- see bench.h: the threads that make load, and how their results come together.
+/* bench_run.c -- the threads that generate load, and the merging of their results.
  *
- * All objects are made and every topic is looked up before the clock starts. A record is measured
- * when it was due behind the warm-up; the others are sent, waited for, and left out of every
- * figure. When the producers are through, consumers of an end-to-end run go on until all that was
- * acknowledged has arrived: what does not arrive is an error, not a gap in a figure.
+ * All objects are created and the topic is looked up before the clock starts. Records that are due
+ * during the warm-up are sent but not measured. In an end-to-end run, the consumers continue until
+ * every acknowledged record has arrived; a missing record is an error.
  *
- * @thread a producer's counters belong to its thread, its ack histogram to the poll thread of its
- * client until the producer is closed; the run's own are atomic or under its lock
+ * @thread A producer's counters belong to its thread, and its ack histogram to the client's poll
+ * thread until the producer is closed. The run's counters are atomic or protected by its lock.
  */
 #include <pthread.h>
 #include <semaphore.h>
@@ -31,14 +30,14 @@ struct producer {
     struct sti_producer_topic *topic;
     int32_t partition;
     struct load_values values;
-    uint8_t *stamped;   /* end to end: the value with the time in front */
-    double rate;        /* 0: flat out */
-    uint64_t offset_us; /* schedules of several producers lie between each other */
-    int64_t count;      /* -1: no bound */
+    uint8_t *stamped;   /* end to end: a copy of the value that starts with its due time */
+    double rate;        /* 0: unlimited */
+    uint64_t offset_us; /* interleaves the schedules of several producers */
+    int64_t count;      /* -1: unlimited */
     uint64_t sent, measured, clock_us;
     struct histogram ack_us, late_us;
-    uint64_t acked, last_ack_us; /* measured ones */
-    sem_t answered;              /* one at a time */
+    uint64_t acked, last_ack_us; /* of measured records only */
+    sem_t answered;              /* posted for each report, with --one-at-a-time */
 };
 
 struct consumer {
@@ -47,7 +46,7 @@ struct consumer {
     bool started;
     struct sti_consumer *consumer;
     struct histogram delivered_us;
-    uint64_t records, bytes, last_us; /* measured ones */
+    uint64_t records, bytes, last_us; /* of measured records only */
 };
 
 struct run {
@@ -57,13 +56,13 @@ struct run {
     struct consumer *consumers;
     struct load_values values;
     int32_t partitions;
-    uint64_t to_read; /* consume: records between the beginning and the end when it began */
+    uint64_t to_read; /* consume: records in the topic at the start */
     uint64_t started_us, measure_us, stop_us;
-    uint64_t real_us; /* added to a time gives the wall clock's */
+    uint64_t real_us; /* wall clock minus monotonic clock */
     atomic_bool stopping, produced;
-    _Atomic uint64_t acked, arrived;     /* also those of the warm-up */
-    uint64_t shown_records, shown_bytes; /* for the live line */
-    pthread_mutex_t mu;                  /* bench->status and err */
+    _Atomic uint64_t acked, arrived;     /* including the warm-up */
+    uint64_t shown_records, shown_bytes; /* for the progress line */
+    pthread_mutex_t mu;                  /* protects bench->status and bench->err */
 };
 
 static void fail(struct run *run, int rc, const struct sti_err *err)
@@ -111,7 +110,7 @@ static void record_ack(struct producer *p, uint64_t due, uint64_t now, uint32_t 
     }
 }
 
-/* Neighbours are often due at the same time: one look at the histogram for all of them. */
+/* Record the latencies of a batch. Consecutive records with the same due time count in one step. */
 static void record_acks(struct producer *p, const struct sti_delivery *delivery, uint64_t now)
 {
     for (uint32_t i = 0, next; i < delivery->count; i = next) {
@@ -145,7 +144,7 @@ static void on_delivery(void *arg, const struct sti_delivery *delivery)
     }
 }
 
-/* When the next record is due; waits for it. 0: no more. */
+/* Wait until the next record is due, and return that time. Returns 0 at the end of the run. */
 static uint64_t next_due(struct producer *p)
 {
     struct run *run = p->run;
@@ -171,7 +170,7 @@ static uint64_t next_due(struct producer *p)
     return due < run->stop_us ? due : 0;
 }
 
-/* A number that seems random for each index: the last step of SplitMix64. */
+/* Return a pseudo-random number for an index: the final step of SplitMix64. */
 static uint64_t scatter(uint64_t index)
 {
     index = (index ^ index >> 30) * UINT64_C(0xbf58476d1ce4e5b9);
@@ -179,7 +178,7 @@ static uint64_t scatter(uint64_t index)
     return index ^ index >> 31;
 }
 
-/* @return false when the producer is through */
+/* Send one record. Returns false when the producer has finished. */
 static bool send_next(struct producer *p)
 {
     struct bench *bench = p->run->bench;
@@ -355,7 +354,7 @@ static int consumer_open(struct run *run, int64_t index, struct sti_err *err)
 
 /* ---- the run ------------------------------------------------------------------------------- */
 
-/* How many partitions there are, and for a run that only reads, how much there is to read. */
+/* Get the number of partitions, and the number of records in the topic. */
 static int describe_topic(struct run *run, struct sti_err *err)
 {
     struct bench *bench = run->bench;
@@ -383,7 +382,7 @@ static int describe_topic(struct run *run, struct sti_err *err)
     return STI_OK;
 }
 
-/* Make everything. What was made stays in the run, also after an error. */
+/* Create the clients, producers and consumers. Call close_all even after an error. */
 static int open_all(struct run *run, struct sti_err *err)
 {
     struct bench *bench = run->bench;
@@ -427,7 +426,7 @@ static void close_all(struct run *run)
     }
 }
 
-/* Start a thread for each, wait for the producers, then for the consumers. */
+/* Start all threads; wait for the producers, then for the consumers. */
 static void run_threads(struct run *run)
 {
     struct bench *bench = run->bench;
@@ -465,7 +464,7 @@ static double cpu_seconds(const struct timeval *tv)
     return (double)tv->tv_sec + (double)tv->tv_usec / 1e6;
 }
 
-/* Bring together what the threads have counted. Everything is closed. */
+/* Merge the results of the threads, after everything is closed. */
 static void collect(struct run *run)
 {
     struct bench *bench = run->bench;

@@ -1,9 +1,9 @@
 /* cli.h -- what the commands of `streamit` share.
  *
- * Conventions of every command. Results go to standard output, everything else to standard error.
- * Exit status: 0 done; 1 the operation failed, after one line `error: CODE: sentence`; 2 wrong
- * usage; 130 interrupted. With --json a result is one JSON document, a stream one a line. The
- * global options may stand before or behind the command.
+ * Results go to standard output, everything else to standard error. The exit status is 0 for
+ * success; 1 for a failure, after one line `error: CODE: sentence`; 2 for wrong usage; 130 for an
+ * interrupt. With --json, a result is one JSON document, and a stream is one document per line.
+ * Global options may come before or after the command.
  */
 #ifndef STREAMIT_CLI_H
 #define STREAMIT_CLI_H
@@ -20,7 +20,7 @@
 
 enum { CLI_OK = 0, CLI_FAILED = 1, CLI_USAGE = 2, CLI_INTERRUPTED = 130 };
 
-/* Short-less options count from here, so that they never meet a character. */
+/* Codes of long options. They start at 256, so that they differ from all characters. */
 enum {
     CLI_OPT_SERVER = 256,
     CLI_OPT_JSON,
@@ -35,14 +35,14 @@ enum {
     CLI_OPT_PASSWORD_FILE,
     CLI_OPT_TOKEN_FILE,
     CLI_OPT_ALLOW_PLAINTEXT,
-    CLI_OPT_PASSWORD, /* these two are refused; without them they would abbreviate --...-file */
+    CLI_OPT_PASSWORD, /* always refused, as is the next; otherwise they would abbreviate --*-file */
     CLI_OPT_TOKEN,
     CLI_OPT_HELP,
     CLI_OPT_TOPIC,
     CLI_OPT_OWN
 };
 
-/* Rows of a command's option table that every command has. */
+/* The rows that every command has in its option table. */
 #define CLI_GLOBAL_OPTIONS                                                                         \
     {"server", required_argument, NULL, CLI_OPT_SERVER},                                           \
         {"json", no_argument, NULL, CLI_OPT_JSON},                                                 \
@@ -63,8 +63,7 @@ enum {
         "help", no_argument, NULL, CLI_OPT_HELP                                                    \
     }
 
-/* The topic of a command: an option with two names, or the first argument. It ends up in
- * cli->topic. */
+/* The options that set cli->topic. The first argument also sets it. */
 #define CLI_TOPIC_OPTIONS                                                                          \
     {"topic", required_argument, NULL, CLI_OPT_TOPIC},                                             \
     {                                                                                              \
@@ -85,11 +84,11 @@ struct cli {
     struct cli_credentials *credentials;
     const char *server;
     const char *trace_id;
-    const char *client_id; /* names this program in the servers' logs, and in quotas */
+    const char *client_id; /* the program's name in the servers' logs and quotas */
     const char *topic;     /* NULL: none was given */
     uint32_t timeout_ms;
     bool json;
-    int arguments; /* number of arguments that are no options; they begin at argv[optind] */
+    int arguments; /* the most arguments that the command accepts; they start at argv[optind] */
     const struct cli_command *command;
     struct sti_client *client;
 };
@@ -98,7 +97,7 @@ struct cli_command {
     const char *name;    /* "create-topic", "plugin check" */
     const char *purpose; /* heading in the list of commands */
     const char *summary; /* one line */
-    const char *help;    /* options and an example; help.c fills its lines */
+    const char *help;    /* options and an example; help.c wraps the lines */
     int (*run)(struct cli *cli, int argc, char **argv); /* argv[0] is the command */
 };
 
@@ -111,64 +110,63 @@ extern const struct cli_command cli_create_topic, cli_alter_topic, cli_describe_
     cli_delete_group, cli_doctor, cli_login, cli_user_create, cli_user_delete, cli_user_list,
     cli_acl_add, cli_acl_remove, cli_acl_list;
 
-/* Set by SIGINT and SIGTERM once the command winds up; a second signal ends the process at once. */
+/* Set by SIGINT and SIGTERM after cli_enable_graceful_stop. A second signal ends the process. */
 extern volatile sig_atomic_t cli_interrupted;
-/* From now on the command has something to bring to its end: the first signal only asks it to.
- * Before, a signal ends the process at once. */
+/* From now on, the first signal only sets cli_interrupted. Before, it ends the process at once. */
 void cli_enable_graceful_stop(void);
-/* A signal that ends the process at once prints the summary of nothing before. */
+/* Make a signal that ends the process before cli_enable_graceful_stop print an empty summary. */
 void cli_set_exit_summary(const struct cli *cli, const char *verb);
 
 /* ---- args.c ---- */
 
-/* The next option of a command's own; global ones are taken care of.
- * @return the option's value, -1 at the end, -2 when the command shall return *status (help was
- * asked, or wrong usage) */
+/* Return the next option of the command, and handle the global options.
+ * @return the option's code; -1 at the end; -2 if the command must return *status (after help or
+ * wrong usage) */
 int cli_next_option(struct cli *cli, int argc, char **argv, const struct option *options,
                     int *status);
-/* Say what is wrong with the option that getopt_long has just returned as '?' or ':'. @return
- * CLI_USAGE */
+/* Print a usage error after getopt_long has returned '?' or ':'. Returns CLI_USAGE. */
 int cli_wrong_option(const struct cli *cli, char **argv, const struct option *options, int option);
-/* Was a topic given? Otherwise says that it is missing. */
+/* Return true if a topic was given; otherwise print a usage error. */
 bool cli_topic_given(const struct cli *cli);
-/* Take a global option. @return true if it was one; *status is set when the command shall end */
+/* Handle a global option. Returns false if it is not one. Sets *status if the command must end. */
 bool cli_global_option(struct cli *cli, int option, const char *value, int *status);
-/* Parse a whole number within [min, max]. On failure says what is wrong and returns false.
- * Durations and sizes may have a unit, if the name ends with -ms, -s, -bytes or size.
- * @param name  of an option without "--", or of an argument in capitals */
+/* Parse an integer in [min, max], or print a usage error and return false. The value may have a
+ * unit if the name ends with -ms, -s, -bytes or size.
+ * @param name  an option without "--", or an argument in capitals */
 bool cli_number(const struct cli *cli, const char *name, const char *text, int64_t min, int64_t max,
                 int64_t *out);
-/* The same with a unit of lib/base/units.h, for names that do not say it. */
+/* Like cli_number, with an explicit unit of lib/base/units.h. */
 bool cli_quantity(const struct cli *cli, const char *name, const char *unit, const char *text,
                   int64_t min, int64_t max, int64_t *out);
-/* Parse where to begin: beginning, end, an offset, or a time. Sets offset and timestamp_ms of *out
- * as sti_assigned has them. On failure says what is wrong and returns false. */
+/* Parse a position (beginning, end, an offset or a time) into out->offset and out->timestamp_ms, or
+ * print a usage error and return false. */
 bool cli_start(const struct cli *cli, const char *name, const char *text, struct sti_assigned *out);
 #define CLI_START_HELP                                                                             \
     "beginning, end, OFFSET, or a time: 2026-12-18T10:00:00Z, -90s,\n"                             \
     "                        -15m, -1h, -7d (so long ago) or @UNIX_MS"
 #define CLI_TOPIC_HELP                                                                             \
     "  --topic T             the topic, also --name T or just T as the first argument\n"
-/* Index of `text` in the NULL-terminated `words`, or -1 after saying what is wrong. */
+/* Return the index of `text` in the NULL-terminated `words`, or print a usage error and return -1.
+ */
 int cli_word(const struct cli *cli, const char *name, const char *text, const char *const *words);
-/* The enum sti_producer_acks of a value of --acks, also of Kafka's "all"; -1 like cli_word. */
+/* Parse --acks, including Kafka's "all", into an enum sti_producer_acks. Fails like cli_word. */
 int cli_acks(const struct cli *cli, const char *text);
-/* Replace \t, \n, \r, \0, \xHH and \\ in the value of an option, in place. On failure says what is
- * wrong and returns false. */
+/* Replace \t, \n, \r, \0, \xHH and \\ in place, or print a usage error and return false. */
 bool cli_unescape(const struct cli *cli, const char *name, char *text, size_t *len);
-/* Words of --acks and --compression, each at the number of its sti_producer_acks and sti_codec. */
+/* The values of --acks and --compression, indexed by enum sti_producer_acks and enum sti_codec. */
 extern const char *const cli_acks_words[], *const cli_codec_words[];
-/* Say what is wrong and how to get help; returns CLI_USAGE. */
+/* Print a usage error and a pointer to the help. Returns CLI_USAGE. */
 STI_PRINTF(2, 3) int cli_usage(const struct cli *cli, const char *fmt, ...);
 
 /* ---- credentials.c ---- */
 
-/* The value of an option if it is not NULL, else of an environment variable. NULL: none, or empty.
+/* Return `option` if it is not NULL, otherwise the environment variable. An empty value gives NULL.
  */
 const char *cli_or_env(const char *option, const char *variable);
-/* Take a global option for TLS or authentication. @return as cli_global_option */
+/* Handle a global option for TLS or authentication, like cli_global_option. */
 bool cli_credentials_option(struct cli *cli, int option, const char *value, int *status);
-/* Put these options into the configuration of a client. @return STI_OK, STI_E_INVALID_ARGUMENT */
+/* Put the options for TLS and authentication into a client's configuration.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int cli_credentials_apply(const struct cli *cli, struct sti_client_config *config,
                           struct sti_err *err);
 
@@ -179,102 +177,111 @@ enum cli_secret { CLI_PASSWORD, CLI_NEW_PASSWORD, CLI_TOKEN };
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int cli_secret_read(enum cli_secret kind, const char *file, const char *user, char **out,
                     struct sti_err *err);
-/* Say how to give a secret instead. @return CLI_USAGE */
+/* Print a usage error for a secret that was given as an argument. Returns CLI_USAGE. */
 int cli_secret_as_argument(const struct cli *cli, enum cli_secret kind);
 
 /* ---- help.c ---- */
 
+/* Print the help of a command, followed by the global options. */
 void cli_print_help(const struct cli_command *command);
-/* Print text whose lines begin with labels of this width. On a terminal long lines are wrapped
- * behind them. */
+/* Print lines that start with labels `indent` columns wide. On a terminal, long lines are wrapped.
+ */
 void cli_print_wrapped(const char *text, int indent);
 
 /* ---- out.c ---- */
 
 /* Print `error: CODE: sentence`; returns CLI_FAILED. */
 int cli_error(int code, const struct sti_err *err);
-/* A client of the command's settings. @return CLI_OK, or after printing the error CLI_FAILED */
+/* Create a client with the command's settings.
+ * @return CLI_OK, or CLI_FAILED after printing the error */
 int cli_client_new(const struct cli *cli, struct sti_client **out);
-/* Connect lazily. @return CLI_OK, or after printing the error CLI_FAILED */
+/* Create cli->client if it does not exist yet.
+ * @return CLI_OK, or CLI_FAILED after printing the error */
 int cli_connect(struct cli *cli);
-/* Begin a command that has no options and arguments of its own: read the global ones, and connect.
- * @return false: the command shall return *status */
+/* Parse the global options of a command that has no options of its own, and connect. Returns false
+ * if the command must return *status. */
 bool cli_begin(struct cli *cli, int argc, char **argv, int *status);
 enum { CLI_ADDRESS_SIZE = 288 };
-/* HOST:PORT where clients reach a node; "" where they cannot. */
+/* Write a node's address for clients as HOST:PORT, or "" if it has none. */
 void cli_node_address(const struct sti_admin_node *node, char out[CLI_ADDRESS_SIZE]);
 /* Print one JSON document and free it. */
 void cli_print_json(json_t *document);
-/* Text of a topic id, 8-4-4-4-12. */
+/* Format a topic id as a UUID. */
 void cli_uuid(const uint8_t id[16], char out[37]);
-/* A JSON string of bytes, or NULL when they are no UTF-8. */
+/* Return the bytes as a JSON string, or NULL if they are not UTF-8. */
 json_t *cli_json_text(const uint8_t *data, size_t len);
+/* Return a JSON array of integers. */
 json_t *cli_json_ints(const int32_t *values, uint32_t count);
-/* Base64 of bytes (RFC 4648, with padding); malloc, NULL without memory. */
+/* Encode bytes as Base64 (RFC 4648, with padding). The caller frees the result; NULL if memory runs
+ * out. */
 char *cli_base64(const uint8_t *data, size_t len);
 
 /* ---- table.c ---- */
 
 struct cli_column {
     const char *heading;
-    const char *key; /* of the value in each row */
+    const char *key; /* the key of the value in each row */
     unsigned flags;  /* CLI_COLUMN_* */
 };
-#define CLI_COLUMN_CUT      0x1u /* a text that may be cut in the middle on a narrow terminal */
-#define CLI_COLUMN_OPTIONAL 0x2u /* left out when the others need the room                    */
+#define CLI_COLUMN_CUT      0x1u /* the text may be shortened on a narrow terminal */
+#define CLI_COLUMN_OPTIONAL 0x2u /* the column is left out on a narrow terminal */
 #define CLI_COLUMN_MB       0x4u /* bytes, printed as MB                                      */
 
-/* Print rows, which are JSON objects, as a table. @param wanted  the columns; ends with a heading
- * NULL */
+/* Print an array of JSON objects as a table.
+ * @param specs  the columns, up to one whose heading is NULL */
 void cli_print_table(const json_t *rows, const struct cli_column *specs);
 
-/* What produce and consume say in the end. */
+/* The final summary of produce and consume. */
 struct cli_summary {
     const char *verb; /* "sent", "read" */
-    bool interrupted; /* it will be, when this is printed */
+    bool interrupted; /* format it as after an interrupt */
     uint64_t records, bytes, errors;
     double seconds;
     const struct histogram *latency_us;
 };
 enum { CLI_SUMMARY_MAX = 512 };
-/* The summary as a line, newline included: a sentence if it goes to a terminal, else JSON. */
+/* Format the summary as a line with a newline: a sentence for a terminal, otherwise JSON. */
 void cli_summary_text(const struct cli *cli, const struct cli_summary *summary,
                       char out[CLI_SUMMARY_MAX]);
-/* On stderr, or with --json as the last line of stdout. */
+/* Print the summary on standard error, or with --json as the last line of standard output. */
 void cli_print_summary(const struct cli *cli, const struct cli_summary *summary);
 
-/* Columns of the terminal that is standard output; 0: it is none. */
+/* Return the width of standard output, or 0 if it is not a terminal. */
 int cli_terminal_width(void);
-/* Has the reader of standard output, a pipe, ended? It has enough: this is no error. */
+/* Return true if standard output is a pipe whose reader has exited. That is not an error. */
 bool cli_reader_gone(void);
 
-/* Monotonic and real time, microseconds. */
+/* Return the monotonic time, or the wall clock time, in microseconds. */
 uint64_t cli_now_us(void);
 uint64_t cli_real_us(void);
 
 /* ---- progress.c: a live line on a terminal ---- */
 
 struct cli_progress;
-/* NULL when stderr is no terminal. The counters are read while they change. */
+/* Start showing the counters, which may keep changing. Returns NULL if standard error is not a
+ * terminal, or the thread cannot start. */
 struct cli_progress *cli_progress_start(const char *verb, const uint64_t *records,
                                         const uint64_t *bytes);
+/* Erase the progress line and free it. NULL is allowed. */
 void cli_progress_stop(struct cli_progress *progress);
 
 /* ---- format.c: how consume prints a record ---- */
 
 struct cli_format; /* a parsed --format */
 
-/* "value", "json", or a pattern of %t %p %o %k %v %T %% and escapes. NULL after saying what is
- * wrong.
- * @param delimiter  written behind each record, with escapes; NULL: a newline */
+/* Parse "value", "json", or a pattern with %t %p %o %k %v %T %% and escapes. Returns NULL after
+ * printing a usage error.
+ * @param delimiter  written after each record, with escapes; NULL: a newline */
 struct cli_format *cli_format_parse(const struct cli *cli, const char *text, const char *delimiter);
+/* Free a format. NULL is allowed. */
 void cli_format_free(struct cli_format *format);
 
 /* Collects the bytes to print: lib/base/buffer.h. */
 struct buffer;
-/* Append to a buffer; without memory the program ends with an error. */
+/* Append to a buffer. If memory runs out, the program exits with an error. */
 void cli_buffer_add(struct buffer *buffer, const void *data, size_t len);
-/* Add key, value and headers of a record to an object; bytes that are no UTF-8 as NAME_base64. */
+/* Add a record's key, value and headers to an object. Bytes that are not UTF-8 go to NAME_base64.
+ */
 void cli_json_record(json_t *object, const struct sti_record *record);
 /* Append one record, delimiter included. */
 void cli_format_record(const struct cli_format *format, struct buffer *out, const char *topic,

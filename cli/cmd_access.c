@@ -37,7 +37,7 @@ static int run_login(struct cli *cli, int argc, char **argv)
     struct sti_admin_token token;
     struct sti_err err;
     int status;
-    cli->arguments = argc; /* an unexpected one may be a password: it is not quoted */
+    cli->arguments = argc; /* an unexpected argument may be a password, so do not quote it */
     if (cli_next_option(cli, argc, argv, options, &status) == -2) {
         return status;
     }
@@ -88,7 +88,7 @@ static int run_user_create(struct cli *cli, int argc, char **argv)
     struct sti_err err;
     bool replace = false;
     int status, option;
-    cli->arguments = argc; /* a second one may be a password: it is not quoted */
+    cli->arguments = argc; /* a second argument may be a password, so do not quote it */
     while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0 &&
            option != OPT_NEW_PASSWORD) {
         replace = replace || option == OPT_REPLACE;
@@ -178,7 +178,7 @@ static const struct {
                   {STI_ADMIN_ACL_DELETE, ON_TOPIC | ON_GROUP},
                   {STI_ADMIN_ACL_ALTER, ON_TOPIC | ON_CLUSTER},
                   {STI_ADMIN_ACL_DESCRIBE, ON_TOPIC | ON_GROUP | ON_CLUSTER},
-                  {STI_ADMIN_ACL_ALL, ON_TOPIC | ON_GROUP | ON_CLUSTER}}; /* as the words */
+                  {STI_ADMIN_ACL_ALL, ON_TOPIC | ON_GROUP | ON_CLUSTER}}; /* same order */
 enum { OPERATION_COUNT = sizeof operations / sizeof *operations };
 
 #define OPERATIONS_TEXT                                                                            \
@@ -201,7 +201,7 @@ static const char *operation_word(int number)
     return "unknown";
 }
 
-/* @param principal  only its rules; "": all */
+/* Print the rules of `principal`, or all rules if it is "". */
 static int print_acls(const struct cli *cli, const struct sti_admin_acl *acls, size_t count,
                       const char *principal)
 {
@@ -224,7 +224,7 @@ static int print_acls(const struct cli *cli, const struct sti_admin_acl *acls, s
     return print_rows(cli, "acls", rows, columns);
 }
 
-/* @return -1: go on; else the status */
+/* Parse --principal. Returns -1 on success, otherwise the exit status. */
 static int parse_principal(const struct cli *cli, const char *text, char out[PRINCIPAL_SIZE])
 {
     if (out[0] != '\0') {
@@ -234,7 +234,7 @@ static int parse_principal(const struct cli *cli, const char *text, char out[PRI
     return len < PRINCIPAL_SIZE ? -1 : cli_usage(cli, "--principal: the name is too long");
 }
 
-/* The options of acl add and acl remove, and the rules that they mean. */
+/* The options of acl add and acl remove, and the resulting rules. */
 struct rules {
     char principal[PRINCIPAL_SIZE];
     unsigned allowed, denied; /* a bit for each row of `operations` */
@@ -274,7 +274,8 @@ static int parse_resource(const struct cli *cli, int resource, const char *name,
     return -1;
 }
 
-/* Give each resource the operations that apply to it. @return -1: go on; else the status */
+/* Create a rule for each resource and each operation that applies to it. Returns -1 on success,
+ * otherwise the exit status. */
 static int rules_make(const struct cli *cli, struct rules *r)
 {
     unsigned wanted = r->allowed | r->denied, used = 0;

@@ -1,8 +1,8 @@
-/* cmd_bench.c -- `streamit bench`: load of a known shape against a node, and what came of it.
+/* cmd_bench.c -- the options and reports of `streamit bench`.
  *
- * Four commands over one table of options. Whatever is printed has the settings it was measured
- * under beside it. --histogram keeps every latency, so that runs can be merged and asked again;
- * --timeline shows when the slow ones were.
+ * The four commands share one option table. Every report includes its settings. --histogram saves
+ * the latency distribution, so that runs can be merged; --timeline shows when the slow records
+ * occurred.
  */
 #include <errno.h>
 #include <stdlib.h>
@@ -150,7 +150,7 @@ static void print_text(const struct bench *b)
 /* ---- files --------------------------------------------------------------------------------- */
 
 struct output {
-    const char *path; /* NULL: not wanted */
+    const char *path; /* NULL: not requested */
     FILE *file;
     void (*write)(const struct bench *b, FILE *file);
 };
@@ -186,7 +186,7 @@ static void write_timeline(const struct bench *b, FILE *file)
     }
 }
 
-/* @return CLI_OK, or after printing the error CLI_FAILED */
+/* Print errno for a file. Returns CLI_FAILED. */
 static int file_error(const char *path)
 {
     struct sti_err err;
@@ -194,7 +194,7 @@ static int file_error(const char *path)
     return cli_error(STI_E_IO, &err);
 }
 
-/* Before the run, which is not worth a name that cannot be written. @return as file_error */
+/* Open the output files before the run, so that a bad path fails early. Returns the exit status. */
 static int outputs_open(struct output *outputs)
 {
     for (int i = 0; i < OUTPUTS; i++) {
@@ -208,7 +208,7 @@ static int outputs_open(struct output *outputs)
     return CLI_OK;
 }
 
-/* Write and close what is open. @return as file_error */
+/* Write and close the open output files. Returns the exit status. */
 static int outputs_write(const struct bench *b, struct output *outputs)
 {
     int status = CLI_OK;
@@ -297,7 +297,7 @@ static void set_number(struct bench *b, int option, int64_t value)
     }
 }
 
-/* @return false after saying what is wrong */
+/* Handle one option. Returns false after printing a usage error. */
 static bool take_option(struct bench *b, struct output *outputs, int option, const char *value)
 {
     for (size_t i = 0; i < sizeof numbers / sizeof *numbers; i++) {
@@ -330,7 +330,7 @@ static bool take_option(struct bench *b, struct output *outputs, int option, con
     }
 }
 
-/* @return CLI_OK, or CLI_USAGE after saying what does not go together */
+/* Check the combination of options. Returns CLI_OK, or CLI_USAGE after printing the error. */
 static int check(const struct bench *b, const struct output *outputs)
 {
     if (!cli_topic_given(b->cli)) {
@@ -381,7 +381,7 @@ static const struct option options[] = {CLI_GLOBAL_OPTIONS,
                                         {"timeline", required_argument, NULL, OPT_TIMELINE},
                                         {NULL, 0, NULL, 0}};
 
-/* Does an option mean anything to this kind of run? */
+/* Return true if an option applies to this kind of run. */
 static bool applies(enum bench_kind kind, int option)
 {
     bool of_consumers = option == OPT_CONSUMERS || option == OPT_FETCH || option == OPT_PREFETCH;

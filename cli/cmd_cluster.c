@@ -30,7 +30,7 @@ void cli_node_address(const struct sti_admin_node *n, char out[CLI_ADDRESS_SIZE]
     }
 }
 
-/* The highest feature level that every node supports. */
+/* Return the highest feature level that every node supports. */
 static int32_t common_level(const struct sti_admin_cluster *c)
 {
     int32_t level = INT32_MAX;
@@ -119,10 +119,10 @@ static int run_cluster(struct cli *cli, int argc, char **argv)
 
 /* ---- changes ---- */
 
-/* Make a change and say how many partitions it concerns. */
+/* Make a change, and print how many partitions it affects. */
 static int change(struct cli *cli, const struct sti_admin_change *request)
 {
-    /* What becomes of the partitions that are counted. */
+    /* The effect of each operation on the affected partitions. */
     static const char *const what[] = {[STI_ADMIN_DRAIN] = "get another leader",
                                        [STI_ADMIN_UNDRAIN] = "get another leader",
                                        [STI_ADMIN_REMOVE] = "move to other nodes",
@@ -148,7 +148,7 @@ static int change(struct cli *cli, const struct sti_admin_change *request)
     return CLI_OK;
 }
 
-/* The commands with a node and nothing else. */
+/* Run a command whose only argument is a node. */
 static int run_node(struct cli *cli, int argc, char **argv, int operation)
 {
     static const struct option options[] = {
@@ -245,12 +245,12 @@ static int run_finalize(struct cli *cli, int argc, char **argv)
 
 struct reassign {
     struct sti_admin_change request;
-    int64_t rate; /* -1: as it is */
+    int64_t rate; /* -1: unchanged */
     int32_t replicas[REPLICAS_MAX];
     bool balance, status, cancel;
 };
 
-/* "1,2,3". */
+/* Parse a list such as "1,2,3". Returns false after printing a usage error. */
 static bool parse_replicas(const struct cli *cli, char *text, struct reassign *r)
 {
     char *rest = text;
@@ -368,7 +368,7 @@ static int moves_status(struct cli *cli)
     return CLI_OK;
 }
 
-/* The rate of all moves is a setting of the cluster. */
+/* Set the rate limit of all moves, which is a default setting of the cluster. */
 static int rate_set(struct cli *cli, int64_t rate)
 {
     char text[24];

@@ -1,15 +1,15 @@
-/* cmd_consume.c -- records out: of one partition or all of a topic, by one reader or several.
+/* cmd_consume.c -- `streamit consume`: prints the records of a partition or a topic.
  *
- * Each reader is a thread with a consumer and a share of the partitions; it formats into a buffer
- * of its own and writes whole records under one lock, so that lines of different partitions never
- * mix. A buffer is written when it is large, and at once when nothing more is ready.
+ * Each reader is a thread with a consumer and some of the partitions. It formats records into its
+ * own buffer, and writes whole records under one lock, so that lines never mix. A buffer is written
+ * when it is large, or when no more records are ready.
  *
- * --until-end takes the end offsets once, before reading: a partition is through when its next
- * offset reaches that end.
+ * --until-end gets the end offsets once, before reading. A partition is finished when it reaches
+ * its end offset.
  *
- * With --group each reader is a member, whose partitions the group assigns. What it has read is
- * committed every second, when a partition is given up and at the end, always after it was written.
- * --until-end then waits until the group has committed those offsets, by any member.
+ * With --group, each reader is a group member. It commits every second, when a partition is
+ * revoked, and at the end, always after writing the records. --until-end then waits until the group
+ * has committed the end offsets.
  */
 #include <errno.h>
 #include <pthread.h>
@@ -40,14 +40,14 @@ struct consume {
     struct cli *cli;
     const char *topic, *group;
     int64_t partition, parallel, count;
-    int64_t last; /* records before the end; -1: `from` counts */
+    int64_t last; /* start this many records before the end; -1: use `from` */
     struct sti_assigned from;
     bool until_end, quiet;
     struct cli_format *format;
     int32_t partition_count;
     int64_t *ends;      /* with until_end: by partition */
-    pthread_mutex_t mu; /* output, and all below */
-    uint64_t taken;     /* of --count */
+    pthread_mutex_t mu; /* protects standard output and the fields below */
+    uint64_t taken;     /* records counted against --count */
     uint64_t records, bytes;
     uint64_t first_us, last_us;
     struct histogram latency_us;
@@ -66,7 +66,7 @@ struct reader {
     struct buffer out;
     size_t left; /* partitions that have not reached their end */
     bool *finished;
-    uint64_t committed_us; /* of a group: when it committed last */
+    uint64_t committed_us; /* in a group: time of the last commit */
 };
 
 static bool stopping(struct consume *c)
@@ -92,7 +92,7 @@ static void output(struct reader *r)
         if (n >= 0) {
             pos += (size_t)n;
         } else if (errno == EPIPE) {
-            c->pipe_closed = true; /* the reader has enough: no error */
+            c->pipe_closed = true; /* the pipe's reader has exited: not an error */
         } else if (errno != EINTR) {
             c->pipe_closed = true;
             c->status = sti_err_set(&c->err, STI_E_IO, "standard output: %s", strerror(errno));
@@ -102,7 +102,7 @@ static void output(struct reader *r)
     r->out.len = 0;
 }
 
-/* How many of `count` records may still be taken. */
+/* Reserve up to `count` records within --count, and return their number. */
 static size_t take(struct consume *c, size_t count)
 {
     pthread_mutex_lock(&c->mu);
@@ -133,7 +133,7 @@ static void tally(struct consume *c, const struct sti_records *records, size_t c
     pthread_mutex_unlock(&c->mu);
 }
 
-/* The partition's next offset has moved: is it through? */
+/* Mark a partition as finished if `next` has reached its end offset. */
 static void reached(struct reader *r, int32_t partition, int64_t next)
 {
     for (size_t i = 0; i < r->count; i++) {
@@ -145,11 +145,11 @@ static void reached(struct reader *r, int32_t partition, int64_t next)
     }
 }
 
-/* Records that were written to standard output exist no longer, or some never came. */
+/* Warn that records were lost after they were printed, or deleted before they were read. */
 static void warn_lost(struct reader *r, const struct sti_records *records)
 {
     bool skipped = (records->flags & STI_RECORDS_SKIPPED) != 0;
-    output(r); /* what came before stands before the warning */
+    output(r); /* print the earlier records first */
     fprintf(stderr, "%swarning: %s-%d: %s %lld to %lld%s\n",
             isatty(STDERR_FILENO) ? "\r\033[K" : "", records->topic, records->partition,
             skipped ? "the group has not read records" : "the server has lost records",
@@ -170,7 +170,7 @@ static void failed(struct consume *c, int rc, const struct sti_err *err)
     pthread_mutex_unlock(&c->mu);
 }
 
-/* Records that are not wanted stay for the next reader. */
+/* Pause the partition and seek back to its first unprinted record, so that it is not committed. */
 static void rewind_unread(struct reader *r, const struct sti_records *records, size_t count)
 {
     struct sti_err err;
@@ -188,7 +188,7 @@ static void rewind_unread(struct reader *r, const struct sti_records *records, s
     }
 }
 
-/* Write what was read, then commit it. What another member reads by now is its own. */
+/* Write the buffer, then commit. It is not an error if another member now owns a partition. */
 static void commit(struct reader *r)
 {
     struct sti_err err;
@@ -232,7 +232,7 @@ static int subscribe(struct reader *r, struct sti_err *err)
     return sti_consumer_subscribe(r->consumer, &subscription, err);
 }
 
-/* Has the group committed what was the end at the start? */
+/* Return true if the group has committed all end offsets. */
 static bool caught_up(struct consume *c)
 {
     struct sti_admin_group_description *group;
@@ -240,7 +240,7 @@ static bool caught_up(struct consume *c)
     int32_t left = 0;
     int rc = sti_admin_describe_group(c->cli->client, c->group, &group, &err);
     if (rc != STI_OK) {
-        if (rc != STI_E_NOT_FOUND) { /* else it has not been joined yet */
+        if (rc != STI_E_NOT_FOUND) { /* NOT_FOUND: no member has joined yet */
             failed(c, rc, &err);
         }
         return false;
@@ -257,7 +257,7 @@ static bool caught_up(struct consume *c)
     return left == 0;
 }
 
-/* Nothing came for a while. */
+/* Commit after an empty poll, and check whether --until-end is reached. */
 static void group_idle(struct reader *r)
 {
     struct consume *c = r->all;
@@ -280,7 +280,7 @@ static void handle(struct reader *r, const struct sti_records *records)
         warn_lost(r, records);
     }
     if (c->until_end) {
-        /* What came after the start does not count. */
+        /* Ignore records that were written after the command started. */
         while (count > 0 && records->records[count - 1].offset >= c->ends[records->partition]) {
             count--;
         }
@@ -313,7 +313,7 @@ static void *reader_main(void *arg)
             output(r);
             rc = sti_consumer_poll(r->consumer, POLL_MS, &records, &err);
             if (rc == STI_E_WOULD_BLOCK && !c->quiet && cli_reader_gone()) {
-                break; /* no record may come for long that a write could fail with */
+                break; /* without records, no write would detect the closed pipe */
             }
             if (rc == STI_E_WOULD_BLOCK && c->group != NULL) {
                 group_idle(r);
@@ -336,13 +336,13 @@ static void *reader_main(void *arg)
     return NULL;
 }
 
-/* ---- beginning and end --------------------------------------------------------------------- */
+/* ---- starting and stopping ------------------------------------------------------------------- */
 
 static int describe_topic(struct consume *c, struct sti_err *err)
 {
     struct sti_admin_description *d = NULL;
     if (strpbrk(c->topic, "*?") != NULL) {
-        return STI_OK; /* a group's pattern */
+        return STI_OK; /* a pattern, which the group resolves */
     }
     int rc = sti_admin_describe_topic(c->cli->client, c->topic, &d, err);
     if (rc != STI_OK) {
@@ -368,7 +368,7 @@ static int describe_topic(struct consume *c, struct sti_err *err)
     return rc;
 }
 
-/* So many records before the end, or the beginning. */
+/* Get the offset --last records before the end, but not before the start of the log. */
 static int last_offset(struct consume *c, int32_t partition, int64_t *offset, struct sti_err *err)
 {
     int64_t begin = 0, end = c->ends[partition];
@@ -381,8 +381,8 @@ static int last_offset(struct consume *c, int32_t partition, int64_t *offset, st
     return rc;
 }
 
-/* A starting point as an offset, so that a partition that is empty from there on is through at
- * once. */
+/* Resolve the starting position to an offset, so that a partition without records to read is
+ * finished at once. */
 static int start_offset(struct consume *c, int32_t partition, int64_t *offset, struct sti_err *err)
 {
     if (c->last >= 0) {
@@ -418,7 +418,7 @@ static int reader_open(struct consume *c, struct reader *r, int32_t index, int32
             continue;
         }
         rc = start_offset(c, p, &offset, err);
-        /* An offset beyond the end is left to the server, which refuses it by name. */
+        /* An offset past the end is passed on, so that the server reports the error. */
         if (rc == STI_OK && !(c->until_end && offset == c->ends[p])) {
             r->assigned[r->count++] = (struct sti_assigned){
                 .topic = c->topic, .partition = p, .offset = offset, .timestamp_ms = -1};
@@ -433,7 +433,7 @@ static int reader_open(struct consume *c, struct reader *r, int32_t index, int32
     return rc == STI_OK && c->group != NULL ? subscribe(r, err) : rc;
 }
 
-/* Nothing may come for long: say why. */
+/* Explain on a terminal that the command waits for new records. */
 static void print_hint(const struct consume *c)
 {
     if (isatty(STDERR_FILENO) && !c->cli->json && !c->until_end && c->group == NULL &&
@@ -449,7 +449,7 @@ static int consume_run(struct consume *c)
     cli_set_exit_summary(c->cli, "read");
     int rc = describe_topic(c, &err);
     int64_t most = c->group != NULL ? c->parallel : c->partition >= 0 ? 1 : c->partition_count;
-    /* Without a topic there is still the summary to print. */
+    /* After a failed lookup, start no readers but still print the summary. */
     int32_t count = rc != STI_OK ? 0 : (int32_t)(c->parallel < most ? c->parallel : most);
     struct reader *readers = calloc((size_t)count + 1u, sizeof *readers);
     if (readers == NULL) {
@@ -544,7 +544,7 @@ static bool take_option(struct consume *c, struct texts *texts, int option, cons
     }
 }
 
-/* Do the options go together? Otherwise says which do not. */
+/* Return true if the options are consistent; otherwise print a usage error. */
 static bool check(const struct consume *c, bool from)
 {
     bool pattern = c->topic != NULL && strpbrk(c->topic, "*?") != NULL;

@@ -1,12 +1,12 @@
-/* cmd_doctor.c -- streamit doctor: what is wrong with a cluster, or will be.
+/* cmd_doctor.c -- `streamit doctor`: finds problems and risks in a cluster.
  *
- * What only a node can know comes from the node: each one reports its conditions, limits and risks
- * included. What the API shows of the cluster and its topics is judged here. `advice` has a row for
- * each finding, the worst first; it says why it matters and what to do.
+ * Each node reports its own conditions, including limits and risks. This file checks what the API
+ * shows of the cluster and its topics. The table `advice` has a row for each kind of finding, the
+ * worst first, with its consequence and its remedy.
  *
- * Clocks. Each answer has the time of the node's clock. It was read between the request and the
- * response, so the clock is ahead of ours by that time minus the middle of the two, give or take
- * half of the time between them. The fastest of a few calls counts.
+ * Clocks. Each response contains the node's time, which was read between the request and the
+ * response. So the clock's offset is that time minus their midpoint, with an uncertainty of half
+ * the round trip. The fastest of several calls is used.
  */
 #include <errno.h>
 #include <math.h>
@@ -31,11 +31,11 @@ enum {
 
 struct advice {
     const char *name;
-    bool problem; /* it fails now, or will under load; otherwise a risk */
+    bool problem; /* it fails now or will fail under load; false: a risk */
     const char *why, *remedy;
 };
 
-/* "condition" and "risk" are for conditions of nodes that have no row. */
+/* The rows "condition" and "risk" cover node conditions that have no row of their own. */
 static const struct advice advice[] = {
     {"no_controller", true, "Topics, leaders and replicas cannot change.",
      "Start the voters that are down: more than half of them must work."},
@@ -138,14 +138,14 @@ struct doctor {
     struct cli *cli;
     json_t *found[ADVICE_COUNT]; /* findings by their row; NULL: none */
     json_t *clocks;
-    int32_t node; /* that the next findings concern; -1: the cluster */
+    int32_t node; /* the node that new findings concern; -1: the cluster */
     size_t problems, warnings, nodes, topics;
-    double clocks_ms; /* the largest difference that is possible */
+    double clocks_ms; /* upper bound of the clock differences */
 };
 
 /* ---- findings ---- */
 
-/* The row of a condition; of "disk_low:storage_mmap" that of "disk_low". */
+/* Return the row of a condition, or ADVICE_COUNT. A suffix such as ":storage_mmap" is ignored. */
 static size_t row_of(const char *name)
 {
     size_t row = 0, len = strcspn(name, ":");
@@ -156,7 +156,7 @@ static size_t row_of(const char *name)
     return row;
 }
 
-/* @return the finding, borrowed */
+/* Add a finding, and return it, borrowed. */
 static json_t *add_row(struct doctor *d, size_t row, const char *name, const char *what)
 {
     const struct advice *a = &advice[row];
@@ -198,7 +198,7 @@ static void on_condition(void *arg, const char *instance, const char *name, int 
 
 struct clock {
     int32_t node;
-    double ahead_ms, within_ms; /* of this machine's clock, give or take */
+    double ahead_ms, within_ms; /* offset from this machine's clock, and its uncertainty */
 };
 
 static int by_value(const void *a, const void *b)
@@ -207,7 +207,8 @@ static int by_value(const void *a, const void *b)
     return (x > y) - (x < y);
 }
 
-/* The clock that most agree with. This machine's is one more where the nodes alone are even. */
+/* Return the median clock offset. This machine's clock is included if the number of nodes is even.
+ */
 static double median_clock(const struct clock *clocks, size_t count)
 {
     double *values = calloc(count + 1, sizeof *values), most = 0;
@@ -243,7 +244,7 @@ static void check_clocks(struct doctor *d, const struct clock *clocks, size_t co
 
 /* ---- nodes ---- */
 
-/* Have a node describe itself. @return whether *out has its clock */
+/* Collect the conditions and the clock of one node. Returns true if *out is valid. */
 static bool query_node(struct doctor *d, const struct sti_admin_node *node, struct clock *out)
 {
     struct cli cli = *d->cli;
@@ -389,7 +390,7 @@ static void check_topic(const struct sti_admin_description *t, bool alone,
     }
 }
 
-/* "topics a, b and 7 more: ..." */
+/* Add one finding for all topics with a risk: "topics a, b and 7 more: ...". */
 static void add_topics(struct doctor *d, size_t risk, json_t *topics)
 {
     char names[400] = "";
@@ -457,7 +458,7 @@ static int check_cluster(struct doctor *d)
     check_partitions(d, cluster);
     check_members(d, cluster);
     check_nodes(d, cluster);
-    /* Each topic would wait for leaders that do not answer. */
+    /* Skip the topics if nodes are unreachable: each topic would wait for its leaders. */
     bool answers = cluster->controller >= 0 && d->found[row_of("node_unreachable")] == NULL;
     sti_admin_cluster_free(cluster);
     if (!answers) {
@@ -466,7 +467,7 @@ static int check_cluster(struct doctor *d)
     return answers ? check_topics(d) : CLI_OK;
 }
 
-/* The machine, for a node that does not run. */
+/* Check this machine for a node that is not running. */
 static int check_machine(struct doctor *d, const char *config)
 {
     struct system_limits machine;
@@ -477,7 +478,7 @@ static int check_machine(struct doctor *d, const char *config)
         return cli_error(rc, &err);
     }
     while (access(dir, F_OK) != 0 && errno == ENOENT && strrchr(dir, '/') > dir) {
-        *strrchr(dir, '/') = '\0'; /* the node will make it */
+        *strrchr(dir, '/') = '\0'; /* the node will create the folder: check its parent */
     }
     if (access(dir, R_OK | W_OK | X_OK) != 0) {
         (void)add(d, "data_folder", "%s: %s", dir, strerror(errno));
@@ -491,7 +492,7 @@ static int check_machine(struct doctor *d, const char *config)
     return CLI_OK;
 }
 
-/* The findings of a row share the reason and the remedy. */
+/* Print the findings of one row, followed by their common reason and remedy. */
 static void print_findings(const json_t *findings, const struct advice *a)
 {
     enum { INDENT = 9 };

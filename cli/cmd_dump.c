@@ -1,4 +1,4 @@
-/* cmd_dump.c -- dump: which files a path means, and the way through folders. */
+/* cmd_dump.c -- `streamit dump`: its options, and the traversal of files and folders. */
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -50,7 +50,7 @@ static int list_add(struct listing *list, const char *name)
     return list->names[list->count] == NULL ? ENOMEM : (list->count++, 0);
 }
 
-/* The names in an open folder. @return 0 or an errno */
+/* List the names in an open folder, sorted. Returns 0 or an errno value. */
 static int list_folder(int dir_fd, struct listing *list)
 {
     int fd = openat(dir_fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -121,13 +121,14 @@ bool dump_ends_with(const char *text, const char *suffix)
 
 static void dump_folder(struct dump *dump, int dir_fd, const char *path, int depth);
 
-/* A name in a folder that is no partition: a folder to go into, a file of ours, or a stranger. */
+/* Handle an entry of a folder that is not a partition: a subfolder, a known file or another file.
+ */
 static void dump_entry(struct dump *dump, int dir_fd, const char *path, const char *name, int depth)
 {
     struct dump_file file;
     struct stat st;
     if (fstatat(dir_fd, name, &st, AT_SYMLINK_NOFOLLOW) != 0) {
-        return; /* gone meanwhile */
+        return; /* it was removed meanwhile */
     }
     if (S_ISREG(st.st_mode) && dump_command_file(dump, dir_fd, path, name)) {
         return;
@@ -150,7 +151,7 @@ static void dump_entry(struct dump *dump, int dir_fd, const char *path, const ch
     dump_file_begin(dump, &file, path, name, kind, -1);
 }
 
-/* Takes dir_fd. */
+/* Dump a folder, and close dir_fd. */
 static void dump_folder(struct dump *dump, int dir_fd, const char *path, int depth)
 {
     struct listing list;

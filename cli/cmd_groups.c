@@ -41,8 +41,8 @@ static int run_list(struct cli *cli, int argc, char **argv)
 
 /* ---- describe-group ---- */
 
-/* Take the name of the group, as --group, --name or the argument. @return -1: go on; else the
- * status */
+/* Get the group from --group, --name or the argument, and connect. Returns -1 on success, otherwise
+ * the exit status. */
 static int parse_name(struct cli *cli, int argc, char **argv, const char **name)
 {
     static const struct option options[] = {CLI_GLOBAL_OPTIONS,
@@ -67,7 +67,7 @@ static int parse_name(struct cli *cli, int argc, char **argv, const char **name)
     return cli_connect(cli) == CLI_OK ? -1 : CLI_FAILED;
 }
 
-/* What is not known is null, never 0. */
+/* Return a JSON number, or null for a negative (unknown) value. */
 static json_t *known(int64_t value)
 {
     return value < 0 ? json_null() : json_integer(value);
@@ -78,7 +78,7 @@ static json_t *seconds(int64_t ms)
     return ms < 0 ? json_null() : json_real((double)ms / 1000.0);
 }
 
-/* The partitions that a member reads. */
+/* Return the partitions that a member reads. */
 static json_t *reads_of(const struct sti_admin_group_description *g, const char *member)
 {
     json_t *rows = json_array();
@@ -188,8 +188,8 @@ static void reset_print(const struct cli *cli, const struct sti_admin_group_desc
     json_decref(rows);
 }
 
-/* Set the offsets. A group that does not exist yet is created, which is useful before its first
- * start, but a misspelt name looks the same: so there is a warning. */
+/* Set the offsets. A missing group is created, which is useful before its first start. That also
+ * prints a warning, because the name may be misspelled. */
 static int reset(const struct cli *cli, const char *group, const struct sti_assigned *to,
                  bool dry_run, struct sti_admin_group_description **after, struct sti_err *err)
 {

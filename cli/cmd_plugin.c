@@ -1,5 +1,6 @@
-/* cmd_plugin.c -- plugin new: a folder to begin with; plugin check: what the kernel would say of a
- * file. */
+/* cmd_plugin.c -- `plugin new` creates a plugin from a template; `plugin check` tests whether the
+ * kernel would load a file.
+ */
 #include <errno.h>
 #include <limits.h>
 #include <stdlib.h>
@@ -17,13 +18,13 @@ static const char *const interfaces[] = {"storage",  "transport",   "metrics",
                                          "auth",     "peer",        NULL};
 static const char *const languages[] = {"c", "c++", NULL};
 
-/* What a template says, and what the new file says instead. */
+/* A placeholder in a template, and its replacement. */
 struct word {
     const char *from, *to;
 };
 
-/* Copy a file of the templates into the new folder.
- * @param words  up to one without `from` */
+/* Copy a template file, and replace its placeholders.
+ * @param words  ends with an element whose `from` is NULL */
 static int copy(const char *from, const char *to, const struct word *words, struct sti_err *err)
 {
     char *line = NULL;
@@ -59,7 +60,7 @@ static int copy(const char *from, const char *to, const struct word *words, stru
     return rc;
 }
 
-/* The folder that StreamIt is installed in: that above the one of this program. */
+/* Find the installation prefix: the parent of this program's folder. */
 static int find_prefix(char prefix[PATH_MAX], struct sti_err *err)
 {
     int up = 0;
@@ -104,7 +105,7 @@ static int make_plugin(const char *interface, const char *name, bool cpp, struct
         return sti_err_set(err, STI_E_IO, "%s: %s", name, strerror(errno));
     }
     (void)snprintf(source, sizeof source, "%s%s", name, cpp ? ".cc" : ".c");
-    if (strcmp(interface, "peer") == 0) { /* it needs another one */
+    if (strcmp(interface, "peer") == 0) { /* the template wraps another peer plugin */
         (void)snprintf(conform, sizeof conform,
                        " --with \"%s/streamit/peer_sim.so\" --set through=with1", lib);
     }

@@ -1,11 +1,12 @@
-/* cmd_produce.c -- records in: from a file or standard input (input.h), or generated at a rate.
+/* cmd_produce.c -- `streamit produce`: sends records from a file or standard input (input.h), or
+ * generated ones.
  *
- * Latency is open loop: it runs from the moment that a record was due (with --rate by the schedule,
- * else when it was read or made) to its ack, so that a stalled server shows in it. The time when a
- * record was due, and its size, travel as its opaque value.
+ * Latency is measured from the time at which a record was due, so that a stalled server shows in
+ * it. With --rate that is its scheduled time, otherwise the time at which it was read or generated.
+ * A record's `opaque` carries its due time and its size.
  *
- * A failed record ends the command: what was sent before is still waited for, nothing after it is
- * sent. An interrupt stops reading, and waits for what was sent.
+ * The first failed record or an interrupt stops the sending. The command then waits for the records
+ * that were already sent.
  */
 #include <stdatomic.h>
 #include <stdlib.h>
@@ -39,25 +40,25 @@ enum {
 struct produce {
     struct cli *cli;
     const char *topic;
-    struct input_options input; /* path NULL: not given */
+    struct input_options input; /* its path is NULL if --file is not given */
     bool whole_file;
     int64_t partition, rate, size, count, duration_s;
     struct sti_producer_config config;
     struct sti_producer *producer;
     struct sti_producer_topic *handle;
-    /* Written by the poll thread, read by progress; final after close. */
+    /* The poll thread writes these, and the progress line reads them. They are final after the
+     * close. */
     uint64_t acked, acked_bytes;
     _Atomic uint64_t failed;
     uint64_t first_due_us, last_ack_us;
     struct histogram latency_us;
-    _Atomic int failing, status; /* first failure; status is set when err holds its sentence */
+    _Atomic int failing, status; /* the first failure; `status` is set once `err` is filled */
     struct sti_err err;
     uint64_t sent;
 };
 
-/* An opaque value: the low bits are the bytes of key and value, less than the largest message; the
- * others the time when the record was due, in microseconds modulo 4.7 hours: ages up to half of
- * that are told right. */
+/* The low bits of `opaque` are the size of key and value. The other bits are the due time in
+ * microseconds, modulo 4.7 hours, so ages up to half of that are correct. */
 enum { SIZE_BITS = 30 };
 #define SIZE_MASK ((UINT64_C(1) << SIZE_BITS) - 1)
 
@@ -69,11 +70,11 @@ static void *opaque_of(uint64_t due_us, size_t size)
 static uint64_t opaque_age_us(uint64_t opaque, uint64_t now_us)
 {
     uint64_t age = (now_us << SIZE_BITS) - (opaque & ~SIZE_MASK);
-    return age > UINT64_MAX / 2 ? 0
-                                : age >> SIZE_BITS; /* not due yet: sent early, answered early */
+    return age > UINT64_MAX / 2 ? 0 : age >> SIZE_BITS; /* 0: acknowledged early */
 }
 
-/* The first failure counts; it may come from a report and from a send call at once. */
+/* Count failed records, and keep the first error. A report and a send may call this concurrently.
+ */
 static void failed(struct produce *p, int status, const struct sti_err *err, uint64_t count)
 {
     int none = STI_OK;
@@ -111,7 +112,7 @@ static void on_delivery(void *arg, const struct sti_delivery *delivery)
     __atomic_fetch_add(&p->acked, delivery->count, __ATOMIC_RELAXED);
 }
 
-/* @return STI_OK: go on */
+/* Send one record, and record a failure. */
 static int send_one(struct produce *p, struct sti_producer_record *record, uint64_t due_us)
 {
     struct sti_err err;
@@ -128,7 +129,7 @@ static int send_one(struct produce *p, struct sti_producer_record *record, uint6
     return rc;
 }
 
-/* May another record be sent? */
+/* Return true if another record should be sent. */
 static bool should_send(const struct produce *p, uint64_t started_us)
 {
     return !cli_interrupted && p->status == STI_OK &&
@@ -136,7 +137,7 @@ static bool should_send(const struct produce *p, uint64_t started_us)
            (p->duration_s < 0 || cli_now_us() < started_us + (uint64_t)p->duration_s * 1000000u);
 }
 
-/* With a rate, wait until record number `sent` is due. @return false: it is not wanted any more */
+/* With --rate, wait until the next record is due. Returns false if the run ends first. */
 static bool await_due(const struct produce *p, uint64_t started_us, uint64_t *due_us)
 {
     if (p->rate <= 0) {
@@ -152,7 +153,7 @@ static bool await_due(const struct produce *p, uint64_t started_us, uint64_t *du
     return !cli_interrupted;
 }
 
-/* Records of --size incompressible bytes. */
+/* Send generated records of --size incompressible bytes. */
 static void produce_generated(struct produce *p)
 {
     struct load_values values;
@@ -192,7 +193,7 @@ static void produce_input(struct produce *p)
     struct sti_err err;
     struct sti_producer_record record;
     uint64_t started = cli_now_us(), due_us;
-    /* Whether a compressed batch is too large is seen when it is full. */
+    /* The size of a compressed batch is checked when the batch is finished. */
     uint64_t record_max = p->config.codec == STI_CODEC_NONE
                               ? sti_producer_topic_message_bytes_max(p->handle)
                               : STI_BATCH_INFLATED_MAX;
@@ -201,7 +202,7 @@ static void produce_input(struct produce *p)
         rc = input_next(&input, &record, &err);
         if (rc == STI_E_WOULD_BLOCK) {
             rc = STI_OK;
-            continue; /* wanted() tells whether to wait on */
+            continue; /* check the stop conditions, then wait again */
         }
         if (rc != STI_OK || !await_due(p, started, &due_us)) {
             break;
@@ -230,7 +231,7 @@ static void produce_input(struct produce *p)
 static int producer_open(struct produce *p, struct sti_err *err)
 {
     p->config.delivery_timeout_ms = p->cli->timeout_ms;
-    p->config.flags = STI_PRODUCER_STOP_AT_FAILURE; /* what is stored is a beginning of the input */
+    p->config.flags = STI_PRODUCER_STOP_AT_FAILURE; /* store only a prefix of the input */
     p->config.on_delivery = on_delivery;
     p->config.arg = p;
     int rc = sti_producer_new(&p->producer, p->cli->client, &p->config, err);
@@ -248,7 +249,7 @@ static int produce_run(struct produce *p)
     int rc = producer_open(p, &err);
     cli_enable_graceful_stop();
     if (rc == STI_OK) {
-        /* A person who types would see the line written over. */
+        /* Show no progress line while a person types, because it would overwrite the input. */
         bool typed = p->size < 0 && strcmp(p->input.path, "-") == 0 && isatty(STDIN_FILENO) != 0;
         if (typed && isatty(STDERR_FILENO)) {
             fputs("Type records, one per line. Ctrl-D ends.\n", stderr);
@@ -260,7 +261,7 @@ static int produce_run(struct produce *p)
         } else {
             produce_input(p);
         }
-        /* Each record gets its report, with the reason when its time is over. */
+        /* The delivery timeout ends this wait, and reports the reason for each record. */
         (void)sti_producer_flush(p->producer, UINT32_MAX, NULL);
         sti_producer_close(p->producer, 0);
         cli_progress_stop(progress);
@@ -284,7 +285,7 @@ static int produce_run(struct produce *p)
     return cli_interrupted ? CLI_INTERRUPTED : rc == STI_OK ? CLI_OK : CLI_FAILED;
 }
 
-/* --header NAME=VALUE. @return false after saying what is wrong */
+/* Parse --header NAME=VALUE. Returns false after printing a usage error. */
 static bool take_header(struct produce *p, const char *text)
 {
     struct input_options *in = &p->input;
@@ -307,7 +308,7 @@ static bool take_header(struct produce *p, const char *text)
     return true;
 }
 
-/* The options of the input. @return false after saying what is wrong */
+/* Handle an input option. Returns false after printing a usage error. */
 static bool take_input_option(struct produce *p, int option, char *value)
 {
     static const char *const forms[] = {"lines", "json", NULL};
@@ -344,7 +345,7 @@ static bool take_input_option(struct produce *p, int option, char *value)
     }
 }
 
-/* @return false after saying what is wrong */
+/* Handle one option. Returns false after printing a usage error. */
 static bool take_option(struct produce *p, int option, char *value)
 {
     struct cli *cli = p->cli;
@@ -392,7 +393,7 @@ static bool take_option(struct produce *p, int option, char *value)
     return ok;
 }
 
-/* Options that contradict each other: what to say. NULL: none do. */
+/* Return the message for options that contradict each other, or NULL. */
 static const char *conflict_of(const struct produce *p)
 {
     const struct input_options *in = &p->input;

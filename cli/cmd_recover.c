@@ -1,8 +1,8 @@
-/* cmd_recover.c -- what is done to the data folder of a stopped node: cluster recover, cluster
- * init.
+/* cmd_recover.c -- `cluster recover` and `cluster init`, which change the data folder of a stopped
+ * node.
  *
- * Both only prepare. The metadata plugin does the rest at the next start, and can start again if
- * that is interrupted (plugins/metadata_raft/recover.c).
+ * Both only prepare the folder. The metadata plugin does the rest at the next start, and can repeat
+ * that after an interruption (plugins/metadata_raft/recover.c).
  */
 #include <dirent.h>
 #include <errno.h>
@@ -35,7 +35,7 @@ struct args {
 struct folder {
     char path[PATH_MAX];
     struct datadir_identity identity;
-    int dir_fd; /* of metadata_raft in it */
+    int dir_fd; /* its subfolder metadata_raft */
 };
 
 static int failed(const char *path, const char *what)
@@ -45,7 +45,7 @@ static int failed(const char *path, const char *what)
                      &err);
 }
 
-/* @return CLI_OK, or what to end with */
+/* Parse the options. Returns -1 on success, otherwise the exit status. */
 static int parse(struct cli *cli, int argc, char **argv, struct args *args)
 {
     static const struct option options[] = {
@@ -70,7 +70,8 @@ static int parse(struct cli *cli, int argc, char **argv, struct args *args)
     return args->config != NULL ? -1 : cli_usage(cli, "--config is missing");
 }
 
-/* Root becomes the owner of the folder: the node could not read files that belong to root. */
+/* If run as root, switch to the folder's owner: the node could not read files that belong to root.
+ */
 static int become_owner(const char *path)
 {
     struct stat st;
@@ -129,7 +130,7 @@ static bool is_log(const char *name)
     return strncmp(name, "log-", 4) == 0 || strncmp(name, "snapshot-", 9) == 0;
 }
 
-/* Count its logs and snapshots, and remove them if so wanted. */
+/* Count the metadata logs and snapshots, and optionally remove them. Returns -1 on failure. */
 static int logs_of(const struct folder *f, bool remove)
 {
     int count = 0, fd = dup(f->dir_fd);
@@ -151,7 +152,7 @@ static int logs_of(const struct folder *f, bool remove)
 
 /* ---- cluster recover ------------------------------------------------------------------------- */
 
-/* The id of the new cluster: that of an attempt before, or a random one. */
+/* Get the id of the new cluster from the file `recover`, or create that file with a random id. */
 static int write_recover(const struct folder *f, char id[DATADIR_CLUSTER_ID_LEN + 1])
 {
     unsigned char bytes[DATADIR_CLUSTER_ID_LEN / 2];
@@ -175,7 +176,7 @@ static int write_recover(const struct folder *f, char id[DATADIR_CLUSTER_ID_LEN 
     return errno == 0 ? CLI_OK : failed(f->path, "writing " RAFT_INSTANCE "/recover");
 }
 
-/* Ask a node of the recovered cluster for its id. */
+/* Get the id of the recovered cluster from one of its nodes. */
 static int query_cluster_id(struct cli *cli, const char *server,
                             char id[DATADIR_CLUSTER_ID_LEN + 1])
 {

@@ -27,7 +27,7 @@ struct topic_args {
     size_t setting_count;
 };
 
-/* `KEY=VALUE`, split in place; an alteration may leave the value empty: back to the default. */
+/* Split KEY=VALUE in place. With `alter`, an empty value restores the default. */
 static bool parse_setting(struct cli *cli, struct topic_args *args, char *text, bool alter)
 {
     char *equals = strchr(text, '=');
@@ -65,7 +65,8 @@ static bool take_option(struct cli *cli, struct topic_args *args, int option, bo
     }
 }
 
-/* Options of the commands about a topic. @return -1: go on, else the exit status */
+/* Parse the options of a topic command, and connect. Returns -1 on success, otherwise the exit
+ * status. */
 static int parse(struct cli *cli, int argc, char **argv, const struct option *options,
                  struct topic_args *args, bool alter)
 {
@@ -187,7 +188,7 @@ static int run_delete(struct cli *cli, int argc, char **argv)
     return CLI_OK;
 }
 
-/* ---- looking ------------------------------------------------------------------------------- */
+/* ---- listing and describing ------------------------------------------------------------------ */
 
 static int run_list(struct cli *cli, int argc, char **argv)
 {
@@ -239,7 +240,7 @@ static json_t *partition_json(const struct sti_admin_partition *p)
     return row;
 }
 
-/* The settings as rows; as text a duration or size has its unit too: "604800000 (7d)". */
+/* Print the settings as a table. Durations and sizes also get a readable form: "604800000 (7d)". */
 static void print_settings(const struct sti_admin_description *d)
 {
     static const struct cli_column columns[] = {{"SETTING", "key", 0},
@@ -375,7 +376,7 @@ static int run_find_leader(struct cli *cli, int argc, char **argv)
 
 /* ---- delete-records ------------------------------------------------------------------------ */
 
-/* Delete in one partition, or in all. What was done before a failure is printed. */
+/* Delete records in the partitions [first, end). The results before a failure are still printed. */
 static int delete_records(struct cli *cli, struct topic_args *args, int32_t first, int32_t end)
 {
     json_t *rows = json_array();

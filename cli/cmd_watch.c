@@ -1,9 +1,8 @@
-/* cmd_watch.c -- watch: live throughput per topic, the busiest first.
+/* cmd_watch.c -- `streamit watch`: live throughput per topic, the busiest first.
  *
- * A sample is one description of each topic; a rate is what came between two samples. Topics are
- * told apart by their ids, so one that was deleted and created again starts at 0. What a server
- * cannot answer for a while is said once for each sample, and the next one spans the gap. Nothing
- * is kept on the server, so the command may be left at any moment. One thread.
+ * A sample describes each topic once, and a rate is the difference between two samples. Topics are
+ * matched by id, so a topic that was deleted and created again starts at 0. A failed sample prints
+ * an error, and the next rate covers the gap. The server keeps no state for this command.
  */
 #include <poll.h>
 #include <stdlib.h>
@@ -19,24 +18,24 @@ enum { OPT_TOPIC = CLI_OPT_OWN, OPT_INTERVAL, OPT_COUNT, TOPICS_NAMED_MAX = 64, 
 struct row {
     char name[256];
     uint8_t topic_id[16];
-    uint32_t partitions, offline; /* offline: that take no appends */
-    uint64_t appended;            /* records ever, the sum of the high watermarks */
-    uint64_t records;             /* that can be read now */
-    uint64_t bytes;               /* that they take on disk */
+    uint32_t partitions, offline; /* `offline` counts partitions that accept no appends */
+    uint64_t appended;            /* the sum of the high watermarks */
+    uint64_t records;             /* records that can be read now */
+    uint64_t bytes;               /* size on disk */
     double records_per_s, bytes_per_s;
 };
 
 struct sample {
     uint64_t at_us; /* monotonic; 0: none yet */
     size_t count;
-    struct row *rows; /* in the order of the answers until they are sorted */
+    struct row *rows; /* sorted by rate for printing, by id for comparing */
 };
 
 struct watch {
     struct cli *cli;
-    const char *topics[TOPICS_NAMED_MAX]; /* asked for; none: all */
+    const char *topics[TOPICS_NAMED_MAX]; /* the requested topics; none: all */
     size_t topic_count;
-    int64_t interval_ms, count; /* count 0: without end */
+    int64_t interval_ms, count; /* count 0: unlimited */
     bool screen;                /* standard output is a terminal: each table replaces the last */
     struct sample last;
 };
@@ -47,8 +46,8 @@ static void sample_free(struct sample *sample)
     memset(sample, 0, sizeof *sample);
 }
 
-/* Describe one topic into the next row. One that was deleted meanwhile is left out, and named if it
- * was asked for. */
+/* Describe one topic into the next row. A topic that was deleted meanwhile is left out, with an
+ * error message if the user named it. */
 static int sample_topic(struct watch *w, const char *name, struct sample *sample,
                         struct sti_err *err)
 {
@@ -114,8 +113,7 @@ static int by_id(const void *left, const void *right)
     return memcmp(a->topic_id, b->topic_id, sizeof a->topic_id);
 }
 
-/* What came since the sample before; a log that got shorter by retention brings no negative rate.
- */
+/* Compute the rates since the previous sample. A log that has shrunk gets the rate 0. */
 static void sample_rates(struct sample *now, struct sample *before)
 {
     qsort(before->rows, before->count, sizeof *before->rows, by_id);
@@ -166,7 +164,7 @@ static json_t *row_json(const struct row *row)
                      (json_int_t)row->bytes);
 }
 
-/* The rows of a sample, at most `most`, and their total. */
+/* Return the first `most` rows of a sample as JSON. */
 static json_t *rows_json(const struct sample *sample, size_t most)
 {
     json_t *rows = json_array();
@@ -178,8 +176,8 @@ static json_t *rows_json(const struct sample *sample, size_t most)
     return rows;
 }
 
-/* Topics that fit on the terminal, with the heading, the total, a line for an error and the
- * cursor's. */
+/* Return how many topics fit on the terminal, beside the heading, the total, an error and the
+ * cursor. */
 static size_t rows_max(const struct watch *w)
 {
     struct winsize size;
@@ -216,7 +214,7 @@ static void print_table(const struct watch *w, const struct sample *sample)
     }
 }
 
-/* One look, printed when there is one before it to compare with. */
+/* Take a sample, and print the rates unless it is the first one. */
 static int sample_and_print(struct watch *w, struct sti_err *err)
 {
     struct sample now;
@@ -246,7 +244,7 @@ static int watch_loop(struct watch *w)
 {
     struct sti_err err;
     int rc = sample_and_print(w, &err);
-    if (rc != STI_OK) { /* never answered: a wrong address or name rather than a pause */
+    if (rc != STI_OK) { /* a failure at the start suggests a wrong address or name */
         return cli_error(rc, &err);
     }
     for (int64_t i = 0; w->count == 0 || i < w->count; i++) {
@@ -256,7 +254,7 @@ static int watch_loop(struct watch *w)
             (void)cli_error(rc, &err);
         }
         if (ferror(stdout)) {
-            return CLI_OK; /* main says what that means */
+            return CLI_OK; /* main reports the error */
         }
     }
     return rc == STI_OK ? CLI_OK : CLI_FAILED;

@@ -33,7 +33,7 @@ int cli_secret_as_argument(const struct cli *cli, enum cli_secret kind)
         secrets[kind].what, secrets[kind].option, secrets[kind].variable);
 }
 
-static struct termios terminal; /* as it was before a prompt */
+static struct termios terminal; /* the settings before a prompt */
 
 static void prompt_interrupted(int signo)
 {
@@ -42,11 +42,11 @@ static void prompt_interrupted(int signo)
     _exit(CLI_INTERRUPTED);
 }
 
-/* Read a line from the terminal without echo. NULL: there is no terminal, or no answer. */
+/* Read a line from the terminal without echo. Returns NULL without a terminal or without input. */
 static char *prompt(const char *question, const char *user)
 {
     struct sigaction leave = {.sa_handler = prompt_interrupted}, on_int, on_term;
-    char line[4096]; /* a terminal's longest */
+    char line[4096]; /* the longest line of a terminal */
     if (!isatty(STDERR_FILENO) || tcgetattr(STDIN_FILENO, &terminal) != 0) {
         return NULL;
     }
@@ -65,7 +65,8 @@ static char *prompt(const char *question, const char *user)
     return answer;
 }
 
-/* An error names the option or variable, not its value: that may be the secret, by mistake. */
+/* Read a secret from a file. An error names the option or variable, but not its value, which may be
+ * the secret by mistake. */
 static int secret_from_file(const char *source, const char *file, char **out, struct sti_err *err)
 {
     int fd = strcmp(file, "-") == 0 ? dup(STDIN_FILENO) : open(file, O_RDONLY | O_CLOEXEC);
@@ -116,7 +117,7 @@ int cli_secret_read(enum cli_secret kind, const char *file, const char *user, ch
 
 /* ---- options ---- */
 
-/* Add the flag of an option without a value. */
+/* Add `flag` if its environment variable is 1 or true. */
 static int flag_from_env(const char *variable, uint32_t flag, uint32_t *flags, struct sti_err *err)
 {
     const char *value = cli_or_env(NULL, variable);
@@ -170,8 +171,8 @@ bool cli_credentials_option(struct cli *cli, int option, const char *value, int 
     }
 }
 
-/* The first of these counts: --user or --token-file, --tls-certificate, a token from the
- * environment, $STREAMIT_USER. --password-file always asks for a login. */
+/* Choose the identity, in this order: --user or --token-file, --tls-certificate, a token from the
+ * environment, $STREAMIT_USER. --password-file always selects a login. */
 static int identity_apply(struct cli_credentials *given, struct sti_client_config *config,
                           struct sti_err *err)
 {

@@ -1,7 +1,7 @@
-/* dump_command.c -- the metadata engine's log and snapshots, and the kernel's small texts.
+/* dump_command.c -- dumps the metadata log, its snapshots, and the checksummed text files.
  *
- * What a command means is the broker's; here it is bytes with a checksum. The payload of a
- * snapshot is proved in pieces, a frame of the log is at most 4 MiB.
+ * Commands are treated as bytes with a checksum; only the broker interprets them. A snapshot's
+ * payload is verified in pieces. A frame of the log has at most 4 MiB.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -38,8 +38,8 @@ static int open_file(struct dump *dump, struct dump_file *file, int dir_fd, cons
 
 /* ---- the log of commands ------------------------------------------------------------------- */
 
-/* Read and judge the frame at `pos`. @return enum sti_command_frame_state, or -1 after an I/O error
- */
+/* Read and check the frame at `pos`. Returns an enum sti_command_frame_state, or -1 after an I/O
+ * error. */
 static int frame_at(struct dump *dump, const struct dump_file *file, int fd, uint64_t pos,
                     uint8_t *buf, struct sti_command_frame *frame)
 {
@@ -59,7 +59,7 @@ static int frame_at(struct dump *dump, const struct dump_file *file, int fd, uin
     return -1;
 }
 
-/* Is there a sound frame behind `pos`, of an index above `after`? */
+/* Return true if a valid frame with an index above `after` follows `pos`. */
 static bool valid_frame_follows(struct dump *dump, const struct dump_file *file, int fd,
                                 uint64_t pos, uint64_t size, uint64_t after, uint8_t *buf)
 {
@@ -72,7 +72,7 @@ static bool valid_frame_follows(struct dump *dump, const struct dump_file *file,
     return false;
 }
 
-/* Print a sound frame. @return whether its commands fill it */
+/* Print a valid frame. Returns true if its commands fill it exactly. */
 static bool print_frame(const struct dump *dump, const struct dump_file *file, uint64_t pos,
                         const uint8_t *buf, const struct sti_command_frame *frame)
 {
@@ -162,7 +162,8 @@ static void command_log(struct dump *dump, int dir_fd, const char *dir, const ch
 
 /* ---- snapshots ----------------------------------------------------------------------------- */
 
-/* @return 0 with *crc of `len` bytes from `pos` on, or an errno; EPROTO: the file is shorter */
+/* Compute the CRC of `len` bytes at `pos`. Returns 0 or an errno value; EPROTO if the file is
+ * shorter. */
 static int crc_of(int fd, uint64_t pos, uint64_t len, uint32_t *crc)
 {
     uint8_t piece[PIECE];

@@ -1,9 +1,9 @@
-/* dump_index.c -- the two indexes of a segment: printed, and held against the log.
+/* dump_index.c -- prints the two indexes of a segment, and checks them against the log.
  *
- * A cursor stands at an entry and is fed with the batches of the log in their order. An entry of
- * the offset index is right when a batch begins at its position and ends with its offset; one of
- * the time index when a batch ends with its offset, has its timestamp, and no batch before is
- * newer. Entries must ascend. The first wrong one of a file is told, and ends its judgement.
+ * A cursor advances through an index with the batches of the log. An offset index entry is correct
+ * if a batch starts at its position and ends with its offset. A time index entry is correct if a
+ * batch ends with its offset and has its timestamp, and no earlier batch is newer. Entries must
+ * ascend. Only the first wrong entry of a file is reported.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -18,7 +18,7 @@ static uint64_t entry_len(const struct dump_cursor *cursor)
     return cursor->by_time ? STI_TIME_ENTRY_LEN : STI_INDEX_ENTRY_LEN;
 }
 
-/* Decode the entry at cursor->at. @return 0, an errno; cursor->more says whether there is one */
+/* Decode the entry at cursor->at, and set cursor->more. Returns 0 or an errno value. */
 static int load(struct dump_cursor *cursor)
 {
     uint64_t len = entry_len(cursor);
@@ -71,7 +71,7 @@ void dump_cursor_open(struct dump_cursor *cursor, const struct dump_partition *p
     cursor_open(cursor, part, name, base_offset, by_time);
 }
 
-/* Go on to the next entry, which must be above this one. */
+/* Advance to the next entry, and check that it is above the current one. */
 static void next(struct dump *dump, struct dump_cursor *cursor)
 {
     cursor->index_before = cursor->index;

@@ -1,11 +1,11 @@
-/* dump_log.c -- a log, batch by batch.
+/* dump_log.c -- prints and checks a log, batch by batch.
  *
- * Each batch is proved by its checksum; what the checksum does not cover is proved by its
- * neighbours: the base offset follows the batch before, the epoch does not fall and is the one that
- * the leader-epoch-checkpoint has for that offset. What does not hold is damage, but for an
- * unfinished tail, which recovery cuts and nobody was told was safe: bytes at the end of the last
- * segment, not below what is known to have been synced, that are fewer than a batch there says, or
- * all zero.
+ * Each batch is verified by its checksum. The base offset and the leader epoch are outside the
+ * checksum: the offset must follow the previous batch, and the epoch must not decrease and must
+ * match the leader-epoch-checkpoint.
+ *
+ * Every violation is damage, except for an unfinished tail, which recovery truncates. That is a
+ * truncated batch or a run of zeros at the end of the last segment, past the synced offset.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -23,14 +23,14 @@ struct pass {
     struct dump *dump;
     struct dump_partition *part;
     struct dump_segment *seg;
-    const struct sti_log_segment *listed; /* NULL: it is not in the list */
+    const struct sti_log_segment *listed; /* NULL: the segment is not in the recovery point file */
     struct dump_file file;
-    struct dump_cursor *index, *time; /* NULL: not held against the log */
+    struct dump_cursor *index, *time; /* NULL: the indexes are not checked */
     struct sti_batch_iter *iter;
-    bool resync; /* a batch before said a wrong offset: entries in between are not judged */
+    bool resync; /* a batch had a wrong offset: skip index entries up to the next valid one */
     int fd;
     struct sti_log_walk walk;
-    uint8_t *window, *batch; /* batch: of batch_capacity bytes, for records */
+    uint8_t *window, *batch; /* `batch` has batch_capacity bytes, for --records */
     size_t batch_capacity;
 };
 
@@ -49,7 +49,7 @@ static json_t *batch_members(uint64_t pos, const struct sti_batch_header *h, boo
         (int)h->attributes, "crc_ok", (int)valid);
 }
 
-/* By hand: a log may have millions of batches. */
+/* Print a batch. The text form avoids JSON objects, because a log may have millions of batches. */
 static void print_batch(const struct pass *p, uint64_t pos, const struct sti_batch_header *h,
                         bool valid)
 {
@@ -92,7 +92,7 @@ static void print_record(const struct pass *p, const struct sti_record *record)
     }
 }
 
-/* Print the records of a sound batch; that they can be read is part of the judgement. */
+/* Print the records of a valid batch. Records that cannot be decoded count as damage. */
 static void dump_records(struct pass *p, uint64_t pos, const struct sti_batch_header *header)
 {
     struct sti_record record;
@@ -131,9 +131,10 @@ static void dump_records(struct pass *p, uint64_t pos, const struct sti_batch_he
     }
 }
 
-/* ---- judging ------------------------------------------------------------------------------- */
+/* ---- checks ---------------------------------------------------------------------------------- */
 
-/* Hold the epoch, which no checksum covers, against the batch before and the checkpoint. */
+/* Check the leader epoch, which no checksum covers, against the previous batch and the checkpoint.
+ */
 static void check_epoch(struct pass *p, uint64_t pos, const struct sti_batch_header *header)
 {
     int32_t expected = -1;
@@ -163,7 +164,7 @@ static void feed(struct pass *p, struct dump_cursor *cursor, uint64_t pos,
     }
 }
 
-/* Another file, also one without damage, may stand under the segment's name. */
+/* Compare the first and last batch with the recovery point file, to detect a replaced segment. */
 static void check_listed(struct pass *p, uint64_t pos, const struct sti_batch_header *header)
 {
     const struct sti_log_segment *listed = p->listed;
@@ -177,7 +178,7 @@ static void check_listed(struct pass *p, uint64_t pos, const struct sti_batch_he
     }
 }
 
-/* A batch whose checksum holds. */
+/* Print and check a batch whose checksum is correct. */
 static void valid_batch(struct pass *p, uint64_t pos, const struct sti_batch_header *header)
 {
     struct dump_segment *seg = p->seg;
@@ -191,7 +192,7 @@ static void valid_batch(struct pass *p, uint64_t pos, const struct sti_batch_hea
                     header->base_offset, seg->expected,
                     pos == 0 && seg->expected == seg->base_offset ? ", as the file's name says"
                                                                   : "");
-        seg->expected = -1; /* whatever comes next */
+        seg->expected = -1; /* accept any offset next */
         p->resync = true;
     } else {
         check_epoch(p, pos, header);
@@ -205,7 +206,7 @@ static void valid_batch(struct pass *p, uint64_t pos, const struct sti_batch_hea
     }
 }
 
-/* Are the bytes from `pos` on what a write that stopped early leaves? */
+/* Return true if the bytes from `pos` on look like an interrupted write. */
 static bool unfinished(struct pass *p, uint64_t pos)
 {
     struct sti_batch_header header;
@@ -235,14 +236,14 @@ static bool unfinished(struct pass *p, uint64_t pos)
     return true;
 }
 
-/* Nothing sound follows `pos`, where no batch holds: a tail, or damage? */
+/* Report the rest of a log without valid batches, as an unfinished tail or as damage. */
 static void check_rest(struct pass *p, uint64_t pos, const struct sti_err *why)
 {
     struct dump_segment *seg = p->seg;
     uint64_t left = p->walk.limit - pos;
     bool tail = seg->last && unfinished(p, pos);
     if (cli_interrupted) {
-        return; /* the rest was not read to its end: no judgement */
+        return; /* the rest was not read completely */
     }
     if (seg->expected >= 0 && seg->expected < p->part->synced_end) {
         dump_damage(p->dump, &p->file, pos,
@@ -261,13 +262,13 @@ static void check_rest(struct pass *p, uint64_t pos, const struct sti_err *why)
                     "%s; nothing sound follows: recovery cuts %" PRIu64 " bytes off here", why->msg,
                     left);
     }
-    if (p->file.damaged) { /* the next segment is not to blame */
+    if (p->file.damaged) { /* do not also report a gap before the next segment */
         seg->expected = -1;
     }
 }
 
-/* No batch can be proved at *pos. Say so, and go on where the next sound one begins.
- * @return false: there is none */
+/* Report an invalid batch at *pos, and advance to the next valid one. Returns false if there is
+ * none. */
 static bool bad_batch(struct pass *p, uint64_t *pos, const struct sti_err *why)
 {
     struct sti_batch_header header;
@@ -302,7 +303,7 @@ static bool bad_batch(struct pass *p, uint64_t *pos, const struct sti_err *why)
     return true;
 }
 
-/* Has the file become shorter than the walk believes? Then go on with what is left. */
+/* If the file has shrunk, limit the walk to its new size and return true. */
 static bool shrunk(struct pass *p)
 {
     struct stat st;
@@ -313,7 +314,7 @@ static bool shrunk(struct pass *p)
     return true;
 }
 
-/* @return position behind the last sound batch */
+/* Check all batches. Returns the position after the last valid one. */
 static uint64_t walk_log(struct pass *p)
 {
     uint64_t pos = 0;
@@ -339,7 +340,7 @@ static uint64_t walk_log(struct pass *p)
     return pos;
 }
 
-/* ---- the whole ----------------------------------------------------------------------------- */
+/* ---- a whole segment ------------------------------------------------------------------------- */
 
 static int open_log(struct pass *p, const char *name, uint64_t *size)
 {
@@ -384,7 +385,7 @@ void dump_log(struct dump *dump, struct dump_partition *part, const char *name,
                      .iter = &iter};
     uint64_t size;
     memset(&iter, 0, sizeof iter);
-    if (dump->verify && seg->base_offset >= 0) { /* before the log, which a node may be writing */
+    if (dump->verify && seg->base_offset >= 0) { /* before the log, which may be growing */
         dump_cursor_open(p.index = &index, part, seg->base_offset, false);
         dump_cursor_open(p.time = &time, part, seg->base_offset, true);
     }
@@ -402,7 +403,8 @@ void dump_log(struct dump *dump, struct dump_partition *part, const char *name,
                         seg->expected - 1, part->synced_end);
         }
     }
-    /* A gap in front of this segment is no fault of its indexes, damage in it may be the cause. */
+    /* Index entries past the end are expected if the log is damaged, unclean or only partly read.
+     */
     bool lenient = p.file.damaged || (seg->last && !part->clean) || rc != 0 || cli_interrupted;
     if (p.index != NULL && size + index.size + time.size > 0) {
         dump_cursor_end(dump, &index, lenient, false);

@@ -1,4 +1,4 @@
-/* dump_out.c -- what dump has seen, for people and for programs, and the little reading it does. */
+/* dump_out.c -- the output of dump, as text or JSON, and its file reading. */
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -10,7 +10,7 @@
 
 #include "dump.h"
 
-/* The values of an object as `key: value` pairs. */
+/* Print the members of an object as `key: value` pairs. */
 static void print_members(json_t *members)
 {
     const char *key;
@@ -37,7 +37,7 @@ void dump_line(const struct dump *dump, const struct dump_file *file, const char
     }
     if (dump->cli->json) {
         json_t *line = json_pack("{s:s,s:s}", "type", type, "file", file->path);
-        if (line == NULL) { /* a path that is no UTF-8 */
+        if (line == NULL) { /* the path is not UTF-8 */
             line = json_pack("{s:s,s:n}", "type", type, "file");
         }
         (void)json_object_update(line, members);
@@ -160,7 +160,7 @@ int dump_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
     *got = 0;
     while (*got < len) {
         if (cli_interrupted) {
-            return EINTR; /* a search through a large file reads nothing but bytes, and ends here */
+            return EINTR; /* this ends a long search through a large file */
         }
         ssize_t n = pread(*fd, (char *)buf + *got, len - *got, (off_t)(pos + *got));
         if (n < 0 && errno == EINTR) {

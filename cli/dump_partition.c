@@ -1,8 +1,8 @@
-/* dump_partition.c -- the folder of a partition: its small files, then segment by segment.
+/* dump_partition.c -- dumps the folder of a partition: its small files, then its segments.
  *
- * What the files promise each other is judged here: segments follow one another without a gap,
- * begin with the offset in their name, and reach as far as the recovery point says; epochs ascend.
- * Other files are listed and skipped.
+ * This file checks the consistency between files. Segments must have no gaps, start at the offset
+ * in their name, and reach the recovery point. Epochs must ascend. Other files are listed and
+ * skipped.
  */
 #include <errno.h>
 #include <inttypes.h>
@@ -15,8 +15,8 @@ enum { EPOCHS_BYTES_MAX = 16 << 20 };
 
 /* ---- leader-epoch-checkpoint --------------------------------------------------------------- */
 
-/* Read the checkpoint into memory. Entries of epochs whose first append failed are in it too, and
- * offsets fall back where a log was cut: the later line counts. */
+/* Load the checkpoint. It includes epochs whose first append failed. Offsets can decrease after a
+ * truncation; the later line then applies. */
 static int load_epochs(struct dump_partition *part, size_t *pos, struct sti_err *err)
 {
     char *text;
@@ -76,9 +76,9 @@ bool dump_epoch_matches(struct dump_partition *part, int64_t base_offset, int32_
         return true;
     }
     if (last != NULL && epoch > last->epoch && base_offset > last->start_offset) {
-        return true; /* an epoch is noted some time after it has begun */
+        return true; /* an epoch is recorded some time after it starts */
     }
-    if (!part->epochs_reloaded) { /* a node may have gone on since */
+    if (!part->epochs_reloaded) { /* a running node may have changed the checkpoint */
         part->epochs_reloaded = true;
         if (load_epochs(part, &pos, NULL) != STI_OK) {
             return true;
@@ -89,7 +89,8 @@ bool dump_epoch_matches(struct dump_partition *part, int64_t base_offset, int32_
 
 /* ---- small files --------------------------------------------------------------------------- */
 
-/* Read a small text and tell its damage. @return whether it is there; *text is returned then */
+/* Read a small text file, and report errors if `show` is set. Returns true if it was read; the
+ * caller then frees *text. */
 static bool small_text(struct dump *dump, const struct dump_partition *part, const char *name,
                        bool show, struct dump_file *file, char **text, size_t *len)
 {
@@ -107,7 +108,7 @@ static bool small_text(struct dump *dump, const struct dump_partition *part, con
     return rc == 0;
 }
 
-/* What a parser said of a small text. @return whether it was right */
+/* Print the result of parsing a small file, and free `members`. Returns true if `rc` is STI_OK. */
 static bool report_parse_result(struct dump *dump, struct dump_file *file, bool show, int rc,
                                 size_t pos, const struct sti_err *err, json_t *members)
 {
@@ -169,7 +170,7 @@ static void load_recovery(struct dump *dump, struct dump_partition *part, bool s
     json_t *members = json_pack("{s:I,s:s,s:b}", "recovery_point", (json_int_t)point.recovery_point,
                                 "boot_id", point.boot_id, "clean", (int)point.clean);
     json_t *rows = json_array();
-    free(part->listed); /* when the file is shown by itself, it was read before */
+    free(part->listed); /* a file that is dumped on its own is loaded twice */
     part->listed_count = 0;
     part->listed = rc == STI_OK ? calloc(point.segment_count + 1u, sizeof *part->listed) : NULL;
     while (part->listed != NULL &&
@@ -208,7 +209,8 @@ static void load_offset(struct dump *dump, const struct dump_partition *part, co
     free(text);
 }
 
-/* The ranges that the node has found bad: the log's own judgement tells of what is bad now. */
+/* Print the damaged ranges that the node has recorded. The check of the log reports current damage.
+ */
 static void show_damage(struct dump *dump, const struct dump_partition *part)
 {
     struct dump_file file;
@@ -294,8 +296,8 @@ void dump_partition_free(struct dump_partition *part)
 
 /* ---- a folder ------------------------------------------------------------------------------ */
 
-/* The base offset of the log behind names[i], -1: none follows. Names are sorted, so that segments
- * stand in the order of their offsets. */
+/* Return the base offset of the next log after names[i], or -1. Sorted names are in offset order.
+ */
 static int64_t next_log(int dir_fd, char *const *names, size_t count, size_t i)
 {
     int64_t base;
@@ -307,7 +309,7 @@ static int64_t next_log(int dir_fd, char *const *names, size_t count, size_t i)
     return -1;
 }
 
-/* How a segment must follow the one before it. */
+/* Check that a segment starts where the previous one ends. */
 static void check_gap(struct dump *dump, const struct dump_partition *part, const char *name,
                       const struct dump_segment *seg, int64_t end_before)
 {
@@ -322,8 +324,8 @@ static void check_gap(struct dump *dump, const struct dump_partition *part, cons
     }
 }
 
-/* Segments that the list names and the folder lacks. A node that runs may have dropped them since
- * the list was read: it is read again then. */
+/* Report listed segments that are missing. The list is read again first, because a running node may
+ * have deleted them. */
 static void check_missing(struct dump *dump, struct dump_partition *part)
 {
     for (size_t i = 0; i < part->listed_count; i++) {
@@ -419,7 +421,7 @@ void dump_partition_folder(struct dump *dump, int dir_fd, const char *dir, char 
 
 /* ---- one file ------------------------------------------------------------------------------ */
 
-/* Is there a segment behind this one? Its siblings tell, by name alone. */
+/* Return true if no later segment exists, according to the file names. */
 static bool is_last(int dir_fd, const struct dump_segment *seg)
 {
     return seg->base_offset < 0 || !dump_has_later_log(dir_fd, seg->base_offset);
@@ -446,7 +448,7 @@ bool dump_partition_file(struct dump *dump, int dir_fd, const char *dir, const c
         struct dump_segment seg = {
             .base_offset = kind == STI_LOG_FILE_LOG ? base : -1, .expected = base, .epoch = -1};
         seg.last = is_last(dir_fd, &seg);
-        if (seg.base_offset < 0) { /* no word of its neighbours is about this one */
+        if (seg.base_offset < 0) { /* the folder's other files do not describe this one */
             part.synced_end = 0;
             part.epochs_known = false;
         }

@@ -1,4 +1,4 @@
-/* format.c -- how consume prints a record: its value, a JSON object, or a pattern. */
+/* format.c -- formats a record for consume: as its value, as a JSON object, or by a pattern. */
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -22,7 +22,7 @@ void cli_buffer_add(struct buffer *buffer, const void *data, size_t len)
     }
 }
 
-/* A copy of an option's value without its escapes; NULL after saying what is wrong. */
+/* Return an unescaped copy of an option's value, or NULL after printing a usage error. */
 static char *unescaped(const struct cli *cli, const char *name, const char *text, size_t *len)
 {
     char *copy = strdup(text);
@@ -36,7 +36,7 @@ static char *unescaped(const struct cli *cli, const char *name, const char *text
     return copy;
 }
 
-/* Does every % of a pattern mean something, and does any? */
+/* Return true if a pattern has placeholders and all are known; otherwise print a usage error. */
 static bool pattern_check(const struct cli *cli, const char *pattern, size_t len)
 {
     const char *end = pattern + len, *p = memchr(pattern, '%', len);
@@ -87,7 +87,7 @@ void cli_format_free(struct cli_format *format)
     }
 }
 
-/* A member with text, or if the bytes are no UTF-8 one named NAME_base64. */
+/* Add bytes as the string member `name`, or as NAME_base64 if they are not UTF-8. */
 static void json_member(json_t *object, const char *name, const uint8_t *data, size_t len)
 {
     char other[32];

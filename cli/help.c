@@ -1,7 +1,7 @@
-/* help.c -- help texts in lines of 80 columns.
+/* help.c -- wraps help texts at 80 columns.
  *
- * Texts are written without counting: paragraphs, and descriptions that begin at column 24, are
- * filled here. Lines with any other indentation, and the example at the end, stay as they are.
+ * Paragraphs, and option descriptions that start at column 24, are filled. Lines with any other
+ * indentation, and the example at the end, are printed unchanged.
  */
 #include <string.h>
 
@@ -9,7 +9,7 @@
 
 enum { COLUMNS = 80, INDENT = 24 };
 
-/* Print the words of a line behind what stands in the current one. @return the new column */
+/* Append words to the current line, wrapping as needed. Returns the new column. */
 static int put_words(const char *text, const char *end, int column, int indent)
 {
     while (text < end) {
@@ -31,7 +31,7 @@ static int put_words(const char *text, const char *end, int column, int indent)
 
 static void print_filled(const char *text)
 {
-    int column = 0, indent = 0; /* of the paragraph that is being filled; column 0: there is none */
+    int column = 0, indent = 0; /* of the current paragraph; column 0: none */
     for (const char *end; *text != '\0' && strncmp(text, "Example", 7) != 0; text = end + 1) {
         end = strchrnul(text, '\n');
         size_t blanks = strspn(text, " "), len = (size_t)(end - text);

@@ -1,4 +1,4 @@
-/* histogram.c -- see histogram.h. */
+/* histogram.c -- merging, quantiles and JSON output of latency histograms. */
 #include <inttypes.h>
 
 #include "histogram.h"
@@ -14,14 +14,14 @@ void histogram_merge(struct histogram *to, const struct histogram *from)
     }
 }
 
-/* How far the values of a bucket go beyond its lowest one: a power of two, less one. */
+/* Return the difference between the largest and the smallest value of a bucket. */
 static uint64_t bucket_span(unsigned bucket)
 {
     return bucket < HISTOGRAM_SUB ? 0
                                   : (UINT64_C(1) << (bucket / HISTOGRAM_SUB - 1u)) - UINT64_C(1);
 }
 
-/* The smallest value that falls into a bucket. */
+/* Return the smallest value of a bucket. */
 static uint64_t bucket_low(unsigned bucket)
 {
     return bucket < HISTOGRAM_SUB ? bucket
@@ -29,7 +29,7 @@ static uint64_t bucket_low(unsigned bucket)
                                         << (bucket / HISTOGRAM_SUB - 1u);
 }
 
-/* The largest value that falls into a bucket. */
+/* Return the largest value of a bucket. */
 static uint64_t bucket_top(unsigned bucket)
 {
     return bucket_low(bucket) + bucket_span(bucket);

@@ -1,10 +1,9 @@
-/* histogram.h -- a log-linear histogram of latencies: the only one of the project's programs.
+/* histogram.h -- a log-linear histogram of latencies, in microseconds.
  *
- * Values are microseconds. Below 64 each value has a bucket of its own; above, every power of two
- * is cut into 64 equal buckets, so a reported value is at most 1/64 (1.6 %) above the true one,
- * whatever 64 bits can hold. Recording is a shift and an increment; nothing is allocated.
+ * Each value below 64 has its own bucket. Above that, every power of two is divided into 64 equal
+ * buckets, so a reported value is at most 1/64 (1.6 %) too high. Recording allocates nothing.
  *
- * @thread one at a time, or each thread its own and histogram_merge in the end
+ * @thread one at a time; or use one histogram for each thread, and histogram_merge
  */
 #ifndef STREAMIT_CLI_HISTOGRAM_H
 #define STREAMIT_CLI_HISTOGRAM_H
@@ -21,7 +20,7 @@ struct histogram {
     uint64_t buckets[HISTOGRAM_BUCKETS];
 };
 
-/* The bucket of a value. */
+/* Return the bucket of a value. */
 static inline unsigned histogram_bucket(uint64_t value)
 {
     if (value < HISTOGRAM_SUB) {
@@ -41,24 +40,23 @@ static inline void histogram_add(struct histogram *histogram, uint64_t value, ui
     }
 }
 
+/* Record one value. */
 static inline void histogram_record(struct histogram *histogram, uint64_t value)
 {
     histogram_add(histogram, value, 1);
 }
 
-/* Add what `from` holds to `to`. */
+/* Add the values of `from` to `to`. */
 void histogram_merge(struct histogram *to, const struct histogram *from);
-/* The value that the fraction `q` (0 to 1) of all values does not pass; 0 when there are none.
- * Never above max. */
+/* Return the quantile `q` (0 to 1), which is never above `max`; 0 for an empty histogram. */
 uint64_t histogram_quantile(const struct histogram *histogram, double q);
 
-/* Write all of it as one JSON object, on one line without a newline, so that it can be kept, merged
- * and asked again elsewhere:
+/* Write the histogram as one JSON object, without a newline:
  *
  *     {"unit":"us","count":N,"max":N,"buckets":[[LOW,HIGH,COUNT],...]}
  *
- * Buckets hold the values LOW to HIGH, both included; those without a value are left out. What the
- * stream says of errors is the caller's to look at. */
+ * LOW and HIGH are inclusive, and empty buckets are left out. The caller checks `out` for errors.
+ */
 void histogram_write_json(const struct histogram *histogram, FILE *out);
 
 #endif /* STREAMIT_CLI_HISTOGRAM_H */

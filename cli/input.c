@@ -1,4 +1,4 @@
-/* input.c -- see input.h. */
+/* input.c -- parses lines of text or JSON into records. */
 #include "input.h"
 
 #include <stdlib.h>
@@ -7,7 +7,7 @@
 
 #include "streamit/record_batch.h"
 
-/* Of JSON text: a byte of a record may take six as \u0000, and headers and names come on top. */
+/* The limit of a JSON line allows six characters for each byte (\u0000), plus names and headers. */
 enum { JSON_GROWTH = 6, JSON_REST = 1 << 16 };
 
 int input_open(struct input *in, const struct input_options *options, size_t record_max,
@@ -24,7 +24,7 @@ int input_open(struct input *in, const struct input_options *options, size_t rec
     return rc;
 }
 
-/* Forget the record that was handed out last. */
+/* Free the memory of the last record. */
 static void record_free(struct input *in)
 {
     json_decref(in->document);
@@ -76,7 +76,7 @@ static const char *const record_members[] = {"topic",   "partition",  "offset", 
                                              "headers", NULL};
 static const char *const header_members[] = {"name", "name_base64", "value", "value_base64", NULL};
 
-/* A misspelt member would otherwise be lost without a word. */
+/* Refuse unknown members, so that a misspelled one is not silently ignored. */
 static int members_check(json_t *object, const char *const *known, struct sti_err *err)
 {
     const char *name;
@@ -97,7 +97,7 @@ static int members_check(json_t *object, const char *const *known, struct sti_er
     return STI_OK;
 }
 
-/* RFC 4648, with padding. @return bytes written to `to`, or -1: it is no base64 */
+/* Decode Base64 (RFC 4648, with padding). Returns the number of bytes, or -1 if it is malformed. */
 static int64_t base64_decode(const char *text, size_t len, uint8_t *to)
 {
     static const char digits[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
@@ -125,7 +125,7 @@ static int64_t base64_decode(const char *text, size_t len, uint8_t *to)
     return (int64_t)(out - to) - (int64_t)pads;
 }
 
-/* Bytes that stand as text or null under `name`, or as base64 under NAME_base64. */
+/* Get the bytes of the member `name` (a string or null), or of NAME_base64. */
 static int json_bytes(struct input *in, const json_t *object, const char *name, const void **data,
                       size_t *len, struct sti_err *err)
 {
@@ -148,7 +148,7 @@ static int json_bytes(struct input *in, const json_t *object, const char *name, 
     }
     *data = json_string_value(given);
     *len = json_string_length(given);
-    if (encoded != NULL) { /* there is room: the whole line is longer */
+    if (encoded != NULL) { /* in->bytes is as long as the line, so it fits */
         uint8_t *to = in->bytes + in->bytes_len;
         int64_t decoded = base64_decode(*data, *len, to);
         if (decoded < 0) {
@@ -161,7 +161,7 @@ static int json_bytes(struct input *in, const json_t *object, const char *name, 
     return STI_OK;
 }
 
-/* The headers of the record, and those of all records behind them. */
+/* Set the record's own headers, followed by those of --header. */
 static int json_headers(struct input *in, const json_t *array, struct sti_producer_record *record,
                         struct sti_err *err)
 {
@@ -207,7 +207,7 @@ static int json_headers(struct input *in, const json_t *array, struct sti_produc
     return STI_OK;
 }
 
-/* A whole number, if the member is there. */
+/* Get an integer member in [min, max]. *out is unchanged if the member is missing. */
 static int json_number(const json_t *object, const char *name, int64_t min, int64_t max,
                        int64_t *out, struct sti_err *err)
 {
@@ -222,13 +222,13 @@ static int json_number(const json_t *object, const char *name, int64_t min, int6
                              min == 0 ? " from 0" : "");
 }
 
-/* What `consume --json` says at the end is no record. */
+/* Return true if the object is the summary that `consume --json` prints last. */
 static bool is_summary(const json_t *object)
 {
     return json_object_get(object, "latency_ms") != NULL;
 }
 
-/* @return as input_next; STI_E_WOULD_BLOCK: there is no record in this line */
+/* Parse a JSON line. Returns STI_E_WOULD_BLOCK if it has no record; see input_next. */
 static int json_record(struct input *in, const uint8_t *line, size_t len,
                        struct sti_producer_record *record, struct sti_err *err)
 {
@@ -247,7 +247,7 @@ static int json_record(struct input *in, const uint8_t *line, size_t len,
     }
     int rc = is_summary(o) ? STI_E_WOULD_BLOCK : members_check(o, record_members, err);
     if (rc == STI_OK && (json_object_get(o, "key") != NULL ||
-                         json_object_get(o, "key_base64") != NULL)) { /* no key: as null */
+                         json_object_get(o, "key_base64") != NULL)) { /* a missing key is null */
         rc = json_bytes(in, o, "key", &record->key, &record->key_len, err);
     }
     if (rc == STI_OK) {

@@ -1,11 +1,11 @@
-/* input.h -- records out of a file or standard input, in the forms that `produce` takes.
+/* input.h -- reads records from a file or standard input, in the formats of `produce`.
  *
  *     INPUT_LINES  a line is a value, or KEY SEPARATOR VALUE
  *     INPUT_JSON   a line is an object as `consume --format json` writes it
  *     INPUT_WHOLE  the whole file is one record, in the form of a line
  *
- * Nothing is guessed: a line without separator, an unknown member of an object or a value that is
- * no text is an error, which names the line.
+ * Parsing is strict. A missing separator, an unknown member or a value of the wrong type is an
+ * error that names the line.
  */
 #ifndef STREAMIT_CLI_INPUT_H
 #define STREAMIT_CLI_INPUT_H
@@ -22,9 +22,9 @@ struct input_options {
     enum input_form form;
     const char *separator; /* between key and value; separator_len 0: there are no keys */
     size_t separator_len;
-    const char *null_value;            /* a value that is this text is null; NULL: none is */
-    bool keep_partitions;              /* of JSON records */
-    struct sti_record_header *headers; /* of each record, behind its own */
+    const char *null_value;            /* a value equal to this text is null; NULL: off */
+    bool keep_partitions;              /* use the "partition" of JSON records */
+    struct sti_record_header *headers; /* added to each record, after its own headers */
     size_t header_count;
 };
 
@@ -32,21 +32,23 @@ struct input {
     const struct input_options *options; /* borrowed */
     struct lines lines;
     size_t record_max;
-    json_t *document; /* of the record handed out last, as `headers` and `bytes` */
+    json_t *document; /* the last record points into this, `headers` and `bytes` */
     struct sti_record_header *headers;
-    uint8_t *bytes; /* that were base64 */
+    uint8_t *bytes; /* decoded from Base64 */
     size_t bytes_len;
 };
 
-/* @param record_max  bytes of key and value; a larger record is an error
- * @return as lines_open. Close it in any case. */
+/* Open the input. Call input_close even after an error.
+ * @param record_max  limit of a record's key and value together, in bytes
+ * @return as lines_open */
 int input_open(struct input *input, const struct input_options *options, size_t record_max,
                struct sti_err *err);
-/* Make the next record, borrowed until the next call. Its partition is STI_PARTITION_ANY unless the
- * input says otherwise.
- * @return as lines_next; STI_E_WOULD_BLOCK also for a line without a record, such as an empty one
- * of JSON; STI_E_INVALID_ARGUMENT: it is malformed */
+/* Get the next record, which is borrowed until the next call. Its partition is STI_PARTITION_ANY
+ * unless keep_partitions is set.
+ * @return as lines_next; STI_E_WOULD_BLOCK also for a JSON line without a record;
+ * STI_E_INVALID_ARGUMENT (malformed) */
 int input_next(struct input *input, struct sti_producer_record *record, struct sti_err *err);
+/* Close the input and free its memory. */
 void input_close(struct input *input);
 
 #endif /* STREAMIT_CLI_INPUT_H */

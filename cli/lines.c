@@ -1,4 +1,4 @@
-/* lines.c -- see lines.h. */
+/* lines.c -- a buffered reader of lines that never blocks for long. */
 #include "lines.h"
 
 #include <errno.h>
@@ -48,7 +48,7 @@ void lines_close(struct lines *lines)
     lines->buf = NULL;
 }
 
-/* Make room for a block behind the unread bytes. */
+/* Make space for one block after the unread bytes. */
 static int lines_reserve(struct lines *lines, struct sti_err *err)
 {
     if (lines->begin > 0) {
@@ -77,7 +77,7 @@ static int lines_fill(struct lines *lines, struct sti_err *err)
     }
     struct pollfd ready = {.fd = lines->fd, .events = POLLIN};
     if (poll(&ready, 1, WAIT_MS) <= 0) {
-        return STI_E_WOULD_BLOCK; /* also after a signal: a read would wait for the next line */
+        return STI_E_WOULD_BLOCK; /* also after a signal, because a read would block */
     }
     ssize_t n = read(lines->fd, lines->buf + lines->end, lines->capacity - lines->end);
     if (n < 0) {

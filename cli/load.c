@@ -1,4 +1,4 @@
-/* load.c -- see load.h. */
+/* load.c -- generates record values, and sleeps until records are due. */
 #include <stdlib.h>
 #include <sys/prctl.h>
 #include <sys/random.h>
@@ -6,8 +6,8 @@
 
 #include "load.h"
 
-/* Windows follow each other, as what a program has just made does: reading them costs no more than
- * that. A step that is prime to the pool's length moves those of the next turn against them. */
+/* Values are consecutive windows of the pool, so they are as cheap to read as a program's fresh
+ * data. The extra step shifts the windows in each pass through the pool. */
 enum { POOL_BYTES = 4 << 20, POOL_STEP = 1 };
 
 int load_values_init(struct load_values *values, size_t size, struct sti_err *err)

@@ -1,32 +1,29 @@
-/* load.h -- records that are made up, and the moment at which each is due: what `produce --size`
- * and `bench` share.
- */
+/* load.h -- generated record values and their schedule, for `produce --size` and `bench`. */
 #ifndef STREAMIT_CLI_LOAD_H
 #define STREAMIT_CLI_LOAD_H
 
 #include "cli.h"
 
-/* Values of one size: windows of a pool of random bytes, at places that do not repeat soon, so that
- * no codec finds anything in them. A copy of the struct walks the same pool by itself. */
+/* A source of incompressible values of one size: windows into a pool of random bytes. A copy of the
+ * struct shares the pool, and has its own position. */
 struct load_values {
     uint8_t *pool;
     size_t size, pos;
 };
 
-/* @param size  of each value, bytes
- * @return STI_OK; STI_E_NO_MEMORY. Free one, of all copies, with load_values_fini */
+/* Create the pool for values of `size` bytes.
+ * @return STI_OK, STI_E_NO_MEMORY */
 int load_values_init(struct load_values *values, size_t size, struct sti_err *err);
-/* The next value, `size` bytes, borrowed until load_values_fini. */
+/* Return the next value, which is borrowed until load_values_fini. */
 const uint8_t *load_values_next(struct load_values *values);
-/* Of an initialised or zeroed one. */
+/* Free the pool; call it for only one of the copies. A zeroed struct is allowed. */
 void load_values_fini(struct load_values *values);
 
-/* When record `index` of a schedule is due.
- * @param rate  records a second, > 0 */
+/* Return the time at which record `index` is due, at `rate` (> 0) records per second. */
 uint64_t load_due_us(uint64_t started_us, uint64_t index, double rate);
-/* Sleep until `due_us`, or return at once when that is past or an interrupt has come. */
+/* Sleep until `due_us`. A signal ends the sleep early. */
 void load_wait(uint64_t due_us);
-/* Wake this thread's sleeps as exactly as the machine can, not in groups. */
+/* Minimize the calling thread's timer slack, so that its sleeps end on time. */
 void load_exact_sleep(void);
 
 #endif /* STREAMIT_CLI_LOAD_H */

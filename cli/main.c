@@ -1,4 +1,4 @@
-/* main.c -- the `streamit` command: global options, and the way to each command. */
+/* main.c -- the `streamit` command: global options, signals, and dispatch to the commands. */
 #include <malloc.h>
 #include <signal.h>
 #include <stdlib.h>
@@ -54,23 +54,23 @@ static const struct cli_command *const commands[] = {
 };
 enum { COMMAND_COUNT = sizeof commands / sizeof *commands };
 
-/* Has the command something to bring to its end? Until then it may be left at any moment. */
+/* If set, the first signal only sets cli_interrupted; otherwise it ends the process. */
 static volatile sig_atomic_t stops_gracefully;
-/* What is said when it is left before; len 0: nothing. */
+/* The summary to print if a signal ends the process at once; `len` 0: none. */
 static struct {
     char text[CLI_SUMMARY_MAX];
     size_t len;
     int fd;
 } exit_summary;
 
-/* The first signal asks, the second insists. */
+/* The first signal requests a graceful stop, if that is enabled. The second ends the process. */
 static void on_signal(int signo)
 {
     (void)signo;
     if (cli_interrupted || !stops_gracefully) {
         if (!stops_gracefully && exit_summary.len > 0 &&
             write(exit_summary.fd, exit_summary.text, exit_summary.len) < 0) {
-            /* there is nobody left to tell */
+            /* the error cannot be reported */
         }
         _exit(CLI_INTERRUPTED);
     }
@@ -99,14 +99,14 @@ static void signals_init(void)
 {
     struct sigaction action;
     memset(&action, 0, sizeof action);
-    action.sa_handler = on_signal; /* no SA_RESTART: a blocked read shall return */
+    action.sa_handler = on_signal; /* no SA_RESTART, so that a blocked read returns */
     sigemptyset(&action.sa_mask);
     sigaction(SIGINT, &action, NULL);
     sigaction(SIGTERM, &action, NULL);
     signal(SIGPIPE, SIG_IGN);
 }
 
-/* @param command  NULL: all of them */
+/* Print the help of a command, or the list of commands if it is NULL. */
 static void print_help(const struct cli_command *command)
 {
     if (command != NULL) {
@@ -129,7 +129,8 @@ static void print_help(const struct cli_command *command)
            "130 interrupted.\n");
 }
 
-/* The command that argv[0] (and for two-word commands argv[1]) names; *words of it. */
+/* Find the command that the first one or two arguments name, and set *words to their number.
+ * Returns NULL if there is none. */
 static const struct cli_command *command_find(int argc, char **argv, int *words)
 {
     for (int i = 0; i < COMMAND_COUNT; i++) {
@@ -148,9 +149,9 @@ static const struct cli_command *command_find(int argc, char **argv, int *words)
     return NULL;
 }
 
-/* Is it the first word of commands that have two? Says which ones there are.
- * @param help  the user has asked for it: this is no mistake
- * @return -1: it is not, else the exit status */
+/* If `word` starts commands of two words, list them and return the exit status; otherwise return
+ * -1.
+ * @param help  the user has requested help, so this is not a usage error */
 static int missing_subcommand(const struct cli *cli, const char *word, bool help)
 {
     char list[256] = "";
@@ -176,8 +177,8 @@ static int missing_subcommand(const struct cli *cli, const char *word, bool help
     return cli_usage(cli, "\"%s\" needs a subcommand: %s", word, list);
 }
 
-/* Suggests a command that is spelled alike, or else contains the word, as "list-topics" does
- * "topics". */
+/* Print a usage error. It suggests a command with a similar spelling, or one that contains the
+ * word. */
 static int unknown_command(const struct cli *cli, const char *word)
 {
     struct suggestion near = {.word = word};
@@ -244,9 +245,8 @@ static int run(struct cli *cli, int argc, char **argv)
     return cli->command->run(cli, argc - words + 1, argv + words - 1);
 }
 
-/* What the network brings is a block of memory for each read. Kept at hand, a block costs nothing;
- * given back to the kernel and asked for again, it costs a fault for each of its pages, about a
- * tenth of what a client's CPU does (docs/client.md, Throughput). */
+/* Keep freed memory in the process. gRPC allocates a block for each read, and the page faults of
+ * fresh blocks would cost about a tenth of the client's CPU (docs/client.md, Throughput). */
 static void tune_malloc(void)
 {
     enum { MMAP_BYTES = 256 << 20, TRIM_BYTES = 512 << 20 };
@@ -271,7 +271,7 @@ int main(int argc, char **argv)
     int status = run(&cli, argc, argv);
     sti_client_free(cli.client);
     secret_free(credentials.secret);
-    /* An earlier flush may have failed, and has emptied the buffer: the flag remembers. */
+    /* ferror also detects the failure of an earlier flush. */
     if ((fflush(stdout) != 0 || ferror(stdout) != 0) && status == CLI_OK && !cli_reader_gone()) {
         fprintf(stderr, "error: IO: standard output: cannot be written\n");
         status = CLI_FAILED;

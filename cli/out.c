@@ -1,4 +1,4 @@
-/* out.c -- results, errors and summaries in their two forms, for people and for programs. */
+/* out.c -- prints results, errors and summaries, as text or JSON. */
 #include <poll.h>
 #include <stdlib.h>
 #include <string.h>
@@ -131,7 +131,7 @@ void cli_print_summary(const struct cli *cli, const struct cli_summary *s)
     fflush(stdout);
 }
 
-/* "104.9 MB" */
+/* Format a size, such as "104.9 MB". */
 static void size_text(uint64_t bytes, char out[24])
 {
     static const char *const units[] = {"bytes", "kB", "MB", "GB", "TB", "PB", "EB"};
@@ -143,7 +143,7 @@ static void size_text(uint64_t bytes, char out[24])
     snprintf(out, 24, "%.*f %s", unit == 0 ? 0 : 1, size, bytes == 1 ? "byte" : units[unit]);
 }
 
-/* "3 records sent (12 bytes)"; from a second on with the rates. */
+/* Format "3 records sent (12 bytes)", with rates if the run took a second or more. */
 static void sentence(const struct cli_summary *s, char out[CLI_SUMMARY_MAX])
 {
     char size[24], failed[40] = "", rates[80] = "";
@@ -155,7 +155,7 @@ static void sentence(const struct cli_summary *s, char out[CLI_SUMMARY_MAX])
         snprintf(rates, sizeof rates, " in %.1f s: %.0f records/s, %.1f MB/s", s->seconds,
                  (double)s->records / s->seconds, (double)s->bytes / s->seconds / 1e6);
     }
-    /* Behind the ^C that the terminal has printed. */
+    /* After an interrupt, start a new line after the terminal's ^C. */
     snprintf(out, CLI_SUMMARY_MAX, "%s%llu record%s %s%s (%s%s)\n",
              cli_interrupted || s->interrupted ? "\n" : "", (unsigned long long)s->records,
              s->records == 1 ? "" : "s", s->verb, failed, size, rates);

@@ -1,5 +1,6 @@
-/* progress.c -- a live line on a terminal: how much, how fast. A thread of its own, so that it goes
- * on while the program waits for input or for acknowledgements. */
+/* progress.c -- a progress line on a terminal. It has its own thread, so it is updated while the
+ * program waits for input or acknowledgements.
+ */
 #include <pthread.h>
 #include <stdlib.h>
 #include <sys/ioctl.h>
@@ -17,7 +18,7 @@ struct cli_progress {
     const uint64_t *records, *bytes;
 };
 
-/* Columns that a line may take: one that wraps could not be replaced. */
+/* Return the longest line that does not wrap; a wrapped line could not be overwritten. */
 static int width(void)
 {
     struct winsize size;

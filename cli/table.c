@@ -1,11 +1,11 @@
-/* table.c -- rows of JSON objects as a table for people.
+/* table.c -- prints an array of JSON objects as a table.
  *
- * A command gathers its result as JSON once; --json prints that, and this file prints the same rows
- * as a table. Columns are as wide as their contents. In a pipe everything is printed in full. On a
- * terminal a row is one line: columns that can be spared are left out, then texts are cut.
+ * A command collects its result as JSON once; --json prints that, and this file prints the same
+ * rows as a table. In a pipe, every value is printed in full. On a terminal, each row fits on one
+ * line: optional columns are left out first, then texts are shortened.
  *
- * A cut text keeps what tells it from the other texts of its column: `orders-2026-eu` and
- * `orders-2026-us` become `ord…eu` and `ord…us`, not `orders…` twice.
+ * A shortened text keeps the parts that distinguish it from the others in its column:
+ * `orders-2026-eu` and `orders-2026-us` become `ord…eu` and `ord…us`, not `orders…` twice.
  */
 #include <limits.h>
 #include <stdlib.h>
@@ -16,7 +16,7 @@
 #include "lib/base/buffer.h"
 
 enum { COLUMNS_MAX = 16, CUT_MIN = 12, GAP = 2, MARKS_MAX = 6 };
-/* Stands in a cut text for what is left out. Texts have no control characters. */
+/* Marks the omitted part of a shortened text. Cells contain no other control characters. */
 #define GAP_MARK '\x01'
 
 struct column {
@@ -25,7 +25,7 @@ struct column {
     bool right;
 };
 
-/* Columns of a text on the screen: one for each character, whatever its bytes. */
+/* Return the screen width of a UTF-8 text, counting one column for each character. */
 static int text_width(const char *text)
 {
     int width = 0;
@@ -35,7 +35,8 @@ static int text_width(const char *text)
     return width;
 }
 
-/* A value as text: lists with commas, and "-" for what is not known. */
+/* Format a value. Lists are joined with commas, and an unknown value is "-". The caller frees the
+ * result. */
 static char *cell_text(const json_t *value, unsigned flags)
 {
     struct buffer text = {.len = 0};
@@ -51,7 +52,7 @@ static char *cell_text(const json_t *value, unsigned flags)
     case JSON_STRING:
         part = json_string_value(value);
         break;
-    case JSON_INTEGER: /* an offset or a node of -1 is not known */
+    case JSON_INTEGER: /* a negative offset or node id means unknown */
         snprintf(number, sizeof number, json_integer_value(value) < 0 ? "-" : "%lld",
                  (long long)json_integer_value(value));
         break;
@@ -78,7 +79,7 @@ static char *cell_text(const json_t *value, unsigned flags)
     }
     cli_buffer_add(&text, "", 1);
     for (uint8_t *c = text.data; *c != '\0'; c++) {
-        if (*c < ' ' || *c == 127) { /* nobody's name commands the terminal */
+        if (*c < ' ' || *c == 127) { /* a name must not send control codes to the terminal */
             *c = '?';
         }
     }
@@ -101,7 +102,7 @@ static size_t common(const char *a, const char *b)
     return len;
 }
 
-/* A text to be cut has one byte for each column. */
+/* Replace each non-ASCII character by '?', so that one byte is one column. */
 static void plain(char *text)
 {
     char *out = text;
@@ -113,8 +114,8 @@ static void plain(char *text)
     *out = '\0';
 }
 
-/* The pieces of a text that are shown when each has `share` bytes: the first one from its
- * beginning, the others around the marks. @return their length with a GAP_MARK between them */
+/* Copy pieces of `piece_len` bytes to `out`: the start of the text, and the area around each mark,
+ * with GAP_MARK between them. Returns the length. */
 static size_t pieces(const char *text, const size_t *marks, int count, size_t piece_len, char *out)
 {
     size_t len = strlen(text), from = 0, to = piece_len, used = 0;
@@ -139,7 +140,8 @@ static size_t pieces(const char *text, const size_t *marks, int count, size_t pi
     return used;
 }
 
-/* Add a place where a text differs from others; deepest first, so those count if there are many. */
+/* Add a position at which a text differs from others. If there are too many, the first ones added
+ * are kept. */
 static void mark(size_t *marks, int *count, size_t at)
 {
     int i = *count;
@@ -156,8 +158,8 @@ static void mark(size_t *marks, int *count, size_t at)
     }
 }
 
-/* Where text i differs from others. In the order of the alphabet, two texts have in common what all
- * neighbours between them have. */
+/* Find the positions at which text `i` differs from the others. In sorted order, the common prefix
+ * of two texts is the shortest common prefix of the neighbours between them. */
 static int marks_find(const size_t *same, size_t rows, size_t i, size_t marks[MARKS_MAX])
 {
     size_t least = SIZE_MAX;
@@ -174,7 +176,7 @@ static int marks_find(const size_t *same, size_t rows, size_t i, size_t marks[MA
     return count;
 }
 
-/* Show as much around each mark as there is room for. */
+/* Shorten a text to `width`, keeping as much as possible around each mark. */
 static void cut(char *text, const size_t *marks, int count, size_t width)
 {
     size_t piece_len = width, used = width + 1;
@@ -192,7 +194,8 @@ static void cut(char *text, const size_t *marks, int count, size_t width)
 static void cut_column(struct column *column, size_t rows, int width)
 {
     char **sorted = calloc(rows + 1, sizeof *sorted);
-    size_t *same = calloc(rows + 1, sizeof *same); /* with the text before; SIZE_MAX: equal */
+    /* Common prefix with the previous text; SIZE_MAX: equal. */
+    size_t *same = calloc(rows + 1, sizeof *same);
     for (size_t i = 0; sorted != NULL && i < rows; i++) {
         sorted[i] = column->cells[i];
         if (text_width(sorted[i]) > width) {
@@ -217,7 +220,7 @@ static void cut_column(struct column *column, size_t rows, int width)
     column->width = width;
 }
 
-/* Make the rows fit into `room` columns. */
+/* Make the rows fit into `width_max` columns. */
 static void fit(struct column *columns, const struct cli_column *specs, size_t count, size_t rows,
                 int width_max)
 {
@@ -231,7 +234,7 @@ static void fit(struct column *columns, const struct cli_column *specs, size_t c
             columns[i].width = 0;
         }
     }
-    while (total > width_max) { /* the widest first, down to the next one */
+    while (total > width_max) { /* narrow the widest column by one */
         size_t widest = count;
         for (size_t i = 0; i < count; i++) {
             if ((specs[i].flags & CLI_COLUMN_CUT) != 0 && columns[i].width > CUT_MIN &&
@@ -254,7 +257,7 @@ static void fit(struct column *columns, const struct cli_column *specs, size_t c
 
 /* ---- printing ------------------------------------------------------------------------------ */
 
-/* Print the first columns of a text. */
+/* Print at most `columns` columns of a text. */
 static void print_text(const char *text, int columns)
 {
     for (; *text != '\0'; text++) {
@@ -270,11 +273,12 @@ static void print_text(const char *text, int columns)
     }
 }
 
-/* @param room  columns of the terminal, which a line never leaves; 0: as many as it takes */
+/* Print one row, or the headings if `row` is SIZE_MAX.
+ * @param width_max  the width of the terminal; 0: unlimited */
 static void print_cells(const struct column *columns, const struct cli_column *specs, size_t count,
                         size_t row, int width_max)
 {
-    int pending = 0; /* blanks before the next cell: none end a line */
+    int pending = 0; /* blanks before the next cell; a line has no trailing blanks */
     int left = width_max > 0 ? width_max : INT_MAX;
     for (size_t i = 0; i < count && left > pending; i++) {
         const char *text = row == SIZE_MAX ? specs[i].heading : columns[i].cells[row];

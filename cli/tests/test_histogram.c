@@ -1,4 +1,4 @@
-/* test_histogram.c -- buckets keep their promise of 1/64, quantiles and merges. */
+/* test_histogram.c -- tests the error bound of 1/64, quantiles and merges. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -64,7 +64,7 @@ static void test_buckets_rise(void **state)
     assert_true(histogram_bucket(UINT64_MAX) < HISTOGRAM_BUCKETS);
 }
 
-/* The whole range, not only what a latency has: the lowest and the highest value of each power. */
+/* Test the whole 64-bit range: the lowest and the highest value of each power of two. */
 static void test_the_bound_holds_up_to_the_largest_value(void **state)
 {
     (void)state;

@@ -1,4 +1,6 @@
-/* test_input.c -- what a file says is what a record gets, or an error that names the line. */
+/* test_input.c -- tests that each input format yields exact records, or an error that names the
+ * line.
+ */
 #include <fcntl.h>
 #include <setjmp.h>
 #include <stdarg.h>

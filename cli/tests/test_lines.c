@@ -1,4 +1,5 @@
-/* test_lines.c -- every byte of a file comes out in exactly one line, whatever the blocks cut. */
+/* test_lines.c -- tests that every byte of a file is in exactly one line, wherever the blocks end.
+ */
 #include <fcntl.h>
 #include <setjmp.h>
 #include <stdarg.h>

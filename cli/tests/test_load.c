@@ -1,4 +1,5 @@
-/* test_load.c -- schedules do not drift, made-up values do not repeat soon. */
+/* test_load.c -- tests that schedules do not drift, and that generated values do not repeat soon.
+ */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -9,7 +10,7 @@
 
 #include "load.h"
 
-/* load.c asks only for the clock of the program. */
+/* load.c needs only this function of the program. */
 uint64_t cli_now_us(void)
 {
     return UINT64_MAX;

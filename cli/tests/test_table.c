@@ -1,5 +1,6 @@
-/* test_table.c -- tables on terminals of any width: no row is longer than that, and names that are
- * cut can still be told apart. */
+/* test_table.c -- tests that rows fit on terminals of any width, and that shortened names stay
+ * distinct.
+ */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
