@@ -47,7 +47,7 @@ static void print_filled(const char *text)
             column = indent = INDENT;
             column = put_words(text + INDENT, end, column, indent);
         } else if (continues || (blanks == 0 && len > 0)) {
-            if (!(continues)) {
+            if (!continues) {
                 indent = 0;
             }
             column = put_words(text + blanks, end, column, indent);

@@ -221,7 +221,7 @@ static uint64_t on_assignment(struct member *m, const Streamit__V1__PollAssignme
     (void)snprintf(m->id, sizeof m->id, "%s", answer->member_id);
     if (answer->unchanged) {
         if (now < m->called_us + PAUSE_US) {
-            now = now + PAUSE_US;
+            now += PAUSE_US;
         }
     } else if (m->busy) {
         m->missed = true;

@@ -269,9 +269,9 @@ static void test_statuses_become_codes(void **state)
     assert_int_equal(failure.err.code, STI_E_INTERNAL);
 }
 
-/* ---- alarms ---- */
+/* ---- timers ---- */
 
-struct test_alarm {
+struct test_timer {
     struct cl_timer timer;
     _Atomic bool cancelled;
     _Atomic int fired;
@@ -279,9 +279,9 @@ struct test_alarm {
 
 static uint64_t fired_latest;
 
-static void alarm_fire(struct cl_timer *timer, bool cancelled)
+static void timer_fire(struct cl_timer *timer, bool cancelled)
 {
-    struct test_alarm *t = STI_CONTAINER_OF(timer, struct test_alarm, timer);
+    struct test_timer *t = STI_CONTAINER_OF(timer, struct test_timer, timer);
     if (!cancelled) {
         assert_true(timer->due_us >= fired_latest);
         fired_latest = timer->due_us;
@@ -297,7 +297,7 @@ static void test_timers_fire_in_order(void **state)
     enum { COUNT = 500 };
     struct sti_client_config config;
     struct sti_client *client;
-    struct test_alarm *timers = calloc(COUNT, sizeof *timers);
+    struct test_timer *timers = calloc(COUNT, sizeof *timers);
     uint64_t seed = 88172645463325252u, now = cl_now_us();
     (void)state;
     sti_client_config_init(&config);
@@ -307,7 +307,7 @@ static void test_timers_fire_in_order(void **state)
         fired_latest = 0;
         for (int i = 0; i < COUNT; i++) {
             seed = seed * 6364136223846793005u + 1442695040888963407u;
-            timers[i] = (struct test_alarm){.timer.fire = alarm_fire};
+            timers[i] = (struct test_timer){.timer.fire = timer_fire};
             /* An hour away, so that the poll thread leaves them alone. */
             cl_timer_start(client, &timers[i].timer, now + 3600000000u + (seed >> 40));
         }
