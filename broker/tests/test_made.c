@@ -286,7 +286,7 @@ static void test_limits_at_once(void **state)
     assert_int_equal(
         test_host_metric(fix->th, "streamit_limit_refusals_total", "limit=\"partitions_max\""), 2);
     struct broker *broker = fix->self;
-    assert_null(broker->topics->reserved);
+    assert_true(list_is_empty(&broker->topics->reserved));
     assert_int_equal(broker->topics->reserved_topics + broker->topics->reserved_partitions, 0);
 }
 

@@ -19,7 +19,7 @@
 /* A change in progress. `call` is NULL for a deletion that rolls back a creation. */
 struct brk_change {
     struct sti_proposal proposal;
-    struct brk_change *next; /* in topic->waiting or broker->topics->deletions */
+    struct brk_change *next; /* in topic->waiting */
     struct broker *broker;
     struct sti_topic_change *call;
     struct brk_change *waiting; /* of a rollback: the calls to answer when it ends */
@@ -28,9 +28,9 @@ struct brk_change {
     uint8_t *command;
     uint8_t id[16];
     bool creation, deletion;
-    struct brk_change *reserved_next; /* in broker->topics->reserved. @locks admin_mu */
-    int32_t reserved_topics, reserved_partitions,
-        reserved_until;     /* the topic's partition count after the change */
+    struct list_node node; /* in topics->reserved or topics->deletions. @locks admin_mu */
+    int32_t reserved_topics, reserved_partitions;
+    int32_t reserved_until; /* the topic's partition count after the change */
     bool committed, purged; /* a deletion is answered when both are true. @locks admin_mu */
 };
 
@@ -49,31 +49,25 @@ static struct call_state *state_of(struct sti_topic_change *call)
 
 /* ---- answering ------------------------------------------------------------------------------ */
 
-/* Release the topics and partitions that a change has reserved, if any. @locks admin_mu held */
-static void reserved_release(struct broker *broker, struct brk_change *change)
+/* Take a change off its list, and release what it has reserved. May be called twice.
+ * @locks admin_mu held */
+static void change_unlink(struct broker *broker, struct brk_change *change)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
-    for (struct brk_change **at = &broker->topics->reserved; *at != NULL;
-         at = &(*at)->reserved_next) {
-        if (*at == change) {
-            *at = change->reserved_next;
-            broker->topics->reserved_topics -= change->reserved_topics;
-            broker->topics->reserved_partitions -= change->reserved_partitions;
-            STI_ASSERT(broker->topics->reserved_partitions >= 0);
-            break;
-        }
-    }
+    list_remove(&change->node);
+    broker->topics->reserved_topics -= change->reserved_topics;
+    broker->topics->reserved_partitions -= change->reserved_partitions;
+    change->reserved_topics = change->reserved_partitions = 0;
+    STI_ASSERT(broker->topics->reserved_partitions >= 0);
 }
 
 void brk_change_applied(struct broker *broker, const struct cat_topic *topic)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
-    struct brk_change *next;
-    for (struct brk_change *change = broker->topics->reserved; change != NULL; change = next) {
-        next = change->reserved_next;
+    LIST_FOR_EACH_SAFE (change, &broker->topics->reserved, struct brk_change, node) {
         if (memcmp(change->id, topic->id, sizeof change->id) == 0 &&
             topic->partition_count >= change->reserved_until) {
-            reserved_release(broker, change);
+            change_unlink(broker, change);
         }
     }
 }
@@ -142,50 +136,29 @@ static void deletion_answer(struct brk_change *change, int status, const struct 
 static void deletions_answer(struct broker *broker, const uint8_t id[16],
                              const struct sti_err *failure)
 {
-    struct brk_change *ready = NULL;
+    struct list ready = {0};
     pthread_mutex_lock(&broker->admin_mu);
-    for (struct brk_change **at = &broker->topics->deletions; *at != NULL;) {
-        struct brk_change *change = *at;
-        if (memcmp(change->id, id, sizeof change->id) != 0) {
-            at = &change->next;
-            continue;
-        }
-        change->purged = true;
-        change->failure = *failure;
-        if (change->committed) {
-            *at = change->next;
-            change->next = ready;
-            ready = change;
-        } else {
-            at = &change->next;
+    LIST_FOR_EACH_SAFE (change, &broker->topics->deletions, struct brk_change, node) {
+        if (memcmp(change->id, id, sizeof change->id) == 0) {
+            change->purged = true;
+            change->failure = *failure;
+            if (change->committed) {
+                list_remove(&change->node);
+                list_push_front(&ready, &change->node);
+            }
         }
     }
     pthread_mutex_unlock(&broker->admin_mu);
-    while (ready != NULL) {
-        struct brk_change *next = ready->next;
-        deletion_answer(ready, ready->failure.code, &ready->failure);
-        ready = next;
+    LIST_FOR_EACH_SAFE (change, &ready, struct brk_change, node) {
+        deletion_answer(change, change->failure.code, &change->failure);
     }
 }
 
 void brk_deletion_purged(struct broker *broker, const uint8_t id[16])
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
-    for (struct brk_change *change = broker->topics->deletions; change != NULL;
-         change = change->next) {
+    LIST_FOR_EACH (change, &broker->topics->deletions, struct brk_change, node) {
         change->purged = change->purged || memcmp(change->id, id, sizeof change->id) == 0;
-    }
-}
-
-/* @locks admin_mu held */
-static void deletion_unlink(struct broker *broker, struct brk_change *change)
-{
-    STI_ASSERT_LOCKED(&broker->admin_mu);
-    for (struct brk_change **at = &broker->topics->deletions; *at != NULL; at = &(*at)->next) {
-        if (*at == change) {
-            *at = change->next;
-            break;
-        }
     }
 }
 
@@ -200,7 +173,7 @@ static void deletion_done(struct sti_proposal *proposal, int status, const struc
     change->committed = true;
     bool answer = status != STI_OK || change->purged;
     if (answer) {
-        deletion_unlink(broker, change);
+        list_remove(&change->node);
     }
     pthread_mutex_unlock(&broker->admin_mu);
     if (status != STI_OK) {
@@ -248,7 +221,7 @@ static void change_done(struct sti_proposal *proposal, int status, const struct 
     struct sti_err failure;
     sti_err_clear(&failure);
     pthread_mutex_lock(&broker->admin_mu);
-    reserved_release(broker, change); /* in case the command was not applied */
+    change_unlink(broker, change); /* in case the command was not applied */
     if (status != STI_OK) {
         pthread_mutex_unlock(&broker->admin_mu);
         brk_topic_call_answer(call, status, err);
@@ -309,19 +282,18 @@ void brk_topic_call_init(struct broker *broker, struct sti_topic_change *call, i
 
 /* Check the limits again, and reserve the topic and its `more` new partitions until the change is
  * applied. Concurrent changes therefore cannot exceed a limit together. */
-static int change_reserve(struct broker *broker, struct brk_change *change,
-                          enum brk_change_kind kind, int32_t more, struct sti_err *err)
+static int change_reserve(struct broker *broker, struct brk_change *change, int32_t more,
+                          struct sti_err *err)
 {
     struct sti_topic_change *call = change->call;
     pthread_mutex_lock(&broker->admin_mu);
-    int rc = brk_topic_limits_check(broker, call->name, call->partitions, more,
-                                    kind == BRK_CHANGE_CREATE, err);
+    int rc =
+        brk_topic_limits_check(broker, call->name, call->partitions, more, change->creation, err);
     if (rc == STI_OK) {
-        change->reserved_topics = kind == BRK_CHANGE_CREATE ? 1 : 0;
+        change->reserved_topics = change->creation ? 1 : 0;
         change->reserved_partitions = more;
         change->reserved_until = call->partitions;
-        change->reserved_next = broker->topics->reserved;
-        broker->topics->reserved = change;
+        list_push_front(&broker->topics->reserved, &change->node);
         broker->topics->reserved_topics += change->reserved_topics;
         broker->topics->reserved_partitions += more;
     }
@@ -354,25 +326,22 @@ static struct brk_change *change_new(struct broker *broker, const uint8_t id[16]
 }
 
 /* Propose a change. It is freed here after an error, and otherwise when it is answered. */
-static int change_send(struct brk_change *change, enum brk_change_kind kind, int32_t more,
-                       struct sti_err *err)
+static int change_send(struct brk_change *change, int32_t more, struct sti_err *err)
 {
     struct broker *broker = change->broker;
     if (change->deletion) {
         pthread_mutex_lock(&broker->admin_mu);
-        change->next = broker->topics->deletions;
-        broker->topics->deletions = change;
+        list_push_front(&broker->topics->deletions, &change->node);
         pthread_mutex_unlock(&broker->admin_mu);
     }
-    int rc = more > 0 ? change_reserve(broker, change, kind, more, err) : STI_OK;
+    int rc = more > 0 ? change_reserve(broker, change, more, err) : STI_OK;
     if (rc == STI_OK) {
         rc = sti_metadata_of(&broker->metadata)
                  ->propose(broker->metadata.self, &change->proposal, err);
     }
     if (rc != STI_OK) {
         pthread_mutex_lock(&broker->admin_mu);
-        reserved_release(broker, change);
-        deletion_unlink(broker, change);
+        change_unlink(broker, change);
         pthread_mutex_unlock(&broker->admin_mu);
         change_free(change);
     }
@@ -388,7 +357,7 @@ int brk_change_propose(struct broker *broker, struct sti_topic_change *call, con
         return sti_err_set(err, STI_E_NO_MEMORY, "topic %s: out of memory", call->name);
     }
     change->call = call;
-    return change_send(change, kind, more, err);
+    return change_send(change, more, err);
 }
 
 /* If `waiting` contains the creation of the topic, delete the topic and answer the calls
@@ -418,7 +387,7 @@ static bool roll_back(struct brk_topic *topic, struct brk_change *waiting,
     }
     change->waiting = waiting;
     change->cause = *failure;
-    return change_send(change, BRK_CHANGE_DELETE, 0, NULL) == STI_OK;
+    return change_send(change, 0, NULL) == STI_OK;
 }
 
 int32_t *brk_topic_place(struct broker *broker, int32_t partitions, int32_t replication,

@@ -17,7 +17,7 @@
  * started it. */
 struct brk_auto_creation {
     struct sti_topic_change call;
-    struct brk_auto_creation *next; /* @locks admin_mu */
+    struct list_node node; /* in topics->auto_creations. @locks admin_mu */
     struct broker *broker;
     bool ended; /* the creation or the request has ended. @locks admin_mu */
     char name[STI_TOPIC_NAME_MAX + 1];
@@ -26,11 +26,12 @@ struct brk_auto_creation {
 static struct brk_auto_creation *auto_find(struct broker *broker, const char *name)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
-    struct brk_auto_creation *at = broker->topics->auto_creations;
-    while (at != NULL && strcmp(at->name, name) != 0) {
-        at = at->next;
+    LIST_FOR_EACH (entry, &broker->topics->auto_creations, struct brk_auto_creation, node) {
+        if (strcmp(entry->name, name) == 0) {
+            return entry;
+        }
     }
-    return at;
+    return NULL;
 }
 
 static void auto_done(struct sti_topic_change *call)
@@ -38,14 +39,8 @@ static void auto_done(struct sti_topic_change *call)
     struct brk_auto_creation *entry = call->user;
     struct broker *broker = entry->broker;
     pthread_mutex_lock(&broker->admin_mu);
-    for (struct brk_auto_creation **at = &broker->topics->auto_creations; *at != NULL;
-         at = &(*at)->next) {
-        if (*at == entry) {
-            *at = entry->next;
-            broker->topics->auto_count--;
-            break;
-        }
-    }
+    list_remove(&entry->node);
+    broker->topics->auto_count--;
     pthread_mutex_unlock(&broker->admin_mu);
     /* Report the result only now, so that whoever sees it can start another creation. */
     if (call->status == STI_OK) {
@@ -91,8 +86,7 @@ static struct brk_auto_creation *auto_begin(struct broker *broker, const char *n
                                                 .name = entry->name,
                                                 .done = auto_done,
                                                 .user = entry};
-        entry->next = broker->topics->auto_creations;
-        broker->topics->auto_creations = entry;
+        list_push_front(&broker->topics->auto_creations, &entry->node);
         broker->topics->auto_count++;
     }
     pthread_mutex_unlock(&broker->admin_mu);
@@ -102,11 +96,10 @@ static struct brk_auto_creation *auto_begin(struct broker *broker, const char *n
 int brk_auto_create(struct broker *broker, const struct sti_request *request, const char *name,
                     struct sti_err *err)
 {
-    int rc;
     if (!broker->topics->conf->auto_create_topics || brk_check_serving(broker, NULL) != STI_OK) {
         return STI_E_UNKNOWN_TOPIC;
     }
-    rc = brk_topic_name_check(name, err);
+    int rc = brk_topic_name_check(name, err);
     if (rc == STI_OK && strncmp(name, "__", 2) == 0) {
         return sti_err_set(
             err, STI_E_UNKNOWN_TOPIC,

@@ -40,10 +40,10 @@ struct brk_topics {
     bool booted;    /* commands take effect: from brk_topics_open_all to brk_topics_close_all */
     uint64_t index; /* the last command that has taken effect */
     /* Deletions that wait for their commit or for the removal of files. */
-    struct brk_change *deletions;
-    struct brk_change *reserved; /* changes that passed the limits, and are not applied yet */
+    struct list deletions;
+    struct list reserved; /* changes that passed the limits, and are not applied yet */
     int64_t reserved_topics, reserved_partitions; /* the sums over `reserved` */
-    struct brk_auto_creation *auto_creations;     /* topics that are being created on first use */
+    struct list auto_creations;                   /* topics that are being created on first use */
     int64_t auto_count;                           /* the length of that list */
     struct brk_topic_series series;
     /* The next three fields belong to applied_index.c. @locks admin_mu */
