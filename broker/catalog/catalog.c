@@ -161,7 +161,7 @@ static void draft_reapply_rules(const struct cat_image *image, const struct cat_
 static bool topic_alter(struct cat_image *next, const struct cat_topic *topic,
                         const Streamit__Internal__AlterTopic *c, int32_t more)
 {
-    struct cat_topic draft = cat_draft_of(topic);
+    struct cat_topic draft = *topic;
     draft.altered = next->index;
     draft.defaults = next->defaults;
     struct cat_partition *partitions = cat_draft_partitions(&draft, more, c->replicas, next->index);
@@ -205,7 +205,7 @@ static bool defaults_alter(struct cat_image *next, Streamit__Internal__Setting *
 {
     struct cat_topic draft = {.name = ""};
     if (next->defaults != NULL) {
-        draft = cat_draft_of(next->defaults);
+        draft = *next->defaults;
     }
     struct cat_setting *settings = draft_settings(&draft, changes, count);
     bool ok = settings != NULL && cat_image_defaults(next, &draft);
@@ -233,7 +233,7 @@ static int apply_delete(struct cat_image *next, const Streamit__Internal__Delete
     if (topic == NULL) {
         return unknown_topic(err);
     }
-    struct cat_topic draft = cat_draft_of(topic);
+    struct cat_topic draft = *topic;
     draft.deleted = next->index;
     draft.defaults = NULL; /* the defaults may be freed before the deleted topic is */
     return cat_image_put(next, topic, NULL) && cat_image_add_deleted(next, &draft)

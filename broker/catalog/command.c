@@ -95,19 +95,16 @@ static int32_t *numbers(const int32_t *from)
 uint8_t *cat_encode_create(const struct cat_create *create, size_t *len)
 {
     Streamit__Internal__CreateTopic topic = STREAMIT__INTERNAL__CREATE_TOPIC__INIT;
-    uint8_t *data = NULL;
     Streamit__Internal__Setting **rows = cat_setting_rows(create->settings, create->setting_count);
-    if (rows != NULL) {
-        topic.name = (char *)(uintptr_t)create->name;
-        topic.topic_id = id_bytes(create->id);
-        topic.partitions = create->partitions;
-        topic.replication = create->replication;
-        topic.n_settings = create->setting_count;
-        topic.settings = rows;
-        topic.n_replicas = (size_t)create->partitions * (size_t)create->replication;
-        topic.replicas = numbers(create->replicas);
-        data = pack(KIND(CREATE_TOPIC), &topic, 0, len);
-    }
+    topic.name = (char *)(uintptr_t)create->name;
+    topic.topic_id = id_bytes(create->id);
+    topic.partitions = create->partitions;
+    topic.replication = create->replication;
+    topic.n_settings = create->setting_count;
+    topic.settings = rows;
+    topic.n_replicas = (size_t)create->partitions * (size_t)create->replication;
+    topic.replicas = numbers(create->replicas);
+    uint8_t *data = rows == NULL ? NULL : pack(KIND(CREATE_TOPIC), &topic, 0, len);
     free(rows);
     return data;
 }
@@ -115,19 +112,19 @@ uint8_t *cat_encode_create(const struct cat_create *create, size_t *len)
 uint8_t *cat_encode_alter(const struct cat_alter *alter, size_t *len)
 {
     Streamit__Internal__AlterTopic m = STREAMIT__INTERNAL__ALTER_TOPIC__INIT;
-    uint8_t *data = NULL;
     Streamit__Internal__Setting **rows = cat_setting_rows(alter->settings, alter->setting_count);
-    if (rows != NULL) {
-        if (alter->id != NULL) {
-            m.topic_id = id_bytes(alter->id);
-        }
-        m.partitions = alter->partitions;
-        m.n_settings = alter->setting_count;
-        m.settings = rows;
-        m.n_replicas = alter->replica_count;
-        m.replicas = numbers(alter->replicas);
-        data = pack(alter->id == NULL ? KIND(ALTER_DEFAULTS) : KIND(ALTER_TOPIC), &m, 0, len);
+    if (alter->id != NULL) {
+        m.topic_id = id_bytes(alter->id);
     }
+    m.partitions = alter->partitions;
+    m.n_settings = alter->setting_count;
+    m.settings = rows;
+    m.n_replicas = alter->replica_count;
+    m.replicas = numbers(alter->replicas);
+    uint8_t *data =
+        rows == NULL
+            ? NULL
+            : pack(alter->id == NULL ? KIND(ALTER_DEFAULTS) : KIND(ALTER_TOPIC), &m, 0, len);
     free(rows);
     return data;
 }
@@ -143,17 +140,14 @@ uint8_t *cat_encode_epoch_bump(const uint8_t *const *ids, uint32_t count, int32_
                                size_t *len)
 {
     Streamit__Internal__RaiseEpochs raise = STREAMIT__INTERNAL__RAISE_EPOCHS__INIT;
-    uint8_t *data = NULL;
     ProtobufCBinaryData *rows = calloc(count + 1u, sizeof *rows);
-    if (rows != NULL) {
-        for (uint32_t i = 0; i < count; i++) {
-            rows[i] = id_bytes(ids[i]);
-        }
-        raise.n_topic_ids = count;
-        raise.topic_ids = rows;
-        raise.leader = leader;
-        data = pack(KIND(RAISE_EPOCHS), &raise, 0, len);
+    for (uint32_t i = 0; rows != NULL && i < count; i++) {
+        rows[i] = id_bytes(ids[i]);
     }
+    raise.n_topic_ids = count;
+    raise.topic_ids = rows;
+    raise.leader = leader;
+    uint8_t *data = rows == NULL ? NULL : pack(KIND(RAISE_EPOCHS), &raise, 0, len);
     free(rows);
     return data;
 }

@@ -1,4 +1,4 @@
-/* draft.c -- changes partitions in a draft, a temporary copy of a topic that then replaces the
+/* draft.c -- changes partitions in a draft, a shallow copy of a topic that then replaces the
  * topic in the next image. Every partition that changes gets a new partition epoch. */
 #include <stdlib.h>
 #include <string.h>
@@ -14,20 +14,6 @@ const struct cat_topic *cat_find_id_bytes(const struct cat_image *image,
                                           const ProtobufCBinaryData *id)
 {
     return id->len == 16 ? cat_find_id(image, id->data) : NULL;
-}
-
-struct cat_topic cat_draft_of(const struct cat_topic *topic)
-{
-    struct cat_topic draft = {.replication = topic->replication,
-                              .partition_count = topic->partition_count,
-                              .setting_count = topic->setting_count,
-                              .altered = topic->altered,
-                              .partitions = topic->partitions,
-                              .settings = topic->settings,
-                              .defaults = topic->defaults,
-                              .name = topic->name};
-    memcpy(draft.id, topic->id, sizeof draft.id);
-    return draft;
 }
 
 struct cat_partition *cat_draft_partitions(struct cat_topic *draft, int32_t more,
@@ -66,7 +52,7 @@ bool cat_partition_differs(const struct cat_partition *a, const struct cat_parti
 bool cat_change_topic(struct cat_image *next, const struct cat_topic *topic, int32_t index,
                       cat_change_fn *change, void *ctx)
 {
-    struct cat_topic draft = cat_draft_of(topic);
+    struct cat_topic draft = *topic;
     struct cat_partition *partitions = cat_draft_partitions(&draft, 0, NULL, 0);
     int32_t end = index < 0 ? draft.partition_count : index + 1;
     bool changed = false;
@@ -89,7 +75,7 @@ bool cat_change_partition(struct cat_image *next, const struct cat_topic *topic,
     if (topic->image_index != next->index) {
         return cat_change_topic(next, topic, index, change, ctx);
     }
-    struct cat_topic draft = cat_draft_of(topic);
+    struct cat_topic draft = *topic;
     struct cat_partition current = topic->partitions[index];
     if (change(ctx, next, &draft, &current) ||
         cat_partition_differs(&topic->partitions[index], &current)) {

@@ -7,8 +7,6 @@
 
 /* ---- draft.c -------------------------------------------------------------------------------- */
 
-/* A shallow copy of a topic. Its partitions and settings still belong to the topic. */
-struct cat_topic cat_draft_of(const struct cat_topic *topic);
 /* Give a draft its own array of partitions, and append `more` new ones.
  * @param replicas  the node IDs of the new partitions, one partition after another
  * @param index     the index of the command that adds them

@@ -26,7 +26,7 @@ void brk_cluster_fini(struct broker *broker)
     brk_ticker_fini(&broker->cluster->recovery.ticker);
     brk_controller_fini(broker);
     brk_membership_fini(broker);
-    brk_producer_ids_fini(broker);
+    pthread_mutex_destroy(&broker->cluster->producer_ids.mu);
 }
 
 int brk_cluster_bind(struct broker *broker, struct sti_err *err)
@@ -48,7 +48,7 @@ int brk_cluster_start(struct broker *broker, struct sti_err *err)
     }
     if (broker->clustered && rc == STI_OK) {
         atomic_store(&broker->cluster->started, true);
-        brk_controller_start(broker);
+        brk_ticker_schedule(&broker->cluster->controller.connections, sti_now_us(broker->host));
         brk_membership_start(broker);
         brk_ticker_schedule(&broker->cluster->recovery.ticker, sti_now_us(broker->host));
     }

@@ -221,7 +221,6 @@ int brk_listener(void *self, const char *instance, const char *host, int32_t por
 
 /* The lifecycle of struct brk_controller. */
 void brk_controller_init(struct broker *broker);
-void brk_controller_start(struct broker *broker);
 void brk_controller_stop(struct broker *broker);
 void brk_controller_fini(struct broker *broker);
 /* Send a peer call to a node. call->done runs later, and only after STI_OK.
@@ -305,9 +304,8 @@ void brk_clock_compare(struct broker *broker, int64_t ahead_ms);
 
 /* ---- producer_ids.c ------------------------------------------------------------------------- */
 
-/* The lifecycle of struct brk_producer_ids. */
+/* Initialize struct brk_producer_ids. */
 void brk_producer_ids_init(struct broker *broker);
-void brk_producer_ids_fini(struct broker *broker);
 /* Implements sti_broker.init_producer. After STI_OK, the result arrives through call->done.
  * @return STI_OK, STI_E_UNAVAILABLE, STI_E_TIMED_OUT, STI_E_THROTTLED */
 int brk_init_producer(void *self, struct sti_init_producer *call, struct sti_err *err);

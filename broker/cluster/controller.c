@@ -600,11 +600,6 @@ void brk_controller_init(struct broker *broker)
     brk_ticker_init(&c->connections, broker->host, connections_run, broker);
 }
 
-void brk_controller_start(struct broker *broker)
-{
-    brk_ticker_schedule(&broker->cluster->controller.connections, sti_now_us(broker->host));
-}
-
 void brk_controller_stop(struct broker *broker)
 {
     struct brk_controller *c = &broker->cluster->controller;

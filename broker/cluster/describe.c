@@ -186,12 +186,13 @@ int brk_describe_cluster(void *self, const struct sti_request *request,
 
 void brk_cluster_stats_update(struct broker *broker)
 {
-    uint64_t now = sti_now_us(broker->host), since = broker->cluster->stats.since_us;
+    struct brk_cluster *cluster = broker->cluster;
+    uint64_t now = sti_now_us(broker->host), since = cluster->stats.since_us;
     uint32_t leaderless = broker->catalog->image->leaderless; /* this thread is its only writer */
-    if (leaderless != broker->cluster->stats.leaderless) {
-        broker->cluster->stats.leaderless_us += (now - since) * broker->cluster->stats.leaderless;
-        broker->cluster->stats.since_us = now;
-        broker->cluster->stats.leaderless = leaderless;
+    if (leaderless != cluster->stats.leaderless) {
+        cluster->stats.leaderless_us += (now - since) * cluster->stats.leaderless;
+        cluster->stats.since_us = now;
+        cluster->stats.leaderless = leaderless;
     }
 }
 

@@ -180,8 +180,3 @@ void brk_producer_ids_init(struct broker *broker)
     broker->cluster->producer_ids.count = BLOCK_FIRST;
     pthread_mutex_init(&broker->cluster->producer_ids.mu, NULL);
 }
-
-void brk_producer_ids_fini(struct broker *broker)
-{
-    pthread_mutex_destroy(&broker->cluster->producer_ids.mu);
-}

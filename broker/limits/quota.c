@@ -213,16 +213,21 @@ static struct quota_entity *entity_use(struct quota *q, const struct quota_rules
 
 /* ---- buckets -------------------------------------------------------------------------------- */
 
-/* The buckets of one client ID or principal. Its shard is locked until bucket_close. */
+/* The buckets of one client ID or principal. */
 struct bucket {
     struct quota_shard *shard;
-    struct quota_entity *entity; /* NULL: unlimited */
+    struct quota_entity *entity;
     uint64_t window_ns, now_ns;
 };
 
-static void bucket_open(struct quota *q, const struct sti_request *request, enum quota_by by,
-                        uint64_t now_us, struct bucket *b)
+/* Find the bucket that limits a request by client ID or by principal. Returns false if there is
+ * none. Otherwise the caller must unlock b->shard->mu. */
+static bool bucket_lock(struct quota *q, const struct sti_request *request, enum quota_kind kind,
+                        enum quota_by by, uint64_t now_us, struct bucket *b)
 {
+    if ((atomic_load_explicit(&q->active[kind], memory_order_relaxed) & (1u << by)) == 0) {
+        return false;
+    }
     const char *name = request == NULL         ? NULL
                        : by == QUOTA_CLIENT_ID ? request->client_id
                                                : request->principal;
@@ -238,16 +243,11 @@ static void bucket_open(struct quota *q, const struct sti_request *request, enum
     const struct quota_rules *rules = atomic_load_explicit(&q->rules, memory_order_acquire);
     b->window_ns = rules->window_ns;
     b->entity = entity_use(q, rules, b->shard, by, name, len, hash, b->now_ns);
-}
-
-static void bucket_close(struct bucket *b)
-{
-    pthread_mutex_unlock(&b->shard->mu);
-}
-
-static bool bucket_limits(const struct bucket *b, enum quota_kind kind)
-{
-    return b->entity != NULL && b->entity->rate[kind] > 0;
+    if (b->entity == NULL || b->entity->rate[kind] <= 0) {
+        pthread_mutex_unlock(&b->shard->mu);
+        return false;
+    }
+    return true;
 }
 
 static bool bucket_empty(const struct bucket *b, enum quota_kind kind)
@@ -288,21 +288,16 @@ static void bucket_refuse(struct bucket *b, enum quota_by by, enum quota_kind ki
 bool quota_take(struct quota *q, const struct sti_request *request, enum quota_kind kind,
                 uint64_t amount, uint64_t now_us, struct quota_refusal *refusal)
 {
-    uint32_t active = atomic_load_explicit(&q->active[kind], memory_order_relaxed);
-    for (int by = 0; by < QUOTA_BYS; by++) {
-        struct bucket b;
-        if ((active & (1u << by)) == 0) {
-            continue;
-        }
-        bucket_open(q, request, (enum quota_by)by, now_us, &b);
-        bool empty = bucket_limits(&b, kind) && bucket_empty(&b, kind);
-        if (empty) {
-            bucket_refuse(&b, (enum quota_by)by, kind, now_us, refusal);
-        }
-        bucket_close(&b);
-        if (empty) {
-            sti_metric_add(q->throttled[by][kind], 1);
-            return false;
+    struct bucket b;
+    for (enum quota_by by = 0; by < QUOTA_BYS; by++) {
+        if (bucket_lock(q, request, kind, by, now_us, &b)) {
+            if (bucket_empty(&b, kind)) {
+                bucket_refuse(&b, by, kind, now_us, refusal);
+                pthread_mutex_unlock(&b.shard->mu);
+                sti_metric_add(q->throttled[by][kind], 1);
+                return false;
+            }
+            pthread_mutex_unlock(&b.shard->mu);
         }
     }
     if (amount > 0) {
@@ -314,40 +309,30 @@ bool quota_take(struct quota *q, const struct sti_request *request, enum quota_k
 void quota_charge(struct quota *q, const struct sti_request *request, enum quota_kind kind,
                   uint64_t amount, uint64_t now_us)
 {
-    uint32_t active = atomic_load_explicit(&q->active[kind], memory_order_relaxed);
-    for (int by = 0; by < QUOTA_BYS; by++) {
-        struct bucket b;
-        if ((active & (1u << by)) == 0) {
-            continue;
-        }
-        bucket_open(q, request, (enum quota_by)by, now_us, &b);
-        if (bucket_limits(&b, kind)) {
+    struct bucket b;
+    for (enum quota_by by = 0; by < QUOTA_BYS; by++) {
+        if (bucket_lock(q, request, kind, by, now_us, &b)) {
             bucket_use(&b, kind, amount);
+            pthread_mutex_unlock(&b.shard->mu);
         }
-        bucket_close(&b);
     }
 }
 
 uint64_t quota_left(struct quota *q, const struct sti_request *request, enum quota_kind kind,
                     uint64_t now_us)
 {
-    uint32_t active = atomic_load_explicit(&q->active[kind], memory_order_relaxed);
     uint64_t smallest = UINT64_MAX;
-    for (int by = 0; by < QUOTA_BYS; by++) {
-        struct bucket b;
-        if ((active & (1u << by)) == 0) {
-            continue;
-        }
-        bucket_open(q, request, (enum quota_by)by, now_us, &b);
-        if (bucket_limits(&b, kind)) {
+    struct bucket b;
+    for (enum quota_by by = 0; by < QUOTA_BYS; by++) {
+        if (bucket_lock(q, request, kind, by, now_us, &b)) {
             uint64_t full = b.entity->full_ns[kind], now = b.now_ns;
             uint64_t left_ns = bucket_empty(&b, kind) ? 0
                                : full <= now          ? b.window_ns
                                                       : now + b.window_ns - full;
             double left = (double)left_ns * (double)b.entity->rate[kind] / NS_PER_S;
             smallest = MIN(smallest, (uint64_t)left);
+            pthread_mutex_unlock(&b.shard->mu);
         }
-        bucket_close(&b);
     }
     return smallest;
 }

@@ -37,9 +37,9 @@ int brk_applied_index_load(struct broker *broker, struct sti_err *err)
     if (rc != STI_OK && rc != STI_E_NOT_FOUND) {
         return rc;
     }
-    broker->topics->done = streamit__internal__done__unpack(NULL, len, data);
+    broker->topics->stored_note = streamit__internal__done__unpack(NULL, len, data);
     free(data);
-    return broker->topics->done != NULL
+    return broker->topics->stored_note != NULL
                ? STI_OK
                : sti_err_set(err, STI_E_DATA_LOSS, "the stored metadata \"%s\" is corrupted",
                              note_name);
@@ -48,20 +48,20 @@ int brk_applied_index_load(struct broker *broker, struct sti_err *err)
 void brk_applied_index_unload(struct broker *broker)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
-    Streamit__Internal__Done *done = broker->topics->done;
+    Streamit__Internal__Done *done = broker->topics->stored_note;
     /* If the metadata has lost its newest commands, their indexes will be used again. */
     if (done->index > broker->catalog->image->index) {
         brk_applied_index_schedule(broker);
     }
     streamit__internal__done__free_unpacked(done, NULL);
-    broker->topics->done = NULL;
+    broker->topics->stored_note = NULL;
 }
 
 bool brk_was_applied(const struct broker *broker, uint64_t index, const uint8_t id[16],
                      int32_t partition)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
-    const Streamit__Internal__Done *done = broker->topics->done;
+    const Streamit__Internal__Done *done = broker->topics->stored_note;
     bool current = done != NULL && index <= done->index;
     for (size_t i = 0; current && i < done->n_undone; i++) {
         const Streamit__Internal__Undone *row = done->undone[i];
@@ -211,8 +211,9 @@ void brk_applied_index_stop(struct broker *broker)
     broker->topics->note_needed |= broker->topics->undone != NULL;
     pthread_mutex_unlock(&broker->admin_mu);
     (void)note_write(broker);
-    streamit__internal__done__free_unpacked(broker->topics->done, NULL); /* if never booted */
-    broker->topics->done = NULL;
+    streamit__internal__done__free_unpacked(broker->topics->stored_note,
+                                            NULL); /* if never booted */
+    broker->topics->stored_note = NULL;
     while (broker->topics->undone != NULL) {
         struct brk_topic *topic = broker->topics->undone;
         broker->topics->undone = topic->undone_next;

@@ -47,7 +47,7 @@ struct brk_topics {
     int64_t auto_count;                           /* the length of that list */
     struct brk_topic_series series;
     /* The next three fields belong to applied_index.c. @locks admin_mu */
-    void *done; /* the Done message from before the start; NULL once booted */
+    void *stored_note; /* the Done message from before the start; NULL once booted */
     /* Topics with file changes that are pending or not recorded; referenced. */
     struct brk_topic *undone;
     bool note_needed;
