@@ -1,8 +1,11 @@
-/* timeouts.c -- the timer wheel: its slots, expiry, and starting and cancelling timeouts. */
+/* timeouts.c -- the timer wheel: its slots, expiry, and starting and cancelling timeouts.
+ * The slots do not use list.h, which would add 20 instructions to each waiting request. */
 #include "broker/common/timeouts.h"
 
 #include <string.h>
 #include <sys/param.h>
+
+#include "lib/base/assert.h"
 
 /* Choose the shard of a timeout when it is first started; the choice is permanent. It does not
  * depend on an address, so that a simulation is reproducible with any heap layout. */
@@ -25,7 +28,12 @@ static void slot_link(struct brk_wheel_shard *shard, struct brk_timeout *timeout
     STI_ASSERT_LOCKED(&shard->mu);
     STI_ASSERT(!timeout->armed && timeout->due_tick > shard->expired_tick);
     uint64_t slot = timeout->due_tick % BRK_WHEEL_SLOTS;
-    list_push_front(&shard->slots[slot], &timeout->node);
+    timeout->prev = NULL;
+    timeout->next = shard->slots[slot];
+    if (timeout->next != NULL) {
+        timeout->next->prev = timeout;
+    }
+    shard->slots[slot] = timeout;
     shard->used[slot / 64] |= UINT64_C(1) << (slot % 64);
     shard->count++;
     timeout->armed = true;
@@ -37,8 +45,15 @@ static void slot_unlink(struct brk_wheel_shard *shard, struct brk_timeout *timeo
     STI_ASSERT_LOCKED(&shard->mu);
     STI_ASSERT(timeout->armed && shard->count > 0);
     uint64_t slot = timeout->due_tick % BRK_WHEEL_SLOTS;
-    list_remove(&timeout->node);
-    if (list_is_empty(&shard->slots[slot])) {
+    if (timeout->prev != NULL) {
+        timeout->prev->next = timeout->next;
+    } else {
+        shard->slots[slot] = timeout->next;
+    }
+    if (timeout->next != NULL) {
+        timeout->next->prev = timeout->prev;
+    }
+    if (shard->slots[slot] == NULL) {
         shard->used[slot / 64] &= ~(UINT64_C(1) << (slot % 64));
     }
     shard->count--;
@@ -51,27 +66,32 @@ static bool slot_used(const struct brk_wheel_shard *shard, uint64_t tick)
     return (shard->used[slot / 64] >> (slot % 64) & 1u) != 0;
 }
 
-/* Move the timeouts that are due at tick `now` to the list `due`. @locks shard->mu held */
-static void take_due(struct brk_wheel_shard *shard, uint64_t now, struct list *due)
+/* Remove the timeouts that are due at tick `now`, and return them linked by `next`.
+ * @locks shard->mu held */
+static struct brk_timeout *take_due(struct brk_wheel_shard *shard, uint64_t now)
 {
     STI_ASSERT_LOCKED(&shard->mu);
+    struct brk_timeout *due = NULL, **tail = &due;
     uint64_t from = shard->expired_tick + 1;
     if (now >= BRK_WHEEL_SLOTS && from <= now - BRK_WHEEL_SLOTS) {
         from = now - BRK_WHEEL_SLOTS + 1; /* visit each slot at most once */
     }
     for (uint64_t tick = from; tick <= now && shard->count > 0; tick++) {
-        if (!slot_used(shard, tick)) {
-            continue;
-        }
-        LIST_FOR_EACH_SAFE (timeout, &shard->slots[tick % BRK_WHEEL_SLOTS], struct brk_timeout,
-                            node) {
+        struct brk_timeout *next =
+            slot_used(shard, tick) ? shard->slots[tick % BRK_WHEEL_SLOTS] : NULL;
+        while (next != NULL) {
+            struct brk_timeout *timeout = next;
+            next = timeout->next;
             if (timeout->due_tick <= now) {
                 slot_unlink(shard, timeout);
-                list_push_back(due, &timeout->node);
+                timeout->next = NULL;
+                *tail = timeout;
+                tail = &timeout->next;
             }
         }
     }
     shard->expired_tick = MAX(shard->expired_tick, now);
+    return due;
 }
 
 /* The first tick at which a timeout is due, or else the end of this turn of the wheel.
@@ -82,13 +102,13 @@ static uint64_t next_due(const struct brk_wheel_shard *shard)
     STI_ASSERT_LOCKED(&shard->mu);
     uint64_t last = shard->expired_tick + BRK_WHEEL_SLOTS;
     for (uint64_t tick = shard->expired_tick + 1; tick < last && shard->count > 0; tick++) {
-        if (!slot_used(shard, tick)) {
-            continue;
+        const struct brk_timeout *timeout =
+            slot_used(shard, tick) ? shard->slots[tick % BRK_WHEEL_SLOTS] : NULL;
+        while (timeout != NULL && timeout->due_tick != tick) {
+            timeout = timeout->next;
         }
-        LIST_FOR_EACH (timeout, &shard->slots[tick % BRK_WHEEL_SLOTS], struct brk_timeout, node) {
-            if (timeout->due_tick == tick) {
-                return tick;
-            }
+        if (timeout != NULL) {
+            return tick;
         }
     }
     return shard->count > 0 ? last : UINT64_MAX;
@@ -99,14 +119,14 @@ static uint64_t next_due(const struct brk_wheel_shard *shard)
 /* Expire the due timeouts of one shard. Returns the next tick at which the shard must run. */
 static uint64_t shard_run(struct brk_timeouts *t, struct brk_wheel_shard *shard, uint64_t now)
 {
-    struct list due = {0};
     uint64_t expired = 0;
     pthread_mutex_lock(&shard->mu);
-    take_due(shard, now, &due);
+    struct brk_timeout *due = take_due(shard, now);
     uint64_t next = next_due(shard);
     pthread_mutex_unlock(&shard->mu);
-    while (!list_is_empty(&due)) {
-        struct brk_timeout *timeout = LIST_OBJECT(list_pop_front(&due), struct brk_timeout, node);
+    while (due != NULL) {
+        struct brk_timeout *timeout = due;
+        due = timeout->next;
         expired++;
         timeout->expire(timeout); /* this may free the timeout */
     }

@@ -21,16 +21,15 @@
 #include <stdint.h>
 
 #include "broker/common/ticker.h"
-#include "lib/base/list.h"
 
 enum { BRK_TICK_US = 4000, BRK_WHEEL_SLOTS = 1024, BRK_WHEEL_SHARDS = 4 };
 
 /* A timeout, embedded in its request. All fields except `expire` are zero before the first use. */
 struct brk_timeout {
-    struct list_node node; /* in its slot. @locks shard mu */
-    uint64_t due_tick;     /* @locks shard mu */
-    bool armed;            /* @locks shard mu */
-    _Atomic uint8_t shard; /* 1 + the index of its shard; 0 if it was never started */
+    struct brk_timeout *next, *prev; /* in its slot. @locks shard mu */
+    uint64_t due_tick;               /* @locks shard mu */
+    bool armed;                      /* @locks shard mu */
+    _Atomic uint8_t shard;           /* 1 + the index of its shard; 0 if it was never started */
     void (*expire)(struct brk_timeout *timeout);
 };
 
@@ -39,7 +38,7 @@ struct brk_wheel_shard {
     uint64_t expired_tick; /* all timeouts up to this tick have expired */
     uint64_t count;
     uint64_t used[BRK_WHEEL_SLOTS / 64]; /* one bit per slot, set if the slot is not empty */
-    struct list slots[BRK_WHEEL_SLOTS];
+    struct brk_timeout *slots[BRK_WHEEL_SLOTS];
 };
 
 struct brk_timeouts {
