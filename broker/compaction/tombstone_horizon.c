@@ -12,7 +12,6 @@
 
 #include "broker/cluster/cluster.h"
 #include "broker/compaction/compaction.h"
-#include "lib/base/cursor.h"
 #include "streamit/internal/control.pb-c.h"
 
 enum { TIMEOUT_MS = 5000 };
@@ -37,12 +36,10 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
     struct brk_horizon *horizon = STI_CONTAINER_OF(call, struct brk_horizon_request, call)->horizon;
     Streamit__Internal__EndsAnswer *m = NULL;
     int64_t end = 0;
-    size_t len;
     (void)err;
     if (status == STI_OK) {
-        uint8_t *data = slices_join(call->response, call->response_count, &len);
-        m = data == NULL ? NULL : streamit__internal__ends_answer__unpack(NULL, len, data);
-        free(data);
+        m = brk_peer_unpack(&streamit__internal__ends_answer__descriptor, call->response,
+                            call->response_count);
     }
     if (m != NULL && m->n_rows == 1 && m->rows[0]->known &&
         m->rows[0]->partition_epoch == horizon->partition_epoch) {

@@ -11,7 +11,6 @@
 #include <string.h>
 #include <sys/param.h>
 
-#include "lib/base/cursor.h"
 #include "streamit/internal/control.pb-c.h"
 
 enum { TIMEOUT_MS = 2000 };
@@ -201,15 +200,13 @@ static void peer_query_done(struct lookup *lookup)
 
 void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incoming *incoming)
 {
-    size_t len;
-    uint8_t *data = slices_join(incoming->request, incoming->request_count, &len);
     Streamit__Internal__PositionsRequest *request =
-        data == NULL ? NULL : streamit__internal__positions_request__unpack(NULL, len, data);
+        brk_peer_unpack(&streamit__internal__positions_request__descriptor, incoming->request,
+                        incoming->request_count);
     size_t count = request == NULL ? 0 : request->n_rows;
     struct peer_query *peer_query =
         calloc(1, sizeof *peer_query + count * sizeof *peer_query->rows);
     struct lookup *lookup = lookup_new(broker, (uint32_t)count, peer_query_done);
-    free(data);
     if (request == NULL || peer_query == NULL || lookup == NULL) {
         free(peer_query);
         free(lookup);
@@ -281,12 +278,11 @@ static void peer_request_done(struct sti_peer_call *call, int status, const stru
 {
     struct peer_request *req = STI_CONTAINER_OF(call, struct peer_request, call);
     struct grp_offset_query *query = req->query;
-    size_t len;
     (void)err;
-    uint8_t *data =
-        status != STI_OK ? NULL : slices_join(call->response, call->response_count, &len);
     Streamit__Internal__PositionsAnswer *answer =
-        data == NULL ? NULL : streamit__internal__positions_answer__unpack(NULL, len, data);
+        status != STI_OK ? NULL
+                         : brk_peer_unpack(&streamit__internal__positions_answer__descriptor,
+                                           call->response, call->response_count);
     for (uint32_t i = 0; answer != NULL && answer->n_rows == req->count && i < req->count; i++) {
         const Streamit__Internal__Position *from = answer->rows[i];
         req->rows[i]->status = from->status;
@@ -297,7 +293,6 @@ static void peer_request_done(struct sti_peer_call *call, int status, const stru
         req->rows[i]->last_epoch = (int32_t)(from->epoch - 1u);
     }
     streamit__internal__positions_answer__free_unpacked(answer, NULL);
-    free(data);
     free(req);
     query_part_done(query);
 }
