@@ -1,4 +1,4 @@
-/* agreed.c -- see agreed.h. */
+/* agreed.c -- commits cluster commands on behalf of nodes that exist only in the metadata. */
 #include "agreed.h"
 
 #include <stdlib.h>

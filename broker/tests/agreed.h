@@ -1,7 +1,7 @@
-/* agreed.h -- the broker of the fixture as a node of a cluster: what the others agree on.
+/* agreed.h -- runs the fixture's broker as one node of a cluster.
  *
- * The other nodes are rows of the cluster state. Commands take effect at once, or while the broker
- * is stopped, at its next start.
+ * The other nodes exist only in the cluster state. A command takes effect at once, or at the next
+ * start if the broker is stopped. "t-0" is partition 0 of the topic "t".
  */
 #ifndef STREAMIT_BROKER_TESTS_AGREED_H
 #define STREAMIT_BROKER_TESTS_AGREED_H
@@ -16,18 +16,18 @@ extern const int32_t cl_self[1], cl_second[1], cl_self_second[2], cl_second_self
 void cl_start(struct fixture *fix);
 void cl_restart(struct fixture *fix);
 void cl_join(struct fixture *fix, int32_t id);
-/* A topic with one partition for each of these nodes. Returns when those of this node are open. */
+/* Create a topic with one partition on each of these nodes, and wait until the local ones open. */
 void cl_create(struct fixture *fix, const char *name, const int32_t *nodes, int32_t count);
-/* What was agreed on for t-0, as of the last look at a running broker. Its replicas are not to be
- * used. @param id  out: of the topic */
+/* The state of t-0, as last read from a running broker. Its `replicas` pointer is invalid.
+ * @param id  out: the topic ID */
 struct cat_partition cl_agreed(struct fixture *fix, uint8_t id[16]);
-/* t-0 gets these replicas, as soon as they are in sync. */
+/* Start moving t-0 to these replicas. The move completes when they are in sync. */
 void cl_move(struct fixture *fix, const int32_t *replicas, uint32_t count);
-/* These replicas of t-0 are in sync. */
+/* Set the ISR of t-0. */
 void cl_in_sync(struct fixture *fix, const int32_t *nodes, uint32_t count);
-/* A member of the ISR leads t-0 from now on. */
+/* Elect a member of the ISR as the leader of t-0. */
 void cl_elect(struct fixture *fix, int32_t node);
-/* The cluster takes the node for dead. */
+/* Fence a node. */
 void cl_fence(struct fixture *fix, int32_t node);
 /* Wait until this node leads t-0. */
 void cl_wait_leader(struct fixture *fix, int32_t leader);

@@ -1,4 +1,5 @@
-/* fake_metadata.c -- a list of commands that outlives the broker; commits at once or when told. */
+/* fake_metadata.c -- a metadata log in memory, which survives restarts of the broker. It commits
+ * at once, or when the test releases a held proposal. */
 #include <stdlib.h>
 #include <string.h>
 

@@ -1,4 +1,4 @@
-/* fake_peer.c -- connections that go up and down, and answers that come, when a test says so. */
+/* fake_peer.c -- a peer plugin whose connection events and responses the test controls. */
 #include <stdlib.h>
 #include <string.h>
 

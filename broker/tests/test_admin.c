@@ -1,4 +1,4 @@
-/* test_admin.c -- creating, altering, deleting, listing and describing topics, and each refusal. */
+/* test_admin.c -- creating, altering, deleting, listing and describing topics, and their errors. */
 #include <stdlib.h>
 #include <string.h>
 

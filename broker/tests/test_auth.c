@@ -1,5 +1,6 @@
-/* Rights: every call asks once for each of its topics, before it looks; a refusal names who, what
- * and where; and without an auth plugin nobody is asked. */
+/* test_auth.c -- authorization. Each call checks each of its topics once, before the lookup. A
+ * refusal names the principal, the operation and the resource. Without an auth plugin, nothing is
+ * checked. */
 #include <stdlib.h>
 #include <string.h>
 

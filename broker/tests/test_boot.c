@@ -1,4 +1,4 @@
-/* test_boot.c -- a node that starts again over what it left behind. */
+/* test_boot.c -- restarts of a node on its existing metadata and files. */
 #include <stdlib.h>
 #include <string.h>
 

@@ -1,4 +1,4 @@
-/* test_catalog.c -- the cluster state machine: commands, snapshots, and bytes that are neither. */
+/* test_catalog.c -- the cluster state machine: commands, snapshots, and corrupted input. */
 #include <stdlib.h>
 #include <string.h>
 

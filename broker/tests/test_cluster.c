@@ -1,4 +1,4 @@
-/* test_cluster.c -- a node of a cluster: registration, what it waits for, and the controller. */
+/* test_cluster.c -- a clustered node: its registration, its readiness, and the controller. */
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>

@@ -1,5 +1,5 @@
-/* The request context: deadlines, who a log line is about; and the share of each connection in what
- * the node takes at a time. */
+/* test_context.c -- the request context: deadlines, the client fields of log lines, and each
+ * connection's share of the limits on requests in flight. */
 #include <stdlib.h>
 #include <string.h>
 

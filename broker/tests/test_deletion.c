@@ -1,4 +1,4 @@
-/* test_deletion.c -- a topic that goes while calls on it are under way. */
+/* test_deletion.c -- deleting a topic while requests for it are in flight. */
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>

@@ -1,4 +1,4 @@
-/* test_diskspace.c -- a disk that fills up: thresholds, levels, and what each of them refuses. */
+/* test_diskspace.c -- a disk that fills up: the thresholds, and what each level refuses. */
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>

@@ -1,7 +1,7 @@
-/* test_elections.c -- who leads a partition: each rule with the history that made it.
+/* test_elections.c -- each rule for leaders and in-sync replicas, with a scenario that needs it.
  *
- * One topic with one partition. After each step `state` says who leads it, and which replicas are
- * in sync, eligible and doubtful: "1 isr 1,2 eligible 3 doubtful".
+ * The tests use one partition. After each step, `state` gives its leader and its in-sync, eligible
+ * and doubtful replicas: "1 isr 1,2 eligible 3 doubtful".
  */
 #include <stdlib.h>
 #include <string.h>

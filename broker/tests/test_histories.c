@@ -1,12 +1,12 @@
 /* test_histories.c -- no acknowledged record is lost, whatever happens to nodes and disks.
  *
- * Nodes with small logs do what the rules allow them: the leader appends, others copy, and a record
- * is acknowledged when every member of the ISR has stated that it has it. Between that, at random,
- * processes are killed, machines lose power, disks are replaced, nodes are fenced wrongly, settings
- * and replicas change, commands are repeated, and the state is restored from a snapshot.
+ * The test models nodes with small logs. The leader appends, followers copy, and a record is
+ * acknowledged when every member of the ISR has reported it. At random, processes are killed,
+ * machines lose power, disks are replaced, healthy nodes are fenced, settings and replicas change,
+ * commands are repeated, and the state is restored from a snapshot.
  *
- * After each command: one leader for each epoch, up and in sync. Its log has every acknowledged
- * record, unless the cluster state says that the epoch began with a loss.
+ * After each command, the test checks that each epoch has one leader, which is up and in sync. Its
+ * log must have every acknowledged record, unless the epoch began with an unclean election.
  *
  *     test_broker_histories [SEED]     one history, step by step
  */

@@ -1,4 +1,4 @@
-/* test_ids.c -- ids of idempotent producers: none is given twice, and few wait for one. */
+/* test_ids.c -- producer IDs: none is allocated twice, and few calls wait for a block. */
 #include <stdlib.h>
 
 #include "fixture.h"

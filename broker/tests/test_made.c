@@ -1,5 +1,5 @@
-/* test_made.c -- topics that the node makes by itself, declared or on demand, and limits under many
- * who come at once. */
+/* test_made.c -- declared and automatically created topics, and the limits under concurrent
+ * creations. */
 #include <stdlib.h>
 #include <string.h>
 

@@ -1,4 +1,4 @@
-/* test_metrics.c -- stages of calls, slow requests, figures of topics. */
+/* test_metrics.c -- the stages of requests, slow requests, and per-topic metrics. */
 #include <stdlib.h>
 #include <string.h>
 

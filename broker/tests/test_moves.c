@@ -1,4 +1,4 @@
-/* test_moves.c -- partitions of which this node has a replica, has none, or gets and loses one. */
+/* test_moves.c -- partitions with and without a local replica, and replicas that move. */
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>

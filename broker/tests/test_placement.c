@@ -1,4 +1,4 @@
-/* test_placement.c -- nodes for new partitions, and plans that move those that are there. */
+/* test_placement.c -- placing new partitions, and planning reassignments. */
 #include <stdlib.h>
 #include <string.h>
 

@@ -1,5 +1,5 @@
-/* Quotas: how buckets fill and empty, which clients a rule applies to, changes of rules, and what
- * the calls of the broker say. */
+/* test_quota.c -- quotas: token buckets, the matching of rules, reloads, and the errors that
+ * clients receive. */
 #include <stdlib.h>
 #include <string.h>
 

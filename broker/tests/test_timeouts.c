@@ -1,4 +1,4 @@
-/* test_timeouts.c -- the timer wheel under a clock and a timer that the test turns. */
+/* test_timeouts.c -- the timer wheel, with a clock and a timer that the test controls. */
 #include <stdlib.h>
 #include <string.h>
 
