@@ -1,13 +1,14 @@
-/* tiered.c -- example of a storage plugin that wraps others: new records go to the instance `fast`,
- * and each segment that is closed there moves to the instance `archive`, in a second folder.
+/* tiered.c -- an example of a storage plugin that wraps two other storage instances. New records go
+ * to the instance `fast`. Closed segments move to the instance `archive`, in a second folder.
  *
  *     storage_mmap: { };
  *     old_records: { file = "storage_mmap.so"; };      <data_dir>/old_records may be a mount
  *     tiered: { fast = "storage_mmap"; archive = "old_records"; };
  *
- * The log is what the archive has, and behind that what `fast` has. An append, which may block,
- * first moves one closed segment: it is copied, synced in the archive, and then trimmed from
- * `fast`. After a crash in between both have it, and `open` finishes the move.
+ * The log consists of the records in the archive, followed by the records in `fast`. Appends may
+ * block, so each append first moves one closed segment: it copies the segment, syncs the archive,
+ * and trims `fast`. After a crash between these steps, both instances have the segment, and `open`
+ * finishes the move.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -54,7 +55,7 @@ static const struct log *log_at(const struct sti_storage_partition *part, int64_
 
 /* ---- moving */
 
-/* Append a batch of `fast` to the archive, as it is. */
+/* Append a batch from `fast` to the archive, unchanged. */
 static int copy_batch(const struct log *to, const uint8_t *data, const struct sti_batch_header *h)
 {
     struct sti_slice rest =
@@ -101,7 +102,7 @@ static int copy(struct sti_storage_partition *part, int64_t from, int64_t to)
     return rc;
 }
 
-/* The archive keeps the records up to its end: `fast` begins there. */
+/* Finish a move: sync the archive, then trim `fast` so that it begins where the archive ends. */
 static void hand_over(struct sti_storage_partition *part)
 {
     struct sti_storage_sync op = {.struct_size = sizeof op};
@@ -109,11 +110,13 @@ static void hand_over(struct sti_storage_partition *part)
     if (state_of(&part->archive).written_end > state_of(fast).log_start &&
         sti_storage_sync_wait(part->archive.vt->sync, part->archive.part, &op, NULL) == STI_OK &&
         fast->vt->trim(fast->part, op.synced_end, NULL) == STI_E_OFFSET_OUT_OF_RANGE) {
-        (void)fast->vt->reset(fast->part, op.synced_end, NULL); /* a loss of power took its end */
+        /* A power failure cut `fast` short. */
+        (void)fast->vt->reset(fast->part, op.synced_end, NULL);
     }
 }
 
-/* Where it fails the next append tries again. */
+/* Move the oldest closed segment of `fast` to the archive. After a failure, the next append
+ * retries. */
 static void move_segment(struct sti_storage_partition *part)
 {
     const struct log *fast = &part->fast, *archive = &part->archive;
@@ -143,7 +146,7 @@ static int t_read(struct sti_storage_partition *part, struct sti_storage_read *o
     do {
         log = log_at(part, op->offset);
         rc = sti_storage_read_wait(log->vt->read, log->part, op, &err);
-    } while (rc == STI_E_OFFSET_OUT_OF_RANGE && log != log_at(part, op->offset)); /* it moved */
+    } while (rc == STI_E_OFFSET_OUT_OF_RANGE && log != log_at(part, op->offset)); /* moved: retry */
     op->done(op, rc, rc == STI_OK ? NULL : &err);
     return STI_OK;
 }
@@ -160,7 +163,7 @@ static int t_offset_for_time(struct sti_storage_partition *part, int64_t timesta
 {
     int64_t end;
     int rc;
-    do { /* again if a segment moved meanwhile */
+    do { /* retry if a segment moved during the search */
         end = state_of(&part->archive).written_end;
         rc = part->archive.vt->offset_for_time(part->archive.part, timestamp_ms, offset, found_ms,
                                                err);
@@ -185,8 +188,8 @@ static void t_state(struct sti_storage_partition *part, struct sti_storage_state
     }
 }
 
-/* All segments of the archive are closed, also its newest one: that has what the others have not.
- */
+/* Report every segment of the archive as closed, including the newest one. The size of the newest
+ * segment is the size of the archive minus the sizes of the other segments. */
 static int t_segment(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
                      uint64_t *bytes, int64_t *max_timestamp)
 {
@@ -260,10 +263,10 @@ static int t_open(void *self, const struct sti_storage_open *args,
         free(part);
         return rc;
     }
-    archive.events = NULL; /* those of `fast` tell all that is new */
+    archive.events = NULL; /* only the events of `fast` are needed */
     void *self_of = tiers->bindings[ARCHIVE].self;
     int found = part->archive.vt->open(self_of, &archive, &part->archive.part, state, err);
-    if (found == STI_E_NOT_FOUND) { /* records from before this plugin was used */
+    if (found == STI_E_NOT_FOUND) { /* the partition was created without this plugin */
         archive.flags |= STI_STORAGE_CREATE | STI_STORAGE_SET_ASIDE;
         found = part->archive.vt->open(self_of, &archive, &part->archive.part, state, err);
     }
@@ -313,7 +316,7 @@ static int t_configure(struct sti_storage_partition *part,
     return rc != STI_OK ? rc : part->archive.vt->configure(part->archive.part, settings, err);
 }
 
-/* ---- what concerns `fast` alone */
+/* ---- calls that are only forwarded to `fast` */
 
 static int t_sync(struct sti_storage_partition *part, struct sti_storage_sync *op)
 {
@@ -408,7 +411,7 @@ static const struct sti_storage storage = {
 };
 static const struct sti_iface *const provides[] = {&storage.iface, NULL};
 
-/* So both instances are started first. */
+/* This requirement makes the kernel start both storage instances first. */
 static const struct sti_requirement need_storage = {.struct_size = sizeof(struct sti_requirement),
                                                     .major = STI_STORAGE_MAJOR,
                                                     .minor = STI_STORAGE_MINOR,

@@ -3,7 +3,7 @@
 # make install  copy it into StreamIt's plugin folder
 
 NAME     = myplugin
-# pkg-config may not look where StreamIt is installed.
+# pkg-config may not search the folder where StreamIt is installed.
 SDK      = PKG_CONFIG_PATH="$$PKG_CONFIG_PATH:@LIBDIR@/pkgconfig" pkg-config streamit-sdk
 SOURCES  = $(wildcard *.c *.cc)
 OBJECTS  = $(addsuffix .o,$(basename $(SOURCES)))
@@ -12,7 +12,8 @@ CXXFLAGS = -std=c++20 -O2 -g -Wall -Wextra -Wno-missing-field-initializers
 LINK     = $(if $(filter %.cc,$(SOURCES)),$(CXX),$(CC))
 override CPPFLAGS += -D_GNU_SOURCE -fPIC -fvisibility=hidden $(shell $(SDK) --cflags)
 
-# -z,defs: a missing function is an error now, not when the plugin is loaded. The daemon refuses a file that others may write.
+# -z,defs reports a missing function at link time instead of load time.
+# chmod: the daemon refuses to load a file that other users can write.
 $(NAME).so: $(OBJECTS)
 	$(LINK) -shared -pthread -Wl,-z,defs -Wl,-z,now -Wl,--as-needed -o $@ $^ $(shell $(SDK) streamit-batch --libs)
 	chmod go-w $@

@@ -1,10 +1,12 @@
-/* myplugin: which member of a consumer group reads which partition, by rendezvous hashing.
+/* myplugin: assigns the partitions of a consumer group to its members by rendezvous hashing.
  *
- * Each partition goes to the subscriber with the highest hash of member and partition. So the
- * result needs no memory of earlier ones, and a member that comes or goes moves only its own
- * partitions. Shares are only about equal, so STI_ASSIGNMENT_BALANCED is not promised.
+ * Each partition goes to the subscriber with the highest hash of member and partition. The result
+ * does not depend on earlier assignments, and when a member joins or leaves, only its own
+ * partitions move. The members get only roughly equal numbers of partitions, so the plugin does not
+ * set STI_ASSIGNMENT_BALANCED.
  *
- * Rules: see streamit/assignment.h. The function must be pure: no clock, no random numbers.
+ * streamit/assignment.h has the contract. `assign` must be pure: it may not use the clock or random
+ * numbers.
  */
 #include <stdlib.h>
 
@@ -20,7 +22,7 @@ static uint64_t hash_text(uint64_t hash, const char *text)
     return hash;
 }
 
-/* The last step of splitmix64: each bit depends on each other. */
+/* The finalizer of splitmix64: every output bit depends on every input bit. */
 static uint64_t mix(uint64_t hash)
 {
     hash = (hash ^ (hash >> 30)) * UINT64_C(0xbf58476d1ce4e5b9);
@@ -28,7 +30,7 @@ static uint64_t mix(uint64_t hash)
     return hash ^ (hash >> 31);
 }
 
-/* The id of a static member stays when it is restarted. */
+/* Hash a static member by its instance ID, which stays the same after a restart. */
 static uint64_t hash_member(const struct sti_assignment_member *member)
 {
     bool is_static = member->instance_id[0] != '\0';
@@ -120,7 +122,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = 1, /* the least that it needs */
+    .abi_minor = 1, /* the oldest ABI version that the plugin needs */
     .name = "myplugin",
     .version = "0.1.0",
     .license = "Apache-2.0",

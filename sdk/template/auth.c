@@ -1,11 +1,11 @@
-/* myplugin: who may do what, by one token, to begin with.
+/* myplugin: a minimal auth plugin with one token.
  *
- * Callers with the token are User:admin and may do everything. All others are User:anonymous: they
- * may use topics, but not delete them or change the cluster. Name the plugin in broker.auth, or the
- * node does not start.
+ * A client that sends the token is User:admin and may do everything. A client without a token is
+ * User:anonymous: it may use topics, but may not delete them or change the cluster. Name the plugin
+ * in broker.auth; otherwise the node does not start.
  *
- * Rules: see streamit/auth.h. Both functions are called for every request, by many threads at once,
- * and must answer from memory.
+ * streamit/auth.h has the contract. Many threads call both functions at once, for every request, so
+ * the functions must answer from memory.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -19,7 +19,7 @@ struct conf {
     const char *token;
 };
 
-/* The time it takes must not tell how many characters are right. */
+/* Compare in constant time, so that the timing does not reveal how many characters match. */
 static bool is_token(const struct conf *conf, const struct sti_credentials *from)
 {
     const unsigned char *given = (const unsigned char *)from->secret;
@@ -123,7 +123,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = 1, /* the least that it needs */
+    .abi_minor = 1, /* the oldest ABI version that the plugin needs */
     .name = "myplugin",
     .version = "0.1.0",
     .license = "Apache-2.0",

@@ -1,11 +1,11 @@
-/* myplugin: keeps the cluster commands of a single node in one file, to begin with.
+/* myplugin: a minimal metadata plugin that stores the commands of a single node in one file.
  *
- * The file <data_dir>/<instance>/commands is a list of records: length, CRC-32C, command. Proposals
- * that arrive while the disk is busy share the next write and sync. After a start all commands are
- * applied again. A long-lived node also needs snapshots (see `fsm->snapshot`), so that the file can
- * start again.
+ * The file <data_dir>/<instance>/commands is a sequence of records: length, CRC-32C, command.
+ * Proposals that arrive during a write share the next write and sync. At startup, all commands are
+ * applied again. A plugin for production also needs snapshots (see `fsm->snapshot`), so that the
+ * file does not grow without limit.
  *
- * Rules for every function: see streamit/metadata.h.
+ * streamit/metadata.h has the contract of every function.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -32,14 +32,14 @@ struct item {
 
 struct engine {
     const struct sti_host *host;
-    struct sti_work *work; /* the task, while it is posted or runs */
+    struct sti_work *work; /* counts the task while it is posted or running */
     struct sti_task task;
     int dir_fd, fd;
     const struct sti_metadata_fsm *fsm;
     void *fsm_ctx;
-    uint64_t index; /* of the last command */
-    off_t end;      /* of the file */
-    int failed;     /* an errno value: a write or sync failed, and nothing more is taken */
+    uint64_t index; /* index of the last command */
+    off_t end;      /* size of the file */
+    int failed;     /* errno of a failed sync or truncation; all later proposals fail with it */
     pthread_mutex_t mu;
     bool opened, closed, busy; /* guarded by mu, like the queue */
     struct item *queue, **queue_end;
@@ -47,7 +47,7 @@ struct engine {
 
 /* ---- writing */
 
-/* Add the commands of `items` to the file, and wait for the disk. @return 0 or an errno value */
+/* Append the commands of `items` to the file, and sync it. @return 0 or an errno value */
 static int write_items(struct engine *engine, const struct item *items)
 {
     size_t len = 0;
@@ -70,14 +70,14 @@ static int write_items(struct engine *engine, const struct item *items)
     int rc = n < 0 ? errno : (size_t)n < len ? ENOSPC : 0;
     free(bytes);
     if (rc != 0) {
-        /* Nothing of it may be found by the next start. */
+        /* Remove a partial write, so that the next start does not apply it. */
         if (ftruncate(engine->fd, engine->end) != 0) {
             engine->failed = errno;
         }
         return rc;
     }
     if (fdatasync(engine->fd) != 0) {
-        return engine->failed = errno; /* what the disk has is unknown now */
+        return engine->failed = errno; /* the contents on disk are now unknown */
     }
     engine->end += (off_t)len;
     return 0;
@@ -100,7 +100,8 @@ static void answer(struct engine *engine, struct sti_proposal *proposal, int err
     proposal->done(proposal, verdict, verdict == STI_OK ? NULL : &err);
 }
 
-/* Take what has been proposed meanwhile, until there is nothing. One task at a time. */
+/* Write and apply the queued proposals until the queue is empty. Only one such task runs at a time.
+ */
 static void run(struct sti_task *task)
 {
     struct engine *engine = STI_CONTAINER_OF(task, struct engine, task);
@@ -160,9 +161,10 @@ static int propose(void *self, struct sti_proposal *proposal, struct sti_err *er
 
 /* ---- reading */
 
-/* Apply the commands of the file. Only the last write can be unfinished, since each was synced
- * before the next: what is left of it is cut off. A damaged command in the middle looks the same
- * here; an engine for valuable data has to tell the two apart, and return STI_E_DATA_LOSS. */
+/* Apply the commands in the file, and truncate an incomplete tail. Only the last write can be
+ * incomplete, because each write is synced before the next. This function also treats a corrupt
+ * command in the middle as the tail. A plugin for production must detect that case and return
+ * STI_E_DATA_LOSS. */
 static int replay(struct engine *engine, struct sti_err *err)
 {
     char *bytes;
@@ -206,7 +208,7 @@ static int open_log(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ct
     engine->fsm_ctx = fsm_ctx;
     int rc = replay(engine, err);
     if (rc == STI_OK) {
-        fsm->leadership(fsm_ctx, true, 1); /* the only node leads */
+        fsm->leadership(fsm_ctx, true, 1); /* the only node is always the leader */
         pthread_mutex_lock(&engine->mu);
         engine->opened = true;
         pthread_mutex_unlock(&engine->mu);
@@ -278,7 +280,8 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     return STI_OK;
 }
 
-/* Make folder and file, and sync their names: a loss of power must not take them away. */
+/* Create the folder and the file. Sync their parent folders, so that both survive a power failure.
+ */
 static int start(void *self, struct sti_err *err)
 {
     struct engine *engine = (struct engine *)self;
@@ -342,7 +345,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = 1, /* the least that it needs */
+    .abi_minor = 1, /* the oldest ABI version that the plugin needs */
     .name = "myplugin",
     .version = "0.1.0",
     .license = "Apache-2.0",

@@ -1,12 +1,13 @@
-/* myplugin: writes the metrics of the node to a file every few seconds, to begin with.
+/* myplugin: a minimal exporter that writes the metrics of the node to a file periodically.
  *
- * The file is <data_dir>/<instance>/metrics.txt, one value a line. Replace `export_now` by the
- * format of your monitoring system, and `write_file` by the way to it.
+ * The file is <data_dir>/<instance>/metrics.txt, with one value per line. Change `export_now` to
+ * produce the format of your monitoring system, and `write_file` to send the result there.
  *
- * A timer runs `tick`, which arms it again. `stop` first prevents that, then waits for a tick that
- * is still under way.
+ * A timer runs `tick`, which arms the timer again. `stop` cancels the timer and waits for a tick
+ * that is still running.
  *
- * Rules: see streamit/metrics.h. The metrics belong to the kernel: an exporter visits them.
+ * streamit/metrics.h has the contract. The kernel owns the metrics; an exporter reads them with a
+ * visitor.
  */
 #include <errno.h>
 #include <fcntl.h>
@@ -28,7 +29,7 @@ struct conf {
 struct exporter {
     const struct sti_host *host;
     const struct conf *conf;
-    struct sti_work *work; /* an armed timer, or a tick that runs */
+    struct sti_work *work; /* counts the armed timer and the running tick */
     struct sti_timer timer;
     int dir_fd;
     pthread_mutex_t mu;
@@ -119,7 +120,7 @@ static void write_file(struct exporter *exporter)
     free(text);
 }
 
-/* Unless the plugin is stopping. */
+/* Arm the timer for the next tick, unless the plugin is stopping. */
 static void arm(struct exporter *exporter)
 {
     const struct sti_host *host = exporter->host;
@@ -142,8 +143,8 @@ static void tick(struct sti_task *task)
 
 /* ---- lifecycle */
 
-/* Check the configuration and allocate. Files, threads and other plugins have to wait for `start`.
- */
+/* Only check the configuration and allocate memory here. Open files, start threads and bind other
+ * plugins in `start`. */
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
     struct exporter *exporter = (struct exporter *)calloc(1, sizeof(struct exporter));
@@ -182,7 +183,7 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     exporter->stopping = true;
     pthread_mutex_unlock(&exporter->mu);
     if (host->timer_cancel(host->ctx, &exporter->timer)) {
-        sti_work_end(exporter->work); /* it will not run */
+        sti_work_end(exporter->work); /* the canceled tick will not run */
     }
     int rc = sti_work_wait(exporter->work, deadline_ms, err);
     if (rc == STI_OK) {
@@ -232,7 +233,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = 1, /* the least that it needs */
+    .abi_minor = 1, /* the oldest ABI version that the plugin needs */
     .name = "myplugin",
     .version = "0.1.0",
     .license = "Apache-2.0",

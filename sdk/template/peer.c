@@ -1,10 +1,9 @@
-/* myplugin: carries the calls between the nodes of a cluster, to begin with by another peer plugin.
+/* myplugin: a minimal peer plugin that forwards the calls between nodes to another peer plugin.
  *
- * All calls pass through here, so this is the place to count, compress or encrypt them. To use a
- * network of your own, replace the functions one after the other; the rules are many, and
- * streamit-conform checks them.
+ * All calls pass through this plugin, so you can count, compress or encrypt them here. To use your
+ * own network, replace the functions one by one, and check the result with streamit-conform.
  *
- * Rules for every function: see streamit/peer.h.
+ * streamit/peer.h has the contract of every function.
  */
 #include <stdlib.h>
 
@@ -21,8 +20,8 @@ struct peer {
     struct sti_binding other;
 };
 
-/* Connections and incoming calls are the other plugin's own. They do not lead back to an instance,
- * so these belong to all instances of this process. */
+/* Connections and incoming calls belong to the other plugin and have no pointer to our instance.
+ * These two variables are therefore shared by all instances in the process. */
 static const struct sti_peer *other_vt;
 static struct sti_metric *request_bytes;
 
@@ -151,7 +150,7 @@ static const struct sti_peer peer_iface = {
 };
 static const struct sti_iface *const provides[] = {&peer_iface.iface, NULL};
 
-/* It is started after the plugin that it uses. */
+/* This requirement makes the kernel start the other peer plugin first. */
 static const struct sti_requirement need_peer = {.struct_size = sizeof(struct sti_requirement),
                                                  .major = STI_PEER_MAJOR,
                                                  .minor = STI_PEER_MINOR,
@@ -168,7 +167,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = 1, /* the least that it needs */
+    .abi_minor = 1, /* the oldest ABI version that the plugin needs */
     .name = "myplugin",
     .version = "0.1.0",
     .license = "Apache-2.0",

@@ -1,11 +1,11 @@
-/* myplugin: replication for partitions with one replica, to begin with.
+/* myplugin: a minimal replication plugin for partitions with one replica.
  *
- * A replication plugin tells the broker how far a partition is safe: the high watermark, up to
- * which consumers may read. With one replica that is the end of the local log. A plugin that keeps
- * more replicas promises STI_REPLICATION_MANY, reads and appends through `ops`, and reaches other
- * nodes through "streamit.peer".
+ * A replication plugin reports the high watermark of a partition to the broker. Consumers may read
+ * up to that offset. With one replica, it is the end of the local log. A plugin that supports more
+ * replicas sets STI_REPLICATION_MANY, reads and appends through `ops`, and calls other nodes
+ * through "streamit.peer".
  *
- * Rules for every function: see streamit/replication.h.
+ * streamit/replication.h has the contract of every function.
  */
 #include <stdlib.h>
 
@@ -15,10 +15,10 @@
 struct sti_replication_partition {
     const struct sti_replication_ops *ops;
     void *ctx;
-    bool durable_ends; /* flush.policy=commit: what is not synced is not safe */
+    bool durable_ends; /* flush.policy=commit: only synced records count */
 };
 
-/* Any thread, for each append: it must not block. */
+/* The broker calls this for each append, on any thread. It must not block. */
 static void progress(struct sti_replication_partition *part, uint32_t generation,
                      int64_t written_end, int64_t synced_end)
 {
@@ -113,7 +113,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = 1, /* the least that it needs */
+    .abi_minor = 1, /* the oldest ABI version that the plugin needs */
     .name = "myplugin",
     .version = "0.1.0",
     .license = "Apache-2.0",

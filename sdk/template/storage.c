@@ -1,14 +1,15 @@
-/* myplugin: a storage engine that keeps partitions in memory, to begin with.
+/* myplugin: a minimal storage engine that keeps partitions in memory.
  *
- * A partition is a list of segments. A segment is a buffer of record batches, back to back, as the
- * broker delivered them. Batches are found by walking along their headers from the start of the
- * segment. Readers get slices of the buffers, and each slice keeps its segment alive.
+ * A partition is a list of segments. A segment is a buffer of consecutive record batches, exactly
+ * as the broker delivered them. There is no index: a search scans the batch headers from the start
+ * of the segment. Readers get slices of the buffers, and each slice holds a reference to its
+ * segment.
  *
- * To keep data on disk, write the batches to files below <data_dir>/<instance>, make `sync` wait
- * for the disk, find the files again in `start` and `open`, and promise STI_STORAGE_DURABLE.
- * streamit-conform then also kills the process and takes the power away.
+ * To keep data on disk, write the batches to files below <data_dir>/<instance>, sync the files in
+ * `sync`, load them in `start` and `open`, and set STI_STORAGE_DURABLE. streamit-conform then also
+ * tests crashes and power failures.
  *
- * Rules for every function: see streamit/storage.h.
+ * streamit/storage.h has the contract of every function.
  */
 #include <inttypes.h>
 #include <pthread.h>
@@ -19,19 +20,19 @@
 #include "streamit/plugin.h"
 #include "streamit/storage.h"
 
-#define SEGMENT_BYTES_MAX (1 << 20) /* a buffer is allocated as a whole */
+#define SEGMENT_BYTES_MAX (1 << 20) /* a segment's buffer is allocated at full size */
 
 struct engine {
     const struct sti_host *host;
-    struct sti_work *work; /* segments, which readers may hold for longer than the partition */
+    struct sti_work *work; /* counts segments; a reader may hold one after its partition is freed */
     pthread_mutex_t mu;    /* guards the list of partitions */
     struct sti_storage_partition *partitions;
 };
 
 struct segment {
-    struct sti_shared shared; /* first */
+    struct sti_shared shared; /* the reference count */
     struct engine *engine;
-    int64_t base_offset, max_timestamp, first_ms, last_ms; /* ms: the appends of its batches */
+    int64_t base_offset, max_timestamp, first_ms, last_ms; /* first_ms, last_ms: append times */
     uint64_t size, capacity;
     uint8_t *data;
 };
@@ -40,10 +41,10 @@ struct sti_storage_partition {
     struct engine *engine;
     struct sti_storage_partition *next;
     struct sti_storage_settings settings;
-    pthread_mutex_t mu; /* guards what follows */
+    pthread_mutex_t mu; /* guards the following fields */
     struct segment **segments;
     uint32_t count, capacity;
-    bool closed; /* the last segment takes no more batches */
+    bool closed; /* the last segment accepts no more batches */
     int64_t log_start, written_end;
     int32_t last_epoch;
     uint64_t bytes;
@@ -82,7 +83,7 @@ static struct segment *segment_new(struct engine *engine, int64_t base_offset, u
     return seg;
 }
 
-/* The header of the batch at `pos`. @return false: the segment ends there */
+/* Decode the header of the batch at `pos`. @return false at the end of the segment */
 static bool batch_at(const struct segment *seg, uint64_t pos, struct sti_batch_header *header)
 {
     return pos < seg->size && sti_batch_header_decode(seg->data + pos, (size_t)(seg->size - pos),
@@ -100,7 +101,7 @@ static uint64_t find_batch(const struct segment *seg, int64_t offset,
     return pos;
 }
 
-/* The subscript of the last segment that begins at or below `offset`, or 0. */
+/* The array index of the last segment that begins at or below `offset`, or 0. */
 static uint32_t find_segment(const struct sti_storage_partition *part, int64_t offset)
 {
     uint32_t i = part->count == 0 ? 0 : part->count - 1;
@@ -115,13 +116,14 @@ static int64_t segment_end(const struct sti_storage_partition *part, uint32_t i)
     return i + 1 < part->count ? part->segments[i + 1]->base_offset : part->written_end;
 }
 
-/* What retention by time goes by. */
+/* The timestamp of a segment for retention: its largest record timestamp or, if it has none, the
+ * time of its last append. */
 static int64_t segment_time(const struct segment *seg)
 {
     return seg->max_timestamp >= STI_TIMESTAMP_MS_MIN ? seg->max_timestamp : seg->last_ms;
 }
 
-/* Let go of `count` segments from `first` on. */
+/* Remove `count` segments, starting at index `first`, and release their references. */
 static void drop_segments(struct sti_storage_partition *part, uint32_t first, uint32_t count)
 {
     for (uint32_t i = first; i < first + count; i++) {
@@ -156,7 +158,7 @@ static int check_append(const struct sti_storage_partition *part,
     return STI_OK;
 }
 
-/* Does the batch have to go to a new segment? `used`: bytes of `seg` that are taken. */
+/* True if the batch must go to a new segment. `used` is the number of bytes used in `seg`. */
 static bool must_roll(const struct sti_storage_partition *part, const struct segment *seg,
                       uint64_t used, const struct sti_append_batch *batch, int64_t now_ms)
 {
@@ -183,7 +185,8 @@ static void copy_batch(struct segment *seg, uint64_t at, const struct sti_append
     }
 }
 
-/* Copy the batches behind the log's end, where no reader looks yet, and publish them together. */
+/* Copy the batches past the end of the log, where readers do not see them. Then publish all of them
+ * at once. */
 static int append_batches(struct sti_storage_partition *part, const struct sti_storage_append *op,
                           struct sti_err *err)
 {
@@ -266,7 +269,7 @@ static int out_of_range(const struct sti_storage_partition *part, int64_t offset
                        part->topic, part->id.partition, offset, part->log_start, part->written_end);
 }
 
-/* As many slices as the bounds allow; each is a run of whole batches of one segment. */
+/* Fill in as many slices as the limits allow. Each slice has whole batches of one segment. */
 static int read_slices(struct sti_storage_partition *part, struct sti_storage_read *op,
                        struct sti_err *err)
 {
@@ -365,7 +368,8 @@ static int engine_trim(struct sti_storage_partition *part, int64_t new_start, st
     return rc;
 }
 
-/* Batches of the segment have gone: find its largest timestamp again. @return its last epoch */
+/* Recompute the largest timestamp of a segment after a truncation.
+ * @return the leader epoch of its last batch, or -1 */
 static int32_t look_again(struct segment *seg)
 {
     struct sti_batch_header header;
@@ -380,8 +384,8 @@ static int32_t look_again(struct segment *seg)
     return epoch;
 }
 
-/* Readers may hold the bytes that go, so they are never overwritten: the log goes on in a new
- * segment. */
+/* Readers may still hold slices of the truncated bytes, so these bytes are never overwritten. The
+ * next append starts a new segment. */
 static int engine_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
 {
     struct sti_batch_header header;
@@ -444,7 +448,7 @@ static void engine_state(struct sti_storage_partition *part, struct sti_storage_
     pthread_mutex_lock(&part->mu);
     out->last_epoch = part->last_epoch;
     out->log_start = part->log_start;
-    out->written_end = out->synced_end = part->written_end; /* as safe as it gets */
+    out->written_end = out->synced_end = part->written_end; /* there is no disk to sync */
     out->max_timestamp = part->count == 0 ? -1 : segment_time(part->segments[part->count - 1]);
     out->bytes = part->bytes;
     out->segment_count = part->count == 0 ? 1 : part->count;
@@ -486,7 +490,8 @@ static int engine_configure(struct sti_storage_partition *part,
 
 /* ---- partitions */
 
-/* The place in the list of the partition with this name, whatever its topic id. */
+/* The link that points to the partition with this name and number, ignoring the topic ID. If there
+ * is no such partition, the link at the end of the list. */
 static struct sti_storage_partition **find_partition(struct engine *engine,
                                                      const struct sti_partition_id *id)
 {
@@ -646,7 +651,7 @@ static int engine_start(void *self, struct sti_err *err)
     return STI_OK;
 }
 
-/* The broker has closed all partitions. Slices may still be on their way to clients. */
+/* The broker has closed all partitions. Wait until readers have released all slices. */
 static int engine_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct engine *engine = (struct engine *)self;
@@ -671,7 +676,7 @@ static const struct sti_storage storage = {
               .major = STI_STORAGE_MAJOR,
               .minor = STI_STORAGE_MINOR,
               .id = STI_STORAGE_ID,
-              .caps = 0}, /* no promises yet: see STI_STORAGE_DURABLE and the others */
+              .caps = 0}, /* no capabilities yet; see STI_STORAGE_DURABLE and the other flags */
     .open = engine_open,
     .configure = engine_configure,
     .state = engine_state,
@@ -701,7 +706,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = 1, /* the least that it needs */
+    .abi_minor = 1, /* the oldest ABI version that the plugin needs */
     .name = "myplugin",
     .version = "0.1.0",
     .license = "Apache-2.0",

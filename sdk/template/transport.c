@@ -1,15 +1,15 @@
-/* myplugin: takes records as UDP datagrams, to begin with.
+/* myplugin: a minimal transport that receives records as UDP datagrams.
  *
- * A datagram is the name of a topic, a blank, and the value of a record for partition 0. The answer
- * is "offset N" or "error CODE: sentence". With bash:
+ * A datagram holds a topic name, a space, and the value of a record for partition 0. The response
+ * is "offset N" or "error CODE: message". To try it in bash:
  *
  *     exec 3<>/dev/udp/127.0.0.1/7000; echo -n 'orders hello' >&3; head -c 100 <&3
  *
- * One thread reads the socket. It never waits for the broker: answers are sent by `on_done`, on
- * whatever thread it runs. A transport for a real protocol also fetches, and limits what its
- * clients have under way.
+ * One thread reads the socket. It never waits for the broker: the callback `on_done` sends the
+ * response, and may run on any thread. A transport for a real protocol also supports fetching, and
+ * limits the requests in flight.
  *
- * Rules: see streamit/transport.h, and streamit/broker.h for the calls.
+ * streamit/transport.h has the contract; streamit/broker.h describes the calls of the broker.
  */
 #include <arpa/inet.h>
 #include <errno.h>
@@ -37,18 +37,18 @@ struct conf {
 struct listener {
     const struct sti_host *host;
     const struct conf *conf;
-    struct sti_work *work; /* calls under way */
+    struct sti_work *work; /* counts the calls in flight */
     struct sti_binding broker;
-    struct sti_batch_builder *builder; /* the thread's */
+    struct sti_batch_builder *builder; /* used only by `thread` */
     int fd;
     int32_t port;
     pthread_t thread;
     bool stopping;
 };
 
-/* One record on its way. All that the broker is given points into it. */
+/* One produce call in flight. It owns all memory that is passed to the broker. */
 struct call {
-    struct sti_produce produce; /* first */
+    struct sti_produce produce; /* `on_done` finds the call from this field */
     struct sti_produce_row row;
     struct sti_produce_row *rows[1];
     struct sti_request request;
@@ -89,7 +89,7 @@ static void on_done(struct sti_produce *produce)
 
 /* ---- requests */
 
-/* A batch with one record. */
+/* Build a batch with one record in call->batch. */
 static int build(struct call *call, const char *value, size_t len, struct sti_err *err)
 {
     struct sti_batch_builder *builder = call->listener->builder;
@@ -103,13 +103,13 @@ static int build(struct call *call, const char *value, size_t len, struct sti_er
         rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     if (rc == STI_OK) {
-        memcpy(call->batch, data, size); /* the builder is used again before the call ends */
+        memcpy(call->batch, data, size); /* the builder is reused before the call ends */
         call->slice = sti_slice_borrow(call->batch, size);
     }
     return rc;
 }
 
-/* Who asks, for rights, quotas and logs. */
+/* Identify and authenticate the client, for authorization, quotas and logs. */
 static int fill_request(struct call *call, struct sti_err *err)
 {
     const struct listener *listener = call->listener;
@@ -173,7 +173,7 @@ static void *serve(void *arg)
         socklen_t from_len = sizeof from;
         struct sti_err err;
         ssize_t len = recvfrom(listener->fd, text, sizeof text, 0, (struct sockaddr *)&from,
-                               &from_len); /* at most 100 ms */
+                               &from_len); /* waits at most 100 ms */
         struct call *call = len < 0 ? NULL : (struct call *)calloc(1, sizeof(struct call));
         if (call == NULL) {
             continue;
@@ -182,7 +182,7 @@ static void *serve(void *arg)
         call->listener = listener;
         call->from = from;
         int rc = send_record(call, text, (size_t)len, &err);
-        if (rc != STI_OK) { /* then `on_done` is never called */
+        if (rc != STI_OK) { /* after an error, `on_done` is not called */
             reply(listener, &from, rc, &err, -1);
             call_free(call);
         }
@@ -205,7 +205,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     return STI_OK;
 }
 
-/* A socket on the port, whose reads end after 100 ms. @return 0 or an errno value */
+/* Bind a socket to the port, with a read timeout of 100 ms. @return 0 or an errno value */
 static int open_socket(struct listener *listener)
 {
     struct timeval wait = {.tv_sec = 0, .tv_usec = 100000};
@@ -213,7 +213,7 @@ static int open_socket(struct listener *listener)
     socklen_t len = sizeof at;
     memset(&at, 0, sizeof at);
     at.sin_family = AF_INET;
-    at.sin_addr.s_addr = htonl(INADDR_LOOPBACK); /* only programs on this machine */
+    at.sin_addr.s_addr = htonl(INADDR_LOOPBACK); /* accept only clients on this machine */
     at.sin_port = htons((uint16_t)listener->conf->port);
     listener->fd = socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0);
     if (listener->fd < 0 || bind(listener->fd, (const struct sockaddr *)&at, len) != 0 ||
@@ -301,7 +301,7 @@ static const struct sti_transport transport = {
 };
 static const struct sti_iface *const provides[] = {&transport.iface, NULL};
 
-/* So it starts after the broker, and stops before it. */
+/* This requirement makes the plugin start after the broker and stop before it. */
 static const struct sti_requirement need_broker = {.struct_size = sizeof(struct sti_requirement),
                                                    .major = STI_BROKER_MAJOR,
                                                    .minor = 4,
@@ -318,7 +318,7 @@ STI_PLUGIN_EXPORT const struct sti_plugin sti_plugin = {
     .magic = STI_PLUGIN_MAGIC,
     .struct_size = sizeof(struct sti_plugin),
     .abi_major = STI_ABI_MAJOR,
-    .abi_minor = 1, /* the least that it needs */
+    .abi_minor = 1, /* the oldest ABI version that the plugin needs */
     .name = "myplugin",
     .version = "0.1.0",
     .license = "Apache-2.0",
