@@ -1,8 +1,9 @@
-/* assign.c -- how long an assignment plugin takes.
+/* assign.c -- measures the speed of an assignment plugin.
  *
  *     assign PLUGIN.so PARTITIONS MEMBERS     {"new_ms":N,"leave_ms":N,"join_ms":N}
  *
- * For a new group, when one member leaves, and when half of the members are new.
+ * The three cases are a new group, one member that leaves, and a group in which half of the members
+ * are new.
  */
 #include <dlfcn.h>
 

@@ -1,12 +1,12 @@
-/* fill.c -- many topics, and a record in every one of their partitions.
+/* fill.c -- creates many topics, and writes a record to each of their partitions.
  *
  *     fill HOST:PORT[,HOST:PORT]... TOPICS PARTITIONS create|write|await [REPLICATION]
  *
  *     {"seconds":S}
  *
- * Creates topics f00000, f00001, ... (create), or only writes (write) to those that are there, so
- * that no partition is closed when the node is killed next, or waits until each partition has a
- * leader that takes appends (await).
+ * `create` creates the topics f00000, f00001, ... `write` only writes to the existing topics, so
+ * that every partition is open when the node is killed. `await` waits until each partition has a
+ * leader that accepts appends.
  */
 #include <pthread.h>
 #include <stdatomic.h>
@@ -69,7 +69,7 @@ static void *await_main(void *arg)
     return NULL;
 }
 
-/* Take the topics one after another on several threads. */
+/* Process all topics, on several threads. */
 static void all_topics(void *(*run)(void *arg))
 {
     pthread_t threads[THREADS];

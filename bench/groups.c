@@ -1,15 +1,15 @@
-/* groups.c -- members of consumer groups, each with a connection and a thread of its own.
+/* groups.c -- runs members of consumer groups, each with its own connection and thread.
  *
  *     groups HOST:PORT TOPIC PARTITIONS MEMBERS GROUPS      MEMBERS is a multiple of GROUPS
  *
- * They connect, and then do what the lines of standard input say. Each line is answered by one JSON
- * object; the end of the input ends the program, and the members leave.
+ * The members connect, and then execute the commands from standard input, one per line. Each
+ * command prints one JSON object. At the end of the input, the members leave and the program exits.
  *
- *     join         {"ms":N}            until all partitions are assigned, in equal numbers
- *     leave        {"ms":N,"moved":N}  one member leaves: until others have its partitions, and how
- *                                      many partitions others had to give up
- *     commits N    {"per_s":N}         every member commits N times, one after the other
- *     calls N      {"per_s":N}         the same with FindLeader, which does next to nothing
+ *     join         {"ms":N}            time until all partitions are assigned evenly
+ *     leave        {"ms":N,"moved":N}  one member leaves: time until its partitions are reassigned,
+ *                                      and how many partitions of other members moved
+ *     commits N    {"per_s":N}         every member commits N times, one commit at a time
+ *     calls N      {"per_s":N}         the same with FindLeader, which does almost no work
  */
 #include <pthread.h>
 #include <stdatomic.h>
@@ -30,7 +30,7 @@ struct member {
     struct sti_client *client;
     struct sti_consumer *consumer;
     char group[16];
-    _Atomic enum order order; /* REST again when it is done */
+    _Atomic enum order order; /* the member resets it to REST when it is done */
     _Atomic int64_t has, gave_up;
 };
 
@@ -115,7 +115,7 @@ static void *live(void *arg)
     return NULL;
 }
 
-/* @return seconds until all of them have done it */
+/* Give a command to all members. @return the seconds until all have executed it */
 static double order_all(enum order order)
 {
     double begin = raw_now_s();
@@ -133,7 +133,7 @@ static double order_all(enum order order)
     return raw_now_s() - begin;
 }
 
-/* Have the members all partitions of their groups, in equal numbers? */
+/* True if all partitions are assigned, and evenly within each group. */
 static bool is_settled(void)
 {
     int64_t all = (int64_t)(partitions * group_count), sum = 0;

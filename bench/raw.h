@@ -1,7 +1,8 @@
-/* raw.h -- what the limit programs share: a clock, numbers from the command line, and a way to end.
+/* raw.h -- helpers shared by the raw_* programs: a clock, argument parsing and error handling.
  *
- * A limit program does one bare thing that a commit log cannot avoid, for a bounded time, and
- * prints one JSON object. Errors end the program with exit status 1, wrong usage with 2.
+ * Each program measures a limit of the machine. It repeats one basic operation that any commit log
+ * needs, for a bounded time, and prints one JSON object. The exit status is 1 after an error and 2
+ * after wrong usage.
  */
 #ifndef STREAMIT_BENCH_RAW_H
 #define STREAMIT_BENCH_RAW_H
@@ -23,7 +24,7 @@ static inline double raw_now_s(void)
     return (double)ts.tv_sec + (double)ts.tv_nsec / 1e9;
 }
 
-/* Say what failed, with errno, and end the program. */
+/* Print `what` with the errno message, and exit. */
 static inline _Noreturn void raw_die(const char *what)
 {
     (void)fprintf(stderr, "error: %s: %s\n", what, strerror(errno));
@@ -36,7 +37,7 @@ static inline _Noreturn void raw_usage(const char *text)
     exit(RAW_USAGE);
 }
 
-/* A number from 1 to `max`; anything else ends the program with the usage. */
+/* Parse a number from 1 to `max`. For any other text, print the usage and exit. */
 static inline uint64_t raw_number(const char *text, uint64_t max, const char *usage)
 {
     char *end = NULL;
@@ -48,7 +49,8 @@ static inline uint64_t raw_number(const char *text, uint64_t max, const char *us
     return value;
 }
 
-/* Memory whose every page is there, filled with bytes that do not repeat soon. Free with free(). */
+/* Allocate a buffer and fill it with pseudo-random bytes, so that every page is resident. The
+ * caller frees it. */
 static inline uint8_t *raw_buffer(size_t len)
 {
     uint8_t *data = malloc(len);

@@ -1,11 +1,12 @@
-/* raw_call.c -- the cost of a call that does next to nothing: FindLeader, one after the other.
+/* raw_call.c -- measures the cost of a minimal call: FindLeader, one call at a time.
  *
  *     raw_call HOST:PORT TOPIC COUNT     {"calls_per_s":N,"p50_us":N,"p99_us":N}
  *
- * It goes the whole way of any call: libstreamit's poll thread, gRPC, the transport, the broker's
- * catalogue, and back. What a produce costs beyond it is the produce.
+ * The call takes the same path as any other: libstreamit's poll thread, gRPC, the transport, the
+ * broker's catalog, and back. Any additional time of a produce call is spent on producing itself.
  *
- * It uses $STREAMIT_TLS_CA, _TLS_CERTIFICATE, _TLS_KEY, _USER and _PASSWORD if they are set.
+ * The program uses $STREAMIT_TLS_CA, _TLS_CERTIFICATE, _TLS_KEY, _USER and _PASSWORD if they are
+ * set.
  */
 #include "raw.h"
 #include "streamit/client.h"

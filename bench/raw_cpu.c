@@ -1,12 +1,13 @@
-/* raw_cpu.c -- the limits of one core: checksum, copy, and the building of batches.
+/* raw_cpu.c -- measures the limits of one core: checksums, copies, and building batches.
  *
  *     raw_cpu SIZE      {"crc32c_mb_per_s":N,"memcpy_mb_per_s":N,"build_mb_per_s":N,
  *                        "build_records_per_s":N}
  *
- * CRC-32C and memcpy run over buffers of 1 MiB, a batch, out of a ring too large for the nearer
- * caches, as bytes from a socket are. Building appends records of SIZE bytes to batches of 1 MiB
- * with libstreamit-batch and finishes each: what a producer must do at least. Each part takes a
- * fifth of a second. Bytes of building count values only.
+ * CRC-32C and memcpy run over buffers of 1 MiB, the size of a batch. The buffers come from a ring
+ * that is too large for the inner CPU caches, like data from a socket. The build test appends
+ * records of SIZE bytes to batches of 1 MiB with libstreamit-batch and finishes each batch, which
+ * is the minimum work of a producer. Its rate counts only the bytes of the values. Each test takes
+ * 0.2 s.
  */
 #include "raw.h"
 #include "streamit/record_batch.h"
@@ -25,7 +26,7 @@ static double crc_rate(const uint8_t *ring)
         crc = sti_crc32c(crc, ring + n++ % RING * BATCH, BATCH);
         took = raw_now_s() - begin;
     }
-    __asm__ volatile("" : : "r"(crc)); /* the result is wanted */
+    __asm__ volatile("" : : "r"(crc)); /* keep the compiler from dropping the checksum */
     return (double)n * BATCH / took / 1e6;
 }
 
@@ -35,7 +36,8 @@ static double copy_rate(uint8_t *ring)
     uint64_t n = 0;
     while (took < part_s) {
         memcpy(ring + (n + RING / 2) % RING * BATCH, ring + n % RING * BATCH, BATCH);
-        __asm__ volatile("" : : "r"(ring) : "memory"); /* the copy must happen */
+        /* Keep the compiler from dropping the copy. */
+        __asm__ volatile("" : : "r"(ring) : "memory");
         n++;
         took = raw_now_s() - begin;
     }
@@ -50,7 +52,7 @@ static void check(int rc, const struct sti_err *err)
     }
 }
 
-/* @return records a second */
+/* @return records per second */
 static double build_rate(const uint8_t *ring, size_t size)
 {
     struct sti_batch_builder *builder;

@@ -1,13 +1,15 @@
-/* raw_disk.c -- the limits of the disk: a sync, and a sequential read of what is in no cache.
+/* raw_disk.c -- measures the limits of the disk: a sync, and a sequential read of uncached files.
  *
  *     raw_disk sync FOLDER COUNT SIZE     {"sync_p50_us":N,"sync_p99_us":N,"write_sync_p50_us":N}
  *     raw_disk read FILE...               {"bytes":N,"seconds":S,"mb_per_s":N,"cached_pct":N}
  *     raw_disk drop FILE...               {"bytes":N,"cached_pct":N}
  *
- * sync: COUNT times, SIZE bytes behind the last ones into space that was reserved, and fdatasync.
- * drop: sync the files and ask the kernel to forget their pages (posix_fadvise DONTNEED, which
- * needs no privilege, and leaves pages that somebody has mapped); `cached_pct` is what of them is
- * in memory all the same. read: the same first, then the files one after the other, 1 MiB a call.
+ * `sync` appends SIZE bytes to preallocated space and calls fdatasync, COUNT times.
+ *
+ * `drop` syncs the files and evicts them from the page cache with POSIX_FADV_DONTNEED, which needs
+ * no privilege but does not evict mapped pages. `cached_pct` is the part that remains cached.
+ *
+ * `read` does the same as `drop`, and then reads the files in order, 1 MiB per call.
  */
 #include <fcntl.h>
 #include <stdbool.h>
@@ -40,7 +42,7 @@ static void sync_run(const char *folder, size_t count, size_t size)
     if (sync == NULL || both == NULL) {
         raw_die("memory");
     }
-    /* A file system that cannot reserve is no error: the write allocates. */
+    /* Ignore a failure to preallocate: the write then allocates the space. */
     (void)fallocate(fd, FALLOC_FL_KEEP_SIZE, 0, (off_t)(count * size));
     for (size_t i = 0; i < count; i++) {
         double begin = raw_now_s();
@@ -65,7 +67,8 @@ static void sync_run(const char *folder, size_t count, size_t size)
     free(data);
 }
 
-/* Open a file and drop its pages. @return the descriptor; *len and *cached in bytes */
+/* Open a file and evict its pages. *len receives its size, *cached the bytes still cached.
+ * @return the descriptor */
 static int open_dropped(const char *path, size_t *len, size_t *cached)
 {
     struct stat st;
@@ -116,7 +119,7 @@ int main(int argc, char **argv)
         int fd = open_dropped(argv[i], &len, &cached);
         bytes += len;
         all_cached += cached;
-        (void)posix_fadvise(fd, 0, 0, POSIX_FADV_SEQUENTIAL); /* the kernel reads further ahead */
+        (void)posix_fadvise(fd, 0, 0, POSIX_FADV_SEQUENTIAL); /* increase the readahead */
         double begin = raw_now_s();
         while (reads && (n = read(fd, block, BLOCK)) != 0) {
             if (n < 0 && errno != EINTR) {

@@ -1,10 +1,10 @@
-/* raw_grpc.c -- the limit of a node's start and of its memory: a gRPC server that serves nothing.
+/* raw_grpc.c -- an empty gRPC server, as a baseline for a node's startup time and memory.
  *
- *     raw_grpc          prints {"port":N,"ready_ms":N} once it listens on loopback, and stays until
+ *     raw_grpc          prints {"port":N,"ready_ms":N} once it listens on loopback, and runs until
  *                       its standard input ends
  *
- * One completion queue, one thread that polls it, no method, no service: what any daemon on gRPC's
- * C core pays before it does anything. ready_ms counts from main.
+ * The server has one completion queue, one thread that polls it, and no services. This is the
+ * minimum cost of any daemon on gRPC's C core. ready_ms counts from the start of main.
  */
 #include <pthread.h>
 #include <stdbool.h>

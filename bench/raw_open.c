@@ -1,10 +1,10 @@
-/* raw_open.c -- the least that any node must do to look at its partitions again after a crash.
+/* raw_open.c -- measures the minimum work of reading the partitions of a node after a crash.
  *
  *     raw_open FOLDER [--stat]
  *
- * For each folder in FOLDER: open it, list it, read its small files, and read its `.log` files to
- * the end; with --stat, only ask for the sizes of those. One thread, no checks. Prints one line of
- * JSON: folders, files, bytes read, seconds.
+ * The program opens and lists each folder in FOLDER, and reads its small files and its `.log`
+ * files. With --stat, it only gets the sizes of the `.log` files. It uses one thread and verifies
+ * nothing. It prints one line of JSON: folders, files, bytes read, seconds.
  */
 #include <dirent.h>
 #include <fcntl.h>

@@ -1,24 +1,24 @@
-/* raw_peer.c -- the load of `streamit bench` for other logs: Redis streams and NATS JetStream.
+/* raw_peer.c -- runs the load of `streamit bench` against Redis streams or NATS JetStream.
  *
  *     raw_peer redis|nats PORT SIZE RECORDS WINDOW [RATE WARM_UP_MS]
  *
  *     {"records":N,"seconds":S,"records_per_s":N,"mb_per_s":N,"ack_us":H,"late_us":H}
  *
- * One connection appends RECORDS values of SIZE bytes to the stream `bench` and reads their acks,
- * with at most WINDOW records waiting for one. WINDOW 1 sends one record at a time.
+ * One connection appends RECORDS values of SIZE bytes to the stream `bench` and reads their acks.
+ * At most WINDOW records are unacknowledged, so WINDOW 1 sends one record at a time.
  *
- * With a RATE (records a second) the load is an open loop: a latency runs from the moment that the
- * record was due by the schedule, so a server that stalls does not slow the load down. Records that
- * are due during the warm-up are sent in addition, and not measured.
+ * With a RATE (records per second), the load is an open loop: latency is measured from the time at
+ * which a record was scheduled, so a stalled server does not slow the load down. Records that are
+ * scheduled during the warm-up are sent in addition to RECORDS, and are not measured.
  *
- * Values, schedule and histograms (H) are those of `streamit bench`: see cli/load.h and
- * cli/histogram.h. `ack_us` is due to acknowledged, `late_us` due to sent; without a RATE a record
- * is due when it is sent. `seconds` runs from the start to the last ack.
+ * Values, schedule and histograms (H) are the same as in `streamit bench`: see cli/load.h and
+ * cli/histogram.h. `ack_us` is the time from schedule to ack, and `late_us` from schedule to send.
+ * Without a RATE, a record is scheduled when it is sent. `seconds` ends at the last ack.
  *
- * Both servers acknowledge the records of a connection in their order, so acks are only counted.
- * The protocols are spoken over plain TCP, and records that are due together leave in one write.
+ * Both servers acknowledge the records of a connection in order, so the acks are only counted. The
+ * program uses plain TCP, and sends all records that are due in one write.
  *
- * @thread the main one writes, one reads the acks; it owns ack_us until it has ended
+ * @thread the main thread writes; a second thread reads the acks, and owns ack_us until it ends
  */
 #include <netinet/in.h>
 #include <netinet/tcp.h>
@@ -43,11 +43,11 @@ enum {
 static const char usage[] = "raw_peer redis|nats PORT SIZE RECORDS WINDOW [RATE WARM_UP_MS]   "
                             "(SIZE at most 524288, WINDOW at most 1048576)";
 
-/* How a peer's records and acks look. An ack is a line that starts with `ack` and ends with the
- * length of the body that follows it. */
+/* The wire format of a server's records and acks. An ack is a line that starts with `ack` and ends
+ * with the length of the body that follows it. */
 struct wire {
     const char *name;
-    const char *record; /* stands before a value, then its size and a line end */
+    const char *record; /* prefix of a record; its size, a line end and the value follow */
     const char *ack;
 };
 
@@ -61,16 +61,16 @@ static struct {
     int fd;
     uint8_t *out;
     size_t out_len;
-    uint64_t measure_us;      /* records that were due before are warm-up */
-    _Atomic uint64_t *due_us; /* of record i at i % WINDOW_MAX */
+    uint64_t measure_us;      /* records scheduled before this time are warm-up */
+    _Atomic uint64_t *due_us; /* the scheduled time of record i is at i % WINDOW_MAX */
     _Atomic uint64_t acks;
-    uint64_t last_us; /* under mu, as changes of acks */
+    uint64_t last_us; /* written under mu, like `acks` */
     struct histogram ack_us, late_us;
     pthread_mutex_t mu;
     pthread_cond_t changed;
 } peer = {.mu = PTHREAD_MUTEX_INITIALIZER, .changed = PTHREAD_COND_INITIALIZER};
 
-uint64_t cli_now_us(void) /* the clock of load.c */
+uint64_t cli_now_us(void) /* load.c reads the time from this function */
 {
     struct timespec ts;
     (void)clock_gettime(CLOCK_MONOTONIC, &ts);
@@ -108,7 +108,7 @@ static void put(const void *data, size_t len)
 
 /* ---- acks ---------------------------------------------------------------------------------- */
 
-/* Count the acks in what has arrived. @return how many bytes of it were whole messages */
+/* Count the acks in the received bytes. @return the number of bytes in complete messages */
 static size_t take(char *text, size_t len, uint64_t *acks)
 {
     size_t pos = 0, start = strlen(peer.wire->ack);
@@ -181,7 +181,7 @@ static void *reader_main(void *arg)
     return NULL;
 }
 
-/* Wait until `wanted` records are acknowledged; before waiting, send what is in the buffer. */
+/* Wait until `wanted` records are acknowledged. Flush the send buffer before waiting. */
 static void wait_acks(uint64_t wanted)
 {
     if (atomic_load(&peer.acks) >= wanted) {
@@ -197,8 +197,8 @@ static void wait_acks(uint64_t wanted)
 
 /* ---- the connection ------------------------------------------------------------------------ */
 
-/* Read until `wanted` and the end of its line have arrived, and drop all of it. The reader does not
- * run yet. */
+/* Read and discard the input up to the end of the line that contains `wanted`. The reader thread
+ * must not be running yet. */
 static void expect(const char *wanted)
 {
     char text[4096];
@@ -218,7 +218,8 @@ static void expect(const char *wanted)
     }
 }
 
-/* Redis makes a stream with its first record; JetStream wants it made, and may have it already. */
+/* Create the JetStream stream, which may already exist. Redis creates a stream with its first
+ * record. */
 static void make_nats_stream(void)
 {
     static const char hello[] = "CONNECT {\"verbose\":false,\"pedantic\":false}\r\nPING\r\n";
@@ -267,8 +268,8 @@ static void open_connection(const char *name, uint16_t port)
 
 /* ---- the load ------------------------------------------------------------------------------ */
 
-/* Send until `records` of them were due behind the warm-up, and wait for their acks.
- * @param rate  records a second; 0: as fast as the window allows */
+/* Send the warm-up and then `records` records, and wait for their acks.
+ * @param rate  records per second; 0: as fast as the window allows */
 static void run(struct load_values *values, uint64_t records, uint64_t window, double rate,
                 uint64_t started)
 {

@@ -1,18 +1,18 @@
-/* raw_tcp.c -- the limit of the wire: bytes over loopback TCP, without anything that they mean.
+/* raw_tcp.c -- measures the limit of the network: raw bytes over loopback TCP.
  *
- *     raw_tcp sink BYTES MESSAGE [WINDOW]              a server that drops what it gets
- *     raw_tcp source BYTES MESSAGE [WINDOW]            a server that sends what is in memory
- *     raw_tcp sendfile BYTES MESSAGE WINDOW FILE       a server that sends a file, kernel to kernel
+ *     raw_tcp sink BYTES MESSAGE [WINDOW]              the server discards what it receives
+ *     raw_tcp source BYTES MESSAGE [WINDOW]            the server sends from memory
+ *     raw_tcp sendfile BYTES MESSAGE WINDOW FILE       the server sends a file with sendfile
  *
  *     {"bytes":N,"seconds":S,"mb_per_s":N,"round_trips_per_s":N}
  *
- * sink: the client sends a message, the server answers 16 bytes for each, and at most WINDOW
- * (default 1) are unanswered: the shape of a producer. source and sendfile: the client asks with 16
- * bytes, and gets a message; at most WINDOW are asked for ahead: the shape of a consumer. Messages
- * of a few bytes give the cost of a round trip. What is sent lies in a ring of 256 MiB, or in the
- * file, so that it comes from no near cache; what is received goes into one buffer of 256 KiB.
+ * `sink` imitates a producer: the client sends messages, and the server answers each with 16 bytes.
+ * `source` and `sendfile` imitate a consumer: the client sends requests of 16 bytes, and the server
+ * answers each with a message. At most WINDOW requests (default: 1) are in flight. Very small
+ * messages measure the cost of a round trip. The data comes from a ring of 256 MiB or from the
+ * file, so it is not in the inner CPU caches. It is received into one buffer of 256 KiB.
  *
- * The server is a thread with an epoll loop and one connection, the client the main thread.
+ * The server is a thread with an epoll loop and one connection. The client is the main thread.
  */
 #include <fcntl.h>
 #include <netinet/in.h>
@@ -39,10 +39,10 @@ struct server {
     int listener, fd, file;
     size_t message, file_len, scratch_len;
     uint8_t *ring, *scratch;
-    size_t got;     /* bytes of the message, or of the request, that is coming in */
-    uint64_t asked; /* requests, or answers, that are not begun */
-    size_t left;    /* bytes of the one that goes out now */
-    size_t pos;     /* in the ring or the file */
+    size_t got;     /* bytes received of the current message or request */
+    uint64_t asked; /* responses that are owed and not yet started */
+    size_t left;    /* unsent bytes of the current response */
+    size_t pos;     /* position in the ring or the file */
 };
 
 static void no_delay(int fd)
@@ -55,7 +55,7 @@ static void no_delay(int fd)
 
 /* ---- the server ---------------------------------------------------------------------------- */
 
-/* Take in what is there. @return false at the end of the stream */
+/* Read all available input. @return false at the end of the stream */
 static bool server_read(struct server *s)
 {
     size_t unit = s->mode == SINK ? s->message : ANSWER_LEN;
@@ -84,7 +84,7 @@ static ssize_t send_some(struct server *s)
     return send(s->fd, s->ring + s->pos, len, MSG_NOSIGNAL | MSG_DONTWAIT);
 }
 
-/* Send what is asked for, as far as the socket takes it. @return true when more waits for room */
+/* Send responses until the socket is full. @return true if data remains to be sent */
 static bool server_write(struct server *s)
 {
     size_t unit = s->mode == SINK ? ANSWER_LEN : s->message;
@@ -153,7 +153,7 @@ static void read_all(int fd, uint8_t *scratch, size_t len)
     }
 }
 
-/* From a ring of `ring_len` bytes, beginning at *pos. */
+/* Write `len` bytes from a ring of `ring_len` bytes, starting at *pos. */
 static void write_all(int fd, const uint8_t *ring, size_t ring_len, size_t *pos, size_t len)
 {
     for (size_t sent = 0; sent < len;) {
@@ -167,7 +167,7 @@ static void write_all(int fd, const uint8_t *ring, size_t ring_len, size_t *pos,
     }
 }
 
-/* @return how many messages have gone there, or come here, and were answered */
+/* Run the client. @return the number of completed round trips */
 static uint64_t client_run(int fd, const struct server *s, uint64_t bytes, uint64_t window)
 {
     uint64_t messages = (bytes + s->message - 1) / s->message, sent = 0;
@@ -198,7 +198,7 @@ static int listen_on_loopback(struct sockaddr_in *address)
     return fd;
 }
 
-/* A pattern of 4 MiB, again and again: no cache but the last one knows. */
+/* Fill the ring by repeating a pattern of 4 MiB. */
 static uint8_t *make_ring(void)
 {
     enum { PATTERN = 4 << 20 };

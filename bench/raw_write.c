@@ -1,12 +1,12 @@
-/* raw_write.c -- the limit of the disk's page cache: pwritev of 1 MiB after 1 MiB into new files.
+/* raw_write.c -- measures the limit of the page cache: pwritev calls of 1 MiB into new files.
  *
  *     raw_write FOLDER BYTES [SEGMENT]     {"bytes":N,"seconds":S,"mb_per_s":N,"slowest_ms":N}
  *
- * Without SEGMENT: one file, nothing else. With SEGMENT: a new file every SEGMENT bytes, space
- * reserved ahead of the writer, the closed file handed to a second thread that syncs it while the
- * next is written: what any log does that syncs on roll, without a log. The clock stops with the
- * last write; what is still to be synced then is waited for outside it. The files are unlinked as
- * soon as they are open, so that nothing stays however the program ends.
+ * Without SEGMENT, the program writes one file. With SEGMENT, it imitates a log that syncs on roll:
+ * it starts a new file every SEGMENT bytes and preallocates space, and a second thread syncs each
+ * full file while the next is written. The measurement ends with the last write and excludes the
+ * remaining syncs. Each file is unlinked right after it is opened, so no files remain after a
+ * crash.
  */
 #include <fcntl.h>
 #include <pthread.h>
@@ -20,7 +20,7 @@ enum { BLOCK = 1 << 20, RESERVE = 8 << 20, QUEUE_MAX = 4096 };
 
 static const char usage[] = "raw_write FOLDER BYTES [SEGMENT]   (SEGMENT at least 1048576)";
 
-/* Closed files on their way to the syncing thread. -1 ends it. */
+/* Descriptors of full files that wait for the sync thread. The value -1 stops the thread. */
 struct queue {
     pthread_mutex_t mu;
     pthread_cond_t changed;
@@ -60,7 +60,7 @@ static void *sync_main(void *arg)
     }
 }
 
-/* A new file without a name in the folder. */
+/* Create a file in the folder, and unlink it. */
 static int open_file(const char *folder)
 {
     char path[4096];
@@ -88,7 +88,8 @@ static void write_block(int fd, uint8_t *data, uint64_t pos)
     }
 }
 
-/* Write all, rolling when a segment is full. @return the slowest write in seconds */
+/* Write `bytes` bytes, and start a new file when a segment is full.
+ * @return the duration of the slowest write, in seconds */
 static double write_all(const char *folder, uint64_t bytes, uint64_t segment, struct queue *queue)
 {
     uint8_t *block = raw_buffer(BLOCK);
@@ -103,7 +104,7 @@ static double write_all(const char *folder, uint64_t bytes, uint64_t segment, st
         }
         double begin = raw_now_s();
         if (segment != 0 && pos + BLOCK > reserved) {
-            /* A file system that cannot reserve is no error: the write allocates. */
+            /* Ignore a failure to preallocate: the write then allocates the space. */
             (void)fallocate(fd, FALLOC_FL_KEEP_SIZE, (off_t)pos, RESERVE);
             reserved = pos + RESERVE;
         }

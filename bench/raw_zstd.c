@@ -1,10 +1,10 @@
-/* raw_zstd.c -- the limit of disk use: what `zstd -3` makes of the batches of a log.
+/* raw_zstd.c -- a baseline for disk usage: compresses the batches of a log like `zstd -3`.
  *
  *     raw_zstd FILE.log...     {"batches":N,"records_bytes":N,"zstd_bytes":N,"mb_per_s":N}
  *
- * For each batch of the files, in order: take its records, decompressed if they are zstd, and
- * compress them alone with level 3. `records_bytes` is what went in, `zstd_bytes` what came out,
- * without headers and indexes; the rate is that of the compression.
+ * The program compresses the records of each batch separately at level 3, after decompressing them
+ * if they use zstd. `records_bytes` is the input size and `zstd_bytes` the output size, without
+ * headers and indexes. `mb_per_s` is the speed of the compression.
  */
 #include <fcntl.h>
 #include <sys/mman.h>
@@ -46,7 +46,7 @@ static uint8_t *grown(uint8_t *buffer, size_t *size, size_t wanted)
     return buffer;
 }
 
-/* The records of a batch as they were before they were compressed. */
+/* Decompress the records of a batch into all.plain. @return their size */
 static size_t inflate_batch(const uint8_t *data, size_t len, const char *path)
 {
     ZSTD_DCtx *context = ZSTD_createDCtx();

@@ -1,19 +1,19 @@
-/* storage.c -- one round of figures of a storage engine, alone in a process, each beside the bare
- * loop that it cannot beat.
+/* storage.c -- one round of measurements of a storage engine alone, each compared with a bare loop
+ * of system calls.
  *
- * The released plugin is loaded as the kernel would and called at its interface, on one thread, as
- * a partition's strand would. Turns of the engine and of the bare loop are short and alternate, so
- * that both meet the same disk and the same page cache.
+ * The program loads the release plugin as the kernel does, and calls it on one thread, as the
+ * strand of a partition does. The engine and the bare loop alternate in short turns, so that both
+ * see the same state of the disk and the page cache.
  *
- *   append   1 MiB batches, onroll, 128 MiB segments: rate, and the slowest of 100 and 1000
- *   commit1  an append of 1 KiB, until it is known to be synced: median
- *   commit16 16 producers with one append of 1 KiB in flight each, combined as the broker combines
- *            what waits: appends a second; the bare loop writes 16 KiB and syncs
- *   read     a warm log as mapped slices: rate, and the bytes that the engine copied for it
- *   idle     many partitions with a record each, after idle_close_ms: files, maps, memory of each
- *   open     a partition of 5,000 segments after an orderly end: time, log bytes read
+ *   append   batches of 1 MiB, onroll, segments of 128 MiB: rate, p99 and p99.9
+ *   commit1  median time from an append of 1 KiB until it is reported as synced
+ *   commit16 appends per second of 16 producers with one append of 1 KiB in flight each, combined
+ *            as in the broker; the bare loop writes 16 KiB and syncs
+ *   read     a cached log, read as mapped slices: rate, and the bytes that the engine copied
+ *   idle     files, mappings and memory per partition with one record, after idle_close_ms
+ *   open     time and log bytes read to open a partition of 5,000 segments after a clean stop
  *
- * Prints one JSON object.
+ * The program prints one JSON object.
  */
 #include <dlfcn.h>
 #include <errno.h>
@@ -52,8 +52,8 @@ static const struct sti_storage *api;
 static void *self;
 static int64_t conf[CONF_MAX];
 static char *folder;
-static uint8_t *bytes;              /* of a batch of 1 MiB, but for its head */
-static const char *separator = "{"; /* before the next figure */
+static uint8_t *bytes;              /* the contents of a batch of 1 MiB, except for its head */
+static const char *separator = "{"; /* printed before the next result */
 
 static void print(const char *name, double value)
 {
@@ -101,7 +101,7 @@ static void engine_stop(void)
     plugin->life->destroy(self);
 }
 
-/* Who waits for a synced end: commit figures. */
+/* The state with which the commit measurements wait for the synced end. */
 static struct {
     pthread_mutex_t mu;
     pthread_cond_t moved;
@@ -172,7 +172,7 @@ static void appended(struct sti_storage_append *op, int status, const struct sti
     }
 }
 
-/* Append `count` batches of `len` bytes without making their bytes: only the engine is timed. */
+/* Append `count` batches of `len` bytes. They reuse `bytes`, so only the engine is timed. */
 static void append(struct sti_storage_partition *part, int64_t offset, uint32_t count, size_t len)
 {
     struct sti_slice slice =
@@ -196,7 +196,7 @@ static void append(struct sti_storage_partition *part, int64_t offset, uint32_t 
     }
 }
 
-/* Make `bytes` a batch of that length, but for the head that each append patches. */
+/* Turn `bytes` into a batch of length `len`, except for the head that each append patches. */
 static void make_batch(size_t len)
 {
     memset(bytes, 0, len);
@@ -217,7 +217,7 @@ static int by_value(const void *a, const void *b)
     return x < y ? -1 : x > y;
 }
 
-/* A quantile, in per mille; sorts. */
+/* Sort `times`, and return the given quantile. */
 static double quantile(double *times, uint64_t count, unsigned per_mille)
 {
     qsort(times, count, sizeof *times, by_value);
@@ -260,7 +260,7 @@ static void appends(uint64_t count)
     }
     for (uint64_t i = 0; i < count; i++) {
         bool bare_turn = i / TURN % 2 == 0;
-        for (int side = 0; side < 2; side++) { /* who is first changes */
+        for (int side = 0; side < 2; side++) { /* the two sides take turns going first */
             double begin = raw_now_s(), took;
             if ((side == 0) == bare_turn) {
                 bare_write(fd, i * MB, MB);
@@ -285,7 +285,7 @@ static void appends(uint64_t count)
     part_close(part, "append");
 }
 
-/* One append at a time. */
+/* Measure commit1: one append at a time. */
 static void commit_single(uint64_t count)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
@@ -318,7 +318,7 @@ static void commit_single(uint64_t count)
     part_close(part, "single");
 }
 
-/* 16 producers, each with one append in flight. All that are ready go into one call. */
+/* Measure commit16: 16 producers with one append in flight each. All ready appends share a call. */
 static void commit_group(uint64_t count)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
@@ -386,7 +386,8 @@ static void reads(uint64_t count)
     }
     double best_s = 0;
     uint64_t copied = 0, sliced = 0;
-    for (int round = 0; round < 2; round++) { /* the first maps and populates */
+    /* The first round maps the files and faults them in. */
+    for (int round = 0; round < 2; round++) {
         copied = metric("streamit_storage_read_copied_bytes_total");
         sliced = metric("streamit_storage_read_slice_bytes_total");
         double begin = raw_now_s();

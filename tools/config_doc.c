@@ -1,11 +1,11 @@
-/* config_doc.c -- docs/CONFIGURATION.md and etc/reference.cfg, written from the option tables.
+/* config_doc.c -- generates docs/CONFIGURATION.md and etc/reference.cfg from the option tables.
  *
  *     config_doc markdown PLUGIN_DIR             print the document
  *     config_doc reference PLUGIN_DIR            print the configuration
- *     config_doc markdown PLUGIN_DIR --check F   exit 1 and name the first line in which F differs
+ *     config_doc markdown PLUGIN_DIR --check F   if F differs, print the first such line and exit 1
  *
- * Tables: the kernel's, the broker's, and those of every plugin in the folder, in the order of
- * their file names. The same plugins give the same bytes.
+ * The output covers the options of the kernel, the broker, and every plugin in the folder, sorted
+ * by file name. The same plugins always give the same output.
  */
 #include <dirent.h>
 #include <inttypes.h>
@@ -41,7 +41,7 @@ static const char *type_word(const struct sti_option *opt)
 
 /* ---- markdown ------------------------------------------------------------------------------ */
 
-/* A cell must hold no bar. */
+/* Print a table cell, escaping vertical bars. */
 static void cell(FILE *out, const char *text)
 {
     for (; *text != '\0'; text++) {
@@ -49,7 +49,7 @@ static void cell(FILE *out, const char *text)
     }
 }
 
-/* "100ms to 1h", "0 or more" */
+/* Print a range, such as "100ms to 1h" or "0 or more". */
 static void range(FILE *out, int64_t min, int64_t max, const char *unit)
 {
     char text[UNITS_TEXT_MAX];
@@ -63,7 +63,7 @@ static void range(FILE *out, int64_t min, int64_t max, const char *unit)
     }
 }
 
-/* A default as a person would write it: 10000 of ms is `10s`. */
+/* Print a default in a readable unit: 10000 ms becomes `10s`. */
 static void default_cell(FILE *out, const char *def, const char *unit)
 {
     char text[UNITS_TEXT_MAX];
@@ -100,7 +100,7 @@ static void range_cell(FILE *out, const struct sti_option *opt)
 static void markdown_row(FILE *out, const struct sti_option *opt)
 {
     if (opt->type == STI_OPT_PLACE) {
-        return; /* no key of the file */
+        return; /* not a key of the configuration file */
     }
     fprintf(out, "| `%s` | %s | ", opt->key, type_word(opt));
     if ((opt->flags & STI_OPT_REQUIRED) != 0) {
@@ -189,7 +189,7 @@ static void markdown_head(FILE *out)
         out);
 }
 
-/* One setting of a topic: the rows of TOPIC_CONFIG_ROWS. */
+/* Print one topic setting, from a row of TOPIC_CONFIG_ROWS. */
 static void setting_int(FILE *out, const char *key, const char *def, int64_t min, int64_t max,
                         const char *unit, const char *help)
 {
@@ -249,7 +249,7 @@ static bool is_number(const char *text)
     return text[strspn(text, "-0123456789")] == '\0';
 }
 
-/* A default as it stands in a file. */
+/* Print a default in the syntax of the configuration file. */
 static void reference_value(FILE *out, const struct sti_option *opt)
 {
     bool quoted = opt->def[0] == '"';
@@ -271,7 +271,7 @@ static void reference_value(FILE *out, const struct sti_option *opt)
     fprintf(out, bare || quoted ? "%s" : "\"%s\"", opt->def);
 }
 
-/* A list of groups as it would stand in a file, as a comment. */
+/* Print a list of groups in the syntax of the configuration file, commented out. */
 static void reference_table(FILE *out, const struct sti_option *opt, const char *indent)
 {
     fprintf(out, "%s# %s: ( {", indent, opt->key);
@@ -286,7 +286,7 @@ static void reference_table(FILE *out, const struct sti_option *opt, const char 
 static void reference_option(FILE *out, const struct sti_option *opt, const char *indent)
 {
     if ((opt->flags & STI_OPT_ROOT) != 0) {
-        return; /* reference_roots */
+        return; /* reference_roots prints this option */
     }
     fprintf(out, "%s# %s\n", indent, opt->help);
     if (opt->type == STI_OPT_TABLE) {
@@ -303,7 +303,8 @@ static void reference_option(FILE *out, const struct sti_option *opt, const char
     fputs(";\n", out);
 }
 
-/* @param file  of a plugin whose instance has another name, else NULL */
+/* Print a group of options.
+ * @param file  the plugin's file if the instance has another name, else NULL */
 static void reference_group(FILE *out, const char *name, const char *file, const char *text,
                             const struct sti_option *const *table, const char *indent)
 {
@@ -319,7 +320,7 @@ static void reference_group(FILE *out, const char *name, const char *file, const
     fprintf(out, "%s};\n%s", indent, *indent == '\0' ? "\n" : "");
 }
 
-/* What stands beside the groups. */
+/* Print the top-level options, which belong to no group. */
 static void reference_roots(FILE *out, const struct sti_option *const *table)
 {
     for (size_t i = 0; table[i] != NULL; i++) {
@@ -353,15 +354,15 @@ static void plugin_section(void *arg, const char *file, const struct sti_plugin 
     size_t stem_len = strlen(file) > 3 ? strlen(file) - 3 : 0;
     snprintf(name, sizeof name, "%.*s", (int)stem_len, file);
     snprintf(text, sizeof text, "%s%s", desc->summary, stop);
-    /* Two plugins serve the public API with the same options. Either one is the instance
-     * transport_grpc, so that is listed once, with the default plugin. peer_sim is for tests. */
+    /* Two plugins serve the public API with the same options and the instance name transport_grpc,
+     * so only the default plugin is listed. peer_sim is only for tests. */
     if (strcmp(name, "transport_grpc") == 0 || strcmp(name, "peer_sim") == 0) {
         return;
     }
     struct doc *doc = arg;
     bool api = strcmp(name, "transport_http2") == 0;
     if (doc->reference &&
-        strncmp(name, "auth_", 5) == 0) { /* it does not start with its defaults */
+        strncmp(name, "auth_", 5) == 0) { /* an auth plugin cannot start with its defaults */
         reference_group(doc->out, name, NULL, text, desc->options, "  # ");
         return;
     }
@@ -436,7 +437,7 @@ static int generate(struct doc *doc, const char *dir)
     return rc;
 }
 
-/* @return 0 when the file holds exactly `text` */
+/* @return 0 if the file contains exactly `text` */
 static int compare(const char *path, const char *text)
 {
     FILE *file = fopen(path, "r");

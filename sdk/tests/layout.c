@@ -1,8 +1,9 @@
-/* layout.c -- the layouts as a C11 compiler sees them: compiling it is the test. */
+/* layout.c -- checks the ABI layouts with a C11 compiler. The test passes if the file compiles. */
 #include "layout_core.h"
 #include "layout_interfaces.h"
 
-/* Every interface begins with the common head, so that the kernel may check it unseen. */
+/* Every interface begins with struct sti_iface, so the kernel can check it without knowing its
+ * type. */
 #define STARTS_WITH_IFACE(type)                                                                    \
     _Static_assert(offsetof(struct type, iface) == 0, #type " does not begin with its interface")
 
@@ -16,6 +17,6 @@ STARTS_WITH_IFACE(sti_metrics);
 STARTS_WITH_IFACE(sti_auth);
 STARTS_WITH_IFACE(sti_assignment);
 
-/* The first 16 bytes of a descriptor are all that a host of another major may read. */
+/* A host with another major ABI version may read only the first 16 bytes of a descriptor. */
 _Static_assert(offsetof(struct sti_plugin, flags) + sizeof(((struct sti_plugin *)0)->flags) == 16,
                "the head of a descriptor is 16 bytes");

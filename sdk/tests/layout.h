@@ -1,6 +1,6 @@
-/* layout.h -- how a row of the layout tables becomes an assertion of the compiler, in C and in C++.
+/* layout.h -- macros that turn the rows of the layout tables into static assertions, in C and C++.
  *
- * The numbers are those of LP64 machines, the only ones that plugins are built for.
+ * The numbers apply to LP64 machines, the only ones that plugins are built for.
  */
 #ifndef STREAMIT_LAYOUT_H
 #define STREAMIT_LAYOUT_H
@@ -13,14 +13,14 @@
 #define LAYOUT_ASSERT(condition, text) _Static_assert(condition, text)
 #endif
 
-/* A constant whose number crosses the ABI. */
+/* Assert the value of a constant that is part of the ABI. */
 #define LAYOUT_VALUE(name, number) LAYOUT_ASSERT((name) == (number), #name " is not " #number)
 
-/* Bytes of a struct. */
+/* Assert the size of a struct. */
 #define LAYOUT_SIZE(type, size)                                                                    \
     LAYOUT_ASSERT(sizeof(struct type) == (size), #type " does not have " #size " bytes")
 
-/* Where a field lies, and how many bytes it has. */
+/* Assert the offset and size of a field. */
 #define LAYOUT_FIELD(type, field, offset, size)                                                    \
     LAYOUT_ASSERT(offsetof(struct type, field) == (offset) &&                                      \
                       sizeof(((struct type *)0)->field) == (size),                                 \

@@ -1,9 +1,7 @@
-/* layout_core.h -- numbers and layouts of the headers that all interfaces share, on a 64-bit
- * machine.
+/* layout_core.h -- the constants and struct layouts that all interfaces share, on a 64-bit machine.
  *
- * A row that must be changed is a change of the ABI: it belongs into sdk/ABI_HISTORY.md, and a
- * frozen struct may only grow at its end. Both compilers of both languages check every row; see
- * layout.h.
+ * Changing a row changes the ABI, and must be recorded in sdk/ABI_HISTORY.md. A frozen struct may
+ * only grow at its end. Every row is checked both as C and as C++, with the macros of layout.h.
  */
 #ifndef STREAMIT_LAYOUT_CORE_H
 #define STREAMIT_LAYOUT_CORE_H

@@ -1,4 +1,5 @@
-/* test_plugin.c -- the helpers of plugin.h: metrics, presence of a slot, log fields, clocks. */
+/* test_plugin.c -- tests of the helpers in plugin.h: metrics, optional slots, log fields, clocks.
+ */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -10,7 +11,7 @@
 
 #include "streamit/plugin.h"
 
-/* What an exporter does: the sum over the shards. */
+/* Sum the shards of a metric, as an exporter does. */
 static uint64_t metric_sum(const struct sti_metric *metric)
 {
     uint64_t sum = 0;
@@ -32,7 +33,7 @@ static void a_counter_grows(void **state)
     assert_true(metric_sum(&metric) == (UINT64_C(1) << 40) + 5);
 }
 
-/* A shard may wrap below zero; the sum does not. */
+/* A single shard may wrap below zero, but the sum is still correct. */
 static void a_gauge_moves(void **state)
 {
     struct sti_metric metric;
@@ -121,7 +122,8 @@ static void no_count_is_lost_between_threads(void **state)
     assert_int_equal(totals.sum, THREADS * (ROUNDS / 100) * 4950);
 }
 
-/* Bucket i counts values < 2^i that no bucket before it counts; the last one takes the rest. */
+/* Bucket i counts the values below 2^i that fit no earlier bucket. The last bucket counts the rest.
+ */
 static void histogram_buckets(void **state)
 {
     unsigned i;
@@ -161,7 +163,7 @@ static void no_random(void *ctx, void *buf, size_t len)
     (void)len;
 }
 
-/* A slot is there when it lies within the size that the other side built, and is not null. */
+/* A slot is present if it is within the struct_size of the other side, and is not NULL. */
 static void presence_of_a_slot(void **state)
 {
     struct sti_host host;
@@ -197,7 +199,7 @@ static void clocks(void **state)
     assert_true(sti_now_ms(&host) == INT64_C(1700000000123));
 }
 
-/* What the last line of the log said. */
+/* The contents of the last log line. */
 static struct {
     int level, fields;
     const char *event, *msg;

@@ -1,4 +1,4 @@
-/* test_slice.c -- slices: references are taken and dropped exactly as said. */
+/* test_slice.c -- tests that slices take and release references as documented. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -10,7 +10,7 @@
 #include "streamit/broker.h"
 #include "streamit/slice.h"
 
-/* An owner that counts. */
+/* A slice owner that counts its references. */
 struct counted {
     struct sti_slice_owner owner;
     int refs;
@@ -54,7 +54,7 @@ static void references(void **state)
     sti_slice_release(&slice);
     assert_int_equal(counted.refs, 1);
     assert_int_equal(slice.fd, -1);
-    /* A second release of the same slice drops nothing. */
+    /* A second release of the same slice has no effect. */
     sti_slice_release(&slice);
     assert_int_equal(counted.refs, 1);
     assert_int_equal(copy.data[0], 'a');

@@ -1,5 +1,4 @@
-/* test_status.c -- the one list of status codes, its twin in the public API, and the error object.
- */
+/* test_status.c -- tests of the status codes, their copy in the public API, and struct sti_err. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -43,7 +42,7 @@ static void numbers_are_dense(void **state)
     }
 }
 
-/* The codes that existed first, and what a caller may do about them: for ever. */
+/* The original codes and their traits must never change. */
 static void codes_stay(void **state)
 {
     static const struct row kept[] = {
@@ -87,7 +86,7 @@ static void lookups_take_both_signs(void **state)
     assert_int_equal(sti_status_traits(STI_OK), 0);
 }
 
-/* A code from a newer node, or nonsense from a wire, is treated as INTERNAL. */
+/* An unknown code, from a newer node or a corrupt message, is treated as INTERNAL. */
 static void unknown_codes(void **state)
 {
     const int codes[] = {ROWS + 1, -ROWS - 1, 1000000, INT_MAX, -INT_MAX, INT_MIN};
@@ -121,7 +120,7 @@ static void names_and_texts_have_a_form(void **state)
     for (i = 0; i < ROWS; i++) {
         const char *text = rows[i].text;
         assert_int_equal(strspn(rows[i].name, "ABCDEFGHIJKLMNOPQRSTUVWXYZ_"), strlen(rows[i].name));
-        /* A clause: it completes "the call failed: ...". */
+        /* The text is a clause that completes "the call failed: ...". */
         assert_in_range(strlen(text), 9, 100);
         assert_true(text[0] >= 'a' && text[0] <= 'z');
         assert_int_not_equal(text[strlen(text) - 1], '.');
@@ -190,7 +189,7 @@ static void a_long_sentence_is_cut(void **state)
     text[sizeof text - 1] = '\0';
     (void)sti_err_set(&err, STI_E_IO, "%s", text);
     assert_int_equal(strlen(err.msg), sizeof err.msg - 1);
-    /* One that just fits is whole. */
+    /* A message that fits exactly is not truncated. */
     text[sizeof err.msg - 1] = '\0';
     text[sizeof err.msg - 2] = 'z';
     (void)sti_err_set(&err, STI_E_IO, "%s", text);
@@ -202,20 +201,20 @@ static void wrap_puts_the_place_in_front(void **state)
     struct sti_err err;
     (void)state;
     (void)sti_err_set(&err, STI_E_DISK_FULL, "no space for %d bytes", 7);
-    err.traits = STI_TRAIT_FATAL; /* of this very failure: kept */
+    err.traits = STI_TRAIT_FATAL; /* a trait of this specific error is preserved */
     assert_int_equal(sti_err_wrap(&err, err.code, "open %s", "t-3"), STI_E_DISK_FULL);
     assert_string_equal(err.msg, "open t-3: no space for 7 bytes");
     assert_int_equal(err.code, STI_E_DISK_FULL);
     assert_int_equal(err.traits, STI_TRAIT_FATAL);
-    /* An object that nobody filled gets the caller's code. */
+    /* An empty error object gets the caller's code. */
     sti_err_clear(&err);
     assert_int_equal(sti_err_wrap(&err, STI_E_IO, "read"), STI_E_IO);
     assert_int_equal(err.code, STI_E_IO);
     assert_int_equal(err.traits, STI_TRAIT_INDEFINITE);
 }
 
-/* Whatever the lengths: terminated, the place whole as far as it fits, then as much of the cause.
- */
+/* At every length, the result is terminated, and has as much of the prefix as fits, followed by as
+ * much of the cause as fits. */
 static void wrap_is_cut_at_every_length(void **state)
 {
     struct sti_err err;

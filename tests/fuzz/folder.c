@@ -1,4 +1,4 @@
-/* folder.c -- see fuzz.h. */
+/* folder.c -- decodes files from a fuzzer's input, and writes them to a temporary folder. */
 #include <errno.h>
 #include <fcntl.h>
 #include <ftw.h>
@@ -80,7 +80,8 @@ static void remove_root(void)
 const char *fuzz_root(void)
 {
     if (root[0] == '\0') {
-        const char *place = getenv("STREAMIT_FUZZ_DIR"); /* libFuzzer ends without atexit */
+        /* libFuzzer exits without running atexit handlers */
+        const char *place = getenv("STREAMIT_FUZZ_DIR");
         if (place == NULL) {
             place = access("/dev/shm", W_OK) == 0 ? "/dev/shm" : "/tmp";
         }

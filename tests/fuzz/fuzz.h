@@ -1,10 +1,11 @@
-/* fuzz.h -- what the fuzzers share. Each is one function, fuzz_one; the same sources are linked
- * with libFuzzer, and with replay.c, which runs the kept corpus as an ordinary test.
+/* fuzz.h -- helpers shared by the fuzzers. Each fuzzer defines LLVMFuzzerTestOneInput. It is linked
+ * either with libFuzzer or with replay.c, which runs the saved corpus as an ordinary test.
  *
- * A failed expectation ends the process, so that the fuzzer keeps the input.
+ * A failed FUZZ_EXPECT aborts the process, so that libFuzzer saves the input.
  *
- * Folders come as one input: files one after the other, each with a byte that chooses its name, two
- * bytes of length (big-endian) and so many bytes. What is cut or unknown ends the list.
+ * An input can encode a folder as a sequence of files. Each file has one byte that selects its
+ * name, a two-byte big-endian length, and its contents. A truncated or unknown entry ends the
+ * sequence.
  */
 #ifndef STREAMIT_FUZZ_H
 #define STREAMIT_FUZZ_H
@@ -27,7 +28,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len);
         }                                                                                          \
     } while (0)
 
-/* A byte of the input, 0 behind its end. */
+/* Consume one byte of the input. @return the byte, or 0 at the end of the input */
 static inline uint8_t fuzz_byte(const uint8_t **data, size_t *len)
 {
     if (*len == 0) {
@@ -41,38 +42,40 @@ static inline uint8_t fuzz_byte(const uint8_t **data, size_t *len)
 
 struct fuzz_file {
     const char *name;
-    uint8_t *bytes; /* a copy of its own: the fuzzer's checker sees every byte too far */
+    uint8_t *bytes; /* a separate allocation, so that the sanitizer detects any overrun */
     size_t len;
 };
 
 enum { FUZZ_FILES_MAX = 16 };
 
-/* Take files from the input; their names are from `names`, NULL-terminated. @return their number */
+/* Consume files from the input. `names` is the NULL-terminated list of possible names.
+ * @return the number of files */
 size_t fuzz_files(const uint8_t **data, size_t *len, const char *const *names,
                   struct fuzz_file files[FUZZ_FILES_MAX]);
 void fuzz_files_free(struct fuzz_file *files, size_t count);
-/* Make a folder with these files in it, instead of what is there. */
+/* Replace the folder at `path` by one that contains these files. */
 void fuzz_folder(const char *path, const struct fuzz_file *files, size_t count);
 void fuzz_folder_remove(const char *path);
-/* A new folder in memory, where there is such a file system; it goes with the process. */
+/* A temporary folder, on a memory file system if there is one. It is removed at exit. */
 const char *fuzz_root(void);
 
 /* ---- world.c */
 
 #define FUZZ_BOOT_ID "11111111-1111-1111-1111-111111111111"
 
-/* A new world for an instance of that name; the one before has been left. One at a time.
- * @param turns  how work that was posted runs between the calls: 0 all of it, else some of it, by
- * chance drawn from this number, and now and then time passes to the next timer */
+/* Reset the simulated host, and return it for the instance with this name. The previous instance
+ * must have been destroyed.
+ * @param turns  controls fuzz_turn. With 0, it runs all posted tasks. Any other value seeds a
+ * random choice: it runs some tasks, and sometimes advances the clock to the next timer. */
 const struct sti_host *fuzz_world(const char *instance, uint8_t turns);
-/* Between two calls: give what was posted its turn. */
+/* Run posted tasks between two calls of the plugin, as selected by `turns` of fuzz_world. */
 void fuzz_turn(void);
-/* Run all that was posted. */
+/* Run all posted tasks. */
 void fuzz_settle(void);
 
 /* ---- plugin.c */
 
-/* Fill the plugin's configuration with its defaults; an array of int64_t. */
+/* Fill a plugin's configuration, which must be an array of int64_t, with its defaults. */
 void fuzz_defaults(const struct sti_plugin *plugin, int64_t *conf, size_t count);
 
 #endif /* STREAMIT_FUZZ_H */

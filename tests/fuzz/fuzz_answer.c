@@ -1,8 +1,7 @@
-/* fuzz_answer.c -- every answer that a server may give to libstreamit, taken as the client takes
- * it.
+/* fuzz_answer.c -- fuzzes the code in libstreamit that decodes the responses of a server.
  *
- * The first byte chooses the call. What the calls hand to an application can be read to its last
- * byte and freed, or they fail with a message.
+ * The first byte selects the call. The call must either fail with a message, or return a result
+ * that the application can read completely and free.
  */
 #include <string.h>
 
@@ -15,7 +14,7 @@ static size_t answer_len;
 int __wrap_cl_request_run(struct sti_client *client, struct cl_request *req, struct sti_err *err);
 struct cl_topic *__wrap_cl_topic_get(struct sti_client *client, const char *name);
 
-/* There are no other servers that could be asked about a topic. */
+/* There are no other servers on which to look up a topic. */
 struct cl_topic *__wrap_cl_topic_get(struct sti_client *client, const char *name)
 {
     (void)client;
@@ -23,7 +22,7 @@ struct cl_topic *__wrap_cl_topic_get(struct sti_client *client, const char *name
     return NULL;
 }
 
-/* The server has answered with the input. */
+/* Use the input as the server's response. */
 int __wrap_cl_request_run(struct sti_client *client, struct cl_request *req, struct sti_err *err)
 {
     struct cl_failure failure = {0};
@@ -121,7 +120,7 @@ static void fetched_row(void *arg, struct cl_fetch_row *row)
     }
 }
 
-/* The answer comes in pieces, as the network cuts it. */
+/* Deliver a fetch response in several pieces, as the network may. */
 static void fetched(void)
 {
     enum { PIECES_MAX = 64 };
@@ -135,7 +134,7 @@ static void fetched(void)
     (void)cl_decode_fetch(cl_cursor_make(slices, count), fetched_row, NULL);
 }
 
-/* A status with the details of a trailer. */
+/* Deliver an error status with details in a trailer. */
 static void failed(void)
 {
     struct cl_failure failure;

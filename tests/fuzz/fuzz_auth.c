@@ -1,10 +1,9 @@
-/* fuzz_auth.c -- auth_acl with any tokens, and any commands about users and rules. The commands go
- * through the broker's state machine and back to the plugin.
+/* fuzz_auth.c -- fuzzes auth_acl with tokens, and with commands that change users and rules. The
+ * commands pass through the broker's state machine and back to the plugin.
  *
- * The input is a list of steps: three bytes (what, operation, resource) and two texts, each ended
- * by
- * '|'. What `manage` accepts, `load` must accept too. Decisions are compared with a plain search
- * through all rules.
+ * The input is a list of steps. A step has three bytes (kind, operation, resource) and two strings,
+ * each terminated by '|'. `load` must accept everything that `manage` accepts. Authorization
+ * results are compared with a linear search through all rules.
  */
 #include "auth_acl.h"
 #include "broker/catalog/catalog.h"
@@ -121,7 +120,7 @@ static bool accepts(const char *mechanism, const char *text, size_t len)
     return ok;
 }
 
-/* A text as a token; then a real token, before and after a change. */
+/* Try a string as a token. Then try a real token, before and after modifying it. */
 static void token(const char *user, const char *password, uint8_t at, uint8_t bits)
 {
     const struct sti_credentials from = {.identity = user,
@@ -173,7 +172,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
             authorize(&rule);
         } else if (what == CERTIFICATE) {
             (void)accepts("x509", first, 0);
-        } else if (what == ENTRY) { /* the last step: the plugin has other entries afterwards */
+        } else if (what == ENTRY) { /* must be the last step: it changes the plugin's entries */
             (void)acl_load(acl, 0, &rule.principal, 1, NULL);
             len = 0;
         } else {

@@ -1,7 +1,8 @@
-/* fuzz_batch.c -- a batch from anywhere: header, check, records of every codec.
+/* fuzz_batch.c -- fuzzes the header decoder, the validation and the record iterator of batches,
+ * with every codec.
  *
- * The first byte asks: bit 0 makes length and checksum right first, so that the input reaches the
- * records; the second where the bytes are split into slices.
+ * If bit 0 of the first byte is set, the length and checksum are corrected first, so that the input
+ * reaches the record decoder. The second byte selects where the batch is split into slices.
  */
 #include <string.h>
 
@@ -17,7 +18,7 @@ static void store32(uint8_t *out, uint32_t value)
     }
 }
 
-/* Every record and header; their bytes are summed, so that each is read. */
+/* Read every record and header. Their bytes are summed, so that each byte is accessed. */
 static int read_records(const struct sti_slice *slices, size_t pieces, struct sti_batch_iter *iter)
 {
     struct sti_record record;
@@ -57,7 +58,7 @@ static int read_records(const struct sti_slice *slices, size_t pieces, struct st
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 {
-    static struct sti_batch_iter iter; /* used again and again, as a consumer does */
+    static struct sti_batch_iter iter; /* reused, as in a consumer */
     struct sti_batch_header header, checked;
     struct sti_err err;
     uint8_t how = fuzz_byte(&data, &len);
@@ -87,12 +88,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     int read = read_records(&whole, 1, &iter);
     FUZZ_EXPECT(read_records(slices, 2, &iter) == read);
     if (rc == STI_OK && header.total_len == len && read != STI_E_MESSAGE_TOO_LARGE) {
-        /* What a broker checks before it acknowledges is what a consumer can read. */
+        /* A consumer must be able to read every batch that passes the broker's check. */
         check = sti_batch_check(slices, 2, STI_CHECK_RECORDS, len, &checked, &err);
         FUZZ_EXPECT((check == STI_OK) == (read == STI_E_END));
     }
     free(batch);
-    if (len % 16 == 0) { /* and sometimes a new one, so that a leak is one */
+    if (len % 16 == 0) { /* sometimes start with a new iterator, so that leaks are detected */
         sti_batch_iter_fini(&iter);
         memset(&iter, 0, sizeof iter);
     }

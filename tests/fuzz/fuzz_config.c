@@ -1,5 +1,7 @@
-/* fuzz_config.c -- a configuration of any content: a filled struct, or one sentence with file and
- * line. The input is a folder of a main file, one to include, and overrides, one a line. */
+/* fuzz_config.c -- fuzzes the configuration parser. It must either fill the struct or return an
+ * error message with file and line. The input is a folder with a main file, a file to include, and
+ * a file with one override per line.
+ */
 #include <string.h>
 
 #include <apr_general.h>

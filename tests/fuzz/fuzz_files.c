@@ -1,8 +1,8 @@
-/* fuzz_files.c -- the files of a partition and of the metadata log, taken apart in memory.
+/* fuzz_files.c -- fuzzes the parsers for the files of a partition and of the metadata log.
  *
- * The first byte chooses: a small text (what is understood and written again is the same text), the
- * name of a file, entries of an index, a walk over a log with a window of any size, frames of the
- * command log, a snapshot of producers.
+ * The first byte selects the parser: a small text file (parsing and formatting it must give the
+ * same text), a file name, index entries, a scan of a log with any window size, frames of the
+ * command log, or a snapshot of producer state.
  */
 #include <errno.h>
 #include <stdlib.h>
@@ -13,7 +13,7 @@
 #include "streamit/command_log.h"
 #include "streamit/log_files.h"
 
-/* What was parsed is written as the same text. */
+/* Formatting a parsed recovery point must give the original text. */
 static void recovery_point(const char *text, size_t len, const struct sti_recovery_point *point,
                            size_t at)
 {
@@ -165,7 +165,7 @@ static void commands(const uint8_t *data, size_t len)
     }
 }
 
-/* What was read can be written, and read again. */
+/* A producer snapshot that was decoded must survive encoding and decoding again. */
 static void producers(uint8_t *data, size_t len, bool right_sum)
 {
     const struct producers_limits limits = {.max = 8, .idle_max_s = 1};

@@ -1,7 +1,8 @@
-/* fuzz_groups.c -- records of the offsets topic that nobody has written.
+/* fuzz_groups.c -- fuzzes the decoder for the records of the offsets topic.
  *
- * Each record: a byte (1: it has no value), two bytes with the length of the key, two with that of
- * the value, key, value. What was understood is written and read again, and must be the same.
+ * Each record of the input has one byte (1: no value), a two-byte key length, a two-byte value
+ * length, the key and the value. The decoded state is encoded and decoded again, and must be the
+ * same.
  */
 #include <string.h>
 
@@ -10,7 +11,7 @@
 
 enum { PARTITIONS_MAX = 64 };
 
-/* Take `len` bytes, or what is left, as a copy of its own. */
+/* Consume up to `len` bytes of the input, and return them in a separate allocation. */
 static uint8_t *take(const uint8_t **data, size_t *left, uint32_t *len)
 {
     *len = *len < *left ? *len : (uint32_t)*left;
@@ -43,7 +44,7 @@ static void read_input(struct grp_table *table, const uint8_t *data, size_t len)
     }
 }
 
-/* Write all that a table holds as one batch. */
+/* Encode the whole table as one batch. */
 static void write_table(const struct grp_table *table, struct sti_batch_builder *builder)
 {
     for (uint32_t s = 0; s < table->size; s++) {
@@ -103,7 +104,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
             read_batch(&second, written[0], lens[0]);
         }
     }
-    /* Groups that share a slot may come in another order: then the length still tells. */
+    /* Groups in the same hash slot may change their order, but the lengths must still be equal. */
     FUZZ_EXPECT(lens[0] == lens[1]);
     if (first.count == 1) {
         FUZZ_EXPECT(memcmp(written[0], written[1], lens[0]) == 0);

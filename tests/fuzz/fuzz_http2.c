@@ -1,9 +1,9 @@
-/* fuzz_http2.c -- what may arrive on a connection of lib/http2, on both sides.
+/* fuzz_http2.c -- fuzzes a connection of lib/http2, as a server and as a client.
  *
- * The input is a list of steps: frames of any kind, whole requests, answers and messages, bare
- * bytes, time that passes, a client that stops reading. The loop runs on this thread, between the
- * steps, on a pair of sockets. Whatever comes: every call ends once, after all its other events,
- * all memory and every reference to a slice is given back.
+ * The input is a list of steps: send a frame of any type, a whole request, response or message, or
+ * raw bytes; advance the clock; stop reading. The event loop runs on this thread between the steps,
+ * on a socket pair. For any input, every call must end exactly once, after all its other events,
+ * and all memory and slice references must be released.
  */
 #include <errno.h>
 #include <string.h>
@@ -19,7 +19,7 @@ enum { PENDING_MAX = 1 << 18, PASSES_MAX = 64, FILE_BYTES = 200000 };
 static uint64_t now_us;
 static int ours, theirs; /* the two ends of the connection */
 static unsigned begun, closed, owners;
-static uint8_t pending[PENDING_MAX]; /* to be written by the other side */
+static uint8_t pending[PENDING_MAX]; /* bytes that the remote side has yet to write */
 static size_t pending_len;
 
 /* ---- the host -------------------------------------------------------------------------------- */
@@ -41,7 +41,7 @@ static void host_log(void *ctx, int level, const char *event, const char *msg,
 static const struct sti_host host = {
     .struct_size = sizeof host, .instance = "http2", .clock_us = host_clock, .log = host_log};
 
-/* The dialing side connects: to the pair. */
+/* Connect the client side to the socket pair. */
 int __wrap_connect(int fd, const struct sockaddr *at, socklen_t len);
 int __wrap_connect(int fd, const struct sockaddr *at, socklen_t len)
 {
@@ -119,7 +119,7 @@ static void answer(struct h2_call *call, const struct user *user, struct sti_sli
     case 'o':
         rc = h2_call_send(call, slices, 2);
         break;
-    case 'm': /* a file that may be shorter than is said */
+    case 'm': /* a file that may be shorter than its slice */
         slices[2].len += message->len == 7 ? 1 : 0;
         owners++;
         rc = h2_call_finish(call, slices, 3, &ok);
@@ -183,7 +183,8 @@ static void put_frame(uint8_t type, uint8_t flags, uint32_t stream, const void *
     put(data, len);
 }
 
-/* A request, or an answer, as clients and nodes send them; literals only. */
+/* Encode the headers of a request or response as clients and nodes do, using only HPACK literals.
+ */
 static void put_headers(bool dialed, uint8_t how, uint8_t flags, uint32_t stream)
 {
     static const char paths[] = "eomcfhx";
@@ -203,8 +204,7 @@ static void put_headers(bool dialed, uint8_t how, uint8_t flags, uint32_t stream
     }
 }
 
-/* Let our side work off what is there, and take what it sends unless the other side does not read.
- */
+/* Let the local side process its input. If `reads` is set, also consume its output. */
 static void run(struct h2 *h2, bool reads)
 {
     static uint8_t rest[1 << 16];
@@ -213,7 +213,7 @@ static void run(struct h2 *h2, bool reads)
         ssize_t n =
             at < pending_len ? send(theirs, pending + at, pending_len - at, MSG_NOSIGNAL) : 0;
         at = n > 0 ? at + (size_t)n : n < 0 && errno != EAGAIN ? pending_len : at;
-        atomic_store(&h2->net->loops[0].signals, SIGNAL_BUDGET); /* it does not sleep */
+        atomic_store(&h2->net->loops[0].signals, SIGNAL_BUDGET); /* keep the loop from sleeping */
         net_loop_pass(&h2->net->loops[0]);
         while (reads && recv(theirs, rest, sizeof rest, 0) > 0) {
         }
@@ -224,7 +224,7 @@ static void run(struct h2 *h2, bool reads)
     pending_len = 0;
 }
 
-/* A whole message, of up to 2.5 MB. */
+/* Send a whole message of up to 2.5 MB. */
 static void put_message(struct h2 *h2, bool reads, uint8_t flags, uint32_t stream, uint8_t size)
 {
     static const uint8_t bytes[1 << 16];
@@ -340,7 +340,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     ours = pair[0];
     theirs = pair[1];
     FUZZ_EXPECT(h2_new(&host, &conf, &events, &now_us, &h2, NULL) == STI_OK);
-    h2->net->started = true; /* without threads */
+    h2->net->started = true; /* but no threads are started */
     net_current_loop = &h2->net->loops[0];
     struct h2_call *call = connect_to(h2, how % 2 != 0);
     run(h2, true);

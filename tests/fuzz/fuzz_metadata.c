@@ -1,7 +1,8 @@
-/* fuzz_metadata.c -- metadata_local opened over a folder of any content.
+/* fuzz_metadata.c -- opens metadata_local on a folder with arbitrary contents.
  *
- * The first byte sets: bit 0 the checksums of headers and frames are made right first. It opens,
- * with commands in order, takes one more, and finds it again; or it refuses by name.
+ * If bit 0 of the first byte is set, the checksums of headers and frames are corrected first. The
+ * plugin must either fail with a specific error, or apply the commands in order, accept one more,
+ * and find that command after a restart.
  */
 #include <pthread.h>
 #include <string.h>
@@ -108,7 +109,8 @@ static void propose(const struct sti_metadata *api, void *self)
     FUZZ_EXPECT(proposal_status == STI_OK && proposal.index == last);
 }
 
-/* @return what open said; with `write` one more command is committed */
+/* Start, open and stop the plugin. With `write`, also commit one command.
+ * @return the status of the open */
 static int life(bool write)
 {
     const struct sti_metadata *api =

@@ -1,11 +1,12 @@
-/* fuzz_storage.c -- storage_mmap opened over a folder of any content: it recovers, says what is
- * lost, or refuses by name; it never ends the process, hangs, or leaks.
+/* fuzz_storage.c -- opens storage_mmap on a folder with arbitrary contents. The plugin must
+ * recover, report data loss, or fail with a specific error. It must never crash, hang or leak.
  *
- * The first byte sets: bit 0 flush policy commit, bit 1 the checksums of the logs are made right
- * first, bit 2 that of the recovery point too, bit 3 truncate in the end, the others when work runs
- * that the engine has posted. What a partition then says of itself must hold: its ends are in
- * order, all that is not damaged can be read, a batch can be appended, and a second open finds what
- * the first left.
+ * Bits of the first byte: 0 selects the flush policy commit, 1 corrects the checksums of the logs,
+ * 2 corrects the checksum of the recovery point, 3 truncates the log at the end. The other bits
+ * decide when the engine's posted tasks run.
+ *
+ * The state that the partition reports must be true: its offsets are in order, all undamaged data
+ * can be read, a batch can be appended, and a second open finds the state that the first one left.
  */
 #include <pthread.h>
 #include <string.h>
@@ -58,7 +59,7 @@ static void answered(int status)
     pthread_mutex_unlock(&answer.mu);
 }
 
-/* @param rc  what the call returned. @return the status in the end */
+/* Wait for an asynchronous call that has returned `rc`. @return its final status */
 static int await(int rc)
 {
     pthread_mutex_lock(&answer.mu);
@@ -106,7 +107,7 @@ static void store32(uint8_t *p, uint32_t value)
     }
 }
 
-/* Make the checksum of each whole batch right. */
+/* Correct the checksum of each complete batch. */
 static void seal_log(struct fuzz_file *file)
 {
     size_t pos = 0;
@@ -120,7 +121,7 @@ static void seal_log(struct fuzz_file *file)
     }
 }
 
-/* The last line of a text becomes its checksum. */
+/* Replace the last line of a text file by the correct checksum. */
 static void seal_text(struct fuzz_file *file)
 {
     char sum[10];
@@ -155,8 +156,9 @@ static int open_part(uint8_t how, struct sti_storage_partition **part,
     return rc;
 }
 
-/* Along the batches of a slice. What lies below the recovery point is handed out unread, and a
- * reader proves it: it may hold anything. @return whether whole batches fill it */
+/* Scan the batches of a slice. The engine returns data below the recovery point unverified, so the
+ * slice may contain anything.
+ * @return true if the slice consists of whole batches */
 static bool slice_batches(const struct sti_slice *slice, int64_t *next)
 {
     struct sti_batch_header header;
@@ -171,7 +173,7 @@ static bool slice_batches(const struct sti_slice *slice, int64_t *next)
     return true;
 }
 
-/* Read from the start to the end, around what is damaged. */
+/* Read the whole log, skipping damaged ranges. */
 static void read_all(struct sti_storage_partition *part, const struct sti_storage_state *state)
 {
     bool damaged = (state->flags & STI_STORAGE_STATE_DAMAGED) != 0;
@@ -187,7 +189,8 @@ static void read_all(struct sti_storage_partition *part, const struct sti_storag
                                       .done = read_done};
         int rc = await(api->read(part, &op));
         if (rc != STI_OK) {
-            /* Below the recovery point nothing is proved before it is read: damage may turn up. */
+            /* Data below the recovery point is not verified until it is read, so a read may find
+             * damage. */
             FUZZ_EXPECT(rc == STI_E_DATA_LOSS || (damaged && rc == STI_E_OFFSET_OUT_OF_RANGE));
             return;
         }
@@ -206,7 +209,7 @@ static void read_all(struct sti_storage_partition *part, const struct sti_storag
     }
 }
 
-/* Append one small batch behind the end. */
+/* Append one small batch. */
 static int append_one(struct sti_storage_partition *part, int64_t offset)
 {
     static uint8_t *bytes;
@@ -239,9 +242,9 @@ static int append_one(struct sti_storage_partition *part, int64_t offset)
     return await(api->append(part, &op));
 }
 
-/* Truncate what was appended. The way to the cut may lead over a batch that nobody has proved since
- * an orderly end: then nothing may have changed. With its checksum made right such a batch may even
- * prove to reach beyond the cut. */
+/* Truncate the appended batch. The search for the offset may reach a batch that was not verified
+ * after a clean stop. If the truncation then fails, the log must be unchanged. With a corrected
+ * checksum, such a batch may even extend past the offset. */
 static void take_back(struct sti_storage_partition *part, int64_t offset, bool sealed)
 {
     struct sti_storage_state before = {.struct_size = sizeof before};
@@ -270,7 +273,7 @@ static void use(struct sti_storage_partition *part, struct sti_storage_state *st
     }
     if ((state->flags & STI_STORAGE_STATE_DAMAGED) == 0 && state->written_end < INT64_MAX - 1) {
         int rc = append_one(part, state->written_end);
-        if (rc != STI_OK) { /* what the reads above ran into has been looked at meanwhile */
+        if (rc != STI_OK) { /* the engine has by now examined the damage that the reads found */
             FUZZ_EXPECT(rc == STI_E_POISONED);
             api->state(part, state);
             FUZZ_EXPECT((state->flags & STI_STORAGE_STATE_DAMAGED) != 0);
@@ -340,7 +343,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         fuzz_turn();
         rc = open_part(how, &part, &again);
         FUZZ_EXPECT(rc == STI_OK || rc == STI_E_DATA_LOSS);
-        /* What a read ran into may have been found to be damage as late as during the close. */
+        /* The engine may confirm the damage that a read found as late as during the close. */
         sound = sound && (again.flags & STI_STORAGE_STATE_DAMAGED) == 0;
         FUZZ_EXPECT(!sound || again.written_end == state.written_end);
         FUZZ_EXPECT(!sound || again.log_start == state.log_start);

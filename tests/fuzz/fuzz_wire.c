@@ -1,9 +1,8 @@
-/* fuzz_wire.c -- every message that a client may send to transport_grpc, decoded as the server
- * does.
+/* fuzz_wire.c -- fuzzes the code in transport_grpc that decodes the requests of clients.
  *
- * The first byte chooses the message, the second into how many spans it is cut, as a network may.
- * Where the cuts lie changes nothing; what was understood is what protobuf-c understands too; and
- * records become batches that hold as many records.
+ * The first byte selects the message type, and the second the number of spans into which the
+ * message is split. The split must not change the result, protobuf-c must accept every message that
+ * the server accepts, and batches built from records must have the same number of records.
  */
 #include <string.h>
 
@@ -30,7 +29,7 @@ static const ProtobufCMessageDescriptor *const types[] = {
     &streamit__v1__init_producer_request__descriptor,
     &grpc__health__v1__health_check_request__descriptor,
     &grpc__reflection__v1__server_reflection_request__descriptor};
-/* Chosen by the second byte, which the messages above do not use. */
+/* The second byte selects one of these types, which are not split into spans. */
 static const ProtobufCMessageDescriptor *const access_types[4] = {
     &streamit__v1__login_request__descriptor, &streamit__v1__create_user_request__descriptor,
     &streamit__v1__delete_user_request__descriptor, &streamit__v1__acls_request__descriptor};
@@ -76,7 +75,7 @@ static void message(const ProtobufCMessageDescriptor *type, const uint8_t *data,
 
 /* ---- produce ------------------------------------------------------------------------------- */
 
-/* Cut the message into spans of memory of their own. @return their number */
+/* Split the message into separately allocated spans. @return the number of spans */
 static size_t scatter(const uint8_t *data, size_t len, size_t pieces,
                       struct sti_slice spans[SPANS_MAX])
 {
@@ -108,7 +107,7 @@ static void same_rows(const struct gsv_produce *a, const struct gsv_produce *b)
     }
 }
 
-/* What protobuf-c makes of the same bytes, which knows the message by its descriptor. */
+/* Decode the same bytes with protobuf-c, and compare the results. */
 static void as_protobuf(enum gsv_produce_kind kind, const struct gsv_produce *produce,
                         const uint8_t *data, size_t len)
 {

@@ -1,9 +1,9 @@
-/* plugin.c -- the configuration of a plugin without a kernel: its defaults. */
+/* plugin.c -- fills in the default configuration of a plugin, without a kernel. */
 #include <string.h>
 
 #include "fuzz.h"
 
-/* "128M" as a number. */
+/* Parse a number with an optional suffix, such as "128M". */
 static int64_t number(const char *text)
 {
     char *end;

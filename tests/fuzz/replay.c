@@ -1,4 +1,4 @@
-/* replay.c -- the corpus as an ordinary test: every file of the folders given, once. */
+/* replay.c -- runs a fuzzer once on every file in the given folders, as an ordinary test. */
 #include <dirent.h>
 #include <string.h>
 
@@ -13,11 +13,11 @@ static unsigned replay_file(const char *path)
     FUZZ_EXPECT(data != NULL);
     size_t len = fread(data, 1, INPUT_MAX, file);
     (void)fclose(file);
-    uint8_t *exact = malloc(len + (len == 0)); /* so that a read past the end is seen */
+    uint8_t *exact = malloc(len + (len == 0)); /* exact size, to detect a read past the end */
     FUZZ_EXPECT(exact != NULL);
     memcpy(exact, data, len);
     free(data);
-    fprintf(stderr, "%s\n", path); /* the last line names the input that ends the process */
+    fprintf(stderr, "%s\n", path); /* after a crash, the last line names the input */
     (void)LLVMFuzzerTestOneInput(exact, len);
     free(exact);
     return 1;

@@ -1,10 +1,11 @@
-/* world.c -- the machine as a fuzzed plugin sees it, the same at every run and on every machine.
+/* world.c -- a simulated host and machine for fuzzed plugins, identical in every run and on every
+ * machine.
  *
- * There is one thread. What is posted waits in a queue, and runs when the fuzzer gives it a turn or
- * when somebody waits for it: a wait on a condition runs the queue, then lets time pass to the next
- * timer; with neither left it would last for ever, and the process ends. The clock stands still
- * otherwise. The boot, the free space and the order of a folder's files are made up, and what only
- * some kernels offer is refused.
+ * There is one thread. Posted tasks are queued, and run in fuzz_turn, in fuzz_settle or when the
+ * plugin waits. A wait on a condition variable runs the queue, then advances the clock to the next
+ * timer. If there is no task and no timer, the wait is a deadlock and the process ends. The boot
+ * ID, the free space and the order of a folder's files are fixed, and system calls that only some
+ * kernels support fail.
  */
 #include <dirent.h>
 #include <errno.h>
@@ -21,9 +22,9 @@ enum { START_US = 1000000, ENTRIES_MAX = 64, LISTINGS_MAX = 4 };
 
 static struct {
     uint64_t now_us, random;
-    uint32_t turns; /* state of the order in which things happen; 0: what waits runs first */
+    uint32_t turns; /* random state for the order of events; 0: run all queued tasks first */
     struct sti_task *head, *tail;
-    struct sti_timer *timers; /* linked by their first word, the earliest first */
+    struct sti_timer *timers; /* linked through their first word, earliest first */
 } world;
 
 /* ---- work ---------------------------------------------------------------------------------- */
@@ -40,7 +41,7 @@ static void world_post(void *ctx, struct sti_task *task)
     world.tail = task;
 }
 
-/* @return false: nothing waits */
+/* Run one queued task. @return false if the queue is empty */
 static bool run_one(void)
 {
     struct sti_task *task = world.head;
@@ -58,7 +59,7 @@ static struct sti_timer **timer_link(struct sti_timer *timer)
     return (struct sti_timer **)(void *)&timer->words[0];
 }
 
-/* Let time pass to the earliest timer. @return false: there is none */
+/* Advance the clock to the earliest timer, and fire it. @return false if there is none */
 static bool fire_one(void)
 {
     struct sti_timer *timer = world.timers;
@@ -250,7 +251,7 @@ void fuzz_settle(void)
 int __wrap_pthread_cond_wait(pthread_cond_t *cond, pthread_mutex_t *mutex);
 int __wrap_pthread_cond_timedwait(pthread_cond_t *cond, pthread_mutex_t *mutex,
                                   const struct timespec *until);
-/* With a mode also where the caller gave none: then nobody looks at it. */
+/* The wrapper always takes a mode. If the caller passed none, the value is ignored. */
 int __wrap_open64(const char *path, int flags, mode_t mode);
 int __wrap_openat64(int dir_fd, const char *path, int flags, mode_t mode);
 int __wrap_fstatvfs64(int fd, struct statvfs *out);
@@ -317,7 +318,7 @@ int __wrap_fstatvfs64(int fd, struct statvfs *out)
     return 0;
 }
 
-/* Space is reserved everywhere, and costs nothing. */
+/* Reserving space always succeeds, on any file system. */
 int __wrap_fallocate64(int fd, int mode, off_t pos, off_t len)
 {
     (void)mode;
@@ -326,7 +327,7 @@ int __wrap_fallocate64(int fd, int mode, off_t pos, off_t len)
     return fcntl(fd, F_GETFD) < 0 ? -1 : 0;
 }
 
-/* No power is lost here. */
+/* No power failure is simulated, so a sync does nothing. */
 int __wrap_fsync(int fd)
 {
     return fcntl(fd, F_GETFD) < 0 ? -1 : 0;
@@ -337,7 +338,7 @@ int __wrap_fdatasync(int fd)
     return __wrap_fsync(fd);
 }
 
-/* All is in memory. */
+/* Report every page as resident. */
 int __wrap_mincore(void *from, size_t len, unsigned char *pages)
 {
     (void)from;
@@ -359,7 +360,7 @@ ssize_t __wrap_copy_file_range(int in, off_t *in_pos, int out, off_t *out_pos, s
 }
 
 static struct listing {
-    DIR *dir; /* NULL: not in use */
+    DIR *dir; /* NULL if the slot is free */
     struct dirent *entries;
     size_t count, at;
 } listings[LISTINGS_MAX];

@@ -1,4 +1,4 @@
-/* copies.c -- see copies.h. */
+/* copies.c -- versions of memcpy and memmove that count the bytes of large copies. */
 #undef _FORTIFY_SOURCE
 #include "copies.h"
 
@@ -9,8 +9,8 @@
 
 static atomic_size_t copied;
 
-/* Seen by the libraries too. What is written is volatile, so that no compiler makes a call of
- * memcpy of the loops. */
+/* These functions are exported, so that shared libraries call them too. The destination is
+ * volatile, so that the compiler does not turn the loops into calls of memcpy. */
 __attribute__((visibility("default"))) void *memcpy(void *restrict dest, const void *restrict src,
                                                     size_t n)
 {

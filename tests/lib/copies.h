@@ -1,6 +1,6 @@
-/* copies.h -- counts what is copied in user space, by the program and its libraries alike: copies.c
- * among a test's sources takes the place of memcpy and memmove. Not with sanitizers, which have
- * those functions themselves.
+/* copies.h -- counts the bytes that a program and its libraries copy in user space. Adding copies.c
+ * to the sources of a test replaces memcpy and memmove. This does not work with sanitizers, which
+ * replace those functions themselves.
  */
 #ifndef STREAMIT_COPIES_H
 #define STREAMIT_COPIES_H
@@ -9,7 +9,7 @@
 
 enum { COPIES_LARGE = 2048 };
 
-/* Bytes so far, of copies of COPIES_LARGE bytes and more. */
+/* The total number of bytes copied so far, counting only copies of at least COPIES_LARGE bytes. */
 size_t copies_bytes(void);
 
 #endif /* STREAMIT_COPIES_H */

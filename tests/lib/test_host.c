@@ -1,4 +1,4 @@
-/* test_host.c -- see test_host.h. */
+/* test_host.c -- the host services for unit tests, on the kernel's real executor. */
 #include "test_host.h"
 
 #include <ftw.h>

@@ -1,8 +1,8 @@
-/* test_host.h -- a small stand-in for the kernel, so that plugins and broker can be tested alone.
+/* test_host.h -- a small replacement for the kernel, for unit tests of the broker and plugins.
  *
- * Threads, strands and timers are the kernel's own executor. Metrics are kept in a list that nobody
- * exports; logs go to stderr when STREAMIT_TEST_LOG is set. Interfaces are found among those that
- * the test registered.
+ * Threads, strands and timers come from the kernel's real executor. Metrics are kept in a list and
+ * are not exported. Log lines go to stderr if STREAMIT_TEST_LOG is set. `bind` finds the interfaces
+ * that the test has registered.
  */
 #ifndef STREAMIT_TEST_HOST_H
 #define STREAMIT_TEST_HOST_H
@@ -11,27 +11,28 @@
 
 struct test_host;
 
-/* @param data_dir  the node's data folder; the test owns it. Ends the program on failure. */
+/* Create a host. A failure ends the program.
+ * @param data_dir  the node's data folder, which the test owns */
 struct test_host *test_host_new(const char *data_dir, uint32_t threads_max);
-/* Runs what is queued, then frees. */
+/* Run the queued tasks, then free the host. */
 void test_host_free(struct test_host *th);
-/* The services, as an instance of that name sees them. Valid until test_host_free. */
+/* The host services for the instance with this name. They are valid until test_host_free. */
 const struct sti_host *test_host_for(struct test_host *th, const char *instance);
-/* Make an interface known to bind and each. */
+/* Register an interface, so that the host's `bind` and `each` find it. */
 void test_host_provide(struct test_host *th, const char *instance, const struct sti_iface *vtable,
                        void *self);
-/* Sum of a metric's shards, 0 when nobody made it. labels NULL: without. */
+/* The sum of a metric's shards, or 0 if the metric does not exist. `labels` may be NULL. */
 uint64_t test_host_metric(struct test_host *th, const char *name, const char *labels);
-/* How many values a histogram holds, 0 when nobody made it. */
+/* The number of values in a histogram, or 0 if the histogram does not exist. */
 uint64_t test_host_histogram(struct test_host *th, const char *name, const char *labels);
-/* Run the collectors, on a node that nobody is stopping meanwhile. */
+/* Run the collectors. No plugin may stop during this call. */
 void test_host_collect(struct test_host *th, const struct sti_metrics_visitor *visitor, void *arg);
-/* How often an event was logged. */
+/* The number of times that an event was logged. */
 unsigned test_host_logged(struct test_host *th, const char *event);
-/* Post a task that wakes the caller, on a strand or (NULL) the executor, and wait for it. */
+/* Post a task on `strand`, or on the executor if it is NULL, and wait until the task has run. */
 void test_host_settle(struct test_host *th, struct sti_strand *strand);
 
-/* A new empty folder under $TMPDIR or /tmp; removed with everything in it by test_dir_remove. */
+/* Create an empty folder under $TMPDIR or /tmp. test_dir_remove deletes it with its contents. */
 char *test_dir_new(const char *stem);
 void test_dir_remove(char *path);
 

@@ -1,4 +1,4 @@
-/* test_virtual_host.c -- order, time and the end of virtual nodes. */
+/* test_virtual_host.c -- tests of the order of tasks, the clock, and killed virtual nodes. */
 #include <errno.h>
 #include <pthread.h>
 #include <setjmp.h>
@@ -16,7 +16,7 @@
 enum { TASKS = 6 };
 
 struct step {
-    struct sti_task task; /* first */
+    struct sti_task task; /* must be the first field */
     struct world *world;
     char name;
 };
@@ -184,7 +184,7 @@ static void a_task_that_waits_lets_others_run(void **state)
         w->host->post(w->host->ctx, &w->steps[i].task);
     }
     virtual_host_run(w->vh, 500);
-    assert_string_equal(w->log, "13"); /* 0 and 2 wait */
+    assert_string_equal(w->log, "13"); /* tasks 0 and 2 are still waiting */
     virtual_host_run(w->vh, 10000);
     assert_string_equal(w->log, "13bw2c");
 }

@@ -1,9 +1,9 @@
-/* Lets the threads of gRPC's C core end before LeakSanitizer looks at them.
+/* threads_end.c -- waits for the threads of gRPC's C core to end before LeakSanitizer runs.
  *
  * grpc_shutdown() returns before its threads have ended, and LeakSanitizer can crash on a thread
  * that ends while the process exits. A build with AddressSanitizer therefore links this file into
  * everything that uses gRPC; destructors run before the leak check. The wait is bounded, because
- * the threads of a program that exits without a shutdown stay.
+ * the threads never end if the program exits without a shutdown.
  */
 #include <dirent.h>
 #include <time.h>

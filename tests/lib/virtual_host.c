@@ -1,8 +1,7 @@
-/* virtual_host.c -- see virtual_host.h.
+/* virtual_host.c -- the event queue and the host services of the virtual host.
  *
- * Events wait in a heap, by time and then by the order in which they were made. An event is a task,
- * a timer, or a strand that has tasks. A strand has one event at most, so its tasks run one after
- * the other.
+ * Events are kept in a heap, ordered by due time and then by creation. An event is a task, a timer,
+ * or a strand that has tasks. A strand has at most one event, so its tasks run one at a time.
  */
 #include "lib/base/assert.h"
 #include "virtual_inner.h"
@@ -13,10 +12,10 @@
 
 #define BEGIN_US UINT64_C(1000000)
 
-/* The words of a strand. All zero: idle. */
+/* The contents of a struct sti_strand. An idle strand is all zero. */
 struct strand {
     struct sti_task *first, *last;
-    bool busy; /* it has an event, or one of its tasks runs */
+    bool busy; /* the strand has an event, or one of its tasks is running */
 };
 
 struct instance {
@@ -116,7 +115,7 @@ uint64_t virtual_soon_us(struct virtual_host *vh)
 
 /* ---- strands ------------------------------------------------------------------------------- */
 
-/* Run one task of an idle strand, or the next of a busy one. */
+/* Run the given task on an idle strand, or the next task of a busy strand. */
 static void strand_run(struct virtual_node *node, struct sti_strand *given, struct sti_task *task)
 {
     struct virtual_host *vh = node->vh;
@@ -190,7 +189,7 @@ static void on_strand_fini(void *ctx, struct sti_strand *given)
         frame = frame->outer;
     }
     if (frame == NULL) {
-        abort(); /* it was not called by a task of the strand */
+        abort(); /* the caller is not a task of the strand */
     }
     frame->strand = NULL;
 }
@@ -219,7 +218,7 @@ static void on_timer_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
 static bool on_timer_cancel(void *ctx, struct sti_timer *timer)
 {
     struct event *event = (struct event *)(uintptr_t)timer->words[0];
-    if (event == NULL || node_of(ctx)->dead) { /* a dead node's event may be another's by now */
+    if (event == NULL || node_of(ctx)->dead) { /* the event of a killed node may have been reused */
         return false;
     }
     event->timer = NULL;

@@ -1,21 +1,22 @@
-/* virtual_host.h -- a host with one thread, whose clock moves when nothing is left to do.
+/* virtual_host.h -- a deterministic host with one thread and a virtual clock, which advances when
+ * no task is ready.
  *
  * Tasks, strands and timers run on the thread that calls virtual_host_run, one at a time, in the
- * order in which they are due. Random bytes follow from the seed, and so does a small delay of each
- * task, if wanted. Whatever uses nothing but the host's services therefore does the same on every
- * run, which virtual_host_hash proves. One clock serves all nodes.
+ * order of their due times. The seed determines all random bytes and the optional delay of each
+ * task. Code that uses only the host's services therefore behaves the same in every run;
+ * virtual_host_hash verifies this. All nodes share one clock.
  *
- * A virtual node is one process of a node. It can be paused, and it can be killed: then none of its
- * tasks and timers runs any more, and its memory stays as it is until the program ends. A node that
- * starts again is a new virtual node with the same id.
+ * A virtual node is one process of a node. It can be paused or killed. After a kill, its tasks and
+ * timers never run, and its memory stays allocated until the program ends. A restart creates a new
+ * virtual node with the same node ID.
  *
- * Waiting. Code may block as on a thread of the executor: on locks and condition variables, in
- * nanosleep and in fsync. What else is due goes on meanwhile. A test that calls such a function
- * outside virtual_host_run moves the clock as far as the function needs.
+ * Code may block as it would on an executor thread: on locks and condition variables, in nanosleep
+ * and in fsync. Other tasks run in the meantime. If a test calls a blocking function outside
+ * virtual_host_run, the clock advances until the function returns.
  *
- * Caveats. One virtual host exists at a time. Thread-local variables are shared by all tasks.
- * Metrics are not kept; health and collectors are ignored. Log lines go to stderr when
- * STREAMIT_TEST_LOG is set.
+ * Caveats. Only one virtual host may exist at a time. All tasks share the thread-local variables.
+ * Metrics, health reports and collectors are ignored. Log lines go to stderr if STREAMIT_TEST_LOG
+ * is set.
  */
 #ifndef STREAMIT_VIRTUAL_HOST_H
 #define STREAMIT_VIRTUAL_HOST_H
@@ -26,49 +27,51 @@ struct virtual_host;
 struct virtual_node;
 
 struct virtual_host *virtual_host_new(uint64_t seed);
-/* Frees the nodes too; what their plugins have allocated is theirs. */
+/* Free the host and its nodes. Memory that plugins have allocated is not freed. */
 void virtual_host_free(struct virtual_host *vh);
-/* Microseconds since virtual_host_new, plus one second. The monotonic clock of all nodes. */
+/* The monotonic clock of all nodes, in microseconds. It starts at one second. */
 uint64_t virtual_host_now_us(const struct virtual_host *vh);
-/* Run what is due until the clock stands `us` later. Not within a task. */
+/* Advance the clock by `us`, and run everything that becomes due. A task must not call this. */
 void virtual_host_run(struct virtual_host *vh, uint64_t us);
-/* Each posted task begins up to so many microseconds late, at random. Strands keep their order.
- * Default: 0. */
+/* Delay each posted task by a random time of up to `max_us` (default: 0). Strands keep their order.
+ */
 void virtual_host_jitter(struct virtual_host *vh, uint32_t max_us);
-/* fsync and fdatasync take up to so many microseconds, at random. Default: 0. */
+/* Make fsync and fdatasync take a random time of up to `max_us` (default: 0). */
 void virtual_host_sync_time(struct virtual_host *vh, uint32_t max_us);
-/* The next number of the seed's sequence, for decisions of the test. */
+/* The next random number from the seed, for the test's own decisions. */
 uint64_t virtual_host_random(struct virtual_host *vh);
-/* A hash of everything that has run, and when. */
+/* A hash of all events that have run, and of their times. */
 uint64_t virtual_host_hash(const struct virtual_host *vh);
 
-/* Have `logged` called with each log line of a node; it may not run or block anything. */
+/* Set a callback for each log line of any node. The callback must not block or run tasks. */
 void virtual_host_watch(struct virtual_host *vh,
                         void (*logged)(void *arg, int32_t node_id, const char *event), void *arg);
-/* Write to stderr where tasks wait, for addr2line: a deadlock, or a bug of the test. */
+/* Print the addresses at which tasks are blocked to stderr, for addr2line. This helps to find a
+ * deadlock. */
 void virtual_host_tell_waits(struct virtual_host *vh);
 
 /* Start a process of a node.
- * @param facts  copied; the strings are borrowed until virtual_host_free, and NULL stands for "".
- *               Without an incarnation the node gets a random one.
- * @param cluster_id  copied; "" until cluster_join */
+ * @param facts  copied, but its strings are borrowed until virtual_host_free; a NULL string means
+ * "". If it has no incarnation, the node gets a random one.
+ * @param cluster_id  copied; "" if the node has not called cluster_join yet */
 struct virtual_node *virtual_node_new(struct virtual_host *vh, const struct sti_node *facts,
                                       const char *cluster_id);
-/* The services, as an instance of that name sees them. */
+/* The host services for the instance with this name. */
 const struct sti_host *virtual_node_host(struct virtual_node *node, const char *instance);
-/* Make an interface known to bind and each. With the same instance and vtable again: `self` is
- * replaced, so that an instance can be shown to `create` before it exists. */
+/* Register an interface, so that the host's `bind` and `each` find it. A second call with the same
+ * instance and vtable replaces `self`, so an instance can be registered before it is created. */
 void virtual_node_provide(struct virtual_node *node, const char *instance,
                           const struct sti_iface *vtable, void *self);
-/* enum sti_node_state; READY until told otherwise. */
+/* Set the enum sti_node_state of the node. The initial state is READY. */
 void virtual_node_state(struct virtual_node *node, int state);
-/* Stop its tasks and timers, as SIGSTOP does. What became due meanwhile runs afterwards. */
+/* Pause or resume the node's tasks and timers, like SIGSTOP and SIGCONT. Work that becomes due
+ * during the pause runs after it. */
 void virtual_node_pause(struct virtual_node *node, bool paused);
-/* End the process. Not within one of its own tasks. */
+/* Kill the process. The node's own tasks must not call this. */
 void virtual_node_kill(struct virtual_node *node);
-/* Move its clock of real time, in either direction. */
+/* Move the node's real-time clock forward or backward. */
 void virtual_node_clock_jump(struct virtual_node *node, int64_t us);
-/* The cluster that it belongs to, "" for none; also after a kill. */
+/* The ID of the node's cluster, or "" if it has none. This also works after a kill. */
 const char *virtual_node_cluster_id(const struct virtual_node *node);
 
 #endif /* STREAMIT_VIRTUAL_HOST_H */

@@ -1,12 +1,11 @@
-/* virtual_threads.c -- waiting on a virtual host.
+/* virtual_threads.c -- blocking calls on a virtual host.
  *
- * Tasks run on fibers, which take turns on the one thread. A task that waits for a lock, a
- * condition variable, the time or a disk keeps its fiber, and another fiber goes on with what is
- * due. So code that blocks a thread of the executor needs no change, and what other threads do
- * meanwhile is simulated too. The calls come here because the linker replaces them (--wrap) in
- * programs that use the virtual host.
+ * Tasks run on fibers, which share one thread. A task that waits for a lock, a condition variable,
+ * a timeout or a disk keeps its fiber, and another fiber runs the next events. Code that blocks an
+ * executor thread therefore needs no change, and the concurrent work of other threads is simulated
+ * too. The linker redirects the blocking calls to this file (--wrap).
  *
- * One virtual host exists at a time. Without one the calls do what they always do.
+ * Only one virtual host may exist at a time. Without one, the wrappers call the real functions.
  */
 #include <errno.h>
 #include <execinfo.h>
@@ -37,7 +36,7 @@ static struct virtual_host *current;
 
 /* ---- fibers -------------------------------------------------------------------------------- */
 
-/* What a sanitizer has to know before and after a change of stacks. */
+/* Notify the sanitizer before and after a switch of stacks. */
 static void before_switch(struct fiber *from, const struct fiber *to)
 {
 #if defined(__SANITIZE_ADDRESS__)
@@ -55,7 +54,7 @@ static void after_switch(struct fiber *here)
     const void *stack;
     size_t len;
     __sanitizer_finish_switch_fiber(here->sanitizer, &stack, &len);
-    if (current->main.stack == NULL) { /* the first switch comes from there */
+    if (current->main.stack == NULL) { /* the first switch is from the main stack */
         current->main.stack = (void *)(uintptr_t)stack;
         current->main.stack_len = len;
     }
@@ -121,7 +120,7 @@ static struct fiber *fiber_new(struct virtual_host *vh)
     return fiber;
 }
 
-/* A fiber that goes on with what is due. */
+/* Get an idle fiber, or create one, to run the next events. */
 static struct fiber *fiber_idle(struct virtual_host *vh)
 {
     struct fiber *fiber = vh->idle;
@@ -135,7 +134,7 @@ static struct fiber *fiber_idle(struct virtual_host *vh)
 void virtual_threads_begin(struct virtual_host *vh)
 {
     if (current != NULL) {
-        abort(); /* one at a time */
+        abort(); /* only one virtual host may exist */
     }
     current = vh;
     vh->fiber = &vh->main;
@@ -178,7 +177,8 @@ static void unlink_waiting(struct virtual_host *vh, struct fiber **at)
     }
 }
 
-/* Let others run until wake or, unless that is UINT64_MAX, until_us. @return false: it was that */
+/* Run other tasks until `what` is woken or the clock reaches `until_us` (UINT64_MAX: no timeout).
+ * @return false on timeout */
 static bool wait_for(const void *what, uint64_t until_us)
 {
     struct virtual_host *vh = current;
@@ -196,7 +196,7 @@ static bool wait_for(const void *what, uint64_t until_us)
         vh->until_us = UINT64_MAX;
     }
     go_to(vh, fiber_idle(vh));
-    if (fiber->timeout != NULL) { /* nobody has woken it */
+    if (fiber->timeout != NULL) { /* the fiber was not woken */
         struct fiber **at = &vh->waiting;
         while (*at != fiber) {
             at = &(*at)->next;
@@ -333,7 +333,8 @@ static int cond_wait(pthread_cond_t *cond, pthread_mutex_t *mu, uint64_t until_u
     return woken || rc != 0 ? rc : ETIMEDOUT;
 }
 
-/* Both clocks can be meant, and only real time is that large. */
+/* Convert a deadline to the virtual clock. It may be real time or monotonic time; only real time is
+ * as large as VIRTUAL_REAL_US. */
 static uint64_t until_us_of(const struct timespec *until)
 {
     uint64_t us = (uint64_t)until->tv_sec * 1000000u + (uint64_t)until->tv_nsec / 1000u;
@@ -413,7 +414,7 @@ WRAP(int, sched_yield, void)
     return 0;
 }
 
-/* Files that live as long as the test need no sync, only its time. */
+/* Simulate the duration of a sync. The files of a test do not need a real one. */
 static int sync_file(void)
 {
     if (current->sync_us > 0) {

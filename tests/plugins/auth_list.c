@@ -1,10 +1,10 @@
-/* auth_list.c -- an auth plugin for tests: tokens and rights stand in the configuration.
+/* auth_list.c -- an auth plugin for tests: it reads tokens and rights from its configuration.
  *
  *     auth_list: { file = "..."; users: ( { token = "t1"; principal = "User:alice"; } );
  *                  rights: ( { principal = "User:alice"; operation = "write"; topic = "a"; } ); };
  *
  * A caller without a token is User:anonymous, and has the rights that the list gives it. A topic ""
- * in a right stands for all. SIGHUP changes the rights, not the users.
+ * in a right matches all topics. SIGHUP reloads the rights, but not the users.
  */
 #include <stdatomic.h>
 #include <stdlib.h>
@@ -26,7 +26,7 @@ struct conf {
 };
 
 struct list {
-    const struct conf *_Atomic conf; /* the kernel keeps each until destroy */
+    const struct conf *_Atomic conf; /* the kernel keeps every version until destroy */
 };
 
 #define STRING(name, in, field, text)                                                              \

@@ -1,9 +1,9 @@
-/* client.c -- what the clients of the simulated cluster do.
+/* client.c -- the producers and consumers of the simulated cluster.
  *
- * Each client works on one partition. A producer sends a batch, again and again until it is
- * acknowledged, and then the next one; its records are numbered. A consumer reads from the
- * beginning. Both guess who leads, and follow the hints of those who do not. A call takes its time
- * both ways; a client gives up waiting after a while, though the node may still work on it.
+ * Each client works on one partition. A producer numbers its records, and retries each batch until
+ * it is acknowledged before it sends the next. A consumer reads from the beginning. Both guess the
+ * leader, and follow the leader hints in errors. Requests and responses have a network delay. A
+ * client times out after a while, even if the node is still processing the request.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -15,11 +15,11 @@
 enum {
     PRODUCERS = 6,
     CONSUMERS = 4,
-    WAY_US_MAX = 1000,      /* one way of a call */
-    PATIENCE_US = 2500000,  /* for an answer */
-    ACK_TIMEOUT_MS = 1500,  /* that the node is given */
-    BACKOFF_US_MAX = 60000, /* after an error */
-    THINK_US_MAX = 30000,   /* between two batches */
+    WAY_US_MAX = 1000,      /* one-way network delay */
+    PATIENCE_US = 2500000,  /* the client's timeout for a response */
+    ACK_TIMEOUT_MS = 1500,  /* the timeout that is sent to the node */
+    BACKOFF_US_MAX = 60000, /* delay after an error */
+    THINK_US_MAX = 30000,   /* delay between two batches */
     BATCH_RECORDS_MAX = 5,
     FETCH_WAIT_MS = 300,
     FETCH_RECORDS_MAX = 4096,
@@ -29,21 +29,22 @@ enum {
 struct call;
 
 struct client {
-    struct sti_timer timer; /* the next step, or the end of patience */
+    struct sti_timer timer; /* runs the next step, or the timeout */
     struct sim *sim;
-    struct call *call; /* that it waits for */
+    struct call *call; /* the call in flight */
     void (*step)(struct client *client);
     void (*answered)(struct client *client, struct call *call);
-    unsigned target; /* subscript of the node that it takes for the leader */
+    unsigned target; /* array index of the presumed leader */
     int32_t partition;
     bool done;
-    /* a producer */
-    uint32_t number, first, count; /* of the batch that it sends; count 0: none */
+    /* producers only */
+    /* first, count: the current batch; count is 0 if there is none */
+    uint32_t number, first, count;
     int64_t producer_id;
     int32_t sequence;
     uint8_t *batch;
     size_t batch_len;
-    /* a consumer */
+    /* consumers only */
     int64_t offset, watermark;
     int32_t last_epoch, leader_epoch;
 };
@@ -58,19 +59,19 @@ struct record {
     uint64_t value;
 };
 
-/* A call on its way. It outlives the client's patience. */
+/* A call in flight. It stays allocated after the client has timed out. */
 struct call {
     struct sti_timer go, back;
     struct sim *sim;
     struct sim_node *node;
-    struct client *owner; /* NULL: nobody waits any more */
+    struct client *owner; /* NULL after the client has timed out */
     void (*send)(struct call *call);
     int status;
     int32_t leader_hint;
     struct sti_err err;
     struct sti_request request;
-    bool in_doubt;          /* a fetch: the leader may not know the whole high watermark */
-    struct record *records; /* what a fetch brought */
+    bool in_doubt;          /* the leader of a fetch may report too low a high watermark */
+    struct record *records; /* the fetched records */
     uint32_t record_count;
     union {
         struct {
@@ -89,7 +90,7 @@ struct call {
             struct sti_fetch_row row, *rows[1];
         } fetch;
     } of;
-    uint8_t bytes[]; /* what a producer sends */
+    uint8_t bytes[]; /* the batch of a producer */
 };
 
 /* ---- calls --------------------------------------------------------------------------------- */
@@ -105,7 +106,7 @@ static void send_back(struct call *call, int status)
     arm(call->sim->host, &call->back, sim_random(call->sim, WAY_US_MAX));
 }
 
-/* @thread the node's */
+/* Run the call on its node. @thread a task of that node */
 static void on_go(struct sti_task *task)
 {
     struct call *call = (struct call *)(void *)((char *)task - offsetof(struct call, go.task));
@@ -170,7 +171,7 @@ static void client_timer(struct sti_task *task)
 {
     struct client *client =
         (struct client *)(void *)((char *)task - offsetof(struct client, timer.task));
-    if (client->call != NULL) { /* it has waited long enough */
+    if (client->call != NULL) { /* timeout */
         sim_note(client->sim, "client %u: no answer from node %d", client->number,
                  (int)client->call->node->id);
         client->call->owner = NULL;
@@ -180,7 +181,7 @@ static void client_timer(struct sti_task *task)
     client->step(client);
 }
 
-/* After an error: ask whom the answer names, or anybody. */
+/* Retry after an error, at the node that the response names, or else at a random node. */
 static void client_again(struct client *client, const struct call *call)
 {
     const struct sim *sim = client->sim;
@@ -383,7 +384,7 @@ static void producer_answered(struct client *client, struct call *call)
                  client->number, (int)call->node->id, (int)client->partition,
                  (long long)row->base_offset, client->count, (int)client->sequence,
                  (int)row->leader_epoch, (int)row->replicas);
-        if (call->status == STI_OK) { /* a replay has the epoch of its first time */
+        if (call->status == STI_OK) { /* a duplicate reports the epoch of the original append */
             sim_history_leader(sim, client->partition, row->leader_epoch, call->node->id);
         }
         client->first += client->count;
@@ -428,7 +429,8 @@ static void take_records(struct call *call, const struct sti_slice *slice)
     sti_batch_iter_fini(&iter);
 }
 
-/* A leader with fewer in-sync replicas than min.insync.replicas serves what it knows to be safe. */
+/* A leader with fewer in-sync replicas than min.insync.replicas may report an old high watermark.
+ * Mark such a fetch. */
 static void look_at_isr(struct call *call)
 {
     uint32_t in_sync = sim_node_isr(call->node, call->of.fetch.row.partition);
@@ -484,7 +486,7 @@ static void consumer_step(struct client *client)
     client_send(client, call);
 }
 
-/* What a consumer may rely on. */
+/* Check a fetch response against the guarantees for consumers. */
 static void consumer_read(struct client *client, const struct call *call)
 {
     const struct sti_fetch_row *row = &call->of.fetch.row;

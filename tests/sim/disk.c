@@ -1,11 +1,11 @@
 /* disk.c -- the disks of the simulated machines.
  *
- * The logs are those of storage_memory, whose instance lives as long as the disk. This file adds
- * what a disk has and memory has not: a synced end that moves some time after the written one, and
- * a loss of power, which cuts a log somewhere between the two; and damage. Calls that wait for a
- * disk take their time.
+ * The logs are kept by an instance of storage_memory that lives as long as the disk. This file adds
+ * the behaviour of a disk: the synced end lags behind the written end, a power failure truncates a
+ * log somewhere between the two, and batches can be corrupted. Calls that wait for the disk take
+ * simulated time.
  *
- * With --files the logs are real files of storage_mmap, and this file only notes which are open.
+ * With --files, the logs are real files of storage_mmap, and this file only tracks which are open.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -18,7 +18,7 @@ extern const struct sti_plugin sti_plugin_storage_memory, sti_plugin_storage_mma
 
 enum { SYNC_US_MAX = 4000, LAZY_US_MAX = 2000000, APPEND_US_MAX = 2000 };
 
-struct conf { /* as storage_memory has it */
+struct conf { /* the same layout as in storage_memory */
     int64_t bytes_max;
 };
 
@@ -27,12 +27,12 @@ struct sim_disk {
     struct conf conf;
     void *store; /* the instance of storage_memory */
     struct log *logs;
-    const struct sti_host *host; /* of the process that uses it */
+    const struct sti_host *host; /* the host of the process that uses the disk */
 };
 
-/* A partition that is open. Abandoned when its process dies. */
+/* An open partition. It is abandoned when its process is killed. */
 struct opened {
-    struct sti_timer timer; /* syncs */
+    struct sti_timer timer; /* completes syncs */
     struct log *log;
     const struct sti_storage_events *events;
     void *events_ctx;
@@ -43,12 +43,13 @@ struct opened {
 struct log {
     struct log *next;
     struct sim_disk *disk;
-    struct sti_storage_partition *part; /* storage_memory's, which is also the caller's handle */
+    /* The partition of storage_memory; also the caller's handle. */
+    struct sti_storage_partition *part;
     char topic[64];
     int32_t partition;
     int64_t synced_end;
-    unsigned cuts;         /* truncations and resets */
-    int64_t bad_from, bad; /* damage: its first offset, and the one behind it; the same: none */
+    unsigned cuts;         /* number of truncations and resets */
+    int64_t bad_from, bad; /* the corrupt offsets are [bad_from, bad) */
     struct opened *opened;
 };
 
@@ -57,7 +58,7 @@ static size_t log_count;
 
 #define MEMORY ((const struct sti_storage *)(const void *)sti_plugin_storage_memory.provides[0])
 
-/* @return NULL: a staged log */
+/* Find the log of a partition handle. @return NULL for a staged log */
 static struct log *log_find(const struct sti_storage_partition *part)
 {
     size_t i = 0;
@@ -314,7 +315,7 @@ struct scrub {
     struct log *log;
 };
 
-/* The scrub has found the damage. */
+/* Report the corruption to the broker, as a scrub would. */
 static void tell_damage(struct sti_task *task)
 {
     struct scrub *scrub = (struct scrub *)(void *)task;
@@ -542,7 +543,7 @@ static int note_base(void *arg, const struct sti_batch_header *header)
     return STI_OK;
 }
 
-/* What was not synced is lost from some batch on. */
+/* Truncate the unsynced part of a log at a random batch. */
 static void lose_tail(struct log *log)
 {
     struct sti_err err;

@@ -1,8 +1,8 @@
-/* faults.c -- what goes wrong in the simulated cluster, and when it ends.
+/* faults.c -- injects faults into the simulated cluster, and ends them.
  *
- * Every now and then something happens to a machine or to the network, and some time later it is
- * over. All of it is chosen so that no acknowledged record may be lost: records that are not synced
- * are lost on one machine at a time, and only while every replica is in sync.
+ * At random times, a fault hits a machine or the network, and it ends some time later. The faults
+ * are chosen so that a correct cluster loses no acknowledged record: only one machine at a time
+ * loses unsynced records, and only while every replica is in sync.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -10,7 +10,7 @@
 #include "sim.h"
 
 enum {
-    QUIET_US_MAX = 1500000, /* between two faults */
+    QUIET_US_MAX = 1500000, /* time between two faults */
     SOON_US_MAX = 400000,
     AT_ONCE_US_MAX = 20000,
     DOWN_US_MAX = 4000000,
@@ -19,21 +19,21 @@ enum {
     CLOCK_US_MAX = 120000000
 };
 
-/* A fault that lasts. */
+/* A fault in progress. */
 struct lasting {
-    struct sti_timer timer; /* ends it */
+    struct sti_timer timer; /* ends the fault */
     struct sim *sim;
     struct sim_node *node;
     void (*end)(struct lasting *fault);
     bool active;
-    bool out[SIM_NODES_MAX], in[SIM_NODES_MAX]; /* cut from `node` to others, and back */
+    bool out[SIM_NODES_MAX], in[SIM_NODES_MAX]; /* links cut from `node`, and to `node` */
 };
 
 struct sim_faults {
-    struct sti_timer timer; /* the next one */
+    struct sti_timer timer; /* starts the next fault */
     struct sim *sim;
     struct lasting machines[SIM_NODES_MAX], cuts[SIM_NODES_MAX];
-    bool lost; /* a machine has lost records, and may not have got them back */
+    bool lost; /* a machine has lost records, and may not have caught up yet */
     bool over;
 };
 
@@ -47,7 +47,7 @@ static void lasting_end(struct lasting *fault)
     struct sim *sim = fault->sim;
     fault->active = false;
     fault->end(fault);
-    /* The next one often strikes while the cluster recovers. */
+    /* Often inject the next fault while the cluster is still recovering. */
     if (!sim->faults->over && sim_chance(sim, 2) &&
         sim->host->timer_cancel(sim->host->ctx, &sim->faults->timer)) {
         arm(sim, &sim->faults->timer, sim_random(sim, SOON_US_MAX));
@@ -93,7 +93,8 @@ static void on_stopped(struct sim_node *node)
     }
 }
 
-/* Can the metadata do without the disk of one machine? Not while that may be the only voter. */
+/* True if the metadata survives the loss of one disk. It does not while there may be only one
+ * voter. */
 static bool may_replace(const struct sim *sim)
 {
     uint32_t voters = 0;
@@ -104,8 +105,8 @@ static bool may_replace(const struct sim *sim)
     return voters > 2;
 }
 
-/* May a machine lose what it has not synced, or its disk? Only if another one that runs has every
- * acknowledged record, and none loses any until all have them again. */
+/* True if a machine may lose its unsynced records or its disk. Another running machine must have
+ * every acknowledged record, and all replicas must have recovered from the previous loss. */
 static bool may_lose(struct sim *sim, const struct sim_node *node)
 {
     struct sim_faults *faults = sim->faults;
@@ -126,7 +127,7 @@ static bool may_lose(struct sim *sim, const struct sim_node *node)
     return may;
 }
 
-/* A log is damaged on a machine that runs. */
+/* Corrupt a log on a running machine. */
 static void strike_disk(struct sim *sim, const struct sim_node *node)
 {
     if (node->broker != NULL && may_lose(sim, node)) {
@@ -145,7 +146,7 @@ static void strike_machine(struct sim *sim, struct lasting *fault)
         virtual_node_pause(node->process, true);
         lasting_begin(sim, fault, end_pause, PAUSE_US_MAX);
     } else if (kind == 2 && node->broker != NULL) {
-        fault->active = true; /* until on_stopped */
+        fault->active = true; /* until on_stopped runs */
         sim_node_stop(node, on_stopped);
     } else {
         bool safe = may_lose(sim, node) && (kind != 7 || may_replace(sim));
@@ -159,7 +160,7 @@ static void strike_machine(struct sim *sim, struct lasting *fault)
     }
 }
 
-/* All machines lose power at once. */
+/* Cut the power of all machines at once. */
 static void strike_all(struct sim *sim)
 {
     for (int32_t i = 0; i < sim->node_count; i++) {
@@ -191,7 +192,7 @@ static void end_cut(struct lasting *fault)
     set_cuts(fault, false);
 }
 
-/* Separate a machine from some of the others, one way or both. */
+/* Disconnect a machine from some of the others, in one direction or both. */
 static void strike_network(struct sim *sim, struct lasting *fault)
 {
     uint64_t kind = sim_random(sim, 4);
@@ -239,7 +240,7 @@ static void on_next(struct sti_task *task)
     arm(sim, &faults->timer, sim_random(sim, sim_chance(sim, 3) ? SOON_US_MAX : QUIET_US_MAX));
 }
 
-/* The moments at which another fault does most harm. */
+/* Watch the log for the events after which another fault does the most harm. */
 static void on_logged(void *arg, int32_t node_id, const char *event)
 {
     struct sim *sim = arg;
@@ -271,11 +272,12 @@ void sim_faults_controllers(struct sim *sim)
 {
     int64_t ends[SIM_PARTITIONS_MAX];
     virtual_host_run(sim->vh, 2000000 + sim_random(sim, QUIET_US_MAX));
-    int32_t first = (int32_t)sim_random(sim, 2); /* one of three may stay, and can decide nothing */
+    int32_t first = (int32_t)sim_random(sim, 2); /* one of three may survive, without a quorum */
     for (int32_t i = first; i < sim->controllers; i++) {
         sim_node_kill(&sim->nodes[i], sim_chance(sim, 2));
     }
-    for (int round = 0; round < 3; round++) { /* the first may end within the session */
+    /* The first round may end before the session expires. */
+    for (int round = 0; round < 3; round++) {
         for (int32_t p = 0; p < sim->partition_count; p++) {
             ends[p] = sim_history_end(sim, p);
         }

@@ -1,17 +1,17 @@
-/* group.c -- members of a consumer group, who process the records of all partitions together.
+/* group.c -- the members of a consumer group, which together process all partitions.
  *
- * A member polls all the time, and that is its heartbeat; beside that it processes what it may
- * read, and commits. It finds the owner by hints. Now and then its process ends, and another one
- * joins.
+ * A member polls continuously, which is also its heartbeat. In parallel it processes the records of
+ * its partitions and commits offsets. It finds the coordinator through the hints in errors. At
+ * random times a member crashes and a new one joins.
  *
- * What must hold:
+ * Invariants:
  *
- *   - a partition is begun at the last commit that was acknowledged, or later, and never behind
- * what was processed: so no record is missed;
- *   - once a member has been given a partition, nobody who had it before commits for it.
+ * - A member starts a partition at or after the last acknowledged commit, and never after the last
+ *   processed record, so no record is skipped.
+ * - After a partition is assigned to a member, no previous owner can commit for it.
  *
- * The offsets topic is not synced before each acknowledgement. So a loss of power may take the last
- * commits back, if it hits all machines; then records are processed again, and none is missed.
+ * The offsets topic is not synced before each acknowledgement, so a power failure of all machines
+ * may lose the last commits. Records are then processed again, but none is skipped.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -23,34 +23,34 @@ enum {
     MEMBERS = 3,
     WAY_US_MAX = 1000,
     SESSION_MS = 3000,
-    POLL_PATIENCE_US = 2500000,   /* longer than a third of the session */
-    COMMIT_PATIENCE_US = 2500000, /* for an answer */
+    POLL_PATIENCE_US = 2500000,   /* longer than a third of the session timeout */
+    COMMIT_PATIENCE_US = 2500000, /* timeout for the response to a commit */
     BACKOFF_US_MAX = 60000,
     THINK_US_MAX = 40000,
-    RECORDS_MAX = 20, /* processed at once */
-    CRASH_ODDS = 60,  /* of a member, each time that it has committed */
-    LATE_ODDS = 10    /* of a commit for a partition that it has given up */
+    RECORDS_MAX = 20, /* records processed in one step */
+    CRASH_ODDS = 60,  /* a member crashes after 1 in this many commits */
+    LATE_ODDS = 10    /* odds of a commit for a partition that the member has released */
 };
 
 #define GROUP "g"
 
 struct member;
 
-/* A call on its way. It outlives the patience of its member. */
+/* A call in flight. It stays allocated after the member has timed out. */
 struct errand {
     struct sti_timer go, back;
     struct sim *sim;
     struct sim_node *node;
-    struct lane *lane; /* NULL: nobody waits any more */
+    struct lane *lane; /* NULL after the member has timed out */
     struct sti_request request;
     int status;
     int32_t leader_hint;
     struct sti_err err;
     bool commits;
     char member_id[64];
-    unsigned doubts;                       /* of the group, when it was sent */
-    int64_t committed[SIM_PARTITIONS_MAX]; /* what was acknowledged when a poll was sent */
-    /* what a poll has brought */
+    unsigned doubts;                       /* the group's `doubts` when the call was sent */
+    int64_t committed[SIM_PARTITIONS_MAX]; /* the acknowledged commits when a poll was sent */
+    /* The following fields hold the response to a poll. */
     char id[64];
     int32_t epoch;
     bool unchanged, reads[SIM_PARTITIONS_MAX];
@@ -64,14 +64,14 @@ struct errand {
     } of;
 };
 
-/* A member does two things at the same time: it polls, and it commits. */
+/* One of the two concurrent activities of a member: polling or committing. */
 struct lane {
-    struct sti_timer timer; /* the next step, or the end of patience */
+    struct sti_timer timer; /* runs the next step, or the timeout */
     struct member *member;
-    struct errand *errand; /* that it waits for */
+    struct errand *errand; /* the call in flight */
     void (*step)(struct lane *lane);
     void (*answered)(struct lane *lane, struct errand *errand);
-    unsigned target; /* subscript of the node that it takes for the owner */
+    unsigned target; /* array index of the presumed coordinator */
 };
 
 struct member {
@@ -81,17 +81,17 @@ struct member {
     char id[64];
     int32_t epoch;
     bool reads[SIM_PARTITIONS_MAX];
-    bool late[SIM_PARTITIONS_MAX]; /* taken away while a commit was under way */
+    bool late[SIM_PARTITIONS_MAX]; /* revoked while a commit was in flight */
     int64_t at[SIM_PARTITIONS_MAX];
 };
 
 struct sim_group {
     struct member members[MEMBERS];
     bool finish;
-    unsigned doubts; /* times that the last commits and epochs may have been lost */
-    int64_t processed[SIM_PARTITIONS_MAX]; /* up to there, by any member */
-    int64_t committed[SIM_PARTITIONS_MAX]; /* acknowledged */
-    int32_t given[SIM_PARTITIONS_MAX];     /* the newest epoch in which a member got it */
+    unsigned doubts; /* how often the last commits and epochs may have been lost */
+    int64_t processed[SIM_PARTITIONS_MAX]; /* the highest offset that any member has reached */
+    int64_t committed[SIM_PARTITIONS_MAX]; /* the acknowledged commits */
+    int32_t given[SIM_PARTITIONS_MAX]; /* the newest epoch in which the partition was assigned */
     char given_to[SIM_PARTITIONS_MAX][64];
 };
 
@@ -108,7 +108,7 @@ static void send_back(struct errand *errand, int status)
     arm(errand->sim->host, &errand->back, sim_random(errand->sim, WAY_US_MAX));
 }
 
-/* @thread the node's */
+/* Run the call on its node. @thread a task of that node */
 static void on_go(struct sti_task *task)
 {
     struct errand *e = (struct errand *)(void *)((char *)task - offsetof(struct errand, go.task));
@@ -167,7 +167,7 @@ static void lane_send(struct lane *lane, struct errand *e, uint64_t patience_us)
     }
 }
 
-/* Try again soon, at the node that was named, or at any. */
+/* Retry soon, at the hinted node, or else at a random node. */
 static void lane_again(struct lane *lane, int32_t hint)
 {
     struct sim *sim = lane->member->sim;
@@ -179,7 +179,7 @@ static void lane_again(struct lane *lane, int32_t hint)
 static void lane_timer(struct sti_task *task)
 {
     struct lane *lane = (struct lane *)(void *)((char *)task - offsetof(struct lane, timer.task));
-    if (lane->errand != NULL) { /* it has waited long enough */
+    if (lane->errand != NULL) { /* timeout */
         lane->errand->lane = NULL;
         lane->errand = NULL;
         lane_again(lane, -1);
@@ -188,7 +188,7 @@ static void lane_timer(struct sti_task *task)
     lane->step(lane);
 }
 
-/* The member reads nothing any more, and joins again. */
+/* Drop the member's partitions, so that it joins again. */
 static void forget(struct member *member)
 {
     member->id[0] = '\0';
@@ -251,7 +251,7 @@ static void poll_step(struct lane *lane)
     lane_send(lane, e, POLL_PATIENCE_US);
 }
 
-/* A partition is new to the member. */
+/* Start reading a partition that was newly assigned to the member. */
 static void begin(struct member *member, const struct errand *e, int32_t p)
 {
     struct sim *sim = member->sim;
@@ -276,7 +276,8 @@ static void begin(struct member *member, const struct errand *e, int32_t p)
 static void poll_answered(struct lane *lane, struct errand *e)
 {
     struct member *member = lane->member;
-    if (strcmp(e->member_id, member->id) != 0) { /* of the process before */
+    /* The call is from the member's previous process. */
+    if (strcmp(e->member_id, member->id) != 0) {
         lane_again(lane, -1);
         return;
     }
@@ -310,7 +311,7 @@ static void commit_done(struct sti_group_call *call)
     send_back(e, call->status);
 }
 
-/* Process some records, and commit how far the member is. */
+/* Process some records, and commit the member's offsets. */
 static void commit_step(struct lane *lane)
 {
     struct member *member = lane->member;
@@ -319,7 +320,8 @@ static void commit_step(struct lane *lane)
     uint32_t count = 0;
     for (int32_t p = 0; p < sim->partition_count; p++) {
         int64_t left = sim_history_end(sim, p) - member->at[p];
-        /* Without a member id it would set the offsets of an empty group, as a tool may. */
+        /* A commit without a member ID would set the offsets of an empty group, as an admin tool
+         * does. */
         bool late = !member->reads[p] && member->at[p] > 0 && sim_chance(sim, LATE_ODDS) &&
                     member->id[0] != '\0';
         if (!member->reads[p] && !late) {
@@ -338,7 +340,7 @@ static void commit_step(struct lane *lane)
                                                 .offset = member->at[p],
                                                 .last_epoch = -1};
         e->row_ptrs[count] = &e->rows[count];
-        e->committed[p] = sim->group->given[p]; /* known before the commit is sent */
+        e->committed[p] = sim->group->given[p]; /* the epoch before the commit is sent */
         count++;
     }
     if (count == 0) {

@@ -1,9 +1,9 @@
-/* history.c -- what clients were told, and whether it holds.
+/* history.c -- records what the clients observe, and checks it.
  *
- * An offset that was acknowledged or read belongs to its record for ever. So there is one table for
- * all clients, and whoever says something else breaks the promise. At the end the logs of all
- * replicas are compared with it, byte by byte with each other, and record by record with what each
- * producer has sent: once, in order, all of it.
+ * An offset that was acknowledged or read must keep its record forever. All clients therefore share
+ * one table, and any conflicting observation is a failure. At the end, the logs of all replicas are
+ * compared with this table and, byte by byte, with each other. Every record that a producer has
+ * sent must be in the log exactly once, and in order.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -14,7 +14,7 @@
 enum { EPOCHS_MAX = 4096, READ_BYTES = 1 << 20 };
 
 struct known {
-    uint64_t *values; /* by offset; 0: nobody was told */
+    uint64_t *values; /* indexed by offset; 0: not observed */
     int64_t room, end;
     struct {
         int32_t epoch, node_id;
@@ -127,7 +127,7 @@ static void copy_log(struct sim *sim, const struct sim_node *node, int32_t parti
     }
 }
 
-/* One record of the final log. `next`: by producer, the number that must come next. */
+/* Check one record of the final log. `next` holds the next expected number of each producer. */
 static void check_record(struct sim *sim, int32_t partition, const struct sti_record *record,
                          uint32_t *next, uint32_t producers)
 {
@@ -228,7 +228,7 @@ void sim_history_check(struct sim *sim, const uint32_t *counts, uint32_t produce
     free(next);
 }
 
-/* Equal ends alone may be a coincidence. */
+/* Equal end offsets alone do not prove that the logs are equal. */
 bool sim_history_settled(const struct sim *sim, bool tell)
 {
     bool settled = true;

@@ -1,13 +1,15 @@
-/* main.c -- sim_cluster: simulate a cluster under faults, once for each seed.
+/* main.c -- sim_cluster: simulates a cluster under faults, once for each seed.
  *
  *     sim_cluster [--seed N | --seeds A-B] [--files] [--controllers] [--replay] [-v]
  *
- * Each seed runs in a process of its own, since the processes of the simulated machines leave their
- * memory behind. --files: keep the logs in real files, which no power loss can cut. --controllers:
- * three more nodes keep the metadata, and most of them fail, nothing else. --replay: run each seed
- * twice, with different heap layouts, and fail if the runs differ. -v: log every event to stderr.
- * Exit status 1: at least one seed has failed. --mutant N, in sim_mutants: switch on a known bug,
- * and stop at the first seed that finds it; exit status 1: none does.
+ *     --files        keep the logs in real files, which lose no data in a power failure
+ *     --controllers  add three dedicated controllers; the only fault is that most of them fail
+ *     --replay       run each seed twice, with different heap layouts; fail if the runs differ
+ *     -v             log every event to stderr
+ *     --mutant N     (sim_mutants) enable a known bug, and stop at the first seed that finds it
+ *
+ * The exit status is 1 if a seed fails or, with --mutant, if no seed finds the bug. Each seed runs
+ * in a child process, because killed simulated processes do not free their memory.
  */
 #include <inttypes.h>
 #include <signal.h>
@@ -23,9 +25,9 @@
 #include "test_host.h"
 
 enum {
-    FAULTS_S = 15,   /* simulated */
-    SETTLE_S = 60,   /* simulated: all has to be well again after so long */
-    REAL_S_MAX = 120 /* a seed that hangs */
+    FAULTS_S = 15,   /* simulated time with faults */
+    SETTLE_S = 60,   /* simulated time in which the cluster must recover */
+    REAL_S_MAX = 120 /* real time after which a seed counts as hung */
 };
 
 int sim_mutant; /* see mutants.py */
@@ -106,7 +108,7 @@ static void sim_init(struct sim *sim, uint64_t seed)
     sim->addresses = addresses;
 }
 
-/* After the last fault everything has to become well by itself. */
+/* After the last fault, the cluster must recover without help. */
 static void sim_settle(struct sim *sim)
 {
     for (int i = 0; i < SETTLE_S * 10; i++) {
@@ -127,7 +129,7 @@ static void sim_settle(struct sim *sim)
                                      : "clients still wait");
 }
 
-/* @return a hash of all that has happened */
+/* Simulate one seed. @return a hash of all events */
 static uint64_t sim_run(uint64_t seed)
 {
     struct sim *sim = sim_alloc(sizeof *sim);
@@ -172,7 +174,9 @@ static void scatter_heap(void)
     }
 }
 
-/* Run one seed in a child process. @param hash  out, in shared memory @return false: it failed */
+/* Run one seed in a child process.
+ * @param hash  receives the hash; must be in shared memory
+ * @return false if the seed failed */
 static bool run_apart(uint64_t seed, bool scattered, uint64_t *hash)
 {
     int status;

@@ -1,8 +1,8 @@
-/* node.c -- the processes of the simulated machines: the broker and its plugins, created and
- * started as the kernel does it, but on the virtual host.
+/* node.c -- the processes of the simulated machines. The broker and its plugins are created and
+ * started as in the kernel, but on the virtual host.
  *
- * A process that is killed leaves its memory behind. Its disk and its data folder, the address and
- * the ids that a data folder keeps go on to the next process.
+ * A killed process does not free its memory. The next process of the machine inherits the disk, the
+ * data folder, the address and the IDs that a data folder stores.
  */
 #include <dirent.h>
 #include <stdio.h>
@@ -35,22 +35,22 @@ struct part {
     const char *sets[SETS_MAX]; /* "key=value" */
 };
 
-/* The start of a process, on the process's own host. */
+/* The plugins of a process. They start on the process's own host. */
 struct boot {
     struct sti_task task;
-    int first; /* 0, or 1: the disk itself offers storage */
+    int first; /* index of the first plugin: 1 if the simulated disk provides storage, else 0 */
     struct sim_node *node;
     struct virtual_node *process;
     char address[SIM_ADDRESS_MAX + 16];
     struct part parts[PART_COUNT];
     void *selves[PART_COUNT];
-    struct sti_timer stopped_timer; /* on the outside */
+    struct sti_timer stopped_timer; /* runs on sim->outside */
     void (*stopped)(struct sim_node *node);
 };
 
 const struct sti_broker *sim_broker;
 
-/* Options as the kernel fills them. */
+/* Fill in a plugin's configuration from its options, as the kernel does. */
 static const void *conf_of(const struct sim *sim, const struct part *part)
 {
     static apr_pool_t *pool;
@@ -100,7 +100,7 @@ static void boot_run(struct sti_task *task)
     struct sti_err err;
     sti_err_clear(&err);
     for (int i = boot->first; i < PART_COUNT; i++) {
-        provide(boot, i); /* others see it before it exists */
+        provide(boot, i); /* other plugins can find it before it is created */
     }
     for (int i = boot->first; i < PART_COUNT; i++) {
         const struct part *part = &boot->parts[i];
@@ -120,7 +120,7 @@ static void boot_run(struct sti_task *task)
     }
     virtual_node_state(boot->process, STI_NODE_READY);
     node->broker = boot->selves[PART_COUNT - 1];
-    node->last_end = STI_END_UNCLEAN; /* from now on: see enum sti_last_end */
+    node->last_end = STI_END_UNCLEAN; /* until a clean stop; see enum sti_last_end */
     sim_note(node->sim, "node %d serves", (int)node->id);
 }
 
@@ -173,7 +173,7 @@ void sim_node_boot(struct sim_node *node)
     host->post(host->ctx, &boot->task);
 }
 
-/* The end of a process closes its files, and so gives up their locks. */
+/* Close the files of an ended process, which releases their locks. */
 static void close_files(const struct sim_node *node)
 {
     DIR *dir = opendir("/proc/self/fd");
@@ -279,7 +279,7 @@ uint32_t sim_node_voters(const struct sim_node *node)
     return count;
 }
 
-/* What a process that has ended leaves. */
+/* Update the state of a machine after its process has ended. */
 static void process_ended(struct sim_node *node, int32_t last_end)
 {
     if (node->peer != NULL) {
@@ -290,7 +290,8 @@ static void process_ended(struct sim_node *node, int32_t last_end)
                    virtual_node_cluster_id(node->process));
     close_files(node);
     sim_disk_crash(node->disk, last_end == STI_END_POWER_LOST);
-    if (last_end != STI_END_UNCLEAN) { /* else as before its start, if that has not succeeded */
+    /* Otherwise keep the value, which a failed start has not changed. */
+    if (last_end != STI_END_UNCLEAN) {
         node->last_end = last_end;
     }
     node->process = NULL;
@@ -316,7 +317,8 @@ static void on_stopped(struct sti_task *task)
     struct boot *boot =
         (struct boot *)(void *)((char *)task - offsetof(struct boot, stopped_timer.task));
     struct sim_node *node = boot->node;
-    if (node->boot == boot && node->process != NULL) { /* else it was killed at the last moment */
+    /* Otherwise the process was killed just before. */
+    if (node->boot == boot && node->process != NULL) {
         sim_note(node->sim, "node %d has stopped", (int)node->id);
         node->peer = NULL;
         process_ended(node, STI_END_ORDERLY);

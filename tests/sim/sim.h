@@ -1,8 +1,8 @@
-/* sim.h -- a simulated cluster: machines, their processes, clients, and what the clients know. See
- * README.md.
+/* sim.h -- a simulated cluster: machines, their processes, clients, and the history that the
+ * clients observe. README.md describes the simulation.
  *
- * Everything runs on one virtual host. The first violation of a promise ends the process with
- * sim_fail, so nothing here returns errors.
+ * Everything runs on one virtual host. The first violated invariant ends the process with sim_fail,
+ * so no function here returns errors.
  */
 #ifndef STREAMIT_TESTS_SIM_H
 #define STREAMIT_TESTS_SIM_H
@@ -15,7 +15,7 @@
 
 enum {
     SIM_NODES_MAX = 5,
-    SIM_CONTROLLERS = 3, /* of those, with --controllers */
+    SIM_CONTROLLERS = 3, /* dedicated controllers among the nodes, with --controllers */
     SIM_PARTITIONS_MAX = 4,
     SIM_ADDRESS_MAX = 32
 };
@@ -25,7 +25,7 @@ enum {
 struct sim_disk;
 struct sim_history;
 
-/* A machine, with what outlives its processes. */
+/* A machine, with the state that survives its processes. */
 struct sim_node {
     struct sim *sim;
     int32_t id;
@@ -33,34 +33,34 @@ struct sim_node {
     char *data_dir;
     struct sim_disk *disk;
     int32_t last_end;             /* enum sti_last_end */
-    struct virtual_node *process; /* NULL: none runs */
-    void *peer;                   /* its instance of peer_sim */
-    void *broker;                 /* NULL until it has started */
-    struct boot *boot;            /* what runs there */
+    struct virtual_node *process; /* NULL if no process is running */
+    void *peer;                   /* the process's instance of peer_sim */
+    void *broker;                 /* NULL until the broker has started */
+    struct boot *boot;            /* the plugins of the process */
     bool paused;
 };
 
 struct sim {
     uint64_t seed;
     struct virtual_host *vh;
-    struct virtual_node *outside; /* where clients and faults run */
-    const struct sti_host *host;  /* of the outside */
+    struct virtual_node *outside; /* the virtual node that runs clients and faults */
+    const struct sti_host *host;  /* the host services of `outside` */
     struct sim_node nodes[SIM_NODES_MAX];
     int32_t node_count, partition_count, replication;
-    int32_t controllers; /* the first nodes have no partitions, and keep the metadata; or 0 */
+    int32_t controllers; /* number of dedicated controllers, which are the first nodes; may be 0 */
     int32_t flush_policy;
-    bool files;          /* logs are real files, which lose nothing */
-    char weather[4][48]; /* options of the network */
-    void *network;       /* any instance of it, also a dead one */
+    bool files;          /* the logs are real files, which never lose data */
+    char weather[4][48]; /* options of the simulated network */
+    void *network;       /* any instance of peer_sim, even one of a killed process */
     char *dir;
-    const char *const *addresses; /* of all nodes */
+    const char *const *addresses; /* the addresses of all nodes */
     struct sim_history *history;
     struct sim_clients *clients;
     struct sim_faults *faults;
     struct sim_group *group;
 };
 
-/* As the topic has it without a setting. */
+/* The default min.insync.replicas of the topic. */
 static inline uint32_t sim_min_insync(const struct sim *sim)
 {
     return sim->replication > 2 ? 2 : 1;
@@ -70,40 +70,42 @@ static inline uint32_t sim_min_insync(const struct sim *sim)
 
 extern int sim_mutant;
 
-/* A promise was broken: say which, and end the process. */
+/* Report a violated invariant, and end the process. */
 void sim_fail(const struct sim *sim, const char *format, ...)
     __attribute__((format(printf, 2, 3), noreturn));
-/* A line of the story, with STREAMIT_TEST_LOG. */
+/* Write a line to the log if STREAMIT_TEST_LOG is set. */
 void sim_note(const struct sim *sim, const char *format, ...) __attribute__((format(printf, 2, 3)));
-/* A random number below `bound`, and whether something happens that does once in `odds` times. */
+/* sim_random returns a number below `bound`. sim_chance returns true with probability 1 / `odds`.
+ */
 uint64_t sim_random(const struct sim *sim, uint64_t bound);
 bool sim_chance(const struct sim *sim, uint64_t odds);
 void *sim_alloc(size_t size);
 
-/* ---- disk.c: storage that survives a process, and loses what was not synced with the power */
+/* ---- disk.c: storage that survives a process; a power failure loses unsynced records */
 
 struct sim_disk *sim_disk_new(struct sim *sim);
-/* Offer it to a process as the instance `storage`. */
+/* Register the disk with a process as the instance `storage`. */
 void sim_disk_attach(struct sim_disk *disk, struct virtual_node *process);
-/* With sim->files: a process has started this instance of storage_mmap. */
+/* With sim->files: attach the disk to the instance of storage_mmap that a process has started. */
 void sim_disk_files(struct sim_disk *disk, struct virtual_node *process, void *store);
-/* The process has ended without closing. @param power  unsynced records may be lost */
+/* Handle a crash of the process. With `power`, records that were not synced may be lost. */
 void sim_disk_crash(struct sim_disk *disk, bool power);
-/* A batch of a log that is open is damaged, and a scrub finds it. */
+/* Corrupt a batch of an open log, and report it as a scrub would. */
 void sim_disk_damage(struct sim_disk *disk, int32_t partition);
 bool sim_disk_damaged(const struct sim_disk *disk);
-/* The log of a partition, or NULL. Reads of the vtable work on it at any time. */
+/* The log of a partition, or NULL. It can be read through sim_disk_storage at any time. */
 struct sti_storage_partition *sim_disk_find(struct sim_disk *disk, int32_t partition);
 extern const struct sti_storage *sim_disk_storage;
 
 /* ---- node.c: processes of a machine */
 
 void sim_node_init(struct sim *sim, struct sim_node *node, int32_t id);
-/* Start a process; it serves some time later. */
+/* Start a process. It serves requests some time later. */
 void sim_node_boot(struct sim_node *node);
-/* End it. @param power  the machine goes down: nobody hears of it, and unsynced records are lost */
+/* Kill the process. With `power`, the whole machine fails: other nodes are not notified, and
+ * unsynced records may be lost. */
 void sim_node_kill(struct sim_node *node, bool power);
-/* Stop its process in order, and then call `stopped`, unless the process is killed meanwhile. */
+/* Stop the process cleanly and then call `stopped`, unless the process is killed first. */
 void sim_node_stop(struct sim_node *node, void (*stopped)(struct sim_node *node));
 /* True if, in this node's metadata, every partition has an in-sync or eligible replica among
  * `nodes` (one bit for each node id). The offsets topic counts too. Also true if the node is down.
@@ -114,55 +116,55 @@ bool sim_node_all_in_sync(const struct sim_node *node);
 /* The size of the ISR of a partition of SIM_TOPIC in this node's metadata; 0 if the node is down.
  */
 uint32_t sim_node_isr(const struct sim_node *node, int32_t partition);
-/* How many nodes vote on the metadata, as far as this one knows. */
+/* The number of metadata voters, according to this node. */
 uint32_t sim_node_voters(const struct sim_node *node);
-/* Cut or heal the way from a node to another one. */
+/* Cut or restore the network from one node to another, in that direction only. */
 void sim_network_cut(struct sim *sim, const struct sim_node *from, const struct sim_node *to,
                      bool cut);
-/* The machine gets an empty disk. Between kill and boot. */
+/* Give the machine an empty disk. No process may be running. */
 void sim_node_replace_disk(struct sim_node *node);
 extern const struct sti_broker *sim_broker;
 
 /* ---- client.c: producers and consumers */
 
 void sim_clients_start(struct sim *sim);
-/* Begin no new batch. */
+/* Stop the producers from starting new batches. */
 void sim_clients_finish(struct sim *sim);
-/* Every batch was acknowledged, and every record read. */
+/* True if every batch was acknowledged and every record was read. */
 bool sim_clients_done(const struct sim *sim);
-/* sim_history_check with what the producers have sent. */
+/* Call sim_history_check with the record counts of the producers. */
 void sim_clients_check(struct sim *sim);
-/* Create the topic. Returns when that is done. */
+/* Create the topic, and wait until it exists. */
 void sim_create_topic(struct sim *sim);
 
 /* ---- group.c: members of a consumer group */
 
 void sim_group_start(struct sim *sim);
-/* A machine has lost power, and perhaps all have: the last commits may be gone. */
-void sim_group_doubt(struct sim *sim);
-/* No member goes any more. */
-void sim_group_finish(struct sim *sim);
-/* Every record was processed, and the group has committed that. @param tell  note what is missing
+/* Record that the last commits may be lost, because a machine has lost power, and perhaps all have.
  */
+void sim_group_doubt(struct sim *sim);
+/* Stop crashing members. */
+void sim_group_finish(struct sim *sim);
+/* True if the group has processed and committed every record. With `tell`, log what is missing. */
 bool sim_group_done(const struct sim *sim, bool tell);
 
-/* ---- history.c: what clients were told, and whether it holds */
+/* ---- history.c: records what the clients observe, and checks it */
 
 void sim_history_init(struct sim *sim);
-/* A client was told that this record has this offset. */
+/* Record that a client saw this record at this offset, in an acknowledgement or a fetch. */
 void sim_history_record(struct sim *sim, int32_t partition, int64_t offset, uint64_t value,
                         const char *source);
-/* A node answered as the leader of this epoch. */
+/* Record that a node answered as the leader in this epoch. */
 void sim_history_leader(struct sim *sim, int32_t partition, int32_t epoch, int32_t node_id);
-/* The first offset that no client was told of. */
+/* The offset after the highest one that any client has seen. */
 int64_t sim_history_end(const struct sim *sim, int32_t partition);
-/* Compare the logs of all replicas with each other and with what clients were told. `counts`: how
- * many records each producer has sent. */
+/* Compare the logs of all replicas with each other and with the history of the clients.
+ * @param counts  the number of records that each producer has sent */
 void sim_history_check(struct sim *sim, const uint32_t *counts, uint32_t producers);
-/* Do all replicas end at the same offset? @param tell  note where */
+/* True if all replicas end at the same offset. With `tell`, log their end offsets. */
 bool sim_history_settled(const struct sim *sim, bool tell);
 
-/* The value of a record: who sent it, and its number. */
+/* The value of a record, which encodes its producer and its sequence number. */
 static inline uint64_t sim_value(uint32_t producer, uint32_t number)
 {
     return (uint64_t)(producer + 1) << 32 | number;
@@ -171,9 +173,10 @@ static inline uint64_t sim_value(uint32_t producer, uint32_t number)
 /* ---- faults.c */
 
 void sim_faults_start(struct sim *sim);
-/* Instead: most controllers end or fall silent, and clients must not notice. */
+/* Instead of random faults, kill or disconnect a majority of the dedicated controllers. Clients
+ * must not be affected. */
 void sim_faults_controllers(struct sim *sim);
-/* No new ones, and those that last end: every machine runs, and reaches every other. */
+/* End all faults and start no new ones: every machine runs and can reach all others. */
 void sim_faults_heal(struct sim *sim);
 
 #endif /* STREAMIT_TESTS_SIM_H */

@@ -1,17 +1,17 @@
-/* faultfs.c -- the interposed calls: LD_PRELOAD=libfaultfs.so puts them before libc's for the
- * program and its plugins.
+/* faultfs.c -- wrappers for the file calls of libc. With LD_PRELOAD=libfaultfs.so, the program and
+ * its plugins call them instead of libc.
  *
- * FAULTFS_ROOT       the folder that is watched; nothing else is touched
- * FAULTFS_JOURNAL    a file to note every change and sync in (journal.c)
- * FAULTFS_CONTROL    a file of rules: which calls fail or wait (rules.c)
- * FAULTFS_NOSYNC=1   syncs are noted only, no disk is waited for
- * FAULTFS_BOOT_ID    a file that is read in place of the kernel's boot id
+ *   FAULTFS_ROOT       the folder to watch; other files are not affected
+ *   FAULTFS_JOURNAL    a file that records every change and sync (journal.c)
+ *   FAULTFS_CONTROL    a file with rules that fail or delay calls (rules.c)
+ *   FAULTFS_NOSYNC=1   record syncs, but do not perform them
+ *   FAULTFS_BOOT_ID    a file that is read instead of the kernel's boot ID
  *
- * The calls below go to the kernel by syscall(2). Descriptors are recognised by inode, not by
- * number, since libc closes some by itself (closedir). What changes the folder in a way that the
- * journal cannot say ends the process with a sentence: a shared writable map, links, a sync of
- * everything, files that were not seen to be made. A change by a call that is not interposed at all
- * is found by the test, which holds the journal against the folder after each run.
+ * The wrappers call the kernel through syscall(2). They identify a descriptor by its inode, not by
+ * its number, because libc closes some descriptors internally (closedir). A change that the journal
+ * cannot represent ends the process with a message: a shared writable mapping, a link, a sync of
+ * the whole file system, or a write to a file whose creation was not seen. To detect changes by
+ * calls without a wrapper, the test compares the journal with the folder after each run.
  */
 #undef _FILE_OFFSET_BITS
 #undef _FORTIFY_SOURCE
@@ -34,7 +34,7 @@
 #define EXPORT      __attribute__((visibility("default")))
 #define ALIAS(name) __attribute__((visibility("default"), alias(#name)))
 
-static char root[PATH_MAX]; /* "" until it is known: everything passes */
+static char root[PATH_MAX]; /* "" before initialization: no call is intercepted */
 static size_t root_len;
 static dev_t root_dev;
 static char boot_id_file[PATH_MAX];
@@ -50,11 +50,9 @@ void ffs_fail(const char *what, const char *path)
     __builtin_unreachable();
 }
 
-/* ---- names
- * --------------------------------------------------------------------------------------------------------------
- */
+/* ---- paths ----------------------------------------------------------------------------------- */
 
-/* The path of a descriptor. @return false: it has none */
+/* Get the path of a descriptor. @return false if it has none */
 static bool fd_path(int fd, char out[FFS_PATH_MAX])
 {
     char link[40];
@@ -70,7 +68,7 @@ static bool below_root(const char *path)
            (path[root_len] == '/' || path[root_len] == '\0');
 }
 
-/* The absolute path that a call means, when it lies in the watched folder. */
+/* Resolve the path of a call to an absolute path. @return true if it is in the watched folder */
 static bool ours_at(int dir_fd, const char *path, char out[FFS_PATH_MAX])
 {
     out[0] = '\0';
@@ -101,7 +99,7 @@ static const char *leaf_of(const char *full)
     return slash == NULL ? full : slash + 1;
 }
 
-/* The object of the folder that holds `full`. @locks ffs_lock held */
+/* The object ID of the folder that contains `full`. @locks ffs_lock held */
 static uint64_t parent_of(const char *full)
 {
     char folder[FFS_PATH_MAX];
@@ -114,7 +112,7 @@ static uint64_t parent_of(const char *full)
     return id;
 }
 
-/* The object of a descriptor, 0 when it is not in the watched folder. @locks ffs_lock held */
+/* The object ID of a descriptor, or 0 if it is not in the watched folder. @locks ffs_lock held */
 static uint64_t object_of(int fd, struct stat *st)
 {
     if (root_len == 0 || fstat(fd, st) != 0 || st->st_dev != root_dev ||
@@ -129,7 +127,7 @@ static uint64_t object_of(int fd, struct stat *st)
     return id;
 }
 
-/* Ask the rules about a call on a descriptor. */
+/* Apply the rules to a call on a descriptor. @return 0 or an errno */
 static int fd_fault(enum ffs_call call, int fd, size_t *len)
 {
     char path[FFS_PATH_MAX];
@@ -145,9 +143,7 @@ static int failed(int error)
     return -1;
 }
 
-/* ---- opening
- * ------------------------------------------------------------------------------------------------------------
- */
+/* ---- opening --------------------------------------------------------------------------------- */
 
 static int open_noted(int dir_fd, const char *path, int flags, mode_t mode, const char *full)
 {
@@ -221,7 +217,7 @@ EXPORT int creat(const char *path, mode_t mode)
     return open_any(AT_FDCWD, path, O_WRONLY | O_CREAT | O_TRUNC, mode);
 }
 
-/* What fortified builds call for an open without a mode. */
+/* With _FORTIFY_SOURCE, a program calls these for an open without a mode. */
 EXPORT int __open_2(const char *path, int flags);
 EXPORT int __openat_2(int dir_fd, const char *path, int flags);
 EXPORT int __open_2(const char *path, int flags)
@@ -246,13 +242,11 @@ EXPORT int close(int fd)
     return error != 0 ? failed(error) : rc;
 }
 
-/* ---- writing
- * ------------------------------------------------------------------------------------------------------------
- */
+/* ---- writing --------------------------------------------------------------------------------- */
 
 enum { IOV_PART = 1024 };
 
-/* Shorten what is written to `len` bytes. @return how many vectors */
+/* Shorten an I/O vector to `len` bytes. @return the new number of elements */
 static int iov_cut(const struct iovec *iov, int count, size_t len, struct iovec out[IOV_PART])
 {
     int used = 0;
@@ -342,8 +336,8 @@ ALIAS(pwritev) ssize_t pwritev64(int fd, const struct iovec *iov, int count, off
 ALIAS(pwritev2)
 ssize_t pwritev64v2(int fd, const struct iovec *iov, int count, off_t pos, int flags);
 
-/* Note what a copy within the kernel has put into a file, by reading it back. @locks ffs_lock held
- */
+/* Read back the bytes that the kernel copied into a file, and record them as a write.
+ * @locks ffs_lock held */
 static void note_copied(int fd, uint64_t id, off_t pos, ssize_t len)
 {
     char *data = len > 0 ? malloc((size_t)len) : NULL;
@@ -390,7 +384,7 @@ EXPORT ssize_t sendfile(int to, int from, off_t *pos, size_t len)
     uint64_t id = ffs_journal_on() ? object_of(to, &st) : 0;
     off_t at = id != 0 ? lseek(to, 0, SEEK_CUR) : 0;
     if (id == 0) {
-        ffs_unlock(); /* to a socket: it may block */
+        ffs_unlock(); /* a write to a socket may block */
     }
     ssize_t n = syscall(SYS_sendfile, to, from, pos, len);
     error = errno;
@@ -403,9 +397,7 @@ EXPORT ssize_t sendfile(int to, int from, off_t *pos, size_t len)
 }
 ALIAS(sendfile) ssize_t sendfile64(int to, int from, off_t *pos, size_t len);
 
-/* ---- size and space
- * ------------------------------------------------------------------------------------------------------
- */
+/* ---- size and space -------------------------------------------------------------------------- */
 
 EXPORT int ftruncate(int fd, off_t size)
 {
@@ -476,9 +468,7 @@ ALIAS(truncate) int truncate64(const char *path, off_t size);
 ALIAS(fallocate) int fallocate64(int fd, int mode, off_t pos, off_t len);
 ALIAS(posix_fallocate) int posix_fallocate64(int fd, off_t pos, off_t len);
 
-/* ---- syncing
- * --------------------------------------------------------------------------------------------------------------
- */
+/* ---- syncing --------------------------------------------------------------------------------- */
 
 static int sync_any(int fd, long number)
 {
@@ -513,7 +503,7 @@ EXPORT int fdatasync(int fd)
     return sync_any(fd, SYS_fdatasync);
 }
 
-/* Starts writing back, and promises nothing: nothing is noted. */
+/* This call only starts writeback and does not guarantee durability, so it is not recorded. */
 EXPORT int sync_file_range(int fd, off_t pos, off_t len, unsigned flags)
 {
     int error = fd_fault(FFS_CALL_SYNC, fd, NULL);
@@ -534,9 +524,7 @@ EXPORT int msync(void *at, size_t len, int flags)
     return (int)syscall(SYS_msync, at, len, flags);
 }
 
-/* ---- names changed
- * ---------------------------------------------------------------------------------------------------------
- */
+/* ---- renames and deletions ------------------------------------------------------------------- */
 
 static int rename_any(int from_dir, const char *from, int to_dir, const char *to, unsigned flags)
 {
@@ -680,9 +668,7 @@ EXPORT int link(const char *from, const char *to)
     return linkat(AT_FDCWD, from, AT_FDCWD, to, 0);
 }
 
-/* ---- reading and maps
- * -------------------------------------------------------------------------------------------------------
- */
+/* ---- reading and maps ------------------------------------------------------------------------ */
 
 EXPORT ssize_t read(int fd, void *buf, size_t len)
 {
@@ -766,11 +752,9 @@ EXPORT int madvise(void *at, size_t len, int advice)
     return error != 0 ? failed(error) : (int)syscall(SYS_madvise, at, len, advice);
 }
 
-/* ---- start
- * ------------------------------------------------------------------------------------------------------------------
- */
+/* ---- initialization -------------------------------------------------------------------------- */
 
-/* Give an object to everything that stands in a folder already. */
+/* Assign object IDs to the files and folders that already exist. */
 static void scan(const char *path, uint64_t id)
 {
     DIR *dir = opendir(path);
@@ -825,5 +809,5 @@ __attribute__((constructor)) static void begin(void)
         ffs_unlock();
     }
     root_len = strlen(root);
-    (void)unsetenv("LD_PRELOAD"); /* for this process only */
+    (void)unsetenv("LD_PRELOAD"); /* child processes do not load faultfs */
 }

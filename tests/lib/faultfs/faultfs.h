@@ -1,7 +1,7 @@
-/* faultfs.h -- what the files of the fault layer share. See README.md for the story.
+/* faultfs.h -- declarations shared by the files of faultfs, which README.md describes.
  *
- * The layouts of the journal and of the control file are read and written by ../powerloss.py and
- * ../faultfs.py: change both sides together. All integers are in the machine's order.
+ * ../powerloss.py and ../faultfs.py also read and write the journal and the control file, so change
+ * their layouts on both sides together. All integers are in native byte order.
  */
 #ifndef FAULTFS_H
 #define FAULTFS_H
@@ -16,29 +16,29 @@
 #define FFS_CONTROL_MAGIC UINT64_C(0x314c52544353464f)
 #define FFS_PATH_MAX      4352
 
-/* ---- journal.c: every change of the folder, in order, in a mapped file
- * --------------------------------------------- */
+/* ---- journal.c: records every change of the folder in a mapped file -------------------------- */
 
 enum ffs_op {
-    FFS_INIT_DIR = 1,  /* found at the start: id, other = parent, name */
-    FFS_INIT_FILE = 2, /* the same */
+    FFS_INIT_DIR = 1,  /* existed at startup: id, other = parent folder, name */
+    FFS_INIT_FILE = 2, /* existed at startup: id, other = parent folder, name */
     FFS_CREATE = 3,    /* id, other = folder, name */
     FFS_MKDIR = 4,     /* id, other = folder, name */
     FFS_UNLINK = 5,    /* id, other = folder, name */
     FFS_RMDIR = 6,     /* id, other = folder, name */
     FFS_RENAME = 7,    /* id, other = folder, name -> name2 */
-    FFS_WRITE = 8,     /* id, pos, data; result = bytes that were taken */
+    FFS_WRITE = 8,     /* id, pos, data; result = bytes written */
     FFS_TRUNC = 9,     /* id, pos = new size */
     FFS_FALLOC = 10,   /* id, pos, other = length */
-    FFS_SYNC = 11,     /* id; begins here */
-    FFS_SYNCED = 12    /* id, other = number of the record that began it; result = 0, or a negative
-                          errno: data dropped */
+    FFS_SYNC = 11,     /* id; marks the start of a sync */
+    /* The end of a sync: id, other = number of its FFS_SYNC record; result = 0, or a negative errno
+     * if the data was dropped. */
+    FFS_SYNCED = 12
 };
 
 enum ffs_state { FFS_INTENT = 0, FFS_DONE = 1 };
 
 struct ffs_record {
-    uint32_t len; /* of the whole record, a multiple of 8 */
+    uint32_t len; /* length of the whole record, a multiple of 8 */
     uint8_t op, state;
     uint16_t name_len;
     uint64_t time_ns; /* CLOCK_MONOTONIC */
@@ -50,28 +50,29 @@ struct ffs_record {
 
 struct ffs_journal {
     uint64_t magic, capacity;
-    _Atomic uint64_t used;  /* bytes, this header included */
-    _Atomic uint64_t count; /* records */
+    _Atomic uint64_t used;  /* bytes in use, including this header */
+    _Atomic uint64_t count; /* number of records */
 };
 
 bool ffs_journal_open(const char *path);
 bool ffs_journal_on(void);
 void ffs_lock(void);
 void ffs_unlock(void);
-/* Write a record down as an intent. @locks ffs_lock held. @return it, and its number */
+/* Append a record in the state FFS_INTENT.
+ * @return the record; its number is stored in *number
+ * @locks ffs_lock held */
 struct ffs_record *ffs_note(enum ffs_op op, uint64_t id, uint64_t other, uint64_t pos,
                             const char *name, const char *name2, const struct iovec *iov,
                             int iov_count, uint64_t *number);
 void ffs_done(struct ffs_record *record, int64_t result);
 
-/* ---- objects: which file or folder is an inode
- * ---------------------------------------------------------------------- */
+/* ---- objects: IDs of files and folders, by inode --------------------------------------------- */
 
-uint64_t ffs_id_new(uint64_t inode); /* a new object bears this inode. @locks ffs_lock held */
-uint64_t ffs_id_of(uint64_t inode);  /* 0: not one of ours. @locks ffs_lock held */
+uint64_t ffs_id_new(uint64_t inode); /* Assign a new object ID to an inode. @locks ffs_lock held */
+/* The object ID of an inode, or 0 if it has none. @locks ffs_lock held */
+uint64_t ffs_id_of(uint64_t inode);
 
-/* ---- rules.c: calls that fail, come short, or take time
- * -------------------------------------------------------------- */
+/* ---- rules.c: fails, shortens or delays calls ------------------------------------------------ */
 
 enum ffs_call {
     FFS_CALL_OPEN = 1 << 0,
@@ -88,19 +89,19 @@ enum ffs_call {
     FFS_CALL_ADVISE = 1 << 11 /* madvise: no path */
 };
 
-#define FFS_SHORT (-1) /* as `error`: half of the bytes */
+#define FFS_SHORT (-1) /* value of `error`: transfer only half of the bytes */
 
 struct ffs_rule {
     _Atomic uint32_t active;
     uint32_t calls;       /* bits of enum ffs_call */
     int32_t error;        /* errno, FFS_SHORT, or 0: none */
-    uint32_t delay_us;    /* before the call */
-    uint32_t per_million; /* 0: every matching call */
-    uint32_t kill;        /* end the process instead */
-    uint64_t after;       /* so many matching calls pass first */
-    uint64_t times;       /* so many are hit; 0: all */
+    uint32_t delay_us;    /* delay before the call */
+    uint32_t per_million; /* probability of the fault; 0: every matching call */
+    uint32_t kill;        /* kill the process instead of failing the call */
+    uint64_t after;       /* number of matching calls to skip first */
+    uint64_t times;       /* number of calls to affect; 0: unlimited */
     _Atomic uint64_t seen, hits, random;
-    char path[128]; /* pattern of fnmatch over the path below the root, "" for all */
+    char path[128]; /* fnmatch pattern for the path relative to the root; "" matches all */
 };
 
 enum { FFS_RULES = 16 };
@@ -111,16 +112,15 @@ struct ffs_control {
 
 bool ffs_control_open(const char *path);
 bool ffs_control_on(void);
-/* What becomes of this call? @param path  below the root, "" for none @param len  shortened if a
- * rule says so
- * @return 0 or an errno */
+/* Apply the rules to a call.
+ * @param path  relative to the root; "" if the call has no path
+ * @param len  reduced if a rule asks for a short read or write
+ * @return 0, or the errno with which the call must fail */
 int ffs_fault(enum ffs_call call, const char *path, size_t *len);
 
-/* ---- faultfs.c
- * ---------------------------------------------------------------------------------------------------------
- */
+/* ---- faultfs.c ------------------------------------------------------------------------------- */
 
-/* Say on standard error what cannot be modelled, and end the process. */
+/* Print to standard error which operation faultfs cannot model, and end the process. */
 void ffs_fail(const char *what, const char *path) __attribute__((noreturn));
 
 #endif /* FAULTFS_H */

@@ -1,10 +1,9 @@
-/* journal.c -- the journal of a run: every change of the folder and every sync, in order, in a
- * mapped file.
+/* journal.c -- records every change of the folder and every sync, in order, in a mapped file.
  *
- * A record is written as an intent before the call, and marked done with its result after it. All
- * of it happens under one lock, so the order of records is the order of changes, and at most one
- * record of a killed process is an intent. The file is a shared mapping: what was written into it
- * outlives the process without any call.
+ * A record is written as an intent before the call. After the call it gets the result and is marked
+ * done. One lock covers these steps, so the records are in the order of the changes, and a killed
+ * process leaves at most one intent. The mapping is shared, so its contents survive the process
+ * without a sync.
  */
 #undef _FILE_OFFSET_BITS
 #include <fcntl.h>
@@ -23,8 +22,8 @@
 static pthread_mutex_t mu = PTHREAD_MUTEX_INITIALIZER;
 static struct ffs_journal *journal;
 
-/* Inode -> object, open addressing. An inode may be used again once its file is gone: the newest
- * object wins. */
+/* A hash table from inode to object ID, with open addressing. An inode number may be reused after
+ * its file is deleted; the new object then replaces the old one. */
 struct object {
     uint64_t inode, id;
 };
@@ -32,8 +31,8 @@ static struct object *objects;
 static size_t object_count, object_capacity;
 static uint64_t id_last;
 
-/* Map a file that the test has made in its full size. Raw calls: the interposed ones would ask
- * whether it is ours. */
+/* Map the journal, which the test has created at its full size. Raw system calls bypass the
+ * wrappers. */
 bool ffs_journal_open(const char *path)
 {
     struct stat st;
@@ -128,9 +127,7 @@ void ffs_done(struct ffs_record *record, int64_t result)
     record->state = FFS_DONE;
 }
 
-/* ---- objects
- * ----------------------------------------------------------------------------------------------------------
- */
+/* ---- objects --------------------------------------------------------------------------------- */
 
 static struct object *slot_of(struct object *table, size_t capacity, uint64_t inode)
 {

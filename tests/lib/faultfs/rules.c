@@ -1,6 +1,7 @@
-/* rules.c -- which calls fail, come short, or take time. The rules stand in a mapped file that the
- * test writes while the process runs; a rule counts what it has seen and hit, so that a test can
- * tell that its fault was reached. */
+/* rules.c -- rules that fail, shorten or delay calls. The rules are in a mapped file, which the
+ * test writes while the process runs. Each rule counts its matches and its faults, so that the test
+ * can check that the fault happened.
+ */
 #undef _FILE_OFFSET_BITS
 #include <fcntl.h>
 #include <fnmatch.h>
@@ -37,7 +38,7 @@ bool ffs_control_on(void)
     return control != NULL;
 }
 
-/* The next number of the rule's sequence (splitmix64). */
+/* The next random number of the rule (splitmix64). */
 static uint64_t next_random(struct ffs_rule *rule)
 {
     uint64_t z = atomic_fetch_add(&rule->random, UINT64_C(0x9e3779b97f4a7c15)) +
