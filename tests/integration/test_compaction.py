@@ -192,7 +192,7 @@ class Compaction(harness.TestCase):
         self.judge(node, records)
 
     def judge(self, node, records):
-        """Another client's code reads the files as they are."""
+        """Another client's code reads the files. Compaction may have gone on after `records` were read."""
         try:
             from kafka.record.memory_records import MemoryRecords
         except ImportError:
@@ -201,8 +201,10 @@ class Compaction(harness.TestCase):
         for path in node.segments("t", 0):
             batches = MemoryRecords(harness.read(path))
             while batches.has_next():
-                found += [(r.offset, r.key, r.value) for r in batches.next_batch()]
-        self.assertEqual(found, [(r.offset, r.key, r.value) for r in records])
+                found += batches.next_batch()
+        offsets = {r.offset for r in found}
+        self.assertEqual([(r.offset, r.key, r.value) for r in found], [(r.offset, r.key, r.value) for r in records if r.offset in offsets])
+        self.assertEqual(last_of(found), last_of(records))
 
     def test_clients(self):
         """The command line reads a compacted topic to its end, from any offset."""

@@ -5,6 +5,7 @@ import base64
 import json
 import os
 import queue
+import shutil
 import signal
 import socket
 import sys
@@ -360,8 +361,10 @@ class Rights(Case):
 
     def test_a_node_that_ignores_its_users_warns(self):
         node = self.populated()[0]
+        node.stop()
         node.config = harness.CONFIG
-        self.assertIn("no auth plugin", node.restart().wait_log("users_ignored")["message"])
+        shutil.rmtree(os.path.join(node.data_dir, "auth_acl"), ignore_errors=True)
+        self.assertIn("no auth plugin", node.start().wait_log("users_ignored")["message"])
 
     def test_limit_of_entries(self):
         _, admin, _ = self.populated(options="entries_max = 8;")

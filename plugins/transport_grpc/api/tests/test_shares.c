@@ -81,6 +81,16 @@ static void ended(struct test_stream *s, grpc_status_code status)
     assert_int_equal(test_stream_end(s, text, sizeof text), status);
 }
 
+static void await_calls(struct served *f, int count)
+{
+    for (int waited_ms = 0;
+         test_host_metric(f->th, "streamit_grpc_calls_in_flight", LISTENER) != (uint64_t)count;
+         waited_ms++) {
+        assert_true(waited_ms < LIMIT_MS);
+        (void)usleep(1000);
+    }
+}
+
 /* A new call ends the one that made no progress for longest, never one that is changing something.
  */
 static void test_calls(void **state)
@@ -91,20 +101,21 @@ static void test_calls(void **state)
     struct test_stream s[3];
     test_call_start(&changing, f->channel, API "Produce", held, sizeof held, 0, LIMIT_MS, NULL);
     AWAIT(f, held, 1);
-    for (int i = 0; i < 3; i++) {
-        test_stream_open(&s[i], f->channel, API "ProduceStream", LIMIT_MS);
-        assert_true(test_stream_produce(&s[i], 1, 0, "orders", 0, "x", 1));
-        free(test_stream_receive(&s[i], &(size_t){0}));
-    }
-    expect(f, API "ListTopics", "", 0, GRPC_STATUS_OK, ""); /* all had moved: the first one goes */
-    ended(&s[0], GRPC_STATUS_RESOURCE_EXHAUSTED);
     test_stream_open(&s[0], f->channel, API "ProduceStream", LIMIT_MS);
-    assert_true(test_stream_produce(&s[0], 1, 0, "orders", 0, "x", 1));
-    free(test_stream_receive(&s[0], &(size_t){0}));
-    assert_true(test_stream_produce(&s[1], 2, 1, "orders", 0, "x", 1));
-    free(test_stream_receive(&s[1], &(size_t){0}));
-    expect(f, API "ListTopics", "", 0, GRPC_STATUS_OK, "");
-    ended(&s[2], GRPC_STATUS_RESOURCE_EXHAUSTED);
+    test_stream_open(&s[1], f->channel, API "ProduceStream", LIMIT_MS);
+    /* The youngest stream is idle from its start. A stream that got an answer is not reliably idle:
+     * the server notes that progress when the answer is sent, maybe after the client has read it. */
+    for (uint32_t round = 0; round < 2; round++) {
+        await_calls(f, 3);
+        test_stream_open(&s[2], f->channel, API "ProduceStream", LIMIT_MS);
+        await_calls(f, 4);
+        for (int i = 0; i < 2; i++) {
+            assert_true(test_stream_produce(&s[i], round + 1, round, "orders", 0, "x", 1));
+            free(test_stream_receive(&s[i], &(size_t){0}));
+        }
+        expect(f, API "ListTopics", "", 0, GRPC_STATUS_OK, "");
+        ended(&s[2], GRPC_STATUS_RESOURCE_EXHAUSTED);
+    }
     assert_int_equal(refused(f, "calls_per_client_max"), 2);
     test_stream_half_close(&s[0]);
     test_stream_half_close(&s[1]);
