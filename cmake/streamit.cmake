@@ -91,6 +91,8 @@ include(hardening)
 if(STREAMIT_SANITIZED)
   # These builds run once, so the time to compile counts. -g1 is enough for stack traces with lines.
   set(CMAKE_C_FLAGS_RELWITHDEBINFO "-O1 -g1")
+  # At -O1 gcc knows less about the ranges of values, and reports truncations that cannot happen.
+  target_compile_options(streamit_flags INTERFACE -Wno-format-truncation)
   target_compile_definitions(streamit_flags INTERFACE STREAMIT_SANITIZED=1)
 else()
   target_compile_definitions(streamit_flags INTERFACE STREAMIT_SANITIZED=0)
