@@ -519,14 +519,20 @@ static void await(sem_t *sem)
     }
 }
 
+/* True if `last-end` must stay as it is until the start has succeeded: the plugins first have to
+ * store that the power failed, or that the folder is a copy. */
+static bool keeps_last_end(const struct krn_node *node)
+{
+    int32_t end = node->services.node.last_end;
+    return end == STI_END_POWER_LOST || end == STI_END_COPIED;
+}
+
 /* Start two writes on the executor: a new identity, which `ready` waits for, and "running" in
- * `last-end`, which only the stop waits for. A power failure stays recorded until a start succeeds.
- */
+ * `last-end`, which only the stop waits for. */
 static void datadir_sync_begin(struct krn_node *node)
 {
     struct krn_datadir_sync *s = &node->settling;
-    if ((node->identity.created != 0 || node->services.node.last_end != STI_END_POWER_LOST) &&
-        sem_init(&s->over, 0, 0) == 0) {
+    if ((node->identity.created != 0 || !keeps_last_end(node)) && sem_init(&s->over, 0, 0) == 0) {
         s->task.run = settle_run;
         s->identity = node->identity.created != 0 ? &node->identity : NULL;
         s->data_dir = node->data_dir;
@@ -630,7 +636,7 @@ static int start(struct krn_node *node, struct sti_err *err)
         krn_lifecycle_unwind(&node->life);
         return status;
     }
-    if (node->services.node.last_end == STI_END_POWER_LOST) {
+    if (keeps_last_end(node)) {
         clean_shutdown_running(node->data_dir);
     }
     krn_host_warn_open(&node->services);

@@ -12,7 +12,7 @@
 
 #include "streamit/plugin.h"
 
-enum { BOOT_ID_LEN = 36 };
+enum { BOOT_ID_LEN = 36, STATE_LEN = sizeof "running " - 1 };
 
 /* Format the text for a state and the current boot. @return its length; 0 without a boot id */
 static size_t text_for(const char *state, const struct stat *st, char text[CLEAN_SHUTDOWN_MAX])
@@ -33,9 +33,36 @@ static bool path_of(const char *data_dir, char path[PATH_MAX])
     return snprintf(path, PATH_MAX, "%s/last-end", data_dir) < PATH_MAX;
 }
 
+static bool has_own_times(const struct stat *st)
+{
+    return st->st_mtim.tv_sec == st->st_ctim.tv_sec && st->st_mtim.tv_nsec == st->st_ctim.tv_nsec;
+}
+
+/* True if the text was written to another file. A copy may get the inode number of the deleted
+ * original, so the birth time is checked too, if the file system has one. */
+static bool is_copy(int fd, const struct stat *st)
+{
+    enum { INODE_AT = STATE_LEN + BOOT_ID_LEN + 1 };
+    char text[CLEAN_SHUTDOWN_MAX] = "", *end;
+    struct statx times;
+    if (pread(fd, text, sizeof text - 1, 0) <= INODE_AT) {
+        return false;
+    }
+    uintmax_t inode = strtoumax(text + INODE_AT, &end, 10);
+    if (*end == '\n' && inode != (uintmax_t)st->st_ino) {
+        return true;
+    }
+    if (has_own_times(st) || statx(fd, "", AT_EMPTY_PATH, STATX_BTIME, &times) != 0 ||
+        (times.stx_mask & STATX_BTIME) == 0) {
+        return false;
+    }
+    return st->st_mtim.tv_sec != times.stx_btime.tv_sec
+               ? st->st_mtim.tv_sec < times.stx_btime.tv_sec
+               : st->st_mtim.tv_nsec < (long)times.stx_btime.tv_nsec;
+}
+
 int32_t clean_shutdown_read(const char *data_dir)
 {
-    enum { STATE_LEN = sizeof "running " - 1 };
     char path[PATH_MAX], found[CLEAN_SHUTDOWN_MAX], expected[CLEAN_SHUTDOWN_MAX];
     struct stat st;
     int32_t end = STI_END_UNCLEAN;
@@ -43,8 +70,10 @@ int32_t clean_shutdown_read(const char *data_dir)
     if (fd < 0) {
         return end;
     }
-    if (fstat(fd, &st) == 0 && st.st_mtim.tv_sec == st.st_ctim.tv_sec &&
-        st.st_mtim.tv_nsec == st.st_ctim.tv_nsec) {
+    bool known = fstat(fd, &st) == 0;
+    if (known && is_copy(fd, &st)) {
+        end = STI_END_COPIED;
+    } else if (known && has_own_times(&st)) {
         size_t len = text_for("stopped", &st, expected), behind = STATE_LEN + BOOT_ID_LEN;
         bool own = len > 0 && read(fd, found, sizeof found) == (ssize_t)len &&
                    memcmp(found + behind, expected + behind, len - behind) == 0;
@@ -71,7 +100,10 @@ static void note(const char *data_dir, const char *state)
         return;
     }
     size_t len = fstat(fd, &st) == 0 ? text_for(state, &st, text) : 0;
-    bool written = len > 0 && pwrite(fd, text, len, 0) == (ssize_t)len && fdatasync(fd) == 0;
+    /* The text of a copy may be longer, because it has another inode number. */
+    bool written = len > 0 && pwrite(fd, text, len, 0) == (ssize_t)len &&
+                   (st.st_size <= (off_t)len || ftruncate(fd, (off_t)len) == 0) &&
+                   fdatasync(fd) == 0;
     if (written && st.st_size == 0) { /* the file is new, so sync its folder too */
         int dir_fd = open(data_dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
         written = dir_fd >= 0 && fsync(dir_fd) == 0;

@@ -9,9 +9,13 @@
  * a power failure in its first milliseconds counts as an unclean end. A failed start restores the
  * file, so a power failure stays recorded until a start succeeds.
  *
- * In a copy of the folder the inode or the times of the file differ, and it is ignored. "stopped"
- * counts only within the same boot, because the machine may have been reset to an older image. In
- * both cases the end is unclean, which costs each partition one leader epoch.
+ * The file also reveals a copy of the folder. The copy has another inode number, or a modification
+ * time that was set to a time before its birth. This file is used because it changes at each start,
+ * so a tool that restores only changed files replaces it too.
+ *
+ * If only the change time differs, the file was overwritten or has got another owner, and it is
+ * ignored. "stopped" counts only within the same boot, because the machine may have been reset to
+ * an older image. In both cases the end is unclean, which costs each partition one leader epoch.
  */
 #ifndef STREAMIT_LIB_DATADIR_CLEAN_SHUTDOWN_H
 #define STREAMIT_LIB_DATADIR_CLEAN_SHUTDOWN_H

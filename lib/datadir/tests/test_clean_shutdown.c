@@ -80,9 +80,45 @@ static void test_a_copy(void **state)
         close(from);
         close(to);
         assert_int_equal(rename(copy, file), 0);
-        assert_int_equal(clean_shutdown_read(dir), STI_END_UNCLEAN);
+        assert_int_equal(clean_shutdown_read(dir), STI_END_COPIED);
+        assert_int_equal(clean_shutdown_read(dir), STI_END_COPIED); /* the start has failed */
         clean_shutdown_running(dir);
+        assert_int_equal(clean_shutdown_read(dir), STI_END_UNCLEAN);
     }
+}
+
+static void test_a_copy_with_a_longer_inode_number(void **state)
+{
+    (void)state;
+    FILE *out = fopen(file, "w");
+    assert_non_null(out);
+    fprintf(out, "stopped %036d 18446744073709551610\n", 0);
+    fclose(out);
+    assert_int_equal(clean_shutdown_read(dir), STI_END_COPIED);
+    clean_shutdown_stopped(dir);
+    assert_int_equal(clean_shutdown_read(dir), STI_END_ORDERLY);
+}
+
+/* The copy has the inode number of the deleted original, and was modified before its birth. */
+static void test_a_copy_with_the_same_inode_number(void **state)
+{
+    (void)state;
+    const struct timespec old[2] = {{.tv_sec = 1000}, {.tv_sec = 1000}};
+    struct statx times;
+    clean_shutdown_stopped(dir);
+    assert_int_equal(statx(AT_FDCWD, file, 0, STATX_BTIME, &times), 0);
+    assert_int_equal(utimensat(AT_FDCWD, file, old, 0), 0);
+    assert_int_equal(clean_shutdown_read(dir),
+                     (times.stx_mask & STATX_BTIME) != 0 ? STI_END_COPIED : STI_END_UNCLEAN);
+}
+
+/* Kubernetes changes the owner and mode of all files when it mounts a volume. */
+static void test_another_mode_is_no_copy(void **state)
+{
+    (void)state;
+    clean_shutdown_running(dir);
+    assert_int_equal(chmod(file, 0660), 0);
+    assert_int_equal(clean_shutdown_read(dir), STI_END_UNCLEAN);
 }
 
 static void test_it_cannot_be_written(void **state)
@@ -104,6 +140,9 @@ int main(void)
         cmocka_unit_test(test_a_failed_start_puts_it_back),
         cmocka_unit_test(test_another_boot),
         cmocka_unit_test(test_a_copy),
+        cmocka_unit_test(test_a_copy_with_a_longer_inode_number),
+        cmocka_unit_test(test_a_copy_with_the_same_inode_number),
+        cmocka_unit_test(test_another_mode_is_no_copy),
         cmocka_unit_test(test_it_cannot_be_written),
     };
     dir = test_dir_new("lastend");

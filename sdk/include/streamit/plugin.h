@@ -286,7 +286,11 @@ enum sti_last_end {
     /* Since 0.4. The machine went down before an orderly stop, even if the process had been
          * killed earlier. Data that was not synced may be lost. This is reported only until a start
          * succeeds; a plugin that needs it for longer must store it. */
-    STI_END_POWER_LOST = 2
+    STI_END_POWER_LOST = 2,
+    /* Since 0.7. The folder is a copy: a restored backup, or a folder that was moved to another
+     * disk. It may lack anything that the node has written since. This too is reported only until
+     * a start succeeds. Some copies are not recognized, such as a snapshot of a block device. */
+    STI_END_COPIED = 3
 };
 
 /* Facts of this node, constant while it runs. */
