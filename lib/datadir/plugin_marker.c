@@ -134,7 +134,8 @@ int plugin_marker_check(const char *data_dir, const struct plugin_marker *const 
     int status = STI_OK;
     struct dirent *entry;
     while (status == STI_OK && (entry = readdir(dir)) != NULL) {
-        if (entry->d_name[0] == '.') {
+        /* A plugin that has replaced its corrupted folder keeps it as <instance>.damaged-<time>. */
+        if (entry->d_name[0] == '.' || strstr(entry->d_name, ".damaged-") != NULL) {
             continue;
         }
         int fd = openat(dirfd(dir), entry->d_name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);

@@ -112,6 +112,18 @@ static void test_an_instance_that_is_gone_is_refused_by_name(void **state)
     assert_string_equal(err.msg, text);
 }
 
+static void test_a_damaged_folder_is_no_instance(void **state)
+{
+    (void)state;
+    struct sti_err err;
+    char from[512], to[512];
+    written_by_mapped();
+    path_of("store", from, sizeof from);
+    path_of("store.damaged-1798250000000", to, sizeof to);
+    assert_int_equal(rename(from, to), 0);
+    assert_int_equal(check(&mapped, NULL, &err), STI_OK);
+}
+
 static void test_an_empty_folder_binds_nobody(void **state)
 {
     (void)state;
@@ -204,6 +216,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(test_the_same_engine_is_let_in, setup, teardown),
         cmocka_unit_test_setup_teardown(test_another_engine_is_refused_by_name, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_damaged_folder_is_no_instance, setup, teardown),
         cmocka_unit_test_setup_teardown(test_an_instance_that_is_gone_is_refused_by_name, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(test_an_empty_folder_binds_nobody, setup, teardown),
