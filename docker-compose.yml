@@ -18,6 +18,7 @@ services:
     command:
       - --set=node.node_id=1
       - --set=node.cluster=controller1:8081,broker2:8081,broker3:8081
+      - --set=broker.default_replication=3
       - --set=plugins.transport_host.advertised_host=localhost
       - --set=plugins.transport_host.advertised_port=8080
 
@@ -30,6 +31,7 @@ services:
     command:
       - --set=node.node_id=2
       - --set=node.cluster=controller1:8081,broker2:8081,broker3:8081
+      - --set=broker.default_replication=3
       - --set=plugins.transport_host.advertised_host=localhost
       - --set=plugins.transport_host.advertised_port=8081
 
@@ -42,6 +44,7 @@ services:
     command:
       - --set=node.node_id=3
       - --set=node.cluster=controller1:8081,broker2:8081,broker3:8081
+      - --set=broker.default_replication=3
       - --set=plugins.transport_host.advertised_host=localhost
       - --set=plugins.transport_host.advertised_port=8082
 
@@ -54,6 +57,7 @@ services:
     command:
       - --set=node.node_id=4
       - --set=node.cluster=controller1:8081,broker2:8081,broker3:8081
+      - --set=broker.default_replication=3
       - --set=broker.controller_only=true
       - --set=plugins.transport_host.advertised_host=localhost
       - --set=plugins.transport_host.advertised_port=8083

@@ -65,8 +65,9 @@ const struct sti_option *const brk_options[] = {
                 "controller."),
     OPTION_INT(CONF, "default_partitions", topics.default_partitions, "1", 1, 1000000, NULL,
                "Partitions of a new topic that does not specify a number."),
-    OPTION_INT(CONF, "default_replication", topics.default_replication, "1", 1, 1000, NULL,
-               "Replicas of a new topic that does not specify a number."),
+    OPTION_INT(CONF, "default_replication", topics.default_replication, "0", 0, 1000, NULL,
+               "Replicas of a new topic that does not specify a number; 0: three, or the number "
+               "of brokers if there are fewer."),
     OPTION_INT(
         CONF, "disk_check_interval_ms", limits.disk.check_interval_ms, "1000", 10, 60000, "ms",
         "How often free disk space is checked; four times as often while a disk is low or full."),

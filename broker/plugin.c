@@ -54,6 +54,7 @@ static void begin_serving(struct broker *broker)
 
 static void on_joined(struct broker *broker)
 {
+    atomic_store(&broker->topics->joined_us, sti_now_us(broker->host));
     brk_topics_open_all(broker);
     begin_serving(broker);
     brk_declared_start_background(broker);

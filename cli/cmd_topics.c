@@ -439,7 +439,7 @@ const struct cli_command cli_create_topic = {
     "create-topic", TOPICS, "create a topic",
     CLI_TOPIC_HELP
     "  --partitions N        default: the server's, 1 unless configured\n"
-    "  --replication R       replicas of each partition; default: the server's, 1\n"
+    "  --replication R       replicas of each partition; default: 3, at most one per broker\n"
     "  --config K=V          a setting, repeatable: retention.ms=7d, retention.bytes=10G,\n"
     "                        segment.bytes, max.message.bytes, cleanup.policy=compact,\n"
     "                        min.insync.replicas, flush.policy=commit and others, which\n"

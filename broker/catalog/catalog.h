@@ -185,6 +185,15 @@ uint8_t *cat_encode_access(uint64_t version, const struct cat_strings *remove,
 uint32_t cat_min_insync(const struct cat_topic *topic, uint32_t replicas);
 /* True if the topic has unclean.leader.election.enable. */
 bool cat_allows_unclean(const struct cat_topic *topic);
+
+/* The internal topic for the offsets of consumer groups. */
+#define CAT_OFFSETS_TOPIC "__consumer_offsets"
+
+enum { CAT_REPLICATION_DEFAULT = 3 };
+
+/* CAT_REPLICATION_DEFAULT, or the number of brokers if there are fewer, counting those that are down.
+ * @param expected  the number of configured nodes; those that have not registered count as brokers */
+int32_t cat_default_replication(const struct cat_image *image, uint32_t expected);
 /* Check that the cluster has enough nodes for a replication factor, counting nodes that are down.
  * @param expected  the number of configured nodes; some may not have registered yet
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
@@ -193,7 +202,7 @@ int cat_check_replication(const struct cat_image *image, uint32_t expected, int3
 /* Choose nodes for new partitions.
  * @param self  the node to use if none has registered, as on a standalone node
  * @param out   receives partitions x replication node IDs
- * @return STI_OK, STI_E_UNAVAILABLE (too few nodes are up), STI_E_NO_MEMORY */
+ * @return STI_OK, STI_E_UNAVAILABLE (too few nodes, or none is up), STI_E_NO_MEMORY */
 int cat_place(const struct cat_image *image, int32_t self, int32_t partitions, int32_t replication,
               int32_t *out, struct sti_err *err);
 

@@ -2,7 +2,8 @@
  *
  * Each replica goes to the node with the fewest replicas. The first replica, which is the preferred
  * leader, goes to the node with the fewest preferred leaders. The replicas of a partition go to
- * different racks as long as unused racks are left.
+ * different racks as long as unused racks are left. Nodes that are down get replicas of new
+ * partitions only if too few nodes are up.
  *
  * A plan changes the replica lists of existing partitions. First, each list gets the required
  * number of usable nodes. To balance, replicas then move from busier nodes to others until no move
@@ -73,6 +74,33 @@ static struct candidate *candidates(const struct cat_image *image, int32_t exclu
     return all;
 }
 
+/* True if the node may get replicas while it is up. */
+static bool is_broker(const struct cat_node *node)
+{
+    return !node->controller_only && !node->leaving;
+}
+
+static int32_t brokers(const struct cat_image *image)
+{
+    int32_t count = 0;
+    for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
+        count += is_broker(image->nodes->rows[i]);
+    }
+    return count;
+}
+
+/* Add brokers that are down, until there are `wanted` candidates. One node must be up, to lead. */
+static void add_fenced(const struct cat_image *image, struct candidate *all, size_t *count,
+                       size_t wanted)
+{
+    for (uint32_t i = 0; *count > 0 && *count < wanted && i < image->nodes->count; i++) {
+        const struct cat_node *node = image->nodes->rows[i];
+        if (node->fenced && is_broker(node)) {
+            all[(*count)++].node = node;
+        }
+    }
+}
+
 static bool rack_is_used(const struct candidate *all, size_t count, const char *rack)
 {
     for (size_t i = 0; i < count; i++) {
@@ -108,6 +136,13 @@ static struct candidate *choose(struct candidate *all, size_t count, bool leads)
     return best;
 }
 
+int32_t cat_default_replication(const struct cat_image *image, uint32_t expected)
+{
+    uint32_t registered = image->nodes == NULL ? 0 : image->nodes->count;
+    int32_t count = brokers(image) + (int32_t)(expected > registered ? expected - registered : 0);
+    return count == 0 ? 1 : MIN(count, CAT_REPLICATION_DEFAULT);
+}
+
 int cat_check_replication(const struct cat_image *image, uint32_t expected, int32_t replication,
                           struct sti_err *err)
 {
@@ -133,6 +168,9 @@ int cat_place(const struct cat_image *image, int32_t self, int32_t partitions, i
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
     int rc = STI_OK;
+    if (nodes > 0) {
+        add_fenced(image, all, &count, (size_t)replication);
+    }
     if (nodes > 0 && partitions > 0 && (size_t)replication > count) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE,
                          "replication %d needs as many nodes, but only %zu can take partitions now",
@@ -316,6 +354,12 @@ static bool plan_one(const struct cat_image *image, const struct cat_selection *
         }
     } else {
         int32_t wanted = selection->replication > 0 ? selection->replication : (int32_t)p->count;
+        /* The offsets topic follows the number of brokers, so it does not prevent a removal. */
+        if (selection->excluded_node >= 0 && strcmp(p->topic->name, CAT_OFFSETS_TOPIC) == 0) {
+            const struct cat_node *node = cat_node(image, selection->excluded_node);
+            int32_t left = brokers(image) - (node != NULL && is_broker(node));
+            wanted = MIN(wanted, MAX(left, (int32_t)cat_min_insync(p->topic, p->count)));
+        }
         ok = resize_replicas(image, all, count, p, wanted, selection->excluded_node);
     }
     count_list(all, count, p->replicas, p->count, 1);

@@ -2,10 +2,11 @@
 #ifndef STREAMIT_BROKER_GROUPS_GROUPS_H
 #define STREAMIT_BROKER_GROUPS_GROUPS_H
 
+#include "broker/catalog/catalog.h"
 #include "broker/requests/requests.h"
 #include "streamit/peer.h"
 
-#define BRK_OFFSETS_TOPIC "__consumer_offsets"
+#define BRK_OFFSETS_TOPIC CAT_OFFSETS_TOPIC
 
 enum { BRK_OFFSETS_PARTITIONS_MAX = 1000 };
 

@@ -1,29 +1,25 @@
-/* offsets_topic.c -- creates the offsets topic on first use, and raises its replication.
+/* offsets_topic.c -- creates the offsets topic on first use, and keeps it as safe as other topics.
  *
- * The topic gets three replicas once there are three nodes: at creation, or later from the
- * controller. A single replica is synced before a commit is acknowledged. The topic has explicit
- * settings, so the defaults for other topics do not apply. A storage engine that refuses some of
- * them gets only the last one.
+ * The topic has one replica on each broker, up to three. The controller adds replicas when brokers
+ * join, and then adjusts the settings. A single replica is synced before a commit is acknowledged;
+ * several follow the default flush.policy. The topic is on durable storage if the node has any.
+ * A storage engine that refuses the other settings gets only `storage` and `retention.ms`.
  */
 #include "broker/cluster/cluster.h"
 #include "broker/groups/shard.h"
+#include "broker/limits/limits.h"
 #include "broker/topics/admin.h"
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
-enum { REPLICAS = 3, SETTINGS = 5, CHECK_US = 5000000 };
-
-/* The first two settings depend on the replication. Every storage engine supports the last one. */
-static const struct sti_config_entry unreplicated[SETTINGS] = {
-    {.key = "flush.policy", .value = "commit"},
-    {.key = "min.insync.replicas", .value = "1"},
-    {.key = "cleanup.policy", .value = "compact"},
-    /* Segments are small, because a new coordinator replays at least one. */
-    {.key = "segment.bytes", .value = "16777216"},
-    {.key = "retention.ms", .value = "-1"}};
-static const struct cat_setting replicated[] = {{.key = "flush.policy", .value = "onroll"},
-                                                {.key = "min.insync.replicas", .value = "2"}};
+enum {
+    SETTINGS = 6,
+    SETTINGS_MINIMAL = 2,  /* the first settings, which every storage engine supports */
+    SETTINGS_VARIABLE = 2, /* the last settings, which depend on the replication */
+    CHECK_US = 5000000
+};
 
 struct creation {
     struct sti_topic_change call;
@@ -32,12 +28,54 @@ struct creation {
     const struct sti_config_entry *rows[SETTINGS];
 };
 
+static bool is_durable(const struct brk_disk *disk)
+{
+    return disk != NULL && (disk->storage.vtable->caps & STI_STORAGE_DURABLE) != 0;
+}
+
+/* The default storage instance. If that is not durable, the first one that is. */
+static const char *choose_storage(struct broker *broker)
+{
+    const char *name = broker->defaults->storage;
+    for (uint32_t i = 0; i < broker->limits->disk_count; i++) {
+        if (!is_durable(brk_disk_find(broker, name)) && is_durable(&broker->limits->disks[i])) {
+            name = broker->limits->disks[i].storage.name;
+        }
+    }
+    return name;
+}
+
+/* The settings that depend on the replication. A value of NULL leaves the default in effect. */
+static void variable_settings(struct broker *broker, const struct cat_image *image,
+                              const char *storage, int32_t replication,
+                              struct cat_setting out[SETTINGS_VARIABLE])
+{
+    const struct brk_disk *disk = brk_disk_find(broker, storage);
+    bool shared =
+        image->defaults != NULL && cat_setting(image->defaults, "flush.policy", NULL) != NULL;
+    int32_t policy = broker->defaults->flush_policy;
+    const char *flush = NULL;
+    if (disk != NULL && !is_durable(disk)) {
+        flush = "onroll"; /* the only policy of this storage */
+    } else if (replication == 1) {
+        flush = "commit";
+    } else if (!shared && policy != STI_FLUSH_ONROLL) {
+        flush = topic_config_flush_policies[policy]; /* elections cannot see a node's option */
+    }
+    out[0] =
+        (struct cat_setting){.key = "min.insync.replicas", .value = replication >= 3 ? "2" : "1"};
+    out[1] = (struct cat_setting){.key = "flush.policy", .value = flush};
+}
+
 static void created(struct sti_topic_change *call)
 {
     struct creation *creation = call->user;
     struct broker *broker = creation->broker;
     bool ok = call->status == STI_OK || call->status == STI_E_ALREADY_EXISTS;
-    sti_log(broker->host, ok ? STI_LOG_INFO : STI_LOG_ERROR,
+    sti_log(broker->host,
+            ok                                  ? STI_LOG_INFO
+            : call->status == STI_E_UNAVAILABLE ? STI_LOG_WARN
+                                                : STI_LOG_ERROR,
             ok ? "offsets_topic_created" : "offsets_topic_failed",
             ok ? "created the topic for the offsets of consumer groups" : call->err.msg,
             STI_F_INT("partitions", call->partitions), STI_F_INT("replication", call->replication),
@@ -51,15 +89,29 @@ static void created(struct sti_topic_change *call)
     free(creation);
 }
 
-/* The number of nodes that can hold replicas; 1 on a standalone node. */
-static int32_t nodes_up(const struct cat_image *image)
+/* Fill in the settings of a new topic. @return their number */
+static uint32_t creation_settings(struct creation *creation, const struct cat_image *image,
+                                  int32_t replication)
 {
-    int32_t count = 0;
-    for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        const struct cat_node *node = image->nodes->rows[i];
-        count += !node->fenced && !node->leaving && !node->controller_only;
+    const char *storage = choose_storage(creation->broker);
+    struct cat_setting all[SETTINGS] = {
+        {.key = "storage", .value = storage},
+        {.key = "retention.ms", .value = "-1"},
+        {.key = "cleanup.policy", .value = "compact"},
+        /* Segments are small, because a new coordinator replays at least one. */
+        {.key = "segment.bytes", .value = "16777216"}};
+    variable_settings(creation->broker, image, storage, replication,
+                      &all[SETTINGS - SETTINGS_VARIABLE]);
+    uint32_t count = 0;
+    for (int i = 0; i < SETTINGS; i++) {
+        if (all[i].value != NULL) {
+            creation->entries[count] =
+                (struct sti_config_entry){.key = all[i].key, .value = all[i].value};
+            creation->rows[count] = &creation->entries[count];
+            count++;
+        }
     }
-    return count == 0 ? 1 : count;
+    return count;
 }
 
 void grp_create_topic(struct broker *broker)
@@ -76,27 +128,21 @@ void grp_create_topic(struct broker *broker)
     if (creation == NULL) {
         return;
     }
-    const struct cat_image *image = cat_get(broker->catalog);
-    bool replicate = nodes_up(image) >= REPLICAS;
-    cat_unref(image);
     creation->broker = broker;
-    for (int i = 0; i < SETTINGS; i++) {
-        creation->entries[i] = unreplicated[i];
-        creation->rows[i] = &creation->entries[i];
-    }
-    for (int i = 0; replicate && i < 2; i++) {
-        creation->entries[i].value = replicated[i].value;
-    }
-    creation->call = (struct sti_topic_change){
-        .struct_size = sizeof creation->call,
-        .flags = BRK_TOPIC_INTERNAL,
-        .partitions = (int32_t)groups->conf->partitions,
-        .replication = replicate ? REPLICAS : 1,
-        .name = BRK_OFFSETS_TOPIC,
-        .config = minimal_config ? &creation->rows[SETTINGS - 1] : creation->rows,
-        .config_count = minimal_config ? 1 : SETTINGS,
-        .done = created,
-        .user = creation};
+    const struct cat_image *image = cat_get(broker->catalog);
+    int32_t replication = brk_topic_default_replication(broker, image);
+    uint32_t count = creation_settings(creation, image, replication);
+    cat_unref(image);
+    creation->call =
+        (struct sti_topic_change){.struct_size = sizeof creation->call,
+                                  .flags = BRK_TOPIC_INTERNAL,
+                                  .partitions = (int32_t)groups->conf->partitions,
+                                  .replication = replication,
+                                  .name = BRK_OFFSETS_TOPIC,
+                                  .config = creation->rows,
+                                  .config_count = minimal_config ? SETTINGS_MINIMAL : count,
+                                  .done = created,
+                                  .user = creation};
     /* Shutdown does not wait for this call: without a quorum it ends only when the metadata
      * closes. */
     brk_topic_create(broker, &creation->call);
@@ -113,35 +159,65 @@ static void on_proposed(struct brk_proposal *commit, int status, const struct st
     atomic_store(&broker->groups->proposing, false);
 }
 
+static int32_t brokers_up(const struct cat_image *image)
+{
+    int32_t count = 0;
+    for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
+        const struct cat_node *node = image->nodes->rows[i];
+        count += !node->fenced && !node->leaving && !node->controller_only;
+    }
+    return count;
+}
+
+/* The value that the topic itself has for a setting, or "". */
+static const char *own_value(const struct cat_topic *topic, const char *key)
+{
+    bool own = false;
+    const char *value = cat_setting(topic, key, &own);
+    return own ? value : "";
+}
+
+/* Return the command that corrects the settings, or NULL if they are correct. */
+static uint8_t *settings_command(struct broker *broker, const struct cat_image *image,
+                                 const struct cat_topic *topic, size_t *len)
+{
+    struct cat_setting wanted[SETTINGS_VARIABLE];
+    bool differs = false, minimal = own_value(topic, "cleanup.policy")[0] == '\0';
+    variable_settings(broker, image, own_value(topic, "storage"), topic->replication, wanted);
+    for (int i = 0; i < SETTINGS_VARIABLE; i++) {
+        const char *value = wanted[i].value == NULL ? "" : wanted[i].value;
+        differs = differs || strcmp(own_value(topic, wanted[i].key), value) != 0;
+    }
+    const struct cat_alter alter = {
+        .id = topic->id, .settings = wanted, .setting_count = SETTINGS_VARIABLE};
+    return differs && !minimal ? cat_encode_alter(&alter, len) : NULL;
+}
+
 /* Return the next metadata command: first more replicas, then their settings. NULL if none is
  * due. */
-static uint8_t *next_command(const struct cat_image *image, const struct cat_topic *topic,
-                             size_t *len)
+static uint8_t *next_command(struct broker *broker, const struct cat_image *image,
+                             const struct cat_topic *topic, size_t *len)
 {
-    const struct cat_selection selection = {
-        .topic = topic->name, .partition = -1, .replication = REPLICAS, .excluded_node = -1};
+    int32_t up = brokers_up(image);
+    const struct cat_selection selection = {.topic = topic->name,
+                                            .partition = -1,
+                                            .replication = MIN(up, CAT_REPLICATION_DEFAULT),
+                                            .excluded_node = -1};
     struct cat_plan plan;
     struct sti_err err;
-    bool moving = false, synced = false;
     for (int32_t i = 0; i < topic->partition_count; i++) {
-        moving = moving || topic->partitions[i].target > 0;
+        if (topic->partitions[i].target > 0) {
+            return NULL; /* replicas are being moved */
+        }
     }
-    for (uint32_t i = 0; i < topic->setting_count; i++) {
-        synced = synced || (strcmp(topic->settings[i].key, unreplicated[0].key) == 0 &&
-                            strcmp(topic->settings[i].value, unreplicated[0].value) == 0);
-    }
-    if (moving || nodes_up(image) < REPLICAS) {
-        return NULL;
-    }
-    if (topic->replication < REPLICAS) {
+    if (topic->replication < selection.replication) {
         uint8_t *command = cat_plan(image, &selection, &plan, &err) == STI_OK && plan.count > 0
                                ? cat_encode_reassign(plan.rows, plan.count, len)
                                : NULL;
         free(plan.rows);
         return command;
     }
-    const struct cat_alter alter = {.id = topic->id, .settings = replicated, .setting_count = 2};
-    return synced ? cat_encode_alter(&alter, len) : NULL;
+    return settings_command(broker, image, topic, len);
 }
 
 uint64_t grp_maintain_topic(void *ctx)
@@ -154,12 +230,12 @@ uint64_t grp_maintain_topic(void *ctx)
     const struct cat_topic *topic = cat_find(image, BRK_OFFSETS_TOPIC);
     uint8_t *command =
         topic != NULL && brk_is_controller(broker, &term) && !atomic_load(&groups->proposing)
-            ? next_command(image, topic, &len)
+            ? next_command(broker, image, topic, &len)
             : NULL;
     cat_unref(image);
     if (command != NULL) {
         sti_log(broker->host, STI_LOG_INFO, "offsets_topic_replicated",
-                "the topic for the offsets of consumer groups gets three replicas, and its "
+                "the topic for the offsets of consumer groups gets more replicas, or the "
                 "settings for them");
         atomic_store(&groups->proposing, true);
         groups->proposal.done = on_proposed;

@@ -26,6 +26,7 @@ enum {
     CHECK_SHARE = 8,
     CHECK_BYTES_MIN = 64 * 1024,
     FAST_CHECKS = 4,
+    RESERVE_FLOOR_MAX = 4 << 20, /* see brk_disk_has_reserve */
     RETRY_MS_MIN = 20,
     RETRY_MS_MAX = 5000,
     RETENTION_EVERY_US = 10000000
@@ -387,6 +388,12 @@ int brk_disk_check_append(struct brk_disk *disk, uint64_t bytes, struct sti_err 
         return STI_OK;
     }
     return disk_full_error(disk, bytes, err); /* the caller counts it as a failed append */
+}
+
+bool brk_disk_has_reserve(const struct brk_disk *disk, uint64_t bytes)
+{
+    uint64_t quarter = disk == NULL ? 0 : atomic_load(&disk->refuse_below) / 4;
+    return disk != NULL && free_now(disk) >= bytes + MIN(quarter, (uint64_t)RESERVE_FLOOR_MAX);
 }
 
 /* Reword a DISK_FULL error of storage. If enough bytes are free, the cause is something else, such

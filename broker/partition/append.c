@@ -20,6 +20,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/catalog/catalog.h"
 #include "broker/partition/internal.h"
 
 enum {
@@ -215,6 +216,19 @@ static int append_assign_offsets(struct brk_partition *part, struct sti_err *err
     return STI_OK;
 }
 
+/* Check that the disk has space for the active append. Consumers must be able to commit while
+ * producers are refused. */
+static int check_disk(struct brk_partition *part, struct sti_err *err)
+{
+    int rc = brk_disk_check_append(part->disk, part->append.bytes, err);
+    if (rc == STI_E_DISK_FULL && strcmp(part->topic, CAT_OFFSETS_TOPIC) == 0 &&
+        brk_disk_has_reserve(part->disk, part->append.bytes)) {
+        sti_err_clear(err);
+        return STI_OK;
+    }
+    return rc;
+}
+
 /* Pass the batches of the active append to storage. @thread strand */
 static void append_start(struct brk_partition *part)
 {
@@ -231,8 +245,7 @@ static void append_start(struct brk_partition *part)
         append_finish(part, false);
         return;
     }
-    if (rc == STI_OK &&
-        (rc = brk_disk_check_append(part->disk, part->append.bytes, &err)) != STI_OK) {
+    if (rc == STI_OK && (rc = check_disk(part, &err)) != STI_OK) {
         (void)sti_err_wrap(&err, rc, "%.80s-%d", part->topic, part->index);
     }
     if (rc == STI_OK) {
@@ -464,7 +477,7 @@ void brk_inline_run(struct sti_task *task)
         return;
     }
     part->append.op.flags = STI_APPEND_NO_WAIT;
-    int rc = brk_disk_check_append(part->disk, part->append.bytes, &err);
+    int rc = check_disk(part, &err);
     if (rc == STI_OK) {
         rc = vt->append(part->store, &part->append.op);
     }

@@ -532,6 +532,38 @@ static void clients_cannot_change_the_offsets_topic(void **state)
     produce_fini(&p);
 }
 
+static void offsets_are_kept_on_durable_storage(void **state)
+{
+    struct fixture *fix = *state;
+    struct broker *broker = fix->self;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    /* The default is now an instance that is not known to be durable. */
+    const char *storage = fix->conf.defaults.storage;
+    fix->conf.defaults.storage = "storage_memory";
+    assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
+    fix->conf.defaults.storage = storage;
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_topic *topic = cat_find(image, BRK_OFFSETS_TOPIC);
+    assert_string_equal(cat_setting(topic, "storage", NULL), "storage_mmap");
+    assert_string_equal(cat_setting(topic, "flush.policy", NULL), "commit");
+    cat_unref(image);
+}
+
+static void a_group_commits_on_a_full_disk(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    fix_produce(fix, "t", 0, 10);
+    FAKE_SET(fix->fs, space_free, 8 << 20);
+    virtual_host_run(vh, 2 * TICK_US);
+    assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_E_DISK_FULL);
+    reader_init(&r, "g", "t"); /* the first group also creates the offsets topic */
+    reader_await(fix, &r, 1);
+    assert_int_equal(commit(fix, &r, 0, 7), STI_OK);
+    assert_int_equal(committed(fix, 0), 7);
+}
+
 static void offsets_expire_when_nobody_has_used_them(void **state)
 {
     struct fixture *fix = *state;
@@ -734,6 +766,8 @@ int main(void)
         TEST(a_group_skips_nothing_while_it_has_no_members),
         TEST(only_the_coordinator_answers),
         TEST(clients_cannot_change_the_offsets_topic),
+        TEST(offsets_are_kept_on_durable_storage),
+        TEST(a_group_commits_on_a_full_disk),
         TEST(offsets_expire_when_nobody_has_used_them),
         TEST(offsets_do_not_expire_while_they_are_stored),
         TEST(deleting_a_topic_deletes_its_offsets),

@@ -162,8 +162,58 @@ static void test_new_partitions(void **state)
     assert_int_equal(cat_place(w->catalog.image, 1, 1, 5, replicas, &err), STI_E_UNAVAILABLE);
     assert_int_equal(cat_check_replication(w->catalog.image, 1, 5, &err), STI_E_INVALID_ARGUMENT);
     assert_int_equal(cat_check_replication(w->catalog.image, 5, 5, &err), STI_OK);
-    change(w, 4, CAT_FENCE);
-    assert_int_equal(cat_place(w->catalog.image, 1, 1, 4, replicas, &err), STI_E_UNAVAILABLE);
+}
+
+static void test_a_node_that_is_down_gets_replicas_only_if_needed(void **state)
+{
+    struct world *w = begin(state);
+    change(w, 1, CAT_FENCE);
+    create(w, "three", 1, 3);
+    assert_int_equal(cat_replicas_on(w->catalog.image, 1), 0);
+    create(w, "four", 2, 4);
+    assert_int_equal(cat_replicas_on(w->catalog.image, 1), PARTITIONS);
+    const struct cat_topic *topic = cat_find(w->catalog.image, "four");
+    for (int32_t i = 0; i < PARTITIONS; i++) {
+        const struct cat_partition *p = &topic->partitions[i];
+        assert_in_range(p->leader, 2, 4);
+        assert_int_equal(p->isr, 15u & ~(1u << cat_replica_index(p, 1)));
+    }
+    int32_t replicas[3];
+    struct sti_err err;
+    for (int32_t id = 2; id <= 4; id++) {
+        change(w, id, CAT_FENCE);
+    }
+    assert_int_equal(cat_place(w->catalog.image, 1, 1, 3, replicas, &err), STI_E_UNAVAILABLE);
+}
+
+static void test_the_offsets_topic_does_not_prevent_a_removal(void **state)
+{
+    struct world *w = *state;
+    const struct cat_selection removal = {.partition = -1, .excluded_node = 3};
+    for (int32_t id = 1; id <= 3; id++) {
+        join(w, id, "", false);
+    }
+    create(w, CAT_OFFSETS_TOPIC, 1, 3);
+    assert_int_equal(carry_out(w, &removal), PARTITIONS);
+    assert_int_equal(cat_find(w->catalog.image, CAT_OFFSETS_TOPIC)->replication, 2);
+    assert_int_equal(cat_replicas_on(w->catalog.image, 3), 0);
+}
+
+static void test_the_default_replication_follows_the_brokers(void **state)
+{
+    struct world *w = *state;
+    assert_int_equal(cat_default_replication(w->catalog.image, 0), 1);
+    join(w, 1, "", false);
+    assert_int_equal(cat_default_replication(w->catalog.image, 0), 1);
+    assert_int_equal(cat_default_replication(w->catalog.image, 3), 3);
+    join(w, 2, "", false);
+    join(w, 9, "", true);
+    assert_int_equal(cat_default_replication(w->catalog.image, 3), 2);
+    join(w, 3, "", false);
+    change(w, 3, CAT_FENCE);
+    assert_int_equal(cat_default_replication(w->catalog.image, 3), 3);
+    join(w, 4, "", false);
+    assert_int_equal(cat_default_replication(w->catalog.image, 3), 3);
 }
 
 /* Two nodes are added, and filled. What is even stays as it is. */
@@ -250,8 +300,14 @@ int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, teardown)
     const struct CMUnitTest tests[] = {
-        TEST(new_partitions),         TEST(balance), TEST(fill_a_fourth_node), TEST(a_node_goes),
+        TEST(new_partitions),
+        TEST(balance),
+        TEST(fill_a_fourth_node),
+        TEST(a_node_goes),
         TEST(more_replicas_and_back),
+        TEST(a_node_that_is_down_gets_replicas_only_if_needed),
+        TEST(the_offsets_topic_does_not_prevent_a_removal),
+        TEST(the_default_replication_follows_the_brokers),
     };
     return cmocka_run_group_tests_name("broker_placement", tests, NULL, NULL);
 }

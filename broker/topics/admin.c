@@ -390,14 +390,39 @@ static bool roll_back(struct brk_topic *topic, struct brk_change *waiting,
     return change_send(change, 0, NULL) == STI_OK;
 }
 
+int32_t brk_topic_default_replication(const struct broker *broker, const struct cat_image *image)
+{
+    /* The nodes of a new cluster register one after the other, and the first topic must wait for
+     * them. Later, a node of node.cluster that is not registered has been removed. */
+    const uint64_t forming_us = 20000000;
+    bool forming = sti_now_us(broker->host) < atomic_load(&broker->topics->joined_us) + forming_us;
+    if ((broker->partitions->replication.vtable->caps & STI_REPLICATION_MANY) == 0) {
+        return 1;
+    }
+    return cat_default_replication(image, forming ? broker->host->node->cluster_count : 0);
+}
+
 int32_t *brk_topic_place(struct broker *broker, int32_t partitions, int32_t replication,
-                         struct sti_err *err)
+                         uint32_t min_insync, struct sti_err *err)
 {
     int32_t *replicas = calloc((size_t)partitions * (size_t)replication + 1u, sizeof *replicas);
     const struct cat_image *image = cat_get(broker->catalog);
     int rc = replicas == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
                               : cat_place(image, broker->host->node->node_id, partitions,
                                           replication, replicas, err);
+    /* If any chosen node is down, all partitions have the same nodes. So the first one decides. */
+    if (rc == STI_OK && replicas != NULL && partitions > 0 && image->nodes != NULL) {
+        uint32_t up = 0;
+        for (int32_t i = 0; i < replication; i++) {
+            up += cat_node_is_up(image, replicas[i]);
+        }
+        if (up < min_insync && up < (uint32_t)replication) {
+            rc = sti_err_set(err, STI_E_UNAVAILABLE,
+                             "replication %d with min.insync.replicas=%u needs %u nodes that are "
+                             "up, but only %u can take partitions now",
+                             replication, min_insync, min_insync, up);
+        }
+    }
     cat_unref(image);
     if (rc != STI_OK) {
         free(replicas);

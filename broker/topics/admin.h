@@ -64,11 +64,13 @@ int brk_topic_call_run(struct broker *broker, struct sti_topic_change *call, int
 int brk_change_propose(struct broker *broker, struct sti_topic_change *call, const uint8_t id[16],
                        uint8_t *command, size_t len, enum brk_change_kind kind, int32_t more,
                        struct sti_err *err);
-/* Choose the nodes for new partitions.
+/* The replicas of a topic if neither the client nor broker.default_replication gives a number. */
+int32_t brk_topic_default_replication(const struct broker *broker, const struct cat_image *image);
+/* Choose the nodes for new partitions. At least `min_insync` nodes of each partition are up.
  * @return node IDs, which the caller frees; NULL with STI_E_UNAVAILABLE or STI_E_NO_MEMORY in `err`
  */
 int32_t *brk_topic_place(struct broker *broker, int32_t partitions, int32_t replication,
-                         struct sti_err *err);
+                         uint32_t min_insync, struct sti_err *err);
 /* Release the reservations of the changes that `topic` now contains: the image counts them.
  * @locks admin_mu held */
 void brk_change_applied(struct broker *broker, const struct cat_topic *topic);

@@ -94,7 +94,7 @@ static int defaults_check_storage(struct broker *broker, const struct sti_topic_
 /* Check an alteration against the current state of the topic. */
 static int alter_check(struct broker *broker, struct sti_topic_change *call,
                        const struct cat_setting *settings, uint8_t id[16], int32_t *more,
-                       int32_t *replication, struct sti_err *err)
+                       int32_t *replication, uint32_t *min_insync, struct sti_err *err)
 {
     int rc = STI_OK;
     pthread_mutex_lock(&broker->admin_mu);
@@ -111,6 +111,7 @@ static int alter_check(struct broker *broker, struct sti_topic_change *call,
     } else {
         *more = call->partitions == -1 ? 0 : call->partitions - cat->partition_count;
         *replication = cat->replication;
+        *min_insync = cat_min_insync(cat, (uint32_t)cat->replication);
         memcpy(id, cat->id, 16);
         /* A limit that was lowered must not block changes that add no partitions. */
         rc = *more == 0
@@ -126,10 +127,10 @@ static int alter_check(struct broker *broker, struct sti_topic_change *call,
 
 static int alter_propose(struct broker *broker, struct sti_topic_change *call, const uint8_t id[16],
                          const struct cat_setting *settings, int32_t more, int32_t replication,
-                         struct sti_err *err)
+                         uint32_t min_insync, struct sti_err *err)
 {
     size_t len = 0;
-    int32_t *replicas = brk_topic_place(broker, more, replication, err);
+    int32_t *replicas = brk_topic_place(broker, more, replication, min_insync, err);
     if (replicas == NULL) {
         return err->code;
     }
@@ -151,6 +152,7 @@ static int alter_run(struct broker *broker, struct sti_topic_change *call, struc
     struct cat_setting *settings = NULL;
     uint8_t id[16] = {0};
     int32_t more = 0, replication = 1;
+    uint32_t min_insync = 1;
     int rc = brk_topic_check_not_reserved(call->name, err);
     if (rc == STI_OK) {
         rc = brk_topic_settings_check(call, true, err);
@@ -159,12 +161,12 @@ static int alter_run(struct broker *broker, struct sti_topic_change *call, struc
         rc = brk_topic_settings_rows(call, &settings, err);
     }
     if (rc == STI_OK) {
-        rc = alter_check(broker, call, settings, id, &more, &replication, err);
+        rc = alter_check(broker, call, settings, id, &more, &replication, &min_insync, err);
     }
     if (rc == STI_OK && (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0) {
         brk_topic_call_answer(call, STI_OK, NULL);
     } else if (rc == STI_OK) {
-        rc = alter_propose(broker, call, id, settings, more, replication, err);
+        rc = alter_propose(broker, call, id, settings, more, replication, min_insync, err);
     }
     free(settings);
     return rc;

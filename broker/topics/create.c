@@ -4,6 +4,8 @@
 
 #include "broker/topics/admin.h"
 
+enum { PARTITION_BYTES = 32 << 10 /* disk space for the files of an empty partition */ };
+
 static int counts_check(struct broker *broker, const struct cat_image *image,
                         struct sti_topic_change *call, struct sti_err *err)
 {
@@ -11,7 +13,9 @@ static int counts_check(struct broker *broker, const struct cat_image *image,
         call->partitions = (int32_t)broker->topics->conf->default_partitions;
     }
     if (call->replication == -1) {
-        call->replication = (int32_t)broker->topics->conf->default_replication;
+        int32_t configured = (int32_t)broker->topics->conf->default_replication;
+        call->replication =
+            configured > 0 ? configured : brk_topic_default_replication(broker, image);
     }
     if (call->partitions < 1 || call->replication < 1) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "topic %s: %s must be at least 1, found %d",
@@ -72,7 +76,10 @@ static int create_check(struct broker *broker, struct sti_topic_change *call, in
     if (rc == STI_OK) {
         rc = brk_topic_storage_check(broker->host, &values, err);
     }
-    if (rc == STI_OK) {
+    bool reserve = (call->flags & BRK_TOPIC_INTERNAL) != 0 &&
+                   brk_disk_has_reserve(brk_disk_find(broker, values.storage),
+                                        (uint64_t)call->partitions * PARTITION_BYTES);
+    if (rc == STI_OK && !reserve) {
         rc = brk_disk_check_create(broker, values.storage, call->name, err);
     }
     if (rc == STI_OK) {
@@ -99,12 +106,15 @@ static int create_check(struct broker *broker, struct sti_topic_change *call, in
 }
 
 static int create_propose(struct broker *broker, struct sti_topic_change *call,
-                          const struct cat_setting *settings, uint32_t count, int32_t more,
-                          struct sti_err *err)
+                          const struct cat_topic *defaults, const struct cat_setting *settings,
+                          uint32_t count, int32_t more, struct sti_err *err)
 {
     uint8_t id[16];
     size_t len = 0;
-    int32_t *replicas = brk_topic_place(broker, call->partitions, call->replication, err);
+    const struct cat_topic draft = {
+        .setting_count = count, .settings = settings, .defaults = defaults};
+    int32_t *replicas = brk_topic_place(broker, call->partitions, call->replication,
+                                        cat_min_insync(&draft, (uint32_t)call->replication), err);
     if (replicas == NULL) {
         return err->code;
     }
@@ -150,7 +160,7 @@ static int create_run(struct broker *broker, struct sti_topic_change *call, stru
         brk_topic_call_answer(call, STI_OK, NULL);
     } else if (rc == STI_OK) {
         uint32_t count = settings_pin(broker, image->defaults, settings, call->config_count);
-        rc = create_propose(broker, call, settings, count, more, err);
+        rc = create_propose(broker, call, image->defaults, settings, count, more, err);
     }
     cat_unref(image);
     free(settings);

@@ -20,7 +20,8 @@ struct brk_topics_conf {
     struct sti_option_rows declared; /* of struct brk_declared */
     bool auto_create_topics;
     int64_t auto_create_parallel;
-    int64_t default_partitions, default_replication;
+    int64_t default_partitions;
+    int64_t default_replication; /* 0: brk_topic_default_replication */
     int64_t partitions_per_topic_max, partitions_max, topics_max;
     int64_t metrics_topics_max;
 };
@@ -36,6 +37,7 @@ struct brk_topic_series {
 
 struct brk_topics {
     const struct brk_topics_conf *conf;
+    _Atomic uint64_t joined_us; /* when this process joined its cluster */
     /* The fields from here to auto_count are protected by admin_mu. */
     bool booted;    /* commands take effect: from brk_topics_open_all to brk_topics_close_all */
     uint64_t index; /* the last command that has taken effect */

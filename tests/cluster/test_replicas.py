@@ -36,7 +36,7 @@ class Replicas(LoadCase):
         """A move keeps to the rate of the cluster, and to a new one at once. Defaults of all topics come from there too."""
         cluster = self.cluster().start()
         cluster.wait_formed()
-        self.cli(cluster.servers, "create-topic", "--name", "old")
+        self.cli(cluster.servers, "create-topic", "--name", "old", "--replication", 1)
         self.cli(cluster.servers, "produce", "--topic", "old", "--size", 1000, "--count", 30000)
         self.cli(cluster[2].server, "alter-topic", "--defaults", "--config", "max.message.bytes=1500000")
         self.assertEqual(cluster.ask("describe-topic", "--name", "old")["config"]["max.message.bytes"], {"value": "1500000", "source": "cluster"})

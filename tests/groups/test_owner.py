@@ -124,6 +124,32 @@ class Owner(ClusterCase):
         self.assertEqual(wrong(self.members), [])
 
 
+class OffsetsTopic(ClusterCase):
+    def test_it_is_as_safe_as_other_topics(self):
+        """The replicas follow the brokers, also those that are down, and the flush policy follows the cluster's default."""
+        cluster = self.cluster()
+        cluster[3].sets += ["broker.controller_only=true"]
+        cluster.start().wait_formed()
+
+        def state():
+            found = cluster.ask("describe-topic", "__consumer_offsets")
+            return found and (found["replication"], *(found["config"][key]["value"] for key in ("min.insync.replicas", "flush.policy")))
+
+        away = cluster[2]
+        harness.until("all nodes vote", lambda: all(node["voter"] for node in cluster.wait_formed()["nodes"]))
+        away.kill()
+        harness.until("it is fenced", lambda: "fenced" in [node["state"] for node in (cluster.ask("cluster") or {"nodes": []})["nodes"]])
+        self.assertEqual(cluster.ask("create-topic", "t")["replication"], 2)
+        self.cli(cluster.servers, "reset-offsets", "--group", "g", "--topic", "t", "--to", "end")
+        self.assertEqual(state(), (2, "1", "onroll"))
+        self.cli(cluster.servers, "alter-topic", "--defaults", "--config", "flush.policy=commit")
+        harness.until("commits are synced", lambda: state() == (2, "1", "commit"))
+        away.start()
+        cluster.add(9).start()
+        harness.until("there are three replicas", lambda: state() == (3, "2", "commit"))
+        cluster.wait_in_sync("t")
+
+
 class TooFewReplicas(ClusterCase):
     def test_commits_are_refused_and_go_on(self):
         """Offsets that wait for a replica which hangs end with an error that says why. Other groups go on, and so does this one."""
