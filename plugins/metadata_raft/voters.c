@@ -6,10 +6,12 @@
  *   - Standbys that have caught up are promoted until there are `voters_max` voters. The second
  *     voter is promoted only when a third is ready, because with two, one failure stops the
  *     cluster. The second voter must be in node.cluster; later, listed nodes are preferred.
- *   - A member leaves when it was removed, or when its node has rejoined with another disk. Its
- *     replacement is promoted first.
- *   - A voter is removed only if at least two others remain, and they all have every committed
- *     entry. Otherwise one crash could leave a cluster that cannot elect a leader.
+ *   - A member leaves when it was removed, or when its node has rejoined with another disk.
+ *   - A leaving voter that is unreachable is removed before any standby is promoted. Otherwise the
+ *     failure of the new voter would leave two of four voters, which are no majority.
+ *   - A leaving voter that is reachable is removed after its replacement is promoted, and when all
+ *     other voters have every committed entry. So the cluster tolerates a failure at each step.
+ *   - At least two voters remain.
  */
 #include <inttypes.h>
 #include <stdio.h>
@@ -27,6 +29,11 @@ static int role_of(const struct mra *mra, uint64_t raft_id)
     return -1;
 }
 
+static bool is_reachable(struct mra *mra, uint64_t raft_id)
+{
+    return raft_id == mra->self.raft_id || mra_link_of(mra, raft_id) != NULL;
+}
+
 /* True if the member was removed, or its node has rejoined with another disk. In the second case
  * the member stays while it is reachable, because two machines then use the same node id. */
 static bool is_leaving(struct mra *mra, const struct mra_member *member)
@@ -36,8 +43,7 @@ static bool is_leaving(struct mra *mra, const struct mra_member *member)
     }
     for (size_t i = (size_t)(member - mra->members.items) + 1; i < mra->members.count; i++) {
         if (mra->members.items[i].identity.node_id == member->identity.node_id) {
-            return member->identity.raft_id != mra->self.raft_id &&
-                   mra_link_of(mra, member->identity.raft_id) == NULL;
+            return !is_reachable(mra, member->identity.raft_id);
         }
     }
     return false;
@@ -53,16 +59,29 @@ static bool has_caught_up(struct mra *mra, uint64_t raft_id)
 static bool can_remove_voter(struct mra *mra, uint64_t raft_id)
 {
     const struct raft_configuration *conf = &mra->raft.configuration;
-    unsigned rest = 0;
+    unsigned rest = 0, ready = 0;
     for (unsigned i = 0; i < conf->n; i++) {
-        if (conf->servers[i].role == RAFT_VOTER && conf->servers[i].id != raft_id) {
-            if (!has_caught_up(mra, conf->servers[i].id)) {
-                return false;
-            }
+        uint64_t id = conf->servers[i].id;
+        if (conf->servers[i].role == RAFT_VOTER && id != raft_id) {
+            ready += is_reachable(mra, id) && has_caught_up(mra, id);
             rest++;
         }
     }
-    return rest >= 2 && raft_id != mra->self.raft_id;
+    unsigned needed = is_reachable(mra, raft_id) ? rest : rest / 2 + 1;
+    return rest >= 2 && ready >= needed && raft_id != mra->self.raft_id;
+}
+
+/* True if a leaving member has a vote, but cannot use it. */
+static bool has_dead_voter(struct mra *mra)
+{
+    for (size_t i = 0; i < mra->members.count; i++) {
+        const struct mra_member *member = &mra->members.items[i];
+        uint64_t id = member->identity.raft_id;
+        if (role_of(mra, id) == RAFT_VOTER && is_leaving(mra, member) && !is_reachable(mra, id)) {
+            return true;
+        }
+    }
+    return false;
 }
 
 /* ---- changes --------------------------------------------------------------------------------- */
@@ -148,7 +167,7 @@ static bool promote_standby(struct mra *mra)
         const struct mra_member *member = &mra->members.items[i];
         voters += role_of(mra, member->identity.raft_id) == RAFT_VOTER && !is_leaving(mra, member);
     }
-    if (voters >= (unsigned)mra->conf->voters_max) {
+    if (voters >= (unsigned)mra->conf->voters_max || has_dead_voter(mra)) {
         return false;
     }
     unsigned count = count_candidates(mra, voters == 1, &next);
