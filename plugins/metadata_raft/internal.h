@@ -325,7 +325,8 @@ void mra_transfer(struct mra *mra);
  * STI_E_UNAVAILABLE (not open), STI_E_THROTTLED (proposals_max)
  * @thread any */
 int mra_propose(void *self, struct sti_proposal *proposal, struct sti_err *err);
-/* Propose an item of the plugin itself. A failure is not reported; callers propose again. */
+/* Propose an item of the plugin itself. MRA_LEAVE is retried until it is applied. A failure of
+ * another item is not reported; callers propose again. */
 void mra_propose_internal(struct mra *mra, enum mra_item_kind kind, const void *data, size_t len);
 /* Send the waiting proposals to the leader, or append them if this node leads. */
 void mra_proposals_flush(struct mra *mra, uint64_t now_us);

@@ -81,6 +81,11 @@ static void requeue(struct mra_proposals *p, struct list *resend)
 
 /* ---- callers -------------------------------------------------------------------------------- */
 
+static uint64_t deadline_us(const struct mra *mra)
+{
+    return sti_now_us(mra->host) + (uint64_t)mra->conf->proposal_timeout_ms * 1000u;
+}
+
 static void drain_inbox(struct mra *mra, struct mra_event *event)
 {
     STI_ASSERT_ON_STRAND(mra->host->urgent);
@@ -108,13 +113,13 @@ int mra_propose(void *self, struct sti_proposal *proposal, struct sti_err *err)
     if (pending == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a cluster command");
     }
-    *pending = (struct mra_pending){
-        .proposal = proposal,
-        .due_us = sti_now_us(host) + (uint64_t)mra->conf->proposal_timeout_ms * 1000u,
-        .kind = MRA_COMMAND,
-        .frees_space = (proposal->flags & STI_PROPOSAL_FREES_SPACE) != 0,
-        .len = (size_t)proposal->len,
-        .data = proposal->command};
+    *pending =
+        (struct mra_pending){.proposal = proposal,
+                             .due_us = deadline_us(mra),
+                             .kind = MRA_COMMAND,
+                             .frees_space = (proposal->flags & STI_PROPOSAL_FREES_SPACE) != 0,
+                             .len = (size_t)proposal->len,
+                             .data = proposal->command};
     pthread_mutex_lock(&mra->mu);
     bool post = false;
     if (mra->phase != MRA_OPEN) {
@@ -147,10 +152,9 @@ void mra_propose_internal(struct mra *mra, enum mra_item_kind kind, const void *
     STI_ASSERT_ON_STRAND(mra->host->urgent);
     struct mra_pending *pending = malloc(sizeof *pending + len);
     if (pending == NULL) {
-        return; /* the periodic work repeats all but MRA_LEAVE */
+        abort(); /* as everywhere on this strand: see alloc.h */
     }
-    *pending = (struct mra_pending){.due_us = sti_now_us(mra->host) +
-                                              (uint64_t)mra->conf->proposal_timeout_ms * 1000u,
+    *pending = (struct mra_pending){.due_us = deadline_us(mra),
                                     .kind = kind,
                                     .frees_space = true,
                                     .len = len,
@@ -177,6 +181,13 @@ static void complete(struct mra *mra, struct mra_pending *pending, int status,
 static void refuse(struct mra *mra, struct mra_pending *pending, int status, const char *reason)
 {
     struct sti_err err;
+    if (pending->kind == MRA_LEAVE && !mra->closing) {
+        /* No periodic work repeats this item, and applying it twice does no harm. */
+        pending->due_us = deadline_us(mra);
+        pending->in_doubt = false;
+        move_to(&mra->proposals.waiting, pending);
+        return;
+    }
     (void)sti_err_set(&err, status, "%s: %s", mra->host->instance, reason);
     sti_metric_add(mra->metrics.refused, 1);
     complete(mra, pending, status, &err);
