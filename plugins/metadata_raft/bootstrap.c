@@ -40,20 +40,21 @@ uint64_t mra_new_raft_id(const struct sti_host *host)
     return id;
 }
 
-/* Write the first records of a member. @thread the disk strand, or the caller of open */
+/* Write the first records of a member.
+ * @param uncertain  out: as mra_journal_write
+ * @thread the disk strand, or the caller of open */
 static int create_journal(struct mra *mra, const char *cluster_id, bool new_cluster,
-                          struct sti_err *err)
+                          bool *uncertain, struct sti_err *err)
 {
     const struct sti_host *host = mra->host;
     struct mra_records records = {.bytes = MRA_BUFFER};
     uint64_t raft_id = mra_new_raft_id(host);
-    bool uncertain;
     if (new_cluster) {
         mra_record_vote(&records, 1, 0);
         mra_record_only_voter(&records, 1, 1, raft_id);
     }
     int rc = mra_journal_begin(&mra->journal, cluster_id, raft_id, false, &records, &mra->stored,
-                               &uncertain, err);
+                               uncertain, err);
     if (rc == STI_OK) {
         rc = host->cluster_join(host->ctx, cluster_id, err);
     }
@@ -63,7 +64,8 @@ static int create_journal(struct mra *mra, const char *cluster_id, bool new_clus
 
 int mra_bootstrap_single(struct mra *mra, const char *cluster_id, struct sti_err *err)
 {
-    return create_journal(mra, cluster_id, true, err);
+    bool uncertain; /* any error fails the start */
+    return create_journal(mra, cluster_id, true, &uncertain, err);
 }
 
 static void on_journal_created(struct mra *mra, struct mra_event *event)
@@ -94,10 +96,14 @@ static void create_journal_run(struct sti_task *task)
 {
     struct creation *creation = (struct creation *)(void *)task;
     struct mra *mra = creation->event.mra;
+    bool uncertain;
     STI_ASSERT_ON_STRAND(&mra->disk);
     sti_err_clear(&creation->err);
-    creation->status =
-        create_journal(mra, creation->cluster_id, creation->new_cluster, &creation->err);
+    creation->status = create_journal(mra, creation->cluster_id, creation->new_cluster, &uncertain,
+                                      &creation->err);
+    if (uncertain) {
+        mra_io_die(mra->host, &creation->err); /* a retry would append to an unknown tail */
+    }
     mra_post(mra, &creation->event, on_journal_created);
     mra_work_end(mra);
 }

@@ -45,8 +45,7 @@ static struct mra_io *io_of(const struct raft_io *base)
     return base->impl;
 }
 
-/* Log the disk error and abort: the library can neither undo a write nor step down. */
-static _Noreturn void die(const struct sti_host *host, const struct sti_err *err)
+_Noreturn void mra_io_die(const struct sti_host *host, const struct sti_err *err)
 {
     sti_log(host, STI_LOG_ERROR, "metadata_failed",
             "the cluster's metadata could not be synced: the process ends, and a restart reads it "
@@ -144,7 +143,7 @@ static void op_run(struct sti_task *task)
         return;
     }
     if (op->status != STI_OK && !(full && op->kind == OP_PUT)) {
-        die(io->host, &op->err);
+        mra_io_die(io->host, &op->err);
     }
     io->done(io->ctx);
 }
