@@ -280,7 +280,7 @@ static void on_opened(struct mra *mra, struct mra_event *event)
     const struct sti_node *node = mra->host->node;
     (void)event;
     for (uint32_t i = 0; i < node->cluster_count; i++) {
-        mra_link_connect(mra, node->cluster[i], true);
+        (void)mra_link_connect(mra, node->cluster[i], true);
     }
     mra->step_us = sti_now_us(mra->host);
 }

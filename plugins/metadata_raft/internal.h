@@ -58,6 +58,10 @@ struct mra_identity {
     char address[MRA_ADDRESS_MAX + 1];
 };
 
+/* Write a string of at most 255 bytes, after one byte with its length. */
+void mra_text_put(struct buffer *out, const char *text);
+/* Read such a string into `text`, which is all zero. The cursor fails if it does not fit. */
+void mra_text_get(struct cursor *in, char *text, size_t size);
 /* Write or read an identity. Malformed input fails the cursor. */
 void mra_identity_put(struct buffer *out, const struct mra_identity *identity);
 void mra_identity_get(struct cursor *in, struct mra_identity *identity);
@@ -77,7 +81,7 @@ struct mra_members {
 
 /* ---- connections ----------------------------------------------------------------------------- */
 
-/* A connection to an address of node.cluster or of a member. */
+/* A connection to an address of node.cluster, of a member, or one that another node has named. */
 struct mra_link {
     struct mra_link *next;
     struct mra *mra;
@@ -88,7 +92,9 @@ struct mra_link {
     bool configured; /* the address is in node.cluster */
     bool identified; /* `identity` was received since the last connect */
     bool hello_pending;
-    uint64_t hello_us;            /* when to send the next hello */
+    bool greeted;                 /* both nodes were members at the last hello */
+    uint64_t hello_us;            /* no hello is sent before this time */
+    uint64_t named_until_us;      /* another node has named the address: keep the link so long */
     struct mra_identity identity; /* the last known identity of the remote node */
     struct sti_task drop;         /* hangs up when the link is no longer needed */
     struct mra_event dropped;
@@ -258,8 +264,9 @@ void mra_state_put(struct buffer *out, uint64_t index, uint64_t term,
 void mra_publish(struct mra *mra);
 
 /* ---- links.c --------------------------------------------------------------------------------- */
-/* Connect to an address, unless a link to it exists. @param configured  it is in node.cluster */
-void mra_link_connect(struct mra *mra, const char *address, bool configured);
+/* Return the link to an address, and connect if there is none. NULL if that fails.
+ * @param configured  the address is in node.cluster */
+struct mra_link *mra_link_connect(struct mra *mra, const char *address, bool configured);
 /* Return the connected link to a member, or NULL. */
 struct mra_link *mra_link_of(struct mra *mra, uint64_t raft_id);
 /* Periodic work: connect to new members, drop unneeded links, and send the hellos that are due. */

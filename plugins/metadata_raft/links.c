@@ -1,12 +1,16 @@
 /* links.c -- connects to the other nodes, and implements the peer service "raft".
  *
- *   hello    exchanges the identities of both nodes
+ *   hello    exchanges the identities of both nodes; the response also lists addresses
  *   message  a message of C-Raft: from (8), to (8), flags (1: first part, 2: last part), bytes
  *   join     asks to make the sender a member; carries its identity
  *   propose  an entry to append, after a byte that is 1 if its commands free space
  *
  * A link belongs to an address, and the hello shows which member is there. So a node is found again
  * after its address, disk or Raft id has changed.
+ *
+ * A node sends only on links that it has dialed. A new or restarted node may not know the members
+ * yet, so it also dials the sender of a hello, and the addresses in a response. It repeats its
+ * hellos until it reaches the leader.
  *
  * The peer plugin reports the sender of a call, and can authenticate it with TLS. A call that
  * carries the identity or Raft id of another node is refused.
@@ -22,6 +26,7 @@ enum {
     PART_LAST = 2,
     PART_BYTES = 1024 * 1024,
     PARTS_MAX = 1 << 30,
+    NAMED_US = 10000000,
     MESSAGE_TIMEOUT_FACTOR = 10 /* a part of a snapshot may take long */
 };
 
@@ -215,9 +220,60 @@ static void on_message(struct mra *mra, int32_t sender, struct cursor *in)
     }
 }
 
+/* True if this node and the other one have joined the same cluster. */
+static bool is_same_cluster(const struct mra *mra, const struct mra_identity *other)
+{
+    return mra->running && !mra->closing && other->raft_id != 0 &&
+           strcmp(other->cluster_id, mra->self.cluster_id) == 0;
+}
+
+/* Connect for a while to an address that another node has named. */
+static void connect_named(struct mra *mra, const char *address)
+{
+    if (strcmp(address, mra->self.address) != 0) {
+        struct mra_link *link = mra_link_connect(mra, address, false);
+        if (link != NULL) {
+            link->named_until_us = sti_now_us(mra->host) + NAMED_US;
+        }
+    }
+}
+
+/* Write the addresses of the members, and of connected nodes whose entry is not applied yet. An
+ * empty address ends the list. */
+static void put_addresses(const struct mra *mra, struct buffer *out)
+{
+    for (size_t i = 0; i < mra->members.count; i++) {
+        if (mra->members.items[i].identity.address[0] != '\0') {
+            mra_text_put(out, mra->members.items[i].identity.address);
+        }
+    }
+    for (const struct mra_link *link = mra->links; link != NULL; link = link->next) {
+        const struct mra_identity *other = &link->identity;
+        if (link->identified && other->address[0] != '\0' && is_same_cluster(mra, other) &&
+            mra_member_of(&mra->members, other->raft_id) == NULL &&
+            !mra_was_removed(&mra->members, other->raft_id)) {
+            mra_text_put(out, other->address);
+        }
+    }
+    mra_text_put(out, "");
+}
+
+/* Connect to each address of such a list. The response of an older version has none. */
+static void connect_addresses(struct mra *mra, struct cursor *in)
+{
+    while (in->left > 0) {
+        char address[MRA_ADDRESS_MAX + 1] = "";
+        mra_text_get(in, address, sizeof address);
+        if (in->failed || address[0] == '\0') {
+            return;
+        }
+        connect_named(mra, address);
+    }
+}
+
 /* Update the sender's identity on its links. The sender is reachable, so a link to it that waits
  * for its next attempt reconnects now. */
-static void on_hello(struct mra *mra, int32_t sender, struct cursor *in)
+static void on_hello(struct mra *mra, int32_t sender, struct cursor *in, struct buffer *out)
 {
     struct mra_identity identity;
     read_sender_identity(mra, sender, in, &identity);
@@ -230,6 +286,14 @@ static void on_hello(struct mra *mra, int32_t sender, struct cursor *in)
                                                   link->identity.node_id == identity.node_id)) {
             peer_of(mra)->sever(link->connection);
         }
+    }
+    mra_identity_put(out, &mra->self);
+    if (!in->failed && is_same_cluster(mra, &identity)) {
+        if (mra_link_of(mra, identity.raft_id) == NULL &&
+            !mra_was_removed(&mra->members, identity.raft_id)) {
+            connect_named(mra, identity.address);
+        }
+        put_addresses(mra, out);
     }
 }
 
@@ -268,8 +332,7 @@ static void incoming_run(struct mra *mra, struct mra_event *event)
     } else if (incoming->call == NULL) {
         on_message(mra, incoming->from_node, &in);
     } else if (strcmp(incoming->call->method, "hello") == 0) {
-        on_hello(mra, incoming->from_node, &in);
-        mra_identity_put(&out, &mra->self);
+        on_hello(mra, incoming->from_node, &in, &out);
     } else if (strcmp(incoming->call->method, "join") == 0) {
         status = on_join(mra, incoming->from_node, &in);
     } else if (strcmp(incoming->call->method, "propose") == 0) {
@@ -323,7 +386,8 @@ static void on_hello_response(struct mra *mra, struct mra_event *event)
     struct cursor in = cursor_of_bytes(call->response, call->response_len);
     struct mra_identity identity;
     uint64_t now_us = sti_now_us(mra->host);
-    link->hello_pending = false;
+    bool greeted = link->greeted; /* false if the hello was outdated while it was in flight */
+    link->hello_pending = link->greeted = false;
     link->hello_us = now_us + MRA_STEP_US;
     if (call->status == STI_E_TIMED_OUT && !mra->closing) {
         on_call_timeout(mra, event);
@@ -334,8 +398,9 @@ static void on_hello_response(struct mra *mra, struct mra_event *event)
         if (!in.failed) {
             link->identity = identity;
             link->identified = true;
-            if (identity.raft_id != 0 && mra->self.raft_id != 0) {
-                link->hello_us = UINT64_MAX;
+            link->greeted = greeted && identity.raft_id != 0;
+            if (is_same_cluster(mra, &identity)) {
+                connect_addresses(mra, &in);
             }
             if (link->configured && strcmp(identity.disk_id, mra->self.disk_id) == 0) {
                 mra->listed = true;
@@ -352,11 +417,13 @@ static void send_hello(struct mra *mra, struct mra_link *link)
     mra_identity_put(&out, &mra->self);
     link->hello_pending =
         mra_call(mra, link, "hello", &out, mra_alloc(sizeof(struct mra_call)), on_hello_response);
+    link->greeted = link->hello_pending && mra->self.raft_id != 0;
 }
 
 void mra_links_announce(struct mra *mra)
 {
     for (struct mra_link *link = mra->links; link != NULL; link = link->next) {
+        link->greeted = false;
         link->hello_us = 0;
     }
     mra->step_us = 0;
@@ -402,7 +469,7 @@ static void state_change_run(struct mra *mra, struct mra_event *event)
         schedule_election(mra, link);
     }
     link->state = state_change->state;
-    link->identified = false;
+    link->identified = link->greeted = false;
     link->hello_us = 0;
     if (state_change->state == STI_PEER_UP) {
         link->node_id = state_change->node_id;
@@ -429,7 +496,7 @@ static void on_state(void *ctx, struct sti_peer_connection *connection,
     mra_post(link->mra, &state_change->event, state_change_run);
 }
 
-void mra_link_connect(struct mra *mra, const char *address, bool configured)
+struct mra_link *mra_link_connect(struct mra *mra, const char *address, bool configured)
 {
     STI_ASSERT_ON_STRAND(mra->host->urgent);
     struct sti_err err;
@@ -438,7 +505,7 @@ void mra_link_connect(struct mra *mra, const char *address, bool configured)
         link = link->next;
     }
     if (link != NULL || address[0] == '\0') {
-        return;
+        return link;
     }
     link = mra_alloc(sizeof *link);
     link->mra = mra;
@@ -455,10 +522,11 @@ void mra_link_connect(struct mra *mra, const char *address, bool configured)
                 "cannot connect to another node of the cluster", STI_F_STR("address", address),
                 STI_F_STR("cause", err.msg));
         raft_free(link); /* the address of a member is dialed again in the next step */
-        return;
+        return NULL;
     }
     link->next = mra->links;
     mra->links = link;
+    return link;
 }
 
 /* Free a link. This is its last event, because hang_up has waited for all its callbacks. */
@@ -478,9 +546,17 @@ static void drop_run(struct sti_task *task)
     mra_work_end(mra);
 }
 
-static bool is_needed(const struct mra *mra, const struct mra_link *link)
+/* True if this node leads, or has a link to the leader. */
+static bool reaches_leader(struct mra *mra)
 {
-    bool needed = link->configured;
+    return mra->leader_id != 0 &&
+           (mra->leader_id == mra->self.raft_id || mra_link_of(mra, mra->leader_id) != NULL);
+}
+
+static bool is_needed(struct mra *mra, const struct mra_link *link, uint64_t now_us)
+{
+    bool needed = link->configured || now_us < link->named_until_us ||
+                  (mra->leader_id != 0 && link == mra_link_of(mra, mra->leader_id));
     for (size_t i = 0; i < mra->members.count && !needed; i++) {
         needed = strcmp(mra->members.items[i].identity.address, link->address) == 0;
     }
@@ -492,19 +568,21 @@ void mra_links_step(struct mra *mra, uint64_t now_us)
     STI_ASSERT_ON_STRAND(mra->host->urgent);
     for (size_t i = 0; i < mra->members.count; i++) {
         if (mra->members.items[i].identity.raft_id != mra->self.raft_id) {
-            mra_link_connect(mra, mra->members.items[i].identity.address, false);
+            (void)mra_link_connect(mra, mra->members.items[i].identity.address, false);
         }
     }
+    bool searching = !mra->removed && !reaches_leader(mra);
     for (struct mra_link **at = &mra->links; *at != NULL;) {
         struct mra_link *link = *at;
-        if (!is_needed(mra, link)) {
+        if (!is_needed(mra, link, now_us)) {
             *at = link->next;
             link->drop.run = drop_run;
             mra_work_begin(mra);
             mra->host->post(mra->host->ctx, &link->drop);
             continue;
         }
-        if (link->state == STI_PEER_UP && !link->hello_pending && link->hello_us <= now_us) {
+        if (link->state == STI_PEER_UP && !link->hello_pending && link->hello_us <= now_us &&
+            (!link->greeted || searching)) {
             send_hello(mra, link);
         }
         at = &link->next;

@@ -4,16 +4,14 @@
 
 #include "internal.h"
 
-/* Append a string of at most 255 bytes, after one byte with its length. */
-static void put_text(struct buffer *out, const char *text)
+void mra_text_put(struct buffer *out, const char *text)
 {
     size_t len = strlen(text);
     buffer_put8(out, (uint8_t)len);
     buffer_put(out, text, len);
 }
 
-/* Read such a string into `text`, which is all zero. The cursor fails if it does not fit. */
-static void get_text(struct cursor *in, char *text, size_t size)
+void mra_text_get(struct cursor *in, char *text, size_t size)
 {
     size_t len = cursor_get8(in);
     in->failed = in->failed || len >= size;
@@ -22,21 +20,21 @@ static void get_text(struct cursor *in, char *text, size_t size)
 
 void mra_identity_put(struct buffer *out, const struct mra_identity *identity)
 {
-    put_text(out, identity->cluster_id);
+    mra_text_put(out, identity->cluster_id);
     buffer_put64(out, identity->raft_id);
     buffer_put32(out, (uint32_t)identity->node_id);
-    put_text(out, identity->disk_id);
-    put_text(out, identity->address);
+    mra_text_put(out, identity->disk_id);
+    mra_text_put(out, identity->address);
 }
 
 void mra_identity_get(struct cursor *in, struct mra_identity *identity)
 {
     *identity = (struct mra_identity){0};
-    get_text(in, identity->cluster_id, sizeof identity->cluster_id);
+    mra_text_get(in, identity->cluster_id, sizeof identity->cluster_id);
     identity->raft_id = cursor_get64(in);
     identity->node_id = (int32_t)cursor_get32(in);
-    get_text(in, identity->disk_id, sizeof identity->disk_id);
-    get_text(in, identity->address, sizeof identity->address);
+    mra_text_get(in, identity->disk_id, sizeof identity->disk_id);
+    mra_text_get(in, identity->address, sizeof identity->address);
 }
 
 struct mra_member *mra_member_of(const struct mra_members *members, uint64_t raft_id)
