@@ -5,7 +5,8 @@ if(RAFT_VERSION VERSION_LESS 0.22.1)
     "bookworm-backports (tools/install-deps.sh does)")
 endif()
 
-streamit_plugin(metadata_raft plugin.c engine.c bootstrap.c io.c journal.c links.c fsm.c members.c message.c proposals.c recover.c voters.c
+streamit_plugin(metadata_raft plugin.c engine.c bootstrap.c io.c journal.c links.c fsm.c members.c message.c proposals.c recover.c
+  restored.c voters.c
   LINK lib_metadata_log PkgConfig::RAFT Threads::Threads)
 
 # Several instances in one process.

@@ -195,7 +195,7 @@ static void on_join_response(struct mra *mra, struct mra_event *event)
 static bool has_lost_leader(struct mra *mra, uint64_t now_us)
 {
     int state = (int)raft_state(&mra->raft);
-    return state == RAFT_CANDIDATE ||
+    return state == RAFT_CANDIDATE || (mra->io.trust != MRA_TRUSTED && mra->leader_id == 0) ||
            (state == RAFT_FOLLOWER &&
             now_us / 1000u >= mra->raft.election_timer_start + LEADER_LOST_MS);
 }

@@ -153,6 +153,7 @@ static void step(struct mra *mra, uint64_t now_us)
     mra_bootstrap_step(mra, now_us);
     mra_proposals_step(mra, now_us);
     if (mra->running) {
+        mra_restored_step(mra, now_us);
         mra_voters_step(mra);
         sti_metric_set(mra->metrics.term, raft_current_term(&mra->raft));
         sti_metric_set(mra->metrics.log_bytes, mra->io.log_bytes);
@@ -310,6 +311,7 @@ static int start_member(struct mra *mra, struct sti_err *err)
                 STI_F_STR("cluster_id", mra->self.cluster_id),
                 STI_F_UINT("raft_id", mra->self.raft_id), STI_F_UINT("snapshot_index", mra->index),
                 STI_F_UINT("entries", entries));
+        mra_restored_open(mra);
     }
     return rc;
 }
@@ -665,6 +667,7 @@ void mra_free(void *self)
     mra_members_fini(&mra->members);
     mra_members_fini(&mra->view);
     mra_buffer_fini(&mra->parts);
+    raft_free(mra->starts.others);
     (void)pthread_cond_destroy(&mra->changed);
     (void)pthread_mutex_destroy(&mra->mu);
     free(mra);

@@ -24,6 +24,7 @@ enum {
     MRA_ADDRESS_MAX = 255,
     MRA_DISK_ID_MAX = 32,
     MRA_REMOVED_MAX = 64,
+    MRA_VOTERS_MAX = 8, /* voters_max, and leaving voters that are being replaced */
     MRA_FAST_STEP_US = 10000,
     MRA_STEP_US = 100000, /* interval of the periodic work */
     MRA_GROUP_BYTES = 256 * 1024,
@@ -79,6 +80,35 @@ struct mra_members {
     uint64_t removed_ids[MRA_REMOVED_MAX]; /* Raft ids of removed members, the newest first */
 };
 
+/* ---- restored members ------------------------------------------------------------------------ */
+
+/* What a member says about its log in the response to a hello. */
+struct mra_report {
+    uint64_t raft_id; /* 0: there is no report */
+    raft_term term;
+    struct mra_position end;
+    uint8_t voter_count;
+    uint64_t voters[MRA_VOTERS_MAX];
+};
+
+/* The last known start of another member. */
+struct mra_start {
+    uint64_t raft_id, number, incarnation;
+};
+
+/* The starts of this member and of the others, as in the note of restored.c. */
+struct mra_starts {
+    uint64_t previous; /* the number of the start before this one */
+    uint64_t durable;  /* the number of this start, once the note has it; 0 before */
+    struct mra_start *others;
+    size_t count;
+    bool saved;        /* the last write of the note has everything */
+    bool writing;      /* that write is in progress */
+    bool alarmed;      /* a contradiction was reported */
+    uint64_t write_us; /* the note is not written before this time */
+    uint64_t warn_us;  /* when to warn about missing reports */
+};
+
 /* ---- connections ----------------------------------------------------------------------------- */
 
 /* A connection to an address of node.cluster, of a member, or one that another node has named. */
@@ -96,6 +126,7 @@ struct mra_link {
     uint64_t hello_us;            /* no hello is sent before this time */
     uint64_t named_until_us;      /* another node has named the address: keep the link so long */
     struct mra_identity identity; /* the last known identity of the remote node */
+    struct mra_report report;     /* its last report; it stays valid after a disconnect */
     struct sti_task drop;         /* hangs up when the link is no longer needed */
     struct mra_event dropped;
     char address[MRA_ADDRESS_MAX + 1];
@@ -196,6 +227,7 @@ struct mra {
     struct mra_event io_event, opened_event;
     struct sti_task strand_end_task; /* the last task of the disk strand */
     struct mra_proposals proposals;
+    struct mra_starts starts;
     struct buffer parts; /* the received parts of a large message */
     uint64_t parts_from;
 
@@ -302,6 +334,18 @@ uint64_t mra_new_raft_id(const struct sti_host *host);
  * @return STI_E_PRECONDITION (the preparation is incomplete or pointless), or as
  * mra_journal_open */
 int mra_recover(struct mra *mra, struct sti_err *err);
+
+/* ---- restored.c ------------------------------------------------------------------------------ */
+/* Find out whether this member was restored from a copy. Runs during open, after mra_start_raft. */
+void mra_restored_open(struct mra *mra);
+/* Periodic work: regain trust, raise the alarm after a contradiction, and write the note. */
+void mra_restored_step(struct mra *mra, uint64_t now_us);
+/* Write the start of this member into a hello. */
+void mra_start_put(const struct mra *mra, struct buffer *out);
+/* Read the start of member `raft_id` from its hello, and write the report for it. */
+void mra_report_put(struct mra *mra, uint64_t raft_id, struct cursor *in, struct buffer *out);
+/* Read the report from the response to a hello. */
+void mra_report_get(struct mra *mra, struct mra_link *link, struct cursor *in);
 
 /* ---- members.c ------------------------------------------------------------------------------- */
 /* Return the member with this Raft id, or NULL. */

@@ -530,20 +530,27 @@ void mra_io_init(struct mra_io *io, const struct sti_host *host, struct mra_jour
 
 /* ---- time and callbacks ---------------------------------------------------------------------- */
 
+/* Deliver a vote request to this node. The library refuses the vote, but adopts the term. */
+static void adopt_term(struct mra_io *io, raft_term term)
+{
+    struct raft_message m = {.type = RAFT_REQUEST_VOTE, .server_id = io->id, .server_address = "0"};
+    m.request_vote = (struct raft_request_vote){.version = 2, .term = term, .disrupt_leader = true};
+    io->receive(&io->base, &m);
+}
+
 void mra_io_tick(struct mra_io *io)
 {
     STI_ASSERT_ON_STRAND(io->host->urgent);
-    const struct raft *raft = io->base.data;
-    if (raft->state == RAFT_FOLLOWER && is_sole_voter(&raft->configuration, io->id)) {
-        /* Guard: a sole voter must lead in a new term, as in io_load. Deliver a vote request with
-         * the next term to this node. The library refuses the vote, but adopts the term. */
-        struct raft_message m = {
-            .type = RAFT_REQUEST_VOTE, .server_id = io->id, .server_address = "0"};
-        m.request_vote = (struct raft_request_vote){
-            .version = 2, .term = raft->current_term + 1, .disrupt_leader = true};
-        io->receive(&io->base, &m);
-    }
+    struct raft *raft = io->base.data;
     io->last_tick = io_time(&io->base);
+    if (raft->state == RAFT_FOLLOWER && io->trust != MRA_TRUSTED) {
+        raft->election_timer_start = io->last_tick; /* it must not stand for election */
+        return;
+    }
+    if (raft->state == RAFT_FOLLOWER && is_sole_voter(&raft->configuration, io->id)) {
+        /* Guard: a sole voter must lead in a new term, as in io_load. */
+        adopt_term(io, raft->current_term + 1);
+    }
     io->tick(&io->base);
 }
 
@@ -569,7 +576,48 @@ void mra_io_leader_gone(struct mra_io *io, raft_id leader)
                                               .term = raft_current_term(io->base.data),
                                               .last_log_index = io->next - 1,
                                               .last_log_term = io->last_term};
-    io->receive(&io->base, &m);
+    if (io->trust == MRA_TRUSTED && !io->contradicted) {
+        io->receive(&io->base, &m);
+    }
+}
+
+void mra_io_rejoin(struct mra_io *io, raft_term term, struct mra_position goal)
+{
+    struct raft *raft = io->base.data;
+    if (raft->state != RAFT_FOLLOWER) {
+        term = MAX(term, raft->current_term + 1); /* only a later term makes it step down */
+    }
+    if (term > raft->current_term) {
+        adopt_term(io, term);
+    }
+    if (raft->voted_for == 0) { /* it may have voted in this term, and forgotten that */
+        raft->voted_for = io->id;
+        (void)io_set_vote(&io->base, io->id);
+    }
+    io->trust = MRA_BEHIND;
+    io->goal = goal;
+}
+
+bool mra_io_has_caught_up(const struct mra_io *io)
+{
+    const struct raft *raft = io->base.data;
+    struct mra_position stored = {mra_io_term_of(io, raft->last_stored), raft->last_stored};
+    return !io->vote_changed && io->votes_durable >= io->votes_queued &&
+           !mra_is_before(stored, io->goal);
+}
+
+/* This repeats a function that the library does not export. Its trail is a ring with the last index
+ * of each term. */
+raft_term mra_io_term_of(const struct mra_io *io, raft_index index)
+{
+    const struct raft_trail *trail = &((const struct raft *)io->base.data)->trail;
+    for (unsigned i = trail->front; index > trail->offset && i != trail->back;
+         i = (i + 1) % trail->size) {
+        if (index <= trail->records[i].index) {
+            return trail->records[i].term;
+        }
+    }
+    return index == trail->snapshot.index ? trail->snapshot.term : 0;
 }
 
 /* This repeats a function of the library's own event loop, which it does not export. */

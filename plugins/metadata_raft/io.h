@@ -29,6 +29,21 @@
 struct mra_op;
 struct mra_held;
 
+/* The position of an entry in a log. */
+struct mra_position {
+    raft_term term;
+    raft_index index;
+};
+
+/* True if a log that ends at `a` is less recent than one that ends at `b`. */
+static inline bool mra_is_before(struct mra_position a, struct mra_position b)
+{
+    return a.term != b.term ? a.term < b.term : a.index < b.index;
+}
+
+/* The rights of a member. restored.c explains them. */
+enum mra_trust { MRA_TRUSTED, MRA_ASKING, MRA_BEHIND };
+
 struct mra_io {
     struct raft_io base; /* base.data is the struct raft */
     const struct sti_host *host;
@@ -55,6 +70,9 @@ struct mra_io {
     raft_term read_term;
     bool vote_changed; /* term or vote has changed, and is not queued yet */
     bool stale;        /* the message that is being delivered has an old term */
+    enum mra_trust trust;
+    struct mra_position goal; /* with MRA_BEHIND: the end of the best log of the others */
+    bool contradicted; /* a leader has contradicted a committed entry; all messages are dropped */
     bool writing_snapshot;
     bool closing;
     uint64_t votes_queued, votes_durable; /* counts of vote records */
@@ -78,6 +96,12 @@ void mra_io_tick(struct mra_io *io);
 raft_time mra_io_due_ms(const struct mra_io *io);
 /* Start an election now, because the process of `leader` has ended. */
 void mra_io_leader_gone(struct mra_io *io, raft_id leader);
+/* Enter MRA_BEHIND: follow in `term` or a later one, and give up the vote of that term. */
+void mra_io_rejoin(struct mra_io *io, raft_term term, struct mra_position goal);
+/* True if that term and a log that reaches the goal are durable. */
+bool mra_io_has_caught_up(const struct mra_io *io);
+/* Return the term of an entry; 0 if the log does not have it. */
+raft_term mra_io_term_of(const struct mra_io *io, raft_index index);
 /* Run the callbacks of C-Raft's finished requests. */
 void mra_io_run_callbacks(struct raft *raft);
 /* Post the next operation to the disk strand, unless one is running. */

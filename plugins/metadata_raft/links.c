@@ -1,6 +1,7 @@
 /* links.c -- connects to the other nodes, and implements the peer service "raft".
  *
- *   hello    exchanges the identities of both nodes; the response also lists addresses
+ *   hello    exchanges the identities of both nodes. The request also has the sender's start,
+ *            and the response has addresses and a report (restored.c)
  *   message  a message of C-Raft: from (8), to (8), flags (1: first part, 2: last part), bytes
  *   join     asks to make the sender a member; carries its identity
  *   propose  an entry to append, after a byte that is 1 if its commands free space
@@ -294,6 +295,7 @@ static void on_hello(struct mra *mra, int32_t sender, struct cursor *in, struct 
             connect_named(mra, identity.address);
         }
         put_addresses(mra, out);
+        mra_report_put(mra, identity.raft_id, in, out);
     }
 }
 
@@ -401,6 +403,7 @@ static void on_hello_response(struct mra *mra, struct mra_event *event)
             link->greeted = greeted && identity.raft_id != 0;
             if (is_same_cluster(mra, &identity)) {
                 connect_addresses(mra, &in);
+                mra_report_get(mra, link, &in);
             }
             if (link->configured && strcmp(identity.disk_id, mra->self.disk_id) == 0) {
                 mra->listed = true;
@@ -415,6 +418,7 @@ static void send_hello(struct mra *mra, struct mra_link *link)
 {
     struct buffer out = MRA_BUFFER;
     mra_identity_put(&out, &mra->self);
+    mra_start_put(mra, &out);
     link->hello_pending =
         mra_call(mra, link, "hello", &out, mra_alloc(sizeof(struct mra_call)), on_hello_response);
     link->greeted = link->hello_pending && mra->self.raft_id != 0;
@@ -571,7 +575,7 @@ void mra_links_step(struct mra *mra, uint64_t now_us)
             (void)mra_link_connect(mra, mra->members.items[i].identity.address, false);
         }
     }
-    bool searching = !mra->removed && !reaches_leader(mra);
+    bool searching = !mra->removed && (!reaches_leader(mra) || mra->io.trust == MRA_ASKING);
     for (struct mra_link **at = &mra->links; *at != NULL;) {
         struct mra_link *link = *at;
         if (!is_needed(mra, link, now_us)) {

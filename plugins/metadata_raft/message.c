@@ -117,6 +117,32 @@ static void deliver(struct mra_io *io, struct raft_message *message, raft_term t
     io->stale = false;
 }
 
+/* True if a leader that has an entry at this position lacks one that this node has committed. */
+static bool contradicts(const struct mra_io *io, raft_index index, raft_term term)
+{
+    raft_index commit = raft_commit_index(raft_of(io));
+    raft_term commit_term = mra_io_term_of(io, commit), own = mra_io_term_of(io, index);
+    if (index > commit) {
+        return term < commit_term;
+    }
+    return own != 0 ? term != own : commit_term != 0 && term > commit_term;
+}
+
+/* Guard: the library aborts if a leader contradicts a committed entry, or if two nodes lead in one
+ * term. That happens only after a member has forgotten entries without noticing it, and this node
+ * may then have their only copy. It keeps its log, and restored.c raises an alarm.
+ * @return false if the message that names this entry must be dropped */
+static bool check_leader(struct mra_io *io, raft_term leader_term, raft_index index, raft_term term)
+{
+    const struct raft *raft = raft_of(io);
+    if (leader_term >= raft->current_term &&
+        (contradicts(io, index, term) ||
+         (leader_term == raft->current_term && raft->state == RAFT_LEADER))) {
+        io->contradicted = true;
+    }
+    return !io->contradicted;
+}
+
 /* An entry whose payload still lies in the received message. */
 struct parsed_entry {
     uint64_t term;
@@ -185,7 +211,11 @@ static void receive_append(struct mra_io *io, struct raft_message *m, struct cur
         parsed[i].len = cursor_get32(in);
         parsed[i].data = cursor_get_bytes(in, parsed[i].len);
     }
-    while (!in->failed) {
+    bool valid = !in->failed && check_leader(io, all.term, all.prev_log_index, all.prev_log_term);
+    for (unsigned i = 0; valid && i < count; i++) {
+        valid = check_leader(io, all.term, all.prev_log_index + 1 + i, parsed[i].term);
+    }
+    while (valid) {
         struct raft_append_entries *a = &m->append_entries;
         unsigned end = first < count ? first + 1 : count;
         while (end < count && parsed[end].type != RAFT_CHANGE) {
@@ -220,7 +250,8 @@ static void receive_snapshot(struct mra_io *io, struct raft_message *m, struct c
     const uint8_t *bytes = cursor_get_bytes(in, len);
     /* Guard: the library dereferences NULL if a snapshot arrives while it writes another one. Drop
      * the message; the leader sends it again. */
-    if (in->failed || io->writing_snapshot) {
+    if (in->failed || io->writing_snapshot ||
+        !check_leader(io, s->term, s->last_index, s->last_term)) {
         return;
     }
     struct raft_buffer conf = {.base = (void *)(uintptr_t)bytes, .len = len};
@@ -234,7 +265,8 @@ static void receive_snapshot(struct mra_io *io, struct raft_message *m, struct c
 
 /* Guard: in the library, a node votes only if its own configuration makes it a voter, and a standby
  * never suspects its leader. If the leader dies before a new voter learns of its promotion, too few
- * voters remain. The candidate's configuration makes this node a voter, so act as one. */
+ * voters remain. The candidate's configuration makes this node a voter, so act as one. A restored
+ * member does not suspect its leader either. */
 static void receive_vote_request(struct mra_io *io, struct raft_message *m)
 {
     struct raft *raft = raft_of(io);
@@ -244,7 +276,11 @@ static void receive_vote_request(struct mra_io *io, struct raft_message *m)
             self = &raft->configuration.servers[i];
         }
     }
-    if (self == NULL || self->role == RAFT_VOTER) {
+    struct mra_position end = {m->request_vote.last_log_term, m->request_vote.last_log_index};
+    if (io->trust == MRA_BEHIND && mra_is_before(end, io->goal)) {
+        return;
+    }
+    if (self == NULL || (self->role == RAFT_VOTER && io->trust == MRA_TRUSTED)) {
         deliver(io, m, m->request_vote.term);
         return;
     }
@@ -257,6 +293,35 @@ static void receive_vote_request(struct mra_io *io, struct raft_message *m)
     self->role = role;
 }
 
+/* The leader's record of a follower, which raft.h does not define. */
+struct raft_progress {
+    unsigned short state, catch_up, features, capacity;
+    raft_index next_index, match_index;
+    raft_time last_send, last_recv;
+    raft_index snapshot_index;
+    raft_time snapshot_last_send;
+};
+
+/* Guard: a leader never resends entries that a follower has acknowledged, and aborts if it is asked
+ * to. A follower that was restored from a copy needs them, so forget its acknowledgements. */
+static void guard_rejection(struct mra_io *io, raft_id from,
+                            const struct raft_append_entries_result *result)
+{
+    struct raft *raft = raft_of(io);
+    raft_index match;
+    if (result->rejected == 0 || result->term != raft->current_term ||
+        raft_match_index(raft, from, &match) != 0 ||
+        (result->rejected > match && result->last_log_index >= match)) {
+        return;
+    }
+    for (unsigned i = 0; i < raft->configuration.n; i++) {
+        if (raft->configuration.servers[i].id == from) {
+            STI_ASSERT(raft->leader_state.progress[i].match_index == match);
+            raft->leader_state.progress[i].match_index = 0;
+        }
+    }
+}
+
 void mra_io_receive(struct mra_io *io, raft_id from, const uint8_t *data, size_t len)
 {
     STI_ASSERT_ON_STRAND(io->host->urgent);
@@ -267,6 +332,10 @@ void mra_io_receive(struct mra_io *io, raft_id from, const uint8_t *data, size_t
                              .server_id = from,
                              .server_address = address};
     raft_term term;
+    if (io->trust == MRA_ASKING || io->contradicted ||
+        (io->trust == MRA_BEHIND && m.type == RAFT_TIMEOUT_NOW)) {
+        return;
+    }
     switch (m.type) {
     case RAFT_REQUEST_VOTE:
         m.request_vote.version = cursor_get8(&in);
@@ -298,6 +367,7 @@ void mra_io_receive(struct mra_io *io, raft_id from, const uint8_t *data, size_t
         m.append_entries_result.last_log_index = cursor_get64(&in);
         m.append_entries_result.features = (unsigned short)cursor_get32(&in);
         m.append_entries_result.capacity = (unsigned short)cursor_get32(&in);
+        guard_rejection(io, from, &m.append_entries_result);
         break;
     case RAFT_INSTALL_SNAPSHOT:
         receive_snapshot(io, &m, &in);

@@ -4,6 +4,7 @@
 import errno
 import glob
 import os
+import shutil
 import sys
 import unittest
 
@@ -83,6 +84,57 @@ class Visible(ClusterCase):
         node._ended()
         rule.clear()
         self.back(cluster, node.start())
+
+    @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
+    def test_the_first_sync_of_a_member_fails(self):
+        cluster = self.cluster()
+        node = cluster[3]
+        os.mkdir(node.data_dir)
+        layer = faultfs.Layer(self.folder, node.data_dir)
+        self.addCleanup(layer.close)
+        node.prefix = layer.prefix()
+        node.start()
+        rule = layer.rule("sync", path="metadata_raft/log-" + "0" * 20, error=errno.EIO)
+        cluster.start(1, 2)
+        self.visible(node, "a node cannot write the cluster's metadata")
+        self.assertNotEqual(node.process.wait(harness.WAIT_S), 0)
+        node._ended()
+        rule.clear()
+        self.back(cluster, node.start())
+
+    def forget_a_topic(self, folder):
+        """Two nodes create a topic. One of them is paused, and the other gets an older copy of `folder`."""
+        cluster = self.formed(patient=False)
+        harness.until("all nodes vote", lambda: all(node["voter"] for node in cluster.wait_formed()["nodes"]))
+        complete = cluster[cluster.wait_formed()["controller"]]
+        restored, behind = (node for node in cluster.running if node is not complete)
+        folder = os.path.normpath(os.path.join(restored.data_dir, folder))
+        harness.until("the start is stored", lambda: os.path.exists(os.path.join(restored.data_dir, "metadata_raft", "note-starts")))
+        restored.pause()
+        shutil.copytree(folder, self.path("copy"))
+        restored.resume()
+        behind.kill()
+        self.assertIsNotNone(cluster.ask("create-topic", "--name", "t", "--replication", 1))
+        complete.pause()
+        restored.kill()
+        shutil.rmtree(folder)
+        shutil.move(self.path("copy"), folder)
+        cluster.start(restored.id, behind.id)
+        return cluster, complete, restored
+
+    def test_a_restored_node_waits(self):
+        cluster, complete, restored = self.forget_a_topic(".")
+        self.visible(restored, "this node was restored from a copy, and another voter is down")
+        complete.resume()
+        restored.wait_log("metadata_caught_up")
+        self.back(cluster, restored)
+        self.assertIsNotNone(cluster.ask("describe-topic", "--name", "t"))
+
+    def test_the_metadata_has_diverged(self):
+        _, complete, restored = self.forget_a_topic("metadata_raft")
+        harness.until("the two others have a controller", lambda: len(restored.events("node_joined")) == 2)
+        complete.resume()
+        self.visible(complete, "the controller lacks metadata that this node has committed")
 
 
 if __name__ == "__main__":

@@ -2,10 +2,12 @@
 #include "cluster.h"
 
 #include <dirent.h>
+#include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/sendfile.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -183,6 +185,7 @@ void node_start(struct node *node)
     const struct sti_node facts = {.node_id = node->id,
                                    .data_dir = node->dir,
                                    .disk_id = node->disk_id,
+                                   .last_end = node->last_end,
                                    .cluster = cluster->addresses,
                                    .cluster_count = cluster->listed};
     node->process = virtual_node_new(cluster->vh, &facts, node->cluster_id);
@@ -205,6 +208,7 @@ void node_start(struct node *node)
     if (metadata()->open(node->metadata, &machine_fsm, node, &err) != STI_OK) {
         cluster_fail(cluster, "node %d does not open: %s", (int)node->id, err.msg);
     }
+    node->last_end = STI_END_UNCLEAN;
 }
 
 /* The end of a process closes its files, and so gives up their locks. */
@@ -245,6 +249,48 @@ void node_replace_disk(struct node *node)
         mkdir(node->dir, 0700) != 0) {
         abort();
     }
+}
+
+static void copy_file(int from_dir, int to_dir, const char *name)
+{
+    int from = openat(from_dir, name, O_RDONLY),
+        to = openat(to_dir, name, O_WRONLY | O_CREAT, 0600);
+    ssize_t sent;
+    while ((sent = sendfile(to, from, NULL, 1 << 20)) > 0) {
+    }
+    if (sent < 0 || close(from) != 0 || close(to) != 0) {
+        abort();
+    }
+}
+
+char *node_back_up(struct node *node)
+{
+    char *copy, from[512], to[512];
+    if (asprintf(&copy, "%s/copy%u", node->cluster->dir, ++node->cluster->copies) < 0) {
+        abort();
+    }
+    (void)snprintf(from, sizeof from, "%s/metadata", node->dir);
+    (void)snprintf(to, sizeof to, "%s/metadata", copy);
+    DIR *dir = opendir(from);
+    int to_dir = mkdir(copy, 0700) == 0 && mkdir(to, 0700) == 0 ? open(to, O_RDONLY) : -1;
+    if (dir == NULL || to_dir < 0) {
+        abort();
+    }
+    for (const struct dirent *entry; (entry = readdir(dir)) != NULL;) {
+        if (entry->d_name[0] != '.') {
+            copy_file(dirfd(dir), to_dir, entry->d_name);
+        }
+    }
+    (void)close(to_dir);
+    (void)closedir(dir);
+    return copy;
+}
+
+void node_restore(struct node *node, char *copy, bool noticed)
+{
+    free(node->dir);
+    node->dir = copy;
+    node->last_end = noticed ? STI_END_COPIED : STI_END_UNCLEAN;
 }
 
 struct cluster *cluster_new(uint64_t seed, unsigned count, unsigned listed, const char *const *sets)

@@ -25,6 +25,7 @@ struct node {
     int32_t id;
     unsigned disks; /* the number of disks that it has had */
     char *dir, disk_id[33], cluster_id[33], address[16];
+    int32_t last_end;             /* enum sti_last_end, for the next start */
     struct virtual_node *process; /* NULL: it is down */
     void *peer, *metadata;
     struct machine machine;
@@ -51,6 +52,7 @@ struct cluster {
         enum outcome outcome;
     } commands[COMMANDS_MAX];
     uint64_t index_max;
+    unsigned copies; /* calls of node_back_up */
     uint32_t proposed, acknowledged, refused, unknown;
 };
 
@@ -62,6 +64,10 @@ void node_start(struct node *node);
 void node_kill(struct node *node);
 /* Give a stopped node an empty data folder. */
 void node_replace_disk(struct node *node);
+/* Copy the data folder of a node, which may be running. @return its path, for node_restore */
+char *node_back_up(struct node *node);
+/* Give a stopped node such a copy. @param noticed  the host reports that it is a copy */
+void node_restore(struct node *node, char *copy, bool noticed);
 void node_propose(struct node *node);
 void node_resign(struct node *node);
 /* Remove a node. @return the leader's status */

@@ -12,6 +12,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "cluster.h"
 
@@ -40,7 +41,9 @@ static void test_first_start(void **state)
 
 static struct cluster *formed(unsigned count, unsigned listed, unsigned voters)
 {
-    struct cluster *cluster = cluster_new(count * 10 + listed, count, listed, NULL);
+    static const char *const five[] = {"voters_max=5", NULL};
+    struct cluster *cluster =
+        cluster_new(count * 10 + listed, count, listed, voters == 5 ? five : NULL);
     start_all(cluster);
     cluster_wait_members(cluster, voters, count, 5000);
     cluster_commit(cluster, 20, 5000);
@@ -96,6 +99,238 @@ static void test_new_disks(void **state)
     cluster_free(cluster);
 }
 
+/* The nth node after the leader. */
+static struct node *follower(struct cluster *cluster, unsigned nth)
+{
+    return &cluster->nodes[((unsigned)cluster_leader(cluster)->id - 1 + nth) % cluster->count];
+}
+
+static void replace(struct node *node)
+{
+    node_kill(node);
+    node_replace_disk(node);
+    node_start(node);
+}
+
+/* The new member dies at each moment of its joining. The two other nodes must go on. */
+static void test_replaced_twice(void **state)
+{
+    (void)state;
+    struct cluster *cluster = formed(3, 3, 3);
+    virtual_host_sync_time(cluster->vh, 4000);
+    for (uint64_t ms = 0; ms < 80; ms += 2) {
+        struct node *node = follower(cluster, 1);
+        replace(node);
+        cluster_run(cluster, ms);
+        node_kill(node);
+        cluster_commit(cluster, 2, 5000);
+        node_replace_disk(node);
+        node_start(node);
+        cluster_wait_members(cluster, 3, 3, 20000);
+    }
+    assert_int_equal(cluster->refused, 0);
+    cluster_free(cluster);
+}
+
+static void test_two_of_five_replaced(void **state)
+{
+    (void)state;
+    struct cluster *cluster = formed(5, 5, 5);
+    replace(follower(cluster, 1));
+    replace(follower(cluster, 2));
+    cluster_wait_members(cluster, 5, 5, 5000);
+    assert_true(cluster_has_members(cluster, 5, 5));
+    cluster_free(cluster);
+}
+
+/* The leader is cut off when it gets the request, and for longer than a proposal may take. */
+static void test_removal_outlasts_a_timeout(void **state)
+{
+    (void)state;
+    struct cluster *cluster = formed(4, 3, 3);
+    node_kill(&cluster->nodes[3]);
+    cluster_cut(cluster_leader(cluster), true);
+    assert_int_equal(cluster_remove(cluster, 4), STI_OK);
+    cluster_run(cluster, 12000);
+    cluster_heal(cluster);
+    cluster_wait_members(cluster, 3, 3, 5000);
+    cluster_free(cluster);
+}
+
+/* Nodes 4 and 5 vote, but node.cluster does not list them. */
+static void test_unlisted_voters(void **state)
+{
+    static const char *const sets[] = {"voters_max=5", NULL};
+    (void)state;
+    struct cluster *cluster = cluster_new(1, 6, 3, sets);
+    for (unsigned i = 0; i < 5; i++) {
+        node_start(&cluster->nodes[i]);
+    }
+    cluster_wait_members(cluster, 5, 5, 5000);
+    cluster_run(cluster, 1000);
+    for (unsigned i = 0; i < 5; i++) {
+        node_kill(&cluster->nodes[i]);
+    }
+    for (unsigned i = 2; i < 5; i++) {
+        node_start(&cluster->nodes[i]);
+    }
+    cluster_commit(cluster, 5, 5000);
+    while (cluster_leader(cluster)->id < 4) {
+        node_resign(cluster_leader(cluster));
+        cluster_commit(cluster, 20, 5000);
+    }
+    node_start(&cluster->nodes[5]);
+    cluster_wait_members(cluster, 5, 6, 5000);
+    cluster_settle(cluster, 5000);
+    assert_true(cluster_leader(cluster)->id >= 4);
+    cluster_free(cluster);
+}
+
+/* The leader sends again what a restored follower had acknowledged, and stays the leader. */
+static void test_restored_follower(void **state)
+{
+    (void)state;
+    for (int noticed = 0; noticed < 2; noticed++) {
+        struct cluster *cluster = formed(3, 3, 3);
+        struct node *leader = cluster_leader(cluster), *node = follower(cluster, 1);
+        uint64_t term = leader->leads;
+        char *copy = node_back_up(node);
+        cluster_commit(cluster, 20, 5000);
+        node_kill(node);
+        cluster_run(cluster, noticed ? 1000 : 0);
+        node_restore(node, copy, noticed);
+        node_start(node);
+        cluster_settle(cluster, 2000);
+        assert_int_equal(leader->leads, term);
+        cluster_run(cluster, 500);
+        node_kill(leader); /* the node votes again */
+        cluster_commit(cluster, 20, 5000);
+        cluster_free(cluster);
+    }
+}
+
+/* Commit while one follower is down. Then pause the leader, restore the other follower, and start
+ * both: they are a majority that lacks committed commands.
+ * @param restarted  the restored node has run again since the copy was made
+ * @return the restored node */
+static struct node *forget_commands(struct cluster *cluster, bool noticed, bool restarted)
+{
+    struct node *leader = cluster_leader(cluster);
+    struct node *node = follower(cluster, 1), *other = follower(cluster, 2);
+    cluster_run(cluster, 500);
+    char *copy = node_back_up(node);
+    if (restarted) {
+        node_kill(node);
+        node_start(node);
+        cluster_run(cluster, 1000);
+    }
+    node_kill(other);
+    cluster_commit(cluster, 20, 5000);
+    virtual_node_pause(leader->process, true);
+    node_kill(node);
+    node_restore(node, copy, noticed);
+    node_start(node);
+    node_start(other);
+    cluster_run(cluster, 3000);
+    return node;
+}
+
+/* The host notices the copy, or the node that was down does. A restart changes nothing. */
+static void test_restored_node_waits(void **state)
+{
+    (void)state;
+    for (int noticed = 0; noticed < 2; noticed++) {
+        struct cluster *cluster = formed(3, 3, 3);
+        struct node *leader = cluster_leader(cluster);
+        struct node *node = forget_commands(cluster, noticed, !noticed);
+        node_kill(node);
+        node_start(node);
+        cluster_run(cluster, 3000);
+        assert_ptr_equal(cluster_leader(cluster), leader);
+        virtual_node_pause(leader->process, false);
+        cluster_commit(cluster, 20, 10000);
+        cluster_settle(cluster, 5000);
+        cluster_free(cluster);
+    }
+}
+
+/* The restored node has seen the best log, but that node fails before it is elected. */
+static void test_restored_node_votes_for_the_best_log(void **state)
+{
+    (void)state;
+    struct cluster *cluster = formed(3, 3, 3);
+    struct node *leader = cluster_leader(cluster);
+    (void)forget_commands(cluster, true, false);
+    node_kill(leader);
+    node_start(leader);
+    cluster_run(cluster, 300);
+    node_kill(leader);
+    cluster_run(cluster, 5000);
+    assert_null(cluster_leader(cluster));
+    node_start(leader);
+    cluster_commit(cluster, 20, 10000);
+    cluster_settle(cluster, 5000);
+    cluster_free(cluster);
+}
+
+static void count_alarms(void *arg, int32_t node_id, const char *event)
+{
+    (void)node_id;
+    *(unsigned *)arg += strcmp(event, "metadata_diverged") == 0;
+}
+
+/* Nobody can notice this copy. The node that has everything keeps running, and keeps it. */
+static void test_contradicting_leader_is_refused(void **state)
+{
+    (void)state;
+    unsigned alarms = 0;
+    struct cluster *cluster = formed(3, 3, 3);
+    struct node *leader = cluster_leader(cluster);
+    virtual_host_watch(cluster->vh, count_alarms, &alarms);
+    (void)forget_commands(cluster, false, false);
+    virtual_node_pause(leader->process, false);
+    cluster_run(cluster, 3000);
+    assert_int_equal(alarms, 1);
+    assert_int_equal(leader->machine.index, cluster->index_max);
+    cluster_free(cluster);
+}
+
+static void test_all_folders_are_moved(void **state)
+{
+    (void)state;
+    for (unsigned count = 2; count <= 5; count++) {
+        struct cluster *cluster = formed(count, count, count == 2 ? 1 : count == 5 ? 5 : 3);
+        for (unsigned i = 0; i < count; i++) {
+            node_kill(&cluster->nodes[i]);
+            node_restore(&cluster->nodes[i], node_back_up(&cluster->nodes[i]), true);
+            cluster_run(cluster, 300);
+        }
+        start_all(cluster);
+        cluster_commit(cluster, 20, 5000);
+        cluster_settle(cluster, 5000);
+        assert_int_equal(cluster->refused + cluster->unknown, 0);
+        cluster_free(cluster);
+    }
+}
+
+/* The copy names a voter that no longer exists. */
+static void test_restored_after_a_replacement(void **state)
+{
+    (void)state;
+    struct cluster *cluster = formed(3, 3, 3);
+    struct node *node = follower(cluster, 1);
+    char *copy = node_back_up(node);
+    replace(follower(cluster, 2));
+    cluster_wait_members(cluster, 3, 3, 5000);
+    cluster_commit(cluster, 20, 5000);
+    node_kill(node);
+    node_restore(node, copy, true);
+    node_start(node);
+    cluster_settle(cluster, 5000);
+    assert_int_equal(node->machine.index, cluster->index_max);
+    cluster_free(cluster);
+}
+
 /* Leadership moves when it is asked to, and no caller notices. */
 static void test_resign(void **state)
 {
@@ -137,7 +372,65 @@ static bool all_up(const struct cluster *cluster)
     return up == cluster->count;
 }
 
-/* Crashes, cuts, losses and new disks at random; then everything but one node works again, and the
+/* One disk at a time: the next may fail when the node of the last votes again. */
+static void replace_if_safe(struct node *node)
+{
+    struct cluster *cluster = node->cluster;
+    if (all_up(cluster) && cluster_has_members(cluster, 3, cluster->count)) {
+        replace(node);
+        cluster_run(cluster, 300);
+    }
+}
+
+/* Make a copy if there is none, and otherwise restore it. @return the unused copy, or NULL */
+static char *back_up_or_restore(struct node *node, char *copy)
+{
+    if (copy == NULL) {
+        return node_back_up(node);
+    }
+    if (node->process != NULL) {
+        node_kill(node);
+    }
+    node_restore(node, copy, true);
+    node_start(node);
+    return NULL;
+}
+
+/* Start or end a fault. @param restored  the node that is restored; NULL: disks are replaced */
+static void random_fault(struct cluster *cluster, struct node *restored, char **copy)
+{
+    struct node *node = &cluster->nodes[cluster_random(cluster, cluster->count)];
+    switch (cluster_random(cluster, 7)) {
+    case 0:
+        if (node->process != NULL) {
+            node_kill(node);
+        }
+        break;
+    case 1:
+    case 2:
+        if (node->process == NULL) {
+            node_start(node);
+        }
+        break;
+    case 3:
+        cluster_cut(node, cluster_random(cluster, 2) == 0);
+        break;
+    case 4:
+        cluster_heal(cluster);
+        break;
+    case 5:
+        if (restored != NULL) {
+            *copy = back_up_or_restore(restored, *copy);
+        } else {
+            replace_if_safe(node);
+        }
+        break;
+    default:
+        cluster_lose(cluster, cluster_random(cluster, 2) == 0 ? 0 : 20000);
+    }
+}
+
+/* Crashes, cuts, losses and new or restored disks at random; then everything but one node works again, and the
  * cluster must, too. @return number of commands that were acknowledged */
 static uint32_t history(uint64_t seed, bool verbose)
 {
@@ -151,52 +444,29 @@ static uint32_t history(uint64_t seed, bool verbose)
     if (seed % 5 != 0) { /* else faults meet a cluster that is being formed */
         cluster_wait_members(cluster, 3, count, 5000);
     }
+    /* In these histories, one node goes back in time again and again, and no disk is replaced. */
+    struct node *restored = seed % 5 == 2 ? &cluster->nodes[seed % count] : NULL;
+    char *copy = NULL;
     for (int round = 0; round < 40; round++) {
-        struct node *node = &cluster->nodes[cluster_random(cluster, count)];
-        switch (cluster_random(cluster, 7)) {
-        case 0:
-            if (node->process != NULL) {
-                node_kill(node);
-            }
-            break;
-        case 1:
-        case 2:
-            if (node->process == NULL) {
-                node_start(node);
-            }
-            break;
-        case 3:
-            cluster_cut(node, cluster_random(cluster, 2) == 0);
-            break;
-        case 4:
-            cluster_heal(cluster);
-            break;
-        case 5:
-            /* One disk at a time: the next may fail when the node of the last votes again. */
-            if (all_up(cluster) && cluster_has_members(cluster, 3, count)) {
-                if (node->process != NULL) {
-                    node_kill(node);
-                }
-                node_replace_disk(node);
-                node_start(node);
-                cluster_run(cluster, 300);
-            }
-            break;
-        default:
-            cluster_lose(cluster, cluster_random(cluster, 2) == 0 ? 0 : 20000);
-        }
+        random_fault(cluster, restored, &copy);
         for (uint64_t ms = cluster_random(cluster, 600); ms > 0; ms -= ms < 10 ? ms : 10) {
-            node = &cluster->nodes[cluster_random(cluster, count)];
+            struct node *node = &cluster->nodes[cluster_random(cluster, count)];
             if (node->process != NULL) {
                 node_propose(node);
             }
             cluster_run(cluster, 10);
         }
     }
+    free(copy);
     start_all(cluster);
     cluster_heal(cluster);
     cluster_lose(cluster, 0);
     cluster_wait_members(cluster, 3, count, 30000);
+    if (restored != NULL) { /* it votes only when it has caught up */
+        cluster_commit(cluster, 5, 30000);
+        cluster_settle(cluster, 30000);
+        cluster_run(cluster, 3000);
+    }
     node_kill(&cluster->nodes[cluster_random(cluster, count)]);
     cluster_commit(cluster, 20, 30000);
     start_all(cluster);
@@ -231,9 +501,22 @@ __lsan_is_turned_off(void) /* NOLINT(bugprone-reserved-identifier,cert-dcl*) */
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_first_start), cmocka_unit_test(test_members),
-        cmocka_unit_test(test_two_nodes),   cmocka_unit_test(test_new_disks),
-        cmocka_unit_test(test_resign),      cmocka_unit_test(test_fast_failover),
+        cmocka_unit_test(test_first_start),
+        cmocka_unit_test(test_members),
+        cmocka_unit_test(test_two_nodes),
+        cmocka_unit_test(test_new_disks),
+        cmocka_unit_test(test_resign),
+        cmocka_unit_test(test_fast_failover),
+        cmocka_unit_test(test_replaced_twice),
+        cmocka_unit_test(test_two_of_five_replaced),
+        cmocka_unit_test(test_removal_outlasts_a_timeout),
+        cmocka_unit_test(test_unlisted_voters),
+        cmocka_unit_test(test_restored_follower),
+        cmocka_unit_test(test_restored_node_waits),
+        cmocka_unit_test(test_restored_node_votes_for_the_best_log),
+        cmocka_unit_test(test_contradicting_leader_is_refused),
+        cmocka_unit_test(test_all_folders_are_moved),
+        cmocka_unit_test(test_restored_after_a_replacement),
         cmocka_unit_test(test_histories),
     };
     uint64_t seed = argc > 1 ? strtoull(argv[1], NULL, 10) : 0;
