@@ -91,6 +91,10 @@ struct h2_events {
     /* Optional: an accepted connection has closed. This runs after `closed` of its calls.
      * @param connection  as in struct h2_request */
     void (*disconnected)(void *ctx, uint64_t connection);
+    /* Optional: a part of a message has arrived, and more will follow. With this callback, the
+     * connection also pings the sender during a long message, so that the sender's own keepalive
+     * ping need not wait behind it. */
+    void (*arriving)(struct h2_call *call);
 };
 
 /* Options. net.stall_ms also ends a call whose request or response makes no progress. */

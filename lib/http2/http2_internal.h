@@ -56,6 +56,7 @@ struct conn {
     nghttp2_session *session; /* NULL unless the connection is open */
     struct list calls;
     uint64_t pinged_us;       /* when the unanswered keepalive ping was sent, or 0 */
+    uint64_t reply_ping_us;   /* no ping is sent during an incoming message before this time */
     uint64_t next_ping_us;    /* a ping of the peer before this time is a strike */
     uint64_t final_goaway_us; /* when the final GOAWAY of a drain is due; UINT64_MAX once sent */
     uint32_t ping_strikes;

@@ -134,6 +134,19 @@ static bool message_begin(struct h2_call *call)
     return true;
 }
 
+/* Report an incomplete message to the user, and show its sender that this side is alive. */
+static void report_arriving(struct h2_call *call)
+{
+    struct conn *conn = call->conn;
+    uint64_t interval_us = (uint64_t)conn->h2->conf.keepalive_ms * 1000 / 2;
+    conn->h2->events->arriving(call);
+    if (interval_us > 0 && call->in_us >= conn->reply_ping_us) {
+        conn->reply_ping_us = call->in_us + interval_us;
+        (void)nghttp2_submit_ping(conn->session, 0, NULL);
+        net_schedule_flush(&conn->base);
+    }
+}
+
 void h2_call_advance_in(struct h2_call *call, size_t len)
 {
     struct net_buffer *buffer = call->in;
@@ -142,6 +155,9 @@ void h2_call_advance_in(struct h2_call *call, size_t len)
     if (call->in_have < buffer->len) {
         if (call->in_have - call->progress_pos >= PROGRESS_BYTES) {
             note_progress(call);
+        }
+        if (call->conn->h2->events->arriving != NULL) {
+            report_arriving(call);
         }
         return;
     }

@@ -22,7 +22,7 @@ struct entry {
     struct entry *chain;   /* the next entry in the bucket */
     struct list_node node; /* in `calls`, or in a list of ended calls */
     struct sti_peer_call *call;
-    uint64_t id, bytes;
+    uint64_t id, bytes, timeout_us;
     uint64_t start_us, due_us; /* due_us is UINT64_MAX without a timeout */
     int status;                /* set when the call is removed from the table */
 };
@@ -197,6 +197,17 @@ static void schedule_timer(struct sti_peer_connection *c, uint64_t due_us)
     host->timer_arm(host->ctx, &c->timer, due_us);
 }
 
+/* Restart the timeouts at the last arrival of a part of a response. On a slow link a response takes
+ * any time, and the other responses wait behind it. @locks c->mu held */
+static void extend_timeouts(struct sti_peer_connection *c)
+{
+    STI_ASSERT_LOCKED(&c->mu);
+    uint64_t arriving_us = c->phase == UP ? atomic_load(&c->link->arriving_us) : 0;
+    LIST_FOR_EACH (e, &c->calls, struct entry, node) {
+        e->due_us = MAX(e->due_us, arriving_us + e->timeout_us);
+    }
+}
+
 static uint64_t next_due_us(const struct sti_peer_connection *c)
 {
     uint64_t due_us = c->phase == UP ? UINT64_MAX : c->attempt_us;
@@ -256,6 +267,7 @@ static void on_timer(struct sti_task *task)
     c->armed = false;
     struct list expired = {0};
     if (!c->hung_up) {
+        extend_timeouts(c);
         remove_due(c, now_us, STI_E_TIMED_OUT, &expired);
     }
     prune_waiting(c);
@@ -647,6 +659,7 @@ int pco_call(struct sti_peer_connection *c, struct sti_peer_call *call, struct s
     *e = (struct entry){
         .call = call,
         .bytes = len,
+        .timeout_us = call->timeout_ms * UINT64_C(1000),
         .start_us = now_us,
         .due_us = call->timeout_ms == 0 ? UINT64_MAX : now_us + call->timeout_ms * UINT64_C(1000)};
     pthread_mutex_lock(&c->mu);

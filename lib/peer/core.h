@@ -36,15 +36,16 @@ struct pco_link {
     struct pco *core;
     atomic_uint refs;
     bool incoming;
-    int32_t node_id;            /* the remote node, once its hello has arrived */
-    int32_t certified_id;       /* set by the engine: the node in the certificate, or -1 */
-    char from[64];              /* set by the engine: the dialing side's address, or "" */
-    atomic_bool handshake_done; /* a hello has arrived; if incoming, it was accepted */
-    bool refused;               /* the hello was refused; receiving thread only */
-    uint64_t payload_max;       /* the smaller limit of both sides; set by the hello */
-    bool listed;                /* the link is in core->links until it is freed */
-    bool evicted;               /* core->mu: it is being closed in favor of a new link */
-    struct list_node node;      /* core->mu: in core->links */
+    int32_t node_id;              /* the remote node, once its hello has arrived */
+    int32_t certified_id;         /* set by the engine: the node in the certificate, or -1 */
+    char from[64];                /* set by the engine: the dialing side's address, or "" */
+    atomic_bool handshake_done;   /* a hello has arrived; if incoming, it was accepted */
+    bool refused;                 /* the hello was refused; receiving thread only */
+    uint64_t payload_max;         /* the smaller limit of both sides; set by the hello */
+    bool listed;                  /* the link is in core->links until it is freed */
+    bool evicted;                 /* core->mu: it is being closed in favor of a new link */
+    struct list_node node;        /* core->mu: in core->links */
+    _Atomic uint64_t arriving_us; /* when a part of an incomplete message last arrived, or 0 */
 
     pthread_mutex_t mu;
     struct sti_peer_connection *connection; /* the dialing connection; NULL: none */
@@ -162,6 +163,8 @@ bool pco_link_accept(struct pco_link *link);
 /* Process a received message. Its slices must have owners, because the core keeps references.
  * @return false if the engine must close the link: a protocol error, or no memory */
 bool pco_link_received(struct pco_link *link, const struct sti_slice *slices, uint32_t count);
+/* Report that a part of a message has arrived. This restarts the timeouts of the link's calls. */
+void pco_link_arriving(struct pco_link *link);
 /* True if the engine may read another message. After false, it waits for ops->resume. */
 bool pco_link_can_read(struct pco_link *link);
 /* Report that `len` queued bytes have been sent. */

@@ -403,6 +403,11 @@ void pco_respond(struct sti_peer_incoming *incoming, int status, const struct st
 
 /* ---- received messages ----------------------------------------------------------------------- */
 
+void pco_link_arriving(struct pco_link *link)
+{
+    atomic_store(&link->arriving_us, sti_now_us(link->core->host));
+}
+
 bool pco_link_received(struct pco_link *link, const struct sti_slice *slices, uint32_t count)
 {
     struct pco_frame frame;

@@ -249,6 +249,14 @@ static void on_received(struct h2_call *call, struct sti_slice *message)
     }
 }
 
+static void on_arriving(struct h2_call *call)
+{
+    struct link *link = h2_call_user(call);
+    if (link != NULL) { /* NULL: on_begin has refused the call */
+        pco_link_arriving(&link->base);
+    }
+}
+
 static void on_sent(struct h2_call *call)
 {
     struct link *link = h2_call_user(call);
@@ -272,5 +280,8 @@ static void on_closed(struct h2_call *call, const struct h2_status *status)
     }
 }
 
-const struct h2_events pgr_events = {
-    .begin = on_begin, .received = on_received, .sent = on_sent, .closed = on_closed};
+const struct h2_events pgr_events = {.begin = on_begin,
+                                     .received = on_received,
+                                     .sent = on_sent,
+                                     .closed = on_closed,
+                                     .arriving = on_arriving};

@@ -11,7 +11,7 @@
 #include "sim.h"
 #include "streamit/engine.h"
 
-enum { PIECES_MAX = 3 };
+enum { PIECES_MAX = 3, PART_US = 100000 /* time between two parts of a slow message */ };
 
 /* A copy of a message. As on a real network, the sender may reuse its memory after sending. */
 struct message_copy {
@@ -115,6 +115,14 @@ bool psi_link_check_cut(struct psi_link *link)
     return cut;
 }
 
+static void enqueue(struct psi_link *to, struct psi_event *event, uint64_t due_us)
+{
+    event->next = NULL;
+    event->due_us = to->last_due_us = due_us;
+    *to->events_end = event;
+    to->events_end = &event->next;
+}
+
 /* Send an event to the other end, with a delay.
  * @return false if that end is gone
  * @locks network->mu held */
@@ -125,12 +133,18 @@ static bool post(struct psi_link *link, struct psi_event *event)
     if (other == NULL || other->ended || other->broken != NULL) {
         return false;
     }
-    event->next = NULL;
-    event->due_us = now_of(link) + psi_delay_us(net_of(link));
-    event->due_us = MAX(event->due_us, other->last_due_us);
-    other->last_due_us = event->due_us;
-    *other->events_end = event;
-    other->events_end = &event->next;
+    uint64_t rate = net_of(link)->bytes_per_second;
+    uint64_t start_us = now_of(link) + psi_delay_us(net_of(link));
+    start_us = MAX(start_us, other->last_due_us);
+    uint64_t end_us = start_us + (rate == 0 ? 0 : event->frame_len * 1000000u / rate);
+    for (uint64_t at_us = start_us + PART_US; at_us < end_us; at_us += PART_US) {
+        struct psi_event *part = calloc(1, sizeof *part);
+        if (part != NULL) {
+            part->kind = PSI_PART;
+            enqueue(other, part, at_us);
+        }
+    }
+    enqueue(other, event, end_us);
     psi_link_arm(other);
     return true;
 }
@@ -238,6 +252,8 @@ static void deliver(struct psi_link *link, struct psi_event *event)
     struct psi_network *net = net_of(link);
     if (event->kind == PSI_MESSAGE) {
         deliver_message(link, event);
+    } else if (event->kind == PSI_PART) {
+        pco_link_arriving(&link->base);
     } else if (event->kind == PSI_CLOSE) {
         end_link(link, event->reason);
     } else if (pco_link_accept(&link->base)) {

@@ -110,6 +110,14 @@ void psi_weather(void *self, const struct sti_peer_sim_weather *weather)
     pthread_mutex_unlock(&net->mu);
 }
 
+void psi_limit_rate(void *self, uint64_t bytes_per_second)
+{
+    struct psi_network *net = ((struct psi_node *)self)->network;
+    pthread_mutex_lock(&net->mu);
+    net->bytes_per_second = bytes_per_second;
+    pthread_mutex_unlock(&net->mu);
+}
+
 static int cut_one(struct psi_network *net, const char *from, const char *to, struct sti_err *err)
 {
     if (psi_is_cut(net, from, to)) {

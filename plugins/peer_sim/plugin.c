@@ -149,7 +149,8 @@ static const struct sti_peer_sim control = {.iface = {.struct_size = sizeof cont
                                             .cut = psi_cut,
                                             .heal = psi_heal,
                                             .trace = psi_trace,
-                                            .die = psi_die};
+                                            .die = psi_die,
+                                            .limit_rate = psi_limit_rate};
 static const struct sti_iface *const provides[] = {&peer.iface, &control.iface, NULL};
 static const struct sti_lifecycle life = {.struct_size = sizeof life,
                                           .create = create,

@@ -28,6 +28,7 @@ struct psi_network {
     pthread_cond_t changed; /* signaled when `live` of a node decreases */
     uint64_t random;
     struct sti_peer_sim_weather weather;
+    uint64_t bytes_per_second; /* of each connection and direction; 0: no limit */
     struct psi_cut cuts[PSI_CUTS_MAX];
     unsigned cut_count;
     struct psi_node *nodes;
@@ -46,7 +47,12 @@ struct psi_node {
     unsigned live; /* the number of its links */
 };
 
-enum psi_kind { PSI_OPEN = 1, PSI_MESSAGE = 2, PSI_CLOSE = 3 };
+enum psi_kind {
+    PSI_OPEN = 1,
+    PSI_MESSAGE = 2,
+    PSI_CLOSE = 3,
+    PSI_PART = 4 /* a part of a slow message */
+};
 
 /* An event in transit to a link. */
 struct psi_event {
@@ -99,6 +105,8 @@ int psi_cut(void *self, const char *from, const char *to, bool both_ways, struct
 void psi_heal(void *self, const char *from, const char *to, bool both_ways);
 void psi_trace(void *self, struct sti_peer_sim_trace *out);
 void psi_die(void *self);
+/* The slot `limit_rate`. */
+void psi_limit_rate(void *self, uint64_t bytes_per_second);
 
 /* ---- link.c ---------------------------------------------------------------------------------- */
 extern const struct pco_ops psi_ops;

@@ -15,6 +15,7 @@
 #include "isr.h"
 
 enum {
+    STREAMING_BYTES = 16 << 10, /* a response of this size is likely to be followed by another */
     RETRY_MIN_US = 5000,
     RETRY_MAX_US = 500000,
     RETRY_RESET_US = 1000000 /* the backoff is reset after this time without a retry */
@@ -145,6 +146,25 @@ void isr_follow(struct isr_partition *part, struct isr_fetcher *fetcher, bool ne
     if (connect) {
         isr_connect(fetcher->node->isr);
     }
+}
+
+void isr_revalidate(struct isr_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    struct isr_fetcher *fetcher = part->fetcher;
+    if (fetcher == NULL) {
+        return;
+    }
+    part->validate = true;
+    pthread_mutex_lock(&fetcher->mu);
+    /* A validation discards the records that are in transit, so wait for them. */
+    if (fetcher->streaming && fetcher->records.in_flight && !list_is_linked(&part->link)) {
+        isr_move_to(&fetcher->after_fetch, &part->link);
+    } else {
+        isr_move_to(&fetcher->changed, &part->link);
+        schedule_send(fetcher);
+    }
+    pthread_mutex_unlock(&fetcher->mu);
 }
 
 /* ---- sessions -------------------------------------------------------------------------------- */
@@ -630,7 +650,12 @@ static void call_done(struct sti_peer_call *op, int status, const struct sti_err
     pthread_mutex_lock(&fetcher->mu);
     call->in_flight = false;
     fetcher->processing = fetcher->processing && call != &fetcher->records;
-    (void)isr_fetcher_throttle(fetcher, sti_slices_len(op->response, op->response_count));
+    uint64_t bytes = sti_slices_len(op->response, op->response_count);
+    (void)isr_fetcher_throttle(fetcher, bytes);
+    if (call == &fetcher->records) {
+        fetcher->streaming = bytes >= STREAMING_BYTES;
+        list_move_all(&fetcher->changed, &fetcher->after_fetch);
+    }
     if (!ok) {
         session_lost(fetcher, call->session, status);
     }

@@ -111,7 +111,7 @@ struct isr_partition {
     bool busy;               /* an append or a truncation is running */
     bool stopped;            /* the leader lacks committed records of this log */
     struct list_node member; /* fetcher->mu: in `members` */
-    struct list_node link;   /* fetcher->mu: in `changed` or `retry` */
+    struct list_node link;   /* fetcher->mu: in `changed`, `retry` or `after_fetch` */
     char topic[];
 };
 
@@ -152,12 +152,13 @@ struct isr_fetcher {
     bool closing;          /* the connection is being closed, or waits to be closed */
     bool connected, ready; /* ready: connected, and the session is valid */
     bool timed_out;        /* the last failed call has timed out */
+    bool streaming;        /* the last fetch has returned at least STREAMING_BYTES */
     bool sending, send_posted;
     bool processing;      /* a fetch response is being processed; positions wait for its end */
     uint32_t range_calls; /* threads of range_fetch.c that use the connection */
     uint64_t due_us;      /* ISR_CATCH_UP: the rate limit allows no fetch before this time */
     uint64_t session;
-    struct list members, changed, retry;
+    struct list members, changed, retry, after_fetch;
     struct isr_call records, state;
     struct sti_task send_task;
     struct sti_timer throttle_timer, retry_timer;
@@ -308,6 +309,8 @@ void isr_fetcher_fini(struct isr_fetcher *fetcher);
  * @param newer  the leader epoch has changed
  * @locks part->mu held */
 void isr_follow(struct isr_partition *part, struct isr_fetcher *fetcher, bool newer);
+/* Send the position of a follower partition again, for validation. @locks part->mu held */
+void isr_revalidate(struct isr_partition *part);
 /* Queue the position of a follower partition for sending. @locks part->mu held */
 void isr_position_changed(struct isr_partition *part, struct isr_deferred *deferred);
 /* Send the calls that are due. Only one thread sends at a time, so positions stay in order. */

@@ -224,7 +224,7 @@ void isr_role(struct sti_replication_partition *opaque, const struct sti_replica
         if (moved) {
             isr_follow(part, leader == NULL ? NULL : &leader->fetcher[ISR_LIVE], newer);
         } else if (out) {
-            isr_follow(part, part->fetcher, false);
+            isr_revalidate(part);
         }
     }
     pthread_mutex_unlock(&part->mu);

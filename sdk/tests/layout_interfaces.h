@@ -823,7 +823,7 @@ LAYOUT_FIELD(sti_peer, info, 88, 8);
 /* ---- peer_sim.h */
 
 LAYOUT_VALUE(STI_PEER_SIM_MAJOR, 0);
-LAYOUT_VALUE(STI_PEER_SIM_MINOR, 2);
+LAYOUT_VALUE(STI_PEER_SIM_MINOR, 3);
 
 LAYOUT_SIZE(sti_peer_sim_weather, 32);
 LAYOUT_FIELD(sti_peer_sim_weather, struct_size, 0, 4);
@@ -839,13 +839,14 @@ LAYOUT_FIELD(sti_peer_sim_trace, hash, 8, 8);
 LAYOUT_FIELD(sti_peer_sim_trace, events, 16, 8);
 LAYOUT_FIELD(sti_peer_sim_trace, broken, 24, 8);
 
-LAYOUT_SIZE(sti_peer_sim, 64);
+LAYOUT_SIZE(sti_peer_sim, 72);
 LAYOUT_FIELD(sti_peer_sim, iface, 0, 24);
 LAYOUT_FIELD(sti_peer_sim, weather, 24, 8);
 LAYOUT_FIELD(sti_peer_sim, cut, 32, 8);
 LAYOUT_FIELD(sti_peer_sim, heal, 40, 8);
 LAYOUT_FIELD(sti_peer_sim, trace, 48, 8);
 LAYOUT_FIELD(sti_peer_sim, die, 56, 8);
+LAYOUT_FIELD(sti_peer_sim, limit_rate, 64, 8);
 
 /* ---- metrics.h */
 

@@ -305,6 +305,25 @@ static void test_throttled(void **state)
     finish(w);
 }
 
+/* Each response takes longer than the timeout of a fetch, and the followers leave the ISR while one
+ * is in transit. No record is sent twice, so they finish in the time that the link needs. */
+static void test_a_slow_link(void **state)
+{
+    (void)state;
+    const char *const options[] = {"fetch_partition_bytes", "240000", NULL};
+    struct world *w = start_with((struct world_conf){.options = options});
+    world_limit_rate(w, 2500 * ENTRY);
+    (void)world_produce(w, 0, 0, 1000);
+    world_run(w, 10 * MS);
+    (void)world_produce(w, 0, 0, 29000);
+    world_run(w, 6 * SECOND);
+    assert_int_equal(w->agreed[0].isr, 1);
+    world_run(w, 7 * SECOND);
+    assert_int_equal(w->disks[1][0].written, 30000);
+    assert_int_equal(w->disks[2][0].written, 30000);
+    finish(w);
+}
+
 /* A replica is about to join when its node comes back with an empty disk. The proposal is repeated,
  * and must not let the new process in. */
 static void test_replaced_while_joining(void **state)
@@ -484,6 +503,7 @@ int main(void)
         cmocka_unit_test(test_behind_the_start),
         cmocka_unit_test(test_catches_up),
         cmocka_unit_test(test_throttled),
+        cmocka_unit_test(test_a_slow_link),
         cmocka_unit_test(test_joins_under_load),
         cmocka_unit_test(test_replaced_while_joining),
         cmocka_unit_test(test_a_position_from_before),

@@ -217,6 +217,11 @@ void world_cut_link(struct world *w, int from, int to)
     }
 }
 
+void world_limit_rate(struct world *w, uint64_t rate)
+{
+    NETWORK->limit_rate(any_peer(w), rate);
+}
+
 void world_heal(struct world *w)
 {
     if (any_peer(w) != NULL) {

@@ -82,6 +82,8 @@ void world_wipe(struct world *w, int node, int partition);
 void world_start(struct world *w, int node);
 void world_pause(struct world *w, int node, bool paused);
 void world_cut_link(struct world *w, int from, int to);
+/* Limit each connection to this many bytes per second. */
+void world_limit_rate(struct world *w, uint64_t rate);
 /* Undo all cuts. */
 void world_heal(struct world *w);
 /* Cut a node off from the others, both ways. */

@@ -28,6 +28,9 @@
  * STI_E_CONNECTION_LOST. After that error, STI_E_TIMED_OUT or STI_E_CANCELLED, the outcome is
  * unknown. The other side is not notified of a timeout or a cancellation; its response is dropped.
  *
+ * Timeouts. The timeout of a call starts again whenever a part of an incomplete response arrives on
+ * its connection. So a large response on a slow link fails only if it stalls.
+ *
  * Bytes. A slice with an owner is not copied: the plugin takes a reference, possibly for longer
  * than the call. Bytes without an owner are copied before the function returns. Either way the
  * caller may reuse its own memory at once. The slices that handlers and `done` receive have an

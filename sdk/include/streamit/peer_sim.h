@@ -19,7 +19,7 @@ extern "C" {
 
 #define STI_PEER_SIM_ID    "streamit.peer_sim"
 #define STI_PEER_SIM_MAJOR 0
-#define STI_PEER_SIM_MINOR 2
+#define STI_PEER_SIM_MINOR 3
 
 /* The delays and losses of the network. */
 struct sti_peer_sim_weather {
@@ -52,6 +52,9 @@ struct sti_peer_sim {
      * ends of its connections find them closed. Nothing of the instance may run any more, not even
      * `stop`. */
     void (*die)(void *self);
+    /* Since minor 3. Limit each connection of the network to this many bytes per second in each
+     * direction. 0: no limit. */
+    void (*limit_rate)(void *self, uint64_t bytes_per_second);
 };
 
 #ifdef __cplusplus
