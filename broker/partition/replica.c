@@ -278,6 +278,12 @@ static int log_change_post(const struct log_change *log_change)
     return STI_E_UNAVAILABLE;
 }
 
+/* The leader's log start offset, or 0 if the replication plugin does not pass it. */
+static int64_t leader_start_of(const struct sti_replica_truncate *op)
+{
+    return op->struct_size > offsetof(struct sti_replica_truncate, log_start) ? op->log_start : 0;
+}
+
 /* Find the offset at which the log must be truncated. Fails with STI_E_DATA_LOSS if that would
  * delete committed records without an accepted data loss.
  * @thread strand, with the log held */
@@ -302,6 +308,7 @@ static int find_truncation_offset(struct brk_partition *part, const struct sti_r
     pthread_mutex_lock(&part->mu);
     *end = brk_epochs_end(part, op->diverging_epoch, &epoch);
     *end = MIN(*end, op->diverging_offset);
+    *end = MAX(*end, leader_start_of(op)); /* deleted records cannot be compared, or lost */
     /* True if the cluster has accepted a data loss after the last batch of this log. */
     bool loss = part->role->loss_epoch > part->epochs.last;
     pthread_mutex_unlock(&part->mu);
@@ -356,6 +363,37 @@ static int truncate_committed(struct brk_partition *part, int64_t *end, struct s
     return rc == STI_OK || rc == STI_E_DATA_LOSS ? brk_compacted_truncate(part, *end, err) : rc;
 }
 
+/* True if a truncation at `end` keeps no record that both logs still have. `end` may then lie
+ * inside a batch or below this log, and the records before it may differ from the leader's. */
+static bool keeps_nothing(const struct brk_partition *part, const struct sti_replica_truncate *op,
+                          int64_t end)
+{
+    int64_t start = atomic_load(&part->offsets.log_start);
+    bool loss = part->role->loss_epoch > part->epochs.last;
+    return (end > 0 && end == leader_start_of(op)) || (loss && start > 0 && end <= start);
+}
+
+/* Replace the log with an empty one at `start`. @thread strand, with the log held */
+static int restart_log(struct brk_partition *part, int64_t start, struct sti_err *err)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    int64_t end = atomic_load(&part->offsets.written_end);
+    int rc = start < atomic_load(&part->offsets.high_watermark)
+                 ? brk_compacted_truncate(part, start, err)
+                 : STI_OK;
+    if (rc == STI_OK) {
+        rc = sti_storage_of(&part->storage)->reset(part->store, start, err);
+    }
+    if (rc == STI_OK) {
+        sti_log(part->broker->host, STI_LOG_INFO, "log_renewed",
+                "the leader has deleted the records that this replica needs next: the replica "
+                "starts with an empty log at the leader's first record",
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+                STI_F_INT("log_end", end), STI_F_INT("log_start", start));
+    }
+    return rc;
+}
+
 static void truncate_run(struct sti_task *task)
 {
     struct log_change *job = STI_CONTAINER_OF(task, struct log_change, task);
@@ -365,10 +403,13 @@ static void truncate_run(struct sti_task *task)
     int64_t end;
     free(job);
     int rc = find_truncation_offset(part, op, &end, &err);
-    if (rc == STI_OK && end < atomic_load(&part->offsets.high_watermark)) {
+    bool restarts = rc == STI_OK && keeps_nothing(part, op, end);
+    if (restarts) {
+        rc = restart_log(part, leader_start_of(op), &err);
+    } else if (rc == STI_OK && end < atomic_load(&part->offsets.high_watermark)) {
         rc = truncate_committed(part, &end, &err);
     }
-    if (rc == STI_OK) {
+    if (rc == STI_OK && !restarts) {
         rc = sti_storage_of(&part->storage)->truncate(part->store, end, &err);
     }
     if (rc == STI_OK) {
@@ -397,17 +438,12 @@ static void reset_run(struct sti_task *task)
                   part->store != NULL && !part->health.poisoned;
     pthread_mutex_unlock(&part->mu);
     free(job);
-    int rc = needed ? sti_storage_of(&part->storage)->reset(part->store, start, &err) : STI_OK;
+    int rc = needed ? restart_log(part, start, &err) : STI_OK;
     if (rc != STI_OK) { /* the leader's next response causes a retry */
         sti_log(part->broker->host, STI_LOG_ERROR, "log_not_renewed", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
     } else if (needed) {
         reload_offsets(part);
-        sti_log(part->broker->host, STI_LOG_INFO, "log_renewed",
-                "the leader has deleted the records that this replica needs next: the replica "
-                "starts with an empty log at the leader's first record",
-                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
-                STI_F_INT("log_end", end), STI_F_INT("log_start", start));
     }
     brk_log_release(part);
     if (rc == STI_OK && !needed) { /* an append may have reached the leader's start meanwhile */

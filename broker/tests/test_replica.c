@@ -102,16 +102,23 @@ static int append_to(const struct fr_partition *follower, struct sti_replica_app
     return outcome_wait(&outcome, follower->ops->append(follower->ctx, op));
 }
 
-static int truncate_to(const struct fr_partition *follower, int64_t offset, int32_t epoch)
+static int truncate_at(const struct fr_partition *follower, int64_t offset, int32_t epoch,
+                       int64_t leader_start)
 {
     struct outcome outcome = {.status = 0};
     struct sti_replica_truncate op = {.struct_size = sizeof op,
                                       .leader_epoch = follower->role.leader_epoch,
                                       .diverging_offset = offset,
                                       .diverging_epoch = epoch,
+                                      .log_start = leader_start,
                                       .done = truncate_done,
                                       .user = &outcome};
     return outcome_wait(&outcome, follower->ops->truncate(follower->ctx, &op));
+}
+
+static int truncate_to(const struct fr_partition *follower, int64_t offset, int32_t epoch)
+{
+    return truncate_at(follower, offset, epoch, 0);
 }
 
 /* What a replication plugin does: fetch from the leader until there is nothing more, and cut where
@@ -528,6 +535,29 @@ static void test_a_new_log_begins_within_a_batch(void **state)
     assert_int_equal(fix_produce(fix, "t", 1, 1), 40);
 }
 
+/* The leader has deleted the records at which the logs diverge. Its start lies inside a batch of the
+ * follower, and it may not know the follower's epoch any more. */
+static void test_logs_diverge_below_the_start(void **state)
+{
+    struct fixture *fix = *state;
+    elect(fix, 0);
+    for (int i = 0; i < 4; i++) {
+        fix_produce(fix, "t", 0, 10);
+    }
+    assert_int_equal(replicate(fix, 0), 0);
+    safe(fix, 1, 20);
+    struct fr_partition follower = part_of(fix, 1);
+    assert_int_equal(truncate_at(&follower, 15, -1, 15), STI_E_DATA_LOSS);
+    assert_int_equal(truncate_at(&follower, 25, -1, 25), STI_OK);
+    follower = part_of(fix, 1);
+    assert_int_equal(follower.role.log_start, 25);
+    assert_int_equal(follower.role.written_end, 25);
+    assert_int_equal(follower.role.last_epoch, -1);
+    assert_int_equal(replicate(fix, 0), 0);
+    assert_int_equal(truncate_at(&follower, 35, follower.role.leader_epoch, 35), STI_OK);
+    assert_int_equal(part_of(fix, 1).role.written_end, 35);
+}
+
 /* ---- in-sync replicas ---------------------------------------------------------------------- */
 
 /* Another node has created topic "r": this node leads, OTHER follows, and both are needed. */
@@ -684,6 +714,7 @@ int main(void)
         TEST(log_start),
         TEST(a_new_log_begins),
         TEST(a_new_log_begins_within_a_batch),
+        TEST(logs_diverge_below_the_start),
         TEST(isr_changes),
         TEST(isr_changes_together),
     };

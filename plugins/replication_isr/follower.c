@@ -525,6 +525,7 @@ static void job_begin(struct isr_job *job)
                                                       .leader_epoch = job->row.leader_epoch,
                                                       .diverging_offset = job->row.diverging_offset,
                                                       .diverging_epoch = job->row.diverging_epoch,
+                                                      .log_start = job->row.log_start,
                                                       .done = truncate_done,
                                                       .user = job};
     }

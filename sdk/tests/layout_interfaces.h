@@ -616,7 +616,7 @@ LAYOUT_FIELD(sti_metadata, remove, 88, 8);
 /* ---- replication.h */
 
 LAYOUT_VALUE(STI_REPLICATION_MAJOR, 0);
-LAYOUT_VALUE(STI_REPLICATION_MINOR, 5);
+LAYOUT_VALUE(STI_REPLICATION_MINOR, 6);
 LAYOUT_VALUE(STI_REPLICATION_MANY, 1);
 
 LAYOUT_SIZE(sti_replication_role, 96);
@@ -674,7 +674,7 @@ LAYOUT_FIELD(sti_replica_part, slices, 48, 8);
 LAYOUT_FIELD(sti_replica_part, done, 56, 8);
 LAYOUT_FIELD(sti_replica_part, user, 64, 8);
 
-LAYOUT_SIZE(sti_replica_truncate, 40);
+LAYOUT_SIZE(sti_replica_truncate, 48);
 LAYOUT_FIELD(sti_replica_truncate, struct_size, 0, 4);
 LAYOUT_FIELD(sti_replica_truncate, leader_epoch, 4, 4);
 LAYOUT_FIELD(sti_replica_truncate, diverging_offset, 8, 8);
@@ -682,6 +682,7 @@ LAYOUT_FIELD(sti_replica_truncate, diverging_epoch, 16, 4);
 LAYOUT_FIELD(sti_replica_truncate, reserved, 20, 4);
 LAYOUT_FIELD(sti_replica_truncate, done, 24, 8);
 LAYOUT_FIELD(sti_replica_truncate, user, 32, 8);
+LAYOUT_FIELD(sti_replica_truncate, log_start, 40, 8);
 
 LAYOUT_SIZE(sti_isr_change, 56);
 LAYOUT_FIELD(sti_isr_change, struct_size, 0, 4);

@@ -61,7 +61,7 @@ extern "C" {
 
 #define STI_REPLICATION_ID    "streamit.replication"
 #define STI_REPLICATION_MAJOR 0
-#define STI_REPLICATION_MINOR 5
+#define STI_REPLICATION_MINOR 6
 
 #define STI_REPLICATION_MANY 0x1u /* can keep more than one replica */
 
@@ -138,6 +138,9 @@ struct sti_replica_truncate {
      * changed); STI_E_UNAVAILABLE (not open) */
     void (*done)(struct sti_replica_truncate *op, int status, const struct sti_err *err);
     void *user; /* for the caller */
+    /* Since 0.6. The leader's log start, from the same response. If the logs have nothing in common
+     * above it, the follower starts a new log there. */
+    int64_t log_start;
 };
 
 #define STI_PART_DIGEST 0x1u /* return only the checksum, without records */
