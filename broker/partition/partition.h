@@ -608,7 +608,8 @@ bool brk_log_try_hold(struct brk_partition *part, struct sti_task *task);
 void brk_log_release(struct brk_partition *part);
 /* Delete the oldest records. Takes over a reference to `part`. `done` runs once, possibly before
  * this function returns, with STI_OK, STI_E_NOT_LEADER, STI_E_PRECONDITION (a compacted topic),
- * STI_E_OFFSET_OUT_OF_RANGE, STI_E_UNAVAILABLE, the offline reason, or a storage error. */
+ * STI_E_OFFSET_OUT_OF_RANGE, STI_E_UNAVAILABLE, the offline reason, a storage error, or
+ * STI_E_NOT_ENOUGH_REPLICAS (other replicas still have the records; repeat the call). */
 void brk_records_delete(struct brk_partition *part, struct brk_deletion *deletion);
 /* Run retention now for the partitions on a disk, or for all if `disk` is NULL. @locks none */
 void brk_retention_check_now(struct broker *broker, const struct brk_disk *disk);

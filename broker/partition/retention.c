@@ -161,7 +161,8 @@ static bool drop_oldest(struct brk_partition *part, struct sti_storage_partition
     }
     vt->state(store, &after);
     if (after.bytes >= before.bytes) {
-        return false; /* storage has freed nothing yet; the next check retries */
+        /* Storage has freed nothing yet. The next check retries, but a follower must not wait. */
+        return !part->leads && after.log_start > before.log_start;
     }
     sti_metric_add(part->broker->metrics.trimmed_segments, 1);
     sti_log(host, STI_LOG_INFO, "segment_expired", "deleted the oldest segment",
@@ -192,6 +193,14 @@ void brk_retention_run(struct sti_task *task)
 
 /* ---- deletion on request --------------------------------------------------------------------- */
 
+/* True if no replica that could be elected has records below `start`. @thread strand */
+static bool start_is_replicated(struct brk_partition *part, int64_t start)
+{
+    const struct sti_replication *replication = brk_replication(part->broker);
+    return start == 0 || !STI_IFACE_HAS(replication, replicated_start) ||
+           (part->repl != NULL && replication->replicated_start(part->repl) >= start);
+}
+
 /* Delete the records below *offset, as described in struct brk_deletion. @thread strand */
 static int records_delete(struct brk_partition *part, int64_t *offset, struct sti_err *err)
 {
@@ -221,6 +230,12 @@ static int records_delete(struct brk_partition *part, int64_t *offset, struct st
         }
     }
     *offset = atomic_load(&part->offsets.log_start);
+    if (rc == STI_OK && !start_is_replicated(part, *offset)) {
+        rc = sti_err_set(err, STI_E_NOT_ENOUGH_REPLICAS,
+                         "%s-%d: the leader has deleted the records, but other replicas have not, "
+                         "so a failover may bring them back; try again when they are in sync",
+                         part->topic, part->index);
+    }
     return rc;
 }
 

@@ -31,7 +31,6 @@ void brk_await_init(struct brk_await *await, struct broker *broker, uint64_t due
 
 bool brk_await_partition(struct brk_await *await, struct brk_partition *part, bool watermark)
 {
-    const struct sti_host *host = await->broker->host;
     struct brk_partition_snapshot snapshot = brk_partition_snapshot(part);
     bool opening = snapshot.state == BRK_PART_OPENING;
     bool unknown =
@@ -40,6 +39,12 @@ bool brk_await_partition(struct brk_await *await, struct brk_partition *part, bo
         return false;
     }
     brk_open_queue_prioritize(part);
+    return brk_await_pause(await);
+}
+
+bool brk_await_pause(struct brk_await *await)
+{
+    const struct sti_host *host = await->broker->host;
     uint64_t now = sti_now_us(host);
     if (now >= await->due_us || atomic_load(&await->broker->state) != BRK_SERVING) {
         return false;

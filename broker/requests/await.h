@@ -17,5 +17,7 @@ void brk_await_init(struct brk_await *await, struct broker *broker, uint64_t due
  * @param watermark  also wait while a new leader does not know its high watermark
  * @return true if `resume` will be called; false if the wait is over or has timed out */
 bool brk_await_partition(struct brk_await *await, struct brk_partition *part, bool watermark);
+/* Wait for the next check of any other condition. @return as brk_await_partition */
+bool brk_await_pause(struct brk_await *await);
 
 #endif /* STREAMIT_BROKER_REQUESTS_AWAIT_H */

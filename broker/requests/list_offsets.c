@@ -355,7 +355,8 @@ static void row_answer(struct brk_list_offsets *o, struct brk_partition *part,
     }
 }
 
-/* Store the result of a deletion in the current row, and continue the request. */
+/* Store the result of a deletion in the current row, and continue the request. The row is repeated
+ * until the other replicas have deleted the records too. */
 static void deletion_done(struct brk_deletion *deletion, int status, const struct sti_err *err)
 {
     struct brk_list_offsets *o = STI_CONTAINER_OF(deletion, struct brk_list_offsets, deletion);
@@ -366,6 +367,11 @@ static void deletion_done(struct brk_deletion *deletion, int status, const struc
         row->err = *err;
     }
     o->part = NULL;
+    if (status == STI_E_NOT_ENOUGH_REPLICAS && brk_await_pause(&o->await)) {
+        return;
+    }
+    /* Each row has the full time. */
+    brk_await_init(&o->await, o->broker, brk_deadline_us(o->call->request), o->await.resume);
     o->deleted = true;
     lane_enter(o);
 }

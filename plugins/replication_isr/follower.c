@@ -189,6 +189,7 @@ void isr_fetcher_on_state(void *ctx, struct sti_peer_connection *connection,
     fetcher->ready = false;
     if (fetcher->connected) {
         fetcher->connection = connection; /* `dial` may not have returned yet */
+        atomic_store(&fetcher->old_leader, false);
         session_begin(fetcher);
     }
     pthread_mutex_unlock(&fetcher->mu);
@@ -261,7 +262,8 @@ static bool position_fill(struct isr_partition *part, const struct isr_fetcher *
 /* Fill a request with the queued positions. */
 static void call_fill(struct isr_fetcher *fetcher, struct isr_call *call)
 {
-    call->head = (struct isr_head){.version = ISR_WIRE_VERSION,
+    bool old = atomic_load(&fetcher->old_leader);
+    call->head = (struct isr_head){.version = old ? ISR_WIRE_VERSION : ISR_WIRE_STARTS,
                                    .lane = (uint16_t)lane_of(fetcher),
                                    .session = call->session,
                                    .incarnation = fetcher->node->isr->host->node->incarnation};
@@ -278,7 +280,7 @@ static void call_fill(struct isr_fetcher *fetcher, struct isr_call *call)
         }
         pthread_mutex_lock(&part->mu);
         if (position_fill(part, fetcher, call->session, &call->rows[call->head.count])) {
-            call->head.count++;
+            call->log_starts[call->head.count++] = part->log_start;
         }
         pthread_mutex_unlock(&part->mu);
         isr_unref(part);
@@ -291,8 +293,11 @@ static void call_done(struct sti_peer_call *op, int status, const struct sti_err
 static bool call_send(struct isr_fetcher *fetcher, struct isr_call *call, bool is_fetch)
 {
     struct isr *isr = fetcher->node->isr;
-    struct sti_slice request = sti_slice_borrow(
-        &call->head, sizeof call->head + call->head.count * sizeof(struct isr_position));
+    size_t count = call->head.count;
+    const struct sti_slice request[] = {
+        sti_slice_borrow(&call->head, sizeof call->head + count * sizeof *call->rows),
+        sti_slice_borrow(call->log_starts, count * sizeof *call->log_starts)};
+    bool has_starts = call->head.version == ISR_WIRE_STARTS && count > 0;
     uint32_t timeout_ms =
         (uint32_t)(isr->conf->replica_lag_max_ms + (is_fetch ? isr->conf->fetch_wait_ms : 0));
     call->fetcher = fetcher;
@@ -300,8 +305,8 @@ static bool call_send(struct isr_fetcher *fetcher, struct isr_call *call, bool i
                                         .timeout_ms = timeout_ms,
                                         .service = ISR_SERVICE,
                                         .method = is_fetch ? ISR_FETCH : ISR_STATE,
-                                        .request = &request,
-                                        .request_count = 1,
+                                        .request = request,
+                                        .request_count = has_starts ? 2 : 1,
                                         .done = call_done};
     return isr->peer->call(fetcher->connection, &call->call, NULL) == STI_OK;
 }
@@ -656,6 +661,9 @@ static void call_done(struct sti_peer_call *op, int status, const struct sti_err
     if (call == &fetcher->records) {
         fetcher->streaming = bytes >= STREAMING_BYTES;
         list_move_all(&fetcher->changed, &fetcher->after_fetch);
+    }
+    if (status == STI_E_INVALID_ARGUMENT) {
+        atomic_store(&fetcher->old_leader, true);
     }
     if (!ok) {
         session_lost(fetcher, call->session, status);

@@ -61,6 +61,7 @@ struct isr_replica {
     int32_t out_since;         /* the partition epoch from which it is out of the ISR */
     uint64_t next_incarnation; /* its incarnation in the pending change; a retry keeps it */
     int64_t written_end, synced_end;
+    int64_t log_start;     /* INT64_MAX: an older version, which does not report it */
     int64_t lag_target;    /* a past end of this log that it has not reached; -1: none */
     struct list_node link; /* responder->mu: in `updates` or `watermarks` */
     bool urgent;           /* responder->mu: it is in `updates` */
@@ -140,6 +141,7 @@ struct isr_call {
     uint64_t session;
     struct isr_head head; /* the request; `rows` follows without padding */
     struct isr_position rows[ISR_ROWS_MAX];
+    int64_t log_starts[ISR_ROWS_MAX];
 };
 
 /* This node as a follower of another node, on one lane. */
@@ -147,12 +149,13 @@ struct isr_fetcher {
     struct isr_node *node;
     pthread_mutex_t mu;
     struct sti_peer_connection *connection; /* NULL: not dialed */
-    char *dialed;          /* the dialed address; only the task isr->connect uses it */
-    bool needed;           /* the connection has been needed at least once */
-    bool closing;          /* the connection is being closed, or waits to be closed */
-    bool connected, ready; /* ready: connected, and the session is valid */
-    bool timed_out;        /* the last failed call has timed out */
-    bool streaming;        /* the last fetch has returned at least STREAMING_BYTES */
+    char *dialed;            /* the dialed address; only the task isr->connect uses it */
+    bool needed;             /* the connection has been needed at least once */
+    bool closing;            /* the connection is being closed, or waits to be closed */
+    bool connected, ready;   /* ready: connected, and the session is valid */
+    bool timed_out;          /* the last failed call has timed out */
+    bool streaming;          /* the last fetch has returned at least STREAMING_BYTES */
+    _Atomic bool old_leader; /* the leader does not accept ISR_WIRE_STARTS */
     bool sending, send_posted;
     bool processing;      /* a fetch response is being processed; positions wait for its end */
     uint32_t range_calls; /* threads of range_fetch.c that use the connection */
@@ -244,6 +247,8 @@ void isr_role(struct sti_replication_partition *opaque, const struct sti_replica
 /* Record new ends of the local log. Ends of an older generation are ignored. */
 void isr_progress(struct sti_replication_partition *opaque, uint32_t generation,
                   int64_t written_end, int64_t synced_end);
+/* The slot `replicated_start`. */
+int64_t isr_replicated_start(struct sti_replication_partition *opaque);
 /* Close a partition, and wait for the running calls of its `ops`. */
 void isr_close(struct sti_replication_partition *opaque);
 /* Return an open partition with a new reference, or NULL. */
@@ -272,9 +277,12 @@ void isr_lead_progress(struct isr_partition *part, struct isr_deferred *deferred
  * a replica, an old session, or the position needs validation)
  * @locks part->mu held */
 int isr_lead_position(struct isr_partition *part, struct isr_responder *responder, uint64_t session,
-                      const struct isr_position *position, struct isr_deferred *deferred);
+                      const struct isr_position *position, int64_t log_start,
+                      struct isr_deferred *deferred);
 /* Record that a follower's log agrees with this log up to its position. @locks part->mu held */
 void isr_lead_matched(struct isr_replica *replica, struct isr_deferred *deferred);
+/* Return the lowest log start of the replicas that could be elected, or -1. @locks part->mu held */
+int64_t isr_lead_lowest_start(const struct isr_partition *part);
 /* Do the work that was collected under part->mu. @locks none */
 void isr_run_deferred(struct isr_partition *part, struct isr_deferred *deferred);
 /* The task of isr->tick: check the lag of all watched partitions. */

@@ -94,6 +94,24 @@ static void advance_high_watermark(struct isr_partition *part, struct isr_deferr
     }
 }
 
+/* ---- the log start -------------------------------------------------------------------------- */
+
+int64_t isr_lead_lowest_start(const struct isr_partition *part)
+{
+    STI_ASSERT_LOCKED(&part->mu);
+    int64_t start = part->log_start;
+    uint32_t members = 1;
+    for (const struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
+        if (r->in_isr || (part->next_count > 0 && r->in_next)) {
+            start = MIN(start, position_counts(r) ? r->log_start : -1);
+        }
+        members += r->in_isr ? 1 : 0;
+    }
+    /* Below min.insync.replicas, replicas outside the ISR may be eligible. */
+    bool all_known = members == part->isr_count && (int64_t)members >= part->min_insync;
+    return all_known ? start : -1;
+}
+
 /* ---- the ISR -------------------------------------------------------------------------------- */
 
 /* Return the incarnation that sent the replica's position, or 0 if the position does not count. */
@@ -118,7 +136,8 @@ static bool can_join_isr(const struct isr_partition *part, const struct isr_repl
     int64_t end = end_of(part, r->written_end, r->synced_end);
     return r->is_replica && incarnation != 0 && r->reported_epoch >= r->out_since &&
            r->ticks <= 1 && end >= part->high_watermark && end >= part->takeover_end &&
-           atomic_load(&r->node->up) && atomic_load(&r->node->incarnation) == incarnation;
+           r->log_start >= part->log_start && atomic_load(&r->node->up) &&
+           atomic_load(&r->node->incarnation) == incarnation;
 }
 
 static void change_done(struct sti_isr_change *op, int status, const struct sti_err *err);
@@ -438,7 +457,7 @@ void isr_lead(struct isr_partition *part, const struct sti_replication_role *rol
         update_replicas(part, role, newer);
         count_under_replicated(part, role->isr_count < role->replica_count);
     }
-    /* Send a new log start at once, so that the next leader cannot bring deleted records back. */
+    /* Send a new log start at once, because a deletion of records waits for the followers. */
     for (struct isr_replica *r = part->replicas; r != NULL && start_moved; r = r->next) {
         if (position_counts(r)) {
             isr_queue_update(r, ISR_RECORDS, deferred);
@@ -492,7 +511,8 @@ void isr_lead_matched(struct isr_replica *r, struct isr_deferred *deferred)
 }
 
 int isr_lead_position(struct isr_partition *part, struct isr_responder *responder, uint64_t session,
-                      const struct isr_position *position, struct isr_deferred *deferred)
+                      const struct isr_position *position, int64_t log_start,
+                      struct isr_deferred *deferred)
 {
     STI_ASSERT_LOCKED(&part->mu);
     struct isr_replica *r = replica_of(part, responder->node->id);
@@ -515,10 +535,11 @@ int isr_lead_position(struct isr_partition *part, struct isr_responder *responde
         r->validate = true;
         r->session = session;
         r->reported_epoch = position->partition_epoch;
-        r->written_end = r->synced_end = 0;
+        r->written_end = r->synced_end = r->log_start = 0;
     }
     r->written_end = MAX(r->written_end, position->written_end);
     r->synced_end = MAX(r->synced_end, position->synced_end);
+    r->log_start = MAX(r->log_start, log_start);
     if (position->request_id != 0) {
         r->request_id = position->request_id;
         r->wants_records = true;

@@ -446,7 +446,7 @@ static int session_find(struct isr_responder *responder, const struct isr_head *
 
 /* Process one position. @return as isr_lead_position */
 static int process_position(struct isr_responder *responder, uint64_t session,
-                            const struct isr_position *position)
+                            const struct isr_position *position, int64_t log_start)
 {
     struct isr_partition *part =
         isr_find(responder->node->isr, position->topic_id, position->partition);
@@ -455,7 +455,7 @@ static int process_position(struct isr_responder *responder, uint64_t session,
         return STI_E_NOT_LEADER;
     }
     pthread_mutex_lock(&part->mu);
-    int rc = isr_lead_position(part, responder, session, position, &deferred);
+    int rc = isr_lead_position(part, responder, session, position, log_start, &deferred);
     pthread_mutex_unlock(&part->mu);
     isr_run_deferred(part, &deferred);
     isr_unref(part);
@@ -489,6 +489,27 @@ static void fetch_park(struct isr_responder *responder, uint64_t session,
     }
 }
 
+/* Read the head of a request, and check its length.
+ * @param starts  out: the log starts after the positions; empty if the request has none */
+static bool request_parse(struct cursor *cursor, struct isr_head *head, struct cursor *starts)
+{
+    if (!cursor_copy(cursor, head, sizeof *head) || head->lane >= ISR_LANES ||
+        head->count > ISR_ROWS_MAX ||
+        (head->version != ISR_WIRE_VERSION && head->version != ISR_WIRE_STARTS)) {
+        return false;
+    }
+    *starts = *cursor;
+    return cursor_copy(starts, NULL, head->count * sizeof(struct isr_position)) &&
+           starts->left == (head->version == ISR_WIRE_STARTS ? head->count * sizeof(int64_t) : 0);
+}
+
+/* Return the next log start of a request, or INT64_MAX if it has none. */
+static int64_t next_start(struct cursor *starts)
+{
+    int64_t start;
+    return cursor_copy(starts, &start, sizeof start) ? start : INT64_MAX;
+}
+
 /* A response that lists the refused positions. */
 struct refusals {
     struct isr_head head;
@@ -510,10 +531,8 @@ void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming)
         return;
     }
     int rc = node == NULL ? STI_E_NO_MEMORY : STI_OK;
-    struct cursor cursor = cursor_of_slices(incoming->request, incoming->request_count);
-    if (!cursor_copy(&cursor, &head, sizeof head) || head.version != ISR_WIRE_VERSION ||
-        head.lane >= ISR_LANES || head.count > ISR_ROWS_MAX ||
-        cursor.left != head.count * sizeof position) {
+    struct cursor cursor = cursor_of_slices(incoming->request, incoming->request_count), starts;
+    if (!request_parse(&cursor, &head, &starts)) {
         rc = STI_E_INVALID_ARGUMENT;
     }
     if (rc != STI_OK || (rc = session_find(responder = &node->responder[head.lane], &head, &session,
@@ -526,7 +545,7 @@ void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming)
     }
     for (uint32_t i = 0; i < head.count && rc == STI_OK; i++) {
         (void)cursor_copy(&cursor, &position, sizeof position);
-        int status = process_position(responder, session, &position);
+        int status = process_position(responder, session, &position, next_start(&starts));
         if (status != STI_OK && refused == NULL) {
             refused = malloc(sizeof *refused + (head.count - i) * sizeof(struct isr_row));
             rc = refused == NULL ? STI_E_NO_MEMORY : STI_OK;

@@ -220,11 +220,15 @@ void isr_role(struct sti_replication_partition *opaque, const struct sti_replica
          * can_join_isr. */
         bool out = role->partition_epoch != part->partition_epoch &&
                    !isr_contains(role->isr, role->isr_count, role->node);
+        bool start_moved = role->log_start != part->log_start;
         part->partition_epoch = role->partition_epoch;
+        part->log_start = role->log_start;
         if (moved) {
             isr_follow(part, leader == NULL ? NULL : &leader->fetcher[ISR_LIVE], newer);
         } else if (out) {
             isr_revalidate(part);
+        } else if (start_moved) {
+            isr_position_changed(part, &deferred);
         }
     }
     pthread_mutex_unlock(&part->mu);
@@ -256,6 +260,15 @@ void isr_progress(struct sti_replication_partition *opaque, uint32_t generation,
     }
     pthread_mutex_unlock(&part->mu);
     isr_run_deferred(part, &deferred);
+}
+
+int64_t isr_replicated_start(struct sti_replication_partition *opaque)
+{
+    struct isr_partition *part = partition_of(opaque);
+    pthread_mutex_lock(&part->mu);
+    int64_t start = part->leads ? isr_lead_lowest_start(part) : -1;
+    pthread_mutex_unlock(&part->mu);
+    return start;
 }
 
 void isr_close(struct sti_replication_partition *opaque)

@@ -226,7 +226,8 @@ static const struct sti_replication replication = {.iface = {.struct_size = size
                                                    .close = isr_close,
                                                    .nodes = isr_nodes,
                                                    .fetch_part = isr_fetch_range,
-                                                   .throttle = throttle};
+                                                   .throttle = throttle,
+                                                   .replicated_start = isr_replicated_start};
 static const struct sti_iface *const provides[] = {&replication.iface, NULL};
 static const struct sti_requirement need_peer = {.struct_size = sizeof need_peer,
                                                  .major = STI_PEER_MAJOR,

@@ -15,6 +15,10 @@
  *
  * A position with a request_id requests the records from its offset on. The row that answers it
  * repeats the id. A row with id 0 only reports the high watermark and the log start.
+ *
+ * A request with the version ISR_WIRE_STARTS ends with the follower's log start for each position,
+ * as int64_t. An older leader refuses it with STI_E_INVALID_ARGUMENT, and the follower then uses
+ * ISR_WIRE_VERSION until it reconnects.
  */
 #ifndef REPLICATION_ISR_WIRE_H
 #define REPLICATION_ISR_WIRE_H
@@ -30,7 +34,7 @@
 #define ISR_STATE   "state"
 #define ISR_RANGE   "part"
 
-enum { ISR_WIRE_VERSION = 1, ISR_ROWS_MAX = 1024 /* in one message */ };
+enum { ISR_WIRE_VERSION = 1, ISR_WIRE_STARTS = 2, ISR_ROWS_MAX = 1024 /* in one message */ };
 
 #define ISR_VALIDATE 0x1u
 

@@ -722,7 +722,7 @@ LAYOUT_FIELD(sti_replication_node, address, 8, 8);
 LAYOUT_FIELD(sti_replication_node, incarnation, 16, 8);
 LAYOUT_FIELD(sti_replication_node, up, 24, 1);
 
-LAYOUT_SIZE(sti_replication, 80);
+LAYOUT_SIZE(sti_replication, 88);
 LAYOUT_FIELD(sti_replication, iface, 0, 24);
 LAYOUT_FIELD(sti_replication, open, 24, 8);
 LAYOUT_FIELD(sti_replication, role, 32, 8);
@@ -731,6 +731,7 @@ LAYOUT_FIELD(sti_replication, close, 48, 8);
 LAYOUT_FIELD(sti_replication, nodes, 56, 8);
 LAYOUT_FIELD(sti_replication, fetch_part, 64, 8);
 LAYOUT_FIELD(sti_replication, throttle, 72, 8);
+LAYOUT_FIELD(sti_replication, replicated_start, 80, 8);
 
 /* ---- transport.h */
 

@@ -324,6 +324,37 @@ static void test_a_slow_link(void **state)
     finish(w);
 }
 
+/* A new start counts when all that could be elected have it, and a replica joins only with it. */
+static void test_replicated_start(void **state)
+{
+    (void)state;
+    struct world *w = start();
+    (void)world_produce(w, 0, 0, 100);
+    world_run(w, 100 * MS);
+    world_trim(w, 0, 0, 20);
+    assert_int_equal(world_replicated_start(w, 0, 0), 0);
+    world_run(w, 10 * MS);
+    assert_int_equal(world_replicated_start(w, 0, 0), 20);
+    assert_int_equal(world_replicated_start(w, 1, 0), -1);
+    w->disks[2][0].keeps_start = true;
+    world_trim(w, 0, 0, 40);
+    world_run(w, 100 * MS);
+    assert_int_equal(world_replicated_start(w, 0, 0), 20);
+    world_kill(w, 2, 10 * MS);
+    world_run(w, 100 * MS);
+    assert_int_equal(world_replicated_start(w, 0, 0), 40);
+    world_start(w, 2);
+    world_run(w, SECOND);
+    assert_int_equal(w->agreed[0].isr, 3);
+    world_kill(w, 1, 10 * MS);
+    world_run(w, 100 * MS);
+    assert_int_equal(world_replicated_start(w, 0, 0), -1); /* too few replicas */
+    world_start(w, 1);
+    w->disks[2][0].keeps_start = false;
+    world_trim(w, 0, 0, 50);
+    finish(w);
+}
+
 /* A replica is about to join when its node comes back with an empty disk. The proposal is repeated,
  * and must not let the new process in. */
 static void test_replaced_while_joining(void **state)
@@ -504,6 +535,7 @@ int main(void)
         cmocka_unit_test(test_catches_up),
         cmocka_unit_test(test_throttled),
         cmocka_unit_test(test_a_slow_link),
+        cmocka_unit_test(test_replicated_start),
         cmocka_unit_test(test_joins_under_load),
         cmocka_unit_test(test_replaced_while_joining),
         cmocka_unit_test(test_a_position_from_before),

@@ -276,6 +276,11 @@ struct sti_replication_partition *world_opened(const struct world *w, int node, 
     return w->processes[node]->replicas[partition].repl;
 }
 
+int64_t world_replicated_start(const struct world *w, int node, int partition)
+{
+    return REPLICATION->replicated_start(w->processes[node]->replicas[partition].repl);
+}
+
 void world_throttle(struct world *w, int node, int64_t rate)
 {
     REPLICATION->throttle(w->processes[node]->isr, rate);

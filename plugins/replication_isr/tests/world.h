@@ -40,6 +40,7 @@ struct record {
 struct disk {
     struct record *log; /* by offset */
     int64_t capacity, start, written, synced, high_watermark;
+    bool keeps_start; /* a follower does not move its start */
 };
 
 /* The cluster state of a partition. Nodes are numbered from 0; bit i is node i. */
@@ -109,6 +110,8 @@ uint64_t world_messages(const struct world *w);
 void world_check_equal(const struct world *w);
 /* Move the start of a leader's log. */
 void world_trim(struct world *w, int node, int partition, int64_t start);
+/* Call `replicated_start` of the plugin. */
+int64_t world_replicated_start(const struct world *w, int node, int partition);
 uint32_t world_random(struct world *w, uint32_t below);
 
 #endif /* TESTS_WORLD_H */

@@ -369,17 +369,28 @@ static void renew_run(struct sti_task *task)
     free(job);
 }
 
+static void report_run(struct sti_task *task)
+{
+    struct job *job = (struct job *)(void *)task;
+    if (job->replica->repl != NULL) {
+        broker_report_role(job->replica);
+    }
+    free(job);
+}
+
 static void on_log_start(void *ctx, uint32_t generation, int64_t offset)
 {
     struct replica *r = ctx;
     assert_non_null(r->repl);
-    if (generation != r->role.generation || r->role.leader == r->role.node) {
+    if (generation != r->role.generation || r->role.leader == r->role.node ||
+        r->disk->keeps_start) {
         return;
     }
     if (offset > r->disk->written) {
         job_post(r, renew_run, (struct job){.start = offset, .generation = generation});
     } else if (offset > r->disk->start) {
         r->disk->start = offset;
+        job_post(r, report_run, (struct job){.start = offset});
     }
 }
 

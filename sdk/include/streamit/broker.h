@@ -753,7 +753,8 @@ struct sti_broker {
      * above the high watermark; STI_OFFSET_LATEST: all that can be read. The result is the new
      * start of the log, in `offset`. `timestamp_ms` is ignored. Row statuses: as list_offsets, and
      * OFFSET_OUT_OF_RANGE (above the high watermark; nothing was deleted), PRECONDITION (the topic
-     * is compacted and keeps the last record of each key), DISK_FULL. */
+     * is compacted and keeps the last record of each key), DISK_FULL, NOT_ENOUGH_REPLICAS (deleted on
+     * the leader, but not yet on every replica that could be elected). */
     int (*delete_records)(void *self, struct sti_list_offsets *call, struct sti_err *err);
 
     /* Since minor 12. Check and audit a permission for something that a plugin serves itself, such

@@ -266,6 +266,10 @@ struct sti_replication {
     /* Since minor 5. Optional. The bytes per second that this node may fetch from each other one
      * for replicas that are not in sync; 0: as the plugin's options say. Must not block. */
     void (*throttle)(void *self, int64_t bytes_per_second);
+    /* Since minor 6. Optional. On a leader: the lowest log start among the replicas that could be
+     * elected, or -1 if it is unknown. No replica with a lower start may join the ISR. The broker
+     * confirms a deletion of records only when this has reached it. Called on the strand. */
+    int64_t (*replicated_start)(struct sti_replication_partition *part);
 };
 
 /* The vtable behind a binding. */
