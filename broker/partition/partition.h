@@ -585,6 +585,15 @@ bool brk_epochs_diverge(const struct brk_partition *part, int64_t offset, int32_
  * @return STI_OK, STI_E_INVALID_TIMESTAMP */
 int brk_timestamp_check(struct brk_partition *part, const struct sti_request *request,
                         const struct sti_batch_header *header, struct sti_err *err);
+/* The size of the largest batch that replication can send to other nodes, or UINT64_MAX. */
+static inline uint64_t brk_replicable_bytes_max(const struct broker *broker)
+{
+    const struct sti_binding *binding = &broker->partitions->replication;
+    const struct sti_replication *replication = sti_replication_of(binding);
+    return broker->clustered && STI_IFACE_HAS(replication, batch_bytes_max)
+               ? replication->batch_bytes_max(binding->self)
+               : UINT64_MAX;
+}
 /* Point a batch at its bytes. batch->header must be decoded, and batch->slices must have room for
  * slice_count + 1 slices. */
 void brk_batch_set_payload(struct brk_batch *batch, const struct sti_slice *slices,

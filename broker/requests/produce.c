@@ -140,6 +140,15 @@ static int batch_check(struct brk_batch *batch, const struct sti_request *reques
                            part->topic, part->index, (unsigned long long)len,
                            (unsigned long long)max);
     }
+    uint64_t replicable = brk_replicable_bytes_max(part->broker);
+    if (len > replicable) {
+        sti_metric_add(part->broker->metrics.refused_message_bytes, 1);
+        return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
+                           "%s-%d: a batch of %llu bytes cannot be replicated, the limit is %llu: "
+                           "raise message_bytes_max of the peer plugin on all nodes",
+                           part->topic, part->index, (unsigned long long)len,
+                           (unsigned long long)replicable);
+    }
     uint32_t checks = STI_CHECK_CRC | STI_CHECK_PRODUCER | STI_CHECK_RECORDS;
     if (atomic_load_explicit(&part->config.keyed, memory_order_relaxed)) {
         checks |= STI_CHECK_KEYS;

@@ -18,6 +18,10 @@ int brk_topic_name_check(const char *name, struct sti_err *err);
  * resets a setting to its default.
  * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_UNSUPPORTED */
 int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, struct sti_err *err);
+/* Check that batches of the call's max.message.bytes can be replicated. The settings must have
+ * passed brk_topic_settings_check. @return STI_OK, STI_E_INVALID_ARGUMENT */
+int brk_topic_replicable_check(const struct broker *broker, const struct sti_topic_change *call,
+                               struct sti_err *err);
 /* Check that the topic's storage instance exists and supports its flush policy. This may be called
  * before the broker has started.
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_UNSUPPORTED */

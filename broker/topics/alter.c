@@ -158,6 +158,9 @@ static int alter_run(struct broker *broker, struct sti_topic_change *call, struc
         rc = brk_topic_settings_check(call, true, err);
     }
     if (rc == STI_OK) {
+        rc = brk_topic_replicable_check(broker, call, err);
+    }
+    if (rc == STI_OK) {
         rc = brk_topic_settings_rows(call, &settings, err);
     }
     if (rc == STI_OK) {

@@ -151,6 +151,9 @@ static int create_run(struct broker *broker, struct sti_topic_change *call, stru
         rc = brk_topic_settings_check(call, false, err);
     }
     if (rc == STI_OK) {
+        rc = brk_topic_replicable_check(broker, call, err);
+    }
+    if (rc == STI_OK) {
         rc = brk_topic_settings_rows(call, &settings, err);
     }
     if (rc == STI_OK) {

@@ -108,6 +108,25 @@ int brk_topic_settings_check(const struct sti_topic_change *call, bool alter, st
     return STI_OK;
 }
 
+int brk_topic_replicable_check(const struct broker *broker, const struct sti_topic_change *call,
+                               struct sti_err *err)
+{
+    uint64_t limit = brk_replicable_bytes_max(broker);
+    for (uint32_t i = 0; i < call->config_count; i++) {
+        const struct sti_config_entry *entry = call->config[i];
+        char number[UNITS_TEXT_MAX];
+        if (entry->value != NULL && strcmp(entry->key, "max.message.bytes") == 0 &&
+            strtoull(topic_config_stored(entry->key, entry->value, number), NULL, 10) > limit) {
+            return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                               "max.message.bytes = %.40s: only batches of up to %llu bytes can be "
+                               "replicated; first raise message_bytes_max of the peer plugin on "
+                               "all nodes",
+                               entry->value, (unsigned long long)limit);
+        }
+    }
+    return STI_OK;
+}
+
 int brk_topic_settings_rows(const struct sti_topic_change *call, struct cat_setting **out,
                             struct sti_err *err)
 {

@@ -335,7 +335,8 @@ static bool on_call(struct pco_link *link, const struct pco_frame *frame, struct
     *call = (struct incoming){.pub = {.struct_size = sizeof call->pub,
                                       .from_node = link->node_id,
                                       .request_count = pieces,
-                                      .timeout_ms = frame->timeout_ms},
+                                      .timeout_ms = frame->timeout_ms,
+                                      .response_bytes_max = link->payload_max},
                               .link = link,
                               .id = frame->id,
                               .bytes = frame->payload_len};

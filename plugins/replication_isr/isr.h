@@ -30,6 +30,12 @@ struct isr_conf {
     int64_t catch_up_bytes_per_second;
 };
 
+/* The bytes of records that fit into a message of the peer plugin. */
+static inline uint64_t isr_records_max(uint64_t message_bytes_max)
+{
+    return message_bytes_max > ISR_HEADROOM ? message_bytes_max - ISR_HEADROOM : 1;
+}
+
 /* Move a node, which may be in any list or in none, to the end of `list`. */
 static inline void isr_move_to(struct list *list, struct list_node *node)
 {
@@ -195,6 +201,7 @@ struct isr_node {
     char *address;                /* protected by isr->mu; NULL: unknown */
     _Atomic uint64_t incarnation; /* its process, according to the cluster state */
     atomic_bool up;
+    _Atomic uint64_t response_bytes_max; /* for records in a response to it */
     struct isr_fetcher fetcher[ISR_LANES];
     struct isr_responder responder[ISR_LANES];
 };
@@ -209,7 +216,7 @@ struct isr {
     const struct isr_conf *conf;
     const struct sti_peer *peer;
     void *peer_self;
-    uint64_t response_bytes_max, fetch_bytes; /* hard and soft limit for records in a response */
+    uint64_t response_bytes_max; /* this node's limit for records in a response */
     struct isr_metrics metrics;
     _Atomic int64_t throttle; /* the cluster's rate limit; 0: catch_up_bytes_per_second */
     atomic_bool stopping;
@@ -349,6 +356,8 @@ void isr_range_handle(struct isr *isr, struct sti_peer_incoming *incoming);
 struct isr_node *isr_node(struct isr *isr, int32_t id);
 /* Record the addresses, incarnations and liveness of the cluster's nodes. */
 void isr_nodes(void *self, const struct sti_replication_node *const *nodes, uint32_t count);
+/* The slot `batch_bytes_max`. */
+uint64_t isr_batch_bytes_max(void *self);
 /* Schedule the task that opens and closes connections, to match addresses and needs. */
 void isr_connect(struct isr *isr);
 /* Free all nodes, after stop. */

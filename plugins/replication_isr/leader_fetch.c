@@ -31,6 +31,7 @@ struct isr_response {
     uint64_t session;
     uint32_t slice_count; /* slices of records, after the first slice for head and rows */
     uint64_t bytes;       /* the length of all records */
+    uint64_t bytes_max, fetch_bytes; /* the hard and the soft limit for `bytes` */
     struct sti_slice slices[STI_PEER_SLICE_MAX];
     struct isr_head head; /* `rows` follows without padding */
     struct isr_row rows[ISR_ROWS_MAX];
@@ -121,8 +122,7 @@ static struct isr_row *row_add(struct isr_response *resp, const struct isr_parti
 
 static bool is_full(const struct isr_response *resp)
 {
-    return resp->bytes >= resp->responder->node->isr->fetch_bytes ||
-           resp->slice_count + 1 >= STI_PEER_SLICE_MAX;
+    return resp->bytes >= resp->fetch_bytes || resp->slice_count + 1 >= STI_PEER_SLICE_MAX;
 }
 
 static void read_done(struct sti_replica_read *op, int status, const struct sti_err *err)
@@ -144,7 +144,7 @@ static void read_done(struct sti_replica_read *op, int status, const struct sti_
 static void read_init(struct isr_response *resp, const struct isr_replica *r)
 {
     STI_ASSERT_LOCKED(&r->part->mu);
-    uint64_t left = resp->responder->node->isr->fetch_bytes - resp->bytes;
+    uint64_t left = resp->fetch_bytes - resp->bytes;
     uint64_t limit = (uint64_t)resp->responder->node->isr->conf->fetch_partition_bytes;
     if (r->validate && resp->responder == &r->node->responder[ISR_LIVE] &&
         r->written_end < r->part->high_watermark) {
@@ -210,7 +210,7 @@ static bool response_add_read(struct isr_response *resp, struct isr_replica *r,
     const struct sti_storage_read *read = &resp->read.read;
     bool diverges = resp->status == STI_OK && resp->read.diverging_offset >= 0;
     uint64_t bytes = resp->status == STI_OK && !diverges ? read->bytes : 0;
-    if (resp->bytes + bytes > resp->responder->node->isr->response_bytes_max) {
+    if (resp->bytes + bytes > resp->bytes_max) {
         if (resp->bytes > 0) {
             return false;
         }
@@ -352,6 +352,8 @@ static void response_begin(struct isr_responder *responder, bool due, bool is_in
         resp->head = (struct isr_head){.version = ISR_WIRE_VERSION, .session = responder->number};
         resp->slice_count = 0;
         resp->bytes = 0;
+        resp->bytes_max = atomic_load(&responder->node->response_bytes_max);
+        resp->fetch_bytes = MIN((uint64_t)responder->node->isr->conf->fetch_bytes, resp->bytes_max);
         resp->is_inline = is_inline;
         responder->waiting = NULL;
         responder->responding = true;
@@ -468,6 +470,8 @@ static void fetch_park(struct isr_responder *responder, uint64_t session,
 {
     struct isr *isr = responder->node->isr;
     bool updates = false;
+    atomic_store(&responder->node->response_bytes_max,
+                 isr_records_max(incoming->response_bytes_max));
     pthread_mutex_lock(&responder->mu);
     bool current = session == atomic_load(&responder->session) && responder->waiting == NULL &&
                    !atomic_load(&isr->stopping);

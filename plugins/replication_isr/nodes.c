@@ -35,6 +35,7 @@ static struct isr_node *node_new(struct isr *isr, int32_t id)
     }
     node->isr = isr;
     node->id = id;
+    atomic_init(&node->response_bytes_max, isr->response_bytes_max);
     return node;
 }
 
@@ -86,6 +87,9 @@ void isr_nodes(void *self, const struct sti_replication_node *const *nodes, uint
         char *address = row == NULL ? NULL : strdup(row->address);
         atomic_store(&node->incarnation, row == NULL ? 0 : row->incarnation);
         atomic_store(&node->up, row != NULL && row->up);
+        if (row == NULL) {
+            atomic_store(&node->response_bytes_max, isr->response_bytes_max);
+        }
         pthread_mutex_lock(&isr->mu);
         char *old = node->address;
         node->address = row != NULL && address == NULL ? old : address; /* no memory: keep */
@@ -95,6 +99,17 @@ void isr_nodes(void *self, const struct sti_replication_node *const *nodes, uint
         }
     }
     isr_connect(isr);
+}
+
+uint64_t isr_batch_bytes_max(void *self)
+{
+    struct isr *isr = self;
+    uint64_t bytes = isr->response_bytes_max;
+    for (struct isr_node *node = atomic_load(&isr->nodes); node != NULL; node = node->next) {
+        uint64_t of_node = atomic_load(&node->response_bytes_max);
+        bytes = MIN(bytes, of_node);
+    }
+    return bytes;
 }
 
 /* ---- connections ----------------------------------------------------------------------------- */

@@ -5,6 +5,8 @@
 #include "isr.h"
 #include "lib/base/option_row.h"
 
+enum { MESSAGE_BYTES_MIN = 128 << 10 /* ISR_HEADROOM, and room for records */ };
+
 #define CONF struct isr_conf
 static const struct sti_option *const options[] = {
     OPTION_INT(CONF, "fetch_bytes", fetch_bytes, "4M", 1 << 16, 1 << 30, "bytes",
@@ -126,10 +128,13 @@ static int start(void *self, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
-    uint64_t bytes_max =
-        info.message_bytes_max > ISR_HEADROOM ? info.message_bytes_max - ISR_HEADROOM : 1;
-    isr->response_bytes_max = bytes_max;
-    isr->fetch_bytes = MIN((uint64_t)isr->conf->fetch_bytes, bytes_max);
+    if (info.message_bytes_max < MESSAGE_BYTES_MIN) {
+        return sti_err_set(err, STI_E_CONFIG,
+                           "message_bytes_max of the peer plugin is %llu, but replication needs at "
+                           "least %d",
+                           (unsigned long long)info.message_bytes_max, MESSAGE_BYTES_MIN);
+    }
+    isr->response_bytes_max = isr_records_max(info.message_bytes_max);
     return isr->peer->serve(peer.self, &service, err);
 }
 
@@ -227,7 +232,8 @@ static const struct sti_replication replication = {.iface = {.struct_size = size
                                                    .nodes = isr_nodes,
                                                    .fetch_part = isr_fetch_range,
                                                    .throttle = throttle,
-                                                   .replicated_start = isr_replicated_start};
+                                                   .replicated_start = isr_replicated_start,
+                                                   .batch_bytes_max = isr_batch_bytes_max};
 static const struct sti_iface *const provides[] = {&replication.iface, NULL};
 static const struct sti_requirement need_peer = {.struct_size = sizeof need_peer,
                                                  .major = STI_PEER_MAJOR,

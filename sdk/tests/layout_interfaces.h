@@ -722,7 +722,7 @@ LAYOUT_FIELD(sti_replication_node, address, 8, 8);
 LAYOUT_FIELD(sti_replication_node, incarnation, 16, 8);
 LAYOUT_FIELD(sti_replication_node, up, 24, 1);
 
-LAYOUT_SIZE(sti_replication, 88);
+LAYOUT_SIZE(sti_replication, 96);
 LAYOUT_FIELD(sti_replication, iface, 0, 24);
 LAYOUT_FIELD(sti_replication, open, 24, 8);
 LAYOUT_FIELD(sti_replication, role, 32, 8);
@@ -732,6 +732,7 @@ LAYOUT_FIELD(sti_replication, nodes, 56, 8);
 LAYOUT_FIELD(sti_replication, fetch_part, 64, 8);
 LAYOUT_FIELD(sti_replication, throttle, 72, 8);
 LAYOUT_FIELD(sti_replication, replicated_start, 80, 8);
+LAYOUT_FIELD(sti_replication, batch_bytes_max, 88, 8);
 
 /* ---- transport.h */
 
@@ -750,7 +751,7 @@ LAYOUT_FIELD(sti_transport, endpoint, 24, 8);
 /* ---- peer.h */
 
 LAYOUT_VALUE(STI_PEER_MAJOR, 0);
-LAYOUT_VALUE(STI_PEER_MINOR, 3);
+LAYOUT_VALUE(STI_PEER_MINOR, 4);
 LAYOUT_VALUE(STI_PEER_REMOTE, 1);
 LAYOUT_VALUE(STI_PEER_NAME_MAX, 63);
 LAYOUT_VALUE(STI_PEER_SLICE_MAX, 1024);
@@ -766,7 +767,7 @@ LAYOUT_FIELD(sti_peer_event, reserved, 12, 4);
 LAYOUT_FIELD(sti_peer_event, incarnation, 16, 8);
 LAYOUT_FIELD(sti_peer_event, err, 24, 8);
 
-LAYOUT_SIZE(sti_peer_incoming, 48);
+LAYOUT_SIZE(sti_peer_incoming, 56);
 LAYOUT_FIELD(sti_peer_incoming, struct_size, 0, 4);
 LAYOUT_FIELD(sti_peer_incoming, from_node, 4, 4);
 LAYOUT_FIELD(sti_peer_incoming, service, 8, 8);
@@ -775,6 +776,7 @@ LAYOUT_FIELD(sti_peer_incoming, request, 24, 8);
 LAYOUT_FIELD(sti_peer_incoming, request_count, 32, 4);
 LAYOUT_FIELD(sti_peer_incoming, timeout_ms, 36, 4);
 LAYOUT_FIELD(sti_peer_incoming, user, 40, 8);
+LAYOUT_FIELD(sti_peer_incoming, response_bytes_max, 48, 8);
 
 LAYOUT_SIZE(sti_peer_service, 32);
 LAYOUT_FIELD(sti_peer_service, struct_size, 0, 4);

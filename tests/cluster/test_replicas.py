@@ -47,6 +47,23 @@ class Replicas(LoadCase):
         self.cli(cluster.servers, "reassign", "--rate", 0)
         harness.until("the replica has moved", lambda: [row["replicas"] for row in cluster.partitions("old")] == [[target]])
 
+    def test_batches_that_cannot_be_replicated_are_refused(self):
+        """The smallest message_bytes_max counts. Smaller batches reach that node in smaller responses."""
+        cluster = self.cluster()
+        cluster[3].sets.append("plugins.peer_grpc.message_bytes_max=256k")
+        cluster.start()
+        cluster.wait_formed()
+        refused = self.cli(cluster.servers, "create-topic", "big", "--config", "max.message.bytes=48M", status=1)
+        self.assertIn("message_bytes_max", self.error(refused, "INVALID_ARGUMENT"))
+        self.cli(cluster.servers, "create-topic", "big", "--replication", 1)
+        self.cli(cluster.servers, "reassign", "big", "--replicas", 1)
+        harness.until("the replica has moved", lambda: cluster.partitions("big")[0]["replicas"] == [1])
+        self.cli(cluster.servers, "produce", "big", "--size", 1000, "--count", 1000, "--batch-bytes", 50000)
+        self.cli(cluster.servers, "reassign", "big", "--replicas", "1,3")
+        harness.until("node 3 has the records", lambda: len(cluster.partitions("big")[0]["isr"]) == 2)
+        refused = self.cli(cluster.servers, "produce", "big", "--whole-file", data=os.urandom(300000), status=1)
+        self.assertIn("message_bytes_max", refused.err)
+
     def spoil(self, spoil, failure=None):
         """The files of a replica are changed while its node is down. What is missing is copied again."""
         cluster, load = self.loaded()

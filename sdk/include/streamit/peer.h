@@ -79,7 +79,7 @@ extern "C" {
 
 #define STI_PEER_ID    "streamit.peer"
 #define STI_PEER_MAJOR 0
-#define STI_PEER_MINOR 3
+#define STI_PEER_MINOR 4
 
 #define STI_PEER_REMOTE 0x1u /* reaches other processes, by "host:port" */
 
@@ -99,6 +99,8 @@ struct sti_peer_incoming {
     uint32_t request_count;
     uint32_t timeout_ms; /* the caller's timeout; 0: none */
     void *user;          /* for the handler */
+    /* Since minor 4. The limit of the response: the smaller message_bytes_max of both nodes. */
+    uint64_t response_bytes_max;
 };
 
 /* One service. The struct is borrowed for the call of serve; the name is copied. */

@@ -270,6 +270,10 @@ struct sti_replication {
      * elected, or -1 if it is unknown. No replica with a lower start may join the ISR. The broker
      * confirms a deletion of records only when this has reached it. Called on the strand. */
     int64_t (*replicated_start)(struct sti_replication_partition *part);
+    /* Since minor 6. Optional. The size of the largest batch that can be sent to all other nodes.
+     * The broker refuses larger batches, and a larger max.message.bytes. Called for each produced
+     * batch, on any thread; it must not block. */
+    uint64_t (*batch_bytes_max)(void *self);
 };
 
 /* The vtable behind a binding. */
