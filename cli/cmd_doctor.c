@@ -82,7 +82,9 @@ static const struct advice advice[] = {
     {"disk_low", true, "The node slows down producers, and will refuse records soon.",
      "Enlarge the disk, or lower retention.ms or retention.bytes of large topics."},
     {"under_replicated", true, "Fewer copies exist than the topic asks for.",
-     "Start the nodes that are down. If none is, look at the disk and the network of the slowest."},
+     "Start the nodes that are down. If none is, look at the disk and the network of the slowest. "
+     "Its limits must be above the rate of new records: `streamit reassign --rate` during a "
+     "move, and plugins.replication_isr.catch_up_bytes_per_second."},
     {"condition", true, "The node reports that this needs attention.",
      "`streamit doctor --json` shows the name of the finding. Search for it in "
      "docs/OPERATIONS.md."},

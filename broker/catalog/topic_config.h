@@ -44,8 +44,8 @@ enum { TOPIC_CONFIG_STORAGE_MAX = 64 };
          "flush.interval.ms), or commit (before the acknowledgement).")                            \
     TOPIC(TOPIC_CONFIG_FOLLOWER_RATE, follower_rate, "0", 0, INT64_MAX, NULL, "bytes",             \
           "Bytes per second that a node fetches from each other node for replicas that are not "   \
-          "in sync. Only for the whole cluster, not for a single topic. 0: the plugin's option "   \
-          "catch_up_bytes_per_second.")                                                            \
+          "in sync, while replicas move to it. Only for the whole cluster, not for a single "      \
+          "topic. 0: the plugin's option catch_up_bytes_per_second.")                              \
     INT("index.interval.bytes", index_interval_bytes, "4k", 64, 1 << 30, "bytes",                  \
         "Bytes of log between two entries of the offset index.")                                   \
     INT("max.compaction.lag.ms", max_compaction_lag_ms, "9223372036854775807", 1, INT64_MAX, "ms", \

@@ -69,13 +69,51 @@ void brk_cluster_stop(struct broker *broker)
 
 /* ---- new images ----------------------------------------------------------------------------- */
 
-/* The cluster's limit on the fetch rate of out-of-sync replicas, or 0 if it sets none. */
+/* The cluster's limit on the rate of moves, or 0 if it sets none. */
 static int64_t follower_rate(const struct cat_image *image)
 {
     const char *rate = image->defaults == NULL
                            ? NULL
                            : cat_setting(image->defaults, TOPIC_CONFIG_FOLLOWER_RATE, NULL);
     return rate == NULL ? 0 : strtoll(rate, NULL, 10);
+}
+
+/* The replicas of this node that have a leader and are not in sync. */
+struct behind {
+    uint32_t moved, others; /* moved: added by a reassignment that has not ended */
+};
+
+static struct behind count_behind(const struct cat_image *image, int32_t node_id)
+{
+    struct behind behind = {0};
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    while ((topic = cat_next(image, &at)) != NULL) {
+        for (int32_t i = 0; i < topic->partition_count; i++) {
+            const struct cat_partition *p = &topic->partitions[i];
+            int index = cat_replica_index(p, node_id);
+            uint32_t own = index < 0 || p->leader < 0 ? 0 : (1u << index) & ~p->isr;
+            behind.moved += (own & p->joining) != 0;
+            behind.others += (own & ~p->joining) != 0;
+        }
+    }
+    return behind;
+}
+
+/* Apply the rate of moves only while replicas move to this node. It stays set after a move, and
+ * must not keep a restarted node from catching up. */
+static void update_throttle(struct broker *broker, const struct cat_image *image)
+{
+    const struct sti_binding *replication = &broker->partitions->replication;
+    int64_t rate = follower_rate(image);
+    if (rate > 0 && count_behind(image, broker->host->node->node_id).moved == 0) {
+        rate = 0;
+    }
+    if (rate != broker->cluster->throttle &&
+        STI_IFACE_HAS(sti_replication_of(replication), throttle)) {
+        sti_replication_of(replication)->throttle(replication->self, rate);
+    }
+    broker->cluster->throttle = rate;
 }
 
 void brk_cluster_before_publish(struct broker *broker, const struct cat_image *before,
@@ -92,10 +130,7 @@ void brk_cluster_before_publish(struct broker *broker, const struct cat_image *b
         brk_fatal(broker, "another process registered with the node_id of this node, so this node "
                           "stops: give each node its own node_id and data folder");
     }
-    int64_t rate = follower_rate(after);
-    if (rate != follower_rate(before) && STI_IFACE_HAS(sti_replication_of(replication), throttle)) {
-        sti_replication_of(replication)->throttle(replication->self, rate);
-    }
+    update_throttle(broker, after);
     broker->cluster->nodes_changed = broker->clustered && before->nodes != after->nodes;
     if (!broker->cluster->nodes_changed || !STI_IFACE_HAS(sti_replication_of(replication), nodes)) {
         return;

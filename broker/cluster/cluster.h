@@ -124,6 +124,7 @@ struct brk_cluster {
     struct sti_binding peer; /* bound on a clustered node only */
     _Atomic bool started;    /* the metadata is open */
     bool nodes_changed; /* the image being published changes the nodes. @thread state machine */
+    int64_t throttle;   /* the rate that replication was last given. @thread state machine */
     struct {
         struct sti_collector collector;
         struct broker *broker;

@@ -47,6 +47,17 @@ class Replicas(LoadCase):
         self.cli(cluster.servers, "reassign", "--rate", 0)
         harness.until("the replica has moved", lambda: [row["replicas"] for row in cluster.partitions("old")] == [[target]])
 
+    def test_the_rate_of_moves_does_not_slow_a_restart(self):
+        cluster = self.cluster().start()
+        cluster.wait_formed()
+        self.cli(cluster.servers, "create-topic", "old", "--replication", 3)
+        self.cli(cluster.servers, "reassign", "--rate", 1)
+        follower = cluster[cluster.leader("old", 0).id % 3 + 1]
+        follower.kill()
+        self.cli(cluster.servers, "produce", "old", "--size", 1000, "--count", 5000, "--batch-bytes", 50000)
+        follower.start()
+        cluster.wait_in_sync("old")
+
     def test_batches_that_cannot_be_replicated_are_refused(self):
         """The smallest message_bytes_max counts. Smaller batches reach that node in smaller responses."""
         cluster = self.cluster()
