@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "broker/cluster/cluster.h"
+#include "streamit/metrics.h"
 
 enum { RECOVERY_DELAY_US = 20000 /* lets a burst of images pass first */ };
 
@@ -29,12 +30,22 @@ void brk_cluster_fini(struct broker *broker)
     pthread_mutex_destroy(&broker->cluster->producer_ids.mu);
 }
 
+static void report_catching_up(struct broker *broker, bool catching_up)
+{
+    broker->host->health(broker->host->ctx, STI_CONDITION_CATCHING_UP,
+                         catching_up ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
+                         "replicas on this node have not caught up since it started: do not "
+                         "restart another node yet");
+    broker->cluster->catching_up = catching_up;
+}
+
 int brk_cluster_bind(struct broker *broker, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
     if (!broker->clustered) {
         return STI_OK;
     }
+    report_catching_up(broker, true);
     broker->cluster->controller.monitor.timer.strand = host->urgent;
     return host->bind(host->ctx, STI_PEER_ID, broker->cluster->conf->peer, STI_PEER_MAJOR,
                       STI_PEER_MINOR, &broker->cluster->peer, err);
@@ -116,6 +127,18 @@ static void update_throttle(struct broker *broker, const struct cat_image *image
     broker->cluster->throttle = rate;
 }
 
+/* End the condition when this process has joined, and its replicas are in sync for the first time.
+ * It never returns, so that a probe does not flap when a replica lags. */
+static void check_caught_up(struct broker *broker, const struct cat_image *image)
+{
+    const struct sti_node *self = broker->host->node;
+    const struct cat_node *node = cat_node(image, self->node_id);
+    if (broker->cluster->catching_up && node != NULL && node->incarnation == self->incarnation &&
+        !node->fenced && count_behind(image, self->node_id).others == 0) {
+        report_catching_up(broker, false);
+    }
+}
+
 void brk_cluster_before_publish(struct broker *broker, const struct cat_image *before,
                                 const struct cat_image *after)
 {
@@ -131,6 +154,7 @@ void brk_cluster_before_publish(struct broker *broker, const struct cat_image *b
                           "stops: give each node its own node_id and data folder");
     }
     update_throttle(broker, after);
+    check_caught_up(broker, after);
     broker->cluster->nodes_changed = broker->clustered && before->nodes != after->nodes;
     if (!broker->cluster->nodes_changed || !STI_IFACE_HAS(sti_replication_of(replication), nodes)) {
         return;

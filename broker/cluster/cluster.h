@@ -125,6 +125,7 @@ struct brk_cluster {
     _Atomic bool started;    /* the metadata is open */
     bool nodes_changed; /* the image being published changes the nodes. @thread state machine */
     int64_t throttle;   /* the rate that replication was last given. @thread state machine */
+    bool catching_up;   /* its replicas were never all in sync. @thread state machine */
     struct {
         struct sti_collector collector;
         struct broker *broker;

@@ -32,7 +32,7 @@ spec:
   serviceName: streamit
   replicas: 3
   podManagementPolicy: Parallel         # a new cluster forms when all three have started
-  minReadySeconds: 30                   # time to copy what was missed, before the next pod restarts
+  minReadySeconds: 30                   # time to find a bad version, before the next pod restarts
   selector:
     matchLabels: { app: streamit }
   template:
@@ -72,13 +72,14 @@ spec:
             - { name: clients, containerPort: 8080 }
             - { name: nodes, containerPort: 8081 }
             - { name: http, containerPort: 9090 }
-          # /live: the process works. /ready: the node serves clients. A missing majority must not restart a pod.
+          # /live: the process works. A missing majority must not restart a pod.
+          # /in-sync: the node serves clients, and its replicas have caught up since it started.
           livenessProbe:
             httpGet: { path: /live, port: http }
             periodSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: { path: /ready, port: http }
+            httpGet: { path: /in-sync, port: http }
             periodSeconds: 2
           resources:
             requests: { cpu: 500m, memory: 1Gi }

@@ -1,4 +1,4 @@
-/* pages.c -- builds /metrics, /live, /ready, /version and the files of the console. */
+/* pages.c -- builds /metrics, /live, /ready, /in-sync, /version and the files of the console. */
 #include "pages.h"
 
 #include <stdio.h>
@@ -7,6 +7,7 @@
 #include <sys/param.h>
 
 #include "exposition.h"
+#include "streamit/metrics.h"
 
 static const char type_text[] = "text/plain; charset=utf-8";
 static const char type_json[] = "application/json";
@@ -56,7 +57,7 @@ struct conditions {
     FILE *out;
     unsigned count;
     int worst;
-    bool brief;
+    bool brief, catching_up;
 };
 
 static void visit_condition(void *arg, const char *instance, const char *condition, int level,
@@ -68,6 +69,7 @@ static void visit_condition(void *arg, const char *instance, const char *conditi
         return;
     }
     conditions->worst = MAX(conditions->worst, level);
+    conditions->catching_up |= strcmp(condition, STI_CONDITION_CATCHING_UP) == 0;
     (void)fputs(conditions->count++ > 0 ? ",{\"instance\":" : "{\"instance\":", out);
     mpr_put_json(out, instance);
     (void)fputs(",\"condition\":", out);
@@ -77,7 +79,8 @@ static void visit_condition(void *arg, const char *instance, const char *conditi
     (void)fputc('}', out);
 }
 
-static void page_ready(struct mpr_page *page, FILE *out, const struct sti_host *host)
+/* @param in_sync  the node counts as ready only after its replicas have caught up */
+static void readiness(struct mpr_page *page, FILE *out, const struct sti_host *host, bool in_sync)
 {
     char *list = NULL;
     size_t len = 0;
@@ -91,7 +94,8 @@ static void page_ready(struct mpr_page *page, FILE *out, const struct sti_host *
         free(list);
         return;
     }
-    bool ready = state == STI_NODE_READY && conditions.worst < STI_HEALTH_NOT_READY;
+    bool ready = state == STI_NODE_READY && conditions.worst < STI_HEALTH_NOT_READY &&
+                 !(in_sync && conditions.catching_up);
     const char *status = !ready                              ? "not_ready"
                          : conditions.worst == STI_HEALTH_OK ? "ready"
                                                              : "degraded";
@@ -100,6 +104,16 @@ static void page_ready(struct mpr_page *page, FILE *out, const struct sti_host *
     (void)fprintf(out, "{\"status\":\"%s\",\"state\":\"%s\",\"conditions\":[%s]}\n", status,
                   state_name(state), list);
     free(list);
+}
+
+static void page_ready(struct mpr_page *page, FILE *out, const struct sti_host *host)
+{
+    readiness(page, out, host, false);
+}
+
+static void page_in_sync(struct mpr_page *page, FILE *out, const struct sti_host *host)
+{
+    readiness(page, out, host, true);
 }
 
 static void page_version(struct mpr_page *page, FILE *out, const struct sti_host *host)
@@ -150,12 +164,13 @@ static const struct {
     const char *path;
     void (*make)(struct mpr_page *page, FILE *out, const struct sti_host *host);
     bool console;
-} routes[] = {
-    {"/metrics", page_metrics, false}, {"/live", page_live, false},   {"/ready", page_ready, false},
-    {"/version", page_version, false}, {"/", page_html, true},        {"/console", page_html, true},
-    {"/console.css", page_css, true},  {"/console.js", page_js, true}};
+} routes[] = {{"/metrics", page_metrics, false}, {"/live", page_live, false},
+              {"/ready", page_ready, false},     {"/in-sync", page_in_sync, false},
+              {"/version", page_version, false}, {"/", page_html, true},
+              {"/console", page_html, true},     {"/console.css", page_css, true},
+              {"/console.js", page_js, true}};
 
-static const char hint[] = "Pages: /, /metrics, /live, /ready and /version.\n";
+static const char hint[] = "Pages: /, /metrics, /live, /ready, /in-sync and /version.\n";
 
 bool mpr_page_is_private(const char *path)
 {

@@ -58,6 +58,23 @@ class Replicas(LoadCase):
         follower.start()
         cluster.wait_in_sync("old")
 
+    def test_in_sync_waits_for_a_restarted_node(self):
+        cluster = self.cluster().start()
+        cluster.wait_formed()
+        self.cli(cluster.servers, "create-topic", "old", "--replication", 3)
+        follower = cluster[cluster.leader("old", 0).id % 3 + 1]
+        follower.kill()
+        self.cli(cluster.servers, "produce", "old", "--size", 1000, "--count", 3000, "--batch-bytes", 50000)
+        follower.sets.append("plugins.replication_isr.catch_up_bytes_per_second=1")
+        follower.start()
+        self.visible(follower, "a restarted node has not caught up yet")
+        self.assertEqual(follower.get("/in-sync")[0], 503)
+        follower.kill()
+        follower.sets.pop()
+        follower.start()
+        harness.until("the node is in sync", lambda: follower.get("/in-sync")[0] == 200)
+        self.assertEqual(len(cluster.ask("describe-topic", "old", server=follower.server)["partitions"][0]["isr"]), 3)
+
     def test_batches_that_cannot_be_replicated_are_refused(self):
         """The smallest message_bytes_max counts. Smaller batches reach that node in smaller responses."""
         cluster = self.cluster()

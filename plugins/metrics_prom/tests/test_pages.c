@@ -189,7 +189,7 @@ static void test_unknown_paths_and_methods(void **state)
                                  "/METRICS", "/readyz", "/../live"};
     for (size_t i = 0; i < sizeof paths / sizeof paths[0]; i++) {
         check_page("GET", paths[i], 404,
-                   "Not found. Pages: /, /metrics, /live, /ready and /version.\n");
+                   "Not found. Pages: /, /metrics, /live, /ready, /in-sync and /version.\n");
     }
     check_page("POST", "/metrics", 405, "Only GET and HEAD are supported.\n");
     check_page("get", "/live", 405, "Only GET and HEAD are supported.\n");

@@ -27,6 +27,9 @@
 extern "C" {
 #endif
 
+/* The health condition of a node whose replicas have not caught up since it started. */
+#define STI_CONDITION_CATCHING_UP "catching_up"
+
 #define STI_METRICS_ID    "streamit.metrics"
 #define STI_METRICS_MAJOR 0
 #define STI_METRICS_MINOR 2
