@@ -25,12 +25,14 @@ streamit_test(sim_cluster_slow LABELS sim slow
 streamit_test(sim_cluster_full LABELS sim full TIMEOUT 3600 COMMAND sim_cluster --seeds 1001-2000)
 streamit_test(sim_files LABELS sim COMMAND sim_cluster --files --seeds 1-50)
 streamit_test(sim_controllers LABELS sim COMMAND sim_cluster --controllers --seeds 1-20)
+streamit_test(sim_deletions LABELS sim COMMAND sim_cluster --deletions --seeds 1-50)
 streamit_test(sim_replay LABELS sim COMMAND sim_cluster --seeds 301-310 --replay)
 
 if(SIM_CLUSTER)
   # The same with known bugs. Their objects are linked in place of those of the libraries.
   set(mutated)
   foreach(file plugins/replication_isr/leader.c broker/partition/replica.c broker/partition/idempotence.c broker/partition/role.c
+      lib/peer/connection.c broker/partition/retention.c
       broker/catalog/elections.c broker/catalog/nodes.c
       broker/groups/group.c broker/groups/shard.c broker/groups/writer.c broker/groups/load.c)
     string(REPLACE "/" "_" copy "${file}")
@@ -51,6 +53,10 @@ if(SIM_CLUSTER)
   foreach(mutant RANGE 1 20)
     # It ends at the first seed that finds the bug.
     streamit_test(sim_mutant_${mutant} LABELS sim full TIMEOUT 1800 COMMAND sim_mutants --mutant ${mutant} --seeds 1-2000)
+    set_tests_properties(sim_mutant_${mutant} PROPERTIES FIXTURES_REQUIRED sim_mutants)
+  endforeach()
+  foreach(mutant RANGE 33 36)
+    streamit_test(sim_mutant_${mutant} LABELS sim full TIMEOUT 1800 COMMAND sim_mutants --deletions --mutant ${mutant} --seeds 1-2000)
     set_tests_properties(sim_mutant_${mutant} PROPERTIES FIXTURES_REQUIRED sim_mutants)
   endforeach()
 endif()

@@ -1,7 +1,8 @@
 /* client.c -- the producers and consumers of the simulated cluster.
  *
  * Each client works on one partition. A producer numbers its records, and retries each batch until
- * it is acknowledged before it sends the next. A consumer reads from the beginning. Both guess the
+ * it is acknowledged before it sends the next. A consumer reads from the beginning. A deleter
+ * removes records that no client needs any more. All guess the
  * leader, and follow the leader hints in errors. Requests and responses have a network delay. A
  * client times out after a while, even if the node is still processing the request.
  */
@@ -22,6 +23,7 @@ enum {
     THINK_US_MAX = 30000,   /* delay between two batches */
     BATCH_RECORDS_MAX = 5,
     FETCH_WAIT_MS = 300,
+    DELETE_US_MAX = 1000000, /* delay between two deletions */
     FETCH_RECORDS_MAX = 4096,
     CREATE_S = 60
 };
@@ -44,13 +46,21 @@ struct client {
     int32_t sequence;
     uint8_t *batch;
     size_t batch_len;
-    /* consumers only */
-    int64_t offset, watermark;
+    /* The first offset that is still needed: a producer's last acknowledged batch, or a consumer's
+     * next record. For a deleter, the confirmed log start. */
+    int64_t offset;
+    /* consumers only, but a deleter has the leader epoch of its confirmation */
+    int64_t watermark;
     int32_t last_epoch, leader_epoch;
 };
 
 struct sim_clients {
     struct client admin, producers[PRODUCERS], consumers[CONSUMERS];
+    struct client deleters[SIM_PARTITIONS_MAX];
+    struct {
+        int32_t epoch;
+        int64_t start;
+    } newest[SIM_PARTITIONS_MAX]; /* the first acknowledged offset of the newest leader epoch */
     bool finish;
 };
 
@@ -70,7 +80,9 @@ struct call {
     int32_t leader_hint;
     struct sti_err err;
     struct sti_request request;
-    bool in_doubt;          /* the leader of a fetch may report too low a high watermark */
+    bool in_doubt;       /* the leader of a fetch may report too low a high watermark */
+    int64_t deleted_end; /* the confirmed log start when a fetch was sent */
+    int32_t deleted_epoch;
     struct record *records; /* the fetched records */
     uint32_t record_count;
     union {
@@ -89,6 +101,10 @@ struct call {
             struct sti_fetch args;
             struct sti_fetch_row row, *rows[1];
         } fetch;
+        struct {
+            struct sti_list_offsets args;
+            struct sti_list_offsets_row row, *rows[1];
+        } deletion;
     } of;
     uint8_t bytes[]; /* the batch of a producer */
 };
@@ -387,6 +403,11 @@ static void producer_answered(struct client *client, struct call *call)
         if (call->status == STI_OK) { /* a duplicate reports the epoch of the original append */
             sim_history_leader(sim, client->partition, row->leader_epoch, call->node->id);
         }
+        if (row->leader_epoch > sim->clients->newest[client->partition].epoch) {
+            sim->clients->newest[client->partition].epoch = row->leader_epoch;
+            sim->clients->newest[client->partition].start = row->base_offset;
+        }
+        client->offset = row->base_offset;
         client->first += client->count;
         client->sequence += (int32_t)client->count;
         client->count = 0;
@@ -466,6 +487,8 @@ static void consumer_step(struct client *client)
     struct call *call = call_new(client, fetch_send, 0);
     uint32_t bytes = 500 + (uint32_t)sim_random(client->sim, 20000);
     call->of.fetch.rows[0] = &call->of.fetch.row;
+    call->deleted_end = client->sim->clients->deleters[client->partition].offset;
+    call->deleted_epoch = client->sim->clients->deleters[client->partition].leader_epoch;
     call->of.fetch.row = (struct sti_fetch_row){.struct_size = sizeof call->of.fetch.row,
                                                 .partition = client->partition,
                                                 .topic = SIM_TOPIC,
@@ -498,6 +521,11 @@ static void consumer_read(struct client *client, const struct call *call)
                  "node %d tells a consumer of partition %d at %lld that records are lost from "
                  "%lld on",
                  node_id, partition, (long long)client->offset, (long long)row->diverging_offset);
+    }
+    if (row->log_start >= 0 && row->log_start < call->deleted_end &&
+        row->current_leader_epoch >= call->deleted_epoch) {
+        sim_fail(sim, "node %d serves partition %d from %lld, but records below %lld were deleted",
+                 node_id, partition, (long long)row->log_start, (long long)call->deleted_end);
     }
     bool knows = row->high_watermark >= 0 && !call->in_doubt;
     if (knows && row->high_watermark < client->watermark) {
@@ -538,6 +566,83 @@ static void consumer_answered(struct client *client, struct call *call)
     }
 }
 
+/* ---- deleters ------------------------------------------------------------------------------ */
+
+static void deletion_done(struct sti_list_offsets *args)
+{
+    struct call *call = args->user;
+    call->err = call->of.deletion.row.err;
+    send_back(call, call->of.deletion.row.status);
+}
+
+static void deletion_send(struct call *call)
+{
+    const struct sti_host *host = virtual_node_host(call->node->process, "clients");
+    call->request.deadline_us = sti_now_us(host) + ACK_TIMEOUT_MS * UINT64_C(1000);
+    int rc = sim_broker->delete_records(call->node->broker, &call->of.deletion.args, &call->err);
+    if (rc != STI_OK) {
+        send_back(call, rc);
+    }
+}
+
+/* The lowest offset of a partition that a client still needs. */
+static int64_t first_needed(const struct sim *sim, int32_t partition)
+{
+    int64_t offset = sim_group_committed(sim, partition);
+    for (uint32_t i = 0; i < PRODUCERS + CONSUMERS; i++) {
+        const struct client *other =
+            i < PRODUCERS ? &sim->clients->producers[i] : &sim->clients->consumers[i - PRODUCERS];
+        if (other->partition == partition && other->offset < offset) {
+            offset = other->offset;
+        }
+    }
+    return offset;
+}
+
+static void deleter_step(struct client *client)
+{
+    struct sim *sim = client->sim;
+    if (sim->clients->finish) {
+        return;
+    }
+    /* Half of the way, so that there is something left to delete during an outage. */
+    int64_t needed = first_needed(sim, client->partition), before = (client->offset + needed) / 2;
+    if (sim->seed % 2 == 0) { /* stop where the log of an old leader may diverge */
+        int64_t stop = sim->clients->newest[client->partition].start + 1;
+        before = stop < needed ? stop : needed;
+    }
+    struct call *call = call_new(client, deletion_send, 0);
+    call->of.deletion.rows[0] = &call->of.deletion.row;
+    call->of.deletion.row =
+        (struct sti_list_offsets_row){.struct_size = sizeof call->of.deletion.row,
+                                      .partition = client->partition,
+                                      .topic = SIM_TOPIC,
+                                      .offset = before};
+    call->of.deletion.args = (struct sti_list_offsets){.struct_size = sizeof call->of.deletion.args,
+                                                       .row_count = 1,
+                                                       .request = &call->request,
+                                                       .rows = call->of.deletion.rows,
+                                                       .done = deletion_done,
+                                                       .user = call};
+    client_send(client, call);
+}
+
+static void deleter_answered(struct client *client, struct call *call)
+{
+    const struct sti_list_offsets_row *row = &call->of.deletion.row;
+    if (call->status != STI_OK) {
+        client_again(client, call);
+        return;
+    }
+    sim_note(client->sim, "node %d has deleted partition %d up to %lld", (int)call->node->id,
+             (int)client->partition, (long long)row->offset);
+    if (row->offset > client->offset) {
+        client->offset = row->offset;
+        client->leader_epoch = row->leader_epoch;
+    }
+    client_later(client, 1 + sim_random(client->sim, DELETE_US_MAX));
+}
+
 /* ---- all of them --------------------------------------------------------------------------- */
 
 void sim_clients_start(struct sim *sim)
@@ -556,6 +661,13 @@ void sim_clients_start(struct sim *sim)
         client->number = PRODUCERS + i;
         client->partition = (int32_t)i % sim->partition_count;
         client_later(client, sim_random(sim, THINK_US_MAX));
+    }
+    for (int32_t p = 0; sim->deletions && p < sim->partition_count; p++) {
+        struct client *client = &clients->deleters[p];
+        client_init(sim, client, deleter_step, deleter_answered);
+        client->number = PRODUCERS + CONSUMERS + (uint32_t)p;
+        client->partition = p;
+        client_later(client, sim_random(sim, DELETE_US_MAX));
     }
 }
 

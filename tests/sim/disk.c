@@ -260,6 +260,21 @@ static int on_reset(struct sti_storage_partition *part, int64_t offset, struct s
     return rc;
 }
 
+/* A new log start is durable at once, and so are the records before it. */
+static int on_trim(struct sti_storage_partition *part, int64_t start, struct sti_err *err)
+{
+    struct log *log = log_of(part);
+    take_time(log->disk, SYNC_US_MAX);
+    int rc = MEMORY->trim(part, start, err);
+    if (rc == STI_OK && start > log->synced_end) {
+        log->synced_end = written_end(log);
+    }
+    if (rc == STI_OK && log->bad <= start) {
+        log->bad_from = log->bad;
+    }
+    return rc;
+}
+
 /* ---- damage -------------------------------------------------------------------------------- */
 
 static int on_read(struct sti_storage_partition *part, struct sti_storage_read *op)
@@ -348,7 +363,11 @@ void sim_disk_damage(struct sim_disk *disk, int32_t partition)
         return;
     }
     int64_t offset = (int64_t)sim_random(disk->sim, (uint64_t)log->synced_end);
-    if (MEMORY->headers(log->part, offset, offset + 1, note_batch, log, &err) != 1) {
+    int rc = MEMORY->headers(log->part, offset, offset + 1, note_batch, log, &err);
+    if (rc == STI_E_OFFSET_OUT_OF_RANGE) {
+        return; /* the record was deleted */
+    }
+    if (rc != 1) {
         abort();
     }
     sim_note(disk->sim, "%s-%d is damaged from offset %lld to %lld of %lld", log->topic,
@@ -446,6 +465,7 @@ static void vtable_init(void)
     vtable.sync = on_sync;
     vtable.truncate = on_truncate;
     vtable.reset = on_reset;
+    vtable.trim = on_trim;
     vtable.close = on_close;
     vtable.discard = on_discard;
     vtable.remove = on_remove;

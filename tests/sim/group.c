@@ -427,6 +427,11 @@ void sim_group_finish(struct sim *sim)
     sim->group->finish = true;
 }
 
+int64_t sim_group_committed(const struct sim *sim, int32_t partition)
+{
+    return sim->group->committed[partition];
+}
+
 bool sim_group_done(const struct sim *sim, bool tell)
 {
     bool done = true;

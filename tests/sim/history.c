@@ -95,6 +95,21 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     (void)err;
 }
 
+/* The highest log start of a partition. A deletion that failed may have reached some replicas. */
+static int64_t common_start(const struct sim *sim, int32_t partition)
+{
+    int64_t start = 0;
+    for (int32_t i = 0; i < sim->node_count; i++) {
+        struct sti_storage_partition *part = sim_disk_find(sim->nodes[i].disk, partition);
+        struct sti_storage_state state = {.log_start = 0};
+        if (part != NULL) {
+            sim_disk_storage->state(part, &state);
+        }
+        start = state.log_start > start ? state.log_start : start;
+    }
+    return start;
+}
+
 static void copy_log(struct sim *sim, const struct sim_node *node, int32_t partition,
                      struct copy *out)
 {
@@ -104,7 +119,7 @@ static void copy_log(struct sim *sim, const struct sim_node *node, int32_t parti
     sim_disk_storage->state(part, &state);
     struct sti_storage_read op = {.struct_size = sizeof op,
                                   .flags = STI_READ_MEMORY,
-                                  .offset = state.log_start,
+                                  .offset = common_start(sim, partition),
                                   .end_offset = state.written_end,
                                   .max_bytes = READ_BYTES,
                                   .slices = &slice,
@@ -128,16 +143,14 @@ static void copy_log(struct sim *sim, const struct sim_node *node, int32_t parti
 }
 
 /* Check one record of the final log. `next` holds the next expected number of each producer. */
-static void check_record(struct sim *sim, int32_t partition, const struct sti_record *record,
+static void check_record(struct sim *sim, int32_t partition, int64_t offset, uint64_t value,
                          uint32_t *next, uint32_t producers)
 {
-    uint64_t value;
-    memcpy(&value, record->value, sizeof value);
-    sim_history_record(sim, partition, record->offset, value, "the log");
+    sim_history_record(sim, partition, offset, value, "the log");
     uint32_t producer = (uint32_t)(value >> 32) - 1, number = (uint32_t)value;
     if (producer >= producers || number != next[producer]) {
         sim_fail(sim, "partition %d has record %u of producer %u at %lld, where %u has to follow",
-                 (int)partition, number, producer, (long long)record->offset,
+                 (int)partition, number, producer, (long long)offset,
                  producer < producers ? next[producer] : 0);
     }
     next[producer]++;
@@ -149,7 +162,15 @@ static void check_log(struct sim *sim, int32_t partition, const struct copy *log
     struct sti_batch_iter iter = {0};
     struct sti_record record;
     struct sti_err err;
+    struct sti_batch_header first = {.base_offset = 0};
     int64_t end = 0;
+    if (sim->deletions) { /* the history has the deleted records */
+        (void)sti_batch_header_decode(log->bytes, log->len, &first, &err);
+    }
+    for (; end < first.base_offset; end++) {
+        check_record(sim, partition, end, sim->history->partitions[partition].values[end], next,
+                     producers);
+    }
     for (size_t at = 0; at < log->len; at += (size_t)iter.header.total_len) {
         if (sti_batch_iter_init(&iter, log->bytes + at, log->len - at, STI_BATCH_INFLATED_MAX,
                                 &err) != STI_OK ||
@@ -157,7 +178,9 @@ static void check_log(struct sim *sim, int32_t partition, const struct copy *log
             sim_fail(sim, "partition %d is broken at %lld", (int)partition, (long long)end);
         }
         while (sti_batch_iter_next(&iter, &record, &err) == STI_OK) {
-            check_record(sim, partition, &record, next, producers);
+            uint64_t value;
+            memcpy(&value, record.value, sizeof value);
+            check_record(sim, partition, record.offset, value, next, producers);
         }
         end = sti_batch_last_offset(&iter.header) + 1;
     }

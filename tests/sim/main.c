@@ -4,6 +4,7 @@
  *
  *     --files        keep the logs in real files, which lose no data in a power failure
  *     --controllers  add three dedicated controllers; the only fault is that most of them fail
+ *     --deletions    a client deletes old records; in some seeds the links are slow, and stay so
  *     --replay       run each seed twice, with different heap layouts; fail if the runs differ
  *     -v             log every event to stderr
  *     --mutant N     (sim_mutants) enable a known bug, and stop at the first seed that finds it
@@ -25,11 +26,13 @@
 #include "test_host.h"
 
 enum {
-    FAULTS_S = 15,   /* simulated time with faults */
-    SETTLE_S = 60,   /* simulated time in which the cluster must recover */
-    REAL_S_MAX = 120 /* real time after which a seed counts as hung */
+    SLOW_LINK_MIN = 20000, /* bytes per second */
+    FAULTS_S = 15,         /* simulated time with faults */
+    SETTLE_S = 60,         /* simulated time in which the cluster must recover */
+    REAL_S_MAX = 120       /* real time after which a seed counts as hung */
 };
 
+static bool deletions;
 int sim_mutant; /* see mutants.py */
 static bool files, controllers;
 
@@ -82,6 +85,7 @@ static void sim_init(struct sim *sim, uint64_t seed)
     static const char *addresses[SIM_NODES_MAX];
     sim->seed = seed;
     sim->files = files;
+    sim->deletions = deletions;
     sim->vh = virtual_host_new(seed);
     sim->outside = virtual_node_new(sim->vh, &(struct sti_node){.node_id = 0}, "");
     sim->host = virtual_node_host(sim->outside, "outside");
@@ -138,6 +142,9 @@ static uint64_t sim_run(uint64_t seed)
         sim_node_boot(&sim->nodes[i]);
     }
     sim_create_topic(sim);
+    if (deletions && sim_chance(sim, 3)) {
+        sim_network_limit(sim, SLOW_LINK_MIN + sim_random(sim, 2 * SLOW_LINK_MIN));
+    }
     sim_clients_start(sim);
     sim_group_start(sim);
     if (controllers) {
@@ -205,7 +212,7 @@ static bool run_apart(uint64_t seed, bool scattered, uint64_t *hash)
 static int usage(void)
 {
     fputs("usage: sim_cluster [--seed N | --seeds A-B] [--files] [--controllers] [--replay] "
-          "[--mutant N] [-v]\n",
+          "[--deletions] [--mutant N] [-v]\n",
           stderr);
     return 2;
 }
@@ -227,6 +234,10 @@ int main(int argc, char **argv)
         }
         if (strcmp(argv[i], "--controllers") == 0) {
             controllers = SIM_CLUSTER;
+            continue;
+        }
+        if (strcmp(argv[i], "--deletions") == 0) {
+            deletions = true;
             continue;
         }
         if (strcmp(argv[i], "--replay") == 0) {

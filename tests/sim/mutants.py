@@ -20,6 +20,8 @@ GROUP = "broker/groups/group.c"
 GROUPS = "broker/groups/shard.c"
 JOURNAL = "broker/groups/writer.c"
 LOAD = "broker/groups/load.c"
+PEER = "lib/peer/connection.c"
+RETENTION = "broker/partition/retention.c"
 
 # Number, file, text, replacement; the comment names the rule that is broken.
 MUTANTS = [
@@ -71,6 +73,14 @@ MUTANTS = [
      "MUTANT(19) || (snapshot.high_known && high == snapshot.written_end);"),
     # Where a group begins is decided once.
     (20, GROUPS, "topic->ready = is_started(topic, &all) || topic->ready;", "topic->ready = (is_started(topic, &all) && !MUTANT(20)) || topic->ready;"),
+    # The following need --deletions. A call times out only when nothing arrives.
+    (33, PEER, "uint64_t arriving_us = c->phase == UP ?", "uint64_t arriving_us = c->phase == UP && !MUTANT(33) ?"),
+    # A deletion is confirmed when the in-sync replicas have it.
+    (34, RETENTION, "return start == 0 ||", "return MUTANT(34) || start == 0 ||"),
+    # And not while replicas outside the ISR are eligible.
+    (35, ISR, "(int64_t)members >= part->min_insync;", "(MUTANT(35) || (int64_t)members >= part->min_insync);"),
+    # A log that diverges below the leader's start begins again there.
+    (36, ROLES, "bool restarts = rc == STI_OK &&", "bool restarts = !MUTANT(36) && rc == STI_OK &&"),
 ]
 
 

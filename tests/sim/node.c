@@ -210,6 +210,13 @@ void sim_network_cut(struct sim *sim, const struct sim_node *from, const struct 
     }
 }
 
+void sim_network_limit(struct sim *sim, uint64_t bytes_per_second)
+{
+    sim_note(sim, "each connection carries %llu bytes per second",
+             (unsigned long long)bytes_per_second);
+    network_of()->limit_rate(sim->network, bytes_per_second);
+}
+
 /* The members of a set of replicas, as bits of node ids. */
 static uint32_t nodes_of(const struct cat_partition *p, uint32_t set)
 {

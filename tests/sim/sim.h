@@ -49,6 +49,7 @@ struct sim {
     int32_t node_count, partition_count, replication;
     int32_t controllers; /* number of dedicated controllers, which are the first nodes; may be 0 */
     int32_t flush_policy;
+    bool deletions;      /* a client deletes records, and links may be slow */
     bool files;          /* the logs are real files, which never lose data */
     char weather[4][48]; /* options of the simulated network */
     void *network;       /* any instance of peer_sim, even one of a killed process */
@@ -121,6 +122,8 @@ uint32_t sim_node_voters(const struct sim_node *node);
 /* Cut or restore the network from one node to another, in that direction only. */
 void sim_network_cut(struct sim *sim, const struct sim_node *from, const struct sim_node *to,
                      bool cut);
+/* Limit every connection between nodes to this many bytes per second. */
+void sim_network_limit(struct sim *sim, uint64_t bytes_per_second);
 /* Give the machine an empty disk. No process may be running. */
 void sim_node_replace_disk(struct sim_node *node);
 extern const struct sti_broker *sim_broker;
@@ -145,6 +148,8 @@ void sim_group_start(struct sim *sim);
 void sim_group_doubt(struct sim *sim);
 /* Stop crashing members. */
 void sim_group_finish(struct sim *sim);
+/* The offset below which the group has committed all records of a partition. */
+int64_t sim_group_committed(const struct sim *sim, int32_t partition);
 /* True if the group has processed and committed every record. With `tell`, log what is missing. */
 bool sim_group_done(const struct sim *sim, bool tell);
 
