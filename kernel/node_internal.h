@@ -1,4 +1,4 @@
-/* node_internal.h -- struct krn_node, shared by node.c and reload.c. */
+/* node_internal.h -- struct krn_node, shared by node.c and the other kernel files that need it. */
 #ifndef STREAMIT_KERNEL_NODE_INTERNAL_H
 #define STREAMIT_KERNEL_NODE_INTERNAL_H
 

@@ -23,7 +23,7 @@
 
 enum { PCO_STATUS_MAX = 64, PCO_SERVICES_MAX = 32, PCO_MESSAGE_SLACK = 64 << 10 };
 
-/* The options that every engine has; see PCO_OPTIONS. */
+/* The options that every engine has; see PCO_OPTION_ROWS. */
 struct pco_conf {
     int64_t message_bytes_max, calls_in_flight_max, bytes_in_flight_max, connections_max;
     int64_t connect_timeout_ms, reconnect_min_ms, reconnect_max_ms;

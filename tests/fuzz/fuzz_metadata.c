@@ -29,7 +29,7 @@ static const char *const names[] = {"log-00000000000000000000",
 static char folder[256];
 static int64_t conf[64];
 
-/* ---- a state machine that remembers how far it is ------------------------------------------ */
+/* ---- a state machine that records its last index -------------------------------------------- */
 
 static uint64_t last;
 
@@ -77,7 +77,7 @@ static const struct sti_metadata_fsm fsm = {.struct_size = sizeof fsm,
                                             .restore = fsm_restore,
                                             .leadership = fsm_leadership};
 
-/* ---- one life of the engine ---------------------------------------------------------------- */
+/* ---- one run of the engine ------------------------------------------------------------------ */
 
 static pthread_mutex_t mu = PTHREAD_MUTEX_INITIALIZER;
 static pthread_cond_t changed = PTHREAD_COND_INITIALIZER;

@@ -538,7 +538,7 @@ static void consumer_answered(struct client *client, struct call *call)
     }
 }
 
-/* ---- all of them --------------------------------------------------------------------------- */
+/* ---- entry points --------------------------------------------------------------------------- */
 
 void sim_clients_start(struct sim *sim)
 {

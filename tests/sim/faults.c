@@ -214,7 +214,7 @@ static void jump_clock(struct sim *sim, struct sim_node *node)
     virtual_node_clock_jump(node->process, us);
 }
 
-/* ---- all of them --------------------------------------------------------------------------- */
+/* ---- entry points --------------------------------------------------------------------------- */
 
 static void on_next(struct sti_task *task)
 {

@@ -393,7 +393,7 @@ static void commit_answered(struct lane *lane, struct errand *e)
     arm(sim->host, &lane->timer, 1 + sim_random(sim, THINK_US_MAX));
 }
 
-/* ---- all of them --------------------------------------------------------------------------- */
+/* ---- entry points --------------------------------------------------------------------------- */
 
 void sim_group_start(struct sim *sim)
 {

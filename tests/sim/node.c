@@ -308,7 +308,7 @@ void sim_node_kill(struct sim_node *node, bool power)
     process_ended(node, power ? STI_END_POWER_LOST : STI_END_UNCLEAN);
 }
 
-/* ---- stop in order ------------------------------------------------------------------------- */
+/* ---- clean stop ----------------------------------------------------------------------------- */
 
 enum { DRAIN_MS = 10000 };
 

@@ -173,8 +173,8 @@ static inline uint64_t sim_value(uint32_t producer, uint32_t number)
 /* ---- faults.c */
 
 void sim_faults_start(struct sim *sim);
-/* Instead of random faults, kill or disconnect a majority of the dedicated controllers. Clients
- * must not be affected. */
+/* Instead of random faults, kill a majority of the dedicated controllers, and check that every
+ * partition is still served. */
 void sim_faults_controllers(struct sim *sim);
 /* End all faults and start no new ones: every machine runs and can reach all others. */
 void sim_faults_heal(struct sim *sim);
