@@ -17,6 +17,7 @@
 #include <unistd.h>
 
 #include "fuzz.h"
+#include "lib/base/assert.h"
 
 enum { START_US = 1000000, ENTRIES_MAX = 64, LISTINGS_MAX = 4 };
 
@@ -106,6 +107,7 @@ static void world_strand_init(void *ctx, struct sti_strand *strand)
 {
     (void)ctx;
     memset(strand, 0, sizeof *strand);
+    strand_set_current(strand, true); /* the only thread runs every strand */
 }
 
 static void world_strand_post(void *ctx, struct sti_strand *strand, struct sti_task *task)
