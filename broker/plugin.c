@@ -78,7 +78,7 @@ static void broker_destroy(void *self)
     cat_unref(broker->catalog->image);
     pthread_mutex_destroy(&broker->catalog->mu);
     pthread_mutex_destroy(&broker->admin_mu);
-    brk_pending_fini(&broker->pending);
+    sti_work_free(broker->pending);
     brk_timeouts_fini(&broker->timeouts);
     free(broker);
 }
@@ -106,18 +106,21 @@ static int broker_create(const struct sti_host *host, const void *options, void 
                               .requests = &block->requests,
                               .groups = &block->groups};
     brk_timeouts_init(&broker->timeouts, host);
-    brk_pending_init(&broker->pending);
+    broker->pending = sti_work_new();
     pthread_mutex_init(&broker->admin_mu, NULL);
     pthread_mutex_init(&broker->catalog->mu, NULL);
     int rc = brk_limits_init(broker, &conf->limits, err);
     brk_partitions_init(broker, &conf->partitions, &partition_callbacks);
-    brk_cluster_init(broker, &conf->cluster, &cluster_callbacks);
+    bool has_cluster = brk_cluster_init(broker, &conf->cluster, &cluster_callbacks);
     brk_users_init(broker);
     brk_compaction_init(broker, &conf->compaction);
     brk_topics_init(broker, &conf->topics);
     brk_requests_init(broker, &conf->requests);
-    brk_groups_init(broker, &conf->groups);
+    bool has_groups = brk_groups_init(broker, &conf->groups);
     block->limits.run_retention = brk_retention_check_now;
+    if (broker->pending == NULL || !has_cluster || !has_groups) {
+        rc = sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
+    }
     if (rc == STI_OK) {
         rc = brk_declared_check(host, &conf->defaults, &conf->topics, err);
     }

@@ -6,18 +6,18 @@
 
 enum { RECOVERY_DELAY_US = 20000 /* lets a burst of images pass first */ };
 
-void brk_cluster_init(struct broker *broker, const struct brk_cluster_conf *conf,
+bool brk_cluster_init(struct broker *broker, const struct brk_cluster_conf *conf,
                       const struct brk_cluster_callbacks *callbacks)
 {
     broker->cluster->conf = conf;
     broker->cluster->callbacks = callbacks;
     brk_producer_ids_init(broker);
-    brk_membership_init(broker);
     brk_controller_init(broker);
     brk_ticker_init(&broker->cluster->recovery.ticker, broker->host, brk_unclean_recovery_run,
                     broker);
     brk_ticker_init(&broker->cluster->maintenance.ticker, broker->host, brk_maintenance_run,
                     broker);
+    return brk_membership_init(broker);
 }
 
 void brk_cluster_fini(struct broker *broker)

@@ -60,8 +60,8 @@ struct brk_membership {
     bool power_lost;    /* power has failed since the last applied registration */
     uint64_t *known;    /* incarnations under which the node may be registered; owned */
     uint32_t known_count;
-    struct brk_pending handover; /* 1 until a leaving node has handed over its partitions */
-    _Atomic bool leaving;        /* the node is stopping, and should lead nothing */
+    struct sti_work *handover; /* 1 until a leaving node has handed over its partitions */
+    _Atomic bool leaving;      /* the node is stopping, and should lead nothing */
 
     struct brk_proposal proposal; /* the command in flight, while `proposing` */
     pthread_mutex_t mu;           /* a leaf lock for the fields below */
@@ -151,8 +151,8 @@ struct brk_cluster {
 /* ---- cluster.c ------------------------------------------------------------------------------ */
 
 /* Initialize the state of this folder. `conf` and `callbacks` are borrowed until
- * brk_cluster_fini. */
-void brk_cluster_init(struct broker *broker, const struct brk_cluster_conf *conf,
+ * brk_cluster_fini. Returns false if memory has run out; call brk_cluster_fini then too. */
+bool brk_cluster_init(struct broker *broker, const struct brk_cluster_conf *conf,
                       const struct brk_cluster_callbacks *callbacks);
 void brk_cluster_fini(struct broker *broker);
 /* Bind the peer plugin of a clustered node. Call this before the metadata is opened.
@@ -209,7 +209,7 @@ struct brk_replica_end brk_replica_end_get(struct broker *broker, const uint8_t 
 /* ---- membership.c --------------------------------------------------------------------------- */
 
 /* The lifecycle of struct brk_membership, and the function of its ticker. */
-void brk_membership_init(struct broker *broker);
+bool brk_membership_init(struct broker *broker); /* false: out of memory */
 void brk_membership_fini(struct broker *broker);
 void brk_membership_start(struct broker *broker);
 uint64_t brk_membership_run(void *ctx);

@@ -243,7 +243,7 @@ static void leave_end(struct brk_membership *m)
 {
     if (!m->handed_over) {
         m->handed_over = true;
-        brk_pending_end(&m->handover);
+        sti_work_end(m->handover);
     }
 }
 
@@ -290,7 +290,7 @@ void brk_cluster_leave(struct broker *broker, uint32_t deadline_ms)
     if (broker->clustered) {
         atomic_store(&m->leaving, true);
         brk_ticker_schedule(&m->ticker, sti_now_us(broker->host));
-        if (!brk_pending_wait(&m->handover, deadline_ms)) {
+        if (sti_work_wait(m->handover, deadline_ms, NULL) != STI_OK) {
             sti_log(broker->host, STI_LOG_WARN, "handover_incomplete",
                     "this node stops before other nodes lead its partitions: they take over after "
                     "it has ended");
@@ -418,13 +418,16 @@ void brk_membership_start(struct broker *broker)
     brk_ticker_schedule(&broker->cluster->membership.ticker, sti_now_us(broker->host));
 }
 
-void brk_membership_init(struct broker *broker)
+bool brk_membership_init(struct broker *broker)
 {
     struct brk_membership *m = &broker->cluster->membership;
     pthread_mutex_init(&m->mu, NULL);
-    brk_pending_init(&m->handover);
-    brk_pending_add(&m->handover, 1);
     brk_ticker_init(&m->ticker, broker->host, brk_membership_run, broker);
+    m->handover = sti_work_new();
+    if (m->handover != NULL) {
+        sti_work_begin(m->handover);
+    }
+    return m->handover != NULL;
 }
 
 void brk_membership_fini(struct broker *broker)
@@ -437,6 +440,6 @@ void brk_membership_fini(struct broker *broker)
     free(m->listeners);
     free(m->known);
     brk_ticker_fini(&m->ticker);
-    brk_pending_fini(&m->handover);
+    sti_work_free(m->handover);
     pthread_mutex_destroy(&m->mu);
 }

@@ -16,25 +16,19 @@
 #include "broker/common/metrics.h"
 #include "broker/common/timeouts.h"
 #include "lib/base/list.h"
+#include "streamit/engine.h"
 #include "streamit/plugin.h"
 
 enum { BRK_SHARDS = 64, BRK_RETRY_AFTER_MS = 20 };
 
 enum brk_state { BRK_CREATED = 0, BRK_SERVING = 1, BRK_DRAINING = 2, BRK_STOPPED = 3 };
 
-/* Counts work that a stop must wait for. */
-struct brk_pending {
-    pthread_mutex_t mu; /* a leaf lock */
-    pthread_cond_t ended;
-    uint32_t count; /* @locks mu */
-};
-
 struct broker {
     const struct sti_host *host;
     _Atomic int state; /* enum brk_state */
     struct brk_metrics metrics;
     struct brk_timeouts timeouts;
-    struct brk_pending pending; /* partitions that are being opened or closed */
+    struct sti_work *pending; /* partitions that are being opened or closed */
     struct sti_binding metadata;
     bool clustered; /* metadata is shared with other nodes; constant after start */
     _Atomic uint64_t contact_until_us; /* see brk_is_cut_off */
@@ -54,17 +48,6 @@ struct broker {
     struct brk_requests *requests;
     struct brk_groups *groups;
 };
-
-/* Initialize a counter that is all zero, and destroy it. */
-void brk_pending_init(struct brk_pending *pending);
-void brk_pending_fini(struct brk_pending *pending);
-/* Count `count` more units of work. */
-void brk_pending_add(struct brk_pending *pending, uint32_t count);
-/* End one unit of work. The caller must not use the broker afterwards, because a stop may have been
- * waiting for this call. */
-void brk_pending_end(struct brk_pending *pending);
-/* Wait until all work has ended. Returns false if `deadline_ms` passes first. */
-bool brk_pending_wait(struct brk_pending *pending, uint32_t deadline_ms);
 
 /* Log the reason and abort. This is for a committed command that cannot be applied: the state of
  * this node would differ from the rest of the cluster. */

@@ -200,7 +200,7 @@ static void list_end(struct listing *list)
     }
     free((void *)pointers);
     free(list->groups);
-    brk_pending_end(&list->broker->groups->pending);
+    sti_work_end(list->broker->groups->pending);
     free(list);
 }
 
@@ -280,6 +280,6 @@ void grp_list(struct broker *broker, struct sti_group_call *call)
     list->broker = broker;
     list->call = call;
     sti_err_clear(&list->err);
-    brk_pending_add(&broker->groups->pending, 1);
+    sti_work_begin(broker->groups->pending);
     listing_next(list);
 }

@@ -3,14 +3,15 @@
 
 #include <string.h>
 
-void brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf)
+bool brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf)
 {
     struct brk_groups *groups = broker->groups;
     groups->conf = conf;
     groups->broker = broker;
     pthread_mutex_init(&groups->mu, NULL);
-    brk_pending_init(&groups->pending);
     brk_ticker_init(&groups->maintenance, broker->host, grp_maintain_topic, broker);
+    groups->pending = sti_work_new();
+    return groups->pending != NULL;
 }
 
 void brk_groups_fini(struct broker *broker)
@@ -20,7 +21,7 @@ void brk_groups_fini(struct broker *broker)
         grp_shard_free(groups->shards[i]);
     }
     brk_ticker_fini(&groups->maintenance);
-    brk_pending_fini(&groups->pending);
+    sti_work_free(groups->pending);
     pthread_mutex_destroy(&groups->mu);
 }
 
@@ -93,5 +94,5 @@ void brk_groups_stop(struct broker *broker)
 
 bool brk_groups_stopped(struct broker *broker, uint32_t deadline_ms)
 {
-    return brk_pending_wait(&broker->groups->pending, deadline_ms);
+    return sti_work_wait(broker->groups->pending, deadline_ms, NULL) == STI_OK;
 }

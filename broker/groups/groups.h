@@ -28,7 +28,7 @@ struct brk_groups {
     pthread_mutex_t mu;
     struct grp_shard *shards[BRK_OFFSETS_PARTITIONS_MAX]; /* created on first use */
     bool draining, stopping;
-    struct brk_pending pending;    /* running shards, listings and peer queries */
+    struct sti_work *pending;      /* running shards, listings and peer queries */
     bool creating;                 /* the offsets topic is being created */
     bool minimal_config;           /* the storage has refused the full topic configuration */
     uint64_t create_us;            /* earliest time of the next attempt to create the topic */
@@ -41,8 +41,9 @@ struct brk_groups {
     struct sti_histogram *rebalance_us;
 };
 
-/* Initialize and free broker->groups. `conf` is borrowed until brk_groups_fini. */
-void brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf);
+/* Initialize and free broker->groups. `conf` is borrowed until brk_groups_fini. Returns false if
+ * memory has run out; call brk_groups_fini then too. */
+bool brk_groups_init(struct broker *broker, const struct brk_groups_conf *conf);
 void brk_groups_fini(struct broker *broker);
 /* Bind the assignment plugin. It is optional, unless the configuration names one.
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_PRECONDITION (there are several), STI_E_ABI_MISMATCH */

@@ -195,7 +195,7 @@ static void peer_query_done(struct lookup *lookup)
     cat_unref(peer_query->image);
     free(peer_query);
     free(lookup);
-    brk_pending_end(&broker->groups->pending);
+    sti_work_end(broker->groups->pending);
 }
 
 void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incoming *incoming)
@@ -233,7 +233,7 @@ void brk_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incomin
     }
     streamit__internal__positions_request__free_unpacked(request, NULL);
     lookup->user = peer_query;
-    brk_pending_add(&broker->groups->pending, 1);
+    sti_work_begin(broker->groups->pending);
     lookup_start(lookup);
 }
 

@@ -477,7 +477,7 @@ static struct grp_shard *shard_new(struct broker *broker, int32_t index)
     shard->timer_us = GRP_NEVER;
     shard->commits_end = &shard->commits;
     host->strand_init(host->ctx, &shard->strand);
-    brk_pending_add(&broker->groups->pending, 1);
+    sti_work_begin(broker->groups->pending);
     return shard;
 }
 

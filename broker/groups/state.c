@@ -54,7 +54,7 @@ void grp_shard_finish_stop(struct grp_shard *shard)
         return;
     }
     broker->host->strand_fini(broker->host->ctx, &shard->strand);
-    brk_pending_end(&broker->groups->pending);
+    sti_work_end(broker->groups->pending);
 }
 
 void grp_mark_dirty(struct grp_shard *shard, struct grp_group *group)

@@ -437,7 +437,7 @@ void fix_wait_metric(struct fixture *fix, const char *name, uint64_t value)
 void fix_wait_idle(struct fixture *fix)
 {
     struct broker *broker = fix->self;
-    assert_true(brk_pending_wait(&broker->pending, FIX_PATIENCE_S * 1000));
+    assert_int_equal(sti_work_wait(broker->pending, FIX_PATIENCE_S * 1000, NULL), STI_OK);
 }
 
 void fix_wait_parked(struct fixture *fix, uint64_t count)

@@ -104,7 +104,7 @@ static void topic_pending_add(struct brk_topic *topic)
         sti_err_clear(&topic->first_failure);
     }
     topic->pending++;
-    brk_pending_add(&topic->broker->pending, 1);
+    sti_work_begin(topic->broker->pending);
 }
 
 /* Open the local partitions, starting at index `from`. `urgent` means that a client is waiting. */
@@ -534,7 +534,7 @@ void brk_topic_settled(struct brk_partition *part, bool closed, int status,
         part->parent = NULL;
         brk_topic_unref(topic);
     }
-    brk_pending_end(&broker->pending);
+    sti_work_end(broker->pending);
 }
 
 /* ---- all topics at once --------------------------------------------------------------------- */
@@ -598,7 +598,7 @@ bool brk_topics_close_all(struct broker *broker, uint32_t deadline_ms)
         topic_close(topics[i], false);
     }
     pthread_mutex_unlock(&broker->admin_mu);
-    bool all = brk_pending_wait(&broker->pending, deadline_ms);
+    bool all = sti_work_wait(broker->pending, deadline_ms, NULL) == STI_OK;
     brk_applied_index_stop(broker);
     brk_checkpoint_stop(broker);
     for (int64_t i = 0; i < count; i++) {

@@ -8,7 +8,7 @@
 
 struct sti_work {
     pthread_mutex_t mu;
-    pthread_cond_t none; /* signalled when count reaches 0 */
+    pthread_cond_t ended; /* signalled at every sti_work_end */
     uint64_t count;
 };
 
@@ -20,7 +20,7 @@ struct sti_work *sti_work_new(void)
         (void)pthread_condattr_init(&attr);
         (void)pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
         (void)pthread_mutex_init(&work->mu, NULL);
-        (void)pthread_cond_init(&work->none, &attr);
+        (void)pthread_cond_init(&work->ended, &attr);
         (void)pthread_condattr_destroy(&attr);
     }
     return work;
@@ -29,7 +29,7 @@ struct sti_work *sti_work_new(void)
 void sti_work_free(struct sti_work *work)
 {
     if (work != NULL) {
-        (void)pthread_cond_destroy(&work->none);
+        (void)pthread_cond_destroy(&work->ended);
         (void)pthread_mutex_destroy(&work->mu);
         free(work);
     }
@@ -45,9 +45,8 @@ void sti_work_begin(struct sti_work *work)
 void sti_work_end(struct sti_work *work)
 {
     pthread_mutex_lock(&work->mu);
-    if (--work->count == 0) {
-        pthread_cond_broadcast(&work->none);
-    }
+    work->count--;
+    pthread_cond_broadcast(&work->ended);
     pthread_mutex_unlock(&work->mu);
 }
 
@@ -62,7 +61,7 @@ int sti_work_wait(struct sti_work *work, uint32_t deadline_ms, struct sti_err *e
     until.tv_nsec %= 1000000000;
     pthread_mutex_lock(&work->mu);
     while (work->count > 0 && rc == 0) {
-        rc = pthread_cond_timedwait(&work->none, &work->mu, &until);
+        rc = pthread_cond_timedwait(&work->ended, &work->mu, &until);
     }
     uint64_t count = work->count;
     pthread_mutex_unlock(&work->mu);

@@ -104,7 +104,7 @@ struct sti_work;
 
 /* Create a counter, usually in `create`. @return NULL if memory has run out */
 struct sti_work *sti_work_new(void);
-/* Free a counter that has no outstanding work. NULL is ignored. */
+/* Free a counter that no thread uses any more. NULL is ignored. */
 void sti_work_free(struct sti_work *work);
 /* Count the start of one piece of work. */
 void sti_work_begin(struct sti_work *work);
