@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "grpc/health/v1/health.pb-c.h"
+#include "lib/base/list.h"
 #include "rpc.h"
 
 #define LOOK_INTERVAL_US 250000u
@@ -22,22 +23,21 @@ typedef Grpc__Health__V1__HealthCheckResponse__ServingStatus serving_status;
 #define SERVICE_UNKNOWN GRPC__HEALTH__V1__HEALTH_CHECK_RESPONSE__SERVING_STATUS__SERVICE_UNKNOWN
 
 struct watch {
-    struct gsv_rpc *rpc; /* holds a reference while listed */
-    struct watch *prev, *next;
-    bool listed;  /* @locks list->mu */
-    bool known;   /* this node has the service that is watched */
-    bool writing; /* @locks rpc->mu */
-    int sent;     /* the status sent last, or -1. @locks rpc->mu */
+    struct gsv_rpc *rpc;   /* holds a reference while listed */
+    struct list_node node; /* @locks list->mu */
+    bool known;            /* this node has the service that is watched */
+    bool writing;          /* @locks rpc->mu */
+    int sent;              /* the status sent last, or -1. @locks rpc->mu */
 };
 
 struct gsv_watch_list {
-    struct sti_timer timer; /* first: its task finds the list */
+    struct sti_timer timer;
     struct gsv *gsv;
     pthread_mutex_t mu;
-    pthread_cond_t cond; /* the timer's task has run */
-    struct watch *first;
-    bool armed; /* the timer is armed or its task has not run */
-    bool ended;
+    pthread_cond_t cond; /* signalled when `armed` may have become false */
+    struct list watches;
+    bool armed; /* the timer is pending, or has fired and its task has not run yet */
+    bool ended; /* the listener stops, so no watch may be added */
 };
 
 static serving_status current(const struct gsv *gsv)
@@ -96,31 +96,15 @@ void gsv_health_watch_sent(struct gsv_rpc *rpc)
     watch_send(watch);
 }
 
-/* Remove a watch from the list.
- * @return true if it was listed; the caller then drops the list's reference
- * @locks list->mu held */
-static bool unlist(struct gsv_watch_list *list, struct watch *watch)
-{
-    if (!watch->listed) {
-        return false;
-    }
-    watch->listed = false;
-    if (watch->prev != NULL) {
-        watch->prev->next = watch->next;
-    } else {
-        list->first = watch->next;
-    }
-    if (watch->next != NULL) {
-        watch->next->prev = watch->prev;
-    }
-    return true;
-}
-
 void gsv_health_watch_closed(struct gsv_rpc *rpc)
 {
     struct gsv_watch_list *list = rpc->gsv->watches;
     pthread_mutex_lock(&list->mu);
-    bool listed = rpc->state != NULL && unlist(list, rpc->state);
+    struct watch *watch = rpc->state;
+    bool listed = watch != NULL && list_is_linked(&watch->node);
+    if (listed) {
+        list_remove(&watch->node);
+    }
     pthread_mutex_unlock(&list->mu);
     if (listed) {
         gsv_stream_end(rpc, STI_E_CANCELLED, NULL);
@@ -131,7 +115,7 @@ void gsv_health_watch_closed(struct gsv_rpc *rpc)
 static void arm(struct gsv_watch_list *list)
 {
     const struct sti_host *host = list->gsv->host;
-    if (!list->armed && !list->ended && list->first != NULL) {
+    if (!list->armed && !list->ended && !list_is_empty(&list->watches)) {
         list->armed = true;
         host->timer_arm(host->ctx, &list->timer, sti_now_us(host) + LOOK_INTERVAL_US);
     }
@@ -139,10 +123,10 @@ static void arm(struct gsv_watch_list *list)
 
 static void look(struct sti_task *task)
 {
-    struct gsv_watch_list *list = (struct gsv_watch_list *)(void *)task;
+    struct gsv_watch_list *list = STI_CONTAINER_OF(task, struct gsv_watch_list, timer.task);
     pthread_mutex_lock(&list->mu);
     list->armed = false;
-    for (struct watch *watch = list->first; watch != NULL; watch = watch->next) {
+    LIST_FOR_EACH (watch, &list->watches, struct watch, node) {
         watch_send(watch);
     }
     arm(list);
@@ -153,7 +137,7 @@ static void look(struct sti_task *task)
 void gsv_watches_notify(struct gsv *gsv)
 {
     pthread_mutex_lock(&gsv->watches->mu);
-    for (struct watch *watch = gsv->watches->first; watch != NULL; watch = watch->next) {
+    LIST_FOR_EACH (watch, &gsv->watches->watches, struct watch, node) {
         watch_send(watch);
     }
     pthread_mutex_unlock(&gsv->watches->mu);
@@ -165,12 +149,7 @@ static bool enlist(struct gsv_watch_list *list, struct watch *watch)
     pthread_mutex_lock(&list->mu);
     bool open = !list->ended;
     if (open) {
-        watch->listed = true;
-        watch->next = list->first;
-        if (list->first != NULL) {
-            list->first->prev = watch;
-        }
-        list->first = watch;
+        list_push_front(&list->watches, &watch->node);
         arm(list);
     }
     pthread_mutex_unlock(&list->mu);
@@ -226,9 +205,8 @@ void gsv_watches_end(struct gsv *gsv)
     while (list->armed) {
         pthread_cond_wait(&list->cond, &list->mu);
     }
-    while (list->first != NULL) {
-        struct watch *watch = list->first;
-        (void)unlist(list, watch);
+    struct watch *watch;
+    while ((watch = LIST_OBJECT(list_pop_front(&list->watches), struct watch, node)) != NULL) {
         pthread_mutex_unlock(&list->mu);
         gsv_stream_end(watch->rpc, STI_E_UNAVAILABLE, NULL);
         pthread_mutex_lock(&list->mu);
