@@ -31,7 +31,7 @@ struct cfm_host;
 /* The environment of a case. */
 struct cfm {
     const char *dir;             /* an empty folder for this case */
-    const char *data_dir;        /* the node's data folder, in `dir`; made by cfm_start */
+    const char *data_dir;        /* the node's data folder, in `dir`; created by cfm_start */
     const char *instance_dir;    /* where the plugin may keep files: data_dir/subject */
     const struct sti_host *host; /* the stand-in's host table; NULL without a node */
     struct sti_binding subject;  /* the plugin under test; valid while a node runs */
@@ -46,8 +46,8 @@ struct cfm_case {
     const char *name;    /* [a-z0-9_]+ */
     const char *promise; /* one clause: what the plugin must do */
     void (*run)(struct cfm *cfm);
-    uint64_t caps;      /* skipped unless the plugin promises all of them */
-    uint32_t timeout_s; /* 0: a minute; ten times that with --full */
+    uint64_t caps;      /* the case is skipped unless the plugin has all these capabilities */
+    uint32_t timeout_s; /* 0: one minute. --full multiplies the timeout by ten */
 };
 
 struct cfm_suite {

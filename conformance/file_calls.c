@@ -30,10 +30,10 @@
 #define EXPORT      __attribute__((visibility("default")))
 #define ALIAS(name) __attribute__((visibility("default"), alias(#name)))
 
-/* The C library names its parameters __fd and __path. */
+/* The parameter names differ from those in the C library's headers (__fd, __path). */
 /* NOLINTBEGIN(readability-inconsistent-declaration-parameter-name) */
 
-/* The C library's own function of a name that is defined here. */
+/* The C library's version of a function that this file overrides. */
 #define NEXT(name) ((__typeof__(&(name)))(uintptr_t)dlsym(RTLD_NEXT, #name))
 
 /* ---- system calls by number ----------------------------------------------------------------- */
@@ -127,7 +127,7 @@ EXPORT int creat(const char *path, mode_t mode)
     return open_any(AT_FDCWD, path, O_WRONLY | O_CREAT | O_TRUNC, mode);
 }
 
-/* What fortified builds call for an open without a mode. */
+/* Code built with _FORTIFY_SOURCE calls these functions for an open without a mode. */
 EXPORT int __open_2(const char *path, int flags);
 EXPORT int __openat_2(int dir_fd, const char *path, int flags);
 EXPORT int __open_2(const char *path, int flags)
@@ -169,7 +169,7 @@ EXPORT FILE *fopen(const char *path, const char *mode)
 }
 ALIAS(fopen) FILE *fopen64(const char *path, const char *mode);
 
-/* Record that the file can change unobserved from now on. */
+/* Record that later changes of the file may bypass the intercepted calls. */
 static void note_opaque(int fd)
 {
     struct pwr_object *file = pwr_enter_fd(fd);

@@ -212,7 +212,7 @@ static int run(int argc, char **argv, const char **sets, const char **cases)
     if (getrandom(&args.seed, sizeof args.seed, 0) != (ssize_t)sizeof args.seed) {
         args.seed = 1;
     }
-    args.seed %= 1000000000u; /* short enough to type */
+    args.seed %= 1000000000u; /* keep the seed short enough to type */
     int status = parse_args(argc, argv, &args, sets, cases, &file);
     if (status >= 0) {
         return status;

@@ -53,7 +53,7 @@ struct pwr_object {
     struct pwr_object *next; /* in its hash bucket */
     ino_t inode;             /* 0: deleted, so the number may be reused */
     bool is_folder;
-    char *path; /* its path at the failure; NULL: it has none */
+    char *path; /* its path at the power failure; NULL if it has no name */
     /* For a file: its contents at the last sync. */
     uint8_t *data;
     size_t size;
@@ -72,7 +72,7 @@ struct move {
     uint64_t gone, there; /* the first listings of both folders that show the move */
 };
 
-/* What the dying children report to the parent. */
+/* The results that the child processes report to the parent, in shared memory. */
 struct outcome {
     bool over, has_files;
     char doubt[400];
@@ -85,7 +85,7 @@ static struct pwr_object *objects[BUCKETS], *root;
 static struct move *moves;
 static uint64_t listings;
 static uint32_t calls_left; /* calls until the power fails */
-static struct cfm dice;     /* for its random numbers */
+static struct cfm dice;     /* holds the state of the model's random numbers */
 static const char *root_path;
 static char *after; /* the folder with the state after the failure */
 static struct outcome *outcome;
@@ -115,7 +115,8 @@ static struct pwr_object *find(const struct stat *st)
     return find_inode(st->st_ino, S_ISDIR(st->st_mode));
 }
 
-/* @param name  in dir_fd, where a folder stands; NULL for a file */
+/* Add a file or a folder to the model.
+ * @param name  for a folder, its name in dir_fd; NULL for a file */
 static struct pwr_object *add(const struct stat *st, int dir_fd, const char *name)
 {
     struct pwr_object *o = need(calloc(1, sizeof *o)), **bucket = &objects[st->st_ino % BUCKETS];
@@ -134,14 +135,14 @@ static int open_again(int fd)
     return open(path, O_RDONLY | O_CLOEXEC);
 }
 
-/* Read a range of a file. Holes cost nothing. */
+/* Read a range of a file, and skip its holes. */
 static void read_range(int fd, uint8_t *out, off_t pos, off_t end)
 {
     while (pos < end) {
         off_t data = lseek(fd, pos, SEEK_DATA);
         off_t hole = data < 0 ? end : lseek(fd, data, SEEK_HOLE);
         if (data < 0 && errno == ENXIO) {
-            return; /* a hole up to the end */
+            return; /* the rest of the file is a hole */
         }
         pos = data < 0 ? pos : data;
         if (hole < 0 || hole > end) {
@@ -157,7 +158,7 @@ static void read_range(int fd, uint8_t *out, off_t pos, off_t end)
     }
 }
 
-/* All bytes of a file as it is now. */
+/* Read the current contents of a file. The caller frees them. */
 static uint8_t *read_all(int fd, size_t *size)
 {
     struct stat st = {0};
@@ -170,7 +171,7 @@ static uint8_t *read_all(int fd, size_t *size)
 
 /* ---- names ---------------------------------------------------------------------------------- */
 
-/* The file or folder behind an entry; NULL for everything else. */
+/* The model's object for a directory entry; NULL unless the entry is a file or a folder. */
 static struct pwr_object *entry_object(const struct pwr_object *folder, const struct dirent *entry)
 {
     struct stat st;
@@ -190,7 +191,7 @@ static struct pwr_object *entry_object(const struct pwr_object *folder, const st
     return object;
 }
 
-/* Note which names the folder has now. */
+/* Record the current names of a folder as its newest listing. */
 static void list(struct pwr_object *folder)
 {
     size_t capacity = folder->newest->count + 8;
@@ -217,7 +218,7 @@ static void list(struct pwr_object *folder)
     folder->newest = folder->newest->next = l;
 }
 
-/* The names that the folder has now are those of its last sync. */
+/* Record that the current names of a folder are synced. */
 static void names_synced(struct pwr_object *folder)
 {
     while (folder->synced != folder->newest) {
@@ -239,7 +240,7 @@ static bool has(const struct listing *l, const struct pwr_object *object)
     return i < l->count;
 }
 
-/* ---- what file_calls.c tells ---------------------------------------------------------------- */
+/* ---- calls from file_calls.c ---------------------------------------------------------------- */
 
 static bool enter(void)
 {
@@ -272,7 +273,7 @@ struct pwr_object *pwr_enter_fd(int fd)
     return object;
 }
 
-/* The watched folder that holds `path`. @locks entered */
+/* The watched folder that contains `path`. The model must be locked. */
 static struct pwr_object *folder_of(int dir_fd, const char *path)
 {
     struct stat st;
@@ -315,7 +316,7 @@ struct pwr_object *pwr_opened(struct pwr_object *folder, int fd, bool is_new)
     (void)fstat(fd, &st);
     struct pwr_object *file = find(&st);
     if (file != NULL && is_new) {
-        file->inode = 0; /* an older file that had the same number */
+        file->inode = 0; /* a deleted file had the same inode number */
     }
     if (file == NULL || is_new) {
         file = add(&st, -1, NULL);
@@ -460,8 +461,8 @@ int pwr_names_end(struct pwr_names *names, long result)
 
 /* ---- syncs of several ----------------------------------------------------------------------- */
 
-/* Sync what lies between two addresses of the map that a line of /proc/self/maps describes:
- * "START-END rw-s OFFSET DEVICE INODE PATH". */
+/* Sync the file range that is mapped between the addresses `from` and `to`. `line` describes the
+ * map, in the format of /proc/self/maps: "START-END rw-s OFFSET DEVICE INODE PATH". */
 static void sync_map(const char *line, uintptr_t from, uintptr_t to)
 {
     char *at;
@@ -505,7 +506,7 @@ bool pwr_map_synced(const void *at, size_t len)
     return true;
 }
 
-/* Visit everything that has a name now, folders before what they hold. */
+/* Visit all files and folders that have a name now. A folder comes before its contents. */
 static void survey(struct pwr_object *folder, const char *path,
                    void (*visit)(struct pwr_object *object, const char *path))
 {
@@ -563,7 +564,7 @@ static enum mood mood_of(enum mood mood)
     return mood != MIXED ? mood : n == 0 ? NOTHING : n == 1 ? EVERYTHING : MIXED;
 }
 
-/* Copy what of a sector lies below `size`. */
+/* Copy the part of a sector that lies below `size`. */
 static void copy_sector(uint8_t *out, const uint8_t *from, size_t pos, size_t len, size_t size)
 {
     if (pos < size && memcmp(out + pos, from + pos, pos + len < size ? len : size - pos) != 0) {
@@ -647,7 +648,7 @@ static void write_folder(const struct pwr_object *folder, const char *path, enum
     }
 }
 
-/* Choose the surviving listing of a folder. It is not older than `least`. */
+/* Choose the listing of a folder that survives the failure, not older than `least`. */
 static void choose(struct pwr_object *folder, uint64_t least, enum mood mood)
 {
     struct listing *l = folder->synced;

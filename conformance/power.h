@@ -40,7 +40,7 @@ void pwr_synced(struct pwr_object *object, int fd);
 /* For a call that changes names: call `begin`, make the call, and pass its result through `end`. */
 struct pwr_names {
     struct pwr_object *from, *to; /* folders; `to` is NULL unless a name is moved or linked */
-    struct pwr_object *victim;    /* loses its last name, if the call succeeds */
+    struct pwr_object *victim;    /* the object that loses its last name if the call succeeds */
 };
 struct pwr_names pwr_names_begin(int from_fd, const char *from, int to_fd, const char *to);
 int pwr_names_end(struct pwr_names *names, long result);

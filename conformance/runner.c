@@ -229,7 +229,7 @@ static char *text_of(const char *fmt, ...)
     return text;
 }
 
-/* The child's side. What is allocated here lives as long as the process. */
+/* Run a case in the child process. Its allocations last until the process exits. */
 static void run_case(const struct cfm_args *args, const struct cfm_suite *suite,
                      const struct cfm_case *c, const char *dir, uint64_t caps)
 {
@@ -256,7 +256,7 @@ static void run_case(const struct cfm_args *args, const struct cfm_suite *suite,
     atomic_store(&page->outcome, PASSED);
 }
 
-/* Wait for the child until `due`.
+/* Wait for the child, for at most `timeout_s` seconds.
  * @return its wait status; -1 after a timeout, -2 after an interrupt (the child is then killed) */
 static int wait_child(pid_t pid, time_t timeout_s)
 {
@@ -353,7 +353,7 @@ static const char *word_of(int outcome)
     return outcome == PASSED ? "PASS" : outcome == SKIPPED ? "SKIP" : "FAIL";
 }
 
-/* What a failed case leaves behind. */
+/* The diagnostics that are collected from the folder of a failed case. */
 struct remains {
     char *dir;
     char *log[LOG_LINES]; /* the last warnings and errors of the plugin, oldest first */
@@ -368,7 +368,7 @@ static void remains_free(struct remains *r)
     *r = (struct remains){0};
 }
 
-/* Lines of the plugin's instances: "TIME LEVEL subject EVENT: ..." */
+/* Collect the log lines of the plugin's instances: "TIME LEVEL subject EVENT: ..." */
 static void read_log(struct remains *r)
 {
     char *path = text_of("%s/log", r->dir), *line = NULL, level[8], component[16];
@@ -455,7 +455,7 @@ static void count(struct tally *tally)
 
 /* ---- cases ---------------------------------------------------------------------------------- */
 
-/* Skip a case that needs what the plugin does not promise, and name it. */
+/* Skip a case if the plugin lacks a capability that it needs, and report which one. */
 static bool skip_by_caps(const struct cfm_suite *suite, const struct cfm_case *c, uint64_t caps)
 {
     uint64_t missing = c->caps & ~caps;
@@ -699,7 +699,7 @@ int cfm_run(const struct cfm_args *args)
             status = EXIT_REFUSED;
         } else {
             status = run_all(&run, base);
-            (void)rmdir(base); /* unless it holds the folder of a failed case */
+            (void)rmdir(base); /* fails if the folder of a failed case is left */
         }
         free(base);
         run.seed++;

@@ -6,26 +6,26 @@
 
 #include "conform.h"
 
-#define CFM_SUBJECT "subject" /* the plugin's instance */
+#define CFM_SUBJECT "subject" /* instance name of the plugin under test */
 
 struct cfm_args {
-    const char *file; /* absolute */
+    const char *file; /* absolute path of the plugin under test */
     const char *const *sets;
     size_t set_count;
     const char *const *extras; /* files of other plugins, NULL-terminated */
-    const char *suite;         /* NULL: all that apply */
-    const char *const *cases;  /* names, or none: all */
+    const char *suite;         /* the suite to run; NULL: all suites that apply to the plugin */
+    const char *const *cases;  /* names of the cases to run; if there are none, all cases run */
     size_t case_count;
     uint64_t seed;
     uint64_t repeat;    /* number of runs, each with the next seed */
-    const char *dir;    /* where folders of cases are made */
-    uint32_t timeout_s; /* timeout of a call */
+    const char *dir;    /* the parent of the cases' folders */
+    uint32_t timeout_s; /* how long a call of the plugin may take */
     bool json, full, fail_fast, log;
 };
 
 /* The plugin's descriptor, as the kernel loaded it. It lives in shared memory. */
 struct cfm_subject {
-    int status; /* result of the load; the other fields need STI_OK */
+    int status; /* result of the load; the other fields are valid only with STI_OK */
     char msg[512];
     char name[80], version[80], summary[256];
     struct {

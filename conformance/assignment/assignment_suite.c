@@ -26,9 +26,9 @@ struct group {
     const struct sti_assignment_topic **topic_list;
     char (*ids)[ID_LEN];  /* member IDs, then topic names */
     uint32_t *subscribed; /* the topics of each member, topic_count entries each */
-    uint32_t *topic_of;   /* by partition */
+    uint32_t *topic_of;   /* the topic of each partition */
     uint32_t *current, *owners;
-    uint32_t *load; /* by member, after measure() */
+    uint32_t *load; /* partitions of each member; set by measure() */
 };
 
 /* ---- random groups --------------------------------------------------------------------------- */
@@ -40,7 +40,7 @@ static void *take(size_t count, size_t size)
     return memory;
 }
 
-/* The member comes back with other topics. @param percent  of all topics; 100: all */
+/* Subscribe a member to random topics. Each topic is chosen with a probability of `percent`. */
 static void subscribe(struct cfm *cfm, struct group *g, uint32_t member, uint32_t percent)
 {
     uint32_t *topics = g->subscribed + (size_t)member * g->input.topic_count, count = 0;
@@ -202,9 +202,10 @@ static void measure(struct group *g, const uint32_t *owners)
     }
 }
 
-/* Find a member that could get a partition, along a chain of moves, from one that has two more. A
- * member's `reach` is the highest load among those that could give it one.
- * @return the member, or NOBODY */
+/* Find a member that shows an imbalance: a chain of moves could give it a partition from a member
+ * that has at least two more. A member's `reach` is the highest load of all members at the start of
+ * such a chain.
+ * @return the member, or NOBODY if the assignment is balanced */
 static uint32_t find_poor(struct group *g, const uint32_t *owners)
 {
     uint32_t *reach = take(g->input.member_count, sizeof *reach), poor = NOBODY;
@@ -246,7 +247,7 @@ static void check_balanced(struct group *g)
                m == NOBODY ? 0 : g->load[m]);
 }
 
-/* Partitions that a member had, could have kept, and does not have any more. */
+/* Count the partitions that were taken from a member although it could have kept them. */
 static uint32_t count_moves(const struct group *g)
 {
     uint32_t moves = 0;
@@ -312,7 +313,7 @@ static void case_empty(struct cfm *cfm)
     cfm_stop(cfm);
 }
 
-/* The same members at other places of the list. Results are compared by id. */
+/* The order of the members in the input must not matter. Results are compared by member ID. */
 static void case_order(struct cfm *cfm)
 {
     cfm_start(cfm);
@@ -345,7 +346,7 @@ static void case_order(struct cfm *cfm)
     cfm_stop(cfm);
 }
 
-/* What is assigned to one group does not depend on what was assigned before, also by others. */
+/* The assignment of a group must not depend on earlier calls, for the same group or another. */
 static void case_stateless(struct cfm *cfm)
 {
     cfm_start(cfm);
@@ -431,7 +432,7 @@ static void case_copartitioned(struct cfm *cfm)
     cfm_stop(cfm);
 }
 
-/* 10,000 partitions, and 1,000 members that come and go. */
+/* Assign 10,000 partitions to 1,000 members that join and leave. */
 static void case_large(struct cfm *cfm)
 {
     cfm_start(cfm);
@@ -498,7 +499,7 @@ static void case_threads(struct cfm *cfm)
     cfm_stop(cfm);
 }
 
-/* Take all memory that malloc can still give, as a list of blocks. */
+/* Allocate memory until malloc fails. @return the blocks, as a linked list */
 static void **exhaust(void)
 {
     void **blocks = NULL;

@@ -31,7 +31,7 @@ static void push(struct strings *list, const char *text)
     CFM_CHECK(list->count < ENTRIES_MAX && (list->items[list->count++] = strdup(text)) != NULL);
 }
 
-/* Remove those whose first `len` bytes are those of `text`. */
+/* Remove the strings that begin with the first `len` bytes of `text`. */
 static void drop(struct strings *list, const char *text, size_t len)
 {
     for (uint32_t i = list->count; i-- > 0;) {
@@ -241,7 +241,7 @@ static void case_tokens(struct cfm *cfm)
     struct sti_token token = begin_with_alice(cfm);
     size_t len = strlen(token.text);
     cfm_stop(cfm);
-    begin(cfm); /* as another node */
+    begin(cfm); /* another node must accept the token too */
     load();
     CFM_CHECK(accepts(token.text, len));
     for (size_t i = 0; i + 1 < len; i++) {

@@ -112,7 +112,7 @@ static void case_leadership(struct cfm *cfm)
 
 static struct mte_proposal chained[20];
 
-/* apply runs while a proposal is being answered: it may propose, and must not wait. */
+/* Propose the next command from inside apply. The plugin must accept it without blocking. */
 static void propose_next(struct mte *m, uint64_t index)
 {
     if (index < 20) {
@@ -226,8 +226,8 @@ static void case_notes(struct cfm *cfm)
 
 struct life {
     struct cfm *cfm;
-    uint32_t first; /* number of its first command */
-    uint32_t calls; /* file calls until the power goes; 0: the process is killed */
+    uint32_t first; /* the number in the first command that the child commits */
+    uint32_t calls; /* file calls until the power fails; 0: the process is killed instead */
 };
 
 /* Commit commands one by one, and report each through the pipe. */
@@ -251,8 +251,8 @@ static void live(void *arg, int fd)
     (void)pause();
 }
 
-/* Every command up to `told` is there, once and in order; at most one more follows.
- * @return number of commands */
+/* Check that the log has all `acked` commands, once and in order, and at most one more.
+ * @return the number of commands */
 static uint32_t check_life(struct cfm *cfm, uint32_t told)
 {
     struct mte *m = &machine;

@@ -36,7 +36,7 @@ static void append(void *arg, const char *piece, size_t len)
     text->data[text->len] = '\0';
 }
 
-/* An export, to be freed by the caller. */
+/* Export the metrics as text. The caller frees the text. */
 static char *export(struct cfm *cfm)
 {
     const struct sti_metrics *vt = (const struct sti_metrics *)(const void *)cfm->subject.vtable;
@@ -50,7 +50,7 @@ static char *export(struct cfm *cfm)
     return text.data;
 }
 
-/* How many lines begin with the series, and the value of the last of them. */
+/* Count the lines that begin with `series`, and set *value from the last such line. */
 static unsigned find(const char *text, const char *series, double *value)
 {
     unsigned count = 0;
@@ -132,7 +132,7 @@ static void case_histograms(struct cfm *cfm)
     cfm_stop(cfm);
 }
 
-/* An export takes nothing away, and sees what was counted since. */
+/* An export must not reset any metric, and the next export must show the newer values. */
 static void case_again(struct cfm *cfm)
 {
     cfm_start(cfm);
@@ -149,7 +149,7 @@ static void case_again(struct cfm *cfm)
 }
 
 struct gatherer {
-    struct sti_collector collector; /* first */
+    struct sti_collector collector; /* must be the first member */
     struct sti_metric *gauge;
     uint64_t runs;
 };
@@ -205,7 +205,7 @@ static void case_many(struct cfm *cfm)
     cfm_stop(cfm);
 }
 
-/* Once the registry is full the rest is refused, and what is there is exported. */
+/* A full registry refuses new metrics, and the existing ones are still exported. */
 static void case_full(struct cfm *cfm)
 {
     cfm_start(cfm);
@@ -263,7 +263,7 @@ static void case_restart(struct cfm *cfm)
         cfm_start(cfm);
         sti_metric_add(make(cfm, STI_METRIC_COUNTER, "conform_restart_total", NULL), i + 1);
         char *text = export(cfm);
-        expect(text, "conform_restart_total", i + 1.0); /* of this node, not of the one before */
+        expect(text, "conform_restart_total", i + 1.0); /* the count restarts with the node */
         free(text);
         cfm_stop(cfm);
     }

@@ -40,7 +40,7 @@ PEE_CASE(self)
     pee_echo(cfm, &link, 100);
     CFM_EQ(atomic_load(&service.from_node), 1);
     pee_hang_up(&link);
-    pee_connect(cfm, &link, &node, -1, pee_address(&node)); /* any node ID */
+    pee_connect(cfm, &link, &node, -1, pee_address(&node)); /* -1 accepts any node ID */
     CFM_EQ(atomic_load(&link.there), 1);
     pee_echo(cfm, &link, 100);
     pee_hang_up(&link);
@@ -101,7 +101,7 @@ PEE_CASE(sizes)
     for (unsigned i = 0; i < 20; i++) {
         pee_echo(cfm, &w.link, 1 + cfm_below(cfm, (uint32_t)(max < 200000 ? max : 200000)));
     }
-    /* As many slices as there may be, some of them empty, with and without an owner. */
+    /* Send the maximum number of slices. Some are empty, and only some have an owner. */
     struct pee_bytes *bytes = pee_bytes(STI_PEER_SLICE_MAX * 40, 9);
     struct sti_slice slices[STI_PEER_SLICE_MAX];
     size_t pos = 0;
@@ -121,7 +121,7 @@ PEE_CASE(sizes)
     pee_unref(bytes);
 }
 
-/* Handlers that answer later, from another thread, in whatever order. */
+/* A handler may respond after it has returned, from another thread, and in any order. */
 PEE_CASE(later)
 {
     struct pee_world w;
@@ -129,14 +129,14 @@ PEE_CASE(later)
     pee_world_start(cfm, &w);
     for (uint32_t i = 0; i < KEPT; i++) {
         CFM_STATUS(pee_begin(&w.link, &held[i], "hold", &i, sizeof i, 0), STI_OK);
-        pee_echo(cfm, &w.link, 10); /* overtakes */
+        pee_echo(cfm, &w.link, 10); /* completes before the held calls */
     }
     for (uint32_t i = 0; i < KEPT; i++) {
         CFM_EXPECT(atomic_load(&held[i].done) == 0, "a call ended before it was answered");
     }
     pthread_mutex_lock(&w.service.mu);
     CFM_EQ(w.service.held_count, KEPT);
-    for (uint32_t i = 0; i < KEPT / 2; i++) { /* from the last to the first */
+    for (uint32_t i = 0; i < KEPT / 2; i++) { /* reverse the order of the held calls */
         struct sti_peer_incoming *swap = w.service.held[i];
         w.service.held[i] = w.service.held[KEPT - 1 - i];
         w.service.held[KEPT - 1 - i] = swap;
@@ -154,7 +154,7 @@ PEE_CASE(later)
 
 /* ---- whose memory it is --------------------------------------------------------------------- */
 
-static struct pee_bytes *_Atomic served; /* what "owned" answers with */
+static struct pee_bytes *_Atomic served; /* the response of the method "owned" */
 
 static void handle_owned(void *ctx, struct sti_peer_incoming *incoming)
 {
@@ -165,7 +165,7 @@ static void handle_owned(void *ctx, struct sti_peer_incoming *incoming)
     vt->respond(incoming, STI_OK, NULL, slices, 3);
 }
 
-/* References are taken for what is sent, and each is dropped once, also of calls that fail. */
+/* The plugin must release each reference to a sent slice exactly once, also if the call fails. */
 PEE_CASE(released)
 {
     struct pee_world w;
@@ -200,7 +200,7 @@ PEE_CASE(released)
                    "a call ended with %s", sti_status_name(rc));
         pee_call_free(&calls[i]);
     }
-    /* Refused ones leave nothing behind either. */
+    /* A refused call must not keep a reference either. */
     CFM_STATUS(pee_begin_slices(&w.link, &answered, "", "x", slices, 2, 0), STI_E_INVALID_ARGUMENT);
     pee_call_free(&answered);
     CFM_STATUS(pee_vt(&w.two)->withdraw(w.two.subject.self, "owned", &err), STI_OK);
@@ -210,7 +210,7 @@ PEE_CASE(released)
 }
 
 struct keeper {
-    struct pee_call call; /* first */
+    struct pee_call call; /* must be the first member */
     struct sti_slice slices[64];
     uint32_t count;
 };
@@ -251,7 +251,7 @@ PEE_CASE(kept)
     for (uint32_t i = 0; i < KEPT; i++) {
         PEE_UNTIL(cfm, atomic_load(&keepers[i].call.done) > 0, "`done` was not called");
     }
-    pee_echo(cfm, &w.link, 50000); /* would use the memory again */
+    pee_echo(cfm, &w.link, 50000); /* overwrites buffers that were freed too early */
     pee_hang_up(&w.link);
     for (uint32_t i = 0; i < KEPT; i++) {
         size_t pos = 0;
@@ -327,7 +327,8 @@ PEE_CASE(threads)
     pee_world_stop(&w);
 }
 
-/* Several connections of two nodes, both ways: one that waits holds up no other. */
+/* Two nodes have several connections in both directions. A waiting one must not delay the others.
+ */
 PEE_CASE(connections)
 {
     struct pee_world w;

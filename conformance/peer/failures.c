@@ -23,12 +23,13 @@ PEE_CASE(timeout)
     CFM_EXPECT(took_us >= SHORT_MS * 1000u, "a timeout of %d ms came after %" PRIu64 " us",
                SHORT_MS, took_us);
     PEE_UNTIL(cfm, pee_held(&w.service) == 2, "the calls were not handled");
-    pee_release(&w.service); /* the answer of the first is dropped */
+    pee_release(&w.service); /* the late response must be dropped */
     CFM_STATUS(pee_wait(cfm, &patient), STI_OK);
     pee_echo(cfm, &w.link, 100);
     CFM_EQ(atomic_load(&late.done), 1);
     CFM_EQ(atomic_load(&w.link.downs), 0);
-    for (unsigned i = 0; i < 20; i++) { /* and one that is answered in time is not timed out */
+    /* A call that gets its response in time must not time out. */
+    for (unsigned i = 0; i < 20; i++) {
         CFM_STATUS(pee_call(cfm, &w.link, &late, "echo", "x", 1, 600000), STI_OK);
     }
     pee_call_free(&late);
@@ -102,7 +103,7 @@ PEE_CASE(sever)
                "a process that has not been restarted has another incarnation");
     pee_echo(cfm, &w.link, 100);
     CFM_EXPECT(atomic_load(&w.service.begun) == UNDER_WAY + 1, "a call was delivered again");
-    pee_release(&w.service); /* responses to cancelled calls */
+    pee_release(&w.service); /* respond to the cancelled calls */
     pee_echo(cfm, &w.link, 100);
     pee_world_stop(&w);
 }
@@ -124,9 +125,10 @@ PEE_CASE(unreachable)
         (void)link.vt->cancel(link.connection, &brief.call);
         (void)pee_wait(cfm, &brief);
     }
-    pee_unref(bytes); /* a call that has ended leaves nothing queued */
+    pee_unref(bytes); /* a completed call must hold no reference */
     pee_call_free(&brief);
-    int rc = pee_begin(&link, &call, "echo", "x", 1, 0); /* it may wait for the attempt */
+    /* The call may fail at once, or wait for the next connection attempt. */
+    int rc = pee_begin(&link, &call, "echo", "x", 1, 0);
     if (rc == STI_OK) {
         rc = pee_wait(cfm, &call);
     }
@@ -144,7 +146,7 @@ PEE_CASE(unreachable)
     cfm_node_stop(&w.one);
 }
 
-/* @return a socket with an address of its own, on which nobody listens yet */
+/* Bind a socket to a free port, without listening, and write its address. @return the socket */
 static int socket_at(char address[32])
 {
     struct sockaddr_in at = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
@@ -228,7 +230,7 @@ static void refused(struct cfm *cfm, struct pee_world *w, unsigned cluster, int3
     pee_hang_up(&link);
     pee_call_free(&call);
     cfm_node_stop(&three);
-    pee_echo(cfm, &w->link, 100); /* others go on */
+    pee_echo(cfm, &w->link, 100); /* other connections must still work */
 }
 
 PEE_CASE(other_cluster)

@@ -41,7 +41,7 @@ PEE_CASE(withdraw)
     CFM_STATUS(pee_wait(cfm, &call), STI_OK);
     pee_serve(&again, &w.two, "test");
     pee_echo(cfm, &w.link, 10);
-    pee_release(&w.service); /* what it was given remains its own */
+    pee_release(&w.service); /* a withdrawn service can still respond to its calls */
     CFM_STATUS(pee_wait(cfm, &held), STI_OK);
     CFM_EQ(held.len, 4);
     pee_withdraw(&again);
@@ -148,7 +148,7 @@ PEE_CASE(calls_max)
     CFM_STATUS(pee_begin(&w.link, &calls[max], "echo", "x", 1, 0), STI_E_THROTTLED);
     CFM_EXPECT((calls[max].err.traits & STI_TRAIT_RETRIABLE) != 0, "it may be tried again");
     pee_connect(cfm, &other, &w.one, 2, w.address);
-    pee_echo(cfm, &other, 100); /* a bound of one connection */
+    pee_echo(cfm, &other, 100); /* the limit applies to each connection separately */
     PEE_UNTIL(cfm, pee_held(&w.service) == max, "%u of %u calls were handled", pee_held(&w.service),
               max);
     pee_release(&w.service);
@@ -184,7 +184,9 @@ PEE_CASE(bytes_max)
                (unsigned long long)info.message_bytes_max);
     for (uint32_t i = 0; i < taken; i++) {
         while (atomic_load(&calls[i].done) == 0) {
-            pee_release(&w.service); /* the other side reads on only as room comes free */
+            /* Respond repeatedly, because the server reads more requests only after it has
+             * responded to earlier ones. */
+            pee_release(&w.service);
             pee_pause(10);
         }
         CFM_STATUS(pee_wait(cfm, &calls[i]), STI_OK);
@@ -232,7 +234,7 @@ PEE_CASE(drain)
     cfm_node_stop(&w.one);
 }
 
-/* Start and stop, over and over, connected and not. */
+/* Start and stop nodes repeatedly, with and without connections. */
 PEE_CASE(lifecycle)
 {
     struct pee_world w;
@@ -244,7 +246,7 @@ PEE_CASE(lifecycle)
             continue;
         }
         pee_withdraw(&w.service);
-        cfm_node_stop(&w.two); /* the one that serves first, with its connections */
+        cfm_node_stop(&w.two); /* stop the server first, while it is still connected */
         pee_hang_up(&w.link);
         cfm_node_stop(&w.one);
     }

@@ -1,4 +1,4 @@
-/* peer_suite.c -- the suite of streamit.peer, for the runner. */
+/* peer_suite.c -- defines the suite of streamit.peer for the runner. */
 #include "peer_suite.h"
 
 static const struct cfm_case cases[] = {

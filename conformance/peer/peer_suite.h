@@ -14,11 +14,11 @@ enum { PEE_HELD_MAX = 8192, PEE_CLUSTER = 1, PEE_OTHER_CLUSTER = 2 };
 
 /* A call and its result. Zero it before the first use. */
 struct pee_call {
-    struct sti_peer_call call; /* first */
+    struct sti_peer_call call; /* must be the first member */
     atomic_uint done;          /* number of completions */
     int status;
     struct sti_err err;
-    uint8_t *bytes; /* of the answer; freed by pee_call_free */
+    uint8_t *bytes; /* the response; freed by pee_call_free */
     size_t len;
 };
 
@@ -27,7 +27,7 @@ struct pee_link {
     const struct sti_peer *vt;
     struct sti_peer_connection *connection;
     atomic_uint ups, downs, inside;
-    atomic_int state, there; /* node that was last UP */
+    atomic_int state, there; /* the last state; the node ID of the last UP */
     atomic_uint_fast64_t incarnation;
     pthread_mutex_t mu;
     struct sti_err why; /* reason for the last DOWN or GONE; protected by mu */
@@ -50,18 +50,18 @@ struct pee_service {
     unsigned held_count;
 };
 
-/* Two nodes of one cluster: 1 calls, 2 serves. */
+/* Two nodes of one cluster. Node 1 is the client, and node 2 the server. */
 struct pee_world {
     struct cfm *cfm;
     struct cfm_node one, two;
-    struct pee_service service; /* "test", of node 2 */
-    struct pee_link link;       /* from 1 to 2 */
-    char address[320];          /* of node 2 */
+    struct pee_service service; /* the service "test" on node 2 */
+    struct pee_link link;       /* from node 1 to node 2 */
+    char address[320];          /* the address of node 2 */
 };
 
 /* Bytes with a reference count. */
 struct pee_bytes {
-    struct sti_slice_owner owner; /* first */
+    struct sti_slice_owner owner; /* must be the first member */
     atomic_int refs;
     size_t len;
     uint8_t data[];
@@ -75,7 +75,7 @@ struct pee_bytes {
         }                                                                                          \
         pee_pause((unsigned)pee_turn_);                                                            \
     }
-/* Sleep for a millisecond, or less in the first turns. */
+/* Sleep in a polling loop: for a millisecond, or less while `turn` is small. */
 void pee_pause(unsigned turn);
 /* Returns the time of the monotonic clock. */
 uint64_t pee_now_ms(void);
@@ -88,7 +88,7 @@ const char *const *pee_at(const struct cfm *cfm, const char *address);
 
 void pee_serve(struct pee_service *service, const struct cfm_node *node, const char *name);
 void pee_withdraw(struct pee_service *service);
-/* How many calls are held. */
+/* The number of "hold" calls that wait for pee_release. */
 unsigned pee_held(struct pee_service *service);
 /* Respond to the held calls with their requests. */
 void pee_release(struct pee_service *service);

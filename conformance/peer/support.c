@@ -160,7 +160,7 @@ static void answer_size(struct pee_service *s, struct sti_peer_incoming *incomin
     }
     struct sti_slice slice = sti_slice_borrow(bytes, len);
     s->vt->respond(incoming, STI_OK, NULL, &slice, 1);
-    memset(bytes, 0xee, len); /* it is ours again */
+    memset(bytes, 0xee, len); /* the plugin must not read the bytes after `respond` */
     free(bytes);
 }
 

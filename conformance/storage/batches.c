@@ -1,8 +1,8 @@
-/* batches.c -- batches that can be made again from a few numbers, and the model that lists them.
+/* batches.c -- generates reproducible batches, and keeps the model of a log.
  *
- * Every batch holds real records, so that an engine which looks inside finds what a producer sends.
- * All bytes follow from base offset, epoch, timestamp and length: what a read returns is compared
- * with the batch made again, and a batch that was truncated differs from the one in its place.
+ * Every batch holds valid records, as a producer would send them, because an engine may parse them.
+ * The base offset, epoch, timestamp and length determine all bytes. So the result of a read can be
+ * compared with a regenerated batch, and a truncated batch differs from the one that replaces it.
  */
 #include <inttypes.h>
 #include <stdlib.h>
@@ -13,7 +13,7 @@
 
 /* ---- encoding ------------------------------------------------------------------------------- */
 
-/* Bytes of a record beyond its key and value, without its own length. */
+/* The size of a record without its key, its value and its length prefix. */
 static size_t record_fixed(uint32_t delta, size_t key_len, size_t value_len)
 {
     return 3 + sti_varint_len(delta) + sti_varint_len((int64_t)key_len) +
@@ -65,8 +65,9 @@ uint32_t cs_len_min(uint32_t records)
     return (uint32_t)len;
 }
 
-/* Key and value of the last record, for a record of `room` bytes. Lengths are varints, so the key
- * makes up for their steps; a few lengths no record can have. */
+/* Choose the lengths of key and value so that the last record has exactly `room` bytes. The key
+ * fills the sizes that are skipped when a varint grows.
+ * @return false if no record has this size */
 static bool solve(uint32_t delta, size_t room, size_t *key_len, size_t *value_len)
 {
     for (*key_len = 0; *key_len < 4; (*key_len)++) {
@@ -160,7 +161,7 @@ void cs_model_truncate(struct cs_model *m, int64_t offset)
         m->count = cs_model_find(m, offset);
         m->end = offset;
         if (m->count > 0 && cs_last(&m->batches[m->count - 1]) + 1 < offset) {
-            m->count = 0; /* the log is empty, and had begun within a batch that is gone */
+            m->count = 0; /* the log is empty: its start was inside a batch that is now removed */
         }
     }
 }

@@ -22,14 +22,14 @@ struct cs_call {
         struct sti_storage_append append;
         struct sti_storage_read read;
         struct sti_storage_sync sync;
-    } op; /* first */
+    } op; /* must be the first member */
     struct cs_part *p;
     const char *what;
     int rc, status;
     struct sti_err err;
     _Atomic int answers;
     bool due;                   /* the call returned STI_OK */
-    struct cs_pending *pending; /* of a call that is begun and ended apart */
+    struct cs_pending *pending; /* set for an asynchronous call; else NULL */
     struct pending_bytes *bytes;
     struct cs_waiter w;
 };
@@ -89,7 +89,7 @@ static void call_answered(struct cs_call *call, int status, const struct sti_err
     cs_waiter_end(&call->w);
 }
 
-/* The call was made, and returned call->rc. @return its final status */
+/* Wait for the completion of a call that has returned call->rc. @return its final status */
 static int call_wait(struct cs_call *call)
 {
     call->due = call->rc == STI_OK;
@@ -127,7 +127,7 @@ static void append_run(void *arg)
     call->rc = call->p->cs->api->append(call->p->part, &call->op.append);
 }
 
-/* The bytes of an append, each batch in two slices that meet in the middle. */
+/* The bytes of an append. Each batch is split into two slices. */
 struct append_bytes {
     uint8_t *data;
     struct sti_append_batch *rows;
@@ -412,13 +412,13 @@ int cs_sync(struct cs_part *p, int64_t *synced_end)
 /* ---- begun here, ended there ---------------------------------------------------------------- */
 
 struct begin {
-    struct sti_task task; /* first */
+    struct sti_task task; /* must be the first member */
     struct cs_call *call;
     void (*run)(void *arg);
     struct cs_waiter returned;
 };
 
-/* What a pending call needs as long as it is under way. */
+/* The memory that an asynchronous call needs until it completes. */
 struct pending_bytes {
     struct append_bytes append;
     struct sti_slice slices[CS_SLICES];

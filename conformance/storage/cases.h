@@ -9,7 +9,7 @@
 #define BLOBS   STI_STORAGE_BLOBS
 #define NO_WAIT STI_STORAGE_NO_WAIT
 
-/* X(name, capabilities without which it is skipped, seconds or 0, promise) */
+/* X(name, required capabilities, timeout in seconds or 0 for the default, rule) */
 #define CS_CASES(X)                                                                                \
     X(open, 0, 0, "a partition is made once, opened once, and found again")                        \
     X(names, 0, 0, "every allowed topic name is a partition of its own, every other is refused")   \

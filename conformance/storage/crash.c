@@ -26,7 +26,7 @@
 
 enum kind {
     NOTE_READY,
-    NOTE_BATCH, /* of the append that follows */
+    NOTE_BATCH, /* a batch of the next append */
     NOTE_APPEND,
     NOTE_TRUNCATE,
     NOTE_TRIM,
@@ -36,7 +36,7 @@ enum kind {
     NOTE_SYNC,
     NOTE_CREATE,
     NOTE_REMOVE,
-    NOTE_SYNCED /* the engine says that everything below `offset` is synced */
+    NOTE_SYNCED /* the engine has reported that the log is synced up to `offset` */
 };
 
 /* A message through the pipe. It is smaller than PIPE_BUF, so it is never split. */
@@ -45,7 +45,7 @@ struct note {
     bool done; /* false: the operation is about to start */
     struct cs_batch batch;
     int64_t offset, to;
-    uint32_t byte, len; /* of a blob */
+    uint32_t byte, len; /* for a blob: its fill byte and length */
 };
 
 enum { BATCHES_MAX = 8, OPS_MAX = 400, LIVES = 25, LOSSES = 15, CALLS_MAX = 1200 };
@@ -60,11 +60,11 @@ struct story {
     int32_t epoch;
     bool blob_there;
     uint32_t blob_byte, blob_len;
-    uint64_t seed; /* of the life */
+    uint64_t seed; /* the seed of the next child */
     int fd;
-    bool power;     /* the power is lost, and not only the process */
-    uint32_t calls; /* number of calls until then */
-    int64_t synced; /* the log must reach it */
+    bool power;     /* simulate a power failure instead of a kill */
+    uint32_t calls; /* file calls until the power fails */
+    int64_t synced; /* the highest reported synced end; the log must reach it */
     /* An unsynced truncation: its offset, and the log before it. */
     bool loose;
     int64_t loose_at;
@@ -211,7 +211,7 @@ static void live_blob(struct story *s, struct cs_part *p)
     free(data);
 }
 
-/* Delete it and create it again under another topic id. */
+/* Remove the partition, and create it again with another topic ID. */
 static struct cs_part *live_remove(struct story *s, struct cs_part *p)
 {
     struct note note = {.kind = NOTE_REMOVE};
@@ -229,7 +229,7 @@ static struct cs_part *live_remove(struct story *s, struct cs_part *p)
     return listen(s, p);
 }
 
-/* What was closed is synced. */
+/* Close the partition and open it again. The close syncs the whole log. */
 static struct cs_part *live_reopen(struct story *s, struct cs_part *p)
 {
     cs_closed(p);
@@ -287,7 +287,7 @@ static void live(void *arg, int fd)
     if (s->power) {
         cfm_power_cut();
     }
-    (void)pause(); /* until it is killed */
+    (void)pause(); /* wait to be killed */
 }
 
 /* ---- after it ------------------------------------------------------------------------------- */
@@ -316,7 +316,7 @@ static void rewrite(struct cs_model *m, const struct note *note)
 static void take_rewritten(struct story *s)
 {
     rewrite(&s->m, &s->under_way);
-    /* A truncation that comes undone brings back the old end, not what was replaced below it. */
+    /* If the truncation is undone, the old tail returns, but replacements below it remain. */
     if (s->loose && s->under_way.to <= s->loose_at) {
         rewrite(&s->old, &s->under_way);
     }
@@ -389,7 +389,7 @@ static void take_note(struct story *s, const struct note *note)
     }
 }
 
-/* Read notes until `most` of them are there, or the pipe ends. @return how many */
+/* Read up to `most` notes, or until the pipe is closed. @return the number of notes */
 static unsigned read_notes(struct story *s, int fd, unsigned most)
 {
     struct note note;
@@ -420,7 +420,7 @@ static const char *end_of(const struct story *s)
     return s->power ? "a loss of power" : "a crash";
 }
 
-/* Recovery shows batches of the log only, in order, up to its end. */
+/* Check that recovery reports only batches that were appended, and in order. */
 static void check_recovered(struct cs_part *p, const struct sti_batch_header *header)
 {
     const struct story *s = p->user;
@@ -436,7 +436,7 @@ static void check_recovered(struct cs_part *p, const struct sti_batch_header *he
     if (s->loose && i < s->old.count && s->old.batches[i].epoch == header->leader_epoch) {
         b = &s->old.batches[i];
     }
-    /* A truncation that was under way may have been finished, or not; both are batches we know. */
+    /* An interrupted truncation may or may not have taken effect, so either batch is valid. */
     CFM_EXPECT(b != NULL && b->base == header->base_offset && b->len == header->total_len &&
                    b->epoch == header->leader_epoch && cs_last(b) == sti_batch_last_offset(header),
                "recovery shows a batch at %" PRId64 " that was never appended",
@@ -451,7 +451,7 @@ static void settle_loss(struct story *s, const struct sti_storage_state *state)
     const struct note *n = &s->under_way;
     int64_t end = state->written_end, synced = s->synced;
     if (s->loose && end > s->loose_at && state->last_epoch <= cs_model_epoch(&s->old)) {
-        struct cs_model undone = s->old; /* the old end is back */
+        struct cs_model undone = s->old; /* the truncation was undone */
         s->old = *m;
         *m = undone;
     }
@@ -463,7 +463,7 @@ static void settle_loss(struct story *s, const struct sti_storage_state *state)
                "the log ends at %" PRId64 " after a loss of power; the engine had said that it is "
                "synced up to %" PRId64,
                end, synced);
-    /* A trim that went past what was synced goes as far as the log that is left. */
+    /* A trim beyond the synced end may stop at the end of the surviving log. */
     if (n->kind == NOTE_TRIM && n->offset > end && state->log_start == end) {
         m->log_start = end;
     }
@@ -484,16 +484,16 @@ static void settle_ends(struct story *s, const struct sti_storage_state *state)
             cs_model_add(m, &s->batches[i]);
         }
     } else if (n->kind == NOTE_TRUNCATE && state->written_end >= n->offset) {
-        size_t i = cs_model_find(m, state->written_end); /* it may have got half-way */
+        size_t i = cs_model_find(m, state->written_end); /* the truncation may be partly done */
         CFM_CHECK(i == m->count || m->batches[i].base == state->written_end);
         cs_model_truncate(m, state->written_end);
     } else if (n->kind == NOTE_RESET && state->log_start == n->offset &&
                state->written_end == n->offset && state->last_epoch == -1) {
         cs_model_reset(m, n->offset);
         s->synced = n->offset;
-    } else if (n->kind == NOTE_RESET) { /* a first part of it is left, perhaps nothing */
+    } else if (n->kind == NOTE_RESET) { /* an interrupted reset leaves a prefix, possibly empty */
         size_t i = cs_model_find(m, state->written_end);
-        /* An earlier trim that went past what was synced goes as far as the log that is left. */
+        /* An earlier trim beyond the synced end may stop at the end of the surviving log. */
         if (s->power && state->written_end >= s->synced && state->written_end < m->log_start) {
             m->log_start = state->written_end;
         }
@@ -544,7 +544,7 @@ static void check_blob(struct story *s, struct cs_part *p)
     free(data);
 }
 
-/* Open the partition after a life, or create it if it may be absent. */
+/* Open the partition after the child has died. Create it if it is allowed to be missing. */
 static struct cs_part *open_after(struct story *s)
 {
     struct cs_part *p = NULL;
@@ -580,11 +580,11 @@ static void settle_replaced(struct story *s, struct cs_part *p)
         struct sti_batch_header header = {0};
         int64_t offset = MAX(n->offset, s->m.log_start);
         if (s->power && p->opened.written_end <= offset) {
-            return; /* the old batches are lost: settle_loss sees whether they were synced */
+            return; /* the range is lost; settle_loss checks that it was not synced */
         }
         const struct cs_batch *old = &s->m.batches[cs_model_find(&s->m, offset)];
         CFM_EQ(cs_headers(p, offset, offset + 1, see_first, &header), 1);
-        /* A gap that has taken in the batches before it differs only in where it begins. */
+        /* Compare the base offset too: a gap that absorbed earlier batches differs only in that. */
         if (header.base_offset != old->base || header.total_len != old->len ||
             sti_batch_last_offset(&header) != cs_last(old)) {
             take_rewritten(s);
@@ -633,7 +633,7 @@ void cs_case_crash(struct cfm *cfm)
     struct story s = {.cfm = cfm, .topic_id = 1};
     for (uint32_t life = 0; life < LIVES * cfm->rounds; life++) {
         int fd;
-        /* Some die while they recover. */
+        /* One child in four is killed early, so that the kill may hit its recovery. */
         unsigned most = cfm_one_in(cfm, 4) ? 0 : 1 + cfm_below(cfm, 600);
         uint32_t after_us = cfm_below(cfm, most == 0 ? 30000 : 3000);
         cfm_step("life %u", life);
@@ -651,7 +651,7 @@ void cs_case_crash(struct cfm *cfm)
 
 /* ---- the same without power ----------------------------------------------------------------- */
 
-/* Recover, as far as it gets. */
+/* A child that only recovers the partition, until the power fails. */
 static void live_recovery(void *arg, int fd)
 {
     struct story *s = arg;
@@ -666,7 +666,8 @@ static void live_recovery(void *arg, int fd)
     cfm_power_cut();
 }
 
-/* One process until the power goes. */
+/* Run a child until the power fails, within `calls` file calls. Then install the surviving files.
+ */
 static void lose_power(struct story *s, void (*run)(void *arg, int fd), uint32_t calls)
 {
     int fd;

@@ -43,16 +43,16 @@ static rlim_t set_limit(int resource, rlim_t value)
     return before;
 }
 
-/* Close and open again: that heals a poisoned partition. */
+/* Close the partition and open it again, which clears the poisoned state. */
 static struct cs_part *heal(struct cs *cs, struct cs_part *p, const char *topic)
 {
-    (void)cs_close(p); /* it may say what could not be synced */
+    (void)cs_close(p); /* the close may report a failed sync */
     return cs_opened(cs, topic);
 }
 
 /* ---- files that may not grow ---------------------------------------------------------------- */
 
-/* Append until it is refused. @return the refusal */
+/* Append until the engine refuses. @return the status of the refused append */
 static int append_until_refused(struct cfm *cfm, struct cs_part *p, struct cs_model *m)
 {
     for (int i = 0; i < 400; i++) {
@@ -77,7 +77,7 @@ static int append_until_refused(struct cfm *cfm, struct cs_part *p, struct cs_mo
     cfm_skip("appends are not refused when files may not grow");
 }
 
-/* The partition after a write was refused: readable, and poisoned exactly if the status said so. */
+/* Check a partition after a refused write: it is readable, and poisoned only if `rc` implies it. */
 static void check_refused(struct cs_part *p, const struct cs_model *m, int rc)
 {
     CFM_EXPECT(rc == STI_E_IO || rc == STI_E_DISK_FULL || rc == STI_E_RESOURCE_EXHAUSTED,
@@ -129,7 +129,7 @@ void cs_case_file_limit(struct cfm *cfm)
     cs_model_fini(&n);
 }
 
-/* The same with everything else that writes. */
+/* Test the file size limit with the operations other than append that write. */
 void cs_case_file_limit_others(struct cfm *cfm)
 {
     struct cs cs;
@@ -166,7 +166,7 @@ void cs_case_file_limit_others(struct cfm *cfm)
     }
     (void)set_limit(RLIMIT_FSIZE, before);
     if ((cs_state(p).flags & STI_STORAGE_STATE_POISONED) != 0) {
-        /* A truncation that failed half-way may have happened when the log is read again. */
+        /* A failed truncation may still have taken effect after the reopen. */
         p = heal(&cs, p, "t");
         if (p->opened.written_end == cut) {
             cs_model_truncate(&m, cut);
@@ -188,7 +188,7 @@ void cs_case_file_limit_others(struct cfm *cfm)
 
 enum { PLUGS = 4096 };
 
-/* Take all descriptors but `left`. @return how many were taken; give them back with free_fds */
+/* Use up all file descriptors except `left`. free_fds closes them. @return how many were opened */
 static unsigned take_fds(int *fds, unsigned left)
 {
     unsigned count = 0;
@@ -211,7 +211,7 @@ static void free_fds(const int *fds, unsigned count)
     }
 }
 
-/* Everything that may want a descriptor, once, on a partition. */
+/* Run each operation that may need a file descriptor once. @return true if one was refused */
 static bool try_all(struct cs_part *p, struct cs_model *m, struct cs_read *read)
 {
     bool refused = false;
@@ -289,7 +289,7 @@ void cs_case_descriptor_limit(struct cfm *cfm)
 /* ---- damage --------------------------------------------------------------------------------- */
 
 struct tree {
-    char paths[256][256]; /* below the root */
+    char paths[256][256]; /* relative to the root */
     uint64_t sizes[256];
     unsigned count;
 };
@@ -299,7 +299,7 @@ static void join(char *out, size_t len, const char *a, const char *b)
     CFM_CHECK(snprintf(out, len, "%s/%s", a, b) < (int)len);
 }
 
-/* Regular files with something in them, as many as there is room for. */
+/* Add the regular files that are not empty to `tree`, until it is full. */
 static void scan(struct tree *tree, const char *root, const char *below)
 {
     char path[4096];
@@ -342,7 +342,7 @@ static void copy_file(const char *from, const char *to)
     (void)close(out);
 }
 
-/* Make `to` what `from` is. */
+/* Replace the folder `to` by a copy of `from`. */
 static void copy_tree(const char *from, const char *to)
 {
     char a[4096], b[4096];
@@ -406,7 +406,8 @@ static bool check_damaged(const struct cs_model *m, struct cs_part *p, const cha
     return sound;
 }
 
-/* Flip a bit of one file; where the files are those of one partition, some are cut or deleted. */
+/* Damage a random file: flip a bit, or, unless `flips_only`, perhaps truncate or delete the file.
+ * Describe the damage in `what`. */
 static void damage(struct cfm *cfm, const char *root, const struct tree *tree, bool flips_only,
                    char *what, size_t what_len)
 {
@@ -437,7 +438,7 @@ static void damage(struct cfm *cfm, const char *root, const struct tree *tree, b
     (void)close(fd);
 }
 
-/* Timestamps of a log that is sound lead where they should. */
+/* Check that lookups by time return the right offsets in an undamaged log. */
 static void check_times(const struct cs_model *m, struct cs_part *p, const char *what)
 {
     int64_t offset, found;
@@ -451,8 +452,8 @@ static void check_times(const struct cs_model *m, struct cs_part *p, const char 
     }
 }
 
-/* A partition whose files may be damaged: the engine reports that, or the log is shorter and the
- * engine says that it has cut it. */
+/* Check a partition whose files may be damaged. The engine must report the damage, or report that
+ * it has truncated the log. */
 static void check_partition(struct cs *cs, const char *topic, const struct cs_model *m,
                             const char *what)
 {
@@ -482,7 +483,8 @@ static void check_partition(struct cs *cs, const char *topic, const struct cs_mo
     (void)cs_close(p);
 }
 
-/* @param shared  the files may be those of both partitions, or of the engine as a whole */
+/* Start the engine on damaged files, and check both partitions.
+ * @param shared  the damaged file may belong to both partitions, or to the whole engine */
 static void check_after_damage(struct cs *cs, const struct cs_model *m, const struct cs_model *n,
                                bool shared, const char *what)
 {

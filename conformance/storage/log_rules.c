@@ -1,4 +1,4 @@
-/* log_rules.c -- the rules of append, read, time, trim and truncate, one by one. */
+/* log_rules.c -- tests the rules of append, read, lookup by time, trim and truncate. */
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
@@ -113,14 +113,14 @@ void cs_case_append_refusals(struct cfm *cfm)
     CFM_STATUS(cs_append(p, &first, 1, &answer), STI_OK);
     CFM_EQ(answer.written_end, 1);
     CFM_STATUS(cs_append(p, &first, 1, NULL), STI_E_INVALID_ARGUMENT);
-    /* A gap inside an append: nothing of it is there afterwards. */
+    /* An append whose batches skip an offset is refused as a whole. */
     gap[0].base = 1;
     CFM_STATUS(cs_append(p, gap, 2, NULL), STI_E_INVALID_ARGUMENT);
     struct sti_storage_state state = cs_state(p);
     CFM_EQ(state.written_end, 1);
     CFM_EQ(state.bytes, 100);
     CFM_EQ(state.flags, 0);
-    /* And the log goes on. */
+    /* The partition must still accept valid appends. */
     CFM_STATUS(cs_append(p, gap, 1, NULL), STI_OK);
     CFM_STATUS(cs_append(p, NULL, 0, NULL), STI_OK);
     CFM_EQ(cs_state(p).written_end, 2);
@@ -143,7 +143,7 @@ void cs_case_batch_larger_than_segment(struct cfm *cfm)
         cs_model_add(&m, &b);
     }
     cs_model_check(&m, p);
-    /* However large the first batch, it comes whole. */
+    /* The first batch is returned whole, even if it exceeds max_bytes. */
     CFM_STATUS(cs_read(p, 0, m.end, 1, STI_READ_MEMORY, &read), STI_OK);
     CFM_EQ(read.op.bytes, 100061);
     cs_release(&read);
@@ -156,7 +156,7 @@ void cs_case_batch_larger_than_segment(struct cfm *cfm)
 
 struct seen {
     const struct cs_model *m;
-    size_t next, stop; /* subscripts of the model's batches */
+    size_t next, stop; /* indexes into the model's batches */
 };
 
 static int see_header(void *arg, const struct sti_batch_header *header)
@@ -204,7 +204,7 @@ void cs_case_headers(struct cfm *cfm)
             CFM_STATUS(cs_headers(p, from, end, see_header, &seen), STI_OK);
             CFM_EQ(seen.next, after);
         }
-        /* The visitor ends it. */
+        /* The visitor can stop the scan. */
         struct seen ended = {.m = &m, .next = cs_model_find(&m, from)};
         ended.stop = ended.next + 1;
         CFM_EQ(cs_headers(p, from, m.end, see_header, &ended), 77);
@@ -221,7 +221,7 @@ void cs_case_headers(struct cfm *cfm)
 
 /* ---- read ----------------------------------------------------------------------------------- */
 
-/* How many bytes does a read return? */
+/* Read, and return the number of bytes in the result. */
 static uint64_t read_len(struct cs_part *p, int64_t offset, int64_t end, uint64_t max_bytes)
 {
     struct cs_read read;
@@ -241,8 +241,8 @@ void cs_case_read_bounds(struct cfm *cfm)
     for (int i = 0; i < 40; i++) {
         CFM_STATUS(cs_append_like(p, i * 10, 10, 1000, 5, 1, 0), STI_OK);
     }
-    /* Within a segment a read is as long as its bounds allow. The first batch is whole although it
-     * is larger; a batch that begins at or after the end is left out. */
+    /* Within a segment, a read returns as much as its limits allow. The first batch is whole even
+     * if it exceeds max_bytes. A batch that begins at or after the end offset is omitted. */
     CFM_EQ(read_len(p, 15, 400, 1), 1000);
     CFM_EQ(read_len(p, 15, 400, 1000), 1000);
     CFM_EQ(read_len(p, 15, 400, 1999), 1000);
@@ -289,7 +289,7 @@ void cs_case_read_slices(struct cfm *cfm)
     cs_stop(&cs);
 }
 
-/* What compaction leaves: batches without records, for many offsets, among others and alone. */
+/* Test gaps, which compaction leaves: batches that cover offsets but hold no records. */
 void cs_case_gaps(struct cfm *cfm)
 {
     struct cs cs;
@@ -300,7 +300,7 @@ void cs_case_gaps(struct cfm *cfm)
     for (int i = 0; i < 200; i++) {
         struct cs_batch b = {
             .base = m.end, .records = 2, .len = 500, .timestamp = 10 + i, .epoch = i / 9};
-        if (i % 7 == 0 || i / 50 == 2) { /* a whole segment of them, too */
+        if (i % 7 == 0 || i / 50 == 2) { /* also a long run of gaps */
             b = cs_gap(m.end, i % 3 == 0 ? 1 : 100000000, i / 9);
         }
         CFM_STATUS(cs_append(p, &b, 1, NULL), STI_OK);
@@ -308,7 +308,7 @@ void cs_case_gaps(struct cfm *cfm)
     }
     cs_model_check(&m, p);
     for (size_t i = 0; i < m.count; i++) {
-        /* A read from the midst of a gap goes on with what follows. */
+        /* A read that starts inside a gap returns the gap and the batches after it. */
         int64_t offset = (m.batches[i].base + cs_last(&m.batches[i])) / 2;
         CFM_STATUS(cs_read(p, offset, m.end, 2000, STI_READ_MEMORY, &read), STI_OK);
         cs_model_check_bytes(&m, &read, offset, m.end, 2000);
@@ -327,8 +327,8 @@ void cs_case_gaps(struct cfm *cfm)
     cs_model_fini(&m);
 }
 
-/* Batches of very different lengths, with a new epoch now and then: the last one of a read is found
- * wherever the bound lies, by a reader that goes on and by one that begins there. */
+/* A read must report the next offset and the epoch of its last batch, wherever its limit lies. The
+ * batches differ in length and epoch, and are read both sequentially and from arbitrary offsets. */
 void cs_case_read_on(struct cfm *cfm)
 {
     struct cs cs;
@@ -380,7 +380,7 @@ void cs_case_slices_outlive(struct cfm *cfm)
     for (int i = 0; i < 4; i++) {
         CFM_STATUS(cs_read(p, 0, 40, 1 << 20, i < 2 ? STI_READ_MEMORY : 0u, &reads[i]), STI_OK);
     }
-    /* A second reference keeps the bytes when the first has gone. */
+    /* A second reference keeps the bytes valid after the first one is released. */
     struct sti_slice copy = reads[3].slices[0];
     sti_slice_ref(&copy);
     cs_model_check_bytes(&m, &reads[3], 0, 40, 1 << 20);
@@ -460,9 +460,9 @@ void cs_case_rolls_by_size(struct cfm *cfm)
         CFM_STATUS(cs_append_like(p, i, 1, 999, STI_TIMESTAMP_MS_MIN + i, 1, 0), STI_OK);
     }
     uint32_t count = cs_state(p).segment_count;
-    CFM_CHECK(count >= 10 && count < 50); /* an engine may close one earlier, not later */
+    CFM_CHECK(count >= 10 && count < 50); /* an engine may roll a segment early, but not late */
     int64_t start = 0;
-    for (uint32_t i = 1; i < count; i++) { /* any offset of a segment stands for it */
+    for (uint32_t i = 1; i < count; i++) { /* any offset in a segment selects that segment */
         CFM_STATUS(cs_segment(p, start, &end, &bytes, &newest), STI_OK);
         CFM_EQ(bytes, (end - start) * 999);
         CFM_EQ(newest, STI_TIMESTAMP_MS_MIN + end - 1);
@@ -509,7 +509,7 @@ void cs_case_rolls_by_age(struct cfm *cfm)
         wait_ms(70);
     }
     struct sti_storage_settings settings = cs.settings;
-    settings.segment_ms = 3600000; /* timestamps of clients do not count */
+    settings.segment_ms = 3600000; /* the age of a segment does not depend on record timestamps */
     CFM_STATUS(cs_configure(p, &settings), STI_OK);
     CFM_STATUS(cs_append_like(p, 3, 1, 100, STI_TIMESTAMP_MS_MIN, 1, 0), STI_OK);
     CFM_STATUS(cs_append_like(p, 4, 1, 100, STI_TIMESTAMP_MS_MIN, 1, 0), STI_OK);
@@ -541,7 +541,7 @@ void cs_case_configure(struct cfm *cfm)
             cs_model_add(&m, &b);
         }
         cs_model_check(&m, p);
-        /* Closed segments that were begun under the setting keep it. */
+        /* Trim the older segments, so that the size check sees those of the new setting. */
         CFM_STATUS(cs_trim(p, m.end - 30), STI_OK);
         m.log_start = m.end - 30;
         if (sizes[i] < 8000) {
@@ -574,7 +574,7 @@ void cs_case_time(struct cfm *cfm)
         }
     }
     CFM_STATUS(cs_time(p, 3991, &offset, &found), STI_E_NOT_FOUND);
-    /* What was trimmed is not found, and an offset below the start is not told. */
+    /* A lookup by time ignores trimmed records, and never returns an offset below the start. */
     CFM_STATUS(cs_trim(p, 402), STI_OK);
     CFM_STATUS(cs_time(p, 0, &offset, &found), STI_OK);
     CFM_EQ(offset, 402);
@@ -602,7 +602,7 @@ void cs_case_time_disorder(struct cfm *cfm)
         CFM_STATUS(cs_append(p, &b, 1, NULL), STI_OK);
         cs_model_add(&m, &b);
     }
-    /* The first batch that is new enough, though later ones may be older. */
+    /* A lookup finds the first batch that is new enough, even if later batches are older. */
     for (int i = 0; i < 200; i++) {
         int64_t timestamp = 990 + cfm_below(cfm, 520), offset, found;
         int rc = cs_time(p, timestamp, &offset, &found);
@@ -637,7 +637,7 @@ void cs_case_trim(struct cfm *cfm)
     CFM_EQ(newest, STI_TIMESTAMP_MS_MIN + end - 1);
     CFM_EQ(bytes, end * 500);
     CFM_STATUS(cs_read(p, 0, 200, 5000, STI_READ_MEMORY, &held), STI_OK);
-    /* A start inside a segment keeps the segment. */
+    /* A trim to an offset inside a segment keeps that segment. */
     CFM_STATUS(cs_trim(p, end - 1), STI_OK);
     CFM_EQ(cs_state(p).segment_count, before.segment_count);
     CFM_EQ(cs_state(p).log_start, end - 1);
@@ -648,12 +648,12 @@ void cs_case_trim(struct cfm *cfm)
     CFM_STATUS(cs_trim(p, end), STI_OK);
     CFM_EQ(cs_state(p).segment_count, before.segment_count - 1);
     CFM_EQ(cs_state(p).bytes, before.bytes - bytes);
-    CFM_EQ(cs_walk(&held, 0), 10); /* what is held stays readable */
+    CFM_EQ(cs_walk(&held, 0), 10); /* held slices stay readable */
     cs_release(&held);
     CFM_STATUS(cs_read(p, end - 1, 200, 1, 0, &read), STI_E_OFFSET_OUT_OF_RANGE);
     CFM_STATUS(cs_read(p, end, 200, 1, 0, &read), STI_OK);
     cs_release(&read);
-    /* Backwards is nothing to do; past the end is refused. */
+    /* A trim below the log start has no effect. A trim beyond the end is refused. */
     CFM_STATUS(cs_trim(p, 0), STI_OK);
     CFM_EQ(cs_state(p).log_start, end);
     CFM_STATUS(cs_trim(p, 201), STI_E_OFFSET_OUT_OF_RANGE);
@@ -688,7 +688,8 @@ void cs_case_replace(struct cfm *cfm)
         CFM_STATUS(cs_append(p, &b, 1, NULL), STI_OK);
         cs_model_add(&m, &b);
     }
-    CFM_STATUS(cs_rewrite(p, &m, m.end - 1, m.end, false), STI_E_NOT_FOUND); /* the active one */
+    /* The active segment cannot be rewritten. */
+    CFM_STATUS(cs_rewrite(p, &m, m.end - 1, m.end, false), STI_E_NOT_FOUND);
     for (int round = 0; round < 6; round++) {
         uint32_t before = cs_state(p).segment_count;
         int64_t from = round * 50, to = round % 2 == 0 ? from + 1 : from + 150;
@@ -746,7 +747,7 @@ void cs_case_reset(struct cfm *cfm)
         CFM_EQ(cs_state(p).last_epoch, -1);
         CFM_EQ(cs_state(p).bytes, 0);
         CFM_STATUS(cs_read(p, to[i] + 1, to[i] + 9, 1, 0, &read), STI_E_OFFSET_OUT_OF_RANGE);
-        if (cs_durable(&cs) && i % 2 == 0) { /* an empty log begins there after a restart, too */
+        if (cs_durable(&cs) && i % 2 == 0) { /* the new start must survive a reopen */
             cs_closed(p);
             p = cs_opened(&cs, "t");
             cs_model_check(&m, p);
@@ -777,7 +778,7 @@ void cs_case_truncate(struct cfm *cfm)
     CFM_STATUS(cs_read(p, 0, 400, 1 << 20, STI_READ_MEMORY, &held), STI_OK);
     CFM_STATUS(cs_truncate(p, 301), STI_E_INVALID_ARGUMENT);
     CFM_EQ(cs_state(p).written_end, 400);
-    CFM_STATUS(cs_truncate(p, 400), STI_OK); /* nothing to do */
+    CFM_STATUS(cs_truncate(p, 400), STI_OK); /* has no effect */
     CFM_EQ(cs_state(p).written_end, 400);
     CFM_STATUS(cs_truncate(p, 210), STI_OK);
     struct sti_storage_state state = cs_state(p);
@@ -844,7 +845,7 @@ void cs_case_reopen(struct cfm *cfm)
         CFM_EQ(p->opened.bytes, was.bytes);
         CFM_EQ(p->opened.max_timestamp, was.max_timestamp);
         CFM_EQ(p->opened.truncated_bytes, 0);
-        /* close has synced. */
+        /* The close must have synced the whole log. */
         CFM_EQ(p->opened.synced_end, m.end);
         cs_model_check(&m, p);
     }

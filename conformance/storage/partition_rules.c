@@ -23,7 +23,8 @@ void cs_case_open(struct cfm *cfm)
     CFM_STATUS(cs_open(&cs, "t", 0, &other), STI_E_IN_USE);
     int rc = cs_open(&cs, "t", STI_STORAGE_CREATE, &other);
     CFM_CHECK(rc == STI_E_IN_USE || rc == STI_E_ALREADY_EXISTS);
-    CFM_STATUS(cs_append_like(p, 0, 1, 100, 1, 1, 0), STI_OK); /* the first open is unharmed */
+    /* The first handle must still work. */
+    CFM_STATUS(cs_append_like(p, 0, 1, 100, 1, 1, 0), STI_OK);
     cs_closed(p);
     CFM_STATUS(cs_open(&cs, "t", STI_STORAGE_CREATE, &p), STI_E_ALREADY_EXISTS);
     CFM_STATUS(cs_open(&cs, "t", STI_STORAGE_CREATE | STI_STORAGE_SET_ASIDE, &p),
@@ -31,7 +32,8 @@ void cs_case_open(struct cfm *cfm)
     p = cs_opened(&cs, "t");
     CFM_EQ(p->opened.written_end, 1);
     cs_closed(p);
-    /* Another topic of that name: refused, or empty and its own. */
+    /* Create a topic with the same name and another ID. The engine refuses, or the new log is
+     * empty. */
     rc = cs_open_id(&cs, "t", 0, 99, STI_STORAGE_CREATE | STI_STORAGE_SET_ASIDE, &p);
     CFM_CHECK(rc == STI_OK || rc == STI_E_ALREADY_EXISTS);
     if (rc == STI_OK) {
@@ -93,7 +95,7 @@ void cs_case_topic_id(struct cfm *cfm)
     CFM_STATUS(cs_open_id(&cs, "t", 0, 1, STI_STORAGE_CREATE, &p), STI_OK);
     CFM_STATUS(cs_append_like(p, 0, 1, 100, 1, 1, 0), STI_OK);
     cs_closed(p);
-    /* A topic created again under an old name is another topic: its partition is not there. */
+    /* A topic with the same name but another ID must not find the old partition. */
     CFM_STATUS(cs_open_id(&cs, "t", 0, 2, 0, &p), STI_E_NOT_FOUND);
     CFM_STATUS(cs_open_id(&cs, "t", 0, 1, 0, &p), STI_OK);
     CFM_EQ(p->opened.written_end, 1);
@@ -101,7 +103,7 @@ void cs_case_topic_id(struct cfm *cfm)
     cs_stop(&cs);
 }
 
-/* A late deletion of a topic that is gone meets the one that has its name now. */
+/* A late removal with an old topic ID must not remove the newer topic of the same name. */
 void cs_case_remove_other(struct cfm *cfm)
 {
     struct cs cs;
@@ -133,7 +135,7 @@ void cs_case_remove(struct cfm *cfm)
     size_t len;
     bool blobs = (cfm->caps & STI_STORAGE_BLOBS) != 0;
     cs_start(&cs, cfm);
-    CFM_STATUS(cs_remove(&cs, "t"), STI_OK); /* there is none */
+    CFM_STATUS(cs_remove(&cs, "t"), STI_OK); /* removing a missing partition is no error */
     other = cs_created(&cs, "u");
     CFM_STATUS(cs_append_like(other, 0, 1, 100, 1, 5, 0), STI_OK);
     for (int round = 0; round < 4; round++) {
@@ -204,7 +206,7 @@ void cs_case_list(struct cfm *cfm)
             STI_OK);
     }
     cs_closed(parts[0]);
-    CFM_STATUS(cs_list(&cs, note_id, &l), STI_OK); /* open or closed */
+    CFM_STATUS(cs_list(&cs, note_id, &l), STI_OK); /* lists both open and closed partitions */
     CFM_EQ(l.count, 5);
     l = (struct listing){.stop_at = 2};
     CFM_EQ(cs_list(&cs, note_id, &l), 77);
@@ -233,7 +235,8 @@ static int64_t wall_ms(void)
     return (int64_t)now.tv_sec * 1000 + now.tv_nsec / 1000000;
 }
 
-/* Both segments got their last batch between the two times, which a file system may round down. */
+/* Check that the oldest and the newest segment report a time between from_ms and to_ms. A file
+ * system may round that time down. */
 static void check_arrival(struct cs_part *p, int64_t from_ms, int64_t to_ms)
 {
     int64_t end, newest;
@@ -250,7 +253,7 @@ static void check_arrival(struct cs_part *p, int64_t from_ms, int64_t to_ms)
 
 void cs_case_early_timestamps(struct cfm *cfm)
 {
-    /* None, the beginning of 1970, seconds instead of milliseconds. */
+    /* Unusable timestamps: none, the start of 1970, seconds instead of milliseconds, too small. */
     static const int64_t times[] = {-1, 0, 1700000000, STI_TIMESTAMP_MS_MIN - 1};
     const struct timespec pause = {.tv_nsec = 100000000};
     struct cs cs;
@@ -273,7 +276,7 @@ void cs_case_early_timestamps(struct cfm *cfm)
             p = cs_opened(&cs, topic);
             check_arrival(p, from_ms, to_ms);
         }
-        /* One usable timestamp decides for its segment. */
+        /* A single usable timestamp determines the time of its segment. */
         CFM_STATUS(cs_append_like(p, 6, 1, 100, STI_TIMESTAMP_MS_MIN, 1, 0), STI_OK);
         CFM_EQ(cs_state(p).max_timestamp, STI_TIMESTAMP_MS_MIN);
         cs_closed(p);
@@ -298,7 +301,7 @@ void cs_case_policies(struct cfm *cfm)
             cs_closed(p);
             CFM_STATUS(cs_remove(&cs, "t"), STI_OK);
         }
-        /* The same at configure. */
+        /* configure must accept and refuse the same policies as open. */
         struct sti_storage_settings settings = cs.settings;
         cs.settings.flush_policy = STI_FLUSH_ONROLL;
         p = cs_created(&cs, "t");
@@ -346,7 +349,7 @@ void cs_case_synced_events(struct cfm *cfm)
                      i == 0 ? "commit" : "interval");
             while (atomic_load(&p->synced) < round) {
                 struct timespec span = {.tv_nsec = 1000000};
-                (void)nanosleep(&span, NULL); /* the case's own time limit ends this */
+                (void)nanosleep(&span, NULL); /* the timeout of the case ends this loop */
             }
             CFM_EQ(atomic_load(&p->synced), round);
             CFM_CHECK(cs_state(p).synced_end >= round);
@@ -387,7 +390,7 @@ void cs_case_opened_synced(struct cfm *cfm)
                  i == 0 ? "commit" : "interval");
         while (cs_state(p).synced_end < 10) {
             struct timespec span = {.tv_nsec = 1000000};
-            (void)nanosleep(&span, NULL); /* the case's own time limit ends this */
+            (void)nanosleep(&span, NULL); /* the timeout of the case ends this loop */
         }
         cs_closed(p);
         CFM_STATUS(cs_remove(&cs, "t"), STI_OK);
@@ -395,7 +398,7 @@ void cs_case_opened_synced(struct cfm *cfm)
     }
 }
 
-/* Other files of the data folder are the kernel's. */
+/* The engine must create files only in its own folder, and not elsewhere in the data folder. */
 void cs_case_own_folder(struct cfm *cfm)
 {
     static const char *const kernels[] = {".", "..", "identity", "lock", "last-end"};
@@ -408,7 +411,7 @@ void cs_case_own_folder(struct cfm *cfm)
     CFM_CHECK(dir != NULL);
     for (const struct dirent *entry; (entry = readdir(dir)) != NULL;) {
         bool known = strcmp(entry->d_name, strrchr(cfm->instance_dir, '/') + 1) == 0 ||
-                     strncmp(entry->d_name, "with", 4) == 0; /* instances beside it */
+                     strncmp(entry->d_name, "with", 4) == 0; /* folders of other plugins */
         for (unsigned i = 0; i < sizeof kernels / sizeof kernels[0]; i++) {
             known = known || strcmp(entry->d_name, kernels[i]) == 0;
         }
@@ -474,7 +477,7 @@ void cs_case_blobs(struct cfm *cfm)
         CFM_STATUS(cs_blob_get(p, bad[i], &data, &len), STI_E_INVALID_ARGUMENT);
     }
     CFM_STATUS(cs_blob_put(p, longest, "x", 1), STI_E_INVALID_ARGUMENT);
-    /* What happens to the log leaves them alone. */
+    /* Changes of the log must not affect the blobs. */
     CFM_STATUS(cs_append_like(p, 0, 1, 900, 1, 60, 0), STI_OK);
     CFM_STATUS(cs_trim(p, 40), STI_OK);
     CFM_STATUS(cs_truncate(p, 50), STI_OK);
@@ -553,7 +556,7 @@ void cs_case_space(struct cfm *cfm)
         CFM_EQ(space_of(&cs).total_bytes, before.total_bytes);
     }
     if ((cfm->caps & STI_STORAGE_FILES) == 0) {
-        /* Only this instance uses it; a file system has others. */
+        /* Check this only without files, because other processes also use a file system. */
         CFM_CHECK(space_of(&cs).free_bytes < before.free_bytes);
     }
     cs_closed(p);
@@ -564,7 +567,7 @@ void cs_case_space(struct cfm *cfm)
 /* ---- threads of calls ----------------------------------------------------------------------- */
 
 struct plug {
-    struct sti_task task; /* first */
+    struct sti_task task; /* must be the first member */
     pthread_mutex_t *mu;
     pthread_cond_t *cond;
     unsigned *waiting;

@@ -17,7 +17,7 @@ static const char *const blob_names[BLOB_NAMES] = {"leader-epoch-checkpoint", "a
 
 struct held {
     struct cs_read read;
-    uint8_t *bytes; /* as they were; NULL: free */
+    uint8_t *bytes; /* a copy from the time of the read; NULL if this slot is free */
     size_t len;
 };
 
@@ -165,7 +165,7 @@ static void step_trim(struct world *w, struct member *v)
     uint64_t bytes;
     int64_t start = m->log_start + cfm_below(w->cfm, (uint32_t)(all + 1));
     if (cfm_one_in(w->cfm, 3) && cs_segment(v->p, 0, &end, &bytes, &newest) == STI_OK) {
-        start = end; /* as retention does */
+        start = end; /* trim to a segment boundary, as retention does */
     } else if (!cfm_one_in(w->cfm, 10)) {
         start = m->log_start + (start - m->log_start) / 8;
     }
@@ -270,7 +270,7 @@ static void reopen_one(struct world *w, struct member *v, uint32_t flags)
     check_state(v, &v->p->opened);
 }
 
-/* Close one, or all and the node with them. */
+/* Reopen one partition, or restart the node and reopen all partitions. */
 static void step_reopen(struct world *w, struct member *v)
 {
     bool all = cfm_one_in(w->cfm, 3);
@@ -297,7 +297,7 @@ static void step_reopen(struct world *w, struct member *v)
     }
 }
 
-/* Delete it, and create it again under another topic id. */
+/* Remove a partition, and create it again with another topic ID. */
 static void step_remove(struct world *w, struct member *v)
 {
     struct cs_part *none;

@@ -44,7 +44,8 @@ struct cs_part {
     /* Extra hooks for events; each may be NULL. */
     void (*on_recovered)(struct cs_part *p, const struct sti_batch_header *header);
     void (*on_synced)(struct cs_part *p, int64_t synced_end);
-    void (*on_staged)(struct cs_part *p, int64_t from, int64_t to); /* cs_rewrite, before replace */
+    /* Called by cs_rewrite before it replaces the range. */
+    void (*on_staged)(struct cs_part *p, int64_t from, int64_t to);
     void *user;
     struct cs_part *next; /* in the list of closed partitions */
 };
@@ -68,7 +69,7 @@ void cs_settle(struct cs *cs);
 struct cs_batch {
     int64_t base;
     uint32_t records;
-    uint32_t len; /* batch size; only a header: a gap of `records` offsets */
+    uint32_t len; /* size in bytes; the size of a header means a gap of `records` offsets */
     int64_t timestamp;
     int32_t epoch;
 };
@@ -120,7 +121,7 @@ struct sti_storage_usage cs_usage(struct cs_part *p);
 int cs_configure(struct cs_part *p, const struct sti_storage_settings *settings);
 
 struct cs_append {
-    struct sti_storage_append op; /* first */
+    struct sti_storage_append op; /* must be the first member */
     struct sti_err err;
     int64_t written_end;
     uint64_t bytes_needed;
@@ -138,7 +139,7 @@ int cs_append_like(struct cs_part *p, int64_t base, uint32_t records, uint32_t l
 
 enum { CS_SLICES = 64 };
 struct cs_read {
-    struct sti_storage_read op; /* first */
+    struct sti_storage_read op; /* must be the first member */
     struct sti_slice slices[CS_SLICES];
     struct sti_err err;
 };
@@ -161,19 +162,19 @@ int cs_sync(struct cs_part *p, int64_t *synced_end);
 struct cs_call;
 struct cs_pending {
     struct cs_call *call;
-    void (*on_answer)(struct cs_pending *op); /* inside of `done`; may be NULL */
+    void (*on_answer)(struct cs_pending *op); /* called inside `done`; may be NULL */
 };
 void cs_append_begin(struct cs_part *p, const struct cs_batch *batch, struct cs_pending *op);
 void cs_read_begin(struct cs_part *p, int64_t offset, int64_t end_offset, struct cs_pending *op);
 void cs_sync_begin(struct cs_part *p, struct cs_pending *op);
-/* Wait until the call has returned; its answer may be still to come. */
+/* Wait until the call has returned. Its completion may come later. */
 void cs_pending_begun(const struct cs_pending *op);
 bool cs_pending_answered(const struct cs_pending *op);
 /* Wait for the completion, and release the slices of a read. @return the status */
 int cs_pending_end(struct cs_pending *op);
 
 int cs_time(struct cs_part *p, int64_t timestamp, int64_t *offset, int64_t *found);
-/* `visit` runs on an executor thread. */
+/* Visit the batch headers of a range. `visit` runs on an executor thread. */
 int cs_headers(struct cs_part *p, int64_t offset, int64_t end_offset,
                int (*visit)(void *arg, const struct sti_batch_header *header), void *arg);
 int cs_truncate(struct cs_part *p, int64_t offset);
@@ -200,7 +201,7 @@ struct cs_model {
 
 void cs_model_fini(struct cs_model *m);
 void cs_model_add(struct cs_model *m, const struct cs_batch *b);
-/* The subscript of the first batch that ends at or after `offset`; `count` if there is none. */
+/* The index of the first batch that ends at or after `offset`; `count` if there is none. */
 size_t cs_model_find(const struct cs_model *m, int64_t offset);
 void cs_model_truncate(struct cs_model *m, int64_t offset);
 /* Make `out` a new model with the result of cs_rewrite. `from` and `to` are segment boundaries. */

@@ -53,7 +53,7 @@ bool cs_waiter_wait(struct cs_waiter *w)
 }
 
 struct job {
-    struct sti_task task; /* first */
+    struct sti_task task; /* must be the first member */
     struct cs_waiter w;
     void (*fn)(void *arg);
     void *arg;
@@ -565,7 +565,7 @@ static void replace_run(void *arg)
     call->rc = call->p->cs->api->replace(call->p->part, call->staged, &call->err);
 }
 
-/* A strand ends with its last task. */
+/* Destroy the strand of a partition. This must be the last task on that strand. */
 static void strand_end(void *arg)
 {
     struct cs_part *p = arg;

@@ -4,7 +4,7 @@
 
 #include "storage_suite.h"
 
-extern uint32_t cs_answer_s; /* how long an answer may take */
+extern uint32_t cs_answer_s; /* the timeout of a call, in seconds */
 
 /* An event that a thread waits for, at most cs_answer_s seconds. */
 struct cs_waiter {

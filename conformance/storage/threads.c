@@ -23,17 +23,17 @@ static struct cs_batch nth(int64_t i)
 struct shared {
     struct cs *cs;
     struct cs_part *p;
-    _Atomic int64_t written; /* batches */
+    _Atomic int64_t written; /* number of batches appended so far */
     _Atomic bool over;
     int64_t until;
-    bool trims; /* the log is trimmed and truncated meanwhile */
+    bool trims; /* the log is trimmed and truncated during the reads */
 };
 
 struct worker {
     pthread_t thread;
     struct shared *s;
     uint64_t random;
-    _Atomic unsigned done; /* rounds */
+    _Atomic unsigned done; /* number of completed iterations */
 };
 
 static uint32_t dice(struct worker *w, uint32_t below)
@@ -50,14 +50,15 @@ static void start(struct worker *w, struct shared *s, uint64_t seed, void *(*run
     CFM_CHECK(pthread_create(&w->thread, NULL, run, w) == 0);
 }
 
-/* Wait until each has been round once: a fast writer may be done before they have begun. */
+/* Wait until each worker has completed one iteration. Otherwise a fast writer could finish before
+ * they start. */
 static void wait_for_all(struct worker *workers, unsigned count)
 {
     struct timespec span = {.tv_nsec = 1000000};
     cfm_step("waiting for the threads beside the writer");
     for (unsigned i = 0; i < count; i++) {
         while (atomic_load(&workers[i].done) == 0) {
-            (void)nanosleep(&span, NULL); /* the case's own time limit ends this */
+            (void)nanosleep(&span, NULL); /* the timeout of the case ends this loop */
         }
     }
 }
@@ -69,7 +70,7 @@ static void join(struct worker *w)
 
 /* ---- beside an appending strand ------------------------------------------------------------- */
 
-/* Bytes of batches in a row, compared with what their numbers say. */
+/* Check that a read holds consecutive batches with the contents that their numbers determine. */
 static int64_t check_batches(const struct cs_read *read, int64_t offset)
 {
     size_t len, pos = 0;
@@ -175,7 +176,8 @@ static void *blob_both(void *arg)
     static const size_t longest = 5000;
     uint8_t *data = malloc(longest);
     CFM_CHECK(data != NULL);
-    while (!atomic_load(&w->s->over) || w->done < 100) { /* also beside very fast appends */
+    /* Run at least 100 iterations, even if the appends finish sooner. */
+    while (!atomic_load(&w->s->over) || w->done < 100) {
         uint8_t *got;
         size_t len;
         uint32_t byte = dice(w, 250);
@@ -229,7 +231,8 @@ void cs_case_beside_appends(struct cfm *cfm)
 
 /* ---- beside trim and truncate --------------------------------------------------------------- */
 
-/* Readers of a log whose ends move: what they get is whole, and stays so while they hold it. */
+/* Read while the log is trimmed and truncated. Each result must be whole, and must not change while
+ * its slices are held. */
 static void *hold_on(void *arg)
 {
     struct worker *w = arg;
@@ -262,7 +265,7 @@ static void *hold_on(void *arg)
             (void)cs_walk(&held[k], offset);
             bytes[k] = cs_bytes(&held[k], &lens[k]);
         } else if (rc == STI_OK) {
-            /* The log ended below the offset meanwhile. */
+            /* The read is empty, so a truncation must have moved the end below the offset. */
             CFM_CHECK(w->s->trims);
         }
         w->done++;
@@ -329,7 +332,7 @@ void cs_case_beside_cuts(struct cfm *cfm)
         }
         cs_model_check(&m, s.p);
         cs_closed(s.p);
-        if (cs_durable(&cs)) { /* what was read came from where it is kept */
+        if (cs_durable(&cs)) { /* the files must hold the same log */
             s.p = cs_opened(&cs, "t");
             cs_model_check(&m, s.p);
             cs_closed(s.p);
@@ -396,7 +399,7 @@ void cs_case_beside_partitions(struct cfm *cfm)
 
 /* ---- callbacks ------------------------------------------------------------------------------ */
 
-/* A gate that holds a callback inside while the case makes other calls. */
+/* A gate blocks a callback while the case makes other calls. */
 struct gate {
     pthread_mutex_t mu;
     pthread_cond_t cond;
@@ -431,7 +434,7 @@ static void gate_open(struct gate *g)
     pthread_mutex_unlock(&g->mu);
 }
 
-/* What needs no strand. */
+/* Make the calls that do not need the partition's strand, while a callback is blocked. */
 static void call_the_rest(struct cs_part *p)
 {
     struct cs_read read;
@@ -485,14 +488,14 @@ void cs_case_callbacks_hold_no_lock(struct cfm *cfm)
     cs_start(&cs, cfm);
     struct cs_part *p = cs_created(&cs, "t");
     CFM_STATUS(cs_append(p, &first, 1, NULL), STI_OK);
-    /* Hold the `done` of an append. */
+    /* Block the `done` of an append. */
     gated_init(&append);
     cs_append_begin(p, &b, &append.op);
     gate_wait(&append.gate);
     call_the_rest(p);
     gate_open(&append.gate);
     CFM_STATUS(cs_pending_end(&append.op), STI_OK);
-    /* Hold the `done` of a read. The strand is free. */
+    /* Block the `done` of a read. The strand stays free. */
     gated_init(&read);
     cs_read_begin(p, 0, 3, &read.op);
     gate_wait(&read.gate);
@@ -505,7 +508,7 @@ void cs_case_callbacks_hold_no_lock(struct cfm *cfm)
     CFM_STATUS(cs_trim(p, 0), STI_OK);
     gate_open(&read.gate);
     CFM_STATUS(cs_pending_end(&read.op), STI_OK);
-    /* Hold the `done` of a sync. Another sync may wait for it. */
+    /* Block the `done` of a sync. Another sync is allowed to wait for it. */
     gated_init(&sync);
     cs_sync_begin(p, &sync.op);
     gate_wait(&sync.gate);
@@ -535,7 +538,8 @@ void cs_case_events_hold_no_lock(struct cfm *cfm)
     struct cs_part *p = cs_created(&cs, "t");
     p->user = &gate;
     p->on_synced = hold_event;
-    /* The event may run inside the append, and keep the strand: all else goes on. */
+    /* The event may run inside the append and block the strand. Calls that do not need the strand
+     * must still complete. */
     struct cs_batch b = nth(0);
     cs_append_begin(p, &b, &first);
     gate_wait(&gate);
