@@ -1,4 +1,5 @@
-/* shard.h -- the groups of one partition of the offsets topic, while this node leads it.
+/* shard.h -- a shard coordinates the consumer groups that are stored in one partition of the
+ * offsets topic. It serves them only while this node leads that partition.
  *
  * A shard is UNLOADED, LOADING while a new leader replays the log, or SERVING. Its fields and
  * functions belong to its strand, unless a comment names a lock or another thread.

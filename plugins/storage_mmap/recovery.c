@@ -357,7 +357,8 @@ static int handle_bad_batch(struct scan *s, uint32_t i, uint64_t *pos, bool *end
     *ended = false;
     if (*pos == 0 && is_misplaced_segment(s)) {
         bool last = i + 1 == part->seg_count;
-        /* The end offset of the correct file is unknown. */
+        /* The whole segment counts as damaged, up to the next segment. If it is the last one, its
+         * true end is unknown: use the durable end, and cover at least one offset. */
         int64_t least = s->expected + (s->expected < INT64_MAX);
         int64_t to = !last ? part->segs[i + 1]->base_offset : MAX(s->durable_end, least);
         int recorded = record_damage(s, seg->base_offset, 0, seg->size, to, err);

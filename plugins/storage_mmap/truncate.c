@@ -339,7 +339,9 @@ static int cut_files(struct sti_storage_partition *part, int dir_fd, const struc
         rc = smm_segment_unlink(part, gone[i - 1]->base_offset);
         STI_CRASH_POINT("truncate.between_unlinks");
     }
-    if (rc == 0 && count > 0 && fsync(dir_fd) != 0) { /* or they could reappear after a gap */
+    /* Sync the deletions first. Otherwise a power failure could bring the deleted segments back
+     * after the shortened one, and leave a gap in the offsets. */
+    if (rc == 0 && count > 0 && fsync(dir_fd) != 0) {
         rc = errno;
     }
     if (rc == 0 && file != NULL && (rc = STI_FAULT("truncate.before_cut")) == 0) {

@@ -265,7 +265,7 @@ void gsv_reflection_handle(struct gsv_rpc *rpc);
 void gsv_reflection_received(struct gsv_rpc *rpc);
 void gsv_reflection_sent(struct gsv_rpc *rpc);
 void gsv_reflection_closed(struct gsv_rpc *rpc);
-/* Cut the stream when the listener ends. A drain leaves it open. */
+/* Abort a reflection stream if the listener is stopping. During a drain the stream stays open. */
 void gsv_reflection_drain(struct gsv_rpc *rpc);
 
 void gsv_health_watch_handle(struct gsv_rpc *rpc);

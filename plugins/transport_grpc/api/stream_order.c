@@ -9,8 +9,8 @@
 enum { BUCKETS_FIRST = 16 };
 
 struct gsv_order {
-    struct sti_produce_order order; /* first: a row points to it */
-    int32_t epoch, sequence;        /* of the next row */
+    struct sti_produce_order order; /* must be the first member: row->order points here */
+    int32_t epoch, sequence;        /* the numbers that the next row will get */
     uint64_t began;                 /* id of the request that started the epoch */
     uint64_t failed;                /* id of the epoch's first failed request; 0: none */
     struct gsv_order *next;
