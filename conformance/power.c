@@ -713,7 +713,7 @@ static void note_path(struct pwr_object *object, const char *path)
 }
 
 /* Detect io_uring, whose syncs bypass the C library. */
-static void look_for_rings(void)
+static void detect_io_uring(void)
 {
     DIR *dir = opendir("/proc/self/fd");
     const struct dirent *entry;
@@ -733,7 +733,7 @@ static void look_for_rings(void)
 void cfm_power_cut(void)
 {
     (void)enter(); /* never unlocked: this stops all other threads */
-    look_for_rings();
+    detect_io_uring();
     survey(root, root_path, note_path);
     enum mood mood = (enum mood)below(6);
     if (mood > MIXED) {

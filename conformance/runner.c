@@ -52,7 +52,7 @@ _Noreturn static void end_case(int outcome)
 
 /* Only the first thread may report an outcome. The others wait, so that they do not interrupt
  * it. */
-static void take_word(void)
+static void claim_outcome(void)
 {
     int expected = RUNNING;
     if (!atomic_compare_exchange_strong(&page->outcome, &expected, FAILING)) {
@@ -71,7 +71,7 @@ _Noreturn void cfm_fail(const char *file, int line, const char *fmt, ...)
     va_start(args, fmt);
     (void)vsnprintf(text, sizeof text, fmt, args);
     va_end(args);
-    take_word();
+    claim_outcome();
     pthread_mutex_lock(&step_mu);
     (void)snprintf(page->reason, sizeof page->reason, "%s%s%s%s at %s:%d", text,
                    page->step[0] == '\0' ? "" : " (", page->step, page->step[0] == '\0' ? "" : ")",
@@ -83,7 +83,7 @@ _Noreturn void cfm_fail(const char *file, int line, const char *fmt, ...)
 _Noreturn void cfm_skip(const char *fmt, ...)
 {
     va_list args;
-    take_word();
+    claim_outcome();
     va_start(args, fmt);
     (void)vsnprintf(page->reason, sizeof page->reason, fmt, args);
     va_end(args);
@@ -502,15 +502,15 @@ static bool one_case(const struct cfm_args *args, const struct cfm_suite *suite,
         run_case(args, suite, c, dir, caps);
         exit(EXIT_PASSED); /* sanitizers report at exit */
     }
-    bool go_on = judge(pid < 0 ? -1 : wait_child(pid, timeout_s), timeout_s);
-    if (go_on && atomic_load(&page->outcome) == FAILED) {
+    bool keep_running = judge(pid < 0 ? -1 : wait_child(pid, timeout_s), timeout_s);
+    if (keep_running && atomic_load(&page->outcome) == FAILED) {
         remains->dir = dir;
         read_log(remains);
         return true;
     }
     cfm_remove_dir(dir);
     free(dir);
-    return go_on;
+    return keep_running;
 }
 
 static bool is_wanted(const struct cfm_args *args, const struct cfm_suite *suite,

@@ -96,7 +96,7 @@ static void stage_end(struct krn_node *node, enum krn_stage stage)
     node->stage_began = now;
 }
 
-static void tell_stages(const struct krn_node *node)
+static void log_stages(const struct krn_node *node)
 {
     const struct krn_stage_time *s = node->stages;
     krn_log_event(node->args.log, STI_LOG_DEBUG, "start_stages",
@@ -636,7 +636,7 @@ static int start(struct krn_node *node, struct sti_err *err)
     krn_host_warn_open(&node->services);
     atomic_store(&node->services.state, STI_NODE_READY);
     log_ready(node);
-    tell_stages(node);
+    log_stages(node);
     write_plugin_markers(node);
     return STI_OK;
 }

@@ -206,7 +206,7 @@ static void measure(struct group *g, const uint32_t *owners)
  * that has at least two more. A member's `reach` is the highest load of all members at the start of
  * such a chain.
  * @return the member, or NOBODY if the assignment is balanced */
-static uint32_t find_poor(struct group *g, const uint32_t *owners)
+static uint32_t find_underloaded(struct group *g, const uint32_t *owners)
 {
     uint32_t *reach = take(g->input.member_count, sizeof *reach), poor = NOBODY;
     uint32_t *top = take(g->input.topic_count, sizeof *top);
@@ -241,7 +241,7 @@ static uint32_t find_poor(struct group *g, const uint32_t *owners)
 
 static void check_balanced(struct group *g)
 {
-    uint32_t m = find_poor(g, g->owners);
+    uint32_t m = find_underloaded(g, g->owners);
     CFM_EXPECT(m == NOBODY,
                "member %u has %u partitions, and could get one from a member with two more", m,
                m == NOBODY ? 0 : g->load[m]);
@@ -402,7 +402,7 @@ static void case_sticky(struct cfm *cfm)
         g = make_random(cfm, 50);
         assign(cfm, g);
         memcpy(g->current, g->owners, g->input.partition_count * sizeof *g->current);
-        if (find_poor(g, g->current) == NOBODY) {
+        if (find_underloaded(g, g->current) == NOBODY) {
             assign(cfm, g);
             CFM_EXPECT(count_moves(g) == 0, "%u partitions moved, and nothing had changed",
                        count_moves(g));

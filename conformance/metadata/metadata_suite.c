@@ -253,16 +253,16 @@ static void live(void *arg, int fd)
 
 /* Check that the log has all `acked` commands, once and in order, and at most one more.
  * @return the number of commands */
-static uint32_t check_life(struct cfm *cfm, uint32_t told)
+static uint32_t check_life(struct cfm *cfm, uint32_t acked)
 {
     struct mte *m = &machine;
     mte_open(m, cfm);
-    mte_reach(m, told);
+    mte_reach(m, acked);
     for (uint32_t i = 1; i <= m->index; i++) {
         CFM_EXPECT(m->numbers[i] == i, "command %u is %u after a crash", i, m->numbers[i]);
     }
-    CFM_EXPECT(m->index <= told + 1, "%llu commands are there, and %u were proposed",
-               (unsigned long long)m->index, told + 1);
+    CFM_EXPECT(m->index <= acked + 1, "%llu commands are there, and %u were proposed",
+               (unsigned long long)m->index, acked + 1);
     uint32_t count = (uint32_t)m->index;
     mte_close(m);
     return count;
@@ -270,26 +270,26 @@ static uint32_t check_life(struct cfm *cfm, uint32_t told)
 
 static void lives(struct cfm *cfm, bool power)
 {
-    uint32_t told = 0;
+    uint32_t acked = 0;
     for (uint32_t i = 0; i < (power ? LOSSES : LIVES) * cfm->rounds; i++) {
         struct life life = {
-            .cfm = cfm, .first = told + 1, .calls = power ? 1 + cfm_below(cfm, CALLS_MAX) : 0};
+            .cfm = cfm, .first = acked + 1, .calls = power ? 1 + cfm_below(cfm, CALLS_MAX) : 0};
         int fd;
-        uint32_t number, wanted = told + cfm_below(cfm, 60);
+        uint32_t number, wanted = acked + cfm_below(cfm, 60);
         pid_t pid = cfm_fork(live, &life, &fd);
-        while ((power || told < wanted) && read(fd, &number, sizeof number) == sizeof number) {
-            told = number;
+        while ((power || acked < wanted) && read(fd, &number, sizeof number) == sizeof number) {
+            acked = number;
         }
         cfm_kill(pid);
         while (read(fd, &number, sizeof number) == sizeof number) {
-            told = number;
+            acked = number;
         }
         (void)close(fd);
         if (power) {
             cfm_power_back(cfm);
         }
-        cfm_step("life %u: %u commands were acknowledged", i, told);
-        told = check_life(cfm, told);
+        cfm_step("life %u: %u commands were acknowledged", i, acked);
+        acked = check_life(cfm, acked);
     }
 }
 

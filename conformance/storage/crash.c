@@ -77,27 +77,27 @@ struct story {
 
 /* ---- the life ------------------------------------------------------------------------------- */
 
-static void tell(struct story *s, struct note note)
+static void report(struct story *s, struct note note)
 {
     ssize_t n = write(s->fd, &note, sizeof note);
     CFM_EXPECT(n == (ssize_t)sizeof note, "a note could not be written: %s", strerror(errno));
 }
 
-static void tell_both(struct story *s, struct note *note)
+static void report_done(struct story *s, struct note *note)
 {
     note->done = true;
-    tell(s, *note);
+    report(s, *note);
 }
 
 /* Report a synced end that the engine has announced. @thread any */
 static void claim(struct cs_part *p, int64_t synced_end)
 {
-    tell(p->user, (struct note){.kind = NOTE_SYNCED, .done = true, .offset = synced_end});
+    report(p->user, (struct note){.kind = NOTE_SYNCED, .done = true, .offset = synced_end});
 }
 
 static void staged(struct cs_part *p, int64_t from, int64_t to)
 {
-    tell(p->user, (struct note){.kind = NOTE_REPLACE, .offset = from, .to = to});
+    report(p->user, (struct note){.kind = NOTE_REPLACE, .offset = from, .to = to});
 }
 
 /* Report every synced end that the engine announces from now on. */
@@ -131,12 +131,12 @@ static void live_append(struct story *s, struct cs_part *p)
             batches[i] = cs_gap(next, records = 1 + cfm_below(cfm, 300), s->epoch);
         }
         next += records;
-        tell(s, (struct note){.kind = NOTE_BATCH, .batch = batches[i]});
+        report(s, (struct note){.kind = NOTE_BATCH, .batch = batches[i]});
     }
     struct note note = {.kind = NOTE_APPEND};
-    tell(s, note);
+    report(s, note);
     CFM_STATUS(cs_append(p, batches, count, NULL), STI_OK);
-    tell_both(s, &note);
+    report_done(s, &note);
     for (uint32_t i = 0; i < count; i++) {
         cs_model_add(&s->m, &batches[i]);
     }
@@ -145,9 +145,9 @@ static void live_append(struct story *s, struct cs_part *p)
 static void live_sync(struct story *s, struct cs_part *p)
 {
     struct note note = {.kind = NOTE_SYNC};
-    tell(s, note);
+    report(s, note);
     CFM_STATUS(cs_sync(p, &note.offset), STI_OK);
-    tell_both(s, &note);
+    report_done(s, &note);
     s->loose = false;
 }
 
@@ -158,7 +158,7 @@ static void live_replace(struct story *s, struct cs_part *p)
     if (STI_IFACE_HAS(s->cs.api, replace) &&
         cs_rewrite(p, m, from, from + 1 + cfm_below(s->cfm, 300), false) == STI_OK) {
         struct note note = {.kind = NOTE_READY};
-        tell_both(s, &note);
+        report_done(s, &note);
     }
 }
 
@@ -172,25 +172,25 @@ static void live_cut(struct story *s, struct cs_part *p)
     if (cfm_one_in(s->cfm, 10)) {
         struct note note = {.kind = NOTE_RESET};
         note.offset = m->log_start + cfm_below(s->cfm, (uint32_t)(m->end - m->log_start) * 2 + 9);
-        tell(s, note);
+        report(s, note);
         CFM_STATUS(cs_reset(p, note.offset), STI_OK);
-        tell_both(s, &note);
+        report_done(s, &note);
         cs_model_reset(m, note.offset);
     } else if (cfm_one_in(s->cfm, 2) || first >= m->count ||
                m->batches[first].base < m->log_start) {
         struct note note = {.kind = NOTE_TRIM};
         note.offset = m->log_start + cfm_below(s->cfm, (uint32_t)(m->end - m->log_start) / 3 + 1);
-        tell(s, note);
+        report(s, note);
         CFM_STATUS(cs_trim(p, note.offset), STI_OK);
-        tell_both(s, &note);
+        report_done(s, &note);
         m->log_start = note.offset;
     } else {
         struct note note = {.kind = NOTE_TRUNCATE};
         note.offset =
             m->batches[m->count - 1 - cfm_below(s->cfm, (uint32_t)(m->count - first)) / 4].base;
-        tell(s, note);
+        report(s, note);
         CFM_STATUS(cs_truncate(p, note.offset), STI_OK);
-        tell_both(s, &note);
+        report_done(s, &note);
         s->loose = s->power;
         cs_model_truncate(m, note.offset);
         s->epoch++;
@@ -205,9 +205,9 @@ static void live_blob(struct story *s, struct cs_part *p)
     uint8_t *data = malloc(note.len + 1u);
     CFM_CHECK(data != NULL);
     memset(data, (int)note.byte, note.len);
-    tell(s, note);
+    report(s, note);
     CFM_STATUS(cs_blob_put(p, "leader-epoch-checkpoint", data, note.len), STI_OK);
-    tell_both(s, &note);
+    report_done(s, &note);
     free(data);
 }
 
@@ -216,16 +216,16 @@ static struct cs_part *live_remove(struct story *s, struct cs_part *p)
 {
     struct note note = {.kind = NOTE_REMOVE};
     cs_closed(p);
-    tell(s, note);
+    report(s, note);
     CFM_STATUS(cs_remove_id(&s->cs, "t", 0, s->topic_id), STI_OK);
-    tell_both(s, &note);
+    report_done(s, &note);
     cs_model_fini(&s->m);
     s->loose = false;
     s->topic_id++;
     note = (struct note){.kind = NOTE_CREATE};
-    tell(s, note);
+    report(s, note);
     CFM_STATUS(cs_open_id(&s->cs, "t", 0, s->topic_id, STI_STORAGE_CREATE, &p), STI_OK);
-    tell_both(s, &note);
+    report_done(s, &note);
     return listen(s, p);
 }
 
@@ -233,7 +233,7 @@ static struct cs_part *live_remove(struct story *s, struct cs_part *p)
 static struct cs_part *live_reopen(struct story *s, struct cs_part *p)
 {
     cs_closed(p);
-    tell(s, (struct note){.kind = NOTE_SYNC, .done = true, .offset = s->m.end});
+    report(s, (struct note){.kind = NOTE_SYNC, .done = true, .offset = s->m.end});
     s->loose = false;
     CFM_STATUS(cs_open_id(&s->cs, "t", 0, s->topic_id, 0, &p), STI_OK);
     return listen(s, p);
@@ -253,13 +253,13 @@ static void live(void *arg, int fd)
     s->cs.settings.flush_policy = (int32_t)cfm_below(s->cfm, 3);
     s->cs.settings.flush_interval_ms = 5;
     if (!s->exists) {
-        tell(s, (struct note){.kind = NOTE_CREATE});
+        report(s, (struct note){.kind = NOTE_CREATE});
         CFM_STATUS(cs_open_id(&s->cs, "t", 0, s->topic_id, STI_STORAGE_CREATE, &p), STI_OK);
-        tell(s, (struct note){.kind = NOTE_CREATE, .done = true});
+        report(s, (struct note){.kind = NOTE_CREATE, .done = true});
     } else {
         CFM_STATUS(cs_open_id(&s->cs, "t", 0, s->topic_id, 0, &p), STI_OK);
     }
-    tell(s, (struct note){.kind = NOTE_READY, .done = true});
+    report(s, (struct note){.kind = NOTE_READY, .done = true});
     (void)listen(s, p);
     for (int i = 0; i < OPS_MAX; i++) {
         uint32_t dice = cfm_below(s->cfm, 100);

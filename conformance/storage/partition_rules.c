@@ -376,10 +376,10 @@ void cs_case_opened_synced(struct cfm *cfm)
     static const int32_t policies[] = {STI_FLUSH_COMMIT, STI_FLUSH_INTERVAL};
     for (unsigned i = 0; i < 2; i++) {
         struct cs cs = {.cfm = cfm};
-        char told;
+        char byte;
         int fd;
         pid_t pid = cfm_fork(leave_unsynced, &cs, &fd);
-        ssize_t n = read(fd, &told, 1);
+        ssize_t n = read(fd, &byte, 1);
         cfm_kill(pid);
         CFM_CHECK(n == 1 && close(fd) == 0);
         cs_start(&cs, cfm);

@@ -44,7 +44,7 @@ struct world {
 
 /* ---- what is held --------------------------------------------------------------------------- */
 
-static void let_go(struct held *h)
+static void check_and_release(struct held *h)
 {
     if (h->bytes != NULL) {
         size_t len;
@@ -61,7 +61,7 @@ static void let_go(struct held *h)
 static void hold(struct world *w, struct cs_read *read)
 {
     struct held *h = &w->held[cfm_below(w->cfm, HELD)];
-    let_go(h);
+    check_and_release(h);
     h->read = *read;
     h->read.op.slices = h->read.slices;
     h->bytes = cs_bytes(&h->read, &h->len);
@@ -283,7 +283,7 @@ static void step_reopen(struct world *w, struct member *v)
     }
     if (all) {
         for (unsigned i = 0; i < HELD; i++) {
-            let_go(&w->held[i]);
+            check_and_release(&w->held[i]);
         }
         cfm_step("restart of the node");
         cs_restart(&w->cs);
@@ -381,7 +381,7 @@ static void run(struct cfm *cfm, bool reopens)
         cs_model_fini(&w->members[i].m);
     }
     for (unsigned i = 0; i < HELD; i++) {
-        let_go(&w->held[i]);
+        check_and_release(&w->held[i]);
     }
     cs_stop(&w->cs);
 }

@@ -233,7 +233,7 @@ void cs_case_beside_appends(struct cfm *cfm)
 
 /* Read while the log is trimmed and truncated. Each result must be whole, and must not change while
  * its slices are held. */
-static void *hold_on(void *arg)
+static void *read_and_hold(void *arg)
 {
     struct worker *w = arg;
     struct cs_read held[4];
@@ -304,7 +304,7 @@ void cs_case_beside_cuts(struct cfm *cfm)
         struct cs_model m = {0};
         int32_t epoch = 0;
         for (unsigned i = 0; i < 4; i++) {
-            start(&workers[i], &s, cfm_below(cfm, UINT32_MAX), i < 3 ? hold_on : ask_times);
+            start(&workers[i], &s, cfm_below(cfm, UINT32_MAX), i < 3 ? read_and_hold : ask_times);
         }
         for (int i = 0; i < 250; i++) {
             struct cs_batch b = {.base = m.end,
@@ -435,7 +435,7 @@ static void gate_open(struct gate *g)
 }
 
 /* Make the calls that do not need the partition's strand, while a callback is blocked. */
-static void call_the_rest(struct cs_part *p)
+static void call_without_strand(struct cs_part *p)
 {
     struct cs_read read;
     int64_t offset, found;
@@ -492,14 +492,14 @@ void cs_case_callbacks_hold_no_lock(struct cfm *cfm)
     gated_init(&append);
     cs_append_begin(p, &b, &append.op);
     gate_wait(&append.gate);
-    call_the_rest(p);
+    call_without_strand(p);
     gate_open(&append.gate);
     CFM_STATUS(cs_pending_end(&append.op), STI_OK);
     /* Block the `done` of a read. The strand stays free. */
     gated_init(&read);
     cs_read_begin(p, 0, 3, &read.op);
     gate_wait(&read.gate);
-    call_the_rest(p);
+    call_without_strand(p);
     cfm_step("an append while a read's callback is under way");
     CFM_STATUS(cs_append(p, &c, 1, NULL), STI_OK);
     CFM_STATUS(cs_sync(p, NULL), STI_OK);
@@ -512,7 +512,7 @@ void cs_case_callbacks_hold_no_lock(struct cfm *cfm)
     gated_init(&sync);
     cs_sync_begin(p, &sync.op);
     gate_wait(&sync.gate);
-    call_the_rest(p);
+    call_without_strand(p);
     struct cs_batch d = nth(3);
     cfm_step("an append while a sync's callback is under way");
     CFM_STATUS(cs_append(p, &d, 1, NULL), STI_OK);
@@ -543,7 +543,7 @@ void cs_case_events_hold_no_lock(struct cfm *cfm)
     struct cs_batch b = nth(0);
     cs_append_begin(p, &b, &first);
     gate_wait(&gate);
-    call_the_rest(p);
+    call_without_strand(p);
     gate_open(&gate);
     CFM_STATUS(cs_pending_end(&first), STI_OK);
     for (int64_t i = 1; i < 4; i++) {

@@ -17,7 +17,7 @@
 #include "kernel/config/option.h"
 #include "kernel/node_internal.h"
 
-static void tell_waiting(struct krn_node *node, const char *path, const char *msg)
+static void log_needs_restart(struct krn_node *node, const char *path, const char *msg)
 {
     krn_log_event(node->args.log, STI_LOG_WARN, "reload_waits", msg, STI_F_STR("option", path));
 }
@@ -36,8 +36,9 @@ static bool merge(struct krn_node *node, apr_pool_t *scratch, const char *sectio
         } else {
             krn_option_copy(opt, new_conf, old_conf);
             bool root = (opt->flags & STI_OPT_ROOT) != 0;
-            tell_waiting(node, root ? opt->key : apr_pstrcat(scratch, section, ".", opt->key, NULL),
-                         "the changed option takes effect after a restart");
+            log_needs_restart(node,
+                              root ? opt->key : apr_pstrcat(scratch, section, ".", opt->key, NULL),
+                              "the changed option takes effect after a restart");
         }
     }
     return changed;
@@ -73,14 +74,14 @@ static int compare_instances(struct krn_node *node, apr_pool_t *scratch, struct 
         }
         if (item == NULL) {
             krn_config_skip(config, section);
-            tell_waiting(node, section, "the new instance starts after a restart");
+            log_needs_restart(node, section, "the new instance starts after a restart");
             continue;
         }
         const char *path =
             file[0] == '/' ? file : apr_pstrcat(scratch, node->plugin_dir, "/", file, NULL);
         if (strcmp(path, item->plugin.path) != 0) {
-            tell_waiting(node, apr_pstrcat(scratch, section, ".file", NULL),
-                         "the changed file is loaded after a restart");
+            log_needs_restart(node, apr_pstrcat(scratch, section, ".file", NULL),
+                              "the changed file is loaded after a restart");
         }
     }
     for (size_t i = 0; i < node->registry.count; i++) {
@@ -90,7 +91,7 @@ static int compare_instances(struct krn_node *node, apr_pool_t *scratch, struct 
             there = strcmp(krn_config_instance(config, k), item->name) == 0;
         }
         if (!there) {
-            tell_waiting(node, item->section, "the removed instance runs until a restart");
+            log_needs_restart(node, item->section, "the removed instance runs until a restart");
         }
     }
     return STI_OK;
@@ -145,8 +146,9 @@ static bool apply_one(struct krn_node *node, apr_pool_t *scratch, struct krn_ins
         return false;
     }
     if (desc->life->reload == NULL) {
-        tell_waiting(node, item->section,
-                     "the plugin cannot reload options: the change takes effect after a restart");
+        log_needs_restart(
+            node, item->section,
+            "the plugin cannot reload options: the change takes effect after a restart");
         return false;
     }
     struct sti_err cause = {0};

@@ -185,8 +185,8 @@ static bool skip_if_optional(struct krn_lifecycle *life, struct krn_instance *it
     return true;
 }
 
-static void tell(struct krn_lifecycle *life, const struct krn_instance *item, const char *event,
-                 const char *msg, uint64_t since_us)
+static void log_transition(struct krn_lifecycle *life, const struct krn_instance *item,
+                           const char *event, const char *msg, uint64_t since_us)
 {
     krn_log_event(life->log, STI_LOG_DEBUG, event, msg, STI_F_STR("instance", item->name),
                   STI_F_UINT("us", krn_clock_us(STI_CLOCK_MONOTONIC) - since_us));
@@ -208,7 +208,7 @@ int krn_lifecycle_create(struct krn_lifecycle *life, struct sti_err *err)
         int status = item->plugin.desc->life->create(&item->host, item->conf, &item->self, &cause);
         if (status == STI_OK) {
             krn_instance_set(item, KRN_CREATED);
-            tell(life, item, "plugin_created", "created a plugin instance", since);
+            log_transition(life, item, "plugin_created", "created a plugin instance", since);
             continue;
         }
         item->self = NULL;
@@ -236,7 +236,7 @@ static int start_one(struct krn_lifecycle *life, struct krn_instance *item, stru
     }
     if (status == STI_OK) {
         krn_instance_set(item, KRN_STARTED);
-        tell(life, item, "plugin_started", "started a plugin instance", since);
+        log_transition(life, item, "plugin_started", "started a plugin instance", since);
         return STI_OK;
     }
     krn_instance_set(item, KRN_CREATED);
@@ -320,7 +320,7 @@ static void watchdog_start(struct watchdog *dog, struct krn_lifecycle *life, uin
     dog->started = pthread_create(&dog->thread, NULL, watchdog_main, dog) == 0;
 }
 
-static void watchdog_tell(struct watchdog *dog, const char *instance, const char *phase)
+static void watchdog_set_phase(struct watchdog *dog, const char *instance, const char *phase)
 {
     pthread_mutex_lock(&dog->mu);
     dog->instance = instance;
@@ -358,7 +358,7 @@ static void drain_one(struct krn_lifecycle *life, struct krn_instance *item, uin
                       STI_F_STR("instance", item->name),
                       STI_F_STR("status", sti_status_name(status)), STI_F_STR("error", cause.msg));
     }
-    tell(life, item, "plugin_drained", "a plugin instance stops taking new work", since);
+    log_transition(life, item, "plugin_drained", "a plugin instance stops taking new work", since);
 }
 
 static int stop_one(struct krn_lifecycle *life, struct krn_instance *item, uint64_t due_us,
@@ -376,7 +376,7 @@ static int stop_one(struct krn_lifecycle *life, struct krn_instance *item, uint6
         return sti_err_set(err, status, "'%s' (%s): stop: %s", item->name, item->plugin.file,
                            cause.msg[0] == '\0' ? sti_status_text(status) : cause.msg);
     }
-    tell(life, item, "plugin_stopped", "stopped a plugin instance", since);
+    log_transition(life, item, "plugin_stopped", "stopped a plugin instance", since);
     return STI_OK;
 }
 
@@ -391,14 +391,14 @@ int krn_lifecycle_stop(struct krn_lifecycle *life, uint32_t deadline_ms, struct 
     for (size_t i = life->registry->count; i > 0; i--) {
         struct krn_instance *item = life->order[i - 1];
         if (krn_instance_state(item) == KRN_STARTED && item->plugin.desc->life->drain != NULL) {
-            watchdog_tell(&dog, item->name, "drain");
+            watchdog_set_phase(&dog, item->name, "drain");
             drain_one(life, item, drain_due);
         }
     }
     for (size_t i = life->registry->count; i > 0; i--) {
         struct krn_instance *item = life->order[i - 1];
         if (krn_instance_state(item) == KRN_STARTED) {
-            watchdog_tell(&dog, item->name, "stop");
+            watchdog_set_phase(&dog, item->name, "stop");
             int status = stop_one(life, item, stop_due, first == STI_OK ? err : NULL);
             if (first == STI_OK) {
                 first = status;

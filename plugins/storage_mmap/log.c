@@ -185,8 +185,8 @@ int smm_roll(struct sti_storage_partition *part, int64_t base_offset, struct sti
 
 /* ---- planning ------------------------------------------------------------------------------ */
 
-/* True if the first batch of the active segment is older than segment_ms. */
-static bool is_expired(struct sti_storage_partition *part, const struct smm_segment *seg)
+/* True if the active segment is old enough to roll: its first batch is older than segment_ms. */
+static bool is_due_to_roll(struct sti_storage_partition *part, const struct smm_segment *seg)
 {
     if (part->settings.segment_ms <= 0 || seg->write_size == 0) {
         return false;
@@ -358,7 +358,7 @@ static int write_runs(struct sti_storage_partition *part, const struct sti_stora
 {
     uint32_t fresh = 0;
     run->seg = smm_segment_active(part);
-    if (!is_expired(part, run->seg)) {
+    if (!is_due_to_roll(part, run->seg)) {
         widen_empty(part, run->seg, op->batches[0]->len);
         fill_run(part, op, run);
     }
@@ -488,7 +488,7 @@ static bool would_wait(struct sti_storage_partition *part, const struct sti_stor
     const struct smm_segment *seg = smm_segment_active(part);
     if (part->settings.flush_policy == STI_FLUSH_COMMIT || !part->boot_recorded || !seg->exists ||
         (part->settings.segment_ms > 0 && seg->write_size > 0 && part->first_ms < 0) ||
-        is_expired(part, seg) || (uint64_t)seg->write_size + len > UINT32_MAX) {
+        is_due_to_roll(part, seg) || (uint64_t)seg->write_size + len > UINT32_MAX) {
         return true;
     }
     bool space = seg->write_size + len <= seg->reserved_end ||

@@ -64,7 +64,7 @@ struct access {
     struct sti_access_command command;
     struct gsv_rpc *rpc;
     void **rows; /* the rows of a list */
-    size_t count, room;
+    size_t count, capacity;
     bool no_memory;
 };
 
@@ -73,13 +73,13 @@ static void *row_new(struct access *access, size_t size)
 {
     struct net_arena *arena = &access->rpc->arena;
     void **rows = access->rows;
-    if (access->count == access->room &&
-        (rows = (void **)net_arena_alloc(arena, access->room * 2 + 16, sizeof *rows)) != NULL) {
+    if (access->count == access->capacity &&
+        (rows = (void **)net_arena_alloc(arena, access->capacity * 2 + 16, sizeof *rows)) != NULL) {
         for (size_t i = 0; i < access->count; i++) {
             rows[i] = access->rows[i];
         }
         access->rows = rows;
-        access->room = access->room * 2 + 16;
+        access->capacity = access->capacity * 2 + 16;
     }
     void *row = rows == NULL ? NULL : net_arena_alloc(arena, 1, size);
     if (row != NULL) {

@@ -212,7 +212,7 @@ void gsv_received(struct gsv_rpc *rpc, const struct sti_slice *slices, size_t co
         rpc->handled = true;
         net_share_pin(&rpc->share, method->changes);
         gsv_rpc_ref(rpc);
-        if (method->handle != gsv_produce_handle || gsv_lane_enter(rpc)) {
+        if (method->handle != gsv_produce_handle || gsv_conn_order_enter(rpc)) {
             method->handle(rpc);
         }
     }

@@ -55,7 +55,7 @@ static void node_fill(const struct gsv_rpc *rpc, const struct sti_cluster_node *
 struct condition_list {
     struct net_arena *arena;
     Streamit__V1__NodeCondition **rows;
-    size_t count, room;
+    size_t count, capacity;
 };
 
 /* Add a health condition to the response. It is left out if memory has run out. */
@@ -64,9 +64,9 @@ static void on_condition(void *arg, const char *instance, const char *name, int 
 {
     struct condition_list *list = arg;
     (void)instance;
-    if (list->count == list->room) {
-        size_t room = list->room * 2 + 8;
-        void *rows = net_arena_alloc(list->arena, room, sizeof(void *));
+    if (list->count == list->capacity) {
+        size_t capacity = list->capacity * 2 + 8;
+        void *rows = net_arena_alloc(list->arena, capacity, sizeof(void *));
         if (rows == NULL) {
             return;
         }
@@ -74,7 +74,7 @@ static void on_condition(void *arg, const char *instance, const char *name, int 
             memcpy(rows, (void *)list->rows, list->count * sizeof(void *));
         }
         list->rows = rows;
-        list->room = room;
+        list->capacity = capacity;
     }
     Streamit__V1__NodeCondition *row = net_arena_alloc(list->arena, 1, sizeof *row);
     char *own_name = net_arena_strndup(list->arena, name, strlen(name));

@@ -108,7 +108,7 @@ static void advance_rows(struct sti_fetch *call, struct gsv_fetch *fetch,
 
 /* Move the rows that must be sent to the front. @return their number */
 static size_t collect_updates(const struct gsv_fetch *fetch, struct gsv_fetch_out *outs,
-                              struct gsv_fetch_out *news, size_t count)
+                              struct gsv_fetch_out *updates, size_t count)
 {
     size_t n = 0;
     for (size_t i = 0; i < count; i++) {
@@ -117,7 +117,7 @@ static size_t collect_updates(const struct gsv_fetch *fetch, struct gsv_fetch_ou
             (fetch->epochs_wanted && outs[i].row->last_epoch < 0 &&
              outs[i].row->current_leader_epoch >= 0) ||
             outs[i].records.len > 0) {
-            news[n++] = outs[i];
+            updates[n++] = outs[i];
             outs[i].records = sti_slice_borrow(NULL, 0); /* moved */
         }
     }
@@ -146,9 +146,9 @@ static int answer(struct gsv_fetch *fetch, bool *sent, struct sti_err *err)
     bool first = true, progress = false;
     size_t count = 0, slice_count = 0;
     struct gsv_fetch_out *outs = net_arena_alloc(&arena, call->row_count, sizeof *outs);
-    struct gsv_fetch_out *news = net_arena_alloc(&arena, call->row_count, sizeof *news);
+    struct gsv_fetch_out *updates = net_arena_alloc(&arena, call->row_count, sizeof *updates);
     int rc = STI_OK;
-    if (outs == NULL || news == NULL) {
+    if (outs == NULL || updates == NULL) {
         net_arena_fini(&arena);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
     }
@@ -167,13 +167,13 @@ static int answer(struct gsv_fetch *fetch, bool *sent, struct sti_err *err)
         first = first && outs[count].records.len == 0;
         progress = progress || outs[count].result.next_offset != row->offset;
     }
-    size_t n = rc == STI_OK ? collect_updates(fetch, outs, news, count) : 0;
+    size_t n = rc == STI_OK ? collect_updates(fetch, outs, updates, count) : 0;
     uint64_t silent_ms = fetch->silent_ms + fetch->pause_ms;
     *sent = n > 0 || (!progress && fetch->pause_ms == 0) || silent_ms > fetch->wait_ms;
     fetch->silent_ms = *sent ? 0 : silent_ms; /* nothing was sent: continue to fetch */
     fetch->epochs_wanted = fetch->epochs_wanted && !*sent;
     struct sti_slice *slices =
-        rc == STI_OK && *sent ? gsv_fetch_encode(&arena, news, n, &slice_count) : NULL;
+        rc == STI_OK && *sent ? gsv_fetch_encode(&arena, updates, n, &slice_count) : NULL;
     if (rc == STI_OK && *sent && slices == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
     }
@@ -181,7 +181,7 @@ static int answer(struct gsv_fetch *fetch, bool *sent, struct sti_err *err)
         advance_rows(call, fetch, outs, count);
     }
     gsv_fetch_out_free(outs, count);
-    gsv_fetch_out_free(news, n);
+    gsv_fetch_out_free(updates, n);
     sti_fetch_release(call);
     /* Release the part of the charge that is not sent. */
     gsv_client_reduce_charge(fetch->rpc, slices == NULL ? 0 : sti_slices_len(slices, slice_count));

@@ -14,7 +14,7 @@
 #include "lib/base/list.h"
 #include "rpc.h"
 
-#define LOOK_INTERVAL_US 250000u
+#define POLL_INTERVAL_US 250000u
 
 typedef Grpc__Health__V1__HealthCheckResponse__ServingStatus serving_status;
 
@@ -117,11 +117,11 @@ static void arm(struct gsv_watch_list *list)
     const struct sti_host *host = list->gsv->host;
     if (!list->armed && !list->ended && !list_is_empty(&list->watches)) {
         list->armed = true;
-        host->timer_arm(host->ctx, &list->timer, sti_now_us(host) + LOOK_INTERVAL_US);
+        host->timer_arm(host->ctx, &list->timer, sti_now_us(host) + POLL_INTERVAL_US);
     }
 }
 
-static void look(struct sti_task *task)
+static void poll_state(struct sti_task *task)
 {
     struct gsv_watch_list *list = STI_CONTAINER_OF(task, struct gsv_watch_list, timer.task);
     pthread_mutex_lock(&list->mu);
@@ -187,7 +187,7 @@ int gsv_watches_new(struct gsv *gsv, struct sti_err *err)
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the list of health watches");
     }
     list->gsv = gsv;
-    list->timer.task.run = look;
+    list->timer.task.run = poll_state;
     pthread_mutex_init(&list->mu, NULL);
     pthread_cond_init(&list->cond, NULL);
     gsv->watches = list;

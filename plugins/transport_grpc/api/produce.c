@@ -193,12 +193,12 @@ static void on_task(struct sti_task *task)
     struct unary *unary = (struct unary *)(void *)task;
     struct gsv_rpc *rpc = unary->rpc;
     bool compressed = unary->produce->compressed;
-    gsv_rpc_ref(rpc); /* for the lane */
+    gsv_rpc_ref(rpc); /* for gsv_conn_order_resume */
     submit(rpc, unary);
     if (compressed) {
         gsv_inflate_done(rpc->gsv);
     }
-    gsv_lane_resume(rpc);
+    gsv_conn_order_resume(rpc);
     gsv_rpc_unref(rpc);
 }
 
@@ -226,10 +226,10 @@ void gsv_produce_handle(struct gsv_rpc *rpc)
     unary->produce->call.user = unary;
     unary->task.run = on_task;
     if (unary->produce->compressed) {
-        gsv_lane_suspend(rpc);
+        gsv_conn_order_suspend(rpc);
         gsv_inflate_post(gsv, &unary->task);
     } else if (unary->produce->record_bytes > GSV_INLINE_BYTES) {
-        gsv_lane_suspend(rpc);
+        gsv_conn_order_suspend(rpc);
         gsv->host->post(gsv->host->ctx, &unary->task);
     } else {
         submit(rpc, unary);

@@ -54,7 +54,7 @@ struct stream {
     int end_code;
     struct sti_err end_err;
     uint64_t last_id, last_answered, through;
-    struct gsv_orders orders;
+    struct gsv_order_table orders;
 };
 
 /* Where the runner runs, which decides how much work it may do. */
@@ -149,7 +149,7 @@ static void settle_unlock(struct stream *stream)
                    list_is_empty(&stream->answered);
     if (settled) {
         stream->settled = true;
-        gsv_orders_fini(&stream->orders);
+        gsv_order_table_fini(&stream->orders);
         if (rpc->closed) { /* the client is gone */
             gsv_metrics_count(rpc, STI_E_CANCELLED, 0);
         } else {
@@ -327,7 +327,7 @@ static void on_produced(struct sti_produce *call)
     item_release(item);
     gsv_rpc_ref(rpc); /* another thread may settle the stream as soon as the lock is free */
     pthread_mutex_lock(&rpc->mu);
-    gsv_orders_drop(item->produce);
+    gsv_order_table_drop(item->produce);
     list_remove(&item->node);
     list_push_back(&stream->answered, &item->node);
     stream->answered_count++;
@@ -389,8 +389,8 @@ static int decode(struct stream *stream, struct item *item, struct sti_err *err)
     pthread_mutex_lock(&rpc->mu);
     rc = check_numbers(stream, item->produce, err);
     if (rc == STI_OK) {
-        rc = gsv_orders_take(&stream->orders, item->produce, (size_t)conf->stream_partitions_max,
-                             err);
+        rc = gsv_order_table_take(&stream->orders, item->produce,
+                                  (size_t)conf->stream_partitions_max, err);
     }
     if (rc == STI_OK) {
         stream->last_id = item->produce->id;
@@ -410,7 +410,7 @@ static void refuse(struct stream *stream, struct item *item, int rc, const struc
     pthread_mutex_lock(&rpc->mu);
     end_locked(stream, rc, err);
     if (item->opened) {
-        gsv_orders_drop(item->produce);
+        gsv_order_table_drop(item->produce);
         list_remove(&item->node);
     }
     item_free(item);

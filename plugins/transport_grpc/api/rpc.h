@@ -74,8 +74,8 @@ struct gsv_method_metrics {
 struct gsv_shard {
     pthread_mutex_t mu;
     struct list parked;                      /* of struct gsv_rpc */
-    struct gsv_rpc *holders;                 /* through lane_next: see connection_order.c */
-    struct gsv_rpc *queue_head, *queue_tail; /* through lane_next */
+    struct gsv_rpc *holders;                 /* through order_next: see connection_order.c */
+    struct gsv_rpc *queue_head, *queue_tail; /* through order_next */
     atomic_uint holder_count;
     struct gsv_member *members; /* members between two polls, oldest first (groups.c) */
     uint32_t member_count;
@@ -195,12 +195,12 @@ void gsv_client_reduce_charge(struct gsv_rpc *rpc, uint64_t left);
 /* ---- connection_order.c: the order of the produce calls of one connection ---- */
 /* Check that a produce call is next on its connection. @return false if it was queued behind
  * another call and will be handled later */
-bool gsv_lane_enter(struct gsv_rpc *rpc);
-/* Make later produce calls of this connection wait until gsv_lane_resume.
+bool gsv_conn_order_enter(struct gsv_rpc *rpc);
+/* Make later produce calls of this connection wait until gsv_conn_order_resume.
  * @thread the handler of a produce call */
-void gsv_lane_suspend(struct gsv_rpc *rpc);
+void gsv_conn_order_suspend(struct gsv_rpc *rpc);
 /* Handle the calls that have waited. The caller holds a reference. Any thread. */
-void gsv_lane_resume(struct gsv_rpc *rpc);
+void gsv_conn_order_resume(struct gsv_rpc *rpc);
 
 /* ---- park.c: the list of waiting calls, for drain and stop */
 void gsv_park(struct gsv_rpc *rpc);

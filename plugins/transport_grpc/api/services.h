@@ -135,9 +135,9 @@ struct gsv_rpc {
     bool with_broker;        /* the broker has a fetch that may be cancelled */
     bool flush_listed;       /* gsv_later was requested */
     struct list_node parked; /* this and the next fields: @locks the shard's mu */
-    struct gsv_rpc *lane_next;
-    bool lane_holds;
-    bool lane_suspended; /* @thread the handler's */
+    struct gsv_rpc *order_next;
+    bool order_holds;
+    bool order_suspended; /* @thread the handler's */
 
     struct net_share share; /* see clients.c; guarded by mu */
     bool made;              /* the unread bytes are also charged to the transport's memory budget */

@@ -39,15 +39,15 @@ static bool matches(const struct gsv_order *order, const struct sti_produce_row 
 
 /* Remove the entries that have no rows in progress and no failure after `answered`, the last
  * response that the client has read. */
-static void sweep(struct gsv_orders *orders, uint64_t answered)
+static void sweep(struct gsv_order_table *table, uint64_t answered)
 {
-    for (size_t b = 0; b < orders->bucket_count; b++) {
-        struct gsv_order **at = &orders->buckets[b];
+    for (size_t b = 0; b < table->bucket_count; b++) {
+        struct gsv_order **at = &table->buckets[b];
         while (*at != NULL) {
             struct gsv_order *order = *at;
             if (order->rows == 0 && order->failed <= answered) {
                 *at = order->next;
-                orders->count--;
+                table->count--;
                 free(order);
             } else {
                 at = &order->next;
@@ -56,43 +56,43 @@ static void sweep(struct gsv_orders *orders, uint64_t answered)
     }
 }
 
-static bool grow(struct gsv_orders *orders)
+static bool grow(struct gsv_order_table *table)
 {
-    size_t count = orders->bucket_count == 0 ? BUCKETS_FIRST : orders->bucket_count * 2;
+    size_t count = table->bucket_count == 0 ? BUCKETS_FIRST : table->bucket_count * 2;
     struct gsv_order **buckets = (struct gsv_order **)calloc(count, sizeof(void *));
     if (buckets == NULL) {
         return false;
     }
-    for (size_t b = 0; b < orders->bucket_count; b++) {
-        while (orders->buckets[b] != NULL) {
-            struct gsv_order *order = orders->buckets[b];
-            orders->buckets[b] = order->next;
+    for (size_t b = 0; b < table->bucket_count; b++) {
+        while (table->buckets[b] != NULL) {
+            struct gsv_order *order = table->buckets[b];
+            table->buckets[b] = order->next;
             order->next = buckets[order->hash & (count - 1)];
             buckets[order->hash & (count - 1)] = order;
         }
     }
-    free((void *)orders->buckets);
-    orders->buckets = buckets;
-    orders->bucket_count = count;
+    free((void *)table->buckets);
+    table->buckets = buckets;
+    table->bucket_count = count;
     return true;
 }
 
-static struct gsv_order *find(const struct gsv_orders *orders, const struct sti_produce_row *row,
-                              uint64_t hash)
+static struct gsv_order *find(const struct gsv_order_table *table,
+                              const struct sti_produce_row *row, uint64_t hash)
 {
     struct gsv_order *order =
-        orders->bucket_count == 0 ? NULL : orders->buckets[hash & (orders->bucket_count - 1)];
+        table->bucket_count == 0 ? NULL : table->buckets[hash & (table->bucket_count - 1)];
     while (order != NULL && !matches(order, row, hash)) {
         order = order->next;
     }
     return order;
 }
 
-static struct gsv_order *add(struct gsv_orders *orders, const struct sti_produce_row *row,
+static struct gsv_order *add(struct gsv_order_table *table, const struct sti_produce_row *row,
                              uint64_t hash)
 {
     size_t len = strlen(row->topic);
-    if (orders->count >= orders->bucket_count && !grow(orders)) {
+    if (table->count >= table->bucket_count && !grow(table)) {
         return NULL;
     }
     struct gsv_order *order = calloc(1, sizeof *order + len + 1);
@@ -105,10 +105,10 @@ static struct gsv_order *add(struct gsv_orders *orders, const struct sti_produce
     if (len == 0) {
         memcpy(order->topic_id, row->topic_id, sizeof order->topic_id);
     }
-    struct gsv_order **bucket = &orders->buckets[hash & (orders->bucket_count - 1)];
+    struct gsv_order **bucket = &table->buckets[hash & (table->bucket_count - 1)];
     order->next = *bucket;
     *bucket = order;
-    orders->count++;
+    table->count++;
     return order;
 }
 
@@ -129,24 +129,23 @@ static void number(struct gsv_order *order, const struct gsv_produce *produce,
     order->sequence = (int32_t)(((uint32_t)order->sequence + 1) & INT32_MAX);
 }
 
-int gsv_orders_take(struct gsv_orders *orders, struct gsv_produce *produce, size_t count_max,
-                    struct sti_err *err)
+int gsv_order_table_take(struct gsv_order_table *table, struct gsv_produce *produce,
+                         size_t count_max, struct sti_err *err)
 {
     int rc = STI_OK;
     for (uint32_t i = 0; rc == STI_OK && i < produce->call.row_count; i++) {
         struct sti_produce_row *row = &produce->rows[i].row;
         uint64_t hash = row_hash(row);
-        struct gsv_order *order = find(orders, row, hash);
-        if (order == NULL &&
-            (orders->count >= orders->bucket_count || orders->count >= count_max)) {
-            sweep(orders, produce->answered); /* before the table grows */
+        struct gsv_order *order = find(table, row, hash);
+        if (order == NULL && (table->count >= table->bucket_count || table->count >= count_max)) {
+            sweep(table, produce->answered); /* before the table grows */
         }
-        if (order == NULL && orders->count >= count_max) {
+        if (order == NULL && table->count >= count_max) {
             rc = sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                              "ProduceStreamRequest.partitions: more than %zu partitions of the "
                              "stream have requests in flight or unread failures",
                              count_max);
-        } else if (order == NULL && (order = add(orders, row, hash)) == NULL) {
+        } else if (order == NULL && (order = add(table, row, hash)) == NULL) {
             rc = sti_err_set(err, STI_E_NO_MEMORY, "no memory for the order of a stream");
         }
         if (rc == STI_OK) {
@@ -154,12 +153,12 @@ int gsv_orders_take(struct gsv_orders *orders, struct gsv_produce *produce, size
         }
     }
     if (rc != STI_OK) {
-        gsv_orders_drop(produce);
+        gsv_order_table_drop(produce);
     }
     return rc;
 }
 
-void gsv_orders_drop(struct gsv_produce *produce)
+void gsv_order_table_drop(struct gsv_produce *produce)
 {
     for (uint32_t i = 0; i < produce->call.row_count; i++) {
         struct sti_produce_row *row = &produce->rows[i].row;
@@ -176,15 +175,15 @@ void gsv_orders_drop(struct gsv_produce *produce)
     }
 }
 
-void gsv_orders_fini(struct gsv_orders *orders)
+void gsv_order_table_fini(struct gsv_order_table *table)
 {
-    for (size_t b = 0; b < orders->bucket_count; b++) {
-        while (orders->buckets[b] != NULL) {
-            struct gsv_order *order = orders->buckets[b];
-            orders->buckets[b] = order->next;
+    for (size_t b = 0; b < table->bucket_count; b++) {
+        while (table->buckets[b] != NULL) {
+            struct gsv_order *order = table->buckets[b];
+            table->buckets[b] = order->next;
             free(order);
         }
     }
-    free((void *)orders->buckets);
-    *orders = (struct gsv_orders){.buckets = NULL};
+    free((void *)table->buckets);
+    *table = (struct gsv_order_table){.buckets = NULL};
 }

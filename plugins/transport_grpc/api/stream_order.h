@@ -13,20 +13,20 @@
 struct gsv_order;
 
 /* All zero is an empty table. */
-struct gsv_orders {
+struct gsv_order_table {
     struct gsv_order **buckets;
     size_t bucket_count; /* a power of two, or 0 */
     size_t count;
 };
 
-/* Number each row of a request, and keep its partition's entry until gsv_orders_drop.
+/* Number each row of a request, and keep its partition's entry until gsv_order_table_drop.
  * @param count_max  the most partitions that the table may hold
  * @return STI_OK; STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY: no row holds an entry */
-int gsv_orders_take(struct gsv_orders *orders, struct gsv_produce *produce, size_t count_max,
-                    struct sti_err *err);
+int gsv_order_table_take(struct gsv_order_table *table, struct gsv_produce *produce,
+                         size_t count_max, struct sti_err *err);
 /* Release the entries of a request that is complete or abandoned. */
-void gsv_orders_drop(struct gsv_produce *produce);
+void gsv_order_table_drop(struct gsv_produce *produce);
 /* Free the table. No row may be in progress. */
-void gsv_orders_fini(struct gsv_orders *orders);
+void gsv_order_table_fini(struct gsv_order_table *table);
 
 #endif /* STREAMIT_TRANSPORT_GRPC_API_STREAM_ORDER_H */

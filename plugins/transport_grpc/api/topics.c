@@ -332,7 +332,7 @@ static char *keep(struct gather *g, const char *text)
     return out;
 }
 
-static void *room(struct gather *g, size_t count, size_t size)
+static void *gather_alloc(struct gather *g, size_t count, size_t size)
 {
     void *out = net_arena_alloc(&g->rpc->arena, count, size);
     g->failed = g->failed || out == NULL;
@@ -341,7 +341,7 @@ static void *room(struct gather *g, size_t count, size_t size)
 
 static ProtobufCBinaryData keep_id(struct gather *g, const uint8_t id[16])
 {
-    ProtobufCBinaryData out = {.len = 16, .data = room(g, 16, 1)};
+    ProtobufCBinaryData out = {.len = 16, .data = gather_alloc(g, 16, 1)};
     if (out.data != NULL) {
         memcpy(out.data, id, 16);
     } else {
@@ -359,7 +359,7 @@ static void gather_summary(void *arg, const struct sti_topic_info *topic)
     if (g->count == g->capacity) {
         size_t capacity = g->capacity == 0 ? 64 : g->capacity * 2;
         Streamit__V1__TopicSummary **larger =
-            (Streamit__V1__TopicSummary **)room(g, capacity, sizeof(void *));
+            (Streamit__V1__TopicSummary **)gather_alloc(g, capacity, sizeof(void *));
         if (larger == NULL) {
             return;
         }
@@ -369,7 +369,7 @@ static void gather_summary(void *arg, const struct sti_topic_info *topic)
         g->topics = larger;
         g->capacity = capacity;
     }
-    Streamit__V1__TopicSummary *summary = room(g, 1, sizeof *summary);
+    Streamit__V1__TopicSummary *summary = gather_alloc(g, 1, sizeof *summary);
     if (summary == NULL) {
         return;
     }
@@ -408,7 +408,7 @@ void gsv_list_topics_handle(struct gsv_rpc *rpc)
 
 static int32_t *keep_nodes(struct gather *g, const int32_t *nodes, size_t count)
 {
-    int32_t *out = room(g, count, sizeof *out);
+    int32_t *out = gather_alloc(g, count, sizeof *out);
     if (out != NULL && count > 0) {
         memcpy(out, nodes, count * sizeof *out);
     }
@@ -429,13 +429,13 @@ static void gather_node(struct gather *g, int32_t node_id)
     }
     if ((g->node_count & (g->node_count - 1)) == 0) { /* the array is full at each power of two */
         Streamit__V1__NodeAddress **larger =
-            (Streamit__V1__NodeAddress **)room(g, 2 * g->node_count + 1, sizeof(void *));
+            (Streamit__V1__NodeAddress **)gather_alloc(g, 2 * g->node_count + 1, sizeof(void *));
         if (larger != NULL && g->node_count > 0) {
             memcpy((void *)larger, (const void *)g->nodes, g->node_count * sizeof(void *));
         }
         g->nodes = larger;
     }
-    Streamit__V1__NodeAddress *node = room(g, 1, sizeof *node);
+    Streamit__V1__NodeAddress *node = gather_alloc(g, 1, sizeof *node);
     if (!g->failed) {
         streamit__v1__node_address__init(node);
         node->node_id = node_id;
@@ -448,7 +448,7 @@ static void gather_node(struct gather *g, int32_t node_id)
 static Streamit__V1__PartitionDescription *describe_partition(struct gather *g, const char *topic,
                                                               const struct sti_partition_info *info)
 {
-    Streamit__V1__PartitionDescription *out = room(g, 1, sizeof *out);
+    Streamit__V1__PartitionDescription *out = gather_alloc(g, 1, sizeof *out);
     if (out == NULL) {
         return NULL;
     }
@@ -480,7 +480,7 @@ static Streamit__V1__PartitionDescription *describe_partition(struct gather *g, 
 static void gather_description(void *arg, const struct sti_topic_info *topic)
 {
     struct gather *g = arg;
-    Streamit__V1__TopicDescription *out = room(g, 1, sizeof *out);
+    Streamit__V1__TopicDescription *out = gather_alloc(g, 1, sizeof *out);
     if (out == NULL) {
         return;
     }
@@ -490,8 +490,9 @@ static void gather_description(void *arg, const struct sti_topic_info *topic)
     out->replication = topic->replication;
     size_t partitions = topic->partitions == NULL ? 0 : topic->partition_count;
     size_t settings = topic->config == NULL ? 0 : topic->config_count;
-    out->partitions = (Streamit__V1__PartitionDescription **)room(g, partitions, sizeof(void *));
-    out->config = (Streamit__V1__TopicConfig **)room(g, settings, sizeof(void *));
+    out->partitions =
+        (Streamit__V1__PartitionDescription **)gather_alloc(g, partitions, sizeof(void *));
+    out->config = (Streamit__V1__TopicConfig **)gather_alloc(g, settings, sizeof(void *));
     for (size_t i = 0; !g->failed && i < partitions; i++) {
         const struct sti_partition_info *info = topic->partitions[i];
         out->partitions[i] = describe_partition(g, topic->name, info);
@@ -501,7 +502,7 @@ static void gather_description(void *arg, const struct sti_topic_info *topic)
         }
     }
     for (size_t i = 0; !g->failed && i < settings; i++) {
-        Streamit__V1__TopicConfig *config = room(g, 1, sizeof *config);
+        Streamit__V1__TopicConfig *config = gather_alloc(g, 1, sizeof *config);
         if (config != NULL) {
             streamit__v1__topic_config__init(config);
             config->key = keep(g, topic->config[i]->key);

@@ -24,7 +24,7 @@ enum {
      * error. */
     REFUSED_BYTES = 8 << 20,
     ARGS_MAX = 20,
-    LOOK_NS = 1000000,
+    POLL_NS = 1000000,
     POLITE_MS = 50 /* for connections to close by themselves once no call is left */
 };
 
@@ -184,7 +184,7 @@ int tgr_server_start(void *self, struct sti_err *err)
 /* Wait for gRPC to say that no connection is left. */
 static bool shut_down_within(const struct tgr_transport *t, uint64_t ms)
 {
-    const struct timespec pause = {.tv_nsec = LOOK_NS};
+    const struct timespec pause = {.tv_nsec = POLL_NS};
     uint64_t until_us = sti_now_us(t->host) + ms * 1000u;
     while (!atomic_load(&t->shut_down) && sti_now_us(t->host) < until_us) {
         (void)nanosleep(&pause, NULL);
