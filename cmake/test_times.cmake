@@ -20,7 +20,7 @@ set(STREAMIT_TEST_TIMES
   "deploy_alerts                 28 1"
   "chaos_power                   28 1"
   "deploy_compose                27 1"
-  "groups_owner                  24 1"
+  "groups_coordinator            24 1"
   "integration_cli               24 1"
   "security_client               24 1"
   "security_tls_peers            21 1"

@@ -2,7 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "agreed.h"
+#include "cluster_fixture.h"
 
 static int setup_two(void **state)
 {

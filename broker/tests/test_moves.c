@@ -3,7 +3,7 @@
 #include <string.h>
 #include <time.h>
 
-#include "agreed.h"
+#include "cluster_fixture.h"
 #include "streamit/internal/cluster.pb-c.h"
 
 static void start(struct fixture *fix, struct produce_call *p)

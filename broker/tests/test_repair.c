@@ -7,7 +7,7 @@
 #include <string.h>
 #include <time.h>
 
-#include "agreed.h"
+#include "cluster_fixture.h"
 
 enum {
     BATCHES = 7,

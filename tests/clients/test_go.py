@@ -13,7 +13,7 @@ import subprocess
 import sys
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "security"))
-from test_rights import PASSWORD, Case  # noqa: E402  (it sets the path for the next one)
+from test_authorization import PASSWORD, Case  # noqa: E402  (it sets the path for the next one)
 
 import harness  # noqa: E402
 

@@ -1,2 +1,2 @@
 # Consumer groups on real daemons.
-streamit_scripts(groups lost members owner LABELS integration cluster groups)
+streamit_scripts(groups lost members coordinator LABELS integration cluster groups)

@@ -6,7 +6,7 @@ import os
 import re
 import subprocess
 
-from test_rights import DENIED, PASSWORD, STRANGER, Case, rule  # first: it sets the path
+from test_authorization import DENIED, PASSWORD, STRANGER, Case, rule  # first: it sets the path
 
 import cluster
 import cluster_load

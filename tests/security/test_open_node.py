@@ -4,7 +4,7 @@
 import queue
 import signal
 
-from test_rights import CALLS, FOR_ALL, PASSWORD, Case, outcome, pb, records, rule  # first: it sets the path
+from test_authorization import CALLS, FOR_ALL, PASSWORD, Case, outcome, pb, records, rule  # first: it sets the path
 
 import cluster
 import harness

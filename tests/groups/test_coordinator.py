@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Consumer groups of three nodes: the node that owns a group fails, and the group goes on where it was."""
+"""Consumer groups of three nodes: the coordinator of a group fails, and the group continues at its offsets."""
 
 import os
 import sys

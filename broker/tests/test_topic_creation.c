@@ -1,5 +1,5 @@
-/* test_made.c -- declared and automatically created topics, and the limits under concurrent
- * creations. */
+/* test_topic_creation.c -- declared and automatically created topics, and the limits under
+ * concurrent creations. */
 #include <stdlib.h>
 #include <string.h>
 

@@ -1,5 +1,5 @@
-/* agreed.c -- commits cluster commands on behalf of nodes that exist only in the metadata. */
-#include "agreed.h"
+/* cluster_fixture.c -- commits cluster commands for nodes that exist only in the metadata. */
+#include "cluster_fixture.h"
 
 #include <stdlib.h>
 #include <string.h>

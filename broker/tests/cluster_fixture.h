@@ -1,10 +1,10 @@
-/* agreed.h -- runs the fixture's broker as one node of a cluster.
+/* cluster_fixture.h -- runs the fixture's broker as one node of a cluster.
  *
  * The other nodes exist only in the cluster state. A command takes effect at once, or at the next
  * start if the broker is stopped. "t-0" is partition 0 of the topic "t".
  */
-#ifndef STREAMIT_BROKER_TESTS_AGREED_H
-#define STREAMIT_BROKER_TESTS_AGREED_H
+#ifndef STREAMIT_BROKER_TESTS_CLUSTER_FIXTURE_H
+#define STREAMIT_BROKER_TESTS_CLUSTER_FIXTURE_H
 
 #include "fixture.h"
 
@@ -32,4 +32,4 @@ void cl_fence(struct fixture *fix, int32_t node);
 /* Wait until this node leads t-0. */
 void cl_wait_leader(struct fixture *fix, int32_t leader);
 
-#endif /* STREAMIT_BROKER_TESTS_AGREED_H */
+#endif /* STREAMIT_BROKER_TESTS_CLUSTER_FIXTURE_H */

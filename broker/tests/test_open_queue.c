@@ -1,4 +1,4 @@
-/* test_opening.c -- a node that serves while its partitions are still being opened. */
+/* test_open_queue.c -- a node that serves while its partitions are still being opened. */
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>

@@ -1,4 +1,4 @@
-/* test_sequences.c -- idempotent producers: retries are answered, not appended, also after
+/* test_idempotence.c -- idempotent producers: retries are answered, not appended, also after
  * restarts, failed appends, evictions and lost records. */
 #include <stdlib.h>
 #include <string.h>
