@@ -629,18 +629,18 @@ struct sti_broker {
      * TIMED_OUT, THROTTLED, UNAVAILABLE, DISK_FULL, POISONED, DATA_LOSS, IO, RESOURCE_EXHAUSTED,
      * NO_MEMORY, IDEMPOTENT_REPLAY (with the original offset), OUT_OF_ORDER_SEQUENCE, FENCED,
      * UNKNOWN_PRODUCER, PERMISSION_DENIED, PRECONDITION (an earlier row of its order was not
-     * appended).
+     * appended). If a row creates its topic automatically, also the statuses of create_topic.
      * @return STI_OK; STI_E_UNAVAILABLE (starting or draining), STI_E_INVALID_ARGUMENT (acks, no
-     * rows), STI_E_NO_MEMORY */
+     * rows), STI_E_TIMED_OUT (the request's deadline has passed), STI_E_NO_MEMORY */
     int (*produce)(void *self, struct sti_produce *call, struct sti_err *err);
 
     /* Read records, as a long poll. The call completes at once if a row has an error, if min_bytes
      * is reached, or if a partition has more records than the limits allow.
      * Row statuses: UNKNOWN_TOPIC, UNKNOWN_PARTITION, NOT_LEADER, OFFSET_OUT_OF_RANGE, STALE_EPOCH,
      * UNKNOWN_EPOCH, DATA_LOSS, IO, RESOURCE_EXHAUSTED, PERMISSION_DENIED, THROTTLED, TIMED_OUT,
-     * CANCELLED, UNAVAILABLE (for example, the partition is still being opened).
-     * @return STI_OK; STI_E_UNAVAILABLE, STI_E_INVALID_ARGUMENT (for example, a partition is listed
-     * twice), STI_E_NO_MEMORY */
+     * CANCELLED, NO_MEMORY, UNAVAILABLE (for example, the partition is still being opened).
+     * @return STI_OK; STI_E_UNAVAILABLE, STI_E_INVALID_ARGUMENT (for example, a partition is
+     * listed twice), STI_E_TIMED_OUT, STI_E_NO_MEMORY */
     int (*fetch)(void *self, struct sti_fetch *call, struct sti_err *err);
     /* Cancel a fetch: done runs soon, if it has not run yet. Allowed after fetch has returned
      * STI_OK, until done has run. */
@@ -650,15 +650,18 @@ struct sti_broker {
      * each row, and more only if a header's timestamp is wrong. The searches of one connection run
      * in turn.
      * Row statuses: UNKNOWN_TOPIC, UNKNOWN_PARTITION, NOT_LEADER, INVALID_ARGUMENT,
-     * PERMISSION_DENIED, THROTTLED, UNAVAILABLE, IO, DATA_LOSS (a corrupted batch). When the
-     * deadline passes or request->cancelled is set, the remaining rows get TIMED_OUT or CANCELLED.
-     * @return STI_OK; STI_E_UNAVAILABLE, STI_E_INVALID_ARGUMENT, STI_E_NO_MEMORY */
+     * PERMISSION_DENIED, THROTTLED, UNAVAILABLE, IO, NO_MEMORY, RESOURCE_EXHAUSTED, DATA_LOSS (a
+     * corrupted batch). When the deadline passes or request->cancelled is set, the remaining rows
+     * get TIMED_OUT or CANCELLED.
+     * @return STI_OK; STI_E_UNAVAILABLE, STI_E_TIMED_OUT, STI_E_NO_MEMORY */
     int (*list_offsets)(void *self, struct sti_list_offsets *call, struct sti_err *err);
 
     /* Create, alter or delete a topic. `done` runs when the change is committed and has taken
      * effect on this node.
      * Statuses: ALREADY_EXISTS, INVALID_ARGUMENT, UNSUPPORTED, RESOURCE_EXHAUSTED, NOT_FOUND (a
-     * storage instance), UNKNOWN_TOPIC, DISK_FULL, TIMED_OUT, NOT_CONTROLLER, PERMISSION_DENIED. */
+     * storage instance), UNKNOWN_TOPIC, PERMISSION_DENIED, THROTTLED, TIMED_OUT, UNAVAILABLE,
+     * NO_MEMORY, and those of struct sti_proposal (metadata.h).
+     * @return STI_OK; STI_E_UNAVAILABLE (starting or draining): done never runs */
     int (*create_topic)(void *self, struct sti_topic_change *call, struct sti_err *err);
     int (*alter_topic)(void *self, struct sti_topic_change *call, struct sti_err *err);
     int (*delete_topic)(void *self, struct sti_topic_change *call, struct sti_err *err);
@@ -666,7 +669,8 @@ struct sti_broker {
     /* Visit all topics in the order of their names, or the one named. list_topics leaves
      * `partitions` and `config` NULL. Since minor 10 describe_topic with the name "" shows the
      * defaults of all topics.
-     * @return STI_OK, STI_E_UNKNOWN_TOPIC, STI_E_PERMISSION_DENIED, STI_E_UNAVAILABLE */
+     * @return STI_OK, STI_E_UNAVAILABLE, STI_E_THROTTLED, STI_E_TIMED_OUT, STI_E_NO_MEMORY;
+     * describe_topic also STI_E_UNKNOWN_TOPIC and STI_E_PERMISSION_DENIED */
     int (*list_topics)(void *self, const struct sti_request *request,
                        void (*visit)(void *arg, const struct sti_topic_info *topic), void *arg,
                        struct sti_err *err);
@@ -675,7 +679,8 @@ struct sti_broker {
                           struct sti_err *err);
     /* Find the leader of a partition.
      * @return STI_OK, STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION, STI_E_PERMISSION_DENIED,
-     * STI_E_THROTTLED, STI_E_UNAVAILABLE (no leader) */
+     * STI_E_THROTTLED, STI_E_TIMED_OUT, STI_E_UNAVAILABLE (for example, no leader). If the call
+     * creates the topic automatically, also the statuses of create_topic. */
     int (*find_leader)(void *self, const struct sti_request *request, const char *topic,
                        int32_t partition, struct sti_node_info *out, struct sti_err *err);
 
@@ -718,14 +723,17 @@ struct sti_broker {
     int (*find_node)(void *self, const struct sti_request *request, int32_t node_id, char *host,
                      struct sti_node_info *out);
     /* Since minor 8. Visit the nodes and the partition counts of the cluster.
-     * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_UNAVAILABLE, STI_E_NO_MEMORY */
+     * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_UNAVAILABLE, STI_E_THROTTLED,
+     * STI_E_TIMED_OUT, STI_E_NO_MEMORY */
     int (*describe_cluster)(void *self, const struct sti_request *request,
                             void (*visit)(void *arg, const struct sti_cluster_info *info),
                             void *arg, struct sti_err *err);
     /* Since minor 8. Drain or remove a node, elect leaders, or reassign replicas. Statuses:
-     * INVALID_ARGUMENT, NOT_FOUND (node), UNKNOWN_TOPIC, PRECONDITION (too few nodes would be
-     * left), PERMISSION_DENIED, and those of a proposal.
-     * @return STI_OK; STI_E_UNAVAILABLE: done never runs */
+     * INVALID_ARGUMENT, NOT_FOUND (node), UNKNOWN_TOPIC, UNKNOWN_PARTITION, PRECONDITION (too few
+     * nodes would be left, or there is no cluster), PERMISSION_DENIED, THROTTLED, NO_MEMORY, and
+     * those of a proposal.
+     * @return STI_OK; STI_E_UNAVAILABLE, STI_E_THROTTLED, STI_E_TIMED_OUT, STI_E_NO_MEMORY: done
+     * never runs */
     int (*change_cluster)(void *self, struct sti_cluster_change *call, struct sti_err *err);
     /* Since minor 9. Poll for a member's assignment. This slot and the next two are NULL if the
      * broker has no groups. Any thread; `done` runs on any thread, possibly before the call
@@ -733,9 +741,11 @@ struct sti_broker {
      * Statuses: COORDINATOR_MOVED (another node coordinates the group); UNKNOWN_MEMBER (the member
      * was removed and has lost its partitions; it may join again); FENCED (another member has its
      * instance id); INVALID_ARGUMENT; RESOURCE_EXHAUSTED (too many members or topic names);
-     * PERMISSION_DENIED; UNAVAILABLE (the group is being loaded, or the node is starting or
+     * PERMISSION_DENIED; THROTTLED; TIMED_OUT; CANCELLED; NO_MEMORY; UNSUPPORTED (no assignment
+     * plugin, or an unknown operation); NOT_ENOUGH_REPLICAS and the other errors of an append to
+     * the offsets topic; UNAVAILABLE (the group is being loaded, or the node is starting or
      * stopping).
-     * @return STI_OK; STI_E_UNAVAILABLE, STI_E_NO_MEMORY: done never runs */
+     * @return STI_OK; STI_E_UNAVAILABLE: done never runs */
     int (*group_poll)(void *self, struct sti_group_poll *call, struct sti_err *err);
     /* Cancel a poll whose connection has closed or whose client no longer waits. `done` runs soon,
      * if it has not run yet, and the member has one second to poll again. Allowed after group_poll
@@ -745,7 +755,7 @@ struct sti_broker {
      * offset is committed.
      * Statuses: those of group_poll, and NOT_FOUND (no such group), PRECONDITION (it has members),
      * UNKNOWN_TOPIC. Row statuses: UNKNOWN_TOPIC (also if the id is that of an older topic),
-     * UNKNOWN_PARTITION, FENCED (another member has the partition), INVALID_ARGUMENT,
+     * UNKNOWN_PARTITION, FENCED (another member has the partition), INVALID_ARGUMENT, NO_MEMORY,
      * PERMISSION_DENIED.
      * @return as group_poll */
     int (*group_call)(void *self, struct sti_group_call *call, struct sti_err *err);
@@ -753,12 +763,14 @@ struct sti_broker {
      * above the high watermark; STI_OFFSET_LATEST: all that can be read. The result is the new
      * start of the log, in `offset`. `timestamp_ms` is ignored. Row statuses: as list_offsets, and
      * OFFSET_OUT_OF_RANGE (above the high watermark; nothing was deleted), PRECONDITION (the topic
-     * is compacted and keeps the last record of each key), DISK_FULL. */
+     * is compacted and keeps the last record of each key), DISK_FULL.
+     * @return as list_offsets */
     int (*delete_records)(void *self, struct sti_list_offsets *call, struct sti_err *err);
 
     /* Since minor 12. Check and audit a permission for something that a plugin serves itself, such
-     * as metrics. Does not block. @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_THROTTLED (audit
-     * log) */
+     * as metrics. Does not block.
+     * @return STI_OK, STI_E_PERMISSION_DENIED, STI_E_THROTTLED (audit log), STI_E_UNAVAILABLE
+     * (the node lacks the auth plugin of its cluster) */
     int (*authorize)(void *self, const struct sti_request *request, int operation, int resource,
                      const char *name, struct sti_err *err);
     /* Since minor 12. Exchange a password for a token. Without an auth plugin every login succeeds
@@ -767,7 +779,8 @@ struct sti_broker {
      * @return STI_OK; STI_E_UNSUPPORTED (the auth plugin has no users), STI_E_UNAVAILABLE */
     int (*login)(void *self, struct sti_login *call, struct sti_err *err);
     /* Since minor 12. Change or list users and ACL rules. done runs when the change is committed
-     * and applies on this node. Statuses: those of sti_auth.manage and of a proposal.
+     * and applies on this node. Statuses: those of sti_auth.manage and of a proposal, and
+     * NO_MEMORY.
      * @return STI_OK; STI_E_PERMISSION_DENIED, STI_E_UNSUPPORTED (no plugin has users),
      * STI_E_INVALID_ARGUMENT, STI_E_THROTTLED, STI_E_TIMED_OUT, STI_E_UNAVAILABLE */
     int (*access)(void *self, struct sti_access *call, struct sti_err *err);

@@ -68,9 +68,11 @@ struct sti_metadata_fsm {
      * the process instead. */
     int (*apply)(void *ctx, uint64_t index, const void *command, size_t len, int *verdict,
                  struct sti_err *err);
-    /* Write the whole state as of the last apply. */
+    /* Write the whole state as of the last apply.
+     * @return STI_OK, STI_E_NO_MEMORY, or the error of sink->write */
     int (*snapshot)(void *ctx, const struct sti_metadata_sink *sink, struct sti_err *err);
-    /* Replace the whole state. `data` is one contiguous snapshot. */
+    /* Replace the whole state. `data` is one contiguous snapshot.
+     * @return STI_OK, or a fatal error as for apply */
     int (*restore)(void *ctx, uint64_t index, const void *data, size_t len, struct sti_err *err);
     /* This node has become (or is no longer) leader of the quorum, in `term`. */
     void (*leadership)(void *ctx, bool leader, uint64_t term);
@@ -111,13 +113,14 @@ struct sti_metadata {
     /* Restore, replay, and begin to serve. Returns when everything committed and known here has
      * been applied. Once per instance.
      * @return STI_OK; STI_E_DATA_LOSS (a snapshot or log that is corrupted, apart from an
-     * incomplete tail: err names file and position); STI_E_IO; what restore returned, or a fatal
-     * error of apply (err names file and index) */
+     * incomplete tail: err names file and position); STI_E_IO, STI_E_DISK_FULL,
+     * STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY; STI_E_PRECONDITION (for example, it is already
+     * open); what restore returned, or a fatal error of apply (err names file and index) */
     int (*open)(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx, struct sti_err *err);
     /* Propose a command.
      * @return STI_OK: done runs exactly once. After an error it never runs:
-     * STI_E_MESSAGE_TOO_LARGE, STI_E_THROTTLED (too many proposals are waiting), STI_E_UNAVAILABLE
-     * (not open, or closing) */
+     * STI_E_INVALID_ARGUMENT (an empty command), STI_E_NO_MEMORY, STI_E_MESSAGE_TOO_LARGE,
+     * STI_E_THROTTLED (too many proposals are waiting), STI_E_UNAVAILABLE (not open, or closing) */
     int (*propose)(void *self, struct sti_proposal *proposal, struct sti_err *err);
     /* True if this node is the leader. Also returns the term and the leader's id (-1: unknown). Any
      * thread. */
@@ -149,7 +152,8 @@ struct sti_metadata {
     /* Remove a node that will not come back. Only the leader can do this. The removal is complete
      * when `members` no longer lists the node.
      * @return STI_OK, STI_E_NOT_CONTROLLER, STI_E_NOT_FOUND, STI_E_PRECONDITION (no majority would
-     * be left, or the node is the leader), STI_E_UNAVAILABLE (another change is in progress) */
+     * be left, or the node is the leader), STI_E_UNAVAILABLE (another change is in progress),
+     * STI_E_NO_MEMORY */
     int (*remove)(void *self, int32_t node_id, struct sti_err *err);
 };
 

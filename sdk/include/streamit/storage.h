@@ -310,7 +310,8 @@ struct sti_storage {
     int (*sync)(struct sti_storage_partition *part, struct sti_storage_sync *op);
     /* Find the first batch with a timestamp >= timestamp_ms. *offset is its base offset, but at
      * least log_start. *found_ms is its largest timestamp.
-     * @return STI_OK, STI_E_NOT_FOUND (all are older), STI_E_IO */
+     * @return STI_OK, STI_E_NOT_FOUND (all are older), STI_E_IO, STI_E_DATA_LOSS,
+     * STI_E_RESOURCE_EXHAUSTED */
     int (*offset_for_time)(struct sti_storage_partition *part, int64_t timestamp_ms,
                            int64_t *offset, int64_t *found_ms, struct sti_err *err);
     /* Drop every record at or after `offset`, which is a batch boundary and not below log_start.
@@ -321,7 +322,8 @@ struct sti_storage {
      * the dropped batches, all or some of the first ones, in place of newer appends. A crash during
      * the call may leave some of them.
      * @return STI_OK (also if there was nothing to do), STI_E_INVALID_ARGUMENT (inside a batch;
-     * nothing changed), STI_E_IO, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED */
+     * nothing changed), STI_E_OFFSET_OUT_OF_RANGE (below the oldest segment), STI_E_IO,
+     * STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED */
     int (*truncate)(struct sti_storage_partition *part, int64_t offset, struct sti_err *err);
     /* Move log_start to `new_start`, and delete the segments that end at or below it.
      * @return STI_OK (also if there was nothing to do), STI_E_OFFSET_OUT_OF_RANGE (above the
@@ -347,7 +349,8 @@ struct sti_storage {
      * crash; the space is freed soon after. A partition with this name but another topic id is not
      * touched, whether it is open or not. A partition whose topic id cannot be read is deleted by
      * its name.
-     * @return STI_OK (also if there is none), STI_E_IO, STI_E_IN_USE (still open) */
+     * @return STI_OK (also if there is none), STI_E_IO, STI_E_IN_USE (still open),
+     * STI_E_INVALID_ARGUMENT (a bad topic name or partition) */
     int (*remove)(void *self, const struct sti_partition_id *id, struct sti_err *err);
     /* Visit every stored partition. If its topic id cannot be read, the id is all zero. `visit`
      * returns 0 to continue.
