@@ -734,6 +734,8 @@ class Consuming(Case):
         self.fake.on_fetch = flood
         driver = self.consumer({"receive_window_bytes": 400000}, prefetch_bytes=300000)
         driver.ok("assign", "t", 0, 0)
+        # Neither side reports that flow control has stopped the server, so watch until nothing more is sent. A slow
+        # machine can only end this early, with a smaller sum: it cannot fail the test.
         before = -1
         while before != len(sent) or sum(sent) < 300000:
             before = len(sent)
