@@ -26,6 +26,8 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "lib/base/timespec.h"
+
 enum { EXIT_PASSED = 0, EXIT_FAILED = 1, EXIT_REFUSED = 2, EXIT_INTERRUPTED = 130 };
 enum { LOG_LINES = 5 };
 enum { ANSWER_S = 30, TIMEOUT_S = 60, TIMEOUT_FULL = 10, ROUNDS_FULL = 20, POLL_MS = 100 };
@@ -473,13 +475,6 @@ static bool skip_by_caps(const struct cfm_suite *suite, const struct cfm_case *c
     return true;
 }
 
-static uint64_t now_ms(void)
-{
-    struct timespec now;
-    (void)clock_gettime(CLOCK_MONOTONIC, &now);
-    return (uint64_t)now.tv_sec * 1000u + (uint64_t)now.tv_nsec / 1000000u;
-}
-
 static bool one_case(const struct cfm_args *args, const struct cfm_suite *suite,
                      const struct cfm_case *c, const char *base, uint64_t caps,
                      struct remains *remains)
@@ -534,7 +529,7 @@ static void run_suite(const struct cfm_args *args, const struct cfm_suite *suite
         if (!is_wanted(args, suite, c)) {
             continue;
         }
-        uint64_t since = now_ms();
+        uint64_t since = (uint64_t)timespec_now_ms(CLOCK_MONOTONIC);
         struct remains remains = {0};
         if (!one_case(args, suite, c, base, caps, &remains)) {
             tally->interrupted = true;
@@ -542,7 +537,7 @@ static void run_suite(const struct cfm_args *args, const struct cfm_suite *suite
         }
         if (args->json) {
             report_json(suite, c, tally->passed + tally->failed + tally->skipped == 0,
-                        now_ms() - since, &remains);
+                        (uint64_t)timespec_now_ms(CLOCK_MONOTONIC) - since, &remains);
         } else {
             report_text(suite, c, &remains);
         }

@@ -7,6 +7,8 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "lib/base/timespec.h"
+
 enum { QUICK_TURNS = 50, SLOW_US = 100000 };
 
 void pee_pause(unsigned turn)
@@ -16,9 +18,7 @@ void pee_pause(unsigned turn)
 
 uint64_t pee_now_ms(void)
 {
-    struct timespec now;
-    (void)clock_gettime(CLOCK_MONOTONIC, &now);
-    return (uint64_t)now.tv_sec * 1000u + (uint64_t)now.tv_nsec / 1000000u;
+    return (uint64_t)timespec_now_ms(CLOCK_MONOTONIC);
 }
 
 /* ---- nodes ---------------------------------------------------------------------------------- */

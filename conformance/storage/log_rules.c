@@ -5,6 +5,7 @@
 #include <time.h>
 
 #include "cases.h"
+#include "lib/base/timespec.h"
 
 /* ---- append --------------------------------------------------------------------------------- */
 
@@ -497,13 +498,11 @@ static void wait_ms(long ms)
 void cs_case_rolls_by_age(struct cfm *cfm)
 {
     struct cs cs;
-    struct timespec now;
     cs_start(&cs, cfm);
     cs.settings.segment_ms = 50;
     struct cs_part *p = cs_created(&cs, "t");
     for (int i = 0; i < 3; i++) {
-        (void)clock_gettime(CLOCK_REALTIME, &now);
-        int64_t ms = (int64_t)now.tv_sec * 1000 + now.tv_nsec / 1000000;
+        int64_t ms = timespec_now_ms(CLOCK_REALTIME);
         CFM_STATUS(cs_append_like(p, i, 1, 100, ms, 1, 0), STI_OK);
         CFM_EQ(cs_state(p).segment_count, i + 1);
         wait_ms(70);

@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "cases.h"
+#include "lib/base/timespec.h"
 
 /* ---- open, remove --------------------------------------------------------------------------- */
 
@@ -228,13 +229,6 @@ void cs_case_list(struct cfm *cfm)
 
 /* ---- what retention by time goes by --------------------------------------------------------- */
 
-static int64_t wall_ms(void)
-{
-    struct timespec now;
-    (void)clock_gettime(CLOCK_REALTIME, &now);
-    return (int64_t)now.tv_sec * 1000 + now.tv_nsec / 1000000;
-}
-
 /* Check that the oldest and the newest segment report a time between from_ms and to_ms. A file
  * system may round that time down. */
 static void check_arrival(struct cs_part *p, int64_t from_ms, int64_t to_ms)
@@ -263,12 +257,12 @@ void cs_case_early_timestamps(struct cfm *cfm)
         char topic[] = {'t', (char)('0' + i), '\0'};
         struct cs_part *p = cs_created(&cs, topic);
         CFM_EQ(cs_state(p).max_timestamp, -1);
-        int64_t from_ms = wall_ms();
+        int64_t from_ms = timespec_now_ms(CLOCK_REALTIME);
         for (int k = 0; k < 6; k++) {
             struct cs_batch b = {.base = k, .records = 1, .len = 1000, .timestamp = times[i]};
             CFM_STATUS(cs_append(p, &b, 1, NULL), STI_OK);
         }
-        int64_t to_ms = wall_ms();
+        int64_t to_ms = timespec_now_ms(CLOCK_REALTIME);
         (void)nanosleep(&pause, NULL);
         check_arrival(p, from_ms, to_ms);
         if (cs_durable(&cs)) {

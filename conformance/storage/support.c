@@ -14,12 +14,8 @@ uint32_t cs_answer_s = 30;
 
 void cs_waiter_init(struct cs_waiter *w)
 {
-    pthread_condattr_t attr;
-    (void)pthread_condattr_init(&attr);
-    (void)pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
     (void)pthread_mutex_init(&w->mu, NULL);
-    (void)pthread_cond_init(&w->cond, &attr);
-    (void)pthread_condattr_destroy(&attr);
+    (void)pthread_cond_init(&w->cond, NULL);
     w->over = false;
 }
 
@@ -45,7 +41,7 @@ bool cs_waiter_wait(struct cs_waiter *w)
     due.tv_sec += cs_answer_s;
     pthread_mutex_lock(&w->mu);
     while (!w->over && rc == 0) {
-        rc = pthread_cond_timedwait(&w->cond, &w->mu, &due);
+        rc = pthread_cond_clockwait(&w->cond, &w->mu, CLOCK_MONOTONIC, &due);
     }
     bool over = w->over;
     pthread_mutex_unlock(&w->mu);

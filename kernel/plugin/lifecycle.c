@@ -297,7 +297,7 @@ static void *watchdog_main(void *arg)
     pthread_mutex_lock(&dog->mu);
     int rc = 0;
     while (!dog->over && rc != ETIMEDOUT) {
-        rc = pthread_cond_timedwait(&dog->wake, &dog->mu, &due);
+        rc = pthread_cond_clockwait(&dog->wake, &dog->mu, CLOCK_MONOTONIC, &due);
     }
     bool missed = !dog->over;
     const char *instance = dog->instance, *phase = dog->phase;
@@ -311,12 +311,8 @@ static void *watchdog_main(void *arg)
 static void watchdog_start(struct watchdog *dog, struct krn_lifecycle *life, uint64_t due_us)
 {
     *dog = (struct watchdog){.due_us = due_us, .instance = "", .phase = "", .life = life};
-    pthread_condattr_t attr;
-    pthread_condattr_init(&attr);
-    pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
     pthread_mutex_init(&dog->mu, NULL);
-    pthread_cond_init(&dog->wake, &attr);
-    pthread_condattr_destroy(&attr);
+    pthread_cond_init(&dog->wake, NULL);
     dog->started = pthread_create(&dog->thread, NULL, watchdog_main, dog) == 0;
 }
 

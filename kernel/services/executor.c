@@ -153,14 +153,10 @@ int krn_executor_new(struct krn_executor **out, uint32_t threads_max, struct sti
         return sti_err_set(err, STI_E_NO_MEMORY, "executor: out of memory");
     }
     ex->threads_max = threads_max;
-    pthread_condattr_t attr;
-    pthread_condattr_init(&attr);
-    pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
     pthread_mutex_init(&ex->mu, NULL);
     pthread_mutex_init(&ex->timer_mu, NULL);
     (void)sem_init(&ex->wakes, 0, 0);
-    pthread_cond_init(&ex->timer_wake, &attr);
-    pthread_condattr_destroy(&attr);
+    pthread_cond_init(&ex->timer_wake, NULL);
     int rc = pthread_create(&ex->threads[0], NULL, worker_main, ex);
     ex->thread_count = rc == 0 ? 1 : 0; /* the thread reads this only after a post */
     if (rc != 0) {
@@ -403,7 +399,7 @@ static void timer_wait(struct krn_executor *ex)
     uint64_t due = ex->heap[1]->due_us;
     struct timespec ts = {.tv_sec = (time_t)(due / 1000000u),
                           .tv_nsec = (long)(due % 1000000u) * 1000};
-    pthread_cond_timedwait(&ex->timer_wake, &ex->timer_mu, &ts);
+    pthread_cond_clockwait(&ex->timer_wake, &ex->timer_mu, CLOCK_MONOTONIC, &ts);
 }
 
 static void *timer_main(void *arg)

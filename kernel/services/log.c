@@ -23,6 +23,7 @@
 #include "lib/base/assert.h"
 #include "lib/base/hash.h"
 #include "lib/base/secret.h"
+#include "lib/base/timespec.h"
 
 enum {
     SLOTS = 128,           /* events whose repeats are tracked at a time */
@@ -70,17 +71,6 @@ struct krn_log {
 };
 
 /* ---- where the lines go -------------------------------------------------------------------- */
-
-static struct timespec time_in(clockid_t clock, long ms)
-{
-    struct timespec until;
-    (void)clock_gettime(clock, &until);
-    until.tv_sec += ms / 1000;
-    until.tv_nsec += ms % 1000 * 1000000L;
-    until.tv_sec += until.tv_nsec / 1000000000L;
-    until.tv_nsec %= 1000000000L;
-    return until;
-}
 
 /* The relay thread copies from the pipe to the real output, and may block. */
 static void *relay_run(void *arg)
@@ -158,7 +148,7 @@ static void sink_open(struct krn_log *log, int fd)
 /* Close the output. @return false if the relay thread is still blocked on a reader */
 static bool sink_close(struct krn_log *log)
 {
-    const struct timespec until = time_in(CLOCK_REALTIME, END_MS);
+    const struct timespec until = timespec_in_ms(CLOCK_REALTIME, END_MS);
     if (log->is_own) {
         (void)close(log->fd); /* ends the relay */
     }
@@ -176,11 +166,7 @@ struct krn_log *krn_log_new(int fd, int format, int level)
 {
     struct krn_log *log = calloc(1, sizeof *log);
     if (log != NULL) {
-        pthread_condattr_t attr;
-        pthread_condattr_init(&attr);
-        pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
-        pthread_cond_init(&log->relayed, &attr);
-        pthread_condattr_destroy(&attr);
+        pthread_cond_init(&log->relayed, NULL);
         pthread_mutex_init(&log->mu, NULL);
         log->format = format;
         log->clock_us = krn_clock_us;
@@ -498,11 +484,11 @@ static bool write_all(struct krn_log *log, const char *text, size_t len)
 static bool relay_wait(struct krn_log *log, size_t len)
 {
     STI_ASSERT_LOCKED(&log->mu);
-    const struct timespec until = time_in(CLOCK_MONOTONIC, WAIT_MS);
+    const struct timespec until = timespec_in_ms(CLOCK_MONOTONIC, WAIT_MS);
     uint64_t end = log->relay_given += len;
     int rc = 0;
     while (log->relay_done < end && !log->stuck && rc == 0) {
-        rc = pthread_cond_timedwait(&log->relayed, &log->mu, &until);
+        rc = pthread_cond_clockwait(&log->relayed, &log->mu, CLOCK_MONOTONIC, &until);
     }
     return log->relay_done >= end;
 }

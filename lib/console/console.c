@@ -342,14 +342,10 @@ struct con *con_new(const struct sti_host *host)
 {
     struct con *con = calloc(1, sizeof *con);
     if (con != NULL) {
-        pthread_condattr_t attr;
         con->host = host;
         con->auth = con_has_auth(host);
         pthread_mutex_init(&con->mu, NULL);
-        pthread_condattr_init(&attr);
-        pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
-        pthread_cond_init(&con->idle, &attr);
-        pthread_condattr_destroy(&attr);
+        pthread_cond_init(&con->idle, NULL);
     }
     return con;
 }
@@ -379,7 +375,7 @@ static bool wait_until(struct con *con, bool (*is)(const struct con *con), uint3
     until.tv_sec += deadline_ms / 1000 + 1;
     pthread_mutex_lock(&con->mu);
     while (!is(con) && rc == 0) {
-        rc = pthread_cond_timedwait(&con->idle, &con->mu, &until);
+        rc = pthread_cond_clockwait(&con->idle, &con->mu, CLOCK_MONOTONIC, &until);
     }
     bool done = is(con);
     pthread_mutex_unlock(&con->mu);

@@ -11,6 +11,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "lib/base/timespec.h"
 #include "net_internal.h"
 
 enum {
@@ -246,13 +247,7 @@ static void request_stop(struct net *net, int phase)
 /* Wait for the threads to end, until `ms` after `from`. @return true if all have ended */
 static bool wait_for_threads(struct net *net, const struct timespec *from, uint64_t ms)
 {
-    struct timespec until = *from;
-    until.tv_sec += (time_t)(ms / 1000);
-    until.tv_nsec += (long)(ms % 1000) * 1000000;
-    if (until.tv_nsec >= 1000000000) {
-        until.tv_nsec -= 1000000000;
-        until.tv_sec++;
-    }
+    struct timespec until = timespec_add_ms(*from, ms);
     int rc = 0;
     pthread_mutex_lock(&net->mu);
     while (net->running > 0 && rc == 0) {

@@ -7,6 +7,8 @@
 #include <sys/param.h>
 #include <time.h>
 
+#include "lib/base/timespec.h"
+
 enum { WAIT_SLICE_MS = 20, GRACEFUL_CLOSE_MS = 3000 };
 
 /* ---- metrics --------------------------------------------------------------------------------- */
@@ -110,10 +112,7 @@ static bool all_ended(const struct pco *core)
 static bool wait_for(struct pco *core, bool (*reached)(const struct pco *core),
                      uint32_t deadline_ms)
 {
-    struct timespec now, until;
-    (void)clock_gettime(CLOCK_MONOTONIC, &until);
-    until.tv_sec += deadline_ms / 1000u;
-    until.tv_nsec += (long)(deadline_ms % 1000u) * 1000000L;
+    struct timespec now, until = timespec_in_ms(CLOCK_MONOTONIC, deadline_ms);
     pthread_mutex_lock(&core->mu);
     atomic_store(&core->waiting, true);
     bool ok = reached(core), timed_out = false;
@@ -121,12 +120,8 @@ static bool wait_for(struct pco *core, bool (*reached)(const struct pco *core),
         (void)clock_gettime(CLOCK_MONOTONIC, &now);
         timed_out = now.tv_sec > until.tv_sec ||
                     (now.tv_sec == until.tv_sec && now.tv_nsec >= until.tv_nsec);
-        now.tv_nsec += WAIT_SLICE_MS * 1000000L;
-        if (now.tv_nsec >= 1000000000L) {
-            now.tv_nsec -= 1000000000L;
-            now.tv_sec++;
-        }
-        (void)pthread_cond_clockwait(&core->changed, &core->mu, CLOCK_MONOTONIC, &now);
+        struct timespec wake = timespec_add_ms(now, WAIT_SLICE_MS);
+        (void)pthread_cond_clockwait(&core->changed, &core->mu, CLOCK_MONOTONIC, &wake);
         ok = reached(core);
     }
     atomic_store(&core->waiting, false);

@@ -5,6 +5,7 @@
 #include <sys/resource.h>
 #include <time.h>
 
+#include "lib/base/timespec.h"
 #include "plugin.h"
 #include "rpc.h"
 
@@ -215,13 +216,7 @@ static bool wait_for(struct gsv *gsv, bool streams_too, uint64_t until_us)
         if (ok || sti_now_us(gsv->host) >= until_us) {
             break;
         }
-        struct timespec ts;
-        (void)clock_gettime(CLOCK_MONOTONIC, &ts);
-        ts.tv_nsec += WAIT_SLICE_MS * 1000000L;
-        if (ts.tv_nsec >= 1000000000L) {
-            ts.tv_nsec -= 1000000000L;
-            ts.tv_sec++;
-        }
+        struct timespec ts = timespec_in_ms(CLOCK_MONOTONIC, WAIT_SLICE_MS);
         (void)pthread_cond_clockwait(&gsv->wait_cond, &gsv->wait_mu, CLOCK_MONOTONIC, &ts);
     }
     atomic_store(&gsv->waiting, false);
