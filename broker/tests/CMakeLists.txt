@@ -10,6 +10,7 @@ endforeach()
 target_link_libraries(test_broker_groups PRIVATE streamit_virtual_host)
 
 streamit_unit_test(test_broker_producers test_producers.c LINK streamit_broker)
+# streamit_engine_tested comes first, because the broker links the same library without fault points.
 foreach(engine memory mmap)
-  streamit_unit_test(test_broker_compaction_${engine} test_compaction.c LINK broker_fixture storage_${engine}_tested)
+  streamit_unit_test(test_broker_compaction_${engine} test_compaction.c LINK storage_${engine}_tested streamit_engine_tested broker_fixture)
 endforeach()
