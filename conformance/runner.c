@@ -26,6 +26,8 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "lib/base/timespec.h"
+
 enum { EXIT_PASSED = 0, EXIT_FAILED = 1, EXIT_REFUSED = 2, EXIT_INTERRUPTED = 130 };
 enum { LOG_LINES = 5 };
 enum { ANSWER_S = 30, TIMEOUT_S = 60, TIMEOUT_FULL = 10, ROUNDS_FULL = 20, POLL_MS = 100 };
@@ -52,7 +54,7 @@ _Noreturn static void end_case(int outcome)
 
 /* Only the first thread may report an outcome. The others wait, so that they do not interrupt
  * it. */
-static void take_word(void)
+static void claim_outcome(void)
 {
     int expected = RUNNING;
     if (!atomic_compare_exchange_strong(&page->outcome, &expected, FAILING)) {
@@ -71,7 +73,7 @@ _Noreturn void cfm_fail(const char *file, int line, const char *fmt, ...)
     va_start(args, fmt);
     (void)vsnprintf(text, sizeof text, fmt, args);
     va_end(args);
-    take_word();
+    claim_outcome();
     pthread_mutex_lock(&step_mu);
     (void)snprintf(page->reason, sizeof page->reason, "%s%s%s%s at %s:%d", text,
                    page->step[0] == '\0' ? "" : " (", page->step, page->step[0] == '\0' ? "" : ")",
@@ -83,7 +85,7 @@ _Noreturn void cfm_fail(const char *file, int line, const char *fmt, ...)
 _Noreturn void cfm_skip(const char *fmt, ...)
 {
     va_list args;
-    take_word();
+    claim_outcome();
     va_start(args, fmt);
     (void)vsnprintf(page->reason, sizeof page->reason, fmt, args);
     va_end(args);
@@ -229,7 +231,7 @@ static char *text_of(const char *fmt, ...)
     return text;
 }
 
-/* The child's side. What is allocated here lives as long as the process. */
+/* Run a case in the child process. Its allocations last until the process exits. */
 static void run_case(const struct cfm_args *args, const struct cfm_suite *suite,
                      const struct cfm_case *c, const char *dir, uint64_t caps)
 {
@@ -256,7 +258,7 @@ static void run_case(const struct cfm_args *args, const struct cfm_suite *suite,
     atomic_store(&page->outcome, PASSED);
 }
 
-/* Wait for the child until `due`.
+/* Wait for the child, for at most `timeout_s` seconds.
  * @return its wait status; -1 after a timeout, -2 after an interrupt (the child is then killed) */
 static int wait_child(pid_t pid, time_t timeout_s)
 {
@@ -353,7 +355,7 @@ static const char *word_of(int outcome)
     return outcome == PASSED ? "PASS" : outcome == SKIPPED ? "SKIP" : "FAIL";
 }
 
-/* What a failed case leaves behind. */
+/* The diagnostics that are collected from the folder of a failed case. */
 struct remains {
     char *dir;
     char *log[LOG_LINES]; /* the last warnings and errors of the plugin, oldest first */
@@ -368,7 +370,7 @@ static void remains_free(struct remains *r)
     *r = (struct remains){0};
 }
 
-/* Lines of the plugin's instances: "TIME LEVEL subject EVENT: ..." */
+/* Collect the log lines of the plugin's instances: "TIME LEVEL subject EVENT: ..." */
 static void read_log(struct remains *r)
 {
     char *path = text_of("%s/log", r->dir), *line = NULL, level[8], component[16];
@@ -455,7 +457,7 @@ static void count(struct tally *tally)
 
 /* ---- cases ---------------------------------------------------------------------------------- */
 
-/* Skip a case that needs what the plugin does not promise, and name it. */
+/* Skip a case if the plugin lacks a capability that it needs, and report which one. */
 static bool skip_by_caps(const struct cfm_suite *suite, const struct cfm_case *c, uint64_t caps)
 {
     uint64_t missing = c->caps & ~caps;
@@ -471,13 +473,6 @@ static bool skip_by_caps(const struct cfm_suite *suite, const struct cfm_case *c
     }
     atomic_store(&page->outcome, SKIPPED);
     return true;
-}
-
-static uint64_t now_ms(void)
-{
-    struct timespec now;
-    (void)clock_gettime(CLOCK_MONOTONIC, &now);
-    return (uint64_t)now.tv_sec * 1000u + (uint64_t)now.tv_nsec / 1000000u;
 }
 
 static bool one_case(const struct cfm_args *args, const struct cfm_suite *suite,
@@ -502,15 +497,15 @@ static bool one_case(const struct cfm_args *args, const struct cfm_suite *suite,
         run_case(args, suite, c, dir, caps);
         exit(EXIT_PASSED); /* sanitizers report at exit */
     }
-    bool go_on = judge(pid < 0 ? -1 : wait_child(pid, timeout_s), timeout_s);
-    if (go_on && atomic_load(&page->outcome) == FAILED) {
+    bool keep_running = judge(pid < 0 ? -1 : wait_child(pid, timeout_s), timeout_s);
+    if (keep_running && atomic_load(&page->outcome) == FAILED) {
         remains->dir = dir;
         read_log(remains);
         return true;
     }
     cfm_remove_dir(dir);
     free(dir);
-    return go_on;
+    return keep_running;
 }
 
 static bool is_wanted(const struct cfm_args *args, const struct cfm_suite *suite,
@@ -534,7 +529,7 @@ static void run_suite(const struct cfm_args *args, const struct cfm_suite *suite
         if (!is_wanted(args, suite, c)) {
             continue;
         }
-        uint64_t since = now_ms();
+        uint64_t since = (uint64_t)timespec_now_ms(CLOCK_MONOTONIC);
         struct remains remains = {0};
         if (!one_case(args, suite, c, base, caps, &remains)) {
             tally->interrupted = true;
@@ -542,7 +537,7 @@ static void run_suite(const struct cfm_args *args, const struct cfm_suite *suite
         }
         if (args->json) {
             report_json(suite, c, tally->passed + tally->failed + tally->skipped == 0,
-                        now_ms() - since, &remains);
+                        (uint64_t)timespec_now_ms(CLOCK_MONOTONIC) - since, &remains);
         } else {
             report_text(suite, c, &remains);
         }
@@ -699,7 +694,7 @@ int cfm_run(const struct cfm_args *args)
             status = EXIT_REFUSED;
         } else {
             status = run_all(&run, base);
-            (void)rmdir(base); /* unless it holds the folder of a failed case */
+            (void)rmdir(base); /* fails if the folder of a failed case is left */
         }
         free(base);
         run.seed++;

@@ -1,15 +1,16 @@
 # The broker over plain fakes of its plugins: one program an area.
-add_library(broker_fixture STATIC EXCLUDE_FROM_ALL agreed.c fake_assignment.c fake_blobs.c fake_metadata.c fake_peer.c fake_replication.c fake_storage.c fake_storage_control.c fixture.c)
+add_library(broker_fixture STATIC EXCLUDE_FROM_ALL cluster_fixture.c fake_assignment.c fake_blobs.c fake_metadata.c fake_peer.c fake_replication.c fake_storage.c fake_storage_control.c fixture.c)
 target_link_libraries(broker_fixture PRIVATE streamit_flags
   PUBLIC streamit_broker streamit_test_host streamit_batch streamit_proto_internal PkgConfig::CMOCKA)
 target_include_directories(broker_fixture PUBLIC "${CMAKE_CURRENT_SOURCE_DIR}")
 
-foreach(area group groups cluster elections histories placement auth quota context settings catalog ids admin made timestamp boot role moves faults repair replica epochs opening produce sequences order inline acks timeouts fetch seek retention reopen diskspace deletion metrics threads)
+foreach(area group groups cluster elections histories placement auth quota context settings catalog ids admin topic_creation timestamp boot role moves faults repair replica epochs open_queue produce idempotence order inline acks timeouts fetch seek retention reopen diskspace deletion metrics threads)
   streamit_unit_test(test_broker_${area} test_${area}.c LINK broker_fixture)
 endforeach()
 target_link_libraries(test_broker_groups PRIVATE streamit_virtual_host)
 
 streamit_unit_test(test_broker_producers test_producers.c LINK streamit_broker)
+# streamit_engine_tested comes first, because the broker links the same library without fault points.
 foreach(engine memory mmap)
-  streamit_unit_test(test_broker_compaction_${engine} test_compaction.c LINK broker_fixture storage_${engine}_tested)
+  streamit_unit_test(test_broker_compaction_${engine} test_compaction.c LINK storage_${engine}_tested streamit_engine_tested broker_fixture)
 endforeach()

@@ -7,6 +7,8 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "lib/base/timespec.h"
+
 enum { QUICK_TURNS = 50, SLOW_US = 100000 };
 
 void pee_pause(unsigned turn)
@@ -16,9 +18,7 @@ void pee_pause(unsigned turn)
 
 uint64_t pee_now_ms(void)
 {
-    struct timespec now;
-    (void)clock_gettime(CLOCK_MONOTONIC, &now);
-    return (uint64_t)now.tv_sec * 1000u + (uint64_t)now.tv_nsec / 1000000u;
+    return (uint64_t)timespec_now_ms(CLOCK_MONOTONIC);
 }
 
 /* ---- nodes ---------------------------------------------------------------------------------- */
@@ -160,7 +160,7 @@ static void answer_size(struct pee_service *s, struct sti_peer_incoming *incomin
     }
     struct sti_slice slice = sti_slice_borrow(bytes, len);
     s->vt->respond(incoming, STI_OK, NULL, &slice, 1);
-    memset(bytes, 0xee, len); /* it is ours again */
+    memset(bytes, 0xee, len); /* the plugin must not read the bytes after `respond` */
     free(bytes);
 }
 

@@ -14,12 +14,8 @@ uint32_t cs_answer_s = 30;
 
 void cs_waiter_init(struct cs_waiter *w)
 {
-    pthread_condattr_t attr;
-    (void)pthread_condattr_init(&attr);
-    (void)pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
     (void)pthread_mutex_init(&w->mu, NULL);
-    (void)pthread_cond_init(&w->cond, &attr);
-    (void)pthread_condattr_destroy(&attr);
+    (void)pthread_cond_init(&w->cond, NULL);
     w->over = false;
 }
 
@@ -45,7 +41,7 @@ bool cs_waiter_wait(struct cs_waiter *w)
     due.tv_sec += cs_answer_s;
     pthread_mutex_lock(&w->mu);
     while (!w->over && rc == 0) {
-        rc = pthread_cond_timedwait(&w->cond, &w->mu, &due);
+        rc = pthread_cond_clockwait(&w->cond, &w->mu, CLOCK_MONOTONIC, &due);
     }
     bool over = w->over;
     pthread_mutex_unlock(&w->mu);
@@ -53,7 +49,7 @@ bool cs_waiter_wait(struct cs_waiter *w)
 }
 
 struct job {
-    struct sti_task task; /* first */
+    struct sti_task task; /* must be the first member */
     struct cs_waiter w;
     void (*fn)(void *arg);
     void *arg;
@@ -565,7 +561,7 @@ static void replace_run(void *arg)
     call->rc = call->p->cs->api->replace(call->p->part, call->staged, &call->err);
 }
 
-/* A strand ends with its last task. */
+/* Destroy the strand of a partition. This must be the last task on that strand. */
 static void strand_end(void *arg)
 {
     struct cs_part *p = arg;

@@ -643,7 +643,7 @@ static void deleter_answered(struct client *client, struct call *call)
     client_later(client, 1 + sim_random(client->sim, DELETE_US_MAX));
 }
 
-/* ---- all of them --------------------------------------------------------------------------- */
+/* ---- entry points --------------------------------------------------------------------------- */
 
 void sim_clients_start(struct sim *sim)
 {
