@@ -321,6 +321,9 @@ static void *reader_main(void *arg)
         }
         if (rc == STI_OK) {
             handle(r, &records);
+        } else if (rc == STI_E_THROTTLED && (records.flags & STI_RECORDS_IN_LINE) != 0) {
+            fprintf(stderr, "warning: %s-%d: still waiting: %s\n", records.topic, records.partition,
+                    err.msg);
         } else if (rc != STI_E_WOULD_BLOCK) {
             output(r);
             failed(c, rc, &err);

@@ -76,6 +76,17 @@ void consumer_stop(struct reader *r, const struct sti_err *err)
     }
 }
 
+void consumer_notice(struct reader *r, const struct sti_err *err, bool in_line)
+{
+    struct ready *ready = r->notice_queued ? NULL : calloc(1, sizeof *ready);
+    if (ready != NULL) {
+        ready->err = *err;
+        ready->flags = in_line ? STI_RECORDS_IN_LINE : 0;
+        ready->notice = r->notice_queued = true;
+        consumer_ready_push(r, ready);
+    }
+}
+
 /* Cut a row so that it keeps only the batches that start before `offset`. */
 static void ready_cut(struct ready *ready, int64_t offset)
 {
@@ -161,6 +172,7 @@ static void ready_drop(struct reader *r)
         ready_free(ready);
     }
     r->tail = NULL;
+    r->notice_queued = false;
     if (c->current != NULL && c->current->reader == r) {
         c->current->reader = NULL;
     }
@@ -201,6 +213,12 @@ static int current_wait(struct sti_consumer *c, uint64_t due_us, struct sti_err 
         reader_dequeue(r);
         c->current = r->head;
         r->head = r->head->next;
+        if (c->current->notice) {
+            r->notice_queued = false;
+            if (r->report_due_us == 0) { /* the partition has recovered meanwhile */
+                sti_err_clear(&c->current->err);
+            }
+        }
         if (r->head != NULL) {
             reader_enqueue(r);
         } else {
@@ -320,14 +338,26 @@ static int batch_decode(struct sti_consumer *c, struct ready *ready, size_t *cou
     return STI_OK;
 }
 
-/* Stop the current row's partition after an error, and drop its rows. */
+static void reader_begin(struct reader *r, int64_t offset, int32_t epoch);
+
+/* Handle an error in the current row. A group member fetches a batch that it cannot read again
+ * later: nobody else reads the partition, so the error must recur until its cause is gone. */
 static void current_fail(struct sti_consumer *c)
 {
     struct reader *r = c->current->reader;
+    if (c->current->notice) {
+        return;
+    }
     pthread_mutex_lock(&c->mu);
-    r->stopped = true;
-    ready_drop(r);
-    consumer_drop(r, false);
+    if (c->member != NULL && c->current->err.code == STI_OK) {
+        reader_begin(r, r->next_offset, r->read_epoch);
+        consumer_retry(r, (uint64_t)c->config.timeout_ms * 1000u, true);
+    } else {
+        r->stopped = true;
+        ready_drop(r);
+        consumer_drop(r, false);
+    }
+    consumer_receive(c);
     consumer_route(c);
     pthread_mutex_unlock(&c->mu);
 }
@@ -370,6 +400,7 @@ static int records_poll(struct sti_consumer *c, uint64_t due, struct sti_records
                                     .partition = r->partition,
                                     .topic = r->topic->name,
                                     .records = c->records,
+                                    .flags = ready->flags,
                                     .lost_from = -1,
                                     .lost_end = -1,
                                     .high_watermark = ready->high_watermark};
@@ -503,6 +534,7 @@ static void reader_begin(struct reader *r, int64_t offset, int32_t epoch)
     r->fetched_epoch = r->first_epoch = r->read_epoch = epoch;
     r->stopped = false;
     r->failures = 0;
+    r->report_due_us = 0;
 }
 
 /* Move a partition to a position that the application has chosen.

@@ -36,7 +36,9 @@ struct ready {
     bool diverging;          /* marker: the log differs from what was read, from `offset` on */
     bool skipping;           /* marker: the log now starts at `offset` */
     int64_t offset;
-    int32_t epoch; /* leader epoch of the batch before `offset` */
+    int32_t epoch;  /* leader epoch of the batch before `offset` */
+    bool notice;    /* `err` does not stop the partition */
+    uint32_t flags; /* STI_RECORDS_*, for a notice */
     struct sti_err err;
 };
 
@@ -63,8 +65,11 @@ struct reader {
     int32_t done_epoch;   /* epoch of the record before `done`; -1: not known */
     bool recommit;        /* a commit has failed, so `committed` may not be stored */
     uint8_t topic_id[16]; /* id of the topic when it was assigned */
-    uint32_t failures;
-    uint64_t failing_since_us;
+    /* Failures since a server last served the partition, whichever servers they came from: */
+    uint32_t failures;      /* of its own rows */
+    uint64_t report_due_us; /* when they are reported next; 0: there are none */
+    int reported;           /* the code that was last reported */
+    bool notice_queued;
     struct cl_timer retry;
     struct ready *head, *tail; /* the queue of rows to return */
     struct reader *ready_next;
@@ -81,8 +86,9 @@ struct fstream {
     enum fstream_state state;
     bool dirty; /* the set of partitions has changed, so the call must be reopened */
     bool has_status, receiving, overdue;
+    bool answered; /* the current call has delivered a message */
     uint32_t failures;
-    uint64_t failing_since_us, recv_since_us; /* start of the failures and of the current receive */
+    uint64_t recv_since_us; /* start of the current receive */
     struct cl_timer retry, watch;
     bool backing_off, watching;
     struct cl_connect connect;
@@ -143,6 +149,9 @@ bool consumer_diverge(struct reader *r, int64_t offset, int32_t epoch);
 bool consumer_skip(struct reader *r, int64_t offset);
 /* Stop a partition, and queue an error after its rows. */
 void consumer_stop(struct reader *r, const struct sti_err *err);
+/* Queue an error that does not stop the partition, unless such an error is already queued.
+ * @param in_line  report it with STI_RECORDS_IN_LINE */
+void consumer_notice(struct reader *r, const struct sti_err *err, bool in_line);
 /* Return true if a batch has the expected offset. No checksum covers the base offset, hence this
  * check. Offsets have no gaps, because compaction leaves empty batches.
  * @param first  true: the batch must contain `expected`; false: it must start there */
@@ -161,6 +170,9 @@ void consumer_receive(struct sti_consumer *c);
 /* Remove a partition from the call that fetches it, if there is one.
  * @param by_server  the server has already dropped it, so the call can stay open */
 void consumer_drop(struct reader *r, bool by_server);
+/* Fetch a partition again after `wait_us`, unless a retry is already scheduled.
+ * @param awaits_leader  a new leader ends the wait */
+void consumer_retry(struct reader *r, uint64_t wait_us, bool awaits_leader);
 /* Cancel all calls and timers, wait until they have ended, and free the streams. */
 void consumer_streams_close(struct sti_consumer *c);
 /* Decrement `pending` and release the lock. A close may then free the consumer. */

@@ -6,6 +6,9 @@
  * less than prefetch_bytes is buffered, so flow control slows a server that is faster than the
  * application. A message without rows is a heartbeat. The call fails if no message arrives for
  * max_wait_ms plus timeout_ms.
+ *
+ * A partition that fails is retried without limit, and the application gets its error every
+ * timeout_ms. Only the errors of should_stop end the retries (decision 0064).
  */
 #include "consumer.h"
 
@@ -14,6 +17,8 @@
 
 enum {
     IMMEDIATE_RETRIES_MAX = 3, /* retries at a new leader without backoff; hints can form a loop */
+    BACKOFF_STEPS_ALL = 32,    /* enough doublings to reach backoff_max_ms */
+    TURN_US = 100000,          /* the most that is added to the wait for a quota */
     SILENCE_US = 1000000       /* after max_wait_ms plus this time, look up the leader */
 };
 
@@ -67,28 +72,95 @@ static void reader_retry_fire(struct cl_timer *timer, bool cancelled)
     consumer_pending_end(c);
 }
 
-/* Return true if a failure is permanent or has lasted for timeout_ms. A retry delay that would end
- * after the timeout also counts, so that the application gets the error early. */
-static bool should_give_up(const struct sti_consumer *c, const struct cl_failure *failure,
-                           uint64_t since_us, uint64_t now_us)
+void consumer_retry(struct reader *r, uint64_t wait_us, bool awaits_leader)
 {
-    uint64_t retry_after_us = (uint64_t)failure->retry_after_ms * 1000u;
-    return !cl_may_retry(failure->err.traits, true) ||
-           now_us + retry_after_us - since_us >= (uint64_t)c->config.timeout_ms * 1000u;
+    if (!r->backing_off) {
+        r->retry.fire = reader_retry_fire;
+        r->retry.awaits_leader = awaits_leader;
+        r->backing_off = true;
+        consumer_timer_start(r->consumer, &r->retry, cl_now_us() + wait_us);
+    }
+}
+
+/* Return true if only the application can remove the cause of a failure. A group member does not
+ * wait for that, because nobody else reads its partitions. */
+static bool should_stop(const struct sti_consumer *c, const struct sti_err *err)
+{
+    if (cl_may_retry(err->traits, true)) {
+        return false;
+    }
+    switch (err->code) {
+    case STI_E_UNAUTHENTICATED:
+        return true;
+    case STI_E_UNKNOWN_TOPIC:
+    case STI_E_UNKNOWN_PARTITION:
+    case STI_E_OFFSET_OUT_OF_RANGE:
+    case STI_E_DATA_LOSS:
+    case STI_E_MESSAGE_TOO_LARGE:
+    case STI_E_INVALID_ARGUMENT:
+        return c->member == NULL;
+    default:
+        return false;
+    }
+}
+
+/* Report a failure to the application every timeout_ms. The first report comes at once if the
+ * failure is not temporary, or if the server asks for a longer wait than that. Returns false if the
+ * failure has stopped the partition. */
+static bool reader_report(struct reader *r, const struct cl_failure *failure)
+{
+    const struct sti_consumer *c = r->consumer;
+    if (should_stop(c, &failure->err)) {
+        consumer_stop(r, &failure->err);
+        return false;
+    }
+    if (r->report_due_us == 0) {
+        r->report_due_us = cl_due_us(c->config.timeout_ms);
+        r->reported = STI_OK;
+    }
+    bool long_wait = failure->retry_after_ms >= c->config.timeout_ms;
+    bool urgent = long_wait || !cl_may_retry(failure->err.traits, true);
+    if ((urgent && r->reported != failure->err.code) || cl_now_us() >= r->report_due_us) {
+        r->report_due_us = cl_due_us(c->config.timeout_ms);
+        r->reported = failure->err.code;
+        consumer_notice(r, &failure->err, !long_wait && failure->err.code == STI_E_THROTTLED);
+    }
+    return true;
+}
+
+static void reader_recovered(struct reader *r)
+{
+    r->failures = 0;
+    r->report_due_us = 0;
+}
+
+/* Return the delay before the next fetch. A wait that the server asks for is limited to
+ * backoff_max_ms, because its cause may be removed earlier.
+ * @param failures  at least 1 */
+static uint64_t retry_wait_us(const struct sti_client *client, const struct cl_failure *failure,
+                              uint32_t failures)
+{
+    uint32_t asked_ms = failure->retry_after_ms;
+    if (!cl_may_retry(failure->err.traits, true) || asked_ms > client->config.backoff_max_ms) {
+        return cl_backoff_us(client, BACKOFF_STEPS_ALL, 0);
+    }
+    if (failure->err.code == STI_E_THROTTLED && asked_ms >= client->config.backoff_min_ms) {
+        /* Consumers that share a quota take turns: the one that was refused most often is first. */
+        return (uint64_t)asked_ms * 1000u + TURN_US / failures;
+    }
+    return cl_backoff_us(client, failures - 1, asked_ms) /
+           (failure->err.code == STI_E_NOT_LEADER ? CL_ELECTION_BACKOFF_DIVISOR : 1u);
 }
 
 /* Handle an error in a partition's row: retry the partition, or stop it. */
 static void reader_failed(struct reader *r, const struct cl_failure *failure)
 {
     struct sti_consumer *c = r->consumer;
-    uint64_t now = cl_now_us();
     consumer_drop(r, true);
     if (failure->err.code == STI_E_UNKNOWN_TOPIC) {
         atomic_store(&r->topic->outdated, true);
     }
-    if (r->failures++ == 0) {
-        r->failing_since_us = now;
-    }
+    r->failures++;
     struct cl_failure effective = *failure;
     bool gone =
         failure->err.code == STI_E_UNKNOWN_TOPIC || failure->err.code == STI_E_UNKNOWN_PARTITION;
@@ -97,19 +169,13 @@ static void reader_failed(struct reader *r, const struct cl_failure *failure)
         cl_topic_leader_is_stale(r->topic, failure->err.code, r->topic_id)) {
         effective.err.traits |= STI_TRAIT_RETRIABLE;
     }
-    if (should_give_up(c, &effective, r->failing_since_us, now)) {
-        consumer_stop(r, &failure->err);
+    if (!reader_report(r, &effective)) {
         return;
     }
     bool refresh = (failure->err.traits & STI_TRAIT_REFRESH) != 0;
     bool moved = refresh && cl_topic_leader_moved(r->topic, r->partition, r->stream->conn, failure);
-    r->retry.fire = reader_retry_fire;
-    r->retry.awaits_leader = refresh;
-    r->backing_off = true;
-    uint64_t wait = cl_backoff_us(c->client, r->failures - 1, failure->retry_after_ms) /
-                    (failure->err.code == STI_E_NOT_LEADER ? CL_ELECTION_BACKOFF_DIVISOR : 1u);
-    consumer_timer_start(c, &r->retry,
-                         now + (moved && r->failures <= IMMEDIATE_RETRIES_MAX ? 0 : wait));
+    bool at_once = moved && r->failures <= IMMEDIATE_RETRIES_MAX;
+    consumer_retry(r, at_once ? 0 : retry_wait_us(c->client, &effective, r->failures), refresh);
 }
 
 /* Handle OFFSET_OUT_OF_RANGE in a group. If unread records were deleted, continue at the start of
@@ -126,9 +192,7 @@ static bool reader_reset_offset(struct reader *r, const struct cl_fetch_row *row
         return false;
     }
     consumer_drop(r, true);
-    r->retry.fire = reader_retry_fire;
-    r->backing_off = true;
-    consumer_timer_start(c, &r->retry, cl_now_us());
+    consumer_retry(r, 0, false);
     return true;
 }
 
@@ -148,37 +212,30 @@ static void stream_retry_fire(struct cl_timer *timer, bool cancelled)
     consumer_pending_end(c);
 }
 
-/* Handle the failure of a stream: schedule a retry, or stop its partitions. */
+/* Handle the failure of a stream: report it for its partitions, and schedule a retry. */
 static void stream_failed(struct fstream *s, const struct cl_failure *failure)
 {
     struct sti_consumer *c = s->consumer;
-    uint64_t now = cl_now_us();
     const struct cl_topic *refreshed = NULL;
-    if (s->failures++ == 0) {
-        s->failing_since_us = now;
-    }
-    bool give_up = should_give_up(c, failure, s->failing_since_us, now);
     for (size_t i = 0; i < c->count; i++) {
         struct reader *r = c->readers[i];
         if (r->stream != s || !should_fetch(r)) {
             continue;
         }
-        if (give_up) {
-            consumer_stop(r, &failure->err);
-        } else if (r->topic != refreshed) {
+        if (r->report_due_us == 0) {
+            s->failures = 0; /* its earlier failures belong to another outage */
+        }
+        if (reader_report(r, failure) && r->topic != refreshed) {
             refreshed = r->topic;
             cl_topic_refresh_start(r->topic);
         }
     }
-    if (give_up) {
-        s->failures = 0; /* a partition that restarts gets the full timeout again */
-        return;
-    }
+    s->failures++;
     s->retry.fire = stream_retry_fire;
     s->retry.awaits_leader = true;
     s->backing_off = true;
     consumer_timer_start(c, &s->retry,
-                         now + cl_backoff_us(c->client, s->failures - 1, failure->retry_after_ms));
+                         cl_now_us() + retry_wait_us(c->client, failure, s->failures));
 }
 
 /* ---- receiving ------------------------------------------------------------------------------- */
@@ -234,7 +291,6 @@ static void row_take(void *arg, struct cl_fetch_row *row)
         }
         return;
     }
-    r->failures = 0;
     if (r->fetched_epoch < 0 && !row->diverging) {
         r->fetched_epoch = r->first_epoch = row->leader_epoch;
     }
@@ -280,6 +336,13 @@ static void message_take(struct fstream *s, grpc_byte_buffer *buffer)
         good =
             cl_decode_fetch(cl_cursor_make(slices->slices, slices->count), row_take, &row_context);
     }
+    /* The first message has the errors, so the partitions that remain in the call are served. */
+    for (size_t i = 0; good && !s->answered && i < s->call_reader_count; i++) {
+        if (s->call_readers[i] != NULL) {
+            reader_recovered(s->call_readers[i]);
+        }
+    }
+    s->answered = true;
     if (!good) {
         s->state = FSTREAM_ENDING;
         (void)grpc_call_cancel_with_status(s->call, GRPC_STATUS_INTERNAL,
@@ -520,7 +583,7 @@ static void stream_start(struct fstream *s)
         return;
     }
     s->state = FSTREAM_OPEN;
-    s->has_status = s->overdue = false;
+    s->has_status = s->overdue = s->answered = false;
     s->in = NULL;
     s->details = grpc_empty_slice();
     s->status = GRPC_STATUS_UNKNOWN;

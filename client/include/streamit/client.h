@@ -104,7 +104,7 @@ struct sti_client_config {
     uint64_t receive_bytes_max; /* a larger response is an error (default: 256 MiB) */
     uint32_t backoff_min_ms;    /* delay before the first retry (default: 20) */
     /* The delay doubles with each retry, up to this limit (default: 1000). Up to half of it is
-     * subtracted at random. A longer delay that a server requests takes precedence. */
+     * subtracted at random. Except for fetches, a server can request a longer delay. */
     uint32_t backoff_max_ms;
     uint32_t metadata_refresh_ms; /* interval of topic lookups; 0: never (default: 300000) */
     /* Bytes that a server may send ahead on each call (default: 4 MiB). A distant server needs rate
@@ -157,8 +157,7 @@ STI_CLIENT_API void sti_client_cancel(struct sti_client *client);
  * in progress. A callback must not call this function. NULL is allowed. */
 STI_CLIENT_API void sti_client_free(struct sti_client *client);
 
-/* ---- producing --------------------------------------------------------------------------------
- */
+/* ---- producing ------------------------------------------------------------------------------- */
 
 /* The producer's `partition` callback chooses, if there is one. Otherwise a record with a key goes
  * to sti_partition_of_key. Records without a key fill a batch for one partition, then move to the
@@ -222,17 +221,14 @@ struct sti_producer_config {
     /* Size limit of a batch; the topic's max.message.bytes applies if it is lower. A larger record
      * gets a batch of its own (default: 1 MiB). */
     uint32_t batch_bytes;
-    /* Limit of unacknowledged bytes in all partitions. A send waits at this limit (default: 32
-     * MiB). */
-    uint64_t window_bytes;
+    uint64_t window_bytes; /* a send waits at this many unacknowledged bytes (default: 32 MiB) */
     /* A record fails after this time, retries included (default: 30000). The time restarts whenever
      * its server stores another batch of this producer, so that a slow upload can finish. */
     uint32_t delivery_timeout_ms;
     uint32_t flags; /* STI_PRODUCER_* (default: 0) */
     void (*on_delivery)(void *arg, const struct sti_delivery *delivery); /* may be NULL */
     void *arg;
-    /* Batches for each partition; at most 5 with idempotence (default: 5). */
-    uint32_t max_in_flight;
+    uint32_t max_in_flight;  /* batches per partition; at most 5 with idempotence (default: 5) */
     uint32_t window_records; /* like window_bytes, in records (default: 1000000) */
     int32_t replicas_min;    /* refuse a batch if fewer replicas can store it (default: 0, off) */
     int32_t replicas_synced_min; /* likewise for replicas that sync it (default: 0, off) */
@@ -332,8 +328,7 @@ STI_CLIENT_API uint32_t sti_murmur2(const void *data, size_t len);
  * `count` must be positive. */
 STI_CLIENT_API int32_t sti_partition_of_key(const void *key, size_t len, int32_t count);
 
-/* ---- consuming --------------------------------------------------------------------------------
- */
+/* ---- consuming ------------------------------------------------------------------------------- */
 
 #define STI_START_END       (-1) /* the high watermark at the time of the call */
 #define STI_START_BEGINNING (-2) /* the first offset that is still in the log */
@@ -363,8 +358,7 @@ struct sti_consumer_config {
     /* Longest time that a fetch waits for records (default: 2000). If the server is silent for
      * another second, the consumer checks whether the leader has changed. */
     uint32_t max_wait_ms;
-    /* How long the consumer retries a fetch, a commit or a topic lookup (default: 30000). */
-    uint32_t timeout_ms;
+    uint32_t timeout_ms; /* of a commit or lookup; see also sti_consumer_poll (default: 30000) */
 };
 
 /* Up to 1024 records of one batch, in the order of their offsets. Keys and values are not copied:
@@ -386,6 +380,7 @@ struct sti_records {
 /* Only in a group: the offsets [lost_from, lost_end) were deleted by retention or DeleteRecords
  * before the group had read them. */
 #define STI_RECORDS_SKIPPED 0x1u
+#define STI_RECORDS_IN_LINE 0x2u /* with STI_E_THROTTLED: the wait is shorter than timeout_ms */
 
 /* Fill a consumer configuration with the defaults. */
 STI_CLIENT_API void sti_consumer_config_init(struct sti_consumer_config *config);
@@ -441,10 +436,13 @@ STI_CLIENT_API int sti_consumer_position(struct sti_consumer *consumer, const ch
  * thread. Partitions that have records take turns. The checksum of a batch is verified before its
  * first record is returned.
  *
- * An error of a partition is returned once, after the records before it; `out->topic` and
- * `out->partition` name the partition. It then stays stopped until a seek, while the others
- * continue. A deleted topic is STI_E_UNKNOWN_TOPIC, even if a new topic has its name: assign the
- * new topic to read it.
+ * An error of a partition comes after the records before it; `out->topic` and `out->partition` name
+ * the partition. The consumer keeps trying, and repeats the error every timeout_ms until the cause
+ * is gone. A temporary error is first returned after timeout_ms, or at once if the server asks for
+ * a longer wait. These errors are returned once, and stop the partition until a seek:
+ * STI_E_UNAUTHENTICATED; outside a group also STI_E_DATA_LOSS, STI_E_OFFSET_OUT_OF_RANGE,
+ * STI_E_MESSAGE_TOO_LARGE, STI_E_INVALID_ARGUMENT, STI_E_UNKNOWN_PARTITION and STI_E_UNKNOWN_TOPIC.
+ * A deleted topic is unknown even if a new topic has its name: assign the new topic to read it.
  *
  * A server that loses power may lose records that it had not synced. A consumer that had read them
  * continues at the first lost offset: see `lost_from`.
@@ -452,8 +450,7 @@ STI_CLIENT_API int sti_consumer_position(struct sti_consumer *consumer, const ch
  * @return STI_OK with out->count >= 1; STI_E_WOULD_BLOCK (no records in time; `err` is not filled);
  * STI_E_CANCELLED (sti_consumer_wakeup); STI_E_NO_MEMORY
  * - for a partition: STI_E_DATA_LOSS (corrupt or missing data); STI_E_OFFSET_OUT_OF_RANGE;
- *   STI_E_UNKNOWN_TOPIC; STI_E_UNKNOWN_PARTITION; STI_E_RESOURCE_EXHAUSTED; a request error that is
- *   permanent or has lasted for the consumer's timeout_ms
+ *   STI_E_UNKNOWN_TOPIC; STI_E_UNKNOWN_PARTITION; STI_E_RESOURCE_EXHAUSTED; a request error
  * - for a group, where out->partition can be -1: STI_E_FENCED (another member uses the instance
  *   id); STI_E_UNKNOWN_MEMBER; STI_E_RESOURCE_EXHAUSTED (a limit on groups or members); a request
  *   error of the membership or of an automatic commit */
@@ -602,8 +599,7 @@ STI_CLIENT_API int sti_consumer_dead_letter(struct sti_consumer *consumer, const
  * must not call this function. NULL is allowed. */
 STI_CLIENT_API void sti_consumer_close(struct sti_consumer *consumer);
 
-/* ---- administration ---------------------------------------------------------------------------
- */
+/* ---- administration -------------------------------------------------------------------------- */
 
 /* These functions wait for the response, and retry temporary failures on all servers until the
  * client's timeout_ms has passed. After an error there is no result to free. */

@@ -1,0 +1,141 @@
+#!/usr/bin/python3
+"""libstreamit says what it waits for, and goes on when the cause is gone."""
+
+import os
+import sys
+import time
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
+
+import harness  # noqa: E402
+from client_driver import Driver  # noqa: E402
+from fake_server import FakeCluster  # noqa: E402
+from grpc_client import pb  # noqa: E402
+
+
+def refuse(code, **fields):
+    """An `on_fetch` that fails every row."""
+    def on_fetch(_server, request, _context):
+        error = pb.Error(code=code, message="not now", **fields)
+        yield pb.FetchResponse(partitions=[pb.FetchResult(topic=r.topic, partition=r.partition, error=error) for r in request.partitions])
+    return on_fetch
+
+
+class Case(harness.TestCase):
+    def cluster(self, nodes, partitions=1):
+        cluster = FakeCluster(nodes, partitions)
+        self.addCleanup(cluster.stop)
+        return cluster
+
+    def driver(self, servers, **options):
+        driver = Driver(servers, backoff_min_ms=5, backoff_max_ms=50, **options)
+        self.addCleanup(driver.kill)
+        return driver
+
+    def producer(self, servers, **options):
+        driver = self.driver(servers)
+        driver.ok("producer", **options)
+        driver.ok("topic", "t")
+        return driver
+
+    def send(self, driver, count=1, partition=0, size=0):
+        """Send and wait for the reports; the set of their codes."""
+        before = len(driver.of("report"))
+        driver.ok("send", count, partition, "v", size)
+        driver.ok("flush", 60000)
+        return {report[3] for report in driver.of("report")[before:]}
+
+
+class Consuming(Case):
+    def reader(self, cluster, member=False, timeout_ms=harness.EXPIRY_MS):
+        """A consumer that has read the first record."""
+        self.writer = self.producer(cluster.addresses, acks=0)
+        self.send(self.writer)
+        driver = self.driver(cluster.addresses)
+        driver.ok("consumer", timeout_ms=timeout_ms)
+        driver.ok(*(("subscribe", "t", "start=1", "commit_interval_ms=0") if member else ("assign", "t", 0, 0)))
+        driver.ok("drain", 60000, 1)
+        return driver
+
+    def reads_on(self, driver, also):
+        count = len(driver.values())
+        self.assertEqual(self.send(self.writer), {"OK"})
+        driver.poll_until(lambda d: len(d.values()) > count, "the next record", also=also)
+
+    def refuse_fetches(self, cluster, on_fetch):
+        """Move the partition to node 2, which answers like this."""
+        cluster.nodes[2].on_fetch = on_fetch
+        cluster.elect(2)
+
+    def test_an_outage_is_reported_again_and_again(self):
+        cluster = self.cluster(2)
+        driver = self.reader(cluster)
+        cluster.nodes[1].stop()
+        for _ in range(2):
+            self.assertEqual(driver("poll", 60000), "UNAVAILABLE")
+        cluster.restart(1)
+        self.reads_on(driver, "UNAVAILABLE")
+        driver.end()
+
+    def test_a_member_outlives_a_partition_without_a_leader(self):
+        cluster = self.cluster(2)
+        driver = self.reader(cluster, member=True)
+        cluster.elect(-1)
+        self.assertEqual(driver("poll", 60000), "NOT_LEADER")
+        cluster.elect(2)
+        self.reads_on(driver, "NOT_LEADER")
+        driver.end()
+
+    def test_an_old_failure_of_a_server_does_not_count(self):
+        cluster = self.cluster(2)
+        driver = self.reader(cluster)
+        cluster.nodes[1].stop()
+        cluster.elect(2)
+        self.reads_on(driver, "UNAVAILABLE")
+        time.sleep(harness.EXPIRY_MS / 1000)  # the age of the old failure
+        began = time.monotonic()
+        cluster.elect(1)
+        cluster.nodes[2].stop()
+        self.assertIn(driver("poll", 60000), ("UNAVAILABLE", "NOT_LEADER"))
+        self.assertGreaterEqual(time.monotonic() - began, harness.EXPIRY_MS / 1000)
+        driver.end()
+
+    def test_what_an_operator_can_repair_is_reported_at_once_and_retried(self):
+        for member, code, fields in ((False, pb.PERMISSION_DENIED, {}), (True, pb.DATA_LOSS, {}),
+                                     (False, pb.THROTTLED, {"retriable": True, "retry_after_ms": 7200000})):
+            cluster = self.cluster(2)
+            driver = self.reader(cluster, member, timeout_ms=3600000)
+            self.refuse_fetches(cluster, refuse(code, **fields))
+            self.assertEqual(driver("poll", 60000), pb.ErrorCode.Name(code))
+            cluster.nodes[2].on_fetch = None
+            self.reads_on(driver, None)
+            driver.end()
+
+    def test_a_member_fetches_a_damaged_batch_again(self):
+        cluster = self.cluster(1)
+        driver = self.reader(cluster, member=True)
+        driver.ok("pause", "t", 0)
+        self.send(self.writer)
+        batches = cluster.nodes[1].logs[0].batches
+        base, last, batch = batches[1]
+        batches[1] = (base, last, batch[:-2] + bytes([batch[-2] ^ 1]) + batch[-1:])
+        driver.ok("resume", "t", 0)
+        self.assertEqual(driver("poll", 60000), "DATA_LOSS")
+        batches[1] = (base, last, batch)
+        driver.poll_until(lambda d: len(d.values()) == 2, "the repaired batch", also="DATA_LOSS")
+        driver.end()
+
+    def test_the_command_waits_for_its_turn_at_a_quota(self):
+        cluster = self.cluster(1)
+        self.send(self.producer(cluster.addresses))
+        cluster.nodes[1].on_fetch = refuse(pb.THROTTLED, retriable=True, retry_after_ms=100)
+        with open(self.path("out"), "wb") as out:
+            command = harness.spawn([harness.CLI, "--server", cluster.addresses, "--timeout-ms", harness.EXPIRY_MS,
+                                     "consume", "t", "--from", "0", "--count", "1"], stdout=out, stderr=out)
+        harness.until("the warning", lambda: b"warning: t-0: still waiting: not now" in harness.read(self.path("out")))
+        cluster.nodes[1].on_fetch = None
+        self.assertEqual(command.wait(harness.WAIT_S), 0)
+
+
+if __name__ == "__main__":
+    harness.main()
