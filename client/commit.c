@@ -3,6 +3,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 struct commit_row {
     const char *topic; /* lives as long as the client */
@@ -22,8 +23,10 @@ struct commit {
     bool waited, ended; /* `waited`: a thread waits for `ended`, and frees the commit */
     void (*done)(void *arg, const struct sti_err *err);
     void *arg;
-    struct sti_err err; /* the first error of a row, or the error of the request */
+    struct sti_err err;     /* the first error of a row, or the error of the request */
+    struct sti_err row_err; /* the first error of a row in the latest response */
     size_t count;
+    size_t sent; /* rows in the requests so far; each has at most CALL_ROWS_MAX */
     struct commit_row rows[];
 };
 
@@ -116,7 +119,7 @@ static int offsets_add(struct commit *commit, const struct sti_assigned *offsets
 
 /* ---- sending --------------------------------------------------------------------------------- */
 
-/* Check the rows of the response. A retriable error in one row retries the whole commit. */
+/* Check the rows of the response. A retriable error in one row retries the whole request. */
 static int commit_parse(struct cl_request *req, const uint8_t *data, size_t len,
                         struct cl_failure *failure)
 {
@@ -127,7 +130,7 @@ static int commit_parse(struct cl_request *req, const uint8_t *data, size_t len,
     if (m == NULL) {
         return sti_err_set(&failure->err, STI_E_INTERNAL, "CommitOffsets: malformed response");
     }
-    sti_err_clear(&commit->err);
+    sti_err_clear(&commit->row_err);
     for (size_t i = 0; rc == STI_OK && i < m->n_partitions; i++) {
         const Streamit__V1__GroupPartition *row = m->partitions[i];
         if (row->error != NULL && row->error->code != STREAMIT__V1__ERROR_CODE__OK) {
@@ -135,8 +138,8 @@ static int commit_parse(struct cl_request *req, const uint8_t *data, size_t len,
             uint32_t traits = failure->err.traits;
             sti_err_wrap(&failure->err, failure->err.code, "group %s: %s-%d",
                          commit->member->config.group, row->topic, row->partition);
-            if (commit->err.code == STI_OK) {
-                commit->err = failure->err;
+            if (commit->row_err.code == STI_OK) {
+                commit->row_err = failure->err;
             }
             rc = (traits & STI_TRAIT_RETRIABLE) != 0 ? failure->err.code : STI_OK;
         }
@@ -152,15 +155,17 @@ static void commit_send(struct commit *commit)
     static const uint8_t no_id[16];
     struct sti_client *client = commit->member->consumer->client;
     Streamit__V1__CommitOffsetsRequest request = STREAMIT__V1__COMMIT_OFFSETS_REQUEST__INIT;
-    Streamit__V1__GroupPartition *rows = calloc(commit->count, sizeof *rows);
-    request.partitions = calloc(commit->count, sizeof(void *));
+    size_t first = commit->sent, count = MIN(commit->count - first, CALL_ROWS_MAX);
+    commit->sent += count;
+    Streamit__V1__GroupPartition *rows = calloc(count, sizeof *rows);
+    request.partitions = calloc(count, sizeof(void *));
     if (rows == NULL || request.partitions == NULL) {
         struct sti_err err;
         sti_err_set(&err, STI_E_NO_MEMORY, "group %s: out of memory", commit->member->config.group);
         commit_done(&commit->req, &err);
     } else {
-        for (size_t i = 0; i < commit->count; i++) {
-            struct commit_row *from = &commit->rows[i];
+        for (size_t i = 0; i < count; i++) {
+            struct commit_row *from = &commit->rows[first + i];
             streamit__v1__group_partition__init(&rows[i]);
             rows[i].topic = (char *)(uintptr_t)from->topic;
             rows[i].partition = from->partition;
@@ -179,7 +184,7 @@ static void commit_send(struct commit *commit)
         request.group = (char *)(uintptr_t)commit->member->config.group;
         request.member_id = commit->member_id;
         request.member_epoch = commit->member_epoch;
-        request.n_partitions = commit->count;
+        request.n_partitions = count;
         commit->req.method = CL_COMMIT_OFFSETS;
         commit->req.message = &request.base;
         commit->req.idempotent = true;
@@ -208,6 +213,12 @@ static void commit_done(struct cl_request *req, const struct sti_err *err)
     struct sti_consumer *c = m->consumer;
     if (err != NULL) {
         commit->err = *err;
+    } else if (commit->err.code == STI_OK) {
+        commit->err = commit->row_err;
+    }
+    if (err == NULL && commit->sent < commit->count) {
+        commit_send(commit);
+        return;
     }
     bool failed = commit->err.code != STI_OK;
     if (commit->done != NULL) {

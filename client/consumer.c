@@ -781,6 +781,7 @@ int sti_consumer_new(struct sti_consumer **out, struct sti_client *client,
     c->client = client;
     c->config = own;
     c->records = records;
+    c->stream_readers_max = CALL_ROWS_MAX;
     pthread_mutex_init(&c->mu, NULL);
     cl_cond_init(&c->cond);
     rc = sti_consumer_assign(c, assigned, count, err);

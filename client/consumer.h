@@ -4,7 +4,7 @@
  *     FetchStream (poll thread) -> message -> rows queued by partition -> sti_consumer_poll:
  *     checksum, decode, return
  *
- * A stream carries all partitions of one leader. A seek, a pause or a retry cancels its call and
+ * A stream carries partitions of one leader, as many as fit into a call. A seek, a pause or a retry cancels its call and
  * opens a new one at the current offsets. Rows stay in gRPC's buffers until they are returned; the
  * poll thread reads only the batch headers.
  *
@@ -16,6 +16,10 @@
 
 #include "assignment.h"
 #include "internal.h"
+
+/* The most partitions in a fetch or a commit. With the longest topic names, such a request still has
+ * less than the 1 MiB that a server accepts. */
+enum { CALL_ROWS_MAX = 2048 };
 
 /* A FetchResponse as received. It lives as long as one of its rows. consumer->mu protects `refs`.
  */
@@ -78,11 +82,12 @@ struct reader {
 
 enum fstream_state { FSTREAM_CLOSED, FSTREAM_CONNECTING, FSTREAM_OPEN, FSTREAM_ENDING };
 
-/* The stream to one server. It lives as long as the consumer, and reopens its call as needed. */
+/* A stream to one server. It lives as long as the consumer, and reopens its call as needed. */
 struct fstream {
     struct fstream *next;
     struct sti_consumer *consumer;
     struct cl_conn *conn;
+    size_t reader_count; /* partitions that are attached to it; valid within consumer_route */
     enum fstream_state state;
     bool dirty; /* the set of partitions has changed, so the call must be reopened */
     bool has_status, receiving, overdue;
@@ -113,6 +118,7 @@ struct sti_consumer {
     struct reader **readers;
     size_t count, capacity;
     struct fstream *streams;
+    size_t stream_readers_max; /* partitions in one call; it falls if a server allows fewer */
     struct reader *ready_head, *ready_tail;
     uint64_t buffered_bytes;
     uint32_t pending; /* completions, connection attempts and timers in progress */

@@ -1,4 +1,5 @@
-/* consumer_stream.c -- receives batches, over one FetchStream for each leader.
+/* consumer_stream.c -- receives batches, over one FetchStream for each leader, or several for
+ * thousands of partitions.
  *
  *     closed -> connecting -> open -> ending -> closed
  *
@@ -14,6 +15,7 @@
 
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 enum {
     IMMEDIATE_RETRIES_MAX = 3, /* retries at a new leader without backoff; hints can form a loop */
@@ -379,6 +381,19 @@ void consumer_receive(struct sti_consumer *c)
 
 /* ---- a call -------------------------------------------------------------------------------- */
 
+/* If the server has refused a call for its partitions_per_call_max, halve the size of later calls,
+ * and return true. */
+static bool calls_shrink(const struct fstream *s, const struct sti_err *err)
+{
+    struct sti_consumer *c = s->consumer;
+    if (err->code != STI_E_RESOURCE_EXHAUSTED || s->call_reader_count < 2 ||
+        strstr(err->msg, "FetchRequest.partitions") == NULL) {
+        return false;
+    }
+    c->stream_readers_max = MIN(c->stream_readers_max, s->call_reader_count / 2);
+    return true;
+}
+
 static void stream_ended(struct fstream *s)
 {
     struct cl_failure failure = {.retry_after_ms = 0};
@@ -396,7 +411,7 @@ static void stream_ended(struct fstream *s)
         cl_auth_on_failure(&s->connect, &failure);
     }
     bool good = s->status == GRPC_STATUS_OK || failure.expired ||
-                (ours && s->status == GRPC_STATUS_CANCELLED);
+                (ours && s->status == GRPC_STATUS_CANCELLED) || calls_shrink(s, &failure.err);
     grpc_metadata_array_destroy(&s->initial);
     grpc_metadata_array_destroy(&s->trailing);
     grpc_slice_unref(s->details);
@@ -643,11 +658,11 @@ static void stream_update(struct fstream *s)
     }
 }
 
-/* Find or create the stream to a server. Returns NULL if memory runs out. */
+/* Find or create a stream to a server that has room for a partition. Returns NULL if memory runs out. */
 static struct fstream *stream_get(struct sti_consumer *c, struct cl_conn *conn)
 {
     struct fstream *s = c->streams;
-    while (s != NULL && s->conn != conn) {
+    while (s != NULL && (s->conn != conn || s->reader_count >= c->stream_readers_max)) {
         s = s->next;
     }
     if (s == NULL && conn != NULL && (s = calloc(1, sizeof *s)) != NULL) {
@@ -664,19 +679,44 @@ static struct fstream *stream_get(struct sti_consumer *c, struct cl_conn *conn)
     return s;
 }
 
+/* Attach a partition to a stream to its leader, unless it has one that is not overfull. */
+static void reader_attach(struct reader *r)
+{
+    struct sti_consumer *c = r->consumer;
+    struct fstream *s = r->stream;
+    uint32_t version = atomic_load(&r->topic->version);
+    struct cl_conn *leader =
+        s != NULL && r->version == version ? s->conn : cl_topic_leader(r->topic, r->partition);
+    r->version = version;
+    if (s != NULL && s->conn == leader && s->reader_count <= c->stream_readers_max) {
+        return;
+    }
+    if (s != NULL) {
+        s->reader_count--;
+    }
+    r->stream = stream_get(c, leader);
+    if (r->stream != NULL) {
+        r->stream->reader_count++;
+    }
+}
+
 void consumer_route(struct sti_consumer *c)
 {
     STI_ASSERT_LOCKED(&c->mu);
+    for (struct fstream *s = c->streams; s != NULL; s = s->next) {
+        s->reader_count = 0;
+    }
+    for (size_t i = 0; i < c->count; i++) {
+        if (c->readers[i]->stream != NULL) {
+            c->readers[i]->stream->reader_count++;
+        }
+    }
     for (size_t i = 0; i < c->count; i++) {
         struct reader *r = c->readers[i];
         if (r->live && !should_fetch(r)) {
             consumer_drop(r, false);
         } else if (!r->live && should_fetch(r)) {
-            uint32_t version = atomic_load(&r->topic->version);
-            if (r->stream == NULL || r->version != version) {
-                r->stream = stream_get(c, cl_topic_leader(r->topic, r->partition));
-                r->version = version;
-            }
+            reader_attach(r);
             if (r->stream != NULL) {
                 r->stream->dirty = true;
             }

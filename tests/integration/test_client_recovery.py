@@ -137,5 +137,24 @@ class Consuming(Case):
         self.assertEqual(command.wait(harness.WAIT_S), 0)
 
 
+class Wide(Case):
+    def test_more_partitions_than_a_node_allows_in_a_call(self):
+        node = self.node(sets=["plugins.transport_grpc.partitions_per_call_max=3"]).start()
+        self.cli(node, "create-topic", "t", "--partitions", 11)
+        producer = self.producer(node.server)
+        for partition in range(11):
+            self.send(producer, 1, partition)
+        self.assertEqual(self.cli(node, "consume", "t", "--from", "beginning", "--count", 11).out, "v0\n" * 11)
+
+    def test_a_wide_commit_is_split(self):
+        node = self.node().start()
+        for name in ("t", "t2", "t3"):
+            self.cli(node, "create-topic", name, "--partitions", 700, "--config", "storage=storage_memory", options=["--timeout-ms", "10m"])
+            self.cli(node, "produce", name, "--partition", 699, data=b"v\n")
+        self.cli(node, "consume", "t*", "--group", "g", "--from", "beginning", "--count", 3)
+        rows = self.cli(node, "--json", "describe-group", "g").json["partitions"]
+        self.assertEqual([row["committed"] for row in rows if row["partition"] == 699], [1, 1, 1])
+
+
 if __name__ == "__main__":
     harness.main()
