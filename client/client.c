@@ -124,6 +124,8 @@ static grpc_channel *channel_create(const struct sti_client *client, const char 
         /* The connect timeout. TLS handshakes queue up when many clients connect at once. */
         int_arg("grpc.min_reconnect_backoff_ms", client->tls ? 3000 : 1000),
         int_arg("grpc.max_reconnect_backoff_ms", 1000),
+        /* A server may come back with another IP address. gRPC's default is 30 s. */
+        int_arg("grpc.dns_min_time_between_resolutions_ms", 100),
         int_arg("grpc.http2.bdp_probe", window == 0),
         /* This argument must be last: it is left out when gRPC chooses the window. On a fast
          * network under load, gRPC chooses a window that is too large for the CPU caches. */
