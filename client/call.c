@@ -31,8 +31,28 @@ void cl_failure_from_error(struct cl_failure *out, const Streamit__V1__Error *er
                       (sti_status_traits((int)error->code) & STI_TRAIT_FATAL);
     out->retry_after_ms = error->retry_after_ms;
     out->leader_epoch = 0;
+    out->answered = true;
     out->expired = false;
     (void)snprintf(out->leader_hint, sizeof out->leader_hint, "%s", error->leader_hint);
+}
+
+struct sti_err cl_refusal_update(struct cl_refusal *refusal, const struct cl_conn *from,
+                                 const struct cl_failure *failure)
+{
+    int code = failure->err.code;
+    /* A server that only points to another one does not name the cause. */
+    bool redirect = failure->leader_hint[0] != '\0' || code == STI_E_UNAUTHENTICATED;
+    if (failure->answered && !redirect) {
+        *refusal = (struct cl_refusal){.from = from, .err = failure->err};
+    } else if (failure->answered || from == refusal->from) {
+        refusal->from = NULL;
+    }
+    if (refusal->from == NULL) {
+        return failure->err;
+    }
+    struct sti_err err = refusal->err;
+    err.traits |= failure->err.traits & STI_TRAIT_INDEFINITE;
+    return err;
 }
 
 static int code_of_status(grpc_status_code status)

@@ -234,10 +234,22 @@ grpc_slice cl_secret_slice(size_t len);
 struct cl_failure {
     struct sti_err err;
     uint32_t retry_after_ms;
+    bool answered;        /* a server of the cluster has sent this error */
     bool expired;         /* the token had expired: retry at once, and count no failure */
     int32_t leader_epoch; /* epoch of the leader in the hint; 0: not known */
     char leader_hint[CL_ADDRESS_SIZE]; /* address of the actual leader; "": not known */
 };
+
+/* The latest refusal among the attempts of one operation; all zero if there is none. */
+struct cl_refusal {
+    const struct cl_conn *from;
+    struct sti_err err;
+};
+
+/* Record the failure of an attempt, and return the error to report if no later attempt succeeds.
+ * The refusal of a server that is up says more than the silence of another one. */
+struct sti_err cl_refusal_update(struct cl_refusal *refusal, const struct cl_conn *from,
+                                 const struct cl_failure *failure);
 
 /* The most metadata entries that a call has. */
 #define CL_METADATA_MAX 3u
@@ -328,6 +340,7 @@ struct cl_request {
     struct cl_call call;
     struct cl_timer retry;
     struct cl_failure failure;
+    struct cl_refusal refusal;
     grpc_slice packed;
     uint64_t began_us;
     uint32_t failures;

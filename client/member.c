@@ -164,14 +164,16 @@ static uint64_t on_failure(struct member *m, const struct cl_failure *failure, u
     }
     if (m->failures++ == 0) {
         m->failing_since_us = now;
+        m->refusal.from = NULL;
     }
+    struct sti_err reason = cl_refusal_update(&m->refusal, m->call.connect.conn, failure);
     if (final) {
         m->failure = failure->err;
         m->ended = true;
         member_lost(m);
     } else if (now - m->failing_since_us >= (uint64_t)c->config.timeout_ms * 1000u ||
                cl_all_servers_refuse(c->client, m->failing_since_us, &all_refuse)) {
-        m->failure = all_refuse.code != STI_OK ? all_refuse : failure->err;
+        m->failure = all_refuse.code != STI_OK ? all_refuse : reason;
         m->failing_since_us = now;
         notify_poll(m);
     }

@@ -41,6 +41,7 @@ struct member {
     struct cl_timer poll_timer; /* starts the next PollAssignment call */
     uint64_t called_us, failing_since_us;
     uint32_t failures;
+    struct cl_refusal refusal;
     struct sti_err failure; /* the error for the next poll; STI_OK: none */
     /* Supervision of max_poll_interval_ms. */
     _Atomic uint64_t polled_us; /* when the last poll returned; 0: a poll is running */

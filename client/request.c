@@ -111,6 +111,9 @@ static void request_failed(struct cl_request *req)
 {
     uint64_t wait;
     bool useful = may_repeat(req, &wait);
+    if (useful) {
+        req->failure.err = cl_refusal_update(&req->refusal, req->conn, &req->failure);
+    }
     pthread_mutex_lock(&req->client->mu);
     bool cancelled = req->cancelled;
     bool again = !cancelled && useful && cl_now_us() + wait < req->due_us;
@@ -216,6 +219,7 @@ void cl_request_start(struct sti_client *client, struct cl_request *req)
     req->retry.awaits_leader = req->topic != NULL;
     req->began_us = cl_now_us();
     req->failures = 0;
+    req->refusal.from = NULL;
     req->failure.err.code = STI_OK;
     pthread_mutex_lock(&client->mu);
     client->requests_active++;

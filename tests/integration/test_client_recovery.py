@@ -156,5 +156,20 @@ class Wide(Case):
         self.assertEqual([row["committed"] for row in rows if row["partition"] == 699], [1, 1, 1])
 
 
+class Reasons(Case):
+    def test_a_refusal_is_reported_and_not_the_dead_servers(self):
+        cluster = self.cluster(1)
+        cluster.groups.on_poll = lambda request: (pb.UNAVAILABLE, {"retriable": True, "message": "no quorum"})
+        cluster.nodes[1].on_describe = cluster.groups.on_poll
+        servers = ",".join([cluster.addresses] + [f"127.0.0.1:{harness.reserve_port()}" for _ in range(6)])
+        driver = self.driver(servers, timeout_ms=harness.EXPIRY_MS)
+        driver.ok("consumer", timeout_ms=harness.EXPIRY_MS)
+        driver.ok("subscribe", "t")
+        for command in (("describe", "t"), ("poll", 60000)):
+            driver.start(*command)
+            self.assertEqual(" ".join(driver.answer()), "UNAVAILABLE no quorum")
+        driver.end()
+
+
 if __name__ == "__main__":
     harness.main()

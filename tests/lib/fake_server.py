@@ -49,6 +49,7 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
         self.on_row = None     # (Row) -> None: store; (code, {fields of Error}): fail; "drop": never answer; "lost": store, end
                                # the stream; "late": store, and answer with an unknown outcome
         self.on_fetch = None   # (request, context, log) -> iterator of responses, instead of ours
+        self.on_describe = None  # (request) -> None: answer; (code, {fields of Error}): fail
         self.on_time = None    # (time in ms) -> the first offset since then, instead of the end
         self.leader = leader   # (host, port, node id), if it is another server
         self.node_id = 1
@@ -102,6 +103,10 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
     def DescribeTopic(self, request, context):
         self._pause(context)
         self.describes += 1
+        refusal = self.on_describe and self.on_describe(request)
+        if refusal:
+            context.set_trailing_metadata((("streamit-error-bin", pb.Error(code=refusal[0], **refusal[1]).SerializeToString()),))
+            context.abort(grpc.StatusCode.UNAVAILABLE, "refused")
         if self.unknown:
             error = pb.Error(code=pb.UNKNOWN_TOPIC, message="there is no such topic", refresh=True)
             context.set_trailing_metadata((("streamit-error-bin", error.SerializeToString()),))
