@@ -373,9 +373,10 @@ struct cl_produce_head {
 };
 /* Encode the fields of a ProduceStreamRequest that precede its rows. Returns the length. */
 size_t cl_encode_produce_head(uint8_t to[CL_PRODUCE_HEAD_MAX], const struct cl_produce_head *head);
-/* Encode the fields of a row that precede its batch. Returns the length. */
+/* Encode the fields of a row that precede its batch. Returns the length.
+ * @param topic_id  all zero: not known */
 size_t cl_encode_produce_row(uint8_t to[CL_PRODUCE_ROW_MAX], const char *topic, int32_t partition,
-                             size_t batch_len);
+                             const uint8_t topic_id[16], size_t batch_len);
 
 /* A read position in a message that is scattered over gRPC slices. It borrows the slices. */
 struct cl_cursor {
@@ -436,6 +437,8 @@ struct cl_topic {
     struct cl_conn *last_server; /* the server of the latest such lookup; NULL: none */
     bool lookup_armed;           /* `lookup_timer` is armed */
     struct cl_timer lookup_timer;
+    bool creating; /* `create` is in progress */
+    struct cl_request create;
 };
 
 /* Find or create the cache entry of a topic. Returns NULL if memory runs out. */
@@ -448,6 +451,8 @@ void cl_topic_refresh_start(struct cl_topic *topic);
 /* Make a server that creates topics on demand create this one, and wait for it.
  * @return as sti_admin_find_leader; STI_E_UNKNOWN_TOPIC if the server does not create it */
 int cl_topic_auto_create(struct cl_topic *topic, uint64_t due_us, struct sti_err *err);
+/* Like cl_topic_auto_create without waiting, and only if the latest lookup did not find the topic. */
+void cl_topic_auto_create_start(struct cl_topic *topic);
 /* Call cl_topic_refresh if the topic is not known or is outdated. Returns its result, or STI_OK. */
 int cl_topic_ensure(struct cl_topic *topic, uint64_t due_us, struct sti_err *err);
 /* Get the cached id of the topic; all zero if it is not known. */

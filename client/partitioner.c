@@ -53,9 +53,9 @@ void producer_sticky_advance(struct partition *part, uint64_t bytes)
     if (topic->sticky_bytes < STICKY_BYTES) {
         return;
     }
-    int32_t best = (part->index + 1) % topic->count;
-    for (int32_t i = 2; i <= STICKY_CHOICES && i < topic->count; i++) {
-        int32_t other = (part->index + i) % topic->count;
+    int32_t best = (part->index + 1) % topic->usable;
+    for (int32_t i = 2; i <= STICKY_CHOICES && i < topic->usable; i++) {
+        int32_t other = (part->index + i) % topic->usable;
         if (topic->parts[other]->load < topic->parts[best]->load) {
             best = other;
         }
@@ -67,14 +67,14 @@ void producer_sticky_advance(struct partition *part, uint64_t bytes)
 int producer_choose_partition(const struct sti_producer_topic *topic, int32_t wanted,
                               const struct sti_producer_record *record, struct sti_err *err)
 {
-    if (wanted < STI_PARTITION_ANY || wanted >= topic->count) {
+    if (wanted < STI_PARTITION_ANY || wanted >= topic->usable) {
         return sti_err_set(err, STI_E_UNKNOWN_PARTITION,
                            "topic %s has %d partitions; there is no partition %d",
-                           topic->topic->name, topic->count, wanted);
+                           topic->topic->name, topic->usable, wanted);
     }
     if (wanted >= 0) {
         return wanted;
     }
-    return record->key != NULL ? sti_partition_of_key(record->key, record->key_len, topic->count)
+    return record->key != NULL ? sti_partition_of_key(record->key, record->key_len, topic->usable)
                                : topic->sticky;
 }

@@ -90,6 +90,7 @@ static struct batch *batch_get(struct partition *part, struct sti_err *err)
         }
     }
     b->part = part;
+    memcpy(b->topic_id, part->topic->id, sizeof b->topic_id);
     b->count = 0;
     b->window_bytes = 0;
     b->sent_us = 0;
@@ -478,6 +479,13 @@ static int check_accepting(const struct sti_producer_topic *topic, struct sti_er
     return rc;
 }
 
+/* Return true if the open batch can take a record of this size. */
+static bool open_accepts(const struct partition *part, uint64_t bytes, uint64_t limit)
+{
+    return sti_batch_builder_len(part->open->builder) + bytes <= limit &&
+           memcmp(part->open->topic_id, part->topic->id, sizeof part->topic->id) == 0;
+}
+
 /* The slow path of a send: it may wait for the window, close a full batch or open a new one.
  * @locks producer->mu held, released meanwhile */
 static int send_slow(struct sti_producer_topic *topic, const struct sti_producer_record *record,
@@ -491,11 +499,14 @@ static int send_slow(struct sti_producer_topic *topic, const struct sti_producer
         if (rc == STI_OK) {
             rc = check_accepting(topic, err);
         }
-        if (rc != STI_OK) {
+        if (rc == STI_OK) {
+            rc = producer_choose_partition(topic, wanted, record, err);
+        }
+        if (rc < 0) {
             return rc;
         }
-        part = topic->parts[producer_choose_partition(topic, wanted, record, NULL)];
-        full = part->open != NULL && sti_batch_builder_len(part->open->builder) + bytes > limit;
+        part = topic->parts[rc];
+        full = part->open != NULL && !open_accepts(part, bytes, limit);
         if (full) {
             open_close(part);
         }
@@ -533,8 +544,7 @@ int sti_producer_send(struct sti_producer_topic *topic, const struct sti_produce
     }
     struct partition *part = topic->parts[rc];
     bool quick = part->open != NULL && !window_is_full(producer, bytes) && !producer->closing &&
-                 !producer->stopped && producer->flushing == 0 &&
-                 sti_batch_builder_len(part->open->builder) + bytes <= limit;
+                 !producer->stopped && producer->flushing == 0 && open_accepts(part, bytes, limit);
     if (quick) { /* the partition was already kicked when the batch was opened */
         rc = record_append(part, record, bytes, err);
         pthread_mutex_unlock(&producer->mu);
@@ -633,6 +643,39 @@ int sti_producer_new(struct sti_producer **out, struct sti_client *client,
     return STI_OK;
 }
 
+/* Add partitions until there are `count`. Returns false if memory runs out. */
+static bool topic_grow(struct sti_producer_topic *topic, int32_t count)
+{
+    struct partition **grown = realloc(topic->parts, (size_t)count * sizeof(void *));
+    if (grown == NULL) {
+        return false;
+    }
+    topic->parts = grown;
+    while (topic->count < count) {
+        struct partition *part = calloc(1, sizeof *part);
+        if (part == NULL) {
+            return false;
+        }
+        part->topic = topic;
+        part->index = topic->count;
+        producer_partition_init(part);
+        topic->parts[topic->count++] = part;
+    }
+    return true;
+}
+
+/* Start to use a topic with `count` partitions: the first one, or a new one with the same name. */
+static void topic_begin(struct sti_producer_topic *topic, const uint8_t id[16], int32_t count)
+{
+    memcpy(topic->id, id, sizeof topic->id);
+    topic->usable = count;
+    topic->sticky = (int32_t)(cl_now_us() % (uint64_t)count);
+    for (int32_t i = 0; i < topic->count; i++) {
+        topic->parts[i]->acked_end = 0; /* offsets start again, and that is no loss */
+        topic->parts[i]->lost = false;
+    }
+}
+
 /* Apply the latest metadata of the topic. If memory runs out, the next send tries again.
  * @locks producer->mu held */
 static void topic_update(struct sti_producer_topic *topic)
@@ -640,33 +683,22 @@ static void topic_update(struct sti_producer_topic *topic)
     struct cl_topic *known = topic->topic;
     pthread_mutex_lock(&known->mu);
     int32_t count = atomic_load(&known->count);
-    uint32_t version = atomic_load(&known->version);
     atomic_store(&topic->message_bytes_max, known->message_bytes_max);
+    if (count > 0 && (count <= topic->count || topic_grow(topic, count))) {
+        if (topic->usable == 0 || memcmp(topic->id, known->id, sizeof topic->id) != 0) {
+            topic_begin(topic, known->id, count);
+        }
+        topic->usable = MAX(topic->usable, count); /* a server may not know new partitions yet */
+        topic->version = atomic_load(&known->version);
+    }
     pthread_mutex_unlock(&known->mu);
-    struct partition **grown =
-        count <= topic->count ? NULL : realloc(topic->parts, (size_t)count * sizeof(void *));
-    if (grown == NULL) {
-        if (count <= topic->count) {
-            topic->version = version;
-        }
-        return;
-    }
-    topic->parts = grown;
-    while (topic->count < count) {
-        struct partition *part = calloc(1, sizeof *part);
-        if (part == NULL) {
-            return;
-        }
-        part->topic = topic;
-        part->index = topic->count;
-        producer_partition_init(part);
-        topic->parts[topic->count++] = part;
-    }
-    topic->version = version;
 }
 
 static void topic_free(struct sti_producer_topic *topic)
 {
+    if (topic == NULL) {
+        return;
+    }
     for (int32_t i = 0; i < topic->count; i++) {
         free(topic->parts[i]);
     }
@@ -710,11 +742,10 @@ int sti_producer_topic_open(struct sti_producer_topic **out, struct sti_producer
         topic->topic = known;
         topic_update(topic);
     }
-    if (topic == NULL || topic->count == 0) {
-        free(topic);
+    if (topic == NULL || topic->usable == 0) {
+        topic_free(topic);
         return sti_err_set(err, STI_E_NO_MEMORY, "producer: out of memory");
     }
-    topic->sticky = (int32_t)(cl_now_us() % (uint64_t)topic->count);
     pthread_mutex_lock(&producer->mu);
     *out = topic_find(producer, name); /* another thread may have been faster */
     if (*out == NULL) {
@@ -724,9 +755,7 @@ int sti_producer_topic_open(struct sti_producer_topic **out, struct sti_producer
         topic = NULL;
     }
     pthread_mutex_unlock(&producer->mu);
-    if (topic != NULL) {
-        topic_free(topic);
-    }
+    topic_free(topic);
     return STI_OK;
 }
 

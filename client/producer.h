@@ -31,6 +31,7 @@ struct batch {
     struct batch *next;    /* in part->queue, part->sent, producer->spare or producer->ended */
     struct list_node node; /* in producer->unreported */
     struct partition *part;
+    uint8_t topic_id[16]; /* of the topic for which its partition was chosen */
     struct sti_batch_builder *builder;
     void **opaques;
     uint32_t count, opaque_capacity;
@@ -101,7 +102,9 @@ struct sti_producer_topic {
     struct cl_topic *topic;
     struct partition **parts; /* the array grows; the partitions do not move */
     int32_t count;
-    int32_t sticky;        /* the partition for records without a key */
+    int32_t usable; /* the first of `parts` that exist; fewer if the topic was created again */
+    uint8_t id[16]; /* of the topic with these partitions; zero: not known */
+    int32_t sticky; /* the partition for records without a key */
     uint64_t sticky_bytes; /* bytes that the sticky partition has sent in partial batches */
     uint32_t version;      /* the version of `topic` that was last applied */
     _Atomic uint64_t message_bytes_max;

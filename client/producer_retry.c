@@ -28,6 +28,7 @@
  */
 #include "producer.h"
 
+#include <string.h>
 #include <sys/param.h>
 
 /* A batch that was refused because an earlier one failed is retried without backoff, but only
@@ -163,8 +164,8 @@ int64_t producer_lost_end(struct batch *b, const Streamit__V1__ProduceResult *re
 {
     struct partition *part = b->part;
     int64_t end = result->base_offset + b->count;
-    if (result->base_offset < 0) {
-        return -1; /* with acks none */
+    if (result->base_offset < 0 || memcmp(b->topic_id, part->topic->id, sizeof b->topic_id) != 0) {
+        return -1; /* with acks none, or the topic was deleted meanwhile */
     }
     if (!part->lost && (result->base_offset >= b->acked_end || b->losses != part->losses)) {
         part->acked_end = MAX(part->acked_end, end);
@@ -210,7 +211,7 @@ static bool should_retry(struct batch *b, const struct sti_err *err, bool *refus
         return *refused;
     }
     return cl_may_retry(err->traits, true) ||
-           cl_topic_leader_is_stale(b->part->topic->topic, code, NULL) ||
+           cl_topic_leader_is_stale(b->part->topic->topic, code, b->topic_id) ||
            (b->in_doubt && (code == STI_E_IO || code == STI_E_INTERNAL || code == STI_E_POISONED));
 }
 
@@ -252,6 +253,9 @@ static bool row_failed(struct batch *b, const struct cl_failure *failure)
     bool refresh = (failure->err.traits & STI_TRAIT_REFRESH) != 0;
     bool moved = refresh && cl_topic_leader_moved(part->topic->topic, part->index,
                                                   part->stream->conn, failure);
+    if (failure->err.code == STI_E_UNKNOWN_TOPIC) { /* a batch with a topic id creates no topic */
+        cl_topic_auto_create_start(part->topic->topic);
+    }
     if ((failure->err.traits & STI_TRAIT_INDEFINITE) != 0) {
         if (!idempotent) {
             return false; /* this batch and later ones may be stored */

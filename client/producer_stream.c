@@ -369,8 +369,8 @@ static grpc_byte_buffer *request_encode(const struct pstream *s, const struct re
     len = cl_encode_produce_head(text, &head);
     for (size_t i = 0; i < req->count; i++) {
         struct batch *b = req->rows[i];
-        len +=
-            cl_encode_produce_row(text + len, b->part->topic->topic->name, b->part->index, b->len);
+        len += cl_encode_produce_row(text + len, b->part->topic->topic->name, b->part->index,
+                                     b->topic_id, b->len);
         len += put_header(text + len, b);
         slices[count++] = grpc_slice_from_copied_buffer((const char *)text, len);
         slices[count++] = producer_batch_slice(b);

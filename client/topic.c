@@ -169,6 +169,36 @@ int cl_topic_auto_create(struct cl_topic *topic, uint64_t due_us, struct sti_err
     return cl_request_run(topic->client, &req, err);
 }
 
+static void create_done(struct cl_request *req, const struct sti_err *err)
+{
+    struct cl_topic *topic = STI_CONTAINER_OF(req, struct cl_topic, create);
+    pthread_mutex_lock(&topic->mu);
+    topic->creating = false;
+    pthread_mutex_unlock(&topic->mu);
+    if (err == NULL) {
+        cl_topic_refresh_start(topic);
+    }
+}
+
+void cl_topic_auto_create_start(struct cl_topic *topic)
+{
+    Streamit__V1__FindLeaderRequest request = STREAMIT__V1__FIND_LEADER_REQUEST__INIT;
+    pthread_mutex_lock(&topic->mu);
+    bool start = topic->last.code == STI_E_UNKNOWN_TOPIC && !topic->creating;
+    topic->creating = topic->creating || start;
+    pthread_mutex_unlock(&topic->mu);
+    if (start) {
+        request.topic = topic->name;
+        topic->create = (struct cl_request){.method = CL_FIND_LEADER,
+                                            .message = &request.base,
+                                            .idempotent = true,
+                                            .due_us = cl_due_us(topic->client->config.timeout_ms),
+                                            .parse = cl_parse_nothing,
+                                            .done = create_done};
+        cl_request_start(topic->client, &topic->create);
+    }
+}
+
 /* Return the servers for the nodes of a response, in the same order; NULL for nodes that are not
  * needed. Returns NULL if memory runs out. */
 static struct cl_conn **nodes_connect(struct sti_client *client,

@@ -36,13 +36,15 @@ size_t cl_encode_produce_head(uint8_t to[CL_PRODUCE_HEAD_MAX], const struct cl_p
 }
 
 size_t cl_encode_produce_row(uint8_t to[CL_PRODUCE_ROW_MAX], const char *topic, int32_t partition,
-                             size_t batch_len)
+                             const uint8_t topic_id[16], size_t batch_len)
 {
+    static const uint8_t no_id[16];
+    bool has_id = memcmp(topic_id, no_id, sizeof no_id) != 0;
     uint8_t scratch[11];
     size_t topic_len = strlen(topic), n = 0;
     size_t row = 1 + uvarint_len(topic_len) + topic_len +
                  put_number(scratch, 2, of_int32(partition)) + 1 + uvarint_len(batch_len) +
-                 batch_len;
+                 batch_len + (has_id ? 2 + sizeof no_id : 0);
     to[n++] = 15 << 3 | 2;
     n += store_uvarint(to + n, row);
     to[n++] = 1 << 3 | 2;
@@ -50,6 +52,12 @@ size_t cl_encode_produce_row(uint8_t to[CL_PRODUCE_ROW_MAX], const char *topic, 
     memcpy(to + n, topic, topic_len);
     n += topic_len;
     n += put_number(to + n, 2, of_int32(partition));
+    if (has_id) {
+        to[n++] = 3 << 3 | 2;
+        to[n++] = sizeof no_id;
+        memcpy(to + n, topic_id, sizeof no_id);
+        n += sizeof no_id;
+    }
     to[n++] = 15 << 3 | 2;
     return n + store_uvarint(to + n, batch_len);
 }

@@ -53,6 +53,8 @@ static void check_request(const struct cl_produce_head *head, const char *topic,
     request.partitions = rows;
     row.topic = (char *)(uintptr_t)topic;
     row.partition = partition;
+    uint8_t id[16] = {[15] = (uint8_t)(len % 2)}; /* zero: the row has no topic id */
+    row.topic_id = (ProtobufCBinaryData){.len = id[15] * sizeof id, .data = id};
     row.batch.data = batch;
     row.batch.len = len;
     size_t packed_len = streamit__v1__produce_stream_request__get_packed_size(&request);
@@ -60,7 +62,7 @@ static void check_request(const struct cl_produce_head *head, const char *topic,
     streamit__v1__produce_stream_request__pack(&request, packed);
     size_t head_len = cl_encode_produce_head(text, head);
     assert_true(head_len <= CL_PRODUCE_HEAD_MAX);
-    head_len += cl_encode_produce_row(text + head_len, topic, partition, len);
+    head_len += cl_encode_produce_row(text + head_len, topic, partition, id, len);
     assert_int_equal(head_len + len, packed_len);
     assert_memory_equal(text, packed, head_len);
     free(packed);

@@ -171,5 +171,30 @@ class Reasons(Case):
         driver.end()
 
 
+class Topics(Case):
+    def test_a_topic_is_created_again_with_fewer_partitions(self):
+        node = self.node().start()
+        self.cli(node, "create-topic", "t", "--partitions", 8)
+        driver = self.producer(node.server, acks=0)
+        self.assertEqual(self.send(driver, 5), {"OK"})
+        self.cli(node, "delete-topic", "t")
+        self.cli(node, "create-topic", "t", "--partitions", 2)
+        self.assertEqual(self.send(driver), {"UNKNOWN_TOPIC"})
+        harness.until("the new topic is used", lambda: self.send(driver) == {"OK"})
+        self.assertEqual(driver("send", 1, 2, "v"), "UNKNOWN_PARTITION")
+        for _ in range(8):
+            self.assertEqual(self.send(driver, 1, -1, 20000), {"OK"})
+        self.assertEqual(driver.of("gone"), [])
+        driver.end()
+
+    def test_a_deleted_topic_is_created_on_demand(self):
+        node = self.node(sets=["broker.auto_create_topics=true"]).start()
+        driver = self.producer(node.server, acks=0)
+        self.assertEqual(self.send(driver), {"OK"})
+        self.cli(node, "delete-topic", "t")
+        harness.until("a record is stored", lambda: self.send(driver) == {"OK"})
+        driver.end()
+
+
 if __name__ == "__main__":
     harness.main()

@@ -380,7 +380,13 @@ class Recreated(Epochs):
         self.recreate()
         driver.ok("send", 1, 0, "b")
         driver.ok("flush", 60000)
-        self.assertEqual([report[0] for report in driver.reports().values()], ["OK", "OK"])
+        self.assertEqual([report[0] for report in driver.reports().values()], ["OK", "UNKNOWN_TOPIC"], "it was meant for the old topic")
+
+        def stored():
+            driver.ok("send", 1, 0, "c")
+            driver.ok("flush", 60000)
+            return driver.of("report")[-1][3] == "OK"
+        harness.until("the new topic is used", stored)
 
 
 if __name__ == "__main__":

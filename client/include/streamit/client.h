@@ -178,7 +178,8 @@ struct sti_delivery {
     int32_t partition;
     const char *topic;
     /* STI_OK: the records are stored as `acks` requires. Otherwise a request error, or:
-     * STI_E_UNKNOWN_TOPIC; STI_E_UNKNOWN_PARTITION; STI_E_MESSAGE_TOO_LARGE (max.message.bytes);
+     * STI_E_UNKNOWN_TOPIC (deleted; later records go to a new topic with its name, if any);
+     * STI_E_UNKNOWN_PARTITION; STI_E_MESSAGE_TOO_LARGE (max.message.bytes);
      * STI_E_INVALID_TIMESTAMP; STI_E_CORRUPT_BATCH; STI_E_RESOURCE_EXHAUSTED; STI_E_PRECONDITION
      * (an earlier batch failed); STI_E_CANCELLED (purge, close or stop); with idempotence
      * STI_E_FENCED, STI_E_OUT_OF_ORDER_SEQUENCE and STI_E_UNKNOWN_PRODUCER. */
