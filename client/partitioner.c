@@ -6,7 +6,11 @@
 #include "lib/base/encoding.h"
 #include "producer.h"
 
-enum { STICKY_BYTES = 16384, STICKY_CHOICES = 8 };
+enum {
+    STICKY_BYTES = 16384,
+    STICKY_CHOICES = 8,
+    LOOKUP_MS = 1000 /* between lookups of missing leaders; each partition adds a millisecond */
+};
 
 uint32_t sti_murmur2(const void *data, size_t len)
 {
@@ -42,6 +46,22 @@ int32_t sti_partition_of_key(const void *key, size_t len, int32_t count)
     return (int32_t)((sti_murmur2(key, len) & 0x7fffffffu) % (uint32_t)count);
 }
 
+void producer_sticky_move(struct sti_producer_topic *topic)
+{
+    const struct partition *best = NULL;
+    for (int32_t i = 1, choices = 0; i < topic->usable && choices < STICKY_CHOICES; i++) {
+        const struct partition *other = topic->parts[(topic->sticky + i) % topic->usable];
+        if (!other->offline) {
+            choices++;
+            best = best == NULL || other->load < best->load ? other : best;
+        }
+    }
+    if (best != NULL) {
+        topic->sticky = best->index;
+    }
+    topic->sticky_bytes = 0;
+}
+
 void producer_sticky_advance(struct partition *part, uint64_t bytes)
 {
     struct sti_producer_topic *topic = part->topic;
@@ -53,15 +73,12 @@ void producer_sticky_advance(struct partition *part, uint64_t bytes)
     if (topic->sticky_bytes < STICKY_BYTES) {
         return;
     }
-    int32_t best = (part->index + 1) % topic->usable;
-    for (int32_t i = 2; i <= STICKY_CHOICES && i < topic->usable; i++) {
-        int32_t other = (part->index + i) % topic->usable;
-        if (topic->parts[other]->load < topic->parts[best]->load) {
-            best = other;
-        }
+    producer_sticky_move(topic);
+    /* Nothing is sent to a partition without a leader, so only a lookup shows its return. */
+    if (topic->any_offline && cl_now_us() >= topic->lookup_us) {
+        topic->lookup_us = cl_due_us(LOOKUP_MS + (uint32_t)topic->usable);
+        cl_topic_refresh_start(topic->topic);
     }
-    topic->sticky = best;
-    topic->sticky_bytes = 0;
 }
 
 int producer_choose_partition(const struct sti_producer_topic *topic, int32_t wanted,

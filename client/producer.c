@@ -689,6 +689,14 @@ static void topic_update(struct sti_producer_topic *topic)
             topic_begin(topic, known->id, count);
         }
         topic->usable = MAX(topic->usable, count); /* a server may not know new partitions yet */
+        topic->any_offline = false;
+        for (int32_t i = 0; i < count; i++) {
+            topic->parts[i]->offline = known->leaders[i].conn == NULL;
+            topic->any_offline = topic->any_offline || topic->parts[i]->offline;
+        }
+        if (topic->parts[topic->sticky]->offline) {
+            producer_sticky_move(topic);
+        }
         topic->version = atomic_load(&known->version);
     }
     pthread_mutex_unlock(&known->mu);

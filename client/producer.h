@@ -69,6 +69,7 @@ struct partition {
     struct batch *open;
     struct batch_list queue, sent;
     uint32_t pending; /* sent batches without a response */
+    bool offline;     /* the latest lookup found no leader */
     uint64_t load;    /* bytes without a report */
     /* Retry state. */
     bool failed;      /* nothing is sent until every batch in flight has its response */
@@ -106,6 +107,8 @@ struct sti_producer_topic {
     uint8_t id[16]; /* of the topic with these partitions; zero: not known */
     int32_t sticky; /* the partition for records without a key */
     uint64_t sticky_bytes; /* bytes that the sticky partition has sent in partial batches */
+    bool any_offline;      /* one of its partitions is `offline` */
+    uint64_t lookup_us;    /* when to look for missing leaders again */
     uint32_t version;      /* the version of `topic` that was last applied */
     _Atomic uint64_t message_bytes_max;
 };
@@ -241,9 +244,10 @@ void producer_busy_end(struct sti_producer *producer);
  * @return the partition, or STI_E_UNKNOWN_PARTITION */
 int producer_choose_partition(const struct sti_producer_topic *topic, int32_t wanted,
                               const struct sti_producer_record *record, struct sti_err *err);
-/* Count `bytes` that a partition has sent. After enough bytes, records without a key move to the
- * least loaded of the next partitions. Moving after every batch would keep a slow producer's
- * batches small. */
+/* Move records without a key to the least loaded of the next partitions that have a leader. */
+void producer_sticky_move(struct sti_producer_topic *topic);
+/* Count `bytes` that a partition has sent, and call producer_sticky_move after enough bytes. Moving
+ * after every batch would keep a slow producer's batches small. */
 void producer_sticky_advance(struct partition *part, uint64_t bytes);
 
 /* ---- producer_stream.c; producer->mu is held, and may be released meanwhile ------------------ */

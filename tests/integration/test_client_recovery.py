@@ -195,6 +195,17 @@ class Topics(Case):
         harness.until("a record is stored", lambda: self.send(driver) == {"OK"})
         driver.end()
 
+    def test_records_without_a_key_avoid_partitions_without_a_leader(self):
+        cluster = self.cluster(1, partitions=12)
+        for partition in range(1, 12):
+            cluster.elect(-1, partition)
+        driver = self.producer(cluster.addresses, delivery_timeout_ms=3600000)
+        for _ in range(4):
+            self.assertEqual(self.send(driver, 1, -1, 20000), {"OK"})
+        cluster.elect(1, 7)
+        harness.until("the partition is used again", lambda: self.send(driver, 1, -1, 20000) and cluster.values(7))
+        driver.end()
+
 
 if __name__ == "__main__":
     harness.main()

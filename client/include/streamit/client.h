@@ -161,7 +161,7 @@ STI_CLIENT_API void sti_client_free(struct sti_client *client);
 
 /* The producer's `partition` callback chooses, if there is one. Otherwise a record with a key goes
  * to sti_partition_of_key. Records without a key fill a batch for one partition, then move to the
- * least loaded of the next partitions. */
+ * least loaded of the next partitions that have a leader. */
 #define STI_PARTITION_ANY (-1)
 #define STI_TIMESTAMP_NOW (-1) /* the time of the call */
 
