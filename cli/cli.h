@@ -87,6 +87,7 @@ struct cli {
     const char *client_id; /* the program's name in the servers' logs and quotas */
     const char *topic;     /* NULL: none was given */
     uint32_t timeout_ms;
+    uint32_t refresh_ms; /* interval of topic lookups; 0: the default of the library */
     bool json;
     int arguments; /* the most arguments that the command accepts; they start at argv[optind] */
     const struct cli_command *command;

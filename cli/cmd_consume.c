@@ -5,7 +5,7 @@
  * when it is large, or when no more records are ready.
  *
  * --until-end gets the end offsets once, before reading. A partition is finished when it reaches
- * its end offset.
+ * its end offset. Without it, the readers also take the partitions that are added later.
  *
  * With --group, each reader is a group member. It commits every second, when a partition is
  * revoked, and at the end, always after writing the records. --until-end then waits until the group
@@ -33,6 +33,7 @@ enum {
     OPT_GROUP,
     FLUSH_BYTES = 1 << 18,
     POLL_MS = 200,
+    REFRESH_MS = 2000,
     COMMIT_US = 1000000
 };
 
@@ -62,6 +63,8 @@ struct reader {
     pthread_t thread;
     struct sti_assigned *assigned;
     size_t count;
+    int32_t next_partition,
+        step; /* its partitions that do not exist yet: the first, the distance */
     struct sti_consumer *consumer;
     struct buffer out;
     size_t left; /* partitions that have not reached their end */
@@ -301,6 +304,29 @@ static void handle(struct reader *r, const struct sti_records *records)
     }
 }
 
+/* Return true if the command itself must look for new partitions. */
+static bool follows_topic(const struct consume *c)
+{
+    return c->group == NULL && c->partition < 0 && !c->until_end;
+}
+
+/* Start to read this reader's share of the partitions that were added, from their beginning. */
+static void assign_added(struct reader *r)
+{
+    struct sti_err err;
+    int32_t count = sti_consumer_topic_partitions(r->consumer, r->all->topic);
+    for (; r->next_partition < count && !stopping(r->all); r->next_partition += r->step) {
+        struct sti_assigned added = {.topic = r->all->topic,
+                                     .partition = r->next_partition,
+                                     .offset = STI_START_BEGINNING,
+                                     .timestamp_ms = -1};
+        int rc = sti_consumer_assign(r->consumer, &added, 1, &err);
+        if (rc != STI_OK) {
+            failed(r->all, rc, &err);
+        }
+    }
+}
+
 static void *reader_main(void *arg)
 {
     struct reader *r = arg;
@@ -330,6 +356,9 @@ static void *reader_main(void *arg)
         }
         if (c->group != NULL && cli_now_us() - r->committed_us > COMMIT_US) {
             commit(r);
+        }
+        if (follows_topic(c)) {
+            assign_added(r);
         }
     }
     output(r);
@@ -428,6 +457,8 @@ static int reader_open(struct consume *c, struct reader *r, int32_t index, int32
         }
     }
     r->left = r->count;
+    r->step = readers;
+    r->next_partition = index + (int32_t)r->count * readers;
     sti_consumer_config_init(&config);
     config.timeout_ms = c->cli->timeout_ms;
     if (rc == STI_OK && (r->count > 0 || c->group != NULL)) {
@@ -610,6 +641,7 @@ static int run(struct cli *cli, int argc, char **argv)
                 cli_format_parse(cli, texts.format != NULL ? texts.format : usual, texts.delimiter);
         }
         if (c->format != NULL) {
+            cli->refresh_ms = follows_topic(c) ? REFRESH_MS : 0;
             status = cli_connect(cli) == CLI_OK ? consume_run(c) : CLI_FAILED;
         }
         cli_format_free(c->format);

@@ -34,6 +34,9 @@ int cli_client_new(const struct cli *cli, struct sti_client **out)
     config.client_id = cli->client_id;
     config.trace_id = cli->trace_id;
     config.timeout_ms = cli->timeout_ms;
+    if (cli->refresh_ms > 0) {
+        config.metadata_refresh_ms = cli->refresh_ms;
+    }
     config.on_waiting = on_waiting;
     config.arg = (void *)(uintptr_t)cli;
     int rc = cli_credentials_apply(cli, &config, &err);

@@ -743,6 +743,12 @@ int sti_consumer_position(struct sti_consumer *c, const char *topic, int32_t par
     return rc;
 }
 
+int32_t sti_consumer_topic_partitions(struct sti_consumer *c, const char *topic)
+{
+    const struct cl_topic *known = cl_topic_get(c->client, topic);
+    return known == NULL ? 0 : atomic_load(&known->count);
+}
+
 /* ---- creating and closing -------------------------------------------------------------------- */
 
 void sti_consumer_config_init(struct sti_consumer_config *config)

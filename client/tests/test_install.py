@@ -129,7 +129,8 @@ int main()
             text = file.read()
         with open(self.find("client.h"), encoding="utf-8") as file:
             functions = set(re.findall(r"^STI_CLIENT_API [^;(]*?\b(sti_\w+)\(", file.read(), re.M))
-        rare = {"sti_murmur2", "sti_partition_of_key", "sti_producer_topic_partitions", "sti_producer_topic_message_bytes_max",
+        rare = {"sti_murmur2", "sti_partition_of_key", "sti_consumer_topic_partitions",
+                "sti_producer_topic_partitions", "sti_producer_topic_message_bytes_max",
                 "sti_admin_topics_free", "sti_admin_description_free"}
         self.assertEqual({f for f in functions - rare if f not in text}, set())
 

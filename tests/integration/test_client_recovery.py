@@ -206,6 +206,20 @@ class Topics(Case):
         harness.until("the partition is used again", lambda: self.send(driver, 1, -1, 20000) and cluster.values(7))
         driver.end()
 
+    def test_the_command_reads_partitions_that_are_added(self):
+        node = self.node().start()
+        self.cli(node, "create-topic", "t", "--partitions", 3)
+        self.cli(node, "produce", "t", "--partition", 0, data=b"v\n")
+        with open(self.path("out"), "wb") as out:
+            command = harness.spawn([harness.CLI, "--server", node.server, "consume", "t", "--from", "beginning", "--parallel", "2",
+                                     "--count", "4", "--format", "%p"], stdout=out)
+        harness.until("the first record", lambda: harness.read(self.path("out")))
+        self.cli(node, "alter-topic", "t", "--partitions", 6)
+        for partition in (3, 4, 5):
+            self.cli(node, "produce", "t", "--partition", partition, data=b"v\n")
+        self.assertEqual(command.wait(harness.WAIT_S), 0)
+        self.assertEqual(sorted(harness.read(self.path("out")).split()), [b"0", b"3", b"4", b"5"])
+
 
 if __name__ == "__main__":
     harness.main()

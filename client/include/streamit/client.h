@@ -192,8 +192,7 @@ struct sti_delivery {
     int32_t replicas;        /* replicas that had the batch at the time of the response */
     int32_t replicas_synced; /* replicas that had synced it to disk */
     /* Normally -1. Otherwise the server has lost records of this partition, all below this offset,
-     * that it had acknowledged to this producer. The next batch that is stored reports this once.
-     */
+     * that it had acknowledged to this producer. The next stored batch reports this once. */
     int64_t lost_end;
 };
 
@@ -353,8 +352,7 @@ struct sti_consumer_config {
     /* Fetching pauses while this many bytes wait for a poll (default: 16 MiB). Each server can add
      * one response and the client's receive_window_bytes. */
     uint64_t prefetch_bytes;
-    /* A batch that decompresses to more is an error (default: STI_BATCH_INFLATED_MAX, 128 MiB,
-     * which is what nodes accept). */
+    /* Limit of a decompressed batch (default: STI_BATCH_INFLATED_MAX, 128 MiB, as on nodes). */
     uint64_t batch_bytes_max;
     /* Longest time that a fetch waits for records (default: 2000). If the server is silent for
      * another second, the consumer checks whether the leader has changed. */
@@ -406,8 +404,7 @@ STI_CLIENT_API int sti_consumer_assign(struct sti_consumer *consumer,
                                        struct sti_err *err);
 
 /* Stop reading a partition, and drop its prefetched records.
- * @return STI_OK; STI_E_NOT_FOUND (not assigned); STI_E_PRECONDITION (the consumer has subscribed)
- */
+ * @return STI_OK; STI_E_NOT_FOUND (not assigned); STI_E_PRECONDITION (in a group) */
 STI_CLIENT_API int sti_consumer_unassign(struct sti_consumer *consumer, const char *topic,
                                          int32_t partition, struct sti_err *err);
 
@@ -432,6 +429,10 @@ STI_CLIENT_API int sti_consumer_resume(struct sti_consumer *consumer, const char
  * @return STI_OK; STI_E_NOT_FOUND (not assigned; *offset is -1) */
 STI_CLIENT_API int sti_consumer_position(struct sti_consumer *consumer, const char *topic,
                                          int32_t partition, int64_t *offset, struct sti_err *err);
+
+/* Return the number of partitions of a topic as of the latest lookup, or 0; see metadata_refresh_ms.
+ * Outside a group, the application must assign new partitions. */
+STI_CLIENT_API int32_t sti_consumer_topic_partitions(struct sti_consumer *c, const char *topic);
 
 /* Get the next records of any partition. Waits at most `timeout_ms`, and not at all on the poll
  * thread. Partitions that have records take turns. The checksum of a batch is verified before its
