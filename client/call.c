@@ -31,7 +31,8 @@ void cl_failure_from_error(struct cl_failure *out, const Streamit__V1__Error *er
                       (sti_status_traits((int)error->code) & STI_TRAIT_FATAL);
     out->retry_after_ms = error->retry_after_ms;
     out->leader_epoch = 0;
-    out->answered = true;
+    out->answered = !error->other_cluster;
+    out->other_cluster = error->other_cluster;
     out->expired = false;
     (void)snprintf(out->leader_hint, sizeof out->leader_hint, "%s", error->leader_hint);
 }
@@ -148,6 +149,11 @@ size_t cl_metadata(grpc_metadata to[CL_METADATA_MAX], const struct cl_connect *c
     if (client->config.trace_id != NULL) {
         to[count].key = grpc_slice_from_static_string("x-trace-id");
         to[count++].value = grpc_slice_from_static_string(client->config.trace_id);
+    }
+    const struct cl_cluster *cluster = atomic_load(&client->cluster);
+    if (cluster != NULL) {
+        to[count].key = grpc_slice_from_static_string("x-cluster-id");
+        to[count++].value = grpc_slice_from_static_string(cluster->id);
     }
     if (connect->token.since_us != 0) {
         to[count].key = grpc_slice_from_static_string("authorization");

@@ -613,6 +613,10 @@ void sti_client_free(struct sti_client *client)
     grpc_channel_destroy(client->wake_channel);
     grpc_completion_queue_destroy(client->queue);
     cl_topics_free(client);
+    for (struct cl_cluster *cluster = client->cluster, *next; cluster != NULL; cluster = next) {
+        next = cluster->previous;
+        free(cluster);
+    }
     free((char *)(uintptr_t)client->config.client_id);
     free((char *)(uintptr_t)client->config.trace_id);
     pthread_cond_destroy(&client->idle);

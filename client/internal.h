@@ -235,6 +235,7 @@ struct cl_failure {
     struct sti_err err;
     uint32_t retry_after_ms;
     bool answered;        /* a server of the cluster has sent this error */
+    bool other_cluster;   /* the server is of another cluster, and has executed nothing */
     bool expired;         /* the token had expired: retry at once, and count no failure */
     int32_t leader_epoch; /* epoch of the leader in the hint; 0: not known */
     char leader_hint[CL_ADDRESS_SIZE]; /* address of the actual leader; "": not known */
@@ -252,7 +253,7 @@ struct sti_err cl_refusal_update(struct cl_refusal *refusal, const struct cl_con
                                  const struct cl_failure *failure);
 
 /* The most metadata entries that a call has. */
-#define CL_METADATA_MAX 3u
+#define CL_METADATA_MAX 4u
 /* Fill in the metadata of a call, and return the number of entries. Call it only within the
  * `done` of `connect`. */
 size_t cl_metadata(grpc_metadata to[CL_METADATA_MAX], const struct cl_connect *connect);
@@ -327,6 +328,7 @@ struct cl_request {
     struct cl_coordinator *coordinator; /* send to this group's coordinator; NULL: no group */
     bool fixed;                         /* send only to `conn` */
     bool once;                          /* never retry */
+    bool lookup;                        /* it is the lookup of a cached topic */
     bool secret; /* request and response are overwritten before they are freed */
     /* Parse the response. Returns STI_OK, or an error, which is retried if its traits allow it. */
     int (*parse)(struct cl_request *req, const uint8_t *data, size_t len,
@@ -468,6 +470,9 @@ bool cl_topic_leader_moved(struct cl_topic *topic, int32_t partition, const stru
  * metadata: the latest lookup found the topic.
  * @param id  the expected topic id; NULL or zero: any */
 bool cl_topic_leader_is_stale(struct cl_topic *topic, int code, const uint8_t id[16]);
+/* Call cl_topic_refresh_start for all known topics. After `other_cluster`, these lookups
+ * find out whether the cluster was recovered. */
+void cl_topics_refresh_start(struct sti_client *client);
 /* Schedule the periodic lookup of all known topics. */
 void cl_topics_watch(struct sti_client *client);
 /* Free all cached topics. */
@@ -480,6 +485,12 @@ void cl_topics_free(struct sti_client *client);
  * @return STI_OK, STI_E_INVALID_ARGUMENT (struct_size is too small) */
 int cl_config_copy(void *to, size_t size, const void *from, size_t size_min, const char *what,
                    struct sti_err *err);
+
+/* A cluster id. Calls refer to it without a copy, so it lives as long as the client. */
+struct cl_cluster {
+    struct cl_cluster *previous;
+    char id[33]; /* 32 hex digits */
+};
 
 struct sti_client {
     struct sti_client_config config; /* its strings are copies, or NULL */
@@ -497,7 +508,8 @@ struct sti_client {
     _Atomic bool waiting_reported;
     _Atomic uint32_t elections; /* number of calls of cl_timers_on_new_leader */
     struct cl_topic *topics;
-    _Atomic uint32_t cancels; /* number of calls of sti_client_cancel */
+    struct cl_cluster *_Atomic cluster; /* NULL before the first lookup; set by the poll thread */
+    _Atomic uint32_t cancels;           /* number of calls of sti_client_cancel */
     /* Active requests, for cancelling. `mu` protects this field and the next two. */
     struct list requests;
     uint32_t requests_active; /* requests whose `done` has not returned */

@@ -256,6 +256,8 @@ static void poll_done(struct cl_call *call, grpc_byte_buffer *in, const struct c
             sti_err_set(&own.err, STI_E_NO_MEMORY, "PollAssignment: no memory for the answer");
             failure = &own;
         }
+    } else if (failure->other_cluster) {
+        cl_topics_refresh_start(c->client);
     }
     pthread_mutex_lock(&c->mu);
     uint64_t next = cl_now_us();

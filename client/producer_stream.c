@@ -668,6 +668,7 @@ static void requests_fail(struct pstream *s, const struct cl_failure *failure)
 {
     struct request *list = s->requests;
     const struct request *refused = too_large(list, &failure->err);
+    bool none_executed = failure->err.code == STI_E_UNAUTHENTICATED || failure->other_cluster;
     s->requests = s->requests_tail = NULL;
     while (list != NULL) {
         struct request *req = list;
@@ -675,7 +676,7 @@ static void requests_fail(struct pstream *s, const struct cl_failure *failure)
         for (size_t row = 0; row < req->count; row++) {
             struct batch *b = req->rows[row];
             struct cl_failure lost = *failure;
-            if ((req == refused || failure->err.code == STI_E_UNAUTHENTICATED) && !s->purged) {
+            if ((req == refused || none_executed) && !s->purged) {
                 producer_on_result(b, NULL, &lost); /* the batch is known not to be stored */
                 continue;
             }

@@ -151,6 +151,9 @@ static void attempt_done(struct cl_call *call, grpc_byte_buffer *in,
     memset(&req->failure, 0, sizeof req->failure);
     if (failure != NULL) {
         req->failure = *failure;
+        if (failure->other_cluster && !req->lookup) {
+            cl_topics_refresh_start(req->client);
+        }
         request_failed(req);
         return;
     }

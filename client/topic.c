@@ -8,6 +8,9 @@
  * highest leader epoch wins. While a leader is missing or unreachable, the lookup is repeated with
  * backoff. A new leader ends all waits for one (cl_timers_on_new_leader). Known topics are also
  * looked up every metadata_refresh_ms.
+ *
+ * Cluster identity. The first lookup tells the cluster id, and every later call carries it. Nodes
+ * of other clusters refuse these calls (decision 0064).
  */
 #include "internal.h"
 
@@ -218,6 +221,36 @@ static struct cl_conn **nodes_connect(struct sti_client *client,
     return conns;
 }
 
+/* Remember the cluster id of a response. It replaces an earlier one only if the topic still has its
+ * id: then the cluster was recovered.
+ * @return STI_OK, STI_E_UNAVAILABLE (another cluster), STI_E_NO_MEMORY */
+static int cluster_learn(struct cl_refresh *r, const Streamit__V1__DescribeTopicResponse *m,
+                         struct sti_err *err)
+{
+    struct sti_client *client = r->topic->client;
+    struct cl_cluster *known = atomic_load(&client->cluster);
+    size_t len = strlen(m->cluster_id);
+    if (len != sizeof known->id - 1 || strspn(m->cluster_id, "0123456789abcdef") != len ||
+        (known != NULL && strcmp(known->id, m->cluster_id) == 0)) {
+        return STI_OK; /* an older server sends no id */
+    }
+    uint8_t id[16];
+    cl_topic_id(r->topic, id);
+    const ProtobufCBinaryData *found = &m->topic->topic_id;
+    if (known != NULL && (found->len != sizeof id || memcmp(found->data, id, sizeof id) != 0)) {
+        return sti_err_set(err, STI_E_UNAVAILABLE, "%.100s belongs to another cluster",
+                           r->req.conn->address);
+    }
+    struct cl_cluster *cluster = malloc(sizeof *cluster);
+    if (cluster == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "client: out of memory");
+    }
+    cluster->previous = known;
+    memcpy(cluster->id, m->cluster_id, sizeof cluster->id);
+    atomic_store(&client->cluster, cluster);
+    return STI_OK;
+}
+
 static int describe_parse(struct cl_request *req, const uint8_t *data, size_t len,
                           struct cl_failure *failure)
 {
@@ -230,6 +263,11 @@ static int describe_parse(struct cl_request *req, const uint8_t *data, size_t le
             streamit__v1__describe_topic_response__free_unpacked(m, NULL);
         }
         return sti_err_set(&failure->err, STI_E_INTERNAL, "DescribeTopic: malformed response");
+    }
+    int rc = cluster_learn(r, m, &failure->err);
+    if (rc != STI_OK) {
+        streamit__v1__describe_topic_response__free_unpacked(m, NULL);
+        return rc;
     }
     struct cl_conn **conns = nodes_connect(req->client, m);
     r->count = (int32_t)m->topic->n_partitions;
@@ -284,9 +322,13 @@ static void refresh_begin(struct cl_topic *topic, uint64_t due_us)
     }
     r->topic = topic;
     request.name = topic->name;
+    uint8_t id[16];
+    cl_topic_id(topic, id);
+    request.known_topic_id = (ProtobufCBinaryData){.len = sizeof id, .data = id};
     r->req = (struct cl_request){.method = CL_DESCRIBE_TOPIC,
                                  .message = &request.base,
                                  .conn = last_server,
+                                 .lookup = true,
                                  .idempotent = true,
                                  .due_us = due_us,
                                  .parse = describe_parse,
@@ -381,10 +423,8 @@ struct cl_topic *cl_topic_get(struct sti_client *client, const char *name)
     return topic;
 }
 
-static void watch_fire(struct cl_timer *timer, bool cancelled)
+void cl_topics_refresh_start(struct sti_client *client)
 {
-    struct sti_client *client = STI_CONTAINER_OF(timer, struct sti_client, watch);
-    (void)cancelled;
     pthread_mutex_lock(&client->mu);
     struct cl_topic *topic = client->topics;
     pthread_mutex_unlock(&client->mu);
@@ -393,6 +433,13 @@ static void watch_fire(struct cl_timer *timer, bool cancelled)
             cl_topic_refresh_start(topic);
         }
     }
+}
+
+static void watch_fire(struct cl_timer *timer, bool cancelled)
+{
+    struct sti_client *client = STI_CONTAINER_OF(timer, struct sti_client, watch);
+    (void)cancelled;
+    cl_topics_refresh_start(client);
     cl_topics_watch(client);
 }
 

@@ -2,13 +2,16 @@
 """libstreamit says what it waits for, and goes on when the cause is gone."""
 
 import os
+import subprocess
 import sys
 import time
+import unittest
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "lib"))
 
 import harness  # noqa: E402
 from client_driver import Driver  # noqa: E402
+from cluster import ClusterCase  # noqa: E402
 from fake_server import FakeCluster  # noqa: E402
 from grpc_client import pb  # noqa: E402
 
@@ -212,7 +215,7 @@ class Topics(Case):
         self.cli(node, "produce", "t", "--partition", 0, data=b"v\n")
         with open(self.path("out"), "wb") as out:
             command = harness.spawn([harness.CLI, "--server", node.server, "consume", "t", "--from", "beginning", "--parallel", "2",
-                                     "--count", "4", "--format", "%p"], stdout=out)
+                                     "--count", "4", "--format", "%p"], stdout=out, stderr=subprocess.DEVNULL)
         harness.until("the first record", lambda: harness.read(self.path("out")))
         self.cli(node, "alter-topic", "t", "--partitions", 6)
         for partition in (3, 4, 5):
@@ -221,5 +224,61 @@ class Topics(Case):
         self.assertEqual(sorted(harness.read(self.path("out")).split()), [b"0", b"3", b"4", b"5"])
 
 
+class Clusters(Case):
+    def test_another_cluster_gets_the_address(self):
+        port = harness.fixed_port()
+        own, other = self.node("own", sets=[port]), self.node("other", sets=[port])
+        self.cli(own.start(), "create-topic", "t")
+        driver = self.producer(own.server, delivery_timeout_ms=harness.EXPIRY_MS)
+        self.assertEqual(self.send(driver), {"OK"})
+        own.stop()
+        self.cli(other.start(), "create-topic", "t")
+        self.assertEqual(self.send(driver), {"UNAVAILABLE"})
+        self.assertIn("belongs to another cluster", " ".join(driver.of("report")[-1]))
+        self.assertEqual(self.cli(other, "consume", "t", "--from", "beginning", "--until-end").out, "")
+        other.stop()
+        own.start()
+        harness.until("a record is stored", lambda: self.send(driver) == {"OK"})
+        driver.end()
+
+    @unittest.skipUnless(harness.own_mounts(), "this needs a private /etc/hosts")
+    def test_a_node_comes_back_with_another_ip_address(self):
+        with open(self.path("hosts"), "w", encoding="utf-8") as hosts:
+            subprocess.run(["mount", "--bind", hosts.name, "/etc/hosts"], check=True)
+            self.addCleanup(subprocess.run, ["umount", "/etc/hosts"], check=True)
+        port, driver = harness.reserve_port(), None
+        for address in ("127.0.0.2", "127.0.0.3", "127.0.0.4"):
+            with open(hosts.name, "w", encoding="utf-8") as file:
+                file.write(f"{address} pod.test\n")
+            sets = [f"port={port}", f"host={address}", "advertised_host=pod.test"]
+            node = self.node(sets=[f"plugins.transport_grpc.{item}" for item in sets]).start()
+            if driver is None:
+                self.cli(f"pod.test:{port}", "create-topic", "t")
+                driver = self.producer(f"pod.test:{port}", acks=0, delivery_timeout_ms=25000)  # gRPC would wait for 30 s
+            self.assertEqual(self.send(driver), {"OK"})
+            node.stop()
+        driver.end()
+
+
+class Recovered(ClusterCase):
+    def test_a_client_follows_its_cluster_to_a_new_id(self):
+        nodes = self.cluster().start()
+        nodes.wait_formed()
+        self.cli(nodes[1], "create-topic", "t", "--replication", "3")
+        nodes.wait_in_sync("t")
+        driver = Driver(nodes.servers, timeout_ms=600000)
+        self.addCleanup(driver.kill)
+        driver.ok("producer")
+        driver.ok("topic", "t")
+        for node in list(nodes.running):
+            node.kill()
+        with open(self.path("offline.cfg"), "w", encoding="utf-8") as file:
+            file.write(f'node: {{ node_id = 1; data_dir = "{nodes[1].data_dir}"; }};\n')
+        self.cli(None, "cluster", "recover", "--config", file.name)
+        nodes[1].start()
+        driver.ok("describe", "t")
+        driver.end()
+
+
 if __name__ == "__main__":
-    harness.main()
+    harness.main(mounts=True)

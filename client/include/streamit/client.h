@@ -131,7 +131,8 @@ STI_CLIENT_API void sti_client_config_init(struct sti_client_config *config);
  *
  * Unreachable servers. Until the client has reached a server, a call fails within a second if all
  * `servers` refuse the connection or do not exist. The error is STI_E_UNAVAILABLE, with the reason
- * for each server. Otherwise the call is retried until its timeout.
+ * for each server. Otherwise the call is retried until its timeout. After the first lookup of a
+ * topic, a server of another cluster counts as unreachable.
  *
  * TLS. A server's certificate must name the host that the client connects to. A failed handshake
  * counts as a refused connection. gRPC starts one thread that watches the files. Unless

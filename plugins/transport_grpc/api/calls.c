@@ -114,6 +114,10 @@ static int admit(struct gsv_rpc *rpc, const struct h2_request *request, struct s
 {
     struct gsv *gsv = rpc->gsv;
     const struct gsv_method *method = rpc->method;
+    if (rpc->other_cluster &&
+        method->handle != gsv_describe_topic_handle) { /* see describe_topic */
+        return gsv_other_cluster(rpc, err);
+    }
     if (method->broker && atomic_load(&gsv->draining)) {
         return gsv_shutting_down(gsv, err);
     }
@@ -129,6 +133,9 @@ static int admit(struct gsv_rpc *rpc, const struct h2_request *request, struct s
         gsv->wire->limit(rpc, GSV_PUBLIC_BYTES_MAX);
     }
     int rc = gsv_is_public(rpc) ? STI_OK : gsv_context_authenticate(rpc, err);
+    if (rc != STI_OK && rpc->other_cluster) {
+        return gsv_other_cluster(rpc, err); /* the credentials are not meant for this cluster */
+    }
     return rc == STI_OK ? gsv_client_enter(rpc, request->address, err) : rc;
 }
 

@@ -64,8 +64,8 @@ static void make_trace_id(struct gsv *gsv, char out[GSV_TRACE_ID_MAX + 1])
     *out = '\0';
 }
 
-const char *const gsv_header_names[] = {"authorization", "x-client-id", "x-trace-id", "traceparent",
-                                        NULL};
+const char *const gsv_header_names[] = {"authorization", "x-client-id",  "x-trace-id",
+                                        "traceparent",   "x-cluster-id", NULL};
 
 /* The last header of that name, or NULL. */
 static const struct h2_header *header_of(const struct h2_request *from, const char *name)
@@ -112,6 +112,27 @@ static void credentials_fill(struct gsv_rpc *rpc, const struct h2_request *from,
     }
 }
 
+/* True if the client names a cluster, and this node belongs to another one. */
+static bool names_other_cluster(const struct gsv *gsv, const struct h2_request *from)
+{
+    const struct h2_header *header = header_of(from, "x-cluster-id");
+    char own[STI_CLUSTER_ID_LEN + 1];
+    if (header == NULL || header->value_len == 0) {
+        return false;
+    }
+    gsv->host->cluster_id(gsv->host->ctx, own);
+    return own[0] != '\0' &&
+           (header->value_len != strlen(own) || memcmp(header->value, own, header->value_len) != 0);
+}
+
+int gsv_other_cluster(const struct gsv_rpc *rpc, struct sti_err *err)
+{
+    return sti_err_set(err, STI_E_UNAVAILABLE,
+                       "%.100s belongs to another cluster than the one that this client has used; "
+                       "restart the client to use that cluster",
+                       rpc->authority);
+}
+
 bool gsv_context_fill(struct gsv_rpc *rpc, const struct h2_request *from)
 {
     struct gsv *gsv = rpc->gsv;
@@ -129,6 +150,7 @@ bool gsv_context_fill(struct gsv_rpc *rpc, const struct h2_request *from)
         make_trace_id(gsv, trace);
     }
     bool complete = true;
+    rpc->other_cluster = names_other_cluster(gsv, from);
     rpc->authority = keep(rpc, from->authority, &complete);
     rpc->request = (struct sti_request){.struct_size = sizeof rpc->request,
                                         .principal = "",

@@ -68,6 +68,9 @@ static void ending_init(struct ending *e, struct gsv_rpc *rpc, int code, const s
         if (error != NULL && rpc->leader_hint != NULL) {
             error->leader_hint = (char *)rpc->leader_hint;
         }
+        if (error != NULL) {
+            error->other_cluster = rpc->other_cluster && code == STI_E_UNAVAILABLE;
+        }
         /* Without memory the status is sent without its trailer. */
         if (error != NULL && gsv_pack(&e->arena, &error->base, &packed)) {
             e->trailers[n++] =

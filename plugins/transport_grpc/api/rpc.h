@@ -166,6 +166,8 @@ void gsv_payload_release(struct gsv_payload *payload);
 bool gsv_context_fill(struct gsv_rpc *rpc, const struct h2_request *from);
 /* Find the client's principal. @return STI_OK, or as sti_broker.authenticate */
 int gsv_context_authenticate(struct gsv_rpc *rpc, struct sti_err *err);
+/* Describe the refusal of a call with `other_cluster`. @return STI_E_UNAVAILABLE */
+int gsv_other_cluster(const struct gsv_rpc *rpc, struct sti_err *err);
 /* Check that the credentials are still valid. Any thread. @return STI_OK, STI_E_UNAUTHENTICATED */
 int gsv_context_recheck(struct gsv_rpc *rpc, struct sti_err *err);
 /* Check that an admitted call may continue.

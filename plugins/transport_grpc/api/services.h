@@ -120,6 +120,7 @@ struct gsv_rpc {
     struct sti_credentials credentials; /* strings are in the arena */
     atomic_bool revoked;                /* the credentials have expired or were revoked */
     const char *authority;              /* host and port that the client dialed, or "" */
+    bool other_cluster;      /* `x-cluster-id` names a cluster that this node does not belong to */
     uint32_t retry_after_ms; /* for the call's error; the broker sets it through `request` */
     const char *leader_hint; /* for the call's error: "host:port" in the arena, or NULL */
     uint64_t answered_us;    /* when the transport got the response; 0: not yet */

@@ -517,14 +517,27 @@ static void gather_description(void *arg, const struct sti_topic_info *topic)
     g->description = out;
 }
 
-static void describe_topic(struct gsv_rpc *rpc, const char *name)
+/* True if the topic has the id that the client knows. That proves that this is the client's cluster,
+ * even if `streamit cluster recover` has given it a new cluster id. */
+static bool is_known_topic(const struct gather *g, const ProtobufCBinaryData *known)
 {
+    const ProtobufCBinaryData *id = g->description == NULL ? NULL : &g->description->topic_id;
+    return !g->failed && id != NULL && known->len > 0 && known->len == id->len &&
+           memcmp(known->data, id->data, id->len) == 0;
+}
+
+static void describe_topic(struct gsv_rpc *rpc, const Streamit__V1__DescribeTopicRequest *request)
+{
+    char cluster_id[STI_CLUSTER_ID_LEN + 1];
     struct gsv *gsv = rpc->gsv;
     struct gather g = {.rpc = rpc};
     struct sti_err err;
     sti_err_clear(&err);
-    int rc = gsv_broker(gsv)->describe_topic(gsv->broker.self, &rpc->request, name,
+    int rc = gsv_broker(gsv)->describe_topic(gsv->broker.self, &rpc->request, request->name,
                                              gather_description, &g, &err);
+    if (rpc->other_cluster && (rc != STI_OK || !is_known_topic(&g, &request->known_topic_id))) {
+        rc = gsv_other_cluster(rpc, &err);
+    }
     if (rc != STI_OK) {
         gsv_rpc_finish(rpc, rc, &err);
     } else if (g.failed) {
@@ -535,14 +548,22 @@ static void describe_topic(struct gsv_rpc *rpc, const char *name)
         response.n_nodes = g.node_count;
         response.nodes = g.nodes;
         response.node_id = gsv->host->node->node_id;
+        gsv->host->cluster_id(gsv->host->ctx, cluster_id);
+        response.cluster_id = cluster_id;
         gsv_rpc_reply(rpc, &response.base);
     }
     gsv_rpc_unref(rpc);
 }
 
+/* A DescribeTopic call that waits for the partitions of its topic. */
+struct describe_wait {
+    struct sti_await await;
+    const Streamit__V1__DescribeTopicRequest *request;
+};
+
 static void on_awaited(struct sti_await *await)
 {
-    describe_topic(await->user, await->topic);
+    describe_topic(await->user, STI_CONTAINER_OF(await, struct describe_wait, await)->request);
 }
 
 /* Wait for the topic's partitions first. Their offsets are unknown until they are open. */
@@ -557,12 +578,14 @@ void gsv_describe_topic_handle(struct gsv_rpc *rpc)
         gsv_rpc_unref(rpc);
         return;
     }
-    struct sti_await *await = net_arena_alloc(&rpc->arena, 1, sizeof *await);
-    if (await == NULL) {
+    struct describe_wait *wait = net_arena_alloc(&rpc->arena, 1, sizeof *wait);
+    if (wait == NULL) {
         gsv_rpc_no_memory(rpc);
         gsv_rpc_unref(rpc);
         return;
     }
+    struct sti_await *await = &wait->await;
+    wait->request = request;
     *await = (struct sti_await){.struct_size = sizeof *await,
                                 .request = &rpc->request,
                                 .topic = request->name,
@@ -572,6 +595,6 @@ void gsv_describe_topic_handle(struct gsv_rpc *rpc)
     bool can_wait = broker->iface.struct_size > offsetof(struct sti_broker, await_topic) &&
                     broker->await_topic != NULL;
     if (!can_wait || broker->await_topic(gsv->broker.self, await, &err) != STI_OK) {
-        describe_topic(rpc, request->name); /* reports the error, if there is one */
+        describe_topic(rpc, request); /* reports the error, if there is one */
     }
 }
