@@ -670,7 +670,7 @@ int sti_consumer_assign(struct sti_consumer *c, const struct sti_assigned *assig
 int sti_consumer_seek(struct sti_consumer *c, const struct sti_assigned *to, struct sti_err *err)
 {
     struct reader *r;
-    int64_t offset;
+    int64_t offset = 0;
     int rc = reader_require(c, to->topic, to->partition, &r, err);
     if (rc == STI_OK) {
         rc = start_offset(c, to, cl_due_us(c->config.timeout_ms), &offset, err);
