@@ -5,6 +5,9 @@
  *   3. A partition moves from a donor to a receiver while the donor has at least two more. With
  *      different subscriptions this may take a chain of moves: from A to B, and from B to C.
  *
+ * Topics differ in traffic, so steps 2 and 3 also spread each topic, as far as that costs no extra
+ * move: they take the partition from the topic that the receiver lacks most.
+ *
  * Step 3 searches breadth first from the member with the fewest partitions, so chains are short. If
  * it finds no donor, no visited member can gain from any chain. These members and their topics are
  * marked SETTLED, and later searches skip them. In the end the largest load and the sum of the
@@ -26,16 +29,18 @@ struct work {
     uint32_t *assignees;
     uint32_t *order; /* the members, sorted by sti_assignment_compare */
     uint32_t *load;  /* number of partitions of each member */
+    uint32_t *held;  /* for each member, its number of partitions of each topic */
 
+    uint32_t *subscribers;  /* number of members of each topic */
+    uint32_t *unassigned;   /* number of free partitions of each topic */
     uint32_t *topic_at;     /* for each member, the next of its topics to try */
     uint32_t *partition_at; /* for each topic, the next partition to try */
 
-    uint32_t search;           /* number of the current search for a donor */
-    uint32_t *member_seen;     /* the last search that visited each member, or SETTLED */
-    uint32_t *topic_seen;      /* the last search that visited each topic, or SETTLED */
-    uint32_t *found;           /* the queue of the breadth-first search */
-    uint32_t *moves_to;        /* for each visited member, the next member of the chain */
-    uint32_t *moves_partition; /* for each visited member, the partition that it would pass on */
+    uint32_t search;       /* number of the current search for a donor */
+    uint32_t *member_seen; /* the last search that visited each member, or SETTLED */
+    uint32_t *topic_seen;  /* the last search that visited each topic, or SETTLED */
+    uint32_t *found;       /* the queue of the breadth-first search */
+    uint32_t *moves_to;    /* for each visited member, the next member of the chain */
 };
 
 static int compare(const void *a, const void *b, void *input)
@@ -57,6 +62,31 @@ static bool subscribes(const struct sti_assignment_member *member, uint32_t topi
            NULL;
 }
 
+static uint32_t *held_by(const struct work *w, uint32_t m)
+{
+    return w->held + (size_t)m * w->in->topic_count;
+}
+
+/* Give a partition of topic `t` to a member. It must be free, or belong to `from`. */
+static void give(struct work *w, uint32_t t, uint32_t from, uint32_t to)
+{
+    const struct sti_assignment_topic *topic = w->in->topics[t];
+    uint32_t *assignees = w->assignees + topic->first, at = w->partition_at[t];
+    while (assignees[at] != from) {
+        at = (at + 1) % topic->partition_count;
+    }
+    w->partition_at[t] = at;
+    assignees[at] = to;
+    held_by(w, to)[t]++;
+    w->load[to]++;
+    if (from == NOBODY) {
+        w->unassigned[t]--;
+    } else {
+        held_by(w, from)[t]--;
+        w->load[from]--;
+    }
+}
+
 /* Step 1: keep the current assignments that are still valid. */
 static void keep_current(struct work *w)
 {
@@ -70,28 +100,37 @@ static void keep_current(struct work *w)
             w->assignees[p] = assignee;
             if (assignee != NOBODY) {
                 w->load[assignee]++;
+                held_by(w, assignee)[t]++;
+            } else {
+                w->unassigned[t]++;
             }
         }
     }
 }
 
-/* Assign a free partition to a member. @return false if its topics have none */
+/* Assign a free partition to a member, of the topic in which it is furthest below an equal share.
+ * @return false if its topics have none */
 static bool take_free(struct work *w, uint32_t m)
 {
     const struct sti_assignment_member *member = w->in->members[m];
-    for (; w->topic_at[m] < member->topic_count; w->topic_at[m]++) {
-        uint32_t t = member->topics[w->topic_at[m]];
-        const struct sti_assignment_topic *topic = w->in->topics[t];
-        for (; w->partition_at[t] < topic->partition_count; w->partition_at[t]++) {
-            uint32_t p = topic->first + w->partition_at[t];
-            if (w->assignees[p] == NOBODY) {
-                w->assignees[p] = m;
-                w->load[m]++;
-                return true;
-            }
+    const uint32_t *held = held_by(w, m);
+    uint32_t best = NOBODY;
+    int64_t best_lack = 0; /* in units of 1 / subscribers[best] partitions */
+    for (uint32_t i = 0; i < member->topic_count; i++) {
+        uint32_t t = member->topics[i];
+        if (w->unassigned[t] == 0) {
+            continue;
+        }
+        int64_t lack = w->in->topics[t]->partition_count - (int64_t)held[t] * w->subscribers[t];
+        if (best == NOBODY || lack * w->subscribers[best] > best_lack * w->subscribers[t]) {
+            best = t;
+            best_lack = lack;
         }
     }
-    return false;
+    if (best != NOBODY) {
+        give(w, best, NOBODY, m);
+    }
+    return best != NOBODY;
 }
 
 /* Step 2: in each round the members with the fewest partitions get one more. */
@@ -99,6 +138,11 @@ static void assign_free(struct work *w)
 {
     uint32_t *waiting = w->found, count = w->in->member_count;
     memcpy(waiting, w->order, count * sizeof *waiting);
+    for (uint32_t m = 0; m < count; m++) {
+        for (uint32_t i = 0; i < w->in->members[m]->topic_count; i++) {
+            w->subscribers[w->in->members[m]->topics[i]]++;
+        }
+    }
     while (count > 0) {
         uint32_t least = UINT32_MAX, left = 0;
         for (uint32_t i = 0; i < count; i++) {
@@ -135,13 +179,12 @@ static uint32_t find_donors(struct work *w, uint32_t m, uint32_t *count, uint32_
             }
             w->member_seen[donor] = w->search;
             w->moves_to[donor] = m;
-            w->moves_partition[donor] = p;
             w->found[(*count)++] = donor;
             if (w->load[donor] > w->load[best]) {
                 best = donor;
             }
             if (w->load[best] == most) {
-                w->partition_at[t] = p + 1 - topic->first;
+                w->partition_at[t] = p - topic->first;
                 w->topic_at[m] = at;
                 return best;
             }
@@ -159,6 +202,24 @@ static void settle(struct work *w, uint32_t count)
             w->topic_seen[member->topics[j]] = SETTLED;
         }
     }
+}
+
+/* Move a partition of the topic in which `from` is furthest ahead of `to`. `from` must have a
+ * partition that `to` subscribes to. */
+static void pass_on(struct work *w, uint32_t from, uint32_t to)
+{
+    const struct sti_assignment_member *member = w->in->members[to];
+    const uint32_t *has = held_by(w, from), *held = held_by(w, to);
+    uint32_t best = 0;
+    int64_t best_lead = INT64_MIN;
+    for (uint32_t i = 0; i < member->topic_count; i++) {
+        uint32_t t = member->topics[i];
+        if (has[t] > 0 && (int64_t)has[t] - held[t] > best_lead) {
+            best = t;
+            best_lead = (int64_t)has[t] - held[t];
+        }
+    }
+    give(w, best, from, to);
 }
 
 /* Move one partition to the receiver, or settle all visited members if there is no donor.
@@ -179,10 +240,8 @@ static void balance_member(struct work *w, uint32_t receiver, uint32_t most)
         settle(w, count);
         return;
     }
-    w->load[best]--;
-    w->load[receiver]++;
     for (uint32_t m = best; m != receiver; m = w->moves_to[m]) {
-        w->assignees[w->moves_partition[m]] = w->moves_to[m];
+        pass_on(w, m, w->moves_to[m]);
     }
 }
 
@@ -212,12 +271,13 @@ int cst_assign(void *self, const struct sti_assignment_input *input, uint32_t *a
 {
     (void)self;
     struct work w = {.in = input, .assignees = assignees};
-    uint32_t **const by_member[] = {&w.order, &w.load,     &w.topic_at,       &w.member_seen,
-                                    &w.found, &w.moves_to, &w.moves_partition};
-    uint32_t **const by_topic[] = {&w.partition_at, &w.topic_seen};
-    enum { BY_MEMBER = sizeof by_member / sizeof by_member[0], BY_TOPIC = 2 };
+    uint32_t **const by_member[] = {&w.order,       &w.load,  &w.topic_at,
+                                    &w.member_seen, &w.found, &w.moves_to};
+    uint32_t **const by_topic[] = {&w.partition_at, &w.topic_seen, &w.subscribers, &w.unassigned};
+    enum { BY_MEMBER = sizeof by_member / sizeof by_member[0], BY_TOPIC = 4 };
     uint32_t *memory =
-        calloc((size_t)input->member_count * BY_MEMBER + (size_t)input->topic_count * BY_TOPIC + 1,
+        calloc((size_t)input->member_count * BY_MEMBER +
+                   (size_t)input->topic_count * (BY_TOPIC + (size_t)input->member_count) + 1,
                sizeof *memory);
     if (memory == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to assign %u partitions to %u members",
@@ -230,6 +290,7 @@ int cst_assign(void *self, const struct sti_assignment_input *input, uint32_t *a
     for (size_t i = 0; i < BY_TOPIC; i++, at += input->topic_count) {
         *by_topic[i] = at;
     }
+    w.held = at;
     for (uint32_t i = 0; i < input->member_count; i++) {
         w.order[i] = i;
     }
