@@ -494,7 +494,7 @@ const struct cli_command cli_reassign = {
     "  --replication N       replicas of each partition\n"
     "  --replicas 1,2,3      nodes that hold each partition; the first is the preferred leader\n"
     "  --partition P         with --replicas: only this partition\n"
-    "  --balance             spread replicas evenly over all nodes, for example over a new one\n"
+    "  --balance             spread the replicas and leaders of each topic over all nodes\n"
     "  --status              the partitions that are being moved\n"
     "  --cancel              undo moves that have not ended\n"
     "  --rate BYTES          limit of the copying, in bytes per second between two nodes (0:\n"

@@ -200,11 +200,12 @@ int32_t cat_default_replication(const struct cat_image *image, uint32_t expected
 int cat_check_replication(const struct cat_image *image, uint32_t expected, int32_t replication,
                           struct sti_err *err);
 /* Choose nodes for new partitions.
+ * @param name  their topic; it need not exist yet
  * @param self  the node to use if none has registered, as on a standalone node
  * @param out   receives partitions x replication node IDs
  * @return STI_OK, STI_E_UNAVAILABLE (too few nodes, or none is up), STI_E_NO_MEMORY */
-int cat_place(const struct cat_image *image, int32_t self, int32_t partitions, int32_t replication,
-              int32_t *out, struct sti_err *err);
+int cat_place(const struct cat_image *image, const char *name, int32_t self, int32_t partitions,
+              int32_t replication, int32_t *out, struct sti_err *err);
 
 /* Allocate a repeated field for protobuf-c: an array of `count` pointers, each to a zeroed message
  * of `size` bytes. Returns one block that the caller frees, or NULL if out of memory. */
@@ -221,7 +222,7 @@ struct cat_selection {
     const int32_t *replicas; /* exactly these nodes, or NULL */
     uint32_t replica_count;
     int32_t excluded_node; /* a node that must lose its replicas; -1: none */
-    bool balance;          /* spread replicas and leaders evenly over the nodes */
+    bool balance;          /* spread the replicas and leaders of each topic evenly */
     bool cancel;           /* undo reassignments that are in progress */
 };
 

@@ -1,13 +1,19 @@
 /* placement.c -- chooses the nodes for new partitions, and plans reassignments.
  *
- * Each replica goes to the node with the fewest replicas. The first replica, which is the preferred
- * leader, goes to the node with the fewest preferred leaders. The replicas of a partition go to
- * different racks as long as unused racks are left. Nodes that are down get replicas of new
- * partitions only if too few nodes are up.
+ * Three things are spread evenly over the nodes, in this order:
+ *
+ *     replicas    Those of a partition go to different racks as long as unused racks are left.
+ *     leaders     The first replica of a partition is its preferred leader.
+ *     successors  The second replica leads if the first fails. The successors of a node are chosen
+ *                 so that the other nodes lead equal numbers of partitions after its failure.
+ *
+ * Topics differ in traffic, so the counts within a topic decide, and the totals only break ties
+ * (decision 0068). Nodes that are down get replicas of new partitions only if too few nodes are up.
  *
  * A plan changes the replica lists of existing partitions. First, each list gets the required
- * number of usable nodes. To balance, replicas then move from busier nodes to others until no move
- * reduces the difference. A reassignment in progress counts as complete.
+ * number of usable nodes. To balance, steps are then repeated until none changes anything. This
+ * ends, because each step lowers the sum of the squared counts in a topic, or else that of the
+ * totals. A reassignment in progress counts as complete.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -15,63 +21,87 @@
 
 #include "broker/catalog/catalog.h"
 
-struct candidate {
-    const struct cat_node *node;
-    uint32_t replicas, leads;
-    bool used; /* the node has a replica of the partition that is being placed */
+/* What a count covers: the topic that is being placed, or all topics. */
+enum scope { TOPIC, TOTAL, SCOPES };
+
+/* A partition and its planned replicas. */
+struct planned {
+    const struct cat_topic *topic;   /* NULL for a new partition */
+    const struct cat_partition *now; /* NULL for a new partition */
+    uint32_t count;
+    int32_t replicas[CAT_REPLICATION_MAX];
 };
 
-static struct candidate *candidate_of(struct candidate *all, size_t count, int32_t node)
+/* A node that can take partitions. */
+struct candidate {
+    const struct cat_node *node;
+    uint32_t replicas[SCOPES], leads[SCOPES];
+    /* For each candidate, the number of its partitions that this node leads if it fails. */
+    uint32_t (*inherits)[SCOPES];
+    bool used, rack_used; /* by the partition that is being placed */
+    struct planned *via;  /* the partition through which find_chain reached the node */
+};
+
+struct placer {
+    const struct cat_image *image;
+    struct candidate *all;
+    size_t count;
+    uint32_t (*inherits)[SCOPES]; /* the memory of all candidate.inherits */
+    bool topics_only;             /* uneven totals are no reason for a change */
+};
+
+/* ---- candidates and their load -------------------------------------------------------------- */
+
+static struct candidate *candidate_of(const struct placer *placer, int32_t node)
 {
-    for (size_t i = 0; i < count; i++) {
-        if (all[i].node->id == node) {
-            return &all[i];
+    for (size_t i = 0; i < placer->count; i++) {
+        if (placer->all[i].node->id == node) {
+            return &placer->all[i];
         }
     }
     return NULL;
 }
 
 /* Add (`sign` 1) or subtract (`sign` -1) a list of replicas from the load of the candidates. */
-static void count_list(struct candidate *all, size_t count, const int32_t *replicas,
+static void count_list(struct placer *placer, enum scope scope, const int32_t *replicas,
                        uint32_t replica_count, int32_t sign)
 {
+    const struct candidate *leader = NULL;
     for (uint32_t i = 0; i < replica_count; i++) {
-        struct candidate *c = candidate_of(all, count, replicas[i]);
-        if (c != NULL) {
-            c->replicas += (uint32_t)sign;
-            c->leads += i == 0 ? (uint32_t)sign : 0u;
+        struct candidate *c = candidate_of(placer, replicas[i]);
+        if (c == NULL) {
+            continue;
+        }
+        c->replicas[scope] += (uint32_t)sign;
+        if (i == 0) {
+            c->leads[scope] += (uint32_t)sign;
+            leader = c;
+        } else if (i == 1 && leader != NULL) {
+            c->inherits[leader - placer->all][scope] += (uint32_t)sign;
         }
     }
 }
 
-static void count_loads(const struct cat_image *image, struct candidate *all, size_t count)
+static void count_planned(struct placer *placer, const struct planned *p, int32_t sign)
 {
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
-    while ((topic = cat_next(image, &at)) != NULL) {
-        for (int32_t i = 0; i < topic->partition_count; i++) {
-            const struct cat_partition *p = &topic->partitions[i];
-            count_list(all, count, p->replicas, cat_final_replica_count(p), 1);
-        }
+    count_list(placer, TOPIC, p->replicas, p->count, sign);
+    count_list(placer, TOTAL, p->replicas, p->count, sign);
+}
+
+static void count_topic(struct placer *placer, enum scope scope, const struct cat_topic *topic)
+{
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        const struct cat_partition *p = &topic->partitions[i];
+        count_list(placer, scope, p->replicas, cat_final_replica_count(p), 1);
     }
 }
 
-/* Returns the nodes that can take partitions now, or NULL if out of memory. The caller frees
- * them. */
-static struct candidate *candidates(const struct cat_image *image, int32_t excluded_node,
-                                    size_t *count)
+/* Begin (`sign` 1) or end (`sign` -1) the work on the planned partitions of one topic. */
+static void focus(struct placer *placer, const struct planned *list, uint32_t count, int32_t sign)
 {
-    size_t nodes = image->nodes == NULL ? 0 : image->nodes->count;
-    struct candidate *all = calloc(nodes + 1u, sizeof *all);
-    *count = 0;
-    for (size_t i = 0; all != NULL && i < nodes; i++) {
-        const struct cat_node *node = image->nodes->rows[i];
-        if (!node->fenced && !node->controller_only && !node->leaving &&
-            node->id != excluded_node) {
-            all[(*count)++].node = node;
-        }
+    for (uint32_t i = 0; i < count; i++) {
+        count_list(placer, TOPIC, list[i].replicas, list[i].count, sign);
     }
-    return all;
 }
 
 /* True if the node may get replicas while it is up. */
@@ -89,52 +119,355 @@ static int32_t brokers(const struct cat_image *image)
     return count;
 }
 
-/* Add brokers that are down, until there are `wanted` candidates. One node must be up, to lead. */
-static void add_fenced(const struct cat_image *image, struct candidate *all, size_t *count,
-                       size_t wanted)
+/* Find the candidates and count their totals. Returns false if out of memory. The caller calls
+ * placer_free in either case.
+ * @param wanted  add brokers that are down until there are this many, if one is up to lead */
+static bool placer_init(struct placer *placer, const struct cat_image *image, int32_t excluded_node,
+                        size_t wanted)
 {
-    for (uint32_t i = 0; *count > 0 && *count < wanted && i < image->nodes->count; i++) {
+    size_t nodes = image->nodes == NULL ? 0 : image->nodes->count, count = 0;
+    struct candidate *all = calloc(nodes + 1u, sizeof *all);
+    *placer = (struct placer){.image = image,
+                              .all = all,
+                              .inherits = calloc(nodes * nodes + 1u, sizeof *placer->inherits)};
+    if (all == NULL || placer->inherits == NULL) {
+        return false;
+    }
+    for (size_t i = 0; i < nodes; i++) {
+        const struct cat_node *node = image->nodes->rows[i];
+        if (!node->fenced && is_broker(node) && node->id != excluded_node) {
+            all[count++] =
+                (struct candidate){.node = node, .inherits = placer->inherits + i * nodes};
+        }
+    }
+    for (size_t i = 0; count > 0 && count < wanted && i < nodes; i++) {
         const struct cat_node *node = image->nodes->rows[i];
         if (node->fenced && is_broker(node)) {
-            all[(*count)++].node = node;
+            all[count++] =
+                (struct candidate){.node = node, .inherits = placer->inherits + i * nodes};
+        }
+    }
+    placer->count = count;
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    while (count > 0 && (topic = cat_next(image, &at)) != NULL) {
+        count_topic(placer, TOTAL, topic);
+    }
+    return true;
+}
+
+static void placer_free(struct placer *placer)
+{
+    free(placer->all);
+    free(placer->inherits);
+}
+
+/* The number of partitions that `c` leads after `failed` has failed. `failed` may be NULL. */
+static uint32_t leads_without(const struct placer *placer, const struct candidate *c,
+                              const struct candidate *failed, enum scope scope)
+{
+    return c->leads[scope] + (failed == NULL ? 0 : c->inherits[failed - placer->all][scope]);
+}
+
+/* True if two counts become more even when one unit moves from the first to the second. */
+static bool improves(const struct placer *placer, const uint32_t from[SCOPES],
+                     const uint32_t to[SCOPES])
+{
+    return from[TOPIC] >= to[TOPIC] + 2u ||
+           (!placer->topics_only && from[TOPIC] > to[TOPIC] && from[TOTAL] >= to[TOTAL] + 2u);
+}
+
+static bool is_less(const uint32_t *a, const uint32_t *b, size_t count)
+{
+    size_t i = 0;
+    while (i + 1u < count && a[i] == b[i]) {
+        i++;
+    }
+    return a[i] < b[i];
+}
+
+/* ---- choosing a node ------------------------------------------------------------------------ */
+
+/* Mark the nodes and racks of all replicas except the one at index `at`. */
+static void mark_used(struct placer *placer, const struct planned *p, uint32_t at)
+{
+    for (size_t i = 0; i < placer->count; i++) {
+        placer->all[i].used = placer->all[i].rack_used = false;
+    }
+    for (uint32_t r = 0; r < p->count; r++) {
+        const struct cat_node *node = r == at ? NULL : cat_node(placer->image, p->replicas[r]);
+        for (size_t i = 0; node != NULL && i < placer->count; i++) {
+            struct candidate *c = &placer->all[i];
+            c->used = c->used || c->node == node;
+            c->rack_used = c->rack_used || strcmp(c->node->rack, node->rack) == 0;
         }
     }
 }
 
-static bool rack_is_used(const struct candidate *all, size_t count, const char *rack)
+/* The best node for the replica at index `at`, which is replaced or appended. NULL if there is
+ * none. */
+static struct candidate *choose(struct placer *placer, const struct planned *p, uint32_t at)
 {
-    for (size_t i = 0; i < count; i++) {
-        if (all[i].used && strcmp(all[i].node->rack, rack) == 0) {
-            return true;
-        }
-    }
-    return false;
-}
-
-/* The cost of choosing a node; the lowest wins. In order of weight: the node avoids leading, its
- * rack is already used, its load. */
-static uint64_t cost(const struct candidate *all, size_t count, const struct candidate *c,
-                     bool leads)
-{
-    uint64_t load = leads ? (uint64_t)c->leads << 24 | (c->replicas & 0xffffffu)
-                          : (uint64_t)c->replicas << 24 | (c->leads & 0xffffffu);
-    return (uint64_t)(leads && cat_node_avoids_leading(c->node)) << 63 |
-           (uint64_t)rack_is_used(all, count, c->node->rack) << 62 | (load & (UINT64_MAX >> 2));
-}
-
-static struct candidate *choose(struct candidate *all, size_t count, bool leads)
-{
+    enum { COSTS = 7 };
+    const struct candidate *leader = at == 1 ? candidate_of(placer, p->replicas[0]) : NULL;
+    bool first = p->count == 0, successor = at == 1 && p->count == 1;
     struct candidate *best = NULL;
-    uint64_t best_cost = 0;
-    for (size_t i = 0; i < count; i++) {
-        uint64_t own = all[i].used ? UINT64_MAX : cost(all, count, &all[i], leads);
-        if (!all[i].used && (best == NULL || own < best_cost)) {
-            best = &all[i];
-            best_cost = own;
+    uint32_t best_cost[COSTS] = {0};
+    mark_used(placer, p, at);
+    for (size_t i = 0; i < placer->count; i++) {
+        struct candidate *c = &placer->all[i];
+        const uint32_t cost[COSTS] = {/* in order of weight */
+                                      at == 0 && cat_node_avoids_leading(c->node),
+                                      c->rack_used,
+                                      first ? c->leads[TOPIC] : c->replicas[TOPIC],
+                                      successor ? leads_without(placer, c, leader, TOPIC) : 0,
+                                      first ? c->leads[TOTAL] : c->replicas[TOTAL],
+                                      leads_without(placer, c, leader, TOTAL),
+                                      c->replicas[TOTAL]};
+        if (!c->used && (best == NULL || is_less(cost, best_cost, COSTS))) {
+            best = c;
+            memcpy(best_cost, cost, sizeof cost);
         }
     }
     return best;
 }
+
+/* Put a node at index `at` of the replicas, or append it. If it is a replica already, it changes
+ * places with the one at that index. */
+static void set_replica(struct placer *placer, struct planned *p, uint32_t at, int32_t node)
+{
+    count_planned(placer, p, -1);
+    for (uint32_t i = 0; i < p->count; i++) {
+        if (p->replicas[i] == node) {
+            p->replicas[i] = p->replicas[at];
+        }
+    }
+    p->replicas[at] = node;
+    p->count = MAX(p->count, at + 1u);
+    count_planned(placer, p, 1);
+}
+
+/* Append replicas until there are `wanted`. Returns false if there are too few candidates. */
+static bool grow_replicas(struct placer *placer, struct planned *p, uint32_t wanted)
+{
+    while (p->count < wanted) {
+        const struct candidate *best = choose(placer, p, p->count);
+        if (best == NULL) {
+            return false;
+        }
+        set_replica(placer, p, p->count, best->node->id);
+    }
+    return true;
+}
+
+/* ---- steps towards balance ------------------------------------------------------------------ */
+
+/* A step works on the planned partitions of one topic. It returns true if it changed any. */
+typedef bool step_fn(struct placer *placer, struct planned *list, uint32_t count);
+
+/* Move the replica on the busiest node that can give one away, from index `first` on. */
+static bool move_replica(struct placer *placer, struct planned *p, uint32_t first)
+{
+    const struct candidate *from = NULL, *to = NULL;
+    uint32_t at = 0;
+    for (uint32_t i = p->count; i-- > first;) {
+        const struct candidate *c = candidate_of(placer, p->replicas[i]);
+        if (c != NULL && (from == NULL || is_less(from->replicas, c->replicas, SCOPES))) {
+            const struct candidate *other = choose(placer, p, i);
+            if (other != NULL && improves(placer, c->replicas, other->replicas)) {
+                from = c;
+                to = other;
+                at = i;
+            }
+        }
+    }
+    if (to != NULL) {
+        set_replica(placer, p, at, to->node->id);
+    }
+    return to != NULL;
+}
+
+static bool spread_replicas(struct placer *placer, struct planned *list, uint32_t count)
+{
+    bool changed = false;
+    for (uint32_t i = 0; i < count; i++) {
+        /* The leader of a new partition is already the best one. */
+        changed = move_replica(placer, &list[i], list[i].now == NULL ? 1 : 0) || changed;
+    }
+    return changed;
+}
+
+/* Find a node that should lead a partition more instead of `from`. The two may share no partition:
+ * then `from` hands one to a third node, which hands on another. Returns NULL if there is none. */
+static struct candidate *find_chain(struct placer *placer, struct planned *list, uint32_t count,
+                                    const struct candidate *from)
+{
+    bool grown = false;
+    for (size_t i = 0; i < placer->count; i++) {
+        placer->all[i].via = NULL;
+        grown = grown || improves(placer, from->leads, placer->all[i].leads);
+    }
+    while (grown) {
+        grown = false;
+        for (struct planned *p = list; p < list + count; p++) {
+            const struct candidate *leader = candidate_of(placer, p->replicas[0]);
+            bool reached = leader != NULL && (leader == from || leader->via != NULL);
+            for (uint32_t i = 1; reached && i < p->count; i++) {
+                struct candidate *c = candidate_of(placer, p->replicas[i]);
+                if (c == NULL || c == from || c->via != NULL || cat_node_avoids_leading(c->node)) {
+                    continue;
+                }
+                c->via = p;
+                grown = true;
+                if (improves(placer, from->leads, c->leads)) {
+                    return c;
+                }
+            }
+        }
+    }
+    return NULL;
+}
+
+/* Give partitions to followers that lead fewer. Chains are the last resort, because they change
+ * more leaders. */
+static bool spread_leaders(struct placer *placer, struct planned *list, uint32_t count)
+{
+    bool changed = false;
+    for (struct planned *p = list; p < list + count; p++) {
+        for (uint32_t i = 1; i < p->count; i++) {
+            const struct candidate *from = candidate_of(placer, p->replicas[0]);
+            const struct candidate *to = candidate_of(placer, p->replicas[i]);
+            if (from != NULL && to != NULL && !cat_node_avoids_leading(to->node) &&
+                improves(placer, from->leads, to->leads)) {
+                set_replica(placer, p, 0, to->node->id);
+                changed = true;
+            }
+        }
+    }
+    for (size_t i = 0; !changed && i < placer->count; i++) {
+        const struct candidate *from = &placer->all[i];
+        const struct candidate *to =
+            from->leads[TOPIC] == 0 ? NULL : find_chain(placer, list, count, from);
+        while (to != NULL && to != from) {
+            const struct candidate *previous = candidate_of(placer, to->via->replicas[0]);
+            set_replica(placer, to->via, 0, to->node->id);
+            to = previous;
+            changed = true;
+        }
+    }
+    return changed;
+}
+
+/* Make another follower the second replica, if it leads less after a failure of the first. */
+static bool choose_successor(struct placer *placer, struct planned *p)
+{
+    const struct candidate *leader = candidate_of(placer, p->replicas[0]);
+    bool changed = false;
+    for (uint32_t i = 2; leader != NULL && i < p->count; i++) {
+        const struct candidate *a = candidate_of(placer, p->replicas[1]);
+        const struct candidate *b = candidate_of(placer, p->replicas[i]);
+        if (a == NULL || b == NULL) {
+            continue;
+        }
+        const uint32_t from[SCOPES] = {leads_without(placer, a, leader, TOPIC),
+                                       leads_without(placer, a, leader, TOTAL)};
+        const uint32_t to[SCOPES] = {leads_without(placer, b, leader, TOPIC),
+                                     leads_without(placer, b, leader, TOTAL)};
+        if (improves(placer, from, to)) {
+            set_replica(placer, p, 1, b->node->id);
+            changed = true;
+        }
+    }
+    return changed;
+}
+
+static bool spread_successors(struct placer *placer, struct planned *list, uint32_t count)
+{
+    bool changed = false;
+    for (uint32_t i = 0; i < count; i++) {
+        changed = choose_successor(placer, &list[i]) || changed;
+    }
+    return changed;
+}
+
+/* Find a partition with exactly these two replicas. Returns NULL if there is none. */
+static struct planned *find_pair(struct planned *list, uint32_t count, int32_t leader,
+                                 int32_t follower)
+{
+    for (struct planned *p = list; p < list + count; p++) {
+        if (p->count == 2 && p->replicas[0] == leader && p->replicas[1] == follower) {
+            return p;
+        }
+    }
+    return NULL;
+}
+
+/* How many more partitions `b` takes over from `a` than `a` from `b`. */
+static int64_t surplus(const struct placer *placer, const struct candidate *a,
+                       const struct candidate *b)
+{
+    return (int64_t)b->inherits[a - placer->all][TOPIC] - a->inherits[b - placer->all][TOPIC];
+}
+
+/* With two replicas the successor changes only together with the leader. So reverse three lists
+ * a,b and b,c and c,a at once: each node then leads as many partitions as before. */
+static bool reverse_triangles(struct placer *placer, struct planned *list, uint32_t count)
+{
+    bool changed = false;
+    for (struct planned *p = list; p < list + count; p++) {
+        const struct candidate *a = p->count == 2 ? candidate_of(placer, p->replicas[0]) : NULL;
+        const struct candidate *b = a == NULL ? NULL : candidate_of(placer, p->replicas[1]);
+        for (size_t i = 0; b != NULL && i < placer->count; i++) {
+            const struct candidate *c = &placer->all[i];
+            /* Each surplus falls by 2, so their squares fall only if the sum is above 3. */
+            if (surplus(placer, a, b) < 2 || surplus(placer, b, c) < 1 ||
+                surplus(placer, c, a) < 1) {
+                continue;
+            }
+            struct planned *q = find_pair(list, count, b->node->id, c->node->id);
+            struct planned *r = find_pair(list, count, c->node->id, a->node->id);
+            if (q != NULL && r != NULL) {
+                set_replica(placer, p, 0, b->node->id);
+                set_replica(placer, q, 0, c->node->id);
+                set_replica(placer, r, 0, a->node->id);
+                changed = true;
+                break;
+            }
+        }
+    }
+    return changed;
+}
+
+/* Repeat a step on each topic in the list until it changes nothing. */
+static void repeat(struct placer *placer, struct planned *list, uint32_t count, step_fn *step)
+{
+    for (bool changed = true; changed;) {
+        changed = false;
+        for (uint32_t first = 0, end = 0; first < count; first = end) {
+            while (end < count && list[end].topic == list[first].topic) {
+                end++;
+            }
+            focus(placer, list + first, end - first, 1);
+            changed = step(placer, list + first, end - first) || changed;
+            focus(placer, list + first, end - first, -1);
+        }
+    }
+}
+
+static void balance(struct placer *placer, struct planned *list, uint32_t count)
+{
+    static step_fn *const steps[] = {spread_replicas, spread_leaders, reverse_triangles,
+                                     spread_successors};
+    for (size_t i = 0; i < sizeof steps / sizeof steps[0]; i++) {
+        /* Even topics make the totals nearly even, so this order saves moves. */
+        placer->topics_only = true;
+        repeat(placer, list, count, steps[i]);
+        placer->topics_only = false;
+        repeat(placer, list, count, steps[i]);
+    }
+}
+
+/* ---- new partitions ------------------------------------------------------------------------- */
 
 int32_t cat_default_replication(const struct cat_image *image, uint32_t expected)
 {
@@ -159,66 +492,58 @@ int cat_check_replication(const struct cat_image *image, uint32_t expected, int3
     return STI_OK;
 }
 
-int cat_place(const struct cat_image *image, int32_t self, int32_t partitions, int32_t replication,
-              int32_t *out, struct sti_err *err)
+/* Fill the empty replica lists of new partitions. There must be enough candidates. */
+static void place_new(struct placer *placer, struct planned *list, uint32_t count,
+                      uint32_t replication)
 {
-    size_t nodes = image->nodes == NULL ? 0 : image->nodes->count, count;
-    struct candidate *all = candidates(image, -1, &count);
-    if (all == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    /* The leaders come first, because the successors depend on all of them. */
+    for (uint32_t i = 0; i < count; i++) {
+        (void)grow_replicas(placer, &list[i], 1);
     }
+    for (uint32_t i = 0; i < count; i++) {
+        (void)grow_replicas(placer, &list[i], replication);
+    }
+    focus(placer, list, count, -1);
+    placer->topics_only = true; /* a move for the totals could undo the choice of a successor */
+    repeat(placer, list, count, spread_replicas);
+    placer->topics_only = false;
+    repeat(placer, list, count, spread_successors);
+}
+
+int cat_place(const struct cat_image *image, const char *name, int32_t self, int32_t partitions,
+              int32_t replication, int32_t *out, struct sti_err *err)
+{
+    if (image->nodes == NULL || image->nodes->count == 0 || partitions <= 0) {
+        for (int32_t i = 0; i < partitions * replication; i++) {
+            out[i] = self;
+        }
+        return STI_OK;
+    }
+    const struct cat_topic *topic = cat_find(image, name);
+    struct planned *list = calloc((size_t)partitions, sizeof *list);
+    struct placer placer;
     int rc = STI_OK;
-    if (nodes > 0) {
-        add_fenced(image, all, &count, (size_t)replication);
-    }
-    if (nodes > 0 && partitions > 0 && (size_t)replication > count) {
+    if (!placer_init(&placer, image, -1, (size_t)replication) || list == NULL) {
+        rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    } else if ((size_t)replication > MIN(placer.count, (size_t)CAT_REPLICATION_MAX)) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE,
                          "replication %d needs as many nodes, but only %zu can take partitions now",
-                         replication, count);
-    }
-    if (rc == STI_OK && partitions > 0) {
-        count_loads(image, all, count);
-    }
-    for (int32_t p = 0; rc == STI_OK && p < partitions; p++) {
-        for (size_t i = 0; i < count; i++) {
-            all[i].used = false;
+                         replication, placer.count);
+    } else {
+        if (topic != NULL) {
+            count_topic(&placer, TOPIC, topic);
         }
-        for (int32_t r = 0; r < replication; r++) {
-            struct candidate *best = nodes == 0 ? NULL : choose(all, count, r == 0);
-            *out++ = best == NULL ? self : best->node->id;
-            if (best != NULL) {
-                best->used = true;
-                best->replicas++;
-                best->leads += r == 0 ? 1u : 0u;
-            }
+        place_new(&placer, list, (uint32_t)partitions, (uint32_t)replication);
+        for (int32_t i = 0; i < partitions; i++, out += replication) {
+            memcpy(out, list[i].replicas, (size_t)replication * sizeof *out);
         }
     }
-    free(all);
+    placer_free(&placer);
+    free(list);
     return rc;
 }
 
 /* ---- plans ---------------------------------------------------------------------------------- */
-
-/* A partition and its planned replicas. */
-struct planned {
-    const struct cat_topic *topic;
-    const struct cat_partition *now;
-    uint32_t count;
-    int32_t replicas[CAT_REPLICATION_MAX];
-};
-
-static void mark_used(struct candidate *all, size_t count, const struct planned *p)
-{
-    for (size_t i = 0; i < count; i++) {
-        all[i].used = false;
-    }
-    for (uint32_t i = 0; i < p->count; i++) {
-        struct candidate *c = candidate_of(all, count, p->replicas[i]);
-        if (c != NULL) {
-            c->used = true;
-        }
-    }
-}
 
 static void replica_remove(struct planned *p, uint32_t at)
 {
@@ -227,18 +552,19 @@ static void replica_remove(struct planned *p, uint32_t at)
 
 /* The index of the replica to drop first: one that is out of sync, else the one on the busiest
  * node. */
-static uint32_t least_needed(struct candidate *all, size_t count, const struct planned *p)
+static uint32_t least_needed(const struct placer *placer, const struct planned *p)
 {
-    uint32_t best = p->count - 1;
-    uint64_t best_cost = 0;
+    enum { COSTS = 3 };
+    uint32_t best = 0, best_cost[COSTS] = {0};
     for (uint32_t i = 0; i < p->count; i++) {
         int replica = cat_replica_index(p->now, p->replicas[i]);
-        const struct candidate *c = candidate_of(all, count, p->replicas[i]);
-        bool in_sync = replica >= 0 && (p->now->isr >> replica & 1u) != 0;
-        uint64_t own = (uint64_t)!in_sync << 40 | (c == NULL ? UINT32_MAX : c->replicas);
-        if (own > best_cost) {
+        const struct candidate *c = candidate_of(placer, p->replicas[i]);
+        const uint32_t cost[COSTS] = {replica < 0 || (p->now->isr >> replica & 1u) == 0,
+                                      c == NULL ? UINT32_MAX : c->replicas[TOPIC],
+                                      c == NULL ? UINT32_MAX : c->replicas[TOTAL]};
+        if (!is_less(cost, best_cost, COSTS)) {
             best = i;
-            best_cost = own;
+            memcpy(best_cost, cost, sizeof cost);
         }
     }
     return best;
@@ -246,130 +572,94 @@ static uint32_t least_needed(struct candidate *all, size_t count, const struct p
 
 /* Drop the nodes that must not keep a replica, then shrink or grow the list to `wanted` replicas.
  * Returns false if too few nodes are up. */
-static bool resize_replicas(const struct cat_image *image, struct candidate *all, size_t count,
-                            struct planned *p, int32_t wanted, int32_t excluded_node)
+static bool resize_replicas(struct placer *placer, struct planned *p, uint32_t wanted,
+                            int32_t excluded_node)
 {
+    count_planned(placer, p, -1);
     for (uint32_t i = p->count; i-- > 0;) {
-        const struct cat_node *node = cat_node(image, p->replicas[i]);
-        if (node == NULL || node->leaving || node->controller_only || node->id == excluded_node) {
+        const struct cat_node *node = cat_node(placer->image, p->replicas[i]);
+        if (node == NULL || !is_broker(node) || node->id == excluded_node) {
             replica_remove(p, i);
         }
     }
-    while (p->count > (uint32_t)wanted) {
-        replica_remove(p, least_needed(all, count, p));
+    while (p->count > wanted) {
+        replica_remove(p, least_needed(placer, p));
     }
-    while (p->count < (uint32_t)wanted) {
-        mark_used(all, count, p);
-        struct candidate *best = choose(all, count, p->count == 0);
-        if (best == NULL) {
-            return false;
-        }
-        p->replicas[p->count++] = best->node->id;
-    }
-    return true;
-}
-
-/* Move one replica, at index `first` or later, to a node that has at least two replicas fewer.
- * Returns false if there is no such node. */
-static bool move_replica(struct candidate *all, size_t count, struct planned *p, uint32_t first)
-{
-    struct candidate *from = NULL, *to = NULL;
-    uint32_t at = 0;
-    mark_used(all, count, p);
-    for (uint32_t i = first; i < p->count; i++) {
-        struct candidate *c = candidate_of(all, count, p->replicas[i]);
-        if (c != NULL && (from == NULL || c->replicas > from->replicas)) {
-            from = c;
-            at = i;
-        }
-    }
-    if (from != NULL) {
-        from->used = false; /* its rack becomes available */
-        to = choose(all, count, false);
-    }
-    if (to == NULL || to == from || from->replicas < to->replicas + 2u ||
-        (at == 0 && from->leads <= to->leads)) { /* the new node would lead too many partitions */
-        return false;
-    }
-    p->replicas[at] = to->node->id;
-    return true;
-}
-
-/* Move one replica. If the preferred leader cannot move, another replica may. */
-static bool balance_replicas(struct candidate *all, size_t count, struct planned *p)
-{
-    return move_replica(all, count, p, 0) || move_replica(all, count, p, 1);
-}
-
-/* Make another replica the preferred leader, if its node leads at least two partitions fewer. */
-static bool balance_leader(struct candidate *all, size_t count, struct planned *p)
-{
-    const struct candidate *first = candidate_of(all, count, p->replicas[0]);
-    for (uint32_t i = 1; first != NULL && i < p->count; i++) {
-        const struct candidate *c = candidate_of(all, count, p->replicas[i]);
-        if (c != NULL && first->leads >= c->leads + 2u) {
-            int32_t node = p->replicas[0];
-            p->replicas[0] = p->replicas[i];
-            p->replicas[i] = node;
-            return true;
-        }
-    }
-    return false;
-}
-
-static void balance(struct candidate *all, size_t count, struct planned *list, uint32_t planned)
-{
-    bool changed = true;
-    for (int pass = 0; changed && pass < CAT_REPLICATION_MAX; pass++) {
-        changed = false;
-        for (uint32_t i = 0; i < planned; i++) {
-            struct planned previous = list[i];
-            if (balance_replicas(all, count, &list[i]) || balance_leader(all, count, &list[i])) {
-                count_list(all, count, previous.replicas, previous.count, -1);
-                count_list(all, count, list[i].replicas, list[i].count, 1);
-                changed = true;
-            }
-        }
-    }
+    count_planned(placer, p, 1);
+    return grow_replicas(placer, p, wanted);
 }
 
 /* Plan the replicas of one selected partition. Returns false if too few nodes are up. */
-static bool plan_one(const struct cat_image *image, const struct cat_selection *selection,
-                     struct candidate *all, size_t count, struct planned *p)
+static bool plan_one(struct placer *placer, const struct cat_selection *selection,
+                     struct planned *p)
 {
     const struct cat_partition *now = p->now;
-    p->count = cat_final_replica_count(now);
-    memcpy(p->replicas, now->replicas, p->count * sizeof p->replicas[0]);
-    count_list(all, count, p->replicas, p->count, -1);
-    bool ok = true;
+    if (selection->replicas == NULL && !selection->cancel) {
+        int32_t wanted = selection->replication > 0 ? selection->replication : (int32_t)p->count;
+        /* The offsets topic follows the number of brokers, so it does not prevent a removal. */
+        if (selection->excluded_node >= 0 && strcmp(p->topic->name, CAT_OFFSETS_TOPIC) == 0) {
+            const struct cat_node *node = cat_node(placer->image, selection->excluded_node);
+            int32_t left = brokers(placer->image) - (node != NULL && is_broker(node));
+            wanted = MIN(wanted, MAX(left, (int32_t)cat_min_insync(p->topic, p->count)));
+        }
+        return resize_replicas(placer, p, (uint32_t)wanted, selection->excluded_node);
+    }
+    count_planned(placer, p, -1);
     if (selection->replicas != NULL) {
         p->count = selection->replica_count;
         memcpy(p->replicas, selection->replicas, p->count * sizeof p->replicas[0]);
-    } else if (selection->cancel) {
+    } else {
         p->count = 0;
         for (uint32_t i = 0; i < now->replica_count; i++) {
             if ((now->joining >> i & 1u) == 0) {
                 p->replicas[p->count++] = now->replicas[i];
             }
         }
-    } else {
-        int32_t wanted = selection->replication > 0 ? selection->replication : (int32_t)p->count;
-        /* The offsets topic follows the number of brokers, so it does not prevent a removal. */
-        if (selection->excluded_node >= 0 && strcmp(p->topic->name, CAT_OFFSETS_TOPIC) == 0) {
-            const struct cat_node *node = cat_node(image, selection->excluded_node);
-            int32_t left = brokers(image) - (node != NULL && is_broker(node));
-            wanted = MIN(wanted, MAX(left, (int32_t)cat_min_insync(p->topic, p->count)));
-        }
-        ok = resize_replicas(image, all, count, p, wanted, selection->excluded_node);
     }
-    count_list(all, count, p->replicas, p->count, 1);
-    return ok;
+    count_planned(placer, p, 1);
+    return true;
 }
 
 static bool needs_move(const struct planned *p)
 {
     return p->count != cat_final_replica_count(p->now) ||
            memcmp(p->replicas, p->now->replicas, p->count * sizeof p->replicas[0]) != 0;
+}
+
+/* Plan the selected partitions of one topic, and append them to the `*planned` rows of `list`. */
+static int plan_topic(struct placer *placer, const struct cat_selection *selection,
+                      const struct cat_topic *topic, struct planned *list, uint32_t *planned,
+                      struct sti_err *err)
+{
+    uint32_t count = 0;
+    list += *planned;
+    for (int32_t i = 0; i < topic->partition_count; i++) {
+        if (selection->partition < 0 || selection->partition == i) {
+            const struct cat_partition *now = &topic->partitions[i];
+            struct planned *p = &list[count++];
+            *p =
+                (struct planned){.topic = topic, .now = now, .count = cat_final_replica_count(now)};
+            memcpy(p->replicas, now->replicas, p->count * sizeof p->replicas[0]);
+        }
+    }
+    *planned += count;
+    focus(placer, list, count, 1);
+    for (uint32_t i = 0; i < count; i++) {
+        if (!plan_one(placer, selection, &list[i])) {
+            return sti_err_set(err, STI_E_PRECONDITION,
+                               "%s-%d needs more nodes: only %zu can take partitions now",
+                               topic->name, (int)(list[i].now - topic->partitions), placer->count);
+        }
+    }
+    /* A list that changes anyway may also change its order, unless the operator has given it. */
+    for (bool changed = selection->replicas == NULL && !selection->cancel; changed;) {
+        changed = false;
+        for (uint32_t i = 0; i < count; i++) {
+            changed = (needs_move(&list[i]) && choose_successor(placer, &list[i])) || changed;
+        }
+    }
+    focus(placer, list, count, -1);
+    return STI_OK;
 }
 
 /* Fill `out` with a move for each partition whose planned replicas differ from the current ones. */
@@ -426,39 +716,29 @@ int cat_plan(const struct cat_image *image, const struct cat_selection *selectio
 {
     const struct cat_topic *only, *topic;
     struct cat_cursor at = {0};
+    struct placer placer;
     uint32_t planned = 0;
-    size_t count;
     *out = (struct cat_plan){.count = 0};
     int rc = selection_check(image, selection, &only, err);
     if (rc != STI_OK) {
         return rc;
     }
-    struct candidate *all = candidates(image, selection->excluded_node, &count);
     struct planned *list = calloc(image->partition_count + 1u, sizeof *list);
-    if (all == NULL || list == NULL) {
+    if (!placer_init(&placer, image, selection->excluded_node, 0) || list == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    } else {
-        count_loads(image, all, count);
     }
     while (list != NULL && rc == STI_OK && (topic = cat_next(image, &at)) != NULL) {
-        for (int32_t i = 0; rc == STI_OK && i < topic->partition_count; i++) {
-            bool selected = (only == NULL || only == topic) &&
-                            (selection->partition < 0 || selection->partition == i);
-            list[planned] = (struct planned){.topic = topic, .now = &topic->partitions[i]};
-            if (selected && !plan_one(image, selection, all, count, &list[planned++])) {
-                rc = sti_err_set(err, STI_E_PRECONDITION,
-                                 "%s-%d needs more nodes: only %zu can take partitions now",
-                                 topic->name, i, count);
-            }
+        if (only == NULL || only == topic) {
+            rc = plan_topic(&placer, selection, topic, list, &planned, err);
         }
     }
     if (rc == STI_OK && selection->balance) {
-        balance(all, count, list, planned);
+        balance(&placer, list, planned);
     }
     if (rc == STI_OK) {
         rc = plan_end(list, planned, out, err);
     }
-    free(all);
+    placer_free(&placer);
     free(list);
     return rc;
 }

@@ -1,6 +1,8 @@
 /* test_placement.c -- placing new partitions, and planning reassignments. */
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "fixture.h"
 
@@ -48,21 +50,33 @@ static void change(struct world *w, int32_t id, enum cat_node_action action)
     assert_int_equal(apply(w, command, len), STI_OK);
 }
 
-static void create(struct world *w, const char *name, uint8_t id, int32_t replication)
+static void create_on(struct world *w, const char *name, uint8_t id, int32_t partitions,
+                      int32_t replication, const int32_t *replicas)
 {
-    int32_t replicas[PARTITIONS * 5];
     uint8_t topic_id[16] = {id};
-    struct sti_err err;
     size_t len;
-    assert_int_equal(cat_place(w->catalog.image, 1, PARTITIONS, replication, replicas, &err),
-                     STI_OK);
     const struct cat_create topic = {.name = name,
                                      .id = topic_id,
-                                     .partitions = PARTITIONS,
+                                     .partitions = partitions,
                                      .replication = replication,
                                      .replicas = replicas};
     uint8_t *command = cat_encode_create(&topic, &len);
     assert_int_equal(apply(w, command, len), STI_OK);
+}
+
+static void create_sized(struct world *w, const char *name, uint8_t id, int32_t partitions,
+                         int32_t replication)
+{
+    int32_t replicas[PARTITIONS * 5];
+    struct sti_err err;
+    assert_int_equal(cat_place(w->catalog.image, name, 1, partitions, replication, replicas, &err),
+                     STI_OK);
+    create_on(w, name, id, partitions, replication, replicas);
+}
+
+static void create(struct world *w, const char *name, uint8_t id, int32_t replication)
+{
+    create_sized(w, name, id, PARTITIONS, replication);
 }
 
 /* Carry a plan out: every new replica comes into sync at once. @return how many partitions moved */
@@ -159,7 +173,8 @@ static void test_new_partitions(void **state)
     create(w, "t", 1, 3);
     create(w, "u", 2, 2);
     assert_even(w, 1, 4);
-    assert_int_equal(cat_place(w->catalog.image, 1, 1, 5, replicas, &err), STI_E_UNAVAILABLE);
+    assert_int_equal(cat_place(w->catalog.image, "new", 1, 1, 5, replicas, &err),
+                     STI_E_UNAVAILABLE);
     assert_int_equal(cat_check_replication(w->catalog.image, 1, 5, &err), STI_E_INVALID_ARGUMENT);
     assert_int_equal(cat_check_replication(w->catalog.image, 5, 5, &err), STI_OK);
 }
@@ -183,7 +198,8 @@ static void test_a_node_that_is_down_gets_replicas_only_if_needed(void **state)
     for (int32_t id = 2; id <= 4; id++) {
         change(w, id, CAT_FENCE);
     }
-    assert_int_equal(cat_place(w->catalog.image, 1, 1, 3, replicas, &err), STI_E_UNAVAILABLE);
+    assert_int_equal(cat_place(w->catalog.image, "new", 1, 1, 3, replicas, &err),
+                     STI_E_UNAVAILABLE);
 }
 
 static void test_the_offsets_topic_does_not_prevent_a_removal(void **state)
@@ -296,6 +312,198 @@ static void test_more_replicas_and_back(void **state)
     assert_int_equal(cat_plan(w->catalog.image, &wish, &plan, &err), STI_E_UNKNOWN_TOPIC);
 }
 
+/* ---- balance within each topic -------------------------------------------------------------- */
+
+enum { SIZES = 20, REPLICAS = -1, LEADERS = 0 };
+
+static const struct cat_selection balance_all = {
+    .partition = -1, .excluded_node = -1, .balance = true};
+
+/* The largest difference between two of the nodes 1 to `nodes`.
+ * @param name  a topic; NULL: all together
+ * @param what  REPLICAS, LEADERS, or a node: the leaders after that node has failed */
+static uint32_t spread(const struct world *w, const char *name, int32_t nodes, int32_t what)
+{
+    uint32_t counts[NODES] = {0}, least = UINT32_MAX, most = 0;
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    while ((topic = cat_next(w->catalog.image, &at)) != NULL) {
+        bool selected = name == NULL || strcmp(name, topic->name) == 0;
+        for (int32_t i = 0; selected && i < topic->partition_count; i++) {
+            const struct cat_partition *p = &topic->partitions[i];
+            counts[p->replicas[p->replicas[0] == what]]++;
+            for (uint32_t k = 1; what == REPLICAS && k < p->replica_count; k++) {
+                counts[p->replicas[k]]++;
+            }
+        }
+    }
+    for (int32_t node = 1; node <= nodes; node++) {
+        least = node == what ? least : MIN(least, counts[node]);
+        most = MAX(most, counts[node]);
+    }
+    return most - least;
+}
+
+/* The name of the topic with `size` partitions. It is valid until the next call. */
+static const char *sized(int32_t size)
+{
+    static char name[16];
+    (void)snprintf(name, sizeof name, "t%d", size);
+    return name;
+}
+
+static void create_all_sizes(struct world *w, int32_t replication)
+{
+    for (int32_t size = 1; size <= SIZES; size++) {
+        create_sized(w, sized(size), (uint8_t)size, size, replication);
+    }
+}
+
+/* @param slack  the largest difference between the survivors of a failure */
+static void assert_topics_even(const struct world *w, int32_t nodes, uint32_t slack)
+{
+    for (int32_t size = 1; size <= SIZES; size++) {
+        bool replicated = cat_find(w->catalog.image, sized(size))->replication > 1;
+        assert_in_range(spread(w, sized(size), nodes, REPLICAS), 0, 1);
+        assert_in_range(spread(w, sized(size), nodes, LEADERS), 0, 1);
+        /* With more than three nodes, not every survivor has a replica to take over. */
+        for (int32_t failed = 1; replicated && failed <= nodes; failed++) {
+            assert_in_range(spread(w, sized(size), nodes, failed), 0, nodes > 3 ? 4 : slack);
+        }
+    }
+}
+
+/* Two replicas leave no choice of the successor, unless data moves for it. */
+static uint32_t slack_after_balance(int32_t replication)
+{
+    return replication == 2 ? 3 : 1;
+}
+
+/* Replace the world with one that has the nodes 1 to `nodes` and no topics. */
+static struct world *restart(void **state, int32_t nodes)
+{
+    teardown(state);
+    setup(state);
+    for (int32_t id = 1; id <= nodes; id++) {
+        join(*state, id, "", false);
+    }
+    return *state;
+}
+
+static void test_each_new_topic_is_even_also_after_a_failure(void **state)
+{
+    for (int32_t nodes = 3; nodes <= 6; nodes++) {
+        for (int32_t replication = 1; replication <= 3; replication++) {
+            struct world *w = restart(state, nodes);
+            create_all_sizes(w, replication);
+            assert_topics_even(w, nodes, 1);
+            assert_in_range(spread(w, NULL, nodes, LEADERS), 0, 1);
+            assert_in_range(spread(w, NULL, nodes, REPLICAS), 0, 2);
+        }
+    }
+}
+
+static void test_the_survivors_share_the_leaders_of_a_fenced_node(void **state)
+{
+    struct world *w = restart(state, 3);
+    uint32_t leads[NODES] = {0};
+    create(w, "t", 1, 3);
+    change(w, 2, CAT_FENCE);
+    for (int32_t i = 0; i < PARTITIONS; i++) {
+        leads[cat_find(w->catalog.image, "t")->partitions[i].leader]++;
+    }
+    assert_int_equal(leads[1], PARTITIONS / 2);
+    assert_int_equal(leads[3], PARTITIONS / 2);
+}
+
+static void test_the_survivors_share_topics_of_one_partition(void **state)
+{
+    for (int32_t replication = 2; replication <= 3; replication++) {
+        struct world *w = restart(state, 3);
+        for (int32_t i = 1; i <= PARTITIONS; i++) {
+            create_sized(w, sized(i), (uint8_t)i, 1, replication);
+        }
+        for (int32_t failed = 1; failed <= 3; failed++) {
+            assert_in_range(spread(w, NULL, 3, failed), 0, 2);
+        }
+    }
+}
+
+static void test_an_empty_node_gets_only_its_share_of_a_new_topic(void **state)
+{
+    struct world *w = restart(state, 3);
+    create(w, "old", 1, 3);
+    join(w, 4, "", false);
+    create_sized(w, "new", 2, 12, 3);
+    assert_int_equal(spread(w, "new", 4, LEADERS), 0);
+    assert_int_equal(spread(w, "new", 4, REPLICAS), 0);
+}
+
+static void test_added_partitions_even_out_their_topic(void **state)
+{
+    struct world *w = restart(state, 3);
+    int32_t replicas[2];
+    struct sti_err err;
+    create_on(w, "t", 1, 4, 1, (const int32_t[]){1, 1, 2, 2});
+    create_on(w, "u", 2, 5, 1, (const int32_t[]){3, 3, 3, 3, 3});
+    assert_int_equal(cat_place(w->catalog.image, "t", 1, 2, 1, replicas, &err), STI_OK);
+    assert_int_equal(replicas[0], 3);
+    assert_int_equal(replicas[1], 3);
+}
+
+/* A single node becomes a cluster, which then grows and shrinks. */
+static void test_balance_evens_out_each_topic(void **state)
+{
+    for (int32_t replication = 1; replication <= 3; replication++) {
+        const struct cat_selection grow = {
+            .partition = -1, .excluded_node = -1, .replication = replication};
+        struct world *w = restart(state, 1);
+        create_all_sizes(w, 1);
+        join(w, 2, "", false);
+        for (int32_t nodes = 3; nodes <= 6; nodes++) {
+            join(w, nodes, "", false);
+            carry_out(w, &grow);
+            assert_true(carry_out(w, &balance_all) > 0);
+            assert_topics_even(w, nodes, slack_after_balance(replication));
+            assert_in_range(spread(w, NULL, nodes, REPLICAS), 0, 1);
+            assert_in_range(spread(w, NULL, nodes, LEADERS), 0, 2);
+            assert_int_equal(carry_out(w, &balance_all), 0);
+        }
+        for (int32_t node = 6; node > 3; node--) {
+            carry_out(w, &(struct cat_selection){.partition = -1, .excluded_node = node});
+            change(w, node, CAT_REMOVE);
+        }
+        carry_out(w, &balance_all);
+        assert_topics_even(w, 3, slack_after_balance(replication));
+    }
+}
+
+/* In these lists each node has a single successor. */
+static void test_balance_varies_the_successors(void **state)
+{
+    for (int32_t replication = 2; replication <= 3; replication++) {
+        struct world *w = restart(state, 3);
+        int32_t replicas[SIZES * 3];
+        for (int32_t i = 0; i < SIZES * replication; i++) {
+            replicas[i] = 1 + (i / replication + i % replication) % 3;
+        }
+        for (int32_t size = 1; size <= SIZES; size++) {
+            create_on(w, sized(size), (uint8_t)size, size, replication, replicas);
+        }
+        carry_out(w, &balance_all);
+        assert_topics_even(w, 3, slack_after_balance(replication));
+    }
+}
+
+/* Node 1 leads two partitions more than node 3, but they share none. */
+static void test_balance_hands_leaders_along_a_chain(void **state)
+{
+    struct world *w = restart(state, 4);
+    create_on(w, "t", 1, 4, 2, (const int32_t[]){1, 2, 1, 4, 2, 3, 4, 3});
+    assert_int_equal(carry_out(w, &balance_all), 2);
+    assert_int_equal(spread(w, "t", 4, LEADERS), 0);
+}
+
 int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, teardown)
@@ -308,6 +516,14 @@ int main(void)
         TEST(a_node_that_is_down_gets_replicas_only_if_needed),
         TEST(the_offsets_topic_does_not_prevent_a_removal),
         TEST(the_default_replication_follows_the_brokers),
+        TEST(each_new_topic_is_even_also_after_a_failure),
+        TEST(the_survivors_share_the_leaders_of_a_fenced_node),
+        TEST(the_survivors_share_topics_of_one_partition),
+        TEST(an_empty_node_gets_only_its_share_of_a_new_topic),
+        TEST(added_partitions_even_out_their_topic),
+        TEST(balance_evens_out_each_topic),
+        TEST(balance_varies_the_successors),
+        TEST(balance_hands_leaders_along_a_chain),
     };
     return cmocka_run_group_tests_name("broker_placement", tests, NULL, NULL);
 }

@@ -402,13 +402,13 @@ int32_t brk_topic_default_replication(const struct broker *broker, const struct 
     return cat_default_replication(image, forming ? broker->host->node->cluster_count : 0);
 }
 
-int32_t *brk_topic_place(struct broker *broker, int32_t partitions, int32_t replication,
-                         uint32_t min_insync, struct sti_err *err)
+int32_t *brk_topic_place(struct broker *broker, const char *name, int32_t partitions,
+                         int32_t replication, uint32_t min_insync, struct sti_err *err)
 {
     int32_t *replicas = calloc((size_t)partitions * (size_t)replication + 1u, sizeof *replicas);
     const struct cat_image *image = cat_get(broker->catalog);
     int rc = replicas == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
-                              : cat_place(image, broker->host->node->node_id, partitions,
+                              : cat_place(image, name, broker->host->node->node_id, partitions,
                                           replication, replicas, err);
     /* If any chosen node is down, all partitions have the same nodes. So the first one decides. */
     if (rc == STI_OK && replicas != NULL && partitions > 0 && image->nodes != NULL) {

@@ -73,8 +73,8 @@ int32_t brk_topic_default_replication(const struct broker *broker, const struct 
 /* Choose the nodes for new partitions. At least `min_insync` nodes of each partition are up.
  * @return node IDs, which the caller frees; NULL with STI_E_UNAVAILABLE or STI_E_NO_MEMORY in `err`
  */
-int32_t *brk_topic_place(struct broker *broker, int32_t partitions, int32_t replication,
-                         uint32_t min_insync, struct sti_err *err);
+int32_t *brk_topic_place(struct broker *broker, const char *name, int32_t partitions,
+                         int32_t replication, uint32_t min_insync, struct sti_err *err);
 /* Release the reservations of the changes that `topic` now contains: the image counts them.
  * @locks admin_mu held */
 void brk_change_applied(struct broker *broker, const struct cat_topic *topic);

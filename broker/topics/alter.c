@@ -130,7 +130,7 @@ static int alter_propose(struct broker *broker, struct sti_topic_change *call, c
                          uint32_t min_insync, struct sti_err *err)
 {
     size_t len = 0;
-    int32_t *replicas = brk_topic_place(broker, more, replication, min_insync, err);
+    int32_t *replicas = brk_topic_place(broker, call->name, more, replication, min_insync, err);
     if (replicas == NULL) {
         return err->code;
     }

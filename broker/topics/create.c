@@ -113,7 +113,7 @@ static int create_propose(struct broker *broker, struct sti_topic_change *call,
     size_t len = 0;
     const struct cat_topic draft = {
         .setting_count = count, .settings = settings, .defaults = defaults};
-    int32_t *replicas = brk_topic_place(broker, call->partitions, call->replication,
+    int32_t *replicas = brk_topic_place(broker, call->name, call->partitions, call->replication,
                                         cat_min_insync(&draft, (uint32_t)call->replication), err);
     if (replicas == NULL) {
         return err->code;
