@@ -6,7 +6,7 @@
  *   - The staged files move into the partition's folder as `<base>.log.swap`. Each old segment
  *     without a new one at the same base offset gets an empty swap file.
  *   - The checkpoint is replaced by one that lists the new segments. This is the commit point.
- *   - The swap files replace the old segments.
+ *   - The swap files replace the old segments, and the staged indexes follow them.
  *
  * After a crash, the next open installs the swap files that match the checkpoint, and deletes the
  * others.
@@ -149,8 +149,19 @@ static int commit_swap_file(struct sti_storage_partition *part, int dir_fd, int6
     return rc;
 }
 
+/* Move the indexes of a staged segment. An index that is missing after a failure is rebuilt. */
+static void move_in_indexes(const struct exchange *x, int staged_fd, int64_t base_offset)
+{
+    char name[SMM_NAME_LEN];
+    for (int i = 0; i < 2; i++) {
+        sti_log_name(name, base_offset, i == 0 ? ".index" : ".timeindex");
+        (void)renameat(staged_fd, name, x->dir_fd, name);
+    }
+}
+
 /* Install all swap files, after the checkpoint has been replaced. @return 0 or an errno */
-static int commit_swap_files(struct sti_storage_partition *part, const struct exchange *x)
+static int commit_swap_files(struct sti_storage_partition *part, const struct exchange *x,
+                             int staged_fd)
 {
     int rc = STI_FAULT("replace.before_settle");
     for (uint32_t i = 0; rc == 0 && i < x->old_count; i++) {
@@ -160,6 +171,9 @@ static int commit_swap_files(struct sti_storage_partition *part, const struct ex
     }
     for (uint32_t i = 0; rc == 0 && i < x->new_count; i++) {
         rc = commit_swap_file(part, x->dir_fd, x->fresh[i]->base_offset, false);
+        if (rc == 0) {
+            move_in_indexes(x, staged_fd, x->fresh[i]->base_offset);
+        }
     }
     return rc == 0 && fsync(x->dir_fd) != 0 ? errno : rc;
 }
@@ -235,7 +249,7 @@ static int exchange(struct sti_storage_partition *part, struct exchange *x, int 
             pthread_mutex_unlock(&part->mu);
         } else {
             if (rc == 0) {
-                rc = commit_swap_files(part, x);
+                rc = commit_swap_files(part, x, staged_fd);
             }
             if (rc != 0) { /* the next open follows the checkpoint */
                 sti_err_set(err, STI_E_IO, "%s: replace: %s", part->name, strerror(rc));

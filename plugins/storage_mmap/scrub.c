@@ -192,6 +192,18 @@ static void check_entries(struct smm_scrub *s)
     s->time_max = MAX(s->time_max, header->max_timestamp);
 }
 
+/* True if the segment is unchanged and the partition is not poisoned. Sets its end offset. */
+static bool segment_exists(struct smm_scrub *s, int64_t *next_base)
+{
+    struct sti_storage_partition *part = s->part;
+    pthread_mutex_lock(&part->mu);
+    uint32_t i = smm_segment_find(part, s->base);
+    bool present = part->segs[i]->serial == s->serial && !part->poisoned;
+    *next_base = smm_segment_end(part, i);
+    pthread_mutex_unlock(&part->mu);
+    return present;
+}
+
 /* At the end of a segment, rebuild its indexes if they are missing or wrong. */
 static void repair_indexes(struct smm_scrub *s)
 {
@@ -203,6 +215,10 @@ static void repair_indexes(struct smm_scrub *s)
                 entries_peek(&s->times, &s->index_bad) != NULL;
     if (!missing && !left && !s->index_bad && s->time_last == s->time_max) {
         return;
+    }
+    int64_t next_base;
+    if (!segment_exists(s, &next_base)) {
+        return; /* its indexes were deleted or replaced together with it */
     }
     sti_log(part->store->host, STI_LOG_WARN, "index_damaged",
             "rebuilding an index that does not match its log", STI_F_STR("partition", part->name),
@@ -218,18 +234,6 @@ static void repair_indexes(struct smm_scrub *s)
 }
 
 /* ---- damage -------------------------------------------------------------------------------- */
-
-/* True if the segment is unchanged and the partition is not poisoned. Sets its end offset. */
-static bool segment_exists(struct smm_scrub *s, int64_t *next_base)
-{
-    struct sti_storage_partition *part = s->part;
-    pthread_mutex_lock(&part->mu);
-    uint32_t i = smm_segment_find(part, s->base);
-    bool present = part->segs[i]->serial == s->serial && !part->poisoned;
-    *next_base = smm_segment_end(part, i);
-    pthread_mutex_unlock(&part->mu);
-    return present;
-}
 
 /* Continue with the batch at `pos`, which must have the base offset `expected`. */
 static void resume_at(struct smm_scrub *s, uint32_t pos, int64_t expected)
