@@ -7,7 +7,7 @@
  *   - its first dirty batch is older than max.compaction.lag.ms, or
  *   - a tombstone may be removed.
  * A segment counts only if it is closed, synced and below the high watermark, and has no record
- * younger than min.compaction.lag.ms.
+ * younger than min.compaction.lag.ms. The retention task closes the active segment of an idle log.
  */
 #include "broker/compaction/compaction.h"
 
@@ -116,6 +116,9 @@ static void consider(struct candidate *candidate, struct brk_partition *part,
         candidate->dirty += usage.dirty;
         plan.end = usage.end;
         urgent = urgency(part, plan.store, values, candidate->now_ms, &usage);
+        if (values->max_compaction_lag_ms < candidate->now_ms && usage.end < snapshot.written_end) {
+            brk_retention_post(part);
+        }
     }
     if (urgent > candidate->urgency) {
         struct brk_compact_plan other = candidate->plan;

@@ -203,8 +203,6 @@ void brk_role_set(struct brk_partition *part, struct brk_role *role);
 void brk_role_run(struct sti_task *task);
 /* Take the first reading of the clocks. */
 void brk_clock_init(struct broker *broker);
-/* Post the retention task of a partition, if its log is open. @locks none */
-void brk_retention_post(struct brk_partition *part);
 /* The strand task that applies retention, expires producers and saves the epoch checkpoint. */
 void brk_retention_run(struct sti_task *task);
 /* The ticker function that posts the retention tasks of all partitions. */

@@ -620,6 +620,8 @@ void brk_log_release(struct brk_partition *part);
  * STI_E_OFFSET_OUT_OF_RANGE, STI_E_UNAVAILABLE, the offline reason, a storage error, or
  * STI_E_NOT_ENOUGH_REPLICAS (other replicas still have the records; repeat the call). */
 void brk_records_delete(struct brk_partition *part, struct brk_deletion *deletion);
+/* Post the retention task of a partition, if its log is open. @locks none */
+void brk_retention_post(struct brk_partition *part);
 /* Run retention now for the partitions on a disk, or for all if `disk` is NULL. @locks none */
 void brk_retention_check_now(struct broker *broker, const struct brk_disk *disk);
 /* Read the wall clock. Returns false if it must not decide a deletion, because it has jumped

@@ -7,7 +7,8 @@
  *
  * Only the leader applies the retention settings; a follower adopts the leader's log start offset.
  * Records at or above the high watermark are never deleted. The active segment is deleted only by
- * age, so that records expire even if the topic is idle.
+ * age, so that records expire even if the topic is idle. For the same reason, every replica of a
+ * compacted topic closes an active segment that is too old.
  *
  * Retention by time depends on the wall clock, and a deletion cannot be undone. If the wall clock
  * jumps relative to the monotonic clock, retention by time pauses for retention_clock_settle_ms. A
@@ -171,6 +172,18 @@ static bool drop_oldest(struct brk_partition *part, struct sti_storage_partition
     return true;
 }
 
+/* Close the active segment of a compacted log if it is too old. @thread strand */
+static void roll_if_idle(struct brk_partition *part, struct sti_storage_partition *store)
+{
+    const struct sti_storage *vt = sti_storage_of(&part->storage);
+    struct sti_err err;
+    if (topic_config_compacts(&part->config.values) && STI_IFACE_HAS(vt, roll) &&
+        vt->roll(store, &err) != STI_OK) {
+        sti_log(part->broker->host, STI_LOG_ERROR, "retention_failed", err.msg,
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
+    }
+}
+
 void brk_retention_run(struct sti_task *task)
 {
     struct brk_partition *part = STI_CONTAINER_OF(task, struct brk_partition, retention.task);
@@ -184,6 +197,9 @@ void brk_retention_run(struct sti_task *task)
     }
     if (store != NULL) {
         brk_epochs_save(part, store);
+    }
+    if (store != NULL && !appending) {
+        roll_if_idle(part, store);
     }
     if (store != NULL && drop_oldest(part, store)) {
         brk_retention_post(part);

@@ -292,6 +292,27 @@ static void test_model(void **state)
     world_end(&w);
 }
 
+/* The log never fills a segment, and no append follows the deadline. */
+static void test_idle_log(void **state)
+{
+    struct fixture *fix = *state;
+    struct world w;
+    world_begin(&w, fix, 5);
+    assert_int_equal(fix_alter(fix, "t", -1, "segment.bytes", "1000000"), STI_OK);
+    for (int i = 0; i < 50; i++) {
+        write_records(&w);
+    }
+    assert_true(check(&w).records > KEYS);
+    assert_int_equal(fix_alter(fix, "t", -1, "max.compaction.lag.ms", "1"), STI_OK);
+    (void)settle(&w, KEYS);
+    if ((sti_plugin.provides[0]->caps & STI_STORAGE_DURABLE) != 0) {
+        fix_restart(fix);
+    }
+    write_records(&w);
+    (void)check(&w);
+    world_end(&w);
+}
+
 /* There is room for a few keys only: several passes do the same. */
 static void test_little_memory(void **state)
 {
@@ -342,6 +363,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_keys),
         cmocka_unit_test_setup_teardown(test_model, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_idle_log, setup, teardown),
         cmocka_unit_test_setup_teardown(test_little_memory, setup, teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -338,6 +338,28 @@ int sme_closed_segment(struct sti_storage_partition *part, int64_t offset, int64
     return closed ? STI_OK : STI_E_NOT_FOUND;
 }
 
+int sme_roll(struct sti_storage_partition *part, struct sti_err *err)
+{
+    int rc = STI_OK;
+    bool over = false;
+    pthread_mutex_lock(&part->mu);
+    if (is_expired(part, active_of(part))) {
+        struct sme_chunk *fresh =
+            sme_chunks_grow(part, 1)
+                ? sme_chunk_new(part->store, part->written_end, CHUNK_MIN, &over)
+                : NULL;
+        if (fresh != NULL) {
+            part->chunks[part->chunk_count++] = fresh;
+        } else {
+            rc = sti_err_set(err, over ? STI_E_RESOURCE_EXHAUSTED : STI_E_NO_MEMORY,
+                             "%s-%" PRId32 ": no memory for a new segment", part->topic,
+                             part->partition);
+        }
+    }
+    pthread_mutex_unlock(&part->mu);
+    return rc;
+}
+
 int sme_trim(struct sti_storage_partition *part, int64_t new_start, struct sti_err *err)
 {
     int rc = STI_OK;

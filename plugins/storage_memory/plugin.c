@@ -88,6 +88,7 @@ static const struct sti_storage storage = {
     .reset = sme_reset,
     .stage = sme_stage,
     .replace = sme_replace,
+    .roll = sme_roll,
 };
 static const struct sti_iface *const provides[] = {&storage.iface, NULL};
 static const struct sti_lifecycle lifecycle = {.struct_size = sizeof(struct sti_lifecycle),

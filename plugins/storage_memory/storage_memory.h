@@ -101,6 +101,7 @@ int sme_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_
 int sme_reset(struct sti_storage_partition *part, int64_t offset, struct sti_err *err);
 int sme_replace(struct sti_storage_partition *part, struct sti_storage_partition *staged,
                 struct sti_err *err);
+int sme_roll(struct sti_storage_partition *part, struct sti_err *err);
 int sme_trim(struct sti_storage_partition *part, int64_t new_start, struct sti_err *err);
 int sme_offset_for_time(struct sti_storage_partition *part, int64_t timestamp_ms, int64_t *offset,
                         int64_t *found_ms, struct sti_err *err);

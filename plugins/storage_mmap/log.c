@@ -209,6 +209,32 @@ static bool is_due_to_roll(struct sti_storage_partition *part, const struct smm_
     return now - part->first_ms >= part->settings.segment_ms;
 }
 
+/* Write the checkpoint before the first change of the log. After a failure the next change retries.
+ * @locks part->write_mu held */
+static void record_boot(struct sti_storage_partition *part)
+{
+    if (!part->boot_recorded) {
+        pthread_mutex_lock(&part->side_mu);
+        (void)smm_checkpoint_write(part, part->recovery_point, false, false);
+        pthread_mutex_unlock(&part->side_mu);
+    }
+}
+
+int smm_roll_expired(struct sti_storage_partition *part, struct sti_err *err)
+{
+    int rc = STI_OK;
+    pthread_mutex_lock(&part->write_mu);
+    if (!part->poisoned && !part->damaged && is_due_to_roll(part, smm_segment_active(part))) {
+        record_boot(part);
+        rc = smm_roll(part, part->written_end, err);
+        if (rc == STI_OK) {
+            smm_flush_request(part, part->written_end);
+        }
+    }
+    pthread_mutex_unlock(&part->write_mu);
+    return rc;
+}
+
 static bool fits(const struct sti_storage_partition *part, const struct smm_segment *seg,
                  uint64_t used, const struct sti_append_batch *batch)
 {
@@ -521,12 +547,7 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
     if (rc != STI_OK || op->batch_count == 0) {
         return rc;
     }
-    if (!part->boot_recorded) {
-        pthread_mutex_lock(&part->side_mu);
-        (void)smm_checkpoint_write(part, part->recovery_point, false,
-                                   false); /* the next append retries */
-        pthread_mutex_unlock(&part->side_mu);
-    }
+    record_boot(part);
     rc = write_runs(part, op, &first, &more, err);
     bool intact = true;
     if (rc == STI_OK) {

@@ -289,6 +289,7 @@ int smm_sync(struct sti_storage_partition *part, struct sti_storage_sync *op);
 int smm_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_err *err);
 int smm_reset(struct sti_storage_partition *part, int64_t offset, struct sti_err *err);
 int smm_trim(struct sti_storage_partition *part, int64_t new_start, struct sti_err *err);
+int smm_roll_expired(struct sti_storage_partition *part, struct sti_err *err);
 int smm_closed_segment(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
                        uint64_t *bytes, int64_t *max_timestamp);
 int smm_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,

@@ -86,7 +86,7 @@ extern "C" {
 
 #define STI_STORAGE_ID    "streamit.storage"
 #define STI_STORAGE_MAJOR 0
-#define STI_STORAGE_MINOR 7
+#define STI_STORAGE_MINOR 8
 
 #define STI_STORAGE_DURABLE 0x1u /* data survives a restart; needs `sync` */
 #define STI_STORAGE_FILES   0x2u /* slices carry file descriptors */
@@ -416,6 +416,12 @@ struct sti_storage {
      * a truncation to it ends the damage. Any thread; no I/O.
      * @return STI_OK, STI_E_NOT_FOUND (no damage is known) */
     int (*damage)(struct sti_storage_partition *part, int64_t *from, int64_t *to);
+    /* Optional, since 0.8: close the active segment if it is older than segment_ms, as the next
+     * append would, so that an idle log can be compacted. The closed segment gets synced. Called on
+     * the partition's strand, with no append outstanding.
+     * @return STI_OK (also if there was nothing to do); STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED,
+     * STI_E_NO_MEMORY, STI_E_IO (nothing changed) */
+    int (*roll)(struct sti_storage_partition *part, struct sti_err *err);
 };
 
 /* The vtable behind a binding. */
