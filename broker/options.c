@@ -141,7 +141,8 @@ const struct sti_option *const brk_options[] = {
     OPTION_INT(CONF, "offsets_retention_ms", groups.retention_ms, "2592000000", 1000, INT64_MAX,
                "ms",
                "The offsets of a consumer group are deleted when it has had no members and "
-               "committed nothing for this long."),
+               "committed nothing for this long. So are its offsets in a topic that no member has "
+               "read for this long."),
     OPTION_INT(CONF, "opening_parallel", partitions.opening_parallel, "0", 0, 64, NULL,
                "Partitions opened at the same time after a start; one place is reserved for "
                "partitions that clients are waiting for. 0: number of cores plus 1."),

@@ -3,7 +3,7 @@
 
 #include "cli.h"
 
-enum { OPT_GROUP = CLI_OPT_OWN, OPT_PARTITION, OPT_TO, OPT_DRY_RUN };
+enum { OPT_GROUP = CLI_OPT_OWN, OPT_PARTITION, OPT_TO, OPT_DRY_RUN, OPT_ONLY_TOPIC };
 
 /* ---- list-groups ---- */
 
@@ -42,18 +42,25 @@ static int run_list(struct cli *cli, int argc, char **argv)
 /* ---- describe-group ---- */
 
 /* Get the group from --group, --name or the argument, and connect. Returns -1 on success, otherwise
- * the exit status. */
-static int parse_name(struct cli *cli, int argc, char **argv, const char **name)
+ * the exit status. `topic` receives --topic; it is NULL if the command has no such option. */
+static int parse_name(struct cli *cli, int argc, char **argv, const char **name, const char **topic)
 {
     static const struct option options[] = {CLI_GLOBAL_OPTIONS,
                                             {"group", required_argument, NULL, OPT_GROUP},
                                             {"name", required_argument, NULL, OPT_GROUP},
+                                            {"topic", required_argument, NULL, OPT_ONLY_TOPIC},
                                             {NULL, 0, NULL, 0}};
     int status, option;
     *name = NULL;
     cli->arguments = 1;
     while ((option = cli_next_option(cli, argc, argv, options, &status)) >= 0) {
-        *name = optarg;
+        if (option != OPT_ONLY_TOPIC) {
+            *name = optarg;
+        } else if (topic != NULL) {
+            *topic = optarg;
+        } else {
+            return cli_usage(cli, "unknown option --topic");
+        }
     }
     if (option == -2) {
         return status;
@@ -153,7 +160,7 @@ static int run_describe(struct cli *cli, int argc, char **argv)
     struct sti_admin_group_description *group;
     struct sti_err err;
     const char *name;
-    int status = parse_name(cli, argc, argv, &name);
+    int status = parse_name(cli, argc, argv, &name, NULL);
     if (status >= 0) {
         return status;
     }
@@ -262,17 +269,20 @@ static int run_reset(struct cli *cli, int argc, char **argv)
 static int run_delete(struct cli *cli, int argc, char **argv)
 {
     struct sti_err err;
-    const char *name;
-    int status = parse_name(cli, argc, argv, &name);
+    const char *name, *topic = NULL;
+    int status = parse_name(cli, argc, argv, &name, &topic);
     if (status >= 0) {
         return status;
     }
-    int rc = sti_admin_delete_group(cli->client, name, &err);
+    int rc = topic == NULL ? sti_admin_delete_group(cli->client, name, &err)
+                           : sti_admin_delete_offsets(cli->client, name, topic, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
     if (cli->json) {
-        cli_print_json(json_pack("{s:s}", "name", name));
+        cli_print_json(json_pack("{s:s,s:s*}", "name", name, "topic", topic));
+    } else if (topic != NULL) {
+        printf("deleted the offsets of group %s in topic %s\n", name, topic);
     } else {
         printf("deleted group %s\n", name);
     }
@@ -307,9 +317,10 @@ const struct cli_command cli_reset_offsets = {
     "Example:\n"
     "  streamit reset-offsets --group billing --topic orders --to -1h --dry-run\n",
     run_reset};
-const struct cli_command cli_delete_group = {"delete-group", GROUPS,
-                                             "delete a group and its offsets",
-                                             GROUP_HELP "\nThe group must have no members.\n\n"
-                                                        "Example:\n"
-                                                        "  streamit delete-group billing\n",
-                                             run_delete};
+const struct cli_command cli_delete_group = {
+    "delete-group", GROUPS, "delete a group and its offsets",
+    GROUP_HELP "  --topic T             delete only the offsets in this topic\n"
+               "\nThe group must have no members; with --topic, none that reads the topic.\n\n"
+               "Example:\n"
+               "  streamit delete-group billing\n",
+    run_delete};

@@ -264,7 +264,9 @@ static int describe_parse(struct cl_request *req, const uint8_t *data, size_t le
         row->end = m->partitions[i]->end;
         row->lag_ms = m->partitions[i]->lag_ms;
         if (row->end >= 0 && row->committed >= 0) {
-            row->lag = row->end > row->committed ? row->end - row->committed : 0;
+            int64_t start = m->partitions[i]->log_start;
+            int64_t next = row->committed > start ? row->committed : start;
+            row->lag = row->end > next ? row->end - next : 0;
         }
     }
     group->block = block;
@@ -376,5 +378,20 @@ int sti_admin_delete_group(struct sti_client *client, const char *group, struct 
                              .coordinator = &coordinator,
                              .parse = cl_parse_nothing};
     request.group = (char *)(uintptr_t)group;
+    return cl_request_run(client, &req, err);
+}
+
+int sti_admin_delete_offsets(struct sti_client *client, const char *group, const char *topic,
+                             struct sti_err *err)
+{
+    Streamit__V1__DeleteOffsetsRequest request = STREAMIT__V1__DELETE_OFFSETS_REQUEST__INIT;
+    struct cl_coordinator coordinator = {.conn = NULL};
+    struct cl_request req = {.method = CL_DELETE_OFFSETS,
+                             .message = &request.base,
+                             .due_us = cl_due_us(client->config.timeout_ms),
+                             .coordinator = &coordinator,
+                             .parse = cl_parse_nothing};
+    request.group = (char *)(uintptr_t)group;
+    request.topic = (char *)(uintptr_t)topic;
     return cl_request_run(client, &req, err);
 }

@@ -85,6 +85,7 @@ static const char *const method_names[CL_METHOD_COUNT] = {
     [CL_DESCRIBE_GROUP] = "/streamit.v1.StreamIt/DescribeGroup",
     [CL_RESET_OFFSETS] = "/streamit.v1.StreamIt/ResetOffsets",
     [CL_DELETE_GROUP] = "/streamit.v1.StreamIt/DeleteGroup",
+    [CL_DELETE_OFFSETS] = "/streamit.v1.StreamIt/DeleteOffsets",
     [CL_LOGIN] = "/streamit.v1.StreamIt/Login",
     [CL_CREATE_USER] = "/streamit.v1.StreamIt/CreateUser",
     [CL_DELETE_USER] = "/streamit.v1.StreamIt/DeleteUser",

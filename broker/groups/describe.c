@@ -44,7 +44,8 @@ static uint32_t rows_fill(const struct grp_offset_query *query, const struct grp
                 from->status == STI_OK ? NULL : "the leader of the partition has not answered",
             .member_id = p->assignee == NULL ? NULL : p->assignee->id,
             .end = from->status == STI_OK ? from->end : -1,
-            .lag_ms = grp_lag_ms(from, now_ms)};
+            .lag_ms = grp_lag_ms(from, now_ms),
+            .start = from->status == STI_OK ? from->start : 0};
         memcpy(row->topic_id, from->topic_id, sizeof row->topic_id);
         pointers[count++] = row;
     }

@@ -636,6 +636,24 @@ bool grp_matches(const char *subscription, const char *topic)
     return subscription[strspn(subscription, "*")] == '\0';
 }
 
+bool grp_is_read(const struct grp_topic *topic)
+{
+    bool is_read = topic->subscribed;
+    for (int32_t i = 0; !is_read && i < topic->count; i++) {
+        is_read = topic->partitions[i].assignee != NULL;
+    }
+    return is_read;
+}
+
+bool grp_has_offsets(const struct grp_topic *topic)
+{
+    bool any = false;
+    for (int32_t i = 0; !any && i < topic->count; i++) {
+        any = topic->partitions[i].offset >= 0;
+    }
+    return any;
+}
+
 bool grp_mark_subscribed(struct grp_group *group)
 {
     bool changed = false;

@@ -86,6 +86,7 @@ struct grp_topic {
     bool matched;      /* temporary mark of grp_mark_subscribed */
     bool ready;        /* the start offsets are known, so partitions may be assigned */
     bool initializing; /* the shard is looking up or storing the start offsets */
+    int64_t used_ms;   /* wall-clock time of the last commit, or when it was last subscribed to */
     struct grp_partition *partitions;
 };
 
@@ -182,6 +183,10 @@ bool grp_match_add(struct grp_subscription *subscription, struct grp_topic *topi
 bool grp_is_matched(const struct grp_subscription *subscription, const struct grp_topic *topic);
 /* True if a subscription that is older than the metadata index `added` matches the topic. */
 bool grp_subscribed_before(const struct grp_group *group, const char *topic, uint64_t added);
+/* True if a member subscribes to the topic, or has not released one of its partitions yet. */
+bool grp_is_read(const struct grp_topic *topic);
+/* True if a partition of the topic has a committed offset. */
+bool grp_has_offsets(const struct grp_topic *topic);
 /* Update `subscribed` in all topics. @return true if any of them has changed */
 bool grp_mark_subscribed(struct grp_group *group);
 

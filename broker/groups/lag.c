@@ -27,7 +27,7 @@ void grp_lags_set(struct grp_shard *shard, struct grp_lags *lags)
 
 int64_t grp_lag_records(const struct grp_log_offset *row)
 {
-    int64_t lag = row->end - row->from.offset;
+    int64_t lag = row->end - MAX(row->from.offset, row->start); /* deleted records are no lag */
     return row->status != STI_OK || row->from.offset < 0 ? -1 : lag < 0 ? 0 : lag;
 }
 
@@ -55,9 +55,9 @@ static void report_skipped(struct grp_shard *shard, const struct grp_log_offset 
     p->skipped_to = row->start;
     sti_metric_add(shard->broker->groups->skipped, (uint64_t)skipped);
     sti_log(shard->broker->host, STI_LOG_WARN, "group_records_skipped",
-            "records were deleted by retention before the group has read them",
-            STI_F_STR("group", row->group), STI_F_STR("topic", row->topic),
-            STI_F_INT("partition", row->partition), STI_F_INT("records", skipped));
+            "records were deleted before the group has read them", STI_F_STR("group", row->group),
+            STI_F_STR("topic", row->topic), STI_F_INT("partition", row->partition),
+            STI_F_INT("records", skipped));
 }
 
 /* Add a partition to the row of its group and topic. The partitions of a row must be consecutive.

@@ -298,6 +298,7 @@ static int read_offset(struct grp_table *table, const char *name, struct cursor 
     grp_set_metadata(group, p, metadata);
     p->offset = offset;
     p->last_epoch = last_epoch;
+    topic->used_ms = MAX(topic->used_ms, commit_ms);
     group->active_ms = MAX(group->active_ms, commit_ms);
     return STI_OK;
 }

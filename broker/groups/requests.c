@@ -471,6 +471,47 @@ static int delete_begin(struct grp_shard *shard, struct sti_group_call *call, st
     return STI_OK;
 }
 
+static void offsets_deleted(struct sti_group_call *tombstones)
+{
+    grp_call_end(tombstones->user, tombstones->status, tombstones->leader_hint, &tombstones->err);
+    free(tombstones);
+}
+
+static int delete_offsets_begin(struct grp_shard *shard, struct sti_group_call *call,
+                                struct sti_err *err)
+{
+    const char *name = call->rows[0]->topic;
+    struct grp_group *group = grp_find(&shard->groups, call->group);
+    if (group == NULL || group->deleting) {
+        return sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
+    }
+    grp_refresh(shard, group);
+    grp_mark_dirty(shard, group);
+    const struct grp_topic *topic = grp_find_topic(group, name);
+    if (topic != NULL && grp_is_read(topic)) {
+        return sti_err_set(err, STI_E_PRECONDITION,
+                           "members of group %.80s read topic %.80s: stop them first", call->group,
+                           name);
+    }
+    if (topic == NULL || !grp_has_offsets(topic)) {
+        return sti_err_set(err, STI_E_NOT_FOUND, "group %.80s has no offsets in topic %.80s",
+                           call->group, name);
+    }
+    struct sti_group_call *tombstones = grp_tombstones(group, topic, offsets_deleted);
+    if (tombstones == NULL) {
+        return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
+    }
+    sti_log(shard->broker->host, STI_LOG_INFO | STI_LOG_EVERY, "group_offsets_deleted",
+            "a client deletes the offsets of a consumer group in a topic",
+            STI_F_STR("group", call->group), STI_F_STR("topic", name),
+            STI_F_STR("principal", call->request == NULL ? "" : call->request->principal),
+            STI_F_STR("peer", call->request == NULL ? "" : call->request->peer));
+    tombstones->user = call;
+    grp_call_state(tombstones)->shard = shard; /* a client waits for this commit */
+    grp_commit(shard, tombstones);
+    return STI_OK;
+}
+
 static void call_run(struct sti_task *task)
 {
     struct sti_group_call *call = STI_CONTAINER_OF(task, struct sti_group_call, state);
@@ -484,6 +525,8 @@ static void call_run(struct sti_task *task)
         rc = commit_begin(shard, call, &err);
     } else if (operation == STI_GROUP_DELETE) {
         rc = delete_begin(shard, call, &err);
+    } else if (operation == STI_GROUP_DELETE_OFFSETS) {
+        rc = delete_offsets_begin(shard, call, &err);
     } else if (operation == STI_GROUP_DESCRIBE) {
         grp_describe(shard, call);
     } else if (operation == STI_GROUP_RESET) {
@@ -507,11 +550,12 @@ static void call_run(struct sti_task *task)
 static int call_check(struct broker *broker, struct sti_group_call *call, struct sti_err *err)
 {
     static const int operations[] = {
-        [STI_GROUP_COMMIT] = STI_OP_READ,       [STI_GROUP_OFFSETS] = STI_OP_DESCRIBE,
-        [STI_GROUP_LEAVE] = STI_OP_READ,        [STI_GROUP_LIST] = STI_OP_DESCRIBE,
-        [STI_GROUP_DESCRIBE] = STI_OP_DESCRIBE, [STI_GROUP_RESET] = STI_OP_READ,
-        [STI_GROUP_DELETE] = STI_OP_DELETE,     [STI_GROUP_GONE] = STI_OP_READ};
-    if (call->operation < STI_GROUP_COMMIT || call->operation > STI_GROUP_GONE) {
+        [STI_GROUP_COMMIT] = STI_OP_READ,          [STI_GROUP_OFFSETS] = STI_OP_DESCRIBE,
+        [STI_GROUP_LEAVE] = STI_OP_READ,           [STI_GROUP_LIST] = STI_OP_DESCRIBE,
+        [STI_GROUP_DESCRIBE] = STI_OP_DESCRIBE,    [STI_GROUP_RESET] = STI_OP_READ,
+        [STI_GROUP_DELETE] = STI_OP_DELETE,        [STI_GROUP_GONE] = STI_OP_READ,
+        [STI_GROUP_DELETE_OFFSETS] = STI_OP_DELETE};
+    if (call->operation < STI_GROUP_COMMIT || call->operation > STI_GROUP_DELETE_OFFSETS) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "unknown group operation %d", call->operation);
     }
     if (call->operation == STI_GROUP_LIST) {
@@ -522,6 +566,12 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
         rc = brk_authorize_action(broker, call->request, operations[call->operation],
                                   STI_RESOURCE_GROUP, call->group,
                                   call->operation == STI_GROUP_RESET ? "reset offsets" : NULL, err);
+    }
+    if (rc == STI_OK && call->operation == STI_GROUP_DELETE_OFFSETS) {
+        /* Who may delete the group needs no right for the topic. */
+        return call->row_count == 1 ? STI_OK
+                                    : sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                                                  "offsets are deleted in one topic at a time");
     }
     for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {
         struct sti_group_row *row = call->rows[i];

@@ -12,7 +12,10 @@
 #include <string.h>
 #include <sys/param.h>
 
-enum { LATE_US = 500000 /* a timer that is this late indicates a pause of the process */ };
+enum {
+    LATE_US = 500000, /* a timer that is this late indicates a pause of the process */
+    DAY_MS = 86400000
+};
 
 /* ---- roles --------------------------------------------------------------------------------- */
 
@@ -84,6 +87,10 @@ void grp_shard_loaded(struct grp_shard *shard, int status, const struct sti_err 
     shard->state = GRP_SERVING;
     shard->image_index = 0; /* the next tick refreshes all groups */
     GRP_FOR_EACH (group, &shard->groups) {
+        /* The last members may have read any of the topics. */
+        for (uint32_t t = 0; group->member_count == 0 && t < group->topic_count; t++) {
+            group->topics[t]->used_ms = group->active_ms;
+        }
         for (uint32_t k = 0; k < group->member_count; k++) {
             struct grp_member *member = group->members[k];
             member->session_due_us = now + member->session_ms * UINT64_C(1000);
@@ -313,6 +320,33 @@ static bool is_empty(const struct grp_group *group)
     return empty;
 }
 
+/* In a group with members, delete the offsets of topics that were unused for the retention time.
+ * The log does not record when a subscription ended, so a new coordinator first waits a day. */
+static void expire_topics(struct grp_shard *shard, struct grp_group *group)
+{
+    const struct broker *broker = shard->broker;
+    int64_t now_ms = sti_now_ms(broker->host), retention_ms = broker->groups->conf->retention_ms;
+    int64_t loaded_ms = (int64_t)((sti_now_us(broker->host) - shard->load_us) / 1000);
+    bool may_expire = loaded_ms >= MIN(retention_ms, DAY_MS) && !group->stale &&
+                      !atomic_load(&broker->clock_differs);
+    for (uint32_t t = 0; t < group->topic_count; t++) {
+        struct grp_topic *topic = group->topics[t];
+        if (grp_is_read(topic)) {
+            topic->used_ms = now_ms;
+        } else if (may_expire && topic->used_ms < now_ms - retention_ms && grp_has_offsets(topic)) {
+            struct sti_group_call *call = grp_tombstones(group, topic, NULL);
+            if (call != NULL) {
+                sti_log(broker->host, STI_LOG_INFO, "group_topic_expired",
+                        "the group has not read the topic for offsets_retention_ms: its offsets "
+                        "are deleted",
+                        STI_F_STR("group", group->name), STI_F_STR("topic", topic->name));
+                topic->used_ms = now_ms; /* do not queue them again while they are written */
+                grp_commit(shard, call);
+            }
+        }
+    }
+}
+
 /* Delete the groups that were unused for the retention time. Free empty ones from failed calls. */
 static void expire(struct grp_shard *shard)
 {
@@ -323,6 +357,9 @@ static void expire(struct grp_shard *shard)
         struct grp_group *next;
         for (struct grp_group *group = shard->groups.slots[i]; group != NULL; group = next) {
             next = group->next;
+            if (group->member_count > 0) {
+                expire_topics(shard, group);
+            }
             if (group->member_count > 0 || group->deleting || group->dirty) {
                 continue;
             }

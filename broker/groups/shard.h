@@ -172,6 +172,10 @@ void grp_commit(struct grp_shard *shard, struct sti_group_call *call);
 struct sti_group_call *grp_internal_call(const char *group, const char *topic, const uint8_t id[16],
                                          int32_t count, size_t text_len,
                                          void (*done)(struct sti_group_call *call));
+/* Allocate a commit that deletes the stored and pending offsets of a topic. `done` and the result
+ * are as with grp_internal_call. */
+struct sti_group_call *grp_tombstones(const struct grp_group *group, const struct grp_topic *topic,
+                                      void (*done)(struct sti_group_call *call));
 /* Queue the deletion of a group without members, and of its offsets. The call completes
  * afterwards. */
 void grp_delete(struct grp_shard *shard, struct grp_group *group, struct sti_group_call *call);

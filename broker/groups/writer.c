@@ -97,17 +97,24 @@ struct sti_group_call *grp_internal_call(const char *group, const char *topic, c
     return &internal->call;
 }
 
-/* Queue tombstones for the stored and pending offsets of a topic. If memory runs out, the next load
- * finds the offsets again and deletes them. */
-static void delete_offsets(struct grp_shard *shard, const struct grp_group *group,
-                           const struct grp_topic *topic)
+struct sti_group_call *grp_tombstones(const struct grp_group *group, const struct grp_topic *topic,
+                                      void (*done)(struct sti_group_call *call))
 {
     struct sti_group_call *call =
-        grp_internal_call(group->name, topic->name, topic->id, topic->count, 0, NULL);
+        grp_internal_call(group->name, topic->name, topic->id, topic->count, 0, done);
     for (int32_t i = 0; call != NULL && i < topic->count; i++) {
         const struct grp_partition *p = &topic->partitions[i];
         call->rows[i]->status = p->offset >= 0 || p->commits_pending > 0 ? STI_OK : STI_E_NOT_FOUND;
     }
+    return call;
+}
+
+/* Queue tombstones for the offsets of a topic. If memory runs out, the next load finds the offsets
+ * again and deletes them. */
+static void delete_offsets(struct grp_shard *shard, const struct grp_group *group,
+                           const struct grp_topic *topic)
+{
+    struct sti_group_call *call = grp_tombstones(group, topic, NULL);
     if (call != NULL) {
         grp_commit(shard, call);
     }
@@ -289,7 +296,10 @@ static void apply_call(struct grp_shard *shard, const struct sti_group_call *cal
             p->offset = row->offset;
             p->last_epoch = row->last_epoch;
             sti_metric_add(shard->broker->groups->commits, 1);
-            group->active_ms = sti_now_ms(shard->broker->host);
+            struct grp_topic *topic = grp_find_topic(group, row->topic);
+            group->active_ms = topic->used_ms = sti_now_ms(shard->broker->host);
+            /* After a deletion, the start position of the next subscriber applies again. */
+            topic->ready = topic->ready && row->offset >= 0;
         }
         if (p->commits_pending == 0 && p->assignee != p->target) {
             grp_mark_dirty(shard, group); /* the target may be waiting for this commit */

@@ -613,6 +613,43 @@ static void deleting_a_topic_deletes_its_offsets(void **state)
     assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
 }
 
+static int delete_offsets(struct fixture *fix, const char *topic)
+{
+    struct offsets o;
+    offsets_init(&o, STI_GROUP_DELETE_OFFSETS, "g", NULL);
+    offsets_add(&o, topic, 0, -1);
+    return offsets_run(fix, &o);
+}
+
+static void the_offsets_of_a_topic_that_was_left_are_deleted(void **state)
+{
+    struct fixture *fix = *state;
+    struct offsets o;
+    struct reader r;
+    assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+    assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
+    fix_produce(fix, "t", 0, 10);
+    assert_int_equal(commit(fix, NULL, 0, 3), STI_OK);
+    reader_init(&r, "g", "u");
+    r.call.session_timeout_ms = 60000;
+    reader_await(fix, &r, 1);
+    assert_int_equal(delete_offsets(fix, "u"), STI_E_PRECONDITION);
+    assert_int_equal(delete_offsets(fix, "t"), STI_OK);
+    assert_int_equal(committed(fix, 0), -1);
+    assert_int_equal(delete_offsets(fix, "t"), STI_E_NOT_FOUND);
+    assert_int_equal(start_offset(fix, "t", 1, "t", 0), 10); /* "latest" applies again */
+    /* The new offset expires, but not that of the idle topic which the member reads. */
+    fix->conf.groups.retention_ms = 10000;
+    virtual_host_run(vh, 5 * TICK_US);
+    assert_int_equal(committed(fix, 0), 10);
+    virtual_host_run(vh, 5 * TICK_US);
+    assert_int_equal(committed(fix, 0), -1);
+    fix_restart(fix);
+    assert_int_equal(operate(fix, &o, STI_GROUP_DESCRIBE), STI_OK);
+    assert_int_equal(o.count, 1);
+    assert_int_equal(o.out[0].offset, 0);
+}
+
 /* ---- many members ---- */
 
 enum { MANY = 100, MANY_PARTITIONS = 1000, MEMORY_MAX = 4096 };
@@ -771,6 +808,7 @@ int main(void)
         TEST(offsets_expire_when_nobody_has_used_them),
         TEST(offsets_do_not_expire_while_they_are_stored),
         TEST(deleting_a_topic_deletes_its_offsets),
+        TEST(the_offsets_of_a_topic_that_was_left_are_deleted),
         TEST(a_hundred_members_settle),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -393,9 +393,9 @@ async function showGroup({group}) {
   const answer = await ask('group', {name: group});
   return [`Group ${group}`, [
     {text: `${answer.state}, ${plural(answer.members.length, 'member')}`, head: [['Topic'], ['Partition', 'n'], ['Committed', 'n'], ['Lag', 'n'], ['Behind', 'n'], ['Member', 'wide']],
-     none: 'No partitions.', rows: answer.partitions.map(([topic, partition, offset, end, ms, member]) => [`${topic} ${partition}`, [
+     none: 'No partitions.', rows: answer.partitions.map(([topic, partition, offset, end, ms, member, start]) => [`${topic} ${partition}`, [
        {text: topic, href: {topic}}, {text: partition, cls: 'n'}, {text: offset < 0 ? 'nothing' : offset, cls: 'n'},
-       {text: offset < 0 || end < 0 ? '' : count(Math.max(0, end - offset)), cls: 'n'},
+       {text: offset < 0 || end < 0 ? '' : count(Math.max(0, end - Math.max(offset, start))), cls: 'n'},
        {text: ms > 0 ? duration(ms / 1000) : '', cls: ms > 300000 ? 'n bad' : 'n'}, {text: member, cls: member ? 'wide' : 'wide dim'}]])},
     {title: 'Members', head: [['Id'], ['Client'], ['Address']], none: 'No members.', rows: answer.members.map(member => [member[0], member])}]];
 }

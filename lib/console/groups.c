@@ -121,9 +121,10 @@ static void on_group(struct sti_group_call *call)
         for (uint32_t i = 0; i < group->row_count && i < CON_ROWS_MAX; i++) {
             const struct sti_group_row *row = group->rows[i];
             (void)json_array_append_new(
-                rows, json_pack("[o,i,I,I,I,o]", con_text(row->topic), row->partition,
-                                (json_int_t)row->offset, (json_int_t)row->end,
-                                (json_int_t)row->lag_ms, con_text(row->member_id)));
+                rows,
+                json_pack("[o,i,I,I,I,o,I]", con_text(row->topic), row->partition,
+                          (json_int_t)row->offset, (json_int_t)row->end, (json_int_t)row->lag_ms,
+                          con_text(row->member_id), (json_int_t)row->start));
         }
         out = json_pack("{s:o,s:s,s:i,s:o,s:O}", "name", con_text(group->name), "state",
                         state_of(group), "count", (int)group->row_count, "members",

@@ -140,6 +140,18 @@ class Groups(harness.TestCase):
         self.assertLess(len(out.out.split()), 60)
         self.assertEqual(self.cli(self.server, *read).out, "")
 
+    def test_lag_of_deleted_records_and_of_a_topic_that_was_left(self):
+        self.cli(self.server, "reset-offsets", "--group", "g", "--topic", "t", "--to", "end")
+        self.cli(self.server, "produce", "--topic", "t", "--partition", 0, data=b"x\n" * 50)
+        end = self.describe()["partitions"][0]["end"]
+        self.cli(self.server, "delete-records", "t", "--partition", 0, "--before", end - 20)
+        self.assertEqual([p["lag"] for p in self.describe()["partitions"]], [20, 0, 0, 0])
+        self.cli(self.server, "create-topic", "other")
+        self.cli(self.server, "reset-offsets", "--group", "g", "--topic", "other", "--to", "end")
+        self.cli(self.server, "delete-group", "g", "--topic", "t")
+        self.assertEqual([p["topic"] for p in self.describe()["partitions"]], ["other"])
+        self.error(self.cli(self.server, "delete-group", "g", "--topic", "t", status=1), "NOT_FOUND")
+
     def test_tombstones(self):
         self.cli(self.server, "produce", "--topic", "t", "--partition", 0, "--key-separator", ":", "--null-value", "NULL",
                  data=b"a:1\na:NULL\nb:\nc:NULLS\n")

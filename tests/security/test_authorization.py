@@ -58,6 +58,7 @@ CALLS = {
     "DescribeGroup": ({"group": "theirs"}, "describe", "theirs"),
     "ResetOffsets": ({"group": "theirs", "topic": "own"}, "reset offsets", "theirs"),
     "DeleteGroup": ({"group": "own"}, "delete", "own"),
+    "DeleteOffsets": ({"group": "own", "topic": "own"}, "delete", "own"),
     "CreateUser": ({"name": "admin", "password": PASSWORD, "replace": True}, "alter", "admin"),
     "DeleteUser": ({"name": "admin"}, "delete", "admin"),
     "ListUsers": ({}, "describe", None),

@@ -855,7 +855,7 @@ struct sti_admin_group_offset {
     int32_t partition;
     int64_t committed; /* offset of the record to read next; -1: none */
     int64_t end;       /* the high watermark; -1: not known */
-    int64_t lag;       /* records after the committed offset; -1: not known */
+    int64_t lag;       /* existing records after the committed offset; -1: not known */
     int64_t lag_ms;    /* age of the first such record; 0: there is none; -1: not known */
 };
 
@@ -893,6 +893,10 @@ STI_CLIENT_API int sti_admin_reset_offsets(struct sti_client *client, const char
  * @return STI_OK; STI_E_NOT_FOUND; STI_E_PRECONDITION (the group has members); a request error */
 STI_CLIENT_API int sti_admin_delete_group(struct sti_client *client, const char *group,
                                           struct sti_err *err);
+/* Delete the offsets of a group in one topic. The group may have members that read other topics.
+ * @return STI_OK; STI_E_NOT_FOUND; STI_E_PRECONDITION (a member reads the topic); a request error */
+STI_CLIENT_API int sti_admin_delete_offsets(struct sti_client *client, const char *group,
+                                            const char *topic, struct sti_err *err);
 
 /* ---- users and their rights ---------------------------------------------------------------------
  *

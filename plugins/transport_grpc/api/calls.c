@@ -73,6 +73,8 @@ const struct gsv_method gsv_methods[GSV_METHODS] = {
           .changes = true),
     UNARY(API "DeleteGroup", "DeleteGroup", gsv_delete_group_handle, .broker = true,
           .changes = true),
+    UNARY(API "DeleteOffsets", "DeleteOffsets", gsv_delete_offsets_handle, .broker = true,
+          .changes = true),
     UNARY(API "Login", "Login", gsv_login_handle, .broker = true, .changes = true),
     ACCESS("CreateUser", STI_ACCESS_CREATE_USER, true),
     ACCESS("DeleteUser", STI_ACCESS_DELETE_USER, true),

@@ -504,6 +504,7 @@ static bool offsets_out(struct gsv_rpc *rpc, const struct sti_group_info *from,
         streamit__v1__group_offset__init(&offsets[i]);
         offsets[i].committed = committed[i];
         offsets[i].end = from->rows[i]->end;
+        offsets[i].log_start = from->rows[i]->start;
         offsets[i].lag_ms = from->rows[i]->lag_ms;
         offsets[i].member_id = text(from->rows[i]->member_id);
         response->partitions[i] = &offsets[i];
@@ -528,7 +529,7 @@ static void reply_description(struct gsv_rpc *rpc, const struct sti_group_info *
 static void on_called(struct sti_group_call *call)
 {
     struct gsv_rpc *rpc = call->user;
-    /* LeaveGroupResponse and DeleteGroupResponse have no fields. */
+    /* The responses to LeaveGroup, DeleteGroup and DeleteOffsets have no fields. */
     Streamit__V1__LeaveGroupResponse empty = STREAMIT__V1__LEAVE_GROUP_RESPONSE__INIT;
     if (call->status != STI_OK) {
         fail(rpc, call->status, &call->err, call->leader_hint, call->retry_after_ms);
@@ -645,6 +646,18 @@ void gsv_reset_offsets_handle(struct gsv_rpc *rpc)
                    .start = {.timestamp_ms = request->timestamp_ms,
                              .offset = request->known_offset_case == 0 ? -1 : request->offset}},
                1, parts);
+}
+
+void gsv_delete_offsets_handle(struct gsv_rpc *rpc)
+{
+    REQUEST(DeleteOffsetsRequest, delete_offsets_request)
+    Streamit__V1__GroupPartition part = STREAMIT__V1__GROUP_PARTITION__INIT;
+    Streamit__V1__GroupPartition *parts[] = {&part};
+    part.topic = request->topic;
+    call_begin(
+        rpc,
+        &(struct sti_group_call){.operation = STI_GROUP_DELETE_OFFSETS, .group = request->group}, 1,
+        parts);
 }
 
 void gsv_delete_group_handle(struct gsv_rpc *rpc)

@@ -57,7 +57,7 @@ struct gsv_method {
     void (*drain)(struct gsv_rpc *rpc); /* called for a parked call */
 };
 
-enum { GSV_METHODS = 35 };
+enum { GSV_METHODS = 36 };
 extern const struct gsv_method gsv_methods[GSV_METHODS];
 
 /* The metrics of one method. A counter of `requests` is registered when its code first occurs. */
@@ -236,6 +236,7 @@ void gsv_list_groups_handle(struct gsv_rpc *rpc);
 void gsv_describe_group_handle(struct gsv_rpc *rpc);
 void gsv_reset_offsets_handle(struct gsv_rpc *rpc);
 void gsv_delete_group_handle(struct gsv_rpc *rpc);
+void gsv_delete_offsets_handle(struct gsv_rpc *rpc);
 void gsv_login_handle(struct gsv_rpc *rpc);
 void gsv_access_handle(struct gsv_rpc *rpc);
 void gsv_health_check_handle(struct gsv_rpc *rpc);

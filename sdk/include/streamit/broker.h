@@ -60,7 +60,7 @@ extern "C" {
 
 #define STI_BROKER_ID    "streamit.broker"
 #define STI_BROKER_MAJOR 0
-#define STI_BROKER_MINOR 12
+#define STI_BROKER_MINOR 13
 
 #define STI_TOPIC_NAME_MAX 249u
 
@@ -454,6 +454,7 @@ struct sti_group_row {
     int64_t end;           /* high watermark; -1: not known */
     int64_t lag_ms; /* age of the first record that is not committed, by its timestamp; 0: there
                        is none; -1: not known */
+    int64_t start;  /* since 0.13: the log start offset; records before it are no lag */
 };
 
 /* Where a group begins to read. */
@@ -513,7 +514,9 @@ enum sti_group_operation {
     STI_GROUP_DELETE = 7, /* delete the group; refused while it has members */
     /* For transports: the connection of member_id closed while it had no poll waiting. If a poll is
      * waiting, use group_poll_cancel. */
-    STI_GROUP_GONE = 8
+    STI_GROUP_GONE = 8,
+    /* Since 0.13: delete the offsets in the topic of the only row. Refused while a member reads it. */
+    STI_GROUP_DELETE_OFFSETS = 9
 };
 
 enum sti_group_state { STI_GROUP_EMPTY = 0, STI_GROUP_STABLE = 1, STI_GROUP_REBALANCING = 2 };
