@@ -847,7 +847,7 @@ void grp_reconcile(struct grp_group *group, uint64_t now_us)
                 changed = reconcile_assignee(p, epoch, now_us) || changed;
             }
             if (p->assignee == NULL && p->target != NULL && p->commits_pending == 0 &&
-                topic->ready) {
+                topic->ready && (p->offset >= 0 || i >= topic->start_count)) {
                 p->assignee = p->target;
                 p->assign_epoch = p->assignee->epoch = epoch;
                 changed = true;

@@ -86,6 +86,11 @@ struct grp_topic {
     bool matched;      /* temporary mark of grp_mark_subscribed */
     bool ready;        /* the start offsets are known, so partitions may be assigned */
     bool initializing; /* the shard is looking up or storing the start offsets */
+    /* The first `start_count` partitions are assigned only when they have an offset, which is
+     * looked up from `start`. Other partitions without an offset are read from their beginning. */
+    int32_t start_count;
+    struct sti_group_start start;
+    uint64_t start_us; /* monotonic time of the first lookup that has not succeeded; 0: none */
     int64_t used_ms;   /* wall-clock time of the last commit, or when it was last subscribed to */
     struct grp_partition *partitions;
 };

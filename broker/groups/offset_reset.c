@@ -1,11 +1,17 @@
 /* offset_reset.c -- sets the start offsets of a group in a new topic, and resets offsets.
  *
  * Both operations query the leaders for the offsets, and then store them like a commit.
+ *
+ * A partition without a leader does not keep a group from starting with the others. Its offset is
+ * looked up later; "latest" then means the time of the start, so that no newer record is skipped.
+ * A new coordinator does not know that time, and starts the partition at its beginning.
  */
 #include "broker/groups/shard.h"
 
 #include <stdlib.h>
 #include <string.h>
+
+enum { PATIENCE_US = 10000000 /* how long a start waits for leaders that do not answer */ };
 
 /* Build a commit from the results of a query. The query must live until the commit completes. */
 static struct sti_group_call *commit_of(struct grp_offset_query *query, const char *group,
@@ -58,9 +64,29 @@ static void init_stored(struct sti_group_call *call)
     if (topic != NULL) {
         topic->initializing = false;
         topic->ready = true;
+        topic->start_us = 0;
         grp_mark_dirty(query->shard, group);
     }
     free(query);
+}
+
+/* True if the results are worth storing. A group gets all partitions of a topic at once, unless
+ * leaders are missing or have not answered for long. */
+static bool is_answered(const struct grp_offset_query *query, const struct grp_topic *topic)
+{
+    struct broker *broker = query->shard->broker;
+    const struct cat_image *image = cat_get(broker->catalog);
+    const struct cat_topic *cat = cat_find_id(image, topic->id);
+    bool any = false, waits = false;
+    for (uint32_t i = 0; cat != NULL && i < query->count; i++) {
+        const struct grp_log_offset *row = &query->rows[i];
+        any = any || row->status == STI_OK;
+        waits = waits || (row->status != STI_OK && row->partition < cat->partition_count &&
+                          cat->partitions[row->partition].leader >= 0);
+    }
+    cat_unref(image);
+    return any &&
+           (!waits || topic->ready || sti_now_us(broker->host) > topic->start_us + PATIENCE_US);
 }
 
 /* Store the start offsets. If a leader has not answered, the timer of the shard retries. */
@@ -69,15 +95,14 @@ static void init_resolved(struct grp_offset_query *query)
     struct grp_shard *shard = query->shard;
     struct grp_group *group;
     struct grp_topic *topic = topic_of(query, &group);
-    bool known = topic != NULL && !group->deleting;
-    for (uint32_t i = 0; i < query->count; i++) {
-        known = known && query->rows[i].status == STI_OK;
-    }
+    bool known = topic != NULL && !group->deleting && is_answered(query, topic);
     struct sti_group_call *call = known ? commit_of(query, group->name, init_stored) : NULL;
     /* skip partitions with a newer commit */
     for (uint32_t i = 0; call != NULL && i < query->count; i++) {
         const struct grp_partition *p = &topic->partitions[query->rows[i].partition];
-        call->rows[i]->status = p->offset >= 0 || p->commits_pending > 0 ? STI_E_NOT_FOUND : STI_OK;
+        if (p->offset >= 0 || p->commits_pending > 0) {
+            call->rows[i]->status = STI_E_NOT_FOUND;
+        }
     }
     if (call != NULL) {
         grp_commit(shard, call);
@@ -100,14 +125,27 @@ void grp_init_offsets(struct grp_shard *shard, struct grp_group *group, struct g
     }
     const char *group_name = grp_query_text(query, group->name);
     const char *topic_name = grp_query_text(query, topic->name);
-    struct sti_group_start start = *from;
-    if (subscribed_before && start.offset < 0 && start.timestamp_ms == STI_OFFSET_LATEST) {
-        /* the topic had no records at subscription time */
-        start.timestamp_ms = STI_OFFSET_EARLIEST;
+    static const struct sti_group_start beginning = {.timestamp_ms = STI_OFFSET_EARLIEST,
+                                                     .offset = -1};
+    if (!topic->ready) {
+        bool latest = from->offset < 0 && from->timestamp_ms == STI_OFFSET_LATEST;
+        bool earliest = from->offset < 0 && from->timestamp_ms == STI_OFFSET_EARLIEST;
+        /* A topic that is newer than the subscription had no records at that time. */
+        topic->start_count = earliest || (latest && subscribed_before) ? 0 : topic->count;
+        topic->start = *from;
+        if (latest) {
+            topic->start.timestamp_ms = sti_now_ms(shard->broker->host);
+        }
+        if (topic->start_us == 0) {
+            topic->start_us = sti_now_us(shard->broker->host);
+        }
     }
     for (int32_t i = 0; i < topic->count; i++) {
+        const struct sti_group_start *start = i >= topic->start_count ? &beginning
+                                              : topic->ready          ? &topic->start
+                                                                      : from;
         if (topic->partitions[i].offset < 0) {
-            grp_query_add(query, topic_name, topic->id, i, start)->group = group_name;
+            grp_query_add(query, topic_name, topic->id, i, *start)->group = group_name;
         }
     }
     topic->initializing = true;

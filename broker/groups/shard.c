@@ -189,8 +189,7 @@ static const struct sti_group_start *start_position(const struct grp_group *grou
     return NULL;
 }
 
-/* Look up missing start offsets. Partitions that are added to a started topic start at
- * "earliest". */
+/* Look up missing start offsets. */
 static void init_offsets(struct grp_shard *shard, struct grp_group *group,
                          const struct cat_image *image)
 {
@@ -202,9 +201,7 @@ static void init_offsets(struct grp_shard *shard, struct grp_group *group,
             topic->subscribed && !all && !topic->initializing ? start_position(group, topic) : NULL;
         const struct cat_topic *cat = start == NULL ? NULL : cat_find(image, topic->name);
         if (cat != NULL) {
-            static const struct sti_group_start beginning = {.timestamp_ms = STI_OFFSET_EARLIEST,
-                                                             .offset = -1};
-            grp_init_offsets(shard, group, topic, topic->ready ? &beginning : start,
+            grp_init_offsets(shard, group, topic, start,
                              grp_subscribed_before(group, topic->name, created_index(cat)));
         }
     }

@@ -232,7 +232,8 @@ void grp_query_send(struct grp_offset_query *query);
 
 /* ---- offset_reset.c ---- */
 
-/* Look up and store the start offsets of those partitions of a topic that have no offset.
+/* Look up and store the start offsets of those partitions of a topic that have no offset. `from`
+ * applies only if the topic is not `ready` yet.
  * @param subscribed_before  the subscription is older than the topic: "latest" means "earliest" */
 void grp_init_offsets(struct grp_shard *shard, struct grp_group *group, struct grp_topic *topic,
                       const struct sti_group_start *from, bool subscribed_before);

@@ -650,6 +650,27 @@ static void the_offsets_of_a_topic_that_was_left_are_deleted(void **state)
     assert_int_equal(o.out[0].offset, 0);
 }
 
+static void a_group_starts_while_a_partition_has_no_leader(void **state)
+{
+    struct fixture *fix = *state;
+    struct reader r, all;
+    assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+    fix_produce(fix, "t", 0, 10);
+    fix_produce(fix, "t", 1, 4);
+    fix_role(fix, "t", 1, 2, 1); /* the metadata still names a leader, so the groups wait first */
+    reader_init(&r, "g", "t");
+    r.call.session_timeout_ms = 60000;
+    r.call.start.timestamp_ms = STI_OFFSET_LATEST;
+    reader_await(fix, &r, 1);
+    assert_int_equal(r.rows[0].offset, 10);
+    assert_int_equal(committed(fix, 1), -1);
+    reader_init(&all, "from-the-beginning", "t");
+    reader_await(fix, &all, 2);
+    fix_role(fix, "t", 1, 1, 1);
+    reader_await(fix, &r, 2);
+    assert_int_equal(r.rows[1].offset, 4);
+}
+
 /* ---- many members ---- */
 
 enum { MANY = 100, MANY_PARTITIONS = 1000, MEMORY_MAX = 4096 };
@@ -809,6 +830,7 @@ int main(void)
         TEST(offsets_do_not_expire_while_they_are_stored),
         TEST(deleting_a_topic_deletes_its_offsets),
         TEST(the_offsets_of_a_topic_that_was_left_are_deleted),
+        TEST(a_group_starts_while_a_partition_has_no_leader),
         TEST(a_hundred_members_settle),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
