@@ -93,7 +93,7 @@ static const struct advice advice[] = {
      "A replica that lacks acknowledged records may become leader. These records are then lost.",
      "streamit alter-topic T --config unclean.leader.election.enable=false"},
     {"one_replica", false, "If its node fails, the data is unavailable. If its disk fails, lost.",
-     "streamit reassign T --replication 3"},
+     "streamit reassign T --replication 3, or 2 if the cluster has two brokers."},
     {"one_in_sync", false,
      "With acks=quorum a record may be on the leader only, and is lost if that fails.",
      "streamit alter-topic T --config min.insync.replicas=2"},
