@@ -1,12 +1,16 @@
 /* test_host.c -- the host services for unit tests, on the kernel's real executor. */
 #include "test_host.h"
 
+#include <dirent.h>
+#include <fcntl.h>
 #include <ftw.h>
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/random.h>
+#include <sys/sendfile.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #include "kernel/services/executor.h"
@@ -478,4 +482,35 @@ void test_dir_remove(char *path)
 {
     (void)nftw(path, remove_one, 16, FTW_DEPTH | FTW_PHYS);
     free(path);
+}
+
+static void copy_file(int from_dir, int to_dir, const char *name)
+{
+    int from = openat(from_dir, name, O_RDONLY),
+        to = openat(to_dir, name, O_WRONLY | O_CREAT, 0600);
+    ssize_t sent;
+    while ((sent = sendfile(to, from, NULL, 1 << 20)) > 0) {
+    }
+    if (sent < 0 || close(from) != 0 || close(to) != 0) {
+        abort();
+    }
+}
+
+void test_dir_copy(const char *from, const char *name, const char *to)
+{
+    char source[512], target[512];
+    (void)snprintf(source, sizeof source, "%s/%s", from, name);
+    (void)snprintf(target, sizeof target, "%s/%s", to, name);
+    DIR *dir = opendir(source);
+    int to_dir = mkdir(target, 0700) == 0 ? open(target, O_RDONLY) : -1;
+    if (dir == NULL || to_dir < 0) {
+        abort();
+    }
+    for (const struct dirent *entry; (entry = readdir(dir)) != NULL;) {
+        if (entry->d_name[0] != '.') {
+            copy_file(dirfd(dir), to_dir, entry->d_name);
+        }
+    }
+    (void)close(to_dir);
+    (void)closedir(dir);
 }

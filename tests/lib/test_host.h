@@ -35,5 +35,7 @@ void test_host_settle(struct test_host *th, struct sti_strand *strand);
 /* Create an empty folder under $TMPDIR or /tmp. test_dir_remove deletes it with its contents. */
 char *test_dir_new(const char *stem);
 void test_dir_remove(char *path);
+/* Copy the folder `name`, which has only files, from the folder `from` into the folder `to`. */
+void test_dir_copy(const char *from, const char *name, const char *to);
 
 #endif /* STREAMIT_TEST_HOST_H */

@@ -10,7 +10,7 @@ list(APPEND plugins storage_memory storage_mmap peer_sim coordinator_sticky)
 list(TRANSFORM plugins APPEND _linked)
 
 function(sim_program name)
-  add_executable(${name} main.c client.c disk.c faults.c group.c history.c node.c ${ARGN})
+  add_executable(${name} main.c client.c disk.c faults.c group.c history.c members.c node.c ${ARGN})
   target_link_libraries(${name} PRIVATE streamit_flags ${plugins} streamit_broker streamit_kernel streamit_batch
     streamit_test_host streamit_virtual_host)
   target_compile_definitions(${name} PRIVATE SIM_CLUSTER=${SIM_CLUSTER})
@@ -26,6 +26,7 @@ streamit_test(sim_cluster_full LABELS sim full TIMEOUT 3600 COMMAND sim_cluster 
 streamit_test(sim_files LABELS sim COMMAND sim_cluster --files --seeds 1-50)
 streamit_test(sim_controllers LABELS sim COMMAND sim_cluster --controllers --seeds 1-20)
 streamit_test(sim_deletions LABELS sim COMMAND sim_cluster --deletions --seeds 1-50)
+streamit_test(sim_members LABELS sim COMMAND sim_cluster --members --seeds 1-18)
 streamit_test(sim_replay LABELS sim COMMAND sim_cluster --seeds 301-310 --replay)
 
 if(SIM_CLUSTER)
@@ -34,6 +35,7 @@ if(SIM_CLUSTER)
   foreach(file plugins/replication_isr/leader.c broker/partition/replica.c broker/partition/idempotence.c broker/partition/role.c
       lib/peer/connection.c broker/partition/retention.c
       broker/catalog/elections.c broker/catalog/nodes.c
+      plugins/metadata_raft/voters.c plugins/metadata_raft/restored.c plugins/metadata_raft/message.c
       broker/groups/group.c broker/groups/shard.c broker/groups/writer.c broker/groups/load.c)
     string(REPLACE "/" "_" copy "${file}")
     set(copy "${CMAKE_CURRENT_BINARY_DIR}/${copy}")
@@ -53,6 +55,10 @@ if(SIM_CLUSTER)
   foreach(mutant RANGE 1 20)
     # It ends at the first seed that finds the bug.
     streamit_test(sim_mutant_${mutant} LABELS sim full TIMEOUT 1800 COMMAND sim_mutants --mutant ${mutant} --seeds 1-2000)
+    set_tests_properties(sim_mutant_${mutant} PROPERTIES FIXTURES_REQUIRED sim_mutants)
+  endforeach()
+  foreach(mutant RANGE 21 24)
+    streamit_test(sim_mutant_${mutant} LABELS sim full TIMEOUT 1800 COMMAND sim_mutants --members --mutant ${mutant} --seeds 1-2000)
     set_tests_properties(sim_mutant_${mutant} PROPERTIES FIXTURES_REQUIRED sim_mutants)
   endforeach()
   foreach(mutant RANGE 33 36)

@@ -5,6 +5,7 @@
  *     --files        keep the logs in real files, which lose no data in a power failure
  *     --controllers  add three dedicated controllers; the only fault is that most of them fail
  *     --deletions    a client deletes old records; in some seeds the links are slow, and stay so
+ *     --members      replace a node repeatedly, or restore its metadata; no other faults
  *     --replay       run each seed twice, with different heap layouts; fail if the runs differ
  *     -v             log every event to stderr
  *     --mutant N     (sim_mutants) enable a known bug, and stop at the first seed that finds it
@@ -34,7 +35,7 @@ enum {
 
 static bool deletions;
 int sim_mutant; /* see mutants.py */
-static bool files, controllers;
+static bool files, controllers, members;
 
 void *sim_alloc(size_t size)
 {
@@ -149,6 +150,8 @@ static uint64_t sim_run(uint64_t seed)
     sim_group_start(sim);
     if (controllers) {
         sim_faults_controllers(sim);
+    } else if (members) {
+        sim_faults_members(sim);
     } else {
         sim_faults_start(sim);
         virtual_host_run(sim->vh, (uint64_t)FAULTS_S * 1000000u);
@@ -212,7 +215,7 @@ static bool run_apart(uint64_t seed, bool scattered, uint64_t *hash)
 static int usage(void)
 {
     fputs("usage: sim_cluster [--seed N | --seeds A-B] [--files] [--controllers] [--replay] "
-          "[--deletions] [--mutant N] [-v]\n",
+          "[--members] [--deletions] [--mutant N] [-v]\n",
           stderr);
     return 2;
 }
@@ -230,6 +233,10 @@ int main(int argc, char **argv)
         }
         if (strcmp(argv[i], "--files") == 0) {
             files = true;
+            continue;
+        }
+        if (strcmp(argv[i], "--members") == 0) {
+            members = SIM_CLUSTER;
             continue;
         }
         if (strcmp(argv[i], "--controllers") == 0) {

@@ -10,6 +10,9 @@ broken into lines. So a change of the code that moves a rule fails the build of 
 import re
 import sys
 
+VOTERS = "plugins/metadata_raft/voters.c"
+RESTORED = "plugins/metadata_raft/restored.c"
+MESSAGES = "plugins/metadata_raft/message.c"
 ISR = "plugins/replication_isr/leader.c"
 ROLES = "broker/partition/replica.c"
 ROLE = "broker/partition/role.c"
@@ -73,6 +76,14 @@ MUTANTS = [
      "MUTANT(19) || (snapshot.high_known && high == snapshot.written_end);"),
     # Where a group begins is decided once.
     (20, GROUPS, "topic->ready = is_started(topic, &all) || topic->ready;", "topic->ready = (is_started(topic, &all) && !MUTANT(20)) || topic->ready;"),
+    # A dead voter is removed before its replacement gets a vote.
+    (21, VOTERS, "|| has_dead_voter(mra)", "|| (has_dead_voter(mra) && !MUTANT(21))"),
+    # A restored member asks so many voters that one of them has every committed entry.
+    (22, RESTORED, "if (reported < needed) {", "if (reported < (MUTANT(22) ? 1 : needed)) {"),
+    # A member that hears of a start that it has forgotten is a copy.
+    (23, RESTORED, "if (number > mra->starts.previous &&", "if (!MUTANT(23) && number > mra->starts.previous &&"),
+    # A leader forgets the acknowledgements of a follower that has lost entries.
+    (24, MESSAGES, "if (result->rejected == 0 ||", "if (MUTANT(24) || result->rejected == 0 ||"),
     # The following need --deletions. A call times out only when nothing arrives.
     (33, PEER, "uint64_t arriving_us = c->phase == UP ?", "uint64_t arriving_us = c->phase == UP && !MUTANT(33) ?"),
     # A deletion is confirmed when the in-sync replicas have it.

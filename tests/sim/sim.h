@@ -175,6 +175,11 @@ static inline uint64_t sim_value(uint32_t producer, uint32_t number)
     return (uint64_t)(producer + 1) << 32 | number;
 }
 
+/* ---- members.c */
+
+/* Instead of random faults, replace a machine repeatedly, or restore its metadata. */
+void sim_faults_members(struct sim *sim);
+
 /* ---- faults.c */
 
 void sim_faults_start(struct sim *sim);

@@ -2,12 +2,10 @@
 #include "cluster.h"
 
 #include <dirent.h>
-#include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/sendfile.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -251,38 +249,14 @@ void node_replace_disk(struct node *node)
     }
 }
 
-static void copy_file(int from_dir, int to_dir, const char *name)
-{
-    int from = openat(from_dir, name, O_RDONLY),
-        to = openat(to_dir, name, O_WRONLY | O_CREAT, 0600);
-    ssize_t sent;
-    while ((sent = sendfile(to, from, NULL, 1 << 20)) > 0) {
-    }
-    if (sent < 0 || close(from) != 0 || close(to) != 0) {
-        abort();
-    }
-}
-
 char *node_back_up(struct node *node)
 {
-    char *copy, from[512], to[512];
-    if (asprintf(&copy, "%s/copy%u", node->cluster->dir, ++node->cluster->copies) < 0) {
+    char *copy;
+    if (asprintf(&copy, "%s/copy%u", node->cluster->dir, ++node->cluster->copies) < 0 ||
+        mkdir(copy, 0700) != 0) {
         abort();
     }
-    (void)snprintf(from, sizeof from, "%s/metadata", node->dir);
-    (void)snprintf(to, sizeof to, "%s/metadata", copy);
-    DIR *dir = opendir(from);
-    int to_dir = mkdir(copy, 0700) == 0 && mkdir(to, 0700) == 0 ? open(to, O_RDONLY) : -1;
-    if (dir == NULL || to_dir < 0) {
-        abort();
-    }
-    for (const struct dirent *entry; (entry = readdir(dir)) != NULL;) {
-        if (entry->d_name[0] != '.') {
-            copy_file(dirfd(dir), to_dir, entry->d_name);
-        }
-    }
-    (void)close(to_dir);
-    (void)closedir(dir);
+    test_dir_copy(node->dir, "metadata", copy);
     return copy;
 }
 
