@@ -94,14 +94,13 @@ struct brk_member {
     uint64_t registered;    /* the incarnation to which the session belongs */
     uint64_t registered_us; /* when that incarnation was first seen */
     uint64_t up_us;         /* when the connection was established; 0 if it is down */
-    /* The first and last time of the current series of refused connections; 0 if there is none. */
-    uint64_t refused_first_us, refused_last_us;
-    uint64_t dead;        /* the incarnation of a process that has certainly ended; 0: none */
-    uint64_t incarnation; /* from the last answer, like the next three fields */
-    uint64_t applied;     /* the node's applied index; 0: no answer in this term */
-    int64_t clock_ms;     /* the node's wall clock minus the local wall clock */
+    uint64_t dead;          /* the incarnation of a process that seems to have ended; 0: none */
+    uint64_t incarnation;   /* from the last answer, like the next three fields */
+    uint64_t applied;       /* the node's applied index; 0: no answer in this term */
+    int64_t clock_ms;       /* the node's wall clock minus the local wall clock */
     bool stopping;
     bool pinging, deciding;
+    bool refused;   /* the last attempt to connect was refused */
     bool timed_out; /* the node has not answered for a session timeout */
     int32_t id;
     char address[]; /* constant */
@@ -237,6 +236,10 @@ bool brk_confirm_leadership(struct broker *broker, const int32_t *nodes, uint32_
  * not be given its view of the leaders.
  * @return STI_OK, STI_E_UNAVAILABLE */
 int brk_check_metadata_current(struct broker *broker, struct sti_err *err);
+/* The same check for a description of the cluster, which directs no client to a leader. It also
+ * passes if the other nodes refuse connections: operators need the last known state when most nodes
+ * are down. */
+int brk_check_last_known(struct broker *broker, struct sti_err *err);
 /* True if at least one other node is connected. */
 bool brk_any_peer_connected(struct broker *broker);
 /* True if this node is the controller. `term` receives the term. */

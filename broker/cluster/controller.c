@@ -3,7 +3,7 @@
  * Every node keeps a connection to each registered node, so that a new controller knows at once
  * which processes have ended. The controller pings each node, and proposes one of two commands:
  *
- *     fence     The node's process has certainly ended: its address refuses connections, or
+ *     fence     The node's process seems to have ended: its address refuses connections, or
  *               another process answers there. Or the node has not answered for a session timeout.
  *     unfence   A fenced node answers again, and has applied the command that fenced it.
  *
@@ -82,11 +82,7 @@ static void on_connection_state(void *ctx, struct sti_peer_connection *connectio
         member->dead = 0; /* the process is alive, so a firewall must have refused the connection */
     }
     member->up_us = up ? now : 0;
-    bool gone = event->state == STI_PEER_GONE;
-    if (!gone || member->refused_last_us == 0) {
-        member->refused_first_us = gone ? now : 0;
-    }
-    member->refused_last_us = gone ? now : 0;
+    member->refused = event->state == STI_PEER_GONE;
     if (up) { /* ping at once */
         member->pinged_us = 0;
     }
@@ -513,8 +509,8 @@ void brk_probe_peers_if_no_controller(struct broker *broker, uint64_t now_us)
 }
 
 /* Returns the last time at which `node` certainly led none of this node's partitions, or 0. That is
- * so if its cluster state was not newer than this node's, or if its process ended before this node
- * lost contact with the controller.
+ * so if its cluster state was not newer than this node's. A refused connection proves nothing,
+ * because a firewall refuses connections to a node that runs.
  * @locks c->mu held */
 static uint64_t confirmed_us(const struct brk_controller *c, const struct cat_image *image,
                              const struct cat_node *node)
@@ -524,11 +520,9 @@ static uint64_t confirmed_us(const struct brk_controller *c, const struct cat_im
     if (member == NULL) {
         return 0;
     }
-    bool ended = member->refused_last_us != 0 &&
-                 member->refused_first_us <= atomic_load(&member->broker->contact_until_us);
     bool not_ahead = member->incarnation == node->incarnation && member->applied > 0 &&
                      member->applied <= image->index;
-    return ended ? member->refused_last_us : not_ahead ? member->answered_us : 0;
+    return not_ahead ? member->answered_us : 0;
 }
 
 bool brk_confirm_leadership(struct broker *broker, const int32_t *nodes, uint32_t count)
@@ -550,7 +544,18 @@ bool brk_confirm_leadership(struct broker *broker, const int32_t *nodes, uint32_
     return confirmed;
 }
 
-int brk_check_metadata_current(struct broker *broker, struct sti_err *err)
+static bool refuses_connections(struct broker *broker, int32_t id)
+{
+    struct brk_controller *c = &broker->cluster->controller;
+    pthread_mutex_lock(&c->mu);
+    const struct brk_member *member = member_find(c, id);
+    bool refused = member != NULL && member->refused;
+    pthread_mutex_unlock(&c->mu);
+    return refused;
+}
+
+/* @param last_known  do not wait for confirmation from nodes that refuse connections */
+static int check_current(struct broker *broker, bool last_known, struct sti_err *err)
 {
     bool current = !broker->clustered || !brk_is_cut_off(broker, sti_now_us(broker->host));
     if (!current) {
@@ -560,7 +565,8 @@ int brk_check_metadata_current(struct broker *broker, struct sti_err *err)
         for (uint32_t i = 0; current && i < image->nodes->count; i++) {
             const struct cat_node *node = image->nodes->rows[i];
             current = node->fenced || node->controller_only ||
-                      brk_confirm_leadership(broker, &node->id, 1);
+                      brk_confirm_leadership(broker, &node->id, 1) ||
+                      (last_known && refuses_connections(broker, node->id));
         }
         cat_unref(image);
     }
@@ -568,6 +574,16 @@ int brk_check_metadata_current(struct broker *broker, struct sti_err *err)
                    : sti_err_set(err, STI_E_UNAVAILABLE,
                                  "this node has no contact to the cluster, or was removed from "
                                  "it: connect to another node");
+}
+
+int brk_check_metadata_current(struct broker *broker, struct sti_err *err)
+{
+    return check_current(broker, false, err);
+}
+
+int brk_check_last_known(struct broker *broker, struct sti_err *err)
+{
+    return check_current(broker, true, err);
 }
 
 bool brk_any_peer_connected(struct broker *broker)

@@ -157,7 +157,7 @@ int brk_describe_cluster(void *self, const struct sti_request *request,
         rc = brk_request_enter(broker, request, sti_now_us(host), &retry_after_ms, err);
     }
     if (rc == STI_OK) {
-        rc = brk_check_metadata_current(broker, err);
+        rc = brk_check_last_known(broker, err);
     }
     if (rc != STI_OK) {
         return rc;

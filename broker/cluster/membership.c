@@ -342,6 +342,9 @@ static void contact_check(struct broker *broker, bool registered)
         brk_probe_peers_if_no_controller(broker, now);
     }
     bool cut_off = m->joined && brk_is_cut_off(broker, now);
+    if (cut_off && detail[0] == '\0') {
+        snprintf(detail, sizeof detail, "no contact from the controller");
+    }
     if (cut_off != m->cut_off) {
         sti_log(
             host, cut_off ? STI_LOG_WARN : STI_LOG_INFO, cut_off ? "contact_lost" : "contact_found",
