@@ -56,11 +56,11 @@ FILE_ORDER = {
     "broker/catalog": ["image", "command", "draft", "access", "elections", "nodes", "placement", "topic_config", "catalog"],
 
     "broker/partition": ["state", "table", "epochs", "cleaner_checkpoint", "watermark_checkpoint", "timestamp",
-                         "producer_state", "idempotence", "open_queue", "acks", "replica_failure", "append", "role",
+                         "producer_state", "idempotence", "open_queue", "acks", "replica_failure", "stall", "append", "role",
                          "retention", "isr", "replica_verify", "replica", "repair", "epoch_bump", "open", "reopen",
                          "partition", "manager"],
 
-    "broker/cluster": ["state", "peer_service", "controller", "membership", "unclean_recovery", "maintenance", "describe",
+    "broker/cluster": ["state", "peer_service", "controller", "membership", "watchdog", "unclean_recovery", "maintenance", "describe",
                        "producer_ids", "cluster"],
 
     # "broker/groups"

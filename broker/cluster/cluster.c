@@ -14,6 +14,7 @@ bool brk_cluster_init(struct broker *broker, const struct brk_cluster_conf *conf
     broker->cluster->callbacks = callbacks;
     brk_producer_ids_init(broker);
     brk_controller_init(broker);
+    brk_ticker_init(&broker->cluster->watchdog.ticker, broker->host, brk_watchdog_run, broker);
     brk_ticker_init(&broker->cluster->recovery.ticker, broker->host, brk_unclean_recovery_run,
                     broker);
     brk_ticker_init(&broker->cluster->maintenance.ticker, broker->host, brk_maintenance_run,
@@ -25,6 +26,7 @@ void brk_cluster_fini(struct broker *broker)
 {
     brk_ticker_fini(&broker->cluster->maintenance.ticker);
     brk_ticker_fini(&broker->cluster->recovery.ticker);
+    brk_ticker_fini(&broker->cluster->watchdog.ticker);
     brk_controller_fini(broker);
     brk_membership_fini(broker);
     pthread_mutex_destroy(&broker->cluster->producer_ids.mu);
@@ -47,6 +49,7 @@ int brk_cluster_bind(struct broker *broker, struct sti_err *err)
     }
     report_catching_up(broker, true);
     broker->cluster->controller.monitor.timer.strand = host->urgent;
+    broker->cluster->watchdog.ticker.timer.strand = host->urgent;
     return host->bind(host->ctx, STI_PEER_ID, broker->cluster->conf->peer, STI_PEER_MAJOR,
                       STI_PEER_MINOR, &broker->cluster->peer, err);
 }
@@ -61,6 +64,7 @@ int brk_cluster_start(struct broker *broker, struct sti_err *err)
         atomic_store(&broker->cluster->started, true);
         brk_ticker_schedule(&broker->cluster->controller.connections, sti_now_us(broker->host));
         brk_membership_start(broker);
+        brk_ticker_schedule(&broker->cluster->watchdog.ticker, sti_now_us(broker->host));
         brk_ticker_schedule(&broker->cluster->recovery.ticker, sti_now_us(broker->host));
     }
     return rc;
@@ -73,6 +77,7 @@ void brk_cluster_stop(struct broker *broker)
         brk_ticker_stop(&broker->cluster->membership.ticker);
         brk_ticker_stop(&broker->cluster->recovery.ticker);
         brk_ticker_stop(&broker->cluster->maintenance.ticker);
+        brk_ticker_stop(&broker->cluster->watchdog.ticker);
         brk_controller_stop(broker);
         brk_peer_service_stop(broker);
     }

@@ -94,13 +94,15 @@ struct brk_member {
     uint64_t registered;    /* the incarnation to which the session belongs */
     uint64_t registered_us; /* when that incarnation was first seen */
     uint64_t up_us;         /* when the connection was established; 0 if it is down */
+    uint64_t applying_us;   /* when the node last applied a command, or had applied all */
     uint64_t dead;          /* the incarnation of a process that seems to have ended; 0: none */
     uint64_t incarnation;   /* from the last answer, like the next three fields */
     uint64_t applied;       /* the node's applied index; 0: no answer in this term */
     int64_t clock_ms;       /* the node's wall clock minus the local wall clock */
-    bool stopping;
+    bool stopping, stalled;
     bool pinging, deciding;
     bool refused;   /* the last attempt to connect was refused */
+    bool hangs;     /* the node is stalled, or has stopped applying commands */
     bool timed_out; /* the node has not answered for a session timeout */
     int32_t id;
     char address[]; /* constant */
@@ -115,6 +117,13 @@ struct brk_controller {
     bool leads;                    /* this node is the controller */
     uint64_t term;                 /* the term of the last change of metadata leadership */
     uint64_t due_us;               /* the next run of `monitor`; 0 if none is planned */
+};
+
+/* What keeps this node from its work (watchdog.c). */
+struct brk_watchdog {
+    struct brk_ticker ticker;
+    _Atomic bool disk_hangs, followers_lost;
+    uint64_t followers_lost_until_us; /* @thread ticker */
 };
 
 struct brk_cluster {
@@ -136,6 +145,7 @@ struct brk_cluster {
     struct brk_producer_ids producer_ids;
     struct brk_membership membership;
     struct brk_controller controller;
+    struct brk_watchdog watchdog;
     struct {
         struct brk_ticker ticker;
         _Atomic bool in_progress; /* a search or its election is in progress */
@@ -232,8 +242,8 @@ void brk_probe_peers_if_no_controller(struct broker *broker, uint64_t now_us);
 /* True if none of these nodes can have taken over a partition that this node leads. This is a
  * callback of struct brk_partitions_callbacks. */
 bool brk_confirm_leadership(struct broker *broker, const int32_t *nodes, uint32_t count);
-/* Fail if this node is cut off and other nodes may have a newer cluster state. Clients must then
- * not be given its view of the leaders.
+/* Fail if this node is stalled, or if it is cut off and other nodes may have a newer cluster state.
+ * Clients must then not be given its view of the leaders.
  * @return STI_OK, STI_E_UNAVAILABLE */
 int brk_check_metadata_current(struct broker *broker, struct sti_err *err);
 /* The same check for a description of the cluster, which directs no client to a leader. It also
@@ -244,6 +254,11 @@ int brk_check_last_known(struct broker *broker, struct sti_err *err);
 bool brk_any_peer_connected(struct broker *broker);
 /* True if this node is the controller. `term` receives the term. */
 bool brk_is_controller(struct broker *broker, uint64_t *term);
+
+/* ---- watchdog.c ----------------------------------------------------------------------------- */
+
+/* Ticker function: check the partitions of this node for stalls. @thread urgent */
+uint64_t brk_watchdog_run(void *ctx);
 
 /* ---- unclean_recovery.c --------------------------------------------------------------------- */
 

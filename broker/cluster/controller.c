@@ -5,6 +5,7 @@
  *
  *     fence     The node's process seems to have ended: its address refuses connections, or
  *               another process answers there. Or the node has not answered for a session timeout.
+ *               Or its disk hangs: it says so, or it has stopped applying commands.
  *     unfence   A fenced node answers again, and has applied the command that fenced it.
  *
  * The effect on partitions is computed when the command is applied (catalog/nodes.c). The command
@@ -28,7 +29,11 @@
 #include "broker/cluster/cluster.h"
 #include "streamit/internal/control.pb-c.h"
 
-enum { PINGS_PER_SESSION = 8, RETRY_US = 20000 /* the delay after a failed command */ };
+enum {
+    PINGS_PER_SESSION = 8,
+    APPLY_SESSIONS = 2, /* session timeouts in which a node must apply a waiting command */
+    RETRY_US = 20000    /* the delay after a failed command */
+};
 
 static void monitor_schedule(struct broker *broker, uint64_t due_us)
 {
@@ -111,7 +116,9 @@ static void ping_done(struct sti_peer_call *call, int status, const struct sti_e
         member->answered_us = member->sent_us; /* not `now`: this process may have been paused */
         member->remote_now_us = answer->now_us;
         member->incarnation = answer->incarnation;
+        member->applying_us = answer->applied > member->applied ? now : member->applying_us;
         member->applied = answer->applied;
+        member->stalled = answer->stalled;
         member->clock_ms = answer->clock_ms - sti_now_ms(broker->host);
         member->stopping = answer->stopping;
     }
@@ -192,18 +199,24 @@ static void decision_done(struct brk_proposal *proposal, int status, const struc
     struct broker *broker = proposal->broker;
     struct brk_controller *c = &broker->cluster->controller;
     pthread_mutex_lock(&c->mu);
-    bool timed_out = member->timed_out, fence = member->action == CAT_FENCE;
+    bool fence = member->action == CAT_FENCE;
+    const char *reason =
+        member->timed_out ? "a node does not answer: other nodes take over its partitions"
+        : member->hangs ? "a node cannot write to its disk, or gets no metadata: other nodes take "
+                          "over its partitions"
+                        : "the process of a node has ended: other nodes take over its partitions";
     STI_ASSERT(member->deciding);
     member->deciding = false;
+    if (!fence) { /* a slow command is not the fault of the node */
+        member->applying_us = sti_now_us(broker->host);
+    }
     pthread_mutex_unlock(&c->mu);
     if (status != STI_OK) {
         sti_log(broker->host, STI_LOG_DEBUG, "node_change_failed", err->msg,
                 STI_F_INT("node_id", member->id));
         monitor_schedule(broker, sti_now_us(broker->host) + RETRY_US);
     } else if (fence) {
-        sti_log(broker->host, STI_LOG_WARN, "node_fenced",
-                timed_out ? "a node does not answer: other nodes take over its partitions"
-                          : "the process of a node has ended: other nodes take over its partitions",
+        sti_log(broker->host, STI_LOG_WARN, "node_fenced", reason,
                 STI_F_INT("node_id", member->id));
     } else {
         sti_log(broker->host, STI_LOG_INFO, "node_unfenced", "a node is part of the cluster again",
@@ -212,14 +225,23 @@ static void decision_done(struct brk_proposal *proposal, int status, const struc
     member_unref(member);
 }
 
-/* True if the node must be fenced or unfenced; member->action says which. @locks c->mu held */
-static bool needs_command(struct brk_member *member, const struct cat_node *node, uint64_t now)
+/* True if the node must be fenced or unfenced; member->action says which.
+ * @param index  the index of this node's cluster state
+ * @locks c->mu held */
+static bool needs_command(struct brk_member *member, const struct cat_node *node, uint64_t index,
+                          uint64_t now)
 {
     STI_ASSERT_LOCKED(&member->broker->cluster->controller.mu);
     if (member->registered != node->incarnation) { /* a new process starts a new session */
         member->registered = node->incarnation;
-        member->heard_us = member->registered_us = now;
+        member->heard_us = member->registered_us = member->applying_us = now;
+        member->stalled = false;
     }
+    if (member->applied >= index) {
+        member->applying_us = now;
+    }
+    member->hangs = member->stalled ||
+                    now - member->applying_us > APPLY_SESSIONS * brk_session_us(member->broker);
     /* Another process answers at the node's address. Only pings that were sent after the
      * registration was seen prove that. */
     bool replaced = member->answered_us >= member->registered_us &&
@@ -227,10 +249,10 @@ static bool needs_command(struct brk_member *member, const struct cat_node *node
                     strcmp(member->address, node->address) == 0;
     bool dead = member->dead == node->incarnation || replaced;
     member->timed_out = now - member->heard_us > brk_session_us(member->broker);
-    bool answers = !dead && !member->timed_out && !member->stopping &&
+    bool answers = !dead && !member->timed_out && !member->hangs && !member->stopping &&
                    member->incarnation == node->incarnation && member->applied >= node->changed;
     member->action = node->fenced ? CAT_UNFENCE : CAT_FENCE;
-    return node->fenced ? answers : dead || member->timed_out;
+    return node->fenced ? answers : dead || member->timed_out || member->hangs;
 }
 
 /* Update the member for this node, which always counts as answering. If this node's ID is
@@ -253,6 +275,7 @@ static void update_self(struct brk_member *member, const struct cat_image *image
     member->incarnation = broker->host->node->incarnation;
     member->applied = image->index;
     member->stopping = brk_is_leaving(broker);
+    member->stalled = atomic_load(&broker->stalled);
 }
 
 /* Start a new session for every member. @locks c->mu held */
@@ -260,7 +283,7 @@ static void sessions_restart(struct brk_controller *c, uint64_t now)
 {
     STI_ASSERT_LOCKED(&c->mu);
     for (struct brk_member *member = c->members; member != NULL; member = member->next) {
-        member->heard_us = now;
+        member->heard_us = member->applying_us = now;
         member->pinged_us = 0;
     }
 }
@@ -292,7 +315,8 @@ static bool member_check(struct brk_controller *c, struct brk_member *member,
     if (due > now && due < *next_us) {
         *next_us = due;
     }
-    bool decide = node != NULL && !member->deciding && needs_command(member, node, now);
+    bool decide =
+        node != NULL && !member->deciding && needs_command(member, node, image->index, now);
     member->deciding = member->deciding || decide;
     return decide;
 }
@@ -400,6 +424,7 @@ void brk_cluster_on_leadership(struct broker *broker, bool leads, uint64_t term)
     sessions_restart(c, now);
     for (struct brk_member *member = c->members; member != NULL; member = member->next) {
         member->applied = 0;
+        member->stalled = false;
     }
     pthread_mutex_unlock(&c->mu);
     monitor_schedule(broker, now);
@@ -557,6 +582,10 @@ static bool refuses_connections(struct broker *broker, int32_t id)
 /* @param last_known  do not wait for confirmation from nodes that refuse connections */
 static int check_current(struct broker *broker, bool last_known, struct sti_err *err)
 {
+    if (atomic_load(&broker->stalled)) {
+        return sti_err_set(err, STI_E_UNAVAILABLE,
+                           "the disk of this node does not respond: connect to another node");
+    }
     bool current = !broker->clustered || !brk_is_cut_off(broker, sti_now_us(broker->host));
     if (!current) {
         const struct cat_image *image = cat_get(broker->catalog);

@@ -196,6 +196,23 @@ void brk_cluster_stats_update(struct broker *broker)
     }
 }
 
+static void collect_impaired(struct broker *broker, const struct sti_metrics_visitor *visitor,
+                             void *arg)
+{
+    struct brk_watchdog *watchdog = &broker->cluster->watchdog;
+    const struct {
+        const char *labels;
+        bool value;
+    } rows[] = {{"cause=\"cut_off\"", brk_is_cut_off(broker, sti_now_us(broker->host))},
+                {"cause=\"disk_hangs\"", atomic_load(&watchdog->disk_hangs)},
+                {"cause=\"followers_lost\"", atomic_load(&watchdog->followers_lost)}};
+    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+        visitor->value(arg, STI_METRIC_GAUGE, "streamit_node_impaired", rows[i].labels,
+                       "1 while this node runs but cannot do its work, by cause",
+                       rows[i].value ? 1 : 0);
+    }
+}
+
 static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
                     void *arg)
 {
@@ -255,6 +272,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
         visitor->value(arg, rows[i].type, rows[i].name, rows[i].labels, rows[i].help,
                        rows[i].value);
     }
+    collect_impaired(broker, visitor, arg);
     cat_unref(image);
 }
 

@@ -353,7 +353,7 @@ static void contact_check(struct broker *broker, bool registered)
                   "only partitions that no other node can lead, and refers clients to other nodes"
                 : "this node is part of the cluster again");
     }
-    if (cut_off) {
+    if (cut_off || atomic_load(&broker->stalled)) {
         wake_fetches(broker); /* another node may lead by now */
     }
     m->cut_off = cut_off;

@@ -76,6 +76,7 @@ static void serve_ping(struct broker *broker, struct sti_peer_incoming *incoming
     m.incarnation = broker->host->node->incarnation;
     m.clock_ms = sti_now_ms(broker->host);
     m.stopping = brk_is_leaving(broker);
+    m.stalled = atomic_load(&broker->stalled);
     m.now_us = sti_now_us(broker->host);
     brk_peer_reply(broker, incoming, &m.base);
 }

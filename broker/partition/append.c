@@ -357,6 +357,7 @@ static bool append_end(struct brk_partition *part)
     STI_ASSERT(part->append.active);
     bool wake = part->append.wake_pending;
     part->append.active = part->append.is_inline = part->append.wake_pending = false;
+    part->stall.append = 0;
     while (part->append.held != NULL) {
         struct sti_task *task = part->append.held;
         part->append.held = task->next;

@@ -363,6 +363,13 @@ struct brk_partition {
         bool repairing;         /* repair.c is repairing the log */
     } health;
 
+    struct {                  /* stall.c. The counters count consecutive checks. */
+        uint8_t append, sync; /* an append has not ended, or a sync has not advanced */
+        uint8_t alone;        /* this leader needs its followers, and none has fetched */
+        int64_t synced_end;   /* at the last check */
+        uint64_t alone_index; /* the index of the cluster state when the ISR became too small */
+    } stall;
+
     struct { /* open_queue.c. @locks open_queue.mu */
         struct list_node node;
         struct sti_task task;
@@ -627,6 +634,21 @@ void brk_retention_check_now(struct broker *broker, const struct brk_disk *disk)
 /* Read the wall clock. Returns false if it must not decide a deletion, because it has jumped
  * recently or differs from the clocks of other nodes. */
 bool brk_clock_read(struct broker *broker, int64_t *now_ms);
+
+/* ---- stalls ---------------------------------------------------------------------------------- */
+
+enum { BRK_STALL_CHECKS_PER_SESSION = 4 };
+
+/* The result of brk_stall_check. */
+struct brk_stalls {
+    uint32_t hung;        /* partitions whose write or sync does not return */
+    bool replicated;      /* one of them has other replicas */
+    uint32_t handed_over; /* partitions that are being given to their followers */
+};
+
+/* Find partitions whose disk hangs, and hand over those that this node leads without followers.
+ * Call this BRK_STALL_CHECKS_PER_SESSION times in a session timeout. Never blocks. @locks none */
+struct brk_stalls brk_stall_check(struct broker *broker);
 
 /* ---- compaction ------------------------------------------------------------------------------ */
 

@@ -155,8 +155,16 @@ int brk_role_check_serving(const struct brk_partition *part, int32_t known_epoch
     STI_ASSERT_LOCKED(&part->mu);
     const struct broker *broker = part->broker;
     int rc = brk_role_check_leader(part, known_epoch, err);
-    if (rc == STI_OK && broker->clustered && part->role->replica_count > 1 &&
-        brk_is_cut_off(broker, sti_now_us(broker->host)) && !is_sole_possible_leader(part)) {
+    if (rc != STI_OK || !broker->clustered || part->role->replica_count == 1) {
+        return rc;
+    }
+    /* The role may be outdated, because a new one waits for the end of the active append. */
+    if (atomic_load_explicit(&broker->stalled, memory_order_relaxed)) {
+        rc = sti_err_set(
+            err, STI_E_UNAVAILABLE,
+            "%s-%d: the disk of this node does not respond, and another node takes over",
+            part->topic, part->index);
+    } else if (brk_is_cut_off(broker, sti_now_us(broker->host)) && !is_sole_possible_leader(part)) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE,
                          "%s-%d: this node has lost contact to the cluster, and another one may be "
                          "the leader now",
