@@ -459,7 +459,8 @@ const struct cli_command cli_cluster = {
 const struct cli_command cli_drain = {
     "drain", CLUSTER, "move leaders away from a node before maintenance",
     "  NODE                  the id of the node\n" DRY_RUN
-    "The node keeps its replicas. It leads nothing until `undrain`, also after a restart.\n\n"
+    "The node keeps its replicas. It leads nothing until `undrain`, also after a restart. The\n"
+    "command fails if the node still leads partitions that no other replica can take over.\n\n"
     "Example:\n"
     "  streamit drain 1\n",
     run_drain};
@@ -472,7 +473,8 @@ const struct cli_command cli_remove_broker = {
     "remove-broker", CLUSTER, "remove a node from the cluster permanently",
     "  NODE                  the id of the node\n" DRY_RUN
     "Its replicas move to other nodes first; `streamit reassign --status` shows the progress. The\n"
-    "command fails if too few nodes would remain for the replication of a topic.\n\n"
+    "command fails if too few nodes would remain for the replication of a topic. It also fails if\n"
+    "the node is down and has the only copy of a partition; the removal then waits.\n\n"
     "Example:\n"
     "  streamit remove-broker 1 --dry-run\n",
     run_remove};

@@ -42,7 +42,9 @@ static const struct advice advice[] = {
     {"data_folder", true, "The node cannot start, or cannot store anything.",
      "Give the folder to the user that runs the node (chown), and run this command as that user."},
     {"no_leader", true, "These partitions can be neither written nor read.",
-     "Start the nodes that have their replicas. `streamit describe-topic` names them."},
+     "Start the nodes that have their replicas. `streamit describe-topic` names them. If they are "
+     "lost permanently, replace or remove them, and give up the missing records with "
+     "`streamit elect-leaders --topic T --allow-data-loss`."},
     {"cluster", true, "The node does not serve clients.",
      "Start the other nodes, and check the network between the nodes (plugins.peer_grpc.port)."},
     {"node_down", true, "Its replicas fall behind, and another failure can stop partitions.",

@@ -5,6 +5,7 @@
  *     finalize                  one command, which sets the feature level of the cluster
  *
  * A call is answered when its commands have been applied on this node. Replicas move afterwards.
+ * A drain fails if the node still leads then, and a removal if it cannot end without a data loss.
  *
  * In the background, the controller moves replicas off a node that is being removed, and removes
  * the node once it has none. It also returns partitions to their preferred leaders, which lose them
@@ -68,6 +69,90 @@ static struct cat_elect *elect_rows(const struct cat_image *image, const struct 
     return rows;
 }
 
+/* ---- draining and removing nodes ------------------------------------------------------------ */
+
+/* Returns an in-sync replica that can take over from the leader, or -1. */
+static int32_t successor(const struct cat_image *image, const struct cat_partition *p)
+{
+    for (uint32_t i = 0; i < p->replica_count; i++) {
+        const struct cat_node *node = cat_node(image, p->replicas[i]);
+        if ((p->isr >> i & 1u) != 0 && node != NULL && node->id != p->leader && !node->fenced &&
+            !cat_node_avoids_leading(node)) {
+            return node->id;
+        }
+    }
+    return -1;
+}
+
+/* Build a row for each partition that `node` leads and another replica can take over.
+ * @return the rows, which the caller frees; NULL if out of memory */
+static struct cat_elect *drain_rows(const struct cat_image *image, int32_t node, uint32_t *count)
+{
+    struct cat_elect *rows = calloc(image->partition_count + 1u, sizeof *rows);
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    *count = 0;
+    while (rows != NULL && (topic = cat_next(image, &at)) != NULL) {
+        for (int32_t i = 0; i < topic->partition_count; i++) {
+            const struct cat_partition *p = &topic->partitions[i];
+            int32_t next = p->leader == node ? successor(image, p) : -1;
+            if (next >= 0) {
+                rows[(*count)++] = (struct cat_elect){
+                    .id = topic->id, .partition = i, .partition_epoch = p->epoch, .leader = next};
+            }
+        }
+    }
+    return rows;
+}
+
+/* True if a partition keeps a drain or a removal from reaching its goal. */
+static bool is_obstacle(const struct cat_image *image, const struct cat_partition *p,
+                        const struct sti_cluster_change *call)
+{
+    if (call->operation == STI_CLUSTER_DRAIN) {
+        bool dry_run = (call->flags & STI_CLUSTER_VALIDATE_ONLY) != 0;
+        return p->leader == call->node_id && (!dry_run || successor(image, p) < 0);
+    }
+    int replica = cat_replica_index(p, call->node_id);
+    return p->leader < 0 && replica >= 0 && !cat_node_is_up(image, call->node_id) &&
+           (p->isr | p->eligible | p->doubtful) == 1u << replica;
+}
+
+/* Check the outcome of a drain or a removal. The node keeps its new state after an error.
+ * @return STI_OK, STI_E_PRECONDITION */
+static int check_outcome(struct broker *broker, const struct sti_cluster_change *call,
+                         struct sti_err *err)
+{
+    const struct cat_image *image = cat_get(broker->catalog);
+    struct cat_cursor at = {0};
+    const struct cat_topic *topic;
+    const char *name = NULL;
+    int count = 0;
+    while ((topic = cat_next(image, &at)) != NULL) {
+        for (int32_t i = 0; i < topic->partition_count; i++) {
+            if (is_obstacle(image, &topic->partitions[i], call)) {
+                name = topic->name;
+                count++;
+            }
+        }
+    }
+    if (name != NULL && call->operation == STI_CLUSTER_DRAIN) {
+        sti_err_set(err, STI_E_PRECONDITION,
+                    "node %d keeps leading %d partitions, for example of topic %.60s: no other "
+                    "replica can take over. Add replicas or wait until they are in sync, and drain "
+                    "again",
+                    call->node_id, count, name);
+    } else if (name != NULL) {
+        sti_err_set(err, STI_E_PRECONDITION,
+                    "the removal cannot end: only node %d has the records of %d partitions. Start "
+                    "it, or give them up with `streamit elect-leaders --topic %.80s "
+                    "--allow-data-loss`",
+                    call->node_id, count, name);
+    }
+    cat_unref(image);
+    return name == NULL ? STI_OK : STI_E_PRECONDITION;
+}
+
 /* ---- calls ---------------------------------------------------------------------------------- */
 
 static void change_end(struct change *change, int status, const struct sti_err *err)
@@ -75,6 +160,12 @@ static void change_end(struct change *change, int status, const struct sti_err *
     struct sti_cluster_change *call = change->call;
     struct broker *broker = change->proposal.broker;
     const struct sti_request *request = call->request;
+    struct sti_err outcome;
+    if (status == STI_OK &&
+        (call->operation == STI_CLUSTER_DRAIN || call->operation == STI_CLUSTER_REMOVE)) {
+        status = check_outcome(broker, call, &outcome);
+        err = &outcome;
+    }
     call->status = status;
     if (status != STI_OK) {
         call->err = *err;
@@ -133,9 +224,8 @@ static int change_node(struct change *change, uint8_t **command, size_t *len, st
     struct sti_cluster_change *call = change->call;
     const struct cat_image *image = change->image;
     const struct cat_selection selection = {.partition = -1, .excluded_node = call->node_id};
-    struct cat_cursor at = {0};
-    const struct cat_topic *topic;
-    if (cat_node(image, call->node_id) == NULL) {
+    const struct cat_node *node = cat_node(image, call->node_id);
+    if (node == NULL) {
         return sti_err_set(err, STI_E_NOT_FOUND, "the cluster has no node %d", call->node_id);
     }
     if (call->operation == STI_CLUSTER_REMOVE) {
@@ -146,10 +236,15 @@ static int change_node(struct change *change, uint8_t **command, size_t *len, st
             return rc;
         }
     }
-    while (call->operation == STI_CLUSTER_DRAIN && (topic = cat_next(image, &at)) != NULL) {
-        for (int32_t i = 0; i < topic->partition_count; i++) {
-            call->changed += topic->partitions[i].leader == call->node_id;
+    if (call->operation == STI_CLUSTER_DRAIN) {
+        uint32_t count;
+        change->elects = drain_rows(image, call->node_id, &count);
+        if (change->elects == NULL) {
+            return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
         }
+        call->changed = (int32_t)count;
+        change->elect_count =
+            node->draining ? count : 0; /* only the first drain elects by itself */
     }
     *command = cat_encode_node(call->node_id, 0, actions[call->operation], 0, len);
     return STI_OK;

@@ -780,6 +780,69 @@ static void test_operators_change_nodes(void **state)
     fix_free(fix);
 }
 
+static void commit(struct fixture *fix, uint8_t *command, const size_t *len)
+{
+    struct sti_err err;
+    uint64_t index;
+    assert_int_equal(fm_commit(fix->fm, command, *len, &index, &err), STI_OK);
+    free(command);
+}
+
+static void test_a_drain_fails_while_the_node_leads(void **state)
+{
+    struct fixture *fix = controller_new();
+    struct topic_call t;
+    int32_t changed;
+    size_t len;
+    (void)state;
+    fix->fr->vtable.iface.caps |= STI_REPLICATION_MANY;
+    topic_call_init(&t, "t", 1);
+    t.call.replication = 2;
+    assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_OK);
+    struct cat_partition p = first_partition(fix);
+    const int32_t nodes[] = {p.leader, SELF + OTHER - p.leader};
+    struct cat_isr isr = {.id = t.call.topic_id,
+                          .partition_epoch = p.epoch,
+                          .leader_epoch = p.leader_epoch,
+                          .nodes = nodes,
+                          .count = 1};
+    commit(fix, cat_encode_isr(&isr, 1, &len), &len);
+    struct sti_cluster_change drain = {
+        .operation = STI_CLUSTER_DRAIN, .node_id = p.leader, .flags = STI_CLUSTER_VALIDATE_ONLY};
+    assert_int_equal(change(fix, drain, &changed), STI_E_PRECONDITION);
+    drain.flags = 0;
+    assert_int_equal(change(fix, drain, &changed), STI_E_PRECONDITION);
+    isr.partition_epoch++;
+    isr.count = 2;
+    commit(fix, cat_encode_isr(&isr, 1, &len), &len);
+    assert_int_equal(change(fix, drain, &changed), STI_OK);
+    assert_int_equal(changed, 1);
+    assert_int_equal(first_partition(fix).leader, nodes[1]);
+    fix_free(fix);
+}
+
+static void test_a_removal_that_needs_a_loss_says_so(void **state)
+{
+    struct fixture *fix = controller_new();
+    struct change_call c = {.call = {.struct_size = sizeof c.call,
+                                     .operation = STI_CLUSTER_REMOVE,
+                                     .node_id = OTHER,
+                                     .done = on_change,
+                                     .user = &c}};
+    size_t len;
+    (void)state;
+    assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+    commit(fix, cat_encode_node(OTHER, 7, CAT_FENCE, 0, &len), &len);
+    assert_int_equal(fix->vt->change_cluster(fix->self, &c.call, NULL), STI_OK);
+    flag_wait(&c.done, 1);
+    assert_int_equal(c.call.status, STI_E_PRECONDITION);
+    assert_non_null(strstr(c.call.err.msg, "elect-leaders --topic t --allow-data-loss"));
+    const struct cat_image *image = cat_get(((struct broker *)fix->self)->catalog);
+    assert_true(cat_node(image, OTHER)->leaving);
+    cat_unref(image);
+    fix_free(fix);
+}
+
 /* The controller moves replicas away from a node that goes, and then takes it out. */
 static void test_a_node_is_emptied(void **state)
 {
@@ -830,6 +893,8 @@ int main(void)
         cmocka_unit_test(test_describes_a_node_alone),
         cmocka_unit_test(test_an_operator_accepts_a_loss),
         cmocka_unit_test(test_operators_change_nodes),
+        cmocka_unit_test(test_a_drain_fails_while_the_node_leads),
+        cmocka_unit_test(test_a_removal_that_needs_a_loss_says_so),
         cmocka_unit_test(test_a_node_is_emptied),
     };
     return cmocka_run_group_tests_name("broker_cluster", tests, NULL, NULL);
