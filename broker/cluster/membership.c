@@ -361,16 +361,34 @@ static void contact_check(struct broker *broker, bool registered)
                  detail);
 }
 
-/* Returns the ID of another node that is secured, or -1. Nodes that are down count too; otherwise
- * stopping a secured node would expose the cluster. */
-static int32_t secured_node(const struct cat_image *image, int32_t self)
+static bool serves_anonymous(const struct cat_node *node)
 {
-    for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
-        if (image->nodes->rows[i]->secured && image->nodes->rows[i]->id != self) {
-            return image->nodes->rows[i]->id;
-        }
+    return !node->secured && !node->refuses;
+}
+
+/* Returns the ID of a secured node because of which this node must refuse clients, or -1. Nodes
+ * that are down count too; otherwise stopping a secured node would expose the cluster.
+ *
+ * A minority of secured nodes does not stop an open cluster. But only a node that has served
+ * anonymous clients before may go on, so that new nodes cannot outvote a secured cluster. */
+static int32_t secured_node(struct brk_membership *m, const struct cat_image *image,
+                            const struct sti_node *self)
+{
+    const struct cat_node *own = cat_node(image, self->node_id);
+    uint32_t count = image->nodes == NULL ? 0 : image->nodes->count, open = 0;
+    int32_t secured = -1;
+    for (uint32_t i = 0; i < count; i++) {
+        const struct cat_node *node = image->nodes->rows[i];
+        open += serves_anonymous(node);
+        secured = secured < 0 && node->secured && node != own ? node->id : secured;
     }
-    return -1;
+    bool majority = open * 2 > count;
+    if (own == NULL || own->incarnation != self->incarnation) {
+        m->was_open = own != NULL && serves_anonymous(own); /* as the previous process */
+    } else {
+        m->was_open = secured < 0 || (m->was_open && majority);
+    }
+    return m->was_open && majority ? -1 : secured;
 }
 
 uint64_t brk_membership_run(void *ctx)
@@ -394,7 +412,7 @@ uint64_t brk_membership_run(void *ctx)
     bool listeners_current = m->registered_version == m->listeners_version;
     pthread_mutex_unlock(&m->mu);
     /* This must be known before the node serves clients. */
-    brk_set_secured_node(broker, secured_node(image, host->node->node_id));
+    brk_set_secured_node(broker, secured_node(m, image, host->node));
     bool current = registered && listeners_current && node->secured == brk_is_secured(broker) &&
                    node->refuses == (brk_check_auth_plugin(broker, NULL) != STI_OK);
     if (atomic_load(&m->leaving)) {

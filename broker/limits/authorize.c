@@ -3,7 +3,7 @@
  *
  * Without an auth plugin, everything is allowed and nothing is audited. But if another node of the
  * cluster is secured, nothing is allowed: every node can read and change the whole cluster, so one
- * misconfigured node would expose it.
+ * misconfigured node would expose it. cluster/membership.c makes an exception for an open cluster.
  */
 #include <stdio.h>
 #include <string.h>

@@ -140,6 +140,65 @@ static void test_id_in_use(void **state)
     fix_free(fix);
 }
 
+/* ---- nodes that require authentication ------------------------------------------------------ */
+
+static void registers_with(struct fixture *fix, int32_t id, bool secured)
+{
+    const struct cat_node node = {.id = id,
+                                  .secured = secured,
+                                  .incarnation = 7,
+                                  .level = CAT_LEVEL,
+                                  .address = "localhost:8181",
+                                  .rack = "",
+                                  .version = "test"};
+    const struct cat_register reg = {.node = &node, .seen = UINT64_MAX};
+    struct sti_err err;
+    uint64_t index;
+    size_t len;
+    uint8_t *command = cat_encode_register(&reg, &len);
+    assert_int_equal(fm_commit(fix->fm, command, len, &index, &err), STI_OK);
+    free(command);
+}
+
+static bool self_refuses(const struct cat_image *image)
+{
+    return cat_node(image, SELF) != NULL && cat_node(image, SELF)->refuses;
+}
+
+static void test_a_secured_minority_does_not_stop_an_open_cluster(void **state)
+{
+    struct fixture *fix = cluster_new();
+    (void)state;
+    fix_start(fix);
+    fix_wait_serving(fix);
+    registers_with(fix, OTHER, false);
+    registers_with(fix, THIRD, true);
+    fix_stop(fix);
+    fix->node.incarnation = 101;
+    fix_start(fix);
+    fix_wait_serving(fix);
+    assert_int_equal(brk_check_auth_plugin(fix->self, NULL), STI_OK);
+    registers_with(fix, OTHER, true);
+    wait_image(fix, self_refuses);
+    fix_free(fix);
+}
+
+static void test_new_nodes_do_not_open_a_secured_cluster(void **state)
+{
+    struct fixture *fix = cluster_new();
+    (void)state;
+    fix->fm->propose_status = STI_E_UNAVAILABLE;
+    fix_start(fix);
+    registers_with(fix, THIRD, true);
+    registers_with(fix, OTHER, false);
+    registers_with(fix, THIRD + 1, false);
+    registers_with(fix, THIRD + 2, false);
+    FAKE_SET(fix->fm, propose_status, STI_OK);
+    fix_wait_serving(fix);
+    assert_int_equal(brk_check_auth_plugin(fix->self, NULL), STI_E_UNAVAILABLE);
+    fix_free(fix);
+}
+
 /* ---- a stop in order ----------------------------------------------------------------------- */
 
 static void test_leaves_in_order(void **state)
@@ -876,6 +935,8 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_serves_after_registration),
         cmocka_unit_test(test_id_in_use),
+        cmocka_unit_test(test_a_secured_minority_does_not_stop_an_open_cluster),
+        cmocka_unit_test(test_new_nodes_do_not_open_a_secured_cluster),
         cmocka_unit_test(test_leaves_in_order),
         cmocka_unit_test(test_refuses_without_contact),
         cmocka_unit_test(test_fences_what_is_gone),
