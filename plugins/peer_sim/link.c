@@ -109,7 +109,7 @@ bool psi_link_check_cut(struct psi_link *link)
     if (!cut) {
         link->break_us = 0;
     } else if (link->break_us == 0) {
-        link->break_us = now_of(link) + net->weather.detect_us;
+        link->break_us = now_of(link) + (net->cuts_refuse ? 0 : net->weather.detect_us);
     }
     psi_link_arm(link);
     return cut;
@@ -386,8 +386,8 @@ static void open_link(struct pco_link *base)
     while (target != NULL && strcmp(target->address, link->to) != 0) {
         target = target->next;
     }
-    bool cut = psi_link_check_cut(link); /* a cut hides a refusal */
-    link->refused = target == NULL && !cut;
+    bool cut = psi_link_check_cut(link);
+    link->refused = cut ? net->cuts_refuse : target == NULL;
     const char *reason = link->refused    ? "connection refused"
                          : target == NULL ? NULL
                                           : connect_to(link, target);

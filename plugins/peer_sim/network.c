@@ -29,6 +29,7 @@ struct psi_network *psi_network_join(const struct psi_conf *conf, struct sti_err
         pthread_mutex_init(&net->mu, NULL);
         pthread_cond_init(&net->changed, NULL);
         net->random = (uint64_t)conf->seed;
+        net->cuts_refuse = conf->cuts_refuse;
         net->weather =
             (struct sti_peer_sim_weather){.struct_size = sizeof net->weather,
                                           .lost_per_million = (uint32_t)conf->lost_per_million,

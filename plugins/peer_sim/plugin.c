@@ -25,6 +25,8 @@ static const struct sti_option *const options[] = {
                "Lost messages per million. A lost message breaks its connection."),
     OPTION_INT(CONF, "detect_ms", detect_ms, "1000", 1, 3600000, "ms",
                "Time until a connection that lets nothing pass is reported as broken."),
+    OPTION_BOOL(CONF, "cuts_refuse", cuts_refuse, "false",
+                "A cut resets and refuses connections, like a firewall that rejects packets."),
     PCO_OPTION_ROWS(CONF),
     NULL};
 

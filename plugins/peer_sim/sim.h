@@ -10,6 +10,7 @@ enum { PSI_CUTS_MAX = 256, PSI_ADDRESS_MAX = 63, PSI_LINKS_MAX = 1024 };
 struct psi_conf {
     const char *network, *address;
     int64_t seed, delay_min_us, delay_max_us, lost_per_million, detect_ms;
+    bool cuts_refuse;
     struct pco_conf peer;
 };
 
@@ -22,7 +23,8 @@ struct psi_cut {
 struct psi_network {
     struct psi_network *next; /* protected by registry_mu */
     char name[PSI_ADDRESS_MAX + 1];
-    unsigned users; /* protected by registry_mu */
+    bool cuts_refuse; /* constant */
+    unsigned users;   /* protected by registry_mu */
 
     pthread_mutex_t mu;
     pthread_cond_t changed; /* signaled when `live` of a node decreases */

@@ -67,6 +67,8 @@ void virtual_node_state(struct virtual_node *node, int state);
 /* Pause or resume the node's tasks and timers, like SIGSTOP and SIGCONT. Work that becomes due
  * during the pause runs after it. */
 void virtual_node_pause(struct virtual_node *node, bool paused);
+/* Make the node's fsync and fdatasync block until this time. */
+void virtual_node_hang_syncs(struct virtual_node *node, uint64_t until_us);
 /* Kill the process. The node's own tasks must not call this. */
 void virtual_node_kill(struct virtual_node *node);
 /* Move the node's real-time clock forward or backward. */

@@ -50,6 +50,7 @@ struct virtual_node {
     struct provided *provided;
     struct event *held, **held_end; /* events that became due during a pause */
     int64_t real_us;                /* offset of the node's real-time clock */
+    uint64_t syncs_hang_until_us;
     int state;
     bool paused, dead;
     char cluster_id[STI_CLUSTER_ID_LEN + 1];

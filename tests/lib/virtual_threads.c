@@ -414,9 +414,18 @@ WRAP(int, sched_yield, void)
     return 0;
 }
 
+void virtual_node_hang_syncs(struct virtual_node *node, uint64_t until_us)
+{
+    node->syncs_hang_until_us = until_us;
+}
+
 /* Simulate the duration of a sync. The files of a test do not need a real one. */
 static int sync_file(void)
 {
+    uint64_t until_us = current->fiber->node->syncs_hang_until_us;
+    if (until_us > current->now_us) {
+        sleep_us(until_us - current->now_us);
+    }
     if (current->sync_us > 0) {
         sleep_us(virtual_host_random(current) % current->sync_us);
     }

@@ -10,7 +10,7 @@ list(APPEND plugins storage_memory storage_mmap peer_sim coordinator_sticky)
 list(TRANSFORM plugins APPEND _linked)
 
 function(sim_program name)
-  add_executable(${name} main.c client.c disk.c faults.c group.c history.c members.c node.c ${ARGN})
+  add_executable(${name} main.c client.c disk.c faults.c gray.c group.c history.c members.c node.c ${ARGN})
   target_link_libraries(${name} PRIVATE streamit_flags ${plugins} streamit_broker streamit_kernel streamit_batch
     streamit_test_host streamit_virtual_host)
   target_compile_definitions(${name} PRIVATE SIM_CLUSTER=${SIM_CLUSTER})
@@ -27,6 +27,8 @@ streamit_test(sim_files LABELS sim COMMAND sim_cluster --files --seeds 1-50)
 streamit_test(sim_controllers LABELS sim COMMAND sim_cluster --controllers --seeds 1-20)
 streamit_test(sim_deletions LABELS sim COMMAND sim_cluster --deletions --seeds 1-50)
 streamit_test(sim_members LABELS sim COMMAND sim_cluster --members --seeds 1-18)
+streamit_test(sim_gray LABELS sim COMMAND sim_cluster --gray --seeds 1-12)
+streamit_test(sim_gray_full LABELS sim full TIMEOUT 1800 COMMAND sim_cluster --gray --seeds 13-90)
 streamit_test(sim_replay LABELS sim COMMAND sim_cluster --seeds 301-310 --replay)
 
 if(SIM_CLUSTER)
@@ -36,6 +38,7 @@ if(SIM_CLUSTER)
       lib/peer/connection.c broker/partition/retention.c
       broker/catalog/elections.c broker/catalog/nodes.c
       plugins/metadata_raft/voters.c plugins/metadata_raft/restored.c plugins/metadata_raft/message.c
+      broker/cluster/controller.c broker/partition/stall.c
       broker/groups/group.c broker/groups/shard.c broker/groups/writer.c broker/groups/load.c)
     string(REPLACE "/" "_" copy "${file}")
     set(copy "${CMAKE_CURRENT_BINARY_DIR}/${copy}")
@@ -63,6 +66,10 @@ if(SIM_CLUSTER)
   endforeach()
   foreach(mutant RANGE 33 36)
     streamit_test(sim_mutant_${mutant} LABELS sim full TIMEOUT 1800 COMMAND sim_mutants --deletions --mutant ${mutant} --seeds 1-2000)
+    set_tests_properties(sim_mutant_${mutant} PROPERTIES FIXTURES_REQUIRED sim_mutants)
+  endforeach()
+  foreach(mutant RANGE 37 40)
+    streamit_test(sim_mutant_${mutant} LABELS sim full TIMEOUT 1800 COMMAND sim_mutants --gray --mutant ${mutant} --seeds 1-300)
     set_tests_properties(sim_mutant_${mutant} PROPERTIES FIXTURES_REQUIRED sim_mutants)
   endforeach()
 endif()

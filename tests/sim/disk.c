@@ -28,6 +28,7 @@ struct sim_disk {
     void *store; /* the instance of storage_memory */
     struct log *logs;
     const struct sti_host *host; /* the host of the process that uses the disk */
+    uint64_t hangs_until_us;
 };
 
 /* An open partition. It is abandoned when its process is killed. */
@@ -84,10 +85,24 @@ static int64_t written_end(const struct log *log)
     return state.written_end;
 }
 
+void sim_disk_hang(struct sim_disk *disk, uint64_t until_us)
+{
+    disk->hangs_until_us = until_us;
+}
+
+/* The time for which the disk still hangs. */
+static uint64_t hang_us(const struct sim_disk *disk)
+{
+    uint64_t now_us = virtual_host_now_us(disk->sim->vh);
+    return disk->hangs_until_us > now_us ? disk->hangs_until_us - now_us : 0;
+}
+
 static void take_time(const struct sim_disk *disk, uint64_t max_us)
 {
-    uint64_t us = sim_random(disk->sim, max_us);
-    (void)nanosleep(&(struct timespec){.tv_nsec = (long)us * 1000}, NULL);
+    uint64_t us = hang_us(disk) + sim_random(disk->sim, max_us);
+    const struct timespec time = {.tv_sec = (time_t)(us / 1000000),
+                                  .tv_nsec = (long)(us % 1000000) * 1000};
+    (void)nanosleep(&time, NULL);
 }
 
 /* ---- syncs --------------------------------------------------------------------------------- */
@@ -219,7 +234,7 @@ static int on_append(struct sti_storage_partition *part, struct sti_storage_appe
     if (log->bad > log->bad_from) {
         return STI_E_POISONED;
     }
-    if (sim_chance(log->disk->sim, 8)) {
+    if (sim_chance(log->disk->sim, 8) || hang_us(log->disk) > 0) {
         if ((op->flags & STI_APPEND_NO_WAIT) != 0) {
             return STI_E_WOULD_BLOCK;
         }

@@ -16,6 +16,7 @@ enum {
     DOWN_US_MAX = 4000000,
     PAUSE_US_MAX = 5000000,
     CUT_US_MAX = 5000000,
+    HANG_US_MAX = 8000000,
     CLOCK_US_MAX = 120000000
 };
 
@@ -81,6 +82,17 @@ static void end_pause(struct lasting *fault)
     sim_note(fault->sim, "node %d goes on", (int)fault->node->id);
     fault->node->paused = false;
     virtual_node_pause(fault->node->process, false);
+}
+
+static void end_hang(struct lasting *fault)
+{
+    (void)fault; /* the disk responds again by itself */
+}
+
+static void strike_hang(struct sim *sim, struct lasting *fault)
+{
+    lasting_begin(sim, fault, end_hang, HANG_US_MAX);
+    sim_gray_hang(fault->node, fault->timer.due_us - sti_now_us(sim->host));
 }
 
 static void on_stopped(struct sim_node *node)
@@ -232,6 +244,8 @@ static void on_next(struct sti_task *task)
         jump_clock(sim, fault->node);
     } else if (!fault->active && sim_chance(sim, 5)) {
         strike_disk(sim, fault->node);
+    } else if (!fault->active && sim_chance(sim, 12)) {
+        strike_hang(sim, fault);
     } else if (sim->flush_policy == STI_FLUSH_COMMIT && sim_chance(sim, 12)) {
         strike_all(sim);
     } else if (!fault->active) {

@@ -1,11 +1,12 @@
 /* main.c -- sim_cluster: simulates a cluster under faults, once for each seed.
  *
- *     sim_cluster [--seed N | --seeds A-B] [--files] [--controllers] [--replay] [-v]
+ *     sim_cluster [--seed N | --seeds A-B] [--files] [--controllers] [--gray] [--replay] [-v]
  *
  *     --files        keep the logs in real files, which lose no data in a power failure
  *     --controllers  add three dedicated controllers; the only fault is that most of them fail
  *     --deletions    a client deletes old records; in some seeds the links are slow, and stay so
  *     --members      replace a node repeatedly, or restore its metadata; no other faults
+ *     --gray         the only fault is a hung disk, a firewall, or a leader without followers
  *     --replay       run each seed twice, with different heap layouts; fail if the runs differ
  *     -v             log every event to stderr
  *     --mutant N     (sim_mutants) enable a known bug, and stop at the first seed that finds it
@@ -35,7 +36,7 @@ enum {
 
 static bool deletions;
 int sim_mutant; /* see mutants.py */
-static bool files, controllers, members;
+static bool files, controllers, members, gray;
 
 void *sim_alloc(size_t size)
 {
@@ -93,6 +94,12 @@ static void sim_init(struct sim *sim, uint64_t seed)
     sim->dir = test_dir_new("sim");
     sim->controllers = controllers ? SIM_CONTROLLERS : 0;
     sim->node_count = controllers ? SIM_NODES_MAX : SIM_CLUSTER ? 3 : 1;
+    if (gray && seed % SIM_GRAY_KINDS == SIM_GRAY_FOLLOWERS) {
+        sim->controllers = 1;
+        sim->node_count++;
+    }
+    sim->cuts_refuse =
+        gray ? seed % SIM_GRAY_KINDS == SIM_GRAY_FIREWALL || seed % 2 == 0 : seed % 4 == 0;
     sim->replication = sim->node_count - sim->controllers;
     sim->partition_count = 1 + (int32_t)sim_random(sim, SIM_PARTITIONS_MAX);
     sim->flush_policy = (int32_t)sim_random(sim, 3);
@@ -152,6 +159,8 @@ static uint64_t sim_run(uint64_t seed)
         sim_faults_controllers(sim);
     } else if (members) {
         sim_faults_members(sim);
+    } else if (gray) {
+        sim_gray_run(sim, (enum sim_gray)(seed % SIM_GRAY_KINDS));
     } else {
         sim_faults_start(sim);
         virtual_host_run(sim->vh, (uint64_t)FAULTS_S * 1000000u);
@@ -215,7 +224,7 @@ static bool run_apart(uint64_t seed, bool scattered, uint64_t *hash)
 static int usage(void)
 {
     fputs("usage: sim_cluster [--seed N | --seeds A-B] [--files] [--controllers] [--replay] "
-          "[--members] [--deletions] [--mutant N] [-v]\n",
+          "[--members] [--deletions] [--gray] [--mutant N] [-v]\n",
           stderr);
     return 2;
 }
@@ -245,6 +254,10 @@ int main(int argc, char **argv)
         }
         if (strcmp(argv[i], "--deletions") == 0) {
             deletions = true;
+            continue;
+        }
+        if (strcmp(argv[i], "--gray") == 0) {
+            gray = SIM_CLUSTER;
             continue;
         }
         if (strcmp(argv[i], "--replay") == 0) {

@@ -25,6 +25,8 @@ JOURNAL = "broker/groups/writer.c"
 LOAD = "broker/groups/load.c"
 PEER = "lib/peer/connection.c"
 RETENTION = "broker/partition/retention.c"
+CONTROLLER = "broker/cluster/controller.c"
+STALL = "broker/partition/stall.c"
 
 # Number, file, text, replacement; the comment names the rule that is broken.
 MUTANTS = [
@@ -92,6 +94,15 @@ MUTANTS = [
     (35, ISR, "(int64_t)members >= part->min_insync;", "(MUTANT(35) || (int64_t)members >= part->min_insync);"),
     # A log that diverges below the leader's start begins again there.
     (36, ROLES, "bool restarts = rc == STI_OK &&", "bool restarts = !MUTANT(36) && rc == STI_OK &&"),
+    # A refused connection does not prove that a node leads nothing. This bug and the next three need --gray.
+    (37, CONTROLLER, "return not_ahead ? member->answered_us : 0;",
+     "return MUTANT(37) && member->refused ? sti_now_us(member->broker->host) : not_ahead ? member->answered_us : 0;"),
+    # A node whose disk hangs is fenced.
+    (38, CONTROLLER, "member->stalled = answer->stalled;", "member->stalled = answer->stalled && !MUTANT(38);"),
+    # A leader without followers gives its partition to eligible replicas only.
+    (39, STALL, ".heirs = up & p->eligible}", ".heirs = MUTANT(39) ? up : up & p->eligible}"),
+    # And it does not keep the partition.
+    (40, STALL, "bool helps = handover.heirs != 0", "bool helps = !MUTANT(40) && handover.heirs != 0"),
 ]
 
 

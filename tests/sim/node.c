@@ -150,10 +150,11 @@ void sim_node_boot(struct sim_node *node)
     boot->node = node;
     (void)snprintf(boot->address, sizeof boot->address, "address=%s", node->address);
     boot->parts[0] = (struct part){&sti_plugin_storage_mmap, "storage", {NULL}};
-    boot->parts[1] = (struct part){
-        &sti_plugin_peer_sim,
-        "peer",
-        {boot->address, sim->weather[0], sim->weather[1], sim->weather[2], sim->weather[3], NULL}};
+    boot->parts[1] =
+        (struct part){&sti_plugin_peer_sim,
+                      "peer",
+                      {boot->address, sim->weather[0], sim->weather[1], sim->weather[2],
+                       sim->weather[3], sim->cuts_refuse ? "cuts_refuse=true" : NULL, NULL}};
 #if SIM_CLUSTER
     boot->parts[2] = (struct part){&sti_plugin_metadata_raft, "metadata", {NULL}};
     boot->parts[3] = (struct part){&sti_plugin_replication_isr, "replication", {NULL}};

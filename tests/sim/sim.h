@@ -52,6 +52,7 @@ struct sim {
     bool deletions;      /* a client deletes records, and links may be slow */
     bool files;          /* the logs are real files, which never lose data */
     char weather[4][48]; /* options of the simulated network */
+    bool cuts_refuse;    /* a cut of the network refuses connections instead of dropping packets */
     void *network;       /* any instance of peer_sim, even one of a killed process */
     char *dir;
     const char *const *addresses; /* the addresses of all nodes */
@@ -91,6 +92,8 @@ void sim_disk_attach(struct sim_disk *disk, struct virtual_node *process);
 void sim_disk_files(struct sim_disk *disk, struct virtual_node *process, void *store);
 /* Handle a crash of the process. With `power`, records that were not synced may be lost. */
 void sim_disk_crash(struct sim_disk *disk, bool power);
+/* Make appends, syncs and truncations block until this time. Has no effect with sim->files. */
+void sim_disk_hang(struct sim_disk *disk, uint64_t until_us);
 /* Corrupt a batch of an open log, and report it as a scrub would. */
 void sim_disk_damage(struct sim_disk *disk, int32_t partition);
 bool sim_disk_damaged(const struct sim_disk *disk);
@@ -188,5 +191,15 @@ void sim_faults_start(struct sim *sim);
 void sim_faults_controllers(struct sim *sim);
 /* End all faults and start no new ones: every machine runs and can reach all others. */
 void sim_faults_heal(struct sim *sim);
+
+/* ---- gray.c: machines that run but cannot do their work */
+
+enum sim_gray { SIM_GRAY_DISK, SIM_GRAY_FIREWALL, SIM_GRAY_FOLLOWERS, SIM_GRAY_KINDS };
+
+/* Make the disk of a running machine hang for `us`: its logs, and perhaps its metadata too. */
+void sim_gray_hang(struct sim_node *node, uint64_t us);
+/* Instead of random faults, inject one that lasts. The other nodes must take over while it does.
+ * SIM_GRAY_FOLLOWERS needs one dedicated controller. */
+void sim_gray_run(struct sim *sim, enum sim_gray kind);
 
 #endif /* STREAMIT_TESTS_SIM_H */
