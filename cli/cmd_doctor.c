@@ -23,6 +23,7 @@
 enum {
     OPT_CONFIG = CLI_OPT_OWN,
     NODE_WAIT_MS = 5000,
+    FENCED_WAIT_MS = 1000,
     CLOCK_CALLS = 5,
     CLOCK_MS = 1000, /* time synchronisation keeps clocks within some milliseconds */
     NAMES_SHOWN = 5,
@@ -47,8 +48,13 @@ static const struct advice advice[] = {
      "`streamit elect-leaders --topic T --allow-data-loss`."},
     {"cluster", true, "The node does not serve clients.",
      "Start the other nodes, and check the network between the nodes (plugins.peer_grpc.port)."},
+    {"disk_hangs", true, "Partitions without another replica in sync take no records.",
+     "Check the disk or volume of node.data_dir, and the kernel log. The node joins again by "
+     "itself when the disk responds."},
+    {"followers_lost", true, "Producers wait some seconds each time that this node becomes leader.",
+     "Check that all nodes reach its plugins.peer_grpc.port. Until then, use `streamit drain`."},
     {"node_down", true, "Its replicas fall behind, and another failure can stop partitions.",
-     "Look at its log, and start it again."},
+     "Look at its log. Start it again, or repair its disk or its network."},
     {"node_unreachable", true, "Clients cannot use the partitions that it leads.",
      "Read the error and the node's log. Check the network, and advertised_host and "
      "advertised_port of its transport."},
@@ -288,6 +294,26 @@ static bool query_node(struct doctor *d, const struct sti_admin_node *node, stru
     return valid;
 }
 
+/* Report a fenced node. If its process runs, its error says why it is fenced. */
+static void check_fenced(struct doctor *d, const struct sti_admin_node *node)
+{
+    struct cli cli = *d->cli;
+    char address[CLI_ADDRESS_SIZE];
+    struct sti_admin_cluster *answer = NULL;
+    struct sti_err err = {0};
+    int rc = STI_OK;
+    cli_node_address(node, address);
+    cli.server = address;
+    cli.timeout_ms = MIN(cli.timeout_ms, FENCED_WAIT_MS);
+    if (node->port > 0 && cli_client_new(&cli, &cli.client) == CLI_OK) {
+        rc = sti_admin_describe_cluster(cli.client, &answer, &err);
+        sti_admin_cluster_free(answer);
+        sti_client_free(cli.client);
+    }
+    (void)add(d, "node_down", "the node is fenced: %s",
+              rc == STI_OK ? "it does not answer the controller" : err.msg);
+}
+
 static void check_nodes(struct doctor *d, const struct sti_admin_cluster *c)
 {
     struct clock *clocks = calloc(c->node_count + 1, sizeof *clocks);
@@ -296,7 +322,7 @@ static void check_nodes(struct doctor *d, const struct sti_admin_cluster *c)
         const struct sti_admin_node *node = &c->nodes[i];
         d->node = node->node_id;
         if (strcmp(node->state, "fenced") == 0) {
-            (void)add(d, "node_down", "the node does not answer the controller");
+            check_fenced(d, node);
         } else if (node->port > 0) {
             count += query_node(d, node, &clocks[count]);
         }

@@ -11,6 +11,14 @@ groups:
           summary: "{{ $labels.instance }} does not answer"
           runbook_url: docs/OPERATIONS.md#streamitnodedown
 
+      - alert: StreamItNodeImpaired
+        expr: streamit_node_impaired > 0
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} runs, but cannot do its work: {{ $labels.cause }}"
+          runbook_url: docs/OPERATIONS.md#streamitnodeimpaired
+
       - alert: StreamItNoController
         expr: max by (cluster) (streamit_controller_active) == 0
         for: 2m

@@ -1,4 +1,4 @@
 # Several daemons that form a cluster.
-streamit_scripts(cluster compacted doctor failover formation visible LABELS integration cluster)
+streamit_scripts(cluster compacted doctor failover formation gray visible LABELS integration cluster)
 streamit_scripts(cluster replicas LABELS integration cluster full)
 streamit_scripts(cluster known maintenance repair LABELS integration cluster full TIMEOUT 1200)

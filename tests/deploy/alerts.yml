@@ -172,6 +172,21 @@ tests:
             exp_annotations: { summary: storage_mmap on b has corrupted records, runbook_url: "docs/OPERATIONS.md#streamitdamagefound" }
       - { alertname: StreamItDamageFound, eval_time: 130m, exp_alerts: [] }
 
+  - name: StreamItNodeImpaired
+    interval: 1m
+    input_series:
+      - { series: 'streamit_node_impaired{instance="a",cause="disk_hangs"}', values: "0x5 1x5 0x5" }
+    alert_rule_test:
+      - { alertname: StreamItNodeImpaired, eval_time: 7m, exp_alerts: [] }
+      - alertname: StreamItNodeImpaired
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { instance: a, cause: disk_hangs, severity: critical }
+            exp_annotations:
+              summary: "a runs, but cannot do its work: disk_hangs"
+              runbook_url: docs/OPERATIONS.md#streamitnodeimpaired
+      - { alertname: StreamItNodeImpaired, eval_time: 14m, exp_alerts: [] }
+
   - name: StreamItAuditLogFailing
     interval: 1m
     input_series:

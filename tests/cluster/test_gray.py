@@ -1,0 +1,79 @@
+#!/usr/bin/python3
+"""Nodes that run but cannot do their work. `sim_cluster --gray` has more variants."""
+
+import os
+import subprocess
+import sys
+import unittest
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "lib"))
+
+import faultfs  # noqa: E402
+import harness  # noqa: E402
+from cluster import ClusterCase  # noqa: E402
+
+
+class Gray(ClusterCase):
+    def led_by(self, cluster, replicas):
+        """Create the topic t on these nodes. The first one leads."""
+        self.cli(cluster.servers, "create-topic", "t", "--partitions", 1, "--replication", 3)
+        self.cli(cluster.servers, "reassign", "t", "--replicas", ",".join(map(str, replicas)))
+
+        def leads():
+            cluster.ask("elect-leaders")
+            return [(row["leader"], sorted(row["isr"])) for row in cluster.partitions("t")] == [(replicas[0], sorted(replicas))]
+        harness.until(f"node {replicas[0]} leads", leads)
+        self.cli(cluster.servers, "produce", "t", data=b"before\n")
+
+    def read(self, node):
+        return self.cli(node, "consume", "t", "--from", "beginning", "--until-end").out.split()
+
+    @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
+    def test_the_disk_of_a_leader_hangs(self):
+        cluster = self.cluster(patient=False)
+        node = cluster[3]
+        os.mkdir(node.data_dir)
+        layer = faultfs.Layer(self.folder, node.data_dir)
+        self.addCleanup(layer.close)
+        node.prefix = layer.prefix()
+        cluster.start().wait_formed()
+        self.led_by(cluster, [3, 1, 2])
+        layer.rule("write", "sync", path="storage_mmap/*", delay_us=3600 * 10**6)
+        self.addCleanup(node.kill)
+        self.cli(cluster[1], "produce", "t", data=b"after\n")
+        self.visible(node, "the disk of a node of a cluster hangs")
+        self.assertEqual(self.read(cluster[1]), ["before", "after"])
+
+    def test_followers_cannot_reach_their_leader(self):
+        cluster = self.cluster(patient=False, proxied=True).start()
+        cluster.wait_formed()
+        cluster.add(4).start()
+        followers = sorted({1, 2, 3} - {cluster.wait_formed()["controller"]})
+        self.led_by(cluster, [4, *followers])
+        for follower in followers:
+            cluster.network.cut(follower, 4)
+        self.cli(cluster.servers, "produce", "t", data=b"after\n")
+        self.assertEqual(self.read(cluster[followers[0]]), ["before", "after"])
+        # On a slow machine a follower may have become the controller. It fences the leader instead.
+        if not any(node.events("node_fenced", node_id=4) for node in cluster.running):
+            self.visible(cluster[4], "the followers of a leader cannot reach it")
+
+    def test_a_node_that_is_cut_off_stops_cleanly(self):
+        """Calls wait at the node for acknowledgements and for the metadata, which never come."""
+        cluster = self.cluster(patient=False, proxied=True, sets=["plugins.metadata_raft.proposal_timeout_ms=10m"]).start()
+        cluster.wait_formed()
+        self.led_by(cluster, [3, 1, 2])
+        node = cluster[3]
+        cluster.cut(3)
+        for words in ["produce", "t", "--size", "10", "--count", "1"], ["drain", "2"]:
+            client = subprocess.Popen([harness.CLI, "--server", node.server, "--timeout-ms", "600000", *words],
+                                      stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+            self.addCleanup(client.wait)
+            self.addCleanup(client.kill)
+        node.wait_log("contact_lost")
+        self.assertEqual(node.stop(), 0)
+        self.assertEqual(node.events("drain_incomplete", instance="transport_grpc"), [])
+
+
+if __name__ == "__main__":
+    harness.main()
