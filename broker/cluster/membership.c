@@ -262,7 +262,7 @@ static void leave_run(struct broker *broker, const struct cat_image *image, uint
         others += image->nodes->rows[i]->id != self->node_id && !image->nodes->rows[i]->fenced;
     }
     if (node == NULL || node->incarnation != self->incarnation || others == 0 ||
-        !brk_any_peer_connected(broker)) {
+        !brk_any_peer_connected(broker) || brk_is_cut_off(broker, now)) {
         leave_end(m); /* no other node can take over */
     } else if (!node->fenced) {
         if (command_begin(m, now)) {
@@ -300,8 +300,10 @@ void brk_cluster_leave(struct broker *broker, uint32_t deadline_ms)
 
 /* ---- the ticker ----------------------------------------------------------------------------- */
 
-/* Wake all waiting fetches. After a loss of contact, their records may go to another leader. */
-static void wake_fetches(struct broker *broker)
+/* Wake all waiting fetches. After a loss of contact, their records may go to another leader. A
+ * node that stops also gives up waiting for acknowledgements, since its transports wait for every
+ * answer. */
+static void wake_requests(struct broker *broker)
 {
     struct brk_topic **topics = NULL;
     int64_t count = brk_table_all(broker, &topics);
@@ -310,6 +312,9 @@ static void wake_fetches(struct broker *broker)
         int32_t at = 0;
         while ((part = brk_partition_next(topics[i], &at)) != NULL) {
             broker->partitions->callbacks->wake(part, BRK_WAKE_ALL);
+            if (brk_is_leaving(broker)) {
+                brk_partition_abandon_acks(part);
+            }
             brk_partition_unref(part);
         }
         brk_topic_unref(topics[i]);
@@ -354,7 +359,7 @@ static void contact_check(struct broker *broker, bool registered)
                 : "this node is part of the cluster again");
     }
     if (cut_off || atomic_load(&broker->stalled)) {
-        wake_fetches(broker); /* another node may lead by now */
+        wake_requests(broker); /* another node may lead by now */
     }
     m->cut_off = cut_off;
     host->health(host->ctx, "cluster", detail[0] == '\0' ? STI_HEALTH_OK : STI_HEALTH_NOT_READY,
@@ -415,9 +420,10 @@ uint64_t brk_membership_run(void *ctx)
     brk_set_secured_node(broker, secured_node(m, image, host->node));
     bool current = registered && listeners_current && node->secured == brk_is_secured(broker) &&
                    node->refuses == (brk_check_auth_plugin(broker, NULL) != STI_OK);
-    if (atomic_load(&m->leaving)) {
+    bool leaving = atomic_load(&m->leaving);
+    if (leaving && !m->handed_over) {
         leave_run(broker, image, now);
-    } else if (registered ? !current : !m->joined) {
+    } else if (!leaving && (registered ? !current : !m->joined)) {
         node_register(broker, image, now);
     }
     cat_unref(image);
@@ -425,7 +431,7 @@ uint64_t brk_membership_run(void *ctx)
     if (registered && !m->joined && !atomic_load(&m->leaving)) {
         join(broker);
     }
-    return m->handed_over ? BRK_NEVER : now + (atomic_load(&m->leaving) ? FAST_CHECK_US : CHECK_US);
+    return now + (atomic_load(&m->leaving) && !m->handed_over ? FAST_CHECK_US : CHECK_US);
 }
 
 /* A power failure is recorded before the node is ready. If the process were killed later, the next

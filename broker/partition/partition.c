@@ -19,6 +19,16 @@ void brk_partition_drain(struct brk_partition *part)
     brk_wake_fetches(part, BRK_WAKE_ALL);
 }
 
+void brk_partition_abandon_acks(struct brk_partition *part)
+{
+    struct sti_err err;
+    if (brk_partition_check_serving(part, -1, NULL, &err) == STI_E_UNAVAILABLE) {
+        brk_partition_fail_acks(part, STI_E_TIMED_OUT,
+                                "has no contact to its replicas, and this node is stopping; the "
+                                "records may be stored");
+    }
+}
+
 static void fail_run(struct sti_task *task)
 {
     brk_partition_fail_all(STI_CONTAINER_OF(task, struct brk_partition, close.fail_task), false);

@@ -533,6 +533,8 @@ void brk_partition_update_config(struct brk_partition *part, const struct topic_
 bool brk_partition_suspend_if_empty(struct brk_partition *part, const struct sti_err *reason);
 /* At shutdown, fail the batches that wait for the open, and wake all fetches. */
 void brk_partition_drain(struct brk_partition *part);
+/* At shutdown, fail the batches that wait for acknowledgement if another node may lead by now. */
+void brk_partition_abandon_acks(struct brk_partition *part);
 /* Stop serving and close the partition; `remove` also deletes its log. The callback `settled`
  * reports the result. */
 void brk_partition_close(struct brk_partition *part, bool remove);

@@ -206,6 +206,7 @@ static void test_leaves_in_order(void **state)
     struct fixture *fix = cluster_new();
     struct sti_err err;
     (void)state;
+    fix->conf.cluster.session_timeout_ms = 600000; /* a node without contact hands over nothing */
     fix_start(fix);
     fix_wait_serving(fix);
     assert_int_equal(other_registers(fix, OTHER, 7, 9), STI_OK);

@@ -18,10 +18,15 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "internal.h"
 
-enum { ENTRY_VERSION = 1, RETRY_DELAY_US = 20000 };
+enum {
+    ENTRY_VERSION = 1,
+    RETRY_DELAY_US = 20000,
+    STOPPING_ELECTIONS = 4 /* election timeouts that a stopping node waits for a leader */
+};
 
 struct mra_pending {
     struct list_node node;
@@ -478,16 +483,29 @@ void mra_proposals_restored(struct mra *mra, uint64_t term)
     }
 }
 
+/* The latest deadline of a proposal. A stopping node does not wait long for a leader, because it
+ * must answer its clients before it can end. */
+static uint64_t latest_due_us(const struct mra *mra, uint64_t now_us)
+{
+    const struct sti_host *host = mra->host;
+    return mra->leader_id == 0 && host->node_state(host->ctx) >= STI_NODE_DRAINING
+               ? now_us + STOPPING_ELECTIONS * (uint64_t)mra->conf->election_timeout_ms * 1000u
+               : UINT64_MAX;
+}
+
 void mra_proposals_step(struct mra *mra, uint64_t now_us)
 {
     STI_ASSERT_ON_STRAND(mra->host->urgent);
+    uint64_t latest_us = latest_due_us(mra, now_us);
     LIST_FOR_EACH_SAFE (pending, &mra->proposals.sent, struct mra_pending, node) {
+        pending->due_us = MIN(pending->due_us, latest_us);
         if (pending->due_us <= now_us) {
             refuse(mra, pending, STI_E_TIMED_OUT,
                    "the command was not applied in time; it may still be applied later");
         }
     }
     LIST_FOR_EACH_SAFE (pending, &mra->proposals.waiting, struct mra_pending, node) {
+        pending->due_us = MIN(pending->due_us, latest_us);
         if (pending->due_us <= now_us) {
             refuse(mra, pending, STI_E_NOT_CONTROLLER,
                    "no node leads the cluster's metadata, or it cannot be reached");

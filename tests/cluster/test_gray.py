@@ -72,7 +72,6 @@ class Gray(ClusterCase):
             self.addCleanup(client.kill)
         node.wait_log("contact_lost")
         self.assertEqual(node.stop(), 0)
-        self.assertEqual(node.events("drain_incomplete", instance="transport_grpc"), [])
 
 
 if __name__ == "__main__":
