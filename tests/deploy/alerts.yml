@@ -13,6 +13,7 @@ tests:
       - { series: 'up{job="streamit",instance="a"}', values: "1x39 0x7 1x150" }
       - { series: 'up{job="streamit",instance="b"}', values: "1x55 0x7 1x134" }
       - { series: 'up{job="streamit",instance="c"}', values: "1x71 0x7 1x118" }
+      - { series: 'streamit_node_impaired{cause="cut_off",instance="a"}', values: "0x39 stale _x7 1x1 0x148" }
       - { series: 'streamit_controller_active{instance="a"}', values: "1x39 stale _x7 0x25 1x124" }
       - { series: 'streamit_controller_active{instance="b"}', values: "0x40 1x14 stale _x7 0x134" }
       - { series: 'streamit_controller_active{instance="c"}', values: "0x57 1x13 stale _x7 0x118" }
@@ -39,6 +40,7 @@ tests:
         eval_time: 49m
         exp_samples:
           - { labels: '{alertname="StreamItNodeDown"}', value: 1 }
+          - { labels: '{alertname="StreamItNodeImpaired"}', value: 1 }
           - { labels: '{alertname="StreamItNoController"}', value: 1 }
           - { labels: '{alertname="StreamItPartitionsOffline"}', value: 1 }
           - { labels: '{alertname="StreamItPartitionsUnderReplicated"}', value: 1 }
@@ -57,6 +59,21 @@ tests:
         exp_alerts:
           - exp_labels: { job: streamit, instance: a, severity: critical }
             exp_annotations: { summary: "a does not answer", runbook_url: "docs/OPERATIONS.md#streamitnodedown" }
+
+  - name: StreamItNodeImpaired
+    interval: 1m
+    input_series:
+      - { series: 'streamit_node_impaired{instance="a",cause="disk_hangs"}', values: "0x5 1x5 0x5" }
+    alert_rule_test:
+      - { alertname: StreamItNodeImpaired, eval_time: 7m, exp_alerts: [] }
+      - alertname: StreamItNodeImpaired
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { instance: a, cause: disk_hangs, severity: critical }
+            exp_annotations:
+              summary: "a runs, but cannot do its work: disk_hangs"
+              runbook_url: docs/OPERATIONS.md#streamitnodeimpaired
+      - { alertname: StreamItNodeImpaired, eval_time: 14m, exp_alerts: [] }
 
   # Two of three nodes have lost each other; the third is down.
   - name: StreamItNoController
@@ -171,21 +188,6 @@ tests:
           - exp_labels: { storage: storage_mmap, instance: b, severity: warning }
             exp_annotations: { summary: storage_mmap on b has corrupted records, runbook_url: "docs/OPERATIONS.md#streamitdamagefound" }
       - { alertname: StreamItDamageFound, eval_time: 130m, exp_alerts: [] }
-
-  - name: StreamItNodeImpaired
-    interval: 1m
-    input_series:
-      - { series: 'streamit_node_impaired{instance="a",cause="disk_hangs"}', values: "0x5 1x5 0x5" }
-    alert_rule_test:
-      - { alertname: StreamItNodeImpaired, eval_time: 7m, exp_alerts: [] }
-      - alertname: StreamItNodeImpaired
-        eval_time: 10m
-        exp_alerts:
-          - exp_labels: { instance: a, cause: disk_hangs, severity: critical }
-            exp_annotations:
-              summary: "a runs, but cannot do its work: disk_hangs"
-              runbook_url: docs/OPERATIONS.md#streamitnodeimpaired
-      - { alertname: StreamItNodeImpaired, eval_time: 14m, exp_alerts: [] }
 
   - name: StreamItAuditLogFailing
     interval: 1m
