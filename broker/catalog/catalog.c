@@ -256,6 +256,7 @@ static int apply_epoch_bump(const struct cat_image *image, struct cat_image *nex
                             Streamit__Internal__RaiseEpochs *c, struct sti_err *err)
 {
     bool ok = c->n_topic_ids > 0 || cat_change_all(image, next, bump_change, c);
+    next->recovered = next->recovered || (c->n_topic_ids == 0 && c->recovered_by > 0);
     for (size_t i = 0; ok && i < c->n_topic_ids; i++) {
         const struct cat_topic *topic = cat_find_id_bytes(next, &c->topic_ids[i]);
         ok = topic == NULL || cat_change_topic(next, topic, -1, bump_change, c);
@@ -428,6 +429,7 @@ static int topic_write(const struct cat_topic *topic, const struct sti_metadata_
         m.partitions[i]->target = from->target;
         m.partitions[i]->joining = from->joining;
         m.partitions[i]->unsynced = from->unsynced;
+        m.partitions[i]->restarted = from->restarted;
         m.partitions[i]->loss_epoch = from->loss_epoch + 1;
         m.partitions[i]->n_replicas = from->replica_count;
         m.partitions[i]->replicas = (int32_t *)(uintptr_t)from->replicas;
@@ -461,6 +463,7 @@ int cat_snapshot(const struct cat_image *image, const struct sti_metadata_sink *
     head.level = image->level;
     head.next_producer_id = image->next_producer_id;
     head.term = image->term;
+    head.recovered = image->recovered;
     Streamit__Internal__ChangeAccess access = STREAMIT__INTERNAL__CHANGE_ACCESS__INIT;
     if (image->access != NULL) {
         access.version = image->access->version;
@@ -522,6 +525,7 @@ static int topic_restore(struct cat_image *image, const Streamit__Internal__Topi
                                                .target = p->target,
                                                .joining = p->joining & all,
                                                .unsynced = p->unsynced & all,
+                                               .restarted = p->restarted & all,
                                                .replica_count = (uint32_t)p->n_replicas,
                                                .replicas = p->replicas};
     }
@@ -563,6 +567,7 @@ int cat_restore(uint64_t index, const void *data, size_t len, struct cat_image *
         image->level = MAX(CAT_LEVEL_FIRST, m->level);
         image->next_producer_id = m->next_producer_id;
         image->term = m->term;
+        image->recovered = m->recovered;
         bool ok = m->n_defaults == 0 || defaults_alter(image, m->defaults, m->n_defaults);
         rc = ok && (m->access == NULL || cat_access_change(image, m->access->version, m->access))
                  ? STI_OK

@@ -128,6 +128,8 @@ struct cat_register {
     const uint8_t *const *empty; /* IDs of topics whose storage is not durable */
     enum cat_node_end end;       /* how the previous process ended */
     uint64_t seen;               /* index of the image on which the registration is based */
+    /* Apply the rules for data folders that may be copies. Every node must support them. */
+    bool compare_logs;
 };
 
 /* Register a node. */
@@ -152,6 +154,8 @@ struct cat_elect {
     int32_t partition, partition_epoch;
     int32_t leader;   /* -1: the first replica that can lead */
     bool accept_loss; /* allow a leader that may lack acknowledged records */
+    bool compared;    /* the logs were compared after a restart, and `leader` has every record */
+    uint32_t shorter; /* with `compared`: the set of replicas with shorter logs than `leader` */
 };
 
 /* Elect leaders. `term` is the term of the proposing controller, or 0 for an operator. */

@@ -71,6 +71,7 @@ Streamit__Internal__Listener **cat_node_message(const struct cat_node *node,
     m->controller_only = node->controller_only;
     m->secured = node->secured;
     m->refuses = node->refuses;
+    m->compares_logs = node->compares_logs;
     m->fenced = node->fenced;
     m->draining = node->draining;
     m->leaving = node->leaving;
@@ -214,6 +215,7 @@ uint8_t *cat_encode_register(const struct cat_register *reg, size_t *len)
         m.known = (uint64_t *)(uintptr_t)reg->known;
         m.end = (Streamit__Internal__NodeEnd)reg->end;
         m.seen = reg->seen;
+        m.compare_logs = reg->compare_logs;
         m.n_empty = reg->empty_count;
         m.empty = empty;
         data = pack(KIND(REGISTER_NODE), &m, 0, len);
@@ -245,6 +247,8 @@ uint8_t *cat_encode_elect(const struct cat_elect *rows, uint32_t count, uint64_t
         elect.rows[i]->partition_epoch = rows[i].partition_epoch;
         elect.rows[i]->leader = rows[i].leader;
         elect.rows[i]->accept_loss = rows[i].accept_loss;
+        elect.rows[i]->compared = rows[i].compared;
+        elect.rows[i]->shorter = rows[i].shorter;
     }
     uint8_t *data = elect.rows == NULL ? NULL : pack(KIND(ELECT), &elect, term, len);
     free(elect.rows);

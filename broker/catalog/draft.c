@@ -44,7 +44,7 @@ bool cat_partition_differs(const struct cat_partition *a, const struct cat_parti
 {
     return a->leader != b->leader || a->leader_epoch != b->leader_epoch || a->isr != b->isr ||
            a->eligible != b->eligible || a->doubtful != b->doubtful || a->target != b->target ||
-           a->joining != b->joining || a->unsynced != b->unsynced ||
+           a->joining != b->joining || a->unsynced != b->unsynced || a->restarted != b->restarted ||
            a->min_insync != b->min_insync || a->replica_count != b->replica_count ||
            a->replicas != b->replicas;
 }

@@ -15,6 +15,10 @@
  * or a loss must be accepted. The cluster state does not say which of the other logs is longest, so
  * an unclean election is a separate command (cluster/unclean_recovery.c).
  *
+ * A node that has crashed may have started from a snapshot of its disk. Its replicas stay in their
+ * sets, but are marked as `restarted`, and the rules above skip them. If no other replica can lead,
+ * the controller compares the logs (cluster/restart_election.c).
+ *
  * Everything here is a pure function of the cluster state.
  */
 #include <stdlib.h>
@@ -86,6 +90,7 @@ void cat_set_leader(struct cat_partition *p, int replica, bool loss)
 {
     STI_ASSERT(replica < (int)p->replica_count && (replica >= 0 || !loss));
     p->leader = replica < 0 ? -1 : p->replicas[replica];
+    p->restarted &= replica < 0 ? UINT32_MAX : ~bit(replica);
     if (p->leader_epoch < INT32_MAX) {
         p->leader_epoch++;
     }
@@ -105,8 +110,8 @@ void cat_elect_leader(const struct cat_image *image, struct cat_partition *p, in
     if (leads && p->leader != avoid) {
         return;
     }
-    int next = first_up(image, p, p->isr, avoid);
-    if (next < 0 && (next = first_up(image, p, p->eligible, avoid)) >= 0) {
+    int next = first_up(image, p, p->isr & ~p->restarted, avoid);
+    if (next < 0 && (next = first_up(image, p, p->eligible & ~p->restarted, avoid)) >= 0) {
         p->eligible = (p->eligible | p->isr) & ~bit(next);
         p->isr = bit(next);
     }
@@ -170,6 +175,7 @@ void cat_finish_change(const struct cat_image *image, const struct cat_topic *to
     if (p->leader >= 0 && count_of(p->isr) >= p->min_insync) {
         p->eligible = p->doubtful = 0;
     }
+    p->restarted &= p->isr | p->eligible;
 }
 
 /* ---- commands about partitions -------------------------------------------------------------- */
@@ -220,6 +226,7 @@ static bool isr_change(void *ctx, const struct cat_image *image, struct cat_topi
     /* With flush.policy=commit, a replica joins the ISR only after it has synced its log. */
     p->unsynced &= ~(change->isr & ~p->isr);
     p->isr = change->isr;
+    p->restarted &= ~p->isr;
     p->eligible &= ~p->isr;
     p->doubtful &= ~p->isr;
     if (count_of(p->isr) < rules.min_insync) {
@@ -326,12 +333,24 @@ int cat_apply_report(const struct cat_image *image, struct cat_image *next,
                : cat_no_memory(err);
 }
 
+/* Elect the replica that the controller has chosen after a restart. A restarted replica with a
+ * shorter log may be a snapshot, so it must not lead before it has caught up. */
+static void elect_compared(struct cat_partition *p, int replica, uint32_t shorter)
+{
+    uint32_t others = (p->isr | p->eligible) & ~bit(replica);
+    uint32_t doubted = others & p->restarted & shorter;
+    p->isr = bit(replica);
+    p->eligible = others & ~doubted;
+    p->doubtful = (p->doubtful | doubted) & ~p->isr;
+    cat_set_leader(p, replica, false);
+}
+
 static bool elect_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
                          struct cat_partition *p)
 {
     const Streamit__Internal__ElectRow *row = ctx;
-    int replica =
-        row->leader < 0 ? first_up(image, p, p->isr, -1) : cat_replica_index(p, row->leader);
+    int replica = row->leader < 0 ? first_up(image, p, p->isr & ~p->restarted, -1)
+                                  : cat_replica_index(p, row->leader);
     if (replica < 0 &&
         /* Only old metadata logs accept a loss without naming the leader. */
         row->accept_loss) {
@@ -340,7 +359,9 @@ static bool elect_change(void *ctx, const struct cat_image *image, struct cat_to
             replica = first_up(image, p, UINT32_MAX, -1);
         }
     }
-    if (replica >= 0 && (p->isr & bit(replica)) != 0) {
+    if (replica >= 0 && p->leader < 0 && row->compared) {
+        elect_compared(p, replica, row->shorter);
+    } else if (replica >= 0 && (p->isr & bit(replica)) != 0) {
         if (p->replicas[replica] != p->leader) {
             cat_set_leader(p, replica, false);
         }
@@ -421,6 +442,7 @@ static bool move_change(void *ctx, const struct cat_image *image, struct cat_top
     p->eligible = set_map(&previous, previous.eligible, p);
     p->doubtful = set_map(&previous, previous.doubtful, p);
     p->unsynced = set_map(&previous, previous.unsynced, p);
+    p->restarted = set_map(&previous, previous.restarted, p);
     uint32_t all = cat_replica_mask(p->replica_count),
              old_count = cat_replica_mask(previous.replica_count);
     p->joining = all & ~set_map(&previous, old_count & ~previous.joining, p);

@@ -377,6 +377,7 @@ struct cat_image *cat_image_copy(const struct cat_image *from, uint64_t index)
         memcpy(image->by_id, from->by_id, sizeof image->by_id);
         image->deleted = from->deleted;
         image->term = from->term;
+        image->recovered = from->recovered;
         image->nodes = from->nodes;
         image->defaults = from->defaults;
         image->access = from->access;

@@ -49,6 +49,9 @@ struct cat_partition {
     /* Replicas that may not have synced records that were acknowledged before flush.policy=commit
      * was set. A power failure makes them doubtful. */
     uint32_t unsynced;
+    /* In-sync or eligible replicas whose node has crashed and started again. Its data folder may be
+     * a snapshot, so they lead only after the controller has compared the logs. */
+    uint32_t restarted;
     uint32_t replica_count;
     /* The effective min.insync.replicas. Leaders and elections both use this value. */
     uint32_t min_insync;
@@ -78,6 +81,7 @@ struct cat_node {
     bool controller_only; /* the node gets no partitions */
     bool secured;         /* anonymous clients may not alter the cluster through this node */
     bool refuses; /* the node refuses clients: it has no auth plugin, but another node is secured */
+    bool compares_logs; /* its version supports cat_register.compare_logs */
     uint8_t disk_id[16];
     uint64_t incarnation; /* identifies the current process of the node */
     uint64_t changed;     /* index of the last command that registered, fenced or unfenced it */
@@ -147,6 +151,7 @@ struct cat_image {
     uint64_t index;           /* index of the last applied command */
     int64_t next_producer_id; /* all lower IDs were allocated or skipped */
     uint64_t term;            /* the highest controller term seen in a command */
+    bool recovered;           /* no node has registered since `streamit cluster recover` */
     struct cat_nodes *nodes;  /* NULL if no node has registered */
     /* The cluster's default settings, as a topic without name and partitions. NULL if there are
      * none. */

@@ -25,6 +25,7 @@ static struct cat_listener *node_from_message(const Streamit__Internal__Node *m,
                              .controller_only = m->controller_only,
                              .secured = m->secured,
                              .refuses = m->refuses,
+                             .compares_logs = m->compares_logs,
                              .incarnation = m->incarnation,
                              .changed = m->changed,
                              .level = m->level,
@@ -64,6 +65,8 @@ int cat_node_restore(struct cat_image *image, const Streamit__Internal__Node *m)
 struct start {
     const Streamit__Internal__RegisterNode *c;
     bool unknown; /* a new disk or an old copy of the data folder: all its replicas are lost */
+    bool same_disk;
+    bool recovered; /* this is the first registration after `streamit cluster recover` */
 };
 
 static Streamit__Internal__ReplicaState start_state(const struct start *start,
@@ -71,7 +74,11 @@ static Streamit__Internal__ReplicaState start_state(const struct start *start,
                                                     const struct cat_partition *p, int replica)
 {
     if (start->unknown) {
-        return STREAMIT__INTERNAL__REPLICA_STATE__LOST;
+        /* An election that waits for this replica must still see its log. */
+        bool awaited =
+            start->c->compare_logs && start->same_disk && (p->doubtful >> replica & 1u) != 0;
+        return awaited ? STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL
+                       : STREAMIT__INTERNAL__REPLICA_STATE__LOST;
     }
     for (size_t i = 0; i < start->c->n_empty; i++) {
         const ProtobufCBinaryData *id = &start->c->empty[i];
@@ -85,6 +92,13 @@ static Streamit__Internal__ReplicaState start_state(const struct start *start,
                : STREAMIT__INTERNAL__REPLICA_STATE__BEHIND;
 }
 
+/* True if the data folder may be a snapshot that was taken while the registered process ran. It is
+ * not if that process has stopped cleanly on it, and no other process has used it since. */
+static bool may_be_snapshot(const Streamit__Internal__RegisterNode *c)
+{
+    return c->compare_logs && (c->end != STREAMIT__INTERNAL__NODE_END__STOPPED || c->n_known > 2);
+}
+
 static bool start_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
                          struct cat_partition *p)
 {
@@ -92,15 +106,25 @@ static bool start_change(void *ctx, const struct cat_image *image, struct cat_to
     const struct cat_rules rules = cat_rules_of(topic, p);
     int32_t node = start->c->node->node_id;
     int replica = cat_replica_index(p, node);
+    if (start->recovered && p->replica_count > 1) {
+        /* The metadata may be old, so any replica may have the newest records. */
+        p->isr = p->eligible = p->restarted = 0;
+        p->doubtful = cat_replica_mask(p->replica_count);
+        p->leader = -1;
+    }
     if (replica >= 0) {
         cat_demote(image, p, &rules, replica, start_state(start, topic, p, replica));
+        if (may_be_snapshot(start->c) && p->replica_count > 1) {
+            p->restarted |= 1u << replica;
+        }
         if (p->leader == node) { /* a new process must lead in a new leader epoch */
             p->leader = -1;
         }
         cat_elect_leader(image, p, -1);
         cat_finish_change(image, topic, p);
     }
-    return false;
+    /* A new partition epoch rejects an election that has compared the log of the last process. */
+    return replica >= 0 && start->c->compare_logs && p->leader < 0;
 }
 
 static bool handover_change(void *ctx, const struct cat_image *image, struct cat_topic *topic,
@@ -181,6 +205,9 @@ int cat_apply_register(const struct cat_image *image, struct cat_image *next,
     for (size_t i = 0; same && i < c->n_known; i++) {
         start.unknown = start.unknown && c->known[i] != old->incarnation;
     }
+    start.same_disk = same;
+    start.recovered = image->recovered && c->compare_logs;
+    next->recovered = image->recovered && same_process;
     node.fenced = same_process && old->fenced;
     node.draining = old != NULL && old->draining;
     node.leaving = old != NULL && old->leaving;

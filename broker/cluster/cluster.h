@@ -209,7 +209,7 @@ struct brk_replica_end {
     bool failed;   /* the replica is offline: it is damaged, or its disk has failed or is full */
     bool damaged;  /* the replica is offline because its log is corrupted or missing */
     int32_t epoch; /* the leader epoch of the last record; -1: none */
-    int64_t end;
+    int64_t end, high_watermark;
     int64_t compacted_end;
     int32_t partition_epoch; /* the partition epoch of the replica's current role */
 };
@@ -251,6 +251,8 @@ int brk_check_metadata_current(struct broker *broker, struct sti_err *err);
  * passes if the other nodes refuse connections: operators need the last known state when most nodes
  * are down. */
 int brk_check_last_known(struct broker *broker, struct sti_err *err);
+/* Returns how long this node, as the controller, has known the current process of a node. */
+uint64_t brk_registered_for_us(struct broker *broker, const struct cat_node *node);
 /* True if at least one other node is connected. */
 bool brk_any_peer_connected(struct broker *broker);
 /* True if this node is the controller. `term` receives the term. */
@@ -260,6 +262,22 @@ bool brk_is_controller(struct broker *broker, uint64_t *term);
 
 /* Ticker function: check the partitions of this node for stalls. @thread urgent */
 uint64_t brk_watchdog_run(void *ctx);
+
+/* ---- restart_election.c --------------------------------------------------------------------- */
+
+/* Returns a positive number if log `a` is the better one, a negative one if `b` is, else 0. */
+int brk_replica_end_compare(const struct brk_replica_end *a, const struct brk_replica_end *b);
+
+/* What the controller knows about a partition whose complete replicas have all restarted. */
+struct brk_restart {
+    const struct cat_partition *partition;
+    const struct brk_replica_end *ends; /* one for each replica; all zero without an answer */
+    uint32_t up;                        /* the set of replicas whose nodes are up */
+    uint64_t sessions;                  /* session timeouts since the last restart */
+    bool unclean;                       /* the topic has unclean.leader.election.enable */
+};
+/* Set `leader`, `compared` and `shorter` of a row, or nothing if the election must wait. */
+void brk_restart_elect(const struct brk_restart *restart, struct cat_elect *row);
 
 /* ---- unclean_recovery.c --------------------------------------------------------------------- */
 

@@ -615,6 +615,17 @@ int brk_check_last_known(struct broker *broker, struct sti_err *err)
     return check_current(broker, true, err);
 }
 
+uint64_t brk_registered_for_us(struct broker *broker, const struct cat_node *node)
+{
+    struct brk_controller *c = &broker->cluster->controller;
+    pthread_mutex_lock(&c->mu);
+    const struct brk_member *member = member_find(c, node->id);
+    bool seen = member != NULL && member->registered == node->incarnation;
+    uint64_t passed_us = seen ? sti_now_us(broker->host) - member->registered_us : 0;
+    pthread_mutex_unlock(&c->mu);
+    return passed_us;
+}
+
 bool brk_any_peer_connected(struct broker *broker)
 {
     struct brk_controller *c = &broker->cluster->controller;

@@ -133,6 +133,16 @@ static bool command_begin(struct brk_membership *m, uint64_t now)
     return begin;
 }
 
+/* True if all other nodes would apply a registration with `compare_logs` as this node does. */
+static bool others_compare_logs(const struct cat_image *image, int32_t self)
+{
+    bool all = true;
+    for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
+        all = all && (image->nodes->rows[i]->compares_logs || image->nodes->rows[i]->id == self);
+    }
+    return all;
+}
+
 /* Encode the registration of this process. Returns NULL if out of memory. */
 static uint8_t *registration_encode(struct broker *broker, const struct cat_image *image,
                                     size_t *len)
@@ -150,6 +160,7 @@ static uint8_t *registration_encode(struct broker *broker, const struct cat_imag
     struct cat_node row = {.id = node->node_id,
                            .controller_only = cluster->conf->controller_only,
                            .secured = brk_is_secured(broker),
+                           .compares_logs = true,
                            .refuses = brk_check_auth_plugin(broker, NULL) != STI_OK,
                            .incarnation = node->incarnation,
                            .level = cat_level(),
@@ -161,6 +172,7 @@ static uint8_t *registration_encode(struct broker *broker, const struct cat_imag
                                .known = m->known,
                                .known_count = m->known_count,
                                .seen = image->index,
+                               .compare_logs = others_compare_logs(image, node->node_id),
                                .empty = empty,
                                .empty_count = empty_count,
                                .end = m->power_lost                       ? CAT_END_POWER_LOST

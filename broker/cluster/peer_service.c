@@ -104,6 +104,7 @@ static void serve_ends(struct broker *broker, const struct sti_peer *peer,
             m.rows[i]->damaged = end.damaged;
             m.rows[i]->epoch = end.epoch;
             m.rows[i]->end = end.end;
+            m.rows[i]->high_watermark = end.high_watermark;
             m.rows[i]->compacted_end = end.compacted_end;
             m.rows[i]->partition_epoch = end.partition_epoch;
         }

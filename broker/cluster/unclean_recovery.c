@@ -12,9 +12,12 @@
  *   - An operator accepts a loss, on any node (maintenance.c). Every replica that is up must
  *     answer. A damaged log can win, because most of its records are still readable.
  *
+ * The same queries serve the elections after a restart, which lose nothing (restart_election.c).
+ *
  * The command names the partition epoch, so outdated answers have no effect.
  */
 #include <stdlib.h>
+#include <sys/param.h>
 
 #include "broker/cluster/cluster.h"
 #include "streamit/internal/control.pb-c.h"
@@ -28,6 +31,7 @@ struct undecided {
     uint32_t awaited; /* the set of replicas whose answer is still required */
     bool unclean;     /* the topic has unclean.leader.election.enable */
     struct brk_replica_end best;
+    struct brk_replica_end *ends; /* after a restart: the answer of each replica; else NULL */
 };
 
 struct round;
@@ -50,6 +54,30 @@ struct round {
 
 /* ---- answers -------------------------------------------------------------------------------- */
 
+/* Returns the set of restarted replicas that are up. */
+static uint32_t restarted_up(const struct cat_image *image, const struct cat_partition *p)
+{
+    return p->restarted & brk_replicas_up(image, p);
+}
+
+static void decide_restart(const struct round *round, const struct undecided *undecided)
+{
+    const struct cat_image *image = round->search->image;
+    const struct cat_partition *p = &undecided->topic->partitions[undecided->elect->partition];
+    uint64_t waited_us = UINT64_MAX;
+    for (uint32_t set = restarted_up(image, p); set != 0; set &= set - 1) {
+        const struct cat_node *node = cat_node(image, p->replicas[__builtin_ctz(set)]);
+        uint64_t passed_us = brk_registered_for_us(round->broker, node);
+        waited_us = MIN(waited_us, passed_us);
+    }
+    const struct brk_restart restart = {.partition = p,
+                                        .ends = undecided->ends,
+                                        .up = brk_replicas_up(image, p),
+                                        .sessions = waited_us / brk_session_us(round->broker),
+                                        .unclean = undecided->unclean};
+    brk_restart_elect(&restart, undecided->elect);
+}
+
 /* End one query. After the last one, complete the search and free the round. */
 static void query_end(struct round *round)
 {
@@ -62,7 +90,10 @@ static void query_end(struct round *round)
     for (uint32_t i = 0; i < round->count; i++) {
         const struct undecided *undecided = &round->partitions[i];
         const struct cat_partition *p = &undecided->topic->partitions[undecided->elect->partition];
-        if (undecided->awaited != 0) {
+        if (undecided->ends != NULL) {
+            decide_restart(round, undecided);
+            free(undecided->ends);
+        } else if (undecided->awaited != 0) {
             undecided->elect->leader = -1;
             sti_err_set(
                 &err, STI_E_UNAVAILABLE,
@@ -78,18 +109,6 @@ static void query_end(struct round *round)
     search->done(search, err.code, &err);
 }
 
-/* Returns a positive number if log `a` is the better one, a negative one if `b` is, else 0. */
-static int end_compare(const struct brk_replica_end *a, const struct brk_replica_end *b)
-{
-    if (a->epoch != b->epoch) {
-        return a->epoch > b->epoch ? 1 : -1;
-    }
-    if (a->end != b->end) {
-        return a->end > b->end ? 1 : -1;
-    }
-    return (int)b->damaged - (int)a->damaged;
-}
-
 /* Record a node's answer for one partition. Among equal logs, the earlier replica in the list
  * wins. */
 static void record_end(struct round *round, struct undecided *undecided, int32_t node,
@@ -98,6 +117,10 @@ static void record_end(struct round *round, struct undecided *undecided, int32_t
     const struct cat_partition *p = &undecided->topic->partitions[undecided->elect->partition];
     int replica = cat_replica_index(p, node);
     bool candidate = end->known || (end->damaged && round->search->forced);
+    if (replica >= 0 && undecided->ends != NULL) {
+        undecided->ends[replica] = *end; /* no lock: each node has its own element */
+        return;
+    }
     if (replica < 0 || !(candidate || (end->failed && undecided->unclean))) {
         return;
     }
@@ -105,7 +128,7 @@ static void record_end(struct round *round, struct undecided *undecided, int32_t
     undecided->awaited &= ~(1u << replica);
     int order = !candidate                     ? -1
                 : undecided->elect->leader < 0 ? 1
-                                               : end_compare(end, &undecided->best);
+                                               : brk_replica_end_compare(end, &undecided->best);
     if (order > 0 || (order == 0 && replica < cat_replica_index(p, undecided->elect->leader))) {
         undecided->elect->leader = node;
         undecided->best = *end;
@@ -128,7 +151,8 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
                                             .failed = m->rows[i]->failed,
                                             .damaged = m->rows[i]->damaged,
                                             .epoch = m->rows[i]->epoch,
-                                            .end = m->rows[i]->end};
+                                            .end = m->rows[i]->end,
+                                            .high_watermark = m->rows[i]->high_watermark};
         record_end(round, &round->partitions[i], query->node, &end);
     }
     streamit__internal__ends_answer__free_unpacked(m, NULL);
@@ -192,6 +216,27 @@ uint32_t brk_replicas_up(const struct cat_image *image, const struct cat_partiti
     return up;
 }
 
+/* Add a row of the search to the round, unless its partition has a leader. If memory runs out, the
+ * row stays undecided. */
+static void round_add(struct round *round, const struct brk_log_search *search,
+                      struct cat_elect *row)
+{
+    const struct cat_topic *topic = cat_find_id(search->image, row->id);
+    const struct cat_partition *p = &topic->partitions[row->partition];
+    bool unclean = !search->forced && cat_allows_unclean(topic);
+    bool restart = p->leader < 0 && !search->forced && restarted_up(search->image, p) != 0;
+    struct brk_replica_end *ends = restart ? calloc(p->replica_count, sizeof *ends) : NULL;
+    if (p->leader < 0 && (!restart || ends != NULL)) {
+        row->accept_loss = !restart;
+        round->partitions[round->count++] = (struct undecided){
+            .elect = row,
+            .topic = topic,
+            .unclean = unclean,
+            .ends = ends,
+            .awaited = search->forced || unclean ? brk_replicas_up(search->image, p) : p->doubtful};
+    }
+}
+
 void brk_find_longest_logs(struct broker *broker, struct brk_log_search *search)
 {
     const struct cat_image *image = search->image;
@@ -199,21 +244,14 @@ void brk_find_longest_logs(struct broker *broker, struct brk_log_search *search)
     struct query *queries = calloc(image->nodes->count + 1u, sizeof *queries);
     size_t len = 0;
     for (uint32_t i = 0; round != NULL && i < search->count; i++) {
-        const struct cat_topic *topic = cat_find_id(image, search->rows[i].id);
-        const struct cat_partition *p = &topic->partitions[search->rows[i].partition];
-        if (p->leader < 0) {
-            bool unclean = !search->forced && cat_allows_unclean(topic);
-            search->rows[i].accept_loss = true;
-            round->partitions[round->count++] = (struct undecided){
-                .elect = &search->rows[i],
-                .topic = topic,
-                .unclean = unclean,
-                .awaited = search->forced || unclean ? brk_replicas_up(image, p) : p->doubtful};
-        }
+        round_add(round, search, &search->rows[i]);
     }
     uint8_t *data = round == NULL || queries == NULL ? NULL : query_pack(round, &len);
     if (data == NULL) {
         struct sti_err err;
+        for (uint32_t i = 0; round != NULL && i < round->count; i++) {
+            free(round->partitions[i].ends);
+        }
         free(queries);
         free(round);
         search->done(search, sti_err_set(&err, STI_E_NO_MEMORY, "out of memory"), &err);
@@ -239,7 +277,7 @@ void brk_find_longest_logs(struct broker *broker, struct brk_log_search *search)
 struct election {
     struct brk_log_search search;
     struct brk_proposal proposal;
-    uint32_t decided;
+    uint32_t decided, unclean; /* the rows of the command, and those that accept a loss */
     struct cat_elect rows[ROWS_MAX];
 };
 
@@ -255,12 +293,21 @@ static void election_free(struct election *election)
 static void election_done(struct brk_proposal *proposal, int status, const struct sti_err *err)
 {
     struct election *election = STI_CONTAINER_OF(proposal, struct election, proposal);
-    sti_log(proposal->broker->host, STI_LOG_WARN,
-            status == STI_OK ? "doubtful_leaders_elected" : "doubtful_leaders_refused",
-            status == STI_OK ? "no available replica of some partitions is certain to have all "
-                               "records: the one with the longest log becomes leader"
-                             : err->msg,
-            STI_F_UINT("partitions", election->decided));
+    const struct sti_host *host = proposal->broker->host;
+    if (election->unclean > 0) {
+        sti_log(host, STI_LOG_WARN,
+                status == STI_OK ? "doubtful_leaders_elected" : "doubtful_leaders_refused",
+                status == STI_OK ? "no available replica of some partitions is certain to have all "
+                                   "records: the one with the longest log becomes leader"
+                                 : err->msg,
+                STI_F_UINT("partitions", election->unclean));
+    }
+    if (election->decided > election->unclean && status == STI_OK) {
+        sti_log(host, STI_LOG_INFO, "restarted_leaders_elected",
+                "all in-sync replicas of some partitions have restarted: the one with the longest "
+                "log becomes leader",
+                STI_F_UINT("partitions", election->decided - election->unclean));
+    }
     election_free(election);
 }
 
@@ -275,6 +322,7 @@ static void search_done(struct brk_log_search *search, int status, const struct 
     (void)err;
     for (uint32_t i = 0; i < search->count; i++) {
         if (election->rows[i].leader >= 0) {
+            election->unclean += election->rows[i].accept_loss;
             election->rows[election->decided++] = election->rows[i];
         }
     }
@@ -288,11 +336,14 @@ static void search_done(struct brk_log_search *search, int status, const struct 
     }
 }
 
-/* True if the controller may hold an unclean election for this leaderless partition. */
+/* True if the controller may compare the logs of this leaderless partition. */
 static bool is_decidable(const struct cat_image *image, const struct cat_topic *topic,
                          const struct cat_partition *p)
 {
     uint32_t up = brk_replicas_up(image, p);
+    if ((p->restarted & up) != 0) {
+        return true;
+    }
     return cat_allows_unclean(topic)
                ? up != 0
                : (p->isr | p->eligible) == 0 && p->doubtful != 0 && (p->doubtful & ~up) == 0;

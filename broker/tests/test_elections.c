@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "broker/cluster/cluster.h"
 #include "fixture.h"
 
 enum { NODES = 8 };
@@ -16,6 +17,7 @@ struct world {
     struct catalog catalog;
     uint64_t index;
     uint64_t incarnations[NODES]; /* of the processes, 0: none was started */
+    bool compare_logs;            /* of all registrations */
     char text[128];
 };
 
@@ -46,8 +48,12 @@ static int join(struct world *w, int32_t id, enum cat_node_end end, uint8_t disk
                             .address = "",
                             .rack = "",
                             .version = ""};
-    const struct cat_register reg = {
-        .node = &node, .known = &known, .known_count = 1, .end = end, .seen = seen};
+    const struct cat_register reg = {.node = &node,
+                                     .known = &known,
+                                     .known_count = 1,
+                                     .end = end,
+                                     .seen = seen,
+                                     .compare_logs = w->compare_logs};
     size_t len;
     uint8_t *command = cat_encode_register(&reg, &len);
     return apply(w, command, len);
@@ -602,6 +608,110 @@ static void test_old_controller(void **state_at)
     EXPECT(w, "1 isr 1,2 eligible doubtful");
 }
 
+/* ---- data folders that may be copies ------------------------------------------------------- */
+
+#define LOG(last_epoch, log_end, high)                                                             \
+    {                                                                                              \
+        .known = true, .epoch = (last_epoch), .end = (log_end), .high_watermark = (high)           \
+    }
+
+/* The controller has these answers. Returns the row that it proposes. */
+static struct cat_elect compare(struct world *w, uint64_t sessions,
+                                const struct brk_replica_end ends[3])
+{
+    const struct brk_restart restart = {.partition = part(w),
+                                        .ends = ends,
+                                        .up = brk_replicas_up(w->catalog.image, part(w)),
+                                        .sessions = sessions};
+    struct cat_elect row = {.id = topic_id, .partition_epoch = part(w)->epoch, .leader = -1};
+    brk_restart_elect(&restart, &row);
+    return row;
+}
+
+#define COMPARE(w, sessions, ...)                                                                  \
+    compare((w), (sessions), (const struct brk_replica_end[3]){__VA_ARGS__})
+
+static int propose(struct world *w, struct cat_elect row)
+{
+    size_t len;
+    uint8_t *command = cat_encode_elect(&row, 1, 0, &len);
+    return apply(w, command, len);
+}
+
+/* All nodes have crashed. Nodes 1 and 2 are back. */
+static struct world *begin_restarted(void **state_at)
+{
+    struct world *w = begin(state_at, 3, NULL, NULL);
+    w->compare_logs = true;
+    restart(w, 1, CAT_END_KILLED);
+    restart(w, 2, CAT_END_KILLED);
+    change(w, 3, CAT_FENCE);
+    EXPECT(w, "-1 isr 3 eligible 2 doubtful");
+    return w;
+}
+
+static void test_the_last_member_is_a_snapshot(void **state_at)
+{
+    struct world *w = begin_restarted(state_at);
+    restart(w, 3, CAT_END_KILLED);
+    assert_int_equal(elect(w, -1, false), STI_OK);
+    EXPECT(w, "-1 isr 3 eligible 2 doubtful");
+    struct cat_elect row = COMPARE(w, 0, {0}, LOG(0, 200, 0), LOG(0, 100, 0));
+    restart(w, 2, CAT_END_KILLED); /* the answer came from another process */
+    assert_int_equal(propose(w, row), STI_E_STALE_EPOCH);
+    assert_int_equal(COMPARE(w, 99, LOG(0, 200, 0), {0}, LOG(0, 100, 0)).leader, -1);
+    assert_int_equal(propose(w, COMPARE(w, 0, {0}, LOG(0, 200, 0), LOG(0, 100, 0))), STI_OK);
+    EXPECT(w, "2 isr 2 eligible doubtful 3");
+    assert_int_equal(part(w)->loss_epoch, -1);
+    assert_int_equal(part(w)->restarted, 0);
+}
+
+static void test_one_complete_replica_is_back(void **state_at)
+{
+    struct world *w = begin_restarted(state_at);
+    assert_int_equal(COMPARE(w, 0, LOG(0, 200, 0), LOG(0, 100, 0)).leader, -1);
+    assert_int_equal(COMPARE(w, 1, {0}, LOG(0, 100, 0)).leader, -1);
+    assert_int_equal(COMPARE(w, 99, {0}, LOG(0, 100, 0)).leader, 2);
+    assert_int_equal(COMPARE(w, 1, LOG(0, 100, 0), LOG(0, 100, 0)).leader, 2);
+    assert_int_equal(COMPARE(w, 1, LOG(0, 200, 0), LOG(0, 100, 0)).leader, 1);
+    assert_int_equal(COMPARE(w, 1, LOG(0, 200, 0), LOG(-1, 300, 300)).leader, 2);
+    assert_int_equal(COMPARE(w, 1, LOG(0, 200, 0), {.failed = true}).leader, 2);
+    /* Node 1 may have written as a leader that nobody followed, unless its watermark disproves it. */
+    assert_int_equal(COMPARE(w, 99, LOG(1, 200, 100), LOG(0, 100, 0)).leader, -1);
+    assert_int_equal(propose(w, COMPARE(w, 1, LOG(1, 200, 101), LOG(0, 100, 0))), STI_OK);
+    EXPECT(w, "1 isr 1 eligible 3 doubtful 2");
+}
+
+static void test_no_snapshot_is_possible(void **state_at)
+{
+    struct world *w = begin_restarted(state_at);
+    restart(w, 3, CAT_END_STOPPED);
+    EXPECT(w, "3 isr 3 eligible 2 doubtful");
+    assert_int_equal(ISR(w, 0, 3, 2), STI_OK);
+    change(w, 3, CAT_FENCE);
+    EXPECT(w, "2 isr 2 eligible 3 doubtful");
+}
+
+static void test_recovered(void **state_at)
+{
+    struct world *w = begin(state_at, 3, NULL, NULL);
+    size_t len;
+    uint8_t *command = cat_encode_recovery_bump(NULL, CAT_RECOVERED_EPOCHS, &len);
+    assert_int_equal(apply(w, command, len), STI_OK);
+    w->compare_logs = true;
+    restart(w, 1, CAT_END_STOPPED);
+    EXPECT(w, "-1 isr eligible doubtful 1,2,3");
+    change(w, 3, CAT_FENCE);
+    w->incarnations[2]++;
+    w->incarnations[3]++;
+    assert_int_equal(join(w, 2, CAT_END_KILLED, 1, 0, w->index), STI_OK); /* without its notes */
+    assert_int_equal(join(w, 3, CAT_END_KILLED, 2, 0, w->index), STI_OK); /* with a new disk */
+    EXPECT(w, "-1 isr eligible doubtful 1,2");
+    assert_int_equal(elect(w, 2, true), STI_OK);
+    restart(w, 4, CAT_END_KILLED);
+    EXPECT(w, "2 isr 2 eligible doubtful");
+}
+
 int main(void)
 {
 #define TEST(name) cmocka_unit_test_setup_teardown(test_##name, setup, teardown)
@@ -627,6 +737,10 @@ int main(void)
         TEST(move),
         TEST(more_and_fewer_replicas),
         TEST(old_controller),
+        TEST(the_last_member_is_a_snapshot),
+        TEST(one_complete_replica_is_back),
+        TEST(no_snapshot_is_possible),
+        TEST(recovered),
     };
     return cmocka_run_group_tests_name("broker_elections", tests, NULL, NULL);
 }

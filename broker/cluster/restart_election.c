@@ -1,0 +1,96 @@
+/* restart_election.c -- chooses a leader when every available complete replica has restarted.
+ *
+ * A replica is complete if it is in sync or eligible. After a crash its node may have started from
+ * a snapshot of its disk without noticing that. So one complete replica alone proves nothing, but
+ * the longer log of two has every acknowledged record.
+ *
+ * If only one complete replica is up, the election waits a session timeout for the other replicas.
+ * A replica that has left the ISR is then elected if its log has more than the complete one. Its
+ * log may also end with records of a newer epoch that were never acknowledged, and lack older ones
+ * that were acknowledged later. If the answers allow both readings, the election waits for a second
+ * complete replica.
+ *
+ * Everything here is a pure function. unclean_recovery.c collects the answers.
+ */
+#include "broker/cluster/cluster.h"
+
+/* How long the election waits for a replica that is up, is not complete, and does not answer. */
+enum { SILENT_SESSIONS_MAX = 15 };
+
+/* An intact log without records has no epoch. Its records may have been deleted. */
+static bool is_empty(const struct brk_replica_end *end)
+{
+    return end->known && end->epoch < 0;
+}
+
+int brk_replica_end_compare(const struct brk_replica_end *a, const struct brk_replica_end *b)
+{
+    if (a->epoch != b->epoch && (a->end == b->end || !(is_empty(a) || is_empty(b)))) {
+        return a->epoch > b->epoch ? 1 : -1;
+    }
+    if (a->end != b->end) {
+        return a->end > b->end ? 1 : -1;
+    }
+    return (int)b->damaged - (int)a->damaged;
+}
+
+/* Returns the first replica in `set` that has the best log, or -1 if the set is empty. */
+static int longest(const struct brk_replica_end *ends, uint32_t set)
+{
+    int best = -1;
+    for (; set != 0; set &= set - 1) {
+        int i = __builtin_ctz(set);
+        if (best < 0 || brk_replica_end_compare(&ends[i], &ends[best]) > 0) {
+            best = i;
+        }
+    }
+    return best;
+}
+
+/* Returns the replica that must lead, or -1 if the election must wait.
+ * @param online, failed  the sets of replicas that have answered so */
+static int choose(const struct brk_restart *restart, uint32_t online, uint32_t failed)
+{
+    const struct cat_partition *p = restart->partition;
+    const struct brk_replica_end *ends = restart->ends;
+    uint32_t complete = p->isr | p->eligible, silent = restart->up & ~(online | failed);
+    int best = longest(ends, complete & online), other = longest(ends, online & ~complete);
+    if (__builtin_popcount(complete & online) >= 2) {
+        return best;
+    }
+    if ((silent & complete) != 0 || (silent != 0 && restart->sessions < SILENT_SESSIONS_MAX) ||
+        (restart->up != cat_replica_mask(p->replica_count) && restart->sessions < 1)) {
+        return -1;
+    }
+    if (best < 0) {
+        return longest(ends, complete & failed); /* it serves what it can read */
+    }
+    if (other < 0 || brk_replica_end_compare(&ends[other], &ends[best]) <= 0) {
+        return best;
+    }
+    if (ends[other].epoch == ends[best].epoch || ends[other].high_watermark > ends[best].end) {
+        return other;
+    }
+    return (complete & ~restart->up) != 0 && !restart->unclean ? -1 : best;
+}
+
+void brk_restart_elect(const struct brk_restart *restart, struct cat_elect *row)
+{
+    const struct brk_replica_end *ends = restart->ends;
+    uint32_t count = restart->partition->replica_count, online = 0, failed = 0;
+    for (uint32_t i = 0; i < count; i++) {
+        online |= ends[i].known ? 1u << i : 0;
+        failed |= ends[i].failed ? 1u << i : 0;
+    }
+    int leader = choose(restart, online, failed);
+    if (leader < 0) {
+        return;
+    }
+    row->leader = restart->partition->replicas[leader];
+    row->compared = true;
+    for (uint32_t i = 0; i < count; i++) {
+        if (ends[i].known && brk_replica_end_compare(&ends[i], &ends[leader]) < 0) {
+            row->shorter |= 1u << i;
+        }
+    }
+}
