@@ -33,11 +33,17 @@ struct broker_block {
     struct brk_groups groups;
 };
 
+static void on_role(struct brk_partition *part)
+{
+    brk_stale_on_role(part);
+    brk_groups_on_role(part);
+}
+
 static const struct brk_partitions_callbacks partition_callbacks = {
     .wake = brk_fetch_wake,
     .settled = brk_topic_settled,
     .unusable = brk_topics_schedule_recheck,
-    .role_changed = brk_groups_on_role,
+    .role_changed = on_role,
     .confirm_leadership = brk_confirm_leadership};
 
 /* Start the background work and accept requests. The partitions may still be opening. */

@@ -210,8 +210,8 @@ struct brk_replica_end {
     bool damaged;  /* the replica is offline because its log is corrupted or missing */
     int32_t epoch; /* the leader epoch of the last record; -1: none */
     int64_t end, high_watermark;
-    int64_t compacted_end;
-    int32_t partition_epoch; /* the partition epoch of the replica's current role */
+    int64_t compacted_end, purged_end; /* see struct brk_compacted */
+    int32_t partition_epoch;           /* the partition epoch of the replica's current role */
 };
 /* Describe the replica on this node. `known` is false if there is none. A replica that is still
  * waiting to be opened moves to the front of the queue. */

@@ -106,6 +106,7 @@ static void serve_ends(struct broker *broker, const struct sti_peer *peer,
             m.rows[i]->end = end.end;
             m.rows[i]->high_watermark = end.high_watermark;
             m.rows[i]->compacted_end = end.compacted_end;
+            m.rows[i]->purged_end = end.purged_end;
             m.rows[i]->partition_epoch = end.partition_epoch;
         }
         brk_peer_reply(broker, incoming, &m.base);

@@ -1,6 +1,8 @@
 /* state.c -- the state of this node that the other files of the folder read and update. */
 #include <stdlib.h>
 
+#include <sys/param.h>
+
 #include "broker/cluster/cluster.h"
 
 uint64_t brk_session_us(const struct broker *broker)
@@ -50,6 +52,7 @@ struct brk_replica_end brk_replica_end_get(struct broker *broker, const uint8_t 
         end.end = snapshot.written_end;
         end.high_watermark = snapshot.high_watermark;
         end.compacted_end = snapshot.compacted.end;
+        end.purged_end = MIN(snapshot.compacted.purged_end, snapshot.written_end);
         end.partition_epoch = snapshot.partition_epoch;
         if (!end.known) {
             brk_open_queue_prioritize(part);

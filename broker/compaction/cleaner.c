@@ -40,6 +40,7 @@ struct run {
     struct sti_storage_partition *store, *staged;
     struct brk_compacted checkpoint; /* read at the start; the run updates and saves it */
     struct brk_horizon horizon;
+    int64_t purged_end; /* this run may remove tombstones below this offset */
     struct filter filter;
     struct output output;
     int64_t offset;               /* the next offset to read */
@@ -271,8 +272,10 @@ static int swap_segments(struct run *run)
     int rc = STI_OK;
     run->vt->state(run->store, &before);
     /* must be durable before a segment changes */
-    if (run->checkpoint.changed_end < run->filter.end) {
-        run->checkpoint.changed_end = run->filter.end;
+    if (run->checkpoint.changed_end < run->filter.end ||
+        run->checkpoint.purged_end < run->purged_end) {
+        run->checkpoint.changed_end = MAX(run->checkpoint.changed_end, run->filter.end);
+        run->checkpoint.purged_end = MAX(run->checkpoint.purged_end, run->purged_end);
         rc = brk_compacted_save(run->part, &run->checkpoint, &run->err);
     }
     if (rc == STI_OK) {
@@ -513,6 +516,7 @@ static void on_horizon(struct brk_horizon *horizon)
 {
     struct run *run = STI_CONTAINER_OF(horizon, struct run, horizon);
     run->filter.safe_end = atomic_load(&horizon->end);
+    run->purged_end = MIN(run->filter.safe_end, run->filter.end);
     resume(run);
 }
 

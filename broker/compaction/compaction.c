@@ -178,11 +178,13 @@ void brk_compaction_init(struct broker *broker, const struct brk_compaction_conf
 {
     broker->compaction->conf = conf;
     brk_ticker_init(&broker->compaction->ticker, broker->host, tick, broker);
+    brk_ticker_init(&broker->compaction->stale, broker->host, brk_stale_run, broker);
 }
 
 void brk_compaction_fini(struct broker *broker)
 {
     brk_ticker_fini(&broker->compaction->ticker);
+    brk_ticker_fini(&broker->compaction->stale);
 }
 
 void brk_compaction_start(struct broker *broker)
@@ -195,4 +197,5 @@ void brk_compaction_start(struct broker *broker)
 void brk_compaction_stop(struct broker *broker)
 {
     brk_ticker_stop(&broker->compaction->ticker);
+    brk_ticker_stop(&broker->compaction->stale);
 }

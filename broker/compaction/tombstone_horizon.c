@@ -50,12 +50,11 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
     request_end(horizon);
 }
 
-void brk_horizon_query(struct brk_partition *part, struct brk_horizon *horizon)
+int brk_ends_query(struct brk_partition *part, int32_t node, struct sti_peer_call *call,
+                   void (*done)(struct sti_peer_call *call, int status, const struct sti_err *err))
 {
     Streamit__Internal__EndsRequest m = STREAMIT__INTERNAL__ENDS_REQUEST__INIT;
     Streamit__Internal__ReplicaOf row = STREAMIT__INTERNAL__REPLICA_OF__INIT, *rows = &row;
-    struct broker *broker = part->broker;
-    int32_t others[CAT_REPLICATION_MAX] = {0};
     uint8_t data[64];
     row.topic_id = (ProtobufCBinaryData){.len = sizeof part->topic_id, .data = part->topic_id};
     row.partition = part->index;
@@ -63,6 +62,20 @@ void brk_horizon_query(struct brk_partition *part, struct brk_horizon *horizon)
     m.rows = &rows;
     const struct sti_slice payload =
         sti_slice_borrow(data, streamit__internal__ends_request__pack(&m, data));
+    *call = (struct sti_peer_call){.struct_size = sizeof *call,
+                                   .timeout_ms = TIMEOUT_MS,
+                                   .service = BRK_CLUSTER_SERVICE,
+                                   .method = "ends",
+                                   .request = &payload,
+                                   .request_count = 1,
+                                   .done = done};
+    return brk_controller_call(part->broker, node, call);
+}
+
+void brk_horizon_query(struct brk_partition *part, struct brk_horizon *horizon)
+{
+    struct broker *broker = part->broker;
+    int32_t others[CAT_REPLICATION_MAX] = {0};
     atomic_store(&horizon->end, INT64_MAX);
     atomic_store(&horizon->pending, 1);
     horizon->count = 0;
@@ -75,16 +88,9 @@ void brk_horizon_query(struct brk_partition *part, struct brk_horizon *horizon)
     }
     for (uint32_t i = 0; i < horizon->count; i++) {
         struct brk_horizon_request *request = &horizon->requests[i];
-        *request = (struct brk_horizon_request){.horizon = horizon,
-                                                .call = {.struct_size = sizeof request->call,
-                                                         .timeout_ms = TIMEOUT_MS,
-                                                         .service = BRK_CLUSTER_SERVICE,
-                                                         .method = "ends",
-                                                         .request = &payload,
-                                                         .request_count = 1,
-                                                         .done = on_response}};
+        request->horizon = horizon;
         atomic_fetch_add(&horizon->pending, 1);
-        if (brk_controller_call(broker, others[i], &request->call) != STI_OK) {
+        if (brk_ends_query(part, others[i], &request->call, on_response) != STI_OK) {
             lower_end(horizon, 0);
             request_end(horizon); /* this function still holds a count */
         }

@@ -218,8 +218,9 @@ struct sti_replication_role brk_replication_role(struct brk_partition *part)
     STI_ASSERT_ON_STRAND(&part->strand);
     const struct brk_role *role = part->role;
     pthread_mutex_lock(&part->mu);
-    /* An offline follower must not fetch: see replica_failure.c. */
-    bool idle = !part->leads && part->state == BRK_PART_OFFLINE;
+    /* An offline follower must not fetch: see replica_failure.c. Nor may one with records that the leader may have deleted. */
+    bool unchecked = part->compaction.unchecked && part->compaction.opened_end > 0;
+    bool idle = !part->leads && (part->state == BRK_PART_OFFLINE || unchecked);
     struct sti_replication_role out = {.struct_size = sizeof out,
                                        .generation = part->offsets.generation,
                                        .node = part->broker->host->node->node_id,

@@ -11,13 +11,15 @@
 
 #include "broker/partition/internal.h"
 
+enum { TEXT_MAX = 96 };
+
 static const char file[] = "compaction-point";
 
-/* Parse the four lines of the checkpoint. Returns false if it is invalid. */
+/* Parse the checkpoint. Its fifth line is optional. Returns false if it is invalid. */
 static bool parse(const char *text, struct brk_compacted *out)
 {
-    int64_t numbers[4] = {-1};
-    for (int i = 0; i < 4; i++) {
+    int64_t numbers[5] = {-1};
+    for (int i = 0; i < 4 || (i == 4 && *text != '\0'); i++) {
         char *end;
         numbers[i] = strtoll(text, &end, 10);
         if (end == text || *end != '\n' || numbers[i] < 0) {
@@ -25,8 +27,11 @@ static bool parse(const char *text, struct brk_compacted *out)
         }
         text = end + 1;
     }
-    *out = (struct brk_compacted){
-        .end = numbers[1], .changed_end = numbers[2], .horizon_ms = numbers[3], .known = true};
+    *out = (struct brk_compacted){.end = numbers[1],
+                                  .changed_end = numbers[2],
+                                  .horizon_ms = numbers[3],
+                                  .purged_end = numbers[4],
+                                  .known = true};
     return numbers[0] == 0;
 }
 
@@ -35,7 +40,7 @@ void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition
     struct brk_compacted found;
     void *data = NULL;
     size_t len = 0;
-    char text[80] = "";
+    char text[TEXT_MAX] = "";
     if (brk_partition_snapshot(part).compacted.known || !brk_has_blobs(part)) {
         return;
     }
@@ -62,9 +67,10 @@ int brk_compacted_save(struct brk_partition *part, const struct brk_compacted *p
                        struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
-    char text[80];
-    int len = snprintf(text, sizeof text, "0\n%" PRId64 "\n%" PRId64 "\n%" PRId64 "\n",
-                       progress->end, progress->changed_end, progress->horizon_ms);
+    char text[TEXT_MAX];
+    int len =
+        snprintf(text, sizeof text, "0\n%" PRId64 "\n%" PRId64 "\n%" PRId64 "\n%" PRId64 "\n",
+                 progress->end, progress->changed_end, progress->horizon_ms, progress->purged_end);
     int rc = STI_OK;
     if (brk_has_blobs(part)) {
         rc = sti_storage_of(&part->storage)->blob_put(part->store, file, text, (size_t)len, err);

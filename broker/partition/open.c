@@ -263,7 +263,14 @@ static int open_storage(struct brk_partition *part, struct sti_storage_partition
 static void load_offsets(struct brk_partition *part, struct sti_storage_partition *store,
                          const struct sti_storage_state *state)
 {
+    bool compacted = part->broker->clustered && atomic_load(&part->config.keyed);
+    bool empty = state->written_end == state->log_start;
+    if (compacted) {
+        brk_compacted_load(part, store); /* followers ask for it */
+    }
     pthread_mutex_lock(&part->mu);
+    part->compaction.unchecked = compacted && !part->leads && !(empty && part->electable);
+    part->compaction.opened_end = empty ? 0 : state->written_end;
     int32_t loss = part->role->loss_epoch;
     /* The old watermark is invalid if the log has passed an accepted data loss since then. */
     bool loss_applied = state->last_epoch >= loss && part->epochs.last < loss;

@@ -231,8 +231,10 @@ struct brk_compacted {
     int64_t end;         /* the log is fully compacted below this offset */
     int64_t changed_end; /* below this offset the log may differ from other replicas */
     int64_t horizon_ms;  /* when the next tombstone may be removed; 0: there is none */
-    uint32_t cuts;       /* counts truncations and repairs below the high watermark */
-    bool known;          /* the checkpoint has been loaded */
+    int64_t
+        purged_end; /* tombstones below this offset may be gone, with the records of their keys */
+    uint32_t cuts;  /* counts truncations and repairs below the high watermark */
+    bool known;     /* the checkpoint has been loaded */
 };
 
 /* The local replica of a partition. `mu` protects every field that is not constant or atomic and
@@ -339,6 +341,11 @@ struct brk_partition {
         struct brk_compacted progress;
         _Atomic uint64_t retry_us; /* after a failure, the cleaner does not run before this time */
         _Atomic bool running;      /* the cleaner works on this partition */
+        /* The log was opened at `opened_end`, and may be older than the leader's removal of
+         * tombstones: see compaction/stale_replica.c. Strand writes. */
+        bool unchecked;
+        int64_t opened_end;    /* 0 if the log was empty */
+        _Atomic bool checking; /* the check is in progress */
     } compaction;
 
     struct { /* retention.c */
@@ -393,6 +400,7 @@ struct brk_partition_snapshot {
     int offline_code; /* STI_OK unless the state is BRK_PART_OFFLINE */
     bool readable;    /* the log is open for reads */
     bool poisoned, closing, leads, high_known;
+    bool unchecked; /* see compaction.unchecked */
     int32_t leader, leader_epoch, partition_epoch, min_insync;
     int32_t last_epoch; /* the leader epoch of the last batch */
     uint32_t isr_count, isr_count_min, replica_count;
@@ -656,6 +664,10 @@ struct brk_stalls brk_stall_check(struct broker *broker);
 
 /* Load the cleaner checkpoint, unless it is loaded. Blocks; the caller keeps `store` open. */
 void brk_compacted_load(struct brk_partition *part, struct sti_storage_partition *store);
+/* End the check of a follower's log (compaction.unchecked). The log is deleted if it ends before
+ * the leader's `purged_end`. After a failure, the log stays unchecked.
+ * @thread strand, with the log held */
+void brk_replica_check_purged(struct brk_partition *part, int64_t purged_end);
 /* Write the cleaner checkpoint. @return STI_OK, or an error of storage's `blob_put`
  * @thread strand */
 int brk_compacted_save(struct brk_partition *part, const struct brk_compacted *progress,

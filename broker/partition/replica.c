@@ -453,6 +453,61 @@ static void reset_run(struct sti_task *task)
     brk_partition_unref(part);
 }
 
+/* Delete the log, so that it is copied again. @thread strand, with the log held */
+static int stale_log_reset(struct brk_partition *part, int64_t purged_end, struct sti_err *err)
+{
+    int rc = sti_storage_of(&part->storage)->reset(part->store, 0, err);
+    if (rc == STI_OK) {
+        reload_offsets(part);
+        sti_log(part->broker->host, STI_LOG_WARN, "stale_log_renewed",
+                "this replica is older than the removal of tombstones and may have deleted keys: "
+                "it starts with an empty log, and copies the leader's",
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
+                STI_F_INT("log_end", part->compaction.opened_end),
+                STI_F_INT("purged_end", purged_end));
+    }
+    return rc;
+}
+
+void brk_replica_check_purged(struct brk_partition *part, int64_t purged_end)
+{
+    STI_ASSERT_ON_STRAND(&part->strand);
+    struct sti_err err;
+    pthread_mutex_lock(&part->mu);
+    bool usable =
+        part->compaction.unchecked && part->state == BRK_PART_ONLINE && part->store != NULL;
+    bool behind =
+        purged_end > MAX(part->compaction.opened_end, part->compaction.progress.purged_end);
+    bool stale = behind && part->compaction.opened_end > 0;
+    if (usable && stale && part->electable) { /* the cluster must first stop relying on this log */
+        part->health.records_lost = true;
+        brk_failure_report(part);
+        usable = false;
+    }
+    pthread_mutex_unlock(&part->mu);
+    if (!usable) {
+        return;
+    }
+    int rc = behind ? brk_compacted_truncate(part, stale ? 0 : INT64_MAX, &err) : STI_OK;
+    if (rc == STI_OK && stale) {
+        rc = stale_log_reset(part, purged_end, &err);
+    }
+    if (rc == STI_OK && behind) { /* the copy lacks the same tombstones as the leader's log */
+        struct brk_compacted progress = brk_partition_snapshot(part).compacted;
+        progress.purged_end = purged_end;
+        rc = brk_compacted_save(part, &progress, &err);
+    }
+    if (rc != STI_OK) {
+        sti_log(part->broker->host, STI_LOG_ERROR, "log_not_renewed", err.msg,
+                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
+        return;
+    }
+    pthread_mutex_lock(&part->mu);
+    part->compaction.unchecked = false;
+    pthread_mutex_unlock(&part->mu);
+    brk_replication_notify(part);
+}
+
 /* Restart the empty log at the base offset of the first batch, and append the batches. The lower
  * start is hidden from the replication plugin, which would otherwise fetch deleted records.
  * replicated_done posts the retention task, which moves the start forward again. */

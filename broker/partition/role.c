@@ -47,6 +47,7 @@ void brk_role_set(struct brk_partition *part, struct brk_role *role)
     part->isr_count_min = role->isr_count;
     atomic_store(&part->min_insync, role->min_insync); /* elections assume the same value */
     part->leads = role->leader == self;
+    part->compaction.unchecked = part->compaction.unchecked && !part->leads;
     part->electable = false;
     for (uint32_t i = 0; i < role->replica_count; i++) {
         part->electable =

@@ -207,6 +207,7 @@ static void snapshot_fill(const struct brk_partition *part, struct brk_partition
         .log_start = atomic_load(&part->offsets.log_start),
         .high_watermark = atomic_load(&part->offsets.high_watermark),
         .written_end = atomic_load(&part->offsets.written_end),
+        .unchecked = part->compaction.unchecked,
         .compacted = part->compaction.progress};
     STI_ASSERT(role->replica_count <= CAT_REPLICATION_MAX);
     memcpy(out->replicas, role->replicas, role->replica_count * sizeof role->replicas[0]);

@@ -103,6 +103,26 @@ class Compacted(ClusterCase):
             self.assertEqual(self.keys(cluster), {*KEYS, b"other"} - GONE)
             cluster.wait_in_sync("t")
 
+    def test_a_replica_from_a_backup(self):
+        """It has keys whose tombstones are gone everywhere, so it copies the log again. It does not after a restart."""
+        cluster = self.begin()
+        self.write(cluster, [(key, b"x" * 300) for key in KEYS])
+        node = next(node for node in cluster.running if node is not cluster.leader("t", 0))
+        node.stop()
+        node.back_up()
+        node.start()
+        self.write(cluster, [(key, None) for key in GONE])
+        harness.until("all replicas have removed the keys", lambda: self.fill(cluster) or not any(
+            r.key in GONE for other in cluster.running for r in self.stored(other)))
+        node.kill()
+        node.restore()
+        node.start().wait_log("stale_log_renewed")
+        for _ in range(2):
+            cluster.wait_in_sync("t")
+            self.assertEqual({r.key for r in self.stored(node)}, {*KEYS, b"other"} - GONE)
+            node.restart()
+        self.assertEqual(node.log_text().count("stale_log_renewed"), 1)
+
     def test_a_new_disk(self):
         """A replica is copied from others that compact meanwhile."""
         cluster = self.begin()

@@ -161,6 +161,7 @@ class ClusterNode(harness.Node):
         self.proxy = Proxy(cluster.network, cluster, self) if cluster.proxied else None
         self.machine = None  # machine.Machine, for tests that harm it
         super().__init__(cluster.folder, f"node{node_id}", config=config, ports=False)
+        self.backup = os.path.join(cluster.folder, f"backup{node_id}")
 
     def configure(self, cluster, sets):
         listen = DIRECT if self.proxy else PEERS
@@ -199,6 +200,20 @@ class ClusterNode(harness.Node):
         """A new, empty disk."""
         assert self.process is None, "it runs"
         shutil.rmtree(self.data_dir)
+
+    def back_up(self):
+        """Copy the data folder. A running node is paused meanwhile, as for a snapshot."""
+        shutil.rmtree(self.backup, ignore_errors=True)
+        if self.process:
+            self.pause()
+        subprocess.run(["cp", "-a", self.data_dir, self.backup], check=True)
+        if self.process:
+            self.resume()
+
+    def restore(self):
+        """Put the last backup in the place of the data folder."""
+        self.wipe()
+        subprocess.run(["cp", "-a", self.backup, self.data_dir], check=True)
 
 
 class Cluster:
